@@ -33,7 +33,7 @@ INSTALLED = ("cli", "e2e", "dns", "raft", "state", "http", "net")
 """The tests of commands, complete nodes, compiled modules, and code that depends on the event loop."""
 ONLY_ONCE = ("dns/test_dnssec_rollovers.py", "dns/test_dnssec_zones.py", "dns/test_undo.py")
 """Slow files in those folders that test no compiled code. End-to-end tests cover that code in the wheel."""
-WORTH_A_LINE_S = 3.0
+MIN_LISTED_COST_S = 3.0
 """Files that take less time than this aren't listed, and count as zero."""
 
 _took_s: Counter[str] = Counter()
@@ -115,7 +115,7 @@ def pytest_sessionfinish(session: pytest.Session) -> None:
     listed = [
         (-cost_s, file)
         for file, cost_s in costs_s.items()
-        if cost_s >= WORTH_A_LINE_S and (session.config.rootpath / file).exists()
+        if cost_s >= MIN_LISTED_COST_S and (session.config.rootpath / file).exists()
     ]
     COSTS.write_text("".join(f"{-cost_s:4.0f} {file}\n" for cost_s, file in sorted(listed)))
 
@@ -138,7 +138,8 @@ class Clock:
 
     def __init__(self, monkeypatch: pytest.MonkeyPatch) -> None:
         self._real = {"time": time.time_ns, "monotonic": time.monotonic_ns}
-        self._ahead_ns, self._stopped_ns = Counter[str](), dict[str, int]()
+        self._ahead_ns = Counter[str]()
+        self._stopped_ns = dict[str, int]()
         for clock in self._real:
             monkeypatch.setattr(time, clock, lambda clock=clock: self._read_ns(clock) / 1e9)
             monkeypatch.setattr(time, clock + "_ns", partial(self._read_ns, clock))
@@ -187,7 +188,8 @@ def two_addresses(monkeypatch: pytest.MonkeyPatch) -> str:
 
 
 def _named(monkeypatch: pytest.MonkeyPatch, *addresses: str) -> str:
-    name, asked = "node.example", socket.getaddrinfo
+    name = "node.example"
+    asked = socket.getaddrinfo
 
     def resolve(host: Any, *arguments: Any, **options: Any) -> Any:
         is_asked = host == name and not options.get("flags", 0) & socket.AI_NUMERICHOST

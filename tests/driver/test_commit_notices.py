@@ -17,7 +17,13 @@ class Leader:
         self.sent = []
         self.is_changing = False
         self._timers = []
-        now_s, is_changing = lambda: self.now_s, lambda: self.is_changing
+
+        def now_s():
+            return self.now_s
+
+        def is_changing():
+            return self.is_changing
+
         self.notices = CommitNotices(self.sent.extend, self._call_later, now_s, is_changing)
 
     def _call_later(self, delay_s, act):
@@ -34,7 +40,8 @@ class Leader:
 
     def took(self):
         """Return the messages sent since the last call."""
-        sent, self.sent[:] = list(self.sent), []
+        sent = list(self.sent)
+        self.sent[:] = []
         return sent
 
 

@@ -23,5 +23,5 @@ print(before[0] + len(taken) == after[0], after, DESCRIPTORS.used() == after)
 
 
 def test_descriptors_are_counted_when_exhausted():
-    told = subprocess.run([sys.executable, "-c", COUNT], capture_output=True, text=True, check=True)
-    assert told.stdout == "True (63, 64) True\n"
+    result = subprocess.run([sys.executable, "-c", COUNT], capture_output=True, text=True, check=True)
+    assert result.stdout == "True (63, 64) True\n"

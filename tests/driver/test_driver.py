@@ -32,7 +32,8 @@ async def test_single_member_recovers_writes_after_restart(tmp_path):
         assert sorted(result.revision for result in results) == list(range(1, 51))
         for _ in range(30):
             await put(members[1], b"k", b"v")
-        applied, first = members[1].driver.applied_index, members[1].consensus.first_index
+        applied = members[1].driver.applied_index
+        first = members[1].consensus.first_index
         with pytest.raises(errors.ControlPlaneError.InvalidRequest, match="already"):
             members[1].consensus.initialise(founders(1))
     async with cluster(tmp_path, 1) as members:
@@ -45,7 +46,8 @@ async def test_single_member_recovers_writes_after_restart(tmp_path):
 async def test_every_member_can_write(members):
     """A consistent read at another member sees the write. Only the leader serves `leader` reads."""
     for n in range(1, 13):
-        writer, reader = members[1 + n % 3], members[1 + (n + 1) % 3]
+        writer = members[1 + n % 3]
+        reader = members[1 + (n + 1) % 3]
         assert (await put(writer, b"k", b"%d" % n)).revision == n
         assert writer.kv.get(b"k").value == b"%d" % n
         await reader.proposer.barrier(Consistency.CONSISTENT)
@@ -56,13 +58,14 @@ async def test_every_member_can_write(members):
 
 
 async def test_core_receives_ticks_missed_in_a_pause(tmp_path, monkeypatch):
-    slept_s, read = 0.0, time.clock_gettime
+    slept_s = 0.0
+    read = time.clock_gettime
     monkeypatch.setattr(time, "clock_gettime", lambda clock: read(clock) + slept_s)
     async with cluster(tmp_path, 1) as members:
-        told: asyncio.Queue[int] = asyncio.Queue()
-        monkeypatch.setattr(members[1].driver.raw, "tick", told.put_nowait)
+        ticks: asyncio.Queue[int] = asyncio.Queue()
+        monkeypatch.setattr(members[1].driver.raw, "tick", ticks.put_nowait)
         slept_s = 3_600.0
-        assert await told.get() >= slept_s * 1_000 / TIMING.tick_ms
+        assert await ticks.get() >= slept_s * 1_000 / TIMING.tick_ms
 
 
 async def test_a_minority_never_acknowledges(monkeypatch, leader):
@@ -106,7 +109,8 @@ async def test_store_failure_halts_node_without_acknowledging(error, lone):
 
 def fill_disk(member: Member, monkeypatch) -> None:
     """Make writes to the member's store and log fail until `monkeypatch` is undone."""
-    pwrite, files = os.pwrite, {path.stat().st_ino for path in member.store.path.glob("log-*")}
+    pwrite = os.pwrite
+    files = {path.stat().st_ino for path in member.store.path.glob("log-*")}
 
     def write(descriptor: int, data: bytes, at: int) -> int:
         if os.fstat(descriptor).st_ino in files:
@@ -121,7 +125,8 @@ async def test_leader_with_full_disk_hands_over_and_recovers(tmp_path, monkeypat
     monkeypatch.setattr("aspen.raft.node.writer.RAFT_DISK_FULL_RETRY_MS", 20)
     async with cluster(tmp_path) as members:
         await put(members[1], b"before", b"v")
-        full, other = members[1], members[2]
+        full = members[1]
+        other = members[2]
         fill_disk(full, monkeypatch)
         waiting = asyncio.ensure_future(put(full, b"during", b"v"))
         await full.until(lambda: full.driver.disk.full is not None)
@@ -154,7 +159,8 @@ async def test_node_with_full_disk_can_stop(tmp_path, monkeypatch):
 
 
 async def test_admission_binds_node_ids_to_keys(members):
-    consensus, stranger = members[1].consensus, Identity.from_seed(b"s" * 32).endpoint_id
+    consensus = members[1].consensus
+    stranger = Identity.from_seed(b"s" * 32).endpoint_id
     own = consensus.cluster_id
     assert members[2].consensus.cluster_id == own
     two = identity_of(2).endpoint_id
@@ -247,7 +253,8 @@ async def test_an_installed_snapshot_frees_its_offer(tmp_path, monkeypatch, shor
 async def test_lost_snapshot_offer_is_replaced_immediately(tmp_path, monkeypatch, short_log, how):
     monkeypatch.setattr("aspen.limits.SNAPSHOT_TRIES", 1)
     async with cluster(tmp_path) as members:
-        back, leader = await fall_behind(members, tmp_path, 0), members[1]
+        back = await fall_behind(members, tmp_path, 0)
+        leader = members[1]
         with monkeypatch.context() as lost:
             begin = Mock(wraps=back.consensus.shell.intake.begin if how == "restarted" else None)
             lost.setattr(back.consensus.shell.intake, "begin", begin)

@@ -15,10 +15,16 @@ async def test_task_runs_only_on_leader_and_receives_its_tenure(tmp_path):
         return len(led_for) == 1  # more work is due, so the task runs again immediately
 
     async with cluster(tmp_path, 2) as members:
-        one, two, leaders = members[1], members[2], AsyncMock(return_value=False)
-        async with one.with_duty(leaders), two.with_duty(duty, lambda: 1_000 + 10 * len(led_for)):
+        one = members[1]
+        two = members[2]
+        leaders = AsyncMock(return_value=False)
+        async with (
+            one.with_leader_task(leaders),
+            two.with_leader_task(duty, lambda: 1_000 + 10 * len(led_for)),
+        ):
             for _term in range(2):
-                before, turns = len(led_for), leaders.await_count
+                before = len(led_for)
+                turns = leaders.await_count
                 await one.until(lambda turns=turns: leaders.await_count > turns + 3)
                 assert len(led_for) == before
                 await one.control.transfer_leader(2)
@@ -28,12 +34,13 @@ async def test_task_runs_only_on_leader_and_receives_its_tenure(tmp_path):
 
 
 async def test_failed_task_runs_again(lone):
-    outcomes, done = [NoLeader("nobody leads"), ValueError("a bug")], asyncio.Event()
+    outcomes = [NoLeader("nobody leads"), ValueError("a bug")]
+    done = asyncio.Event()
 
     async def duty(now_ms: int, led_for_ms: int) -> None:
         if outcomes:
             raise outcomes.pop(0)
         done.set()
 
-    async with lone.with_duty(duty):
+    async with lone.with_leader_task(duty):
         await asyncio.wait_for(done.wait(), 30)

@@ -143,7 +143,8 @@ async def test_restarts_do_not_postpone_the_replacement_of_a_full_voter(tmp_path
 
 
 async def test_redundant_change_is_a_no_op(members):
-    change, roster = members[1].control, members[1].consensus.roster
+    change = members[1].control
+    roster = members[1].consensus.roster
     await change.add_learner(2, members[2].identity.endpoint_id, ())
     await add(members[1], members[2])
     await change.promote(2)
@@ -212,7 +213,8 @@ async def test_concurrent_changes_are_serialized(tmp_path, members):
     stale = msgspec.structs.replace(members[1].consensus.roster, conf_state=ConfState(voters=(1, 2)))
     for member in (members[1], members[2]):
         assert (await member.consensus.propose_change(Remove(2).change(stale))).code is RefusalCode.STALE
-    four, five = joiner(members, 4, tmp_path), joiner(members, 5, tmp_path)
+    four = joiner(members, 4, tmp_path)
+    five = joiner(members, 5, tmp_path)
     await asyncio.gather(add(members[1], four), add(members[2], five), add(members[3], four))
     await members[3].until(lambda: learners(members[3]) == (4, 5))
 
@@ -259,7 +261,8 @@ async def test_transfer_skips_unreachable_voters(tmp_path):
     """A leader accepts no writes during a transfer, so it must not try unreachable voters first."""
     async with cluster(tmp_path, 4) as members:
         await miss(members, 2)
-        raw, term = members[1].driver.raw, members[1].consensus.term
+        raw = members[1].driver.raw
+        term = members[1].consensus.term
         raw.transfer_leader = Mock(wraps=raw.transfer_leader)
         await members[1].control.remove(1)
         assert {call.args for call in raw.transfer_leader.mock_calls} == {(3,)}
@@ -288,7 +291,8 @@ async def test_removed_node_detects_removal_and_goes_quiet(node_id, members):
 
 async def test_removed_node_rejoins_with_a_new_key(tmp_path, members):
     """The wiped node reuses its node ID. The old key remains locked out."""
-    old, through = members[3], members[1]
+    old = members[3]
+    through = members[1]
     await through.control.remove(3)
     await old.stop()
     new = joiner(members, 3, tmp_path, identity=Identity.generate())
@@ -324,7 +328,8 @@ async def test_stale_removal_report_is_ignored_by_connected_member(tmp_path):
 async def test_resize_under_load_loses_no_writes(tmp_path):
     """Resize 1 → 3 → 5 → 3. The first leader is removed, and its handover causes the only election."""
     async with cluster(tmp_path, 1) as members:
-        acknowledged, term = [], members[1].consensus.term
+        acknowledged = []
+        term = members[1].consensus.term
         writers = [asyncio.ensure_future(write_on(members, w, acknowledged)) for w in range(4)]
         for size in (3, 5):
             for n in range(size - 1, size + 1):
@@ -351,7 +356,8 @@ async def test_resize_under_load_loses_no_writes(tmp_path):
 async def write_on(members: dict[int, Member], writer: int, acknowledged: list[bytes]) -> None:
     """Write continuously, rotating through the members."""
     for i in itertools.count():
-        through, key = list(members.values())[(writer + i) % len(members)], b"load-%d-%d" % (writer, i)
+        through = list(members.values())[(writer + i) % len(members)]
+        key = b"load-%d-%d" % (writer, i)
         await asyncio.sleep(0)
         with suppress(ProposalError):  # not acknowledged: it may be lost
             await put(through, key, b"v")

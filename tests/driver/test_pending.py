@@ -185,7 +185,8 @@ class Caller:
 async def test_abandoned_write_is_not_proposed(proposals, monkeypatch):
     """The client disconnected, or the caller was cancelled, while no leader was known."""
     monkeypatch.setattr("aspen.limits.RAFT_CLIENT_RECHECK_MS", 0)
-    callers, futures = [Caller() for _ in range(3)], []
+    callers = [Caller() for _ in range(3)]
+    futures = []
     for n, caller in enumerate(callers):
         trace = Trace(f"r{n}", carried=True, began_s=0)
         trace.client = caller
@@ -220,7 +221,8 @@ async def test_rejected_write_counts_as_one_failure(proposals):
 
 
 async def test_trace_keeps_latest_timestamps(proposals):
-    trace, job = Trace("r1", carried=False, began_s=0), ApplyJob(())
+    trace = Trace("r1", carried=False, began_s=0)
+    job = ApplyJob(())
     for written in (job, None):
         proposals.add(b"command", asyncio.Future(), 0, trace=trace)
         proposals.applied(proposals.take(0)[0][0], "result", 0, written)
@@ -241,7 +243,9 @@ async def test_overdue_round_is_retried_while_reads_wait(reads):
 
 
 async def test_finished_read_is_released(reads):
-    first, second, third = reads.ask(), reads.ask(), reads.ask()
+    first = reads.ask()
+    second = reads.ask()
+    third = reads.ask()
     first.cancel()
     kept = weakref.ref(first)
     del first
@@ -268,6 +272,7 @@ def test_an_entry_without_its_envelope_halts_the_node():
 
 
 def test_each_part_of_a_split_job_has_its_own_membership_changes():
-    two, four = (2, b"two"), (4, b"four")
+    two = (2, b"two")
+    four = (4, b"four")
     job = ApplyJob([Entry(1, index) for index in range(1, 5)], (), [two, four], [two, four])
     assert [(part.rosters, part.changes) for part in job.split(2)] == [([two], [two]), ([four], [four])]

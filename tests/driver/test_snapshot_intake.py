@@ -13,7 +13,8 @@ from aspen.state.store.environment import Store
 
 async def test_offer_received_during_a_fetch_is_not_lost(tmp_path):
     answers = [msgpack.encode(Manifest(False)), msgpack.encode(Manifest(True)), b""]
-    stream, received = Mock(send=AsyncMock(), receive=AsyncMock(side_effect=answers)), asyncio.Queue()
+    stream = Mock(send=AsyncMock(), receive=AsyncMock(side_effect=answers))
+    received = asyncio.Queue()
     store = Store.open(tmp_path)
     intake = SnapshotReceiver(store, AsyncMock(return_value=stream), received.put_nowait)
     try:

@@ -34,7 +34,8 @@ def command(index: int, size: int = 1) -> Entry:
 
 def write_node_3(data_dir, entries: list[Entry], hard_state: HardState, applied: int) -> None:
     with opened(data_dir) as store:
-        log, machine = RaftStorage(store), OneMember(store).machine
+        log = RaftStorage(store)
+        machine = OneMember(store).machine
         log.claim(3, MEMBERS[3].endpoint_id)
         log.write(hard_state, entries)
         with store.write() as txn:
@@ -115,8 +116,8 @@ def test_interrupted_compaction_keeps_the_old_store(large, step):
 def test_compaction_without_space_keeps_the_old_store(large, monkeypatch):
     before = state(large)
     monkeypatch.setattr("aspen.limits.LMDB_MAP_BYTES", 1024**2)
-    told = compact(large)
-    assert (told["error"], f"copy {large} to a disk with enough space" in told["reason"]) == (
+    report = compact(large)
+    assert (report["error"], f"copy {large} to a disk with enough space" in report["reason"]) == (
         "StorageFull",
         True,
     )
@@ -126,12 +127,13 @@ def test_compaction_without_space_keeps_the_old_store(large, monkeypatch):
 @pytest.mark.parametrize("outgoing", [(), (1, 2, 3)])
 def test_recovery_keeps_the_log_and_removes_other_members(survivor, outgoing):
     roster_of(survivor, conf_state=ConfState((1, 2, 3), voters_outgoing=outgoing))
-    told = recover(survivor)
-    assert [told[name] for name in ("node_id", "term", "last_index", "last_term")] == [3, 5, 10, 2]
-    assert (told["commit_index"], told["applied_index"]) == (6, 4)
-    assert told["newest_write"] == "1970-01-01T00:00:04+00:00"
+    report = recover(survivor)
+    assert [report[name] for name in ("node_id", "term", "last_index", "last_term")] == [3, 5, 10, 2]
+    assert (report["commit_index"], report["applied_index"]) == (6, 4)
+    assert report["newest_write"] == "1970-01-01T00:00:04+00:00"
     with opened(survivor) as store:
-        log, end = RaftStorage(store), 10 + ROLLBACK_GAP
+        log = RaftStorage(store)
+        end = 10 + ROLLBACK_GAP
         assert (log.hard_state, log.applied_index, log.applied_term) == (HardState(6, 0, end), end, 2)
         assert (log.first_index(), log.last_index()) == (end + 1, end)
     roster = log.roster
@@ -179,14 +181,17 @@ def test_rolled_back_store_replays_the_log_before_use(survivor):
 def test_directory_is_untouched_unless_it_is_a_stopped_node(act, survivor, tmp_path_factory):
     empty = tmp_path_factory.mktemp("empty")
     for data_dir in (empty, empty / "none"):
-        told = act(data_dir)
-        assert (told["error"], "not the data directory of a node" in told["reason"]) == ("ConfigError", True)
+        report = act(data_dir)
+        assert (report["error"], "not the data directory of a node" in report["reason"]) == (
+            "ConfigError",
+            True,
+        )
     assert not list(empty.iterdir())
     with opened(empty):
         pass
     assert "not part of a cluster" in recover(empty)["reason"]
     lock = DataDirectoryLock(survivor)
-    told = act(survivor)
-    assert (told["error"], "in use by process" in told["reason"]) == ("StorageError", True)
+    report = act(survivor)
+    assert (report["error"], "in use by process" in report["reason"]) == ("StorageError", True)
     lock.release()
     assert "error" not in act(survivor)

@@ -77,7 +77,8 @@ def lose_disk(machines: list[Machine], unlucky: Machine, other: Machine) -> None
 async def live(machines: list[Machine], seconds: float, rng: random.Random) -> bool:
     clients = Workload(machines, rng.random(), pause_s=PAUSE_S)
     clients.start(6, 0)
-    began, took_s = time.monotonic(), []
+    began = time.monotonic()
+    took_s = []
     while (since := time.monotonic()) < began + seconds:
         await asyncio.to_thread(lose_disk, machines, *rng.sample(machines, 2))
         took_s.append(time.monotonic() - since)

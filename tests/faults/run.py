@@ -32,16 +32,16 @@ from tests.support.faults.testbed import FAULTS, Testbed
 from tests.support.faults.workload import Workload
 
 
-async def harm(
+async def run_with_faults(
     bed: Testbed, nemesis: Nemesis, seconds: float, *clients: Workload | KeyHistory | ServiceChecks
 ) -> checker.Verdicts:
     """Inject faults, heal the cluster, stop the clients, and check the nodes."""
-    harming = asyncio.create_task(nemesis.run())
-    await asyncio.wait([harming], timeout=seconds)
-    if harming.done():
-        harming.result()  # the task only ends by failing, so this raises
-    harming.cancel()
-    await asyncio.gather(harming, return_exceptions=True)
+    injection = asyncio.create_task(nemesis.run())
+    await asyncio.wait([injection], timeout=seconds)
+    if injection.done():
+        injection.result()  # the task only ends by failing, so this raises
+    injection.cancel()
+    await asyncio.gather(injection, return_exceptions=True)
     print(f"\n{'at':>7}  {'fault':<10} {'held':>6}  what")
     for began_s, fault, held_s, what in sorted(nemesis.injected):
         print(f"{began_s:6.1f}s  {fault:<10} {held_s:5.1f}s  {what}")
@@ -65,7 +65,7 @@ async def mixed(bed: Testbed, nemesis: Nemesis, options: argparse.Namespace) -> 
     checks = ServiceChecks(bed, options.seed + 0.25)
     await checks.start()
     workload.start(options.clients, options.publishers)
-    found = await harm(bed, nemesis, options.seconds, workload, checks)
+    found = await run_with_faults(bed, nemesis, options.seconds, workload, checks)
     print(f"clients: {listed(workload.outcomes)}")
     print(f"names: {listed(checks.names.outcomes)}")
     print(f"leases: {listed(checks.leases.outcomes)}")
@@ -78,7 +78,7 @@ async def mixed(bed: Testbed, nemesis: Nemesis, options: argparse.Namespace) -> 
     return found | {
         "linearizable": checker.linearizable(workload.history.operations),
         "revisions follow time": checker.revisions_in_order(workload.told),
-        "silent without sync": checker.silent_without_sync(workload.told, nemesis.without_sync),
+        "silent without sync": checker.no_ack_without_sync(workload.told, nemesis.without_sync),
         "writes got through": None if workload.outcomes["write ok"] else "no write was ever acknowledged",
     }
 
@@ -86,7 +86,7 @@ async def mixed(bed: Testbed, nemesis: Nemesis, options: argparse.Namespace) -> 
 async def keys(bed: Testbed, nemesis: Nemesis, options: argparse.Namespace) -> checker.Verdicts:
     history = KeyHistory(bed, options.seed, options.clients, reads=options.reads)
     async with history.running():
-        found = await harm(bed, nemesis, options.seconds, history)
+        found = await run_with_faults(bed, nemesis, options.seconds, history)
         print(f"clients: {listed(Counter(f'{one.kind} {one.outcome}' for one in history.told))}")
         return found if found["converges"] else found | await history.verdicts()
 

@@ -16,10 +16,10 @@ import pytest
 from tests.support.e2e.processes import wait_until
 from tests.support.faults import service_checks, testbed
 from tests.support.faults.availability import Outages
-from tests.support.faults.checker import linearizable, revisions_in_order, silent_without_sync
+from tests.support.faults.checker import linearizable, no_ack_without_sync, revisions_in_order
 from tests.support.faults.leases import LONG_KEY
 from tests.support.faults.nemesis import NoSync
-from tests.support.faults.workload import Told
+from tests.support.faults.workload import Acknowledged
 from tests.support.sim.history import History, Kind, Operation, Outcome
 
 RUN = Path(__file__).with_name("run.py")
@@ -103,19 +103,26 @@ def test_only_a_write_of_unknown_outcome_may_appear_late(outcome, well):
     assert (linearizable(history.operations) is None) == well
 
 
-def told(called_s, ended_s, revision, *, kind=Kind.WRITE, node_id=1):
-    return Told(Operation(1, kind, 1, value=1), node_id, called_s, ended_s, revision, 1)
+def acknowledged(called_s, ended_s, revision, *, kind=Kind.WRITE, node_id=1):
+    return Acknowledged(Operation(1, kind, 1, value=1), node_id, called_s, ended_s, revision, 1)
 
 
 def test_revisions_must_follow_real_time_over_all_keys():
-    assert revisions_in_order([told(0, 1, 5), told(2, 3, 6), told(2, 4, 7)]) is None
-    assert revisions_in_order([told(0, 3, 6), told(1, 2, 5)]) is None  # concurrent, so either order is valid
-    assert revisions_in_order([told(0, 1, 5), told(2, 3, 5, kind=Kind.READ)]) is None
-    assert revisions_in_order([told(0, 1, 5), told(2, 3, 5)])
-    assert revisions_in_order([told(0, 1, 5), told(2, 3, 4, kind=Kind.READ)])
+    assert revisions_in_order([acknowledged(0, 1, 5), acknowledged(2, 3, 6), acknowledged(2, 4, 7)]) is None
+    assert (
+        revisions_in_order([acknowledged(0, 3, 6), acknowledged(1, 2, 5)]) is None
+    )  # concurrent, so either order is valid
+    assert revisions_in_order([acknowledged(0, 1, 5), acknowledged(2, 3, 5, kind=Kind.READ)]) is None
+    assert revisions_in_order([acknowledged(0, 1, 5), acknowledged(2, 3, 5)])
+    assert revisions_in_order([acknowledged(0, 1, 5), acknowledged(2, 3, 4, kind=Kind.READ)])
 
 
 def test_acknowledgement_without_sync_is_detected():
     periods = [NoSync(node_id=1, began_s=1.0, ended_s=5.0)]
-    assert silent_without_sync([told(0.9, 1.1, 5), told(2, 3, 6, node_id=2), told(6, 7, 7)], periods) is None
-    assert silent_without_sync([told(2, 3, 6)], periods)
+    assert (
+        no_ack_without_sync(
+            [acknowledged(0.9, 1.1, 5), acknowledged(2, 3, 6, node_id=2), acknowledged(6, 7, 7)], periods
+        )
+        is None
+    )
+    assert no_ack_without_sync([acknowledged(2, 3, 6)], periods)

@@ -35,7 +35,8 @@ def leader(voters: tuple[int, ...], learners: tuple[int, ...] = ()) -> RawNode:
     raft.log.committed = raft.log.last_index
     raft.log.applied_to(raft.log.last_index, 0)
     for progress in raft.progress.values():
-        progress.match, progress.next = raft.log.last_index, raft.log.last_index + 1
+        progress.match = raft.log.last_index
+        progress.next = raft.log.last_index + 1
         progress.state = ReplicationState.REPLICATE
         progress.recent_active = True
     return raw
@@ -51,14 +52,16 @@ def code_of(raw: RawNode, roster: Roster, change: ConfChangeV2) -> RefusalCode |
 
 
 def test_valid_change_is_accepted():
-    raw, roster = leader((1, 2, 3), (4,)), roster_of((1, 2, 3), (4,))
+    raw = leader((1, 2, 3), (4,))
+    roster = roster_of((1, 2, 3), (4,))
     added = AddLearner(5, key_of(5), ADDRESSES), AddLearner(2, key_of(2), (("192.0.2.2", 1),))
     for plan in (*added, Promote(4), Remove(4), Remove(1), ChangeVoters({1, 4})):
         assert code_of(raw, roster, plan.change(roster)) is None
 
 
 def test_one_change_at_a_time():
-    raw, roster = leader((1, 2, 3), (4,)), roster_of((1, 2, 3), (4,))
+    raw = leader((1, 2, 3), (4,))
+    roster = roster_of((1, 2, 3), (4,))
     raw.raft.pending_conf_index = raw.raft.log.applied + 1
     assert code_of(raw, roster, Promote(4).change(roster)) is RefusalCode.BUSY
     raw.raft.pending_conf_index = 0
@@ -67,7 +70,8 @@ def test_one_change_at_a_time():
 
 
 def test_a_change_waits_until_a_joint_configuration_is_left():
-    raw, roster = leader((1, 2, 3), (4,)), roster_of((1, 2, 3), (4,))
+    raw = leader((1, 2, 3), (4,))
+    roster = roster_of((1, 2, 3), (4,))
     raw.apply_conf_change(ConfChangeV2(transition=messages.ConfChangeTransition.JOINT_EXPLICIT))
     assert code_of(raw, roster, Promote(4).change(roster)) is RefusalCode.BUSY
 
@@ -89,7 +93,8 @@ def test_new_node_must_join_as_learner():
 
 
 def test_node_id_must_match_its_key():
-    raw, roster = leader((1, 2)), roster_of((1, 2))
+    raw = leader((1, 2))
+    roster = roster_of((1, 2))
 
     def add(node_id: int, *members: Member) -> ConfChangeV2:
         return change_of(ConfChangeType.ADD_LEARNER_NODE, node_id, *members)
@@ -108,7 +113,8 @@ def test_node_id_must_match_its_key():
 
 @pytest.mark.parametrize("state", [ReplicationState.PROBE, ReplicationState.SNAPSHOT, None])
 def test_a_voter_must_have_caught_up(state):
-    raw, roster = leader((1, 2), (3,)), roster_of((1, 2), (3,))
+    raw = leader((1, 2), (3,))
+    roster = roster_of((1, 2), (3,))
     progress = raw.raft.progress[3]
     if state is None:
         progress.match = -2_000
@@ -119,7 +125,8 @@ def test_a_voter_must_have_caught_up(state):
 
 
 def test_learners_can_change_while_voters_are_unreachable():
-    raw, roster = leader((1, 2), (3,)), roster_of((1, 2), (3,))
+    raw = leader((1, 2), (3,))
+    roster = roster_of((1, 2), (3,))
     raw.raft.progress[2].recent_active = False
     assert code_of(raw, roster, Remove(3).change(roster)) is None
 
@@ -128,7 +135,8 @@ def test_learners_can_change_while_voters_are_unreachable():
     ("silent", "says"), [((2,), "node 2 is"), ((1, 2), "nodes 1, 2 are")], ids=["one", "two"]
 )
 def test_only_followers_predict_rejection_from_peer_activity(silent, says):
-    raw, roster = leader((1, 2, 3)), roster_of((1, 2, 3))
+    raw = leader((1, 2, 3))
+    roster = roster_of((1, 2, 3))
     change = change_of(ConfChangeType.REMOVE_NODE, 3)
     assert admission.predict_refusal(raw.raft, roster, change, silent) is None
     raw.step_down()
@@ -163,13 +171,15 @@ def test_a_voter_with_a_disk_fault_may_not_take_over():
 
 
 def test_a_learner_with_a_disk_fault_is_not_promoted():
-    raw, roster = leader((1, 2), (3,)), roster_of((1, 2), (3,))
+    raw = leader((1, 2), (3,))
+    roster = roster_of((1, 2), (3,))
     raw.raft.disk_faults = frozenset({3})
     assert code_of(raw, roster, Promote(3).change(roster)) is RefusalCode.BEHIND
 
 
 def test_a_voter_with_a_disk_fault_does_not_count_towards_the_new_quorum():
-    raw, roster = leader((1, 2, 3)), roster_of((1, 2, 3))
+    raw = leader((1, 2, 3))
+    roster = roster_of((1, 2, 3))
     raw.raft.disk_faults = frozenset({2})
     refusal = admission.predict_refusal(raw.raft, roster, Remove(3).change(roster), ())
     assert refusal.reason == "the new voters would have no quorum: node 2 is unable to write to disk"
@@ -180,7 +190,8 @@ def test_a_voter_with_a_disk_fault_does_not_count_towards_the_new_quorum():
 
 
 def test_rejected_change_without_marker_becomes_a_no_op():
-    raw, roster = leader((1,)), roster_of((1,))
+    raw = leader((1,))
+    roster = roster_of((1,))
     bad = Entry(kind=EntryKind.CONF_CHANGE_V2, data=b"\xff")
     assert admission.validate_proposals(raw.raft, roster, (bad,), 8) == (Entry(),)
     assert admission.validate_proposals(raw.raft, roster, (bad, bad), 8) == (Entry(), Entry())

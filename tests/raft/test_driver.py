@@ -107,7 +107,8 @@ def test_contact_means_leading_or_following_a_leader():
 
 def test_leaderless_time_starts_at_leader_loss():
     node = Node()
-    times, seen = LeaderTimes(node.now_s), []
+    times = LeaderTimes(node.now_s)
+    seen = []
     for leader_id in (0, 2, 2, 0, 0, 3):
         node.time_s += 1
         times.note(leader_id)
@@ -205,7 +206,8 @@ def test_single_member_persists_and_applies_writes_in_one_step():
 
 def test_slow_disk_limits_appends_without_losing_messages():
     node = follower()
-    node.disk_is_slow, node.driver.appends_in_flight_max = True, 2
+    node.disk_is_slow = True
+    node.driver.appends_in_flight_max = 2
     for _ in range(4):
         node.is_sent(command())
     assert len(node.jobs) == 2
@@ -417,7 +419,8 @@ def test_fetched_snapshot_is_attributed_to_latest_leader(meanwhile, term, answer
 
 
 def test_a_write_waits_for_a_leader_and_its_trace_follows_it():
-    node, trace = Node(), Trace("r1", carried=True, began_s=0)
+    node = Node()
+    trace = Trace("r1", carried=True, began_s=0)
     write = node.propose(trace=trace)
     assert outcome(write) == WAITS
     node.heartbeat(2)
@@ -527,7 +530,9 @@ def test_stopped_node_accepts_and_sends_nothing():
 
 def test_removed_node_drains_then_stops_serving_and_campaigning():
     node = follower()
-    kept, lost, read = node.propose(), node.propose(), node.read()
+    kept = node.propose()
+    lost = node.propose()
+    read = node.read()
     node.is_sent(*node.sent(M.PROP)[0].entries, change(Remove(1).change(roster())))
     node.heartbeat(2, commit=2)
     assert [outcome(each) for each in (kept, lost, read)] == [b"command", OutcomeUnknown, NoLeader]

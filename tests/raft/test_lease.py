@@ -6,7 +6,8 @@ from aspen.raft.core.driver import Lease
 from aspen.raft.core.messages import MessageType
 from tests.support.raft.raft_cluster import hear, lone_node, make_leader, of_type, take
 
-TICK, ELECTION_TICKS = 0.01, 15
+TICK = 0.01
+ELECTION_TICKS = 15
 ELECTION = ELECTION_TICKS * TICK
 
 

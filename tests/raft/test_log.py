@@ -131,7 +131,8 @@ def test_term_zero_commits_nothing():
 def test_log_behaves_like_a_list(first, appends):
     """Append and truncate at random positions, with disk confirmations at random times."""
     store = MemoryStorage()
-    log, model = RaftLog(store), list(first)
+    log = RaftLog(store)
+    model = list(first)
     log.append(entries(*first))
     for at, more in appends:
         at = min(at, len(model))

@@ -134,7 +134,8 @@ def test_election_timeouts_are_randomized():
     raw = lone_node()
     seen = set()
     for _ in range(400):
-        ticks, term = 0, raw.term
+        ticks = 0
+        term = raw.term
         while raw.term == term:
             raw.tick()
             ticks += 1

@@ -10,11 +10,11 @@ from tests.support.raft.raft_cluster import (
     ELECTION_TICKS,
     add,
     answer,
-    carry_out,
     hear,
     lone_leader,
     lone_node,
     of_type,
+    process_ready,
     take,
 )
 
@@ -56,7 +56,7 @@ def test_a_new_leader_serves_no_read_before_its_first_commit(size):
     """
     raw = lone_node(voters=range(1, size + 1))
     raw.campaign()
-    carry_out(raw)
+    process_ready(raw)
     if size > 1:
         hear(raw, T.VOTE_RESP, 2, term=1)
     assert raw.role is Role.LEADER
@@ -64,12 +64,12 @@ def test_a_new_leader_serves_no_read_before_its_first_commit(size):
     raw.read_index(b"b")
     raw.step(Message(T.READ_INDEX, to=1, sender=3, context=b"c"))
     assert not raw.raft.read_states
-    ready = carry_out(raw)  # persists the term's no-op entry
+    ready = process_ready(raw)  # persists the term's no-op entry
     assert not ready.read_states
     assert not of_type(ready.messages, T.HEARTBEAT)
     if size > 1:
         hear(raw, T.APP_RESP, 2, term=1, index=1)
-        asked = [m for m in carry_out(raw).messages if m.type is T.HEARTBEAT and m.to == 2]
+        asked = [m for m in process_ready(raw).messages if m.type is T.HEARTBEAT and m.to == 2]
         assert len(asked) == 1
         answer(raw, asked[0], T.HEARTBEAT_RESP, context=asked[0].context)
     ready = raw.ready()

@@ -19,7 +19,8 @@ from tests.support.raft.raft_cluster import (
     tell,
 )
 
-EXPLICIT, IMPLICIT = ConfChangeTransition.JOINT_EXPLICIT, ConfChangeTransition.JOINT_IMPLICIT
+EXPLICIT = ConfChangeTransition.JOINT_EXPLICIT
+IMPLICIT = ConfChangeTransition.JOINT_IMPLICIT
 
 
 # --- one at a time ----------------------------------------------------------------------------

@@ -35,7 +35,7 @@ def test_follower_log_repair_survives_restart():
     assert (again.last_index, again.raft.log.last_term, again.term) == (3, 2, 2)
 
 
-def comes_back_empty(nodes: Cluster, node_id: int) -> None:
+def restart_empty(nodes: Cluster, node_id: int) -> None:
     """Restart a node with an empty disk, after the leader has noticed that it was unreachable."""
     nodes.crash(node_id)
     nodes[1].report_unreachable(node_id)
@@ -53,7 +53,7 @@ def test_learner_recovers_from_a_lost_log(cluster, compacted):
     assert nodes[1].raft.progress[3].match == nodes[1].last_index
     if compacted:
         nodes.compact(1)
-    comes_back_empty(nodes, 3)
+    restart_empty(nodes, 3)
     assert (nodes[3].last_index, nodes[3].commit_index) == (nodes[1].last_index, nodes[1].commit_index)
     nodes.propose(1, b"c")
     assert nodes.applied[3][-1].data == b"c"
@@ -70,7 +70,7 @@ def test_learner_that_loses_its_log_mid_snapshot_gets_another(cluster):
     nodes.tick_all(3)
     progress = nodes[1].raft.progress[3]
     assert (progress.state, progress.match > 0) == (ReplicationState.SNAPSHOT, True)
-    comes_back_empty(nodes, 3)
+    restart_empty(nodes, 3)
     assert nodes[3].last_index == 0
     nodes.drops = lambda message: False
     nodes[1].report_snapshot(3, failed=True)
@@ -82,4 +82,4 @@ def test_a_voter_that_lost_its_log_halts(nodes):
     """Commits may depend on the voter's acknowledgements (§5.1), so it must not continue as a new node."""
     nodes.propose(1, b"a")
     with pytest.raises(StorageSetBack, match="its log ends at entry 0, but it had acknowledged entry 2"):
-        comes_back_empty(nodes, 3)
+        restart_empty(nodes, 3)

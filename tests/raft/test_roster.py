@@ -71,7 +71,8 @@ def test_which_senders_are_accepted(voters, kind, leader_id, counts):
 
 def test_removal_report_takes_effect_after_an_election_timeout():
     node = Node()
-    removal, believed = node.driver.removal, []
+    removal = node.driver.removal
+    believed = []
     removal.applied(roster())
     for _ in range(4):
         removal.reported()

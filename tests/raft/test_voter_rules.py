@@ -134,8 +134,8 @@ def test_learner_votes_regardless_of_leader_contact():
 
 
 def test_stale_leader_learns_the_term_with_pre_vote_only():
-    (told,) = tell(lone_node(term=3, pre_vote=True), Type.HEARTBEAT, 2, term=2)
-    assert (told.type, told.term) == (Type.APP_RESP, 3)
+    (response,) = tell(lone_node(term=3, pre_vote=True), Type.HEARTBEAT, 2, term=2)
+    assert (response.type, response.term) == (Type.APP_RESP, 3)
 
 
 def test_forwarded_request_defaults_to_the_local_sender():
@@ -147,8 +147,8 @@ def test_forwarded_request_defaults_to_the_local_sender():
 @pytest.mark.parametrize("kind", [Type.APP, Type.SNAP], ids=["append", "snapshot"])
 def test_stale_append_is_answered_with_the_commit_index(kind):
     raw = lone_node(log=entries(1, 1, 1, 1), compacted=3)
-    (told,) = tell(raw, kind, 2, index=1, log_term=1, snapshot=snapshot(2))
-    assert (told.reject, told.index, raw.commit_index, raw.last_index) == (False, 3, 3, 4)
+    (response,) = tell(raw, kind, 2, index=1, log_term=1, snapshot=snapshot(2))
+    assert (response.reject, response.index, raw.commit_index, raw.last_index) == (False, 3, 3, 4)
 
 
 @pytest.mark.parametrize("count", [0, 1])

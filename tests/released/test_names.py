@@ -56,8 +56,10 @@ def test_every_released_name_exists_with_its_parts():
         else:
             lost.add(name)
     allowed = {line for line in MISSING.read_text("utf-8").splitlines() if line[0] != "#"}
-    told = "\n".join(sorted(lost - allowed))
-    assert not told, f"Bring back what was released, or add it to missing.txt with the reason:\n{told}"
+    missing_names = "\n".join(sorted(lost - allowed))
+    assert not missing_names, (
+        f"Bring back what was released, or add it to missing.txt with the reason:\n{missing_names}"
+    )
     assert not allowed - lost, "missing.txt lists names that exist"
 
 

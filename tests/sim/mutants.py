@@ -122,7 +122,8 @@ def _write(file: Path, lines: Mapping[str, str]) -> None:
 
 def recorded() -> dict[Mutant, list[str]]:
     """Return each mutation's token, or all of a function's tokens if its number of mutations has changed."""
-    lines, found = read(FOUND), {}
+    lines = read(FOUND)
+    found = {}
     for function, mutants in by_function().items():
         words = lines.get(function, "").split()
         for place, mutant in enumerate(mutants):
@@ -172,7 +173,8 @@ def _unpickled(pipe: BinaryIO) -> Iterator[Any]:
 
 def _first_to_fail(task: tuple[Mutant, Sequence[str]]) -> tuple[str, float]:
     """Return the first check that detects the mutation (empty if none does), and the seconds it took."""
-    (mutant, checks), began = task, time.monotonic()
+    (mutant, checks) = task
+    began = time.monotonic()
 
     def work() -> Iterator[bool]:
         mutant.put_in()
@@ -216,7 +218,8 @@ class Run:
     def __init__(self, options: argparse.Namespace) -> None:
         self._options = options
         self._mutants = [each for each in all_mutants() if not options.names or each.is_among(options.names)]
-        self._recorded, self._reasons = recorded(), read(REASONS)
+        self._recorded = recorded()
+        self._reasons = read(REASONS)
         self._found: dict[Mutant, str] = {}
         self._took_s: dict[Mutant, float] = {}
         self._broken: list[str] = []
@@ -260,11 +263,13 @@ class Run:
     def _try(self, what: str, tasks: Sequence[tuple[Mutant, Sequence[str]]]) -> None:
         for (mutant, _), (check, seconds) in zip(tasks, self._each(what, _first_to_fail, tasks), strict=True):
             if check:
-                self._found[mutant], self._took_s[mutant] = check, seconds
+                self._found[mutant] = check
+                self._took_s[mutant] = seconds
 
     def _repeat(self) -> None:
         """Rerun the recorded checks."""
-        tests, tasks = {word_of(test): test for test in _tests}, []
+        tests = {word_of(test): test for test in _tests}
+        tasks = []
         for mutant in self._mutants:
             words = self._recorded[mutant]
             seeds = [f"seed {word}" for word in words if word.isdigit()]

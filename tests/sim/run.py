@@ -49,8 +49,10 @@ def _parser() -> argparse.ArgumentParser:
 
 def _campaign(options: argparse.Namespace) -> int:
     seeds = range(options.start, options.start + options.seeds)
-    began, cpu_began = time.monotonic(), _cpu_seconds()
-    verdicts, world = [], {"mutation": options.mutation, "events": options.events}
+    began = time.monotonic()
+    cpu_began = _cpu_seconds()
+    verdicts = []
+    world = {"mutation": options.mutation, "events": options.events}
     for verdict in run_seeds(seeds, processes=options.processes, **world):
         verdicts.append(verdict)
         if verdict.invariant:

@@ -8,7 +8,9 @@ import pytest
 from tests.support.sim.history import OPEN_END, History, Kind, Operation, Outcome
 from tests.support.sim.linearizability import check_history, check_key
 
-OK, UNKNOWN, REFUSED = Outcome.OK, Outcome.UNKNOWN, Outcome.REFUSED
+OK = Outcome.OK
+UNKNOWN = Outcome.UNKNOWN
+REFUSED = Outcome.REFUSED
 
 
 def _operation(kind: Kind, called: int, ended: int, outcome: Outcome = OK, **values: int) -> Operation:
@@ -130,8 +132,10 @@ def _long_history(random: Random, length: int, clients: int) -> list[Operation]:
         now = max(now, busy[client]) + 2
         kind = random.choice(list(Kind))
         expected = value if random.random() < 0.5 else 0
-        called, ended = now - random.randrange(3 * clients), now + random.randrange(3 * clients)
-        written, found = 0 if kind is Kind.READ else number, 0 if kind is Kind.WRITE else value
+        called = now - random.randrange(3 * clients)
+        ended = now + random.randrange(3 * clients)
+        written = 0 if kind is Kind.READ else number
+        found = 0 if kind is Kind.WRITE else value
         history.append(_operation(kind, called, ended, value=written, expected=expected, found=found))
         if kind is Kind.WRITE or (kind is Kind.CAS and expected == value):
             value = number
@@ -160,7 +164,8 @@ def test_values_must_be_unique():
 
 def test_keys_are_checked_independently():
     history = History()
-    first, second = Operation(1, Kind.WRITE, 1, value=7), Operation(2, Kind.READ, 2)
+    first = Operation(1, Kind.WRITE, 1, value=7)
+    second = Operation(2, Kind.READ, 2)
     for operation in (first, second):
         history.call(operation)
     history.end(first, OK, 0)

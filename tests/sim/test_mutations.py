@@ -20,17 +20,18 @@ def test_records_match_mutations():
 
 
 @pytest.mark.parametrize(
-    ("tests", "code", "said"),
+    ("tests", "code", "expected_output"),
     [("test_wire.py", 0, "0 not found"), ("test_progress.py", 1, "NOT FOUND: messages.py:")],
 )
-def test_undetected_mutation_fails_the_run(tests, code, said):
+def test_undetected_mutation_fails_the_run(tests, code, expected_output):
     options = ["_is_node", "--anew", "--seeds", "0", "--tests", str(mutants.TESTS / "raft" / tests)]
     done = subprocess.run([sys.executable, mutants.__file__, *options], capture_output=True, text=True)
-    assert (done.returncode, said in done.stdout) == (code, True), done.stdout + done.stderr
+    assert (done.returncode, expected_output in done.stdout) == (code, True), done.stdout + done.stderr
 
 
 def test_known_bug_is_patched_everywhere_and_reverted():
-    original, handler = progress.joint_committed_index, step._handle_check_quorum
+    original = progress.joint_committed_index
+    handler = step._handle_check_quorum
     with mutated("joint_commit_by_one_half"):
         assert replication.joint_committed_index is not original
         assert progress.joint_committed_index is not original

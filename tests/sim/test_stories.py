@@ -12,13 +12,13 @@ from aspen.raft.core.messages import Message, MessageType
 from tests.support.sim.kernel import TICK, Violation
 from tests.support.sim.node import Node
 from tests.support.sim.profile import Lease
-from tests.support.sim.sim_worlds import followers, led_world
+from tests.support.sim.sim_worlds import followers, stable_world
 from tests.support.sim.world import World
 
 
 def _leased() -> tuple[World, Node, Node, Node]:
     """Return a world, its leader and two followers, just before the leader renews its lease."""
-    world, leader = led_world(lease=Lease.LEADER, election_ticks=15, heartbeat_ticks=5)
+    world, leader = stable_world(lease=Lease.LEADER, election_ticks=15, heartbeat_ticks=5)
     return world, leader, *followers(world)
 
 
@@ -101,7 +101,7 @@ def a_slow_disk_confirms_what_was_overwritten() -> str:
     While a follower writes an old leader's entry, it learns of the next term. While it persists that term, it
     receives a different entry for the same index.
     """
-    world, old = led_world(size=5)
+    world, old = stable_world(size=5)
     slow, *others = followers(world)
     ids = [node.node_id for node in others]
     world.network.partition(((old.node_id, slow.node_id), ids))

@@ -23,31 +23,35 @@ from tests.support.e2e.cluster import Cluster, https_settings, started
 from tests.support.e2e.kv_history import READS
 from tests.support.faults import checker
 from tests.support.faults.key_history import KeyHistory
-from tests.support.soak.fault_injection import Upheaval
+from tests.support.soak.fault_injection import FaultInjector
 from tests.support.soak.growth import Samples, growth_verdicts
 from tests.support.soak.packets import Key, PacketWatch, publish
-from tests.support.soak.queries import CLIENTS, Questioner
+from tests.support.soak.queries import CLIENTS, QueryClient
 from tests.support.soak.shared import Shared
 
 KEY_CLIENTS = PUBLISHERS = 4
 GAP_S = 80.0
 """The pause between two faults in a one-hour run. Shorter runs use shorter pauses."""
-SAMPLE_S, LINE_S = 10.0, 60.0
+SAMPLE_S = 10.0
+LINE_S = 60.0
 WARM_UP = 0.2
 """The fraction of the run, at most ten minutes, that passes before growth is measured."""
-PROBLEMS_KEPT, PROBLEMS_SHOWN = 50, 10
+PROBLEMS_KEPT = 50
+PROBLEMS_SHOWN = 10
 
 
 class Soak:
     """One soak run. Use it from a single event loop."""
 
     def __init__(self, cluster: Cluster, options: argparse.Namespace) -> None:
-        self._cluster, self._options = cluster, options
+        self._cluster = cluster
+        self._options = options
         self._shared = Shared(list(cluster), options.seed)
         self._keys = [Key() for _ in range(options.keys)]
         self._history = KeyHistory(cluster, options.seed, KEY_CLIENTS, pause_s=KEY_CLIENTS / options.kv)
-        self._watch, self._samples = PacketWatch(self._shared), Samples()
-        self._upheaval = Upheaval(cluster, self._shared, min(GAP_S, options.seconds / 30))
+        self._watch = PacketWatch(self._shared)
+        self._samples = Samples()
+        self._injector = FaultInjector(cluster, self._shared, min(GAP_S, options.seconds / 30))
         self._began = time.monotonic()
 
     async def run(self) -> dict[str, Any]:
@@ -62,16 +66,17 @@ class Soak:
         return self._figures(seconds, verdicts)
 
     async def _load(self) -> None:
-        options, shared = self._options, self._shared
+        options = self._options
+        shared = self._shared
         async with asyncio.TaskGroup() as group:
             for client in range(PUBLISHERS):
                 group.create_task(publish(shared, self._keys[client::PUBLISHERS], options.puts / PUBLISHERS))
             for transport, share in CLIENTS:
-                group.create_task(Questioner(transport, shared, self._keys).run(options.queries * share))
+                group.create_task(QueryClient(transport, shared, self._keys).run(options.queries * share))
             group.create_task(self._look())
             group.create_task(self._say())
             try:
-                await asyncio.to_thread(self._upheaval.run, options.seconds)
+                await asyncio.to_thread(self._injector.run, options.seconds)
             finally:
                 shared.ending = True
 
@@ -81,9 +86,11 @@ class Soak:
 
     async def _say(self) -> None:
         """Print a progress line periodically."""
-        shared, log = self._shared, self._upheaval.log
+        shared = self._shared
+        log = self._injector.log
         async for _ in shared.turns(1 / min(LINE_S, max(2.0, self._options.seconds / 5))):
-            minutes, done = (time.monotonic() - self._began) / 60, sum(map(len, shared.times_s.values()))
+            minutes = (time.monotonic() - self._began) / 60
+            done = sum(map(len, shared.times_s.values()))
             failed = sum(map(Counter.total, list(shared.failures.values())))
             print(
                 f"{minutes:5.1f} min  {done} PUT and DNS ({failed} failed), {len(self._history.told)} KV  "
@@ -96,7 +103,8 @@ class Soak:
         """Once clients stop, check that the nodes have converged and no acknowledged write is missing."""
         print("\nthe clients rest; judging", flush=True)
         await self._history.stop()
-        cluster, packets = self._cluster, {key.identity.z32: key for key in self._keys if key.tried}
+        cluster = self._cluster
+        packets = {key.identity.z32: key for key in self._keys if key.tried}
         if problem := await asyncio.to_thread(checker.converges, cluster):
             return {"converges": problem}
         index = await asyncio.to_thread(cluster.wait_caught_up, 60.0)
@@ -110,16 +118,17 @@ class Soak:
         }
 
     def _figures(self, seconds: float, verdicts: checker.Verdicts) -> dict[str, Any]:
-        shared, problems = self._shared, self._shared.problems
-        for told in self._history.told:
-            kind = "KV read" if told.kind in READS else "KV write"
-            if told.outcome == "ok":
-                shared.times_s[kind].append(told.ended - told.called)
+        shared = self._shared
+        problems = self._shared.problems
+        for operation in self._history.told:
+            kind = "KV read" if operation.kind in READS else "KV write"
+            if operation.outcome == "ok":
+                shared.times_s[kind].append(operation.ended - operation.called)
             else:
-                shared.failed(kind, told.outcome)
+                shared.failed(kind, operation.outcome)
         processes = self._samples.figures(min(600.0, WARM_UP * seconds))
         verdicts["no answer was wrong"] = f"{len(problems)} times, first: {problems[0]}" if problems else None
-        verdicts["all upheaval was got over"] = "; ".join(self._upheaval.failures) or None
+        verdicts["all upheaval was got over"] = "; ".join(self._injector.failures) or None
         verdicts |= growth_verdicts(processes)
         logs = self._cluster.nodes[0].log_path.parent.glob("node-*.log")
         keys_changed = len(self._history.watched)
@@ -127,7 +136,7 @@ class Soak:
             "seconds": round(seconds, 1),
             "operations": shared.operations(seconds),
             "watched": {"changes of packets": self._watch.events, "changes of keys": keys_changed},
-            "upheaval": self._upheaval.log,
+            "upheaval": self._injector.log,
             "snapshots": sum(log.read_bytes().count(b'"snapshot_received"') for log in logs),
             "processes": processes,
             "problems": problems[:PROBLEMS_KEPT],
@@ -142,28 +151,28 @@ def _unretrieved(loop: asyncio.AbstractEventLoop, context: dict[str, Any]) -> No
         loop.default_exception_handler(context)
 
 
-def show(said: dict[str, Any]) -> None:
+def show(report: dict[str, Any]) -> None:
     print(f"\n{'operation':<18}{'done':>10}{'a second':>10}{'p50':>10}{'p99':>10}{'slowest':>11}  failures")
-    for kind, row in said["operations"].items():
+    for kind, row in report["operations"].items():
         failures = ", ".join(f"{name} {count}" for name, count in row["failures"].items()) or "none"
         print(
             f"{kind:<18}{row['done']:>10}{row['per_s']:>10}{row['p50_ms']:>7} ms{row['p99_ms']:>7} ms"
             f"{row['slowest_ms']:>8} ms  {failures}"
         )
-    print("watched: " + ", ".join(f"{count} {what}" for what, count in said["watched"].items()))
-    counts = Counter(act["what"].partition(":")[0] for act in said["upheaval"])
+    print("watched: " + ", ".join(f"{count} {what}" for what, count in report["watched"].items()))
+    counts = Counter(act["what"].partition(":")[0] for act in report["upheaval"])
     acts = ", ".join(f"{name} {count}" for name, count in sorted(counts.items()))
-    print(f"upheaval: {acts or 'none'}; snapshots installed: {said['snapshots']}")
+    print(f"upheaval: {acts or 'none'}; snapshots installed: {report['snapshots']}")
     print(f"\n{'process':<22}{'seen for':>9}{'memory':>12}{'an hour':>9}{'files':>7}{'an hour':>9}", end="")
     print(f"{'threads':>9}{'store':>12}{'an hour':>9}")
-    for row in said["processes"]:
+    for row in report["processes"]:
         print(
             f"{row['process']:<22}{row['seconds']:>7} s{row['memory'] / 1_024:>8.1f} MiB"
             f"{_part(row['memory_growth_per_hour'])}{row['files']:>7.0f}{_part(row['files_growth_per_hour'])}"
             f"{row['threads']:>9.0f}{row['store'] / 1_024:>8.1f} MiB{_part(row['store_growth_per_hour'])}"
         )
     print()
-    for problem in said["problems"][1:PROBLEMS_SHOWN]:
+    for problem in report["problems"][1:PROBLEMS_SHOWN]:
         print(f"  wrong: {problem}")
 
 
@@ -179,11 +188,11 @@ def run(options: argparse.Namespace, base: Path) -> bool:
     for node in cluster:
         https_settings(node, host=node.host)
     with started(cluster):
-        said = asyncio.run(Soak(cluster, options).run())
+        report = asyncio.run(Soak(cluster, options).run())
     if options.json is not None:
-        options.json.write_text(json.dumps(said, indent=2) + "\n")
-    show(said)
-    return checker.show(said["verdicts"])
+        options.json.write_text(json.dumps(report, indent=2) + "\n")
+    show(report)
+    return checker.show(report["verdicts"])
 
 
 def main() -> int:

@@ -36,7 +36,8 @@ def test_a_short_soak_loses_nothing(tmp_path):
 
 
 def test_lost_packet_is_detected(tmp_path):
-    stored, lost = sign("n=1"), sign("n=2")
+    stored = sign("n=1")
+    lost = sign("n=2")
     with running(tmp_path, 1, workers=0) as cluster:
         assert cluster.nodes[0].put(stored).status == 204
         packets = {stored.z32: PublishedKey(acknowledged=stored)}

@@ -67,8 +67,10 @@ def refusal(data, data_dir=None):
     with pytest.raises(BackupError) as refused:
         [*(decoder := Decoder()).feed(data), decoder.finish()]
     if data_dir is not None:
-        told = {"error": "BackupError", "reason": str(refused.value)}
-        assert given(data, "verify", code=Exit.FAILED) == restore(data, data_dir, Exit.FAILED) == told
+        expected_error = {"error": "BackupError", "reason": str(refused.value)}
+        assert (
+            given(data, "verify", code=Exit.FAILED) == restore(data, data_dir, Exit.FAILED) == expected_error
+        )
         assert not data_dir.exists()
     return refused.value
 
@@ -115,11 +117,11 @@ DAMAGES = {  # expected message: (file contents, reported offset)
 }
 
 
-@pytest.mark.parametrize("said", DAMAGES)
-def test_corruption_is_described(said):
-    data, offset = DAMAGES[said]
+@pytest.mark.parametrize("expected_text", DAMAGES)
+def test_corruption_is_described(expected_text):
+    data, offset = DAMAGES[expected_text]
     error = refusal(data)
-    assert said in str(error)
+    assert expected_text in str(error)
     assert error.offset == offset
 
 
@@ -151,7 +153,9 @@ def test_multi_frame_backup_is_restored(tmp_path, source, monkeypatch):
 
 
 def test_restore_keeps_existing_directory_contents(tmp_path, source):
-    data, key, identity = source[0], tmp_path / "identity.key", Identity.generate()
+    data = source[0]
+    key = tmp_path / "identity.key"
+    identity = Identity.generate()
     identity.save(key)
     for broken in (data[: len(data) // 2], data[:-1]):
         assert restore(broken, tmp_path, Exit.FAILED)["error"] == "BackupError"
@@ -170,7 +174,8 @@ def test_suggested_start_command_suits_this_machine(monkeypatch, tmp_path):
 
     monkeypatch.setattr(socket.socket, "bind", bind)
     monkeypatch.chdir(tmp_path)
-    taken, line = {5300, 5301, 8080}, "aspen node run --node-id 3 --data-dir"
+    taken = {5300, 5301, 8080}
+    line = "aspen node run --node-id 3 --data-dir"
     ports = "--host 127.0.0.1 --quic-port 7304 --dns-port 5302 --http-addr 127.0.0.1:8081"
     assert restore(DATA, "a b")["start"] == f"{line} 'a b' {ports}"
     taken = {"192.0.2.1"}  # behind NAT

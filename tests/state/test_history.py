@@ -14,7 +14,8 @@ from tests.support.state.real_node import set_limit
 from tests.support.state.zone_node import HEAD, KEYRING, OPEN, ZONE, op, zone_node
 from tests.support.state.zone_world import n
 
-APEX, LOW = n("example.com."), n("low.example.com.")
+APEX = n("example.com.")
+LOW = n("low.example.com.")
 SIGNED = pytest.mark.parametrize("node", [False, True], ids=["unsigned", "signed"], indirect=True)
 
 
@@ -32,7 +33,7 @@ def entries(node, apex=APEX):
         return list(history.entries())
 
 
-def told(entry):
+def diff_lines(entry):
     moved = [*(("-", each) for each in entry.removed), *(("+", each) for each in entry.added)]
     return [f"{sign}{type_name(kind)} {format_rdata(kind, data)}" for sign, (_, kind, _, data) in moved]
 
@@ -64,7 +65,7 @@ async def test_each_source_records_its_author_even_in_a_batch(node):
         node.change(op("add", "d", "TXT", "d")),
     )
     await node.change(op("add", "d", "TXT", "d"))  # changes nothing
-    assert {(each.author.who, each.author.way, *told(each)) for each in entries(node)[:-1]} == {
+    assert {(each.author.who, each.author.way, *diff_lines(each)) for each in entries(node)[:-1]} == {
         ("127.0.0.1", "update", '+TXT "a"'),
         ("key transfer.example.", "update", '+TXT "b"'),
         ("this process", "python", '+TXT "c"'),
@@ -73,8 +74,8 @@ async def test_each_source_records_its_author_even_in_a_batch(node):
     done = await bring_in(node, 1)
     newest, *_, oldest = entries(node)
     assert (newest.kind, newest.serial, oldest.kind, oldest.number) == ("imported", done.serial, "created", 1)
-    assert {'-TXT "a"', "+A 192.0.2.9"} < set(told(newest))
-    assert {each.split()[0][1:] for each in told(newest)} == {"SOA", "NS", "A", "TXT"}
+    assert {'-TXT "a"', "+A 192.0.2.9"} < set(diff_lines(newest))
+    assert {each.split()[0][1:] for each in diff_lines(newest)} == {"SOA", "NS", "A", "TXT"}
 
 
 @SIGNED
@@ -89,7 +90,11 @@ async def test_restored_secondary_resumes_transfers_from_its_primary(node, tmp_p
         await within(60, lambda: len(entries(copy)) >= 4)
         found = entries(copy)
     assert [each.kind for each in found] == ["changed", "restored", "deleted", "created"]
-    assert (found[0].author.who, found[0].author.way, told(found[0])) == (node.at, "transfer", ['+TXT "a"'])
+    assert (found[0].author.who, found[0].author.way, diff_lines(found[0])) == (
+        node.at,
+        "transfer",
+        ['+TXT "a"'],
+    )
 
 
 @SIGNED
@@ -103,8 +108,8 @@ async def test_alias_change_is_atomic_and_address_updates_are_not_recorded(node)
     assert (await node.change(op("delete", "www", "ALIAS"), op("set", "www", "CNAME", "ns1"))).status == 200
     second, first, before, _ = entries(node)
     assert first.serial == serial == before.serial + 1
-    assert told(first) == ["-A 192.0.2.1", "+ALIAS ns1.example.com."]
-    assert told(second) == ["-A 192.0.2.53", "-ALIAS ns1.example.com.", "+CNAME ns1.example.com."]
+    assert diff_lines(first) == ["-A 192.0.2.1", "+ALIAS ns1.example.com."]
+    assert diff_lines(second) == ["-A 192.0.2.53", "-ALIAS ns1.example.com.", "+CNAME ns1.example.com."]
 
 
 @SIGNED
@@ -119,7 +124,7 @@ async def test_large_change_is_atomic(node, monkeypatch, most):
     with pytest.raises(ZoneError.PrerequisiteFailed, match=f"has serial {serial} now, not 77"):
         await node.author.change(APEX, changes, large=True, serial=77)
     done = await node.author.change(APEX, changes, large=True, serial=serial)
-    assert (done.serial, done.changed, len(told(entries(node)[0]))) == (serial + 1, 121, 121)
+    assert (done.serial, done.changed, len(diff_lines(entries(node)[0]))) == (serial + 1, 121, 121)
     assert (await node.get(ZONE + "/check?signatures=true"))["problems"] == 0
     assert (await node.get(ZONE + "/import"))["imports"] == []
     set_limit(monkeypatch, "ZONE_EDIT_CHANGES", 130)
@@ -135,7 +140,10 @@ async def test_zone_rewrite_keeps_concurrent_changes(node, monkeypatch):
     set_limit(monkeypatch, "ZONE_STEP_BYTES", 3_000)
     node.before_next(ZoneChunk, op("add", "other", "TXT", "o"))
     await node.author.change(APEX, texts(20, "x" * 200), large=True)
-    assert [(each.kind, len(told(each))) for each in entries(node)[:2]] == [("imported", 20), ("changed", 1)]
+    assert [(each.kind, len(diff_lines(each))) for each in entries(node)[:2]] == [
+        ("imported", 20),
+        ("changed", 1),
+    ]
 
 
 @pytest.mark.parametrize("node", [True], indirect=True)
@@ -201,7 +209,8 @@ async def test_global_limit_evicts_largest_and_superseded_copies_first(node, mon
 
 @SIGNED
 async def test_history_requires_feature_level_5(node, monkeypatch):
-    node.level, alias = 4, RecordChange("set", "www", "ALIAS", ("ns1",))
+    node.level = 4
+    alias = RecordChange("set", "www", "ALIAS", ("ns1",))
     for change in (*texts(1), alias):
         assert (await node.author.change(APEX, [change])).changed == 1
     assert (await node.get(ZONE + "/records?type=ALIAS"))["records"]

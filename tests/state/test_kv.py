@@ -18,7 +18,7 @@ from tests.support.state.state_member import Member
 from tests.support.state.stores import opened, rows
 
 DELETE_ALL = KvDeleteRange(b"", None)
-EVENT_OF_A_BYTES = 65
+EVENT_SIZE_BYTES = 65
 """The accounted size of an event for the key `a`. All versions must agree on it."""
 NAMES = [b"a", b"b", b"ba", b"c"]
 names = st.sampled_from(NAMES)
@@ -69,12 +69,15 @@ def test_page_respects_byte_limit_but_is_never_empty(member):
     descending=st.booleans(),
 )
 def test_pages_joined_are_the_sorted_prefix(contents, prefix, limit, descending):
-    member, seen, more = Member(), [], True
+    member = Member()
+    seen = []
+    more = True
     member.apply(KvSet(tuple(contents.items())))
     while more:
         page = member.page(prefix, seen[-1][0] if seen else None, limit, 1_000, descending)
         assert len(page.entries) <= limit
-        seen, more = seen + [entry[:2] for entry in page.entries], page.more
+        seen = seen + [entry[:2] for entry in page.entries]
+        more = page.more
     assert seen == sorted((i for i in contents.items() if i[0].startswith(prefix)), reverse=descending)
 
 
@@ -126,7 +129,8 @@ def test_transaction_is_one_revision_and_reads_its_own_writes(member, monkeypatc
 @given(commands=commands, kept=st.integers(1, 12), descending=st.booleans())
 def test_retained_revisions_and_events_match_a_model(commands, kept, descending):
     """Compare the tables with plain dictionaries while the history is compacted continuously."""
-    member, model = Member(), {0: {}}
+    member = Member()
+    model = {0: {}}
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr("aspen.limits.format.KV_HISTORY_EVENTS", kept)
         for command in commands:
@@ -167,7 +171,7 @@ def test_history_size_is_limited_and_reported_exactly(member, monkeypatch):
         member.put(a="x" * 100 + str(n))
     state = member.history()
     stored = sum(map(len, rows(member.store)["kv_history"].values()))
-    assert state.event_bytes == stored + state.events * EVENT_OF_A_BYTES <= 1_000
+    assert state.event_bytes == stored + state.events * EVENT_SIZE_BYTES <= 1_000
     member.put(a="y" * 2_000)
     member.put(a="z")
     state = member.history()
@@ -188,7 +192,8 @@ def test_old_revision_is_found_in_few_reads(member):
 def test_event_pages_never_split_a_revision(member):
     for n in range(5):
         member.apply(KvSet(tuple((b"%d" % key, b"%d" % n) for key in range(10))))
-    after, seen = 0, []
+    after = 0
+    seen = []
     while (events := member.changes(after, 15, but=b"3")).through != after:
         seen += [(revision, len(changes)) for revision, changes in events.batches]
         after = events.through
@@ -199,7 +204,8 @@ def test_event_pages_never_split_a_revision(member):
 @given(commands=commands)
 def test_memory_and_disk_stores_agree(tmp_path_factory, commands):
     with opened(tmp_path_factory.mktemp("kv")) as store, pytest.MonkeyPatch.context() as patch:
-        disk, memory = Member(store), Member()
+        disk = Member(store)
+        memory = Member()
         patch.setattr("aspen.limits.format.KV_HISTORY_EVENTS", 5)
         assert [*map(disk.apply, commands)] == [*map(memory.apply, commands)]
         assert rows(store, KV_TABLES) == rows(memory.store, KV_TABLES)

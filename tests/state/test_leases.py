@@ -40,7 +40,8 @@ def test_ending_a_lease_deletes_its_keys_in_one_revision(log):
 
 
 def test_key_detaches_on_set_delete_or_new_lease(log):
-    one, two = log.apply(LeaseGrant(5_000)).lease, log.apply(LeaseGrant(5_000)).lease
+    one = log.apply(LeaseGrant(5_000)).lease
+    two = log.apply(LeaseGrant(5_000)).lease
     log.set("abcd", lease=one)
     log.set("a")
     log.set("c", lease=two)
@@ -110,7 +111,8 @@ def test_new_leader_gives_every_lease_its_full_ttl(log):
 def test_renewals_are_processed_in_batches(log):
     log.apply(*(count := LEASE_READ_BATCH + LEASE_BATCH + 1) * [LeaseGrant(1_000)])
     assert [log.due(now_ms) for now_ms in (0, 1)] == [(None, True), (None, False)]
-    ended, more = [], True
+    ended = []
+    more = True
     while more:
         command, more = log.due(1_001)
         assert len(command.leases) == (LEASE_BATCH if more else 1)

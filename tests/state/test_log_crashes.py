@@ -22,7 +22,8 @@ class Disk:
 
     def __init__(self, dice, cut):
         """At every step, `cut` is called with the disk contents that a power cut could leave."""
-        self._dice, self._cut = dice, cut
+        self._dice = dice
+        self._cut = cut
         self._names = {}  # keyed by file descriptor
         self._seen, self._synced = {}, {}  # the files as the process sees them, and as they are on disk
         self._listed = set()  # files whose directory entries are durable
@@ -35,7 +36,8 @@ class Disk:
         descriptor = os.open(path, flags, mode)
         self._names[descriptor] = path.name
         if flags & os.O_TRUNC:
-            self._seen[path.name], self._writes[path.name] = b"", []
+            self._seen[path.name] = b""
+            self._writes[path.name] = []
         return descriptor
 
     def pwrite(self, descriptor, data, at):
@@ -47,7 +49,8 @@ class Disk:
 
     def fdatasync(self, descriptor):
         name = self._names[descriptor]
-        self._synced[name], self._writes[name] = self._seen[name], []
+        self._synced[name] = self._seen[name]
+        self._writes[name] = []
         self._power_cut()
 
     def sync_directory(self, _):
@@ -97,14 +100,17 @@ class Log(NamedTuple):
 
 
 def writes(dice):
-    last, term, committed = 0, 1, 0
+    last = 0
+    term = 1
+    committed = 0
     for number in range(24):
         first = last + 1
         if dice.random() < 0.25:  # a new leader overwrites entries
             term += 1
             first = dice.randrange(committed, last + 1) + 1
         count = 0 if dice.random() < 0.2 else dice.randrange(1, 6)
-        sizes, indexes = (0, 30, 700, 2_000), range(first, first + count)
+        sizes = (0, 30, 700, 2_000)
+        indexes = range(first, first + count)
         entries = [Entry(term, index, data=dice.randbytes(dice.choice(sizes))) for index in indexes]
         last = first + count - 1 if count else last
         committed = dice.randrange(committed, last + 1)
@@ -120,7 +126,9 @@ def holds(log, expected):
 @pytest.mark.parametrize("seed", [0, *(pytest.param(n, marks=pytest.mark.long) for n in range(1, 5))])
 def test_power_cuts_at_every_write(seed, tmp_path, monkeypatch):
     dice = random.Random(seed)
-    model, acknowledged, images = [Log(HardState(), ())], 0, []
+    model = [Log(HardState(), ())]
+    acknowledged = 0
+    images = []
     disk = Disk(dice, lambda image: images.append((acknowledged, len(model), image)))
     monkeypatch.setattr("aspen.limits.RAFT_LOG_ALLOCATE_BYTES", 8 * SECTOR)
     monkeypatch.setattr("aspen.limits.RAFT_COMPACT_ENTRIES", 12)
@@ -162,7 +170,9 @@ def test_power_cuts_at_every_write(seed, tmp_path, monkeypatch):
 
 
 def test_pages_dropped_by_a_failed_sync_are_rewritten(tmp_path, monkeypatch):
-    log, sync, tries = LogFiles(tmp_path), os.fdatasync, []
+    log = LogFiles(tmp_path)
+    sync = os.fdatasync
+    tries = []
     log.write(HardState(1, 1, 0), [Entry(1, 1)])
 
     def full(descriptor):
@@ -187,7 +197,8 @@ def test_pages_dropped_by_a_failed_sync_are_rewritten(tmp_path, monkeypatch):
 
 def test_a_file_grows_until_there_is_room_for_another(tmp_path, monkeypatch):
     full = Mock(side_effect=OSError(errno.ENOSPC, "no space"))
-    log, entries = LogFiles(tmp_path), tuple(Entry(1, index) for index in (1, 2, 3))
+    log = LogFiles(tmp_path)
+    entries = tuple(Entry(1, index) for index in (1, 2, 3))
     monkeypatch.setattr("aspen.limits.RAFT_COMPACT_ENTRIES", 2)
     log.write(HardState(1, 1, 2), entries[:2])
     with monkeypatch.context() as patch:

@@ -50,7 +50,8 @@ def test_only_dns_visible_changes_advance_the_generation(store):
 
 @pytest.mark.parametrize("count", [DNS_CHANGE_RING_SIZE, DNS_CHANGE_RING_SIZE + 1])
 def test_changed_packets_are_listed_up_to_a_limit(count):
-    member, payload = Member(), packet(1).payload
+    member = Member()
+    payload = packet(1).payload
     keys = {number.to_bytes(32, "big") for number in range(count)}
     member.apply(*(PacketPut(key, payload) for key in keys))
     assert member.machine.take_dns_changes() == (keys if count == DNS_CHANGE_RING_SIZE else None)

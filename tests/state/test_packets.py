@@ -41,7 +41,7 @@ def test_empty_packet_is_a_tombstone_that_blocks_older_ones(state):
 
 def test_deleted_packet_cannot_be_replayed(state):
     state.expect(DELETE, "ABSENT", 0)
-    assert (state.count(), state.told()) == (0, [])
+    assert (state.count(), state.events()) == (0, [])
     state.do(put(5, A))
     state.expect(DELETE, "DELETED", 5, seen=True)
     stored = state.packets.get(KEY)
@@ -80,7 +80,7 @@ def test_replace_requires_the_expected_packet(state):
     state.expect(replace(10, 9, A), "MODIFIED", 9)
     state.expect(replace(9, None, A), "OLDER", 9)
     state.expect(replace(10, None, A), "STORED", 10)
-    assert len(state.told()) == 6
+    assert len(state.events()) == 6
 
 
 def test_commands_are_bounded():
@@ -124,7 +124,7 @@ def test_tombstone_expires_separately_and_outlives_its_timestamp(state):
     state.expect(put(800_000, A), "OLDER", 900_000)
     assert state.do(PacketsExpire(0, 901), 300) == ExpireResult(1, False)
     assert (bool(state.dns_changed), state.count()) == (False, 0)
-    assert state.told()[-1][1] != "EXPIRED"  # no event is emitted
+    assert state.events()[-1][1] != "EXPIRED"  # no event is emitted
 
 
 def test_packets_and_tombstones_have_separate_retention(state):
@@ -144,7 +144,7 @@ async def test_leader_expires_due_packets_in_batches():
         before = state.index
         while await duty.run(state.now_ms, 0):
             pass
-        assert [len(keys) for _, _, *keys in state.told(before + 1)] == expected
+        assert [len(keys) for _, _, *keys in state.events(before + 1)] == expected
         assert state.index == before + len(expected)
     assert state.count() == 0
     for packets_ms, interval_ms in ((100, 100), (10_000, 1_000), (WEEK_MS, 60_000)):
@@ -195,7 +195,8 @@ def test_strict_ttl_serves_each_record_for_its_own_ttl(state):
     [([30], limits.PKARR_CACHE_MIN_MS), ([3_600, 7_200], 3_600_000), ([604_800], limits.PKARR_CACHE_MAX_MS)],
 )
 def test_served_packet_is_refreshed_once_per_ttl(ttls, ttl_ms):
-    state, due_ms = State(), []
+    state = State()
+    due_ms = []
     state.do(put(1, *(f"a{ttl} {ttl} A 192.0.2.1" for ttl in ttls)), WEEK_MS)
     for state.now_ms in range(WEEK_MS, WEEK_MS + 3 * ttl_ms + 2, ttl_ms // 10):
         due_ms += [state.now_ms - WEEK_MS] * state.is_overdue(KEY)
@@ -220,33 +221,36 @@ def test_unserved_packet_is_never_due_and_tracking_is_bounded():
 def test_each_change_emits_exactly_one_event(state):
     state.apply(put(5, A), put(5, A), put(4, A), put(6, A), put(7), put(8, A), DELETE)
     state.apply(put(1, A, by=BOB), put(1, A, by=CAROL), PacketsExpire(ALL, 0))
-    bob, carol, stored = BOB.endpoint_id, CAROL.endpoint_id, "STORED"
+    bob = BOB.endpoint_id
+    carol = CAROL.endpoint_id
+    stored = "STORED"
     alices = {1: stored, 4: stored, 5: "UNPUBLISHED", 6: stored, 7: "DELETED"}
     others = [(8, stored, bob), (9, stored, carol), (10, "EXPIRED", *sorted((bob, carol)))]
-    assert (state.told(), state.told(8)) == ([(*each, KEY) for each in alices.items()] + others, others)
+    assert (state.events(), state.events(8)) == ([(*each, KEY) for each in alices.items()] + others, others)
     assert state.page(4, 2) == ([(4, stored, 6, KEY), (5, "UNPUBLISHED", 7, KEY)], True)
     assert state.page(99, 2) == ([], False)
 
 
 def test_batched_puts_equal_sequential_puts(state):
-    apart, puts = State(), [put(5, A), put(1, A, by=BOB), put(5, A), put(4, A), put(6), put(1, A, by=CAROL)]
+    apart = State()
+    puts = [put(5, A), put(1, A, by=BOB), put(5, A), put(4, A), put(6), put(1, A, by=CAROL)]
     together = tuple((each.public_key, each.payload) for each in puts)
     assert state.do(PacketsPut(together)) == commands.PacketsResult(tuple(map(apart.do, puts)))
     assert all(state.packets.get(key) == apart.packets.get(key) for key, _ in together)
-    assert state.told() == [(1, *each) for _, *each in apart.told()]
+    assert state.events() == [(1, *each) for _, *each in apart.events()]
     state.do(put(9, A))
     changes, more = state.page(1, 2)
     assert (len(changes), more) == (4, True)  # one entry's changes are never split
     assert state.page(2, 2) == ([(2, "STORED", 9, KEY)], False)
     state.do(PacketsPut(together[:1]))  # nothing changes
-    assert len(state.told()) == 5
+    assert len(state.events()) == 5
 
 
 def test_compacted_events_are_reported_as_lost(state, monkeypatch):
     monkeypatch.setattr("aspen.state.packets.events.PKARR_EVENTS", 3)
     for timestamp_us in range(1, 4):
         state.do(put(timestamp_us, A))
-    assert len(state.told(1)) == 3
+    assert len(state.events(1)) == 3
     state.do(put(4, A))
     assert state.page(1, 10) is None
-    assert [index for index, _, _ in state.told(2)] == [2, 3, 4]
+    assert [index for index, _, _ in state.events(2)] == [2, 3, 4]

@@ -126,7 +126,8 @@ def test_memory_and_disk_agree(script, tmp_path_factory):
         log = RaftStorage(store)
         for term, (back, count) in enumerate(script, 1):
             append(log, entries(max(1, log.last_index() + 1 - back), *[term] * count))
-        fresh, end = RaftStorage(store), log.last_index() + 1
+        fresh = RaftStorage(store)
+        end = log.last_index() + 1
         assert fresh.last_index() == end - 1
         assert [log.term(i) for i in range(end)] == [fresh.term(i) for i in range(end)]
         for low in range(1, end):

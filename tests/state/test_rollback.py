@@ -32,9 +32,9 @@ def state():
 @pytest.mark.parametrize("lost", [4, 1_000, NEW - 2])
 def test_watcher_of_lost_revisions_gets_a_resume_point(state, lost):
     for ask in (state.seen, lambda revision: state.get(b"k", revision)):
-        with pytest.raises(KeyValueStoreError.Compacted, match=f"revision {lost} was lost") as told:
+        with pytest.raises(KeyValueStoreError.Compacted, match=f"revision {lost} was lost") as raised:
             ask(lost)
-        assert told.value.revision == NEW - 1
+        assert raised.value.revision == NEW - 1
     assert state.get(b"k", NEW - 1).value == b"3"
 
 

@@ -29,7 +29,9 @@ class Disk:
     """Replaces `os` in `root`, and tracks which file contents have been synced."""
 
     def __init__(self, store_path):
-        self._path, self._names, self.synced = store_path, {}, {}
+        self._path = store_path
+        self._names = {}
+        self.synced = {}
         self.at_sync = lambda: None
 
     def __getattr__(self, name):
@@ -54,7 +56,8 @@ class Disk:
         into = shutil.copytree(self._path, data_dir / "state-1", ignore=shutil.ignore_patterns("lock.mdb"))
         (data_dir / "current").write_text("state-1\n")
         for name in sorted({"data.mdb", "root"} & set(os.listdir(into))):
-            before, now = self.synced.get(name, b""), (into / name).read_bytes()
+            before = self.synced.get(name, b"")
+            now = (into / name).read_bytes()
             pages = [
                 (now if dice.random() < newer else before)[at : at + PAGE].ljust(PAGE, b"\0")
                 for at in range(0, max(len(before), len(now)), PAGE)
@@ -78,8 +81,12 @@ def change(store, dice, pairs):
 
 @pytest.mark.parametrize("seed", [0, *(pytest.param(n, marks=pytest.mark.long) for n in range(1, 6))])
 def test_power_cuts_at_any_time(seed, tmp_path, monkeypatch):
-    dice, disk = random.Random(seed), Disk(tmp_path / "node" / "state-1")
-    pairs, history, synced, cuts = {}, [{}], 0, []
+    dice = random.Random(seed)
+    disk = Disk(tmp_path / "node" / "state-1")
+    pairs = {}
+    history = [{}]
+    synced = 0
+    cuts = []
 
     def cut():
         cuts.append((disk.image(tmp_path / str(len(cuts)), dice), history[synced:]))
@@ -108,7 +115,9 @@ def test_power_cuts_at_any_time(seed, tmp_path, monkeypatch):
 
 
 def test_power_cuts_while_the_log_is_moved_from_lmdb(tmp_path, monkeypatch):
-    dice, pairs, images = random.Random(1), {}, []
+    dice = random.Random(1)
+    pairs = {}
+    images = []
     with opened(tmp_path / "node") as store:
         RaftStorage(store).write(HardState(3, 1, 0), [Entry(3, 1, data=b"written")])
         for _ in range(20):
@@ -182,8 +191,10 @@ def test_failed_sync_stops_all_writes(tmp_path, monkeypatch):
 
 
 def test_sync_thread_exits_if_the_store_closes(tmp_path, monkeypatch):
-    syncing, closing = threading.Semaphore(0), threading.Semaphore(0)
-    clear, join = threading.Event.clear, threading.Thread.join
+    syncing = threading.Semaphore(0)
+    closing = threading.Semaphore(0)
+    clear = threading.Event.clear
+    join = threading.Thread.join
 
     def clear_after_close(event):
         syncing.release()

@@ -17,7 +17,8 @@ from tests.support.state.zone_world import SOA, ZONE, World, a, add, basics, n, 
 
 APEX = n(ZONE)
 PRIMARY = "192.0.2.1#transfer.example"
-WWW, NEW = a("www.example.com.", "192.0.2.1"), a("new.example.com.", "192.0.2.2")
+WWW = a("www.example.com.", "192.0.2.1")
+NEW = a("new.example.com.", "192.0.2.2")
 
 
 @pytest.fixture
@@ -58,7 +59,8 @@ def test_secondary_keeps_the_primarys_serial(world):
 
 def test_diff_is_applied_exactly_or_not_at_all(world):
     follow(world, WWW)
-    removed, added = (soa(ZONE, 7), WWW), (soa(ZONE, 9), NEW)
+    removed = (soa(ZONE, 7), WWW)
+    added = (soa(ZONE, 9), NEW)
     assert refresh(world, 6, removed=removed, added=added).status is ZoneStatus.CONFLICT
     wrong = refresh(world, 7, removed=(soa(ZONE, 7), NEW), added=added)
     assert (wrong.status, wrong.rule) == (ZoneStatus.REFUSED, "not-exact")
@@ -149,7 +151,8 @@ def test_a_zone_is_signed_once_its_chain_is_complete(world):
     zone = StagedZone(staged(world, *basics(ZONE, serial + 1)), staged(world, dnskey, nsec))
     refresh(world, serial, content=zone)
     serial += 1
-    removed, added = (soa(ZONE, serial), dnskey), (soa(ZONE, serial + 1),)
+    removed = (soa(ZONE, serial), dnskey)
+    added = (soa(ZONE, serial + 1),)
     unsigned = refresh(world, serial, removed=removed, added=added)
     assert (unsigned.status, unsigned.rule) == (ZoneStatus.REFUSED, "signed"), "a full transfer is needed"
     assert world.zone(ZONE).serial == serial

@@ -146,10 +146,10 @@ def test_status_page_is_shared_until_a_restart_replaces_it(tmp_path):
             assert (new.generation, new.worker(0).get(0)) == (0, 0)
 
 
-@pytest.mark.parametrize(("size", "said"), [(2**20, "not a status page"), (5, "too short")])
-def test_invalid_status_page_is_rejected(tmp_path, size, said):
+@pytest.mark.parametrize(("size", "message"), [(2**20, "not a status page"), (5, "too short")])
+def test_invalid_status_page_is_rejected(tmp_path, size, message):
     (tmp_path / "page").write_bytes(bytes(size))
-    with pytest.raises(StorageError, match=said):
+    with pytest.raises(StorageError, match=message):
         StatusPage.open(tmp_path / "page")
 
 

@@ -28,7 +28,9 @@ from tests.support.state.zone_world import (
 )
 
 ONE, TWO, THREE = (bytes((192, 0, 2, i)) for i in (1, 2, 3))
-APEX, D, K = n(ZONE), f"d.{ZONE}", c.PrerequisiteKind
+APEX = n(ZONE)
+D = f"d.{ZONE}"
+K = c.PrerequisiteKind
 RECORDS = (a(WWW, "192.0.2.1", 30), a(WWW, "192.0.2.2", 30), txt(f"a.b.{ZONE}", "x"))
 
 
@@ -128,7 +130,8 @@ def test_command_is_validated_by_its_net_effect(world):
 
 # --- rules ----------------------------------------------------------------------------------------
 
-SRV_HEAD, MX_HEAD = bytes(6), bytes(2)
+SRV_HEAD = bytes(6)
+MX_HEAD = bytes(2)
 BROKEN = [
     ("cname-alone", [named(WWW, CNAME, ZONE)]),
     ("cname-at-apex", [named(ZONE, CNAME, WWW)]),
@@ -240,7 +243,8 @@ def test_mixed_ttls_in_an_rrset_become_the_lowest(world):
 
 
 def test_import_accepts_chunks_of_both_feature_levels(world):
-    one, other = a(WWW, "192.0.2.1", 61), a(WWW, "192.0.2.2", 60)
+    one = a(WWW, "192.0.2.1", 61)
+    other = a(WWW, "192.0.2.2", 60)
     (refused,) = World().stage(STAGE, ZONE, [[*basics(ZONE), other, one]])
     assert (refused.rule, refused.at) == ("rrset-ttl", 4)
     (first,) = world.stage(STAGE, ZONE, [basics(ZONE)])
@@ -253,17 +257,16 @@ def test_import_accepts_chunks_of_both_feature_levels(world):
 
 # --- fallback commands at feature level 1 ---------------------------------------------------------
 
-OWNERS, TTLS = (
-    st.sampled_from([ZONE, WWW, NEW]),
-    st.sampled_from([UNSPECIFIED_TTL, UNSPECIFIED_TTL, 60, 604_800]),
-)
+OWNERS = st.sampled_from([ZONE, WWW, NEW])
+TTLS = st.sampled_from([UNSPECIFIED_TTL, UNSPECIFIED_TTL, 60, 604_800])
 ADDITIONS = st.builds(txt, OWNERS, st.sampled_from("ab"), TTLS).map(add)
 DELETIONS = st.builds(delete, OWNERS, st.just(TXT)) | st.sampled_from([WWW, NEW]).map(delete)
 
 
 @given(st.lists(ADDITIONS | DELETIONS, min_size=1, max_size=8))
 def test_fallback_is_equivalent_to_the_edit(steps):
-    newer, older = World(), World()
+    newer = World()
+    older = World()
     for world in (newer, older):
         world.create(ZONE, txt(WWW, "a", 90), txt(WWW, "b", 90), settings=ZoneSettings(default_ttl_s=77))
     assert edit(newer, *steps) == older.edit_at_level_1(*steps)
@@ -279,7 +282,8 @@ def test_no_fallback_for_a_ttl_that_level_1_cannot_express(world):
 @given(st.lists(st.tuples(st.sampled_from([WWW, NEW]), st.sampled_from([1, 60, 300])), max_size=9))
 def test_fallback_chunk_is_staged_like_a_level_2_chunk(given):
     records = [*basics(ZONE), *(a(owner, f"192.0.2.{i}", ttl) for i, (owner, ttl) in enumerate(given))]
-    newer, older = World(), World()
+    newer = World()
+    older = World()
     assert chunk(newer, 0, *records).other_ttls == older.import_at_level_1(*records)
     newer.do(c.ZoneActivate(STAGE, 1))
     assert newer.records(ZONE) == older.records(ZONE)

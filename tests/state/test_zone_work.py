@@ -28,7 +28,8 @@ from tests.support.state.zone_world import (
     txt,
 )
 
-MANY, CHANGES = 3_000, 60
+MANY = 3_000
+CHANGES = 60
 
 
 def addresses(first: int, count: int) -> list[Any]:
@@ -78,7 +79,9 @@ MAIL = st.builds(mail, st.integers(0, 30), st.booleans())
 
 @given(st.lists(MAIL, min_size=1, max_size=12), st.lists(MAIL), st.lists(st.tuples(st.booleans(), MAIL)))
 def test_rrset_order_and_letter_case(first, more, steps):
-    world, ttl, more = World(), 60 if more else 300, tuple(record._replace(ttl=60) for record in more)
+    world = World()
+    ttl = 60 if more else 300
+    more = tuple(record._replace(ttl=60) for record in more)
     for sequence, records in enumerate(((*basics(ZONE), *first), more)):
         world.do(c.ZoneChunk(STAGE, n(ZONE), sequence, records))
     world.do(c.ZoneActivate(STAGE, 2))
@@ -88,14 +91,16 @@ def test_rrset_order_and_letter_case(first, more, steps):
     for adds, record in steps:
         model.pop(record.rdata.lower(), None)
         if adds:
-            model[record.rdata.lower()], ttl = record.rdata, len(changes)
+            model[record.rdata.lower()] = record.rdata
+            ttl = len(changes)
         changes.append(add(record._replace(ttl=ttl)) if adds else remove(record))
     world.do(c.ZoneEdit(n(ZONE), tuple(changes)))
     assert world.node(WWW) == ({MX: (ttl, tuple(model[key] for key in sorted(model)))} if model else None)
 
 
 def test_oversized_diff_is_rejected_on_admission(world):
-    zone_id, many = world.zone(ZONE).zone_id, tuple(addresses(0, ZONE_DIFF_COMMAND_RECORDS // 10)) * 10
+    zone_id = world.zone(ZONE).zone_id
+    many = tuple(addresses(0, ZONE_DIFF_COMMAND_RECORDS // 10)) * 10
     refresh = c.ZoneRefresh(n(ZONE), zone_id, 1, 0, removed=many[:-1], added=many[:1])
     for command in (refresh, c.ZoneSignedDiff(n(ZONE), zone_id, 1, many[:1], many[:-1])):
         world.admit(command)

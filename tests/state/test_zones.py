@@ -33,7 +33,8 @@ from tests.support.state.zone_world import (
     txt,
 )
 
-APEX, OTHER = n(ZONE), "example.org."
+APEX = n(ZONE)
+OTHER = "example.org."
 
 
 @pytest.fixture(params=["lmdb", "memory"])
@@ -93,7 +94,8 @@ def test_a_disabled_zone_is_not_found_but_can_be_configured(world):
 @pytest.mark.parametrize("world", ["lmdb"], indirect=True)
 def test_readers_see_one_snapshot_until_they_release_it(world):
     world.create(ZONE, a(WWW))
-    before, moment = world.zone(ZONE), world.moment()
+    before = world.zone(ZONE)
+    moment = world.moment()
     assert moment.has(APEX)
     world.bring_in(ZONE, *basics(ZONE), a(NEW))
     world.create(OTHER)
@@ -118,7 +120,8 @@ def test_zone_edition_changes_only_with_the_zone(world):
         before = world.zone(ZONE).edition
         change()
         assert world.zone(ZONE).edition != before
-    before, settings = world.zone(ZONE).edition, world.zone(ZONE).settings
+    before = world.zone(ZONE).edition
+    settings = world.zone(ZONE).settings
     world.create(WWW)
     world.update(WWW, add(a(WWW)))
     assert world.zone(ZONE).edition == before
@@ -143,8 +146,10 @@ def test_invalid_names_are_rejected(world):
 def test_import_is_atomic_and_counts_each_chunk_once(world):
     world.create(ZONE, a(WWW), serial=10)
     before = world.records(ZONE)
-    first, second = tuple(basics(ZONE, 5)), tuple(a(f"h{i}.{ZONE}") for i in range(50))
-    done, no_stage = ZoneStatus.DONE, ZoneStatus.NO_STAGE
+    first = tuple(basics(ZONE, 5))
+    second = tuple(a(f"h{i}.{ZONE}") for i in range(50))
+    done = ZoneStatus.DONE
+    no_stage = ZoneStatus.NO_STAGE
     for command, status, staged in (
         (c.ZoneStage(STAGE, APEX, 1, second), no_stage, 0),
         (c.ZoneStage(STAGE, APEX, 0, first), done, 3),
@@ -219,14 +224,16 @@ def test_serial_advances_only_on_changes_per_rfc_1982(world):
 
 
 def test_diffs_lead_from_any_retained_serial_to_the_current(world):
-    old, new = a(WWW, "192.0.2.1"), a(WWW, "192.0.2.2")
+    old = a(WWW, "192.0.2.1")
+    new = a(WWW, "192.0.2.2")
     world.create(ZONE, old)
     world.bring_in(ZONE, *basics(ZONE), new)
     (step,) = world.zone(ZONE).differences(1)
     assert (list(step.removed), list(step.added)) == ([soa(ZONE, 1), old], [soa(ZONE, 2), new])
     texts = [txt(NEW, str(i % 2), 60 + i) for i in range(ZONE_CHANGES + 1)]
     world.apply(*(c.ZoneUpdate(APEX, (), (add(text),)) for text in texts))
-    zone, last = world.zone(ZONE), ZONE_CHANGES + 3
+    zone = world.zone(ZONE)
+    last = ZONE_CHANGES + 3
     steps = list(zone.differences(3))
     assert [(step.from_serial, step.to_serial) for step in steps] == [(i, i + 1) for i in range(3, last)]
     assert [record.rrtype for record in steps[1].removed] == [SOA, TXT, TXT], "a new TTL changes every record"
@@ -249,7 +256,9 @@ def test_zones_are_listed_in_order_and_below_a_name(world):
 
 
 def test_incremental_index_equals_a_rebuilt_index(world):
-    rng, follows, apexes = random.Random(5), World(world.store).zones, [f"z{i}.example." for i in range(6)]
+    rng = random.Random(5)
+    follows = World(world.store).zones
+    apexes = [f"z{i}.example." for i in range(6)]
 
     def seen(zones) -> object:
         found = [zones.find(n(f"www.{apex}")) for apex in apexes]
@@ -333,7 +342,9 @@ def digest(store: Store) -> object:
 def test_members_agree_and_every_zone_keeps_the_rules(tmp_path_factory, commands):
     """After any commands, both stores are identical, counters are accurate, and diffs link the versions."""
     with opened(tmp_path_factory.mktemp("zones")) as store:
-        one, other, before = World(store), World(), None
+        one = World(store)
+        other = World()
+        before = None
         assert one.create(ZONE) == other.create(ZONE)
         for command in (c.ZoneCollect(), *commands):
             assert one.do(command) == other.do(command)
@@ -347,7 +358,8 @@ def canonical(name: bytes) -> dns.name.Name:
 
 def checked(world: World, before: tuple | None) -> tuple:
     """Check the zone, and return its ID, serial and records to pass as `before` next time."""
-    zone, records = world.zone(ZONE), world.records(ZONE)
+    zone = world.zone(ZONE)
+    records = world.records(ZONE)
     nodes = dict(zone.walk())
     assert [owner for owner, _ in zone.walk()] == sorted({APEX, *nodes}, key=canonical)
     (soa_data,) = nodes[APEX][SOA].rdatas
@@ -370,7 +382,8 @@ def checked(world: World, before: tuple | None) -> tuple:
 @given(st.lists(st.binary(min_size=1, max_size=63), min_size=1, max_size=8))
 @example([bytes(63), bytes(63), bytes(63), bytes(61)]).via("the longest name of the worst octets")
 def test_name_keys_keep_canonical_order_fit_and_round_trip(labels):
-    labels, world = [b"\0", *map(bytes.lower, labels)], World()
+    labels = [b"\0", *map(bytes.lower, labels)]
+    world = World()
     counted = [bytes((len(label),)) + label for label in labels]
     names = [b"".join(counted[at:]) + b"\0" for at in range(len(labels))]
     names = [b"\0", *(name for name in reversed(names) if len(name) <= 255)]

@@ -8,12 +8,14 @@ from aspen.node.zones import check_signatures
 from aspen.raft.core.messages import ConfState
 from aspen.state.zones.tables import Presigned
 
-NOW_S, DAY_S = 1_800_000_000, 86_400
+NOW_S = 1_800_000_000
+DAY_S = 86_400
 
 
 def verdict(name: str, **facts) -> str:
     """Return the check's `status: reason`. Anything that the facts omit is healthy."""
-    fact, pulses = facts.get, WorkerHeartbeats()
+    fact = facts.get
+    pulses = WorkerHeartbeats()
     for look in fact("pulses", ()):
         pulses.observe(*look)
     shell = Part(failure=fact("failure"), writer=Part(alive=fact("alive", True), busy_ms=fact("busy_ms", 0)))

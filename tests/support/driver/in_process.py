@@ -78,7 +78,8 @@ class Network:
         async def open_stream(node_id: int) -> Pipe:
             if node_id in self.cut or node_id not in self.members:
                 raise ConnectionError("no way there")
-            near, far = Pipe(), Pipe()
+            near = Pipe()
+            far = Pipe()
             near.other, far.other = far, near
             if self.stream_breaks_after:
                 far.breaks_after = self.stream_breaks_after.pop(0)
@@ -91,7 +92,8 @@ class Network:
     def send(self, messages: Sequence[Message]) -> None:
         loop = asyncio.get_running_loop()
         for message in messages:
-            sender, receiver = self.members.get(message.sender), self.members.get(message.to)
+            sender = self.members.get(message.sender)
+            receiver = self.members.get(message.to)
             if message.type is MessageType.TRANSFER_LEADER:  # the sender field names the transfer target
                 sender = receiver
             if sender is None or receiver is None or {message.sender, message.to} & self.cut:
@@ -106,7 +108,8 @@ class Network:
 
     @staticmethod
     def _admits(member: Member, peer: Member) -> bool:
-        own, other = member.consensus, peer.consensus
+        own = member.consensus
+        other = peer.consensus
         reason = own.admit(peer.node_id, other.endpoint_id, other.cluster_id)
         if reason is not None:
             other.refused_by(own.endpoint_id, reason)
@@ -135,7 +138,9 @@ class Member:
         self.progress = asyncio.Event()
         self.replaced = 0
         self.store = store = Store.open(data_dir, map_bytes=64 * 1024**2)
-        self.kv, self.packets, self.settings = LmdbKv(store), LmdbPackets(store), LmdbSettings(store)
+        self.kv = LmdbKv(store)
+        self.packets = LmdbPackets(store)
+        self.settings = LmdbSettings(store)
         hashes = Hashes(store)
         self.consensus = Consensus(
             node_id=node_id,
@@ -152,7 +157,8 @@ class Member:
         self.control, self.driver = self.consensus.control, self.consensus.driver
         self.proposer = ClusterProposer(self.consensus)
         check = ClusterCheck(hashes, self.proposer, self._reaches)
-        self.compare_states, self._stop_reports = check.check, start_task(check.keep_reporting(), "reports")
+        self.compare_states = check.check
+        self._stop_reports = start_task(check.keep_reporting(), "reports")
         network.members[node_id] = self
 
     def _failed(self, error: Exception) -> None:
@@ -180,8 +186,8 @@ class Member:
 
     async def announce(self, level: int, dashboard: bytes = b"", **process: str) -> None:
         """Announce this member once with the given feature level. A leader also acts on the announcements."""
-        told = {DASHBOARD_SETTING: dashboard, PROCESS_SETTING: msgspec.json.encode(process)}
-        await ClusterLevel(self.proposer, level, process and told).update()
+        announced = {DASHBOARD_SETTING: dashboard, PROCESS_SETTING: msgspec.json.encode(process)}
+        await ClusterLevel(self.proposer, level, process and announced).update()
 
     def knows_of(self, node_id: int) -> tuple[str, str]:
         """Return the name and version that this member has recorded for another."""
@@ -189,7 +195,7 @@ class Member:
         return process.name, process.version
 
     @asynccontextmanager
-    async def with_duty(self, run: Callable[[int, int], Awaitable[bool]], now_ms=CLOCK.monotonic_ms):
+    async def with_leader_task(self, run: Callable[[int, int], Awaitable[bool]], now_ms=CLOCK.monotonic_ms):
         """Add a periodic leader task that is due every millisecond."""
         keeper = LeaderTaskRunner(self.consensus.leading_term, Clock(now_ms, CLOCK.wall_ms))
         keeper.start([SimpleNamespace(name="sweep", interval_ms=1, run=run)])

@@ -10,18 +10,18 @@ from aspen.state.kv.reader import LmdbKv
 from tests.support.state.stores import opened
 
 
-def _told(data_dir, *command: str) -> dict:
+def _run_command(data_dir, *command: str) -> dict:
     """Return the command's result, or its `error` and `reason`."""
     done = CliRunner().invoke(app, [*command, "--data-dir", str(data_dir), "--json"], catch_exceptions=False)
     return json.loads(done.output.splitlines()[-1] if '"reason"' in done.output else done.stdout)
 
 
 def compact(data_dir) -> dict:
-    return _told(data_dir, "node", "compact")
+    return _run_command(data_dir, "node", "compact")
 
 
 def recover(data_dir) -> dict:
-    return _told(data_dir, "cluster", "recover", "--accept-loss")
+    return _run_command(data_dir, "cluster", "recover", "--accept-loss")
 
 
 def keys_at_start(data_dir) -> list[int]:

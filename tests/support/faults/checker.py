@@ -10,7 +10,7 @@ from pathlib import Path
 
 from tests.support.e2e.cluster import Cluster, NodeProcess
 from tests.support.faults.nemesis import NoSync
-from tests.support.faults.workload import PublishedKey, Told
+from tests.support.faults.workload import Acknowledged, PublishedKey
 from tests.support.sim.history import Kind, Operation
 from tests.support.sim.linearizability import check_key
 
@@ -30,14 +30,15 @@ def linearizable(operations: Sequence[Operation]) -> str | None:
     return None
 
 
-def revisions_in_order(told: Sequence[Told]) -> str | None:
+def revisions_in_order(responses: Sequence[Acknowledged]) -> str | None:
     """Return None if revisions follow real-time order across all keys.
 
     An operation that starts after another has ended must see a later revision. This is stronger than per-key
     linearizability, because it treats all keys as one store.
     """
-    ends, newest = sorted(told, key=lambda entry: entry.ended_s, reverse=True), None
-    for entry in sorted(told, key=lambda entry: entry.called_s):
+    ends = sorted(responses, key=lambda entry: entry.ended_s, reverse=True)
+    newest = None
+    for entry in sorted(responses, key=lambda entry: entry.called_s):
         while ends and ends[-1].ended_s <= entry.called_s:
             newest = max(newest or ends[-1], ends.pop(), key=lambda ended: ended.revision)
         writes = entry.operation.kind is Kind.WRITE and entry.changed > 0
@@ -46,10 +47,10 @@ def revisions_in_order(told: Sequence[Told]) -> str | None:
     return None
 
 
-def silent_without_sync(told: Sequence[Told], periods: Sequence[NoSync]) -> str | None:
+def no_ack_without_sync(responses: Sequence[Acknowledged], periods: Sequence[NoSync]) -> str | None:
     """Return None if no node acknowledged a write that it received while its syncs were failing."""
     for node_id, began_s, ended_s in periods:
-        for entry in told:
+        for entry in responses:
             within = entry.node_id == node_id and began_s < entry.called_s and entry.ended_s < ended_s
             if within and entry.operation.kind is Kind.WRITE:
                 return f"node {node_id} acknowledged {entry.operation} although its syncs failed"

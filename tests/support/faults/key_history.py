@@ -23,7 +23,8 @@ class KeyHistory:
     """The clients and the watcher. Use on one event loop."""
 
     def __init__(self, nodes: Iterable[NodeProcess], seed: int, clients: int, **options: str | float) -> None:
-        self._addrs, self._clients = [node.addr for node in nodes], clients
+        self._addrs = [node.addr for node in nodes]
+        self._clients = clients
         self._history = HistoryOfKeys(self._addrs, seed, token=TOKEN, **options)
         self._until = asyncio.Event()
         self.told = self._history.told
@@ -47,10 +48,10 @@ class KeyHistory:
         return (await self._cluster.kv_scan(count_only=True, limit=None)).revision
 
     async def _watch(self, client: Client | NodeClient, found: list[Changes], end: int = 2**63) -> None:
-        async for told in client.kv_watch(start=self._first + 1):
-            if told.changes:
-                found.append(told)
-            if told.revision >= end:
+        async for batch in client.kv_watch(start=self._first + 1):
+            if batch.changes:
+                found.append(batch)
+            if batch.revision >= end:
                 return
 
     async def stop(self) -> None:
@@ -60,7 +61,8 @@ class KeyHistory:
 
     async def verdicts(self) -> Verdicts:
         """Check what the clients and watchers received. Call this once the nodes have converged."""
-        end, stories = await self._revision(), {addr: [] for addr in self._addrs}
+        end = await self._revision()
+        stories = {addr: [] for addr in self._addrs}
         if end == self._first:
             return {"writes got through": "no key was ever written"}
         try:

@@ -75,14 +75,20 @@ class Names:
         label = f"name-{next(self._numbers)}"
         if kind == KEYS:
             domain = f"{label}.kv.{ORIGINS[0]}."
-            method, path, body = "PUT", f"/v1/kv/{KV_PREFIX}{label}", label.encode()
+            method = "PUT"
+            path = f"/v1/kv/{KV_PREFIX}{label}"
+            body = label.encode()
         elif kind == PACKETS:
             packet = sign(label)
             domain = packet.name()
-            method, path, body = "PUT", packet.path, packet.payload
+            method = "PUT"
+            path = packet.path
+            body = packet.payload
         else:
             domain = f"{label}.{ZONE}"
-            method, path, body = "POST", RECORDS_PATH, change_adding(label)
+            method = "POST"
+            path = RECORDS_PATH
+            body = change_adding(label)
         process = (node, node.starts)
         sent_s = time.monotonic()
         answer = await connections.request(node, method, path, body)

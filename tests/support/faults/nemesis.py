@@ -121,7 +121,10 @@ class Nemesis:
 
     def __init__(self, bed: Testbed, rng: random.Random, faults: Sequence[str], seconds: float) -> None:
         """`seconds` is how long it will run."""
-        self._bed, self._nodes, self._rng, self._faults = bed, list(bed), rng, faults
+        self._bed = bed
+        self._nodes = list(bed)
+        self._rng = rng
+        self._faults = faults
         self._episodes = plan_episodes(random.Random(rng.random()), faults)
         self._seconds = seconds
         self._time_scale = min(1.0, seconds / FIRST_ROUND_S)
@@ -225,7 +228,8 @@ class Nemesis:
 
     async def transfer(self) -> str:
         """Transfer leadership, which disrupts the cluster much like a fault."""
-        asked, wanted = await self._victim(), self._rng.choice(self._nodes)
+        asked = await self._victim()
+        wanted = self._rng.choice(self._nodes)
         body = json.dumps({"node_id": wanted.node_id, "timeout_ms": 1_000}).encode()
         try:
             transfer = "/v1/cluster/transfer-leader"
@@ -270,7 +274,8 @@ class Nemesis:
         self._bed.switch.set({})
 
     async def partition(self) -> str:
-        name, first = self._rng.choice(list(PARTITIONS)), (await self._victim()).node_id
+        name = self._rng.choice(list(PARTITIONS))
+        first = (await self._victim()).node_id
         rest = [node.node_id for node in self._nodes if node.node_id != first]
         ids = [first, *self._rng.sample(rest, len(rest))]
         links = [link for link in permutations(ids, 2) if PARTITIONS[name](*map(ids.index, link), len(ids))]
@@ -284,7 +289,8 @@ class Nemesis:
         return f"{where}: {delay_ms} ms and up to {jitter_ms} ms more"
 
     async def loss(self) -> str:
-        loss, duplicate = self._rng.choice([0.02, 0.1, 0.3, 0.6]), self._rng.choice([0.0, 0.2])
+        loss = self._rng.choice([0.02, 0.1, 0.3, 0.6])
+        duplicate = self._rng.choice([0.0, 0.2])
         where = await self._somewhere(Conditions(loss=loss, duplicate=duplicate))
         return f"{where}: {loss:.0%} lost, {duplicate:.0%} twice"
 

@@ -11,7 +11,9 @@ from tests.support.faults.switch import Conditions
 from tests.support.faults.testbed import FailingSyncs, FaultyNode, Testbed
 
 FILLER = b"x" * 50_000
-TTL_S, LATE_S, STEP_S = 2.0, 5.0, 3_600.0
+TTL_S = 2.0
+LATE_S = 5.0
+STEP_S = 3_600.0
 
 
 def _write(node: FaultyNode, key: str, value: bytes) -> tuple[int, str]:
@@ -22,7 +24,8 @@ def _write(node: FaultyNode, key: str, value: bytes) -> tuple[int, str]:
 
 def full_disk(bed: Testbed) -> None:
     """A leader with a full disk hands over, reports why, serves reads, and recovers when space is freed."""
-    full, others = bed.leader(), bed.followers()
+    full = bed.leader()
+    others = bed.followers()
     known = sign("known=before")
     assert full.put(known).status == 204
     assert _write(full, "before", b"v") == (200, "")
@@ -63,7 +66,9 @@ def full_disk(bed: Testbed) -> None:
 
 
 def _halts(bed: Testbed, failing: FailingSyncs) -> None:
-    victim, other, key = bed.leader(), bed.followers()[0], f"sync-{failing.name.lower()}"
+    victim = bed.leader()
+    other = bed.followers()[0]
+    key = f"sync-{failing.name.lower()}"
     assert _write(victim, key, b"before") == (200, "")
     victim.fail_syncs(failing)
 
@@ -90,8 +95,10 @@ def failing_fsync(bed: Testbed) -> None:
 
 def one_way_link(bed: Testbed) -> None:
     """A follower that can send to every node but can't hear the leader doesn't depose it."""
-    leader, deaf = bed.leader(), bed.followers()[0]
-    term, until = leader.says("term"), time.monotonic() + 3.0
+    leader = bed.leader()
+    deaf = bed.followers()[0]
+    term = leader.says("term")
+    until = time.monotonic() + 3.0
     bed.switch.set({(leader.node_id, deaf.node_id): Conditions(cut=True)})
     while time.monotonic() < until:
         value = b"%d" % time.monotonic_ns()
@@ -107,7 +114,8 @@ class Leased:
     """A key attached to its own lease."""
 
     def __init__(self, node: FaultyNode, key: str) -> None:
-        self._node, self._key = node, key
+        self._node = node
+        self._key = key
         self._lease = self._ask("/v1/leases", json.dumps({"ttl_ms": int(TTL_S * 1_000)}).encode())["lease"]
         assert _write(node, f"{key}?lease={self._lease}", b"held") == (200, "")
 

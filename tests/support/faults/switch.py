@@ -36,7 +36,8 @@ class Switch:
 
     def __init__(self, tuns: Mapping[int, int], seed: int) -> None:
         """`tuns` maps the last octet of each link's address to its file descriptor."""
-        command, pipe = [sys.executable, __file__, json.dumps([seed, list(tuns.items())])], subprocess.PIPE
+        command = [sys.executable, __file__, json.dumps([seed, list(tuns.items())])]
+        pipe = subprocess.PIPE
         self._process = subprocess.Popen(command, stdin=pipe, stdout=pipe, pass_fds=list(tuns.values()))
         self.impaired: frozenset[tuple[int, int]] = frozenset()
         """The directed links that have conditions now."""
@@ -56,7 +57,8 @@ class _Carrier:
     """The packet forwarding loop inside the switch process."""
 
     def __init__(self, seed: int, tuns: list[tuple[int, int]]) -> None:
-        self._tuns, self._rng = dict(tuns), random.Random(seed)
+        self._tuns = dict(tuns)
+        self._rng = random.Random(seed)
         self._rules: dict[tuple[int, int], Conditions] = {}
         self._counts: Counter[str] = Counter()
 
@@ -69,7 +71,9 @@ class _Carrier:
         print(json.dumps(self._counts))
 
     def _carry(self, source: int) -> None:
-        packet, rng, counts = os.read(self._tuns[source], PACKET_BYTES), self._rng, self._counts
+        packet = os.read(self._tuns[source], PACKET_BYTES)
+        rng = self._rng
+        counts = self._counts
         if packet[0] >> 4 != 4 or packet[19] not in self._tuns:  # drop IPv6 housekeeping traffic
             return
         rule = self._rules.get((source, packet[19]), Conditions())

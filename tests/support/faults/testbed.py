@@ -46,7 +46,9 @@ class FaultyNode(NodeProcess):
 
     def __init__(self, node_id: int, data_dir: Path, network: Network | None, disk: SmallDisk | None) -> None:
         super().__init__(node_id, data_dir, host=network.address if network else HOST)
-        self.network, self.disk, self.stopped = network, disk, False
+        self.network = network
+        self.disk = disk
+        self.stopped = False
         self.may_end = False
         """Whether it was killed, or something was done to it that must halt it."""
         self.wire = node_id
@@ -168,8 +170,8 @@ class Testbed(Cluster):
 
     def leading(self) -> FaultyNode | None:
         """Return the node that claims to be the leader in the highest term."""
-        said = [(node.status(), node) for node in self.living if not node.stopped]
-        leaders = {status["term"]: node for status, node in said if status and status["role"] == "leader"}
+        statuses = [(node.status(), node) for node in self.living if not node.stopped]
+        leaders = {status["term"]: node for status, node in statuses if status and status["role"] == "leader"}
         return leaders[max(leaders)] if leaders else None
 
     def start_joiner(self, *, votes: bool) -> JoiningNode:

@@ -21,9 +21,12 @@ from tests.support.e2e.cluster import NodeProcess
 from tests.support.faults.testbed import TOKEN
 from tests.support.sim.history import History, Kind, Operation, Outcome, ReadMode
 
-CONNECT_S, OPERATION_S = 1.0, 2.5
+CONNECT_S = 1.0
+OPERATION_S = 2.5
 PAUSE_S = 0.02  # after a refusal
-KEYS_AT_A_TIME, OPERATIONS_PER_KEY, OTHER_KEYS = 3, 200, 50
+KEYS_AT_A_TIME = 3
+OPERATIONS_PER_KEY = 200
+OTHER_KEYS = 50
 KEYS_PER_PUBLISHER = 1_000  # Without a bound, snapshots would take ever longer in a long run.
 NOTHING_DONE = frozenset({"not_sent", "no_leader", "not_leader", "overloaded", "no_room"})
 HEAD = f"Authorization: Bearer {TOKEN}\r\nAccept: application/octet-stream, */*\r\n"
@@ -68,7 +71,7 @@ class Connections:
             writer.transport.abort()
 
 
-class Told(NamedTuple):
+class Acknowledged(NamedTuple):
     """A successful response, with the revision of the write or of the state that was read."""
 
     operation: Operation
@@ -90,7 +93,8 @@ class PublishedKey:
     async def put(self, packet: Published, connections: Connections, node: NodeProcess) -> Answer:
         answer = await connections.request(node, "PUT", packet.path, packet.payload)
         if answer.status == 204:
-            self.acknowledged, self.open = packet, []
+            self.acknowledged = packet
+            self.open = []
         elif answer.json["error"] not in NOTHING_DONE:
             self.open.append(packet)
         return answer
@@ -103,9 +107,12 @@ class Workload:
         self, nodes: list[NodeProcess], seed: float, reads: str = "consistent", pause_s: float = 0.0
     ):
         """`reads` is the consistency level of most reads. A few use leader reads instead."""
-        self._nodes, self._rng, self._reads, self._pause_s = nodes, random.Random(seed), reads, pause_s
+        self._nodes = nodes
+        self._rng = random.Random(seed)
+        self._reads = reads
+        self._pause_s = pause_s
         self.history = History()
-        self.told: list[Told] = []
+        self.told: list[Acknowledged] = []
         self.packets: dict[str, PublishedKey] = defaultdict(PublishedKey)
         self.outcomes: Counter[str] = Counter()
         self._uses: Counter[int] = Counter()
@@ -135,11 +142,14 @@ class Workload:
     async def _client(self, client: int) -> None:
         with closing(Connections()) as connections:
             while not self._stopping:
-                node, draw, act = self._rng.choice(self._nodes), self._rng.random(), self._operate
+                node = self._rng.choice(self._nodes)
+                draw = self._rng.random()
+                act = self._operate
                 if draw < 0.45:
                     operation = Operation(client, Kind.WRITE, self._some_key(), value=next(self._values))
                 elif draw < 0.5:
-                    operation, act = Operation(client, Kind.WRITE, -1), self._change_others
+                    operation = Operation(client, Kind.WRITE, -1)
+                    act = self._change_others
                 elif draw < 0.9 or not self._leader:
                     operation = Operation(client, Kind.READ, self._some_key())
                 else:
@@ -152,18 +162,23 @@ class Workload:
         self, operation: Operation, connections: Connections, node: NodeProcess, *request
     ) -> Answer:
         """Send a request, and record the revision and the leader from the response."""
-        called_s, reads = time.monotonic(), operation.kind is Kind.READ
+        called_s = time.monotonic()
+        reads = operation.kind is Kind.READ
         answer = await connections.request(node, *request)
         if leader_id := answer.headers.get("aspen-known-leader"):
             self._leader = next((each for each in self._nodes if each.node_id == int(leader_id)), None)
         if answer.status == 200 or (reads and answer.status == 404):
-            revision, changed = int(answer.headers["aspen-revision"]), 0 if reads else answer.json["changed"]
-            self.told.append(Told(operation, node.node_id, called_s, time.monotonic(), revision, changed))
+            revision = int(answer.headers["aspen-revision"])
+            changed = 0 if reads else answer.json["changed"]
+            self.told.append(
+                Acknowledged(operation, node.node_id, called_s, time.monotonic(), revision, changed)
+            )
         return answer
 
     async def _operate(self, operation: Operation, connections: Connections, node: NodeProcess) -> bool:
         """Perform an operation, record its outcome, and return True if it succeeded."""
-        path, reads = f"/v1/kv/faults-{operation.key}", operation.kind is Kind.READ
+        path = f"/v1/kv/faults-{operation.key}"
+        reads = operation.kind is Kind.READ
         mode = "leader" if operation.mode is ReadMode.LEADER else self._reads
         request = ("GET", f"{path}?consistency={mode}") if reads else ("PUT", path, b"%d" % operation.value)
         self.history.call(operation)
@@ -195,7 +210,8 @@ class Workload:
                 await self._operate(Operation(0, Kind.READ, key), connections, node)
 
     async def _publisher(self, publisher: int) -> None:
-        rng, mine = self._rng, []
+        rng = self._rng
+        mine = []
         numbers = itertools.count()
         with closing(Connections()) as connections:
             while not self._stopping:

@@ -52,7 +52,7 @@ def storage(raw: RawNode) -> MemoryStorage:
     return raw.raft.config.storage
 
 
-def carry_out(raw: RawNode) -> Ready:
+def process_ready(raw: RawNode) -> Ready:
     """Immediately do all the work in a Ready (synchronous mode)."""
     ready = raw.ready()
     storage(raw).write(ready.hard_state, ready.entries, ready.snapshot)
@@ -67,7 +67,7 @@ def take(raw: RawNode) -> list[Message]:
     """Process any Ready, and return the outgoing messages."""
     sent: list[Message] = []
     while raw.has_ready():
-        ready = carry_out(raw)
+        ready = process_ready(raw)
         sent += [*ready.messages, *ready.messages_after_persist]
     return sent
 
@@ -297,7 +297,8 @@ class Cluster:
 
     def compact(self, node_id: int) -> None:
         """Snapshot the applied state, and drop the log before it."""
-        store, raw = self.storages[node_id], self.raws[node_id]
+        store = self.storages[node_id]
+        raw = self.raws[node_id]
         index = raw.raft.log.applied
         data = b"".join(entry.data for entry in self.applied[node_id] if entry.kind is EntryKind.NORMAL)
         store.create_snapshot(index, raw.raft.configuration.conf_state(), data)

@@ -99,7 +99,8 @@ class Node:
 
     def write(self) -> None:
         """Complete the disk jobs that are currently queued."""
-        jobs, self.jobs = self.jobs, []
+        jobs = self.jobs
+        self.jobs = []
         for job in jobs:
             if isinstance(job, AppendJob):
                 self.disk.write(job.hard_state, job.entries, job.snapshot)
@@ -146,7 +147,8 @@ class Node:
 
     def sent(self, kind: MessageType) -> list[Message]:
         """Return the messages of this type sent since the last call, and discard the others."""
-        messages, self.outbox = self.outbox, []
+        messages = self.outbox
+        self.outbox = []
         return [message for message in messages if message.type is kind]
 
     def sent_to(self, kind: MessageType) -> list[int]:

@@ -27,7 +27,8 @@ class Change:
 
     def __init__(self, node: Node, plan: Plan) -> None:
         """Raises `ControlPlaneError` if the member's roster doesn't allow the plan."""
-        self._world, self._plan = node.world, plan
+        self._world = node.world
+        self._plan = plan
         self._version = node.process.driver.roster.version
         self.change = plan.change(node.process.driver.roster)
         self.outcome: bool | ChangeRefusal | Exception | None = None if self.change else True
@@ -76,7 +77,8 @@ class Administrator(Operator):
         asked.process.driver.transfer_leader(to)
 
     def _change_members(self, leader: Node) -> None:
-        world, chance = self._world, self._random.random()
+        world = self._world
+        chance = self._random.random()
         learners = sorted(leader.raft.configuration.learners - self._given_votes)
         if chance < 0.2 and learners:
             self._take_away(world.nodes[self._random.choice(learners)])
@@ -102,9 +104,11 @@ class Administrator(Operator):
         return asked
 
     def _next_plan(self, node: Node) -> Plan:
-        world, pick = self._world, self._random.choice
+        world = self._world
+        pick = self._random.choice
         conf = node.process.driver.roster.conf_state
-        voters, learners = sorted(conf.voters), sorted(conf.learners)
+        voters = sorted(conf.voters)
+        learners = sorted(conf.learners)
         lost = [node_id for node_id in voters if world.nodes[node_id].unusable]
         spare = world.spare()
         plans: list[Plan] = []
@@ -139,7 +143,8 @@ class Administrator(Operator):
             world.kernel.schedule(self._random.randrange(2 * TICK, 10 * TICK), self._bring_back, learner)
 
     def _bring_back(self, learner: Node, _: object) -> None:
-        world, node_id = self._world, learner.node_id
+        world = self._world
+        node_id = learner.node_id
         if not self._active:
             return
         world.held_down -= {node_id}

@@ -53,7 +53,8 @@ def _run(world: World, events: int) -> Verdict:
     try:
         world.run(events)
     except Violation as violation:
-        invariant, detail = violation.invariant, violation.detail
+        invariant = violation.invariant
+        detail = violation.detail
     except Exception as error:  # the simulator failed, or a mutation broke the core
         where = traceback.extract_tb(error.__traceback__)[-1]
         invariant = "nothing raises"

@@ -67,7 +67,8 @@ class Clients:
     def _ask(self, client: int, _: object = None) -> None:
         if not self._active or len(self._world.history.operations) >= OPERATIONS:
             return
-        profile, chance = self._profile, self._random.random
+        profile = self._profile
+        chance = self._random.random
         key = self._random.randrange(profile.keys)
         if chance() < profile.writes:
             kind = Kind.CAS if chance() < profile.swaps else Kind.WRITE

@@ -33,7 +33,8 @@ class Before(NamedTuple):
 
     @classmethod
     def of(cls, raft: RaftState, sender: int) -> Before:
-        progress, leads = raft.progress, raft.role is Role.LEADER
+        progress = raft.progress
+        leads = raft.role is Role.LEADER
         return cls(
             raft.term,
             raft.role,
@@ -53,7 +54,9 @@ def check_step(profile: Profile, raft: RaftState, message: Message, before: Befo
         if not holds:
             raise Violation(name, f"node {raft.node_id}, after {message.type.name} of {message.sender}")
 
-    kind, log, progress = message.type, raft.log, raft.progress
+    kind = message.type
+    log = raft.log
+    progress = raft.progress
     if kind is MessageType.PRE_VOTE:
         rule(raft.term == before.term, "a pre-vote changes no term")
     if kind is MessageType.VOTE and profile.check_quorum and before.hears_leader:

@@ -127,7 +127,8 @@ class Disk:
                 self._install(job.snapshot)
             if job.entries:
                 self.append(job.entries)
-            before, self.hard_state = self.hard_state, job.hard_state or self.hard_state
+            before = self.hard_state
+            self.hard_state = job.hard_state or self.hard_state
             if job.entries or (before.term, before.vote) != (self.hard_state.term, self.hard_state.vote):
                 self._synced_commit = self.hard_state.commit
 
@@ -166,7 +167,8 @@ class Disk:
                 result = command if command.startswith(MARKER) else self.machine.apply(command)
                 job.results.append((envelope.request_id, result))
             on_applied(entry)
-        self.applied, self.applied_term = entry.index, entry.term
+        self.applied = entry.index
+        self.applied_term = entry.term
         if job.rosters:
             self.conf_state = job.rosters[-1][1].conf_state
 
@@ -175,7 +177,8 @@ class Disk:
         metadata = snapshot.metadata
         self.machine.restore(snapshot.data)
         self.conf_state = metadata.conf_state
-        self.applied, self.applied_term = metadata.index, metadata.term
+        self.applied = metadata.index
+        self.applied_term = metadata.term
         self.before = (metadata.index, metadata.term)
         self._undone = None
         self.log = []

@@ -25,7 +25,7 @@ if TYPE_CHECKING:
     from tests.support.sim.world import World
 
 _TIMEOUTS: Final = 100
-_PATIENCES: Final = 10
+_STEP_ELECTION_TIMEOUTS: Final = 10
 """The number of election timeouts that each step may take."""
 
 _PROBE_INTERVAL: Final = 2 * TICK
@@ -46,7 +46,7 @@ class Ending:
 
     def run(self) -> None:
         world = self._world
-        world.end_troubles()
+        world.end_faults()
         down = self._minority()
         world.held_down = frozenset(down)
         for node in world.nodes.values():
@@ -73,11 +73,12 @@ class Ending:
         """Run until `finished` is true, and raise a violation if that takes too long."""
         patience = _TIMEOUTS * self._world.profile.election_units
         applied = -1
-        for _ in range(_PATIENCES):
+        for _ in range(_STEP_ELECTION_TIMEOUTS):
             if self._world.run_until(finished, patience):
                 return
             # Allow for a backlog of a thousand entries, at one entry per message and per sync.
-            before, applied = applied, sum(node.applied for node in self._world.nodes.values())
+            before = applied
+            applied = sum(node.applied for node in self._world.nodes.values())
             if applied <= before:
                 break
         raise Violation(invariant, detail())
@@ -191,7 +192,7 @@ class Ending:
 
     def _converged(self) -> bool:
         world = self._world
-        return self._served_everywhere() and not world.conf_state().voters_outgoing and world.is_level()
+        return self._served_everywhere() and not world.conf_state().voters_outgoing and world.is_caught_up()
 
     def _describe(self) -> str:
         nodes = "; ".join(

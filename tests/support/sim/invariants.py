@@ -72,7 +72,8 @@ class Invariants:
         if raft.term == node.seen_term and node.seen_vote:
             detail = f"node {node.node_id} votes for {node.seen_vote}, then {raft.vote} in term {raft.term}"
             raise Violation("one vote a term", detail)
-        node.seen_term, node.seen_vote = raft.term, raft.vote
+        node.seen_term = raft.term
+        node.seen_vote = raft.vote
 
     def elected(self, node: Node) -> None:
         raft = node.raft
@@ -183,7 +184,8 @@ class Invariants:
     def commit_moved(self, node: Node) -> None:
         raft = node.raft
         log = raft.log
-        new, old = log.committed, node.seen_commit
+        new = log.committed
+        old = node.seen_commit
         if len(raft.progress) == 1:
             # A single member commits entries before its disk has written them, and applies them afterwards.
             new = max(old, min(new, node.disk.last_index()))
@@ -371,7 +373,8 @@ class Invariants:
         low = max(len(self.committed), raft.log.first_index)
         entries = raft.log.slice(low, raft.log.last_index + 1, 1 << 40)
         sizes = [len(entry.data) for entry in entries if entry.term == raft.term]
-        taken, before = sum(sizes[-node.batch_size :]), sum(sizes[: -node.batch_size])
+        taken = sum(sizes[-node.batch_size :])
+        before = sum(sizes[: -node.batch_size])
         # Uncommitted entries that the leader inherited are subtracted from its count as they are applied.
         # When the count is zero, it accepts a proposal of any size.
         uncounted = node.inherited_bytes

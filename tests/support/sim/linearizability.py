@@ -25,7 +25,7 @@ from typing import Final
 
 from tests.support.sim.history import OPEN_END, History, Kind, Operation, Outcome
 
-MOST_STEPS: Final = 1_000_000
+MAX_STEPS: Final = 1_000_000
 """The search limit per key. Ordinary histories need a few steps per operation."""
 
 
@@ -43,7 +43,8 @@ class _Entry:
         self.next: _Entry = self
 
     def insert_before(self, other: _Entry) -> None:
-        self.previous, self.next = other.previous, other
+        self.previous = other.previous
+        self.next = other
         self.previous.next = other.previous = self
 
     def lift(self) -> None:
@@ -81,7 +82,7 @@ def check_history(history: History) -> str | None:
     return None
 
 
-def check_key(operations: Sequence[Operation], most_steps: int = MOST_STEPS) -> str | None:
+def check_key(operations: Sequence[Operation], most_steps: int = MAX_STEPS) -> str | None:
     """Return None if the operations on one key, given in call order, are linearizable.
 
     Raises `ValueError` if a value is written twice.
@@ -115,7 +116,8 @@ class _Search:
     def run(self, most_steps: int) -> str | None:
         head = self._head
         self._settle(_Move(0, 0, None))
-        deepest, stuck = -1, None
+        deepest = -1
+        stuck = None
         entry: _Entry | None = head.next
         for _ in range(most_steps):
             if entry is None:  # no choices are left here
@@ -132,7 +134,8 @@ class _Search:
                 entry = head.next
             else:
                 if self._taken.bit_count() > deepest:
-                    deepest, stuck = self._taken.bit_count(), operation
+                    deepest = self._taken.bit_count()
+                    stuck = operation
                 if not self._moves:
                     return f"{deepest} of {self._count} operations fit, then not {stuck}"
                 entry = self._undo()
@@ -188,7 +191,8 @@ class _Search:
             if _has_found(operation):
                 self._to_be_found[operation.found] += 1
             entry.put_back()
-        self._value, self._taken = move.value, move.taken
+        self._value = move.value
+        self._taken = move.taken
         return move.resume
 
     def _first_end(self) -> _Entry:

@@ -86,7 +86,8 @@ class Machine:
         if crc32(body).to_bytes(4, "big") != data[:4]:
             raise ValueError("the snapshot's checksum does not match")
         image = _IMAGE.decode(body)
-        self.digest, self.registers = image.digest, image.registers
+        self.digest = image.digest
+        self.registers = image.registers
         self.sum = 0
         for key, value in self.registers.items():
             self.sum = (self.sum - _mixed(key, 0) + _mixed(key, value)) & _SUM_MASK

@@ -78,10 +78,12 @@ def late_answer_frees_voter(patch: Patch) -> None:
 @wraps(step, "_restore", "openraft #1808")
 def stale_membership_after_snapshot(original, raft, snapshot):
     """A node keeps its old membership when it installs a snapshot with a newer one."""
-    configuration, members = raft.configuration, raft.progress
+    configuration = raft.configuration
+    members = raft.progress
     restored = original(raft, snapshot)
     if raft.node_id in members:
-        raft.configuration, raft.progress = configuration, members
+        raft.configuration = configuration
+        raft.progress = members
     return restored
 
 

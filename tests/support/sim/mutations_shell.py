@@ -21,7 +21,8 @@ def _answer_early(process: Process, job: Job) -> None:
     """Send a job's responses before the job is durable."""
     if isinstance(job, Compaction):
         return
-    responses, job.responses = job.responses, ()
+    responses = job.responses
+    job.responses = ()
     for message in responses:
         if message.to == process.node.node_id:
             process.raw.step(message)
@@ -46,7 +47,8 @@ def read_context_is_reused(patch: Patch) -> None:
 @mutation("etcd #22442")
 def replay_resurrects_truncated_entries(patch: Patch) -> None:
     """Entries that were overwritten by a shorter log come back with a restart."""
-    original_append, original_restart = Disk.append, Disk.restart
+    original_append = Disk.append
+    original_restart = Disk.restart
     tails: dict[int, list[Entry]] = {}
 
     def append(self: Disk, entries: Sequence[Entry]) -> None:

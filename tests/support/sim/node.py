@@ -87,7 +87,8 @@ class Node:
 
     def start(self) -> None:
         """Start a process from the state on disk, unless that state is corrupt."""
-        world, disk = self.world, self.disk
+        world = self.world
+        disk = self.disk
         self.incarnation += 1
         world.trace("{} starts", self.node_id)
         try:
@@ -101,7 +102,8 @@ class Node:
         self.crash_in = 0
         self.raft = raft = self.process.raft
         self.applied_seen = disk.applied
-        self.seen_term, self.seen_vote = raft.term, raft.vote
+        self.seen_term = raft.term
+        self.seen_vote = raft.vote
         self.seen_commit = raft.log.first_index - 1
         self.led_term = 0
         world.invariants.commit_moved(self)

@@ -190,7 +190,8 @@ class Operator:
                 world.crash(node)
 
     def _can_do_without_one(self, leader: Node) -> bool:
-        configuration, nodes = leader.raft.configuration, self._world.nodes.values()
+        configuration = leader.raft.configuration
+        nodes = self._world.nodes.values()
         return (
             len(configuration.voters) >= FEWEST_VOTERS
             and not configuration.joint

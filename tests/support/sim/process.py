@@ -136,7 +136,9 @@ class Process:
 
     def begin(self) -> None:
         """Start ticking, and bootstrap the cluster or campaign immediately if this node is meant to."""
-        node, world, raft = self.node, self.world, self.raft
+        node = self.node
+        world = self.world
+        raft = self.raft
         self._schedule_tick(self.now_s() + node.random.random() * TICK_S)
         blank = not raft.term and not raft.log.last_index
         if blank and node.node_id in world.bootstrapping and world.profile.keyed:
@@ -289,7 +291,8 @@ class Process:
 
     def observe(self) -> None:
         """Check the invariants after a call into the core."""
-        raft, node = self.raft, self.node
+        raft = self.raft
+        node = self.node
         if raft.log.committed != node.seen_commit:
             self.world.invariants.commit_moved(node)
         if raft.term != node.seen_term or raft.vote != node.seen_vote:
@@ -321,7 +324,8 @@ class Process:
             self.driver.run()
 
     def send(self, messages: Sequence[Message]) -> None:
-        world, node = self.world, self.node
+        world = self.world
+        node = self.node
         if self.raft.role is Role.LEADER:
             world.invariants.limits(node)
         for message in messages:

@@ -91,7 +91,7 @@ class Profile:
 
     streamed_snapshots: bool
     """Whether a snapshot's content is fetched, one at a time, before the core sees its message."""
-    snapshot_told: bool
+    reports_snapshots: bool
     """Whether a leader is notified that its snapshot arrived, instead of waiting for a response."""
 
     fsync_min: int
@@ -165,7 +165,7 @@ def draw_profile(random: Random) -> Profile:
         remember=pick((0.0, 0.05)),
         unreachable_told=pick((0.0, 0.1, 0.8)),
         streamed_snapshots=chance() < 0.5,
-        snapshot_told=chance() < 0.3,
+        reports_snapshots=chance() < 0.3,
         fsync_min=pick((10, 50, 300)),
         fsync_spread=pick((50, 300, 1_500)),
         clients=pick((3, 5, 8, 10)),

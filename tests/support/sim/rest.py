@@ -67,31 +67,38 @@ class Rest:
             raise Violation(invariant, f"not within {limit / TICK:.1f} ticks")
 
     def _leader(self) -> Node:
-        self._expect("the cluster converges", self._world.is_level, 50 * self._timeout)
+        self._expect("the cluster converges", self._world.is_caught_up, 50 * self._timeout)
         leader = self._world.leader()
         assert leader is not None
         return leader
 
     def _other_voters(self) -> list[Node]:
-        leader, voters = self._leader(), self._world.conf_state().voters
+        leader = self._leader()
+        voters = self._world.conf_state().voters
         return [node for node in self._world.members_up() if node.node_id in voters and node is not leader]
 
     # --- no faults ----------------------------------------------------------------------------
 
     def _serves_at_once(self, node: Node) -> None:
-        world, leader = self._world, self._leader()
-        write, is_taken = world.clients.write(0, 0, node), node is leader or self._profile.forwarding
+        world = self._world
+        leader = self._leader()
+        write = world.clients.write(0, 0, node)
+        is_taken = node is leader or self._profile.forwarding
         outcome = Outcome.OK if is_taken else Outcome.REFUSED
         self._expect("a write waits for no tick", lambda: write.outcome is outcome, 6 * self._step)
-        self._expect("a commit waits for no tick", world.is_level, 4 * self._step)
+        self._expect("a commit waits for no tick", world.is_caught_up, 4 * self._step)
         read = world.clients.read(0, 0, node)
         self._expect("a read waits for no tick", lambda: read.outcome is Outcome.OK, 4 * self._step)
 
     def _is_quiet(self) -> None:
-        world, profile, leader = self._world, self._profile, self._leader()
+        world = self._world
+        profile = self._profile
+        leader = self._leader()
         self._wait(4 * self._step)
         world.network.kinds.clear()
-        term, syncs, sent = leader.raft.term, world.seen()["syncs"], world.network.kinds
+        term = leader.raft.term
+        syncs = world.seen()["syncs"]
+        sent = world.network.kinds
         self._wait(self._timeout + TICK)
         self._expect("a leader stays while nothing fails", lambda: leader.leads and leader.raft.term == term)
         self._expect("a cluster at rest only sends heartbeats", lambda: sent.keys() <= _AT_REST)
@@ -107,7 +114,8 @@ class Rest:
             self._expect("a leader has a lease", leader.process.driver.may_read_now, self._timeout)
 
     def _knows_its_place(self, node: Node, leader: Node) -> None:
-        driver, known = node.process.driver, leader.process.raw.followers.get(node.node_id)
+        driver = node.process.driver
+        known = leader.process.raw.followers.get(node.node_id)
         self._expect("members know the leader", lambda: driver.leader_id == leader.node_id)
         self._expect("members know the leader", lambda: driver.leaders.changes > driver.leaders.without_ms)
         self._expect("only a leader has followers", lambda: node is leader or not driver.raw.followers)
@@ -133,7 +141,9 @@ class Rest:
         raise Violation("a voter can take over", f"node {heir.node_id} hasn't")
 
     def _loses_room(self) -> None:
-        world, leader, others = self._world, self._leader(), self._other_voters()
+        world = self._world
+        leader = self._leader()
+        others = self._other_voters()
         world.trace("=== the disk of {} is full", leader.node_id)
         leader.disk_full = True
         world.clients.write(0, 0, leader)
@@ -144,7 +154,9 @@ class Rest:
         leader.heal_disk()
 
     def _loses_links(self) -> None:
-        world, leader, others = self._world, self._leader(), self._other_voters()
+        world = self._world
+        leader = self._leader()
+        others = self._other_voters()
         world.trace("=== {} is cut off", leader.node_id)
         world.network.partition(((leader.node_id,), set(world.nodes) - {leader.node_id}))
         write = world.clients.write(0, 0, leader)
@@ -162,7 +174,8 @@ class Rest:
     def _changes_members(self, administrator: Administrator) -> None:
         world = self._world
         self._leader()
-        new, voters = world.spare(), world.conf_state().voters
+        new = world.spare()
+        voters = world.conf_state().voters
         old = self._random.choice(voters)
         self._carry_out(administrator, AddLearner(new.node_id, new.key, ()))
         self._carry_out(administrator, AddLearner(new.node_id, new.key, (("elsewhere", 1),)))
@@ -182,7 +195,8 @@ class Rest:
 
     def _keeps_a_quorum(self, administrator: Administrator) -> None:
         """Check that while one of three voters is unreachable, only that voter can be removed."""
-        leader, (away, healthy) = self._leader(), self._other_voters()
+        leader = self._leader()
+        (away, healthy) = self._other_voters()
         self._world.retire(away.node_id)
         self._wait(2 * self._timeout + TICK)
         self._leader()

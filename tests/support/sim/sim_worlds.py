@@ -41,7 +41,7 @@ def calm_profile(**changes: Any) -> Profile:
     return dataclasses.replace(calm, **changes)
 
 
-def led_world(**changes: Any) -> tuple[World, Node]:
+def stable_world(**changes: Any) -> tuple[World, Node]:
     """Return an idle, fault-free world whose nodes follow one leader and are caught up."""
     world = World(1, profile=calm_profile(**changes))
     world.found()

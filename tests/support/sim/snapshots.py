@@ -33,7 +33,7 @@ class Snapshots:
 
     def offered(self, message: Message) -> None:
         """Start the timeout within which the receiver of a SNAP message must fetch the state."""
-        told = self._world.profile.snapshot_told
+        told = self._world.profile.reports_snapshots
         delay = self._random.randrange(2 * FETCH) if told else OFFER
         self._world.kernel.schedule(delay, self._on_offer_end, message.to, not told)
 

@@ -124,9 +124,10 @@ class World:
         leaders = [node for node in self.nodes.values() if node.up and node.leads]
         return max(leaders, key=lambda node: node.raft.term) if leaders else None
 
-    def is_level(self) -> bool:
+    def is_caught_up(self) -> bool:
         """Return True if all running members follow one leader and have applied its whole log."""
-        leader, last = self.leader(), len(self.invariants.committed) - 1
+        leader = self.leader()
+        last = len(self.invariants.committed) - 1
         return leader is not None and all(
             node.applied == node.raft.log.last_index == last
             and (node.raft.term, node.raft.leader_id) == (leader.raft.term, leader.node_id)
@@ -217,7 +218,7 @@ class World:
             else:
                 return
 
-    def end_troubles(self) -> None:
+    def end_faults(self) -> None:
         """Stop injecting faults. Anything that is down stays down until it is healed or started."""
         self.trace("=== all troubles end")
         self.clients.stop()

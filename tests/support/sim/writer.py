@@ -53,23 +53,27 @@ class Writer:
 
     def _begin_commit(self) -> None:
         """Write the appends queued before the next snapshot, then apply the entries queued with them."""
-        self.committing, self._then = self._then, 0
+        self.committing = self._then
+        self._then = 0
         if not self.committing:
             queued = list(self.in_flight)
             snapshots = [place for place, job in enumerate(queued) if place and _is_snapshot(job)]
             end = snapshots[0] if snapshots else len(queued)
-            now, later = queued[:end], queued[end:]
+            now = queued[:end]
+            later = queued[end:]
             appends = [job for job in now if not isinstance(job, ApplyJob)]
             applies = [job for job in now if isinstance(job, ApplyJob)]
             self.in_flight = deque([*appends, *applies, *later])
             self.committing, self._then = (len(appends), len(applies)) if appends else (len(applies), 0)
-        profile, node = self._world.profile, self._node
+        profile = self._world.profile
+        node = self._node
         duration = profile.fsync_min + int(node.random.random() * profile.fsync_spread)
         self._world.kernel.schedule(duration * node.fsync_slowness, self.on_commit)
 
     def on_commit(self, _: object = None, __: object = None) -> None:
         """Handle the completion of an fsync."""
-        process, node = self._process, self._node
+        process = self._process
+        node = self._node
         if not process.alive or process.defers(self.on_commit):
             return
         node.crash_point()
@@ -91,7 +95,8 @@ class Writer:
         self._report(jobs)
 
     def _report(self, jobs: list[Job]) -> None:
-        driver, first = self._process.driver, jobs[0]
+        driver = self._process.driver
+        first = jobs[0]
         if isinstance(first, AppendJob) and first.snapshot is not None:
             metadata = first.snapshot.metadata
             self._process.snapshots.installed()
@@ -127,7 +132,8 @@ class Writer:
             self._make_durable(self.in_flight[position])
         if self._node.random.random() < _POWER_CUTS and self._node.disk.undo():
             self._world.count("transactions undone")
-            disk, self._node.durable_applied = self._node.disk, self._node.disk.applied
+            disk = self._node.disk
+            self._node.durable_applied = self._node.disk.applied
             self._node.durable_commit = disk.hard_state.commit
 
     def _make_durable(self, job: Job) -> None:
@@ -137,5 +143,6 @@ class Writer:
         if isinstance(job, AppendJob) and job.snapshot is not None:
             self._world.count("snapshots installed")
             self._world.invariants.installed(node, job.snapshot.metadata)
-        node.durable_term, node.durable_commit = disk.hard_state.term, disk.hard_state.commit
+        node.durable_term = disk.hard_state.term
+        node.durable_commit = disk.hard_state.commit
         node.durable_applied = disk.applied

@@ -24,17 +24,21 @@ from tests.support.soak.shared import Shared
 
 LEVEL_S = 300.0
 """The timeout for nodes to catch up. It is generous because the machine may be busy."""
-CONTROL_MS, CONTROL_TRIES = 60_000, 6
+CONTROL_MS = 60_000
+CONTROL_TRIES = 6
 FOURTH = 4
 ACTS = ("kill", "membership", "end", "kill_leader", "kill_worker", "long_absence", "lead", "cut_log")
 
 
-class Upheaval:
+class FaultInjector:
     """Injects the faults. It blocks on processes, so run it in a separate thread from the clients."""
 
     def __init__(self, cluster: Cluster, shared: Shared, gap_s: float) -> None:
-        self._cluster, self._first, self._shared = cluster, cluster.nodes[0], shared
-        self._gap_s, self._rng = gap_s, random.Random(shared.rng.random())
+        self._cluster = cluster
+        self._first = cluster.nodes[0]
+        self._shared = shared
+        self._gap_s = gap_s
+        self._rng = random.Random(shared.rng.random())
         self.log: list[dict[str, Any]] = []
         """When each act began, how long it took until all were level again, and what it was."""
         self.failures: list[str] = []
@@ -45,7 +49,8 @@ class Upheaval:
         start = time.monotonic()
         for number, act in enumerate(itertools.cycle(ACTS)):
             self._pause(self._gap_s)
-            began_s, name = time.monotonic() - start, act.replace("_", " ")
+            began_s = time.monotonic() - start
+            name = act.replace("_", " ")
             if self._shared.ending or (number >= len(ACTS) and began_s >= seconds):
                 return
             try:
@@ -152,7 +157,8 @@ class Upheaval:
             at_last.callback(node.end_whatever_is_left)
             at_last.callback(self._remove, node)
             wait_until(node.status, f"{node} runs", LEVEL_S)
-            key, address = node.identity.endpoint_id.hex(), f"{node.host}:{node.quic_port}"
+            key = node.identity.endpoint_id.hex()
+            address = f"{node.host}:{node.quic_port}"
             self._control(self._first, "add-learner", node_id=FOURTH, endpoint_id=key, addresses=[address])
             self._control(self._first, "promote", node_id=FOURTH)
             node.wait_ready(LEVEL_S)

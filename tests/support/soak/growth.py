@@ -16,7 +16,7 @@ from itertools import combinations
 from tests.support.e2e.cluster import NodeProcess
 from tests.support.e2e.processes import open_files, resident_kib
 
-MOST_SAMPLES = 240
+MAX_SAMPLES = 240
 """Longer series are downsampled, because the number of pairs grows quadratically."""
 SPAN_S = 1_800.0
 """The shortest span from which hourly growth can be estimated.
@@ -34,7 +34,7 @@ def growth_per_hour(series: Series) -> float | None:
     """Return the hourly growth relative to the median of the first tenth, or None if it is unknown."""
     if not series or series[-1][0] - series[0][0] < SPAN_S:
         return None
-    pairs = combinations(series[:: -(-len(series) // MOST_SAMPLES)], 2)
+    pairs = combinations(series[:: -(-len(series) // MAX_SAMPLES)], 2)
     slope = statistics.median((later - value) / (later_s - at_s) for (at_s, value), (later_s, later) in pairs)
     first = statistics.median(value for _, value in series[: max(1, len(series) // 10)])
     return slope * 3_600 / first if first > 0 else None

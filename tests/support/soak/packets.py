@@ -26,7 +26,9 @@ PUT_S = 6.0
 """Longer than a node takes to report an unknown outcome (RAFT_PROPOSE_MS)."""
 REFUSALS = NOTHING_DONE | {"outcome_unknown"}
 NUMBER = re.compile(rb"number=(\d{9})")
-WATCH, PAUSE_S, CAUGHT_UP_S = "watch of packets", 0.2, 30.0
+WATCH = "watch of packets"
+PAUSE_S = 0.2
+CAUGHT_UP_S = 30.0
 
 
 class Key(PublishedKey):
@@ -35,7 +37,9 @@ class Key(PublishedKey):
     def __init__(self) -> None:
         super().__init__()
         first = sign("number=000000000")
-        self.identity, self.name, self.tried = first.identity, first.name(), 0
+        self.identity = first.identity
+        self.name = first.name()
+        self.tried = 0
         self._message = SignedPacket.parse(first.identity.endpoint_id, first.payload).message
         self.floors: dict[NodeProcess, int] = {}
         """Node → the highest number that it acknowledged."""
@@ -51,8 +55,10 @@ async def publish(shared: Shared, keys: list[Key], per_s: float) -> None:
     in_turn = itertools.cycle(keys)
     with closing(Connections(PUT_S)) as connections:
         async for _ in shared.turns(per_s):
-            key, node = next(in_turn), shared.pick()
-            packet, began = key.next(), time.monotonic()
+            key = next(in_turn)
+            node = shared.pick()
+            packet = key.next()
+            began = time.monotonic()
             answer = await key.put(packet, connections, node)
             if answer.status == 204:
                 shared.times_s["PUT"].append(time.monotonic() - began)
@@ -67,7 +73,8 @@ class PacketWatch:
     """Watches all packet changes. Use it from a single event loop."""
 
     def __init__(self, shared: Shared) -> None:
-        self._shared, self.events = shared, 0
+        self._shared = shared
+        self.events = 0
         self._index = 0
         """Of the newest event, or of what the newest `progress` says has been told."""
         self._newest_us: dict[str, int] = {}
@@ -75,7 +82,8 @@ class PacketWatch:
     async def run(self) -> None:
         """Watch until cancelled."""
         while True:
-            node, query = self._shared.pick(), {"from": str(self._index + 1)} if self._index else {}
+            node = self._shared.pick()
+            query = {"from": str(self._index + 1)} if self._index else {}
             try:
                 async with NodeClient(node.addr, token=TOKEN) as client:
                     async for line in client.stream("/v1/packets/watch/all", query):

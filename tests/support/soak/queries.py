@@ -15,12 +15,14 @@ from tests.support.soak.packets import NUMBER, Key
 from tests.support.soak.query_load import OPEN, Ask
 from tests.support.soak.shared import Shared
 
-ANSWER_S, OPEN_S = 2.0, 5.0
-KEPT_FOR = 200
+ANSWER_S = 2.0
+OPEN_S = 5.0
+QUERIES_PER_CONNECTION = 200
 """The number of queries per connection, after which the client reconnects."""
 IDLE_S = 5.0
 """A connection that has been idle this long isn't reused, since servers close it after ten seconds."""
-NOERROR, NXDOMAIN = 0, 3
+NOERROR = 0
+NXDOMAIN = 3
 ABSENT_PART = 0.1
 CLIENTS = [("UDP", 0.15)] * 4 + [("TCP", 0.07), ("TLS", 0.06), ("HTTPS", 0.05), ("QUIC", 0.02)] * 2
 """Each client's transport and share of the queries. QUIC costs more CPU in the client than the server."""
@@ -34,11 +36,14 @@ class _Kept:
     uses: int = 0
 
 
-class Questioner:
+class QueryClient:
     """A DNS client for one transport."""
 
     def __init__(self, transport: str, shared: Shared, keys: list[Key]) -> None:
-        self._open, self._kind, self._shared, self._keys = OPEN[transport], f"DNS {transport}", shared, keys
+        self._open = OPEN[transport]
+        self._kind = f"DNS {transport}"
+        self._shared = shared
+        self._keys = keys
         self._kept: dict[NodeProcess, _Kept] = {}
 
     async def run(self, per_s: float) -> None:
@@ -54,8 +59,10 @@ class Questioner:
             await self._drop(node)
 
     async def _question(self, node: NodeProcess, key: Key, absent: bool) -> None:
-        name, floor = f"absent.{key.name}" if absent else key.name, key.floors.get(node, 0)
-        query, kept = question(name, self._shared.rng.getrandbits(16)), await self._connection(node)
+        name = f"absent.{key.name}" if absent else key.name
+        floor = key.floors.get(node, 0)
+        query = question(name, self._shared.rng.getrandbits(16))
+        kept = await self._connection(node)
         kept.used, kept.uses = time.monotonic(), kept.uses + 1
         async with asyncio.timeout(ANSWER_S):
             answer = await kept.ask(query)
@@ -65,7 +72,7 @@ class Questioner:
 
     async def _connection(self, node: NodeProcess) -> _Kept:
         kept = self._kept.get(node)
-        if kept is None or kept.uses >= KEPT_FOR or time.monotonic() - kept.used > IDLE_S:
+        if kept is None or kept.uses >= QUERIES_PER_CONNECTION or time.monotonic() - kept.used > IDLE_S:
             await self._drop(node)
             stack = AsyncExitStack()
             async with asyncio.timeout(OPEN_S):

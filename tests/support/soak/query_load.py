@@ -70,7 +70,8 @@ async def https(node: NodeProcess) -> AsyncIterator[Ask]:
         except aiohttp.ClientError as error:
             raise ConnectionError(str(error)) from None
 
-    url, trusting = f"https://{node.host}:{_port(node, 'PORT')}/dns-query", _trusting(node)
+    url = f"https://{node.host}:{_port(node, 'PORT')}/dns-query"
+    trusting = _trusting(node)
     async with aiohttp.ClientSession(headers=HEADERS, raise_for_status=True) as session:
         yield ask
 

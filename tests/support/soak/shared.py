@@ -54,7 +54,8 @@ class Shared:
     def operations(self, seconds: float) -> dict[str, dict]:
         rows = {}
         for kind in sorted({*self.times_s, *self.failures}):
-            done, times_s = len(self.times_s[kind]), sorted(self.times_s[kind]) or [0.0]
+            done = len(self.times_s[kind])
+            times_s = sorted(self.times_s[kind]) or [0.0]
             rows[kind] = {"done": done, "per_s": round(done / seconds, 1)}
             for name, share in (("p50_ms", 0.5), ("p99_ms", 0.99), ("slowest_ms", 1.0)):
                 rows[kind][name] = round(times_s[round(share * (len(times_s) - 1))] * 1_000, 2)

@@ -55,7 +55,8 @@ class State(OneMember):
         return answers
 
     def has_address(self, name: str, **life: Any) -> bool:
-        answers, relative = self.answers(**life), name_from_text(name)[:-1] if name else b""
+        answers = self.answers(**life)
+        relative = name_from_text(name)[:-1] if name else b""
         return answers is not None and find_answer(answers, relative, 1).outcome is Outcome.SUCCESS
 
     def moment(self, **life: Any) -> Any:
@@ -77,7 +78,7 @@ class State(OneMember):
         page = LmdbPacketEvents(self.store).page(from_index, limit)
         return page and ([(at, kind.name, us, *keys) for at, kind, us, keys in page.events], page.more)
 
-    def told(self, from_index: int = 0) -> list[tuple[Any, ...]]:
+    def events(self, from_index: int = 0) -> list[tuple[Any, ...]]:
         return [(index, kind, *keys) for index, kind, _, *keys in self.page(from_index, 99)[0]]
 
     def count(self) -> int:

@@ -68,7 +68,8 @@ class InThread:
 
 @contextmanager
 def node_in_thread(folder: Path, **settings: Any) -> Iterator[InThread]:
-    beside, started = InThread(), real_node(folder, **settings)
+    beside = InThread()
+    started = real_node(folder, **settings)
     thread = threading.Thread(target=beside.loop.run_forever, daemon=True)
     thread.start()
     try:

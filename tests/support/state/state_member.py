@@ -20,9 +20,13 @@ def packet(timestamp_us, text="x"):
 class Member(OneMember):
     def __init__(self, store=None):
         super().__init__(store)
-        kv, leases = reader.LmdbKv(self.store), LmdbLeases(self.store)
-        self._kv, self.get, self.history = kv, kv.get, kv.state
-        self.lease, self.keys_of = leases.get, leases.keys
+        kv = reader.LmdbKv(self.store)
+        leases = LmdbLeases(self.store)
+        self._kv = kv
+        self.get = kv.get
+        self.history = kv.state
+        self.lease = leases.get
+        self.keys_of = leases.keys
         self.due = LeaseClock(leases).due
         """What a leader of so many milliseconds proposes for leases, and whether it has more."""
         self.packet, self.packet_events = LmdbPackets(self.store).get, LmdbPacketEvents(self.store).page

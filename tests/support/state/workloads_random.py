@@ -85,7 +85,8 @@ def zone_command(dice, index):
             more = tuple(record(dice, apex) for _ in range(dice.below(4)))
             return zones.ZoneStage(stage, n(apex), dice.below(2), (*first, *more))
         case 5 | 6:
-            parts, given = 1 + dice.below(2), settings if dice.below(2) else None
+            parts = 1 + dice.below(2)
+            given = settings if dice.below(2) else None
             return zones.ZoneActivate(stage, parts, given, dice.below(4) > 0)
         case 7:
             return zones.ZoneAbandon(stage) if dice.below(3) == 0 else zones.ZoneCollect(1 + dice.below(5))
@@ -95,7 +96,8 @@ def zone_command(dice, index):
 
 def key_command(dice, index):
     keys = tuple(b"k%d" % dice.below(20) for _ in range(1 + dice.below(4)))
-    lease, value = max(1, index - dice.below(12)), b"%d" % dice.below(1_000)
+    lease = max(1, index - dice.below(12))
+    value = b"%d" % dice.below(1_000)
     match dice.below(12):
         case 0 | 1:
             return kv.KvSet(tuple((key, value) for key in keys), ttl_ms=5_000 * dice.below(2))
@@ -106,9 +108,11 @@ def key_command(dice, index):
         case 4:
             return kv.KvDeleteRange(min(keys), max(keys) if dice.below(2) else None)
         case 5:
-            target, comparison = dice.one_of(tuple(kv.CompareTarget)), dice.one_of(tuple(kv.Comparison))
+            target = dice.one_of(tuple(kv.CompareTarget))
+            comparison = dice.one_of(tuple(kv.Comparison))
             compare = kv.Compare(keys[0], target, comparison, index, value)
-            put, delete = kv.TxnPut(b"t1", value, lease * dice.below(2)), kv.TxnDelete(b"k1")
+            put = kv.TxnPut(b"t1", value, lease * dice.below(2))
+            delete = kv.TxnDelete(b"k1")
             return kv.KvTxn((compare,), (put, kv.TxnGet(keys[0])), (delete, put))
         case 6:
             return kv.KvIncrement(keys[0], dice.below(9) - 4)

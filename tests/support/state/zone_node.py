@@ -44,9 +44,13 @@ class ZoneNode:
     """If set, this is called with the commands instead of `propose`."""
 
     def __init__(self, node: Node) -> None:
-        self.node, self.zones, self.address = node, ZoneClient(node), node.dns_address
+        self.node = node
+        self.zones = ZoneClient(node)
+        self.address = node.dns_address
         self.at = "{}:{}".format(*self.address)
-        self.loop, self.commands, self.propose = asyncio.get_running_loop(), [], node.proposer.propose
+        self.loop = asyncio.get_running_loop()
+        self.commands = []
+        self.propose = node.proposer.propose
         node.proposer.propose = self._watched
         node.proposer.barrier = self.barrier = AsyncMock(wraps=node.proposer.barrier)
         aliases = Aliases(LmdbSettings(node.consensus.store), node.proposer, lambda: node.dns.view)

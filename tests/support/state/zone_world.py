@@ -19,8 +19,17 @@ from aspen.zones.edit.author import to_strict_update
 from aspen.zones.edit.staging import with_lowest_ttls
 from tests.support.state.one_member import OneMember
 
-A, NS, CNAME, SOA, MX, TXT, SRV, DNAME = 1, 2, 5, 6, 15, 16, 33, 39
-ZONE, WWW, NEW = "example.com.", "www.example.com.", "new.example.com."
+A = 1
+NS = 2
+CNAME = 5
+SOA = 6
+MX = 15
+TXT = 16
+SRV = 33
+DNAME = 39
+ZONE = "example.com."
+WWW = "www.example.com."
+NEW = "new.example.com."
 STAGE = b"s" * 16
 
 

@@ -48,7 +48,8 @@ class Interaction:
         self.messages: list[Message] = []
         self._output: list[str] = []
         self._quiet = False
-        append, apply = partial(self._thread, "append"), partial(self._thread, "apply")
+        append = partial(self._thread, "append")
+        apply = partial(self._thread, "apply")
         self._commands: dict[str, Callable[[Arguments], None]] = {
             "_breakpoint": lambda _: None,
             "add-nodes": self._add_nodes,
@@ -124,11 +125,13 @@ class Interaction:
     @contextmanager
     def _under(self, heading: str) -> Iterator[None]:
         self._print(heading)
-        outer, self._output = self._output, []
+        outer = self._output
+        self._output = []
         try:
             yield
         finally:
-            inner, self._output = self._output, outer
+            inner = self._output
+            self._output = outer
             self._print(*("  " + line for line in "".join(inner).splitlines()))
 
     def _set_level(self, name: str) -> None:
@@ -325,7 +328,8 @@ class Interaction:
     # --- inspection ---------------------------------------------------------------------------
 
     def _write_log(self, node: ScriptNode) -> None:
-        first, last = node.storage.first_index(), node.storage.last_index()
+        first = node.storage.first_index()
+        last = node.storage.last_index()
         if last < first:
             self._write(f"log is empty: first index={first}, last index={last}")
         else:

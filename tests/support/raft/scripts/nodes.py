@@ -53,7 +53,8 @@ class ScriptNode:
     def apply(self, entries: tuple[Entry, ...]) -> None:
         for entry in entries:
             last = self.storage.history[-1]
-            members, update = last.metadata.conf_state, entry.data
+            members = last.metadata.conf_state
+            update = entry.data
             if entry.kind is not EntryKind.NORMAL:
                 change = messages.decode_conf_change(entry)
                 update = change.context

@@ -38,7 +38,8 @@ class QuorumScript:
 
     def _committed(self, case: Case, voters: list[int], joined: list[int], *, joint: bool) -> str:
         known = {k: int(v) for k, v in self._assign(case.arguments.values("idx"), voters, joined).items()}
-        first, second = frozenset(voters), frozenset(joined)
+        first = frozenset(voters)
+        second = frozenset(joined)
         index = progress.joint_committed_index(first, second, known)
         text = _draw(first | second, known)
         checks: dict[str, int] = {"via symmetry": progress.joint_committed_index(second, first, known)}
@@ -57,7 +58,8 @@ class QuorumScript:
 
     def _vote(self, case: Case, voters: list[int], joined: list[int], *, joint: bool) -> str:
         cast = {k: v == "y" for k, v in self._assign(case.arguments.values("votes"), voters, joined).items()}
-        first, second = frozenset(voters), frozenset(joined)
+        first = frozenset(voters)
+        second = frozenset(joined)
         result = progress.joint_vote_result(first, second, cast)
         text = _VOTES[result]
         symmetric = progress.joint_vote_result(second, first, cast)

@@ -35,7 +35,8 @@ class Difference:
     actual: str
 
     def __str__(self) -> str:
-        expected, ours = self.expected.split("\n"), self.actual.split("\n")
+        expected = self.expected.split("\n")
+        ours = self.actual.split("\n")
         lines = unified_diff(expected, ours, "expected", "ours", n=10**6, lineterm="")
         return "\n".join([f"{self.case.path}:{self.case.line} {self.case.command}", *lines])
 
@@ -105,7 +106,8 @@ def run_script(path: Path) -> Tally:
             tally.t2.append(Difference(case, expected, actual))
         if case.command in _CHECKPOINTS:
             tally.checkpoints += 1
-            ours, theirs = checkpoint(case, actual), checkpoint(case, expected)
+            ours = checkpoint(case, actual)
+            theirs = checkpoint(case, expected)
             if ours != theirs:
                 tally.t1.append(Difference(case, theirs, ours))
     return tally
