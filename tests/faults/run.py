@@ -130,16 +130,26 @@ def names(text: str) -> list[str]:
 def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawTextHelpFormatter)
     add = parser.add_argument
-    add("--seconds", type=float, default=FIRST_ROUND_S, help="of faults; 0 for stories only")
+    add(
+        "--seconds",
+        type=float,
+        default=FIRST_ROUND_S,
+        help="duration of random faults; 0 runs only scenarios",
+    )
     add("--seed", type=int, default=1)
     add("--nodes", type=int, default=3)
-    add("--election-ms", type=int, default=150, help="shortest time without a heartbeat before an election")
+    add("--election-ms", type=int, default=150, help="minimum election timeout")
     add("--workload", default="mixed", choices=["mixed", "keys"], help="mixed: all kinds of data")
-    add("--clients", type=int, help="8, or 5 of the workload keys")
+    add("--clients", type=int, help="number of clients (default: 8, or 5 with --workload keys)")
     add("--publishers", type=int, default=2)
-    add("--reads", default="consistent", choices=["consistent", "stale"], help="stale ones must be found out")
+    add(
+        "--reads",
+        default="consistent",
+        choices=["consistent", "stale"],
+        help="stale reads must fail the check",
+    )
     add("--faults", type=names, default=FAULTS, help="separated by commas; all by default")
-    add("--stories", type=names, default=[], help=f"to play first, of {', '.join(STORIES)}")
+    add("--stories", type=names, default=[], help=f"scenarios to run first: {', '.join(STORIES)}")
     add("--source", metavar="FOLDER", type=lambda text: Path(text).resolve(), help="run another checkout")
     add("--keep", metavar="FOLDER", type=Path, help="leave data and logs here")
     options = parser.parse_args()

@@ -35,14 +35,14 @@ def main() -> int:
 
 def _parser() -> argparse.ArgumentParser:
     parser = argparse.ArgumentParser(description=__doc__.splitlines()[0])
-    parser.add_argument("--seeds", type=int, default=1, help="how many")
-    parser.add_argument("--start", type=int, default=1, help="the first")
-    parser.add_argument("--events", type=int, default=EVENTS, help="how many a seed has, about")
+    parser.add_argument("--seeds", type=int, default=1, help="number of seeds to run")
+    parser.add_argument("--start", type=int, default=1, help="first seed")
+    parser.add_argument("--events", type=int, default=EVENTS, help="approximate number of events per seed")
     parser.add_argument("--processes", type=int, default=1)
-    parser.add_argument("--mutation", default="", help="with this bug put in")
-    parser.add_argument("--trace", action="store_true", help="print all that happens in the first seed")
-    parser.add_argument("--coverage", action="store_true", help="say what happened how often")
-    parser.add_argument("--once", action="store_true", help="don't repeat any under other hash seeds")
+    parser.add_argument("--mutation", default="", help="name of a bug to inject")
+    parser.add_argument("--trace", action="store_true", help="print every event of the first seed")
+    parser.add_argument("--coverage", action="store_true", help="print event counts by type")
+    parser.add_argument("--once", action="store_true", help="skip the reruns under other hash seeds")
     parser.add_argument("--hashes", type=int, nargs="*", metavar="SEED", help="print trace hashes only")
     return parser
 

@@ -199,12 +199,16 @@ def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawTextHelpFormatter)
     parser.add_argument("--seconds", type=float, default=3_600)
     parser.add_argument("--seed", type=int, default=1)
-    parser.add_argument("--puts", type=float, default=100, help="packets a second")
-    parser.add_argument("--queries", type=float, default=300, help="DNS queries a second, on all transports")
-    parser.add_argument("--kv", type=float, default=20, help="key-value operations a second")
-    parser.add_argument("--keys", type=int, default=2_000, help="under which packets are published")
-    parser.add_argument("--log-keep", type=int, default=1_000, help="entries; few, for snapshots")
-    parser.add_argument("--json", type=Path, metavar="FILE", help="the figures, for machines")
+    parser.add_argument("--puts", type=float, default=100, help="packets per second")
+    parser.add_argument(
+        "--queries", type=float, default=300, help="DNS queries per second, on all transports"
+    )
+    parser.add_argument("--kv", type=float, default=20, help="key-value operations per second")
+    parser.add_argument("--keys", type=int, default=2_000, help="number of keys to publish packets under")
+    parser.add_argument(
+        "--log-keep", type=int, default=1_000, help="log entries to retain; a low value forces snapshots"
+    )
+    parser.add_argument("--json", type=Path, metavar="FILE", help="write the report as JSON")
     parser.add_argument("--keep", metavar="FOLDER", type=Path, help="leave data and logs here")
     options = parser.parse_args()
     return checker.exit_code(partial(run, options), options.keep)

@@ -85,9 +85,9 @@ def check_step(profile: Profile, raft: RaftState, message: Message, before: Befo
             is_probe = progress[sent.to].state is ReplicationState.PROBE and sent.entries
             rule(not is_probe or progress[sent.to].probe_sent, "a probe is answered before more is sent")
         elif sent.type is MessageType.SNAP:
-            rule(progress[sent.to].recent_active, "a silent member gets no snapshot")
+            rule(progress[sent.to].recent_active, "an unreachable member gets no snapshot")
         elif sent.type is MessageType.TIMEOUT_NOW:
-            rule(progress[sent.to].match == log.last_index, "who takes over has all entries")
+            rule(progress[sent.to].match == log.last_index, "a transfer target has all entries")
         elif sent.type in _VOTE_REQUESTS:
             is_transfer = sent.context == TRANSFER_CONTEXT
             rule(is_transfer == (kind is MessageType.TIMEOUT_NOW), "only a transfer overrides leases")

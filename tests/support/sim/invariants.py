@@ -143,7 +143,7 @@ class Invariants:
     def _compare(self, node: Node, entry: Entry, before: int | None, found: tuple[Entry, int | None]) -> None:
         known, known_before = found
         if entry != known:
-            detail = f"entry {entry.index} of term {entry.term} at node {node.node_id} is another"
+            detail = f"entry {entry.index} of term {entry.term} at node {node.node_id} differs"
             raise Violation("log matching", detail)
         if None not in (before, known_before) and before != known_before:
             detail = f"node {node.node_id} has term {before} before {entry}, others have {known_before}"
@@ -177,7 +177,7 @@ class Invariants:
                 self._compare(node, entry, before, found)
             before = entry.term
         if self._states[disk.applied] != disk.machine.state_hash:
-            raise Violation("equal states", f"node {node.node_id} comes back with another state")
+            raise Violation("equal states", f"node {node.node_id} comes back with a different state")
 
     # --- committing ---------------------------------------------------------------------------
 
@@ -273,7 +273,7 @@ class Invariants:
         if index == len(self._states):
             self._states.append(state)
         elif self._states[index] != state:
-            raise Violation("equal states", f"at index {index} node {node.node_id} has another state")
+            raise Violation("equal states", f"at index {index} node {node.node_id} has a different state")
 
     def installed(self, node: Node, metadata: SnapshotMetadata) -> None:
         """`node` has just replaced its state by a snapshot."""
@@ -281,7 +281,7 @@ class Invariants:
         if metadata.index >= len(self.committed) or self.committed[metadata.index].term != metadata.term:
             raise Violation("only committed entries are applied", f"node {node.node_id} installs {metadata}")
         if self._states[metadata.index] != node.disk.machine.state_hash:
-            detail = f"node {node.node_id} installed another state at {metadata.index}"
+            detail = f"node {node.node_id} installed a different state at {metadata.index}"
             raise Violation("equal states", detail)
 
     def restored(self, node: Node, metadata: SnapshotMetadata) -> None:

@@ -22,7 +22,7 @@ from tests.support.e2e.cluster import Cluster, NodeProcess, https_settings
 from tests.support.e2e.processes import wait_until
 from tests.support.soak.shared import Shared
 
-LEVEL_S = 300.0
+CATCH_UP_S = 300.0
 """The timeout for nodes to catch up. It is generous because the machine may be busy."""
 CONTROL_MS = 60_000
 CONTROL_TRIES = 6
@@ -55,7 +55,7 @@ class FaultInjector:
                 return
             try:
                 what = getattr(self, act)()
-                self._cluster.wait_ready(LEVEL_S)
+                self._cluster.wait_ready(CATCH_UP_S)
             except (AssertionError, OSError, HTTPException) as error:
                 self.failures.append(f"after {began_s:.0f} s, {name}: {str(error).partition(chr(10))[0]}")
                 what = "failed"
@@ -65,7 +65,7 @@ class FaultInjector:
 
     def _pause(self, seconds: float) -> None:
         end = time.monotonic() + seconds
-        wait_until(lambda: self._shared.ending or time.monotonic() >= end, "a pause", seconds + LEVEL_S)
+        wait_until(lambda: self._shared.ending or time.monotonic() >= end, "a pause", seconds + CATCH_UP_S)
 
     def _hold(self, shortest_s: float, longest_s: float) -> None:
         """Keep a fault active for a while. Short runs use shorter times."""
@@ -88,7 +88,7 @@ class FaultInjector:
         """Send an idempotent control request, retrying on the same node while there is no leader."""
         body = json.dumps({**request, "timeout_ms": CONTROL_MS} if request else {}).encode()
         for _ in range(CONTROL_TRIES):
-            answer = node.request("POST", f"/v1/cluster/{action}", body, timeout_s=LEVEL_S)
+            answer = node.request("POST", f"/v1/cluster/{action}", body, timeout_s=CATCH_UP_S)
             if answer.status == 200 or answer.json["error"] not in (
                 "no_leader",
                 "not_leader",
@@ -108,12 +108,12 @@ class FaultInjector:
     def kill_leader(self) -> str:
         """Kill the leader, after making sure that it isn't node 1."""
         self._control(self._first, "transfer-leader", node_id=self._mortal().node_id)
-        leader = self._cluster.leader(LEVEL_S)
+        leader = self._cluster.leader(CATCH_UP_S)
         return "node 1 leads again: left alone" if leader is self._first else self.kill(leader)
 
     def end(self) -> str:
         with self._down(self._mortal()) as node:
-            code = node.stop(LEVEL_S)
+            code = node.stop(CATCH_UP_S)
             assert code == 0, f"{node} ended with {code} when it was asked to end"
         return f"SIGTERM, {node}"
 
@@ -122,8 +122,10 @@ class FaultInjector:
         wanted = int(self._first.settings["ASPEN_LOG_KEEP_ENTRIES"]) + 2 * RAFT_COMPACT_ENTRIES
         with self._down(self._mortal()) as node:
             node.kill()
-            goal = wait_until(self._first.status, "node 1 answers", LEVEL_S)["applied_index"] + wanted
-            wait_until(lambda: self._first.says("applied_index", 0) > goal, f"{wanted} more entries", LEVEL_S)
+            goal = wait_until(self._first.status, "node 1 answers", CATCH_UP_S)["applied_index"] + wanted
+            wait_until(
+                lambda: self._first.says("applied_index", 0) > goal, f"{wanted} more entries", CATCH_UP_S
+            )
             for other in self._cluster.living:
                 self._control(other, "snapshot")
         return f"-9, {node} for {wanted} entries"
@@ -133,11 +135,11 @@ class FaultInjector:
         workers = node.workers_alive()
         for pid in workers:
             os.kill(pid, signal.SIGKILL)
-        wait_until(lambda: node.workers_alive() - workers, f"{node} has another UDP worker", LEVEL_S)
+        wait_until(lambda: node.workers_alive() - workers, f"{node} has another UDP worker", CATCH_UP_S)
         return f"{node}'s"
 
     def lead(self) -> str:
-        leader = self._cluster.leader(LEVEL_S)
+        leader = self._cluster.leader(CATCH_UP_S)
         wanted = self._mortal() if leader is self._first else self._first
         self._control(leader, "transfer-leader", node_id=wanted.node_id)
         return f"{leader} hands over to {wanted}"
@@ -156,12 +158,12 @@ class FaultInjector:
             at_last.callback(shutil.rmtree, node.data_dir)
             at_last.callback(node.end_whatever_is_left)
             at_last.callback(self._remove, node)
-            wait_until(node.status, f"{node} runs", LEVEL_S)
+            wait_until(node.status, f"{node} runs", CATCH_UP_S)
             key = node.identity.endpoint_id.hex()
             address = f"{node.host}:{node.quic_port}"
             self._control(self._first, "add-learner", node_id=FOURTH, endpoint_id=key, addresses=[address])
             self._control(self._first, "promote", node_id=FOURTH)
-            node.wait_ready(LEVEL_S)
+            node.wait_ready(CATCH_UP_S)
             self._shared.nodes = [*self._cluster, node]
             self._hold(2.0, 5.0)
         return "node 4 came, voted, served and went"
@@ -171,4 +173,4 @@ class FaultInjector:
         self._shared.nodes = list(self._cluster)
         if FOURTH in self._first.roles():
             self._control(self._first, "remove", node_id=FOURTH)
-            node.wait_removed(LEVEL_S)
+            node.wait_removed(CATCH_UP_S)
