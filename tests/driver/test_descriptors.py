@@ -16,7 +16,7 @@ try:
 except OSError:
     pass
 after = DESCRIPTORS.used()
-with DESCRIPTORS.lent():
+with DESCRIPTORS.borrow_reserve():
     open("/dev/null").close()
 print(before[0] + len(taken) == after[0], after, DESCRIPTORS.used() == after)
 """

@@ -125,7 +125,7 @@ async def test_replaced_voter_can_rejoin_but_removed_voter_cannot(tmp_path, monk
         await leader.control.remove(3)
         await returns.until(lambda: returns.consensus.removed)
         await unwanted.until(lambda: unwanted.consensus.removed)
-        assert (returns.joins_anew(config), unwanted.joins_anew(config)) == (True, False)
+        assert (returns.should_rejoin(config), unwanted.should_rejoin(config)) == (True, False)
 
 
 async def test_restarts_do_not_postpone_the_replacement_of_a_full_voter(tmp_path, monkeypatch, members):
