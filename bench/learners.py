@@ -50,7 +50,7 @@ async def publish(addr: str, requests: list[tuple[str, bytes]], rate: float) -> 
 
 def add_learner(leader: NodeProcess, learner: NodeProcess) -> None:
     wait_until(learner.status, f"{learner} runs", 60)
-    leader.told("cluster", "add-learner", learner.as_peer)
+    leader.cli_json("cluster", "add-learner", learner.as_peer)
     learner.wait_ready()
 
 
@@ -58,10 +58,10 @@ def measure(
     leader: NodeProcess, name: str, packets: Iterator[tuple[str, bytes]], rate: int, seconds: int
 ) -> None:
     requests = list(itertools.islice(packets, rate * seconds))
-    term = leader.says("term")
+    term = leader.status_field("term")
     idle = cpu_percent(leader, lambda: time.sleep(seconds))
     loaded = cpu_percent(leader, lambda: asyncio.run(publish(leader.addr, requests, rate)))
-    if leader.says("term") != term:
+    if leader.status_field("term") != term:
         raise RuntimeError("there was an election during the measurement")
     load.report(f"{name}_leader_idle_cpu_percent", idle)
     load.report(f"{name}_leader_loaded_cpu_percent", loaded)

@@ -197,7 +197,7 @@ def https_cluster(
 
 def current_term(cluster: Cluster) -> int:
     """Returns the Raft term once the nodes agree on a leader. Each election raises it by one."""
-    term: int = cluster.leader().says("term")
+    term: int = cluster.leader().status_field("term")
     return term
 
 

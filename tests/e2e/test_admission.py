@@ -12,14 +12,14 @@ pytestmark = pytest.mark.long
 
 
 def refusals(node: NodeProcess, code: str) -> int:
-    return node.says("refusals", {}).get(code, 0)
+    return node.status_field("refusals", {}).get(code, 0)
 
 
 @pytest.mark.parametrize("code", ["wrong_cookie", "node_id_claimed"])
 def test_unauthorized_peer_is_rejected_logged_once_and_counted(request, cluster, tmp_path, code):
     victim = cluster.followers()[0]
     victim.kill()  # only the secret and the key now distinguish the stranger from the member
-    others = cluster.living
+    others = cluster.running_nodes
     term = others[0].status()["term"]
     options = {"cookie": "e2e-another-cookie-entirely", "identity": victim.identity}
     stranger = NodeProcess(victim.node_id, tmp_path / "other", **(options if code == "wrong_cookie" else {}))

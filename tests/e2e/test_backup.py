@@ -126,9 +126,9 @@ def test_backup_restores_into_a_new_cluster(old, tmp_path):
     with started(new):
         one.wait_ready()
         assert_has_all_data(one)
-        assert address in one.says("members")[0]["addresses"]
+        assert address in one.status_field("members")[0]["addresses"]
         assert one.request("PUT", "/v1/kv/after", b"1").status == 200
-        assert one.says("applied_index") > manifest["index"]
+        assert one.status_field("applied_index") > manifest["index"]
         # A watcher that has seen changes newer than the backup must start over.
         lost = (
             f"/v1/watch?from={manifest['revision'] + 2}",
@@ -173,7 +173,10 @@ def test_single_survivor_is_recovered(old, tmp_path):
     for node in (returning, other):
         node.wait_answers()
     wait_until(lambda: "peer_refused" in survivor.log(), "the old members have tried to connect")
-    assert (survivor.says("leader_id"), survivor.roles()) == (survivor.node_id, {survivor.node_id: "voter"})
+    assert (survivor.status_field("leader_id"), survivor.roles()) == (
+        survivor.node_id,
+        {survivor.node_id: "voter"},
+    )
     # A lost member that is alone learns that it was removed, and rejects writes.
     other.kill()
     returning.wait_removed()

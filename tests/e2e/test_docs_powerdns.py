@@ -25,4 +25,4 @@ def test_zones_and_keys_migrate_from_powerdns(request, single, tmp_path):
     )
     printed = run(script, tmp_path, single.leader().ports)
     digest = printed.partition(" ; ( SHA256")[0].split()[-1]
-    assert digest.upper() in str(single.leader().told("zone", "dnssec", "example.com"))
+    assert digest.upper() in str(single.leader().cli_json("zone", "dnssec", "example.com"))

@@ -17,7 +17,7 @@ def test_tsig_key_commands(request, single, tmp_path):
         listing = run(add_and_list, tmp_path, node.ports)
         run(add_and_remove, tmp_path, node.ports)
     finally:
-        node.told("zone", "key", "remove", "transfer.example")
+        node.cli_json("zone", "key", "remove", "transfer.example")
     assert "transfer.example." in listing
     assert "secret" not in listing
     assert "secret" in (tmp_path / "transfer.key").read_text()
@@ -38,7 +38,7 @@ def test_secondary_zone_commands(request, single, tmp_path):
 @pytest.mark.skipif(not shutil.which("nsupdate"), reason="needs nsupdate")
 def test_dynamic_update_commands(request, single, tmp_path):
     node = single.leader()
-    node.told("zone", "create", "example.com", "--ns", "ns1.example.net.")
+    node.cli_json("zone", "create", "example.com", "--ns", "ns1.example.net.")
     for block in blocks_for(request)["how-to/dynamic-updates.md"]:
         run(block, tmp_path, node.ports)
     assert texts(node.dig("www.example.com", "A"), "A") == ["192.0.2.80"]

@@ -19,8 +19,8 @@ NAME = "home.example.com"
 
 
 def create_token(node) -> str:
-    node.told("zone", "create", "example.com", "--ns", "ns.example.net.")
-    return node.told("token", "create", "router", "--write=zone:example.com", f"--only={NAME} A")["token"]
+    node.cli_json("zone", "create", "example.com", "--ns", "ns.example.net.")
+    return node.cli_json("token", "create", "router", "--write=zone:example.com", f"--only={NAME} A")["token"]
 
 
 @pytest.mark.skipif(not all(map(shutil.which, ("ddclient", "inadyn"))), reason="needs ddclient and inadyn")
@@ -38,7 +38,7 @@ def test_clients_update_their_address_across_a_failover(request, cluster, tmp_pa
         result = subprocess.run(command, capture_output=True, text=True, timeout=60)
         assert result.returncode == 0, result
         cluster.wait_caught_up()
-        assert all(texts(each.dig(NAME, "A"), "A") == [address] for each in cluster.living), result
+        assert all(texts(each.dig(NAME, "A"), "A") == [address] for each in cluster.running_nodes), result
 
     # The name depends on the version; without the file, inadyn queries the system resolver.
     for prefix in ("", "custom-"):

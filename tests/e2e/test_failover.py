@@ -93,7 +93,7 @@ async def burst(cluster, kill_after, kill):
     packets = [sign(f"put={i}") for i in range(BURST)]
     outcome = await put_all(packets, cluster.nodes, kill_after=kill_after, kill=kill)
     assert all(status == 503 and reason for status, reason in outcome.refused), outcome.refused
-    assert len(cluster.living) < 3
+    assert len(cluster.running_nodes) < 3
     cluster.restore()
     cluster.wait_caught_up()
     for node in cluster:
@@ -153,7 +153,7 @@ def test_minority_rejects_writes_serves_dns_and_reports_unhealthy(tmp_path):
         with ThreadPoolExecutor() as threads:
             # The node remains leader for one more election timeout, when a false 204 is most likely.
             pending = [threads.submit(request) for request in requests[:2]]
-            wait_until(lambda: not last.says("leader_id", 1), "the leader has stepped down")
+            wait_until(lambda: not last.status_field("leader_id", 1), "the leader has stepped down")
             pending += [threads.submit(request) for request in requests]
 
             def all_answered():
@@ -175,5 +175,5 @@ def test_minority_rejects_writes_serves_dns_and_reports_unhealthy(tmp_path):
             lambda: named in last.probe("/health").body, "the health report names the unreachable nodes"
         )
         wait_until(lambda: last.probe("/health").status == 503, "the outage outlasts an election")
-        checks = {check["name"]: check["status"] for check in last.told("health", code=1)["checks"]}
+        checks = {check["name"]: check["status"] for check in last.cli_json("health", code=1)["checks"]}
         assert (checks["leader"], checks["writer"], checks["workers"]) == ("unhealthy", "healthy", "healthy")

@@ -98,7 +98,7 @@ def test_a_learner_is_a_read_replica_for_dns(seed_cluster, tmp_path):
         assert seed_cluster.node(1).put(packet).status == 204
         wait_until(lambda: newcomer.resolves(packet), "the replica answers", 30)
         assert seed_cluster.node(1).roles()[9] == "learner"
-        refusals = seed_cluster.node(1).says("refusals")
+        refusals = seed_cluster.node(1).status_field("refusals")
         assert "version" not in refusals, seed_cluster.node(
             1
         ).log()  # members dial it while it is still joining
@@ -113,7 +113,7 @@ def test_rejected_join_exits_with_a_message(seed_cluster, tmp_path):
         assert seed_cluster.node(1).request("GET", f"/cluster-ticket{query}").status == 400
     newcomer = Newcomer(tmp_path / "new", create_ticket(seed_cluster)[:-9])
     newcomer.data_dir = tmp_path / "not there yet"
-    newcomer.assert_fails("copied whole")
+    newcomer.assert_fails("copied all of it")
     newcomer.ticket = create_ticket(seed_cluster, "")
     newcomer.assert_fails("a plain ticket only locates the cluster")
     assert not newcomer.data_dir.exists()  # no files are left behind

@@ -44,7 +44,7 @@ def inject_faults(cluster: Cluster, history: HistoryOfKeys) -> None:
     def wait_for_another(victim: NodeProcess) -> None:
         others = [node for node in cluster if node is not victim]
         wait_until(
-            lambda: any(node.says("leader_id") == node.node_id for node in others),
+            lambda: any(node.status_field("leader_id") == node.node_id for node in others),
             "another node is the leader",
             60,
         )

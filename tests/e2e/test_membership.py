@@ -25,7 +25,9 @@ short_removal_grace = with_limits(NODE_REMOVED_MS=200)
 
 def change(node, *arguments):
     """Run `aspen cluster …` and return the resulting role of each member."""
-    return {each["node_id"]: each["role"] for each in node.told("cluster", *map(str, arguments))["members"]}
+    return {
+        each["node_id"]: each["role"] for each in node.cli_json("cluster", *map(str, arguments))["members"]
+    }
 
 
 @pytest.fixture
@@ -82,7 +84,7 @@ def test_resizing_from_1_to_3_to_5_to_3_under_load(tmp_path, stranger):
             serving = nodes[2:]
             assert change(nodes[3], "change-membership", 3, 4, 5) == dict.fromkeys((3, 4, 5), "voter")
             wait_written()
-        assert nodes[2].told("cluster", "check")["alike"] is True
+        assert nodes[2].cli_json("cluster", "check")["alike"] is True
         for node in serving:
             assert acknowledged <= node.tables()["kv"].keys()
         for node in removed:
@@ -117,8 +119,8 @@ def test_rolled_back_member_is_removed_and_replaced(tmp_path, stranger):
         removed.start()
         removed.wait_removed()
         assert "another member" in removed.log()
-        wait_until(lambda: leader.says("refusals").get("removed"), "the refusal is counted")
-        term = leader.says("term")
+        wait_until(lambda: leader.status_field("refusals").get("removed"), "the refusal is counted")
+        term = leader.status_field("term")
         removed.stop()
         removed.enter = short_removal_grace
         removed.start()
@@ -130,13 +132,15 @@ def test_rolled_back_member_is_removed_and_replaced(tmp_path, stranger):
         change(other, "add-learner", replacement.as_peer)
         assert change(replacement, "promote", replacement.node_id) == THREE_VOTERS
         assert replacement.request("PUT", "/v1/kv/k", b"v").status == 200
-        assert leader.says("term") == term
+        assert leader.status_field("term") == term
 
         # A learner never campaigns, so it learns of its removal when it reconnects.
         learner = stranger(4, leader)
         change(leader, "add-learner", learner.as_peer)
-        added = leader.says("commit_index")
-        wait_until(lambda: learner.says("applied_index", 0) >= added, "the learner has stored the membership")
+        added = leader.status_field("commit_index")
+        wait_until(
+            lambda: learner.status_field("applied_index", 0) >= added, "the learner has stored the membership"
+        )
         learner.kill()
         change(leader, "remove", 4)
         learner.start()
@@ -149,15 +153,15 @@ def test_rolled_back_member_is_removed_and_replaced(tmp_path, stranger):
 def test_bootstrap_by_command_and_divergence_check(tmp_path):
     with running(tmp_path, 3, workers=0, found=False) as cluster:
         one, two, three = cluster
-        assert one.told("cluster", "promote", "2", code=1)["error"] == "not_initialized"
+        assert one.cli_json("cluster", "promote", "2", code=1)["error"] == "not_initialized"
         assert change(one, "init", "--member", two.as_peer, "--member", three.as_peer) == THREE_VOTERS
         cluster.wait_ready()
-        assert two.told("cluster", "init", code=1)["error"] == "invalid_request"
+        assert two.cli_json("cluster", "init", code=1)["error"] == "invalid_request"
         for node in cluster:
             assert node.request("PUT", f"/v1/kv/key-{node.node_id}", b"true").status == 200
-        assert two.told("cluster", "snapshot")["node_id"] == 2
-        assert two.told("cluster", "remove", "9", code=3)["error"] == "unknown_node"
-        answer = two.told("cluster", "check")
+        assert two.cli_json("cluster", "snapshot")["node_id"] == 2
+        assert two.cli_json("cluster", "remove", "9", code=3)["error"] == "unknown_node"
+        answer = two.cli_json("cluster", "check")
         assert answer["alike"] is True
         assert len({member["hash"] for member in answer["members"]}) == 1
 
@@ -169,12 +173,12 @@ def test_bootstrap_by_command_and_divergence_check(tmp_path):
         ):  # simulate disk corruption
             value = txn.get(b"key-2", db=store.tables["kv"])
             txn.put(b"key-2", value[:-1] + bytes([value[-1] ^ 1]), db=store.tables["kv"])
-        cluster.leader().told("cluster", "check", "--timeout", "1", code=4)
+        cluster.leader().cli_json("cluster", "check", "--timeout", "1", code=4)
         corrupted.start()
         corrupted.wait_answers()  # a node that knows it has diverged is not ready
         cluster.leader()
         for node in cluster:
-            members = node.told("cluster", "check", code=1)["members"]
+            members = node.cli_json("cluster", "check", code=1)["members"]
             assert [each["node_id"] for each in members if each["state"] == "differs"] == [corrupted.node_id]
 
 
@@ -212,7 +216,7 @@ def test_voter_removed_while_down_rejoins_with_a_new_identity(tmp_path):
             wait_until(lambda: member.roles() == THREE_VOTERS, "the node is a voter again", 60)
             away.wait_ready()
             (folder,) = away.data_dir.glob("removed-*")
-            assert away.says("former_data") == str(folder)
+            assert away.status_field("former_data") == str(folder)
             assert (folder / "identity.key").read_text() == key
             assert (away.data_dir / "identity.key").read_text() != key
             with closing(Store.open(folder, read_only=True)) as former, former.read() as txn:

@@ -42,7 +42,7 @@ def kill_leader(cluster: Cluster) -> NodeProcess:
 def answer(cluster: Cluster, name: str, kind: str) -> list[str]:
     """Return the records that the running nodes serve, and check that they agree."""
     cluster.wait_caught_up()
-    first, *others = (texts(node.dig(name, kind), kind) for node in cluster.living)
+    first, *others = (texts(node.dig(name, kind), kind) for node in cluster.running_nodes)
     assert all(other == first for other in others)
     return first
 
@@ -69,7 +69,7 @@ def test_an_acme_client_gets_certificates(request, cluster, tmp_path, program):
     zone = "example.com"
     node = cluster.leader()
     node.request("DELETE", f"/v1/zones/{zone}")  # left over from the other client
-    node.told("zone", "create", zone, "--ns", NS)
+    node.cli_json("zone", "create", zone, "--ns", NS)
     script = with_token(node, tmp_path, create_token.replace("certificates", program), script)
 
     def get(node: NodeProcess, name: str) -> None:
@@ -94,7 +94,7 @@ def test_octodns_creates_a_zone_and_keeps_it_up_to_date(request, cluster, tmp_pa
     ((create_token, settings, script),) = blocks_for(request).values()
     script = f"cat >octodns.yaml <<END\n{settings}END\n{script}"
     script = with_token(cluster.leader(), tmp_path, create_token, script)
-    cluster.leader().told("zone", "defaults", "--ns", NS)
+    cluster.leader().cli_json("zone", "defaults", "--ns", NS)
     (tmp_path / "zones").mkdir()
     zone = "example.org"
     https = {"svcparams": {"alpn": ["h2", "h3"]}, "svcpriority": 1, "targetname": "."}
@@ -133,7 +133,7 @@ def test_external_dns_adds_and_removes_its_records(request, cluster, tmp_path):
     ((create_token, script),) = blocks_for(request).values()
     zone = "example.net"
     node = cluster.leader()
-    node.told("zone", "create", zone, "--ns", NS, "--record", "own 60 A 192.0.2.1")
+    node.cli_json("zone", "create", zone, "--ns", NS, "--record", "own 60 A 192.0.2.1")
     script = with_token(node, tmp_path, create_token, script)
 
     def sync(node: NodeProcess, below: str, policy: str = "sync") -> set[str]:
@@ -159,12 +159,12 @@ def test_external_dns_adds_and_removes_its_records(request, cluster, tmp_path):
 
 def test_requests_of_other_clients(cluster):
     """Consecutive requests go to different nodes, each of which must see the previous change."""
-    token = cluster.leader().told("token", "create", "others", "--write", "zone:*")["token"]
+    token = cluster.leader().cli_json("token", "create", "others", "--write", "zone:*")["token"]
     for turn, row in enumerate(ROWS):
         if row.has == {"rrsets": [{**each, "comments": []} for each in FORMS]}:
             kill_leader(cluster)
             assert answer(cluster, f"forms.{NAME}", "MX") == ["10 mail.example.com."]
-        check(row, ask(cluster.living[turn % len(cluster.living)].addr, token, row))
-    assert len(cluster.living) == 2
+        check(row, ask(cluster.running_nodes[turn % len(cluster.running_nodes)].addr, token, row))
+    assert len(cluster.running_nodes) == 2
     assert answer(cluster, f"forms.{NAME}", "MX") == []
     assert "token others" in zone_log(cluster.leader(), NAME)

@@ -30,7 +30,7 @@ def split(tmp_path):
         cluster.wait_caught_up()
         recovered = cluster.followers()[0]
         recovered.stop()
-        one, two = cluster.living
+        one, two = cluster.running_nodes
         with one.paused(), two.paused():
             recover(recovered)
         cluster.nodes.remove(recovered)

@@ -89,8 +89,8 @@ def test_members_with_different_journals_agree(tmp_path):
         renewer = Renewer(leader)
         assert lagging.stop() == 0
         with renewer.running():
-            behind = leader.says("commit_index") + 80
-            wait_until(lambda: leader.says("commit_index") > behind, "the log has moved on", 60)
+            behind = leader.status_field("commit_index") + 80
+            wait_until(lambda: leader.status_field("commit_index") > behind, "the log has moved on", 60)
             lagging.start()
             wait_until(lambda: '"snapshot_installed"' in lagging.log(), "the snapshot is installed", 60)
             killed.kill()

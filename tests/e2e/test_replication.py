@@ -126,7 +126,7 @@ def test_the_command_line_reads_and_writes_keys_at_every_node(cluster):
     scanned = aspen(third, "kv", "scan", "--prefix", "gr").stdout
     assert "greeting" in scanned
     assert "grade" in scanned
-    assert third.told("kv", "scan", "--prefix", "gr")
+    assert third.cli_json("kv", "scan", "--prefix", "gr")
     aspen(third, "kv", "delete", "greeting")
     gone = aspen(first, "kv", "get", "greeting", check=False)
     assert gone.returncode != 0
@@ -137,7 +137,7 @@ def test_status_names_leader_and_members_at_every_node(cluster):
     leader = cluster.leader()
     cluster.wait_caught_up()
     for node in cluster:
-        status = node.told("cluster", "status")
+        status = node.cli_json("cluster", "status")
         assert (status["node_id"], status["leader_id"]) == (node.node_id, leader.node_id)
         assert status["term"] >= 1
         assert status["commit_index"] >= status["applied_index"] > 0

@@ -130,9 +130,13 @@ def test_admin_token_is_reloaded_and_invalid_changes_are_ignored(tmp_path):
 
 def wait_for_new_key(cluster: Cluster, node: NodeProcess, key: str) -> None:
     def as_seen_by(other: NodeProcess) -> list[str]:
-        return [each["endpoint_id"] for each in other.says("members", ()) if each["node_id"] == node.node_id]
+        return [
+            each["endpoint_id"]
+            for each in other.status_field("members", ())
+            if each["node_id"] == node.node_id
+        ]
 
-    wait_until(lambda: node.says("endpoint_id") == key, "the node uses its new key", 60)
+    wait_until(lambda: node.status_field("endpoint_id") == key, "the node uses its new key", 60)
     cluster.wait_ready()
     wait_until(
         lambda: all(as_seen_by(other) == [key] for other in cluster), "all members know the new key", 60

@@ -70,7 +70,7 @@ def test_large_zone_is_imported_by_transfer(server_class, hosts, node, tmp_path)
 def test_secondary_zone_stays_in_sync_across_a_failover(cluster, server_class, tmp_path):
     def wait_for(serial: int) -> None:
         wait_until(
-            lambda: {serial_at(each.dns_port) for each in cluster.living} == {serial},
+            lambda: {serial_at(each.dns_port) for each in cluster.running_nodes} == {serial},
             "all nodes have the serial",
         )
 

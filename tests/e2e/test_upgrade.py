@@ -119,9 +119,9 @@ def test_rolling_upgrade_from_the_release_raises_the_feature_level(tmp_path):
             cluster.replace(last, back=True)
             cluster.replace(first)
             cluster.replace(second)
-        versions = [first.says("version")] * 2 + [""]
+        versions = [first.status_field("version")] * 2 + [""]
         wait_until(
-            lambda: [each["version"] for each in first.says("members")] == versions,
+            lambda: [each["version"] for each in first.status_field("members")] == versions,
             "the status lists the members' versions",
         )
         for node in (first, second):

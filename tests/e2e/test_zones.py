@@ -102,7 +102,7 @@ def test_apex_alias_tracks_a_pkarr_key_across_failover_and_signing(cluster):
         )
         for rrtype in ("A", "AAAA"):
             data = [record.split()[2] for record in records if record.split()[1] == rrtype]
-            wait_served(cluster.living, ZONE, rrtype, *data)
+            wait_served(cluster.running_nodes, ZONE, rrtype, *data)
 
     assert set_record(leader, "@", "ALIAS", f"{key.z32}.aspen.local.").status == 200
     publish("@ A 192.0.2.1", "@ AAAA 2001:db8::1")

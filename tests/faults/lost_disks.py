@@ -56,7 +56,7 @@ def wait_all_vote(machines: list[Machine], without: int = 0) -> None:
 
     for machine in machines:
         wait_until(partial(all_vote, machine), f"{machine.log_path} says that all vote", BACK_S)
-        machine.node_id = machine.says("node_id")
+        machine.node_id = machine.status_field("node_id")
 
 
 def lose_disk(machines: list[Machine], unlucky: Machine, other: Machine) -> None:

@@ -224,7 +224,7 @@ class NodeProcess:
         answer = self.request("GET", f"/v1/kv/{key}?consistency={consistency}", headers=octets)
         return answer.status, answer.body
 
-    def told(self, *arguments: str, code: int = 0) -> Any:
+    def cli_json(self, *arguments: str, code: int = 0) -> Any:
         """Run a CLI command against this node, check its exit code and return its JSON output."""
         result = run_aspen(*arguments, "--addr", self.addr, "--json")
         assert result.returncode == code, result
@@ -242,12 +242,12 @@ class NodeProcess:
         answer = self.probe("/v1/cluster/status")
         return answer.json if answer.status == 200 else None
 
-    def says(self, field: str, default: Any = None) -> Any:
+    def status_field(self, field: str, default: Any = None) -> Any:
         """Return one field of the cluster status, or `default` if it is unavailable."""
         return (self.status() or {}).get(field, default)
 
     def roles(self) -> dict[int, str]:
-        return {member["node_id"]: member["role"] for member in self.says("members", ())}
+        return {member["node_id"]: member["role"] for member in self.status_field("members", ())}
 
     def ready(self) -> bool:
         return self.probe("/readyz").status == 200
@@ -261,7 +261,9 @@ class NodeProcess:
         assert self.alive, f"{self} ended with {self.process and self.process.poll()}:\n{self.log()[-2_000:]}"
 
     def wait_removed(self, timeout_s: float = 60.0) -> None:
-        wait_until(lambda: self.says("role") == "removed", f"{self} knows that it was removed", timeout_s)
+        wait_until(
+            lambda: self.status_field("role") == "removed", f"{self} knows that it was removed", timeout_s
+        )
 
 
 def https_settings(node: NodeProcess, **more: str) -> dict[str, str]:
@@ -313,7 +315,7 @@ class Cluster:
         self.wait_ready()
 
     @property
-    def living(self) -> list[NodeProcess]:
+    def running_nodes(self) -> list[NodeProcess]:
         return [node for node in self.nodes if node.alive]
 
     def node(self, node_id: int) -> NodeProcess:
@@ -323,28 +325,30 @@ class Cluster:
         """Wait until all running nodes agree on a running leader, and return it."""
 
         def agreed() -> NodeProcess | None:
-            seen = {node.says("leader_id") for node in self.living}
-            return next((node for node in self.living if seen == {node.node_id}), None)
+            seen = {node.status_field("leader_id") for node in self.running_nodes}
+            return next((node for node in self.running_nodes if seen == {node.node_id}), None)
 
         return wait_until(agreed, "the running nodes agree on a leader", timeout_s)
 
     def followers(self) -> list[NodeProcess]:
         leader = self.leader()
-        return [node for node in self.living if node is not leader]
+        return [node for node in self.running_nodes if node is not leader]
 
     def wait_each(self, condition: Callable[[NodeProcess], object], what: str, timeout_s=30.0) -> None:
-        for node in self.living:
+        for node in self.running_nodes:
             wait_until(partial(condition, node), f"{node} {what}", timeout_s)
 
     def wait_caught_up(self, timeout_s: float = 30.0) -> int:
         """Wait until every running node has applied the current commit index, and return that index."""
-        target = max(node.says("commit_index", 0) for node in self.living)
-        self.wait_each(lambda node: node.says("applied_index", -1) >= target, f"applies {target}", timeout_s)
+        target = max(node.status_field("commit_index", 0) for node in self.running_nodes)
+        self.wait_each(
+            lambda node: node.status_field("applied_index", -1) >= target, f"applies {target}", timeout_s
+        )
         return target
 
     def wait_stored(self, packets: Sequence[Published], timeout_s: float = 30.0) -> None:
         """Wait until every running node has stored every packet."""
-        for node in self.living:
+        for node in self.running_nodes:
             for packet in packets:
                 wait_until(partial(node.stored, packet), f"{node} holds {packet.z32}", timeout_s)
 
@@ -359,7 +363,7 @@ class Cluster:
         wait_until(are_same, "all nodes have the same tables")
 
     def end(self) -> None:
-        for node in self.living:
+        for node in self.running_nodes:
             node.process.terminate()
         for node in self.nodes:
             if node.process is not None:

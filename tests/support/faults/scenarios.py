@@ -38,8 +38,8 @@ def full_disk(bed: Testbed) -> None:
         return error == "no_room"
 
     wait_until(refused, "the leader says that it has no room")
-    wait_until(lambda: others[0].says("leader_id", 0) not in (0, full.node_id), "another leads")
-    wait_until(lambda: full.says("role") == "follower", "it has stepped down")
+    wait_until(lambda: others[0].status_field("leader_id", 0) not in (0, full.node_id), "another leads")
+    wait_until(lambda: full.status_field("role") == "follower", "it has stepped down")
     assert all(_write(node, f"by-{node.node_id}", b"w") == (200, "") for node in others)
     assert not full.ready()
     assert full.alive
@@ -97,14 +97,14 @@ def one_way_link(bed: Testbed) -> None:
     """A follower that can send to every node but can't hear the leader doesn't depose it."""
     leader = bed.leader()
     deaf = bed.followers()[0]
-    term = leader.says("term")
+    term = leader.status_field("term")
     until = time.monotonic() + 3.0
     bed.switch.set({(leader.node_id, deaf.node_id): Conditions(cut=True)})
     while time.monotonic() < until:
         value = b"%d" % time.monotonic_ns()
         assert _write(leader, "one-way", value) == (200, "")
         time.sleep(0.01)
-    assert leader.says("term") == term, "there was an election"
+    assert leader.status_field("term") == term, "there was an election"
     bed.switch.set({})
     wait_until(deaf.ready, "it hears the leader again")
     wait_until(lambda: deaf.read("one-way") == (200, value), "it has caught up")
@@ -168,9 +168,9 @@ def _step_under_leases(bed: Testbed, victim: FaultyNode, offset_s: float) -> Non
 
 def stepping_clocks(bed: Testbed) -> None:
     """A one-hour clock step neither shortens nor extends a lease. A leader whose clock steps hands over."""
-    term = bed.leader().says("term")
+    term = bed.leader().status_field("term")
     _step_under_leases(bed, bed.followers()[0], STEP_S)
-    assert bed.leader().says("term") == term, "there was an election"
+    assert bed.leader().status_field("term") == term, "there was an election"
     for offset_s in (STEP_S, -STEP_S):
         _step_under_leases(bed, bed.leader(), offset_s)
     bed.wait_caught_up()

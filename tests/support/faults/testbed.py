@@ -170,7 +170,7 @@ class Testbed(Cluster):
 
     def leading(self) -> FaultyNode | None:
         """Return the node that claims to be the leader in the highest term."""
-        statuses = [(node.status(), node) for node in self.living if not node.stopped]
+        statuses = [(node.status(), node) for node in self.running_nodes if not node.stopped]
         leaders = {status["term"]: node for status, node in statuses if status and status["role"] == "leader"}
         return leaders[max(leaders)] if leaders else None
 

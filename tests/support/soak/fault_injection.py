@@ -124,9 +124,11 @@ class FaultInjector:
             node.kill()
             goal = wait_until(self._first.status, "node 1 answers", CATCH_UP_S)["applied_index"] + wanted
             wait_until(
-                lambda: self._first.says("applied_index", 0) > goal, f"{wanted} more entries", CATCH_UP_S
+                lambda: self._first.status_field("applied_index", 0) > goal,
+                f"{wanted} more entries",
+                CATCH_UP_S,
             )
-            for other in self._cluster.living:
+            for other in self._cluster.running_nodes:
                 self._control(other, "snapshot")
         return f"-9, {node} for {wanted} entries"
 
