@@ -203,7 +203,7 @@ async def _with_progress(
     if sys.stderr.isatty():
         with progress("records:", lines) as advance:
             shown_records = 0
-            while not sending.result():
+            while not sending.done():
                 await asyncio.wait((sending,), timeout=CLIENT_PROGRESS_MS / 1_000)
                 try:
                     records = await zones.imported_so_far(name)
