@@ -1,8 +1,8 @@
-"""Address sources that a node polls: DNS servers and bootstrap hosts. Also, the on-disk address cache.
+"""The sources that a node polls for its peers' addresses (DNS and bootstrap hosts), and the address cache.
 
 `poll_sources` polls each source in a separate task, so an unresponsive source does not delay the others.
-While a node is missing, the polling interval is 1, 2, 4 … seconds, up to `LOOKUP_MAX_MS`. Otherwise it is
-`LOOKUP_REFRESH_MS`. The results are added to the address book.
+While this node is not connected to all the nodes it expects, it polls after 1, 2, 4 … seconds, up to
+`LOOKUP_MAX_MS`. Otherwise it polls every `LOOKUP_REFRESH_MS`. The results are added to the address book.
 """
 
 from __future__ import annotations
@@ -103,11 +103,10 @@ class AddressCache:
             log.warning("address_cache_read_failed", reason=str(error))
         return dict(self._written)
 
-    def write(self, known: Iterable[tuple[bytes, tuple[Address, ...]]]) -> None:
-        """Rewrite the file with these nodes if anything changed. A node with no addresses keeps its old
-        ones."""
+    def write(self, nodes: Iterable[tuple[bytes, tuple[Address, ...]]]) -> None:
+        """Rewrite the file if anything has changed. A node without addresses keeps its cached addresses."""
         current = {}
-        for key, addresses in known:
+        for key, addresses in nodes:
             if cached := addresses or self._written.get(key, ()):
                 current[key] = cached
         if current == self._written:
@@ -132,16 +131,18 @@ AddAddress = Callable[[bytes, Address, str], bool]
 
 
 async def poll_sources(
-    sources: Mapping[str, PollSource], missing: Callable[[], bool], found: Callable[[], None]
+    sources: Mapping[str, PollSource],
+    has_missing_nodes: Callable[[], bool],
+    on_new_address: Callable[[], None],
 ) -> None:
-    """Poll all sources forever, more often while `missing()` is true. Call `found` after each discovery."""
+    """Poll all sources forever, and more often while `has_missing_nodes` returns True."""
     async with asyncio.TaskGroup() as tasks:
         for name, poll in sources.items():
-            tasks.create_task(_poll_source(name, poll, missing, found))
+            tasks.create_task(_poll_source(name, poll, has_missing_nodes, on_new_address))
 
 
 async def _poll_source(
-    name: str, poll: PollSource, missing: Callable[[], bool], found: Callable[[], None]
+    name: str, poll: PollSource, has_missing_nodes: Callable[[], bool], on_new_address: Callable[[], None]
 ) -> None:
     backoff_ms = limits.LOOKUP_MIN_MS
     is_failing = False
@@ -153,20 +154,20 @@ async def _poll_source(
                 log.info("address_source_recovered", source=name)
             is_failing = False
             if is_new:
-                found()
+                on_new_address()
         except (NetworkError, TimeoutError) as error:
             if not is_failing:  # Log only once per outage.
                 log.warning("address_source_unreachable", source=name, reason=str(error) or "no response")
             is_failing = True
         except Exception:
             log.exception("address_source_failed", source=name)
-        if missing():
+        if has_missing_nodes():
             await asyncio.sleep(backoff_ms * random.uniform(0.75, 1.25) / 1_000)  # noqa: S311  only jitter
             backoff_ms = min(2 * backoff_ms, limits.LOOKUP_MAX_MS)
             continue
         backoff_ms = limits.LOOKUP_MIN_MS
         waited_s = 0.0
-        while waited_s < limits.LOOKUP_REFRESH_MS / 1_000 and not missing():
+        while waited_s < limits.LOOKUP_REFRESH_MS / 1_000 and not has_missing_nodes():
             await asyncio.sleep(_MISSING_CHECK_S)
             waited_s += _MISSING_CHECK_S
 
@@ -184,7 +185,7 @@ class BootstrapHosts:
 
     _hosts: Sequence[Address]
     _probe_key: Callable[[Address], Awaitable[bytes | None]]
-    _connected: Callable[[], set[Address]]
+    _connected_addresses: Callable[[], set[Address]]
     """Returns the addresses of connected nodes, which do not need to be probed."""
     _own_id: bytes
     _add_address: AddAddress
@@ -204,7 +205,7 @@ class BootstrapHosts:
         candidates = dict.fromkeys(address for addresses in resolved for address in addresses)
         if not candidates and hosts:
             raise NetworkError("unresolved", f"no address for {', '.join(host for host, _ in hosts)}")
-        connected = self._connected()
+        connected = self._connected_addresses()
         targets = [address for address in candidates if address not in connected][: limits.LOOKUP_NODES]
         return any(await asyncio.gather(*(self._probe_address(address, source) for address in targets)))
 
@@ -226,24 +227,24 @@ async def _resolve(host: Address) -> list[Address]:
 
 @dataclass(eq=False)
 class DnsDiscovery:
-    """An address source that queries a DNS server under each configured origin.
+    """An address source that looks nodes up in DNS, below each configured origin (a domain name).
 
-    The list of all nodes is at `_aspen._udp`, as TXT or SRV records (RFC 2782). A missing node is also looked
-    up at `_iroh.<key>`, where iroh endpoints publish themselves.
+    The list of all nodes is at `_aspen._udp.<origin>`, as TXT or SRV records (RFC 2782). A node that is not
+    connected is also looked up at `_iroh.<key>.<origin>`, where iroh endpoints publish their addresses.
     """
 
     name = "dns"
 
     _client: DnsClient
     _origins: Sequence[str]
-    _missing: Callable[[], Iterable[bytes]]
+    _missing_nodes: Callable[[], Iterable[bytes]]
     """Returns the keys of the nodes that are not connected."""
     _add_address: AddAddress
-    _probe: Callable[[Sequence[Address], str], Awaitable[bool]]
+    _probe_hosts: Callable[[Sequence[Address], str], Awaitable[bool]]
     """Probes hosts for their keys."""
 
     def __post_init__(self) -> None:
-        self._services = {
+        self._service_names = {
             origin: name_from_text(f"{SERVICE}.{origin}".rstrip(".")) for origin in self._origins
         }
         self._key_sources = [DnsSource(origin, self._client) for origin in self._origins]
@@ -251,14 +252,15 @@ class DnsDiscovery:
 
     async def poll(self) -> bool:
         """Return True if a new address was found. Raises `NetworkError` if every query failed."""
-        missing = list(self._missing())[: limits.LOOKUP_MISSING]
-        queries = [self._query_service(name) for name in self._services.values()]
+        missing = list(self._missing_nodes())[: limits.LOOKUP_MISSING]
+        queries = [self._query_service(name) for name in self._service_names.values()]
         queries += [self._query_key(source, key) for source in self._key_sources for key in missing]
         answers = await asyncio.gather(*queries, return_exceptions=True)
         results = [answer for answer in answers if not isinstance(answer, BaseException)]
         for answer in answers:
             # Network errors are tolerated as long as at least one query succeeded.
-            if isinstance(answer, BaseException) and not (results and isinstance(answer, NetworkError)):
+            is_tolerated = isinstance(answer, NetworkError) and len(results) > 0
+            if isinstance(answer, BaseException) and not is_tolerated:
                 raise answer
         found_nothing = not any(count for count, _ in results)
         if found_nothing and not self._found_nothing:
@@ -266,10 +268,10 @@ class DnsDiscovery:
                 "dns_discovery_empty",
                 hint="check that iroh.dns_discovery_origin matches the DNS server's origin",
                 server=self._client.host,
-                origins=list(self._services),
+                origins=list(self._service_names),
             )
         self._found_nothing = found_nothing
-        return any(new for _, new in results)
+        return any(is_new for _, is_new in results)
 
     async def _query_service(self, name: bytes) -> tuple[int, bool]:
         """Return the number of nodes listed at `name`, and whether any address is new."""
@@ -283,11 +285,14 @@ class DnsDiscovery:
         hosts = read_hosts(await self._client.ask(name, SRV))
         if not hosts:
             return 0, False
-        return len(hosts), await self._probe(hosts, self.name)
+        return len(hosts), await self._probe_hosts(hosts, self.name)
 
     async def _query_key(self, source: DnsSource, endpoint_id: bytes) -> tuple[int, bool]:
+        """Look up one node by its key. Return the number of nodes found, and whether any address is new."""
         info = await source.find_info(endpoint_id)
         if info is None:
             return 0, False
-        new = [self._add_address(endpoint_id, address, self.name) for address in info.addresses]
-        return 1, any(new)
+        is_new = False
+        for address in info.addresses:
+            is_new |= self._add_address(endpoint_id, address, self.name)
+        return 1, is_new

@@ -5,9 +5,9 @@ adds their addresses to the address book. The service's TXT record contains a cl
 clusters on the same network apart. The tag is a hash of the gossip topic, which is in turn derived from the
 cluster secret. It reveals nothing about the secret unless the secret is guessable.
 
-A link may drop all traffic at first, for example while a switch boots or a firewall is still closed. A node
-therefore keeps querying (§5.2), on the same schedule as for its other address sources. It also announces
-itself and queries again whenever a link comes up (§8).
+A network link may drop all traffic at first, for example while a switch boots or a firewall is still closed.
+A node therefore keeps querying (§5.2), on the schedule of `aspen.discovery.lookups`. It also announces itself
+and queries again whenever a link comes up (§8).
 """
 
 from __future__ import annotations
@@ -80,10 +80,12 @@ class Mdns:
     def __post_init__(self) -> None:
         self._name = f"{encode_key(self._endpoint_id)}.{SERVICE}"
         self._tasks = Tasks()
-        self._lookups: set[tuple[Zeroconf, str]] = set()
+        self._pending_lookups: set[tuple[Zeroconf, str]] = set()
 
     def _links(self) -> dict[str, list[str]]:
-        return dict(islice(link_addresses(self._own_address()[0]).items(), MDNS_LINKS))
+        """Return this node's addresses for each network interface, up to `MDNS_LINKS` interfaces."""
+        host, _ = self._own_address()
+        return dict(islice(link_addresses(host).items(), MDNS_LINKS))
 
     async def run(self) -> None:
         """Run multicast DNS on each link, and restart it whenever the machine's addresses change."""
@@ -98,7 +100,7 @@ class Mdns:
             finally:
                 await tasks.stop()
                 await self._tasks.stop()  # Cancel the pending lookups on these links.
-                self._lookups.clear()
+                self._pending_lookups.clear()
 
     async def _run_link_with_retry(self, interface: str, addresses: list[str]) -> None:
         while True:
@@ -123,14 +125,18 @@ class Mdns:
                     await stop_querying()
 
     async def _keep_querying(self, zeroconf: Zeroconf) -> None:
-        """Query periodically. zeroconf's browser queries only four times at startup, and then to refresh."""
+        """Query periodically, because zeroconf's browser stops after four queries except to refresh
+        records."""
         await asyncio.sleep(MDNS_STARTUP_MS / 1000)
-        await poll_sources({SOURCE: partial(self._query, zeroconf)}, self._has_missing_nodes, lambda: None)
+        sources = {SOURCE: partial(self._query, zeroconf)}
+        await poll_sources(sources, self._has_missing_nodes, on_new_address=lambda: None)
 
     async def _query(self, zeroconf: Zeroconf) -> bool:
-        """Send one query by starting a temporary browser. Return False, because responses arrive later.
+        """Send one query by starting a temporary browser.
 
-        The browser also reports the services in the cache, so lookups that failed earlier are repeated.
+        The browser also reports the services in the cache, so lookups that failed earlier are repeated. The
+        result tells `poll_sources` whether an address was found. It is always False, because responses are
+        handled asynchronously.
         """
         multicast = DNSQuestionType.QM  # A unicast response would reach only one of the nodes on a machine.
         async with AsyncServiceBrowser(
@@ -146,7 +152,7 @@ class Mdns:
             has_carrier = _has_carrier(interface)
             link_came_up = has_carrier and not had_carrier
             had_carrier = has_carrier
-            port = self._own_address()[1]
+            _, port = self._own_address()
             tag = cluster_tag(self._topics()[0])
             if (port, tag) != announced or link_came_up:
                 info = AsyncServiceInfo(
@@ -173,10 +179,10 @@ class Mdns:
     ) -> None:
         """Resolve a service that has appeared or changed."""
         needs_lookup = (
-            state_change is not ServiceStateChange.Removed and (zeroconf, name) not in self._lookups
+            state_change is not ServiceStateChange.Removed and (zeroconf, name) not in self._pending_lookups
         )
-        if needs_lookup and name != self._name and len(self._lookups) < MDNS_LOOKUPS:
-            self._lookups.add((zeroconf, name))
+        if needs_lookup and name != self._name and len(self._pending_lookups) < MDNS_LOOKUPS:
+            self._pending_lookups.add((zeroconf, name))
             self._tasks.start(self._resolve_service(zeroconf, service_type, name))
 
     async def _resolve_service(self, zeroconf: Zeroconf, service_type: str, name: str) -> None:
@@ -193,7 +199,7 @@ class Mdns:
         except IdentityError:
             log.debug("mdns_service_ignored", name=name, reason="the name is not an endpoint ID")
         finally:
-            self._lookups.discard((zeroconf, name))
+            self._pending_lookups.discard((zeroconf, name))
 
 
 def _has_carrier(interface: str) -> bool:

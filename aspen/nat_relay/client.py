@@ -1,7 +1,8 @@
 """The NAT relay client, and the pool of relays that a node uses.
 
-A node stays connected to all its relays, so that peers can reach it through any of them. Each dial chooses
-one relay. A relay that recently reported the peer as not connected is tried last.
+A NAT relay forwards QUIC datagrams, over WebSocket, between nodes that cannot reach each other directly. A
+node stays connected to all its relays, so that peers can reach it through any of them. Each dial chooses one
+relay. A relay that recently reported the peer as not connected is tried last.
 """
 
 from __future__ import annotations
@@ -35,6 +36,7 @@ Receive = Callable[[bytes, bytes], None]
 # On shutdown, the client checks this many times, at this interval, whether its queue has drained.
 _DRAIN_CHECKS: Final = 20
 _DRAIN_INTERVAL_S: Final = 0.01
+_MAX_BACKOFF_EXPONENT: Final = 16
 
 # These refusals are likely to recur, so they are retried with the maximum backoff.
 _PERSISTENT_REFUSALS: Final = frozenset({"version", "wrong_name", "wrong_key", "not_allowed", "replaced"})
@@ -48,7 +50,7 @@ class RelayClient:
     _identity: Identity
     _authenticators: Sequence[Authenticator]
     """Used to prove the cluster secret if the relay requires it."""
-    _receive: Receive
+    _on_datagram: Receive
     _on_absent: Callable[[bytes], None]
     """Called when the relay reports that a peer is not connected to it."""
     _on_connected: Callable[[], None]
@@ -58,7 +60,7 @@ class RelayClient:
         self.last_error = ""
         """The reason why the last attempt failed or the connection was lost."""
         self.probe: tuple[tuple[str, int], bytes] | None = None
-        """See `RelayPool.probes`."""
+        """The relay's UDP address, and the datagram to send there to learn this node's public address."""
         self.observed: tuple[str, int] | None = None
         """This node's public address, as last reported by the relay."""
         self._queue = core.DroppingQueue(limits.RELAY_QUEUE_BYTES)
@@ -110,10 +112,11 @@ class RelayClient:
 
     def _backoff_s(self, failures: int, code: str) -> float:
         """Return an exponential backoff with full jitter, so that clients do not reconnect in lockstep."""
-        ceiling = limits.RELAY_RECONNECT_MAX_MS
+        ceiling_ms = limits.RELAY_RECONNECT_MAX_MS
         if code not in _PERSISTENT_REFUSALS:
-            ceiling = min(ceiling, limits.RELAY_RECONNECT_MIN_MS << min(failures, 16))
-        return (limits.RELAY_RECONNECT_MIN_MS + ceiling * random.random()) / 1000  # noqa: S311  only jitter
+            exponent = min(failures, _MAX_BACKOFF_EXPONENT)
+            ceiling_ms = min(ceiling_ms, limits.RELAY_RECONNECT_MIN_MS << exponent)
+        return (limits.RELAY_RECONNECT_MIN_MS + ceiling_ms * random.random()) / 1000  # noqa: S311  jitter
 
     async def _connect(self, session: aiohttp.ClientSession) -> NoReturn:
         """Connect and receive frames until the connection fails. This always ends by raising."""
@@ -122,7 +125,8 @@ class RelayClient:
         try:
             peername = socket.get_extra_info("peername")
             if welcome.udp_port and peername is not None:
-                self.probe = (str(peername[0]), welcome.udp_port), core.PROBE_MAGIC + welcome.token
+                probe_address = (str(peername[0]), welcome.udp_port)
+                self.probe = (probe_address, core.PROBE_MAGIC + welcome.token)
             self._queue.clear()
             self.connected = True
             self.last_error = ""
@@ -131,7 +135,7 @@ class RelayClient:
             while True:
                 match await _receive_frame(socket):
                     case core.Datagram(peer, payload):
-                        self._receive(peer, payload)
+                        self._on_datagram(peer, payload)
                     case core.Gone(peer):
                         self._on_absent(peer)
                     case core.Observed(host, port):
@@ -217,7 +221,8 @@ class RelayPool(Relays):
         self._local: dict[str, LocalRelay] = {}
         """The relay that runs in this process, if there is one."""
         self._absent_until: OrderedDict[tuple[str, EndpointId], float] = OrderedDict()
-        self._stopping = Tasks()
+        """For each relay and peer, the time until which the peer is assumed not to be connected to it."""
+        self._stop_tasks = Tasks()
 
     def deliver_to(self, endpoint: Endpoint) -> None:
         """Deliver received datagrams to `endpoint`."""
@@ -229,7 +234,7 @@ class RelayPool(Relays):
         selected = {url.websocket: url for url in urls if url.websocket not in self._local}
         selected = dict(list(selected.items())[: limits.RELAY_URLS])
         for relay in self._clients.keys() - selected.keys():
-            self._stopping.start(self._clients.pop(relay).stop())
+            self._stop_tasks.start(self._clients.pop(relay).stop())
         self._clients = {
             relay: self._clients.get(relay) or self._start_client(selected[relay]) for relay in selected
         }
@@ -238,17 +243,20 @@ class RelayPool(Relays):
         """Use the relay in this process, whose public URL is `url`. Call this again if the URL changes."""
         if (relay := url.websocket) not in self._local:
             self._detach()
-            self._local[relay] = LocalRelay(hub, self._identity.endpoint_id, partial(self._received, relay))
+            self._local[relay] = LocalRelay(
+                hub, self._identity.endpoint_id, partial(self._handle_datagram, relay)
+            )
             self.changed()
 
     def _detach(self) -> None:
         if self._local:
-            self._local.popitem()[1].stop()
+            _, local_relay = self._local.popitem()
+            local_relay.stop()
 
     async def stop(self) -> None:
         self.use(())
         self._detach()
-        await self._stopping.wait()
+        await self._stop_tasks.wait()
 
     def status(self) -> dict[str, bool]:
         """Return a mapping from each relay's URL to whether it is connected."""
@@ -261,7 +269,10 @@ class RelayPool(Relays):
 
     @property
     def probes(self) -> list[tuple[tuple[str, int], bytes]]:
-        """The (address, datagram) pairs to send from the QUIC port, so that relays can report its address."""
+        """The UDP probes, as (address, datagram) pairs.
+
+        When a probe is sent from this node's QUIC port, the relay reports the port's public address.
+        """
         return [client.probe for client in self._clients.values() if client.probe is not None]
 
     @property
@@ -293,7 +304,7 @@ class RelayPool(Relays):
         return [*self._local.items(), *self._clients.items()]
 
     def _start_client(self, url: core.RelayUrl) -> RelayClient:
-        receive = partial(self._received, url.websocket)
+        receive = partial(self._handle_datagram, url.websocket)
         on_absent = partial(self._mark_absent, url.websocket)
         client = RelayClient(
             url, self._identity, self._authenticators, receive, on_absent, lambda: self.changed()
@@ -301,7 +312,7 @@ class RelayPool(Relays):
         client.start()
         return client
 
-    def _received(self, relay: str, peer: bytes, datagram: bytes) -> None:
+    def _handle_datagram(self, relay: str, peer: bytes, datagram: bytes) -> None:
         self._absent_until.pop((relay, peer), None)
         self.receive(relay, peer, datagram)
 
@@ -315,10 +326,10 @@ class LocalRelay:
 
     def __init__(self, hub: core.Hub, own_id: EndpointId, receive: Receive) -> None:
         self._hub = hub
-        self._receive = receive
+        self._on_datagram = receive
         self._loop = asyncio.get_running_loop()
-        self._scheduled = False
-        self._session: core.RelaySession = hub.enter(own_id, self._wake)
+        self._is_drain_scheduled = False
+        self._session: core.RelaySession = hub.enter(own_id, self._schedule_drain)
 
     @property
     def connected(self) -> bool:
@@ -330,14 +341,14 @@ class LocalRelay:
     def stop(self) -> None:
         self._hub.leave(self._session)
 
-    def _wake(self) -> None:
-        if not self._scheduled:
-            self._scheduled = True
+    def _schedule_drain(self) -> None:
+        if not self._is_drain_scheduled:
+            self._is_drain_scheduled = True
             self._loop.call_soon(self._drain)
 
     def _drain(self) -> None:
-        self._scheduled = False
+        self._is_drain_scheduled = False
         while (encoded := self._session.queue.pop()) is not None:
             frame = core.decode_frame(encoded)
             if isinstance(frame, core.Datagram):
-                self._receive(frame.peer, frame.payload)
+                self._on_datagram(frame.peer, frame.payload)

@@ -10,7 +10,8 @@ Each frame is one binary WebSocket message, whose first byte is the frame type::
     relay → client   OBSERVED   port u16 ‖ host                  (the source address of the UDP probe)
     relay → client   REFUSED    code length u8 ‖ code ‖ reason   (the connection then closes)
 
-Dead connections are detected with WebSocket's ping and pong (RFC 6455 §5.5.2).
+Dead connections are detected with WebSocket's ping and pong (RFC 6455 §5.5.2). To learn its public address, a
+client sends a *UDP probe* with the token from WELCOME to the relay's UDP port.
 
 **Authentication.** A client signs the relay's random nonce and the relay's name with its identity key, so the
 proof cannot be replayed later or at another relay. For this to work, the relay must know its own names
@@ -18,10 +19,11 @@ without trusting the client. They are either configured, or taken from its certi
 address of the connection.
 
 **Access control.** An `open` relay accepts every client. Otherwise the client's endpoint ID must be on an
-allowlist, or the client must prove that it knows a cluster secret with a MAC over the signed data and the
-signature. The MAC key is derived from the secret with a dedicated context string. A relay could use the MAC
-for an offline guessing attack on the secret, as could anyone with a ticket, so the secret must be long and
-random. Clients send the MAC only to relays that request it.
+allowlist, or the client must prove that it knows a cluster secret. That proof is a MAC over the signed data
+and the signature, with a key that is derived from the secret using a dedicated context string.
+
+Clients send the MAC only to relays that request it. A malicious relay could use the MAC to guess the secret
+offline, so the secret must be long and random. Anyone with a join ticket could mount the same attack.
 
 **Routing.** Like any network, a relay drops datagrams when a limit is exceeded, and QUIC's congestion control
 at both ends adapts. Three limits protect clients from each other:
@@ -75,7 +77,8 @@ _OBSERVED_BODY: Final = struct.Struct(">BH")
 _GONE_BODY: Final = struct.Struct(f">B{KEY_BYTES}s")
 _DATAGRAM_KIND: Final = bytes((_DATAGRAM,))
 _PAYLOAD_OFFSET: Final = 1 + KEY_BYTES
-_CODE_BYTES: Final = 32
+_CODE_MAX_BYTES: Final = 32
+_REFUSED_CODE_OFFSET: Final = 2  # after the frame type and the length of the code
 
 
 @dataclass(frozen=True, slots=True)
@@ -158,7 +161,7 @@ def encode_frame(frame: Frame) -> bytes:
         case Gone(peer):
             return _GONE_BODY.pack(_GONE, peer)
         case Refused(code, reason):
-            octets = code.encode()[:_CODE_BYTES]
+            octets = code.encode()[:_CODE_MAX_BYTES]
             # The reason may quote client input, which is not necessarily valid Unicode.
             text = reason.encode("utf-8", "replace")[: limits.RELAY_FRAME_BYTES // 2]
             return bytes((_REFUSED, len(octets))) + octets + text
@@ -180,7 +183,8 @@ def decode_frame(data_untrusted: bytes) -> Frame:
                 "too_large", f"a datagram of {size} bytes exceeds the limit of {limits.RELAY_DATAGRAM_BYTES}"
             )
         return Datagram(data_untrusted[1:_PAYLOAD_OFFSET], data_untrusted[_PAYLOAD_OFFSET:])
-    if kind in (_CHALLENGE, _PROOF, _WELCOME) and len(data_untrusted) > 1 and data_untrusted[1] != VERSION:
+    has_version = kind in (_CHALLENGE, _PROOF, _WELCOME) and len(data_untrusted) > 1
+    if has_version and data_untrusted[1] != VERSION:
         raise RelayError("version", f"the other side speaks relay version {data_untrusted[1]}, not {VERSION}")
     try:
         if kind == _CHALLENGE:
@@ -200,12 +204,15 @@ def decode_frame(data_untrusted: bytes) -> Frame:
             _, port = _OBSERVED_BODY.unpack(data_untrusted[: _OBSERVED_BODY.size])
             return Observed(str(ip_address(data_untrusted[_OBSERVED_BODY.size :].decode())), port)
         if kind == _GONE:
-            return Gone(_GONE_BODY.unpack(data_untrusted)[1])
+            _, peer = _GONE_BODY.unpack(data_untrusted)
+            return Gone(peer)
         if kind == _REFUSED:
-            end = 2 + data_untrusted[1]
-            if len(data_untrusted) < end:
+            code_length = data_untrusted[1]
+            code_end = _REFUSED_CODE_OFFSET + code_length
+            if len(data_untrusted) < code_end:
                 raise RelayError("malformed", "the refusal frame is truncated")
-            return Refused(data_untrusted[2:end].decode(), data_untrusted[end:].decode("utf-8", "replace"))
+            code = data_untrusted[_REFUSED_CODE_OFFSET:code_end].decode()
+            return Refused(code, reason=data_untrusted[code_end:].decode("utf-8", "replace"))
     except (struct.error, IndexError, ValueError):  # ValueError includes UnicodeDecodeError.
         raise RelayError("malformed", f"invalid frame of type {kind}") from None
     raise RelayError("malformed", f"unknown frame type {kind}")
@@ -213,7 +220,7 @@ def decode_frame(data_untrusted: bytes) -> Frame:
 
 MAC_CONTEXT: Final = "aspen 2026 relay access v1"
 PATH: Final = "/relay"
-REMOVED: Final = "this endpoint ID was removed from the cluster"
+REMOVED_REASON: Final = "this endpoint ID was removed from the cluster"
 _SIGNATURE_CONTEXT: Final = b"aspen 2026 relay proof v1\0"
 _SCHEMES: Final = {"http": "ws", "https": "wss", "ws": "ws", "wss": "wss"}
 _PORT_SUFFIX: Final = re.compile(r":\d{1,5}\Z")
@@ -251,17 +258,17 @@ class RelayAccess:
                 f"the client requested the relay {proof.name!r}, which is not one of this relay's names; "
                 "add it with --name, or with iroh.relay_server_url on a node",
             )
-        signed = _signed_data(nonce, proof.name)
+        signed_data = _signed_data(nonce, proof.name)
         # If a MAC is required, check it first, so that strangers cannot make the relay verify signatures.
         if not self.open and proof.endpoint_id not in self.endpoint_ids:
-            mac_input = _mac_input(proof.endpoint_id, signed, proof.signature)
+            mac_input = _mac_input(proof.endpoint_id, signed_data, proof.signature)
             if not any([hmac.compare_digest(mac(mac_input), proof.mac) for mac in self.authenticators]):
                 reason = "the client is not on this relay's allowlist and has no valid cluster secret"
                 raise RelayError("not_allowed", reason)
-        if not verify(proof.endpoint_id, signed, proof.signature):
+        if not verify(proof.endpoint_id, signed_data, proof.signature):
             raise RelayError("wrong_key", "the client failed to prove the key of its endpoint ID")
         if self.refuses(proof.endpoint_id):
-            raise RelayError("not_allowed", REMOVED)
+            raise RelayError("not_allowed", REMOVED_REASON)
         return proof.endpoint_id
 
 
@@ -269,11 +276,11 @@ def prove(
     identity: Identity, challenge: RelayChallenge, name: str, authenticators: Sequence[Authenticator]
 ) -> Proof:
     """Return the response to a relay's challenge, using the first authenticator if a MAC is requested."""
-    signed = _signed_data(challenge.nonce, name)
-    signature = identity.sign(signed)
+    signed_data = _signed_data(challenge.nonce, name)
+    signature = identity.sign(signed_data)
     mac = NO_MAC
     if challenge.wants_secret and len(authenticators) > 0:
-        mac = authenticators[0](_mac_input(identity.endpoint_id, signed, signature))
+        mac = authenticators[0](_mac_input(identity.endpoint_id, signed_data, signature))
     return Proof(identity.endpoint_id, signature, mac, name)
 
 
@@ -316,8 +323,10 @@ def matches_relay_name(name_untrusted: str, names: Collection[str]) -> bool:
     host, port = _split_name(name_untrusted)
     if not host:
         return False
-    ports = {"", port} if port else {"", *map(str, _DEFAULT_PORTS.values())}
-    return any(own_host == host and own_port in ports for own_host, own_port in map(_split_name, names))
+    matching_ports = {"", port} if port else {"", *map(str, _DEFAULT_PORTS.values())}
+    return any(
+        own_host == host and own_port in matching_ports for own_host, own_port in map(_split_name, names)
+    )
 
 
 def _split_name(name: str) -> tuple[str, str]:
@@ -327,7 +336,7 @@ def _split_name(name: str) -> tuple[str, str]:
     may_have_port = name.startswith("[") or name.count(":") == 1
     if may_have_port and (match := _PORT_SUFFIX.search(name)):
         host = name[: match.start()]
-        port = match.group()[1:]
+        port = match.group().removeprefix(":")
     host = host.lower().strip("[]").rstrip(".")
     try:
         address = ip_address(host)
@@ -341,8 +350,8 @@ def _signed_data(nonce: bytes, name: str) -> bytes:
     return _SIGNATURE_CONTEXT + bytes((VERSION,)) + nonce + name.encode()
 
 
-def _mac_input(endpoint_id: EndpointId, signed: bytes, signature: bytes) -> bytes:
-    return endpoint_id + signature + signed
+def _mac_input(endpoint_id: EndpointId, signed_data: bytes, signature: bytes) -> bytes:
+    return endpoint_id + signature + signed_data
 
 
 DROP_REASONS: Final = ("gone", "queue", "rate")
@@ -402,6 +411,7 @@ class RelaySession:
     wake: Callable[[], None]
     """Called when a frame has been queued or the session has ended."""
     ended: RelayError | None = None
+    """The reason why the session ended, or None while it is active."""
 
     def end(self, error: RelayError) -> None:
         """Ask the connection's task to close it with this error."""
@@ -415,8 +425,8 @@ class Hub:
     def __init__(self, relay_limits: RelayLimits) -> None:
         self.limits = relay_limits
         self._sessions: dict[EndpointId, RelaySession] = {}
-        self._datagrams = RateLimiter(relay_limits.datagrams, relay_limits.clients)
-        self._bytes = RateLimiter(relay_limits.bytes_, relay_limits.clients)
+        self._datagram_limiter = RateLimiter(relay_limits.datagrams, relay_limits.clients)
+        self._byte_limiter = RateLimiter(relay_limits.bytes_, relay_limits.clients)
         self.accepted = 0
         """The number of clients accepted since startup."""
         self.forwarded = 0
@@ -459,7 +469,11 @@ class Hub:
         """Queue a client's datagram for its recipient, or drop it."""
         size = len(datagram.payload)
         sender = session.endpoint_id
-        if self._datagrams.take(sender, now_s) or self._bytes.take(sender, now_s, size):
+        # A limiter returns a nonzero delay when its limit is exceeded.
+        is_over_limit = self._datagram_limiter.take(sender, now_s) or self._byte_limiter.take(
+            sender, now_s, size
+        )
+        if is_over_limit:
             self.dropped["rate"] += 1
             return
         target = self._sessions.get(datagram.peer)

@@ -1,8 +1,9 @@
 """The NAT relay server, which is a WebSocket route (`GET /relay`, RFC 6455) on a node or in `aspen relay`.
 
-Each client has one task that reads and another that writes the frames queued by the hub, so a slow client
-does not delay the others. An idle client is pinged, and disconnected if it does not respond. A client that
-stops reading is disconnected after `HttpLimits.send_ms`.
+Each client has two tasks. One reads its frames and passes them to the router (`core.Hub`), and the other
+writes the frames that are queued for it, so a slow client does not delay the others. An idle client is
+pinged, and disconnected if it does not respond. A client that stops reading is disconnected after
+`HttpLimits.send_ms`.
 """
 
 from __future__ import annotations
@@ -40,8 +41,8 @@ from aspen.tls.certificates import Certificates, certificate_metrics
 
 log = structlog.get_logger("aspen.relay")
 
-_Context = Callable[..., ssl.SSLContext] | None
-_CLOSE_S: Final = 1.0  # How long to wait for a client to acknowledge a close.
+_ContextFactory = Callable[..., ssl.SSLContext] | None
+_CLOSE_TIMEOUT_S: Final = 1.0  # How long to wait for a client to acknowledge a close.
 _CLOSE_REFUSED: Final = 4_000  # A WebSocket close code for private use (RFC 6455 §7.4.2).
 _OPERATION: Final = Operation(
     f"GET {core.PATH}",
@@ -63,14 +64,15 @@ class ProbeListener(asyncio.DatagramProtocol):
     replies only over the WebSocket, so it cannot be used to reflect traffic to a spoofed address.
     """
 
-    def __init__(self, hub: core.Hub, tokens: Mapping[bytes, core.RelaySession]) -> None:
+    def __init__(self, hub: core.Hub, sessions_by_token: Mapping[bytes, core.RelaySession]) -> None:
         self._hub = hub
-        self._tokens = tokens
+        self._sessions_by_token = sessions_by_token
 
     def datagram_received(self, data: bytes, addr: tuple[Any, ...]) -> None:
         if not data.startswith(core.PROBE_MAGIC):
             return
-        if session := self._tokens.get(data[len(core.PROBE_MAGIC) :]):
+        token = data.removeprefix(core.PROBE_MAGIC)
+        if session := self._sessions_by_token.get(token):
             observed = core.Observed(str(addr[0]).removeprefix("::ffff:"), int(addr[1]))
             self._hub.enqueue(session, core.encode_frame(observed))
 
@@ -81,16 +83,16 @@ class RelayServer:
     def __init__(
         self,
         access: core.RelayAccess,
-        bounds: core.RelayLimits | None = None,
+        relay_limits: core.RelayLimits | None = None,
         certified: Callable[[], Collection[str]] = lambda: (),
     ) -> None:
         """Create a relay. `certified` returns the names in the current TLS certificate."""
-        self.hub = core.Hub(bounds or core.RelayLimits())
+        self.hub = core.Hub(relay_limits or core.RelayLimits())
         self.refusals = Refusals()
-        self._probes: asyncio.DatagramTransport | None = None
+        self._probe_transport: asyncio.DatagramTransport | None = None
         self._access = access
         self._certificate_names = certified
-        self._tokens: dict[bytes, core.RelaySession] = {}
+        self._sessions_by_token: dict[bytes, core.RelaySession] = {}
         self.handshakes = ConcurrencyLimiter[object](
             limits.RELAY_HANDSHAKES, limits.RELAY_HANDSHAKES_PER_ADDRESS
         )
@@ -108,8 +110,8 @@ class RelayServer:
         """Listen for UDP probes, so that clients can learn their public addresses. Failure is only logged."""
         bind = asyncio.get_running_loop().create_datagram_endpoint
         try:
-            self._probes, _ = await bind(
-                lambda: ProbeListener(self.hub, self._tokens), local_addr=(host, port)
+            self._probe_transport, _ = await bind(
+                lambda: ProbeListener(self.hub, self._sessions_by_token), local_addr=(host, port)
             )
         except OSError as error:
             log.warning(
@@ -121,27 +123,27 @@ class RelayServer:
             )
 
     def stop_observing(self) -> None:
-        if self._probes is not None:
-            self._probes.close()
-            self._probes = None
+        if self._probe_transport is not None:
+            self._probe_transport.close()
+            self._probe_transport = None
 
     def recheck(self) -> None:
         """Disconnect the clients that are no longer allowed to use the relay."""
         for session in self.hub.sessions:
             if self._access.refuses(session.endpoint_id):
-                session.end(RelayError("not_allowed", core.REMOVED))
+                session.end(RelayError("not_allowed", core.REMOVED_REASON))
 
     async def close(self) -> None:
         self.stop_observing()
         for session in self.hub.sessions:
             session.end(RelayError("stopping", "the relay is stopping"))
         if self._handlers:
-            await asyncio.wait(self._handlers, timeout=2 * _CLOSE_S)
+            await asyncio.wait(self._handlers, timeout=2 * _CLOSE_TIMEOUT_S)
 
     async def connect(self, call: Call) -> web.StreamResponse:
         request = call.request
         socket = web.WebSocketResponse(
-            timeout=_CLOSE_S,
+            timeout=_CLOSE_TIMEOUT_S,
             heartbeat=limits.RELAY_HEARTBEAT_MS / 1000,
             max_msg_size=limits.RELAY_FRAME_BYTES,
             compress=False,
@@ -183,19 +185,21 @@ class RelayServer:
         wakeup = asyncio.Event()
         session = self.hub.enter(endpoint_id, wakeup.set)
         token = os.urandom(core.TOKEN_BYTES)
-        self._tokens[token] = session
+        self._sessions_by_token[token] = session
         encoded_id = encode_key(endpoint_id)
         log.info("relay_client_connected", endpoint_id=encoded_id, clients=len(self.hub))
         stop_writing = start_task(_write(socket, session, wakeup), "relay writer")
         try:
-            udp_port = 0 if self._probes is None else self._probes.get_extra_info("sockname")[1]
+            udp_port = 0  # This tells the client not to send probes.
+            if self._probe_transport is not None:
+                udp_port = self._probe_transport.get_extra_info("sockname")[1]
             await socket.send_bytes(core.encode_frame(core.Welcome(udp_port, token)))
             while isinstance(frame := await _receive_frame(socket), core.Datagram):
                 self.hub.forward(session, frame, time.monotonic())
             raise RelayError("malformed", "the client sent a frame that isn't a datagram")
         finally:
             self.hub.leave(session)
-            del self._tokens[token]
+            del self._sessions_by_token[token]
             await stop_writing()
             log.info("relay_client_disconnected", endpoint_id=encoded_id, clients=len(self.hub))
 
@@ -211,10 +215,10 @@ class RelayServer:
 
 def _local_names(request: Request) -> tuple[str, ...]:
     """Return the local address that the client connected to, ignoring the untrusted Host header."""
-    name = None if request.transport is None else request.transport.get_extra_info("sockname")
-    if not isinstance(name, tuple):
+    local_address = None if request.transport is None else request.transport.get_extra_info("sockname")
+    if not isinstance(local_address, tuple):
         return ()
-    host = str(name[0])
+    host = str(local_address[0])
     return (host, "localhost") if is_loopback_host(host) else (host,)
 
 
@@ -254,7 +258,7 @@ async def _write(socket: web.WebSocketResponse, session: core.RelaySession, wake
 
 async def _refuse(socket: web.WebSocketResponse, error: RelayError) -> None:
     with suppress(ConnectionError, TimeoutError):
-        async with asyncio.timeout(_CLOSE_S):
+        async with asyncio.timeout(_CLOSE_TIMEOUT_S):
             await socket.send_bytes(core.encode_frame(core.Refused(error.code, str(error))))
             await socket.close(code=_CLOSE_REFUSED, message=error.code.encode())
 
@@ -304,15 +308,17 @@ class StandaloneRelay(MetricsPage):
     def __init__(
         self,
         access: core.RelayAccess,
-        bounds: core.RelayLimits,
+        relay_limits: core.RelayLimits,
         certificates: Certificates | None,
         tokens: Sequence[str],
     ) -> None:
         """Create a relay that serves TLS if `certificates` is given. Any of `tokens` can read the metrics."""
         super().__init__()
-        self.server = RelayServer(access, bounds, lambda: certificates.bundle.names if certificates else ())
+        self.server = RelayServer(
+            access, relay_limits, lambda: certificates.bundle.names if certificates else ()
+        )
         self._guard = AdminGuard(tokens)
-        self._limits = HttpLimits(streams=bounds.clients + limits.RELAY_HANDSHAKES)
+        self._limits = HttpLimits(streams=relay_limits.clients + limits.RELAY_HANDSHAKES)
         self._certificates = certificates
         self._router = Router()
         self.server.add_routes(self._router)
@@ -338,7 +344,8 @@ class StandaloneRelay(MetricsPage):
         await self._listen(address, self._router, context, admin=shares_listener)
         if admin is not None:
             try:
-                await self._listen(admin, self._router.only(public=False, admin=True), None, admin=True)
+                admin_router = self._router.only(public=False, admin=True)
+                await self._listen(admin, admin_router, context=None, admin=True)
             except ConfigError:
                 await self._listeners[0].close()
                 raise
@@ -348,7 +355,9 @@ class StandaloneRelay(MetricsPage):
         names = self.server.names or "by the address it is reached at"
         log.info("relay_started", address="{}:{}".format(*self.address), called=names, metrics=metrics)
 
-    async def _listen(self, address: Address, router: Router, context: _Context, *, admin: bool) -> None:
+    async def _listen(
+        self, address: Address, router: Router, context: _ContextFactory, *, admin: bool
+    ) -> None:
         listener = Listener(router, self._guard, self._limits, context, admin=admin)
         await listener.start(address)
         self._listeners.append(listener)

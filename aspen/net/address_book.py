@@ -16,8 +16,9 @@ from aspen.identity import Address, EndpointId
 from aspen.limits import ADDRESS_BOOK_PEERS, ADDRESSES_PER_PEER
 
 PROVEN: Final = ("connected", "inbound")
-"""Sources for addresses of authenticated connections. They rank equally, so the newer address comes first."""
-_HINTS: Final = (
+"""The sources that report the address of an authenticated connection. They are the most trusted, and rank
+equally, so the newer address comes first."""
+_UNVERIFIED_SOURCES: Final = (
     "manual",
     "ticket",
     "remembered",
@@ -29,7 +30,10 @@ _HINTS: Final = (
     "pkarr",
 )
 """The other sources, most trusted first. Unlisted sources rank last."""
-_RANK: Final = dict.fromkeys(PROVEN, 0) | {source: rank for rank, source in enumerate(_HINTS, 1)}
+_RANK: Final = dict.fromkeys(PROVEN, 0) | {
+    source: rank for rank, source in enumerate(_UNVERIFIED_SOURCES, start=1)
+}
+"""The rank of each source. A lower rank is more trusted."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -66,11 +70,12 @@ class AddressBook:
         """
         if endpoint_id not in self._peers and len(self._peers) >= ADDRESS_BOOK_PEERS:
             least_trusted = max(self._peers, key=lambda peer: _sort_key(self._peers[peer][0]))
-            if _rank(self._peers[least_trusted][0].source) < _rank(source):
+            best_entry = self._peers[least_trusted][0]
+            if _rank(best_entry.source) < _rank(source):
                 return
             del self._peers[least_trusted]
         entries = self._peers.setdefault(endpoint_id, [])
-        address = (address[0], address[1])
+        address = (address[0], address[1])  # Keep only the host and port of a longer socket address.
         sources = {source}
         updated = []
         for entry in entries:

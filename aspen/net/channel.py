@@ -5,8 +5,8 @@ have two connections between them, and never need to agree on which one to keep.
 opens a stream on its outbound connection (`open_stream`).
 
 Until a connection times out, a killed peer is indistinguishable from a slow one. A peer that restarts is
-detected sooner: it either dials this node with a new incarnation, or answers on the old connection with a
-stateless reset. In both cases this node redials immediately.
+detected sooner. It either dials this node with a new *incarnation* (a random ID for each run of the process),
+or answers on the old connection with a QUIC stateless reset. In both cases this node redials immediately.
 """
 
 from __future__ import annotations
@@ -35,7 +35,7 @@ log = structlog.get_logger("aspen.net")
 _MAX_INBOUND_PER_PEER: Final = 2
 _DIALLING: Final = (LinkState.DIALLING, LinkState.DIALLING_BOTH)
 # A stateless reset triggers an immediate redial only if the connection was older than this.
-_RESET_AGE_S: Final = 0.5
+_REDIAL_MIN_AGE_S: Final = 0.5
 
 OnStream = Callable[[AuthenticatedPeer, FrameStream], Awaitable[None]]
 
@@ -50,7 +50,9 @@ class Service:
 
     alpn: str
     hello: Callable[[], Hello]
+    """Returns the details with which this node introduces itself in a handshake."""
     admit: Admit
+    """Returns None to admit an authenticated peer, or the code with which to refuse it."""
     uses_tcp: bool = False
     """Whether to send frames over TCP when possible."""
     may_repeat: Callable[[bytes], bool] = lambda frame: False
@@ -67,8 +69,11 @@ class Service:
     """Called in a new task for each stream that a peer opens. The stream is closed if the callback returns,
     and reset if it raises. If this is None, streams are rejected."""
     on_refused: Callable[[EndpointId, str], None] = _ignore
-    """Called with the peer and the refusal code when an authenticated peer refuses this node. The code
-    `removed` becomes `recovered` if the peer now belongs to another cluster that was recovered from ours."""
+    """Called with the peer and the refusal code when an authenticated peer refuses this node.
+
+    After a disaster recovery, the peer has a new cluster ID. Its code `removed` is then reported as
+    `recovered`.
+    """
 
 
 class Channel:
@@ -87,8 +92,8 @@ class Channel:
         # Anyone can connect to a service that needs no cluster secret, and could flood the log.
         self._log_event = log.info if service.needs_secret else log.debug
         self._links: dict[EndpointId, Link] = {}
-        self._waiting: dict[Link, None] = {}
-        self._accepted: dict[EndpointId, list[NodeConnection]] = {}
+        self._links_to_flush: dict[Link, None] = {}
+        self._inbound: dict[EndpointId, list[NodeConnection]] = {}
         """Each peer's inbound connections, oldest first."""
 
     async def stop_tasks(self) -> None:
@@ -101,8 +106,8 @@ class Channel:
         for link in self._links.values():
             link.fail_waiters("this node is stopping")
         self._links.clear()
-        self._waiting.clear()
-        self._accepted.clear()
+        self._links_to_flush.clear()
+        self._inbound.clear()
 
     def send(self, endpoint_id: EndpointId, frames: Sequence[bytes]) -> bool:
         """Queue frames for a peer, in order, and dial it if necessary. Never blocks.
@@ -110,16 +115,16 @@ class Channel:
         Return False if nothing was queued because the peer is unreachable or its send queue is full. Queued
         frames can still be lost if the connection fails.
         """
-        link = self._link_to(endpoint_id)
+        link = self._get_or_create_link(endpoint_id)
         if link is None:
             return False
-        if not self._dialler.ensure_dialled(link) or not link.offer(frames):
+        if not self._dialler.ensure_dialled(link) or not link.try_enqueue(frames):
             self._dialler.report_unreachable(link)
             return False
         if link.uses_tcp:
             self._flush(link)
         else:
-            self._waiting[link] = None
+            self._links_to_flush[link] = None
             self._driver.flush_soon()
         return True
 
@@ -128,7 +133,7 @@ class Channel:
 
         On startup a node dials all the peers it knows, so that they learn its new incarnation.
         """
-        link = self._link_to(endpoint_id)
+        link = self._get_or_create_link(endpoint_id)
         return link is not None and self._dialler.ensure_dialled(link)
 
     async def open_stream(self, endpoint_id: EndpointId) -> FrameStream:
@@ -137,19 +142,19 @@ class Channel:
         The caller must close the stream. Raises `ConnectionError` if the peer cannot be reached within
         `NET_DIAL_MS`, or if `NET_STREAMS` streams are already open.
         """
-        link = self._link_to(endpoint_id)
+        link = self._get_or_create_link(endpoint_id)
         if link is None or not self._dialler.ensure_dialled(link):
             raise ConnectionError("no route to the peer")
         connection = link.connection
         if connection is None or connection.state is not State.OPEN:
             waiter: asyncio.Future[NodeConnection] = asyncio.get_running_loop().create_future()
-            link.waiters.append(waiter)
+            link.connection_waiters.append(waiter)
             try:
                 connection = await asyncio.wait_for(waiter, NET_DIAL_MS / 1000)
             except TimeoutError:
                 raise ConnectionError("the peer did not answer in time") from None
             finally:
-                link.waiters.remove(waiter)
+                link.connection_waiters.remove(waiter)
         if self._tcp is not None:
             # Try TCP even if frames are not using it yet, because a stream cannot switch transports later.
             try:
@@ -166,7 +171,7 @@ class Channel:
     @property
     def accepted_peers(self) -> int:
         """The number of authenticated peers that have an inbound connection to this node."""
-        return len(self._accepted)
+        return len(self._inbound)
 
     def recheck(self, admit: Admit) -> None:
         """Close the connections of all peers that `admit` no longer accepts."""
@@ -181,7 +186,8 @@ class Channel:
         for link in self._links.values():
             self._dialler.try_relay(link)
 
-    def _link_to(self, endpoint_id: EndpointId) -> Link | None:
+    def _get_or_create_link(self, endpoint_id: EndpointId) -> Link | None:
+        """Return the link to a peer, creating it if necessary, or None if the peer cannot be dialled."""
         if not self._driver.is_running or endpoint_id == self._own_id:
             return None
         link = self._links.get(endpoint_id)
@@ -196,7 +202,7 @@ class Channel:
 
     # --- events from the endpoint -----------------------------------------------------------------
 
-    def opened(self, connection: NodeConnection) -> None:
+    def on_opened(self, connection: NodeConnection) -> None:
         peer = connection.authenticated_peer
         if not connection.relay:
             self._learn_address(connection, peer, "connected" if connection.dialled else "inbound")
@@ -210,13 +216,14 @@ class Channel:
         )
         if connection.dialled:
             link = self._links[peer.endpoint_id]
-            if self._dialler.opened(link, connection):
-                link.opened(connection)
-                self._waiting[link] = None
+            is_selected = self._dialler.on_opened(link, connection)
+            if is_selected:
+                link.on_opened(connection)
+                self._links_to_flush[link] = None
                 if self._tcp is not None:
-                    self._tcp.opened(connection)
+                    self._tcp.on_quic_opened(connection)
         else:
-            self._inbound_opened(connection, peer)
+            self._on_inbound_opened(connection, peer)
             self._service.on_connected(peer)
 
     def _learn_address(self, connection: NodeConnection, peer: AuthenticatedPeer, source: str) -> None:
@@ -224,8 +231,11 @@ class Channel:
         if connection.dialled or self._service.needs_secret:
             self._dialler.address_book.add(peer.endpoint_id, host_and_port(connection.address), source)
 
-    def moved(self, connection: NodeConnection) -> None:
-        """Handle an address change on an inbound connection. Our direct link still uses the old address."""
+    def on_moved(self, connection: NodeConnection) -> None:
+        """Handle an address change on an inbound connection.
+
+        A direct link to the peer still uses the old address, so it is redialled.
+        """
         peer = connection.authenticated_peer
         self._learn_address(connection, peer, "inbound")
         self._log_event("peer_moved", node_id=peer.node_id, endpoint_id=encode_key(peer.endpoint_id))
@@ -233,7 +243,7 @@ class Channel:
         if link is not None and link.state in (LinkState.DIRECT, *_DIALLING):
             self._redial(link)
 
-    def _inbound_opened(self, connection: NodeConnection, peer: AuthenticatedPeer) -> None:
+    def _on_inbound_opened(self, connection: NodeConnection, peer: AuthenticatedPeer) -> None:
         """Register an inbound connection, and redial unless our link already leads to the same process."""
         self._register_inbound(connection, peer)
         link = self._links.get(peer.endpoint_id)
@@ -243,9 +253,9 @@ class Channel:
         if current_peer is not None:
             if current_peer.incarnation == peer.incarnation:
                 return
-            link.drop_waiting()  # The frames were addressed to the peer's previous process.
+            link.drop_queued_frames()  # The frames were addressed to the peer's previous process.
             self._dialler.report_unreachable(link)
-        elif link.is_answered:
+        elif link.has_peer_responded:
             return  # Both sides are dialling each other at the same time.
         elif connection.relay and link.state in _DIALLING:
             self._dialler.try_relay(link)  # The NAT relay works, but the direct dial may still succeed.
@@ -264,7 +274,7 @@ class Channel:
         One older connection from the same process is retained. The peer is then switching from a NAT relay
         to a direct path, and closes the old connection itself once all its data has been delivered.
         """
-        inbound = self._accepted.setdefault(peer.endpoint_id, [])
+        inbound = self._inbound.setdefault(peer.endpoint_id, [])
         for older in list(inbound):
             is_stale = older.authenticated_peer.incarnation != peer.incarnation
             if is_stale or len(inbound) >= _MAX_INBOUND_PER_PEER:
@@ -272,12 +282,12 @@ class Channel:
                 self._driver.drop(older)
         inbound.append(connection)
 
-    def received(self, connection: NodeConnection, frames: list[bytes]) -> None:
+    def on_frames(self, connection: NodeConnection, frames: list[bytes]) -> None:
         peer = connection.authenticated_peer
         for frame in frames:
             self._service.on_frame(peer, frame)
 
-    def accepted(self, connection: NodeConnection, stream: FrameStream) -> None:
+    def on_stream_accepted(self, connection: NodeConnection, stream: FrameStream) -> None:
         peer = connection.authenticated_peer
         tcp = self._tcp
         if stream.kind in (KIND_TCP, KIND_TCP_STREAM) and tcp is not None:
@@ -301,18 +311,22 @@ class Channel:
         else:
             stream.close()
 
-    def tcp_lost(self, connection: NodeConnection, unacknowledged: bytes) -> None:
+    def on_tcp_lost(self, connection: NodeConnection, unacknowledged: bytes) -> None:
         """Fall back to QUIC after a TCP failure. Resend the frames that are safe to repeat."""
         frames = FrameReader(RAFT_FRAME_BYTES).feed(unacknowledged)
         repeatable = [frame for frame in frames if self._service.may_repeat(frame)]
         if repeatable and connection.state is State.OPEN:
             connection.send(repeatable)
             self._driver.mark_dirty(connection)
-        link = None if connection.listener_id is None else self._links.get(connection.listener_id)
+        link = self._outbound_link(connection)
         if link is not None and link.connection is connection:
             self._dialler.report_unreachable(link)
 
-    def closed(self, connection: NodeConnection) -> None:
+    def _outbound_link(self, connection: NodeConnection) -> Link | None:
+        """Return the link to the peer that `connection` dialled, or None for an inbound connection."""
+        return None if connection.listener_id is None else self._links.get(connection.listener_id)
+
+    def on_closed(self, connection: NodeConnection) -> None:
         code = None if connection.refusal is None else connection.refusal[0]
         if code == "removed" and connection.is_other_cluster:
             code = "recovered"
@@ -325,17 +339,22 @@ class Channel:
                 dialled=connection.dialled,
                 protocol=connection.alpn,
             )
-            if connection in (inbound := self._accepted.get(peer.endpoint_id, [])):
+            inbound = self._inbound.get(peer.endpoint_id, [])
+            if connection in inbound:
                 inbound.remove(connection)
                 if not inbound:
-                    del self._accepted[peer.endpoint_id]
-        link = None if connection.listener_id is None else self._links.get(connection.listener_id)
-        if link is not None and self._dialler.closed(link, connection):
+                    del self._inbound[peer.endpoint_id]
+        link = self._outbound_link(connection)
+        if link is None:
+            return
+        must_back_off = self._dialler.on_closed(link, connection)
+        if must_back_off:
             self._dialler.back_off(link)
-            if connection.was_reset and self._driver.now() - connection.opened_at > _RESET_AGE_S:
+            if connection.was_reset and self._driver.now() - connection.opened_at > _REDIAL_MIN_AGE_S:
                 link.reset_backoff()  # The reset proves that the peer is running again.
                 self._dialler.ensure_dialled(link)
             elif code == "probing":
+                # The peer is checking whether our previous process is still alive (`aspen.net.duplicates`).
                 asyncio.get_running_loop().call_later(NET_DUPLICATE_RETRY_MS / 1000, self._dial_now, link)
 
     def _dial_now(self, link: Link) -> None:
@@ -345,10 +364,10 @@ class Channel:
 
     def flush_links(self) -> None:
         """Pass the queued frames to their connections, just before the driver sends datagrams."""
-        if self._waiting:
-            waiting = self._waiting
-            self._waiting = {}
-            for link in waiting:
+        if self._links_to_flush:
+            links = self._links_to_flush
+            self._links_to_flush = {}
+            for link in links:
                 self._flush(link)
 
     def _flush(self, link: Link) -> None:

@@ -63,14 +63,14 @@ class NodeConnection(Connection):
         address: SocketAddress,
         now: float,
         credentials: Mapping[str, Credentials],
-        mark: Callable[[NodeConnection], None],
+        mark_dirty: Callable[[NodeConnection], None],
         alpn: str = "",
         listener_id: EndpointId | None = None,
     ) -> None:
         """Create a connection.
 
-        `credentials` is keyed by ALPN name, and `alpn` is the protocol to request when dialling. `mark` is
-        called whenever a stream has data to send.
+        `credentials` is keyed by ALPN name, and `alpn` is the protocol to request when dialling. `mark_dirty`
+        is called to schedule a flush whenever a stream has data to send.
         """
         super().__init__(quic, address, now)
         self.listener_id = listener_id
@@ -83,7 +83,7 @@ class NodeConnection(Connection):
         self.check_duplicate: Callable[[NodeConnection, AuthenticatedPeer], str | None] = lambda *_: None
         """Returns a refusal code if another process already uses the peer's key. The endpoint sets this."""
         self.frames_received: list[bytes] = []
-        self.streams = Streams(quic, lambda: mark(self))
+        self.streams = Streams(quic, lambda: mark_dirty(self))
         self.tcp: FrameSender | None = None
         """The TCP connection that carries frames instead of QUIC, if any. `aspen.net.tcp` sets this."""
         self._credentials = credentials
@@ -123,16 +123,18 @@ class NodeConnection(Connection):
         return tcp_bytes + self.quic.unacknowledged_bytes(FRAME_STREAM)
 
     @property
-    def is_idle(self) -> bool:
+    def is_drained(self) -> bool:
         """Whether everything sent was acknowledged, and no stream is open."""
         return self.backlog_bytes() == 0 and self.streams.is_empty
 
     @property
-    def has_more(self) -> bool:
-        return self.streams.has_more
+    def has_pending_data(self) -> bool:
+        """Whether a stream has queued data that it can pass to QUIC."""
+        return self.streams.has_pending_data
 
-    def is_quiet(self, now: float) -> bool:
-        return self.state is State.OPEN and not self.has_more and self.quic.is_quiet(now)
+    def can_skip_flush(self, now: float) -> bool:
+        """Return True if there is nothing to send before the next timer fires."""
+        return self.state is State.OPEN and not self.has_pending_data and self.quic.can_skip_flush(now)
 
     def refuse(self, code: str, reason: str) -> None:
         """Close the connection and send the refusal code to the peer."""
@@ -163,7 +165,7 @@ class NodeConnection(Connection):
 
     def datagrams(self, now: float) -> list[tuple[bytes, SocketAddress]]:
         if self.state is State.OPEN:
-            self.streams.feed()
+            self.streams.send_pending()
         return super().datagrams(now)
 
     def _process_events(self, now: float) -> None:
@@ -171,7 +173,7 @@ class NodeConnection(Connection):
             super()._process_events(now)
         except HandshakeError as error:
             self.refuse(error.code, str(error))
-        self.streams.settle()
+        self.streams.after_events()
 
     def _handle_event(self, event: events.QuicEvent, now: float) -> None:
         if isinstance(event, events.StreamDataReceived):
@@ -193,8 +195,13 @@ class NodeConnection(Connection):
         credentials = self._credentials.get(alpn)
         if credentials is None:
             raise HandshakeError("version", "no application protocol in common")
-        admit = credentials.admit
-        credentials = replace(credentials, admit=lambda peer: admit(peer) or self.check_duplicate(self, peer))
+        check_admission = credentials.admit
+
+        def check_peer(peer: AuthenticatedPeer) -> str | None:
+            """Return the code with which to refuse the peer, or None to admit it."""
+            return check_admission(peer) or self.check_duplicate(self, peer)
+
+        credentials = replace(credentials, admit=check_peer)
         if self.listener_id is None:
             self._handshake = ListenerHandshake(credentials, alpn, nonce)
             return
@@ -205,16 +212,17 @@ class NodeConnection(Connection):
 
     def _is_data_stream(self, stream_id: int) -> bool:
         """Return True for the dialler's bidirectional streams (RFC 9000 §2.1), except the handshake's."""
-        return self.state is State.OPEN and stream_id % 4 == 0 and stream_id != HANDSHAKE_STREAM
+        is_dialler_bidirectional = stream_id % 4 == 0  # The two low bits encode the stream's type.
+        return self.state is State.OPEN and is_dialler_bidirectional and stream_id != HANDSHAKE_STREAM
 
     @property
     def _needs_secret(self) -> bool:
-        return self._credentials[self.alpn].cookies is not None
+        return self._credentials[self.alpn].cluster_secrets is not None
 
     def _handle_stream_data(self, stream_id: int, data_untrusted: bytes, ended: bool) -> None:
         is_open = self.state is State.OPEN
         if self._is_data_stream(stream_id):
-            self.streams.arrived(stream_id, data_untrusted, ended)
+            self.streams.on_data(stream_id, data_untrusted, ended)
         elif ended:
             raise HandshakeError("malformed", "the peer ended a stream that must stay open")
         elif stream_id == HANDSHAKE_STREAM and self._handshake is not None:
@@ -224,25 +232,29 @@ class NodeConnection(Connection):
                 self.state = State.OPEN
                 self.authenticated_peer = self._handshake.peer
                 if self._needs_secret:
-                    self.quic.trust()
+                    self.quic.mark_authenticated()
         elif stream_id == FRAME_STREAM and is_open and not self.dialled and self._needs_secret:
             self.frames_received += self._reader.feed(data_untrusted)
         else:
             raise HandshakeError("malformed", "data on an unexpected stream")
 
-    def _ended(self, closing: events.ConnectionTerminated) -> None:
+    def _on_terminated(self, closing: events.ConnectionTerminated) -> None:
         was_open = self.state is State.OPEN
         self.state = State.CLOSED
         if closing.error_code == _NO_COMMON_ALPN:
             self.refusal = ("version", "no application protocol in common")
-        elif self.quic.closed_here:
+        elif self.quic.is_closing_locally:
+            # Our own `close` calls never lead here, so aioquic must have closed it on a protocol error.
             self.refusal = ("malformed", "the peer violated the QUIC protocol")
         elif closing.frame_type is None and closing.reason_phrase in handshake.REFUSAL_CODES:
+            # A close without a frame type comes from the peer's application, not from its QUIC layer.
             self.refusal = (closing.reason_phrase, "the peer refused this node")
             if self.dialled:
                 # The handshake object exists only after TLS has verified the listener's key.
                 self.refused_by = None if self._handshake is None else self.listener_id
             elif self.peer is not None:
                 self.refused_by = self.peer.endpoint_id
-        elif not was_open and not self.dialled and closing.error_code not in (CLOSE_DONE, _APPLICATION_ERROR):
-            self.refusal = ("timeout", "the connection closed during the handshake")
+        elif not was_open and not self.dialled:
+            is_deliberate = closing.error_code in (CLOSE_DONE, _APPLICATION_ERROR)
+            if not is_deliberate:
+                self.refusal = ("timeout", "the connection closed during the handshake")

@@ -1,7 +1,8 @@
 """Drives aioquic: routes the datagrams of one UDP socket to QUIC connections, and runs their timers.
 
-The endpoint between nodes, DNS over QUIC and the key probe each subclass `Connection`, which handles QUIC
-events, and `Driver`, which creates connections and is notified when they close.
+This module has two base classes. `Connection` handles the QUIC events of one connection, and `Driver` creates
+connections and is notified when they close. They are subclassed for the protocols between nodes
+(`aspen.net.endpoint`), for DNS over QUIC and for `aspen.net.probe_key`.
 
 All work happens in event loop callbacks: the socket becomes readable, a timer fires, or data is queued. Each
 callback ends with one flush, so the data queued in one loop iteration is sent in that iteration, in as few
@@ -43,19 +44,19 @@ from aspen.net.udp import SocketAddress, normalize_sender, relay_url
 
 _DATAGRAM_MAX_BYTES: Final = 65_536
 _ANCILLARY_BYTES: Final = 2 * socket.CMSG_SPACE(20)  # IP_PKTINFO and IPV6_PKTINFO
-_INITIAL_BYTES: Final = 1200  # a client's first datagram is padded to this (RFC 9000 §14.1)
+_INITIAL_MIN_BYTES: Final = 1200  # a client's first datagram is padded to this (RFC 9000 §14.1)
 _SHORT_ID_END: Final = 1 + CONNECTION_ID_BYTES  # offset after the connection ID in a short header
 _LONG_HEADER: Final = 0x80
 _FIXED_BIT: Final = 0x40
 _UNPREDICTABLE_BITS: Final = 0x3F  # the rest of a stateless reset's first byte
-_RESET_BYTES: Final = 5 + packet.STATELESS_RESET_TOKEN_SIZE  # RFC 9000 §10.3
+_RESET_MIN_BYTES: Final = 5 + packet.STATELESS_RESET_TOKEN_SIZE  # RFC 9000 §10.3
 _RESET_MAX_BYTES: Final = 43
 
 Ancillary = Sequence[tuple[int, int, bytes]]
 
 
 class Datagram(NamedTuple):
-    untrusted: bytes
+    data_untrusted: bytes
     sender: SocketAddress
     ancillary: Ancillary = ()
     """Control messages with the local address, if the socket is configured to report it."""
@@ -77,11 +78,11 @@ class Connection(ABC):
         self.opened_at = self.last_received_at = now
         self.was_reset = False
         """Whether the connection ended with a stateless reset."""
-        self.moved = False
+        self.has_moved = False
         """Whether the peer's address has changed."""
         self.ids = {quic.host_cid}
         """The connection IDs that the peer may use."""
-        self._key_packets = 0
+        self._packets_since_key_update = 0
         # The driver sets the remaining attributes.
         self.was_opened = False
         """Whether the driver has processed the transition to OPEN."""
@@ -89,8 +90,11 @@ class Connection(ABC):
         """Whether to send nothing more, not even CONNECTION_CLOSE."""
         self.ancillary: Ancillary = ()
         self.routed_ids: set[bytes] = set()
+        """The subset of `ids` that is already in the driver's routing table."""
         self.reset_digest = b""
+        """The hash of the peer's stateless reset token."""
         self.timer: tuple[float, asyncio.TimerHandle] | None = None
+        """The deadline and handle of the pending timer."""
 
     @abstractmethod
     def _handle_event(self, event: events.QuicEvent, now: float) -> None:
@@ -100,7 +104,7 @@ class Connection(ABC):
         """Handle input that aioquic could not process."""
         self.close()
 
-    def _ended(self, closing: events.ConnectionTerminated) -> None:
+    def _on_terminated(self, closing: events.ConnectionTerminated) -> None:
         """Handle a close by the peer, a protocol violation or a QUIC timeout."""
         self.state = State.CLOSED
 
@@ -113,11 +117,11 @@ class Connection(ABC):
         self.close()
 
     @property
-    def has_more(self) -> bool:
+    def has_pending_data(self) -> bool:
         """Whether `datagrams` held back data for the next event loop iteration."""
         return False
 
-    def is_quiet(self, now: float) -> bool:
+    def can_skip_flush(self, now: float) -> bool:
         """Return True if there is nothing to send before `deadline()`."""
         return False
 
@@ -139,13 +143,15 @@ class Connection(ABC):
         self._process_events(now)
         if self.state is State.OPEN:
             self.quic.pace_acknowledgements(now)
-            if address != self.address and self.quic.validated_address == address and not self.relay:
+            is_migration = address != self.address and self.quic.validated_address == address
+            if is_migration and not self.relay:
                 self.address = address
-                self.moved = True
+                self.has_moved = True
 
     @property
     def _has_only_garbage(self) -> bool:
-        return self.quic.is_unstarted and not self.quic.configuration.is_client
+        """Whether this is a server connection that has not received a single valid packet."""
+        return not self.quic.has_received_packet and not self.quic.configuration.is_client
 
     @property
     def relay(self) -> str:
@@ -177,9 +183,9 @@ class Connection(ABC):
             return []
         # These datagrams may issue a new connection ID, which the very next incoming datagram can use.
         self._process_events(now)
-        self._key_packets += len(datagrams)
-        if self._key_packets >= limits.NET_KEY_PACKETS:
-            self._key_packets = 0
+        self._packets_since_key_update += len(datagrams)
+        if self._packets_since_key_update >= limits.NET_KEY_PACKETS:
+            self._packets_since_key_update = 0
             self.quic.request_key_update()
         return datagrams
 
@@ -191,8 +197,8 @@ class Connection(ABC):
                 self.ids.discard(event.connection_id)
             elif self.state is not State.CLOSED:
                 self._handle_event(event, now)
-        if self.quic.closing is not None and self.state is not State.CLOSED:
-            self._ended(self.quic.closing)
+        if self.quic.close_event is not None and self.state is not State.CLOSED:
+            self._on_terminated(self.quic.close_event)
 
 
 C = TypeVar("C", bound=Connection)
@@ -206,12 +212,14 @@ class Driver(ABC, Generic[C]):
     ) -> None:
         """Create a driver. Stateless reset tokens are derived from `identity`.
 
-        `max_connections` and `per_client` limit the number of connections. With `handshakes` handshakes in
-        progress, a new one evicts the oldest. With `retry_above` in progress, new clients receive a Retry.
+        `max_connections` limits the number of connections in total, and `per_client` for each client. Once
+        `handshakes` handshakes are in progress, a new one evicts the oldest. Once `retry_above` handshakes
+        are in progress, new clients receive a Retry.
         """
         self.tracked: ConcurrencyLimiter[C] = ConcurrencyLimiter(max_connections, per_client)
+        """All the connections, including those that are still in the handshake."""
         self._handshaking: ConcurrencyLimiter[C] = ConcurrencyLimiter(
-            handshakes, handshakes, self._evict_handshake
+            handshakes, per_client=handshakes, on_evict=self._evict_handshake
         )
         self._max_connections = max_connections
         self._retry_above = retry_above
@@ -219,7 +227,9 @@ class Driver(ABC, Generic[C]):
         self._by_id: dict[bytes, C] = {}
         self._by_reset_digest: dict[bytes, C] = {}
         self._reset_tokens = ResetTokens(identity)
-        self._resets_second = self._resets_left = 0
+        # Outgoing stateless resets are rate-limited per second of the clock.
+        self._reset_budget_second = 0
+        self._reset_budget = 0
         self._dirty: dict[C, None] = {}
         self._flush_scheduled = False
         self.family = socket.AF_INET
@@ -227,22 +237,26 @@ class Driver(ABC, Generic[C]):
         self._buffer = memoryview(bytearray(_DATAGRAM_MAX_BYTES))
 
     def _accept(self, address: SocketAddress, now: float, ids: tuple[bytes, bytes | None]) -> C | None:
-        """Create a connection for a new client, passing `ids` to `QuicPipe`. Only servers override this."""
+        """Create a connection for a new client. Only servers override this.
+
+        `ids` contains the client's original connection ID and, after a Retry, the ID that the Retry assigned.
+        """
 
     @abstractmethod
-    def _removed(self, connection: C) -> None:
+    def _on_removed(self, connection: C) -> None:
         """Called when a connection has closed or has been dropped."""
 
-    def _opened(self, connection: C) -> None:
+    def _on_opened(self, connection: C) -> None:
         """Called when a connection's handshake is complete."""
 
     def _dispatch(self, connection: C) -> None:
         """Called after a connection has processed a batch of datagrams or a timer."""
 
-    def _closed(self, connection: C) -> None:
-        """Called after `_removed`, unless the connection was removed by calling `drop` directly."""
+    def _on_closed(self, connection: C) -> None:
+        """Called after `_on_removed`, unless the connection was removed by calling `drop` directly."""
 
-    def _has_room_for(self, address: SocketAddress) -> bool:
+    def _make_room_for(self, address: SocketAddress) -> bool:
+        """Return True if a new connection from `address` fits, evicting a handshake if necessary."""
         return self.tracked.make_room(client_key(address)) and self._handshaking.make_room(None)
 
     def _evict_handshake(self, connection: C) -> None:
@@ -304,13 +318,14 @@ class Driver(ABC, Generic[C]):
         connection.close()
         self.tracked.release(connection)
         self._handshaking.release(connection)
-        self._removed(connection)
+        self._on_removed(connection)
         self._transmit(connection)
         self._route_ids(connection, set())
         if self._by_reset_digest.get(connection.reset_digest) is connection:
             del self._by_reset_digest[connection.reset_digest]
         if connection.timer is not None:
-            connection.timer[1].cancel()
+            _, handle = connection.timer
+            handle.cancel()
 
     # --- receiving --------------------------------------------------------------------------------
 
@@ -333,7 +348,7 @@ class Driver(ABC, Generic[C]):
                     touched[connection] = None
                     if connection.state is not State.CLOSED:
                         connection.ancillary = datagram.ancillary
-                        connection.receive(datagram.untrusted, datagram.sender, now)
+                        connection.receive(datagram.data_untrusted, datagram.sender, now)
             for connection in touched:
                 self._update(connection, now)
         finally:
@@ -341,7 +356,7 @@ class Driver(ABC, Generic[C]):
 
     def _find_connection(self, datagram: Datagram, now: float) -> C | None:
         """Return the connection that a datagram belongs to, creating it for a valid Initial packet."""
-        data_untrusted = datagram.untrusted
+        data_untrusted = datagram.data_untrusted
         if len(data_untrusted) < _SHORT_ID_END:
             return None
         if not data_untrusted[0] & _LONG_HEADER:
@@ -351,7 +366,7 @@ class Driver(ABC, Generic[C]):
         except ValueError:  # including BufferReadError
             return None
         connection = self._by_id.get(header.destination_cid)
-        if connection is not None or len(data_untrusted) < _INITIAL_BYTES:
+        if connection is not None or len(data_untrusted) < _INITIAL_MIN_BYTES:
             return connection
         if header.version not in (VERSION, packet.QuicProtocolVersion.NEGOTIATION):
             negotiation = packet.encode_quic_version_negotiation(
@@ -360,7 +375,7 @@ class Driver(ABC, Generic[C]):
                 supported_versions=[VERSION],
             )
             self._send(negotiation, datagram.sender, datagram.ancillary)
-        elif header.packet_type == packet.QuicPacketType.INITIAL and self._has_room_for(datagram.sender):
+        elif header.packet_type == packet.QuicPacketType.INITIAL and self._make_room_for(datagram.sender):
             return self._handle_initial(header, datagram, now)
         return None
 
@@ -414,8 +429,8 @@ class Driver(ABC, Generic[C]):
 
         If the packet is a stateless reset, close and return its connection. Otherwise reply with a reset.
         """
-        data_untrusted = datagram.untrusted
-        if len(data_untrusted) < _RESET_BYTES:
+        data_untrusted = datagram.data_untrusted
+        if len(data_untrusted) < _RESET_MIN_BYTES:
             return None
         trailing_token = data_untrusted[-packet.STATELESS_RESET_TOKEN_SIZE :]
         if connection := self._by_reset_digest.get(_digest(trailing_token)):
@@ -423,13 +438,13 @@ class Driver(ABC, Generic[C]):
                 connection.state = State.CLOSED
                 connection.was_reset = True
             return connection
-        if int(now) != self._resets_second:
-            self._resets_second = int(now)
-            self._resets_left = limits.NET_RESETS_PER_S
+        if int(now) != self._reset_budget_second:
+            self._reset_budget_second = int(now)
+            self._reset_budget = limits.NET_RESETS_PER_S
         # A reset must be shorter than the packet that triggered it, or two nodes could loop forever.
         size = min(len(data_untrusted) - 1, _RESET_MAX_BYTES)
-        if self._resets_left and size >= _RESET_BYTES and data_untrusted[0] & _FIXED_BIT:
-            self._resets_left -= 1
+        if self._reset_budget and size >= _RESET_MIN_BYTES and data_untrusted[0] & _FIXED_BIT:
+            self._reset_budget -= 1
             token = self._reset_tokens.token(data_untrusted[1:_SHORT_ID_END])
             noise = bytearray(os.urandom(size - len(token)))
             noise[0] = (noise[0] & _UNPREDICTABLE_BITS) | _FIXED_BIT
@@ -455,13 +470,13 @@ class Driver(ABC, Generic[C]):
             if token := connection.quic.peer_reset_token:
                 connection.reset_digest = _digest(token)
                 self._by_reset_digest[connection.reset_digest] = connection
-            self._opened(connection)
+            self._on_opened(connection)
         self._dispatch(connection)
         if connection.state is State.CLOSED:
             if connection in self.tracked:
                 self.drop(connection)
-                self._closed(connection)
-        elif connection.is_quiet(now):
+                self._on_closed(connection)
+        elif connection.can_skip_flush(now):
             self._arm_timer(connection)
         else:
             self._dirty[connection] = None
@@ -483,12 +498,11 @@ class Driver(ABC, Generic[C]):
                     continue
                 self._route_ids(connection, connection.ids)
                 self._arm_timer(connection)
-                if connection.has_more:
+                if connection.has_pending_data:
                     unfinished.append(connection)
         for connection in unfinished:
-            self.mark_dirty(
-                connection
-            )  # Continue in the next loop iteration, so that other work can run first.
+            # Continue in the next loop iteration, so that other work can run first.
+            self.mark_dirty(connection)
 
     def _transmit(self, connection: C) -> None:
         for datagram, address in connection.datagrams(self.now()):

@@ -1,9 +1,11 @@
 """Detects two processes that use the same identity key, and refuses the second while the first is alive.
 
-A peer that connects with a new incarnation has usually restarted, but it could also be a clone of a running
-machine. If it connects from the address of the previous process, it has restarted, because two processes
-cannot bind the same port. Otherwise this node pings the previous process and refuses the new one with the
-code `probing`, which makes it retry. There are two outcomes:
+Each run of a process has a random ID, its *incarnation*. A peer that connects with a new incarnation has
+usually restarted, but it could also be a clone of a running machine.
+
+If the peer connects from the address of the previous process, it has restarted, because two processes cannot
+bind the same port. Otherwise this node pings the previous process and refuses the new one with the code
+`probing`, which makes it retry. There are two outcomes:
 
 - If the previous process answers, the new one is refused with `duplicate`.
 - If it does not answer within `NET_DUPLICATE_WAIT_MS`, the new process replaces it.
@@ -38,7 +40,7 @@ class DuplicateGuard:
         self._first_seen: dict[_Process, float] = {}
         self._logged: dict[_Process, None] = {}
 
-    def refusal(self, connection: NodeConnection, peer: AuthenticatedPeer) -> str | None:
+    def check(self, connection: NodeConnection, peer: AuthenticatedPeer) -> str | None:
         """Return the code with which to refuse an authenticated peer, or None if it is not a duplicate."""
         if connection.alpn not in self._protocols:
             return None
@@ -49,16 +51,17 @@ class DuplicateGuard:
         now = self._driver.now()
         first_seen = self._first_seen.get(process, now)
         keep_latest(self._first_seen, process, first_seen, limits.NET_CONNECTIONS)
-        latest = max(incumbents, key=lambda other: other.last_received_at)
+        most_recent = max(incumbents, key=lambda other: other.last_received_at)
         # The margin allows for datagrams that were still in flight when a process was killed.
-        if latest.last_received_at >= first_seen + limits.NET_DUPLICATE_ALIVE_MS / 1000:
-            self._log_once(peer, running=latest, refused=connection)
+        if most_recent.last_received_at >= first_seen + limits.NET_DUPLICATE_ALIVE_MS / 1000:
+            self._log_once(peer, running=most_recent, refused=connection)
             return "duplicate"
         if now < first_seen + limits.NET_DUPLICATE_WAIT_MS / 1000:
             for other in incumbents:
-                other.quic.send_ping(0)
+                other.quic.send_ping(uid=0)
                 self._driver.mark_dirty(other)
             return "probing"
+        # The previous process has not answered, so the new one replaces it.
         del self._first_seen[process]
         for other in incumbents:
             other.close()

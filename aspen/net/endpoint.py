@@ -49,7 +49,7 @@ class ConnectionStatus:
     endpoint_id: EndpointId
     node_id: int
     incarnation: bytes
-    """The peer's incarnation; see `Hello`."""
+    """A random ID that changes each time the peer's process starts."""
     dialled: bool
     address: Address
     """The peer's address. It is meaningless if `relay` is set."""
@@ -100,7 +100,7 @@ class Endpoint(Driver[NodeConnection]):
         self._is_starting = is_starting
         self._certificate_and_key = make_certificate(identity)
         self._relays = relays or udp.Relays()
-        self._relayed: list[Datagram] = []
+        self._relayed_datagrams: list[Datagram] = []
         """Datagrams that arrived through NAT relays in this event loop iteration."""
         self._refusals = Refusals(logged=not is_starting)
         self.refusals = self._refusals.counts
@@ -110,7 +110,7 @@ class Endpoint(Driver[NodeConnection]):
         self._channels: dict[str, Channel] = {}
         self._credentials: dict[str, Credentials] = {}
         self._idle_s = limits.NET_IDLE_MS / 1000
-        self._loopback_bytes = limits.NET_LOOPBACK_DATAGRAM_BYTES
+        self._loopback_datagram_bytes = limits.NET_LOOPBACK_DATAGRAM_BYTES
         self._keepalive: asyncio.TimerHandle | None = None
 
     def serve(self, service: Service) -> Channel:
@@ -130,13 +130,13 @@ class Endpoint(Driver[NodeConnection]):
 
     async def start(self, host: str, port: int) -> tuple[str, int]:
         """Bind the UDP port, start serving and return the bound address. Raises `OSError`."""
-        self._bound = self.listen(udp.open_udp(host, port))
+        self._bound_address = self.listen(udp.open_udp(host, port))
         self._ping_idle_connections()
-        return self._bound
+        return self._bound_address
 
     def accept_tcp(self) -> None:
         """Accept TCP connections on the same address and port. Raises `OSError` if the port is in use."""
-        self._tcp.listen(self._bound, self.family)
+        self._tcp.listen(self._bound_address, self.family)
 
     async def close(self) -> None:
         for channel in self._channels.values():
@@ -151,13 +151,15 @@ class Endpoint(Driver[NodeConnection]):
     def relayed(self, relay: str, endpoint_id: EndpointId, datagram_untrusted: bytes) -> None:
         """Queue a datagram from a NAT relay. The relay reports the sender, and QUIC verifies it."""
         if self.is_running:
-            if not self._relayed:
+            if not self._relayed_datagrams:
                 self._loop.call_soon(self._receive_relayed)
-            self._relayed.append(Datagram(datagram_untrusted, udp.relay_address(relay, endpoint_id)))
+            self._relayed_datagrams.append(
+                Datagram(datagram_untrusted, udp.relay_address(relay, endpoint_id))
+            )
 
     def _receive_relayed(self) -> None:
-        datagrams = self._relayed
-        self._relayed = []
+        datagrams = self._relayed_datagrams
+        self._relayed_datagrams = []
         if self.is_running:
             self._receive_batch(datagrams)
 
@@ -199,29 +201,29 @@ class Endpoint(Driver[NodeConnection]):
     # --- connections ------------------------------------------------------------------------------
 
     def _dial(self, alpn: str, peer_id: EndpointId, address: SocketAddress) -> NodeConnection:
-        quic = self._create_pipe([alpn], address, (None, None))
+        quic = self._create_pipe([alpn], address, ids=(None, None))
         connection = NodeConnection(
-            quic, address, self.now(), self._credentials, self.mark_dirty, alpn, peer_id
+            quic, address, self.now(), self._credentials, self.mark_dirty, alpn=alpn, listener_id=peer_id
         )
-        connection.check_duplicate = self._duplicates.refusal
+        connection.check_duplicate = self._duplicates.check
         return self.connect(connection)
 
     def _accept(self, address: SocketAddress, now: float, ids: tuple[bytes, bytes | None]) -> NodeConnection:
         certificate, key = self._certificate_and_key
         quic = self._create_pipe(list(self._channels), address, ids, certificate=certificate, private_key=key)
         connection = NodeConnection(quic, address, now, self._credentials, self.mark_dirty)
-        connection.check_duplicate = self._duplicates.refusal
+        connection.check_duplicate = self._duplicates.check
         return connection
 
     def _create_pipe(
         self, alpn: list[str], address: SocketAddress, ids: tuple[bytes | None, bytes | None], **settings: Any
     ) -> QuicPipe:
         if udp.is_loopback(address):
-            settings["max_datagram_size"] = self._loopback_bytes
+            settings["max_datagram_size"] = self._loopback_datagram_bytes
         timeout_s = self._idle_s * _TIMEOUT_FRACTION
         return QuicPipe(configuration(alpn, timeout_s, **settings), self._reset_tokens, ids)
 
-    def _has_room_for(self, address: SocketAddress) -> bool:
+    def _make_room_for(self, address: SocketAddress) -> bool:
         # Evict a handshake first, so that unauthenticated clients cannot occupy the last free slots.
         self._handshaking.make_room(None)
         if not self.has_room:
@@ -234,32 +236,33 @@ class Endpoint(Driver[NodeConnection]):
         connection.refuse("too_many", "too many handshakes in progress")
         self._update(connection, self.now())
 
-    def _opened(self, connection: NodeConnection) -> None:
-        self.channel(connection.alpn).opened(connection)
+    def _on_opened(self, connection: NodeConnection) -> None:
+        self.channel(connection.alpn).on_opened(connection)
 
     def _dispatch(self, connection: NodeConnection) -> None:
-        if connection.moved:
-            connection.moved = False
-            self.channel(connection.alpn).moved(connection)
+        if connection.has_moved:
+            connection.has_moved = False
+            self.channel(connection.alpn).on_moved(connection)
         if connection.frames_received:
             frames = connection.frames_received
             connection.frames_received = []
-            self.channel(connection.alpn).received(connection, frames)
+            self.channel(connection.alpn).on_frames(connection, frames)
         while connection.streams.accepted:
-            self.channel(connection.alpn).accepted(connection, connection.streams.accepted.pop(0))
+            self.channel(connection.alpn).on_stream_accepted(connection, connection.streams.accepted.pop(0))
 
-    def _removed(self, connection: NodeConnection) -> None:
-        connection.streams.cut("the connection was lost")
-        self._tcp.removed(connection)
+    def _on_removed(self, connection: NodeConnection) -> None:
+        connection.streams.on_connection_lost("the connection was lost")
+        self._tcp.on_quic_removed(connection)
+        # A node that is still starting must not refuse a protocol that it will serve later.
         connection.is_muted = self._is_starting and not connection.alpn
 
-    def _closed(self, connection: NodeConnection) -> None:
-        # `probing` only asks the peer to retry, so it does not count as a refusal.
+    def _on_closed(self, connection: NodeConnection) -> None:
+        # The code `probing` only asks the peer to retry (`duplicates`), so it does not count as a refusal.
         if connection.refusal is not None and connection.refusal[0] != "probing":
             peer = udp.describe(connection.address)
             self._refusals.record(*connection.refusal, peer=peer, dialled=connection.dialled)
         if connection.alpn in self._channels:  # It may have closed before negotiating a protocol.
-            self.channel(connection.alpn).closed(connection)
+            self.channel(connection.alpn).on_closed(connection)
 
     def _flush(self) -> None:
         for channel in self._channels.values():
@@ -276,8 +279,9 @@ class Endpoint(Driver[NodeConnection]):
         now = self.now()
         ping_s = self._idle_s * _PING_FRACTION
         for connection in self.tracked:
+            # The margin catches connections that have been idle since the reply to the previous ping.
             is_idle = now - connection.last_received_at >= ping_s * 0.9
             if connection.dialled and connection.state is State.OPEN and is_idle:
-                connection.quic.send_ping(0)
+                connection.quic.send_ping(uid=0)
                 self.mark_dirty(connection)
         self._keepalive = self._loop.call_later(ping_s, self._ping_idle_connections)

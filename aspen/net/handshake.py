@@ -18,8 +18,8 @@ is keyed from the secret and bound to the sender's role. As a result:
 - The dialler proves the secret first, to a listener whose key it has verified. Neither an unknown dialler nor
   an impostor at a peer's address receives anything from which it could guess the secret.
 
-A protocol may be open to peers that do not know the secret (`Credentials` without `cookies`). Its MACs are
-then unkeyed, so the handshake proves only the identity keys, bound to this connection.
+A protocol may be open to peers that do not know the secret (`Credentials` without `cluster_secrets`). Its
+MACs are then unkeyed, so the handshake proves only the identity keys, bound to this connection.
 
 In every version of the protocol, the first field of HELLO and CHALLENGE is the version number. A node accepts
 only its own version. It refuses a peer by closing the connection with one of `REFUSAL_CODES` as the reason.
@@ -40,10 +40,12 @@ from aspen.identity import Authenticator, ClusterSecrets, EndpointId, Identity, 
 from aspen.limits import NET_HELLO_BYTES
 
 MAC_CONTEXT: Final = "aspen 2026 quic handshake v1"
+# `wrong_cookie` means that the cluster secrets differ.
 _HANDSHAKE_FAILED: Final = ("wrong_cookie", "wrong_key", "version", "malformed", "timeout", "too_many")
 _NOT_ADMITTED: Final = ("node_id_claimed", "foreign_cluster", "not_admitted", "removed")
 _SECOND_PROCESS: Final = ("probing", "duplicate")
-"""See `aspen.net.duplicates`. Earlier versions treat these codes as a normal close."""
+"""Codes for a second process with the same key (`aspen.net.duplicates`). Older versions treat them as a
+normal close."""
 REFUSAL_CODES: Final = frozenset(_HANDSHAKE_FAILED + _NOT_ADMITTED + _SECOND_PROCESS)
 INCARNATION_BYTES: Final = 8
 NONCE_BYTES: Final = 32
@@ -58,11 +60,12 @@ _CHALLENGE: Final = 2
 _PROOF: Final = 3
 _WELCOME: Final = 4
 _LENGTH: Final = struct.Struct(">H")
-_HEAD: Final = struct.Struct(">BH")  # Message type and protocol version. No version may move these fields.
+_HEADER: Final = struct.Struct(">BH")  # Message type and protocol version. No version may move these fields.
+# Cluster ID, node ID, incarnation, endpoint ID and nonce. A challenge omits the endpoint ID.
 _HELLO_BODY: Final = struct.Struct(f">16sQ8s32s{NONCE_BYTES}s")
 _CHALLENGE_BODY: Final = struct.Struct(f">16sQ8s{NONCE_BYTES}s")
-_PROOF_BODY: Final = struct.Struct(">B64s32s")
-_WELCOME_BODY: Final = struct.Struct(">B32s")
+_PROOF_BODY: Final = struct.Struct(">B64s32s")  # Message type, signature and MAC.
+_WELCOME_BODY: Final = struct.Struct(">B32s")  # Message type and MAC.
 
 Admit = Callable[["AuthenticatedPeer"], str | None]
 """The admission check for an authenticated peer. It returns None to admit the peer, or a refusal code."""
@@ -95,7 +98,7 @@ class Credentials:
     """The keys and callbacks that a node needs for the handshakes of one protocol."""
 
     identity: Identity
-    cookies: ClusterSecrets | None
+    cluster_secrets: ClusterSecrets | None
     """The cluster secrets. If this is None, peers prove only their identity keys."""
     hello: Callable[[], Hello]
     admit: Admit
@@ -111,21 +114,23 @@ class Handshake:
         self._nonce = nonce
         self._hello = credentials.hello()
         self._buffer = b""
-        secrets = credentials.cookies
+        secrets = credentials.cluster_secrets
         self._macs = [_unkeyed_mac] if secrets is None else secrets.authenticators(MAC_CONTEXT)
-        """A dialler uses the first of these. A listener accepts any, and replies with the one that
-        matched."""
-        self._claimed: AuthenticatedPeer | None = None
+        """One MAC function per cluster secret. A dialler uses the first. A listener accepts any of them, and
+        replies with the one that matched."""
+        self._claimed_peer: AuthenticatedPeer | None = None
+        """The identity that the peer has claimed but not yet proven."""
         self._transcript = b""
 
     @property
     def is_other_cluster(self) -> bool:
         """Whether both sides belong to a cluster and the cluster IDs differ."""
-        if self._claimed is None:
+        if self._claimed_peer is None:
             return False
         ours = self._hello.cluster_id
-        theirs = self._claimed.cluster_id
-        return any(ours) and any(theirs) and ours != theirs
+        theirs = self._claimed_peer.cluster_id
+        both_have_cluster = any(ours) and any(theirs)  # An ID of all zeros means "no cluster".
+        return both_have_cluster and ours != theirs
 
     def receive(self, data_untrusted: bytes) -> bytes:
         """Process bytes from the stream and return the bytes to send. Raises `HandshakeError`."""
@@ -148,15 +153,15 @@ class Handshake:
     def _handle_message(self, message_untrusted: bytes) -> bytes:
         raise NotImplementedError
 
-    def _check_version(self, message_untrusted: bytes, kind: int) -> bytes:
+    def _check_version(self, message_untrusted: bytes, message_type: int) -> bytes:
         """Check the type and version of a HELLO or CHALLENGE, and return its body."""
-        if len(message_untrusted) < _HEAD.size or message_untrusted[0] != kind:
+        if len(message_untrusted) < _HEADER.size or message_untrusted[0] != message_type:
             raise HandshakeError("malformed", "unexpected handshake message")
-        _, version = _HEAD.unpack_from(message_untrusted)
+        _, version = _HEADER.unpack_from(message_untrusted)
         ours = self._hello.protocol_version
         if version != ours:
             raise HandshakeError("version", f"the peer speaks protocol version {version}, this node {ours}")
-        return message_untrusted[_HEAD.size :]
+        return message_untrusted[_HEADER.size :]
 
     def _compute_transcript(
         self, dialler: EndpointId, listener: EndpointId, hello: bytes, challenge: bytes
@@ -192,7 +197,7 @@ class DiallerHandshake(Handshake):
         self._listener_id = listener_id
         own_id = credentials.identity.endpoint_id
         hello = self._hello
-        self._hello_message = _HEAD.pack(_HELLO, hello.protocol_version) + _HELLO_BODY.pack(
+        self._hello_message = _HEADER.pack(_HELLO, hello.protocol_version) + _HELLO_BODY.pack(
             hello.cluster_id, hello.node_id, hello.incarnation, own_id, nonce
         )
         self._mac_input = b""
@@ -203,17 +208,17 @@ class DiallerHandshake(Handshake):
         return _framed(self._hello_message)
 
     def _handle_message(self, message_untrusted: bytes) -> bytes:
-        if self._claimed is None:
+        if self._claimed_peer is None:
             return self._handle_challenge(message_untrusted)
         (mac,) = _unpack(_WELCOME_BODY, message_untrusted, "welcome", _WELCOME)
         self._check_mac([self._mac], _LISTENER, self._mac_input, mac)
-        self._admit(self._claimed)
+        self._admit(self._claimed_peer)
         return b""
 
     def _handle_challenge(self, message_untrusted: bytes) -> bytes:
         body = self._check_version(message_untrusted, _CHALLENGE)
         cluster_id, node_id, incarnation, _nonce = _unpack(_CHALLENGE_BODY, body, "challenge")
-        self._claimed = AuthenticatedPeer(self._listener_id, node_id, cluster_id, incarnation)
+        self._claimed_peer = AuthenticatedPeer(self._listener_id, node_id, cluster_id, incarnation)
         identity = self._credentials.identity
         self._compute_transcript(
             identity.endpoint_id, self._listener_id, self._hello_message, message_untrusted
@@ -227,23 +232,23 @@ class ListenerHandshake(Handshake):
     """The listener's side of the handshake."""
 
     def _handle_message(self, message_untrusted: bytes) -> bytes:
-        if self._claimed is None:
+        if self._claimed_peer is None:
             return self._handle_hello(message_untrusted)
         signature, mac = _unpack(_PROOF_BODY, message_untrusted, "proof", _PROOF)
         # Check the cheap MAC first, so that only peers with the secret can make us verify a signature.
         mac_input = self._transcript + signature
         authenticator = self._check_mac(self._macs, _DIALLER, mac_input, mac)
-        if not verify(self._claimed.endpoint_id, _SIGNATURE_CONTEXT + self._transcript, signature):
+        if not verify(self._claimed_peer.endpoint_id, _SIGNATURE_CONTEXT + self._transcript, signature):
             raise HandshakeError("wrong_key", "the peer failed to prove its identity key")
-        self._admit(self._claimed)
+        self._admit(self._claimed_peer)
         return _framed(_WELCOME_BODY.pack(_WELCOME, authenticator(_LISTENER + mac_input)))
 
     def _handle_hello(self, message_untrusted: bytes) -> bytes:
         body = self._check_version(message_untrusted, _HELLO)
         cluster_id, node_id, incarnation, endpoint_id, _nonce = _unpack(_HELLO_BODY, body, "hello")
-        self._claimed = AuthenticatedPeer(endpoint_id, node_id, cluster_id, incarnation)
+        self._claimed_peer = AuthenticatedPeer(endpoint_id, node_id, cluster_id, incarnation)
         hello = self._hello
-        challenge = _HEAD.pack(_CHALLENGE, hello.protocol_version) + _CHALLENGE_BODY.pack(
+        challenge = _HEADER.pack(_CHALLENGE, hello.protocol_version) + _CHALLENGE_BODY.pack(
             hello.cluster_id, hello.node_id, hello.incarnation, self._nonce
         )
         self._compute_transcript(
@@ -253,13 +258,14 @@ class ListenerHandshake(Handshake):
 
 
 def _unpack(
-    layout: struct.Struct, body_untrusted: bytes, name: str, kind: int | None = None
+    layout: struct.Struct, body_untrusted: bytes, name: str, message_type: int | None = None
 ) -> Sequence[Any]:
-    """Unpack a message. If `kind` is given, check the leading type byte and omit it from the result."""
-    if len(body_untrusted) != layout.size or (kind is not None and body_untrusted[0] != kind):
+    """Unpack a message. If `message_type` is given, check the leading type byte and omit it from the
+    result."""
+    if len(body_untrusted) != layout.size or (message_type is not None and body_untrusted[0] != message_type):
         raise HandshakeError("malformed", f"invalid {name} message")
     fields = layout.unpack(body_untrusted)
-    return fields if kind is None else fields[1:]
+    return fields if message_type is None else fields[1:]
 
 
 def _unkeyed_mac(message: bytes) -> bytes:

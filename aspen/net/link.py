@@ -41,6 +41,7 @@ from aspen.net.udp import Relays, SocketAddress, relay_address, resolve, to_sock
 log = structlog.get_logger("aspen.net")
 
 _TICK_S: Final = limits.NET_PROBE_TICK_MS / 1000
+_MAX_BACKOFF_EXPONENT: Final = 16
 
 
 class LinkState(Enum):
@@ -61,33 +62,53 @@ class LinkState(Enum):
     RELAYED_DIALLING = "relayed, dialling directly"
 
 
-class Step(Enum):
+class LinkEvent(Enum):
     """An event that changes the state of a link."""
 
     DIAL = "dial"
     DIAL_RELAY = "dial through a relay"
-    PROVEN = "the direct connection is proven"
-    RELAY_PROVEN = "the connection through the relay is proven"
-    LOST = "the direct connection or dial is over"
-    RELAY_LOST = "the connection or dial through the relay is over"
+    AUTHENTICATED = "the direct connection is authenticated"
+    RELAY_AUTHENTICATED = "the relayed connection is authenticated"
+    LOST = "the direct connection or dial has ended"
+    RELAY_LOST = "the relayed connection or dial has ended"
 
 
-_S = LinkState
-_E = Step
 TRANSITIONS: Final = {
-    _S.IDLE: {_E.DIAL: _S.DIALLING, _E.DIAL_RELAY: _S.DIALLING_RELAY},
-    _S.BACKING_OFF: {_E.DIAL: _S.DIALLING, _E.DIAL_RELAY: _S.DIALLING_RELAY},
-    _S.DIALLING: {_E.DIAL_RELAY: _S.DIALLING_BOTH, _E.PROVEN: _S.DIRECT, _E.LOST: _S.BACKING_OFF},
-    _S.DIALLING_RELAY: {_E.RELAY_PROVEN: _S.RELAYED, _E.RELAY_LOST: _S.BACKING_OFF},
-    _S.DIALLING_BOTH: {
-        _E.PROVEN: _S.DIRECT,
-        _E.RELAY_PROVEN: _S.RELAYED_DIALLING,
-        _E.LOST: _S.DIALLING_RELAY,
-        _E.RELAY_LOST: _S.DIALLING,
+    LinkState.IDLE: {
+        LinkEvent.DIAL: LinkState.DIALLING,
+        LinkEvent.DIAL_RELAY: LinkState.DIALLING_RELAY,
     },
-    _S.DIRECT: {_E.LOST: _S.BACKING_OFF},
-    _S.RELAYED: {_E.DIAL: _S.RELAYED_DIALLING, _E.RELAY_LOST: _S.BACKING_OFF},
-    _S.RELAYED_DIALLING: {_E.PROVEN: _S.DIRECT, _E.LOST: _S.RELAYED, _E.RELAY_LOST: _S.DIALLING},
+    LinkState.BACKING_OFF: {
+        LinkEvent.DIAL: LinkState.DIALLING,
+        LinkEvent.DIAL_RELAY: LinkState.DIALLING_RELAY,
+    },
+    LinkState.DIALLING: {
+        LinkEvent.DIAL_RELAY: LinkState.DIALLING_BOTH,
+        LinkEvent.AUTHENTICATED: LinkState.DIRECT,
+        LinkEvent.LOST: LinkState.BACKING_OFF,
+    },
+    LinkState.DIALLING_RELAY: {
+        LinkEvent.RELAY_AUTHENTICATED: LinkState.RELAYED,
+        LinkEvent.RELAY_LOST: LinkState.BACKING_OFF,
+    },
+    LinkState.DIALLING_BOTH: {
+        LinkEvent.AUTHENTICATED: LinkState.DIRECT,
+        LinkEvent.RELAY_AUTHENTICATED: LinkState.RELAYED_DIALLING,
+        LinkEvent.LOST: LinkState.DIALLING_RELAY,
+        LinkEvent.RELAY_LOST: LinkState.DIALLING,
+    },
+    LinkState.DIRECT: {
+        LinkEvent.LOST: LinkState.BACKING_OFF,
+    },
+    LinkState.RELAYED: {
+        LinkEvent.DIAL: LinkState.RELAYED_DIALLING,
+        LinkEvent.RELAY_LOST: LinkState.BACKING_OFF,
+    },
+    LinkState.RELAYED_DIALLING: {
+        LinkEvent.AUTHENTICATED: LinkState.DIRECT,
+        LinkEvent.LOST: LinkState.RELAYED,
+        LinkEvent.RELAY_LOST: LinkState.DIALLING,
+    },
 }
 """The state machine. In addition, `Dialler.abandon` moves any state to IDLE, and `Link.reset_backoff` moves
 BACKING_OFF to IDLE."""
@@ -101,16 +122,18 @@ class Probe:
         self._next_at = 0.0
         self._interval_ms = limits.NET_PROBE_MIN_MS
 
-    def is_due(self, addresses: Sequence[Address], now: float, rng: random.Random) -> bool:
+    def try_start_attempt(self, addresses: Sequence[Address], now: float, rng: random.Random) -> bool:
         """Return True if it is time to dial, and schedule the next dial. A new address resets the backoff."""
         current = frozenset(addresses)
-        if not current <= self._addresses:
+        has_new_address = not current.issubset(self._addresses)
+        if has_new_address:
             self._next_at = 0.0
             self._interval_ms = limits.NET_PROBE_MIN_MS
         self._addresses = current
         if not addresses or now < self._next_at:
             return False
-        self._next_at = now + self._interval_ms * (0.5 + rng.random() / 2) / 1000
+        jitter = 0.5 + rng.random() / 2
+        self._next_at = now + self._interval_ms * jitter / 1000
         self._interval_ms = min(2 * self._interval_ms, limits.NET_PROBE_MAX_MS)
         return True
 
@@ -123,28 +146,28 @@ class Link:
         self.state = LinkState.IDLE
         self.direct: list[NodeConnection] = []
         """The authenticated direct connection, or the dials that are racing to become it."""
-        self.untried: list[SocketAddress] = []
+        self.untried_addresses: list[SocketAddress] = []
         """Addresses to dial next."""
-        self.next_dial: asyncio.TimerHandle | None = None
+        self.next_dial_timer: asyncio.TimerHandle | None = None
         self.lookups: dict[Address, asyncio.Task[None]] = {}
         """Pending DNS lookups for the host names among the peer's addresses."""
         self.relayed: NodeConnection | None = None
         self.probe = Probe()
-        """Used while the link is RELAYED."""
+        """Schedules attempts to find a direct path while the link is RELAYED."""
         self.failures = 0
         self.retry_at = 0.0
         """When BACKING_OFF ends."""
         self.relay_attempts = 0
         """The number of relayed dials since the last success. It selects the next NAT relay to try."""
-        self.waiting: list[bytes] = []
+        self.queued_frames: list[bytes] = []
         """The frames to send in the next flush."""
-        self.waiting_bytes = 0
-        self.waiters: list[asyncio.Future[NodeConnection]] = []
+        self.queued_bytes = 0
+        self.connection_waiters: list[asyncio.Future[NodeConnection]] = []
         """Futures of callers that need a connection in order to open a stream."""
         self._reported_at = float("-inf")
 
-    def step(self, step: Step) -> None:
-        self.state = TRANSITIONS[self.state][step]
+    def transition(self, event: LinkEvent) -> None:
+        self.state = TRANSITIONS[self.state][event]
 
     @property
     def connection(self) -> NodeConnection | None:
@@ -161,12 +184,14 @@ class Link:
         return self.state in (LinkState.IDLE, LinkState.BACKING_OFF)
 
     @property
-    def is_answered(self) -> bool:
+    def has_peer_responded(self) -> bool:
         """Whether the peer has responded on any connection, including one that is still in the handshake."""
         connections = (*self.direct, self.relayed)
-        return any(connection is not None and not connection.quic.is_unstarted for connection in connections)
+        return any(
+            connection is not None and connection.quic.has_received_packet for connection in connections
+        )
 
-    def offer(self, frames: Sequence[bytes]) -> bool:
+    def try_enqueue(self, frames: Sequence[bytes]) -> bool:
         """Queue frames in order. Return False, and queue none of them, if they would exceed the limit."""
         size = sum(map(len, frames))
         if size > limits.RAFT_FRAME_BYTES:
@@ -174,14 +199,14 @@ class Link:
             invariant(largest <= limits.RAFT_FRAME_BYTES, "a frame is larger than any peer accepts")
         connection = self.connection
         if connection is not None:
-            is_full = self.waiting_bytes + size + connection.backlog_bytes() > limits.NET_SEND_BACKLOG_BYTES
+            is_full = self.queued_bytes + size + connection.backlog_bytes() > limits.NET_SEND_BACKLOG_BYTES
         else:
             # An empty queue accepts any size. Otherwise a large frame could never be the first one sent.
-            is_full = self.waiting_bytes > 0 and self.waiting_bytes + size > limits.NET_DIAL_BACKLOG_BYTES
+            is_full = self.queued_bytes > 0 and self.queued_bytes + size > limits.NET_DIAL_BACKLOG_BYTES
         if is_full:
             return False
-        self.waiting += frames
-        self.waiting_bytes += size
+        self.queued_frames += frames
+        self.queued_bytes += size
         return True
 
     @property
@@ -192,37 +217,38 @@ class Link:
     def flush(self) -> NodeConnection | None:
         """Pass the queued frames to the connection. Return the connection if it needs a QUIC flush."""
         connection = self.connection
-        if not self.waiting or connection is None or connection.state is not State.OPEN:
+        if not self.queued_frames or connection is None or connection.state is not State.OPEN:
             return None
-        uses_quic = connection.send(self.waiting)
-        self.drop_waiting()
+        uses_quic = connection.send(self.queued_frames)
+        self.drop_queued_frames()
         return connection if uses_quic else None
 
-    def drop_waiting(self) -> None:
-        self.waiting = []
-        self.waiting_bytes = 0
+    def drop_queued_frames(self) -> None:
+        self.queued_frames = []
+        self.queued_bytes = 0
 
-    def opened(self, connection: NodeConnection) -> None:
+    def on_opened(self, connection: NodeConnection) -> None:
         """Start using a newly authenticated connection."""
         self.reset_backoff()
         self._reported_at = float("-inf")  # Report the next loss of this peer, however soon it happens.
         self.relay_attempts = 0
-        for waiter in self.waiters:
+        for waiter in self.connection_waiters:
             if not waiter.done():
                 waiter.set_result(connection)
 
     def fail_waiters(self, reason: str) -> None:
         """Fail all callers that are waiting for a connection."""
-        for waiter in self.waiters:
+        for waiter in self.connection_waiters:
             if not waiter.done():
                 waiter.set_exception(ConnectionError(reason))
 
     def back_off(self, now: float, rng: random.Random) -> None:
         """Drop the queued frames and delay the next dial, after the last connection or dial has failed."""
-        self.drop_waiting()
+        self.drop_queued_frames()
         self.fail_waiters("the peer can't be reached")
-        ceiling = min(limits.NET_RECONNECT_MAX_MS, limits.NET_RECONNECT_MIN_MS * 2 ** min(self.failures, 16))
-        wait_ms = max(limits.NET_RECONNECT_MIN_MS, ceiling * rng.random())
+        exponent = min(self.failures, _MAX_BACKOFF_EXPONENT)
+        ceiling_ms = min(limits.NET_RECONNECT_MAX_MS, limits.NET_RECONNECT_MIN_MS * 2**exponent)
+        wait_ms = max(limits.NET_RECONNECT_MIN_MS, ceiling_ms * rng.random())
         self.failures += 1
         self.retry_at = now + wait_ms / 1000
 
@@ -233,9 +259,8 @@ class Link:
         if self.state is LinkState.BACKING_OFF:
             self.state = LinkState.IDLE
 
-    def should_report(self, now: float) -> bool:
-        """Return True at most once per `NET_UNREACHABLE_REPORT_INTERVAL_MS`, to throttle reports of an
-        unreachable peer."""
+    def try_record_report(self, now: float) -> bool:
+        """Record that the peer is being reported as unreachable. Return False if it is too soon to do so."""
         if now - self._reported_at < limits.NET_UNREACHABLE_REPORT_INTERVAL_MS / 1000:
             return False
         self._reported_at = now
@@ -256,7 +281,7 @@ class Dialler:
     on_unreachable: Callable[[EndpointId], None]
 
     def __post_init__(self) -> None:
-        self._relayed: dict[Link, None] = {}
+        self._relayed_links: dict[Link, None] = {}
         """Links that use a NAT relay and are still probing for a direct path."""
         self._retiring: dict[NodeConnection, float] = {}
         """Connections that have been replaced, with the deadline for closing each."""
@@ -281,16 +306,16 @@ class Dialler:
         if self.driver.is_running and link.state is LinkState.DIALLING:
             self._dial_relay(link)
 
-    def opened(self, link: Link, connection: NodeConnection) -> bool:
+    def on_opened(self, link: Link, connection: NodeConnection) -> bool:
         """Handle a newly authenticated outbound connection. Return True if the link will use it."""
         if connection in link.direct:
             self._drop_direct(link, keep=[connection])
             self._replace_relayed(link)
-            link.step(Step.PROVEN)
+            link.transition(LinkEvent.AUTHENTICATED)
             link.probe = Probe()
         elif connection is link.relayed:
-            link.step(Step.RELAY_PROVEN)
-            self._relayed[link] = None
+            link.transition(LinkEvent.RELAY_AUTHENTICATED)
+            self._relayed_links[link] = None
             self._tick_soon()
         else:
             self.driver.drop(connection)
@@ -300,7 +325,7 @@ class Dialler:
     def _replace_relayed(self, link: Link) -> None:
         relayed = link.relayed
         link.relayed = None
-        self._relayed.pop(link, None)
+        self._relayed_links.pop(link, None)
         if relayed is None:
             return
         if link.state is LinkState.DIALLING_BOTH:
@@ -310,18 +335,18 @@ class Dialler:
         self._tick_soon()
         log.info("direct_path_established", endpoint_id=encode_key(link.endpoint_id), protocol=self.alpn)
 
-    def closed(self, link: Link, connection: NodeConnection) -> bool:
+    def on_closed(self, link: Link, connection: NodeConnection) -> bool:
         """Handle a closed outbound connection. Return True if the link has none left and must back off."""
         if connection in link.direct:
             link.direct.remove(connection)
-            answered = connection.was_opened or connection.refused_by is not None
-            if not answered and self._continue_dialling(link):
+            peer_responded = connection.was_opened or connection.refused_by is not None
+            if not peer_responded and self._continue_dialling(link):
                 return False
-            return self._direct_lost(link, try_relay=not answered)
+            return self._give_up_direct(link, try_relay=not peer_responded)
         if connection is link.relayed:
             link.relayed = None
-            link.step(Step.RELAY_LOST)
-            self._relayed.pop(link, None)
+            link.transition(LinkEvent.RELAY_LOST)
+            self._relayed_links.pop(link, None)
             return link.state is LinkState.BACKING_OFF
         self._retiring.pop(connection, None)
         return False
@@ -331,20 +356,24 @@ class Dialler:
         self.report_unreachable(link)
 
     def report_unreachable(self, link: Link) -> None:
-        if link.should_report(self.driver.now()):
+        if link.try_record_report(self.driver.now()):
             asyncio.get_running_loop().call_soon(self.on_unreachable, link.endpoint_id)
 
-    def _direct_lost(self, link: Link, *, try_relay: bool) -> bool:
+    def _give_up_direct(self, link: Link, *, try_relay: bool) -> bool:
         """Give up on the direct path. Return True if the link has no alternative and must back off."""
         self._drop_direct(link)
-        link.step(Step.LOST)
-        return link.state is LinkState.BACKING_OFF and not (try_relay and self._dial_relay(link))
+        link.transition(LinkEvent.LOST)
+        if link.state is not LinkState.BACKING_OFF:
+            return False  # A relayed connection or dial remains.
+        is_dialling_relay = try_relay and self._dial_relay(link)
+        return not is_dialling_relay
 
     def _drop_direct(self, link: Link, keep: Sequence[NodeConnection] = ()) -> None:
-        link.untried = []
+        link.untried_addresses = []
         self._dial_next(link)  # With no addresses left, this only cancels the timer.
         while link.lookups:
-            link.lookups.popitem()[1].cancel()
+            _, lookup = link.lookups.popitem()
+            lookup.cancel()
         for connection in link.direct:
             if connection not in keep:
                 self.driver.drop(connection)
@@ -357,7 +386,7 @@ class Dialler:
             self.driver.drop(link.relayed)
             link.relayed = None
         link.state = LinkState.IDLE
-        self._relayed.pop(link, None)
+        self._relayed_links.pop(link, None)
 
     def stop(self) -> None:
         if self._timer is not None:
@@ -367,13 +396,13 @@ class Dialler:
     # --- dialling ---------------------------------------------------------------------------------
 
     def _dial(self, link: Link, addresses: Sequence[Address]) -> None:
-        link.step(Step.DIAL)
+        link.transition(LinkEvent.DIAL)
         for address in addresses:
             if (resolved := to_socket_address(self.driver.family, address)) is not None:
-                link.untried.append(resolved)
+                link.untried_addresses.append(resolved)
             else:
                 link.lookups[address] = self.tasks.start(self._resolve(link, address))
-        link.untried = interleave_families(link.untried)
+        link.untried_addresses = interleave_families(link.untried_addresses)
         self._dial_next(link)
 
     async def _resolve(self, link: Link, address: Address) -> None:
@@ -385,10 +414,11 @@ class Dialler:
         del link.lookups[address]
         dialled = [connection.address for connection in link.direct]
         new_addresses = [candidate for candidate in resolved if candidate not in dialled]
-        link.untried = interleave_families([*link.untried, *new_addresses])
-        if link.next_dial is not None or self._continue_dialling(link):
+        link.untried_addresses = interleave_families([*link.untried_addresses, *new_addresses])
+        if link.next_dial_timer is not None or self._continue_dialling(link):
             return
-        if self._direct_lost(link, try_relay=True):
+        must_back_off = self._give_up_direct(link, try_relay=True)
+        if must_back_off:
             self.back_off(link)
 
     def _continue_dialling(self, link: Link) -> bool:
@@ -397,12 +427,12 @@ class Dialler:
         return bool(link.direct or link.lookups)
 
     def _dial_next(self, link: Link) -> None:
-        if link.next_dial is not None:
-            link.next_dial.cancel()
-            link.next_dial = None
-        if link.untried and self.driver.has_room:
-            link.direct.append(self.connect(link.endpoint_id, link.untried.pop(0)))
-            link.next_dial = asyncio.get_running_loop().call_later(DIAL_NEXT_S, self._dial_next, link)
+        if link.next_dial_timer is not None:
+            link.next_dial_timer.cancel()
+            link.next_dial_timer = None
+        if link.untried_addresses and self.driver.has_room:
+            link.direct.append(self.connect(link.endpoint_id, link.untried_addresses.pop(0)))
+            link.next_dial_timer = asyncio.get_running_loop().call_later(DIAL_NEXT_S, self._dial_next, link)
 
     def _dial_relay(self, link: Link) -> bool:
         """Dial through the next NAT relay. Return False if there is no relay or no free connection slot."""
@@ -411,7 +441,7 @@ class Dialler:
             return False
         relay = relays[link.relay_attempts % len(relays)]
         link.relay_attempts += 1
-        link.step(Step.DIAL_RELAY)
+        link.transition(LinkEvent.DIAL_RELAY)
         link.relayed = self.connect(link.endpoint_id, relay_address(relay, link.endpoint_id))
         return True
 
@@ -427,13 +457,13 @@ class Dialler:
             return
         now = self.driver.now()
         for connection, deadline in list(self._retiring.items()):
-            if connection.is_idle or now >= deadline:
+            if connection.is_drained or now >= deadline:
                 del self._retiring[connection]
                 self.driver.drop(connection)
-        for link in list(self._relayed):
+        for link in list(self._relayed_links):
             if link.state is LinkState.RELAYED and self.driver.has_room:
                 addresses = self.address_book.addresses(link.endpoint_id)
-                if link.probe.is_due(addresses, now, self._rng):
+                if link.probe.try_start_attempt(addresses, now, self._rng):
                     self._dial(link, addresses)
-        if self._relayed or self._retiring:
+        if self._relayed_links or self._retiring:
             self._tick_soon()

@@ -12,8 +12,9 @@ import ifaddr
 from aspen.identity import Address
 from aspen.limits import ADDRESSES_PER_PEER
 
-_PROBES: Final = ((socket.AF_INET, "192.0.2.1"), (socket.AF_INET6, "2001:db8::1"))
+_ROUTE_PROBES: Final = {socket.AF_INET: "192.0.2.1", socket.AF_INET6: "2001:db8::1"}
 """Documentation addresses (RFC 5737, RFC 3849), which belong to no host and so select the default route."""
+_DISCARD_PORT: Final = 9
 
 
 def reachable_addresses(bound: Address) -> tuple[Address, ...]:
@@ -29,11 +30,12 @@ def reachable_addresses(bound: Address) -> tuple[Address, ...]:
         if not ipaddress.ip_address(host).is_unspecified:
             return ((host, port),)
     except ValueError:
-        return ((host, port),)
+        return ((host, port),)  # It is a host name.
     ipv6 = ":" in host
     hosts = []
-    for family, destination in _PROBES if ipv6 else _PROBES[:1]:
-        if (source := _source_address(family, destination)) is not None:
+    families = (socket.AF_INET, socket.AF_INET6) if ipv6 else (socket.AF_INET,)
+    for family in families:
+        if (source := _source_address(family, _ROUTE_PROBES[family])) is not None:
             hosts.append(source)
     if not hosts:
         hosts = list(chain(*_interfaces(ipv6=ipv6).values())) or ["127.0.0.1"]
@@ -44,7 +46,7 @@ def _source_address(family: socket.AddressFamily, destination: str) -> str | Non
     """Return the source address that the kernel would use to reach `destination`. No packet is sent."""
     try:
         with socket.socket(family, socket.SOCK_DGRAM) as probe:
-            probe.connect((destination, 9))
+            probe.connect((destination, _DISCARD_PORT))
             return str(probe.getsockname()[0])
     except OSError:
         return None

@@ -20,9 +20,10 @@ from aspen.net.udp import SocketAddress, open_udp, to_socket_address
 async def probe_key(address: Address, alpn: str) -> EndpointId | None:
     """Return the key of the node at an IP address and port, or None if no node responds in time."""
     # The prober neither accepts nor resets connections, so a throwaway identity is enough.
-    prober = _Prober(Identity.generate(), max_connections=1, per_client=1, handshakes=1, retry_above=1)
+    prober = _ProbeDriver(Identity.generate(), max_connections=1, per_client=1, handshakes=1, retry_above=1)
     try:
-        prober.listen(open_udp("::" if ":" in address[0] else "0.0.0.0", 0))  # noqa: S104  any source address
+        any_address = "::" if ":" in address[0] else "0.0.0.0"  # noqa: S104  any source address
+        prober.listen(open_udp(any_address, port=0))
         async with asyncio.timeout(NET_DIAL_MS / 1_000):
             return await prober.fetch_key(address, alpn)
     except OSError:  # including TimeoutError
@@ -31,7 +32,7 @@ async def probe_key(address: Address, alpn: str) -> EndpointId | None:
         prober.stop()
 
 
-class _Probe(Connection):
+class _ProbeConnection(Connection):
     def __init__(self, quic: QuicPipe, address: SocketAddress, now: float) -> None:
         super().__init__(quic, address, now)
         self.key: EndpointId | None = None
@@ -43,14 +44,14 @@ class _Probe(Connection):
             self.done.set()
 
 
-class _Prober(Driver[_Probe]):
+class _ProbeDriver(Driver[_ProbeConnection]):
     async def fetch_key(self, address: Address, alpn: str) -> EndpointId | None:
         if (resolved := to_socket_address(self.family, address)) is None:
             return None
         quic = QuicPipe(configuration([alpn], NET_DIAL_MS / 1_000), self._reset_tokens)
-        probe = self.connect(_Probe(quic, resolved, self.now()))
+        probe = self.connect(_ProbeConnection(quic, resolved, self.now()))
         await probe.done.wait()
         return probe.key
 
-    def _removed(self, connection: _Probe) -> None:
+    def _on_removed(self, connection: _ProbeConnection) -> None:
         connection.done.set()

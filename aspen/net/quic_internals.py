@@ -34,6 +34,7 @@ VERSION: Final = QuicProtocolVersion.VERSION_1
 CONNECTION_ID_BYTES: Final = 8
 # Allow for the handshake stream, and for closed streams whose final acknowledgement is still in flight.
 _ACCEPTED_STREAMS: Final = 1 + 2 * limits.NET_STREAMS
+_ACCEPTED_UNIDIRECTIONAL_STREAMS: Final = 128
 _RESET_CONTEXT: Final = "aspen 2026 quic stateless reset v1"
 
 _NOT_BEFORE: Final = datetime.datetime(2020, 1, 1, tzinfo=datetime.UTC)
@@ -105,8 +106,9 @@ class ReceiveWindow(Limit):
     """
 
     def __init__(self, window_bytes: int) -> None:
-        self._window = self._value = window_bytes
-        self._handled = 0
+        self._window_bytes = window_bytes
+        self._value = window_bytes
+        self._consumed_bytes = 0
         super().__init__(QuicFrameType.MAX_DATA, "max_data", window_bytes)
 
     @property
@@ -117,14 +119,16 @@ class ReceiveWindow(Limit):
     def value(self, _grown: int) -> None:
         pass
 
-    def handled(self, count: int) -> None:
-        self._handled += count
-        ceiling = self._handled + self._window
-        if ceiling - self._value >= self._window // 2:  # Update rarely, because each update costs a frame.
-            self._value = ceiling
+    def advance(self, consumed_bytes: int) -> None:
+        """Slide the window past data that this node has processed."""
+        self._consumed_bytes += consumed_bytes
+        new_limit = self._consumed_bytes + self._window_bytes
+        # Update rarely, because each update costs a frame.
+        if new_limit - self._value >= self._window_bytes // 2:
+            self._value = new_limit
 
     def widen(self, window_bytes: int) -> None:
-        self._window = window_bytes
+        self._window_bytes = window_bytes
         self._value = max(self._value, window_bytes)
 
 
@@ -149,26 +153,29 @@ class QuicPipe(QuicConnection):
         configuration: QuicConfiguration,
         reset_tokens: ResetTokens,
         ids: tuple[bytes | None, bytes | None] = (None, None),
-        streams: tuple[int, int] = (_ACCEPTED_STREAMS, 128),
+        streams: tuple[int, int] = (_ACCEPTED_STREAMS, _ACCEPTED_UNIDIRECTIONAL_STREAMS),
     ) -> None:
         """Create a connection. `ids` and `streams` apply only to servers.
 
         `ids` contains the connection ID that the client chose first, and the ID from the Retry if there was
         one. `streams` contains the client's limits for open bidirectional and unidirectional streams.
         """
+        original_id, retry_id = ids
+        max_bidi, max_uni = streams
         super().__init__(
             configuration=configuration,
-            original_destination_connection_id=ids[0],
-            retry_source_connection_id=ids[1],
+            original_destination_connection_id=original_id,
+            retry_source_connection_id=retry_id,
         )
         self._local_max_data = self._receive_window = ReceiveWindow(configuration.max_data)
         # aioquic has one window setting for both stream types. Raft frames, which use a unidirectional
         # stream, should be limited only by the connection's window.
         self._local_max_stream_data_uni = limits.NET_RECEIVE_WINDOW_BYTES
         # aioquic has no setting for the number of streams. Only clients may open bidirectional streams.
-        bidi = 0 if configuration.is_client else streams[0]
-        self._local_max_streams_bidi = Limit(QuicFrameType.MAX_STREAMS_BIDI, "max_streams_bidi", bidi)
-        self._local_max_streams_uni = Limit(QuicFrameType.MAX_STREAMS_UNI, "max_streams_uni", streams[1])
+        if configuration.is_client:
+            max_bidi = 0
+        self._local_max_streams_bidi = Limit(QuicFrameType.MAX_STREAMS_BIDI, "max_streams_bidi", max_bidi)
+        self._local_max_streams_uni = Limit(QuicFrameType.MAX_STREAMS_UNI, "max_streams_uni", max_uni)
         self._unacknowledged_datagrams = 0
         self._reset_tokens = reset_tokens
         self._derive_reset_tokens()
@@ -184,13 +191,16 @@ class QuicPipe(QuicConnection):
         self._derive_reset_tokens()
 
     def next_event(self) -> QuicEvent | None:
-        """Return the next event, and advance the connection's window. Stream windows bound the buffering."""
+        """Return the next event, and advance the connection's receive window past the event's data.
+
+        The data may not have been read yet, but each stream's own window limits how much is buffered.
+        """
         event = super().next_event()
         if isinstance(event, StreamDataReceived):
-            self._receive_window.handled(len(event.data))
+            self._receive_window.advance(len(event.data))
         elif isinstance(event, StreamReset) and (stream := self._streams.get(event.stream_id)):
             # Data that was sent but never delivered also counts. The event does not report the amount.
-            self._receive_window.handled(stream.receiver.highest_offset - stream.receiver.starting_offset())
+            self._receive_window.advance(stream.receiver.highest_offset - stream.receiver.starting_offset())
         return event
 
     @property
@@ -208,7 +218,7 @@ class QuicPipe(QuicConnection):
         return None if certificate is None else certified_key(certificate)
 
     @property
-    def closing(self) -> ConnectionTerminated | None:
+    def close_event(self) -> ConnectionTerminated | None:
         """The close event, available as soon as either side or a timeout closes the connection.
 
         aioquic itself emits the event only three probe timeouts later.
@@ -216,15 +226,14 @@ class QuicPipe(QuicConnection):
         return self._close_event
 
     @property
-    def closed_here(self) -> bool:
-        """Whether this side has a close waiting to be sent. aioquic's event does not say which side
-        closed."""
+    def is_closing_locally(self) -> bool:
+        """Whether this side is about to send a close. aioquic's event does not say which side closed."""
         return self._close_pending
 
     @property
-    def is_unstarted(self) -> bool:
-        """Whether nothing valid has been received yet. aioquic drops invalid packets without an event."""
-        return self._state is QuicConnectionState.FIRSTFLIGHT
+    def has_received_packet(self) -> bool:
+        """Whether a valid packet has arrived. aioquic drops invalid packets without an event."""
+        return self._state is not QuicConnectionState.FIRSTFLIGHT
 
     @property
     def validated_address(self) -> SocketAddress | None:
@@ -251,23 +260,23 @@ class QuicPipe(QuicConnection):
         """Send STOP_SENDING, unless the stream has already ended, in which case aioquic 1.7 would raise."""
         stream = self._streams.get(stream_id)
         if stream is not None and not stream.receiver.is_finished:
-            self.stop_stream(stream_id, 0)
+            self.stop_stream(stream_id, error_code=0)
 
-    def stream_read(self, stream_id: int, total_bytes: int) -> bool:
+    def advance_stream_window(self, stream_id: int, total_bytes: int) -> bool:
         """Advance a bidirectional stream's window after a read. Return True if an update must be sent."""
         stream = self._streams.get(stream_id)
         if stream is None or stream.receiver.is_finished:
             return False
-        ceiling = total_bytes + limits.NET_STREAM_WINDOW_BYTES
-        if ceiling - stream.max_stream_data_local < limits.NET_STREAM_WINDOW_BYTES // 4:
+        new_limit = total_bytes + limits.NET_STREAM_WINDOW_BYTES
+        if new_limit - stream.max_stream_data_local < limits.NET_STREAM_WINDOW_BYTES // 4:
             return False  # Update rarely, because each update costs a frame.
-        stream.max_stream_data_local = ceiling
+        stream.max_stream_data_local = new_limit
         return True
 
     def _write_stream_limits(
         self, builder: QuicPacketBuilder, space: QuicPacketSpace, stream: QuicStream
     ) -> None:
-        """Announce the limit that `stream_read` has set for a bidirectional stream.
+        """Announce the limit that `advance_stream_window` has set for a bidirectional stream.
 
         aioquic would advance the limit as data arrives, whether or not the application has read it.
         """
@@ -286,7 +295,7 @@ class QuicPipe(QuicConnection):
                 frame.push_uint_var(stream.max_stream_data_local)
             stream.max_stream_data_local_sent = stream.max_stream_data_local
 
-    def trust(self) -> None:
+    def mark_authenticated(self) -> None:
         """Enlarge the receive window and delay acknowledgements, now that the peer is authenticated.
 
         A packet costs about 150 µs of CPU time, so it pays to piggyback acknowledgements on data. aioquic has
@@ -304,7 +313,7 @@ class QuicPipe(QuicConnection):
             if space.ack_at is not None:
                 space.ack_at = now
 
-    def is_quiet(self, now: float) -> bool:
+    def can_skip_flush(self, now: float) -> bool:
         """Return True if an open connection has no data, acknowledgement or window update to send now.
 
         This is much cheaper than `datagrams_to_send`.
@@ -334,5 +343,5 @@ class QuicPipe(QuicConnection):
         space = self._spaces.get(Epoch.ONE_RTT)
         ack_only_packets = 0 if space is None or space.ack_eliciting_in_flight else len(space.sent_packets)
         if ack_only_packets >= limits.NET_ACK_ONLY_PACKETS and not self._ping_pending:
-            self.send_ping(0)
+            self.send_ping(uid=0)
         return super().datagrams_to_send(now)

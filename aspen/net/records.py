@@ -33,9 +33,9 @@ TOKEN_BYTES: Final = 32
 _KEY_BYTES: Final = 32
 _TAG_BYTES: Final = 16
 _NONCE_BYTES: Final = 12
-EMPTY_BYTES: Final = LENGTH_BYTES + _TAG_BYTES
-"""The size of an empty record."""
-OPENING_BYTES: Final = TOKEN_BYTES + EMPTY_BYTES
+EMPTY_RECORD_BYTES: Final = LENGTH_BYTES + _TAG_BYTES
+"""The size of an encrypted record with no plaintext."""
+OPENING_BYTES: Final = TOKEN_BYTES + EMPTY_RECORD_BYTES
 """The size of the dialler's first message."""
 _OFFER: Final = struct.Struct(f">H{TOKEN_BYTES}s{_KEY_BYTES}s{_KEY_BYTES}s")
 
@@ -65,7 +65,7 @@ class Offer(NamedTuple):
             raise HandshakeError("malformed", "invalid TCP connection offer") from None
 
 
-class Sealer:
+class RecordEncryptor:
     """Encrypts one direction of a connection."""
 
     __slots__ = ("_cipher", "_sequence")
@@ -74,20 +74,20 @@ class Sealer:
         self._cipher = ChaCha20Poly1305(key)
         self._sequence = 0
 
-    def seal(self, data: bytes) -> bytes:
+    def encrypt(self, data: bytes) -> bytes:
         """Encrypt `data` as one or more records."""
         if len(data) <= NET_TCP_RECORD_BYTES:
-            return self._record(data)
+            return self._encrypt_record(data)
         starts = range(0, len(data), NET_TCP_RECORD_BYTES)
-        return b"".join(self._record(data[start : start + NET_TCP_RECORD_BYTES]) for start in starts)
+        return b"".join(self._encrypt_record(data[start : start + NET_TCP_RECORD_BYTES]) for start in starts)
 
-    def _record(self, data: bytes) -> bytes:
-        sealed = self._cipher.encrypt(self._sequence.to_bytes(_NONCE_BYTES, "big"), data, None)
+    def _encrypt_record(self, data: bytes) -> bytes:
+        ciphertext = self._cipher.encrypt(self._sequence.to_bytes(_NONCE_BYTES, "big"), data, None)
         self._sequence += 1
-        return len(sealed).to_bytes(LENGTH_BYTES, "big") + sealed
+        return len(ciphertext).to_bytes(LENGTH_BYTES, "big") + ciphertext
 
 
-class Opener:
+class RecordDecryptor:
     """Decrypts one direction of a connection, buffering at most one incomplete record."""
 
     __slots__ = ("_cipher", "_reader", "_sequence")
@@ -97,21 +97,21 @@ class Opener:
         self._sequence = 0
         self._reader = FrameReader(NET_TCP_RECORD_BYTES + _TAG_BYTES)
 
-    def open(self, data_untrusted: bytes) -> bytes:
+    def decrypt(self, data_untrusted: bytes) -> bytes:
         """Consume received bytes, and return the plaintext of all records that are now complete.
 
         Raises `HandshakeError` if a record is too long, is out of sequence or fails authentication.
         """
-        plaintexts = [self._open(record) for record in self._reader.feed(data_untrusted)]
+        plaintexts = [self._decrypt_record(record) for record in self._reader.feed(data_untrusted)]
         return plaintexts[0] if len(plaintexts) == 1 else b"".join(plaintexts)
 
     def check_empty(self, record_untrusted: bytes) -> None:
         """Verify the initial empty record, which authenticates the peer. Raises `HandshakeError`."""
-        self.open(record_untrusted)
+        self.decrypt(record_untrusted)
         if self._sequence != 1:
             raise HandshakeError("malformed", "the first record is incomplete")
 
-    def _open(self, record_untrusted: bytes) -> bytes:
+    def _decrypt_record(self, record_untrusted: bytes) -> bytes:
         try:
             data = self._cipher.decrypt(self._sequence.to_bytes(_NONCE_BYTES, "big"), record_untrusted, None)
         except InvalidTag:

@@ -4,8 +4,8 @@ A frame is a length (u32, big-endian) followed by that many bytes. The dialler o
 stream (RFC 9000 §2) for each long transfer, so that heartbeats are not stuck behind it. A stream starts with
 one byte that identifies its type, followed by frames in both directions. Flow control works as follows:
 
-- A sender waits while too much data is unacknowledged. In each event loop iteration, every stream passes a
-  small share of its data to QUIC.
+- A sender waits while too much data is unacknowledged. To keep the event loop responsive, only a small amount
+  of queued data is passed to QUIC per iteration.
 - A stream's window advances as frames are read, so a slow reader slows the sender down. The connection's
   window advances as data arrives, so a slow stream never blocks Raft frames.
 
@@ -27,9 +27,10 @@ LENGTH_BYTES: Final = 4
 KIND_FRAMES: Final = b"\x01"
 """The type byte of a stream of frames."""
 KIND_TCP: Final = b"\x02"
-"""The type byte that requests a TCP offer for Raft frames (`aspen.net.tcp`). Version 0.1.0 resets it."""
+"""The type byte that requests the keys for a TCP connection that carries Raft frames (`aspen.net.tcp`).
+Version 0.1.0 resets such a stream."""
 KIND_TCP_STREAM: Final = b"\x03"
-"""The type byte that requests a TCP offer for a connection that replaces a stream of frames."""
+"""The type byte that requests the keys for a TCP connection that carries one stream of frames."""
 _KINDS: Final = (KIND_FRAMES, KIND_TCP, KIND_TCP_STREAM)
 _RESET_CODE: Final = 1  # application error code of a reset
 
@@ -103,21 +104,21 @@ class FrameStream(Protocol):
 class QuicStream:
     """A `FrameStream` on a QUIC connection."""
 
-    def __init__(self, quic: QuicPipe, stream_id: int, wake: Callable[[], None]) -> None:
-        """Create a stream that calls `wake` whenever QUIC has something to send."""
+    def __init__(self, quic: QuicPipe, stream_id: int, request_flush: Callable[[], None]) -> None:
+        """Create a stream that calls `request_flush` whenever QUIC has something to send."""
         self.stream_id = stream_id
         self.kind = KIND_FRAMES
         self.is_closed = False
         """Whether the stream has been closed locally."""
         self._quic = quic
-        self._wake = wake
+        self._request_flush = request_flush
         self._outgoing = bytearray()
         self._fin_sent = False
         self._send_error = ""
         self._writable = asyncio.Event()
         self._unread = bytearray()
         self._read_bytes = 0
-        self._peer_done = False
+        self._fin_received = False
         self._receive_error = ""
         self._readable = asyncio.Event()
 
@@ -133,7 +134,7 @@ class QuicStream:
             self._writable.clear()
             await self._writable.wait()
         self._outgoing += encode_frames([frame])
-        self._wake()
+        self._request_flush()
 
     async def receive(self) -> bytes | None:
         while True:
@@ -141,7 +142,7 @@ class QuicStream:
                 raise ConnectionError(self._receive_error or "the stream is closed")
             if (frame := self._pop_frame()) is not None:
                 return frame
-            if self._peer_done:
+            if self._fin_received:
                 if self._unread:
                     raise ConnectionError("the stream ended in the middle of a frame")
                 return None
@@ -153,10 +154,10 @@ class QuicStream:
             return
         self.is_closed = True
         self._unread.clear()
-        if not self._peer_done and not self._receive_error:
+        if not self._fin_received and not self._receive_error:
             self._quic.stop_receiving(self.stream_id)
-        self._notify()
-        self._wake()
+        self._wake_reader_and_writer()
+        self._request_flush()
 
     def abort(self) -> None:
         """Reset the stream, so that the peer does not mistake this for a normal end. Idempotent."""
@@ -167,28 +168,28 @@ class QuicStream:
 
     # --- for the connection -----------------------------------------------------------------------
 
-    def arrived(self, data_untrusted: bytes, ended: bool) -> None:
+    def on_data(self, data_untrusted: bytes, ended: bool) -> None:
         """Buffer data from the peer. QUIC has already enforced ordering and the flow control window."""
-        self._peer_done = self._peer_done or ended
+        self._fin_received = self._fin_received or ended
         if not self.is_closed and not self._receive_error:
             self._unread += data_untrusted
-            if self._peer_done or self._has_frame():
+            if self._fin_received or self._has_frame():
                 self._readable.set()
 
     def stop_sending(self, reason: str) -> None:
         self._send_error = self._send_error or reason
         self._outgoing.clear()
-        self._notify()
+        self._wake_reader_and_writer()
 
     def stop_receiving(self, reason: str) -> None:
         self._receive_error = self._receive_error or reason
         self._unread.clear()
-        self._notify()
+        self._wake_reader_and_writer()
 
-    def cut(self, reason: str) -> None:
+    def on_connection_lost(self, reason: str) -> None:
         """Handle the loss of the connection. If the peer had finished sending, its frames stay readable."""
         self.stop_sending(reason)
-        if not self._peer_done:
+        if not self._fin_received:
             self.stop_receiving(reason)
 
     def skip(self, count: int) -> None:
@@ -197,17 +198,19 @@ class QuicStream:
         self._read_bytes += count
 
     @property
-    def has_more(self) -> bool:
-        """Whether `feed` has something for QUIC."""
+    def has_pending_data(self) -> bool:
+        """Whether `send_pending` has something for QUIC."""
         if self._fin_sent or self._send_error:
             return False
         if self._outgoing:
             return self._unacknowledged_bytes < limits.NET_STREAM_SEND_BYTES
         return self.is_closed
 
-    def feed(self, budget: int) -> None:
-        """Pass up to `budget` queued bytes to QUIC. Call this only if `has_more` is true."""
-        count = min(budget, limits.NET_STREAM_SEND_BYTES - self._unacknowledged_bytes, len(self._outgoing))
+    def send_pending(self, budget_bytes: int) -> None:
+        """Pass up to `budget_bytes` queued bytes to QUIC. Call this only if `has_pending_data` is true."""
+        count = min(
+            budget_bytes, limits.NET_STREAM_SEND_BYTES - self._unacknowledged_bytes, len(self._outgoing)
+        )
         data = bytes(self._outgoing[:count])
         del self._outgoing[:count]
         self._fin_sent = self.is_closed and not self._outgoing
@@ -246,11 +249,11 @@ class QuicStream:
         frame = bytes(self._unread[LENGTH_BYTES:end])
         del self._unread[:end]
         self._read_bytes += end
-        if self._quic.stream_read(self.stream_id, self._read_bytes):
-            self._wake()
+        if self._quic.advance_stream_window(self.stream_id, self._read_bytes):
+            self._request_flush()
         return frame
 
-    def _notify(self) -> None:
+    def _wake_reader_and_writer(self) -> None:
         self._writable.set()
         self._readable.set()
 
@@ -258,62 +261,62 @@ class QuicStream:
 class Streams:
     """The streams of one connection."""
 
-    def __init__(self, quic: QuicPipe, wake: Callable[[], None]) -> None:
+    def __init__(self, quic: QuicPipe, request_flush: Callable[[], None]) -> None:
         self.accepted: list[QuicStream] = []
         """Streams that the peer has opened and the endpoint has not yet dispatched."""
         self._quic = quic
-        self._wake = wake
+        self._request_flush = request_flush
         self._streams: dict[int, QuicStream] = {}
 
     def open(self, kind: bytes = KIND_FRAMES) -> QuicStream:
         """Open a stream on an authenticated outbound connection. Raises `ConnectionError`."""
-        if self._in_use >= limits.NET_STREAMS:
+        if self._open_count >= limits.NET_STREAMS:
             raise ConnectionError(f"{limits.NET_STREAMS} streams to the peer are already open")
         stream = self._create(self._quic.get_next_available_stream_id())
         self._quic.send_stream_data(stream.stream_id, kind)
-        self._wake()
+        self._request_flush()
         return stream
 
     @property
-    def _in_use(self) -> int:
+    def _open_count(self) -> int:
         return sum(not stream.is_closed for stream in self._streams.values())
 
     def _create(self, stream_id: int) -> QuicStream:
-        stream = self._streams[stream_id] = QuicStream(self._quic, stream_id, self._wake)
+        stream = self._streams[stream_id] = QuicStream(self._quic, stream_id, self._request_flush)
         return stream
 
     # --- events from QUIC -------------------------------------------------------------------------
 
-    def arrived(self, stream_id: int, data_untrusted: bytes, ended: bool) -> None:
+    def on_data(self, stream_id: int, data_untrusted: bytes, ended: bool) -> None:
         if (stream := self._streams.get(stream_id)) is not None:
-            stream.arrived(data_untrusted, ended)
+            stream.on_data(data_untrusted, ended)
             return
-        is_full = self._in_use >= limits.NET_STREAMS
+        is_full = self._open_count >= limits.NET_STREAMS
         stream = self._create(stream_id)
-        stream.arrived(data_untrusted, ended)
+        stream.on_data(data_untrusted, ended)
         if is_full or not data_untrusted.startswith(_KINDS):
             stream.abort()
         else:
             stream.kind = data_untrusted[:1]
-            stream.skip(1)
+            stream.skip(len(stream.kind))
             self.accepted.append(stream)
 
     def get(self, stream_id: int) -> QuicStream:
-        """Return a stream that the peer has reset or stopped."""
+        """Return the stream with this ID, in order to handle a reset or STOP_SENDING from the peer."""
         if stream_id not in self._streams:
             self._create(stream_id).close()  # It was reset before any data arrived.
         return self._streams[stream_id]
 
-    def settle(self) -> None:
-        """Wake blocked senders and discard finished streams."""
+    def after_events(self) -> None:
+        """Wake blocked senders and discard finished streams, after a batch of QUIC events."""
         for stream in list(self._streams.values()):
             stream.wake_sender()
             if stream.is_closed and self._quic.is_stream_finished(stream.stream_id):
                 del self._streams[stream.stream_id]
 
-    def cut(self, reason: str) -> None:
+    def on_connection_lost(self, reason: str) -> None:
         for stream in self._streams.values():
-            stream.cut(reason)
+            stream.on_connection_lost(reason)
         self._streams.clear()
 
     # --- data for QUIC ----------------------------------------------------------------------------
@@ -324,11 +327,11 @@ class Streams:
         return not self._streams
 
     @property
-    def has_more(self) -> bool:
-        return any(stream.has_more for stream in self._streams.values())
+    def has_pending_data(self) -> bool:
+        return any(stream.has_pending_data for stream in self._streams.values())
 
-    def feed(self) -> None:
+    def send_pending(self) -> None:
         """Pass one event loop iteration's budget of data to QUIC, divided equally among the streams."""
-        waiting = [stream for stream in self._streams.values() if stream.has_more]
-        for stream in waiting:
-            stream.feed(limits.NET_STREAM_BATCH_BYTES // len(waiting))
+        pending = [stream for stream in self._streams.values() if stream.has_pending_data]
+        for stream in pending:
+            stream.send_pending(limits.NET_STREAM_BATCH_BYTES // len(pending))

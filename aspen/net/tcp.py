@@ -4,9 +4,9 @@ Sending a frame over TCP takes a fraction of the CPU time of QUIC, which is impl
 authenticates the peers and delivers the keys (`aspen.net.records`). It also carries the frames whenever TCP
 is unavailable: the peer is behind a NAT relay, does not support this protocol, or is unreachable over TCP.
 
-The node that dialled the QUIC connection requests an offer and then connects over TCP to the same host. As on
-the QUIC connection, only the dialler sends frames. The TCP connection is closed along with the QUIC
-connection.
+The node that dialled the QUIC connection first uses it to request an *offer*: the peer's TCP port, a one-time
+token and the encryption keys. It then connects over TCP to the same host and presents the token. As on the
+QUIC connection, only the dialler sends frames. The TCP connection is closed along with the QUIC connection.
 
 If TCP fails earlier, the dialler falls back to QUIC immediately. It first resends the unacknowledged frames
 that are safe to deliver twice (`Service.may_repeat`). Frames can be reordered or lost in the process, which
@@ -37,42 +37,51 @@ from aspen.errors import HandshakeError, invariant
 from aspen.net import streams
 from aspen.net.connection import NodeConnection
 from aspen.net.driver import State
-from aspen.net.records import EMPTY_BYTES, OPENING_BYTES, TOKEN_BYTES, Offer, Opener, Sealer
+from aspen.net.records import (
+    EMPTY_RECORD_BYTES,
+    OPENING_BYTES,
+    TOKEN_BYTES,
+    Offer,
+    RecordDecryptor,
+    RecordEncryptor,
+)
 from aspen.net.refusals import Refusals
 from aspen.net.udp import SocketAddress, describe, host_and_port
 
 log = structlog.get_logger("aspen.net")
 
 
-class Events(Protocol):
+class ChannelCallbacks(Protocol):
     """The callbacks through which TCP connections notify their protocol's channel."""
 
-    def received(self, connection: NodeConnection, frames: list[bytes]) -> None: ...
+    def on_frames(self, connection: NodeConnection, frames: list[bytes]) -> None: ...
 
-    def accepted(self, connection: NodeConnection, stream: streams.FrameStream) -> None: ...
+    def on_stream_accepted(self, connection: NodeConnection, stream: streams.FrameStream) -> None: ...
 
-    def tcp_lost(self, connection: NodeConnection, unacknowledged: bytes) -> None:
+    def on_tcp_lost(self, connection: NodeConnection, unacknowledged: bytes) -> None:
         """Handle a TCP failure. The `unacknowledged` frames may have arrived. Never called during a send."""
 
 
 class TcpSender:
     """The dialler's end of a TCP connection, which sends frames.
 
-    When the connection breaks, it closes and calls `lost` with all data that the peer's kernel hasn't
+    When the connection breaks, it closes and calls `on_lost` with all data that the peer's kernel hasn't
     acknowledged.
     """
 
-    def __init__(self, sock: socket.socket, sealer: Sealer, lost: Callable[[bytes], None]) -> None:
+    def __init__(
+        self, sock: socket.socket, encryptor: RecordEncryptor, on_lost: Callable[[bytes], None]
+    ) -> None:
         self._loop = asyncio.get_running_loop()
         self._socket = sock
-        self._sealer = sealer
-        self._lost = lost
+        self._encryptor = encryptor
+        self._on_lost = on_lost
         self._unsent = bytearray()
-        """Data that did not fit in the kernel's send buffer. `Link.offer` limits its size."""
+        """Data that did not fit in the kernel's send buffer. `Link.try_enqueue` limits its size."""
         self._written_bytes = 0
         self._unacknowledged: deque[tuple[int, bytes]] = deque()
-        """The plaintext of each unacknowledged write, preceded by its end offset in the TCP stream."""
-        self._loop.add_reader(sock.fileno(), self._readable)
+        """The end offset in the TCP stream and the plaintext of each unacknowledged write."""
+        self._loop.add_reader(sock.fileno(), self._on_readable)
 
     @property
     def backlog_bytes(self) -> int:
@@ -80,23 +89,23 @@ class TcpSender:
 
     def send(self, data: bytes) -> None:
         """Send as much as the kernel accepts now, and buffer the rest."""
-        sealed = self._sealer.seal(data)
+        ciphertext = self._encryptor.encrypt(data)
         self._forget_acknowledged()
-        self._written_bytes += len(sealed)
+        self._written_bytes += len(ciphertext)
         self._unacknowledged.append((self._written_bytes, data))
         if self._unsent:
-            self._unsent += sealed
+            self._unsent += ciphertext
             return
         try:
-            sent = self._socket.send(sealed)
+            sent = self._socket.send(ciphertext)
         except BlockingIOError:
             sent = 0
         except OSError:
             self._loop.call_soon(self.give_up)
             return
-        if sent < len(sealed):
-            self._unsent += memoryview(sealed)[sent:]
-            self._loop.add_writer(self._socket.fileno(), self._writable)
+        if sent < len(ciphertext):
+            self._unsent += memoryview(ciphertext)[sent:]
+            self._loop.add_writer(self._socket.fileno(), self._on_writable)
 
     def _forget_acknowledged(self) -> None:
         if self._unacknowledged:
@@ -118,9 +127,9 @@ class TcpSender:
         if self._socket.fileno() >= 0:
             self._forget_acknowledged()
             self.close()
-            self._lost(b"".join(data for _, data in self._unacknowledged))
+            self._on_lost(b"".join(data for _, data in self._unacknowledged))
 
-    def _writable(self) -> None:
+    def _on_writable(self) -> None:
         try:
             del self._unsent[: self._socket.send(self._unsent)]
         except BlockingIOError:
@@ -131,7 +140,7 @@ class TcpSender:
         if not self._unsent:
             self._loop.remove_writer(self._socket.fileno())
 
-    def _readable(self) -> None:
+    def _on_readable(self) -> None:
         """Handle a readable socket. The listener never sends data, so the connection must have ended."""
         with suppress(BlockingIOError):
             with suppress(ConnectionError, TimeoutError):
@@ -144,14 +153,14 @@ class TcpReceiver:
     """The listener's end of a TCP connection, which receives frames."""
 
     _socket: socket.socket
-    _opener: Opener
-    _received: Callable[[list[bytes]], None]
-    _refused: Callable[[HandshakeError], None]
+    _decryptor: RecordDecryptor
+    _on_frames: Callable[[list[bytes]], None]
+    _on_error: Callable[[HandshakeError], None]
 
     def __post_init__(self) -> None:
         self._loop = asyncio.get_running_loop()
         self._reader = streams.FrameReader(limits.RAFT_FRAME_BYTES)
-        self._loop.add_reader(self._socket.fileno(), self._readable)
+        self._loop.add_reader(self._socket.fileno(), self._on_readable)
 
     @property
     def is_open(self) -> bool:
@@ -169,7 +178,7 @@ class TcpReceiver:
             self._loop.remove_reader(self._socket.fileno())
             self._socket.close()
 
-    def _readable(self) -> None:
+    def _on_readable(self) -> None:
         try:
             data_untrusted = self._socket.recv(limits.NET_TCP_READ_BYTES)
         except BlockingIOError:
@@ -180,13 +189,13 @@ class TcpReceiver:
             self.close()
             return
         try:
-            frames = self._reader.feed(self._opener.open(data_untrusted))
+            frames = self._reader.feed(self._decryptor.decrypt(data_untrusted))
         except HandshakeError as error:
             self.close()
-            self._refused(error)
+            self._on_error(error)
             return
         if frames:
-            self._received(frames)
+            self._on_frames(frames)
 
 
 class TcpStream:
@@ -198,11 +207,11 @@ class TcpStream:
 
     kind = streams.KIND_FRAMES
 
-    def __init__(self, sock: socket.socket, sealer: Sealer, opener: Opener) -> None:
+    def __init__(self, sock: socket.socket, encryptor: RecordEncryptor, decryptor: RecordDecryptor) -> None:
         self._loop = asyncio.get_running_loop()
         self._socket = sock
-        self._sealer = sealer
-        self._opener = opener
+        self._encryptor = encryptor
+        self._decryptor = decryptor
         self._reader = streams.FrameReader(limits.SNAPSHOT_FRAME_BYTES)
         self._frames: deque[bytes] = deque()
 
@@ -213,7 +222,9 @@ class TcpStream:
     async def send(self, frame: bytes) -> None:
         invariant(len(frame) <= limits.SNAPSHOT_FRAME_BYTES, "a frame is larger than any peer accepts")
         try:
-            await self._loop.sock_sendall(self._socket, self._sealer.seal(streams.encode_frames([frame])))
+            await self._loop.sock_sendall(
+                self._socket, self._encryptor.encrypt(streams.encode_frames([frame]))
+            )
         except OSError as error:
             raise ConnectionError(f"the TCP connection was lost: {error}") from None
         await asyncio.sleep(0)  # Yield to the event loop even if the send did not block.
@@ -222,7 +233,7 @@ class TcpStream:
         while not self._frames:
             try:
                 data_untrusted = await self._loop.sock_recv(self._socket, limits.NET_TCP_READ_BYTES)
-                self._frames.extend(self._reader.feed(self._opener.open(data_untrusted)))
+                self._frames.extend(self._reader.feed(self._decryptor.decrypt(data_untrusted)))
             except (HandshakeError, OSError) as error:
                 raise ConnectionError(f"the TCP connection was lost: {error}") from None
             if not data_untrusted:
@@ -234,7 +245,7 @@ class TcpStream:
 
     abort = close
 
-    def cut(self) -> None:
+    def interrupt(self) -> None:
         """Interrupt pending `send` and `receive` calls after the QUIC connection has closed."""
         with suppress(OSError):
             self._socket.shutdown(socket.SHUT_RDWR)
@@ -243,20 +254,29 @@ class TcpStream:
 class TcpConnections:
     """Manages all the TCP connections of one endpoint. Not thread-safe."""
 
-    def __init__(self, channel: Callable[[str], Events], refusals: Refusals, silence_ms: int) -> None:
-        """Treat a connection as broken once data is unacknowledged for `silence_ms`. Zero disables TCP."""
-        self._channel = channel
+    def __init__(
+        self, get_channel: Callable[[str], ChannelCallbacks], refusals: Refusals, ack_timeout_ms: int
+    ) -> None:
+        """Create the manager. `get_channel` returns the channel for an ALPN name.
+
+        A connection counts as broken if the peer takes longer than `ack_timeout_ms` to acknowledge data. If
+        the timeout is 0, this node does not dial TCP connections at all.
+        """
+        self._get_channel = get_channel
         self._refusals = refusals
-        self._silence_ms = silence_ms
+        self._ack_timeout_ms = ack_timeout_ms
+        self._is_enabled = ack_timeout_ms > 0
         self._listener: socket.socket | None = None
         self._offers: dict[bytes, tuple[NodeConnection, Offer, bytes]] = {}
-        """Unused offers by token, with their connection and type. A connection has at most one per type."""
+        """Maps the token of each unused offer to the QUIC connection, the offer and the stream type.
+
+        A connection has at most one offer per stream type.
+        """
         self._receivers: dict[NodeConnection, TcpReceiver] = {}
         self._streams: dict[NodeConnection, list[TcpStream]] = {}
-        self._diallers: dict[NodeConnection, asyncio.Task[None]] = {}
-        limit = limits.NET_UNAUTHENTICATED
+        self._dial_tasks: dict[NodeConnection, asyncio.Task[None]] = {}
         self._handshakes: ConcurrencyLimiter[asyncio.Task[None]] = ConcurrencyLimiter(
-            limit, limit, asyncio.Task.cancel
+            limits.NET_UNAUTHENTICATED, per_client=limits.NET_UNAUTHENTICATED, on_evict=asyncio.Task.cancel
         )
         """The tasks that are authenticating newly accepted connections."""
         self._tasks = Tasks()
@@ -277,21 +297,21 @@ class TcpConnections:
             self._listener.close()
             self._listener = None
 
-    def opened(self, connection: NodeConnection) -> None:
+    def on_quic_opened(self, connection: NodeConnection) -> None:
         """Start maintaining a TCP connection for the frames of a new outbound QUIC connection."""
         if self._can_use_tcp(connection):
-            self._diallers[connection] = self._tasks.start(self._maintain_connection(connection))
+            self._dial_tasks[connection] = self._tasks.start(self._maintain_connection(connection))
 
     def _can_use_tcp(self, connection: NodeConnection) -> bool:
-        return self._silence_ms > 0 and not connection.relay
+        return self._is_enabled and not connection.relay
 
-    def removed(self, connection: NodeConnection) -> None:
+    def on_quic_removed(self, connection: NodeConnection) -> None:
         """Release all TCP resources that belong to a closed QUIC connection."""
         for kind in (streams.KIND_TCP, streams.KIND_TCP_STREAM):
             self._withdraw_offer(connection, kind)
         for stream in self._streams.pop(connection, ()):
-            stream.cut()
-        if (task := self._diallers.pop(connection, None)) is not None:
+            stream.interrupt()
+        if (task := self._dial_tasks.pop(connection, None)) is not None:
             task.cancel()
         if (receiver := self._receivers.pop(connection, None)) is not None:
             receiver.close()
@@ -318,12 +338,13 @@ class TcpConnections:
     # --- the dialler's side -----------------------------------------------------------------------
 
     async def _maintain_connection(self, connection: NodeConnection) -> None:
+        """Keep a TCP connection open, backing off exponentially while connections fail quickly."""
         backoff_s = limits.NET_TCP_RETRY_MIN_MS / 1000
         while True:
-            lasted_s = await self._use_tcp(connection)
-            if lasted_s < backoff_s:
+            lifetime_s = await self._use_tcp(connection)
+            if lifetime_s < backoff_s:
                 await asyncio.sleep(backoff_s * random.uniform(0.5, 1))  # noqa: S311  jitter, not secrecy
-            elif lasted_s > limits.NET_TCP_RETRY_MAX_MS / 1000:
+            elif lifetime_s > limits.NET_TCP_RETRY_MAX_MS / 1000:
                 backoff_s = limits.NET_TCP_RETRY_MIN_MS / 1000
             backoff_s = min(2 * backoff_s, limits.NET_TCP_RETRY_MAX_MS / 1000)
 
@@ -331,42 +352,44 @@ class TcpConnections:
         """Send frames over TCP until it fails. Return the connection's lifetime in seconds, or 0 if none."""
         loop = asyncio.get_running_loop()
         try:
-            sock, sealer, _ = await self._dial(connection, streams.KIND_TCP)
+            sock, encryptor, _ = await self._dial(connection, streams.KIND_TCP)
         except (HandshakeError, OSError) as error:  # OSError includes TimeoutError.
             log.debug("tcp_dial_failed", address=host_and_port(connection.address), reason=str(error))
             return 0.0
         failed = asyncio.Event()
 
-        def lost(unacknowledged: bytes) -> None:
+        def on_lost(unacknowledged: bytes) -> None:
             connection.tcp = None
-            self._channel(connection.alpn).tcp_lost(connection, unacknowledged)
+            self._get_channel(connection.alpn).on_tcp_lost(connection, unacknowledged)
             failed.set()
 
-        connection.tcp = TcpSender(sock, sealer, lost)
+        connection.tcp = TcpSender(sock, encryptor, on_lost)
         opened_s = loop.time()
         await failed.wait()
         return loop.time() - opened_s
 
-    async def _dial(self, connection: NodeConnection, kind: bytes) -> tuple[socket.socket, Sealer, Opener]:
+    async def _dial(
+        self, connection: NodeConnection, kind: bytes
+    ) -> tuple[socket.socket, RecordEncryptor, RecordDecryptor]:
         """Request an offer over QUIC, then connect and authenticate with it."""
         loop = asyncio.get_running_loop()
         async with asyncio.timeout(limits.NET_DIAL_MS / 1000):
             offer = await _request_offer(connection, kind)
-            sealer = Sealer(offer.dialler_key)
-            opener = Opener(offer.listener_key)
-            host, _, *scope = connection.address
-            sock = socket.socket(socket.AF_INET6 if scope else socket.AF_INET, socket.SOCK_STREAM)
+            encryptor = RecordEncryptor(offer.dialler_key)
+            decryptor = RecordDecryptor(offer.listener_key)
+            host, _, *ipv6_fields = connection.address  # Only IPv6 addresses have a flow label and a scope.
+            sock = socket.socket(socket.AF_INET6 if ipv6_fields else socket.AF_INET, socket.SOCK_STREAM)
             try:
                 sock.setblocking(False)
                 sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-                sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, self._silence_ms)
-                await loop.sock_connect(sock, (host, offer.port, *scope))
-                await loop.sock_sendall(sock, offer.token + sealer.seal(b""))
-                opener.check_empty(await _read_exactly(sock, EMPTY_BYTES))
+                sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, self._ack_timeout_ms)
+                await loop.sock_connect(sock, (host, offer.port, *ipv6_fields))
+                await loop.sock_sendall(sock, offer.token + encryptor.encrypt(b""))
+                decryptor.check_empty(await _read_exactly(sock, EMPTY_RECORD_BYTES))
             except BaseException:
                 sock.close()
                 raise
-        return sock, sealer, opener
+        return sock, encryptor, decryptor
 
     # --- the listener's side ----------------------------------------------------------------------
 
@@ -391,7 +414,7 @@ class TcpConnections:
         peer = connection.authenticated_peer
         if receiver is not None and receiver.is_open:
             receiver.close()
-            for dialled in list(self._diallers):
+            for dialled in list(self._dial_tasks):
                 if dialled.listener_id == peer.endpoint_id and dialled.tcp is not None:
                     dialled.tcp.give_up()
 
@@ -436,25 +459,25 @@ class TcpConnections:
             if token not in self._offers:
                 raise HandshakeError("malformed", "TCP connection without a valid offer")
             connection, offer, kind = self._offers.pop(token)
-            opener = Opener(offer.dialler_key)
-            opener.check_empty(opening_untrusted[TOKEN_BYTES:])
-            sealer = Sealer(offer.listener_key)
-            await asyncio.get_running_loop().sock_sendall(accepted, sealer.seal(b""))
+            decryptor = RecordDecryptor(offer.dialler_key)
+            decryptor.check_empty(opening_untrusted[TOKEN_BYTES:])
+            encryptor = RecordEncryptor(offer.listener_key)
+            await asyncio.get_running_loop().sock_sendall(accepted, encryptor.encrypt(b""))
         if connection.state is not State.OPEN:
             raise ConnectionError("the QUIC connection is closed")
         if kind == streams.KIND_TCP_STREAM:
-            stream = self._register_stream(connection, TcpStream(accepted, sealer, opener))
-            self._channel(connection.alpn).accepted(connection, stream)
+            stream = self._register_stream(connection, TcpStream(accepted, encryptor, decryptor))
+            self._get_channel(connection.alpn).on_stream_accepted(connection, stream)
             return
         if (earlier := self._receivers.get(connection)) is not None:
             earlier.close()
-        on_frames = partial(self._received, connection)
+        on_frames = partial(self._on_frames, connection)
         on_error = partial(self._refuse, address)
-        self._receivers[connection] = TcpReceiver(accepted, opener, on_frames, on_error)
+        self._receivers[connection] = TcpReceiver(accepted, decryptor, on_frames, on_error)
 
-    def _received(self, connection: NodeConnection, frames: list[bytes]) -> None:
+    def _on_frames(self, connection: NodeConnection, frames: list[bytes]) -> None:
         if connection.state is State.OPEN:  # The peer may have been refused earlier in this loop iteration.
-            self._channel(connection.alpn).received(connection, frames)
+            self._get_channel(connection.alpn).on_frames(connection, frames)
 
     def _refuse(self, address: SocketAddress, error: HandshakeError) -> None:
         self._refusals.record(error.code, str(error), peer=describe(address), dialled=False)

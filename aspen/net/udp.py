@@ -57,7 +57,8 @@ def resolve(family: int, address: Address, flags: int = 0) -> list[SocketAddress
 
 def normalize_sender(address: SocketAddress) -> SocketAddress:
     """Strip the `%interface` suffix from an IPv6 sender, so that it compares equal to a dialled address."""
-    if len(address) == 4 and "%" in address[0]:
+    is_ipv6 = len(address) == 4
+    if is_ipv6 and "%" in address[0]:
         return (address[0].partition("%")[0], *address[1:])
     return address
 
@@ -76,7 +77,8 @@ def is_loopback(address: SocketAddress) -> bool:
 
 # --- addresses behind a NAT relay -------------------------------------------------------------
 
-_PREFIX: Final = bytes.fromhex("fd61737065")  # a unique local prefix (RFC 4193)
+_PSEUDO_ADDRESS_PREFIX: Final = bytes.fromhex("fd61737065")  # a unique local prefix (RFC 4193)
+_IPV6_BYTES: Final = 16
 _CACHE_SIZE: Final = 4_096
 
 
@@ -106,8 +108,10 @@ class Relays:
 @lru_cache(_CACHE_SIZE)
 def relay_address(relay: str, endpoint_id: EndpointId) -> RelayAddress:
     """Return the pseudo address of a peer behind a NAT relay. The result is deterministic."""
-    digest = hashlib.blake2b(relay.encode() + b"\0" + endpoint_id, digest_size=16 - len(_PREFIX)).digest()
-    return RelayAddress(str(ipaddress.IPv6Address(_PREFIX + digest)), 0, relay, endpoint_id)
+    suffix_bytes = _IPV6_BYTES - len(_PSEUDO_ADDRESS_PREFIX)
+    suffix = hashlib.blake2b(relay.encode() + b"\0" + endpoint_id, digest_size=suffix_bytes).digest()
+    host = str(ipaddress.IPv6Address(_PSEUDO_ADDRESS_PREFIX + suffix))
+    return RelayAddress(host=host, port=0, relay=relay, endpoint_id=endpoint_id)
 
 
 def relay_url(address: SocketAddress) -> str:

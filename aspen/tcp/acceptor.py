@@ -24,11 +24,13 @@ _RETRY_S: Final = 0.5
 
 
 class Acceptor:
+    """Accepts connections on one listening socket, and creates a protocol and a transport for each."""
+
     def __init__(self, make_protocol: Callable[[], asyncio.Protocol]) -> None:
         self._make_protocol = make_protocol
         self._socket: socket.socket | None = None
         self._poller: Poller | None = None
-        self._retry: asyncio.TimerHandle | None = None
+        self._retry_timer: asyncio.TimerHandle | None = None
 
     def start(self, sock: socket.socket) -> tuple[str, int]:
         """Listen on a bound socket and return its address. `close` closes the socket."""
@@ -38,14 +40,14 @@ class Acceptor:
         sock.listen(limits.TCP_BACKLOG)
         self._poller = Poller()
         self._poller.acquire()
-        self._listen(sock, self._poller)
+        self._start_accepting(sock, self._poller)
         host, port = sock.getsockname()[:2]
         return host, port
 
     def close(self) -> None:
         """Stop accepting. Existing connections stay open."""
-        if self._retry is not None:
-            self._retry.cancel()
+        if self._retry_timer is not None:
+            self._retry_timer.cancel()
         if self._socket is not None:
             asyncio.get_running_loop().remove_reader(self._socket.fileno())
             self._socket.close()
@@ -54,13 +56,13 @@ class Acceptor:
             self._poller.release()
             self._poller = None
 
-    def _listen(self, listening: socket.socket, poller: Poller) -> None:
-        poller.loop.add_reader(listening.fileno(), self._accept, listening, poller)
+    def _start_accepting(self, server_socket: socket.socket, poller: Poller) -> None:
+        poller.loop.add_reader(server_socket.fileno(), self._accept, server_socket, poller)
 
-    def _accept(self, listening: socket.socket, poller: Poller) -> None:
+    def _accept(self, server_socket: socket.socket, poller: Poller) -> None:
         for _ in range(limits.TCP_ACCEPT_BATCH):
             try:
-                sock, peer = listening.accept()
+                sock, peer = server_socket.accept()
             except BlockingIOError:
                 return
             except ConnectionError:
@@ -68,19 +70,21 @@ class Acceptor:
             except OSError as error:
                 # Out of file descriptors or memory. The socket stays readable, so back off.
                 log.warning("accept_failed", reason=str(error))
-                poller.loop.remove_reader(listening.fileno())
-                self._retry = poller.loop.call_later(_RETRY_S, self._listen, listening, poller)
+                poller.loop.remove_reader(server_socket.fileno())
+                self._retry_timer = poller.loop.call_later(
+                    _RETRY_S, self._start_accepting, server_socket, poller
+                )
                 return
             TcpTransport(poller, sock, peer, self._make_protocol()).start()
 
 
-def _set_inherited_options(listening: socket.socket) -> None:
+def _set_inherited_options(server_socket: socket.socket) -> None:
     """Set the options that accepted sockets inherit, which saves system calls for each connection.
 
     TCP keepalive frees the connections of clients that vanish without closing them, as mobile clients do.
     """
-    listening.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-    listening.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
-    listening.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPIDLE, limits.TCP_KEEPALIVE_IDLE_S)
-    listening.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPINTVL, limits.TCP_KEEPALIVE_INTERVAL_S)
-    listening.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPCNT, limits.TCP_KEEPALIVE_PROBES)
+    server_socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+    server_socket.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
+    server_socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPIDLE, limits.TCP_KEEPALIVE_IDLE_S)
+    server_socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPINTVL, limits.TCP_KEEPALIVE_INTERVAL_S)
+    server_socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPCNT, limits.TCP_KEEPALIVE_PROBES)

@@ -11,7 +11,7 @@ from aspen import limits
 from aspen.base.ratelimit import Rate, RateLimiter, keep_latest, rate_limit_key
 
 _LOCALHOST: Final = frozenset({"127.0.0.1", "::1"})
-_MAPPED: Final = "::ffff:"
+_IPV4_MAPPED_PREFIX: Final = "::ffff:"
 """The prefix of an IPv4 client's address on an IPv6 socket (RFC 4291 §2.5.5.2)."""
 
 
@@ -24,14 +24,14 @@ class Clients:
     def __init__(self, proxies: Sequence[IPv4Network | IPv6Network] = ()) -> None:
         self._proxies = tuple(proxies)
         self._health_checkers: dict[str, None] = {}
-        self._priority_rate = RateLimiter(Rate(*limits.HEALTH_CHECKER_RATE))
+        self._priority_limiter = RateLimiter(Rate(*limits.HEALTH_CHECKER_RATE))
 
     def limit_key(self, host: str) -> str | None:
         """Return the key under which a connection counts towards the per-client limits.
 
         Return None for loopback addresses and trusted proxies, which represent many clients.
         """
-        host = host.removeprefix(_MAPPED)
+        host = host.removeprefix(_IPV4_MAPPED_PREFIX)
         if host.startswith("127.") or self._is_trusted(host):
             return None
         return rate_limit_key(host) if ":" in host else host
@@ -45,12 +45,14 @@ class Clients:
         This applies to localhost, trusted proxies, and addresses that have made a health check before. Any
         client can make a health check, so priority for those addresses is rate-limited.
         """
-        if host in self._health_checkers and not self._priority_rate.take(host, time.monotonic()):
-            return True
+        if host in self._health_checkers:
+            wait_s = self._priority_limiter.take(host, time.monotonic())
+            if not wait_s:
+                return True
         return self._is_trusted(host)
 
     def _is_trusted(self, host: str) -> bool:
-        host = host.removeprefix(_MAPPED)
+        host = host.removeprefix(_IPV4_MAPPED_PREFIX)
         if host in _LOCALHOST:
             return True
         if not self._proxies:

@@ -54,4 +54,5 @@ class Poller:
         for fd, events in self._epoll.poll(0, limits.TCP_POLL_BATCH):
             callback = self._callbacks.get(fd)  # An earlier callback may have closed this connection.
             if callback is not None:
-                callback(READ | WRITE if events & _BROKEN else events)
+                ready_events = READ | WRITE if events & _BROKEN else events
+                callback(ready_events)

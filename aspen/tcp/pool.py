@@ -47,17 +47,17 @@ class ConnectionPool(Generic[C]):
         self._new: OrderedDict[C, float] = OrderedDict()
         self._active: OrderedDict[C, float] = OrderedDict()
         self._idle: OrderedDict[C, float] = OrderedDict()
-        self._clients: dict[C, str | None] = {}
+        self._client_of: dict[C, str | None] = {}
         self._by_client: dict[str, list[C]] = {}
         self.evicted = 0
         self.refused = 0
 
     def __len__(self) -> int:
-        return len(self._clients)
+        return len(self._client_of)
 
     def __iter__(self) -> Iterator[C]:
         """Iterate over a snapshot of the connections, which may be released during the iteration."""
-        return iter(list(self._clients))
+        return iter(list(self._client_of))
 
     @property
     def idle_count(self) -> int:
@@ -84,15 +84,16 @@ class ConnectionPool(Generic[C]):
             self.refused += 1
             return False
         self._new[connection] = time.monotonic()
-        self._clients[connection] = client
+        self._client_of[connection] = client
         if client is not None:
             self._by_client.setdefault(client, []).append(connection)
         return True
 
     def mark_active(self, connection: C) -> None:
         """Mark a connection as active when a request starts to arrive."""
-        if self._idle.pop(connection, None) is None and self._new.pop(connection, None) is None:
-            return
+        was_idle = self._idle.pop(connection, None) is not None
+        if not was_idle and self._new.pop(connection, None) is None:
+            return  # The connection is already active, or is not in the pool.
         if len(self._active) >= limits.TCP_ACTIVE_CONNECTIONS:
             self._evict(self._oldest_stalled(before_s=float("inf")))
         self._active[connection] = time.monotonic()
@@ -104,9 +105,9 @@ class ConnectionPool(Generic[C]):
 
     def release(self, connection: C) -> None:
         """Remove a connection. Do nothing if it was rejected or has already been released."""
-        if connection not in self._clients:
+        if connection not in self._client_of:
             return
-        client = self._clients.pop(connection)
+        client = self._client_of.pop(connection)
         self._idle.pop(connection, None)
         self._active.pop(connection, None)
         self._new.pop(connection, None)
@@ -120,7 +121,7 @@ class ConnectionPool(Generic[C]):
         if len(client_connections) >= self._per_client:
             idle = [connection for connection in client_connections if connection in self._idle]
             return self._evict(min(idle, key=self._idle.__getitem__, default=None))
-        if len(self._clients) < self.capacity:
+        if len(self._client_of) < self.capacity:
             return True
         if self._idle:
             return self._evict(next(iter(self._idle)))
@@ -132,7 +133,7 @@ class ConnectionPool(Generic[C]):
         return self._evict(self._oldest_stalled(before_s))
 
     def _oldest_stalled(self, before_s: float) -> C | None:
-        """Return the oldest connection that has been active since before `before_s` and is stalled.
+        """Return the oldest stalled connection among those that became active before `before_s`.
 
         Connections that are being served are moved to the end of the table, so that the next search does not
         have to skip them again.

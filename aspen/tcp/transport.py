@@ -1,10 +1,10 @@
 """An asyncio transport for an accepted socket.
 
-The event loop can create its own transport for such a socket only through a coroutine. The task for that
-coroutine, and the loop iterations before the first read, cost more than handling a whole PUT request.
+The event loop can create its own transport for such a socket only through a coroutine. Running that coroutine
+costs more than handling a whole pkarr PUT request, because it needs a task and several loop iterations.
 
-This module is compiled, so the class cannot inherit from `asyncio.Transport`. Like uvloop's transports, it
-only implements the same interface.
+This module is compiled with mypyc, so the class cannot inherit from `asyncio.Transport`. Like uvloop's
+transports, it only implements the same interface.
 """
 
 from __future__ import annotations
@@ -43,15 +43,15 @@ class TcpTransport:
         self._peer = peer
         self._protocol = protocol
         self._unsent = bytearray()
-        self._high_water = _HIGH_WATER_BYTES
+        self._high_water_bytes = _HIGH_WATER_BYTES
         self._is_reading = False
         self._is_writing_paused = False
         self._is_closing = False
-        self._has_eof = False
+        self._eof_received = False
         """Whether the client has closed its sending side."""
-        self._wants_eof = False
+        self._eof_requested = False
         """Whether to shut down our sending side once the buffer is empty."""
-        self._timer: asyncio.TimerHandle | None = None
+        self._flush_timer: asyncio.TimerHandle | None = None
 
     def start(self) -> None:
         self._poller.acquire()
@@ -75,15 +75,15 @@ class TcpTransport:
     def set_protocol(self, protocol: asyncio.BaseProtocol) -> None:
         self._protocol = cast(asyncio.Protocol, protocol)
 
-    def _watch(self) -> None:
+    def _update_poller(self) -> None:
         """Update the events that the poller watches for this socket."""
         events = (READ if self._is_reading else 0) | (WRITE if self._unsent else 0)
         if events:
-            self._poller.watch(self._fd, events, self._ready)
+            self._poller.watch(self._fd, events, self._on_ready)
         else:
             self._poller.unwatch(self._fd)
 
-    def _ready(self, events: int) -> None:
+    def _on_ready(self, events: int) -> None:
         if events & WRITE and self._unsent:
             self._flush()
         if events & READ and self._is_reading:
@@ -94,12 +94,12 @@ class TcpTransport:
     def pause_reading(self) -> None:
         if self._is_reading:
             self._is_reading = False
-            self._watch()
+            self._update_poller()
 
     def resume_reading(self) -> None:
-        if not (self._is_reading or self._is_closing or self._has_eof):
+        if not (self._is_reading or self._is_closing or self._eof_received):
             self._is_reading = True
-            self._watch()
+            self._update_poller()
 
     def _read(self) -> None:
         try:
@@ -113,7 +113,7 @@ class TcpTransport:
             if data:
                 self._protocol.data_received(data)
                 return
-            self._has_eof = True
+            self._eof_received = True
             self.pause_reading()
             if not self._protocol.eof_received():
                 self.close()
@@ -125,13 +125,13 @@ class TcpTransport:
     def set_write_buffer_limits(self, high: int | None = None, low: int | None = None) -> None:
         if low:
             raise ValueError("the low-water mark of this transport is always 0")
-        self._high_water = _HIGH_WATER_BYTES if high is None else high
+        self._high_water_bytes = _HIGH_WATER_BYTES if high is None else high
 
     def get_write_buffer_size(self) -> int:
         return len(self._unsent)
 
     def write(self, data: bytes | bytearray | memoryview) -> None:
-        if self._is_closing or self._wants_eof:
+        if self._is_closing or self._eof_requested:
             return
         if self._unsent:
             self._unsent += data
@@ -140,13 +140,13 @@ class TcpTransport:
             if sent == len(data) or self.is_closing():
                 return
             self._unsent += memoryview(data)[sent:]
-            self._watch()
-        if len(self._unsent) > self._high_water and not self._is_writing_paused:
+            self._update_poller()
+        if len(self._unsent) > self._high_water_bytes and not self._is_writing_paused:
             self._is_writing_paused = True
             self._protocol.pause_writing()
 
     def write_eof(self) -> None:
-        self._wants_eof = True
+        self._eof_requested = True
         if not self._unsent:
             with suppress(OSError):  # If the connection has been reset, the next read reports that.
                 self._socket.shutdown(socket.SHUT_WR)
@@ -166,10 +166,10 @@ class TcpTransport:
         del self._unsent[:sent]
         if self._unsent or self._fd < 0:
             return
-        self._watch()
+        self._update_poller()
         if self._is_closing:
             self._close_socket(None)
-        elif self._wants_eof:
+        elif self._eof_requested:
             self.write_eof()
         elif self._is_writing_paused:
             self._is_writing_paused = False
@@ -190,7 +190,7 @@ class TcpTransport:
         elif not self._is_closing:
             self._is_closing = True
             self.pause_reading()
-            self._timer = self._poller.loop.call_later(limits.TCP_FLUSH_MS / 1_000, self.abort)
+            self._flush_timer = self._poller.loop.call_later(limits.TCP_FLUSH_MS / 1_000, self.abort)
 
     def abort(self) -> None:
         self._close_socket(None)
@@ -208,8 +208,8 @@ class TcpTransport:
         self._unsent.clear()
         self._poller.unwatch(self._fd)
         self._poller.release()
-        if self._timer is not None:
-            self._timer.cancel()
+        if self._flush_timer is not None:
+            self._flush_timer.cancel()
         self._fd = -1
         self._socket.close()
         self._poller.loop.call_soon(self._report_closed, error)

@@ -1,11 +1,12 @@
 """Obtains and renews the cluster's certificate from an ACME CA (RFC 8555).
 
-The leader orders one certificate for the names of all members (see `order_selection`) and stores it,
-encrypted, in the replicated settings. Every node loads it from there (`SharedCertificate`).
+The leader orders one certificate for the names of all members (see `order_selection`). It stores the
+certificate, encrypted, in the *settings*, a small key-value table that Raft replicates. Every node loads it
+from there (`SharedCertificate`).
 
-The replicated settings also contain the account key and the latest order, with its time and whether it
-failed. This lets every node report a failure. It also lets the next attempt, even by a different leader,
-respect the backoff and resume the same order. Only one order is in progress at a time.
+The settings also contain the account key and the latest order, with its time and whether it failed. Every
+node can therefore report a failure, and a new leader respects the backoff and resumes the same order. Only
+one order is in progress at a time.
 
 Challenge responses are replicated too, because the CA may connect to any node. `http/acme_challenge.py`
 answers HTTP-01 (RFC 8555 §8.3). `AlpnResponder` answers TLS-ALPN-01 (RFC 8737) by presenting a special
@@ -62,12 +63,14 @@ DNS_CHALLENGE: Final = CHALLENGE + "dns/"
 ALPN: Final = "acme-tls/1"
 _ALPN_WIRE: Final = bytes((len(ALPN),)) + ALPN.encode()  # as encoded in a ClientHello (RFC 7301 §3.1)
 _ACME_IDENTIFIER: Final = x509.ObjectIdentifier("1.3.6.1.5.5.7.1.31")
-_OCTET_STRING_OF_32: Final = b"\x04\x20"
+_DER_DIGEST_HEADER: Final = b"\x04\x20"  # the tag and length of an OCTET STRING of 32 bytes
 
 
 class ChallengeRecords(Protocol):
-    """Manages TXT records at `_acme-challenge.<name>`. Methods raise `CertificateError` or
-    `ProposalError`."""
+    """Manages the TXT records for DNS-01, which are at `_acme-challenge.<name>`.
+
+    The methods raise `CertificateError` or `ProposalError`.
+    """
 
     async def add(self, name: str, text: str) -> None: ...
 
@@ -86,7 +89,9 @@ class AlpnResponder:
 
     def context(self, hello: bytes) -> Coroutine[Any, Any, ssl.SSLContext] | None:
         """Return a coroutine that creates the context for a CA's ClientHello, or None for other clients."""
-        return self._challenge_context() if _ALPN_WIRE in hello else None
+        if _ALPN_WIRE not in hello:
+            return None
+        return self._challenge_context()
 
     async def _challenge_context(self) -> ssl.SSLContext:
         with suppress(ProposalError):
@@ -107,16 +112,16 @@ class AlpnResponder:
         response = challenges.get(_ALPN_CHALLENGE + name.lower()) if name else None
         if response is None:
             return ssl.ALERT_DESCRIPTION_UNRECOGNIZED_NAME
-        connection.context = certificates.server_context(
-            _challenge_certificate(*response.decode().split()), (ALPN,)
-        )
+        identifier, key_authorization = response.decode().split()
+        bundle = _challenge_certificate(identifier, key_authorization)
+        connection.context = certificates.server_context(bundle, (ALPN,))
         return None
 
 
 def _challenge_certificate(name: str, key_authorization: str) -> Bundle:
     """Build the certificate that contains the challenge response (RFC 8737 §3)."""
     digest = hashlib.sha256(key_authorization.encode()).digest()
-    extension = x509.UnrecognizedExtension(_ACME_IDENTIFIER, _OCTET_STRING_OF_32 + digest)
+    extension = x509.UnrecognizedExtension(_ACME_IDENTIFIER, _DER_DIGEST_HEADER + digest)
     key = ec.generate_private_key(ec.SECP256R1())
     return Bundle((certificates.make_self_signed(key, [name], time.time(), [extension]),), key)
 
@@ -125,6 +130,7 @@ class StoredOrder(msgspec.Struct, frozen=True, array_like=True):
     """An ACME order, as stored in the replicated settings."""
 
     wanted: CertificateRequest
+    """The certificate that was ordered."""
     at_ms: int
     """When a leader last worked on the order."""
     url: str = ""
@@ -138,54 +144,61 @@ class StoredOrder(msgspec.Struct, frozen=True, array_like=True):
 
 
 async def fulfil(
-    authority: AcmeClient, stored: StoredOrder, kind: Kind, proposer: Proposer, records: ChallengeRecords
+    client: AcmeClient,
+    stored: StoredOrder,
+    challenge_type: Kind,
+    proposer: Proposer,
+    records: ChallengeRecords,
 ) -> bytes:
-    """Complete an order, using challenges of type `kind`, and return the certificate chain in PEM format.
+    """Complete an order, using challenges of type `challenge_type`, and return the certificate chain in PEM
+    format.
 
-    The caller must apply a timeout. Threads cannot be cancelled, so each request is a separate thread call.
-    Raises `CertificateError` and `ProposalError`.
+    The caller must apply a timeout. Each blocking request runs in a thread of its own, so that the timeout
+    can cancel the order between two requests. Raises `CertificateError` and `ProposalError`.
     """
     poll_ms = limits.ACME_POLL_MS
     challenges_sent = False
     while True:
-        order = await to_thread(authority.order, stored.url)
+        order = await to_thread(client.order, stored.url)
         if order.status == "valid":
-            return await to_thread(authority.certificate, order)
+            return await to_thread(client.certificate, order)
         if order.status == "invalid":
-            raise CertificateError(f"ACME: {await _failure_reason(authority, order)}")
+            raise CertificateError(f"ACME: {await _failure_reason(client, order)}")
         if order.status == "ready":
-            await to_thread(authority.finalize, order, stored.key_pem, stored.wanted.names)
+            await to_thread(client.finalize, order, stored.key_pem, stored.wanted.names)
             poll_ms = limits.ACME_POLL_MS
         elif order.status == "pending" and not challenges_sent:
-            await _respond_to_challenges(authority, order, kind, proposer, records)
+            await _respond_to_challenges(client, order, challenge_type, proposer, records)
             challenges_sent = True
         await asyncio.sleep(poll_ms / 1_000)
         poll_ms = min(2 * poll_ms, limits.ACME_POLL_MAX_MS)
 
 
 async def _respond_to_challenges(
-    authority: AcmeClient, order: Order, kind: Kind, proposer: Proposer, records: ChallengeRecords
+    client: AcmeClient, order: Order, challenge_type: Kind, proposer: Proposer, records: ChallengeRecords
 ) -> None:
     """Publish the challenge responses to every node, and then ask the CA to validate them."""
     answered = []
     txt_records = []
     for url in order.authorizations:
-        authorization = await to_thread(authority.authorization, url)
+        authorization = await to_thread(client.authorization, url)
         if authorization.status != "pending":
             continue  # An earlier order has already validated this name.
         name = authorization.identifier.value
-        challenge = next((offer for offer in authorization.challenges if offer.type == kind), None)
+        challenge = next(
+            (candidate for candidate in authorization.challenges if candidate.type == challenge_type), None
+        )
         if challenge is None:
-            offered = ", ".join(offer.type for offer in authorization.challenges)
-            reason = f"{name} can't be validated with {kind}; the CA offers {offered}"
+            offered = ", ".join(candidate.type for candidate in authorization.challenges)
+            reason = f"{name} can't be validated with {challenge_type}; the CA offers {offered}"
             raise CertificateError(f"ACME: {reason}")
-        response = authority.key_authorization(challenge.token)
-        if kind == "dns-01":  # RFC 8555 §8.4
+        response = client.key_authorization(challenge.token)
+        if challenge_type == "dns-01":  # RFC 8555 §8.4
             text = urlsafe_b64encode(hashlib.sha256(response.encode()).digest()).decode().rstrip("=")
             await proposer.propose(SettingPut(f"{DNS_CHALLENGE}{name}/{text}", b""))
             await records.add(name, text)
             txt_records.append((name, text))
-        elif kind == "http-01":
+        elif challenge_type == "http-01":
             await proposer.propose(SettingPut(CHALLENGE + challenge.token, response.encode()))
         else:
             server_name = ip_address(name).reverse_pointer if is_address(name) else name  # RFC 8738 §6
@@ -194,17 +207,18 @@ async def _respond_to_challenges(
     if txt_records:
         await _wait_for_propagation(records, txt_records)
     for index, (_, challenge) in enumerate(answered):
-        if kind == "tls-alpn-01" and index >= limits.ACME_ALPN_NAMES:
-            # The CA may connect from a single address, so stay below the per-client handshake limit.
+        if challenge_type == "tls-alpn-01" and index >= limits.ACME_ALPN_NAMES:
+            # The CA may connect from a single address. Limit the number of concurrent validations, so that
+            # it stays below our per-client limit on TLS handshakes.
             earlier_url, _ = answered[index - limits.ACME_ALPN_NAMES]
-            await _wait_for_validation(authority, earlier_url)
-        await to_thread(authority.request_validation, challenge)
+            await _wait_for_validation(client, earlier_url)
+        await to_thread(client.request_validation, challenge)
 
 
-async def _wait_for_validation(authority: AcmeClient, url: str) -> None:
+async def _wait_for_validation(client: AcmeClient, url: str) -> None:
     """Wait until an authorization is no longer pending."""
     poll_ms = limits.ACME_POLL_MS
-    while (await to_thread(authority.authorization, url)).status == "pending":
+    while (await to_thread(client.authorization, url)).status == "pending":
         await asyncio.sleep(poll_ms / 1_000)
         poll_ms = min(2 * poll_ms, limits.ACME_POLL_MAX_MS)
 
@@ -216,7 +230,7 @@ async def _wait_for_propagation(records: ChallengeRecords, txt_records: Sequence
     while True:
         await asyncio.sleep(limits.ACME_DNS_MS / 1_000)
         results = await asyncio.gather(*(records.lacking(name, text) for name, text in txt_records))
-        servers = sorted({server for lacking in results for server in lacking})
+        servers = sorted({server for stale_servers in results for server in stale_servers})
         if not servers:
             return
         if time.monotonic() >= deadline:
@@ -226,11 +240,11 @@ async def _wait_for_propagation(records: ChallengeRecords, txt_records: Sequence
             logged_servers = servers
 
 
-async def _failure_reason(authority: AcmeClient, order: Order) -> str:
+async def _failure_reason(client: AcmeClient, order: Order) -> str:
     """Explain why an order failed, using the errors for individual names or else the order's own error."""
     problems = []
     for url in order.authorizations:
-        authorization = await to_thread(authority.authorization, url)
+        authorization = await to_thread(client.authorization, url)
         name = authorization.identifier.value
         problems += [
             f"{name}: {challenge.error.detail}" for challenge in authorization.challenges if challenge.error
@@ -256,10 +270,11 @@ def renew_at_s(bundle: Bundle, suggested_s: float | None) -> float:
 
 @dataclass(slots=True)
 class _Stopwatch:
-    """Measures the time since a wall-clock timestamp in such a way that a wrong clock never extends a wait.
+    """Measures the time since a wall-clock timestamp, for timing a wait that a wrong clock must not extend.
 
-    The timestamp may come from another leader, so only the wall clock can determine its age. A large step of
-    the wall clock in either direction ends the wait, and the monotonic clock provides an upper bound.
+    The timestamp may come from another leader, so only the wall clock can determine its age. The difference
+    counts in both directions, so a large clock step ends the wait. The result is also never less than the
+    monotonic time since the timestamp was first seen.
     """
 
     _since_ms: int | None = None
@@ -273,7 +288,7 @@ class _Stopwatch:
 
 
 @dataclass(slots=True)
-class _Suggestion:
+class _RenewalSuggestion:
     """The CA's suggested renewal time for the certificate with this serial number (ARI, RFC 9773)."""
 
     serial: int
@@ -305,14 +320,14 @@ class AcmeRenewalTask:
     _settings: LmdbSettings
     _encryptor: KeyEncryptor
     _records: ChallengeRecords
-    _requests: Callable[[], Sequence[CertificateRequest]]
+    _member_requests: Callable[[], Sequence[CertificateRequest]]
     """Returns the certificate requests of all members, including this one, sorted by node ID."""
 
     def __post_init__(self) -> None:
-        self._wanted = self._merge_requests()
+        self._request = self._merge_requests()
         """The certificate to order. This changes only between orders."""
-        self._suggestion = _Suggestion(-1)
-        self._since_order = _Stopwatch()
+        self._suggestion = _RenewalSuggestion(serial=-1)  # A placeholder that matches no certificate.
+        self._order_stopwatch = _Stopwatch()
         self._attempts = 0
         """The number of orders since there was last a usable certificate."""
         self.orders = 0
@@ -327,13 +342,16 @@ class AcmeRenewalTask:
         return order is not None and order.failed
 
     async def run(self, now_ms: int, led_for_ms: int) -> bool:
-        """Order a certificate if one is due. Errors from the CA are logged and retried with backoff."""
-        self._wanted = self._merge_requests()
+        """Order a certificate if one is due. Errors from the CA are logged and retried with backoff.
+
+        Always return False, which means that the task has no more work to do right away.
+        """
+        self._request = self._merge_requests()
         await self._reencrypt()
         if await self._should_order(now_ms):
             # A previous leader may already have obtained it, so catch up and check again.
             await self._proposer.barrier(Consistency.CONSISTENT)
-            self._wanted = self._merge_requests()
+            self._request = self._merge_requests()
             if await self._should_order(now_ms):
                 await self._order(now_ms)
         return False
@@ -341,14 +359,14 @@ class AcmeRenewalTask:
     def _merge_requests(self) -> CertificateRequest:
         stored = self._stored_certificate
         current = None if stored is None else Issuer(stored.authority, stored.profile)
-        return reconcile(self._requests(), current)
+        return reconcile(self._member_requests(), current)
 
     async def _reencrypt(self) -> None:
         """Re-encrypt the stored values with the new cluster secret during a rotation."""
-        for name in (CERTIFICATE, self._account_name, ORDER):
-            sealed = self._settings.get(name)
-            if sealed is not None and self._encryptor.needs_reencryption(name, sealed):
-                await self._put_sealed(name, self._encryptor.open(name, sealed))
+        for name in (CERTIFICATE, self._account_setting, ORDER):
+            ciphertext = self._settings.get(name)
+            if ciphertext is not None and self._encryptor.needs_reencryption(name, ciphertext):
+                await self._put_encrypted(name, self._encryptor.open(name, ciphertext))
                 log.info("acme_setting_reencrypted", setting=name)
 
     # --- scheduling -----------------------------------------------------------------------------
@@ -361,7 +379,9 @@ class AcmeRenewalTask:
         stored = self._resumable_order
         if stored is None:
             return True
-        return self._since_order.elapsed_ms(stored.at_ms, now_ms) >= max(self._backoff_ms, stored.pause_ms)
+        return self._order_stopwatch.elapsed_ms(stored.at_ms, now_ms) >= max(
+            self._backoff_ms, stored.pause_ms
+        )
 
     async def _clear_failure(self) -> None:
         """Clear a failure that no longer matters, for example because a mistyped name was removed."""
@@ -373,32 +393,37 @@ class AcmeRenewalTask:
     @property
     def _backoff_ms(self) -> int:
         """The current backoff between orders."""
-        return int(min(limits.ACME_RETRY_MIN_MS * 2 ** max(self._attempts - 1, 0), limits.ACME_RETRY_MAX_MS))
+        doublings = max(self._attempts - 1, 0)
+        return int(min(limits.ACME_RETRY_MIN_MS * 2**doublings, limits.ACME_RETRY_MAX_MS))
 
     async def _is_due(self, now_ms: int) -> bool:
         """Return True if the certificate is missing, due for renewal, or has the wrong issuer or names."""
-        wanted = self._wanted
-        current = self._current
+        wanted = self._request
+        current = self._current_certificate
         if current is None:
             return True
         profile, bundle = current
-        if profile != wanted.profile or not set(wanted.names) <= set(bundle.names):
+        covers_all_names = set(wanted.names) <= set(bundle.names)
+        if profile != wanted.profile or not covers_all_names:
             return True
         certificate = bundle.chain[0]
         now_s = now_ms / 1_000
         if certificate.serial_number != self._suggestion.serial:
-            self._suggestion = _Suggestion(certificate.serial_number)
+            self._suggestion = _RenewalSuggestion(certificate.serial_number)
         if now_s < bundle.not_after_s and self._suggestion.is_outdated(now_ms):
-            after_s = await self._fetch_suggestion(certificate) or limits.ACME_SUGGESTION_S
-            after_s = min(max(after_s, limits.ACME_SUGGESTION_MIN_S), limits.ACME_SUGGESTION_MAX_S)
+            retry_after_s = await self._fetch_suggestion(certificate) or limits.ACME_SUGGESTION_S
+            retry_after_s = min(
+                max(retry_after_s, limits.ACME_SUGGESTION_MIN_S), limits.ACME_SUGGESTION_MAX_S
+            )
             self._suggestion.fetched_at_ms = now_ms
-            self._suggestion.refresh_after_ms = after_s * 1_000
+            self._suggestion.refresh_after_ms = retry_after_s * 1_000
         return now_s >= renew_at_s(bundle, self._suggestion.at_s)
 
     async def _fetch_suggestion(self, certificate: x509.Certificate) -> int:
         """Fetch the CA's renewal information. Return the seconds until the next poll, or 0 if unspecified."""
         try:
-            renewal, after_s = await to_thread((await self._connect()).renewal, certificate)
+            client = await self._connect()
+            renewal, retry_after_s = await to_thread(client.renewal, certificate)
         except CertificateError as error:
             log.info("acme_renewal_info_unavailable", reason=str(error))
             return 0
@@ -410,7 +435,7 @@ class AcmeRenewalTask:
             self._suggestion.at_s = start.timestamp() + (end.timestamp() - start.timestamp()) * fraction
             if renewal.explanation:
                 log.info("acme_renewal_suggested", at=start, why=renewal.explanation)
-        return after_s
+        return retry_after_s
 
     @property
     def _stored_certificate(self) -> SharedCertificate | None:
@@ -420,10 +445,10 @@ class AcmeRenewalTask:
             return None
 
     @property
-    def _current(self) -> tuple[str | None, Bundle] | None:
+    def _current_certificate(self) -> tuple[str | None, Bundle] | None:
         """The profile and bundle of the stored certificate, provided that it is from the wanted CA."""
         stored = self._stored_certificate
-        if stored is None or stored.authority != self._wanted.authority:
+        if stored is None or stored.authority != self._request.authority:
             return None
         try:
             return stored.profile, stored.bundle
@@ -442,18 +467,18 @@ class AcmeRenewalTask:
     def _resumable_order(self) -> StoredOrder | None:
         """The latest order, provided that it is for the currently wanted names, CA and profile."""
         order = self._stored_order
-        return order if order is not None and order.wanted == self._wanted else None
+        return order if order is not None and order.wanted == self._request else None
 
     # --- ordering -------------------------------------------------------------------------------
 
     async def _order(self, now_ms: int) -> None:
-        stored = self._resumable_order or StoredOrder(self._wanted, now_ms)
+        stored = self._resumable_order or StoredOrder(self._request, now_ms)
         # Write first, to avoid ordering a certificate that could not be stored.
         stored = await self._save_order(stored, at_ms=now_ms, pause_ms=0)
         started_at = time.monotonic()
         self._attempts += 1
         self.orders += 1
-        log.info("acme_order_started", authority=self._wanted.authority, names=self._wanted.names)
+        log.info("acme_order_started", authority=self._request.authority, names=self._request.names)
         try:
             async with asyncio.timeout(limits.ACME_ORDER_MS / 1_000):
                 await self._obtain(stored)
@@ -469,13 +494,18 @@ class AcmeRenewalTask:
         except Exception as error:  # This is a bug, or a broken installation of the ACME library.
             await self._record_failure(stored, repr(error))
             raise
-        for name in self._settings.under(CHALLENGE):
-            if name.startswith(DNS_CHALLENGE):
+        await self._remove_challenges()
+
+    async def _remove_challenges(self) -> None:
+        """Delete all challenge responses, including the TXT records for DNS-01."""
+        for setting in self._settings.under(CHALLENGE):
+            if setting.startswith(DNS_CHALLENGE):
+                name, text = setting.removeprefix(DNS_CHALLENGE).split("/")
                 try:
-                    await self._records.remove(*name[len(DNS_CHALLENGE) :].split("/"))
+                    await self._records.remove(name, text)
                 except CertificateError as error:  # The zone no longer exists.
                     log.warning("acme_challenge_cleanup_failed", reason=str(error))
-            await self._proposer.propose(SettingDelete(name))
+            await self._proposer.propose(SettingDelete(setting))
 
     async def _record_failure(self, stored: StoredOrder, reason: str, pause_ms: int = 0) -> None:
         """Log and store a failure. `pause_ms` is the delay that the CA's rate limit requires."""
@@ -485,58 +515,63 @@ class AcmeRenewalTask:
 
     async def _obtain(self, stored: StoredOrder) -> None:
         """Place or resume the order and store its certificate. CA errors raise `CertificateError`."""
-        authority = await self._connect()
+        client = await self._connect()
         contact = (self._https.letsencrypt_contact or "").removeprefix("mailto:")
-        await to_thread(
-            authority.register, contact, self._https.acme_binding if self._uses_configured_ca else None
-        )
-        wanted = self._wanted
-        current = self._current
-        if not await _can_resume(authority, stored):
-            replaced = None if current is None else current[1].chain[0]
-            url = await to_thread(authority.new_order, wanted.names, wanted.profile, replaced)
+        binding = self._https.acme_binding if self._uses_configured_ca else None
+        await to_thread(client.register, contact, binding)
+        wanted = self._request
+        current = self._current_certificate
+        if not await _can_resume(client, stored):
+            replaced = None
+            if current is not None:
+                _, current_bundle = current
+                replaced = current_bundle.chain[0]
+            url = await to_thread(client.new_order, wanted.names, wanted.profile, replaced)
             key = ec.generate_private_key(ec.SECP256R1())
             stored = await self._save_order(stored, url=url, key_pem=key_pem(key))
-        chain_pem = await fulfil(authority, stored, self._https.acme_challenge, self._proposer, self._records)
+        chain_pem = await fulfil(client, stored, self._https.acme_challenge, self._proposer, self._records)
         bundle = Bundle.parse(chain_pem, stored.key_pem)
         shared = SharedCertificate(wanted.authority, bundle.chain_pem, bundle.key_pem, wanted.profile)
-        await self._put_sealed(CERTIFICATE, msgspec.msgpack.encode(shared))
+        await self._put_encrypted(CERTIFICATE, msgspec.msgpack.encode(shared))
         await self._save_order(stored, url="", key_pem=b"", failed=False)
 
     async def _connect(self) -> AcmeClient:
         account_key = await self._account_key()
         ca_file = self._https.acme_ca_file if self._uses_configured_ca else None
-        return await to_thread(_create_client, self._wanted.authority, account_key, ca_file)
+        return await to_thread(_create_client, self._request.authority, account_key, ca_file)
 
     @property
     def _uses_configured_ca(self) -> bool:
-        """Whether the cluster uses this node's configured CA, so its trust root and account binding apply."""
-        return self._wanted.authority == self._https.directory_url
+        """Whether the cluster uses the CA in this node's settings.
+
+        Only then do this node's `acme_ca_file` and external account binding apply.
+        """
+        return self._request.authority == self._https.directory_url
 
     # --- replicated settings --------------------------------------------------------------------
 
     @property
-    def _account_name(self) -> str:
-        return ACCOUNT + fingerprint(self._wanted.authority.encode())
+    def _account_setting(self) -> str:
+        return ACCOUNT + fingerprint(self._request.authority.encode())
 
     async def _account_key(self) -> bytes:
         """Return the account key in PEM format, creating it if no leader has done so yet."""
-        name = self._account_name
+        name = self._account_setting
         if self._settings.get(name) is None:
-            new = key_pem(ec.generate_private_key(ec.SECP256R1()))
-            await self._put_sealed(name, new, only_if_absent=True)
+            new_key = key_pem(ec.generate_private_key(ec.SECP256R1()))
+            await self._put_encrypted(name, new_key, only_if_absent=True)
             await self._proposer.barrier(Consistency.CONSISTENT)
-        sealed = self._settings.get(name)
-        if sealed is None:
+        ciphertext = self._settings.get(name)
+        if ciphertext is None:
             raise CertificateError("the ACME account key could not be stored")
-        return self._encryptor.open(name, sealed)
+        return self._encryptor.open(name, ciphertext)
 
     async def _save_order(self, stored: StoredOrder, **changes: Any) -> StoredOrder:
         changed = msgspec.structs.replace(stored, **changes)
-        await self._put_sealed(ORDER, msgspec.msgpack.encode(changed))
+        await self._put_encrypted(ORDER, msgspec.msgpack.encode(changed))
         return changed
 
-    async def _put_sealed(self, name: str, value: bytes, *, only_if_absent: bool = False) -> None:
+    async def _put_encrypted(self, name: str, value: bytes, *, only_if_absent: bool = False) -> None:
         await self._proposer.propose(SettingPut(name, self._encryptor.seal(name, value), only_if_absent))
 
 
@@ -547,7 +582,7 @@ def _create_client(directory_url: str, account_key: bytes, ca_file: str | None) 
     return AcmeClient(directory_url, account_key, ca_file)
 
 
-async def _can_resume(authority: AcmeClient, stored: StoredOrder) -> bool:
+async def _can_resume(client: AcmeClient, stored: StoredOrder) -> bool:
     """Return True if the CA still has this order and it is not invalid.
 
     The CA has just answered other requests, so an error is taken to mean that the order no longer exists.
@@ -555,7 +590,7 @@ async def _can_resume(authority: AcmeClient, stored: StoredOrder) -> bool:
     if not stored.url:
         return False
     try:
-        order = await to_thread(authority.order, stored.url)
+        order = await to_thread(client.order, stored.url)
     except RateLimited:
         raise
     except CertificateError:

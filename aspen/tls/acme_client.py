@@ -164,7 +164,8 @@ class AcmeClient:
                 offered = ", ".join(sorted(profiles)) or "none"
                 raise CertificateError(f"the CA has no profile {profile!r}; its profiles: {offered}")
             fields["profile"] = profile
-        replaces = certificate_id(replaced) if replaced is not None and self._directory.renewal_info else None
+        supports_renewal_info = bool(self._directory.renewal_info)
+        replaces = certificate_id(replaced) if replaced is not None and supports_renewal_info else None
         if replaces is not None:
             try:
                 return self._create(self._directory.new_order, fields | {"replaces": replaces})
@@ -187,7 +188,7 @@ class AcmeClient:
 
     def request_validation(self, challenge: AcmeChallenge) -> None:
         """Tell the CA that the response to `challenge` is ready to be validated (§7.5.1)."""
-        self._post(challenge.url, {})
+        self._post(challenge.url, fields={})  # An empty object, as opposed to no body, starts the validation.
 
     def finalize(self, order: Order, key_pem: bytes, names: Sequence[str]) -> None:
         """Send the certificate signing request (§7.4)."""
@@ -205,11 +206,11 @@ class AcmeClient:
 
     def renewal(self, certificate: x509.Certificate) -> tuple[Renewal | None, int]:
         """Return a certificate's renewal information, if any, and its Retry-After in seconds (RFC 9773)."""
-        name = certificate_id(certificate)
-        if self._directory.renewal_info is None or name is None:
+        identifier = certificate_id(certificate)
+        if self._directory.renewal_info is None or identifier is None:
             return None, 0
         with _convert_errors():
-            response = self._network.get(f"{self._directory.renewal_info}/{name}")
+            response = self._network.get(f"{self._directory.renewal_info}/{identifier}")
         renewal = _decode(response, Renewal)
         is_valid = renewal.window.start < renewal.window.end
         return (renewal if is_valid else None), _retry_after_s(response)
@@ -229,8 +230,10 @@ class AcmeClient:
 
 
 def certificate_id(certificate: x509.Certificate) -> str | None:
-    """Return a certificate's ARI identifier (RFC 9773 §4.1), or None if it has no authority key
-    identifier."""
+    """Return the ID that identifies a certificate in renewal requests (RFC 9773 §4.1).
+
+    Return None if the certificate has no authority key identifier.
+    """
     try:
         issuer = certificate.extensions.get_extension_for_class(x509.AuthorityKeyIdentifier).value
     except (x509.ExtensionNotFound, ValueError):
@@ -242,10 +245,10 @@ def certificate_id(certificate: x509.Certificate) -> str | None:
     return f"{b64encode(issuer.key_identifier).decode()}.{b64encode(octets).decode()}"
 
 
-def _decode(response: requests.Response, kind: type[_T]) -> _T:
+def _decode(response: requests.Response, struct_type: type[_T]) -> _T:
     """Decode a JSON response. Raises `CertificateError` if it is invalid."""
     try:
-        return msgspec.json.decode(response.content, type=kind)
+        return msgspec.json.decode(response.content, type=struct_type)
     except DECODE_ERRORS as error:
         raise CertificateError(f"ACME: {response.url} sent an invalid response: {error}") from None
 
@@ -286,5 +289,5 @@ def _convert_errors() -> Iterator[None]:
         if error.args and isinstance(response := error.args[0], requests.Response):
             reason = f"{response.url} answered {response.status_code}"
         elif getattr(error, "typ", None) == _BINDING_REQUIRED:
-            reason = f"acme_eab_kid and acme_eab_hmac_key are needed: {reason}"
+            reason = f"the CA requires the settings acme_eab_kid and acme_eab_hmac_key: {reason}"
         raise CertificateError(f"ACME: {reason[:ACME_REASON_CHARS]}") from error

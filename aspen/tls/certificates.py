@@ -67,7 +67,7 @@ class Bundle(NamedTuple):
         if len(chain) > limits.TLS_CHAIN_CERTIFICATES:
             raise CertificateError(f"more than {limits.TLS_CHAIN_CERTIFICATES} certificates in the chain")
         try:
-            private_key = serialization.load_pem_private_key(key_pem_untrusted, None)
+            private_key = serialization.load_pem_private_key(key_pem_untrusted, password=None)
         except (ValueError, TypeError, UnsupportedAlgorithm) as error:  # TypeError means it needs a password.
             detail = "it is encrypted" if isinstance(error, TypeError) else "it is not PEM, or damaged"
             raise CertificateError(f"the private key can't be read: {detail}") from None
@@ -133,10 +133,10 @@ class Certificates:
         """The number of certificates loaded since startup."""
         self.failures = 0
         """The number of attempts that found an unusable certificate."""
-        first = source.load(time.time())
-        if first is None:
+        initial_bundle = source.load(time.time())
+        if initial_bundle is None:
             raise CertificateError("there is no certificate")
-        self._install(first)
+        self._install(initial_bundle)
 
     def context(self, *alpn: str) -> ssl.SSLContext:
         """Return the server's TLS context for these ALPN protocols (RFC 7301), in order of preference.
@@ -151,9 +151,10 @@ class Certificates:
         """Poll the source, and return True if a new certificate was loaded."""
         now_s = time.time()
         try:
-            new = self._source.load(now_s)
-            if new is not None:
-                server_context(new, ())  # Make sure that OpenSSL accepts it before replacing the old one.
+            new_bundle = self._source.load(now_s)
+            if new_bundle is not None:
+                # Make sure that OpenSSL accepts the certificate before replacing the old one.
+                server_context(new_bundle, alpn=())
         except CertificateError as error:
             self.failures += 1
             if str(error) != self._last_error:
@@ -161,12 +162,12 @@ class Certificates:
                 log.error("certificate_reload_failed", reason=self._last_error)
             return False
         self._last_error = None
-        if new is not None:
-            self._install(new)
+        if new_bundle is not None:
+            self._install(new_bundle)
         if now_s > self.bundle.not_after_s and time.monotonic() - self._expiry_logged_s > _DAY_S:
             self._expiry_logged_s = time.monotonic()
             log.error("certificate_expired", names=list(self.bundle.names))
-        return new is not None
+        return new_bundle is not None
 
     def start(self) -> None:
         """Start polling the source in the background."""
@@ -198,7 +199,7 @@ def server_context(bundle: Bundle, alpn: Sequence[str]) -> ssl.SSLContext:
     context.options |= ssl.OP_NO_COMPRESSION | ssl.OP_NO_RENEGOTIATION
     # All enabled ciphers are strong, so the client may choose the one that is fastest for it.
     context.options &= ~ssl.OP_CIPHER_SERVER_PREFERENCE
-    # Each session ticket costs a tenth of a handshake. One is enough, because resuming issues a new one.
+    # Issuing a session ticket costs a tenth of a handshake. One is enough, because resuming issues a new one.
     context.num_tickets = 1
     if alpn:
         context.set_alpn_protocols(list(alpn))
@@ -254,7 +255,7 @@ class SelfSigned:
 
     def load(self, now_s: float) -> Bundle | None:
         """Load or renew the certificate. Raises `CertificateError` if the data directory is unusable."""
-        if self._bundle is not None and not self._is_due(self._bundle, now_s):
+        if self._bundle is not None and not self._needs_renewal(self._bundle, now_s):
             return None
         try:
             self._bundle = self._load_stored(now_s) or self._create(now_s)
@@ -262,7 +263,7 @@ class SelfSigned:
             raise CertificateError(f"{self._key_file.parent}: {error.strerror}") from None
         return self._bundle
 
-    def _is_due(self, bundle: Bundle, now_s: float) -> bool:
+    def _needs_renewal(self, bundle: Bundle, now_s: float) -> bool:
         if now_s < bundle.not_before_s:
             return True  # The certificate was created while the clock was ahead.
         return bundle.not_after_s - now_s < limits.TLS_SELF_SIGNED_RENEW_DAYS * _DAY_S
@@ -275,7 +276,7 @@ class SelfSigned:
         except CertificateError as error:
             log.warning("self_signed_certificate_regenerated", reason=str(error))
             return None
-        if self._is_due(bundle, now_s) or set(bundle.names) != set(self._names):
+        if self._needs_renewal(bundle, now_s) or set(bundle.names) != set(self._names):
             return None
         return bundle
 
@@ -351,7 +352,7 @@ class FileSource:
 
     def __init__(self, certificate_file: Path, key_file: Path) -> None:
         self._files = (certificate_file, key_file)
-        self._loaded: object = None
+        self._loaded_versions: object = None
 
     def load(self, now_s: float) -> Bundle | None:
         """Reload the files if either has changed.
@@ -362,14 +363,14 @@ class FileSource:
         try:
             stats = [file.stat() for file in self._files]
             versions = [(stat.st_ino, stat.st_mtime_ns, stat.st_size) for stat in stats]
-            if versions == self._loaded:
+            if versions == self._loaded_versions:
                 return None
             bundle = Bundle.parse(*(_read_bounded(file) for file in self._files))
         except OSError as error:
             raise CertificateError(f"{error.filename}: {error.strerror}") from None
         except CertificateError as error:
             raise CertificateError(f"{self._files[0]}, {self._files[1]}: {error}") from None
-        self._loaded = versions
+        self._loaded_versions = versions
         return bundle
 
 
@@ -408,33 +409,36 @@ class ClusterSource:
         self._settings = settings
         self._encryptor = encryptor
         self._fallback = fallback
-        self._loaded: bytes | None = None
+        self._loaded_ciphertext: bytes | None = None
 
     @property
     def is_fallback(self) -> bool:
         """Whether the cluster's certificate hasn't been loaded yet."""
-        return self._loaded is None
+        return self._loaded_ciphertext is None
 
     def load(self, now_s: float) -> Bundle | None:
-        sealed = self._settings.get(CERTIFICATE)
-        if sealed is None:
+        ciphertext = self._settings.get(CERTIFICATE)
+        if ciphertext is None:
             return self._fallback.load(now_s)
-        if sealed == self._loaded:
+        if ciphertext == self._loaded_ciphertext:
             return None
         try:
-            bundle = decrypt_certificate(self._encryptor, sealed).bundle
+            bundle = decrypt_certificate(self._encryptor, ciphertext).bundle
         except CertificateError:
-            # A node needs some certificate in order to start, so use the fallback on the first load.
-            if self._loaded is not None or (first := self._fallback.load(now_s)) is None:
+            if self._loaded_ciphertext is not None:
+                raise  # Keep the certificate that is in use.
+            # A node needs some certificate in order to start, so use the fallback if it has one to offer.
+            fallback_bundle = self._fallback.load(now_s)
+            if fallback_bundle is None:
                 raise
-            return first
-        self._loaded = sealed
+            return fallback_bundle
+        self._loaded_ciphertext = ciphertext
         return bundle
 
 
-def decrypt_certificate(encryptor: KeyEncryptor, sealed: bytes) -> SharedCertificate:
+def decrypt_certificate(encryptor: KeyEncryptor, ciphertext: bytes) -> SharedCertificate:
     """Decrypt and decode the `CERTIFICATE` setting. Raises `CertificateError`."""
     try:
-        return msgspec.msgpack.decode(encryptor.open(CERTIFICATE, sealed), type=SharedCertificate)
+        return msgspec.msgpack.decode(encryptor.open(CERTIFICATE, ciphertext), type=SharedCertificate)
     except DECODE_ERRORS as error:
         raise CertificateError(f"the setting {CERTIFICATE} can't be read: {error}") from None

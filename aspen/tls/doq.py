@@ -55,24 +55,24 @@ class DoqError(IntEnum):
 class DoqConnection(Connection):
     def __init__(self, quic: QuicPipe, address: SocketAddress, now: float, server: DoqServer) -> None:
         super().__init__(quic, address, now)
-        self.delayed: set[asyncio.Task[None]] = set()
+        self.deferred_tasks: set[asyncio.Task[None]] = set()
         """The tasks that are producing deferred responses, at most one per stream."""
-        self.activity = asyncio.Event()
+        self.datagram_arrived = asyncio.Event()
         """Set when datagrams arrive, because their acknowledgements may have freed send buffer space."""
         self._answers = server.answers
-        self._mark = server.mark_dirty
+        self._mark_dirty = server.mark_dirty
         self._client = packed_address(address)
         self._last_query_at = now
-        self._queries: dict[int, tuple[float, bytearray]] = {}
+        self._partial_queries: dict[int, tuple[float, bytearray]] = {}
         """The incomplete query on each stream and the arrival time of its first byte, oldest first."""
-        self._sending: set[int] = set()
-        """The streams that have a complete query and that both sides have not yet finished."""
+        self._responding_streams: set[int] = set()
+        """The streams whose query is complete, until the client has acknowledged the whole response."""
 
     def receive(self, datagram_untrusted: bytes, address: SocketAddress, now: float) -> None:
         # Forget finished streams only between datagrams. During event processing, a stream can be finished
         # while its FIN event is still queued, and that event would then look like the end of a new query.
-        self._sending = {
-            stream_id for stream_id in self._sending if not self.quic.is_stream_finished(stream_id)
+        self._responding_streams = {
+            stream_id for stream_id in self._responding_streams if not self.quic.is_stream_finished(stream_id)
         }
         super().receive(datagram_untrusted, address, now)
 
@@ -84,14 +84,14 @@ class DoqConnection(Connection):
         if self.state is State.HANDSHAKE:
             return self.opened_at + limits.TLS_HANDSHAKE_MS / 1_000
         idle_deadline = self._last_query_at + limits.DOQ_QUERY_IDLE_MS / 1_000
-        oldest = next(iter(self._queries.values()), None)
+        oldest = next(iter(self._partial_queries.values()), None)
         if oldest is None:
             return idle_deadline
         first_byte_at, _ = oldest
         return min(first_byte_at + limits.DNS_TCP_READ_MS / 1_000, idle_deadline)
 
     def _on_expired(self) -> None:
-        if self._queries or self.state is State.HANDSHAKE:
+        if self._partial_queries or self.state is State.HANDSHAKE:
             self.close(DoqError.EXCESSIVE_LOAD, "too slow")
         else:
             self.close(DoqError.NO_ERROR)
@@ -103,9 +103,9 @@ class DoqConnection(Connection):
             except Exception:
                 log.exception("doq_connection_failed")  # Confine the bug to this connection.
                 self.close(DoqError.INTERNAL_ERROR)
-        elif isinstance(event, events.StreamReset) and event.stream_id in self._queries:
+        elif isinstance(event, events.StreamReset) and event.stream_id in self._partial_queries:
             # The client cancelled its query (§4.3.1). aioquic handles STOP_SENDING itself, with a reset.
-            del self._queries[event.stream_id]
+            del self._partial_queries[event.stream_id]
             with suppress(*_STREAM_CLOSED_ERRORS):
                 self.quic.reset_stream(event.stream_id, DoqError.REQUEST_CANCELLED)
         elif isinstance(event, events.HandshakeCompleted):
@@ -116,37 +116,39 @@ class DoqConnection(Connection):
         if stream_id % 4 != 0:  # This is not a client-initiated bidirectional stream (RFC 9000 §2.1).
             self.close(DoqError.PROTOCOL_ERROR, "unidirectional streams are not allowed")
             return
-        if stream_id in self._sending:
+        if stream_id in self._responding_streams:
             if data_untrusted:
                 self.close(DoqError.PROTOCOL_ERROR, "more than one query on a stream")
             return
-        _, query = self._queries.setdefault(stream_id, (now, bytearray()))
+        _, query = self._partial_queries.setdefault(stream_id, (now, bytearray()))
         query += data_untrusted
         expected_size = _LENGTH_BYTES + int.from_bytes(query[:_LENGTH_BYTES], "big")
         if len(query) > expected_size:
             self.close(DoqError.PROTOCOL_ERROR, "trailing data after the query")
         elif len(query) == expected_size:
-            del self._queries[stream_id]
+            del self._partial_queries[stream_id]
             self._last_query_at = now
             self._reply(stream_id, bytes(query[_LENGTH_BYTES:]))
         elif ended:
             self.close(DoqError.PROTOCOL_ERROR, "the stream ended in the middle of a query")
 
     def _reply(self, stream_id: int, query_untrusted: bytes) -> None:
-        if query_untrusted[:2] != b"\x00\x00":
+        message_id = query_untrusted[:2]
+        if message_id != b"\x00\x00":
             self.close(DoqError.PROTOCOL_ERROR, "the message ID is not 0")
             return
         if TCP_KEEPALIVE in (option_codes(query_untrusted) or ()):
             self.close(DoqError.PROTOCOL_ERROR, "edns-tcp-keepalive is not allowed")
             return
         answers = self._answers
-        self._sending.add(stream_id)
-        is_slow = answers.defer is not None and needs_deferring(query_untrusted)
-        reply = None if is_slow else answers.answer(query_untrusted, self._client)
-        if is_slow or answers.must_wait:
+        self._responding_streams.add(stream_id)
+        is_deferred = answers.defer is not None and needs_deferring(query_untrusted)
+        reply = None if is_deferred else answers.answer(query_untrusted, self._client)
+        # `answer` sets `must_wait` if it could not answer the query right away.
+        if is_deferred or answers.must_wait:
             task = asyncio.get_running_loop().create_task(self._answer_later(stream_id, query_untrusted))
-            self.delayed.add(task)
-            task.add_done_callback(self.delayed.discard)
+            self.deferred_tasks.add(task)
+            task.add_done_callback(self.deferred_tasks.discard)
         elif reply is None:
             self.close(DoqError.PROTOCOL_ERROR, "not a query")
         elif self._unacknowledged_bytes + len(reply) > limits.DOQ_SEND_BYTES:
@@ -157,9 +159,10 @@ class DoqConnection(Connection):
 
     @property
     def _unacknowledged_bytes(self) -> int:
-        return sum(self.quic.unacknowledged_bytes(stream_id) for stream_id in self._sending)
+        return sum(self.quic.unacknowledged_bytes(stream_id) for stream_id in self._responding_streams)
 
     async def _answer_later(self, stream_id: int, query: bytes) -> None:
+        """Send the response to a query that cannot be answered immediately. It may span several messages."""
         assert self._answers.defer is not None
 
         async def send(reply: bytes) -> None:
@@ -169,7 +172,7 @@ class DoqConnection(Connection):
                 self.quic.send_stream_data(stream_id, _framed(self._answers.pad(query, reply)))
             except _STREAM_CLOSED_ERRORS:
                 raise ConnectionResetError("the client cancelled the query") from None
-            self._mark(self)
+            self._mark_dirty(self)
 
         try:
             await self._answers.defer(query, self.address, self._answers.track_first_reply(send))
@@ -182,7 +185,7 @@ class DoqConnection(Connection):
         else:
             with suppress(*_STREAM_CLOSED_ERRORS):
                 self.quic.send_stream_data(stream_id, b"", end_stream=True)
-        self._mark(self)
+        self._mark_dirty(self)
 
     async def _wait_for_send_space(self) -> None:
         """Wait until the client has acknowledged enough of the earlier data. Raises `ConnectionError`."""
@@ -190,8 +193,8 @@ class DoqConnection(Connection):
             # One timeout covers the whole loop, because a datagram does not necessarily acknowledge anything.
             async with asyncio.timeout(limits.DNS_TCP_WRITE_MS / 1_000):
                 while self._unacknowledged_bytes > limits.DOQ_SEND_BYTES // 4:
-                    self.activity.clear()
-                    await self.activity.wait()
+                    self.datagram_arrived.clear()
+                    await self.datagram_arrived.wait()
         except TimeoutError:
             raise ConnectionResetError("the client is not reading the response") from None
 
@@ -223,8 +226,9 @@ class DoqServer(Driver[DoqConnection]):
             certificate_chain=list(bundle.chain[1:]),
             private_key=bundle.private_key,
         )
-        # Unidirectional streams are forbidden. QUIC permits one, so that the violation can be detected here.
-        quic = QuicPipe(settings, self._reset_tokens, ids, streams=(limits.DOQ_STREAMS, 1))
+        # DoQ forbids unidirectional streams. Let QUIC accept one, so that we can close with a DoQ error code.
+        max_unidirectional = 1
+        quic = QuicPipe(settings, self._reset_tokens, ids, streams=(limits.DOQ_STREAMS, max_unidirectional))
         return DoqConnection(quic, address, now, self)
 
     def _evict_handshake(self, connection: DoqConnection) -> None:
@@ -232,10 +236,10 @@ class DoqServer(Driver[DoqConnection]):
         self.drop(connection)
 
     def _dispatch(self, connection: DoqConnection) -> None:
-        connection.activity.set()
+        connection.datagram_arrived.set()
 
-    def _removed(self, connection: DoqConnection) -> None:
-        for task in connection.delayed:
+    def _on_removed(self, connection: DoqConnection) -> None:
+        for task in connection.deferred_tasks:
             task.cancel()
 
     def _send(self, datagram: bytes, address: SocketAddress, ancillary: Ancillary) -> None:

@@ -7,8 +7,8 @@ buffers that nothing else touches until it has finished. All I/O stays on the ev
 
 There are three queues:
 
-- Handshakes that have already started. Every second batch is taken from this queue, so that they complete
-  together and their requests can share a Raft entry.
+- Handshakes that have already started. Batches alternate between this queue and the other two. Started
+  handshakes thus complete in groups, and the writes that follow them can be committed in one Raft entry.
 - New handshakes from priority clients, so that health checks pass during a reconnection storm.
 - All other new handshakes.
 
@@ -48,6 +48,7 @@ SelectChallenge = Callable[[bytes], Coroutine[Any, Any, ssl.SSLContext] | None]
 produces the TLS context. For all other clients it returns None."""
 
 _RECORD_HEADER_BYTES: Final = 5  # RFC 8446 §5.1
+_RECORD_LENGTH_OFFSET: Final = 3
 _HANDSHAKE_RECORD: Final = 22
 
 _Queue = OrderedDict["_Handshake", None]
@@ -60,26 +61,26 @@ class TlsListener:
         self,
         context: Callable[[], ssl.SSLContext],
         make_protocol: MakeProtocol,
-        choose: SelectChallenge | None = None,
+        select_challenge: SelectChallenge | None = None,
         clients: Clients | None = None,
     ) -> None:
         """Create a listener. `context` is called for each connection to get the current TLS context."""
         self.context = context
         self.make_protocol = make_protocol
-        self.choose = choose
+        self.select_challenge = select_challenge
         self._clients = clients or Clients()
         self._capacity = min(limits.TLS_HANDSHAKES, int(file_limit() * limits.TLS_HANDSHAKES_FILE_SHARE))
         self.handshakes = ConcurrencyLimiter(
             self._capacity, limits.TLS_HANDSHAKES_PER_CLIENT, on_evict=_Handshake.abort
         )
-        self._started: _Queue = OrderedDict()
-        self._priority: _Queue = OrderedDict()
-        self._others: _Queue = OrderedDict()
-        self._thread = ThreadPoolExecutor(1, "aspen-tls")
+        self._started_queue: _Queue = OrderedDict()
+        self._priority_queue: _Queue = OrderedDict()
+        self._normal_queue: _Queue = OrderedDict()
+        self._executor = ThreadPoolExecutor(1, "aspen-tls")
         self._batch: asyncio.Future[list[_Outcome]] | None = None
         """The batch that the thread is working on."""
         self._started_are_next = False
-        self._dispatching: asyncio.Handle | None = None
+        self._dispatch_handle: asyncio.Handle | None = None
         self._acceptor = Acceptor(lambda: _Handshake(self))
 
     def start(self, sock: socket.socket) -> tuple[str, int]:
@@ -93,53 +94,55 @@ class TlsListener:
             handshake.abort()
         if self._batch is not None:
             await asyncio.wait([self._batch])
-        self._thread.shutdown()
+        self._executor.shutdown()
 
     def admit(self, handshake: _Handshake) -> bool:
         client = self._clients.limit_key(handshake.host)
         # When full, drop the oldest handshake that has not started. If few are queued, the listener must be
-        # full of stalled handshakes instead, and the guard evicts the oldest of those.
-        if len(self.handshakes) >= self._capacity and len(self._others) > self._capacity // 2:
+        # full of stalled handshakes instead, and `self.handshakes` evicts the oldest of those.
+        is_full = len(self.handshakes) >= self._capacity
+        if is_full and len(self._normal_queue) > self._capacity // 2:
             self.handshakes.refused += 1
-            next(iter(self._others)).abort()
+            next(iter(self._normal_queue)).abort()
         return self.handshakes.admit(handshake, client)
 
     def release(self, handshake: _Handshake) -> None:
         self.handshakes.release(handshake)
-        for queue in (self._started, self._priority, self._others):
+        for queue in (self._started_queue, self._priority_queue, self._normal_queue):
             queue.pop(handshake, None)
 
     def enqueue(self, handshake: _Handshake) -> None:
         """Schedule the handshake's next step."""
-        if handshake in self._priority or handshake in self._others:
+        if handshake in self._priority_queue or handshake in self._normal_queue:
             return
         if handshake.has_started:
-            self._started[handshake] = None
+            self._started_queue[handshake] = None
         elif self._clients.has_priority(handshake.host):
-            self._priority[handshake] = None
+            self._priority_queue[handshake] = None
         else:
-            self._others[handshake] = None
-        if self._dispatching is None and self._batch is None:
-            self._dispatching = asyncio.get_running_loop().call_soon(self._dispatch)
+            self._normal_queue[handshake] = None
+        if self._dispatch_handle is None and self._batch is None:
+            self._dispatch_handle = asyncio.get_running_loop().call_soon(self._dispatch)
 
     def _dispatch(self) -> None:
         """Pass a batch of steps to the thread if it is idle. Passing them one by one would cost too much."""
-        self._dispatching = None
+        self._dispatch_handle = None
         if self._batch is not None or not (handshakes := self._next_batch()):
             return
         sessions = [handshake.begin_step() for handshake in handshakes]
-        self._batch = asyncio.get_running_loop().run_in_executor(self._thread, _advance, sessions)
-        self._batch.add_done_callback(partial(self._batch_done, handshakes))
+        self._batch = asyncio.get_running_loop().run_in_executor(self._executor, _advance, sessions)
+        self._batch.add_done_callback(partial(self._on_batch_done, handshakes))
 
     def _next_batch(self) -> list[_Handshake]:
-        if self._started_are_next and self._started:
+        if self._started_are_next and self._started_queue:
             self._started_are_next = False
-            return self._dequeue(limits.TLS_STARTED_BATCH, self._started)
+            return self._dequeue(limits.TLS_STARTED_BATCH, self._started_queue)
         self._started_are_next = True
-        new = self._dequeue(limits.TLS_NEW_BATCH, self._priority, self._others)
-        return new or self._dequeue(limits.TLS_STARTED_BATCH, self._started)
+        new = self._dequeue(limits.TLS_NEW_BATCH, self._priority_queue, self._normal_queue)
+        return new or self._dequeue(limits.TLS_STARTED_BATCH, self._started_queue)
 
     def _dequeue(self, limit: int, *queues: _Queue) -> list[_Handshake]:
+        """Take up to `limit` handshakes from the queues, emptying each queue before using the next."""
         handshakes: list[_Handshake] = []
         while len(handshakes) < limit and (queue := next(filter(None, queues), None)):
             handshake, _ = queue.popitem(last=False)
@@ -151,7 +154,7 @@ class TlsListener:
                 handshakes.append(handshake)
         return handshakes
 
-    def _batch_done(self, handshakes: list[_Handshake], batch: asyncio.Future[list[_Outcome]]) -> None:
+    def _on_batch_done(self, handshakes: list[_Handshake], batch: asyncio.Future[list[_Outcome]]) -> None:
         self._batch = None
         self._dispatch()
         for handshake, outcome in zip(handshakes, batch.result(), strict=True):
@@ -191,12 +194,12 @@ class _Handshake(asyncio.Protocol):
     def __init__(self, listener: TlsListener) -> None:
         self._listener = listener
         self._received = bytearray()
-        self._has_hello = False
-        self._has_eof = False
+        self._has_client_hello = False
+        self._eof_received = False
         self._is_in_thread = False
         self._session: TlsSession | None = None
         self._deadline: asyncio.TimerHandle | None = None
-        self._challenge: asyncio.Task[ssl.SSLContext] | None = None
+        self._challenge_task: asyncio.Task[ssl.SSLContext] | None = None
         """The task that produces the TLS context if the client is validating a TLS-ALPN-01 challenge."""
 
     @property
@@ -218,31 +221,37 @@ class _Handshake(asyncio.Protocol):
         self._received += data
         if len(self._received) > _RECORD_HEADER_BYTES + RECORD_BYTES:
             self._tcp.pause_reading()
-        if not self._has_hello:
+        if not self._has_client_hello:
             if _is_first_record_incomplete(self._received):
                 return
-            self._has_hello = True
-            choose = self._listener.choose
-            if choose is not None and (lookup := choose(bytes(self._received))) is not None:
-                self._challenge = asyncio.get_running_loop().create_task(lookup)
-                self._challenge.add_done_callback(self._challenge_ready)
-        if not self._is_in_thread and (self._challenge is None or self._challenge.done()):
+            self._has_client_hello = True
+            select_challenge = self._listener.select_challenge
+            if (
+                select_challenge is not None
+                and (coroutine := select_challenge(bytes(self._received))) is not None
+            ):
+                self._challenge_task = asyncio.get_running_loop().create_task(coroutine)
+                self._challenge_task.add_done_callback(self._on_challenge_ready)
+        if not self._is_in_thread and (self._challenge_task is None or self._challenge_task.done()):
             self._listener.enqueue(self)
 
-    def _challenge_ready(self, lookup: asyncio.Task[ssl.SSLContext]) -> None:
-        if not lookup.cancelled() and not self._tcp.is_closing():
+    def _on_challenge_ready(self, task: asyncio.Task[ssl.SSLContext]) -> None:
+        if not task.cancelled() and not self._tcp.is_closing():
             self._listener.enqueue(self)
 
     def eof_received(self) -> bool:
-        """Handle EOF, keeping any unprocessed data, which may complete the handshake and hold a request."""
-        self._has_eof = True
-        if not (self._is_in_thread or (self.has_started and self._received)):
+        """Handle EOF. Data that is still unprocessed may complete the handshake and contain a request."""
+        self._eof_received = True
+        may_still_complete = self._is_in_thread or (self.has_started and len(self._received) > 0)
+        if not may_still_complete:
             self.abort()
         return True
 
     def create_session(self) -> None:
         if self._session is None:
-            context = self._listener.context() if self._challenge is None else self._challenge.result()
+            context = (
+                self._listener.context() if self._challenge_task is None else self._challenge_task.result()
+            )
             self._session = TlsSession(context)
             self._set_deadline()  # Time spent in the queue does not count against the client.
 
@@ -266,13 +275,13 @@ class _Handshake(asyncio.Protocol):
         self._tcp.write(self._session.outgoing.read())  # the next flight, or an alert
         if outcome is _Outcome.NEEDS_DATA and self._received:
             self._listener.enqueue(self)
-        elif outcome is _Outcome.FAILED or self._has_eof:
+        elif outcome is _Outcome.FAILED or self._eof_received:
             self.abort()
 
     def _establish(self, session: TlsSession) -> None:
         self._release()
         self._tcp.resume_reading()
-        if self._challenge is None:
+        if self._challenge_task is None:
             protocol = self._listener.make_protocol(session.ssl.selected_alpn_protocol())
         else:
             protocol = _CloseImmediately()
@@ -280,7 +289,7 @@ class _Handshake(asyncio.Protocol):
         transport.start()
         if self._received:
             transport.data_received(bytes(self._received))
-        if self._has_eof:
+        if self._eof_received:
             transport.eof_received()
 
     def fail(self) -> None:
@@ -302,11 +311,13 @@ class _Handshake(asyncio.Protocol):
         if self._deadline is not None:
             self._deadline.cancel()
             self._deadline = None
-        if self._challenge is not None:
-            self._challenge.cancel()
+        if self._challenge_task is not None:
+            self._challenge_task.cancel()
 
 
 class _CloseImmediately(asyncio.Protocol):
+    """Closes a connection after its handshake, which is all that a TLS-ALPN-01 validation needs."""
+
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         transport.close()
 
@@ -315,6 +326,6 @@ def _is_first_record_incomplete(received: bytearray) -> bool:
     """Return True if the first TLS record is incomplete, and False if it is complete or is not TLS."""
     if len(received) < _RECORD_HEADER_BYTES:
         return True
-    length = int.from_bytes(received[3:_RECORD_HEADER_BYTES], "big")
+    length = int.from_bytes(received[_RECORD_LENGTH_OFFSET:_RECORD_HEADER_BYTES], "big")
     is_tls = received[0] == _HANDSHAKE_RECORD and length <= RECORD_BYTES
     return is_tls and len(received) < _RECORD_HEADER_BYTES + length

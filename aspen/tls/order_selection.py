@@ -14,10 +14,12 @@ import msgspec
 
 from aspen.config import CertMode, HttpsConfig, is_address
 
-_STAGING: Final = HttpsConfig(letsencrypt_prod=False).directory_url
+_STAGING_URL: Final = HttpsConfig(letsencrypt_prod=False).directory_url
 
 
 class Issuer(NamedTuple):
+    """A CA, identified by its ACME directory, and the certificate profile that is requested from it."""
+
     directory_url: str
     profile: str | None
 
@@ -50,6 +52,6 @@ def reconcile(requests: Sequence[CertificateRequest], current: Issuer | None) ->
     If they disagree on the CA or profile, any CA is preferred over Let's Encrypt's staging CA, which clients
     do not trust. After that, the issuer of the current certificate is preferred while any member requests it.
     """
-    chosen = max(requests, key=lambda request: (request.authority != _STAGING, request.issuer == current))
+    chosen = max(requests, key=lambda request: (request.authority != _STAGING_URL, request.issuer == current))
     names = dict.fromkeys(name for request in requests for name in request.names)
     return CertificateRequest(chosen.authority, tuple(names), chosen.profile)

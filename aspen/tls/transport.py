@@ -35,7 +35,10 @@ class TlsSession:
 
 
 class TlsTransport:
-    """Acts as both an asyncio transport and a protocol. A compiled class cannot inherit from either."""
+    """Acts as a transport for the application protocol, and as a protocol for the TCP transport.
+
+    This module is compiled with mypyc, so the class implements asyncio's interfaces without inheriting them.
+    """
 
     def __init__(self, tcp: asyncio.Transport, session: TlsSession, protocol: asyncio.Protocol) -> None:
         """Wrap a session whose handshake is complete."""
@@ -43,7 +46,7 @@ class TlsTransport:
         self._session = session
         self._protocol = protocol
         self._is_closing = False
-        self._timer: asyncio.TimerHandle | None = None
+        self._close_timer: asyncio.TimerHandle | None = None
 
     def start(self) -> None:
         """Take over the TCP transport, and deliver any data that arrived with the end of the handshake."""
@@ -94,8 +97,8 @@ class TlsTransport:
 
     def connection_lost(self, exc: Exception | None) -> None:
         self._is_closing = True
-        if self._timer is not None:
-            self._timer.cancel()
+        if self._close_timer is not None:
+            self._close_timer.cancel()
         protocol = self._protocol
         self._protocol = _DETACHED
         protocol.connection_lost(exc)
@@ -142,7 +145,9 @@ class TlsTransport:
         self._send_close_notify()
         self._tcp.write_eof()
         self._tcp.resume_reading()
-        self._timer = asyncio.get_running_loop().call_later(limits.TLS_CLOSE_MS / 1_000, self._tcp.close)
+        self._close_timer = asyncio.get_running_loop().call_later(
+            limits.TLS_CLOSE_MS / 1_000, self._tcp.close
+        )
 
     def abort(self) -> None:
         self._is_closing = True
@@ -163,6 +168,7 @@ class TlsTransport:
 
 
 def _split_into_records(data: _Data) -> list[_Data]:
+    """Split data into chunks that each fit in one TLS record."""
     if len(data) <= RECORD_BYTES:
         return [data] if data else []
     view = memoryview(data)

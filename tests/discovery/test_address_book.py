@@ -39,7 +39,7 @@ class Book:
         announcement = gossip.Announcement(
             topic, peer.endpoint_id, 0, addresses, None, time.time_ns() // 1_000, 0, bytes(32)
         )
-        sealed = gossip.seal(announcement, peer.sign)
+        sealed = gossip.sign_announcement(announcement, peer.sign)
         messages = gossip.NeighbourReply(True), gossip.Gossip(gossip.message_id(sealed), sealed)
         known = self.node.discovery.gossip.known
         assert self.gossiper.channel.send(

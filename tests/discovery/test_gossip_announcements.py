@@ -62,7 +62,7 @@ class Node:
     def receive_announcement(self, at_ms: int = START_MS, signer: bytes = b"", **changes: Any) -> list:
         unsigned = announcement(**changes)
         return self.receive_payload(
-            gossip.seal(unsigned, partial(sign_as, signer or unsigned.endpoint_id)), at_ms
+            gossip.sign_announcement(unsigned, partial(sign_as, signer or unsigned.endpoint_id)), at_ms
         )
 
     def deliver(self, message: gossip.GossipMessage, at_ms: int = START_MS) -> list:
@@ -78,7 +78,7 @@ class Node:
             if isinstance(message, IHave):
                 self.core.receive(newcomer, Graft(message.message_ids), at_ms)
         sent = [message for _, message in self.core.drain() if isinstance(message, Gossip)]
-        return {gossip.Sealed(message.payload).open(verify) for message in sent}
+        return {gossip.UnverifiedAnnouncement(message.payload).verify_signature(verify) for message in sent}
 
 
 @pytest.fixture

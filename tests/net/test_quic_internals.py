@@ -83,11 +83,11 @@ def test_certificate_is_deterministic_and_carries_the_identity_key():
 
 def test_valid_packet_starts_a_connection_and_certifies_the_listener():
     pair = Pair()
-    assert pair.listener.is_unstarted
+    assert not pair.listener.has_received_packet
     pair.listener.receive_datagram(b"\xc0" + bytes(1199), ADDRESS, pair.now)
-    assert pair.listener.is_unstarted
+    assert not pair.listener.has_received_packet
     pair.deliver(pair.dialler, pair.listener)
-    assert not pair.listener.is_unstarted
+    assert pair.listener.has_received_packet
     pair.settle()
     assert pair.dialler.certified_key == pair.identity.endpoint_id
     (completed,) = (item for item in pair.events(pair.dialler) if isinstance(item, HandshakeCompleted))
@@ -95,12 +95,12 @@ def test_valid_packet_starts_a_connection_and_certifies_the_listener():
 
 
 def test_close_is_visible_immediately_on_both_sides(pair):
-    assert pair.dialler.closing is None
+    assert pair.dialler.close_event is None
     pair.dialler.close(error_code=7, reason_phrase="enough")
-    assert pair.dialler.closed_here
+    assert pair.dialler.is_closing_locally
     pair.deliver(pair.dialler, pair.listener)
-    assert (pair.listener.closing.error_code, pair.listener.closing.reason_phrase) == (7, "enough")
-    assert not pair.listener.closed_here
+    assert (pair.listener.close_event.error_code, pair.listener.close_event.reason_phrase) == (7, "enough")
+    assert not pair.listener.is_closing_locally
 
 
 def test_unacknowledged_bytes_are_those_the_peer_has_not_confirmed(pair):
@@ -128,7 +128,7 @@ def test_the_receive_window_slides_and_does_not_grow():
         used = window.value
         window.value *= 2  # aioquic does this whenever half the window is used.
         assert window.value <= used  # Nothing was handled, so the window must not advance.
-        window.handled(1000)
+        window.advance(1000)
         window.value *= 2
         assert window.value == used + 1000
 
@@ -139,19 +139,19 @@ def test_untrusted_peer_gets_a_small_window_and_only_diallers_open_streams(pair)
     pair.dialler.send_stream_data(2, bytes(2 * limits.NET_UNAUTHENTICATED_BYTES))
     pair.settle(1_000, after_s=0.01)
     assert pair.received_bytes() == limits.NET_UNAUTHENTICATED_BYTES
-    pair.listener.trust()
+    pair.listener.mark_authenticated()
     pair.settle(1_000, after_s=0.01)
     assert pair.dialler._remote_max_data == limits.NET_RECEIVE_WINDOW_BYTES
     assert pair.received_bytes() == limits.NET_UNAUTHENTICATED_BYTES
 
 
 def test_stream_window_blocks_the_sender_until_data_is_read(pair):
-    pair.listener.trust()
+    pair.listener.mark_authenticated()
     pair.dialler.send_stream_data(0, bytes(3 * limits.NET_STREAM_WINDOW_BYTES))
     received = 0
     for read in (0, 1, limits.NET_STREAM_WINDOW_BYTES, 2 * limits.NET_STREAM_WINDOW_BYTES):
         # The window advances in quarters, to avoid sending a frame for every read.
-        assert pair.listener.stream_read(0, read) == (read > 1)
+        assert pair.listener.advance_stream_window(0, read) == (read > 1)
         for _ in range(3000):
             pair.now += 0.01
             if not pair.deliver(pair.dialler, pair.listener) + pair.deliver(pair.listener, pair.dialler):
@@ -178,16 +178,16 @@ def test_reset_stream_is_not_quiet_until_acknowledged(pair):
     pair.settle(2, after_s=1)
     assert pair.received_bytes() == 5000
     for cut in (lambda: pair.dialler.reset_stream(4, 1), lambda: pair.dialler.stop_receiving(4)):
-        assert pair.dialler.is_quiet(pair.now)
+        assert pair.dialler.can_skip_flush(pair.now)
         cut()
-        assert not pair.dialler.is_quiet(pair.now)
+        assert not pair.dialler.can_skip_flush(pair.now)
         pair.settle(2, after_s=1)
     kinds = {type(e) for e in pair.events(pair.listener)}
     assert {StreamReset, StopSendingReceived} <= kinds
 
 
 def test_acknowledgements_are_batched(pair):
-    pair.listener.trust()
+    pair.listener.mark_authenticated()
     for number in range(limits.NET_ACK_EVERY):
         pair.dialler.send_stream_data(2, b"x")
         pair.now += 0.0001
@@ -209,20 +209,20 @@ def test_reset_tokens_are_reproducible(pair):
 
 
 def test_an_open_connection_is_quiet_until_it_has_something_to_send(pair):
-    pair.listener.trust()
-    assert not pair.listener.is_quiet(pair.now)  # The larger window has yet to be announced.
+    pair.listener.mark_authenticated()
+    assert not pair.listener.can_skip_flush(pair.now)  # The larger window has yet to be announced.
     pair.settle(3, after_s=1)
-    assert pair.dialler.is_quiet(pair.now)
+    assert pair.dialler.can_skip_flush(pair.now)
     assert pair.dialler.datagrams_to_send(pair.now) == []
     pair.dialler.send_stream_data(2, b"x")
-    assert not pair.dialler.is_quiet(pair.now)
+    assert not pair.dialler.can_skip_flush(pair.now)
     pair.deliver(pair.dialler, pair.listener)
-    assert pair.dialler.is_quiet(pair.now)
-    assert pair.listener.is_quiet(pair.now)  # The acknowledgement may be delayed.
+    assert pair.dialler.can_skip_flush(pair.now)
+    assert pair.listener.can_skip_flush(pair.now)  # The acknowledgement may be delayed.
     pair.now += 1
-    assert not pair.listener.is_quiet(pair.now)
+    assert not pair.listener.can_skip_flush(pair.now)
     pair.dialler.send_stream_data(0, b"x")
     pair.settle(3, after_s=1)
-    assert pair.listener.is_quiet(pair.now)
-    assert pair.listener.stream_read(0, limits.NET_STREAM_WINDOW_BYTES)
-    assert not pair.listener.is_quiet(pair.now)  # The stream's window has advanced.
+    assert pair.listener.can_skip_flush(pair.now)
+    assert pair.listener.advance_stream_window(0, limits.NET_STREAM_WINDOW_BYTES)
+    assert not pair.listener.can_skip_flush(pair.now)  # The stream's window has advanced.

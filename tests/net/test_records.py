@@ -8,21 +8,28 @@ from hypothesis import strategies as st
 
 from aspen.errors import HandshakeError
 from aspen.limits import NET_TCP_RECORD_BYTES
-from aspen.net.records import EMPTY_BYTES, OPENING_BYTES, TOKEN_BYTES, Offer, Opener, Sealer
+from aspen.net.records import (
+    EMPTY_RECORD_BYTES,
+    OPENING_BYTES,
+    TOKEN_BYTES,
+    Offer,
+    RecordDecryptor,
+    RecordEncryptor,
+)
 from aspen.net.streams import FrameReader, encode_frames
 
 KEY = b"k" * 32
 
 
 def test_sealed_records_survive_fragmentation():
-    sealer = Sealer(KEY)
+    encryptor = RecordEncryptor(KEY)
     sent = [b"one", b"", b"x" * (2 * NET_TCP_RECORD_BYTES + 5), b"last"]
-    wire = b"".join(map(sealer.seal, sent))
+    wire = b"".join(map(encryptor.encrypt, sent))
     for step in (1_000, 65_536, len(wire)):
-        opener = Opener(KEY)
-        chunks = [opener.open(wire[offset : offset + step]) for offset in range(0, len(wire), step)]
+        decryptor = RecordDecryptor(KEY)
+        chunks = [decryptor.decrypt(wire[offset : offset + step]) for offset in range(0, len(wire), step)]
         assert b"".join(chunks) == b"".join(sent)
-    assert sealer.seal(b"vote") != sealer.seal(b"vote")
+    assert encryptor.encrypt(b"vote") != encryptor.encrypt(b"vote")
 
 
 @given(st.lists(st.binary(max_size=40)), st.lists(st.integers(1, 30), min_size=1))
@@ -55,26 +62,26 @@ def test_oversized_frame_is_rejected_by_its_length_prefix():
         lambda one, two: one + one,
         lambda one, two: one[:-1] + bytes([one[-1] ^ 1]),
         lambda one, two: (15).to_bytes(4, "big") + one[4:19],  # Shorter than the authentication tag.
-        lambda one, two: Sealer(b"another key of 32 bytes, or so..").seal(b"one"),
+        lambda one, two: RecordEncryptor(b"another key of 32 bytes, or so..").encrypt(b"one"),
         lambda one, two: (NET_TCP_RECORD_BYTES + 17).to_bytes(4, "big"),
     ],
 )
 def test_tampered_records_are_rejected(tamper):
-    sealer = Sealer(KEY)
-    one = sealer.seal(b"one")
-    two = sealer.seal(b"two")
+    encryptor = RecordEncryptor(KEY)
+    one = encryptor.encrypt(b"one")
+    two = encryptor.encrypt(b"two")
     with pytest.raises(HandshakeError) as refused:
-        Opener(KEY).open(tamper(one, two))
+        RecordDecryptor(KEY).decrypt(tamper(one, two))
     assert refused.value.code == "malformed"
 
 
 def test_partial_record_does_not_authenticate():
-    record = Sealer(KEY).seal(b"")
-    assert len(record) == EMPTY_BYTES
-    Opener(KEY).check_empty(record)
-    for claimed in (Sealer(KEY).seal(b"more")[:EMPTY_BYTES], record[:-1]):
+    record = RecordEncryptor(KEY).encrypt(b"")
+    assert len(record) == EMPTY_RECORD_BYTES
+    RecordDecryptor(KEY).check_empty(record)
+    for claimed in (RecordEncryptor(KEY).encrypt(b"more")[:EMPTY_RECORD_BYTES], record[:-1]):
         with pytest.raises(HandshakeError):
-            Opener(KEY).check_empty(claimed)
+            RecordDecryptor(KEY).check_empty(claimed)
 
 
 def test_offers_round_trip_and_are_unique():
@@ -83,7 +90,7 @@ def test_offers_round_trip_and_are_unique():
     assert Offer.decode(offer.encode()) == offer
     assert offer.port == 7300
     assert len({*offer[1:], *other[1:]}) == 6
-    assert len(offer.token) == TOKEN_BYTES == OPENING_BYTES - EMPTY_BYTES
+    assert len(offer.token) == TOKEN_BYTES == OPENING_BYTES - EMPTY_RECORD_BYTES
     for malformed in (b"", offer.encode()[:-1], offer.encode() + b"x"):
         with pytest.raises(HandshakeError):
             Offer.decode(malformed)

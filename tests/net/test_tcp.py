@@ -8,7 +8,7 @@ from unittest.mock import Mock
 import pytest
 
 from aspen.limits import NET_STREAMS, NET_TCP_RECORD_BYTES, NET_UNAUTHENTICATED
-from aspen.net.records import OPENING_BYTES, TOKEN_BYTES, Offer, Sealer
+from aspen.net.records import OPENING_BYTES, TOKEN_BYTES, Offer, RecordEncryptor
 from tests.support.e2e.tcp_wire import TcpWire
 from tests.support.net.peers import all_use_tcp, assert_aborted, soon, until
 
@@ -178,14 +178,14 @@ async def test_clients_without_an_offer_get_a_closed_connection(wire, pair):
     a, b = pair
     await a.deliver_to(b, b"once")
     offer = await a.request_tcp_offer()
-    valid = offer.token + Sealer(offer.dialler_key).seal(b"")
+    valid = offer.token + RecordEncryptor(offer.dialler_key).encrypt(b"")
     wrong = (
         b"".join(data for data in wire.carried if len(data) != OPENING_BYTES - TOKEN_BYTES),  # A replay.
         b"GET / HTTP/1.1\r\nHost: aspen.example\r\nAccept: text/html, */*\r\n\r\n",
         bytes(OPENING_BYTES),
         bytes(TOKEN_BYTES) + valid[TOKEN_BYTES:],
         # The token alone is not enough, and this attempt consumes it.
-        offer.token + Sealer(offer.listener_key).seal(b""),
+        offer.token + RecordEncryptor(offer.listener_key).encrypt(b""),
         valid,
     )
     for count, data in enumerate(wrong, 1):

@@ -10,7 +10,7 @@ from aspen import errors
 from aspen.client.calls import HttpResponse, read_event, response_error
 from aspen.config.joined import JOINED_FILE, read_joined
 from aspen.discovery.core import bootstrap, join
-from aspen.discovery.core.gossip import Sealed, decode_message
+from aspen.discovery.core.gossip import UnverifiedAnnouncement, decode_message
 from aspen.dns.server import members_file
 from aspen.raft.core.messages import Entry, EntryKind, Message, MessageType, Snapshot, decode_conf_change
 from aspen.raft.core.messages import decode_message as decode_raft_message
@@ -47,8 +47,8 @@ _SNAPSHOT = Snapshot(packed([b"", 1, [bytes(16), [], [_MEMBER]]]))
         (errors.InputError, bootstrap.decode, packed(["here", 1, 1, [[bytes(32), [[_MARK, 1]]]]])),
         (errors.GossipError, decode_message, packed([_MARK])),
         (errors.GossipError, decode_message, packed([1, [bytes(32), [[_MARK, 1]]]])),
-        (errors.GossipError, Sealed, packed([_MARK, b""])),
-        (errors.GossipError, Sealed, packed([packed(_ANNOUNCEMENT), bytes(64)])),
+        (errors.GossipError, UnverifiedAnnouncement, packed([_MARK, b""])),
+        (errors.GossipError, UnverifiedAnnouncement, packed([packed(_ANNOUNCEMENT), bytes(64)])),
         (errors.CommandError, decode_command, packed([60, _MARK, b""])),
         (errors.CommandError, decode_command, packed([_MARK])),
         (errors.CommandError, decode_command, packed(SettingPut(_MARK, b"x"))),

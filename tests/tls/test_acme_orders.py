@@ -310,6 +310,6 @@ async def test_staging_ca_loses_to_any_other(authority, monkeypatch):
     cluster = Cluster()
     other = HttpsConfig(cert_mode="acme", domains=["a.example"], acme_directory=authority.url)
     async with fake_authority() as staging:
-        monkeypatch.setattr("aspen.tls.order_selection._STAGING", staging.url)
+        monkeypatch.setattr("aspen.tls.order_selection._STAGING_URL", staging.url)
         await acme_task(cluster, staging, "a.example", others=[other]).run(now_ms(), 0)
     assert cluster.served.authority == authority.url

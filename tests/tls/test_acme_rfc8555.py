@@ -129,7 +129,7 @@ async def test_tls_alpn_with_an_external_account(cluster, node, names, tmp_path,
     with running_pebble(tmp_path, dns_port=names, tls_port=port, accounts={"kid-1": ACCOUNT_KEY}) as pebble:
         settings = {"acme_challenge": "tls-alpn-01"}
         await acme_task(cluster, pebble, *good, **settings).run(now_ms(), 0)
-        assert "acme_eab_kid and acme_eab_hmac_key are needed" in capsys.readouterr().out
+        assert "requires the settings acme_eab_kid and acme_eab_hmac_key" in capsys.readouterr().out
 
         settings |= {"acme_eab_kid": "kid-1", "acme_eab_hmac_key": ACCOUNT_KEY}
         await acme_task(cluster, pebble, *good, "gone.example", **settings).run(now_ms(), 0)

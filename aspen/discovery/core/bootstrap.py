@@ -1,5 +1,4 @@
-"""The protocol by which nodes that share only the cluster secret bootstrap exactly one cluster. It is
-sans-IO.
+"""The protocol by which nodes that share only the cluster secret bootstrap exactly one cluster (sans-IO).
 
 Every node periodically sends `Presence` to all the nodes it knows. Once enough nodes are present, the one
 with the lowest endpoint ID proposes a cluster of the configured size. Each other node in the proposal
@@ -9,15 +8,15 @@ the proposer, replies with `InCluster`.
 
 A promise applies to one proposal and is written to disk before it is sent. Only the proposer can release it,
 by withdrawing a proposal that it has not committed and never will. Therefore no node ends up in two clusters.
-If there are fewer than twice as many nodes as a cluster needs, any two clusters would have to share a node,
+If the total number of nodes is less than twice the cluster size, any two clusters would have to share a node,
 so there can be only one.
 
 This is two-phase commit (Gray, "Notes on Data Base Operating Systems", 1978, §5.8.3.3), and it has the usual
 drawback of blocking. A node that has promised waits for its proposer. If the proposer is permanently lost, an
 operator must delete the promise.
 
-The caller supplies the time and the contacts. It must make `record` durable before it sends the messages that
-`drain` returns.
+The caller supplies the time and the *contacts*, which are the nodes whose addresses it knows. It must write
+`BootstrapCore.record` to disk before it sends the messages that `BootstrapCore.drain` returns.
 """
 
 from __future__ import annotations
@@ -37,6 +36,7 @@ from aspen.identity import EndpointId
 
 NodeId = Annotated[int, msgspec.Meta(ge=1, le=limits.RAFT_NODE_ID)]
 Ballot = Annotated[int, msgspec.Meta(ge=1, le=limits.BOOTSTRAP_MAX_BALLOT)]
+"""The sequence number of a proposal. Each proposer numbers its own proposals."""
 ClusterId = Annotated[bytes, msgspec.Meta(min_length=CLUSTER_ID_BYTES, max_length=CLUSTER_ID_BYTES)]
 
 
@@ -66,6 +66,7 @@ class Propose(msgspec.Struct, frozen=True, array_like=True, tag="propose"):
 
     ballot: Ballot
     seats: MemberEntries
+    """The proposed members."""
 
 
 class Promise(msgspec.Struct, frozen=True, array_like=True, tag="promise"):
@@ -96,6 +97,7 @@ class BootstrapRecord(msgspec.Struct, frozen=True):
     ballot: Annotated[int, msgspec.Meta(ge=0, le=limits.BOOTSTRAP_MAX_BALLOT)] = 0
     """The ballot of this node's most recent proposal."""
     promised_to: Annotated[EndpointId, msgspec.Meta(max_length=KEY_BYTES)] = b""
+    """The proposer that holds this node's promise, or empty if there is none."""
     promised_ballot: Annotated[int, msgspec.Meta(ge=0, le=limits.BOOTSTRAP_MAX_BALLOT)] = 0
 
 
@@ -104,6 +106,7 @@ class Decided:
     """The outcome for an initial member. The member with the lowest endpoint ID creates the cluster."""
 
     seats: tuple[MemberEntry, ...]
+    """The initial members."""
     is_proposer: bool
     cluster_id: bytes = b""
     """The cluster's ID. It is empty on the node that creates the cluster, which has yet to choose it."""
@@ -117,7 +120,9 @@ class ClusterExists:
     members: tuple[EndpointId, ...]
 
 
-_SAME_NODE_ID: Final = "two nodes are configured with the same node ID; remove the node_id setting"
+_DUPLICATE_NODE_ID_MESSAGE: Final = (
+    "two nodes are configured with the same node ID; remove the node_id setting"
+)
 
 _DECODER: Final[msgspec.msgpack.Decoder[BootstrapMessage]] = msgspec.msgpack.Decoder(BootstrapMessage)
 
@@ -143,7 +148,7 @@ class _Candidate:
     """Another node that is waiting to bootstrap a cluster."""
 
     node_id: int
-    at_ms: int
+    last_seen_ms: int
 
 
 class BootstrapCore:
@@ -167,10 +172,10 @@ class BootstrapCore:
         self._last_round: dict[EndpointId, int] = {}
         """The round in which each peer was last sent `Presence`."""
         self._candidates: dict[EndpointId, _Candidate] = {}
-        self._settled_at_ms = 0
+        self._propose_after_ms = 0
         self._proposal: Propose | None = None
         self._proposed_at_ms = 0
-        self._promised: set[EndpointId] = set()
+        self._promises_from: set[EndpointId] = set()
         self._unresponsive: set[EndpointId] = set()
         """The nodes that did not promise in time for the previous proposal."""
         self._outbox: list[tuple[EndpointId, BootstrapMessage]] = []
@@ -178,7 +183,7 @@ class BootstrapCore:
     @property
     def waiting_count(self) -> int:
         """The number of waiting nodes, including this one."""
-        return 1 + len(self._alive())
+        return 1 + len(self._live_candidates())
 
     @property
     def promised_to(self) -> EndpointId | None:
@@ -199,9 +204,9 @@ class BootstrapCore:
         if self.outcome is not None:
             return
         recipients = self._choose_recipients(contacts)
-        here = Presence(self._size, self._node_id, tuple(recipients))
+        presence = Presence(self._size, self._node_id, tuple(recipients))
         for contact in recipients:
-            self._send(contact.endpoint_id, here)
+            self._send(contact.endpoint_id, presence)
         if self.record.promised_to:
             self._send(self.record.promised_to, Promise(self.record.promised_ballot))
         elif self._proposal is None:
@@ -214,12 +219,12 @@ class BootstrapCore:
     def _choose_recipients(self, contacts: Iterable[Peer]) -> list[Peer]:
         """Choose the contacts that receive `Presence` in this round. The message also lists these contacts.
 
-        Up to `RAFT_MEMBERS` responsive nodes are included in every round. The others are included
-        round-robin, because a node that we need could be hidden among many that never respond.
+        Up to `RAFT_MEMBERS` responsive nodes are included in every round. The other contacts take turns, so
+        that a running node is eventually reached even if most contacts never respond.
         """
         by_id = {contact.endpoint_id: contact for contact in contacts if contact.endpoint_id != self._own_id}
         last_round = {endpoint_id: self._last_round.get(endpoint_id, 0) for endpoint_id in by_id}
-        responsive = sorted(self._alive().keys() & by_id.keys())[: limits.RAFT_MEMBERS]
+        responsive = sorted(self._live_candidates().keys() & by_id.keys())[: limits.RAFT_MEMBERS]
         others = sorted(by_id.keys() - set(responsive), key=lambda peer: (last_round[peer], peer))
         chosen = [*responsive, *others[: limits.BOOTSTRAP_CONTACTS - len(responsive)]]
         self._round += 1
@@ -233,7 +238,7 @@ class BootstrapCore:
             return
         match message:
             case Presence():
-                self._handle_here(sender, message)
+                self._handle_presence(sender, message)
             case Propose():
                 self._handle_propose(sender, message)
             case Promise(ballot):
@@ -242,9 +247,9 @@ class BootstrapCore:
                 if (sender, ballot) == (self.record.promised_to, self.record.promised_ballot):
                     self.record = msgspec.structs.replace(self.record, promised_to=b"", promised_ballot=0)
             case InCluster():
-                self._handle_belongs(sender, message)
+                self._handle_in_cluster(sender, message)
 
-    def _handle_here(self, sender: EndpointId, message: Presence) -> None:
+    def _handle_presence(self, sender: EndpointId, message: Presence) -> None:
         for contact in message.seen:
             if len(self.learned_contacts) < limits.BOOTSTRAP_CONTACTS:
                 self.learned_contacts[contact.endpoint_id] = contact
@@ -254,63 +259,70 @@ class BootstrapCore:
             )
             return
         if message.node_id and message.node_id == self._node_id:
-            self.conflict = _SAME_NODE_ID
-        alive = self._alive()
-        if sender not in alive:
-            if len(alive) >= limits.BOOTSTRAP_CONTACTS:
+            self.conflict = _DUPLICATE_NODE_ID_MESSAGE
+        candidates = self._live_candidates()
+        if sender not in candidates:
+            if len(candidates) >= limits.BOOTSTRAP_CONTACTS:
                 # There are more nodes than a cluster can have. Everyone keeps the lowest IDs, so all agree.
-                highest = max(alive)
+                highest = max(candidates)
                 if sender > highest:
                     return
-                del alive[highest]
-            self._settled_at_ms = self._now_ms + limits.BOOTSTRAP_SETTLE_MS
-        self._candidates = alive | {sender: _Candidate(message.node_id, self._now_ms)}
+                del candidates[highest]
+            self._propose_after_ms = self._now_ms + limits.BOOTSTRAP_SETTLE_MS
+        self._candidates = candidates | {sender: _Candidate(message.node_id, self._now_ms)}
         if self._proposal is not None and sender < self._own_id:
             self._withdraw()  # Defer to the node with the lower ID.
 
-    def _alive(self) -> dict[EndpointId, _Candidate]:
+    def _live_candidates(self) -> dict[EndpointId, _Candidate]:
         since_ms = self._now_ms - limits.BOOTSTRAP_ALIVE_MS
-        return {key: candidate for key, candidate in self._candidates.items() if candidate.at_ms >= since_ms}
+        return {
+            key: candidate
+            for key, candidate in self._candidates.items()
+            if candidate.last_seen_ms >= since_ms
+        }
 
     # --- the proposer -----------------------------------------------------------------------------
 
     def _propose(self) -> None:
-        alive = self._alive()
-        if len(alive) + 1 < self._size or any(endpoint_id < self._own_id for endpoint_id in alive):
+        candidates = self._live_candidates()
+        has_enough_nodes = len(candidates) + 1 >= self._size
+        has_lowest_id = all(self._own_id <= endpoint_id for endpoint_id in candidates)
+        if not has_enough_nodes or not has_lowest_id:
             return
-        if self._now_ms < self._settled_at_ms:
+        if self._now_ms < self._propose_after_ms:
             return  # Another node, possibly with a lower ID, may be about to appear.
-        others = sorted(alive, key=lambda endpoint_id: (endpoint_id in self._unresponsive, endpoint_id))
-        configured_ids = {key: alive[key].node_id for key in others[: self._size - 1]}
+        # Prefer the nodes that did not let the previous proposal time out.
+        others = sorted(candidates, key=lambda endpoint_id: (endpoint_id in self._unresponsive, endpoint_id))
+        configured_ids = {key: candidates[key].node_id for key in others[: self._size - 1]}
         configured_ids[self._own_id] = self._node_id
-        taken = [node_id for node_id in configured_ids.values() if node_id]
-        if len(set(taken)) != len(taken):
-            self.conflict = _SAME_NODE_ID
+        taken_ids = [node_id for node_id in configured_ids.values() if node_id]
+        if len(set(taken_ids)) != len(taken_ids):
+            self.conflict = _DUPLICATE_NODE_ID_MESSAGE
             return
         # Assign the lowest free node IDs to the nodes that have none configured.
-        free = (node_id for node_id in range(1, 2 * len(configured_ids) + 1) if node_id not in taken)
+        free_ids = (node_id for node_id in range(1, 2 * len(configured_ids) + 1) if node_id not in taken_ids)
         seats = tuple(
-            sorted(MemberEntry(configured_ids[key] or next(free), key) for key in sorted(configured_ids))
+            sorted(MemberEntry(configured_ids[key] or next(free_ids), key) for key in sorted(configured_ids))
         )
         self.record = msgspec.structs.replace(self.record, ballot=self.record.ballot + 1)
         self._proposal = Propose(self.record.ballot, seats)
         self._proposed_at_ms = self._now_ms
-        self._promised = {self._own_id}
+        self._promises_from = {self._own_id}
         self._send_proposal(self._proposal)
         self._commit_if_unanimous(self._proposal)
 
     def _send_proposal(self, proposal: Propose) -> None:
-        for seat in proposal.seats:
-            if seat.endpoint_id not in self._promised:
-                self._send(seat.endpoint_id, proposal)
+        for member in proposal.seats:
+            if member.endpoint_id not in self._promises_from:
+                self._send(member.endpoint_id, proposal)
 
     def _withdraw(self) -> None:
         proposal = self._proposal
         self._proposal = None
         if proposal is None:
             return
-        proposed = {seat.endpoint_id for seat in proposal.seats}
-        self._unresponsive = proposed - self._promised
+        proposed = {member.endpoint_id for member in proposal.seats}
+        self._unresponsive = proposed - self._promises_from
         for endpoint_id in sorted(proposed - {self._own_id}):
             self._send(endpoint_id, Withdraw(proposal.ballot))
 
@@ -319,19 +331,20 @@ class BootstrapCore:
         proposal = self._proposal
         if proposal is None or proposal.ballot != ballot:
             self._send(sender, Withdraw(ballot))
-        elif any(seat.endpoint_id == sender for seat in proposal.seats):
-            self._promised.add(sender)
+        elif any(member.endpoint_id == sender for member in proposal.seats):
+            self._promises_from.add(sender)
             self._commit_if_unanimous(proposal)
 
     def _commit_if_unanimous(self, proposal: Propose) -> None:
-        if len(self._promised) == len(proposal.seats):
+        if len(self._promises_from) == len(proposal.seats):
             self.outcome = Decided(proposal.seats, is_proposer=True)
 
     # --- the other nodes --------------------------------------------------------------------------
 
     def _handle_propose(self, sender: EndpointId, proposal: Propose) -> None:
         record = self.record
-        if record.promised_to not in (b"", sender) or self._proposal is not None:
+        is_promised_to_other = record.promised_to not in (b"", sender)
+        if is_promised_to_other or self._proposal is not None:
             return  # The proposer will retry.
         if proposal.ballot <= record.promised_ballot or not self._is_acceptable(sender, proposal.seats):
             return
@@ -339,33 +352,37 @@ class BootstrapCore:
         self._send(sender, Promise(proposal.ballot))
 
     def _is_acceptable(self, sender: EndpointId, seats: tuple[MemberEntry, ...]) -> bool:
-        members = {seat.endpoint_id for seat in seats}
-        own_seats = [seat for seat in seats if seat.endpoint_id == self._own_id]
-        if len(own_seats) != 1:
+        """Return True if a proposal includes this node, has the right size and comes from its lowest ID.
+
+        This node must also be in contact with all the other proposed members.
+        """
+        members = {member.endpoint_id for member in seats}
+        own_entries = [member for member in seats if member.endpoint_id == self._own_id]
+        if len(own_entries) != 1:
             return False
-        if self._node_id and own_seats[0].node_id != self._node_id:
+        if self._node_id and own_entries[0].node_id != self._node_id:
             return False
         return (
             len(members) == len(seats) == self._size
             and min(members) == sender
-            and members - {self._own_id} <= self._alive().keys()
+            and members - {self._own_id} <= self._live_candidates().keys()
         )
 
-    def _handle_belongs(self, sender: EndpointId, message: InCluster) -> None:
+    def _handle_in_cluster(self, sender: EndpointId, message: InCluster) -> None:
         if not message.seats:
             return
-        members = {seat.endpoint_id for seat in message.seats}
+        members = {member.endpoint_id for member in message.seats}
         if self._own_id in members and self.record.promised_to in members:
-            # The proposal that this node promised to was committed. Being listed as a member is not enough:
-            # a member with no promise, or with a promise to another proposer, has lost its record. It must
-            # not restart as a voter, and its new proposer might still create a cluster.
+            # The proposal that this node promised to was committed. The promise is checked as well as the
+            # membership, because a member without a matching promise must have lost its data. Such a node
+            # must not restart as a voter, and any newer promise of its own might still lead to a cluster.
             self.outcome = Decided(message.seats, is_proposer=False, cluster_id=message.cluster_id)
             return
         self._withdraw()
         # A proposer that already belongs to a cluster without this node will never commit its proposal.
         if self.record.promised_to in (b"", sender):
             self.outcome = ClusterExists(
-                message.cluster_id, tuple(seat.endpoint_id for seat in message.seats)
+                message.cluster_id, tuple(member.endpoint_id for member in message.seats)
             )
 
     def _send(self, recipient: EndpointId, message: BootstrapMessage) -> None:

@@ -23,12 +23,12 @@ Messages are encoded as MessagePack and tagged with their type. An announcement 
                                 timestamp µs, topology version, topology hash (32)]
 
 The signature covers a context string and the body. The topic is derived from the cluster secret and
-identifies the cluster. The topology consists of the version (a log index) and hash of the author's view of
-the membership, which lets a receiver detect that its own view is out of date.
+identifies the cluster. The topology version (a log index) and hash summarise the membership as the author
+sees it. They let a receiver detect that its own view of the membership is out of date.
 
-Aspen 0.1 maintains an overlay network (HyParView) with six neighbours per node, and broadcasts announcements
-along trees (Plumtree). To such a node, this implementation looks like a neighbour, because it responds to the
-same `Neighbour`, `IHave` and `Graft` messages. It also responds to `Join`, and ignores the other messages.
+Aspen 0.1 used a more complex protocol: an overlay network with six neighbours per node (HyParView) and
+broadcast trees (Plumtree). This implementation is compatible, because it still responds to the `Join`,
+`Neighbour`, `IHave` and `Graft` messages. It ignores the messages that only maintained the overlay and trees.
 
 The caller supplies time, randomness, signing and the membership. `now_ms` is monotonic. The wall clock, which
 can jump, is used only for the timestamps of announcements.
@@ -99,8 +99,7 @@ class Disconnect(msgspec.Struct, frozen=True, array_like=True, tag=5):
 
 
 class Shuffle(msgspec.Struct, frozen=True, array_like=True, tag=6):
-    """Version 0.1 only. Offers some of the nodes that `origin` knows in exchange for some of the
-    receiver's."""
+    """Version 0.1 only. Exchanges a sample of known nodes between `origin` and the receiver."""
 
     origin: Peer
     hops_left: Hops
@@ -183,12 +182,12 @@ class Announcement(msgspec.Struct, frozen=True, array_like=True):
     topology_hash: Key
 
 
-class _Signed(msgspec.Struct, frozen=True, array_like=True):
+class _SignedBody(msgspec.Struct, frozen=True, array_like=True):
     body: bytes
     signature: Annotated[bytes, msgspec.Meta(min_length=SIGNATURE_BYTES, max_length=SIGNATURE_BYTES)]
 
 
-_SIGNED_DECODER: Final = msgspec.msgpack.Decoder(_Signed)
+_SIGNED_DECODER: Final = msgspec.msgpack.Decoder(_SignedBody)
 _BODY_DECODER: Final = msgspec.msgpack.Decoder(Announcement)
 
 
@@ -197,13 +196,13 @@ def topology_hash(members: bytes) -> bytes:
     return blake2b(members, digest_size=32).digest()
 
 
-def seal(announcement: Announcement, sign: Sign) -> bytes:
+def sign_announcement(announcement: Announcement, sign: Sign) -> bytes:
     """Encode and sign an announcement."""
     body = _ENCODER.encode(announcement)
-    return _ENCODER.encode(_Signed(body, sign(_SIGNATURE_CONTEXT + body)))
+    return _ENCODER.encode(_SignedBody(body, sign(_SIGNATURE_CONTEXT + body)))
 
 
-class Sealed:
+class UnverifiedAnnouncement:
     """A parsed but unverified announcement. Cheap checks can use `claim` before the signature is verified."""
 
     def __init__(self, payload_untrusted: bytes) -> None:
@@ -224,9 +223,8 @@ class Sealed:
         if age_ms < -limits.GOSSIP_MAX_SKEW_MS:
             raise GossipError("future", f"the announcement is {-age_ms} ms ahead of this node's clock")
 
-    def open(self, verify: Verify) -> Announcement:
-        """Verify the signature and return the announcement. Raises `GossipError` with the code
-        `signature`."""
+    def verify_signature(self, verify: Verify) -> Announcement:
+        """Check the signature and return the announcement. Raises `GossipError` (`signature`)."""
         if not verify(self.claim.endpoint_id, _SIGNATURE_CONTEXT + self._signed.body, self._signed.signature):
             raise GossipError("signature", "the announcement's signature is invalid")
         return self.claim
@@ -268,8 +266,10 @@ class GossipPorts:
 
     own_id: EndpointId
     topics: Callable[[], Sequence[bytes]]
-    """Returns the cluster's topics. This node announces under the first, and there are more only while the
-    cluster secret is being rotated. Called for every incoming announcement."""
+    """Returns the topics that identify this cluster. It is called for every incoming announcement.
+
+    This node announces under the first topic. There are others only during a cluster secret rotation.
+    """
     describe: Callable[[], SelfDescription]
     topology: Callable[[], Topology]
     """Returns this node's view of the membership. Called for every incoming announcement, so keep it
@@ -337,11 +337,11 @@ class GossipCore:
         self.received: Counter[type[GossipMessage]] = Counter()
         self._own_payload = b""
         """This node's latest announcement."""
-        self._seen: OrderedDict[bytes, None] = OrderedDict()
+        self._seen_ids: OrderedDict[bytes, None] = OrderedDict()
         """The IDs of received announcements, whether or not they were accepted."""
-        self._latest_us: OrderedDict[EndpointId, int] = OrderedDict()
+        self._latest_timestamps_us: OrderedDict[EndpointId, int] = OrderedDict()
         """Each author's latest timestamp. Entries outlive those in `known`, in order to block replays."""
-        self._invited: dict[EndpointId, int] = {}
+        self._invited_at_ms: dict[EndpointId, int] = {}
         """When each contact was last invited to become a peer."""
         self._outbox: deque[tuple[EndpointId, GossipMessage]] = deque(maxlen=limits.GOSSIP_OUTBOX)
         self._events: list[Event] = []
@@ -351,10 +351,10 @@ class GossipCore:
         self._global_limiter = RateLimiter(per_minute(limits.GOSSIP_TOTAL_PER_MINUTE))
         self._invalid_limiter = RateLimiter(per_minute(limits.GOSSIP_INVALID_PER_MINUTE))
         self._next_invite_ms = 0
-        self._next_offer_ms = 0
+        self._next_ihave_ms = 0
         self._next_announcement_ms = 0
         self._announced_at_ms = -_MIN_INTERVAL_MS
-        self._last_us = 0
+        self._own_timestamp_us = 0
 
     # --- public interface -------------------------------------------------------------------------
 
@@ -367,9 +367,9 @@ class GossipCore:
         match message:
             case Join(peer) | Neighbour(peer):
                 if peer.endpoint_id == sender:
-                    self._send(sender, NeighbourReply(True))
+                    self._send(sender, NeighbourReply(accepted=True))
                     self._add_peer(sender)
-            case NeighbourReply(True):
+            case NeighbourReply(accepted=True):
                 self._add_peer(sender)
             case NeighbourReply() | Disconnect():
                 self.peers.pop(sender, None)
@@ -378,10 +378,12 @@ class GossipCore:
             case Gossip(_, payload):
                 self._handle_announcement(sender, payload)
             case IHave(identifiers):
-                if unseen := tuple(identifier for identifier in identifiers if identifier not in self._seen):
+                if unseen := tuple(
+                    identifier for identifier in identifiers if identifier not in self._seen_ids
+                ):
                     self._send(sender, Graft(unseen))
             case Graft(identifiers):
-                recent = self._recent()
+                recent = self._recent_payloads()
                 for identifier in identifiers:
                     if identifier in recent:
                         self._send(sender, Gossip(identifier, recent[identifier]))
@@ -403,9 +405,9 @@ class GossipCore:
             self._invite_contacts()
         if now_ms >= self._next_announcement_ms:
             self._announce()
-        if now_ms >= self._next_offer_ms:
-            self._next_offer_ms = now_ms + limits.GOSSIP_OFFER_MS
-            self._broadcast(IHave(tuple(self._recent())))
+        if now_ms >= self._next_ihave_ms:
+            self._next_ihave_ms = now_ms + limits.GOSSIP_OFFER_MS
+            self._broadcast(IHave(tuple(self._recent_payloads())))
         since_ms = now_ms - limits.GOSSIP_NODE_TTL_MS
         self.known = {author: node for author, node in self.known.items() if node.at_ms >= since_ms}
 
@@ -431,14 +433,16 @@ class GossipCore:
         """Invite a few contacts to become peers, starting with those that were invited least recently."""
         retry_ms = limits.GOSSIP_REINVITE_MS if self.peers else limits.GOSSIP_INVITE_INTERVAL_MS
         contacts = set(self._ports.contacts()) - self.peers.keys() - {self._ports.own_id}
-        never_ms = -limits.GOSSIP_REINVITE_MS
-        self._invited = {contact: self._invited.get(contact, never_ms) for contact in contacts}
+        never_ms = -limits.GOSSIP_REINVITE_MS  # This makes a contact that was never invited due immediately.
+        self._invited_at_ms = {contact: self._invited_at_ms.get(contact, never_ms) for contact in contacts}
         due = [
-            (at_ms, contact) for contact, at_ms in self._invited.items() if self._now_ms - at_ms >= retry_ms
+            (at_ms, contact)
+            for contact, at_ms in self._invited_at_ms.items()
+            if self._now_ms - at_ms >= retry_ms
         ]
         count = min(limits.GOSSIP_INVITES_PER_ROUND, limits.GOSSIP_PEERS - len(self.peers))
         for _, endpoint_id in sorted(due)[:count]:
-            self._invited[endpoint_id] = self._now_ms
+            self._invited_at_ms[endpoint_id] = self._now_ms
             own_peer = Peer(self._ports.own_id, self._ports.describe().addresses)
             # A version 0.1 node that already has six neighbours accepts only urgent requests.
             self._send(endpoint_id, Neighbour(own_peer, urgent=not self.peers))
@@ -447,7 +451,7 @@ class GossipCore:
         if endpoint_id not in self.peers and len(self.peers) >= limits.GOSSIP_PEERS:
             self._disconnect(min(self.peers, key=lambda peer: self.peers[peer]))
         self.peers[endpoint_id] = self._now_ms
-        self._send(endpoint_id, IHave(tuple(self._recent())))
+        self._send(endpoint_id, IHave(tuple(self._recent_payloads())))
 
     def _disconnect(self, endpoint_id: EndpointId) -> None:
         self.peers.pop(endpoint_id, None)
@@ -473,23 +477,23 @@ class GossipCore:
         now_us = self._wall_ms * 1_000
         # Timestamps must increase even if the clock moves backwards. The exception is a clock that was so far
         # ahead that no node accepted our announcements.
-        was_accepted = self._last_us - now_us <= limits.GOSSIP_MAX_SKEW_MS * 1_000
-        self._last_us = max(now_us, self._last_us + 1) if was_accepted else now_us
+        was_accepted = self._own_timestamp_us - now_us <= limits.GOSSIP_MAX_SKEW_MS * 1_000
+        self._own_timestamp_us = max(now_us, self._own_timestamp_us + 1) if was_accepted else now_us
         announcement = Announcement(
             topic=self._ports.topics()[0],
             endpoint_id=self._ports.own_id,
             node_id=description.node_id,
             addresses=description.addresses,
             relay_url=description.relay_url,
-            timestamp_us=self._last_us,
+            timestamp_us=self._own_timestamp_us,
             topology_version=topology.version,
             topology_hash=topology.digest,
         )
-        self._own_payload = seal(announcement, self._ports.sign)
+        self._own_payload = sign_announcement(announcement, self._ports.sign)
         self._mark_seen(message_id(self._own_payload))
         self._broadcast(Gossip(message_id(self._own_payload), self._own_payload))
 
-    def _recent(self) -> dict[bytes, bytes]:
+    def _recent_payloads(self) -> dict[bytes, bytes]:
         """Return our own announcement and recently received ones by ID, as many as fit in one message.
 
         Older announcements are omitted because their authors may no longer be running.
@@ -500,60 +504,65 @@ class GossipCore:
         return {message_id(payload): payload for payload in payloads[-limits.GOSSIP_IDS :] if payload}
 
     def _mark_seen(self, identifier: bytes) -> None:
-        keep_latest(self._seen, identifier, None, limits.GOSSIP_SEEN_MESSAGES)
+        keep_latest(self._seen_ids, identifier, None, limits.GOSSIP_SEEN_MESSAGES)
 
     def _handle_announcement(self, sender: EndpointId, payload: bytes) -> None:
         """Accept or reject an announcement, unless it has been processed before."""
         identifier = message_id(payload)
-        if identifier in self._seen:
+        if identifier in self._seen_ids:
             return
         self._mark_seen(identifier)
         try:
-            announcement = self._check(payload)
+            announcement = self._validate(payload)
         except GossipError as error:
             self.refused[error.code] += 1
             is_invalid = error.code in ("malformed", "signature", "topic")
-            if is_invalid and self._invalid_limiter.take(sender, self._now_ms / 1_000):
+            # `take` returns a nonzero delay once the sender has exceeded its limit.
+            if is_invalid and self._invalid_limiter.take(sender, self._now_ms / 1_000) > 0:
                 self._disconnect(sender)
             return
         known = KnownNode(announcement, self._now_ms, payload)
         keep_latest(self.known, announcement.endpoint_id, known, limits.GOSSIP_KNOWN_PEERS)
         self._events.append(AnnouncementReceived(announcement))
         ours = self._ports.topology()
-        theirs = announcement.topology_version
-        if theirs > ours.version or (theirs == ours.version and announcement.topology_hash != ours.digest):
-            self._events.append(MembershipOutdated(announcement.endpoint_id, theirs))
+        their_version = announcement.topology_version
+        has_diverged = their_version == ours.version and announcement.topology_hash != ours.digest
+        if their_version > ours.version or has_diverged:
+            self._events.append(MembershipOutdated(announcement.endpoint_id, their_version))
 
-    def _check(self, payload: bytes) -> Announcement:
-        """Validate an announcement, leaving the expensive signature check until last. Raises
-        `GossipError`."""
-        sealed = Sealed(payload)
-        claim = sealed.claim
+    def _validate(self, payload: bytes) -> Announcement:
+        """Validate an announcement, with the expensive signature check last. Raises `GossipError`."""
+        unverified = UnverifiedAnnouncement(payload)
+        claim = unverified.claim
         endpoint_id = claim.endpoint_id
         if claim.topic not in self._ports.topics():
             raise GossipError("topic", "the announcement belongs to another cluster")
         if endpoint_id == self._ports.own_id:
             raise GossipError("own", "the announcement is from this node")
         now_us = self._wall_ms * 1_000
-        sealed.check_time(now_us)
-        latest_us = self._latest_us.get(endpoint_id, -1)
-        # Ignore a stored timestamp that is far in the future. It was accepted before our clock moved back.
-        if claim.timestamp_us <= latest_us <= now_us + limits.GOSSIP_MAX_SKEW_MS * 1_000:
+        unverified.check_time(now_us)
+        latest_us = self._latest_timestamps_us.get(endpoint_id, -1)  # Any timestamp is newer than -1.
+        # A stored timestamp that is far in the future was accepted before our clock moved back, so ignore it.
+        is_latest_plausible = latest_us <= now_us + limits.GOSSIP_MAX_SKEW_MS * 1_000
+        if is_latest_plausible and claim.timestamp_us <= latest_us:
             raise GossipError("replayed", "the announcement is not newer than the author's previous one")
         if claim.node_id and self._ports.bound_to(claim.node_id) not in (None, endpoint_id):
             raise GossipError("node_id", f"node ID {claim.node_id} belongs to another key")
-        self._verify(sealed)
-        keep_latest(self._latest_us, endpoint_id, claim.timestamp_us, limits.GOSSIP_KNOWN_PEERS)
+        self._verify(unverified)
+        keep_latest(self._latest_timestamps_us, endpoint_id, claim.timestamp_us, limits.GOSSIP_KNOWN_PEERS)
         return claim
 
     @property
     def _wall_ms(self) -> int:
         return self._now_ms + self._ports.wall_ahead_ms()
 
-    def _verify(self, sealed: Sealed) -> None:
+    def _verify(self, unverified: UnverifiedAnnouncement) -> None:
         """Verify the signature, then charge the per-author and global rate limits. Raises `GossipError`."""
-        claim = sealed.open(self._ports.verify)
-        if self._author_limiter.take(claim.endpoint_id, self._now_ms / 1_000):
+        claim = unverified.verify_signature(self._ports.verify)
+        now_s = self._now_ms / 1_000
+        author_wait_s = self._author_limiter.take(claim.endpoint_id, now_s)
+        if author_wait_s > 0:
             raise GossipError("peer_rate", "the author has exceeded its rate limit for announcements")
-        if self._global_limiter.take(None, self._now_ms / 1_000):
+        global_wait_s = self._global_limiter.take(None, now_s)
+        if global_wait_s > 0:
             raise GossipError("rate", "the global rate limit for announcements was exceeded")

@@ -1,7 +1,8 @@
 """Tickets, and the messages and checks with which a new node joins a cluster. This module is sans-IO.
 
-A plain ticket (`aspen…`) contains the cluster's topic and ID, and the addresses of some of its nodes. It is
-not secret, because a node also needs the cluster secret in order to join.
+A plain ticket (`aspen…`) contains the cluster's ID, its gossip topic (a value derived from the cluster
+secret) and the addresses of some of its nodes. The ticket is not secret, because a node also needs the
+cluster secret in order to join.
 
 A signed ticket (`aspensigned…`) is sufficient to join. It is valid for one day by default, and every member
 accepts it as long as its issuer is still a member. The new node dials the nodes in the ticket by their keys,
@@ -78,7 +79,14 @@ class Ticket:
                 f"to {limits.TICKET_LIFETIME_MAX_S} s, "
                 f"not {life_s}"
             )
-        unsigned = SignedTicket(self, now_s, now_s + life_s, nonce, issuer, b"")
+        unsigned = SignedTicket(
+            ticket=self,
+            issued_at_s=now_s,
+            expires_at_s=now_s + life_s,
+            nonce=nonce,
+            issuer=issuer,
+            signature=b"",
+        )
         return replace(unsigned, signature=sign(unsigned._signed_data()))
 
     def _body(self) -> bytes:
@@ -108,7 +116,8 @@ class SignedTicket:
     signature: bytes
 
     def encode(self) -> str:
-        return SIGNED_PREFIX + _encode_base32(self._signed_data()[len(_SIGNATURE_CONTEXT) :] + self.signature)
+        body = self._signed_data().removeprefix(_SIGNATURE_CONTEXT)
+        return SIGNED_PREFIX + _encode_base32(body + self.signature)
 
     def check(self, verify: Verify, now_s: int) -> None:
         """Verify the signature and validity period. Raises `TicketError` (`forged`, `expired` or `not_yet`).
@@ -119,11 +128,12 @@ class SignedTicket:
             raise TicketError("forged", "the ticket's signature is invalid")
         if self.expires_at_s - self.issued_at_s > limits.TICKET_LIFETIME_MAX_S:
             raise TicketError("forged", "the ticket's lifetime exceeds the maximum")
-        if (ago_s := now_s - self.expires_at_s) > limits.TICKET_SKEW_S:
-            raise TicketError("expired", f"the ticket expired {ago_s} s ago; request a new one")
-        if (in_s := self.issued_at_s - now_s) > limits.TICKET_SKEW_S:
+        if (expired_for_s := now_s - self.expires_at_s) > limits.TICKET_SKEW_S:
+            raise TicketError("expired", f"the ticket expired {expired_for_s} s ago; request a new one")
+        if (ahead_s := self.issued_at_s - now_s) > limits.TICKET_SKEW_S:
             raise TicketError(
-                "not_yet", f"the ticket was issued {in_s} s in the future; check the clocks of both machines"
+                "not_yet",
+                f"the ticket was issued {ahead_s} s in the future; check the clocks of both machines",
             )
 
     def _signed_data(self) -> bytes:
@@ -141,27 +151,27 @@ def parse_ticket(text_untrusted: str) -> Ticket | SignedTicket:
     is_signed = text.startswith(SIGNED_PREFIX)
     reader = _Reader(_decode_base32(text.removeprefix(SIGNED_PREFIX if is_signed else PREFIX)))
     ticket = reader.signed_ticket() if is_signed else reader.ticket()
-    if rest := reader.read():
-        raise _malformed(f"the ticket has {len(rest)} unexpected trailing bytes")
+    if trailing := reader.read():
+        raise _malformed(f"the ticket has {len(trailing)} unexpected trailing bytes")
     return ticket
 
 
 class _Reader(BytesIO):
     """Parses a decoded ticket. Every error names the field that was being read."""
 
-    def take(self, count: int, field: str) -> bytes:
+    def read_field(self, count: int, field: str) -> bytes:
         data = self.read(count)
         if len(data) < count:
             raise _malformed(f"the ticket is truncated in {field}; make sure that you copied all of it")
         return data
 
     def ticket(self) -> Ticket:
-        version = self.take(1, "the version")[0]
+        version = self.read_field(1, "the version")[0]
         if version != _VERSION:
             raise _malformed(f"unsupported ticket version {version}; expected version {_VERSION}")
-        topic = self.take(TOPIC_BYTES, "the topic")
-        cluster_id = self.take(CLUSTER_ID_BYTES, "the cluster ID")
-        count = self.take(1, "the number of nodes")[0]
+        topic = self.read_field(TOPIC_BYTES, "the topic")
+        cluster_id = self.read_field(CLUSTER_ID_BYTES, "the cluster ID")
+        count = self.read_field(1, "the number of nodes")[0]
         if not 1 <= count <= limits.TICKET_NODES:
             raise _malformed(f"a ticket must list 1 to {limits.TICKET_NODES} nodes, not {count}")
         nodes = tuple(self._node() for _ in range(count))
@@ -171,24 +181,25 @@ class _Reader(BytesIO):
 
     def signed_ticket(self) -> SignedTicket:
         ticket = self.ticket()
-        validity = self.take(_VALIDITY.size, "the validity period")
+        validity = self.read_field(_VALIDITY.size, "the validity period")
         issued_at_s, expires_at_s, nonce, issuer = _VALIDITY.unpack(validity)
-        signature = self.take(SIGNATURE_BYTES, "the signature")
+        signature = self.read_field(SIGNATURE_BYTES, "the signature")
         return SignedTicket(ticket, issued_at_s, expires_at_s, nonce, issuer, signature)
 
     def _node(self) -> Peer:
-        endpoint_id = self.take(KEY_BYTES, "an endpoint ID")
-        count = self.take(1, "the number of addresses")[0]
+        endpoint_id = self.read_field(KEY_BYTES, "an endpoint ID")
+        count = self.read_field(1, "the number of addresses")[0]
         if count > limits.ADDRESSES_PER_PEER:
             raise _malformed(f"a node can have at most {limits.ADDRESSES_PER_PEER} addresses, not {count}")
         return Peer(endpoint_id, tuple(self._address() for _ in range(count)))
 
     def _address(self) -> Address:
-        length = self.take(1, "an address")[0]
-        octets = self.take(length, "an address")
-        port = int.from_bytes(self.take(2, "a port"), "big")
+        length = self.read_field(1, "an address")[0]
+        octets = self.read_field(length, "an address")
+        port = int.from_bytes(self.read_field(2, "a port"), "big")
         host = octets.decode() if octets.isascii() else ""
-        if not host or not host.isprintable() or " " in host or not port:
+        is_valid_host = host != "" and host.isprintable() and " " not in host
+        if not is_valid_host or port == 0:
             raise _malformed(f"invalid address: {octets!r} port {port}")
         return host, port
 
@@ -211,10 +222,12 @@ def _decode_base32(text: str) -> bytes:
 FINAL_CODES: Final = frozenset(
     {"malformed", "forged", "expired", "not_yet", "foreign", "node_id_taken", "removed", "full"}
 )
-"""The `Declined` codes that every member would return, so retrying is pointless. `unavailable` is
-temporary."""
+"""The `Declined` codes that every member would return, so retrying is pointless.
+
+In contrast, the code `unavailable` means that the member could not handle the request for now.
+"""
 OUTCOME_UNKNOWN: Final = "outcome_unknown"
-"""Like `unavailable`, except that the new node may have become a member."""
+"""A `Declined` code for a temporary failure after which the new node may or may not have become a member."""
 
 
 class JoinRequest(msgspec.Struct, frozen=True, array_like=True, tag="join"):
@@ -256,7 +269,7 @@ class Declined(msgspec.Struct, frozen=True, array_like=True, tag="declined"):
 
 
 Answer = Admitted | Declined
-_ANSWER: Final[msgspec.msgpack.Decoder[Answer]] = msgspec.msgpack.Decoder(Answer)
+_ANSWER_DECODER: Final[msgspec.msgpack.Decoder[Answer]] = msgspec.msgpack.Decoder(Answer)
 
 
 def encode(message: JoinRequest | Answer) -> bytes:
@@ -281,7 +294,7 @@ def decode_request(frame_untrusted: bytes) -> JoinRequest:
 def decode_answer(frame_untrusted: bytes) -> Answer:
     """Parse the response to a join request. Raises `InputError` if it is invalid."""
     try:
-        return _ANSWER.decode(frame_untrusted)
+        return _ANSWER_DECODER.decode(frame_untrusted)
     except DECODE_ERRORS as error:
         raise InputError(f"invalid join response: {error}") from None
 
@@ -304,7 +317,8 @@ def check_ticket_members(
 ) -> None:
     """Check that a ticket's issuer is a member and that none of its nodes has been removed.
 
-    The holder may have sent the ticket to a removed node, which could use it to rejoin. Raises `TicketError`.
+    A ticket's holder presents it to the nodes that it lists. A removed node could therefore have received the
+    ticket, and could use it to rejoin. Raises `TicketError`.
     """
     if ticket.issuer not in members:
         reason = f"the ticket's issuer {encode_key(ticket.issuer)} is not a member of this cluster"

@@ -204,7 +204,7 @@ class Peer:
             links=len(self.channel._links),
             replaced=len(self.channel._dialler._retiring),
             streams=sum(len(connection.streams._streams) for connection in connections),
-            tcp=len(tcp._diallers) + len(tcp._receivers),
+            tcp=len(tcp._dial_tasks) + len(tcp._receivers),
         )
 
     @property
@@ -221,7 +221,7 @@ class Peer:
         window."""
         window = self.connection.quic._receive_window
         arrived = stream._read_bytes + len(stream._unread)
-        return SimpleNamespace(arrived=arrived, used=window.used, freed=window._handled)
+        return SimpleNamespace(arrived=arrived, used=window.used, freed=window._consumed_bytes)
 
     def start_handshake(self, other: Peer) -> None:
         self.endpoint._dial(RAFT, other.id, other.address)
