@@ -22,10 +22,10 @@ from aspen.tls.acme import CHALLENGE
 _TOKEN: Final = re.compile(r"[A-Za-z0-9_-]{20,128}")
 _GET: Final = Operation(
     "GET /.well-known/acme-challenge/{token}",
-    "Answer a certificate authority's challenge (RFC 8555 §8.3)",
-    "The key authorization.",
-    {OCTETS: BINARY},
-    {404: "Unknown challenge token."},
+    summary="Answer a certificate authority's challenge (RFC 8555 §8.3)",
+    response_description="The key authorization.",
+    answer={OCTETS: BINARY},
+    errors={404: "Unknown challenge token."},
     in_path=(PathParameter("token", "The challenge's token."),),
     right=Right.PUBLIC,
     tag="certificates",

@@ -1,5 +1,7 @@
-"""Parses the key range in a request's query string, for both the key-value routes and the permission
-check."""
+"""Parses the key range in a request's query string.
+
+The key-value routes and the permission check share this parser, so that they agree on which keys are meant.
+"""
 
 from __future__ import annotations
 
@@ -19,7 +21,8 @@ from aspen.state.kv.reader import KvRange, prefix_range
 RANGE: Final = frozenset(parameter.name for parameter in kv.RANGE)
 
 
-def one_key(key: bytes) -> KvRange:
+def single_key_range(key: bytes) -> KvRange:
+    """Return the range that contains only `key`. Appending a zero byte gives the next possible key."""
     return KvRange(key, key + b"\0")
 
 
@@ -32,7 +35,7 @@ def parse_range(query: Query) -> KvRange:
     if "key" in query:
         if RANGE & query.keys():
             raise bad_query("specify either a key or a range, not both")
-        return one_key(query["key"])
+        return single_key_range(query["key"])
     if (cursor := parse_cursor(query)) is not None:
         return KvRange(cursor.start, cursor.end, cursor.descending)
     descending = query.get("order") == "desc"
@@ -69,6 +72,7 @@ def parse_cursor(query: Query) -> Cursor | None:
         packed = base64.urlsafe_b64decode(encoded + b"=" * (-len(encoded) % 4))
         cursor = msgspec.msgpack.decode(packed, type=Cursor)
         longest = max(len(cursor.start), len(cursor.end or b""))
+        # A bound can be one byte longer than a key (see `single_key_range`).
         if 0 <= cursor.revision <= NUMBER_MAX and longest <= KV_KEY_BYTES + 1:
             return cursor
     raise bad_query("not a valid cursor")

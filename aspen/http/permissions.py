@@ -5,7 +5,7 @@ Write access implies read access. Each operation declares the permission it requ
 `aspen.operations.Right`.
 
 A token can be further restricted to certain records by update rules (see `update_rules`). Such a token has no
-write access to any zone as a whole, so `need` rejects it; its changes are checked by `need_records`.
+write access to any zone as a whole. Instead, `need_records` checks each of its changes against the rules.
 """
 
 from __future__ import annotations
@@ -20,20 +20,20 @@ from aspen.dns.wire.name import name_to_text
 from aspen.dns.zones.record_input import apex_from_text, read_type
 from aspen.dns.zones.update_rules import normalize_rule, permits
 from aspen.errors import HttpError, InputError, ZoneError
-from aspen.http.key_ranges import one_key, parse_range
+from aspen.http.key_ranges import parse_range, single_key_range
 from aspen.http.server.request import parse_query_string, unquote
 from aspen.http.server.routing import Caller, Route
 from aspen.http.server.service import Request
 from aspen.limits import KV_KEY_BYTES, TOKEN_RESOURCES, TSIG_KEY_RULES
 from aspen.operations import Right
-from aspen.operations.registry import PREFIX as SERVICES
+from aspen.operations.registry import PREFIX as SERVICES_PREFIX
 from aspen.state.kv.reader import KvRange, prefix_range
 
 ALL_ZONES: Final = "zone:*"
-_READING: Final = frozenset({"GET", "HEAD"})
+_READ_METHODS: Final = frozenset({"GET", "HEAD"})
 
 
-class Rights(msgspec.Struct, frozen=True):
+class TokenPermissions(msgspec.Struct, frozen=True):
     """The resources that a token may read or write, as stored in the cluster's settings."""
 
     read: tuple[str, ...] = ()
@@ -45,9 +45,10 @@ class Rights(msgspec.Struct, frozen=True):
     token has no access to them, rather than unrestricted access.
     """
     only: tuple[str, ...] = ()
+    """Update rules (`NAME TYPE,TYPE`) that select the records which the token may change."""
 
 
-def validate_permissions(read: Sequence[str], write: Sequence[str], only: Sequence[str]) -> Rights:
+def validate_permissions(read: Sequence[str], write: Sequence[str], only: Sequence[str]) -> TokenPermissions:
     """Validate permissions and normalize their zone names and rules. Raises `InputError`."""
     if not 1 <= len(read) + len(write) <= TOKEN_RESOURCES:
         raise InputError(f"a token must grant access to between 1 and {TOKEN_RESOURCES} resources")
@@ -55,11 +56,12 @@ def validate_permissions(read: Sequence[str], write: Sequence[str], only: Sequen
         raise InputError(f"a token can have at most {TSIG_KEY_RULES} rules")
     read = tuple(dict.fromkeys(map(_parse_resource, read)))
     write = tuple(dict.fromkeys(map(_parse_resource, write)))
-    edit = tuple(resource for resource in write if only and resource.startswith("zone:"))
+    # With update rules, write access to a zone becomes the more limited `edit` access.
+    edit = tuple(resource for resource in write if resource.startswith("zone:")) if only else ()
     if only and not edit:
         raise InputError("`only` restricts changes to zones, so it needs write access to zone:NAME or zone:*")
     unrestricted = tuple(resource for resource in write if resource not in edit)
-    return Rights(read, unrestricted, edit, tuple(map(normalize_rule, only)))
+    return TokenPermissions(read, unrestricted, edit, tuple(map(normalize_rule, only)))
 
 
 def _parse_resource(text: str) -> str:
@@ -87,38 +89,44 @@ class Access(Caller):
 
     is_limited = True
 
-    def __init__(self, name: str, rights: Rights, is_valid: Callable[[], bool]) -> None:
+    def __init__(self, name: str, rights: TokenPermissions, is_valid: Callable[[], bool]) -> None:
         super().__init__(name, is_valid)
         self.rights = rights
-        readable = frozenset(rights.write + rights.edit + rights.read)
-        self._allowed = {True: frozenset(rights.write), False: readable}
-        """Accessible resources: the key is True for writes and False for reads."""
+        self._readable = frozenset(rights.write + rights.edit + rights.read)
+        self._writable = frozenset(rights.write)
 
-    def check(self, route: Route, request: Request, in_path: Sequence[str]) -> None:
-        write = request.method not in _READING
+    def _allowed(self, *, write: bool) -> frozenset[str]:
+        return self._writable if write else self._readable
+
+    def check(self, route: Route, request: Request, path_parameters: Sequence[str]) -> None:
+        write = request.method not in _READ_METHODS
         # A query parameter can require a different permission than its operation does.
-        rights = {param.name: param.right for param in route.operation.parameters if param.right}
-        present = parse_query_string(request, dict.fromkeys(rights, bytes), ignore_others=True)
-        match next((rights[name] for name in present), route.operation.right):
+        overrides = {param.name: param.right for param in route.operation.parameters if param.right}
+        present = parse_query_string(request, dict.fromkeys(overrides, bytes), ignore_unknown=True)
+        required = next((overrides[name] for name in present), route.operation.right)
+        match required:
             case Right.ANY_TOKEN:
                 pass
             case Right.KEY:
-                self.need_keys(route.path_values(in_path), write=write)
+                self.need_keys(route.path_values(path_parameters), write=write)
             case Right.KEY_RANGE:
-                self._need_ranges([parse_range(route.query(request))], write=write)
+                self._require_ranges([parse_range(route.query(request))], write=write)
             case Right.ANY_KEYS:
-                self._need_any("keys", write=write)
+                self._require_any("keys", write=write)
             case Right.SERVICE:
-                service = unquote(in_path[0].partition("/")[0]) + b"/" if any(in_path) else b""
-                self._need_ranges([prefix_range(SERVICES + service)], write=write)
+                # The path parameter is `<service>` or `<service>/<id>`. Without it, all services are meant.
+                service = (
+                    unquote(path_parameters[0].partition("/")[0]) + b"/" if any(path_parameters) else b""
+                )
+                self._require_ranges([prefix_range(SERVICES_PREFIX + service)], write=write)
             case Right.ZONE:
-                self.need(zone_resource(route.path_values(in_path)[0]), write=write)
+                self.need(zone_resource(route.path_values(path_parameters)[0]), write=write)
             case Right.RECORDS:
-                self.need_records(route.path_values(in_path)[0], ())
+                self.need_records(route.path_values(path_parameters)[0], changed=())
             case Right.ANY_ZONE:
-                self._need_any("zone", write=write)
+                self._require_any("zone", write=write)
             case Right.POWERDNS:
-                self._need_any("zone", write=False)
+                self._require_any("zone", write=False)
             case Right.ALL_ZONES:
                 self.need(ALL_ZONES, write=write)
             case Right.PACKETS:
@@ -129,7 +137,7 @@ class Access(Caller):
                 raise self._forbidden("use this route")
 
     def need(self, resource: str, *, write: bool) -> None:
-        if not _includes(self._allowed[write], resource):
+        if not _includes(self._allowed(write=write), resource):
             action = f"{_verb(write)} {resource}"
             if _includes(self.rights.edit, resource):
                 action += " as a whole, only some records"
@@ -144,21 +152,21 @@ class Access(Caller):
                 raise self._forbidden(f"change {type_name or 'all types'} at {name_to_text(owner)}")
 
     def need_keys(self, keys: Iterable[bytes], *, write: bool) -> None:
-        self._need_ranges(map(one_key, keys), write=write)
+        self._require_ranges(map(single_key_range, keys), write=write)
 
-    def _need_ranges(self, ranges: Iterable[KvRange], *, write: bool) -> None:
+    def _require_ranges(self, ranges: Iterable[KvRange], *, write: bool) -> None:
         allowed = [
             prefix_range(resource.removeprefix("keys:").encode())
-            for resource in self._allowed[write]
+            for resource in self._allowed(write=write)
             if resource.startswith("keys:")
         ]
         for requested in ranges:
             if not any(_contains(granted, requested) for granted in allowed):
                 raise self._forbidden(f"{_verb(write)} keys starting at {requested.start[:100]!r}")
 
-    def _need_any(self, kind: str, *, write: bool) -> None:
+    def _require_any(self, kind: str, *, write: bool) -> None:
         """Require access to at least one resource of a kind (`keys` or `zone`)."""
-        if not any(resource.startswith(f"{kind}:") for resource in self._allowed[write]):
+        if not any(resource.startswith(f"{kind}:") for resource in self._allowed(write=write)):
             raise self._forbidden(f"{_verb(write)} any {kind}")
 
     def _forbidden(self, action: str) -> HttpError:

@@ -19,10 +19,10 @@ import structlog
 
 from aspen.base.files import DECODE_ERRORS
 from aspen.errors import HttpError, InputError
-from aspen.http.permissions import Access, Rights, validate_permissions
+from aspen.http.permissions import Access, TokenPermissions, validate_permissions
 from aspen.http.server.routing import Call, Router
 from aspen.limits import TOKEN_MAX_LIFETIME_S, TOKENS
-from aspen.operations import admin as declared
+from aspen.operations import admin as operations
 from aspen.state.ports import Consistency, Proposer, propose_setting, require_data
 from aspen.state.settings import LmdbSettings, SettingDelete, SettingPut
 
@@ -35,7 +35,7 @@ _SECRET_BYTES: Final = 32
 
 class _StoredToken(msgspec.Struct, frozen=True):
     hash: bytes
-    rights: Rights
+    rights: TokenPermissions
     created_s: int
     expires_s: int = 0
     """Expiry as a Unix time, or 0 if the token never expires."""
@@ -52,7 +52,7 @@ class NewToken(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """Rules (`NAME TYPE,TYPE`) that restrict which records the token may change. Empty means all records."""
 
 
-class TokenShown(msgspec.Struct, frozen=True, omit_defaults=True):
+class TokenInfo(msgspec.Struct, frozen=True, omit_defaults=True):
     name: str
     read: tuple[str, ...]
     write: tuple[str, ...]
@@ -65,7 +65,7 @@ class TokenShown(msgspec.Struct, frozen=True, omit_defaults=True):
 
 
 class TokenList(msgspec.Struct, frozen=True):
-    tokens: tuple[TokenShown, ...]
+    tokens: tuple[TokenInfo, ...]
 
 
 class TokenRevoked(msgspec.Struct, frozen=True):
@@ -104,8 +104,8 @@ class Tokens:
         return Access(name, stored.rights, is_valid) if is_valid() else None
 
     def add_routes(self, router: Router) -> None:
-        router.add({declared.TOKENS: self.get_all, declared.CREATE_TOKEN: self.create})
-        router.add({declared.REVOKE_TOKEN: self.revoke, declared.OWN_TOKEN: self.get_own})
+        router.add({operations.TOKENS: self.get_all, operations.CREATE_TOKEN: self.create})
+        router.add({operations.REVOKE_TOKEN: self.revoke, operations.OWN_TOKEN: self.get_own})
 
     async def get_all(self, call: Call) -> TokenList:
         await self._proposer.barrier(Consistency.CONSISTENT)
@@ -116,16 +116,17 @@ class Tokens:
                 tokens.append(_token_info(setting[len(PREFIX) :], stored))
         return TokenList(tuple(tokens))
 
-    async def get_own(self, call: Call, name: str) -> TokenShown:
+    async def get_own(self, call: Call, name: str) -> TokenInfo:
         if name == "self" and not call.caller.is_limited:
-            return TokenShown(call.caller.name, (), (), 0, admin=True)
-        if name != "self" or not (
-            stored := _decode_token(self._settings.get(PREFIX + call.caller.name) or b"")
-        ):
+            return TokenInfo(call.caller.name, read=(), write=(), created_s=0, admin=True)
+        stored = None
+        if name == "self":
+            stored = _decode_token(self._settings.get(PREFIX + call.caller.name) or b"")
+        if stored is None:
             raise HttpError(404, "not_found", "only /v1/tokens/self can be read; /v1/tokens lists all tokens")
         return _token_info(call.caller.name, stored)
 
-    async def create(self, call: Call, name: str, body: NewToken) -> TokenShown:
+    async def create(self, call: Call, name: str, body: NewToken) -> TokenInfo:
         if not _NAME.fullmatch(name):
             raise InputError("a token name must be 1 to 63 characters from a-z, 0-9, - and _")
         rights = validate_permissions(body.read, body.write, body.only)
@@ -163,7 +164,7 @@ def _hash(secret: str) -> bytes:
     return hashlib.sha256(secret.encode("latin-1", "replace")).digest()
 
 
-def _token_info(name: str, stored: _StoredToken, token: str = "") -> TokenShown:
+def _token_info(name: str, stored: _StoredToken, token: str = "") -> TokenInfo:
     rights = stored.rights
     write = rights.edit + rights.write
-    return TokenShown(name, rights.read, write, stored.created_s, stored.expires_s, token, rights.only)
+    return TokenInfo(name, rights.read, write, stored.created_s, stored.expires_s, token, rights.only)

@@ -27,12 +27,14 @@ API_KEY: Final = "X-API-Key"
 BINARY: Final = {"type": "string", "format": "binary"}
 TEXT: Final = {"type": "string"}
 NUMBER_MAX: Final = 10**19 - 1
+READ_BY_HANDLER: Final = 0
+"""A value for `Body.max_bytes`: the server doesn't read the body, because the handler does."""
 
 
 class Right(Enum):
     """The permission that a request needs.
 
-    `ANY_TOKEN` and all later members can be granted to a limited token (see `http/permissions.py`). GET
+    `ANY_TOKEN` and the values after it can be granted to a scoped token (see `http/permissions.py`). GET
     requests need read access, and other methods need write access.
     """
 
@@ -69,7 +71,7 @@ class Right(Enum):
 
 
 class Parameter(msgspec.Struct, frozen=True):
-    """A query parameter or request header. The server parses the former; handlers read headers themselves."""
+    """A query parameter, which the server parses, or a request header, which the handler reads itself."""
 
     name: str
     description: str
@@ -107,7 +109,7 @@ class Body(msgspec.Struct, frozen=True):
     kind: object
     """The msgspec type of a JSON body or, for a raw body, a mapping from media types to JSON Schemas."""
     max_bytes: int = HTTP_BODY_BYTES
-    """The size limit in bytes. If it is 0, the handler reads the body itself."""
+    """The size limit in bytes, or `READ_BY_HANDLER`."""
     required: bool | None = None
     """Whether the request must have a body. By default, a JSON body is optional if all its fields are."""
     empty: bytes = b"{}"

@@ -9,7 +9,7 @@ from aspen import limits
 from aspen.operations import BINARY, OCTETS, TEXT, Body, Operation, Parameter, PathParameter, Right
 
 _TYPES: Final = "aspen.http.admin.cluster:"
-_REFUSED: Final = {409: "The cluster rejected the request; `reason` explains why."}
+_REJECTED: Final = {409: "The cluster rejected the request; `reason` explains why."}
 _NO_MEMBER: Final = {404: "A node named in the request is not a member."}
 _NO_CLUSTER: Final = {409: "This node is not yet a member of a cluster."}
 _cluster: Final = partial(Operation, tag="cluster")
@@ -17,45 +17,45 @@ CLUSTER_PATH: Final = "/v1/cluster"
 
 
 def _action(
-    name: str, summary: str, body: str, answer: str = "ClusterStatus", *, names_members: bool = False
+    name: str, summary: str, body: str, response: str = "ClusterStatus", *, has_node_ids: bool = False
 ) -> Operation:
-    """Declare `POST /v1/cluster/<name>`. `body` and `answer` name types in `aspen.http.admin.cluster`."""
-    errors = _REFUSED | _NO_MEMBER if names_members else _REFUSED
+    """Declare `POST /v1/cluster/<name>`. `body` and `response` name types in `aspen.http.admin.cluster`."""
+    errors = (_REJECTED | _NO_MEMBER) if has_node_ids else _REJECTED
     return _cluster(
         f"POST {CLUSTER_PATH}/{name}",
         summary,
         "The operation has completed.",
-        _TYPES + answer,
-        errors,
-        body=Body(_TYPES + body, limits.HTTP_CONTROL_BYTES),
+        answer=_TYPES + response,
+        errors=errors,
+        body=Body(_TYPES + body, max_bytes=limits.HTTP_CONTROL_BYTES),
     )
 
 
-INIT: Final = _action("init", "Bootstrap a cluster from this node and the listed members", "_Init")
-ADD_LEARNER: Final = _action("add-learner", "Add a non-voting member", "_AddLearner")
-PROMOTE: Final = _action("promote", "Promote a learner to a voter", "_OneNode", names_members=True)
-REMOVE: Final = _action("remove", "Remove a member", "_OneNode", names_members=True)
+INIT: Final = _action("init", "Bootstrap a cluster from this node and the listed members", "_InitRequest")
+ADD_LEARNER: Final = _action("add-learner", "Add a non-voting member", "_AddLearnerRequest")
+PROMOTE: Final = _action("promote", "Promote a learner to a voter", "_NodeRequest", has_node_ids=True)
+REMOVE: Final = _action("remove", "Remove a member", "_NodeRequest", has_node_ids=True)
 CHANGE_MEMBERSHIP: Final = _action(
-    "change-membership", "Replace the set of voters", "_Voters", names_members=True
+    "change-membership", "Replace the set of voters", "_MembershipRequest", has_node_ids=True
 )
 TRANSFER_LEADER: Final = _action(
-    "transfer-leader", "Transfer leadership to another voter", "_OneNode", names_members=True
+    "transfer-leader", "Transfer leadership to another voter", "_NodeRequest", has_node_ids=True
 )
-SNAPSHOT: Final = _action("snapshot", "Compact this node's Raft log", "_Nothing", "_Cut")
-CHECK: Final = _action("check", "Compare the state hashes of all members", "_Check", "CheckReport")
+SNAPSHOT: Final = _action("snapshot", "Compact this node's Raft log", "_TimeoutRequest", "_SnapshotResponse")
+CHECK: Final = _action("check", "Compare the state hashes of all members", "_CheckRequest", "CheckReport")
 ROTATE: Final = _cluster(
     "POST /v1/cluster/rotate-identity",
     "Rotate this node's identity key",
     "The node has announced its new key and is about to restart with it.",
-    _TYPES + "Rotated",
-    _REFUSED,
-    body=Body(_TYPES + "_Rotate", limits.HTTP_CONTROL_BYTES),
+    answer=_TYPES + "Rotated",
+    errors=_REJECTED,
+    body=Body(_TYPES + "_RotateRequest", max_bytes=limits.HTTP_CONTROL_BYTES),
 )
 STATUS: Final = _cluster(
     "GET /v1/cluster/status",
     "Get the cluster's status",
     "The status, as seen by this node.",
-    _TYPES + "ClusterStatus",
+    answer=_TYPES + "ClusterStatus",
     right=Right.CLUSTER,
 )
 TARGETS: Final = _cluster(
@@ -63,7 +63,7 @@ TARGETS: Final = _cluster(
     "List the members as Prometheus targets",
     "This node, and every member whose `/metrics` is reachable from other machines. Each target has the "
     "labels `__meta_aspen_node_id`, `__meta_aspen_name` and `__meta_aspen_role`.",
-    _TYPES + "Targets",
+    answer=_TYPES + "Targets",
     right=Right.CLUSTER,
     monitored=True,
 )
@@ -71,16 +71,16 @@ PEERS: Final = _cluster(
     "GET /v1/peers",
     "List the peers that this node has discovered",
     "The peers.",
-    _TYPES + "PeersStatus",
+    answer=_TYPES + "PeersStatus",
     right=Right.CLUSTER,
 )
 TICKET: Final = _cluster(
     "GET /cluster-ticket",
     "Create a ticket for joining the cluster",
     "The ticket.",
-    _TYPES + "TicketAnswer",
-    _NO_CLUSTER,
-    (
+    answer=_TYPES + "TicketResponse",
+    errors=_NO_CLUSTER,
+    parameters=(
         Parameter(
             "signed",
             "Create a signed ticket, which lets its holder join without the cluster secret. An unsigned "
@@ -91,8 +91,8 @@ TICKET: Final = _cluster(
             "ttl",
             "The lifetime of a signed ticket, in seconds. The default is one day.",
             int,
-            limits.TICKET_LIFETIME_MIN_S,
-            limits.TICKET_LIFETIME_MAX_S,
+            minimum=limits.TICKET_LIFETIME_MIN_S,
+            maximum=limits.TICKET_LIFETIME_MAX_S,
         ),
     ),
 )
@@ -100,9 +100,9 @@ PROFILE: Final = _cluster(
     "POST /v1/cluster/profile",
     "Profile a node by sampling its threads' stacks",
     "The samples, grouped by subsystem, by function and by stack.",
-    _TYPES + "Profile",
-    _NO_MEMBER,
-    body=Body(_TYPES + "Wanted", limits.HTTP_CONTROL_BYTES),
+    answer=_TYPES + "Profile",
+    errors=_NO_MEMBER,
+    body=Body(_TYPES + "ProfileRequest", max_bytes=limits.HTTP_CONTROL_BYTES),
     description="The request fails with 503 `overloaded` if that node is already being profiled, and with "
     "503 `unavailable` if it is another member and doesn't respond.",
 )
@@ -110,8 +110,8 @@ BACKUP: Final = _cluster(
     "GET /v1/cluster/backup",
     "Download a point-in-time backup of this node's state",
     "The backup, in the same format as `aspen cluster backup` writes. It contains secrets.",
-    {OCTETS: BINARY},
-    _NO_CLUSTER,
+    answer={OCTETS: BINARY},
+    errors=_NO_CLUSTER,
     description="The request fails with 503 `overloaded` if another backup of this node is in progress.",
 )
 
@@ -121,29 +121,29 @@ HEALTHZ: Final = _health(
     "GET /healthz",
     "Check whether the process is alive (liveness probe)",
     "The process is working, though possibly degraded. `reasons` lists any problems.",
-    _HEALTH_TYPES + "Well",
-    {503: "The process has stopped working and should be restarted."},
+    answer=_HEALTH_TYPES + "ProbeResponse",
+    errors={503: "The process has stopped working and should be restarted."},
 )
 READYZ: Final = _health(
     "GET /readyz",
     "Check whether the node should receive requests (readiness probe)",
     "The node has a leader and has caught up. With `for=dns`, the node is answering DNS queries.",
-    _HEALTH_TYPES + "Well",
-    {503: "The node is not ready: it can't write, or it is lagging."},
-    (Parameter("for", "`dns` checks only whether the node can serve DNS.", ("all", "dns")),),
+    answer=_HEALTH_TYPES + "ProbeResponse",
+    errors={503: "The node is not ready: it can't write, or it is lagging."},
+    parameters=(Parameter("for", "`dns` checks only whether the node can serve DNS.", ("all", "dns")),),
 )
 HEALTH: Final = _health(
     "GET /health",
     "Check whether the node needs an operator's attention",
     "The node is healthy, or degraded but still serving.",
-    _HEALTH_TYPES + "Checked",
-    {503: "The node is unhealthy and needs attention now."},
+    answer=_HEALTH_TYPES + "HealthResponse",
+    errors={503: "The node is unhealthy and needs attention now."},
 )
 METRICS: Final = Operation(
     "GET /metrics",
     "Get the node's Prometheus metrics",
     "The metrics, in version 0.0.4 of the Prometheus text format.",
-    {"text/plain": TEXT},
+    answer={"text/plain": TEXT},
     right=Right.CLUSTER,
     tag="health",
     monitored=True,
@@ -156,38 +156,38 @@ _token: Final = partial(
     in_path=(PathParameter("name", "The token's name. It may contain a-z, 0-9, `-` and `_`."),),
 )
 TOKENS: Final = Operation(
-    "GET /v1/tokens", "List tokens", "All limited tokens.", _ACCESS_TYPES + "TokenList", tag="tokens"
+    "GET /v1/tokens", "List tokens", "All scoped tokens.", answer=_ACCESS_TYPES + "TokenList", tag="tokens"
 )
 # A separate route for `/v1/tokens/self` would shadow PUT and DELETE for a token that is named `self`.
 OWN_TOKEN: Final = _token(
     "GET /v1/tokens/{name}",
     "Get the caller's identity and permissions. The name must be `self`",
     "The caller's permissions.",
-    _ACCESS_TYPES + "TokenShown",
-    {404: "The name is not `self`."},
+    answer=_ACCESS_TYPES + "TokenInfo",
+    errors={404: "The name is not `self`."},
     right=Right.ANY_TOKEN,
 )
 CREATE_TOKEN: Final = _token(
     "PUT /v1/tokens/{name}",
     "Create a token with limited permissions",
     "The token was created. Its secret, `token`, can't be retrieved later.",
-    _ACCESS_TYPES + "TokenShown",
-    {409: "A token with this name already exists, or the limit on tokens has been reached."},
-    body=Body(_ACCESS_TYPES + "NewToken", limits.HTTP_CONTROL_BYTES, required=True),
+    answer=_ACCESS_TYPES + "TokenInfo",
+    errors={409: "A token with this name already exists, or the limit on tokens has been reached."},
+    body=Body(_ACCESS_TYPES + "NewToken", max_bytes=limits.HTTP_CONTROL_BYTES, required=True),
     status=201,
 )
 REVOKE_TOKEN: Final = _token(
     "DELETE /v1/tokens/{name}",
     "Revoke a token",
     "The token was revoked.",
-    _ACCESS_TYPES + "TokenRevoked",
-    {404: "No token has this name."},
+    answer=_ACCESS_TYPES + "TokenRevoked",
+    errors={404: "No token has this name."},
 )
 SEARCH: Final = Operation(
     "GET /v1/search",
     "Search all zones, services, keys and packets that the caller may read",
-    "The matches in this node's replica. `stopped` shows where the search ended early.",
-    "aspen.node.search:SearchAnswer",
+    "The matches in this node's replica. If the search ended early, `stopped` shows where.",
+    answer="aspen.node.search:SearchAnswer",
     parameters=(
         Parameter(
             "q",

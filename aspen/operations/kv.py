@@ -33,14 +33,14 @@ _WRITE_HEADERS: Final = _REVISION | {
 _KEY: Final = PathParameter(
     "key",
     f"The key: 1 to {limits.KV_KEY_BYTES} arbitrary bytes, percent-encoded.",
-    {"type": "string", "minLength": 1, "maxLength": limits.KV_KEY_BYTES},
-    "aspen.kv.requests:parse_key_path",
+    schema={"type": "string", "minLength": 1, "maxLength": limits.KV_KEY_BYTES},
+    reader="aspen.kv.requests:parse_key_path",
 )
 _LEASE: Final = PathParameter(
     "lease",
     "The lease ID.",
-    {"type": "integer", "minimum": 1, "maximum": 10**18},
-    "aspen.kv.requests:parse_lease_id",
+    schema={"type": "integer", "minimum": 1, "maximum": 10**18},
+    reader="aspen.kv.requests:parse_lease_id",
 )
 IDEMPOTENCY_KEY: Final = Parameter(
     "Idempotency-Key",
@@ -91,9 +91,9 @@ GET: Final = _read(
     "GET /v1/kv/{key}",
     "Read a key",
     "The entry as JSON, or the raw value.",
-    {JSON: _RESPONSES + "ENTRY", OCTETS: BINARY},
-    {**_RESERVED, **_COMPACTED, 404: "The key doesn't exist."},
-    (*_READ_PARAMETERS, _AT_REVISION),
+    answer={JSON: _RESPONSES + "ENTRY", OCTETS: BINARY},
+    errors={**_RESERVED, **_COMPACTED, 404: "The key doesn't exist."},
+    parameters=(*_READ_PARAMETERS, _AT_REVISION),
     in_path=(_KEY,),
     right=Right.KEY,
     headers=_REVISION | FRESHNESS,
@@ -102,8 +102,8 @@ PUT: Final = _write_key(
     "PUT /v1/kv/{key}",
     "Set a key's value to the request body",
     "The key was set.",
-    _RESPONSES + "WRITTEN",
-    _CONFLICTS,
+    answer=_RESPONSES + "WRITTEN",
+    errors=_CONFLICTS,
     parameters=(
         *_CONDITIONS,
         Parameter("lease", "Attach the key to this lease. The key is deleted when the lease ends.", int),
@@ -111,27 +111,32 @@ PUT: Final = _write_key(
             "ttl_ms",
             "Delete the key after this many milliseconds, unless it is set again. 0 means no expiry.",
             int,
-            0,
-            limits.LEASE_TTL_MAX_MS,
+            minimum=0,
+            maximum=limits.LEASE_TTL_MAX_MS,
         ),
         IDEMPOTENCY_KEY,
     ),
-    body=Body({OCTETS: BINARY, "*/*": BINARY}, limits.KV_VALUE_BYTES, False, too_large="value_too_large"),
+    body=Body(
+        {OCTETS: BINARY, "*/*": BINARY},
+        max_bytes=limits.KV_VALUE_BYTES,
+        required=False,
+        too_large="value_too_large",
+    ),
 )
 INCREMENT: Final = _write_key(
     "POST /v1/kv/{key}",
     "Atomically add to a key's integer value",
     "The new value.",
-    _RESPONSES + "INCREMENTED",
-    {**_RESERVED, 409: f"`not_a_number`: the current value is not an integer. {_REQUEST_REUSED}"},
+    answer=_RESPONSES + "INCREMENTED",
+    errors={**_RESERVED, 409: f"`not_a_number`: the current value is not an integer. {_REQUEST_REUSED}"},
     body=Body(kv_types.IncrementBody),
 )
 DELETE: Final = _write_key(
     "DELETE /v1/kv/{key}",
     "Delete a key",
     "The key was deleted, or didn't exist.",
-    _RESPONSES + "WRITTEN",
-    _CONFLICTS,
+    answer=_RESPONSES + "WRITTEN",
+    errors=_CONFLICTS,
     parameters=(*_CONDITIONS, IDEMPOTENCY_KEY),
 )
 
@@ -151,9 +156,9 @@ SCAN: Final = _read(
     "GET /v1/kv",
     "List a range of keys",
     "One page of entries.",
-    _RESPONSES + "PAGE",
-    _COMPACTED,
-    (
+    answer=_RESPONSES + "PAGE",
+    errors=_COMPACTED,
+    parameters=(
         *_READ_PARAMETERS,
         _AT_REVISION,
         *RANGE,
@@ -177,16 +182,16 @@ BATCH: Final = _write(
     "POST /v1/kv",
     "Set and delete several keys atomically",
     "All changes were applied.",
-    _RESPONSES + "WRITTEN",
-    _CONFLICTS,
+    answer=_RESPONSES + "WRITTEN",
+    errors=_CONFLICTS,
     body=Body(kv_types.BatchBody),
 )
 DELETE_RANGE: Final = _write(
     "DELETE /v1/kv",
     "Delete a range of keys",
     "The keys were deleted. `more` is true if the range was too large for one request, and keys remain.",
-    _RESPONSES + "RANGE_DELETED",
-    _REUSED,
+    answer=_RESPONSES + "RANGE_DELETED",
+    errors=_REUSED,
     parameters=(*RANGE, IDEMPOTENCY_KEY),
     right=Right.KEY_RANGE,
 )
@@ -194,17 +199,17 @@ TXN: Final = _write(
     "POST /v1/txn",
     "Run a transaction: the `success` operations if all comparisons hold, otherwise the `failure` operations",
     "The outcome of the comparisons, and the result of each operation.",
-    _RESPONSES + "TXN_ANSWER",
-    _CONFLICTS,
+    answer=_RESPONSES + "TXN_ANSWER",
+    errors=_CONFLICTS,
     body=Body(kv_types.TxnBody),
 )
 WATCH: Final = _read(
     "GET /v1/watch",
     "Watch keys for changes",
     "A stream of server-sent events: `changes`, `progress` and `end`.",
-    {EVENT_STREAM: TEXT},
-    _RESERVED | _COMPACTED,
-    (
+    answer={EVENT_STREAM: TEXT},
+    errors=_RESERVED | _COMPACTED,
+    parameters=(
         *_READ_PARAMETERS,
         Parameter("key", "Watch a single key. Can't be combined with a range.", bytes),
         *RANGE,
@@ -219,13 +224,18 @@ LEASES: Final = _read(
     "GET /v1/leases",
     "List leases",
     "One page of leases, in the order in which they were granted.",
-    _RESPONSES + "LEASE_PAGE",
-    _NOT_REACHED,
-    (
+    answer=_RESPONSES + "LEASE_PAGE",
+    errors=_NOT_REACHED,
+    parameters=(
         *_READ_PARAMETERS,
         Parameter("after", "Return only the leases that were granted after this lease.", int, default=0),
         Parameter(
-            "limit", "The maximum number of leases.", int, 1, limits.KV_SCAN_MAX, limits.KV_SCAN_DEFAULT
+            "limit",
+            "The maximum number of leases.",
+            int,
+            minimum=1,
+            maximum=limits.KV_SCAN_MAX,
+            default=limits.KV_SCAN_DEFAULT,
         ),
     ),
 )
@@ -233,25 +243,25 @@ GRANT: Final = _write(
     "POST /v1/leases",
     "Grant a lease",
     "The new lease.",
-    _RESPONSES + "GRANTED",
-    _REUSED,
-    body=Body(kv_types.LeaseBody, limits.HTTP_CONTROL_BYTES),
+    answer=_RESPONSES + "GRANTED",
+    errors=_REUSED,
+    body=Body(kv_types.LeaseBody, max_bytes=limits.HTTP_CONTROL_BYTES),
 )
 LEASE: Final = _read(
     "GET /v1/leases/{lease}",
     "Read a lease",
     "The lease, with the first of its attached keys.",
-    _RESPONSES + "LEASE_SHOWN",
-    _NO_LEASE | _NOT_REACHED,
-    _READ_PARAMETERS,
+    answer=_RESPONSES + "LEASE_SHOWN",
+    errors=_NO_LEASE | _NOT_REACHED,
+    parameters=_READ_PARAMETERS,
     in_path=(_LEASE,),
 )
 KEEP_ALIVE: Final = _write(
     "POST /v1/leases/{lease}",
     "Renew a lease",
     "The lease was renewed for its full TTL.",
-    _RESPONSES + "GRANTED",
-    _NO_LEASE | _REUSED,
+    answer=_RESPONSES + "GRANTED",
+    errors=_NO_LEASE | _REUSED,
     in_path=(_LEASE,),
     repeatable=True,
 )
@@ -259,15 +269,15 @@ REVOKE: Final = _write(
     "DELETE /v1/leases/{lease}",
     "Revoke a lease",
     "The lease was revoked. `changed` is the number of its keys that were deleted immediately.",
-    _RESPONSES + "REVOKED",
-    _NO_LEASE | _REUSED,
+    answer=_RESPONSES + "REVOKED",
+    errors=_NO_LEASE | _REUSED,
     in_path=(_LEASE,),
 )
 KEEP_ALIVE_BATCH: Final = _write(
     "POST /v1/leases/keepalive",
     "Renew several leases",
     "The leases that were renewed. Leases that don't exist are omitted.",
-    _RESPONSES + "Renewed",
-    _NO_LEASE | _REUSED,
-    body=Body(kv_types.LeasesBody, limits.HTTP_CONTROL_BYTES),
+    answer=_RESPONSES + "Renewed",
+    errors=_NO_LEASE | _REUSED,
+    body=Body(kv_types.LeasesBody, max_bytes=limits.HTTP_CONTROL_BYTES),
 )

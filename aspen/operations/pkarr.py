@@ -12,6 +12,7 @@ from aspen.operations import (
     BINARY,
     EVENT_STREAM,
     FRESHNESS,
+    READ_BY_HANDLER,
     TEXT,
     Body,
     Operation,
@@ -29,7 +30,7 @@ _KEY: Final = PathParameter(
     "key",
     "An Ed25519 public key in lower-case z-base-32.",
     # 52 characters encode 260 bits, so the last character has one bit of the key and four bits of padding.
-    {"type": "string", "pattern": "^[ybndrfg8ejkmcpqxot1uwisza345h769]{51}[yo]$"},
+    schema={"type": "string", "pattern": "^[ybndrfg8ejkmcpqxot1uwisza345h769]{51}[yo]$"},
 )
 _PAYLOAD: Final = {
     "type": "string",
@@ -51,8 +52,8 @@ PUT: Final = _public(
     "PUT /pkarr/{key}",
     "Publish a packet",
     "The packet was stored and replicated, or had been already.",
-    None,
-    {
+    answer=None,
+    errors={
         400: "The key, size, signature, timestamp or DNS message is invalid; `error` identifies which.",
         403: "The pkarr relay's allow list or deny list excludes this key.",
         409: "A newer packet for this key is stored or was deleted. For `/{key}`, it may also be in the DHT.",
@@ -78,7 +79,7 @@ PUT: Final = _public(
             where="header",
         ),
     ),
-    body=Body({RELAY_PAYLOAD: _PAYLOAD, SIGNED_PACKET: _PAYLOAD, "*/*": BINARY}, 0),
+    body=Body({RELAY_PAYLOAD: _PAYLOAD, SIGNED_PACKET: _PAYLOAD, "*/*": BINARY}, max_bytes=READ_BY_HANDLER),
     in_path=(_KEY,),
     status=204,
     headers={STORED_NODES: "For `/{key}`: the number of DHT nodes that acknowledged the packet, possibly 0."},
@@ -90,14 +91,14 @@ GET: Final = _public(
     "GET /pkarr/{key}",
     "Resolve a key",
     "The packet. Its media type depends on the path and on the `Accept` header.",
-    {SIGNED_PACKET: _PAYLOAD, RELAY_PAYLOAD: _PAYLOAD},
-    {
+    answer={SIGNED_PACKET: _PAYLOAD, RELAY_PAYLOAD: _PAYLOAD},
+    errors={
         304: "The client's copy is current, according to `If-None-Match` or `If-Modified-Since`.",
         404: "No packet exists for this key. If the newest item in the DHT is not a valid packet, the "
         f"`{INVALID_ITEM_SEQUENCE}` header contains its sequence number.",
         429: "The rate limit on lookups from this address was exceeded.",
     },
-    (
+    parameters=(
         Parameter(
             "policy",
             "`CacheOnly` reads only the node's replica. `CacheFirst` tries the replica first. `NetworkOnly` "
@@ -135,24 +136,29 @@ WATCH_KEY: Final = _public(
     "GET /v1/packets/watch",
     "Watch a key",
     _EVENTS,
-    {EVENT_STREAM: TEXT},
-    {**_GONE, 429: "This address has too many open streams."},
-    (Parameter("key", _KEY.description, required=True, schema=_KEY.schema), *_RESUME_PARAMETERS),
+    answer={EVENT_STREAM: TEXT},
+    errors={**_GONE, 429: "This address has too many open streams."},
+    parameters=(Parameter("key", _KEY.description, required=True, schema=_KEY.schema), *_RESUME_PARAMETERS),
 )
 
 _TYPES: Final = "aspen.pkarr.relay.admin:"
 _packets: Final = partial(Operation, right=Right.PACKETS, tag="packets")
 _packet: Final = partial(_packets, in_path=(replace(_KEY, reader="aspen.pkarr.core.packet:parse_key"),))
 WATCH_ALL: Final = _packets(
-    "GET /v1/packets/watch/all", "Watch all keys", _EVENTS, {EVENT_STREAM: TEXT}, _GONE, _RESUME_PARAMETERS
+    "GET /v1/packets/watch/all",
+    "Watch all keys",
+    _EVENTS,
+    answer={EVENT_STREAM: TEXT},
+    errors=_GONE,
+    parameters=_RESUME_PARAMETERS,
 )
 SHOW: Final = _packet(
     "GET /v1/packets/{key}",
     "Inspect the packet or tombstone that is stored for a key",
     "The details of the packet or tombstone.",
-    _TYPES + "PacketInfo",
-    {404: "Nothing is stored for this key."},
-    (Parameter("fields", "Verify the signature again, and decode every field.", bool),),
+    answer=_TYPES + "PacketInfo",
+    errors={404: "Nothing is stored for this key."},
+    parameters=(Parameter("fields", "Verify the signature again, and decode every field.", bool),),
 )
 DELETE: Final = _packet(
     "DELETE /v1/packets/{key}",
@@ -167,9 +173,9 @@ def _key_list(name: str, effect: str) -> tuple[Operation, Operation, Operation]:
     """Declare the operations that show a key list, add a key to it and remove a key from it."""
     path = f"/v1/packets/{name}"
     text = {"type": "string", "description": "An optional reason, in UTF-8."}
-    reason = Body({"text/plain": text, "*/*": BINARY}, limits.PKARR_REASON_BYTES, required=False)
+    reason = Body({"text/plain": text, "*/*": BINARY}, max_bytes=limits.PKARR_REASON_BYTES, required=False)
     return (
-        _packets(f"GET {path}", f"List the {name} keys", f"The keys. {effect}", _TYPES + "ListedKeys"),
+        _packets(f"GET {path}", f"List the {name} keys", f"The keys. {effect}", answer=_TYPES + "ListedKeys"),
         _packet(
             f"PUT {path}/{{key}}",
             f"Add a key to the list of {name} keys",

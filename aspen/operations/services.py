@@ -31,7 +31,7 @@ LIST: Final = _service(
     "GET /v1/services",
     "List services",
     "All services, sorted by name.",
-    ServiceList,
+    answer=ServiceList,
     parameters=(CONSISTENCY,),
 )
 TARGETS: Final = _service(
@@ -39,7 +39,7 @@ TARGETS: Final = _service(
     "List all service instances as Prometheus targets",
     "The targets. Each has the labels `__meta_aspen_service`, `__meta_aspen_id`, `__meta_aspen_tags` (such "
     "as `,blue,metrics,`) and `__meta_aspen_health` (`passing`, `failing` or `drained`).",
-    list[TargetGroup],
+    answer=list[TargetGroup],
     parameters=(CONSISTENCY,),
     monitored=True,
 )
@@ -47,13 +47,19 @@ SHOW: Final = _service(
     "GET /v1/services/{service}",
     "List the instances of a service",
     "The instances, sorted by ID. The list may be empty.",
-    ServiceInstances,
+    answer=ServiceInstances,
     parameters=(
         CONSISTENCY,
         Parameter("passing", "Return only the instances whose health check passes.", bool),
         Parameter("tag", "Return only the instances with this tag."),
         Parameter("after", "Long poll: wait for a change after this revision.", int),
-        Parameter("wait_ms", "The maximum time to wait for a change.", int, 0, limits.SERVICE_WAIT_MS),
+        Parameter(
+            "wait_ms",
+            "The maximum time to wait for a change.",
+            int,
+            minimum=0,
+            maximum=limits.SERVICE_WAIT_MS,
+        ),
     ),
     in_path=(_SERVICE,),
 )
@@ -61,19 +67,19 @@ REGISTER: Final = _service(
     "PUT /v1/services/{instance}",
     "Register or renew an instance",
     "The instance is registered.",
-    ServiceRegistered,
-    {
+    answer=ServiceRegistered,
+    errors={
         404: "The path contains no instance ID.",
         409: "`taken`: the instance belongs to another owner, which is still renewing it.",
     },
-    (
+    parameters=(
         Parameter(
             "ttl_ms",
             "The instance expires after this many milliseconds, unless it is registered again.",
             int,
-            1,
-            limits.LEASE_TTL_MAX_MS,
-            limits.SERVICE_TTL_MS,
+            minimum=1,
+            maximum=limits.LEASE_TTL_MAX_MS,
+            default=limits.SERVICE_TTL_MS,
         ),
         Parameter(
             OWNER,
@@ -91,18 +97,18 @@ DRAIN: Final = _service(
     "PATCH /v1/services/{instance}",
     "Drain or restore an instance",
     "The change was applied. A drained instance stays out of DNS even if it is renewed or registered again.",
-    ServiceDrained,
-    {404: "The instance to drain doesn't exist, or the instance to restore is not drained."},
-    body=Body(DrainBody, limits.HTTP_CONTROL_BYTES),
+    answer=ServiceDrained,
+    errors={404: "The instance to drain doesn't exist, or the instance to restore is not drained."},
+    body=Body(DrainBody, max_bytes=limits.HTTP_CONTROL_BYTES),
     in_path=(_INSTANCE,),
 )
 REMOVE: Final = _service(
     "DELETE /v1/services/{instance}",
     "Remove an instance",
     "The instance was removed.",
-    ServiceRemoved,
-    {404: "The instance doesn't exist."},
-    (Parameter(OWNER, "Remove the instance only if this owner registered it.", where="header"),),
+    answer=ServiceRemoved,
+    errors={404: "The instance doesn't exist."},
+    parameters=(Parameter(OWNER, "Remove the instance only if this owner registered it.", where="header"),),
     in_path=(_INSTANCE,),
     repeatable=True,
 )

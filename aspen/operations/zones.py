@@ -8,7 +8,16 @@ from typing import Final
 from msgspec.structs import replace
 
 from aspen import limits
-from aspen.operations import CONSISTENCY, TEXT, Body, Operation, Parameter, PathParameter, Right
+from aspen.operations import (
+    CONSISTENCY,
+    READ_BY_HANDLER,
+    TEXT,
+    Body,
+    Operation,
+    Parameter,
+    PathParameter,
+    Right,
+)
 
 ZONE_FILE_MEDIA_TYPE: Final = "text/dns"
 """The media type of zone files (RFC 4027)."""
@@ -44,11 +53,18 @@ LIST: Final = _zones(
     "GET /v1/zones",
     "List zones",
     "One page of zones, sorted by name.",
-    _TYPES + "ZoneList",
+    answer=_TYPES + "ZoneList",
     parameters=(
         Parameter("after", "Return only the zones that sort after this name."),
         Parameter("for", "Return only the zone that contains this domain name.", right=Right.ANY_ZONE),
-        Parameter("limit", "The maximum number of zones.", int, 1, limits.ZONE_PAGE, limits.ZONE_PAGE),
+        Parameter(
+            "limit",
+            "The maximum number of zones.",
+            int,
+            minimum=1,
+            maximum=limits.ZONE_PAGE,
+            default=limits.ZONE_PAGE,
+        ),
         CONSISTENCY,
     ),
 )
@@ -56,40 +72,52 @@ CREATE: Final = _zones(
     "POST /v1/zones",
     "Create a zone",
     "The new zone.",
-    _TYPES + "ZoneView",
-    {409: "The zone already exists.", **_RULES},
+    answer=_TYPES + "ZoneView",
+    errors={409: "The zone already exists.", **_RULES},
     body=Body(_ROUTES + "NewZone"),
     status=201,
 )
 SHOW: Final = _zone(
-    "GET /v1/zones/{zone}", "Get a zone", "The zone.", _TYPES + "ZoneView", _NO_ZONE, (CONSISTENCY,)
+    "GET /v1/zones/{zone}",
+    "Get a zone",
+    "The zone.",
+    answer=_TYPES + "ZoneView",
+    errors=_NO_ZONE,
+    parameters=(CONSISTENCY,),
 )
 CONFIGURE: Final = _zone(
     "PATCH /v1/zones/{zone}",
     "Change a zone's settings",
     "The updated zone.",
-    _TYPES + "ZoneView",
-    {**_NO_ZONE, 422: "A setting is invalid."},
+    answer=_TYPES + "ZoneView",
+    errors={**_NO_ZONE, 422: "A setting is invalid."},
     body=Body(_TYPES + "SettingsChange"),
 )
 DELETE: Final = _zone(
     "DELETE /v1/zones/{zone}",
     "Delete a zone and its records",
     "The zone was deleted.",
-    _TYPES + "ZoneChanged",
-    _NO_ZONE,
+    answer=_TYPES + "ZoneChanged",
+    errors=_NO_ZONE,
 )
 RECORDS: Final = _zone(
     "GET /v1/zones/{zone}/records",
     "List a zone's records",
     "One page of records, in canonical order.",
-    _TYPES + "RecordList",
-    {**_NO_ZONE, 422: "The name or type is invalid."},
-    (
+    answer=_TYPES + "RecordList",
+    errors={**_NO_ZONE, 422: "The name or type is invalid."},
+    parameters=(
         _ONLY_NAME,
         Parameter("type", "Select one record type."),
         Parameter("after", "Return only the owner names that sort after this name."),
-        Parameter("limit", "The maximum number of owner names.", int, 1, limits.ZONE_PAGE, limits.ZONE_PAGE),
+        Parameter(
+            "limit",
+            "The maximum number of owner names.",
+            int,
+            minimum=1,
+            maximum=limits.ZONE_PAGE,
+            default=limits.ZONE_PAGE,
+        ),
         CONSISTENCY,
     ),
 )
@@ -97,8 +125,8 @@ CHANGE: Final = _zone(
     "POST /v1/zones/{zone}/records",
     "Set, add and delete records atomically",
     "The changes were committed.",
-    _TYPES + "ZoneChanged",
-    {
+    answer=_TYPES + "ZoneChanged",
+    errors={
         **_NO_ZONE,
         409: "An RRset differs from its `expected` value. `conflicts` lists each such RRset, with the fields "
         "`name`, `type`, `now`, `by` and `at_ms`.",
@@ -113,19 +141,19 @@ IMPORTS: Final = _zone(
     "GET /v1/zones/{zone}/import",
     "List a zone's running imports",
     "The progress of each import.",
-    _TYPES + "ImportList",
+    answer=_TYPES + "ImportList",
 )
 IMPORT: Final = _zone(
     "POST /v1/zones/{zone}/import",
     "Import a zone from a zone file or from another server",
     "The import is complete, and the zone has the new contents.",
-    _TYPES + "ZoneImported",
-    {
+    answer=_TYPES + "ZoneImported",
+    errors={
         409: "The zone exists and `replace` is false, or the import was interrupted.",
         422: "The file can't be parsed, or records violate zone rules. `mistakes` lists the first 50 errors.",
         424: "The zone transfer failed; `reason` explains why.",
     },
-    (
+    parameters=(
         Parameter("replace", "Replace the zone if it already exists.", bool, default=True),
         Parameter("drop_dnssec", "Omit DNSSEC keys and signatures.", bool, default=False),
         Parameter("presigned", "Verify the zone's existing signatures and serve them.", bool, default=False),
@@ -136,15 +164,15 @@ IMPORT: Final = _zone(
             right=Right.ALL_ZONES,
         ),
     ),
-    Body({ZONE_FILE_MEDIA_TYPE: TEXT}, 0, required=False),
+    body=Body({ZONE_FILE_MEDIA_TYPE: TEXT}, max_bytes=READ_BY_HANDLER, required=False),
     description="The body is streamed. The import is atomic: no record is visible until all are stored.",
 )
 MAKE_SECONDARY: Final = _cluster_wide_zone(
     "POST /v1/zones/{zone}/primaries",
     "Create a secondary zone, or change its primaries",
     "The zone. It has been transferred, unless it was already a secondary zone.",
-    _TYPES + "ZoneView",
-    {
+    answer=_TYPES + "ZoneView",
+    errors={
         409: "A primary zone with this name exists, and `replace` is false.",
         422: "Records violate zone rules. `mistakes` lists the first 50 errors.",
         424: "The zone couldn't be transferred from any primary; `reason` explains why.",
@@ -155,15 +183,15 @@ PROMOTE_SECONDARY: Final = _cluster_wide_zone(
     "DELETE /v1/zones/{zone}/primaries",
     "Promote a secondary zone to a primary zone, so that it can be edited",
     "The updated zone.",
-    _TYPES + "ZoneView",
-    {**_NO_ZONE, 422: "The zone is not a secondary zone."},
+    answer=_TYPES + "ZoneView",
+    errors={**_NO_ZONE, 422: "The zone is not a secondary zone."},
 )
 CATALOG: Final = _cluster_wide_zone(
     "POST /v1/zones/{zone}/catalog",
     "Create a catalog zone (RFC 9432), which lists all other zones for secondary servers",
     "The catalog zone. It is populated within a second.",
-    _TYPES + "ZoneView",
-    {409: "A catalog zone, or a zone with this name, already exists.", 422: "A setting is invalid."},
+    answer=_TYPES + "ZoneView",
+    errors={409: "A catalog zone, or a zone with this name, already exists.", 422: "A setting is invalid."},
     body=Body(_TYPES + "SettingsChange", required=False, empty=b'{"settings": {}}'),
     status=201,
 )
@@ -171,17 +199,17 @@ EXPORT: Final = _zone(
     "GET /v1/zones/{zone}/export",
     "Export a zone as a zone file",
     "A consistent snapshot of all records.",
-    {ZONE_FILE_MEDIA_TYPE: TEXT},
-    _NO_ZONE,
-    (CONSISTENCY,),
+    answer={ZONE_FILE_MEDIA_TYPE: TEXT},
+    errors=_NO_ZONE,
+    parameters=(CONSISTENCY,),
 )
 CHECK: Final = _zone(
     "GET /v1/zones/{zone}/check",
     "Check a zone for problems",
     "Violations of the current zone rules, and lint warnings.",
-    _TYPES + "ZoneChecked",
-    _NO_ZONE,
-    (
+    answer=_TYPES + "ZoneChecked",
+    errors=_NO_ZONE,
+    parameters=(
         _ONLY_NAME,
         Parameter("signatures", "Verify DNSSEC signatures. This is the slowest check.", bool, default=True),
         CONSISTENCY,
@@ -191,13 +219,18 @@ HISTORY: Final = _zone(
     "GET /v1/zones/{zone}/history",
     "List a zone's change history",
     "One page of changes, newest first.",
-    _HISTORY + "ChangeList",
-    _NO_CHANGE,
-    (
+    answer=_HISTORY + "ChangeList",
+    errors=_NO_CHANGE,
+    parameters=(
         Parameter("serial", "Return only the change with this serial, and include more of its records.", int),
         Parameter("before", "Return only the changes that precede the change with this `number`.", int),
         Parameter(
-            "limit", "The maximum number of changes.", int, 1, limits.HISTORY_PAGE, limits.HISTORY_PAGE
+            "limit",
+            "The maximum number of changes.",
+            int,
+            minimum=1,
+            maximum=limits.HISTORY_PAGE,
+            default=limits.HISTORY_PAGE,
         ),
         CONSISTENCY,
     ),
@@ -206,8 +239,8 @@ UNDO: Final = _zone(
     "POST /v1/zones/{zone}/undo",
     "Undo a change by applying its inverse as a new change",
     "The undo was committed.",
-    _HISTORY + "Undone",
-    {
+    answer=_HISTORY + "Undone",
+    errors={
         **_NO_CHANGE,
         409: "A later change modified the same RRset, the history no longer has the records, or the zone's "
         "name is in use again.",
@@ -219,16 +252,16 @@ DNSSEC: Final = _zone(
     "GET /v1/zones/{zone}/dnssec",
     "Get a zone's DNSSEC status",
     "The signing state, the keys and the next step.",
-    _ROUTES + "SigningStatus",
-    _NO_ZONE,
-    (CONSISTENCY,),
+    answer=_ROUTES + "SigningStatus",
+    errors=_NO_ZONE,
+    parameters=(CONSISTENCY,),
 )
 SECURE: Final = _zone(
     "POST /v1/zones/{zone}/dnssec",
     "Sign a zone, or perform a step of a key rollover",
     "The step has completed.",
-    _ROUTES + "SigningStatus",
-    {**_NO_ZONE, 422: "The step is not possible yet; `reason` explains what to do first."},
+    answer=_ROUTES + "SigningStatus",
+    errors={**_NO_ZONE, 422: "The step is not possible yet; `reason` explains what to do first."},
     body=Body(_TYPES + "SigningStep"),
     description="`secure` signs the zone and returns when it is fully signed. The zone is served and can be "
     "edited in the meantime. `rollover` publishes a new key. `check-parent` queries the parent zone "
@@ -240,9 +273,9 @@ UNSECURE: Final = _zone(
     "DELETE /v1/zones/{zone}/dnssec",
     "Stop signing a zone",
     "The zone is unsigned, or will be once its parent has removed the DS record.",
-    _ROUTES + "SigningStatus",
-    _NO_ZONE,
-    (
+    answer=_ROUTES + "SigningStatus",
+    errors=_NO_ZONE,
+    parameters=(
         Parameter(
             "force",
             "Stop immediately. Use this only if the DS record has been removed and its TTL has expired.",
@@ -255,16 +288,16 @@ SIGNING_KEYS: Final = _zone(
     "GET /v1/zones/{zone}/dnssec/keys",
     "List a zone's DNSSEC keys",
     "The keys. The list is empty if this cluster has never signed the zone.",
-    _TYPES + "KeyList",
-    _NO_ZONE,
-    (CONSISTENCY, Parameter("private", "Include the private keys.", bool, default=False)),
+    answer=_TYPES + "KeyList",
+    errors=_NO_ZONE,
+    parameters=(CONSISTENCY, Parameter("private", "Include the private keys.", bool, default=False)),
 )
 IMPORT_KEYS: Final = _zone(
     "POST /v1/zones/{zone}/dnssec/keys",
     "Import DNSSEC keys from another server",
     "The keys were stored, and will be used when the zone is signed.",
-    _TYPES + "KeyList",
-    {**_NO_ZONE, 422: "The keys are not valid zone keys, or the zone is already signed."},
+    answer=_TYPES + "KeyList",
+    errors={**_NO_ZONE, 422: "The keys are not valid zone keys, or the zone is already signed."},
     body=Body(_TYPES + "KeyImport"),
 )
 _DEFAULTS: Final = "aspen.zones.routes.defaults:Defaults"
@@ -272,15 +305,15 @@ DEFAULTS: Final = _zones(
     "GET /v1/zone-defaults",
     "Get the default name servers for zones that are created through the PowerDNS API",
     "The default name servers.",
-    _DEFAULTS,
-    {},
-    (CONSISTENCY,),
+    answer=_DEFAULTS,
+    errors={},
+    parameters=(CONSISTENCY,),
 )
 SET_DEFAULTS: Final = _zones(
     "PUT /v1/zone-defaults",
     "Set the default name servers for zones that are created through the PowerDNS API",
     "The defaults were stored.",
-    _DEFAULTS,
+    answer=_DEFAULTS,
     body=Body(_DEFAULTS),
     repeatable=True,
 )
@@ -308,28 +341,28 @@ TSIG_KEYS: Final = _tsig(
     "GET /v1/tsig-keys",
     "List the TSIG keys, without their secrets",
     "The keys, sorted by name.",
-    _KEY_TYPES + "KeysShown",
+    answer=_KEY_TYPES + "KeysShown",
 )
 ADD_TSIG_KEY: Final = _tsig(
     "PUT /v1/tsig-keys/{name}",
     "Add a TSIG key",
     "The key was stored.",
-    _KEY_TYPES + "KeyAdded",
-    {409: "A key with this name already exists."},
-    (Parameter("replace", "Replace the key if it already exists.", bool, default=False),),
-    Body(
+    answer=_KEY_TYPES + "KeyAdded",
+    errors={409: "A key with this name already exists."},
+    parameters=(Parameter("replace", "Replace the key if it already exists.", bool, default=False),),
+    body=Body(
         _KEY_TYPES + "_Put",
-        limits.HTTP_CONTROL_BYTES,
+        max_bytes=limits.HTTP_CONTROL_BYTES,
         invalid="invalid TSIG key: expected `algorithm`, `secret` in base64, and `only` as a list of strings",
     ),
-    (_NAME,),
+    in_path=(_NAME,),
     status=201,
 )
 REMOVE_TSIG_KEY: Final = _tsig(
     "DELETE /v1/tsig-keys/{name}",
     "Remove a TSIG key",
     "The key was removed.",
-    _KEY_TYPES + "KeyRemoved",
-    {404: "No key has this name."},
+    answer=_KEY_TYPES + "KeyRemoved",
+    errors={404: "No key has this name."},
     in_path=(_NAME,),
 )

@@ -50,10 +50,9 @@ class DnsSource:
         Raises `ConfigError` if `origin` is invalid.
         """
         self._origin = origin.strip(".")
+        longest_name = f"{LABEL}.{'y' * KEY_CHARS}.{self._origin}"  # The origin must leave room for a key.
         try:
-            name_from_text(
-                f"{LABEL}.{'y' * KEY_CHARS}.{self._origin}"
-            )  # The origin must leave room for a key.
+            name_from_text(longest_name)
         except DnsWireError as error:
             raise ConfigError(f"invalid pkarr origin {origin!r}: {error}") from None
         self._client = client or PlainDns()
@@ -68,7 +67,8 @@ class DnsSource:
 
 
 _MEDIA_TYPE: Final = "application/pkarr.org/relays#payload"
-_CONFLICT: Final = frozenset({409, 412})
+_CONFLICT_STATUSES: Final = frozenset({409, 412})
+_MAX_BACKOFF_DOUBLINGS: Final = 20
 
 
 class PkarrRelayClient:
@@ -89,7 +89,7 @@ class PkarrRelayClient:
         )
         self._session: aiohttp.ClientSession | None = None
         self._confirmed_signature = b""
-        """The signature of the last packet that the relay accepted and didn't have a newer version of."""
+        """The signature of the last packet that the relay accepted and that we confirmed to be its newest."""
 
     async def __aenter__(self) -> Self:
         self._session = aiohttp.ClientSession(timeout=self._timeout)
@@ -112,7 +112,7 @@ class PkarrRelayClient:
         is_accepted = 200 <= status < 300
         if is_accepted and packet.signature == self._confirmed_signature:
             return None
-        if not is_accepted and status not in _CONFLICT:
+        if not is_accepted and status not in _CONFLICT_STATUSES:
             raise self._error(status, body)
         # iroh's server responds with 204 even if it drops the packet as outdated, so check what it has.
         try:
@@ -157,6 +157,7 @@ class PkarrRelayClient:
                 headers={"Content-Type": _MEDIA_TYPE, **(headers or {})},
                 allow_redirects=False,
             ) as response:
+                # Read one extra byte, so that an oversized payload fails to parse instead of being truncated.
                 return response.status, await response.content.read(limits.PKARR_PAYLOAD_BYTES + 1)
         except (TimeoutError, aiohttp.ClientError, OSError) as error:
             reason = f"{self.name} didn't respond: {str(error) or type(error).__name__}"
@@ -217,11 +218,11 @@ class DhtSource:
 
         Raises `NetworkError` otherwise.
         """
-        stored = await self._client.put(packet)
-        if stored.newer is None and not stored.nodes:
-            reasons = ", ".join(dict.fromkeys(stored.refusals)) or "no node responded"
+        result = await self._client.put(packet)
+        if result.newer is None and not result.nodes:
+            reasons = ", ".join(dict.fromkeys(result.refusals)) or "no node responded"
             raise NetworkError("network_unreachable", f"no DHT node accepted the packet: {reasons}")
-        return stored.newer
+        return result.newer
 
 
 PkarrTarget = PkarrRelayClient | DhtSource
@@ -260,11 +261,12 @@ class Resolver:
                 newest = packet
                 newest_source = source.name
         if newest is not None:
-            return ResolvedKey(newest, EndpointInfo.of_packet(newest), newest_source, tuple(failures))
-        for dns, info in zip(self._dns, infos, strict=True):
-            if info is not None:
-                return ResolvedKey(None, info, dns.name, tuple(failures))
-        return ResolvedKey(None, None, "", tuple(failures))
+            info = EndpointInfo.of_packet(newest)
+            return ResolvedKey(packet=newest, info=info, source=newest_source, failures=tuple(failures))
+        for dns, dns_info in zip(self._dns, infos, strict=True):
+            if dns_info is not None:
+                return ResolvedKey(packet=None, info=dns_info, source=dns.name, failures=tuple(failures))
+        return ResolvedKey(packet=None, info=None, source="", failures=tuple(failures))
 
     async def _query(
         self, name: str, find: Callable[[bytes], Awaitable[T | None]], key: bytes, failures: list[str]
@@ -313,16 +315,19 @@ class Publisher:
         retry_ms: int = limits.PKARR_PUBLISH_RETRY_MS,
         chance: Callable[[], float] = random.random,
     ) -> None:
-        """`records` is called before each publication, and must return record lines for `build_message`."""
+        """`records` is called before each publication, and must return record lines for `build_message`.
+
+        `wall_us` returns the Unix time in microseconds, and `chance` a random number in [0, 1).
+        """
         self._identity = identity
         self._targets = tuple(targets)
         self._records = records
         self._wall_us = wall_us
         self._republish_ms = republish_ms
         self._retry_ms = min(retry_ms, republish_ms)
-        self._chance = chance
+        self._random = chance
         self._packet: SignedPacket | None = None
-        self._floor_us = 0
+        self._newest_conflict_us = 0
         """The timestamp of the newest conflicting packet on any target. The next packet must be newer."""
         self._changed = asyncio.Event()
         self._published_to_all = asyncio.Event()
@@ -354,11 +359,11 @@ class Publisher:
         if (
             packet is None
             or packet.message != message
-            or packet.timestamp_us <= self._floor_us
+            or packet.timestamp_us <= self._newest_conflict_us
             or now_us - packet.timestamp_us > limits.PKARR_RESIGN_MS * 1_000
         ):
             previous_us = packet.timestamp_us if packet is not None else 0
-            timestamp_us = max(now_us, previous_us + 1, self._floor_us + 1)
+            timestamp_us = max(now_us, previous_us + 1, self._newest_conflict_us + 1)
             packet = SignedPacket.sign(self._identity, message, timestamp_us)
             self._packet = packet
         return packet
@@ -375,7 +380,7 @@ class Publisher:
             return False
         if newer is not None:
             # Another node uses the same key, or our clock used to be ahead. The next packet must be newer.
-            self._floor_us = max(self._floor_us, newer.timestamp_us)
+            self._newest_conflict_us = max(self._newest_conflict_us, newer.timestamp_us)
             self._record_failure(
                 progress, target, f"the target has a more recent packet (timestamp {newer.timestamp_us})"
             )
@@ -388,13 +393,15 @@ class Publisher:
         return True
 
     def _drop_postdated_packet(self) -> None:
-        """Discard the packet if it was signed while the clock was ahead, and no target has one as new.
+        """Discard a packet that was signed while the clock was ahead, unless a target's packet is as recent.
 
         Relays reject timestamps in the future. If we kept the packet, all its successors would get even
         higher timestamps, and be rejected too.
         """
         accepted_us = [status.published.timestamp_us for status in self.progress.values() if status.published]
-        latest_us = max(self._wall_us(), self._floor_us, *accepted_us) + limits.PKARR_FUTURE_MS * 1_000
+        latest_us = (
+            max(self._wall_us(), self._newest_conflict_us, *accepted_us) + limits.PKARR_FUTURE_MS * 1_000
+        )
         if self._packet is not None and self._packet.timestamp_us > latest_us:
             self._packet = None
 
@@ -409,9 +416,10 @@ class Publisher:
             failures = self.progress[target.name].failures
             delay_ms = self._republish_ms
             if not published:
-                doublings = min(max(failures - 1, 0), 20)
+                doublings = min(max(failures - 1, 0), _MAX_BACKOFF_DOUBLINGS)
                 delay_ms = min(self._retry_ms << doublings, self._republish_ms)
-            delay_s = delay_ms * (0.9 + 0.2 * self._chance()) / 1_000
+            jitter = 0.9 + 0.2 * self._random()
+            delay_s = delay_ms * jitter / 1_000
             with suppress(TimeoutError):
                 async with asyncio.timeout(delay_s):
                     await changed.wait()

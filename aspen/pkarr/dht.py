@@ -48,7 +48,8 @@ def parse_bootstrap(texts: Sequence[str] | None) -> list[Address]:
     addresses: list[Address] = []
     for text in texts or DEFAULT_BOOTSTRAP:
         host, colon, port = text.strip().rpartition(":")
-        if not colon or not host or not port.isascii() or not port.isdigit() or not 0 < int(port) < 65_536:
+        is_valid_port = port.isascii() and port.isdigit() and 0 < int(port) < 65_536
+        if not colon or not host or not is_valid_port:
             raise ConfigError(
                 f"invalid DHT node {text!r}: expected host:port, such as {DEFAULT_BOOTSTRAP[0]}"
             )
@@ -101,11 +102,11 @@ class DhtClient(asyncio.DatagramProtocol):
     ) -> None:
         """`bootstrap` lists the entry points into the DHT as (host name or IPv4 address, port)."""
         self._bootstrap = tuple(bootstrap)
-        self._bind = (host, port)
+        self._bind_address = (host, port)
         self.own_id = secrets.token_bytes(krpc.ID_BYTES)
         self._transport: asyncio.DatagramTransport | None = None
         self._pending: dict[tuple[bytes, Address], asyncio.Future[_Reply]] = {}
-        self._nodes: dict[Address, bytes] = {}
+        self._known_nodes: dict[Address, bytes] = {}
         """The IDs of responsive nodes, with the most recent last. Lookups start from these nodes."""
         self._own_host_reports: dict[str, set[str]] = {}
         """Maps each address that was reported as our public address to the hosts that reported it."""
@@ -118,10 +119,12 @@ class DhtClient(asyncio.DatagramProtocol):
         loop = asyncio.get_running_loop()
         try:
             self._transport, _ = await loop.create_datagram_endpoint(
-                lambda: self, local_addr=self._bind, family=socket.AF_INET
+                lambda: self, local_addr=self._bind_address, family=socket.AF_INET
             )
         except OSError as error:
-            raise ConfigError(f"the DHT client can't bind {self._bind[0]}:{self._bind[1]}: {error}") from None
+            raise ConfigError(
+                f"the DHT client can't bind {self._bind_address[0]}:{self._bind_address[1]}: {error}"
+            ) from None
         # The buffer must absorb the responses to many concurrent lookups while the event loop is busy.
         udp = self._transport.get_extra_info("socket")
         udp.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, limits.DHT_RECEIVE_BUFFER_BYTES)
@@ -137,10 +140,10 @@ class DhtClient(asyncio.DatagramProtocol):
     async def get(self, public_key: bytes, timeout_ms: int = limits.DHT_LOOKUP_MS) -> DhtLookup:
         """Look up a key, and return the newest packet that the closest nodes provide before the timeout."""
         search = _Search(self, public_key)
-        await search.run(timeout_ms, has_found=search.has_item)
+        await search.run(timeout_ms, can_end_early=search.has_item)
         lookup = search.lookup
         packet = search.packet if search.invalid is None else None
-        return DhtLookup(packet, lookup.answers, not lookup.done, search.invalid)
+        return DhtLookup(packet, lookup.answers, timed_out=not lookup.done, invalid=search.invalid)
 
     async def put(self, packet: SignedPacket, timeout_ms: int = limits.DHT_LOOKUP_MS) -> DhtPutResult:
         """Store a packet on the nodes closest to its key, unless one of them has a newer item."""
@@ -155,12 +158,12 @@ class DhtClient(asyncio.DatagramProtocol):
 
     def _record_reply(self, address: Address, reply: _Reply) -> krpc.DhtResponse | None:
         """Remember a node that responded to a `get`, or forget a node that didn't. Return the response."""
-        self._nodes.pop(address, None)
+        self._known_nodes.pop(address, None)
         if not isinstance(reply, krpc.DhtResponse):
             return None
         if reply.own_host is not None:
             self._record_own_host(reply.own_host, address[0])
-        keep_latest(self._nodes, address, reply.node_id, limits.DHT_NODES)
+        keep_latest(self._known_nodes, address, reply.node_id, limits.DHT_NODES)
         return reply
 
     def _record_own_host(self, host: str, reporter: str) -> None:
@@ -169,18 +172,18 @@ class DhtClient(asyncio.DatagramProtocol):
             return
         reporters = self._own_host_reports.setdefault(host, set())
         reporters.add(reporter)
-        if len(reporters) >= limits.DHT_ADDRESS_REPORTERS:
+        is_confirmed = len(reporters) >= limits.DHT_ADDRESS_REPORTERS
+        if is_confirmed:
             self.own_id = krpc.make_id(host, secrets.token_bytes(krpc.ID_BYTES))
-        if (
-            len(reporters) >= limits.DHT_ADDRESS_REPORTERS
-            or len(self._own_host_reports) > limits.DHT_ADDRESS_REPORTERS
-        ):
+        has_too_many_addresses = len(self._own_host_reports) > limits.DHT_ADDRESS_REPORTERS
+        if is_confirmed or has_too_many_addresses:
             self._own_host_reports.clear()
 
-    def _send(self, address: Address, query: Callable[[bytes], bytes]) -> asyncio.Future[_Reply]:
+    def _send(self, address: Address, encode_query: Callable[[bytes], bytes]) -> asyncio.Future[_Reply]:
         """Send a query, and return a future for the reply. Closing the client cancels the future.
 
-        A publication sends at least forty queries, so they use callbacks instead of a task each.
+        `encode_query` is called with the transaction ID. Publishing a packet takes at least forty queries, so
+        they use callbacks instead of a task each.
         """
         loop = asyncio.get_running_loop()
         reply: asyncio.Future[_Reply] = loop.create_future()
@@ -189,7 +192,7 @@ class DhtClient(asyncio.DatagramProtocol):
             return reply
         transaction = secrets.token_bytes(_TRANSACTION_BYTES)
         try:
-            self._transport.sendto(query(transaction), address)
+            self._transport.sendto(encode_query(transaction), address)
         except OSError:
             reply.set_result(None)
             return reply
@@ -222,7 +225,7 @@ class DhtClient(asyncio.DatagramProtocol):
         """Create a lookup from the closest known nodes. If too few are known, add the bootstrap nodes."""
         target_int = int.from_bytes(target, "big")
         seed_count = 2 * limits.DHT_CLOSEST
-        nodes = self._nodes
+        nodes = self._known_nodes
         closest = heapq.nsmallest(
             seed_count, nodes, key=lambda address: int.from_bytes(nodes[address], "big") ^ target_int
         )
@@ -255,12 +258,12 @@ class _Search:
         self._client = client
         self._public_key = public_key
         self._target = krpc.target(public_key)
-        self.lookup = Lookup(self._target, (), ())
+        self.lookup = Lookup(self._target, seeds=(), bootstrap=())  # a placeholder until `run`
         self.packet: SignedPacket | None = None
         self._invalid: krpc.InvalidItem | None = None
-        self._verified: list[tuple[object, ...]] = []
+        self._seen_items: list[tuple[object, ...]] = []
         """The items seen so far. Most nodes return the same item, so this avoids verifying it repeatedly."""
-        self._progressed = asyncio.Event()
+        self._reply_received = asyncio.Event()
 
     @property
     def invalid(self) -> krpc.InvalidItem | None:
@@ -273,10 +276,10 @@ class _Search:
     def has_item(self) -> bool:
         return self.packet is not None or self._invalid is not None
 
-    async def run(self, timeout_ms: int, has_found: Callable[[], bool]) -> None:
+    async def run(self, timeout_ms: int, can_end_early: Callable[[], bool]) -> None:
         """Query nodes until the lookup completes or times out.
 
-        Once `has_found` returns True, the lookup continues for at most `DHT_SETTLE_MS`.
+        Once `can_end_early` returns True, the lookup continues for at most `DHT_SETTLE_MS`.
         """
         lookup = await self._client._new_lookup(self._target)
         self.lookup = lookup
@@ -288,29 +291,29 @@ class _Search:
                     for address in lookup.next_to_query(limits.DHT_LOOKUP_CONCURRENCY):
                         reply = self._client._send_get(address, self._target)
                         reply.add_done_callback(partial(self._on_reply, address))
-                    self._progressed.clear()
-                    await self._progressed.wait()
+                    self._reply_received.clear()
+                    await self._reply_received.wait()
                     settle_deadline = now() + limits.DHT_SETTLE_MS / 1_000
-                    if settle_deadline < deadline and has_found():
+                    if settle_deadline < deadline and can_end_early():
                         deadline = settle_deadline
                         timeout.reschedule(deadline)
 
     def _on_reply(self, address: Address, reply: asyncio.Future[_Reply]) -> None:
-        self._progressed.set()
-        answer = self._client._record_reply(address, None if reply.cancelled() else reply.result())
-        if answer is None:
+        self._reply_received.set()
+        response = self._client._record_reply(address, None if reply.cancelled() else reply.result())
+        if response is None:
             self.lookup.failed(address)
             return
         own_id = self._client.own_id
-        contacts = (contact for contact in answer.contacts if contact.node_id != own_id)
-        self.lookup.answered(address, answer.node_id, contacts, answer.token)
-        self._read_item(address, answer.fields)
+        contacts = (contact for contact in response.contacts if contact.node_id != own_id)
+        self.lookup.answered(address, response.node_id, contacts, response.token)
+        self._read_item(address, response.fields)
 
     def _read_item(self, address: Address, fields_untrusted: Mapping[bytes, krpc.Value]) -> None:
         item = tuple(map(fields_untrusted.get, (b"sig", b"seq", b"k", b"v")))
-        if item in self._verified:
+        if item in self._seen_items:
             return
-        self._verified.append(item)
+        self._seen_items.append(item)
         try:
             packet = krpc.read_item(self._public_key, fields_untrusted)
         except PacketError as error:
@@ -348,26 +351,21 @@ class DhtPut:
         ]
         nodes = sum(isinstance(reply, krpc.DhtResponse) for reply in replies)
         errors = [reply for reply in replies if isinstance(reply, krpc.DhtError)]
-        refusals = tuple(
-            "the node has a more recent packet"
-            if reply.code == krpc.TOO_OLD
-            else f"{reply.code} {reply.text}"
-            for reply in errors
-        )
+        refusals = tuple(map(_describe_error, errors))
         # Unlike an item, an error isn't signed, so we believe it only if a majority of the nodes sends it.
-        too_old = sum(reply.code == krpc.TOO_OLD for reply in errors)
-        is_outdated = self._has_found_newer() or 2 * too_old > len(self._replies)
+        too_old_count = sum(reply.code == krpc.TOO_OLD for reply in errors)
+        is_outdated = self._has_found_newer() or 2 * too_old_count > len(self._replies)
         return DhtPutResult(nodes, self._newer_packet(), refusals, is_outdated)
 
     async def run(self, timeout_ms: int = limits.DHT_LOOKUP_MS) -> DhtPutResult:
-        await self._search.run(timeout_ms, has_found=self._has_found_newer)
+        await self._search.run(timeout_ms, can_end_early=self._has_found_newer)
         self.store_at_closest()
         if self._replies:
             await asyncio.wait(self._replies.values())
         if self.stored.is_outdated and not self._has_found_newer():
             # A newer item was stored after our lookup. Look the key up again to fetch it.
             self._search = _Search(self._client, self.packet.public_key)
-            await self._search.run(timeout_ms, has_found=self._has_found_newer)
+            await self._search.run(timeout_ms, can_end_early=self._has_found_newer)
         return self.stored
 
     def store_at_closest(self) -> None:
@@ -392,3 +390,9 @@ class DhtPut:
         invalid = self._search.invalid
         is_superseded = invalid is not None and invalid.sequence > self.packet.timestamp_us
         return is_superseded or self._newer_packet() is not None
+
+
+def _describe_error(error: krpc.DhtError) -> str:
+    if error.code == krpc.TOO_OLD:
+        return "the node has a more recent packet"
+    return f"{error.code} {error.text}"

@@ -4,8 +4,8 @@ Packets are cached for their TTL, and negative results for a short time. Concurr
 share one lookup. A popular key therefore costs a single lookup, and a flood of random keys causes at most
 `DHT_LOOKUPS` concurrent lookups.
 
-A client may start a lookup only while it occupies fewer slots than are free. No client can thus take more
-than half of the slots.
+Each running lookup occupies one of these `DHT_LOOKUPS` slots. A client may start a lookup only while it
+occupies fewer slots than are free, so no client can take more than half of them.
 
 See `dht_publisher.py` and `dht_republish.py` for publishing to the DHT.
 """
@@ -56,13 +56,16 @@ class DhtNetwork:
         self._now = now_ms
         self._store = store
         self._cache: dict[bytes, _CacheEntry] = {}
-        self._lookups: dict[bytes, asyncio.Task[DhtItem]] = {}
-        self._clients: dict[bytes, str | None] = {}
+        self._running_lookups: dict[bytes, asyncio.Task[DhtItem]] = {}
+        self._client_by_key: dict[bytes, str | None] = {}
         """Maps the key of each running lookup to the client that started it."""
         self._unreachable_until_ms = -1
+        """After a lookup without any response, new lookups fail immediately until this time."""
         self._tasks = Tasks()
         self.lookups = 0
+        """The number of lookups that have been started."""
         self.found = 0
+        """The number of lookups that found a packet."""
 
     async def close(self) -> None:
         await self._tasks.stop()
@@ -73,32 +76,33 @@ class DhtNetwork:
         return (entry is not None, entry.answers if entry is not None else None)
 
     async def resolve(self, public_key: bytes, client: str | None = None, *, anew: bool = False) -> DhtItem:
-        """Return the newest item for a key. With `anew`, bypass the cache and start a new lookup.
+        """Return the newest item for a key. With `anew`, always start a new lookup.
 
         Raises `NetworkError` if the DHT is unreachable or too many lookups are running.
         """
         if anew:
-            if (task := self._lookups.get(public_key)) is not None:
+            if (task := self._running_lookups.get(public_key)) is not None:
                 await asyncio.wait({task})  # That lookup may have started before the latest publication.
         elif (entry := self._get_cached(public_key)) is not None:
             return entry.item
-        if (task := self._lookups.get(public_key)) is None:
+        if (task := self._running_lookups.get(public_key)) is None:
             if self._now() < self._unreachable_until_ms:
                 raise NetworkError("network_unreachable", "no DHT node is responding")
-            client_lookups = list(self._clients.values()).count(client)
-            running = len(self._lookups)
-            if client_lookups >= limits.DHT_LOOKUPS - running:
+            client_lookups = list(self._client_by_key.values()).count(client)
+            running = len(self._running_lookups)
+            free_slots = limits.DHT_LOOKUPS - running
+            if client_lookups >= free_slots:
                 reason = (
                     f"too many DHT lookups: {running} are running, {client_lookups} of them for this client"
                 )
                 raise NetworkError("network_busy", reason)
             task = self._start_lookup(public_key)
-            self._clients[public_key] = client
+            self._client_by_key[public_key] = client
         return await asyncio.shield(task)  # Other requests may be waiting for the same lookup.
 
     def refresh(self, public_key: bytes) -> None:
         """Refresh a key in the background, unless the DHT is unreachable or half of the slots are in use."""
-        if len(self._lookups) < limits.DHT_LOOKUPS // 2 and self._now() >= self._unreachable_until_ms:
+        if len(self._running_lookups) < limits.DHT_LOOKUPS // 2 and self._now() >= self._unreachable_until_ms:
             self._start_lookup(public_key)
 
     async def look_up(self, public_key: bytes, client: str) -> None:
@@ -113,19 +117,19 @@ class DhtNetwork:
         return entry if entry is not None and self._now() < entry.expires_ms else None
 
     def _start_lookup(self, public_key: bytes) -> asyncio.Task[DhtItem]:
-        if (task := self._lookups.get(public_key)) is None:
-            task = self._tasks.start(self._lookup(public_key))
-            self._lookups[public_key] = task
+        if (task := self._running_lookups.get(public_key)) is None:
+            task = self._tasks.start(self._run_lookup(public_key))
+            self._running_lookups[public_key] = task
             task.add_done_callback(lambda done: self._on_lookup_done(public_key, done))
         return task
 
     def _on_lookup_done(self, public_key: bytes, task: asyncio.Task[DhtItem]) -> None:
-        self._lookups.pop(public_key, None)
-        self._clients.pop(public_key, None)
+        self._running_lookups.pop(public_key, None)
+        self._client_by_key.pop(public_key, None)
         if not task.cancelled():
             task.exception()  # Mark the exception as retrieved, in case all waiters have left.
 
-    async def _lookup(self, public_key: bytes) -> DhtItem:
+    async def _run_lookup(self, public_key: bytes) -> DhtItem:
         self.lookups += 1
         lookup = await self._dht.get(public_key)
         if not lookup.nodes_answered:

@@ -1,15 +1,17 @@
 """The queue of packets that a node publishes to the DHT (BEP 44; "PUT" in pkarr's relay specification).
 
-Every accepted PUT queues its packet, even if it was published before, because the DHT may have dropped it.
-Publications start at a fixed rate, no matter how many packets arrive. Each start is called a *slot*. Many
-publications run concurrently, because each spends most of its time waiting for unreachable nodes.
+Every accepted PUT queues its packet, even if it was published before, because the DHT may have dropped it. In
+addition, the leader republishes all stored packets in hourly *rounds* (see `dht_republish.py`).
+
+Publications start at a fixed rate, no matter how many packets arrive. Each start time is called a *slot*.
+Many publications run concurrently, because each spends most of its time waiting for unreachable nodes.
 
 The queue holds only the newest packet of each key. It has four priority *lanes*, which are served in the
 order in which `Lane` lists them. A key may wait in several lanes, and leaves all of them when its publication
 starts. Two rules modify this order:
 
-- Every other slot is offered to the leader's republishing round first. Otherwise, a busy pkarr relay would
-  let the packets of offline owners expire from the DHT.
+- In every second slot, the `ROUND` lane comes first. Otherwise, a busy pkarr relay would let the packets of
+  offline owners expire from the DHT.
 - The `AWAITED` lane is last-in, first-out, and may borrow slots from the next second. Under overload, some
   clients then get their result in time, instead of all clients getting it too late.
 
@@ -37,7 +39,7 @@ from aspen.pkarr.dht import DhtClient, DhtPut, DhtPutResult
 
 log = structlog.get_logger("aspen.pkarr.network")
 
-_NOT_STORED: Final = DhtPutResult(0, None, ())
+_NOT_STORED: Final = DhtPutResult(nodes=0, newer=None, refusals=())
 
 
 class Lane(Enum):
@@ -89,13 +91,13 @@ class DhtPublisher:
         """
         self._client = client
         self.per_s = per_s
-        self._adopt = adopt
+        self._on_newer_packet = adopt
         self._queued: dict[bytes, Publication] = {}
         self._lanes: dict[Lane, OrderedDict[bytes, None]] = {lane: OrderedDict() for lane in Lane}
-        self._started: OrderedDict[bytes, Publication] = OrderedDict()
+        self._last_started: OrderedDict[bytes, Publication] = OrderedDict()
         """The last publication that was started for each of the most recent keys."""
-        repeats = Rate(1_000 / limits.DHT_REPEAT_MS, limits.DHT_REPEAT_BURST)
-        self._repeats = RateLimiter(repeats, limits.DHT_PUBLISH_LANE_SIZE)
+        repeat_rate = Rate(1_000 / limits.DHT_REPEAT_MS, limits.DHT_REPEAT_BURST)
+        self._repeat_limiter = RateLimiter(repeat_rate, limits.DHT_PUBLISH_LANE_SIZE)
         self._in_progress = 0
         self._is_republish_slot = False
         self._has_work = asyncio.Event()
@@ -117,27 +119,29 @@ class DhtPublisher:
         return len(self._queued)
 
     @property
-    def waiting_in_round(self) -> int:
+    def round_lane_size(self) -> int:
         return len(self._lanes[Lane.ROUND])
 
     def publish(self, packet: SignedPacket, *, is_renewal: bool) -> None:
         """Queue the packet of an accepted PUT. If its lane is full, leave it to the leader's next round."""
         key = packet.public_key
-        last = self._started.get(key)
+        last = self._last_started.get(key)
         is_repeat = last is not None and last.packet == packet and key not in self._queued
-        if is_repeat and self._repeats.take(key, time.monotonic()) > 0:
-            return
+        if is_repeat:
+            retry_after_s = self._repeat_limiter.take(key, time.monotonic())
+            if retry_after_s > 0:
+                return  # The rate limit for repeats is exceeded.
         lane = Lane.RENEWED if is_renewal else Lane.CHANGED
         if key in self._queued or self._has_room(lane):
             self._enqueue(packet, lane)
         else:
             self.dropped += 1
             # Keep `report` from mistaking the previous publication's result for the result of this PUT.
-            self._started.pop(key, None)
+            self._last_started.pop(key, None)
 
     def republish(self, packet: SignedPacket) -> Publication:
         """Queue a packet for the leader's round. The caller is responsible for limiting that lane's size."""
-        last = self._started.get(packet.public_key)
+        last = self._last_started.get(packet.public_key)
         if last is not None and last.packet == packet:
             is_recent = time.monotonic() - last.started_s < limits.DHT_REPUBLISH_SKIP_MS / 1_000
             if not last.ended.is_set() or (is_recent and last.stored.nodes):
@@ -150,18 +154,21 @@ class DhtPublisher:
         If the publication takes longer than `wait_s`, return the partial result.
         """
         key = packet.public_key
-        publication = self._started.get(key)
+        publication = self._last_started.get(key)
+        # Unless this packet's publication has already started, move it to the lane with the highest priority.
         if key in self._queued or publication is None or packet.more_recent_than(publication.packet):
             if not self._has_room(Lane.AWAITED):
                 return _NOT_STORED
             publication = self._enqueue(packet, Lane.AWAITED)
         if publication.packet != packet:
-            return DhtPutResult(0, publication.packet, (), is_outdated=True)  # Another PUT has superseded it.
+            # Another PUT has superseded this packet.
+            return DhtPutResult(nodes=0, newer=publication.packet, refusals=(), is_outdated=True)
+        # Shortly before the deadline, store the packet on the nodes that the lookup has found so far.
         store_s = min(limits.DHT_REPORT_STORE_MS / 1_000, wait_s / 2)
-        await _wait(publication.ended, wait_s - store_s)
+        await _wait_for_event(publication.ended, wait_s - store_s)
         if publication.put is not None:
             publication.put.store_at_closest()
-        await _wait(publication.ended, store_s)
+        await _wait_for_event(publication.ended, store_s)
         if self._queued.get(key) is publication:
             self._demote(key)
         return publication.stored
@@ -186,13 +193,15 @@ class DhtPublisher:
         """Remove a key from the `AWAITED` lane once its client has stopped waiting."""
         self._lanes[Lane.AWAITED].pop(key, None)
         if not any(key in keys for keys in self._lanes.values()):
-            self._queued.pop(key).end()  # `publish` has already counted the packet as dropped.
+            # The key is in no other lane because `publish` found that lane full, and counted it as dropped.
+            self._queued.pop(key).end()
 
     def _dequeue(self) -> Publication:
         self._is_republish_slot = not self._is_republish_slot
         order = (Lane.ROUND, *Lane) if self._is_republish_slot else tuple(Lane)
         lane = next(candidate for candidate in order if self._lanes[candidate])
-        key, _ = self._lanes[lane].popitem(last=lane is Lane.AWAITED)
+        is_last_in_first_out = lane is Lane.AWAITED
+        key, _ = self._lanes[lane].popitem(last=is_last_in_first_out)
         for keys in self._lanes.values():
             keys.pop(key, None)
         return self._queued.pop(key)
@@ -221,24 +230,27 @@ class DhtPublisher:
         self._in_progress += 1
         publication.put = DhtPut(self._client, publication.packet)
         publication.started_s = time.monotonic()
-        keep_latest(self._started, publication.packet.public_key, publication, limits.DHT_PUBLISH_LANE_SIZE)
+        keep_latest(
+            self._last_started, publication.packet.public_key, publication, limits.DHT_PUBLISH_LANE_SIZE
+        )
         self._tasks.start(self._run(publication, publication.put))
 
     async def _run(self, publication: Publication, put: DhtPut) -> None:
         key = publication.packet.z32
         try:
-            stored = await put.run()
-            if stored.is_outdated:
+            result = await put.run()
+            if result.is_outdated:
                 self.conflicts += 1
-                log.info("dht_publish_superseded", key=key, is_packet=stored.newer is not None)
-                if stored.newer is not None:
-                    await self._adopt(stored.newer)
-            elif stored.nodes:
+                # The newer item is either a packet, or some other signed value that we can't use.
+                log.info("dht_publish_superseded", key=key, is_packet=result.newer is not None)
+                if result.newer is not None:
+                    await self._on_newer_packet(result.newer)
+            elif result.nodes:
                 self.published += 1
             else:
                 self.failures += 1
                 if put.reached_dht:  # Don't log every packet during an outage.
-                    log.info("dht_publish_rejected", key=key, errors=stored.refusals[:3])
+                    log.info("dht_publish_rejected", key=key, errors=result.refusals[:3])
         except Exception:
             log.exception("dht_publish_crashed", key=key)
         finally:
@@ -246,7 +258,7 @@ class DhtPublisher:
             publication.end()
 
 
-async def _wait(event: asyncio.Event, timeout_s: float) -> None:
+async def _wait_for_event(event: asyncio.Event, timeout_s: float) -> None:
     with suppress(TimeoutError):
         async with asyncio.timeout(timeout_s):
             await event.wait()

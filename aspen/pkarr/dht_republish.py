@@ -32,8 +32,9 @@ from aspen.state.settings import LmdbSettings, SettingPut
 log = structlog.get_logger("aspen.pkarr.republish")
 
 _SETTING: Final = "dht/republish"
+_BEFORE_FIRST_KEY: Final = b""
 _QUEUED_RUNS: Final = 2
-"""Packets are queued for this many runs of the task, so that a late run doesn't leave the publisher idle."""
+"""Queue packets for this many runs of the task, so that a late run doesn't leave the publisher idle."""
 
 
 class Round(msgspec.Struct, frozen=True):
@@ -62,10 +63,10 @@ class DhtRepublish:
         self._led_for_ms = 0
         self._round: Round | None = None
         self._saved_at_ms = 0
-        """The value of `led_for_ms` when the position was last saved."""
+        """How long this node had been the leader when it last saved the position."""
         self._pending: deque[Publication] = deque()
         """The publications beyond the round's position, in key order."""
-        self._next_after: bytes | None = None
+        self._last_read_key: bytes | None = None
         """The last key that was read from the store, or None if there are no more keys."""
         self._is_probing = False
         """True while the DHT seems to be unreachable. Only one packet at a time is tried then."""
@@ -78,35 +79,38 @@ class DhtRepublish:
         """
         count = self._packets.count()
         durations_ms = [limits.DHT_REPUBLISH_MS, 1_000 * count // self._publisher.per_s]
-        if count and (saved := self._load()) is not None:
+        if count and (saved := self._load_round()) is not None:
             durations_ms += [saved.last_took_ms, now_ms - saved.began_ms]
         return max(durations_ms) / 1_000
 
     async def run(self, now_ms: int, led_for_ms: int) -> bool:
+        """Advance the round. `led_for_ms` is the time since this node became the leader."""
         current = self._round
         if current is None or led_for_ms <= self._led_for_ms:
             # This is a new term, so another leader may have advanced the position.
             self._round = None
             await self._proposer.barrier(Consistency.CONSISTENT)
-            current = self._load() or Round(now_ms, b"")
+            current = self._load_round() or Round(began_ms=now_ms, after=_BEFORE_FIRST_KEY)
             self._rewind(current)
             self._saved_at_ms = led_for_ms
         self._led_for_ms = led_for_ms
-        if current.after is None and abs(now_ms - current.began_ms) >= limits.DHT_REPUBLISH_MS:
-            current = Round(now_ms, b"", current.last_took_ms)
+        is_complete = current.after is None
+        if is_complete and abs(now_ms - current.began_ms) >= limits.DHT_REPUBLISH_MS:
+            current = Round(began_ms=now_ms, after=_BEFORE_FIRST_KEY, last_took_ms=current.last_took_ms)
             self._rewind(current)
         if current.after is not None:
             current = self._advance(current)
             await self._queue_more()
-            if not self._pending and self._next_after is None:
+            if not self._pending and self._last_read_key is None:
                 current = _complete_round(current, now_ms)
         self._round = current
-        await self._save(current, led_for_ms)
+        await self._save_round(current, led_for_ms)
         return False
 
     def _rewind(self, current: Round) -> None:
+        """Forget the pending publications, and continue reading keys from the round's position."""
         self._pending.clear()
-        self._next_after = current.after
+        self._last_read_key = current.after
 
     def _advance(self, current: Round) -> Round:
         """Advance the position past the publications that have finished."""
@@ -123,13 +127,13 @@ class DhtRepublish:
         per_s = self._publisher.per_s
         queue_target = max(1, _QUEUED_RUNS * per_s * self.interval_ms // 1_000)
         max_pending = 1 if self._is_probing else per_s * limits.DHT_REPUBLISH_PENDING_S
-        count = min(queue_target - self._publisher.waiting_in_round, max_pending - len(self._pending))
-        if self._next_after is None or count <= 0:
+        count = min(queue_target - self._publisher.round_lane_size, max_pending - len(self._pending))
+        if self._last_read_key is None or count <= 0:
             return
-        page = self._packets.payloads(self._next_after, count)
-        self._next_after = None
+        page = self._packets.payloads(self._last_read_key, count)
+        self._last_read_key = None
         if len(page) == count:
-            self._next_after, _ = page[-1]
+            self._last_read_key, _ = page[-1]
         pace = Pace()
         for public_key, payload in page:
             with pace:
@@ -144,17 +148,17 @@ class DhtRepublish:
         else:
             self._pending.append(self._publisher.republish(packet))
 
-    def _load(self) -> Round | None:
+    def _load_round(self) -> Round | None:
         value = self._settings.get(_SETTING)
         return None if value is None else msgspec.json.decode(value, type=Round)
 
-    async def _save(self, current: Round, led_for_ms: int) -> None:
+    async def _save_round(self, current: Round, led_for_ms: int) -> None:
         """Save the position if it is time to do so.
 
         Every change of a setting flushes the DNS caches, so the position is saved infrequently. A new leader
         saves it more often, so that the round makes progress even if leadership changes all the time.
         """
-        saved = self._load()
+        saved = self._load_round()
         if current == saved or (saved is None and not self._packets.count()):
             return
         interval_ms = min(limits.DHT_REPUBLISH_SAVE_MS, led_for_ms // limits.DHT_REPUBLISH_SAVE_DIVISOR)
@@ -171,4 +175,4 @@ def _complete_round(current: Round, now_ms: int) -> Round:
             took_s=took_ms // 1_000,
             hint="the round took over an hour; check that the DHT is reachable, or raise dht_publish_per_sec",
         )
-    return Round(current.began_ms, None, took_ms)
+    return Round(current.began_ms, after=None, last_took_ms=took_ms)

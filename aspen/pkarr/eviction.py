@@ -19,12 +19,13 @@ the first key of its network.
 Renewals don't affect the score, because an attacker can renew keys, while an honest user may publish rarely.
 All inputs are replicated, so a new leader makes the same choices.
 
-`max_bytes` limits the table's LMDB pages, which include *gaps*. A large packet splits a page, and LMDB merges
-pages only when they are less than a quarter full. A flood of large packets can therefore more than double the
-size of the table, even if all of its keys are evicted. Other users must not lose their packets because of
-that. So in an oversized table, eviction is driven by the *live bytes*: the size of the packets themselves,
-estimated from a sample. The size of the pages matters again only near the end of the headroom, which gaps
-alone can't reach.
+The `max_bytes` limit applies to the packet table's LMDB pages, which include unused space, or *gaps*. A large
+packet splits a page, and LMDB merges pages only when they are less than a quarter full. A flood of large
+packets can therefore more than double the size of the table, even if all of its keys are evicted.
+
+Other users must not lose their packets because of gaps. If the table is *oversized* (far above `max_bytes`),
+eviction is therefore driven by the *live bytes*: the size of the packets themselves, estimated from a sample.
+The size of the pages matters again only above `Capacity.ceiling_bytes`, which gaps alone can't reach.
 """
 
 from __future__ import annotations
@@ -51,14 +52,18 @@ from aspen.state.ports import Proposer
 log = structlog.get_logger("aspen.services.eviction")
 
 _FLOAT_BYTES: Final = 4
-_TAGS: Final[int] = 256**TAG_BYTES
+_TAG_COUNT: Final[int] = 256**TAG_BYTES
+"""The number of possible tags. A tag is a short hash of a network or an address (see `relay/capacity.py`)."""
 
 
 class Ranking:
     """Scores the rows of the admission list in order, and keeps the highest-scoring keys."""
 
     def __init__(self, rows: int, newcomers: int, max_victims: int, exempt: frozenset[bytes]) -> None:
-        """Select up to `max_victims` keys from `rows` rows. The last `newcomers` rows may be spared."""
+        """Select up to `max_victims` keys from a list of `rows` rows. Keys in `exempt` are never selected.
+
+        Among the last `newcomers` rows, the first key of each network is spared too.
+        """
         self._max_victims = max_victims
         self._exempt = exempt
         self._rows_left = rows
@@ -68,7 +73,7 @@ class Ranking:
         self._networks = _totals_by_tag()
         self._addresses = _totals_by_tag()
         self._threshold = 0.0
-        self._highest: list[tuple[float, bytes]] = []
+        self._candidates: list[tuple[float, bytes]] = []
         """A min-heap of scores and public keys."""
 
     def add(self, page: list[bytes]) -> None:
@@ -84,13 +89,15 @@ class Ranking:
         for row in page[:rows_left]:
             rows_left -= 1
             weight *= growth
-            network, address = divmod(int.from_bytes(row[:PKARR_SOURCE_BYTES], "big"), _TAGS)
+            # A row consists of the network's tag, the address's tag and the public key.
+            network, address = divmod(int.from_bytes(row[:PKARR_SOURCE_BYTES], "big"), _TAG_COUNT)
             network_before = networks[network]
             network_total = network_before + weight
             address_total = addresses[address] + weight
             networks[network] = network_total
             addresses[address] = address_total
             score = network_total + address_total
+            # A newcomer is spared if its network has no earlier keys, that is, if `network_before` is 0.
             if score > threshold and (network_before or rows_left >= newcomers):
                 threshold = self._add_candidate(score, row[PKARR_SOURCE_BYTES:])
         self._weight = weight
@@ -98,17 +105,17 @@ class Ranking:
 
     def _add_candidate(self, score: float, public_key: bytes) -> float:
         """Add a candidate unless it is exempt, and return the score that further candidates must exceed."""
-        highest = self._highest
+        candidates = self._candidates
         if public_key not in self._exempt:
-            heapq.heappush(highest, (score, public_key))
-        if len(highest) > self._max_victims:
-            self._threshold = heapq.heappop(highest)[0]
+            heapq.heappush(candidates, (score, public_key))
+        if len(candidates) > self._max_victims:
+            self._threshold = heapq.heappop(candidates)[0]
         return self._threshold
 
     def drain(self) -> Iterator[bytes]:
         """Remove and yield the public keys, lowest score first."""
-        while self._highest:
-            yield heapq.heappop(self._highest)[1]
+        while self._candidates:
+            yield heapq.heappop(self._candidates)[1]
 
 
 def _totals_by_tag() -> memoryview[float]:
@@ -117,7 +124,7 @@ def _totals_by_tag() -> memoryview[float]:
     Unlike a dictionary, the array has a fixed size and never stalls to resize. The kernel allocates its pages
     on first use.
     """
-    return memoryview(mmap.mmap(-1, _FLOAT_BYTES * _TAGS, flags=mmap.MAP_PRIVATE)).cast("f")
+    return memoryview(mmap.mmap(-1, _FLOAT_BYTES * _TAG_COUNT, flags=mmap.MAP_PRIVATE)).cast("f")
 
 
 def _packets_over_limit(packets: int, total_bytes: int, limit_bytes: int) -> int:
@@ -147,7 +154,7 @@ class PacketEviction:
         self._allowed_keys = allowed_keys
         self._steady_count: int | None = None
         """The packet count to maintain while the table is above `max_bytes`, but not yet oversized."""
-        self._sampled_at = PacketUsage(0, 0)
+        self._usage_at_last_sample = PacketUsage(packets=0, disk_bytes=0)
         """The usage when the live bytes were last estimated."""
         self._led_for_ms = 0
         self._next_scan_s = 0.0
@@ -157,27 +164,32 @@ class PacketEviction:
         """The number of packets and tombstones that this node has evicted as the leader."""
 
     async def run(self, now_ms: int, led_for_ms: int) -> bool:
+        """Evict packets if necessary. `led_for_ms` is the time since this node became the leader."""
         if led_for_ms < self._led_for_ms:  # This is a new term.
             self._steady_count = None
         self._led_for_ms = led_for_ms
         usage = self._packets.usage()
-        is_far = self._capacity.is_far(usage)
-        self.interval_ms = limits.PKARR_CAPACITY_FAR_MS if is_far else limits.PKARR_CAPACITY_NEAR_MS
+        is_far_from_limits = self._capacity.is_far(usage)
+        self.interval_ms = (
+            limits.PKARR_CAPACITY_FAR_MS if is_far_from_limits else limits.PKARR_CAPACITY_NEAR_MS
+        )
         fits = usage.disk_bytes <= self._capacity.max_bytes
         if self._steady_count is None or fits or self._capacity.is_oversized(usage):
             self._steady_count = usage.packets
         started_s = time.monotonic()
-        if started_s < self._next_scan_s or not (self._excess(usage, 0) or self._needs_sample(usage)):
+        if started_s < self._next_scan_s:
             return False
-        self._sampled_at = usage
+        if self._excess(usage, live_bytes=0) == 0 and not self._needs_sample(usage):
+            return False
+        self._usage_at_last_sample = usage
         rows, sample = await self._count_and_sample(usage)
         live_bytes = usage.packets * sum(sample) // max(len(sample), 1)
         excess = self._excess(usage, live_bytes)
         victims: list[bytes] = []
         if excess:
-            victims = await self._choose_victims(
-                rows, min(excess, limits.PKARR_EVICTED_PER_SCAN), usage.packets - excess
-            )
+            max_victims = min(excess, limits.PKARR_EVICTED_PER_SCAN)
+            victims = await self._choose_victims(rows, max_victims, survivors=usage.packets - excess)
+        # Pause in proportion to the duration of this scan, unless more packets must be evicted right away.
         if excess <= limits.PKARR_EVICTED_PER_SCAN or not victims:
             now_s = time.monotonic()
             self._next_scan_s = now_s + (now_s - started_s) * limits.PKARR_EVICTION_IDLE_FACTOR
@@ -188,7 +200,7 @@ class PacketEviction:
         """Return True if the table is oversized and has changed enough to need a new sample."""
         if not self._capacity.is_oversized(usage):
             return False
-        pairs = zip(usage, self._sampled_at, strict=True)
+        pairs = zip(usage, self._usage_at_last_sample, strict=True)
         return any(
             abs(current - sampled) > current // limits.PKARR_RESAMPLE_DIVISOR for current, sampled in pairs
         )
@@ -222,14 +234,17 @@ class PacketEviction:
         stride = max(usage.packets // limits.PKARR_SAMPLED_PACKETS, 1)
         # Pick a random row from each stride, so that an attacker can't predict which keys will be measured.
         next_sampled_row = secrets.randbelow(stride)
+        # Batches of one page let the event loop run after each page.
         async for (page,) in Pace().batches(self._admissions.pages(limits.PKARR_EVICTION_PAGE), 1):
             while is_sampling and next_sampled_row < rows + len(page):
-                sample.append(self._size(page[next_sampled_row - rows][PKARR_SOURCE_BYTES:]))
+                row = page[next_sampled_row - rows]
+                public_key = row[PKARR_SOURCE_BYTES:]
+                sample.append(self._live_bytes_of_key(public_key))
                 next_sampled_row = len(sample) * stride + secrets.randbelow(stride)
             rows += len(page)
         return rows, sample
 
-    def _size(self, public_key: bytes) -> int:
+    def _live_bytes_of_key(self, public_key: bytes) -> int:
         """Return the live bytes of one key."""
         record = self._packets.get(public_key)
         return 0 if record is None else len(record.payload) + len(record.answers)
@@ -266,7 +281,7 @@ class PacketEviction:
             position += count
             if keys:
                 if live_bytes > 0:
-                    live_bytes -= sum(map(self._size, keys))
+                    live_bytes -= sum(map(self._live_bytes_of_key, keys))
                 result = await self._proposer.propose(PacketsEvict(keys))
                 if not isinstance(result, EvictResult):
                     raise InvariantViolation("unexpected result type for this command")

@@ -24,7 +24,7 @@ from aspen.http.server.routing import Call, Router
 from aspen.http.server.service import StreamSignal
 from aspen.identity import Address, parse_endpoint_id
 from aspen.operations import OCTETS
-from aspen.operations import admin as declared
+from aspen.operations import admin as operations
 from aspen.operations.registry import TargetGroup
 from aspen.telemetry.profiler import Profile
 
@@ -76,11 +76,12 @@ class Replacement(msgspec.Struct, frozen=True):
 
     node_id: int
     by: int
-    """The ID of the learner that will replace it, or 0 if no spare is available."""
+    """The ID of the learner that will replace the voter, or 0 if no spare is available."""
     at_s: int
     """The Unix time at which the replacement is due."""
     says: Annotated[str, DEPRECATED] = ""
-    # This struct is also stored in a setting, whose format has no `message`. UNSET is not encoded.
+    # This struct is also stored in a replicated setting. The stored format has no `message` field, so it is
+    # left UNSET there, which msgspec omits.
     message: str | msgspec.UnsetType = msgspec.UNSET
     """The plan as a sentence."""
 
@@ -146,10 +147,11 @@ def add_status(router: Router, status: Callable[[], ClusterStatus]) -> None:
                 target = request_host(call.request)
             if target:
                 labels = {"node_id": str(member.node_id), "name": member.name, "role": member.role}
-                groups.append(TargetGroup((target,), {f"__meta_aspen_{key}": labels[key] for key in labels}))
+                meta_labels = {f"__meta_aspen_{name}": value for name, value in labels.items()}
+                groups.append(TargetGroup((target,), meta_labels))
         return groups
 
-    router.add({declared.STATUS: get, declared.TARGETS: targets})
+    router.add({operations.STATUS: get, operations.TARGETS: targets})
 
 
 # --- changes --------------------------------------------------------------------------------
@@ -199,7 +201,9 @@ class ClusterControl(Protocol):
 class LocalNode(Protocol):
     """Operations on the node that received the request."""
 
-    def founder(self) -> InitialMember: ...
+    def founder(self) -> InitialMember:
+        """Describe this node as an initial member of a new cluster."""
+        ...
 
     async def compact(self) -> int:
         """Compact the log now, and return its first index."""
@@ -210,14 +214,14 @@ class LocalNode(Protocol):
         ...
 
 
-class _Member(msgspec.Struct, forbid_unknown_fields=True):
+class _MemberSpec(msgspec.Struct, forbid_unknown_fields=True):
     node_id: NodeId
     endpoint_id: str
     """The member's public key, in z-base-32 or hexadecimal."""
     addresses: list[str] = []
     """The `host:port` addresses of the member's QUIC endpoint."""
 
-    def read(self) -> InitialMember:
+    def parse(self) -> InitialMember:
         try:
             endpoint_id = parse_endpoint_id(self.endpoint_id)
         except errors.IdentityError as error:
@@ -225,35 +229,35 @@ class _Member(msgspec.Struct, forbid_unknown_fields=True):
         return self.node_id, endpoint_id, tuple(map(_parse_address, self.addresses))
 
 
-class _Init(msgspec.Struct, forbid_unknown_fields=True):
-    members: list[_Member] = []
+class _InitRequest(msgspec.Struct, forbid_unknown_fields=True):
+    members: list[_MemberSpec] = []
     """The other initial members."""
 
 
-class _AddLearner(_Member, forbid_unknown_fields=True):
+class _AddLearnerRequest(_MemberSpec, forbid_unknown_fields=True):
     timeout_ms: TimeoutMs = limits.CONTROL_MS
 
 
-class _OneNode(msgspec.Struct, forbid_unknown_fields=True):
+class _NodeRequest(msgspec.Struct, forbid_unknown_fields=True):
     node_id: NodeId
     timeout_ms: TimeoutMs = limits.CONTROL_MS
 
 
-class _Voters(msgspec.Struct, forbid_unknown_fields=True):
+class _MembershipRequest(msgspec.Struct, forbid_unknown_fields=True):
     members: list[NodeId]
     timeout_ms: TimeoutMs = limits.CONTROL_MS
 
 
-class _Nothing(msgspec.Struct, forbid_unknown_fields=True):
+class _TimeoutRequest(msgspec.Struct, forbid_unknown_fields=True):
     timeout_ms: TimeoutMs = limits.HASH_CHECK_TIMEOUT_MS
 
 
-class _Check(_Nothing, forbid_unknown_fields=True):
+class _CheckRequest(_TimeoutRequest, forbid_unknown_fields=True):
     index: Annotated[int, msgspec.Meta(ge=0, le=2**63 - 1)] = 0
     """The index from an earlier response, to keep waiting for members that had not reported."""
 
 
-class _Cut(msgspec.Struct):
+class _SnapshotResponse(msgspec.Struct):
     node_id: int
     applied_index: int
     first_index: int
@@ -263,56 +267,64 @@ class _Cut(msgspec.Struct):
 def add_control(
     router: Router, control: ClusterControl, node: LocalNode, status: Callable[[], ClusterStatus]
 ) -> None:
-    async def init(call: Call, body: _Init) -> ClusterStatus:
+    async def init(call: Call, body: _InitRequest) -> ClusterStatus:
         """Bootstrap a cluster that consists of this node and the listed `members`."""
-        others = [member.read() for member in body.members]
+        listed = [member.parse() for member in body.members]
         this_node = node.founder()
+        # The request may list this node too. It is recognized by its node ID and endpoint ID.
+        other_members = [member for member in listed if member[:2] != this_node[:2]]
         try:
-            await control.bootstrap(
-                [this_node, *(member for member in others if member[:2] != this_node[:2])]
-            )
+            await control.bootstrap([this_node, *other_members])
         except errors.ControlPlaneError.Timeout as error:
             raise errors.ControlPlaneError.OutcomeUnknown(str(error)) from None  # The bootstrap continues.
         return status()
 
-    async def add_learner(call: Call, body: _AddLearner) -> ClusterStatus:
-        await control.add_learner(*body.read(), body.timeout_ms)
+    async def add_learner(call: Call, body: _AddLearnerRequest) -> ClusterStatus:
+        await control.add_learner(*body.parse(), body.timeout_ms)
         return status()
 
-    async def promote(call: Call, body: _OneNode) -> ClusterStatus:
+    async def promote(call: Call, body: _NodeRequest) -> ClusterStatus:
         await control.promote(body.node_id, body.timeout_ms)
         return status()
 
-    async def remove(call: Call, body: _OneNode) -> ClusterStatus:
+    async def remove(call: Call, body: _NodeRequest) -> ClusterStatus:
         await control.remove(body.node_id, body.timeout_ms)
         return status()
 
-    async def transfer_leader(call: Call, body: _OneNode) -> ClusterStatus:
+    async def transfer_leader(call: Call, body: _NodeRequest) -> ClusterStatus:
         await control.transfer_leader(body.node_id, body.timeout_ms)
         return status()
 
-    async def change_membership(call: Call, body: _Voters) -> ClusterStatus:
+    async def change_membership(call: Call, body: _MembershipRequest) -> ClusterStatus:
         await control.change_membership(frozenset(body.members), body.timeout_ms)
         return status()
 
-    async def snapshot(call: Call, _body: _Nothing) -> _Cut:
+    async def snapshot(call: Call, _body: _TimeoutRequest) -> _SnapshotResponse:
         first_index = await node.compact()
         current = status()
-        return _Cut(current.node_id, current.applied_index, first_index)
+        return _SnapshotResponse(current.node_id, current.applied_index, first_index)
 
-    async def check(call: Call, body: _Check) -> CheckReport:
+    async def check(call: Call, body: _CheckRequest) -> CheckReport:
         return await node.check(body.timeout_ms, body.index)
 
-    router.add({declared.INIT: init, declared.ADD_LEARNER: add_learner, declared.PROMOTE: promote})
-    router.add({declared.REMOVE: remove, declared.CHANGE_MEMBERSHIP: change_membership})
     router.add(
-        {declared.TRANSFER_LEADER: transfer_leader, declared.SNAPSHOT: snapshot, declared.CHECK: check}
+        {
+            operations.INIT: init,
+            operations.ADD_LEARNER: add_learner,
+            operations.PROMOTE: promote,
+            operations.REMOVE: remove,
+            operations.CHANGE_MEMBERSHIP: change_membership,
+            operations.TRANSFER_LEADER: transfer_leader,
+            operations.SNAPSHOT: snapshot,
+            operations.CHECK: check,
+        }
     )
 
 
 def _parse_address(text_untrusted: str) -> Address:
     host, _, port = text_untrusted.rpartition(":")
-    if not host or not (port.isascii() and port.isdigit()) or not 0 < int(port) < 65_536:
+    is_valid_port = port.isascii() and port.isdigit() and 0 < int(port) < 65_536
+    if not host or not is_valid_port:
         raise errors.HttpError(400, "invalid_request", f"not a host:port address: {text_untrusted[:80]!r}")
     return host.strip("[]"), int(port)
 
@@ -331,17 +343,17 @@ class Rotated(msgspec.Struct, frozen=True):
         fill_old_fields(self, was="old_endpoint_id", becomes="new_endpoint_id")
 
 
-class _Rotate(msgspec.Struct, forbid_unknown_fields=True):
+class _RotateRequest(msgspec.Struct, forbid_unknown_fields=True):
     timeout_ms: TimeoutMs = limits.CONTROL_MS
 
 
 def add_rotation(router: Router, rotate: Callable[[int], Awaitable[Rotated]]) -> None:
     """Add the key rotation route. `rotate` takes a timeout in milliseconds and raises `ControlPlaneError`."""
 
-    async def post(call: Call, body: _Rotate) -> Rotated:
+    async def post(call: Call, body: _RotateRequest) -> Rotated:
         return await rotate(body.timeout_ms)
 
-    router.add({declared.ROTATE: post})
+    router.add({operations.ROTATE: post})
 
 
 class PeerAddress(msgspec.Struct, frozen=True):
@@ -393,7 +405,7 @@ class PeersStatus(msgspec.Struct, frozen=True):
     peers: tuple[PeerStatus, ...]
 
 
-class TicketAnswer(msgspec.Struct, frozen=True):
+class TicketResponse(msgspec.Struct, frozen=True):
     ticket: str
     """Identifies the cluster and some of its nodes. Only a signed ticket must be kept secret."""
     expires_at_s: int | None = None
@@ -413,25 +425,25 @@ class PeersView(Protocol):
 
 
 def add_peers(router: Router, view: PeersView) -> None:
-    async def ticket(call: Call) -> TicketAnswer:
-        life_s = call.query.get("ttl")
+    async def ticket(call: Call) -> TicketResponse:
+        lifetime_s = call.query.get("ttl")
         signed = call.query.get("signed")
-        if life_s is not None and not signed:
+        if lifetime_s is not None and not signed:
             raise bad_query("ttl applies only to signed tickets; a plain ticket doesn't expire")
         try:
             if signed:
-                return TicketAnswer(*view.signed_ticket(life_s or limits.TICKET_LIFETIME_S))
-            return TicketAnswer(view.ticket())
+                return TicketResponse(*view.signed_ticket(lifetime_s or limits.TICKET_LIFETIME_S))
+            return TicketResponse(view.ticket())
         except errors.TicketError as error:
             raise errors.HttpError(409, "no_cluster", str(error)) from None
 
     async def peers(call: Call) -> PeersStatus:
         return view.peers()
 
-    router.add({declared.PEERS: peers, declared.TICKET: ticket})
+    router.add({operations.PEERS: peers, operations.TICKET: ticket})
 
 
-class Wanted(msgspec.Struct, forbid_unknown_fields=True):
+class ProfileRequest(msgspec.Struct, forbid_unknown_fields=True):
     seconds: Annotated[float, msgspec.Meta(gt=0, le=limits.PROFILE_MAX_MS / 1000)] = (
         limits.PROFILE_DEFAULT_MS / 1000
     )
@@ -446,31 +458,32 @@ def add_profile(router: Router, profile: Callable[[int | None, float], Awaitable
     `ControlPlaneError`.
     """
 
-    async def post(call: Call, body: Wanted) -> Profile:
+    async def post(call: Call, body: ProfileRequest) -> Profile:
         with streaming(call.request, StreamSignal()):
             result = await profile(body.node_id, body.seconds)
+        # `looks` is the deprecated name of `sampling_rounds`. The response includes both.
         return msgspec.structs.replace(result, sampling_rounds=result.looks)
 
-    router.add({declared.PROFILE: post})
+    router.add({operations.PROFILE: post})
 
 
-def add_backup(router: Router, stream: Callable[[], AsyncGenerator[bytes, None]]) -> None:
-    """Add the backup route. If `stream` fails before yielding any data, the client gets an error response."""
+def add_backup(router: Router, open_stream: Callable[[], AsyncGenerator[bytes, None]]) -> None:
+    """Add the backup route. If the stream fails before its first chunk, the client gets an error response."""
 
     async def get(call: Call) -> web.StreamResponse:
         exchange = get_exchange(call.request)
         headers = {"Content-Type": OCTETS, "Cache-Control": "no-store", **exchange.response_headers}
         if call.request.method == "HEAD":
             return web.Response(headers=headers)
-        chunks = stream()
+        chunks = open_stream()
         signal = StreamSignal()
         try:
-            first = await anext(chunks)
+            first_chunk = await anext(chunks)
             with streaming(call.request, signal):
                 response = web.StreamResponse(headers=headers)
                 try:
                     await response.prepare(call.request)
-                    await response.write(first)
+                    await response.write(first_chunk)
                     async for chunk in chunks:
                         if signal.ended:
                             exchange.abort()
@@ -487,4 +500,4 @@ def add_backup(router: Router, stream: Callable[[], AsyncGenerator[bytes, None]]
         finally:
             await chunks.aclose()
 
-    router.add({declared.BACKUP: get})
+    router.add({operations.BACKUP: get})

@@ -21,7 +21,7 @@ from prometheus_client.exposition import CONTENT_TYPE_PLAIN_0_0_4
 
 from aspen.http.server.errors import json_response
 from aspen.http.server.routing import Call, Router
-from aspen.operations import admin as declared
+from aspen.operations import admin as operations
 
 
 class HealthState(StrEnum):
@@ -65,7 +65,7 @@ class Health(msgspec.Struct, frozen=True):
         return tuple(check.reason for check in self.checks if check.status is not HealthState.HEALTHY)
 
 
-class Well(msgspec.Struct):
+class ProbeResponse(msgspec.Struct):
     """The response of `/healthz` and `/readyz`. A 503 also includes `error` and `reason`."""
 
     status: HealthState
@@ -73,7 +73,7 @@ class Well(msgspec.Struct):
     reasons: tuple[str, ...]
 
 
-class Checked(Well):
+class HealthResponse(ProbeResponse):
     """The response of `/health`. A 503 also includes `error` and `reason`."""
 
     checks: tuple[Check, ...]
@@ -95,16 +95,21 @@ def add_health(router: Router, get_health: Callable[[], Health]) -> None:
         return _health_response(health, is_ok, "unhealthy", checks=health.checks)
 
     # iroh-dns-server serves its health check at this path.
-    healthcheck = msgspec.structs.replace(declared.HEALTHZ, route="GET /healthcheck")
+    healthcheck = msgspec.structs.replace(operations.HEALTHZ, route="GET /healthcheck")
     router.add(
-        {declared.HEALTHZ: healthz, healthcheck: healthz, declared.READYZ: readyz, declared.HEALTH: checks}
+        {
+            operations.HEALTHZ: healthz,
+            healthcheck: healthz,
+            operations.READYZ: readyz,
+            operations.HEALTH: checks,
+        }
     )
 
 
-def _health_response(health: Health, is_ok: bool, code: str, **extra_fields: object) -> web.Response:
+def _health_response(health: Health, is_ok: bool, error_code: str, **extra_fields: object) -> web.Response:
     body = {"status": health.state, "ready": health.ready, "reasons": health.reasons, **extra_fields}
     if not is_ok:
-        body |= {"error": code, "reason": "; ".join(health.reasons) or code.replace("_", " ")}
+        body |= {"error": error_code, "reason": "; ".join(health.reasons) or error_code.replace("_", " ")}
     return json_response(body, status=200 if is_ok else 503, headers={"Cache-Control": "no-store"})
 
 
@@ -113,4 +118,4 @@ def add_metrics(router: Router, render: Callable[[], bytes]) -> None:
         headers = {"Content-Type": CONTENT_TYPE_PLAIN_0_0_4, "Cache-Control": "no-store"}
         return web.Response(body=render(), headers=headers)
 
-    router.add({declared.METRICS: get})
+    router.add({operations.METRICS: get})

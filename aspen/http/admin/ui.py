@@ -16,7 +16,7 @@ from typing import Final
 from aiohttp import web
 
 from aspen.errors import HttpError
-from aspen.http.server.listeners import DASHBOARD_PATH as PATH
+from aspen.http.server.listeners import DASHBOARD_PATH
 from aspen.http.server.routing import Call, Router
 from aspen.operations import Operation, PathParameter, Right
 
@@ -62,31 +62,34 @@ def add_dashboard(router: Router) -> None:
         return web.Response(status=308, headers={**_HEADERS, "Location": "ui/"})
 
     async def get(call: Call, name_untrusted: str) -> web.StreamResponse:
-        if (name_untrusted or INDEX) not in files:
+        name = name_untrusted or INDEX
+        if name not in files:
             raise HttpError(404, "not_found", "no such dashboard file")
-        body, etag, media_type = files[name_untrusted or INDEX]
+        body, etag, media_type = files[name]
         headers = {**_HEADERS, "ETag": f'"{etag}"'}
         if any(tag.value in (etag, "*") for tag in call.request.if_none_match or ()):
             return web.Response(status=304, headers=headers)
         return web.Response(body=body, headers={**headers, "Content-Type": media_type})
 
-    page = partial(Operation, right=Right.PAGE, tag="ui")
-    moved = page(
-        f"GET {PATH}",
+    page_operation = partial(Operation, right=Right.PAGE, tag="ui")
+    redirect_operation = page_operation(
+        f"GET {DASHBOARD_PATH}",
         "Open the dashboard",
         "A redirect to `/ui/`.",
         status=308,
         headers={"Location": "The dashboard's relative URL."},
     )
-    file = page(
-        f"GET {PATH}/{{file}}",
+    file_operation = page_operation(
+        f"GET {DASHBOARD_PATH}/{{file}}",
         "Get a dashboard file",
         "The file.",
-        _RESPONSE_SCHEMAS,
-        {304: "The client's cached copy is current.", 404: "There is no such file."},
+        answer=_RESPONSE_SCHEMAS,
+        errors={304: "The client's cached copy is current.", 404: "There is no such file."},
         in_path=(
-            PathParameter("file", "The file name, or empty for the index page.", {"enum": sorted(files)}),
+            PathParameter(
+                "file", "The file name, or empty for the index page.", schema={"enum": sorted(files)}
+            ),
         ),
         headers={"ETag": "A hash of the file's content."},
     )
-    router.add({moved: redirect, file: get})
+    router.add({redirect_operation: redirect, file_operation: get})

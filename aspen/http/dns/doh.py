@@ -30,7 +30,7 @@ from aspen.http.server.request import Query, bad_query, freshness_headers, read_
 from aspen.http.server.routing import Call, Router
 from aspen.http.server.service import Request
 from aspen.limits import DNS_TCP_MESSAGE_BYTES, DOH_MAX_AGE_S
-from aspen.operations import BINARY, JSON, Body, Operation, Parameter, Right
+from aspen.operations import BINARY, JSON, READ_BY_HANDLER, Body, Operation, Parameter, Right
 from aspen.state.ports import Proposer
 
 DNS_MESSAGE: Final = "application/dns-message"
@@ -46,14 +46,14 @@ _CONTENT_TYPES: Final = {
 }
 """Maps each value of the `ct` parameter to the content type of the response."""
 _BASE64URL: Final = re.compile(rb"[A-Za-z0-9_-]*")
-_META_TYPE: Final = re.compile(r"(?:TYPE)?([0-9]{1,5})")
+_NUMERIC_TYPE: Final = re.compile(r"(?:TYPE)?([0-9]{1,5})")
 _FLAGS: Final = {"TC": 0x200, "RD": 0x100, "RA": 0x80, "AA": 0x400, "AD": 0x20, "CD": 0x10}
 """Bit masks within the flags field (octets 2 and 3) of a DNS message."""
 _RCODE_MASK: Final = 0x0F
 _SECTIONS: Final = ("Answer", "Authority", "Additional")
 
 
-_doh: Final = partial(
+_doh_operation: Final = partial(
     Operation,
     response_description="The DNS response, including DNS errors.",
     answer={DNS_MESSAGE: BINARY, DNS_JSON: {"type": "object"}, JSON: {"type": "object"}},
@@ -72,7 +72,7 @@ _JSON_API_PARAMETERS: Final = (
     Parameter("edns_client_subnet", "Ignored."),
     Parameter("random_padding", "Ignored."),
 )
-_GET: Final = _doh(
+_GET: Final = _doh_operation(
     "GET /dns-query",
     "DNS over HTTPS (RFC 8484)",
     errors=_NOT_ACCEPTABLE,
@@ -81,14 +81,14 @@ _GET: Final = _doh(
         *_JSON_API_PARAMETERS,
     ),
 )
-_POST: Final = _doh(
+_POST: Final = _doh_operation(
     "POST /dns-query",
     "DNS over HTTPS (RFC 8484)",
     errors=_NOT_ACCEPTABLE | {413: "The body exceeds 65,535 bytes.", 415: f"The body is not {DNS_MESSAGE}."},
     parameters=tuple(Parameter(parameter.name, "Ignored.") for parameter in _JSON_API_PARAMETERS),
-    body=Body({DNS_MESSAGE: BINARY}, 0),
+    body=Body({DNS_MESSAGE: BINARY}, max_bytes=READ_BY_HANDLER),
 )
-_RESOLVE: Final = _doh(
+_RESOLVE: Final = _doh_operation(
     "GET /resolve",
     "Query DNS by name and type (JSON API)",
     errors=_NOT_ACCEPTABLE,
@@ -132,35 +132,36 @@ class DohRoutes:
         if content_type and content_type not in _CONTENT_TYPES:
             raise bad_query(f"ct must be one of {', '.join(_CONTENT_TYPES)}")
         message = build_query_from_parameters(parameters)
-        offers = (_CONTENT_TYPES[content_type],) if content_type else (JSON, DNS_JSON, DNS_MESSAGE)
-        return await self._answer(request, message, offers, quotes="rd" not in parameters)
+        media_types = (_CONTENT_TYPES[content_type],) if content_type else (JSON, DNS_JSON, DNS_MESSAGE)
+        return await self._answer(request, message, media_types, quote_txt="rd" not in parameters)
 
     async def _answer(
-        self, request: Request, message: bytes, offers: tuple[str, ...], *, quotes: bool = True
+        self, request: Request, message: bytes, media_types: tuple[str, ...], *, quote_txt: bool = True
     ) -> web.StreamResponse:
-        """Answer a DNS query in the media type from `offers` that `Accept` prefers, by default the first.
+        """Answer a DNS query, in whichever of `media_types` the `Accept` header prefers (default: the first).
 
-        `quotes` is passed to `response_to_json`.
+        `quote_txt` is passed to `response_to_json`.
         """
-        media_type = (
-            offers[0] if len(offers) == 1 else negotiate_media_type(request.headers.get("Accept"), offers)
-        )
+        media_type: str | None = media_types[0]
+        if len(media_types) > 1:
+            media_type = negotiate_media_type(request.headers.get("Accept"), media_types)
         if media_type is None:
-            raise HttpError(406, "not_acceptable", f"supported response types: {', '.join(offers)}")
+            raise HttpError(406, "not_acceptable", f"supported response types: {', '.join(media_types)}")
         headers = freshness_headers(self._proposer)
-        peer = (self._client.from_request(request), 0)
+        peer = (self._client.from_request(request), 0)  # The client's port is unknown.
         reply = await self._answers.answer_with_wait(message, packed_address(peer), peer)
         if reply is None:
             raise HttpError(400, "bad_message", "the message is not a DNS query")
         headers |= {"Cache-Control": _cache_control(reply), "Vary": "Accept", "Content-Type": media_type}
         if media_type == DNS_MESSAGE:
             return web.Response(body=reply, headers=headers)
-        return json_response(response_to_json(reply, quotes=quotes), headers=headers)
+        return json_response(response_to_json(reply, quote_txt=quote_txt), headers=headers)
 
 
 def _from_base64url(text_untrusted: bytes) -> bytes:
     """Decode the `dns` parameter (RFC 8484 §6). Padding is unusual there, but is accepted."""
     text = text_untrusted.rstrip(b"=")
+    # No base64 text leaves a single character in its last group of four.
     if not text or not _BASE64URL.fullmatch(text) or len(text) % 4 == 1:
         raise bad_query("dns is not valid base64url")
     return base64.urlsafe_b64decode(text + b"=" * (-len(text) % 4))
@@ -179,13 +180,14 @@ def build_query_from_parameters(parameters: Query) -> bytes:
     dnssec_ok = wire.DNSSEC_OK if _parse_flag(parameters, "do") else 0
     # The header has ID 0, one question and one additional record (OPT).
     header = struct.pack(">HBBHHHH", 0, wire.FLAG_RD, flags, 1, 0, 0, 1)
-    # Advertise the largest payload size, so that no response is truncated.
+    # The OPT record advertises the largest payload size, so that no response is truncated. Its fields are the
+    # root name, the type, the payload size, the EDNS flags and the RDATA length (RFC 6891 §6.1.2).
     opt = struct.pack(">BHHIH", 0, wire.OPT, 65_535, dnssec_ok, 0)
     return header + name + struct.pack(">HH", qtype, wire.CLASS_IN) + opt
 
 
 def _parse_qtype(text: str) -> int:
-    digits = _META_TYPE.fullmatch(text.upper())
+    digits = _NUMERIC_TYPE.fullmatch(text.upper())
     number = int(digits.group(1)) if digits else 0
     if 1 <= number <= 65_535:
         return number
@@ -198,6 +200,7 @@ def _parse_qtype(text: str) -> int:
 
 
 def _parse_flag(parameters: Query, name: str) -> bool:
+    """Parse a boolean parameter. A parameter without a value, as in `?do`, is true."""
     text = parameters.get(name, "false").lower()
     if text not in ("", "0", "1", "false", "true"):
         raise bad_query(f"{name} must be true or false")
@@ -213,39 +216,41 @@ def _cache_control(reply: bytes) -> str:
     rcode = reply[3] & _RCODE_MASK
     if rcode not in (wire.Rcode.NOERROR, wire.Rcode.NXDOMAIN):
         return "no-store"
-    answers = wire.section_counts(reply)[1]
+    _, answer_count, *_ = wire.section_counts(reply)
     ttls = []
-    for index, record in enumerate(wire.read_records(reply, 2)):
-        if index < answers:
+    for index, record in enumerate(wire.read_records(reply, sections=2)):  # answer and authority
+        if index < answer_count:
             ttls.append(record.ttl)
         elif record.rrtype == wire.SOA:
+            # MINIMUM is the last field of an SOA record.
             minimum = int.from_bytes(reply[record.rdata_end - 4 : record.rdata_end], "big")
             ttls.append(min(record.ttl, minimum))
     return f"max-age={min(*ttls, DOH_MAX_AGE_S)}" if ttls else "no-store"
 
 
 def negotiate_media_type(accept_untrusted: str | None, offers: Sequence[str]) -> str | None:
-    """Return the offer that `Accept` prefers (RFC 9110 §12.5.1), or None if it allows none of them.
+    """Choose the response's media type from `offers`, according to `Accept` (RFC 9110 §12.5.1).
 
-    Ties go to the earliest offer.
+    Ties go to the earliest offer. Return None if the header allows none of them.
     """
     if accept_untrusted is None or not accept_untrusted.strip():
         return offers[0]
     ranges: dict[str, float] = {}
     for part in accept_untrusted.split(","):
-        ranges.setdefault(*_media_range(part))
+        media_range, q_value = _parse_media_range(part)
+        ranges.setdefault(media_range, q_value)
     if _JAVASCRIPT in ranges:
         ranges.setdefault(DNS_JSON, ranges[_JAVASCRIPT])
 
     def quality(offer: str) -> float:
         """Return the q-value of the most specific media range that matches the offer."""
-        covering = offer, offer.partition("/")[0] + "/*", "*/*"
-        return next((ranges[media_range] for media_range in covering if media_range in ranges), 0.0)
+        matching_ranges = offer, offer.partition("/")[0] + "/*", "*/*"
+        return next((ranges[media_range] for media_range in matching_ranges if media_range in ranges), 0.0)
 
     return max((offer for offer in offers if quality(offer) > 0), key=quality, default=None)
 
 
-def _media_range(text: str) -> tuple[str, float]:
+def _parse_media_range(text: str) -> tuple[str, float]:
     media_range, *parameters = (part.strip().lower() for part in text.split(";"))
     quality = 1.0
     for parameter in parameters:
@@ -258,7 +263,7 @@ def _media_range(text: str) -> tuple[str, float]:
     return media_range, quality
 
 
-def response_to_json(message: bytes, *, quotes: bool = True) -> dict[str, Any]:
+def response_to_json(message: bytes, *, quote_txt: bool = True) -> dict[str, Any]:
     """Convert one of our own responses, assumed valid, to the JSON format of public resolvers.
 
     This is not the format of RFC 8427. For example:
@@ -266,7 +271,7 @@ def response_to_json(message: bytes, *, quotes: bool = True) -> dict[str, Any]:
         {"Status": 0, "TC": false, ..., "Question": [{"name": "a.example.", "type": 1}],
          "Answer": [{"name": "a.example.", "type": 1, "TTL": 60, "data": "192.0.2.1"}]}
 
-    `data` is in zone file format. If `quotes` is false, the strings of a TXT record are concatenated instead.
+    `data` is in zone file format. If `quote_txt` is false, a TXT record's strings are concatenated.
     """
     questions, *counts = wire.section_counts(message)
     flags = int.from_bytes(message[2:4], "big")
@@ -276,8 +281,8 @@ def response_to_json(message: bytes, *, quotes: bool = True) -> dict[str, Any]:
     offset = HEADER_BYTES
     for _ in range(questions):
         name, offset = read_name(message, offset)
-        number = int.from_bytes(message[offset : offset + 2], "big")
-        result["Question"].append({"name": name_to_text(name), "type": number})
+        qtype = int.from_bytes(message[offset : offset + 2], "big")
+        result["Question"].append({"name": name_to_text(name), "type": qtype})
         offset += 4  # QTYPE and QCLASS
     comments: list[str] = []
     for section, count in zip(_SECTIONS, counts, strict=True):
@@ -286,25 +291,25 @@ def response_to_json(message: bytes, *, quotes: bool = True) -> dict[str, Any]:
             offset = record.rdata_end
             if record.rrtype == wire.OPT:
                 # The top byte of the OPT record's TTL holds the upper bits of the extended RCODE.
-                result["Status"] |= record.ttl >> 24 << 4
+                upper_rcode_bits = record.ttl >> 24
+                result["Status"] |= upper_rcode_bits << 4
                 comments += _extended_errors(message[record.rdata_start : record.rdata_end])
             else:
-                result.setdefault(section, []).append(_record_to_json(message, record, quotes))
+                result.setdefault(section, []).append(_record_to_json(message, record, quote_txt))
     if comments:
         result["Comment"] = "; ".join(comments)
     return result
 
 
-def _record_to_json(message: bytes, record: wire.RecordView, quotes: bool) -> dict[str, object]:
+def _record_to_json(message: bytes, record: wire.RecordView, quote_txt: bool) -> dict[str, object]:
     try:
         rdata = wire.uncompressed_rdata(message, record)
     except DnsWireError:
         rdata = message[record.rdata_start : record.rdata_end]
-    data = (
-        _join_txt_strings(rdata)
-        if record.rrtype == wire.TXT and not quotes
-        else format_rdata(record.rrtype, rdata)
-    )
+    if record.rrtype == wire.TXT and not quote_txt:
+        data = _join_txt_strings(rdata)
+    else:
+        data = format_rdata(record.rrtype, rdata)
     return {"name": name_to_text(record.owner), "type": record.rrtype, "TTL": record.ttl, "data": data}
 
 
@@ -323,6 +328,6 @@ def _extended_errors(options: bytes) -> Iterator[str]:
     """Yield the Extended DNS Errors (RFC 8914) in EDNS options as text."""
     for code, body in wire.read_options(options):
         if code == wire.EDE_OPTION and len(body) >= 2:
-            number = int.from_bytes(body[:2], "big")
+            info_code = int.from_bytes(body[:2], "big")
             text = body[2:].decode("utf-8", "replace")
-            yield f"EDE {number}: {text}" if text else f"EDE {number}"
+            yield f"EDE {info_code}: {text}" if text else f"EDE {info_code}"

@@ -24,7 +24,7 @@ from structlog.contextvars import bound_contextvars
 
 from aspen.errors import ConfigError, HttpError
 from aspen.http.server.connection import Exchange, get_exchange
-from aspen.http.server.operators import NOBODY, Operators, client_uid
+from aspen.http.server.operators import UNKNOWN_UID, Operators, client_uid
 from aspen.http.server.request import split_request_target
 from aspen.http.server.routing import Caller
 from aspen.http.server.service import Request
@@ -35,7 +35,7 @@ log = structlog.get_logger("aspen.http")
 
 _HOST_CACHE_SIZE: Final = 64
 _PORT: Final = re.compile(r":[0-9]*$")
-_SAME_ORIGIN: Final = frozenset({"same-origin", "none"})
+_ALLOWED_FETCH_SITES: Final = frozenset({"same-origin", "none"})
 _CHALLENGE: Final = {"WWW-Authenticate": 'Bearer realm="aspen"'}
 _PROXY_HEADER: Final = re.compile(r"(forwarded$|via$|x-real-ip$|x-forwarded-)[a-z]{0,8}", re.IGNORECASE)
 _SCOPED_TOKEN: Final = re.compile(rb"[a-z0-9][a-z0-9_-]{0,62}\.[A-Za-z0-9_-]{43}")
@@ -43,7 +43,7 @@ _SCOPED_TOKEN: Final = re.compile(rb"[a-z0-9][a-z0-9_-]{0,62}\.[A-Za-z0-9_-]{43}
 
 _DEFAULT_PORTS: Final = {"http": ":80", "https": ":443"}
 _ANYONE: Final = Caller("anyone")
-_THIS_MACHINE: Final = Caller("this machine")
+_LOCAL_ADMIN: Final = Caller("this machine")
 
 
 class AdminGuard:
@@ -55,7 +55,7 @@ class AdminGuard:
         self._operators = Operators()
         self.find_scoped_token: Callable[[bytes], Caller | None] = lambda _: None
         """Looks up a scoped token. Only cluster members set this."""
-        self._running: dict[Exchange, Caller] = {}
+        self._running_requests: dict[Exchange, Caller] = {}
         """Running requests that were authenticated with a token."""
         self._timer: asyncio.TimerHandle | None = None
         self._logged_denials: set[object] = set()
@@ -88,11 +88,12 @@ class AdminGuard:
         origin = request.headers.get("Origin")
         fetch_site = request.headers.get("Sec-Fetch-Site", "none")
         is_cross_origin = origin is not None and not _is_same_origin(origin, request_host(request))
-        if is_cross_origin or fetch_site not in _SAME_ORIGIN:
+        if is_cross_origin or fetch_site not in _ALLOWED_FETCH_SITES:
             raise HttpError(403, "cross_origin", "admin routes reject cross-origin requests")
         if operation.right is Right.POWERDNS and (key := request.headers.get(API_KEY)):
             caller = self._check_token(key.encode("utf-8", "surrogateescape"))
-            if caller is None:  # Even locally: a client that sends a key expects only that key's permissions.
+            # Reject a wrong key even from a local administrator, who expects only that key's permissions.
+            if caller is None:
                 raise HttpError(401, "unauthorized", f"{API_KEY} is not a valid token", headers=_CHALLENGE)
             return caller
         authorization = request.headers.get("Authorization", "")
@@ -115,7 +116,7 @@ class AdminGuard:
                 reason = "a bearer token is required"
             raise HttpError(401, "unauthorized", reason, headers=_CHALLENGE)
         self._check_operator(request, operation)
-        return _THIS_MACHINE
+        return _LOCAL_ADMIN
 
     def is_host_allowed(self, request: Request) -> bool:
         return bool(self._tokens) or is_loopback_host(request_host(request))
@@ -128,18 +129,18 @@ class AdminGuard:
 
     def _check_operator(self, request: Request, operation: Operation) -> None:
         """Require that a request without a token comes directly from a local administrator."""
-        header = next(filter(None, map(_PROXY_HEADER.match, request.headers)), None)
-        if header is not None:
-            self._log_denial(header[1].lower(), header=header[0])
+        proxy_header = next(filter(None, map(_PROXY_HEADER.match, request.headers)), None)
+        if proxy_header is not None:
+            self._log_denial(proxy_header[1].lower(), header=proxy_header[0])
         else:
             exchange = get_exchange(request)
             if exchange.client_uid is None:
                 exchange.client_uid = client_uid(exchange.transport)
             uid = exchange.client_uid
-            if self._operators.may_use(uid, monitored=operation.monitored):
+            if self._operators.is_allowed(uid, monitored=operation.monitored):
                 return
-            if uid != NOBODY:
-                self._log_denial(uid, user=self._operators.name_of(uid))
+            if uid != UNKNOWN_UID:
+                self._log_denial(uid, user=self._operators.user_name(uid))
         raise HttpError(
             403,
             "no_operator",
@@ -148,6 +149,7 @@ class AdminGuard:
         )
 
     def _log_denial(self, sender: object, **fields: str) -> None:
+        """Log a denial once per `sender`, which is a user ID or the name of a proxy header."""
         if sender not in self._logged_denials and len(self._logged_denials) < ADMIN_DENIALS_LOGGED:
             self._logged_denials.add(sender)
             log.warning("admin_request_denied", reason="no token, and not a local administrator", **fields)
@@ -159,7 +161,7 @@ class AdminGuard:
 
         For a scoped token, log entries written during the request carry its name in the `access` field.
         """
-        self._running[exchange] = caller
+        self._running_requests[exchange] = caller
         if self._timer is None:
             self._timer = asyncio.get_running_loop().call_later(TOKEN_CHECK_S, self._revalidate_tokens)
         try:
@@ -168,21 +170,22 @@ class AdminGuard:
             with bound_contextvars(access=caller.name):  # A field named `token` would be redacted.
                 return await response
         finally:
-            self._running.pop(exchange, None)
+            self._running_requests.pop(exchange, None)
 
     def _revalidate_tokens(self) -> None:
         """Abort running requests whose token has been revoked or replaced, or has expired."""
         self._timer = None
-        if self._running:
+        if self._running_requests:
             self._timer = asyncio.get_running_loop().call_later(TOKEN_CHECK_S, self._revalidate_tokens)
-        for exchange, caller in tuple(self._running.items()):
-            if caller.is_valid and not caller.is_valid():
+        for exchange, caller in tuple(self._running_requests.items()):
+            if caller.is_valid is not None and not caller.is_valid():
                 log.info("request_aborted", reason="token revoked or expired", access=caller.name)
                 exchange.abort()
 
 
 def request_host(request: Request) -> str:
-    return split_request_target(request)[2] or request.headers.get("Host") or ""
+    _, _, authority = split_request_target(request)
+    return authority or request.headers.get("Host") or ""
 
 
 @lru_cache(_HOST_CACHE_SIZE)

@@ -6,8 +6,8 @@ aiohttp is fed one request head (the request line and headers) at a time, and th
 handler reads it. The connection therefore always knows what it is waiting for, and can apply a deadline and a
 size limit. It also acts as aiohttp's transport, which lets it replace the parser's error pages with JSON.
 
-Only the PUT fast path (`put_fast_path.py`) bypasses aiohttp. Handlers see the connection through its base
-class, `Exchange`. Each HTTP/2 stream is served by a separate `HttpConnection` (see `http2.py`).
+Only the PUT fast path (`put_fast_path.py`) bypasses aiohttp. Handlers see an `HttpConnection` through its
+base class, `Exchange`. Each HTTP/2 stream is served by a separate `HttpConnection` (see `http2.py`).
 
 This module uses only aiohttp's documented interface.
 """
@@ -30,7 +30,7 @@ from aiohttp import web
 
 from aspen import limits as defaults
 from aspen.errors import HttpError
-from aspen.http.server.errors import problem, raw_problem
+from aspen.http.server.errors import problem, serialize_problem
 from aspen.http.server.put_fast_path import is_valid_host, read_put
 from aspen.http.server.service import SERVER_NAME, HttpService, Request, StreamSignal
 from aspen.telemetry.tracing import CURRENT
@@ -49,12 +49,13 @@ _OPTIONS: Final[Mapping[str, Any]] = {
     "logger": logging.Logger("aiohttp", logging.CRITICAL),
 }
 _MALFORMED: Final = (400, "bad_request", "the request is not well-formed HTTP/1.1")
-_CONTROL: Final = re.compile(r"[\x00-\x08\x0a-\x1f\x7f]")  # RFC 9110 §5.5 allows a tab in a value
+_CONTROL_CHARACTER: Final = re.compile(r"[\x00-\x08\x0a-\x1f\x7f]")  # RFC 9110 §5.5 allows a tab in a value
+_END_OF_HEAD: Final = b"\r\n\r\n"
 
 # The lines of a chunked body (RFC 9112 §7.1).
 _CHUNK_SIZE: Final = re.compile(rb"([0-9A-Fa-f]{1,16})([ \t]*;[\t -~\x80-\xff]*)?\r\n")
 _CHUNK_END: Final = re.compile(rb"\r\n")
-_TRAILER: Final = re.compile(rb"([-!#-'*+.^`|~\w]+:[\t -~\x80-\xff]*)?\r\n")
+_TRAILER: Final = re.compile(rb"([-!#$%&'*+.^`|~\w]+:[\t -~\x80-\xff]*)?\r\n")
 
 
 class _AlreadySent(web.StreamResponse):
@@ -77,7 +78,7 @@ _ALREADY_SENT: Final = _AlreadySent()
 class Exchange(asyncio.Transport, ABC):
     """The current request and response of a connection, as seen by handlers."""
 
-    def __init__(self, service: HttpService, line_bytes: int) -> None:
+    def __init__(self, service: HttpService, max_line_bytes: int) -> None:
         self.service = service
         self.transport: asyncio.Transport | None = None
         """None if the client has disconnected."""
@@ -91,17 +92,17 @@ class Exchange(asyncio.Transport, ABC):
         """The local user ID of the client, cached after the first lookup (`operators.client_uid`)."""
         self.body: bytes | None = None
         """The whole body if it arrived with the head, as small bodies do. Otherwise use `read`."""
-        self.sent_ahead = 0
-        """How many leading bytes of the next write `Presence` has already sent."""
+        self.bytes_sent_early = 0
+        """How many bytes of the response were sent early, to probe for the client (see `presence.py`)."""
         self.stalled_since: float | None = None
         """The time at which the client stopped reading the response, or None if it is keeping up."""
         self._loop = asyncio.get_running_loop()
-        self._line_bytes = line_bytes
+        self._max_line_bytes = max_line_bytes
         self._aiohttp: asyncio.Protocol | None = None
         """Created when the first request needs it: most connections carry only a fast-path PUT."""
         self._received = bytearray()
         self._head_bytes = 0
-        """How many bytes of `_received` were fed to aiohttp as the head of a request not yet started."""
+        """How many bytes of the next request head, at the start of `_received`, were fed to aiohttp."""
         self.received_eof = False
         self._data_waiter: asyncio.Future[None] | None = None
         """A handler waits on this future until the client sends more data or closes the connection."""
@@ -123,14 +124,14 @@ class Exchange(asyncio.Transport, ABC):
         return True
 
     async def _finish_request(self, request: Request, keep_alive: bool) -> None:
-        self._finish()
+        self._close_after_response()
 
-    def _finish(self) -> None:
+    def _close_after_response(self) -> None:
         """Close the connection after a complete response."""
         self.close()
 
     @abstractmethod
-    def _fail(self) -> None:
+    def _on_internal_error(self) -> None:
         """End the exchange after an unexpected exception."""
 
     async def _handle(self, request: Request) -> web.StreamResponse:
@@ -175,7 +176,7 @@ class Exchange(asyncio.Transport, ABC):
             self.close()
         except Exception:
             log.exception("request_failed")
-            self._fail()
+            self._on_internal_error()
         finally:
             service.tasks.discard(task)
         return _ALREADY_SENT
@@ -189,7 +190,7 @@ class Exchange(asyncio.Transport, ABC):
             self._close_with_error(*_MALFORMED)
 
     def _start_aiohttp(self) -> asyncio.Protocol:
-        max_bytes = self._line_bytes
+        max_bytes = self._max_line_bytes
         server = web.Server(self._handle, max_line_size=max_bytes, max_field_size=max_bytes, **_OPTIONS)
         self._aiohttp = protocol = server()
         protocol.connection_made(self)
@@ -197,7 +198,7 @@ class Exchange(asyncio.Transport, ABC):
             protocol.pause_writing()
         return protocol
 
-    def _take(self, max_bytes: int) -> bytes:
+    def _take_received(self, max_bytes: int) -> bytes:
         taken = bytes(self._received[:max_bytes])
         del self._received[:max_bytes]
         return taken
@@ -212,17 +213,17 @@ class Exchange(asyncio.Transport, ABC):
         finally:
             self._data_waiter = None
 
-    def _wake(self) -> None:
+    def _wake_reader(self) -> None:
         if self._data_waiter is not None and not self._data_waiter.done():
             self._data_waiter.set_result(None)
 
     def _head_error(self) -> tuple[int, str, str]:
         """Return the status, error code and reason for a rejected request head."""
         lines = self._received[: self._head_bytes].rstrip().split(b"\r\n")
-        if len(lines[0]) > self._line_bytes:
-            return 414, "target_too_long", f"the request line is longer than {self._line_bytes} bytes"
-        if max(map(len, lines)) > self._line_bytes:
-            return 431, "head_too_large", f"a header line is longer than {self._line_bytes} bytes"
+        if len(lines[0]) > self._max_line_bytes:
+            return 414, "target_too_long", f"the request line is longer than {self._max_line_bytes} bytes"
+        if max(map(len, lines)) > self._max_line_bytes:
+            return 431, "head_too_large", f"a header line is longer than {self._max_line_bytes} bytes"
         if len(lines) > 1 + defaults.HTTP_HEADERS:
             return 431, "head_too_large", f"more than {defaults.HTTP_HEADERS} headers"
         return _MALFORMED
@@ -231,15 +232,16 @@ class Exchange(asyncio.Transport, ABC):
         """Send an error and close. The response is HTTP/1.0, because the client's version may be unknown."""
         headers = {"Connection": "close", "Server": SERVER_NAME}
         self._send(serialize_response(problem(status, code, reason), "HTTP/1.0", headers))
-        self._finish()
+        self._close_after_response()
 
     def _close_with_error(self, status: int, code: str, reason: str) -> None:
-        self._send(raw_problem(status, code, reason))
-        self._finish()
+        """Like `_reject`, but with a minimal HTTP/1.1 response."""
+        self._send(serialize_problem(status, code, reason))
+        self._close_after_response()
 
     def connection_lost(self, exc: Exception | None) -> None:
         self.transport = None
-        self._wake()
+        self._wake_reader()
         if self.signal is not None:
             self.signal.end()
         if self._aiohttp is not None:
@@ -259,9 +261,8 @@ class Exchange(asyncio.Transport, ABC):
     # --- aiohttp's transport ------------------------------------------------------------------
 
     def write(self, data: bytes | bytearray | memoryview) -> None:
-        if (
-            self._request is None and not self._in_fast_put
-        ):  # No handler is running, so this is a parser error.
+        if self._request is None and not self._in_fast_put:
+            # No handler is running, so aiohttp is writing its parser's error page. Replace that with JSON.
             self._reject(*self._head_error())
         else:
             self._response_started = True
@@ -279,16 +280,19 @@ class HttpConnection(Exchange, asyncio.Protocol):
 
     def __init__(self, service: HttpService) -> None:
         super().__init__(service, defaults.HTTP_HEADER_BYTES)
-        self._awaits_head = self._is_new = True
+        self._awaits_head = True
+        self._is_first_request = True
         self._deadline: float | None = self._deadline_after(service.limits.head_ms)
         """The deadline for the next request to start, or for its head to be complete."""
         self._unread_bytes = 0
         """Unread bytes of the body, or of the current chunk."""
         self._next_line: re.Pattern[bytes] | None = None
         """In a chunked body, the pattern of the line expected after those bytes."""
-        self._has_waited = False
+        self._waited_for_body = False
         """Whether we have had to wait for any part of the current body."""
-        self._paused = self._upgraded = self._stopping = False
+        self._reading_paused = False
+        self._upgraded = False
+        self._stopping = False
         self._fast_put_done: asyncio.Future[None] | None = None
         """During shutdown, the server waits on this future for a fast-path PUT to finish."""
 
@@ -315,25 +319,26 @@ class HttpConnection(Exchange, asyncio.Protocol):
             self.service.pool.mark_active(self)
             self._read_head()
         else:
-            self._wake()
+            self._wake_reader()
             if len(self._received) > defaults.HTTP_READ_BUFFER_BYTES:
                 self.pause_reading()
 
     def eof_received(self) -> bool:
         """Handle a half-close. The client may still be waiting for a response."""
         self.received_eof = True
-        self._wake()
+        self._wake_reader()
         if self.signal is not None:
             self.signal.half_close()
         if self._awaits_head:
             self._read_head()
-        return not self._upgraded and self.get_extra_info("sslcontext") is None  # TLS can't be half-closed
+        # Returning True keeps the transport open for writing. TLS doesn't support that.
+        return not self._upgraded and self.get_extra_info("sslcontext") is None
 
     def upgrade(self) -> None:
         """Pass all further data to aiohttp, after a protocol switch (RFC 9110 §7.8)."""
         self._upgraded = True
         self._resume_socket()
-        self._feed(self._take(len(self._received)))
+        self._feed(self._take_received(len(self._received)))
 
     def sweep(self, now: float) -> None:
         limits = self.service.limits
@@ -371,34 +376,38 @@ class HttpConnection(Exchange, asyncio.Protocol):
     def _read_head(self) -> None:
         """Feed aiohttp what has arrived of the next request head, but nothing beyond its end."""
         received = self._received
-        fed = self._head_bytes
+        fed_bytes = self._head_bytes
         limits = self.service.limits
-        if not fed and received.startswith((b"\r", b"\n")):
+        if not fed_bytes and received.startswith((b"\r", b"\n")):
             received = self._received = received.lstrip(b"\r\n")  # RFC 9112 §2.2
-        if not fed and received.startswith(b"PUT ") and self._try_fast_put():
+        if not fed_bytes and received.startswith(b"PUT ") and self._try_fast_put():
             return
-        # The blank line may straddle two reads, so search from 3 bytes back. If it is missing, `end` is 3.
-        end = received.find(b"\r\n\r\n", fed - 3 if fed > 3 else 0) + 4
-        if (end if end >= 4 else len(received)) > limits.head_bytes:
+        # The blank line that ends the head may straddle two reads, so search from 3 bytes back.
+        blank_line = received.find(_END_OF_HEAD, fed_bytes - 3 if fed_bytes > 3 else 0)
+        is_complete = blank_line >= 0
+        end = blank_line + len(_END_OF_HEAD) if is_complete else len(received)
+        if end > limits.head_bytes:
             self._reject_long_head()
             return
-        # On an HTTP/2 preface (RFC 9113 §3.4), the parser waits for the remainder before it reports an error.
-        if end >= 4 and received[:4] != b"PRI ":
+        # An HTTP/2 preface (RFC 9113 §3.4) continues after its blank line, and the parser reports an error
+        # only once it has seen the remainder.
+        if is_complete and received[:4] != b"PRI ":
             self._awaits_head = False
             self._head_bytes = end
-            self._feed(bytes(received[fed:end]))
+            self._feed(bytes(received[fed_bytes:end]))
             return
-        if received and not fed and not self._is_new:
+        if received and not fed_bytes and not self._is_first_request:
+            # A further request has begun, so the keep-alive deadline gives way to the deadline for its head.
             self._deadline = self._deadline_after(limits.head_ms)
         self._head_bytes = len(received)
         if received:
-            self._feed(bytes(received[fed:]))
+            self._feed(bytes(received[fed_bytes:]))
         else:
             self._mark_idle()
         if self.received_eof:
-            self._loop.call_later(
-                defaults.HTTP_PARSER_GRACE_MS / 1_000 if self._head_bytes else 0, self.close
-            )
+            # Give the parser a moment to report an error in the incomplete head.
+            delay_s = defaults.HTTP_PARSER_GRACE_MS / 1_000 if self._head_bytes else 0
+            self._loop.call_later(delay_s, self.close)
         else:
             self._resume_socket()
 
@@ -418,24 +427,28 @@ class HttpConnection(Exchange, asyncio.Protocol):
         if put is None or self.stalled_since is not None or not service.try_fast_put(self, put):
             return False
         self._received.clear()
-        self._awaits_head = self._is_new = False
+        self._awaits_head = False
+        self._is_first_request = False
         self._deadline = None
         self._in_fast_put = True
         service.in_flight += 1
         return True
 
     def answer_put(self, data: bytes) -> None:
+        """Send the serialized response to a fast-path PUT."""
         self._in_fast_put = False
         if self._fast_put_done is not None:
             self._fast_put_done.cancel()
             self.service.tasks.discard(self._fast_put_done)
         self.service.in_flight -= 1
         self._send(data)
-        self._await_next(keep_alive=True)
+        self._await_next_request(keep_alive=True)
 
     def _start_request(self, request: Request) -> bool:
-        self._deadline = self.body = None
-        self._has_waited = self._is_new = False
+        self._deadline = None
+        self.body = None
+        self._waited_for_body = False
+        self._is_first_request = False
         headers = request.headers
         if "Transfer-Encoding" in headers:
             self._next_line = _CHUNK_SIZE
@@ -443,20 +456,20 @@ class HttpConnection(Exchange, asyncio.Protocol):
             return all(headers.getall("Transfer-Encoding")) and not request.content.is_eof()
         try:
             length = int(headers.get("Content-Length", 0))
-        except ValueError:  # thousands of leading zeros
+        except ValueError:  # `int` rejects a number with thousands of digits, even if they are zeros.
             return False
         if not length:
             self.body = b""
         elif request.content.is_eof():  # E.g. CONNECT: the parser would read the body as the next request.
             return False
         elif length <= len(self._received) and length <= defaults.HTTP_READ_BUFFER_BYTES:
-            self.body = self._take(length)
+            self.body = self._take_received(length)
             self._feed(self.body)
         else:
             self._unread_bytes = length
         return True
 
-    def _fail(self) -> None:
+    def _on_internal_error(self) -> None:
         if self._response_started:
             self.abort()
         else:
@@ -466,22 +479,22 @@ class HttpConnection(Exchange, asyncio.Protocol):
         limits = self.service.limits
         if self._unread_bytes or self._next_line:
             # Closing with unread data resets the connection, and the client might lose the response.
-            self._has_waited = True
+            self._waited_for_body = True  # This suppresses `100 Continue` while the body is discarded.
             discard_budget = len(self._received) + limits.discard_bytes
             with suppress(HttpError, TimeoutError):
                 async with asyncio.timeout(limits.discard_ms / 1_000):
                     while discard_budget >= 0 and (chunk := await self.read()):
                         discard_budget -= len(chunk)
         # Reuse the connection only if aiohttp agrees that the request has ended.
-        self._await_next(keep_alive=keep_alive and request.content.is_eof())
+        self._await_next_request(keep_alive=keep_alive and request.content.is_eof())
 
-    def _await_next(self, *, keep_alive: bool) -> None:
+    def _await_next_request(self, *, keep_alive: bool) -> None:
         if keep_alive and not self._stopping and not self.is_closing():
             self._request = None
             self.body = None
             self._deadline = self._deadline_after(self.service.limits.keepalive_ms)
             self._awaits_head = True
-            if self._received or self.received_eof or self._paused:
+            if self._received or self.received_eof or self._reading_paused:
                 self._read_head()
             else:
                 self._mark_idle()
@@ -490,7 +503,7 @@ class HttpConnection(Exchange, asyncio.Protocol):
 
     def _mark_idle(self) -> None:
         # Idle connections can be evicted, which would truncate a response that is still buffered.
-        if not self._is_new and not self._has_unsent_data():
+        if not self._is_first_request and not self._has_unsent_data():
             self.service.pool.mark_idle(self)
 
     def _has_unsent_data(self) -> bool:
@@ -503,7 +516,7 @@ class HttpConnection(Exchange, asyncio.Protocol):
             await self._read_line(self._next_line)
         while self._unread_bytes and not self._received:
             await self._wait_for_data()
-        chunk = self._take(min(self._unread_bytes, defaults.HTTP_READ_BUFFER_BYTES))
+        chunk = self._take_received(min(self._unread_bytes, defaults.HTTP_READ_BUFFER_BYTES))
         self._unread_bytes -= len(chunk)
         if chunk and self._request is not None and not self._next_line:
             self._feed(chunk)  # The parser counts body bytes to find the end of the request.
@@ -513,11 +526,11 @@ class HttpConnection(Exchange, asyncio.Protocol):
     async def _read_line(self, pattern: re.Pattern[bytes]) -> None:
         """Parse one framing line of a chunked body. aiohttp wouldn't report malformed chunks to a handler."""
         await asyncio.sleep(0)  # Thousands of small chunks must not starve other connections.
-        while b"\n" not in self._received and len(self._received) < self._line_bytes:
+        while b"\n" not in self._received and len(self._received) < self._max_line_bytes:
             await self._wait_for_data()
-        line = pattern.match(self._received, 0, self._line_bytes)
+        line = pattern.match(self._received, 0, self._max_line_bytes)
         if line is None:
-            if not self._has_waited:  # The malformed line arrived together with the head.
+            if not self._waited_for_body:  # The malformed line arrived together with the head.
                 self._reject(*_MALFORMED)
             raise HttpError(400, "bad_body", "the body's chunks are malformed", close=True)
         if pattern is _CHUNK_SIZE:
@@ -525,16 +538,16 @@ class HttpConnection(Exchange, asyncio.Protocol):
             self._next_line = _CHUNK_END if self._unread_bytes else _TRAILER
         elif pattern is _CHUNK_END:
             self._next_line = _CHUNK_SIZE
-        elif line[1] is None:
+        elif line[1] is None:  # The empty line after the trailers ends the body.
             self._next_line = None
-            self._feed(b"0\r\n\r\n")
+            self._feed(b"0\r\n\r\n")  # aiohttp was fed no chunks, so it sees an empty body.
         del self._received[: line.end()]
 
     async def _wait_for_data(self) -> None:
         request = cast(Request, self._request)
-        first = not self._has_waited
-        self._has_waited = True
-        if first and (expectation := request.headers.get("Expect")) is not None:
+        is_first_wait = not self._waited_for_body
+        self._waited_for_body = True
+        if is_first_wait and (expectation := request.headers.get("Expect")) is not None:
             # RFC 9110 §10.1.1: the client waits for this before it sends its body.
             if expectation.strip().lower() != "100-continue":
                 raise HttpError(417, "expectation", "only Expect: 100-continue is supported", close=True)
@@ -549,14 +562,14 @@ class HttpConnection(Exchange, asyncio.Protocol):
     # --- the socket ---------------------------------------------------------------------------
 
     def _send(self, data: bytes) -> None:
-        ahead = self.sent_ahead
-        self.sent_ahead = 0
+        already_sent = self.bytes_sent_early
+        self.bytes_sent_early = 0
         if self.transport is not None and not self.transport.is_closing():
-            self.transport.write(data[ahead:])
+            self.transport.write(data[already_sent:])
 
     def pause_reading(self) -> None:
-        if self.transport is not None and not self._paused:
-            self._paused = True
+        if self.transport is not None and not self._reading_paused:
+            self._reading_paused = True
             self.transport.pause_reading()
 
     def resume_reading(self) -> None:
@@ -564,8 +577,8 @@ class HttpConnection(Exchange, asyncio.Protocol):
             self._resume_socket()
 
     def _resume_socket(self) -> None:
-        if self.transport is not None and self._paused:
-            self._paused = False
+        if self.transport is not None and self._reading_paused:
+            self._reading_paused = False
             self.transport.resume_reading()
 
     def close(self) -> None:
@@ -585,7 +598,8 @@ def serialize_response(response: web.Response, version: str, extra_headers: Mapp
     lines = [f"{version} {status} {response.reason}"]
     if headers:
         lines += map(": ".join, headers.items())
-        if not (text := "".join(lines)).isprintable() and _CONTROL.search(text):
+        text = "".join(lines)
+        if not text.isprintable() and _CONTROL_CHARACTER.search(text):  # The first test is much faster.
             raise ValueError("a response header contains a control character")
     lines += map(": ".join, extra_headers.items())
     body = b""

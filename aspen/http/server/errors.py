@@ -17,8 +17,8 @@ from aiohttp import web
 from aspen import errors
 from aspen.operations import JSON
 
-_RETRY: Final = {"Retry-After": "1"}
-_HIDDEN_BY_CLIENTS: Final = frozenset({400, 413, 424})
+_RETRY_AFTER: Final = {"Retry-After": "1"}
+_STATUSES_MAPPED_TO_422: Final = frozenset({400, 413, 424})
 
 
 def json_response(
@@ -34,11 +34,11 @@ def problem(
 ) -> web.Response:
     """Return an error response. A 503 includes `Retry-After`."""
     if status == 503:
-        headers = {**_RETRY, **(headers or {})}
+        headers = {**_RETRY_AFTER, **(headers or {})}
     return json_response({"error": code, "reason": reason, **details}, status=status, headers=headers)
 
 
-def raw_problem(status: int, code: str, reason: str) -> bytes:
+def serialize_problem(status: int, code: str, reason: str) -> bytes:
     """Serialize an error response for a connection that is being closed without a parsed request."""
     body = msgspec.json.encode({"error": code, "reason": reason})
     head = (
@@ -55,12 +55,13 @@ def to_powerdns_error(response: web.Response) -> web.Response:
     """
     original = msgspec.json.decode(cast(bytes, response.body))
     body = {"error": original["reason"]}
-    if len(record_errors := original.get("mistakes", ())) > 1:
+    record_errors = original.get("mistakes", ())
+    if len(record_errors) > 1:
         body["errors"] = [error["reason"] for error in record_errors]
     response.body = msgspec.json.encode(body)
     if original["error"] == "no_operator":
         response.set_status(401)
-    elif original["error"] == "no_right" or response.status in _HIDDEN_BY_CLIENTS:
+    elif original["error"] == "no_right" or response.status in _STATUSES_MAPPED_TO_422:
         response.set_status(422)
     return response
 

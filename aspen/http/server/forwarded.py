@@ -25,6 +25,8 @@ _FOR: Final = re.compile(r'(?:^|;)\s*for\s*=\s*("(?:[^"\\]|\\.)*"|[^;,\s"]*)\s*(
 
 
 class ClientAddress:
+    """Determines the IP address of a request's client. `trusted` lists the networks of trusted proxies."""
+
     def __init__(self, trusted: Sequence[Network] = ()) -> None:
         self._trusted = tuple(trusted)
 

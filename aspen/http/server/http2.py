@@ -28,7 +28,7 @@ from aspen.http.server.service import SERVER_NAME, HttpService
 
 log = structlog.get_logger("aspen.http")
 
-_SERVER: Final = {"Server": SERVER_NAME}
+_SERVER_HEADER: Final = {"Server": SERVER_NAME}
 
 
 class Http2Connection(asyncio.Protocol):
@@ -39,18 +39,19 @@ class Http2Connection(asyncio.Protocol):
         self.loop = asyncio.get_running_loop()
         self.framer = Framer()
         self._streams: dict[int, Http2Stream] = {}
-        self._senders: dict[int, Http2Stream] = {}
+        self._sending_streams: dict[int, Http2Stream] = {}
         """The streams that have data to send, in round-robin order."""
         self._flush_scheduled = False
         self._idle_since = self.loop.time()
         """When the last stream ended."""
-        self._head_since: float | None = self._idle_since
+        self._awaiting_head_since: float | None = self._idle_since
         """When we started waiting for the rest of the preface or of a header block."""
         self._blocked_since: float | None = None
         """When the client stopped reading, or None if it is keeping up."""
         self._reset_credit: float = defaults.HTTP2_RESETS
+        """The token bucket that limits stream resets (see `_cancel`)."""
         self._last_reset_at = self._idle_since
-        self._closed: asyncio.Future[None] | None = None
+        self._shutdown_done: asyncio.Future[None] | None = None
         """During shutdown, the server waits on this future for the connection to close."""
 
     # --- lifecycle ----------------------------------------------------------------------------
@@ -64,24 +65,25 @@ class Http2Connection(asyncio.Protocol):
         self.service.release(self)
         for stream in list(self._streams.values()):
             self._drop_stream(stream)
-        self._release_service()
+        self._finish_shutdown()
 
     def sweep(self, now: float) -> None:
         limits = self.service.limits
         idle_too_long = not self._streams and _is_overdue(self._idle_since, limits.keepalive_ms, now)
         if _is_overdue(self._blocked_since, limits.send_ms, now):
             self.transport.abort()
-        elif idle_too_long or _is_overdue(self._head_since, limits.head_ms, now):
+        elif idle_too_long or _is_overdue(self._awaiting_head_since, limits.head_ms, now):
             self.close()
         else:
-            for stream in list(self._senders.values()):
+            for stream in list(self._sending_streams.values()):
                 if _is_overdue(stream.stalled_since, limits.send_ms, now):
                     stream.abort()
             self._mark_if_idle()  # the last response may have left the write buffer by now
 
     def _mark_if_idle(self) -> None:
         """Mark the connection idle if no data is pending. The pool may evict idle connections at any time."""
-        if not (self._streams or self.framer.awaits_head or self.transport.get_write_buffer_size()):
+        is_busy = self._streams or self.framer.awaits_head or self.transport.get_write_buffer_size()
+        if not is_busy:
             self.service.pool.mark_idle(self)
 
     def waits_for_client(self) -> bool:
@@ -99,8 +101,8 @@ class Http2Connection(asyncio.Protocol):
             if not self.transport.get_write_buffer_size():
                 self.transport.abort()  # Don't wait for an idle client to close its side.
             return
-        self._closed = self.loop.create_future()
-        self.service.tasks.add(self._closed)
+        self._shutdown_done = self.loop.create_future()
+        self.service.tasks.add(self._shutdown_done)
         self.framer.go_away(ErrorCode.NO_ERROR)
         for stream in list(self._streams.values()):
             stream.stop()
@@ -111,23 +113,23 @@ class Http2Connection(asyncio.Protocol):
         self.framer.go_away(code)
         self._write()
         self.transport.close()
-        self._release_service()
+        self._finish_shutdown()
 
-    def _release_service(self) -> None:
-        if self._closed is not None:
-            self.service.tasks.discard(self._closed)
-            self._closed.cancel()
+    def _finish_shutdown(self) -> None:
+        if self._shutdown_done is not None:
+            self.service.tasks.discard(self._shutdown_done)
+            self._shutdown_done.cancel()
 
     # --- receiving ----------------------------------------------------------------------------
 
     def data_received(self, data: bytes) -> None:
-        # Data is delivered to streams only after all frames of this read are processed. That way a request
-        # that is cancelled or rejected in the same read never starts a handler, and a small PUT arrives
-        # whole.
+        # Deliver data to streams only after all frames of this read are processed. That way, a request that
+        # is cancelled in the same read never starts a handler, and a small PUT arrives in one piece.
         updated: dict[int, Http2Stream] = {}
         try:
             for event in self.framer.receive(data):
-                self.service.pool.mark_active(self)  # Control frames leave a connection idle.
+                # Control frames yield no events, so they leave a connection idle.
+                self.service.pool.mark_active(self)
                 if (stream := self._apply(event)) is not None:
                     updated[stream.id] = stream
             for stream in updated.values():
@@ -141,20 +143,20 @@ class Http2Connection(asyncio.Protocol):
             self.transport.abort()
             return
         if not self.framer.awaits_head:
-            self._head_since = None
-        elif self._head_since is None or updated:
-            self._head_since = self.loop.time()
+            self._awaiting_head_since = None
+        elif self._awaiting_head_since is None or updated:
+            self._awaiting_head_since = self.loop.time()
             self.service.pool.mark_active(self)
         self.flush()
 
     def _apply(self, event: Event) -> Http2Stream | None:
         """Apply a framing event. Return its stream if that may now have data to deliver."""
         stream = self._streams.get(event.stream_id)
-        if not isinstance(event, Headers | Data):
+        if not isinstance(event, Headers | Data):  # The stream was reset.
             assert stream is not None
             self._cancel(stream)
             return None
-        if stream is not None and stream.discards_request:
+        if stream is not None and stream.is_discarding_request:
             if event.end_stream:
                 self._drop_stream(stream)
             return stream
@@ -175,19 +177,18 @@ class Http2Connection(asyncio.Protocol):
         return stream
 
     def _reject(self, event: Headers | Data, stream: Http2Stream | None, reason: str) -> None:
-        """Send a 400 with the reason (RFC 9113 §8.2.1), then reset the malformed request's stream
-        (§8.1.1)."""
+        """Answer a malformed request with a 400, and reset its stream (RFC 9113 §8.1.1, §8.2.1)."""
         stream_id = event.stream_id
-        if stream is None or not stream.response.begun:
+        if stream is None or not stream.response.has_final_head:
             if stream is None:
                 is_head = isinstance(event, Headers) and (b":method", b"HEAD") in event.fields
             else:
                 is_head = stream.request.method == b"HEAD"
-            response = ResponseTranslator(to_head_request=is_head)
-            response.feed(serialize_response(problem(400, "bad_request", reason), "HTTP/1.1", _SERVER))
+            response = ResponseTranslator(is_head_method=is_head)
+            response.feed(serialize_response(problem(400, "bad_request", reason), "HTTP/1.1", _SERVER_HEADER))
             status, fields = response.heads[0]
             self.framer.send_headers(stream_id, status, fields, end_stream=False)
-            if 0 < len(response.body) <= self.framer.room(stream_id):
+            if 0 < len(response.body) <= self.framer.sendable_bytes(stream_id):
                 self.framer.send_data(stream_id, bytes(response.body), end_stream=False)
         self.framer.reset(stream_id, ErrorCode.PROTOCOL_ERROR)
         if stream is not None and stream.started:
@@ -215,7 +216,7 @@ class Http2Connection(asyncio.Protocol):
 
     def _drop_stream(self, stream: Http2Stream) -> None:
         del self._streams[stream.id]
-        self._senders.pop(stream.id, None)
+        self._sending_streams.pop(stream.id, None)
         stream.detach()
         if not self._streams:
             self._idle_since = self.loop.time()
@@ -238,7 +239,7 @@ class Http2Connection(asyncio.Protocol):
         self.flush_soon()
 
     def send_soon(self, stream: Http2Stream) -> None:
-        self._senders[stream.id] = stream
+        self._sending_streams[stream.id] = stream
         self.flush_soon()
 
     def flush_soon(self) -> None:
@@ -253,7 +254,7 @@ class Http2Connection(asyncio.Protocol):
 
     def flush(self) -> None:
         """Send what the flow-control windows allow, round-robin, one frame per stream at a time."""
-        ready = list(self._senders.values())
+        ready = list(self._sending_streams.values())
         while ready:
             ready = [stream for stream in ready if self._send_one_frame(stream)]
         self._write()
@@ -264,11 +265,14 @@ class Http2Connection(asyncio.Protocol):
 
     def _send_one_frame(self, stream: Http2Stream) -> bool:
         """Send one frame of a stream. Return True if the stream may be able to send more."""
-        if self._blocked_since is not None or self.transport.is_closing() or not stream.send_frame():
+        if self._blocked_since is not None or self.transport.is_closing():
             return False
-        del self._senders[stream.id]
+        if not stream.send_frame():
+            return False
+        # A stream that has more to send moves to the back of the queue.
+        del self._sending_streams[stream.id]
         if stream.response.body:
-            self._senders[stream.id] = stream
+            self._sending_streams[stream.id] = stream
         elif stream.response.complete:
             self._add_reset_credit(1)
             if stream.request.ended:
@@ -277,7 +281,7 @@ class Http2Connection(asyncio.Protocol):
                 stream.discard_request()
         if len(self.framer.output) >= defaults.HTTP2_SEND_BUFFER_BYTES:
             self._write()
-        return stream.id in self._senders
+        return stream.id in self._sending_streams
 
     def _write(self) -> None:
         data = bytes(self.framer.output)
@@ -300,10 +304,10 @@ class Http2Stream(asyncio.Transport):
     def __init__(self, connection: Http2Connection, stream_id: int, request: RequestTranslator) -> None:
         self.id = stream_id
         self.request = request
-        self.response = ResponseTranslator(to_head_request=request.method == b"HEAD")
+        self.response = ResponseTranslator(is_head_method=request.method == b"HEAD")
         self.stalled_since: float | None = None
         """When the response last made progress, or None if nothing is waiting to be sent."""
-        self.discards_request = False
+        self.is_discarding_request = False
         """Whether the whole response has been sent before the end of the request."""
         self._connection = connection
         self._protocol: HttpConnection | None = None
@@ -333,7 +337,7 @@ class Http2Stream(asyncio.Transport):
             if body and not self.response.complete:
                 self._protocol.data_received(body)
             self._open_window()
-        elif not self.request.small_body_follows:
+        elif not self.request.expects_small_body:
             self._start()
         elif self._timer is None:
             self._timer = self._connection.loop.call_later(defaults.HTTP2_BODY_WAIT_MS / 1_000, self._start)
@@ -367,7 +371,7 @@ class Http2Stream(asyncio.Transport):
             framer.send_headers(self.id, status, fields, end_stream=is_last)
             if is_last:
                 return True
-        data = bytes(response.body[: framer.room(self.id)])
+        data = bytes(response.body[: framer.sendable_bytes(self.id)])
         if response.body and not data:
             return False
         del response.body[: len(data)]
@@ -386,14 +390,14 @@ class Http2Stream(asyncio.Transport):
         RFC 9113 §8.1 allows an immediate reset, but some clients, such as curl 7.88, then drop the response.
         """
         connection = self._connection
-        self.discards_request = True
+        self.is_discarding_request = True
         delay_s = connection.service.limits.discard_ms / 1_000
         self._timer = connection.loop.call_later(delay_s, connection.reset, self, ErrorCode.NO_ERROR)
         self.resume_reading()
 
     def waits_for_client(self) -> bool:
         if self.response.body:
-            return self._connection.framer.room(self.id) == 0
+            return self._connection.framer.sendable_bytes(self.id) == 0
         return self._protocol is not None and self._protocol.waits_for_client()
 
     def stop(self) -> None:
@@ -446,7 +450,7 @@ class Http2Stream(asyncio.Transport):
             self._connection.reset(self, ErrorCode.INTERNAL_ERROR)
 
     def abort(self) -> None:
-        if not self._detached and not self.discards_request:
+        if not self._detached and not self.is_discarding_request:
             self._connection.reset(self, ErrorCode.CANCEL)
 
     def get_extra_info(self, name: str, default: Any = None) -> Any:

@@ -5,9 +5,10 @@
 
 Wherever the RFC allows, an error is a *stream error*, so that other streams are unaffected. The header block
 of a refused stream is still decoded, which keeps the HPACK table in sync, and its DATA is still credited back
-to the connection's window. Only broken framing is a *connection error*. In addition, open streams survive a
-GOAWAY in either direction. The `h2` library supports neither behaviour, so we use only its HPACK decoder,
-`hpack`.
+to the connection's window. Only broken framing is a *connection error*.
+
+Open streams survive a GOAWAY in either direction. The `h2` library supports neither this nor the error
+handling above, so we use only its HPACK decoder, `hpack`.
 
 An idle connection keeps little more than the client's HPACK table. Responses don't use a dynamic table, and
 closed streams leave no state behind.
@@ -38,6 +39,8 @@ _PING_BYTES: Final = 8
 _FIELD_OVERHEAD_BYTES: Final = 32  # Added per field when computing the size of a header list (§6.5.2).
 _MAX_31_BITS: Final = 2**31 - 1  # The highest stream ID, and the largest window.
 _MAX_24_BITS: Final = 2**24 - 1
+_CONNECTION: Final = 0  # The stream ID of frames that apply to the whole connection.
+_NO_FLAGS: Final = 0
 
 # Initial values for both sides. The server never advertises different ones (§6.5.2).
 _FRAME_BYTES: Final = 16_384
@@ -173,7 +176,7 @@ class Framer:
         self._send_window = _WINDOW_BYTES
         self._initial_send_window = _WINDOW_BYTES
         self._receive_window = _WINDOW_BYTES
-        self._idle_frames = 0
+        self._unproductive_frames = 0
         """The number of control and empty frames since the last request or response data (§10.5)."""
 
     @property
@@ -219,11 +222,12 @@ class Framer:
 
     def _process(self, frame_type: int, flags: int, stream_id: int, payload: bytes) -> Event | None:
         _require(self._has_settings or frame_type == _SETTINGS)
+        # An incomplete header block must be followed by CONTINUATION, which is not allowed anywhere else.
         _require((frame_type == _CONTINUATION) == (self._block is not None))
         _require(frame_type != _PUSH_PROMISE)
         if frame_type not in (_DATA, _HEADERS) or not payload:
-            self._idle_frames += 1
-            _require(self._idle_frames <= limits.HTTP2_IDLE_FRAMES, ErrorCode.ENHANCE_YOUR_CALM)
+            self._unproductive_frames += 1
+            _require(self._unproductive_frames <= limits.HTTP2_IDLE_FRAMES, ErrorCode.ENHANCE_YOUR_CALM)
         handler = _HANDLERS.get(frame_type)
         if handler is None:  # §5.5: unknown frames are ignored
             return None
@@ -234,18 +238,18 @@ class Framer:
             self.reset(stream_id, error.code)
             return Reset(stream_id) if was_open else None
 
-    def _find(self, stream_id: int) -> _Stream | None:
+    def _find_stream(self, stream_id: int) -> _Stream | None:
         """Return a stream, or None if it is closed. A stream that was never opened is an error (§5.1)."""
-        _require(stream_id % 2 == 1 and stream_id <= self._highest_id)
+        _require(stream_id % 2 == 1 and stream_id <= self._highest_id)  # Clients use odd IDs (§5.1.1).
         return self._streams.get(stream_id)
 
     def _on_data(self, flags: int, stream_id: int, payload: bytes) -> Event | None:
-        stream = self._find(stream_id)
+        stream = self._find_stream(stream_id)
         data = _without_padding(flags, payload)
         # Stream windows already limit buffering, so the connection window is replenished immediately.
-        self._receive_window = self._refill(0, self._receive_window - len(payload))
+        self._receive_window = self._refill(_CONNECTION, self._receive_window - len(payload))
         if stream is None and stream_id <= self._highest_interrupted_id:
-            return None
+            return None  # The frame was in flight when we reset the stream.
         if stream is None or stream.client_ended:
             raise _StreamError(ErrorCode.STREAM_CLOSED)
         stream.receive_window -= len(payload)
@@ -254,7 +258,7 @@ class Framer:
         stream.client_ended = bool(flags & _END_STREAM)
         self._forget_if_closed(stream_id)
         if data:
-            self._idle_frames = 0
+            self._unproductive_frames = 0
         return Data(stream_id, data, stream.client_ended)
 
     def _on_headers(self, flags: int, stream_id: int, payload: bytes) -> Event | None:
@@ -284,7 +288,7 @@ class Framer:
         except (hpack.HPACKError, IndexError):
             raise FramingError(ErrorCode.COMPRESSION_ERROR) from None
         if stream_id > self._highest_id:
-            self._open(block)
+            self._open_stream(block)
         elif (stream := self._streams.get(stream_id)) is None:
             # Either these trailers were in flight during a reset, or the client is reusing an ID (§5.1.1).
             _require(stream_id <= self._highest_interrupted_id)
@@ -296,11 +300,11 @@ class Framer:
             self._forget_if_closed(stream_id)
         return Headers(stream_id, fields, block.end_stream)
 
-    def _open(self, block: _HeaderBlock) -> None:
+    def _open_stream(self, block: _HeaderBlock) -> None:
         self._highest_id = block.stream_id
         if self.going_away:
             raise _StreamError(ErrorCode.REFUSED_STREAM)
-        self._idle_frames = 0
+        self._unproductive_frames = 0
         if len(self._streams) >= limits.HTTP2_STREAMS:  # §5.1.2
             raise _StreamError(ErrorCode.REFUSED_STREAM)
         if block.depends_on_itself:
@@ -310,25 +314,26 @@ class Framer:
 
     def _on_priority(self, _flags: int, stream_id: int, payload: bytes) -> None:
         """Priorities are deprecated (§5.3.2), so the frame is only checked."""
-        _require(stream_id != 0)
+        _require(stream_id != _CONNECTION)
         if len(payload) != _PRIORITY_BYTES:
             code = ErrorCode.FRAME_SIZE_ERROR
         elif _read_31_bits(payload) == stream_id:
             code = ErrorCode.PROTOCOL_ERROR
         else:
             return
-        _require(stream_id % 2 == 1 and stream_id <= self._highest_id, code)  # idle streams can't be reset
+        # A stream that was never opened can't be reset, so then this is a connection error.
+        _require(stream_id % 2 == 1 and stream_id <= self._highest_id, code)
         raise _StreamError(code)
 
     def _on_rst_stream(self, _flags: int, stream_id: int, payload: bytes) -> Event | None:
         _require(len(payload) == _WORD_BYTES, ErrorCode.FRAME_SIZE_ERROR)
-        if self._find(stream_id) is None:
+        if self._find_stream(stream_id) is None:
             return None
         del self._streams[stream_id]
         return Reset(stream_id)
 
     def _on_settings(self, flags: int, stream_id: int, payload: bytes) -> None:
-        _require(stream_id == 0)
+        _require(stream_id == _CONNECTION)
         if flags & _ACK:
             _require(not payload, ErrorCode.FRAME_SIZE_ERROR)
             return
@@ -349,27 +354,27 @@ class Framer:
             _require(stream.send_window <= _MAX_31_BITS, ErrorCode.FLOW_CONTROL_ERROR)
         self._initial_send_window = initial_window
         self._has_settings = True
-        self._send(_SETTINGS, _ACK, 0, b"")
+        self._send_frame(_SETTINGS, _ACK, _CONNECTION, b"")
 
     def _on_ping(self, flags: int, stream_id: int, payload: bytes) -> None:
-        _require(stream_id == 0)
+        _require(stream_id == _CONNECTION)
         _require(len(payload) == _PING_BYTES, ErrorCode.FRAME_SIZE_ERROR)
         if not flags & _ACK:
-            self._send(_PING, _ACK, 0, payload)
+            self._send_frame(_PING, _ACK, _CONNECTION, payload)
 
     def _on_goaway(self, _flags: int, stream_id: int, payload: bytes) -> None:
-        _require(stream_id == 0)
+        _require(stream_id == _CONNECTION)
         _require(len(payload) >= _GOAWAY_PAYLOAD.size, ErrorCode.FRAME_SIZE_ERROR)
         self.go_away(ErrorCode.NO_ERROR)
 
     def _on_window_update(self, _flags: int, stream_id: int, payload: bytes) -> None:
         _require(len(payload) == _WORD_BYTES, ErrorCode.FRAME_SIZE_ERROR)
         increment = _read_31_bits(payload)
-        if stream_id == 0:
+        if stream_id == _CONNECTION:
             _require(increment > 0)
             self._send_window += increment
             _require(self._send_window <= _MAX_31_BITS, ErrorCode.FLOW_CONTROL_ERROR)
-        elif (stream := self._find(stream_id)) is not None:
+        elif (stream := self._find_stream(stream_id)) is not None:
             if increment == 0:
                 raise _StreamError(ErrorCode.PROTOCOL_ERROR)
             stream.send_window += increment
@@ -384,28 +389,28 @@ class Framer:
         frame_type = _HEADERS
         flags = _END_STREAM if end_stream else 0
         while len(block) > _FRAME_BYTES:
-            self._send(frame_type, flags, stream_id, block[:_FRAME_BYTES])
+            self._send_frame(frame_type, flags, stream_id, block[:_FRAME_BYTES])
             block = block[_FRAME_BYTES:]
             frame_type = _CONTINUATION
             flags = 0
-        self._send(frame_type, flags | _END_HEADERS, stream_id, block)
+        self._send_frame(frame_type, flags | _END_HEADERS, stream_id, block)
         if end_stream:
-            self._end(stream_id)
+            self._end_sending(stream_id)
 
-    def room(self, stream_id: int) -> int:
+    def sendable_bytes(self, stream_id: int) -> int:
         """Return how many bytes flow control allows in the stream's next DATA frame (§5.2)."""
         return max(0, min(_FRAME_BYTES, self._send_window, self._streams[stream_id].send_window))
 
     def send_data(self, stream_id: int, data: bytes, *, end_stream: bool) -> None:
-        """Send a DATA frame. `data` must not be longer than `room` allows."""
+        """Send a DATA frame. `data` must not be longer than `sendable_bytes` allows."""
         self._send_window -= len(data)
         self._streams[stream_id].send_window -= len(data)
-        self._idle_frames = 0  # the client will send WINDOW_UPDATE for this
-        self._send(_DATA, _END_STREAM if end_stream else 0, stream_id, data)
+        self._unproductive_frames = 0  # the client will send WINDOW_UPDATE for this
+        self._send_frame(_DATA, _END_STREAM if end_stream else 0, stream_id, data)
         if end_stream:
-            self._end(stream_id)
+            self._end_sending(stream_id)
 
-    def _end(self, stream_id: int) -> None:
+    def _end_sending(self, stream_id: int) -> None:
         self._streams[stream_id].server_ended = True
         self._forget_if_closed(stream_id)
 
@@ -418,7 +423,7 @@ class Framer:
         stream = self._streams.pop(stream_id, None)
         if stream is None or not stream.client_ended or code is ErrorCode.STREAM_CLOSED:
             self._highest_interrupted_id = max(self._highest_interrupted_id, stream_id)
-        self._send(_RST_STREAM, 0, stream_id, code.to_bytes(_WORD_BYTES))
+        self._send_frame(_RST_STREAM, _NO_FLAGS, stream_id, code.to_bytes(_WORD_BYTES))
 
     def open_window(self, stream_id: int) -> None:
         """Let the client send more of its request body."""
@@ -430,7 +435,7 @@ class Framer:
         """Send WINDOW_UPDATE if half of a receive window is used up, and return the new window size."""
         if window > _WINDOW_BYTES // 2:
             return window
-        self._send(_WINDOW_UPDATE, 0, stream_id, (_WINDOW_BYTES - window).to_bytes(_WORD_BYTES))
+        self._send_frame(_WINDOW_UPDATE, _NO_FLAGS, stream_id, (_WINDOW_BYTES - window).to_bytes(_WORD_BYTES))
         return _WINDOW_BYTES
 
     def go_away(self, code: ErrorCode) -> None:
@@ -440,15 +445,17 @@ class Framer:
         if not self._has_preface:
             self._send_settings()  # §3.4: SETTINGS must be the first frame
         self.going_away = True
-        self._send(_GOAWAY, 0, 0, _GOAWAY_PAYLOAD.pack(self._highest_accepted_id, code))
+        self._send_frame(
+            _GOAWAY, _NO_FLAGS, _CONNECTION, _GOAWAY_PAYLOAD.pack(self._highest_accepted_id, code)
+        )
 
     def _send_settings(self) -> None:
         list_bytes = limits.HTTP_HEAD_BYTES + limits.HTTP_HEADERS * _FIELD_OVERHEAD_BYTES
         payload = _SETTING.pack(_MAX_CONCURRENT_STREAMS, limits.HTTP2_STREAMS)
         payload += _SETTING.pack(_MAX_HEADER_LIST_SIZE, list_bytes)
-        self._send(_SETTINGS, 0, 0, payload)
+        self._send_frame(_SETTINGS, _NO_FLAGS, _CONNECTION, payload)
 
-    def _send(self, frame_type: int, flags: int, stream_id: int, payload: bytes) -> None:
+    def _send_frame(self, frame_type: int, flags: int, stream_id: int, payload: bytes) -> None:
         self.output += _FRAME_HEADER.pack(len(payload) << 8 | frame_type, flags, stream_id)
         self.output += payload
 
@@ -466,9 +473,10 @@ _HANDLERS: Final[dict[int, Callable[[Framer, int, int, bytes], Event | None]]] =
 }
 
 
-def _require(condition: bool, otherwise: ErrorCode = ErrorCode.PROTOCOL_ERROR) -> None:
+def _require(condition: bool, error_code: ErrorCode = ErrorCode.PROTOCOL_ERROR) -> None:
+    """Raise a connection error unless `condition` holds."""
     if not condition:
-        raise FramingError(otherwise)
+        raise FramingError(error_code)
 
 
 def _read_31_bits(payload: bytes) -> int:
@@ -489,6 +497,7 @@ def _encode_headers(status: int, fields: Iterable[Field]) -> bytes:
 
     This is stateless, and the result is about as large as in HTTP/1.1.
     """
+    # A status that is not in HPACK's static table is sent as a literal of three digits.
     parts = [_INDEXED_STATUS.get(status) or _LITERAL_STATUS + b"\x03%d" % status]
     for name, value in fields:
         parts += (_LITERAL_FIELD, _encode_length(len(name)), name, _encode_length(len(value)), value)

@@ -13,8 +13,8 @@ from typing import Final
 from aspen.http.server.http2_framing import Field
 from aspen.limits import HTTP_FAST_PUT_BYTES
 
-_TOKEN: Final = re.compile(rb"[-!#-'*+.^_`|~0-9A-Za-z]+")  # RFC 9110 §5.6.2
-_NAME: Final = re.compile(rb"[-!#-'*+.^_`|~0-9a-z]+")
+_TOKEN: Final = re.compile(rb"[-!#$%&'*+.^_`|~0-9A-Za-z]+")  # RFC 9110 §5.6.2
+_HEADER_NAME: Final = re.compile(rb"[-!#$%&'*+.^_`|~0-9a-z]+")  # a lower-case token
 _FORBIDDEN_IN_VALUE: Final = re.compile(rb"[\0\r\n]")
 _WHITESPACE: Final = b" \t"
 _SCHEME: Final = re.compile(rb"[A-Za-z][-+.0-9A-Za-z]*")
@@ -26,7 +26,7 @@ _CONNECTION_SPECIFIC: Final = frozenset(
 )
 _CRLF: Final = b"\r\n"
 _END_OF_HEAD: Final = b"\r\n\r\n"
-_WITHOUT_CONTENT: Final = (204, 304)
+_STATUSES_WITHOUT_BODY: Final = (204, 304)
 
 
 class MalformedRequest(Exception):
@@ -46,9 +46,9 @@ class RequestTranslator:
         pseudo, fields = _split_fields(fields_untrusted)
         self.method = pseudo.get(b":method", b"")
         self.ended = False
-        self.length = _content_length(fields)
-        self._request_line = b"%b %b HTTP/1.1" % (self.method, _target(pseudo))
-        self._fields: list[Field] | None = _with_host(pseudo.get(b":authority"), fields)
+        self.content_length = _content_length(fields)
+        self._request_line = b"%b %b HTTP/1.1" % (self.method, _request_target(pseudo))
+        self._fields: list[Field] | None = _add_host_header(pseudo.get(b":authority"), fields)
         """The request's headers, or None after `take_head`."""
         self._received_bytes = 0
         self._body = bytearray()
@@ -56,15 +56,16 @@ class RequestTranslator:
         self._chunked = False
 
     @property
-    def small_body_follows(self) -> bool:
+    def expects_small_body(self) -> bool:
         """Whether the client is about to send the rest of a small request. Valid only before `take_head`."""
-        if self.ended or max(self.length or 0, self._received_bytes) > HTTP_FAST_PUT_BYTES:
+        if self.ended or max(self.content_length or 0, self._received_bytes) > HTTP_FAST_PUT_BYTES:
             return False
+        # A client that sends `Expect: 100-continue` waits for the server before it sends the body.
         return all(name != b"expect" for name, _ in self._fields or ())
 
     def add_data(self, data: bytes) -> None:
         self._received_bytes += len(data)
-        if self.length is not None and self._received_bytes > self.length:
+        if self.content_length is not None and self._received_bytes > self.content_length:
             raise MalformedRequest("the body is longer than content-length")
         if self.method != b"CONNECT":  # §8.5: its data is for the tunnel, and no tunnel is ever opened
             self._body += data
@@ -75,7 +76,7 @@ class RequestTranslator:
             raise MalformedRequest("trailers must end the stream and can't have pseudo-headers")
 
     def end(self) -> None:
-        if self.length is not None and self._received_bytes < self.length:
+        if self.content_length is not None and self._received_bytes < self.content_length:
             raise MalformedRequest("the body is shorter than content-length")
         self.ended = True
 
@@ -85,24 +86,26 @@ class RequestTranslator:
         fields = _join_cookies(self._fields)
         self._fields = None
         is_empty = self.method == b"CONNECT" or (self.ended and not self._body and not self._trailers)
-        self._chunked = not self.length and not is_empty
+        # A request with `content-length: 0` can still have trailers, which only a chunked body can carry.
+        needs_chunking = self.content_length is None or self.content_length == 0
+        self._chunked = needs_chunking and not is_empty
         if self._chunked:
             fields = [field for field in fields if field[0] != b"content-length"]
             fields.append((b"transfer-encoding", b"chunked"))
-        return self._request_line + _CRLF + _field_lines(fields)
+        return self._request_line + _CRLF + _serialize_fields(fields)
 
     def take_body(self) -> bytes:
         """Return the body data that has arrived since the last call."""
         size = len(self._body)
-        if size and self._received_bytes == self.length and not self.ended:
-            size -= 1
+        if size and self._received_bytes == self.content_length and not self.ended:
+            size -= 1  # Withhold the last byte until the client ends the stream.
         body = bytes(self._body[:size])
         del self._body[:size]
         if self._chunked and body:
             body = b"%x\r\n%b\r\n" % (size, body)
         if self._chunked and self.ended:
             self._chunked = False
-            body += b"0\r\n" + _field_lines(self._trailers)
+            body += b"0\r\n" + _serialize_fields(self._trailers)
         return body
 
 
@@ -126,13 +129,13 @@ def _split_fields(fields_untrusted: list[Field]) -> tuple[dict[bytes, bytes], li
 def _validate_field(name: bytes, value: bytes) -> None:
     if _FORBIDDEN_IN_VALUE.search(value) or value.strip(_WHITESPACE) != value:
         raise MalformedRequest("a header value contains NUL, CR or LF, or begins or ends with whitespace")
-    if name not in _PSEUDO_HEADERS and not _NAME.fullmatch(name):
+    if name not in _PSEUDO_HEADERS and not _HEADER_NAME.fullmatch(name):
         raise MalformedRequest("a header name is neither a lower-case token nor a request pseudo-header")
     if name in _CONNECTION_SPECIFIC or (name == b"te" and value.lower() != b"trailers"):
         raise MalformedRequest(f"the header {name.decode()} is connection-specific")
 
 
-def _target(pseudo: dict[bytes, bytes]) -> bytes:
+def _request_target(pseudo: dict[bytes, bytes]) -> bytes:
     """Validate the pseudo-headers (§8.3.1, §8.5), and return the request target."""
     method = pseudo.get(b":method", b"")
     if not _TOKEN.fullmatch(method):
@@ -172,40 +175,42 @@ def _join_cookies(fields: list[Field]) -> list[Field]:
     return [*others, (b"cookie", b"; ".join(cookies))]
 
 
-def _with_host(authority: bytes | None, fields: list[Field]) -> list[Field]:
+def _add_host_header(authority: bytes | None, fields: list[Field]) -> list[Field]:
     """Turn `:authority` into `host`. A request may have both if they agree (§8.3.1)."""
     if authority is None:
         return fields
     hosts = [value for name, value in fields if name == b"host"]
     if not hosts:
         return [(b"host", authority), *fields]
-    if _normalized(hosts[0]) != _normalized(authority):
+    if _normalize_authority(hosts[0]) != _normalize_authority(authority):
         raise MalformedRequest("host differs from :authority")
     return fields
 
 
-def _normalized(authority: bytes) -> bytes:
+def _normalize_authority(authority: bytes) -> bytes:
     return authority.lower().removesuffix(b":443")
 
 
-def _field_lines(fields: list[Field]) -> bytes:
+def _serialize_fields(fields: list[Field]) -> bytes:
     return b"".join([b"%b: %b\r\n" % field for field in fields]) + _CRLF
 
 
 class ResponseTranslator:
     """Parses the server's own HTTP/1.1 response to one request.
 
-    The caller removes items from `heads` and bytes from `body` as it sends them.
+    A "head" is a status line with its headers. The caller removes items from `heads` and bytes from `body` as
+    it sends them.
     """
 
-    def __init__(self, *, to_head_request: bool) -> None:
+    def __init__(self, *, is_head_method: bool) -> None:
+        """`is_head_method` is true if the request's method was HEAD, so that the response has no body."""
         self.heads: list[tuple[int, list[Field]]] = []
         """The status and fields of any interim responses, followed by the final response."""
         self.body = bytearray()
-        self.begun = False
+        self.has_final_head = False
         """Whether the head of the final response has been parsed."""
         self.complete = False
-        self._to_head_request = to_head_request
+        self._is_head_method = is_head_method
         self._unparsed = b""
         self._chunked = False
         self._bytes_left = 0
@@ -218,11 +223,11 @@ class ResponseTranslator:
             if self._bytes_left:
                 data = self._read_content(data)
                 continue
-            line, separator, rest = data.partition(_CRLF if self.begun else _END_OF_HEAD)
+            line, separator, rest = data.partition(_CRLF if self.has_final_head else _END_OF_HEAD)
             if not separator:
                 self._unparsed = data
                 return
-            if not self.begun:
+            if not self.has_final_head:
                 self._read_head(line)
             elif line:  # otherwise it is the line break after a chunk
                 self._bytes_left = int(line, 16)
@@ -245,10 +250,11 @@ class ResponseTranslator:
                 fields.append((name, value.strip(_WHITESPACE)))
         self.heads.append((status, fields))
         if status >= 200:
-            self.begun = True
+            self.has_final_head = True
             self._bytes_left = length
-            has_content = not self._to_head_request and status not in _WITHOUT_CONTENT
-            self.complete = not (has_content and (length or self._chunked))
+            may_have_body = not self._is_head_method and status not in _STATUSES_WITHOUT_BODY
+            has_body = may_have_body and (length != 0 or self._chunked)
+            self.complete = not has_body
 
     def _read_content(self, data: bytes) -> bytes:
         """Consume body bytes, and return the data that follows the body or chunk."""

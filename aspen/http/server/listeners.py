@@ -36,7 +36,14 @@ from aspen.http.server.presence import Presence
 from aspen.http.server.put_fast_path import FastPut
 from aspen.http.server.request import split_request_target
 from aspen.http.server.routing import Call, Resource, Router
-from aspen.http.server.service import SERVER_NAME, HttpLimits, HttpService, OpenConnection, Request, new_pool
+from aspen.http.server.service import (
+    SERVER_NAME,
+    HttpLimits,
+    HttpService,
+    OpenConnection,
+    Request,
+    create_pool,
+)
 from aspen.limits import HTTP_CONNECTIONS, TRACES_BURST, TRACES_PER_S
 from aspen.operations import JSON, Operation, Right
 from aspen.operations.pkarr import INVALID_ITEM_SEQUENCE, STORED_NODES
@@ -64,12 +71,14 @@ _CORS_EXPOSED_HEADERS: Final = ", ".join(
         HEADER,
     )
 )
-_PREFLIGHT_SECONDS: Final = "86400"
+_PREFLIGHT_MAX_AGE_S: Final = "86400"
 DOCUMENT_PATH: Final = "/openapi.json"
 DASHBOARD_PATH: Final = "/ui"
 _POWERDNS_PATH: Final = re.compile(r"/api(/|$)")
 _ROOT_TEXT: Final = f"This is Aspen, a DNS and pkarr server. See {DOCUMENT_PATH} for the available routes.\n"
-_ADMIN_NOT_HERE: Final = "admin routes aren't served at this address: use the node's admin_addr, or set one"
+_ADMIN_WRONG_LISTENER: Final = (
+    "admin routes aren't served at this address: use the node's admin_addr, or set one"
+)
 _DOCUMENT_OPERATION: Final = Operation(
     f"GET {DOCUMENT_PATH}",
     "This document",
@@ -79,7 +88,7 @@ _DOCUMENT_OPERATION: Final = Operation(
     tag="about",
 )
 _READ_METHODS: Final = frozenset({"GET", "HEAD", "OPTIONS"})
-_PROBES: Final = frozenset({"/healthz", "/healthcheck", "/readyz"})
+_HEALTH_PROBE_PATHS: Final = frozenset({"/healthz", "/healthcheck", "/readyz"})
 """Health probes are answered even under overload, or a load balancer would overload the other nodes too."""
 _HEADERS: Final = {"Server": SERVER_NAME}
 _PUBLIC_HEADERS: Final = {
@@ -103,9 +112,10 @@ class Https(NamedTuple):
 class Tracing:
     """Assigns request IDs and logs slow requests, for all listeners of a node.
 
-    The response carries the client's `X-Request-Id` if that is valid, and otherwise a generated ID. A request
-    with a client-supplied ID is logged, and the ID is propagated to all members through the Raft log (see
-    `telemetry/tracing.py`). Any client can send IDs, so this is rate-limited.
+    The response carries the client's `X-Request-Id` if that is valid, and otherwise a generated ID.
+
+    A request with a client-supplied ID is logged, and the ID is propagated to all members through the Raft
+    log (see `telemetry/tracing.py`). Any client can send IDs, so this is rate-limited.
     """
 
     def __init__(self, slow: SlowLog) -> None:
@@ -116,17 +126,18 @@ class Tracing:
     def begin(self, request_id_untrusted: str | None) -> Trace:
         """Start tracing a request, given the value of its `X-Request-Id` header."""
         request_id, is_from_client = self.ids.assign(request_id_untrusted)
-        carried = is_from_client and self._propagation_limiter.take(None, time.monotonic()) == 0
-        trace = Trace(request_id, carried, time.monotonic())
+        # `take` returns the time to wait, which is 0 if the rate limit allows the request.
+        is_propagated = is_from_client and self._propagation_limiter.take(None, time.monotonic()) == 0
+        trace = Trace(request_id, is_propagated, time.monotonic())
         CURRENT.set(trace)
         return trace
 
-    def answered(self, trace: Trace, method: str, path: str, status: int) -> None:
+    def log_if_notable(self, trace: Trace, method: str, path: str, status: int) -> None:
         """Log the request if it was slow or has a client-supplied ID. This is not called for streams."""
         now_s = time.monotonic()
         elapsed_s = now_s - trace.began_s
-        slow = elapsed_s - trace.streamed_s >= self.slow.threshold_s
-        if not (slow or trace.carried):
+        is_slow = elapsed_s - trace.streamed_s >= self.slow.threshold_s
+        if not (is_slow or trace.carried):
             return
         details = {
             "request_id": trace.request_id,
@@ -137,7 +148,7 @@ class Tracing:
         }
         if trace.carried:
             log.info("request_answered", ms=round(elapsed_s * 1000, 1), **details)
-        if slow:
+        if is_slow:
             self.slow.record("http", elapsed_s, **details)
 
 
@@ -151,7 +162,7 @@ class Listener:
         limits: HttpLimits,
         context: Callable[..., ssl.SSLContext] | None = None,
         tracing: Tracing | None = None,
-        choose: SelectChallenge | None = None,
+        select_challenge: SelectChallenge | None = None,
         *,
         admin: bool,
         pool: ConnectionPool[OpenConnection] | None = None,
@@ -165,17 +176,19 @@ class Listener:
         self._router.add({_DOCUMENT_OPERATION: self._get_document})
         self._guard = guard
         self.service = HttpService(self._answer, self._try_fast_put, limits, pool)
-        self._acceptor = Acceptor(self._protocol)
+        self._acceptor = Acceptor(self._create_protocol)
         self.tls: TlsListener | None = None
         if context is not None:
-            self.tls = TlsListener(partial(context, *_ALPN), self._protocol, choose, self.service.clients)
+            self.tls = TlsListener(
+                partial(context, *_ALPN), self._create_protocol, select_challenge, self.service.clients
+            )
         self.address: Address = ("", 0)
 
-    async def start(self, address: Address, bound: socket.socket | None = None) -> None:
-        """Listen on `bound`, or on a new socket at the address. Raises `ConfigError` if that fails."""
+    async def start(self, address: Address, bound_socket: socket.socket | None = None) -> None:
+        """Listen on `bound_socket`, or on a new socket at the address. Raises `ConfigError` if that fails."""
         host, port = address
         try:
-            self.address = (self.tls or self._acceptor).start(bound or bind_tcp(host, port))
+            self.address = (self.tls or self._acceptor).start(bound_socket or bind_tcp(host, port))
         except OSError as error:
             scheme = "HTTP" if self.tls is None else "HTTPS"
             raise ConfigError(f"{scheme} can't listen on {host}:{port}: {error}") from None
@@ -195,34 +208,34 @@ class Listener:
                 self._document = msgspec.json.encode(openapi)
         return web.Response(body=self._document, content_type=JSON)
 
-    def _protocol(self, alpn: str | None = None) -> asyncio.Protocol:
+    def _create_protocol(self, alpn: str | None = None) -> asyncio.Protocol:
         """Create the protocol for a new connection, based on the result of ALPN."""
         return Http2Connection(self.service) if alpn == "h2" else HttpConnection(self.service)
 
     # --- request handling ---------------------------------------------------------------------
 
     def _try_fast_put(self, connection: HttpConnection, put: FastPut) -> bool:
-        """Offer a PUT to the fast path. Return True if it is accepted; `connection.answer_put` follows."""
-        take = self._all_routes.try_fast_put
+        """Offer a PUT to the fast path. If this returns True, `connection.answer_put` is called later."""
+        fast_path = self._all_routes.try_fast_put
         service = self.service
-        if take is None:
+        if fast_path is None:
             return False
-        trace = Trace(self._tracing.ids.new(), False, time.monotonic(), client=Presence(connection))
+        is_propagated = False  # A request with a client-supplied ID never takes the fast path.
+        trace = Trace(self._tracing.ids.new(), is_propagated, time.monotonic(), client=Presence(connection))
         answer = partial(self._answer_put, connection, put.path, trace)
         if service.in_flight >= service.limits.in_flight:
             # Under overload, rejecting a PUT must be cheaper than handling it.
             asyncio.get_running_loop().call_soon(answer, _overloaded(service))
             return True
-        return take(put, connection.host, trace, answer)
+        return fast_path(put, connection.host, trace, answer)
 
     def _answer_put(
         self, connection: HttpConnection, path: str, trace: Trace, error: Exception | None
     ) -> None:
         if error is None:
             status = 204
-            octets = (
-                _fast_put_response(time.time() // 1, path.startswith("/pkarr/")) % trace.request_id.encode()
-            )
+            template = _fast_put_response(time.time() // 1, path.startswith("/pkarr/"))
+            octets = template % trace.request_id.encode()
         else:
             if isinstance(error, AspenError) and not isinstance(error, InvariantViolation):
                 response = error_response(error)
@@ -231,72 +244,71 @@ class Listener:
             headers = {**_PUBLIC_HEADERS, HEADER: trace.request_id}
             status = response.status
             octets = serialize_response(response, "HTTP/1.1", headers)
-        self._tracing.answered(trace, "PUT", path, status)
+        self._tracing.log_if_notable(trace, "PUT", path, status)
         connection.answer_put(octets)
 
     async def _answer(self, request: Request, exchange: Exchange) -> web.StreamResponse:
-        path = split_request_target(request)[0]
-        matched = self._router.find(path)
-        powerdns = _POWERDNS_PATH.match(path)
-        if powerdns and matched is not None and matched[0].public:
-            matched = None  # Only the pkarr relay's catch-all `/{key}` matched.
+        path, _, _ = split_request_target(request)
+        resource, path_parameters = self._router.find(path) or (None, ())
+        is_powerdns = _POWERDNS_PATH.match(path) is not None
+        if is_powerdns and resource is not None and resource.public:
+            resource = None  # Only the pkarr relay's catch-all `/{key}` matched.
         trace = self._tracing.begin(request.headers.get(HEADER))
-        headers = _PUBLIC_HEADERS if matched is not None and matched[0].public else _HEADERS
+        headers = _PUBLIC_HEADERS if resource is not None and resource.public else _HEADERS
         exchange.response_headers = {**headers, HEADER: trace.request_id}
         if request.method not in _READ_METHODS:
             trace.client = Presence(exchange)
         try:
-            if matched is None:
+            if resource is None:
                 raise HttpError(404, "not_found", "no such route")
-            response = await self._handle(request, exchange, *matched)
+            response = await self._handle(request, exchange, resource, path_parameters)
         except InvariantViolation:
             raise
         except AspenError as error:
             response = error_response(error)
         except Exception as error:
             response = _internal_error_response(request.method, exchange, error, path, trace.request_id)
-        if response.status == 404 and (matched is None or matched[1] == (path[1:],)):
+        if response.status == 404 and (resource is None or path_parameters == (path[1:],)):
             # Either no route matched, or only the catch-all `/{key}` did.
             response = self._explain_not_found(request, path) or response
-        if response.status >= 400 and powerdns and isinstance(response, web.Response):
+        if response.status >= 400 and is_powerdns and isinstance(response, web.Response):
             response = to_powerdns_error(response)
         trace.client = None
         if not response.prepared:
-            self._tracing.answered(trace, request.method, path, response.status)
+            self._tracing.log_if_notable(trace, request.method, path, response.status)
         return response
 
     def _explain_not_found(self, request: Request, path: str) -> web.Response | None:
         """Return something more helpful than a plain 404 for `/` and for admin routes served elsewhere."""
         if path == "/":
-            dashboard = self._router.find(DASHBOARD_PATH)
-            has_page = (
-                dashboard is not None and not dashboard[0].public and self._guard.is_host_allowed(request)
-            )
-            if has_page and "text/html" in request.headers.get("Accept", ""):
-                return web.Response(status=302, headers={"Location": DASHBOARD_PATH[1:] + "/"})
+            serves_dashboard = _is_admin_path(self._router, DASHBOARD_PATH)
+            is_browser = "text/html" in request.headers.get("Accept", "")
+            if serves_dashboard and is_browser and self._guard.is_host_allowed(request):
+                return web.Response(status=302, headers={"Location": DASHBOARD_PATH.removeprefix("/") + "/"})
             return web.Response(text=_ROOT_TEXT)
-        matched = self._all_routes.find(path)
-        return None if matched is None or matched[0].public else problem(404, "not_found", _ADMIN_NOT_HERE)
+        if _is_admin_path(self._all_routes, path):
+            return problem(404, "not_found", _ADMIN_WRONG_LISTENER)
+        return None
 
     async def _handle(
-        self, request: Request, exchange: Exchange, resource: Resource, in_path: tuple[str, ...]
+        self, request: Request, exchange: Exchange, resource: Resource, path_parameters: tuple[str, ...]
     ) -> web.StreamResponse:
         service = self.service
-        if resource.first.operation.path in _PROBES:
+        if resource.first_route.operation.path in _HEALTH_PROBE_PATHS:
             service.clients.record_health_check(exchange.host)
         elif service.in_flight >= service.limits.in_flight:
             raise _overloaded(service)
         service.in_flight += 1
         try:
             method = request.method
-            route = resource.routes.get(method, resource.first)
+            route = resource.routes.get(method, resource.first_route)
             caller = self._guard.check(request, route.operation)
-            caller.check(route, request, in_path)
+            caller.check(route, request, path_parameters)
             if method in resource.routes:
-                response = route.answer(request, in_path, caller)
-                return await (
-                    self._guard.run_with_token(caller, exchange, response) if caller.is_valid else response
-                )
+                response = route.answer(request, path_parameters, caller)
+                if caller.is_valid is None:  # The caller used no token.
+                    return await response
+                return await self._guard.run_with_token(caller, exchange, response)
         finally:
             service.in_flight -= 1
         allow = resource.allow
@@ -305,12 +317,17 @@ class Listener:
                 "Allow": allow,
                 "Access-Control-Allow-Methods": allow,
                 "Access-Control-Allow-Headers": "*",
-                "Access-Control-Max-Age": _PREFLIGHT_SECONDS,
+                "Access-Control-Max-Age": _PREFLIGHT_MAX_AGE_S,
             }
             return web.Response(status=204, headers=cors)
         raise HttpError(
             405, "method_not_allowed", f"{method} is not allowed for this path", headers={"Allow": allow}
         )
+
+
+def _is_admin_path(router: Router, path: str) -> bool:
+    resource, _ = router.find(path) or (None, ())
+    return resource is not None and not resource.public
 
 
 def _overloaded(service: HttpService) -> HttpError:
@@ -319,13 +336,15 @@ def _overloaded(service: HttpService) -> HttpError:
 
 @lru_cache(2)
 def _fast_put_response(_second: float, is_iroh_path: bool) -> bytes:
-    """Return the 204 response to a fast-path PUT, with `%s` for the request ID. It is cached for a second.
+    """Return the 204 response to a fast-path PUT, with `%s` for the request ID.
+
+    `_second` is the current time. It only serves as a cache key, which keeps the `Date` header current.
 
     `PUT /{key}` takes the fast path only if the relay doesn't publish to the DHT, so it reports 0 DHT nodes.
     """
-    count = {} if is_iroh_path else {STORED_NODES: "0"}
+    dht_header = {} if is_iroh_path else {STORED_NODES: "0"}
     return serialize_response(
-        web.Response(status=204), "HTTP/1.1", {**_PUBLIC_HEADERS, **count, HEADER: "%s"}
+        web.Response(status=204), "HTTP/1.1", {**_PUBLIC_HEADERS, **dht_header, HEADER: "%s"}
     )
 
 
@@ -378,7 +397,7 @@ class HttpServer:
         self._admin_on_public = admin_listen is None and (bool(admin_token) or is_loopback_host(listen[0]))
         self._https = https
         self._limits = limits
-        self.pool = new_pool(limits)
+        self.pool = create_pool(limits)
         """The connections of the public listeners. The admin listener has a separate pool."""
         self._sockets = sockets
         self.tracing = Tracing(slow)
@@ -387,17 +406,19 @@ class HttpServer:
     async def start(self) -> None:
         """Start all listeners. If any fails, close the others and raise `ConfigError`."""
         new_listener = partial(Listener, self.router, self.guard, self._limits, tracing=self.tracing)
-        plan = [("http", self._listen, new_listener(admin=self._admin_on_public, pool=self.pool))]
+        listeners = [("http", self._listen, new_listener(admin=self._admin_on_public, pool=self.pool))]
         if self._admin_listen is not None:
-            admin_pool = new_pool(replace(self._limits, connections=HTTP_CONNECTIONS))
-            plan.append(("admin", self._admin_listen, new_listener(admin=True, pool=admin_pool)))
+            admin_pool = create_pool(replace(self._limits, connections=HTTP_CONNECTIONS))
+            listeners.append(("admin", self._admin_listen, new_listener(admin=True, pool=admin_pool)))
         if (https := self._https) is not None:
             # A loopback address isn't enough here: HTTPS listeners are meant for other machines.
             admin = self._admin_listen is None and self.guard.requires_token
-            secure = new_listener(https.context, choose=https.choose, admin=admin, pool=self.pool)
-            plan.append(("https", https.address, secure))
+            https_listener = new_listener(
+                https.context, select_challenge=https.choose, admin=admin, pool=self.pool
+            )
+            listeners.append(("https", https.address, https_listener))
         try:
-            for name, address, listener in plan:
+            for name, address, listener in listeners:
                 await listener.start(address, self._sockets.stream(name))
                 self._listeners.append(listener)
         except ConfigError:

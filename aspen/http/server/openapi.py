@@ -17,8 +17,8 @@ from aspen.http.server.routing import resolve_declared
 from aspen.operations import API_KEY, JSON, NUMBER_MAX, TEXT, Operation, Parameter, Right
 
 _COMPONENTS: Final = "#/components/schemas/{name}"
-_FLAG: Final = {"anyOf": [{"type": "boolean"}, {"type": "string", "enum": ["true", "false"]}]}
-"""Booleans and their string forms are identical in a query string, and released documents have used both."""
+_FLAG_SCHEMA: Final = {"anyOf": [{"type": "boolean"}, {"type": "string", "enum": ["true", "false"]}]}
+"""A boolean query parameter. Released versions have declared it both as a boolean and as a string."""
 
 
 class Problem(msgspec.Struct):
@@ -59,8 +59,12 @@ def document(operations: Iterable[Operation], *, version: str) -> dict[str, Any]
     types: list[object] = [Problem, PowerDnsProblem]
     for operation in sorted(operations, key=lambda item: item.path):
         paths.setdefault(operation.path, {}).update(_path_item(operation))
-        for media in _media(operation.answer), _media(operation.body and operation.body.kind):
-            types += [kind for kind in media.values() if not isinstance(kind, Mapping)]
+        request_type = operation.body.kind if operation.body else None
+        for body_type in (operation.answer, request_type):
+            # A mapping is already a JSON Schema. Any other value is a msgspec type, which needs a component.
+            types += [
+                kind for kind in _types_by_media_type(body_type).values() if not isinstance(kind, Mapping)
+            ]
     _, components = msgspec.json.schema_components(list(dict.fromkeys(types)), ref_template=_COMPONENTS)
     return {
         "openapi": "3.1.0",
@@ -77,16 +81,16 @@ def document(operations: Iterable[Operation], *, version: str) -> dict[str, Any]
 
 
 def _path_item(operation: Operation) -> dict[str, Any]:
-    item: dict[str, Any] = {operation.method.lower(): _operation(operation)}
+    item: dict[str, Any] = {operation.method.lower(): _operation_spec(operation)}
     if operation.method == "GET":
-        item["head"] = _without_bodies(item["get"])
+        item["head"] = _head_spec(item["get"])
     if operation.right is Right.PUBLIC:
         description = "See the `Allow` and `Access-Control-Allow-*` headers."
-        responses = {"204": {"description": description}, **_problems(_COMMON_ERRORS)}
+        responses = {"204": {"description": description}, **_error_specs(_COMMON_ERRORS)}
         item["options"] = {"summary": "List the allowed methods (CORS preflight)", "responses": responses}
     if operation.in_path:
         item["parameters"] = [
-            _parameter(
+            _parameter_spec(
                 Parameter(param.name, param.description, where="path", required=True, schema=param.schema)
             )
             for param in operation.in_path
@@ -94,68 +98,70 @@ def _path_item(operation: Operation) -> dict[str, Any]:
     return item
 
 
-def _operation(operation: Operation) -> dict[str, Any]:
+def _operation_spec(operation: Operation) -> dict[str, Any]:
     errors = dict(_COMMON_ERRORS)
     if operation.body is not None:
         errors |= _BODY_ERRORS
     if operation.right is not Right.PUBLIC:
         errors |= _AUTH_ERRORS
     responses = {
-        str(operation.status): _response(operation.response_description, operation.answer, operation.headers)
+        str(operation.status): _response_spec(
+            operation.response_description, operation.answer, operation.headers
+        )
     }
     errors |= operation.errors
     if 304 in errors:  # This isn't an error: it has the normal response headers and no body.
-        responses["304"] = _response(errors.pop(304), None, operation.headers)
+        responses["304"] = _response_spec(errors.pop(304), None, operation.headers)
     if operation.right is Right.PUBLIC and 401 in errors:  # The route has its own authentication protocol.
-        responses["401"] = _response(errors.pop(401), operation.answer, {})
-    powerdns = operation.right is Right.POWERDNS
-    responses |= _problems(errors, PowerDnsProblem if powerdns else Problem)
+        responses["401"] = _response_spec(errors.pop(401), operation.answer, {})
+    is_powerdns = operation.right is Right.POWERDNS
+    responses |= _error_specs(errors, PowerDnsProblem if is_powerdns else Problem)
     spec: dict[str, Any] = {"summary": operation.summary, "responses": responses}
     if operation.description:
         spec["description"] = operation.description
     if operation.tag:
         spec["tags"] = [operation.tag]
     if operation.parameters:
-        spec["parameters"] = [_parameter(parameter) for parameter in operation.parameters]
+        spec["parameters"] = [_parameter_spec(parameter) for parameter in operation.parameters]
     if (body := operation.body) is not None:
         required = body.required
         kind = resolve_declared(body.kind)
         if required is None:
             required = isinstance(kind, Mapping) or any(field.required for field in fields(kind))
-        spec["requestBody"] = {"required": required, "content": _content(body.kind)}
+        spec["requestBody"] = {"required": required, "content": _content_spec(body.kind)}
     if operation.right is not Right.PUBLIC:
         # The empty requirement means that no token is needed on loopback.
         spec["security"] = [{}, {"token": []}]
-        if powerdns:
+        if is_powerdns:
             spec["security"].append({"key": []})
     return spec
 
 
-def _without_bodies(get: Mapping[str, Any]) -> dict[str, Any]:
+def _head_spec(get: Mapping[str, Any]) -> dict[str, Any]:
     responses = {
-        status: {name: part for name, part in answer.items() if name != "content"}
-        for status, answer in get["responses"].items()
+        status: {name: part for name, part in response.items() if name != "content"}
+        for status, response in get["responses"].items()
     }
     return {**get, "summary": get["summary"] + " (headers only)", "responses": responses}
 
 
-def _problems(errors: Mapping[int, str], kind: type = Problem) -> dict[str, Any]:
+def _error_specs(errors: Mapping[int, str], kind: type = Problem) -> dict[str, Any]:
     return {
-        str(status): {"description": description, "content": _content(kind)}
+        str(status): {"description": description, "content": _content_spec(kind)}
         for status, description in sorted(errors.items())
     }
 
 
-def _response(description: str, kind: object, headers: Mapping[str, str]) -> dict[str, Any]:
+def _response_spec(description: str, kind: object, headers: Mapping[str, str]) -> dict[str, Any]:
     spec: dict[str, Any] = {"description": description}
     if kind is not None:
-        spec["content"] = _content(kind)
+        spec["content"] = _content_spec(kind)
     if headers:
         spec["headers"] = {name: {"description": text, "schema": TEXT} for name, text in headers.items()}
     return spec
 
 
-def _media(kind: object) -> dict[str, object]:
+def _types_by_media_type(kind: object) -> dict[str, object]:
     """Map each media type of a declared body to its msgspec type or JSON Schema."""
     if kind is None:
         return {}
@@ -163,8 +169,11 @@ def _media(kind: object) -> dict[str, object]:
     return {media_type: resolve_declared(declared) for media_type, declared in media.items()}
 
 
-def _content(kind: object) -> dict[str, Any]:
-    return {media_type: {"schema": _schema(declared)} for media_type, declared in _media(kind).items()}
+def _content_spec(kind: object) -> dict[str, Any]:
+    return {
+        media_type: {"schema": _schema(declared)}
+        for media_type, declared in _types_by_media_type(kind).items()
+    }
 
 
 def _schema(kind: object) -> object:
@@ -174,10 +183,10 @@ def _schema(kind: object) -> object:
     return schema
 
 
-def _parameter(parameter: Parameter) -> dict[str, Any]:
+def _parameter_spec(parameter: Parameter) -> dict[str, Any]:
     schema: dict[str, object] = {**TEXT}
     if parameter.kind is bool:
-        schema = {**_FLAG}
+        schema = {**_FLAG_SCHEMA}
     elif parameter.kind is int:
         schema = {"type": "integer", "minimum": parameter.minimum, "maximum": parameter.maximum}
     elif isinstance(parameter.kind, tuple):

@@ -66,7 +66,7 @@ class Presence:
         """Send the first byte of the response, and return True if the client acknowledges it."""
         before = self._tcp_info().acknowledged
         self._exchange.write(_FIRST_BYTE)
-        self._exchange.sent_ahead = len(_FIRST_BYTE)
+        self._exchange.bytes_sent_early = len(_FIRST_BYTE)
         for _ in range(int(HTTP_PROBE_ACK_TIMEOUT_MS / 1_000 / _POLL_S)):
             tcp = self._tcp_info()
             if tcp.state != _CLOSE_WAIT or tcp.acknowledged > before:

@@ -1,7 +1,7 @@
 """Fast path for small, complete HTTP/1.1 PUTs whose headers don't affect the response.
 
-It bypasses aiohttp and needs no task. Those two would cost twice as much as everything else that the event
-loop does for a pkarr packet.
+It bypasses aiohttp and needs no asyncio task. Together, aiohttp and a task would cost twice as much as
+everything else that the event loop does for a pkarr packet.
 
 All other requests go to aiohttp: those that are incomplete, pipelined, chunked or malformed, or that have a
 query string, a conditional header or a request ID. The parser here may decline a valid request, but it must
@@ -23,6 +23,7 @@ _REQUEST_LINE: Final = re.compile(rb"PUT (/[/a-z0-9]*) HTTP/1\.1\r\n")
 # The possessive `*+` avoids quadratic backtracking on long runs of spaces.
 _FIELD: Final = re.compile(r"([A-Za-z0-9-]+):[ \t]*+([ -~]*)")
 _HOST: Final = re.compile(r"(\[[\w.:%~-]+\]|[\w.~%!$&'()*+,;=-]*)(:[0-9]*)?", re.ASCII)  # RFC 9110 §7.2
+_MAX_LENGTH_DIGITS: Final = 4
 _CHECKED_HEADERS: Final = frozenset({"host", "content-length", "connection"})
 _HARMLESS_HEADERS: Final = re.compile(
     r"accept(-encoding|-language)?|authorization|cache-control|content-type|cookie|origin|pragma|priority"
@@ -58,11 +59,16 @@ def _is_ipv6(text: str) -> bool:
 
 def read_put(data_untrusted: bytearray) -> FastPut | None:
     """Parse the data as exactly one PUT request. Return None if it doesn't qualify for the fast path."""
-    if len(data_untrusted) > HTTP_FAST_PUT_BYTES or not (start := _REQUEST_LINE.match(data_untrusted)):
+    if len(data_untrusted) > HTTP_FAST_PUT_BYTES:
         return None
-    head, _, body = bytes(data_untrusted[start.end() :]).partition(b"\r\n\r\n")
+    request_line = _REQUEST_LINE.match(data_untrusted)
+    if request_line is None:
+        return None
+    head, _, body = bytes(data_untrusted[request_line.end() :]).partition(b"\r\n\r\n")
     headers, length = _read_headers(head)
-    return FastPut(start[1].decode(), headers, body) if length == len(body) > 0 else None
+    if length == 0 or length != len(body):
+        return None
+    return FastPut(request_line[1].decode(), headers, body)
 
 
 @lru_cache(HTTP_FAST_PUT_CACHE_SIZE)  # A client usually sends identical headers with every request.
@@ -71,16 +77,17 @@ def _read_headers(head_untrusted: bytes) -> tuple[CIMultiDict[str], int]:
     headers: CIMultiDict[str] = CIMultiDict()
     for line in head_untrusted.decode("latin-1").split("\r\n"):
         field = _FIELD.fullmatch(line)
-        name = field[1].lower() if field else ""
-        if (
-            field is None
-            or name in headers
-            or not (name in _CHECKED_HEADERS or _HARMLESS_HEADERS.fullmatch(name))
-        ):
+        if field is None:
+            return headers, 0
+        name = field[1].lower()
+        is_supported = name in _CHECKED_HEADERS or _HARMLESS_HEADERS.fullmatch(name) is not None
+        if not is_supported or name in headers:
             return headers, 0
         headers[name] = field[2].rstrip()
     length = headers.get("content-length", "")
     connection = headers.get("connection", "keep-alive").lower()
     has_host = "host" in headers and is_valid_host(headers["host"])
     is_eligible = has_host and connection == "keep-alive" and len(headers) <= HTTP_HEADERS
-    return headers, int(length) if is_eligible and length.isdigit() and len(length) <= 4 else 0
+    if is_eligible and length.isdigit() and len(length) <= _MAX_LENGTH_DIGITS:
+        return headers, int(length)
+    return headers, 0

@@ -57,12 +57,15 @@ def unquote(text_untrusted: str) -> bytes:
 
 
 def parse_query_string(
-    request: Request, readers: Mapping[str, Callable[[bytes], object]], *, ignore_others: bool
+    request: Request, parsers: Mapping[str, Callable[[bytes], object]], *, ignore_unknown: bool
 ) -> Query:
-    """Parse the query string. A parameter without a reader is an error unless `ignore_others` is set."""
-    query = split_request_target(request)[1]
+    """Parse the query string. `parsers` maps each known parameter to the function that converts its value.
+
+    An unknown parameter is an error unless `ignore_unknown` is set.
+    """
+    _, query, _ = split_request_target(request)
     parameters: Query = {}
-    if not query or (ignore_others and not readers):
+    if not query or (ignore_unknown and not parsers):
         return parameters
     parts = query.split("&", HTTP_QUERY_PARAMETERS)
     if len(parts) > HTTP_QUERY_PARAMETERS:
@@ -72,16 +75,16 @@ def parse_query_string(
             continue
         raw_name, _, raw_value = part.partition("=")
         name = unquote(raw_name).decode("utf-8", "replace")
-        if name not in readers:
-            if ignore_others:
+        if name not in parsers:
+            if ignore_unknown:
                 continue
-            known = ", ".join(sorted(readers)) or "none"
+            known = ", ".join(sorted(parsers)) or "none"
             raise bad_query(f"unknown parameter {name[:40]!r} (known: {known})")
         if name in parameters:
             raise bad_query(f"the parameter {name!r} is given twice")
         parameters[name] = unquote(raw_value.replace("+", " "))  # `+` is a space in forms
     for name, value in parameters.items():
-        parameters[name] = readers[name](value)
+        parameters[name] = parsers[name](value)
     return parameters
 
 
@@ -104,15 +107,15 @@ def parameter_parser(parameter: Parameter) -> Callable[[bytes], object]:
     return lambda value: value.decode("utf-8", "replace")
 
 
-def read_number(name: str, least: int, most: int, value: bytes) -> int:
-    if not value.isdigit() or len(value) > _MAX_DIGITS or not least <= int(value) <= most:
-        raise bad_query(f"{name} must be a number from {least} to {most}")
+def read_number(name: str, minimum: int, maximum: int, value: bytes) -> int:
+    if not value.isdigit() or len(value) > _MAX_DIGITS or not minimum <= int(value) <= maximum:
+        raise bad_query(f"{name} must be a number from {minimum} to {maximum}")
     return int(value)
 
 
-def _read_bytes(name: str, most: int, value: bytes) -> bytes:
-    if len(value) > most:
-        raise bad_query(f"{name} must be at most {most} bytes")
+def _read_bytes(name: str, maximum: int, value: bytes) -> bytes:
+    if len(value) > maximum:
+        raise bad_query(f"{name} must be at most {maximum} bytes")
     return value
 
 
@@ -134,10 +137,10 @@ async def read_body(request: Request, max_bytes: int, *, code: str = "too_large"
     return await _receive_body(exchange, max_bytes, code) if exchange.body is None else exchange.body
 
 
-async def iter_body(request: Request, max_bytes: int, piece_ms: int) -> AsyncIterator[bytes]:
+async def iter_body(request: Request, max_bytes: int, chunk_timeout_ms: int) -> AsyncIterator[bytes]:
     """Yield the body in chunks, applying backpressure to the client while each one is processed.
 
-    Raises the same errors as `read_body`. The timeout, `piece_ms`, applies to each chunk.
+    Raises the same errors as `read_body`. The timeout, `chunk_timeout_ms`, applies to each chunk.
     """
     _check_head(request, max_bytes, "too_large")
     exchange = get_exchange(request)
@@ -146,10 +149,10 @@ async def iter_body(request: Request, max_bytes: int, piece_ms: int) -> AsyncIte
     size = 0
     while True:
         try:
-            async with asyncio.timeout(piece_ms / 1_000):
+            async with asyncio.timeout(chunk_timeout_ms / 1_000):
                 chunk = await exchange.read()
         except TimeoutError:
-            reason = f"no body data arrived for {piece_ms / 1_000:g} seconds"
+            reason = f"no body data arrived for {chunk_timeout_ms / 1_000:g} seconds"
             raise HttpError(408, "timeout", reason, close=True) from None
         size += len(chunk)
         if size > max_bytes:

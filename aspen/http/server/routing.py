@@ -28,7 +28,7 @@ from aspen.http.server.request import (
     read_body,
 )
 from aspen.http.server.service import Request
-from aspen.operations import Body, Operation, Right
+from aspen.operations import READ_BY_HANDLER, Body, Operation, Right
 from aspen.state.ports import Consistency, Proposer, require_data
 from aspen.telemetry.tracing import Trace
 
@@ -61,7 +61,7 @@ class Caller:
         """The caller as recorded in zone history."""
         return f"token {self.name}" if self.is_limited else self.name.replace("_", " ")
 
-    def check(self, route: Route, request: Request, in_path: Sequence[str]) -> None:
+    def check(self, route: Route, request: Request, path_parameters: Sequence[str]) -> None:
         """Require the permission that the operation declares."""
 
     def need(self, resource: str, *, write: bool) -> None:
@@ -108,7 +108,7 @@ class Call:
 
 
 def resolve_declared(kind: object) -> Any:
-    """Return a declared type or function, importing it first if it is given by name."""
+    """Return a type or function from an `Operation`, importing it first if it is given as `module:name`."""
     return resolve_name(kind) if isinstance(kind, str) else kind
 
 
@@ -119,38 +119,50 @@ class Route:
         self.operation = operation
         self.answer_type = resolve_declared(operation.answer)
         self._handler = handler
-        in_query = [param for param in operation.parameters if param.where == "query"]
-        self._readers = {param.name: parameter_parser(param) for param in in_query}
-        self._defaults = {param.name: param.default for param in in_query if param.default is not None}
-        self._path_readers = [resolve_declared(param.reader or str) for param in operation.in_path]
-        body = self._body = operation.body if operation.body and operation.body.max_bytes else None
-        is_json = body is not None and not isinstance(body.kind, Mapping)
-        self._decoder = msgspec.json.Decoder(resolve_declared(body.kind)) if body and is_json else None
+        query_parameters = [param for param in operation.parameters if param.where == "query"]
+        self._query_parsers = {param.name: parameter_parser(param) for param in query_parameters}
+        self._defaults = {
+            param.name: param.default for param in query_parameters if param.default is not None
+        }
+        self._path_parsers = [resolve_declared(param.reader or str) for param in operation.in_path]
+        self._body: Body | None = None
+        """The declared request body, or None if there is none or the handler reads it."""
+        self._decoder: msgspec.json.Decoder[Any] | None = None
+        body = operation.body
+        if body is not None and body.max_bytes != READ_BY_HANDLER:
+            self._body = body
+            is_json = not isinstance(body.kind, Mapping)
+            if is_json:
+                self._decoder = msgspec.json.Decoder(resolve_declared(body.kind))
 
     def query(self, request: Request) -> Query:
         """Parse the query string and fill in defaults. Raises `HttpError` 400."""
         if "?" not in request.raw_path:
             return self._defaults.copy()
-        query = parse_query_string(request, self._readers, ignore_others=self.operation.ignores_unknown)
+        query = parse_query_string(
+            request, self._query_parsers, ignore_unknown=self.operation.ignores_unknown
+        )
         return self._defaults | query if self._defaults else query
 
-    def path_values(self, in_path: Sequence[str]) -> list[Any]:
-        return [*map(operator.call, self._path_readers, in_path)]
+    def path_values(self, path_parameters: Sequence[str]) -> list[Any]:
+        """Parse the raw path parameters."""
+        return [*map(operator.call, self._path_parsers, path_parameters)]
 
-    async def answer(self, request: Request, in_path: Sequence[str], caller: Caller) -> web.StreamResponse:
+    async def answer(
+        self, request: Request, path_parameters: Sequence[str], caller: Caller
+    ) -> web.StreamResponse:
         call = Call(self, request, self.query(request), caller)
-        arguments = self.path_values(in_path)
+        arguments = self.path_values(path_parameters)
         if (body := self._body) is not None:
-            arguments.append(
-                self._decode_body(body, await read_body(request, body.max_bytes, code=body.too_large))
-            )
-        answer = await self._handler(call, *arguments)
+            body_untrusted = await read_body(request, body.max_bytes, code=body.too_large)
+            arguments.append(self._decode_body(body, body_untrusted))
+        result = await self._handler(call, *arguments)
         # `isinstance` is slow here, so try the exact type first.
-        if type(answer) is web.Response or isinstance(answer, web.StreamResponse):
-            return answer
-        if answer is None:
+        if type(result) is web.Response or isinstance(result, web.StreamResponse):
+            return result
+        if result is None:
             return web.Response(status=self.operation.status)
-        return json_response(answer, status=self.operation.status, headers=call.headers)
+        return json_response(result, status=self.operation.status, headers=call.headers)
 
     def _decode_body(self, body: Body, untrusted: bytes) -> object:
         try:
@@ -163,10 +175,10 @@ class Route:
 class Resource:
     """The routes of one path, by method."""
 
-    def __init__(self, first: Route) -> None:
-        self.first = first
+    def __init__(self, first_route: Route) -> None:
+        self.first_route = first_route
         """The first route added. Its permission also applies to methods that the path doesn't support."""
-        self.public = first.operation.right is Right.PUBLIC
+        self.public = first_route.operation.right is Right.PUBLIC
         self.routes: dict[str, Route] = {}
 
     @property
@@ -193,13 +205,13 @@ class Router:
         self.handlers |= handlers
         for operation, handler in handlers.items():
             route = Route(operation, handler)
-            new = Resource(route)
+            candidate = Resource(route)
             if operation.in_path:
                 templates = self._templates.setdefault(operation.path.partition("{")[0], {})
-                resource = templates.setdefault(_compile_path(operation), new)
+                resource = templates.setdefault(_compile_path(operation), candidate)
             else:
-                resource = self._exact.setdefault(operation.path, new)
-            invariant(resource.public == new.public, f"{operation.path} mixes public and admin methods")
+                resource = self._exact.setdefault(operation.path, candidate)
+            invariant(resource.public == candidate.public, f"{operation.path} mixes public and admin methods")
             resource.routes[operation.method] = route
             if operation.method == "GET":
                 resource.routes["HEAD"] = route
@@ -214,17 +226,17 @@ class Router:
             for pattern, resource in self._templates[prefix].items():
                 if match := pattern.fullmatch(path):
                     return resource, match.groups()
-            break
+            break  # Only the longest matching prefix is tried.
         return None
 
     def only(self, *, public: bool, admin: bool) -> Router:
         """Return a new router with only the public routes, only the admin routes, or both."""
-        table = Router()
+        router = Router()
         for operation, handler in self.handlers.items():
             is_included = public if operation.right is Right.PUBLIC else admin
             if is_included:
-                table.add({operation: handler})
-        return table
+                router.add({operation: handler})
+        return router
 
 
 def _compile_path(operation: Operation) -> re.Pattern[str]:

@@ -76,7 +76,10 @@ class StreamSignal:
             self._signal.set_result(None)
 
     async def wait(self, pending: asyncio.Task[Any], timeout_ms: float) -> bool:
-        """Wait until `pending` is done, a signal arrives or the timeout expires. Return False to stop."""
+        """Wait until `pending` is done, a signal arrives or the timeout expires.
+
+        Return True if the response should continue, or False if it must end.
+        """
         futures: set[asyncio.Future[Any]] = {pending, self._signal}
         await asyncio.wait(futures, timeout=timeout_ms / 1_000, return_when=asyncio.FIRST_COMPLETED)
         if self._signal.done():
@@ -88,8 +91,7 @@ class OpenConnection(Evictable, Protocol):
     service: HttpService
 
     def sweep(self, now: float) -> None:
-        """Enforce deadlines. This is called several times per timeout period unless the connection is
-        idle."""
+        """Enforce deadlines. Unless the connection is idle, this is called several times per timeout."""
         ...
 
     def stop(self) -> None:
@@ -99,7 +101,7 @@ class OpenConnection(Evictable, Protocol):
     def close(self) -> None: ...
 
 
-def new_pool(limits: HttpLimits) -> ConnectionPool[OpenConnection]:
+def create_pool(limits: HttpLimits) -> ConnectionPool[OpenConnection]:
     return ConnectionPool(limits.connections, limits.connections_per_client)
 
 
@@ -148,7 +150,7 @@ class HttpService:
         """The number of requests being handled, excluding those still receiving their body."""
         self.streams = 0
         """The number of open event streams. They don't count as in flight."""
-        self.pool = new_pool(limits) if pool is None else pool
+        self.pool = create_pool(limits) if pool is None else pool
         self.send_budget = SendBudget()
         self.clients = Clients(limits.unlimited_clients)
         self.tasks: set[asyncio.Future[Any]] = set()
@@ -175,21 +177,21 @@ class HttpService:
         shortest_ms = min(limits.head_ms, limits.send_ms, limits.keepalive_ms)
         self._sweep_timer = loop.call_later(shortest_ms / 1_000 / _SWEEPS_PER_DEADLINE, self.sweep)
         now = loop.time()
-        for connection in self._filter_ours(self.pool.not_idle()):
+        for connection in self._own_connections(self.pool.not_idle()):
             connection.sweep(now)
-        for connection in self._filter_ours(
-            self.pool.idle_before(time.monotonic() - limits.keepalive_ms / 1_000)
-        ):
+        idle_cutoff = time.monotonic() - limits.keepalive_ms / 1_000
+        for connection in self._own_connections(self.pool.idle_before(idle_cutoff)):
             connection.close()
 
-    def _filter_ours(self, connections: Iterable[OpenConnection]) -> list[OpenConnection]:
+    def _own_connections(self, connections: Iterable[OpenConnection]) -> list[OpenConnection]:
+        """Select the connections of this listener. The pool may be shared with other listeners."""
         return [connection for connection in connections if connection.service is self]
 
     async def close(self) -> None:
         """Give running requests a limited time to finish, then close all connections."""
         if self._sweep_timer is not None:
             self._sweep_timer.cancel()
-        for connection in self._filter_ours(self.pool):
+        for connection in self._own_connections(self.pool):
             connection.stop()
         if self.tasks:
             await asyncio.wait(self.tasks, timeout=defaults.SHUTDOWN_MS / 1_000)
@@ -201,12 +203,12 @@ class HttpService:
 
     async def _close_connections(self) -> None:
         """Close all connections, giving clients a moment to read their last responses."""
-        for connection in self._filter_ours(self.pool.idle_before(math.inf)):
+        for connection in self._own_connections(self.pool.idle_before(math.inf)):  # all idle connections
             connection.evict()
-        for connection in self._filter_ours(self.pool):
+        for connection in self._own_connections(self.pool):
             self._closing[connection] = asyncio.get_running_loop().create_future()
             connection.close()
         if self._closing:
             await asyncio.wait(self._closing.values(), timeout=defaults.TLS_CLOSE_MS / 1_000)
-        for connection in self._filter_ours(self.pool):
+        for connection in self._own_connections(self.pool):
             connection.evict()

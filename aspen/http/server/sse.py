@@ -31,6 +31,7 @@ from aspen.operations import EVENT_STREAM
 log = structlog.get_logger("aspen.http")
 
 _HEARTBEAT: Final = b":\n\n"
+_MAX_EVENT_ID_DIGITS: Final = 19
 _HEADERS: Final = {
     "Content-Type": EVENT_STREAM,
     "Cache-Control": "no-store",
@@ -70,10 +71,12 @@ def resume_point(request: Request, requested_id: int | None) -> int | None:
     `requested_id` is the query's `from` parameter. The header takes precedence because a reconnecting browser
     repeats its original URL. Raises `HttpError` 400.
     """
-    last = request.headers.get("Last-Event-ID", "").strip()
-    if last and not (last.isascii() and last.isdigit() and len(last) <= 19):
+    last_id = request.headers.get("Last-Event-ID", "").strip()
+    if not last_id:
+        return requested_id
+    if not (last_id.isascii() and last_id.isdigit() and len(last_id) <= _MAX_EVENT_ID_DIGITS):
         raise HttpError(400, "bad_query", "Last-Event-ID must be a number")
-    return int(last) + 1 if last else requested_id
+    return int(last_id) + 1
 
 
 async def event_stream(
@@ -96,7 +99,7 @@ async def event_stream(
             try:
                 await response.prepare(request)
                 await response.write(b"retry: %d\n\n" % HTTP_STREAM_RETRY_MS)
-                await _pump(exchange, signal, response, batches, progress)
+                await _send_events_and_heartbeats(exchange, signal, response, batches, progress)
             except ConnectionError:
                 pass  # the client has disconnected
             except Exception:
@@ -107,7 +110,7 @@ async def event_stream(
         await batches.aclose()
 
 
-async def _pump(
+async def _send_events_and_heartbeats(
     exchange: Exchange,
     signal: StreamSignal,
     response: web.StreamResponse,
@@ -121,8 +124,8 @@ async def _pump(
 
     async def send() -> None:
         nonlocal sent_at
-        last = False
-        while not last:
+        has_ended = False
+        while not has_ended:
             batch = await _next_batch(batches)
             if batch is None:
                 return
@@ -130,18 +133,19 @@ async def _pump(
                 if batch:
                     await response.write(b"".join(map(encode_event, batch)))
                 sent_at = now()
-            last = any(event.name == "end" for event in batch)
+            has_ended = any(event.name == "end" for event in batch)
 
     # One task sends all events. With many clients, a task per event would cost more than the event itself.
-    sending = asyncio.create_task(send())
+    sender = asyncio.create_task(send())
     try:
         while True:
             interval_ms = (
                 min(heartbeat_ms, HTTP_HALF_CLOSED_HEARTBEAT_MS) if signal.half_closed else heartbeat_ms
             )
-            left_ms = interval_ms - (now() - sent_at) * 1_000
-            if left_ms > 0:
-                if not await signal.wait(sending, left_ms) or sending.done():
+            until_heartbeat_ms = interval_ms - (now() - sent_at) * 1_000
+            if until_heartbeat_ms > 0:
+                should_continue = await signal.wait(sender, until_heartbeat_ms)
+                if not should_continue or sender.done():
                     break
             elif write_lock.locked():
                 sent_at = now()  # an event is being sent
@@ -151,12 +155,12 @@ async def _pump(
                     await response.write(_HEARTBEAT if event is None else encode_event(event))
                 sent_at = now()
         async with write_lock:  # Let the event in progress finish.
-            sending.cancel()
+            sender.cancel()
     finally:
-        sending.cancel()
-        await asyncio.wait({sending})
-    if not sending.cancelled():
-        sending.result()
+        sender.cancel()
+        await asyncio.wait({sender})
+    if not sender.cancelled():
+        sender.result()
 
 
 async def _next_batch(batches: Batches) -> Sequence[ServerSentEvent] | None:
@@ -167,7 +171,8 @@ async def _next_batch(batches: Batches) -> Sequence[ServerSentEvent] | None:
         raise
     except AspenError as error:
         body = error_response(error).body
-        return (ServerSentEvent(msgspec.Raw(body) if isinstance(body, bytes) else None, None, "end"),)
+        data = msgspec.Raw(body) if isinstance(body, bytes) else None
+        return (ServerSentEvent(data, name="end"),)
 
 
 class Waker:

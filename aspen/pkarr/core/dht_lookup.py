@@ -1,8 +1,9 @@
 """The Kademlia node lookup (Maymounkov and Mazières 2002, §2.3; BEP 5).
 
-A lookup queries the closest known nodes, a few at a time, for nodes that are even closer to the target. It
-ends when the `DHT_CLOSEST` closest live nodes have responded. The response to a `get` also contains the item,
-so the same lookup serves both to read an item and to find the nodes that should store it.
+A lookup searches the DHT for the nodes whose IDs are closest to a target ID. It queries the closest known
+nodes, a few at a time, for nodes that are even closer, and ends when the `DHT_CLOSEST` closest live nodes
+have responded. Each query is a BEP 44 `get`, whose response also contains any item stored under the target.
+The same lookup therefore serves both to read an item and to find the nodes that should store it.
 
 These rules limit the influence of malicious nodes:
 
@@ -42,6 +43,7 @@ class Candidate:
     distance: int
     state: _State = _State.NEW
     token: bytes | None = None
+    """The write token from the node's response, which a `put` to this node must include."""
 
 
 class Lookup:
@@ -63,7 +65,7 @@ class Lookup:
             self._add(contact)
         for address in bootstrap:
             # A bootstrap node sorts first until its response reveals its ID.
-            self._candidates.setdefault(address, Candidate(address, None, -1))
+            self._candidates.setdefault(address, Candidate(address, node_id=None, distance=-1))
 
     def next_to_query(self, max_in_flight: int) -> list[Address]:
         """Return the nodes to query next, and mark them as queried."""
@@ -143,9 +145,8 @@ class Lookup:
 
     def _is_host_in_use(self, host: str) -> bool:
         """Return True if `host` is a public address at which another node is already in use."""
-        existing = (
-            self._candidates.get(self._address_by_host[host]) if host in self._address_by_host else None
-        )
+        address = self._address_by_host.get(host)
+        existing = None if address is None else self._candidates.get(address)
         return existing is not None and existing.state is not _State.FAILED and is_public(host)
 
     def _distance(self, node_id: bytes, address: Address) -> int:

@@ -20,6 +20,7 @@ from aspen.limits import PKARR_PACKET_BYTES
 from aspen.pkarr.core.packet import MESSAGE_START, SIGNATURE_BYTES, TIMESTAMP_MAX_US, signable
 
 _QUESTION_BYTES: Final = 4
+_TIMESTAMP_BYTES: Final = 8
 _SECTIONS: Final = ("question", "answer", "authority", "additional")
 _CLASSES: Final = {1: "IN", 3: "CH", 4: "HS"}
 
@@ -41,8 +42,8 @@ def explain(payload_untrusted: bytes, public_key: bytes | None = None) -> list[F
     """
     payload = payload_untrusted
     if len(payload) < MESSAGE_START:
-        missing = "signature" if len(payload) < SIGNATURE_BYTES else "timestamp"
-        reason = f"the payload is truncated at octet {len(payload)}, inside the {missing}"
+        truncated_field = "signature" if len(payload) < SIGNATURE_BYTES else "timestamp"
+        reason = f"the payload is truncated at octet {len(payload)}, inside the {truncated_field}"
         return [Field(0, len(payload), "payload", f"{len(payload)} octets", reason)]
     timestamp_us = int.from_bytes(payload[SIGNATURE_BYTES:MESSAGE_START], "big")
     message = payload[MESSAGE_START:]
@@ -56,7 +57,8 @@ def explain(payload_untrusted: bytes, public_key: bytes | None = None) -> list[F
         problem = f"the signature is not valid for this timestamp, this message and {signer}"
     fields = [Field(0, SIGNATURE_BYTES, "signature", payload[:SIGNATURE_BYTES].hex(), problem)]
     problem = "" if 0 < timestamp_us <= TIMESTAMP_MAX_US else "the timestamp must be between 1 and 2^63 - 1"
-    fields.append(Field(SIGNATURE_BYTES, 8, "timestamp", f"{timestamp_us} microseconds since 1970", problem))
+    timestamp = f"{timestamp_us} microseconds since 1970"
+    fields.append(Field(SIGNATURE_BYTES, _TIMESTAMP_BYTES, "timestamp", timestamp, problem))
     problem = ""
     if len(message) > PKARR_PACKET_BYTES:
         problem = f"{len(message) - PKARR_PACKET_BYTES} octets more than the {PKARR_PACKET_BYTES} allowed"
@@ -88,7 +90,9 @@ def _explain_message(message: bytes) -> tuple[list[Field], list[str]]:
         for position in range(count):
             title = f"{section} {position + 1} of {count}"
             try:
-                field, offset, owner = _explain_entry(message, offset, title, question=section == "question")
+                field, offset, owner = _explain_entry(
+                    message, offset, title, is_question=section == "question"
+                )
             except DnsWireError as error:
                 remaining = len(message) - offset
                 reason = str(error) if remaining else "the message ends here"
@@ -106,12 +110,12 @@ def _explain_message(message: bytes) -> tuple[list[Field], list[str]]:
     return fields, names
 
 
-def _explain_entry(message: bytes, offset: int, title: str, *, question: bool) -> tuple[Field, int, str]:
+def _explain_entry(message: bytes, offset: int, title: str, *, is_question: bool) -> tuple[Field, int, str]:
     """Parse one question or record. Raises `DnsWireError`.
 
     Return its field, the offset of the next entry, and the owner name if the entry is an answer.
     """
-    if question:
+    if is_question:
         name, name_end = read_name(message, offset)
         end = name_end + _QUESTION_BYTES
         if end > len(message):
@@ -122,15 +126,15 @@ def _explain_entry(message: bytes, offset: int, title: str, *, question: bool) -
     record = read_record(message, offset)
     owner = name_to_text(record.owner)
     rrclass = _CLASSES.get(record.rrclass, f"CLASS{record.rrclass}")
-    head = f"{owner} {record.ttl} {rrclass} {type_name(record.rrtype)}"
+    prefix = f"{owner} {record.ttl} {rrclass} {type_name(record.rrtype)}"
     payload_offset = MESSAGE_START + offset
     size = record.rdata_end - offset
     try:
         parts = read_rdata(message, record.rrtype, record.rdata_start, record.rdata_end)
     except DnsWireError as error:
-        rdata = f"\\# {record.rdata_end - record.rdata_start} …"
+        rdata = f"\\# {record.rdata_end - record.rdata_start} …"  # the generic notation of RFC 3597
         problem = f"{error} (RDATA at octet {MESSAGE_START + record.rdata_start})"
-        return Field(payload_offset, size, title, f"{head} {rdata}", problem), record.rdata_end, owner
+        return Field(payload_offset, size, title, f"{prefix} {rdata}", problem), record.rdata_end, owner
     rdata = format_rdata(record.rrtype, b"".join(octets for _, octets in parts))
-    is_answer = title.startswith("answer")
-    return Field(payload_offset, size, title, f"{head} {rdata}"), record.rdata_end, owner if is_answer else ""
+    answer_owner = owner if title.startswith("answer") else ""
+    return Field(payload_offset, size, title, f"{prefix} {rdata}"), record.rdata_end, answer_owner

@@ -7,13 +7,13 @@ Each datagram contains one bencoded message (BEP 3). Bencoding supports integers
 dictionaries with byte strings as keys. The encoder sorts the keys. The decoder accepts them in any order,
 because some implementations don't sort them. It is strict in all other respects, and limits nesting.
 
+A signed packet is stored as a mutable *item* without a salt (BEP 44). Its DNS message is the value `v`, its
+timestamp is the sequence number `seq`, and its signature is the item's signature. Anyone who has a packet can
+thus publish it without the private key. An item is stored on the nodes whose IDs are closest to its *target*,
+which is the SHA-1 hash of the public key.
+
 The first 21 bits of a node's ID are derived from its IP address and three random bits (BEP 42). Without this
 rule, an attacker could pick IDs close to a key's target and hide the packet that is published there.
-
-A signed packet is a mutable item without a salt (BEP 44). Its DNS message is the value `v`, its timestamp is
-the sequence number `seq`, and its signature is the item's signature. Anyone who has a packet can thus publish
-it without the private key. An item is stored on the nodes whose IDs are closest to its *target*, which is the
-SHA-1 hash of the public key.
 
 Nodes accept values of up to 1000 bytes. libtorrent applies this limit to the bencoded value, which leaves 996
 bytes for the DNS message. The `mainline` library, which pkarr uses, applies it to the message itself.
@@ -39,8 +39,8 @@ from aspen.pkarr.core.packet import SIGNATURE_BYTES, SignedPacket
 
 ID_BYTES: Final = 20
 _CONTACT: Final = struct.Struct(">20s4BH")
-_TOKEN_BYTES: Final = 256
-_TRANSACTION_BYTES: Final = 32
+_MAX_TOKEN_BYTES: Final = 256
+_MAX_TRANSACTION_BYTES: Final = 32
 _ADDRESS_BYTES: Final = 6
 
 
@@ -102,6 +102,7 @@ def put_query(own_id: bytes, token: bytes, item: Mapping[bytes, Value], transact
 
 
 def _query(transaction: bytes, method: bytes, arguments: dict[bytes, Value]) -> bytes:
+    # This is the bencoding of {"a": arguments, "q": method, "ro": 1, "t": transaction, "y": "q"}.
     return b"d1:a%b1:q%b2:roi1e1:t%b1:y1:qe" % (encode(arguments), encode(method), encode(transaction))
 
 
@@ -112,13 +113,13 @@ def parse(datagram_untrusted: bytes) -> DhtResponse | DhtError:
         raise InputError("invalid KRPC message: not a dictionary")
     transaction = message.get(b"t")
     kind = message.get(b"y")
-    if not isinstance(transaction, bytes) or len(transaction) > _TRANSACTION_BYTES:
+    if not isinstance(transaction, bytes) or len(transaction) > _MAX_TRANSACTION_BYTES:
         raise InputError("invalid KRPC message: missing or invalid transaction ID")
     if kind == b"e":
         match message.get(b"e"):
             case [int(code), bytes(text), *_]:
                 return DhtError(transaction, code, text.decode("utf-8", "replace")[:200])
-        return DhtError(transaction, 0, "")
+        return DhtError(transaction, code=0, text="")
     fields = message.get(b"r")
     if kind != b"r" or not isinstance(fields, Mapping):
         raise InputError("invalid KRPC message: neither a response nor an error")
@@ -126,7 +127,7 @@ def parse(datagram_untrusted: bytes) -> DhtResponse | DhtError:
     if not isinstance(node_id, bytes) or len(node_id) != ID_BYTES:
         raise InputError("invalid KRPC message: missing or invalid node ID")
     token = fields.get(b"token")
-    if not isinstance(token, bytes) or len(token) > _TOKEN_BYTES:
+    if not isinstance(token, bytes) or len(token) > _MAX_TOKEN_BYTES:
         token = None
     nodes = fields.get(b"nodes")
     contacts = _decode_contacts(nodes) if isinstance(nodes, bytes) else ()
@@ -180,22 +181,22 @@ def encode(value: Value) -> bytes:
 
 def decode(data_untrusted: bytes) -> Value:
     """Decode a single bencoded value. Raises `InputError` if it is malformed or followed by other data."""
-    value, end = _decode_value(data_untrusted, 0, DEPTH)
+    value, end = _decode_value(data_untrusted, offset=0, depth_left=DEPTH)
     if end != len(data_untrusted):
         raise InputError(f"{len(data_untrusted) - end} trailing bytes after the bencoded value")
     return value
 
 
-def _decode_value(data: bytes, offset: int, depth: int) -> tuple[Value, int]:
+def _decode_value(data: bytes, offset: int, depth_left: int) -> tuple[Value, int]:
     marker = data[offset : offset + 1]
     if marker.isdigit():
         return _decode_string(data, offset)
     if marker == b"i":
-        end = _find(data, b"e", offset + 1, _MAX_INTEGER_CHARS)
+        end = _find_integer_end(data, b"e", offset + 1, _MAX_INTEGER_CHARS)
         return _decode_integer(data[offset + 1 : end], offset), end + 1
     if marker not in (b"l", b"d"):
         raise InputError(f"expected a bencoded value at offset {offset}")
-    if not depth:
+    if not depth_left:
         raise InputError(f"bencoded values are nested more than {DEPTH} levels deep")
     offset += 1
     items: list[Value] = []
@@ -203,9 +204,9 @@ def _decode_value(data: bytes, offset: int, depth: int) -> tuple[Value, int]:
     while data[offset : offset + 1] != b"e":
         if marker == b"d":
             key, offset = _decode_string(data, offset)
-            entries[key], offset = _decode_value(data, offset, depth - 1)
+            entries[key], offset = _decode_value(data, offset, depth_left - 1)
         else:
-            item, offset = _decode_value(data, offset, depth - 1)
+            item, offset = _decode_value(data, offset, depth_left - 1)
             items.append(item)
     return (entries if marker == b"d" else items), offset + 1
 
@@ -221,7 +222,7 @@ def _decode_string(data: bytes, offset: int) -> tuple[bytes, int]:
     return data[start:end], end
 
 
-def _find(data: bytes, marker: bytes, start: int, max_length: int) -> int:
+def _find_integer_end(data: bytes, marker: bytes, start: int, max_length: int) -> int:
     position = data.find(marker, start, start + max_length + 1)
     if position < 0:
         raise InputError(f"unterminated integer at offset {start}")
@@ -230,7 +231,8 @@ def _find(data: bytes, marker: bytes, start: int, max_length: int) -> int:
 
 def _decode_integer(digits: bytes, offset: int) -> int:
     magnitude = digits[1:] if digits[:1] == b"-" else digits
-    if not magnitude.isdigit() or (magnitude[:1] == b"0" and digits != b"0"):
+    has_leading_zero = magnitude[:1] == b"0" and digits != b"0"
+    if not magnitude.isdigit() or has_leading_zero:
         raise InputError(f"invalid integer at offset {offset}")
     return int(digits)
 
@@ -323,8 +325,9 @@ def read_invalid_item(public_key: bytes, fields_untrusted: Mapping[bytes, Value]
         return None
     if not isinstance(sequence, int) or not -(2**63) <= sequence < 2**63:
         return None
+    signed_bytes = b"3:seqi%de1:v%b" % (sequence, encode(value))  # BEP 44, "Mutable items"
     try:
-        crypto_sign_open(signature + b"3:seqi%de1:v%b" % (sequence, encode(value)), public_key)
+        crypto_sign_open(signature + signed_bytes, public_key)
     except BadSignatureError:
         return None
     return InvalidItem(sequence)

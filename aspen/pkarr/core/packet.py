@@ -1,7 +1,7 @@
 """Signed pkarr packets (https://pkarr.org).
 
-A packet is a DNS message that is signed with the key under which it is published. In the HTTP API of a pkarr
-relay, the key is part of the URL, and the body is this *payload*::
+A packet is a DNS message, signed with the key under which it is published. In the HTTP API of a pkarr relay,
+the key is part of the URL, and the request or response body is the following *payload*::
 
     signature (64 bytes) ‖ timestamp (8 bytes, big-endian microseconds) ‖ DNS message (up to 1000 bytes)
 

@@ -1,10 +1,11 @@
 """Converts between a packet's DNS message, records in text form, and the addresses of an iroh endpoint.
 
-The text form of a record is `owner [TTL] [IN] type rdata`. Owner names are relative to the key, for example
-`_iroh`, `foo.bar`, or `@` for the key itself. In the DNS message, the key in z-base-32 is their top-level
-domain. Lines copied from dig work too, because any labels after the key (the pkarr origin) are removed.
+The text form of a record is `owner [TTL] [IN] type rdata`. Owner names are relative to the public key that
+signs the packet, for example `_iroh`, `foo.bar`, or `@` for the key itself. In the DNS message, each name
+ends in that key, encoded in z-base-32. Lines copied from dig work too, because any labels after the key (the
+pkarr origin) are removed.
 
-iroh publishes an endpoint's `endpoint_info` as TXT records at `_iroh.<key>`. Each record has one attribute:
+iroh publishes an endpoint's addresses as TXT records at `_iroh.<key>`. Each record has one attribute:
 `relay=<URL>`, `addr=<ip:port>` or `user-data=<text>`. This module ignores unknown attributes and invalid
 addresses when reading. It must never write other attributes, because iroh would reject the whole packet.
 """
@@ -47,6 +48,8 @@ _RR_FIXED: Final = struct.Struct(">HHI")
 _RESPONSE_AUTHORITATIVE: Final = 0x8400
 _POINTER_MARK: Final = 0xC000
 _POINTER_MAX_OFFSET: Final = 0x3FFF
+_UINT16_MAX: Final = 0xFFFF
+_ALL_SECTIONS: Final = 3  # answer, authority and additional
 _CLASSES: Final = {1: "IN", 3: "CH", 4: "HS"}
 
 
@@ -130,7 +133,7 @@ def format_message(message: bytes) -> list[str]:
     Raises `DnsWireError` if the message is invalid.
     """
     validate_message(message)
-    records = (record for record in read_records(message, 3) if record.rrtype != OPT)
+    records = (record for record in read_records(message, _ALL_SECTIONS) if record.rrtype != OPT)
     return [_format_record(record, uncompressed_rdata(message, record)) for record in records]
 
 
@@ -141,7 +144,7 @@ def check_answers(message: bytes, record_types: set[int]) -> None:
     `validate_message`, which also returns its `record_types`.
     """
     if record_types <= presentation.FULLY_PARSED_TYPES:
-        return
+        return  # `validate_message` has already checked these types.
     for record in read_records(message):
         if record.rrclass == CLASS_IN and is_data_type(record.rrtype):
             rdata = uncompressed_rdata(message, record)
@@ -161,10 +164,11 @@ def _format_record(record: RecordView, rdata: bytes) -> str:
 
 def _parse_owner(text: str, zone: bytes) -> bytes:
     """Return the lower-cased owner name in wire format, without any labels that follow the key."""
+    # Look for the key among the name's labels, as if the name were absolute.
     absolute = parse_name(text if text == "@" or text.endswith(".") else text + ".", zone)
     lowercased = absolute.lower()
-    zone_label = zone[:-1]
-    for start in label_offsets(lowercased)[:-1]:
+    zone_label = zone.removesuffix(ROOT)
+    for start in label_offsets(lowercased)[:-1]:  # all labels but the root
         if lowercased[start : start + len(zone_label)] == zone_label:
             return lowercased[:start] + zone
     if text.endswith("."):
@@ -174,7 +178,10 @@ def _parse_owner(text: str, zone: bytes) -> bytes:
 
 def _write_message(records: list[PkarrRecord]) -> bytes:
     """Encode records as a DNS message. Names are compressed (RFC 1035 §4.1.4) to fit into 1000 bytes."""
-    message = bytearray(_HEADER.pack(0, _RESPONSE_AUTHORITATIVE, 0, len(records) & 0xFFFF, 0, 0))
+    # The mask only keeps `pack` from failing. With that many records, the caller rejects the message anyway.
+    answer_count = len(records) & _UINT16_MAX
+    # The header has ID 0, and all sections but the answer section are empty.
+    message = bytearray(_HEADER.pack(0, _RESPONSE_AUTHORITATIVE, 0, answer_count, 0, 0))
     name_offsets: dict[bytes, int] = {}
     for record in records:
         message += _compress_name(record.owner, len(message), name_offsets)
@@ -184,7 +191,7 @@ def _write_message(records: list[PkarrRecord]) -> bytes:
         for kind, octets in read_rdata(record.rdata, record.rrtype, 0, len(record.rdata)):
             message += _compress_name(octets, len(message), name_offsets) if kind == NAME else octets
         length = len(message) - start
-        if length > 0xFFFF:
+        if length > _UINT16_MAX:
             raise InputError(
                 f"a {presentation.type_name(record.rrtype)} record of {length} bytes is too large"
             )
@@ -197,7 +204,7 @@ def _compress_name(name: bytes, position: int, name_offsets: dict[bytes, int]) -
 
     `name_offsets` maps the suffixes of earlier names to their offsets. This name's suffixes are added to it.
     """
-    for offset in label_offsets(name)[:-1]:
+    for offset in label_offsets(name)[:-1]:  # all labels but the root
         suffix = name[offset:].lower()
         if suffix in name_offsets:
             return name[:offset] + (_POINTER_MARK | name_offsets[suffix]).to_bytes(2, "big")
@@ -230,6 +237,7 @@ class EndpointInfo(NamedTuple):
     @classmethod
     def of_attributes(cls, texts_untrusted: Iterable[str]) -> Self:
         """Parse the `name=value` attributes from the TXT records at `_iroh.<key>`."""
+        # Dictionaries serve as ordered sets.
         addresses: dict[Address, None] = {}
         relay_urls: dict[str, None] = {}
         user_data = None

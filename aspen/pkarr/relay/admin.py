@@ -60,7 +60,7 @@ def add_packet_admin(
     proposer: Proposer,
     packets: LmdbPackets,
     settings: LmdbSettings,
-    life: PacketRetention,
+    retention: PacketRetention,
     clock: PacketClock,
 ) -> None:
     async def show(call: Call, public_key: bytes) -> PacketInfo:
@@ -71,7 +71,7 @@ def add_packet_admin(
         if stored.tombstone:
             state = "unpublished" if stored.payload else "deleted"
         else:
-            state = "expired" if life.is_expired(stored, clock) else "live"
+            state = "expired" if retention.is_expired(stored, clock) else "live"
         explained = explain(stored.payload, public_key) if call.query.get("fields") and stored.payload else ()
         key = encode_key(public_key)
         fields = tuple(PacketField(*field) for field in explained)

@@ -13,7 +13,7 @@ three-byte keyed hashes of the client's network (IPv4 /24, IPv6 /48) and of its 
 | Within the headroom | admitted at a limited rate per address and network, so that eviction can keep up |
 | Beyond the headroom | rejected |
 
-Eviction requires feature level 6. Below that level, there is no headroom.
+Eviction requires that all members support feature level 6. Until they do, there is no headroom.
 """
 
 from __future__ import annotations
@@ -37,6 +37,7 @@ from aspen.state.settings import LmdbSettings
 TAG_BYTES: Final = limits.PKARR_SOURCE_BYTES // 2
 """The size of one tag. A source is a network tag followed by an address tag."""
 _SOURCE_CONTEXT: Final = "aspen 2026 packet source v1"
+_V4_NETWORK_BYTES: Final = 3
 _V6_NETWORK_BYTES: Final = 6
 _V6_HOST_BYTES: Final = 8
 
@@ -51,7 +52,7 @@ class Capacity:
     @property
     def headroom_packets(self) -> int:
         if self.max_packets < limits.PKARR_NEWCOMER_DIVISOR:
-            return 0  # No newcomer would be spared, so a new key would be evicted immediately.
+            return 0  # The store is too small for eviction to spare new keys, so they would not survive.
         return max(self.max_packets // limits.PKARR_HEADROOM_DIVISOR, limits.PKARR_HEADROOM_MIN_PACKETS)
 
     @property
@@ -61,7 +62,7 @@ class Capacity:
 
     @property
     def ceiling_bytes(self) -> int:
-        """The table size above which packets are evicted even if the table consists mostly of gaps."""
+        """The table size above which packets are evicted even if the table's pages are mostly empty."""
         return self.max_bytes + int(self.headroom_bytes * limits.PKARR_HEADROOM_GAP_SHARE)
 
     @property
@@ -70,7 +71,7 @@ class Capacity:
         return int(self.max_bytes * limits.PKARR_PAGE_FILL)
 
     def is_oversized(self, usage: PacketUsage) -> bool:
-        """Return True if the table is larger than normal turnover of equally sized packets can explain."""
+        """Return True if the table exceeds `max_bytes` by more than normal fragmentation can explain."""
         return 0 < self.max_bytes * limits.PKARR_OVERSIZE_FACTOR < usage.disk_bytes
 
     def reached(self, usage: PacketUsage, extra_packets: int = 0, extra_bytes: int = 0) -> str | None:
@@ -99,10 +100,11 @@ class KeyAdmission:
         self._packets = packets
         self._settings = settings
         self._hasher = blake2s(key=secret.derive(_SOURCE_CONTEXT), digest_size=TAG_BYTES)
-        self._addresses = RateLimiter(Rate(*limits.PKARR_HEADROOM_ADDRESS_RATE))
-        self._networks = RateLimiter(Rate(*limits.PKARR_HEADROOM_NETWORK_RATE))
+        self._address_limiter = RateLimiter(Rate(*limits.PKARR_HEADROOM_ADDRESS_RATE))
+        self._network_limiter = RateLimiter(Rate(*limits.PKARR_HEADROOM_NETWORK_RATE))
         self._has_room_until_s = 0.0
-        self._has_level = False
+        """Until this time, the store is known to be below its limits, so `check` doesn't read its size."""
+        self._has_feature_level = False
 
     def check(self, address: str | None) -> None:
         """Raise `HttpError` 507 if there is no room for a new key from `address`.
@@ -126,26 +128,32 @@ class KeyAdmission:
             raise HttpError(507, "full", reason)
         source = self._source(address)
         # Check the address first, so that one host can't exhaust the rate limit of its whole network.
-        if self._addresses.take(source, now_s) or self._networks.take(source[:TAG_BYTES], now_s):
+        wait_s = self._address_limiter.take(source, now_s) or self._network_limiter.take(
+            source[:TAG_BYTES], now_s
+        )
+        if wait_s > 0:
             raise HttpError(507, "full", f"{reason}; your network is adding too many keys")
 
     def with_sources(self, put: PutCommand, addresses: Sequence[str]) -> PutCommand | PacketsFrom:
-        """Return the command to propose for `put`. `addresses` is empty, or has each packet's client."""
+        """Return the command to propose for `put`, with the source of each packet if eviction is supported.
+
+        `addresses` contains the client address of each packet, or is empty if no source is to be recorded.
+        """
         if not self._can_evict():
             return put
         return PacketsFrom(put, tuple([self._source(address) for address in addresses]))
 
     def _can_evict(self) -> bool:
-        if not self._has_level:  # The feature level never decreases.
-            self._has_level = cluster_level(self._settings) >= LEVELS[PacketsFrom]
-        return self._has_level
+        if not self._has_feature_level:  # The feature level never decreases.
+            self._has_feature_level = cluster_level(self._settings) >= LEVELS[PacketsFrom]
+        return self._has_feature_level
 
     def _source(self, address: str) -> bytes:
         if ":" in address:
             packed = socket.inet_pton(socket.AF_INET6, address)
             return self._tag(packed[:_V6_NETWORK_BYTES]) + self._tag(packed[:_V6_HOST_BYTES])
         packed = socket.inet_pton(socket.AF_INET, address)
-        return self._tag(packed[:-1]) + self._tag(packed)
+        return self._tag(packed[:_V4_NETWORK_BYTES]) + self._tag(packed)
 
     def _tag(self, prefix: bytes) -> bytes:
         hasher = self._hasher.copy()

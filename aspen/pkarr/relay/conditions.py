@@ -1,9 +1,9 @@
 """Conditional requests (RFC 9110 §13) and entity tags for packets.
 
 A conditional PUT is a compare-and-swap: it succeeds only if the stored packet is the one that the client
-expects. Besides entity tags, we support the conventions of pkarr's clients. Versions 3.5 to 6 send the
-expected packet's timestamp in `If-Match`, in microseconds and without quotes. Versions 3.0 to 3.5 send its
-date in `If-Unmodified-Since`.
+expects. Besides entity tags, we support the conventions of the pkarr library's clients. Versions 3.5 to 6
+send the expected packet's timestamp in `If-Match`, in microseconds and without quotes. Versions 3.0 to 3.5
+send the timestamp as a date in `If-Unmodified-Since`.
 """
 
 from __future__ import annotations
@@ -69,7 +69,7 @@ class Conditions(NamedTuple):
         return ""
 
 
-NO_CONDITIONS: Final = Conditions(None, None, None)
+NO_CONDITIONS: Final = Conditions(match=None, none_match=None, unless_after_us=None)
 
 
 def _parse_tags(request: Request, name: str, *, allow_weak: bool = False) -> frozenset[str] | None:

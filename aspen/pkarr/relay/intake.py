@@ -67,8 +67,8 @@ class PacketNetwork(Protocol):
     async def resolve(self, public_key: bytes, client: str | None = None, *, anew: bool = False) -> DhtItem:
         """Return the newest verified item for a key, or None if there is none.
 
-        The result may be cached, unless `anew` is set. Raises `NetworkError` if no node responds, or if too
-        many lookups are running, either overall or for this client.
+        The result may be cached, unless `anew` is set. Raises `NetworkError` if no node responds, or
+        if too many lookups are running, either overall or for this client.
         """
         ...
 
@@ -88,7 +88,7 @@ class PacketNetwork(Protocol):
         ...
 
 
-class Age(Enum):
+class PacketAge(Enum):
     """How a packet compares with the replica's packet for the same key."""
 
     NEWER = auto()
@@ -140,23 +140,24 @@ class Intake:
         self.life = life
         self._clock = clock
         self._future_ms = future_ms
-        self._repeat_delay = RepeatDelay()
-        self._arrived: list[Put] = []
-        self._new: list[_Verified] = []
+        self._renewal_delay = RenewalDelay()
+        self._unverified: list[Put] = []
+        self._new_packets: list[_Verified] = []
         self._renewals: list[_Verified] = []
-        """Packets with unchanged records that are waiting to share a log entry (see `RepeatDelay`)."""
+        """Packets with unchanged records that are waiting to share a log entry (see `RenewalDelay`)."""
         self._has_entry_in_flight = False
+        """Whether a log entry with new packets has been proposed, but not applied yet."""
         self._timer: asyncio.TimerHandle | None = None
         self._verifier = verifier
         self._tasks = Tasks()
         self.stages = {name: Histogram() for name in ("receive", "verify", "replicate")}
-        """The latency of each stage of a PUT: reading the body, verifying it, and committing and applying."""
+        """The latency of each stage of a PUT: reading the body, verifying it, and replicating the packet."""
         self.outcomes: Counter[str] = Counter()
         """Counts PUTs by outcome: `stored`, `known` (the packet was already stored), or an error code."""
 
     async def close(self) -> None:
         await self._verifier.close()
-        self._new.clear()
+        self._new_packets.clear()
         self._renewals.clear()
         await self._tasks.stop()
 
@@ -169,13 +170,13 @@ class Intake:
 
     def submit(self, put: Put) -> None:
         put.trace.received_s = time.monotonic()
-        if not self._arrived:
+        if not self._unverified:
             asyncio.get_running_loop().call_soon(self._verify)
-        self._arrived.append(put)
+        self._unverified.append(put)
 
     def _verify(self) -> None:
-        puts = self._arrived
-        self._arrived = []
+        puts = self._unverified
+        self._unverified = []
         # Use small batches, so that the first can be replicated while the rest are still being verified.
         for start in range(0, len(puts), limits.PKARR_VERIFY_BATCH):
             batch = puts[start : start + limits.PKARR_VERIFY_BATCH]
@@ -189,7 +190,7 @@ class Intake:
         can_batch = self._has_leader()
         has_renewal_task = bool(self._renewals)
         delay_ms = 0
-        has_lists: bool | None = None
+        has_lists: bool | None = None  # Whether there are allow or deny lists. It is read once per batch.
         for put, packet in zip(puts, packets, strict=True):
             trace = put.trace
             self.stages["receive"].observe(trace.received_s - trace.began_s)
@@ -204,27 +205,25 @@ class Intake:
             except Exception as error:
                 self._reject(put, error)
                 continue
-            if age is Age.DUPLICATE:
+            if age is PacketAge.DUPLICATE:
                 if self.network is not None:
                     self.network.publish(packet, is_renewal=True)  # The DHT may have dropped it.
                 self.outcomes["known"] += 1
                 put.respond(None)
-            elif age is Age.SAME_RECORDS:
+            elif age is PacketAge.SAME_RECORDS:
                 self._renewals.append((put, packet))
-                delay_ms = self._repeat_delay.next_ms(now_us // 1_000)
+                delay_ms = self._renewal_delay.next_ms(now_us // 1_000)
             elif can_batch and _is_batchable(put, packet):
-                self._new.append((put, packet))
+                self._new_packets.append((put, packet))
             else:
                 self._tasks.start(self._publish_alone(put, packet, age))
         if self._renewals and not has_renewal_task:
             self._tasks.start(self._publish_renewals(delay_ms))
         # While an entry is in flight, new packets wait briefly for it, so that they form a larger batch.
-        if (
-            not self._has_entry_in_flight
-            or len(self._new) + limits.PKARR_VERIFY_BATCH > limits.PKARR_PUT_BATCH
-        ):
+        is_batch_full = len(self._new_packets) + limits.PKARR_VERIFY_BATCH > limits.PKARR_PUT_BATCH
+        if not self._has_entry_in_flight or is_batch_full:
             self._publish_new()
-        elif self._new and self._timer is None:
+        elif self._new_packets and self._timer is None:
             wait_s = limits.PKARR_ENTRY_WAIT_MS / 1_000
             self._timer = asyncio.get_running_loop().call_later(wait_s, self._publish_new)
 
@@ -233,14 +232,14 @@ class Intake:
         await asyncio.sleep(delay_ms / 1_000)
         group = self._renewals
         self._renewals = []
-        shared: list[_Verified] = []
+        batchable: list[_Verified] = []
         for put, packet in group:
             if self._has_leader() and _is_batchable(put, packet):
-                shared.append((put, packet))
+                batchable.append((put, packet))
             else:
-                self._tasks.start(self._publish_alone(put, packet, Age.SAME_RECORDS))
-        for start in range(0, len(shared), limits.PKARR_PUT_BATCH):
-            self._publish(shared[start : start + limits.PKARR_PUT_BATCH], Age.SAME_RECORDS)
+                self._tasks.start(self._publish_alone(put, packet, PacketAge.SAME_RECORDS))
+        for start in range(0, len(batchable), limits.PKARR_PUT_BATCH):
+            self._publish(batchable[start : start + limits.PKARR_PUT_BATCH], PacketAge.SAME_RECORDS)
 
     def _has_leader(self) -> bool:
         """Return True if a leader is known.
@@ -252,22 +251,22 @@ class Intake:
     def _publish_new(self) -> None:
         if self._timer is not None:
             self._timer.cancel()
-        group = self._new
-        self._new = []
+        group = self._new_packets
+        self._new_packets = []
         self._timer = None
         self._has_entry_in_flight = bool(group)
         if group:
-            self._publish(group, Age.NEWER)
+            self._publish(group, PacketAge.NEWER)
 
-    def _admit(self, put: Put, packet: SignedPacket, now_us: int, has_lists: bool) -> Age:
+    def _admit(self, put: Put, packet: SignedPacket, now_us: int, has_lists: bool) -> PacketAge:
         """Apply the publishing policy and return the packet's age. Raises `AspenError` to reject the PUT."""
         self._check_future(packet, now_us)
         stored = self._packets.get(put.public_key)
-        age = Age.NEWER if stored is None else self._compare(packet, stored, now_us // 1_000)
+        age = PacketAge.NEWER if stored is None else self._compare(packet, stored, now_us // 1_000)
         # With entity tags, the outcome depends on the cluster's current state, so the replica can't decide.
-        is_rejected = age is Age.OLDER and not put.conditions.has_entity_tags
+        is_rejected = age is PacketAge.OLDER and not put.conditions.has_entity_tags
         # A PUT that causes no write doesn't count against the rate limits for writes.
-        writer = None if is_rejected or age is Age.DUPLICATE else put.client
+        writer = None if is_rejected or age is PacketAge.DUPLICATE else put.client
         self.policy.check(
             put.public_key, adds_key=stored is None, address=put.address, writer=writer, has_lists=has_lists
         )
@@ -275,22 +274,24 @@ class Intake:
             raise _older_error(stored.timestamp_us)
         return age
 
-    def _publish(self, group: Sequence[_Verified], age: Age) -> None:
+    def _publish(self, group: Sequence[_Verified], age: PacketAge) -> None:
         """Propose a group of packets as one command.
 
         This uses a callback, because a task would add a tenth to the cost of a single PUT.
         """
         pairs = tuple([(put.public_key, put.payload_untrusted) for put, _ in group])
-        # If a single client's command has to wait for a leader, the driver drops it when the client leaves.
+        # While a command waits for a leader, it can be dropped if its only client disconnects.
         first_put, _ = group[0]
         client = first_put.trace.client if len(group) == 1 else None
-        batch_trace = Trace("", False, time.monotonic(), client=client)
-        plain: PutCommand = PacketsPut(pairs) if len(pairs) > 1 else PacketPut(*pairs[0])
-        addresses = [put.address for put, _ in group] if age is Age.NEWER else []
-        command = self.policy.admission.with_sources(plain, addresses)
+        batch_trace = Trace("", False, time.monotonic(), client=client)  # A batch has no request ID.
+        put_command: PutCommand = PacketsPut(pairs) if len(pairs) > 1 else PacketPut(*pairs[0])
+        addresses = [put.address for put, _ in group] if age is PacketAge.NEWER else []
+        command = self.policy.admission.with_sources(put_command, addresses)
         self._proposer.submit(command, batch_trace, partial(self._on_applied, group, age, batch_trace))
 
-    def _on_applied(self, group: Sequence[_Verified], age: Age, batch_trace: Trace, result: object) -> None:
+    def _on_applied(
+        self, group: Sequence[_Verified], age: PacketAge, batch_trace: Trace, result: object
+    ) -> None:
         if isinstance(result, errors.LevelTooLow) and len(group) > 1:
             # Some members are too old for batched commands, so propose each packet separately.
             for verified in group:
@@ -298,15 +299,16 @@ class Intake:
             return
         results = result.results if isinstance(result, PacketsResult) else [result] * len(group)
         failures = [_to_error(packet_result) for packet_result in results]
-        self.stages["replicate"].observe(time.monotonic() - batch_trace.began_s, failures.count(None))
+        success_count = failures.count(None)
+        self.stages["replicate"].observe(time.monotonic() - batch_trace.began_s, success_count)
         for (put, packet), failure in zip(group, failures, strict=True):
             put.trace.queued_s = batch_trace.queued_s
             put.trace.written = batch_trace.written
             self._finish(put, packet, age, failure)
-        if age is Age.NEWER:
+        if age is PacketAge.NEWER:
             self._publish_new()
 
-    async def _publish_alone(self, put: Put, packet: SignedPacket, age: Age) -> None:
+    async def _publish_alone(self, put: Put, packet: SignedPacket, age: PacketAge) -> None:
         CURRENT.set(put.trace)
         started_s = time.monotonic()
         try:
@@ -317,12 +319,12 @@ class Intake:
             self.stages["replicate"].observe(time.monotonic() - started_s)
             self._finish(put, packet, age, None)
 
-    def _finish(self, put: Put, packet: SignedPacket, age: Age, failure: Exception | None) -> None:
+    def _finish(self, put: Put, packet: SignedPacket, age: PacketAge, failure: Exception | None) -> None:
         if failure is not None:
             self._reject(put, failure)
             return
         if self.network is not None:
-            self.network.publish(packet, is_renewal=age is Age.SAME_RECORDS)
+            self.network.publish(packet, is_renewal=age is PacketAge.SAME_RECORDS)
         self.outcomes["stored"] += 1
         put.respond(None)
 
@@ -339,15 +341,15 @@ class Intake:
                 f"the limit is {self._future_ms // 1_000} seconds",
             )
 
-    def _compare(self, packet: SignedPacket, stored: PacketRecord, now_ms: int) -> Age:
-        new = order(packet.payload)
-        old = stored.order
-        if new < old:
-            return Age.OLDER
-        if new == old and now_ms - stored.received_at_ms < self.life.renew_ms(stored):
-            return Age.DUPLICATE
+    def _compare(self, packet: SignedPacket, stored: PacketRecord, now_ms: int) -> PacketAge:
+        new_order = order(packet.payload)
+        stored_order = stored.order
+        if new_order < stored_order:
+            return PacketAge.OLDER
+        if new_order == stored_order and now_ms - stored.received_at_ms < self.life.renew_ms(stored):
+            return PacketAge.DUPLICATE
         has_same_records = not stored.tombstone and stored.payload[MESSAGE_START:] == packet.message
-        return Age.SAME_RECORDS if has_same_records else Age.NEWER
+        return PacketAge.SAME_RECORDS if has_same_records else PacketAge.NEWER
 
     async def _replicate(self, packet: SignedPacket, conditions: Conditions, address: str) -> None:
         """Replicate one packet. Raises `HttpError` 409 if it is outdated, or 412 if a condition fails."""
@@ -361,30 +363,31 @@ class Intake:
             return
         # Check the conditions against this replica, and propose a compare-and-swap of the packet found here.
         # If a different packet is stored by the time the command is applied, check them again.
-        is_current = False
+        is_replica_current = False
         while True:
             stored = self._packets.get(key)
             stored_us = 0 if stored is None else stored.timestamp_us
             # If the same packet is already stored, this is a retry of a PUT whose conditions were satisfied.
             if stored is None or order(payload) != stored.order:
                 reason = conditions.failure_reason(stored, self.live(stored) is not None)
-                if reason and not is_current:
+                if reason and not is_replica_current:
+                    # The replica may lag, so catch up before rejecting the PUT.
                     await self._proposer.barrier(Consistency.CONSISTENT)
-                    is_current = True
+                    is_replica_current = True
                     continue
                 if reason:
                     raise _modified_error(reason, stored_us)
                 if stored is not None and order(payload) < stored.order:
                     raise _older_error(stored_us)
-            replaced = b"" if stored is None else stored.payload[:SIGNATURE_BYTES]
+            expected_signature = b"" if stored is None else stored.payload[:SIGNATURE_BYTES]
             try:
-                result = await self._propose(PacketReplace(key, payload, replaced), address)
+                result = await self._propose(PacketReplace(key, payload, expected_signature), address)
             except errors.LevelTooLow:
                 # Older members can only compare timestamps, which almost always gives the same result.
                 result = await self._propose(PacketPut(key, payload, stored_us), address)
             if result.outcome is not PacketOutcome.MODIFIED:
                 return
-            is_current = True  # This replica has applied the command, so it is up to date.
+            is_replica_current = True  # This replica has applied the command, so it is up to date.
 
     async def _propose(self, command: PacketPut | PacketReplace, address: str) -> PacketResult:
         """Propose a command and return its result. Raises an exception if the command failed."""
@@ -422,7 +425,7 @@ class Intake:
         return True
 
 
-class RepeatDelay:
+class RenewalDelay:
     """Delays re-signed packets with unchanged records, so that several of them can share one write.
 
     iroh endpoints re-sign their packet every five minutes, even if nothing has changed. Each of these packets
@@ -452,7 +455,7 @@ def _is_batchable(put: Put, packet: SignedPacket) -> bool:
         put.conditions == NO_CONDITIONS
         and not unpublishes(packet.payload)  # Watchers get only one event type per entry.
         and not put.trace.carried  # An entry has only one request ID.
-        and not (client is not None and client.has_closed())  # The proposer checks if the client has left.
+        and not (client is not None and client.has_closed())  # A write is cancellable only if it is alone.
     )
 
 

@@ -26,9 +26,9 @@ from aspen.limits import PKARR_WATCHES_PER_CLIENT, RATE_LIMIT_PEERS
 from aspen.pkarr.relay.capacity import KeyAdmission
 from aspen.state.settings import LmdbSettings
 
-_LISTS: Final = "pkarr/"
-DENIED: Final = _LISTS + "denied/"
-ALLOWED: Final = _LISTS + "allowed/"
+_LISTS_PREFIX: Final = "pkarr/"
+DENIED: Final = _LISTS_PREFIX + "denied/"
+ALLOWED: Final = _LISTS_PREFIX + "allowed/"
 """Each list entry is a replicated setting that maps the prefix plus a z-base-32 key to a reason."""
 LIMITS: Final = ("put_per_address", "put_per_key", "put_in_all", "get_per_address", "watches")
 _DENIED_MESSAGE: Final = "this key is on the pkarr relay's deny list"
@@ -58,10 +58,10 @@ class PublishPolicy:
         self._settings = settings
         self.admission = admission
         self.addresses = ClientAddress(rules.trusted_proxies)
-        self._puts = RateLimiter(rules.put_per_address)
-        self._keys = RateLimiter(rules.put_per_key)
-        self._all = RateLimiter(rules.put_in_all, 1)
-        self._gets = RateLimiter(rules.get_per_address)
+        self._address_put_limiter = RateLimiter(rules.put_per_address)
+        self._key_put_limiter = RateLimiter(rules.put_per_key)
+        self._global_put_limiter = RateLimiter(rules.put_in_all, peers=1)
+        self._address_get_limiter = RateLimiter(rules.get_per_address)
         # The total number of streams is limited by the listeners, so only the per-client limit applies here.
         self._watches: ConcurrencyLimiter[object] = ConcurrencyLimiter(sys.maxsize, PKARR_WATCHES_PER_CLIENT)
         self.limited: Counter[str] = Counter()
@@ -82,16 +82,16 @@ class PublishPolicy:
 
     def limit_puts(self, client: str | None) -> None:
         """Count a PUT against its client's rate limit. Call this before reading the body."""
-        if client is not None and not self._puts.rate.unlimited:
-            self._consume(self._puts, client, "put_per_address", "packets from your address")
+        if client is not None and not self._address_put_limiter.rate.unlimited:
+            self._consume(self._address_put_limiter, client, "put_per_address", "packets from your address")
 
     def limit_gets(self, client: str | None) -> None:
-        if client is not None and not self._gets.rate.unlimited:
-            self._consume(self._gets, client, "get_per_address", "lookups from your address")
+        if client is not None and not self._address_get_limiter.rate.unlimited:
+            self._consume(self._address_get_limiter, client, "get_per_address", "lookups from your address")
 
     def has_lists(self) -> bool:
         """Return True if this node has an allow list, or the cluster has an allow list or a deny list."""
-        return bool(self._rules.allowed) or self._settings.any_under(_LISTS)
+        return bool(self._rules.allowed) or self._settings.any_under(_LISTS_PREFIX)
 
     def check(
         self,
@@ -112,8 +112,8 @@ class PublishPolicy:
         if adds_key:
             self.admission.check(address)
         if writer is not None:
-            self._consume(self._keys, public_key, "put_per_key", "packets under this key")
-            self._consume(self._all, None, "put_in_all", "packets from all clients together")
+            self._consume(self._key_put_limiter, public_key, "put_per_key", "packets under this key")
+            self._consume(self._global_put_limiter, None, "put_in_all", "packets from all clients together")
 
     def _check_lists(self, public_key: bytes, has_lists: bool) -> None:
         rules = self._rules
@@ -141,16 +141,19 @@ class PublishPolicy:
         watch = object()
         if not self._watches.admit(watch, self.client_for_request(request)):
             self.limited["watches"] += 1
-            raise _rate_limit_error(f"your address already has {PKARR_WATCHES_PER_CLIENT} open streams", 1)
+            reason = f"your address already has {PKARR_WATCHES_PER_CLIENT} open streams"
+            raise _rate_limit_error(reason, wait_s=1)
         try:
             yield
         finally:
             self._watches.release(watch)
 
-    def _consume(self, limiter: RateLimiter, peer: str | bytes | None, name: str, description: str) -> None:
+    def _consume(
+        self, limiter: RateLimiter, peer: str | bytes | None, limit_name: str, description: str
+    ) -> None:
         wait_s = limiter.take(peer, time.monotonic())
         if wait_s > 0:
-            self.limited[name] += 1
+            self.limited[limit_name] += 1
             raise _rate_limit_error(
                 f"too many {description}: the limit is {limiter.rate.per_s:g} per second", wait_s
             )

@@ -42,7 +42,7 @@ from aspen.telemetry.tracing import CURRENT, Trace
 
 _KEY_LIKE_CHARS: Final = 40
 """A single path segment is treated as a key if it is at least this long."""
-_SOURCE: Final = "Aspen-Source"
+_SOURCE_HEADER: Final = "Aspen-Source"
 
 
 class GetPolicy(StrEnum):
@@ -60,7 +60,7 @@ class Relay:
         self._intake = intake
         self._policy = intake.policy
         self._network = intake.network
-        self._life = intake.life
+        self._retention = intake.life
 
     def add_routes(self, router: Router) -> None:
         router.try_fast_put = self.try_fast_put
@@ -105,7 +105,7 @@ class Relay:
         """Handle a PUT on the fast path. Return False if the request needs the regular handler."""
         path, _, key_untrusted = put.path.rpartition("/")
         waits_for_dht = self._network is not None and self._network.publishes
-        is_fast_path = path == "/pkarr" or (not path and not waits_for_dht)
+        is_fast_path = path == "/pkarr" or (path == "" and not waits_for_dht)  # `/pkarr/{key}` or `/{key}`
         if not is_fast_path or len(put.body_untrusted) > limits.PKARR_PAYLOAD_BYTES:
             return False
         try:
@@ -126,17 +126,17 @@ class Relay:
     async def put_and_report(self, call: Call, key_untrusted: str) -> web.StreamResponse:
         """Handle `PUT /{key}`, and report how many DHT nodes stored the packet, as pkarr's own relay does.
 
-        The header is sent even if the count is 0, because pkarr's clients treat a missing header as 1. Unlike
-        in pkarr's relay, a count of 0 isn't an error: the packet is durable, and the cluster serves it.
+        The count is sent in a header even if it is 0, because pkarr's clients treat a missing header as 1.
+        Unlike in pkarr's relay, 0 isn't an error: the packet is durable, and the cluster serves it.
         """
         deadline_s = time.monotonic() + limits.DHT_REPORT_MS / 1_000
         packet = await self._accept(call, key_untrusted)
         nodes = 0
         if self._network is not None and self._network.publishes:
-            stored = await self._network.report(packet, max(0.0, deadline_s - time.monotonic()))
-            if stored.is_outdated:
-                raise _outdated_error(stored)
-            nodes = stored.nodes
+            dht_result = await self._network.report(packet, max(0.0, deadline_s - time.monotonic()))
+            if dht_result.is_outdated:
+                raise _outdated_error(dht_result)
+            nodes = dht_result.nodes
         return web.Response(status=204, headers={pkarr.STORED_NODES: str(nodes)})
 
     # --- GET ----------------------------------------------------------------------------------
@@ -160,16 +160,16 @@ class Relay:
                 dht_item = await self._network.resolve(public_key, client)
             else:
                 self._network.served(public_key)
-        # A packet that was unpublished here must not be resurrected from the DHT.
-        local = live if stored is None or not stored.tombstone else stored
+        # The DHT's item must be newer than a tombstone too, or it would resurrect an unpublished packet.
+        local = stored if stored is not None and stored.tombstone else live
         if isinstance(dht_item, InvalidItem) and (local is None or dht_item.sequence > local.timestamp_us):
             headers[pkarr.INVALID_ITEM_SEQUENCE] = str(dht_item.sequence)
             return problem(404, "not_found", "the DHT's most recent item is not a valid packet", headers)
         if isinstance(dht_item, SignedPacket) and (local is None or order(dht_item.payload) > local.order):
-            headers[_SOURCE] = "network"
+            headers[_SOURCE_HEADER] = "network"
             return self._serve(call.request, dht_item, media_type, headers)
         if live is not None:
-            headers[_SOURCE] = "replica"
+            headers[_SOURCE_HEADER] = "replica"
             return self._serve(call.request, live, media_type, headers)
         if failure is not None:
             raise failure  # A 404 would be wrong, because the source that failed may have a packet.
@@ -216,11 +216,11 @@ class Relay:
     def _cache_seconds(self, packet: AnyPacket, media_type: str) -> int:
         """Return the `max-age` of a response.
 
-        This is the packet's lowest TTL or, with `strict_ttl`, the remainder of that TTL. Without
-        `strict_ttl`, `/{key}` has a minimum, as in pkarr's own relay.
+        This is the packet's lowest TTL. With the `strict_ttl` setting, it is only the remainder of that TTL.
+        Without that setting, `/{key}` enforces a minimum, as pkarr's own relay does.
         """
         message = packet.payload[MESSAGE_START:]
-        is_strict = self._life.strict_ttl
+        is_strict = self._retention.strict_ttl
         if media_type == RELAY_PAYLOAD and not is_strict:
             return cache_ms(message) // 1_000
         if not isinstance(packet, PacketRecord):
@@ -231,10 +231,10 @@ class Relay:
         return max(0, remaining_ms) // 1_000
 
 
-def _outdated_error(stored: DhtPutResult) -> errors.HttpError:
-    if stored.newer is None:
+def _outdated_error(dht_result: DhtPutResult) -> errors.HttpError:
+    if dht_result.newer is None:
         return errors.HttpError(409, "older", "the DHT has a more recent item for this key")
-    details = {"stored_timestamp_us": stored.newer.timestamp_us}
+    details = {"stored_timestamp_us": dht_result.newer.timestamp_us}
     return errors.HttpError(409, "older", "the DHT has a more recent packet for this key", details=details)
 
 

@@ -4,8 +4,10 @@ Checking the signature takes almost half of the time of a PUT. A thread would he
 have to reacquire the GIL after every signature.
 
 The subprocess's standard input is a socket. It reads keys and payloads from that socket, and writes back one
-byte per packet to indicate whether it is valid. The subprocess is only an optimization. Packets that it
-rejects are verified again inline to get the error, and so are any that are pending when it fails.
+byte per packet, the *verdict*, which indicates whether the packet is valid.
+
+The subprocess is only an optimization. If it rejects a packet, the packet is verified again inline to get the
+error. If it fails, all pending packets are verified inline.
 """
 
 from __future__ import annotations
@@ -34,6 +36,7 @@ log = structlog.get_logger("aspen.pkarr")
 
 _FRAME_HEADER: Final = struct.Struct(f"{KEY_BYTES}sH?")
 """The header of a frame: the public key, the payload's length, and whether the frame ends its batch."""
+_READY: Final = b"\1"
 
 Unverified = tuple[bytes, bytes]
 """A public key and a payload."""
@@ -65,7 +68,8 @@ class Verifier:
 
     async def _supervise(self) -> None:
         try:
-            log.warning("put_worker_ended", status=await self._run())
+            exit_status = await self._run()
+            log.warning("put_worker_ended", status=exit_status)
         except OSError as error:
             log.error("put_worker_cannot_start", error=str(error))
         await asyncio.sleep(limits.PKARR_VERIFIER_BACKOFF_MS / 1_000)
@@ -75,8 +79,9 @@ class Verifier:
         """Run the subprocess until it fails, and return its exit status."""
         parent_socket, child_socket = socket.socketpair()
         channel = _Channel()
-        # Unlike the event loop's transports, this one releases the GIL while it writes. The kernel often runs
-        # the woken subprocess in our place, and holding the GIL during that time would block the log writer.
+        # Unlike the event loop's transports, this one releases the GIL while it writes. A write often makes
+        # the kernel switch to the subprocess, and holding the GIL during that time would block the thread
+        # that writes the Raft log.
         transport = TcpTransport(Poller(), parent_socket, None, channel)
         transport.start()
         process = None
@@ -138,8 +143,11 @@ class _Channel(asyncio.Protocol):
             return
         self._waiting_since_s = time.monotonic()
         self._verdicts += data
-        while self.pending and len(self._verdicts) >= len(self.pending[0][0]):
-            batch, callback = self.pending.popleft()
+        while self.pending:
+            batch, callback = self.pending[0]
+            if len(self._verdicts) < len(batch):
+                break
+            self.pending.popleft()
             pairs = zip(batch, self._verdicts[: len(batch)], strict=True)
             del self._verdicts[: len(batch)]
             packets: list[SignedPacket | Exception] = []
@@ -175,23 +183,23 @@ def _verify(public_key: bytes, payload_untrusted: bytes) -> SignedPacket | Excep
 def main() -> None:
     """Run the subprocess, which exits when its input is closed."""
     # These signals may be sent to the whole process group, while the node still has requests to finish.
-    for number in signal.SIGTERM, signal.SIGINT:
-        signal.signal(number, signal.SIG_IGN)
+    for signal_number in signal.SIGTERM, signal.SIGINT:
+        signal.signal(signal_number, signal.SIG_IGN)
     with suppress(ConnectionError), open(sys.stdin.fileno(), "wb", closefd=False) as verdicts:
         _serve(sys.stdin.buffer, verdicts)
 
 
 def _serve(source: BinaryIO, verdicts: BinaryIO) -> None:
-    verdicts.write(b"\1")
+    verdicts.write(_READY)
     verdicts.flush()
-    batch = bytearray()
+    batch_verdicts = bytearray()
     while len(header := source.read(_FRAME_HEADER.size)) == _FRAME_HEADER.size:
         key, size, is_last = _FRAME_HEADER.unpack(header)
-        batch.append(isinstance(_verify(key, source.read(size)), SignedPacket))
+        batch_verdicts.append(isinstance(_verify(key, source.read(size)), SignedPacket))
         if is_last:
-            verdicts.write(batch)
+            verdicts.write(batch_verdicts)
             verdicts.flush()
-            batch.clear()
+            batch_verdicts.clear()
 
 
 if __name__ == "__main__":

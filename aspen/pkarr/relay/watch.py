@@ -44,9 +44,9 @@ class PacketWatch:
         self._proposer = proposer
         self._applied_index = applied_index
         self._policy = policy
-        self._seen = 0
-        """The watchers in `_waiting` have received all changes up to this index."""
-        self._waiting: dict[bytes | None, set[asyncio.Event]] = {}
+        self._notified_index = 0
+        """The watchers in `_idle_watchers` have received all changes up to this index."""
+        self._idle_watchers: dict[bytes | None, set[asyncio.Event]] = {}
         """The wake-up events of idle watchers, by public key. Watchers of all keys are under None."""
         self._waker = Waker()
 
@@ -56,22 +56,22 @@ class PacketWatch:
     def progressed(self) -> None:
         """Wake the watchers of keys that have changed."""
         applied = self._applied_index()
-        if applied == self._seen:
+        if applied == self._notified_index:
             return
-        first = self._seen + 1
-        self._seen = applied
-        if not self._waiting:
+        first_index = self._notified_index + 1
+        self._notified_index = applied
+        if not self._idle_watchers:
             return
-        page = self._events.page(first, PKARR_WATCH_BATCH)
+        page = self._events.page(first_index, PKARR_WATCH_BATCH)
         # When in doubt, wake everyone. A spurious wake-up only makes a watcher read the replica again.
         if page is None or page.more:
-            affected = list(self._waiting)
+            affected = list(self._idle_watchers)
         else:
             affected = [key for event in page.events for key in event.keys]
             if page.events:
-                affected.append(None)
+                affected.append(None)  # the watchers of all keys
         for key in affected:
-            self._waker.wake(self._waiting.pop(key, ()))
+            self._waker.wake(self._idle_watchers.pop(key, ()))
 
     async def watch_key(self, call: Call) -> web.StreamResponse:
         key_text = call.query.get("key")
@@ -84,32 +84,32 @@ class PacketWatch:
     async def stream(self, call: Call, key: bytes | None = None) -> web.StreamResponse:
         """Stream the changes of one key, or of all keys if `key` is None."""
         require_data(self._proposer)
-        point = resume_point(call.request, call.query.get("from"))
-        start = self._applied_index() + 1 if point is None else point
-        if self._events.page(start, 1) is None:
+        resume_index = resume_point(call.request, call.query.get("from"))
+        start = self._applied_index() + 1 if resume_index is None else resume_index
+        if self._events.page(start, 1) is None:  # Changes since `start` may have been deleted.
             raise _compacted_error(start)
         watcher = _Watcher(self, key, start)
         return await event_stream(call.request, watcher.batches(), progress=watcher.progress)
 
-    def idle_position(self, key: bytes | None, waiting: asyncio.Event) -> int:
+    def idle_position(self, key: bytes | None, wakeup: asyncio.Event) -> int:
         """Return the index up to which an idle watcher is up to date, or 0 if it has been woken."""
-        return self._seen if waiting in self._waiting.get(key, ()) else 0
+        return self._notified_index if wakeup in self._idle_watchers.get(key, ()) else 0
 
     @contextmanager
-    def waiting(self, key: bytes | None) -> Iterator[asyncio.Event]:
+    def register_wakeup(self, key: bytes | None) -> Iterator[asyncio.Event]:
         """Register an event that is set when `key` may have changed.
 
         To avoid missing a change, enter this context right after reading, without awaiting anything.
         """
         event = asyncio.Event()
-        events = self._waiting.setdefault(key, set())
+        events = self._idle_watchers.setdefault(key, set())
         events.add(event)
         try:
             yield event
         finally:
             events.discard(event)
-            if not events and self._waiting.get(key) is events:
-                del self._waiting[key]
+            if not events and self._idle_watchers.get(key) is events:
+                del self._idle_watchers[key]
 
     def read_page(self, position: int) -> tuple[Sequence[PacketEvent], int, bool]:
         """Read a page of changes, starting at `position`.
@@ -121,8 +121,8 @@ class PacketWatch:
         page = self._events.page(position, PKARR_WATCH_BATCH)
         if page is None:
             raise _compacted_error(position)
-        last = page.events[-1].log_index if page.events else 0
-        complete_through = max(last, position - 1)
+        last_index = page.events[-1].log_index if page.events else 0
+        complete_through = max(last_index, position - 1)
         if not page.more:
             complete_through = max(complete_through, applied)
         return page.events, complete_through, page.more
@@ -134,21 +134,22 @@ class _Watcher:
     def __init__(self, watch: PacketWatch, key: bytes | None, start: int) -> None:
         self._watch = watch
         self._key = key
-        self._next = start
+        self._next_index = start
         self._wakeup: asyncio.Event | None = None
 
     def progress(self) -> ServerSentEvent:
         """Return a `progress` event with the index up to which this watcher is up to date."""
         if self._wakeup is not None:
-            self._next = max(self._next, self._watch.idle_position(self._key, self._wakeup) + 1)
-        return ServerSentEvent({"index": self._next - 1}, self._next - 1, "progress")
+            self._next_index = max(self._next_index, self._watch.idle_position(self._key, self._wakeup) + 1)
+        index = self._next_index - 1
+        return ServerSentEvent({"index": index}, id=index, name="progress")
 
     async def batches(self) -> AsyncGenerator[Sequence[ServerSentEvent], None]:
         watch = self._watch
         yield (self.progress(),)  # Send the starting position before the first change.
         while True:
-            changes, complete_through, more = watch.read_page(self._next)
-            self._next = complete_through + 1
+            changes, complete_through, has_more = watch.read_page(self._next_index)
+            self._next_index = complete_through + 1
             events = []
             for _, entry in groupby(changes, attrgetter("log_index")):
                 matching = [change for change in entry if self._key is None or self._key in change.keys]
@@ -156,10 +157,10 @@ class _Watcher:
                     events.append(_build_event(matching, self._key))
             if events:
                 yield events
-            elif more:
+            elif has_more:
                 await asyncio.sleep(0)
             else:
-                with watch.waiting(self._key) as self._wakeup:
+                with watch.register_wakeup(self._key) as self._wakeup:
                     await self._wakeup.wait()
                 self._wakeup = None
 
@@ -178,7 +179,7 @@ def _build_event(changes: Sequence[PacketEvent], key: bytes | None) -> ServerSen
         data["timestamp_us"] = max(timestamps.values())
         if len(timestamps) > 1:
             data["timestamps_us"] = [*timestamps.values()]
-    return ServerSentEvent(data, index, kind.name.lower())
+    return ServerSentEvent(data, id=index, name=kind.name.lower())
 
 
 def _compacted_error(index: int) -> HttpError:
