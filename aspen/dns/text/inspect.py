@@ -82,7 +82,8 @@ def _read_reply(reply_untrusted: bytes) -> FormattedResponse:
             if record.rrtype == QTYPE.OPT:
                 opt = RR.parse(buffer)
                 # The top byte of the OPT record's TTL holds the upper bits of the RCODE (RFC 6891 §6.1.3).
-                rcode |= opt.ttl >> 24 << 4
+                extended_rcode = opt.ttl >> 24
+                rcode |= extended_rcode << 4
                 notes += [
                     _format_extended_error(option.data) for option in opt.rdata if option.code == EDE_OPTION
                 ]
@@ -92,20 +93,22 @@ def _read_reply(reply_untrusted: bytes) -> FormattedResponse:
             owner = name_to_text(record.owner)
             rrclass = _class_name(record.rrclass)
             sections[section].append(f"{owner} {record.ttl} {rrclass} {type_name(record.rrtype)} {text}")
+    question_texts = [
+        f"{question.qname} {_class_name(question.qclass)} {_query_type_name(question.qtype)}"
+        for question in questions
+    ]
     return FormattedResponse(
-        header.id,
-        "BADVERS" if rcode == Rcode.BADVERS else RCODE.forward.get(rcode, f"RCODE{rcode}"),
-        tuple(flag for flag in _FLAGS if getattr(header, flag)),
-        "; ".join(
-            f"{question.qname} {_class_name(question.qclass)} {_query_type_name(question.qtype)}"
-            for question in questions
-        ),
-        sections,
-        notes,
+        message_id=header.id,
+        rcode="BADVERS" if rcode == Rcode.BADVERS else RCODE.forward.get(rcode, f"RCODE{rcode}"),
+        flags=tuple(flag for flag in _FLAGS if getattr(header, flag)),
+        question="; ".join(question_texts),
+        sections=sections,
+        notes=notes,
     )
 
 
 def _format_extended_error(data: bytes) -> str:
+    """Format an EDE option, which consists of a 16-bit code and optional text (RFC 8914 §2)."""
     text = data[2:].decode("utf-8", "replace")
     code = int.from_bytes(data[:2], "big")
     note = f"extended error {code}"

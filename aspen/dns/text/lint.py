@@ -12,10 +12,10 @@ from typing import Final
 
 from aspen.dns.wire.name import label_offsets, split_labels
 
-_TEXT_TYPES: Final = frozenset({16, 99})
-"""TXT and SPF."""
-_TEXTUAL_TYPES: Final = frozenset({2, 5, 12, 13, 15, 16, 33, 35, 39, 99, 256, 257})
-"""Types whose data is mostly text or names. Binary data could match `_TYPOGRAPHIC` by chance."""
+_TXT_AND_SPF: Final = frozenset({16, 99})
+_TYPES_WITH_TEXT_OR_NAMES: Final = frozenset({2, 5, 12, 13, 15, 16, 33, 35, 39, 99, 256, 257})
+"""NS, CNAME, PTR, HINFO, MX, TXT, SRV, NAPTR, DNAME, SPF, URI and CAA. Only their data is searched for
+typographic characters, because binary data could match by chance."""
 _TYPOGRAPHIC: Final = re.compile(
     "[\u00a0\u00ab\u00ad\u00bb\u2000-\u201f\u2026\u202f\u2032\u2033\u2060\u2212\u3000\ufeff]"
 )
@@ -23,20 +23,23 @@ _TYPOGRAPHIC: Final = re.compile(
 _CONTROL: Final = re.compile(rb"[\x00-\x1f\x7f]")
 _VERSION_TAG: Final = re.compile(rb"v=[a-z0-9]+", re.IGNORECASE)
 """The tag that starts an SPF, DKIM or similar policy, such as `v=spf1`."""
-_CUT_OFF: Final = re.compile(rb"v=(?:DKIM1|DMARC1|STSv1|TLSRPTv1|BIMI1)|k=(?:rsa|ed25519)", re.IGNORECASE)
+_TRUNCATED_POLICY: Final = re.compile(
+    rb"v=(?:DKIM1|DMARC1|STSv1|TLSRPTv1|BIMI1)|k=(?:rsa|ed25519)", re.IGNORECASE
+)
 """The remainder of an unquoted policy after a zone file parser has treated its first `;` as a comment."""
 
 
 def lint_record(owner: bytes, rrtype: int, rdata: bytes) -> str:
     """Return a lint warning for a record, or an empty string if the record looks fine."""
-    if rrtype in _TEXT_TYPES and (reason := _lint_text(rdata)):
+    if rrtype in _TXT_AND_SPF and (reason := _lint_text(rdata)):
         return reason
+    # The byte before the start of a label is the last character of the previous label.
     if b" " in owner and any(owner[offset - 1 : offset] == b" " for offset in label_offsets(owner)[1:]):
         return "a label of the name ends with a space"
-    name = owner.removeprefix(b"\1*")
+    name = owner.removeprefix(b"\1*")  # Ignore a proper wildcard label.
     if b"*" in name and any(b"*" in label for label in split_labels(name)):
         return "`*` is a wildcard only if it is the entire first label (RFC 4592 §2.1.1)"
-    octets = owner + rdata if rrtype in _TEXTUAL_TYPES else owner
+    octets = owner + rdata if rrtype in _TYPES_WITH_TEXT_OR_NAMES else owner
     if octets.isascii():
         return ""
     characters = dict.fromkeys(_TYPOGRAPHIC.findall(octets.decode("utf-8", "replace")))
@@ -68,9 +71,11 @@ def _lint_text(rdata: bytes) -> str:
         return "the text contains a line break or another control character"
     if first[:1] in (b"'", b'"') or first.count(b'"') % 2:
         return "the text contains a literal quote character; check for an extra quote"
-    if not rest and _CUT_OFF.fullmatch(first):
+    if not rest and _TRUNCATED_POLICY.fullmatch(first):
         return "the text seems to be cut off at a `;`, which starts a comment; put the whole text in quotes"
-    if rest and rest[1:2] not in (b" ", b";", b"") and _VERSION_TAG.fullmatch(first):
+    second_first_char = rest[1:2]
+    is_joined_without_separator = second_first_char not in (b" ", b";", b"")
+    if is_joined_without_separator and _VERSION_TAG.fullmatch(first):
         second = rest[1 : 1 + rest[0]]
         joined = (first + second).decode("ascii", "replace")
         return f"clients will join the strings without spaces, as `{joined}…`; put the whole text in quotes"

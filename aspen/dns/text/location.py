@@ -15,7 +15,8 @@ _METRES: Final = r"([+-]?(?=\.?\d)\d*(?:\.\d{0,2})?)m?"
 _LOCATION: Final = re.compile(
     rf"{_ANGLE} ([NS]) {_ANGLE} ([EW]) {_METRES}(?: {_METRES}(?: {_METRES}(?: {_METRES})?)?)?", re.ASCII
 )
-_DEGREE_MS: Final = 3_600_000
+_VERSION: Final = 0
+_MILLIARCSECONDS_PER_DEGREE: Final = 3_600_000
 _EQUATOR: Final = 1 << 31
 """The encoded value of the equator and the prime meridian. Angles are offsets in milliarcseconds."""
 _BELOW_SPHEROID_CM: Final = 10_000_000
@@ -46,7 +47,7 @@ def read_location(words: Sequence[str]) -> bytes:
         for text, default in zip(groups[11:], _DEFAULT_SIZES_CM, strict=True)
     ]
     rdata = _RDATA.pack(
-        0,
+        _VERSION,
         *sizes,
         _EQUATOR + latitude,
         _EQUATOR + longitude,
@@ -59,17 +60,20 @@ def read_location(words: Sequence[str]) -> bytes:
 def check_location(rdata: bytes) -> None:
     """Raise `ValueError` if the latitude or the longitude is out of range."""
     *_, latitude, longitude, _ = _RDATA.unpack(rdata)
-    if abs(latitude - _EQUATOR) > 90 * _DEGREE_MS or abs(longitude - _EQUATOR) > 180 * _DEGREE_MS:
+    if (
+        abs(latitude - _EQUATOR) > 90 * _MILLIARCSECONDS_PER_DEGREE
+        or abs(longitude - _EQUATOR) > 180 * _MILLIARCSECONDS_PER_DEGREE
+    ):
         raise ValueError("the latitude must be at most 90 degrees, and the longitude at most 180")
 
 
-def _parse_angle(parts: Sequence[str | None], limit: int) -> int:
+def _parse_angle(parts: Sequence[str | None], max_degrees: int) -> int:
     """Convert degrees, minutes, seconds and the decimals of the seconds to milliarcseconds."""
     degrees, minutes, seconds = (int(part or 0) for part in parts[:3])
     thousandths = int((parts[3] or "").ljust(3, "0"))
-    _check_range(degrees, limit, "an angle")
+    _check_range(degrees, max_degrees, "an angle")
     _check_range(max(minutes, seconds), 59, "a number of minutes or seconds")
-    return degrees * _DEGREE_MS + minutes * 60_000 + seconds * 1_000 + thousandths
+    return degrees * _MILLIARCSECONDS_PER_DEGREE + minutes * 60_000 + seconds * 1_000 + thousandths
 
 
 def _parse_centimetres(text: str) -> int:
@@ -79,11 +83,12 @@ def _parse_centimetres(text: str) -> int:
 
 
 def _encode_size(centimetres: int) -> int:
-    """Encode a length in one byte: its first digit in the high nibble, and the power of ten in the low
-    one."""
+    """Encode a length in one byte: the first digit in the high nibble, and the exponent in the low nibble."""
     _check_range(centimetres, _SIZE_MAX_CM, "a size or precision")
     digits = str(centimetres)
-    return int(digits[0]) << 4 | len(digits) - 1
+    mantissa = int(digits[0])
+    exponent = len(digits) - 1
+    return (mantissa << 4) | exponent
 
 
 def _check_range(number: int, limit: int, field: str) -> int:

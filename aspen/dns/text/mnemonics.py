@@ -64,7 +64,7 @@ _FLAGS: Final = {
 
 _KEY_TYPES: Final = frozenset({25, 48, 57, 60})
 """KEY, DNSKEY, RKEY and CDNSKEY. Their first field holds the key flags, which may be written in hex."""
-_FIELDS: Final[Mapping[int, Mapping[int, Mapping[str, int]]]] = {
+_MNEMONICS_BY_TYPE: Final[Mapping[int, Mapping[int, Mapping[str, int]]]] = {
     **{rrtype: {1: _PROTOCOLS, 2: ALGORITHMS} for rrtype in _KEY_TYPES},
     **{rrtype: {1: ALGORITHMS} for rrtype in (24, 46)},  # SIG, RRSIG
     **{rrtype: {1: ALGORITHMS, 2: _DIGESTS} for rrtype in (43, 59, 32_768, 32_769)},  # DS, CDS, TA, DLV
@@ -76,16 +76,16 @@ _FIELDS: Final[Mapping[int, Mapping[int, Mapping[str, int]]]] = {
 
 def resolve_mnemonics(rrtype: int, words: Sequence[str]) -> Sequence[str]:
     """Replace mnemonics with their numbers. Unknown words are left for the record parser to reject."""
-    fields = _FIELDS.get(rrtype)
+    fields = _MNEMONICS_BY_TYPE.get(rrtype)
     if fields is None or not words:
         return words
-    numbers = list(words)
+    resolved = list(words)
     if rrtype in _KEY_TYPES:
-        numbers[0] = _resolve_flags(words[0])
+        resolved[0] = _resolve_flags(words[0])
     for position, mnemonics in fields.items():
-        if position < len(numbers):
-            numbers[position] = str(mnemonics.get(numbers[position].upper(), numbers[position]))
-    return numbers
+        if position < len(resolved):
+            resolved[position] = str(mnemonics.get(resolved[position].upper(), resolved[position]))
+    return resolved
 
 
 def _resolve_flags(text: str) -> str:
@@ -93,6 +93,6 @@ def _resolve_flags(text: str) -> str:
     if text[:2].lower() == "0x":
         return str(int(text, 16))
     names = text.upper().split("|")
-    if not _FLAGS.keys() >= set(names):
+    if not all(name in _FLAGS for name in names):
         return text
     return str(reduce(or_, (_FLAGS[name] for name in names)))

@@ -1,6 +1,7 @@
 """Fast parsers and formatters for the most common record types, which bypass dnspython.
 
-A function returns None for unusual or invalid data, and `presentation` then falls back to dnspython.
+A function returns None for unusual or invalid data. The caller, `aspen.dns.text.presentation`, then falls
+back to dnspython.
 """
 
 from __future__ import annotations
@@ -26,28 +27,33 @@ def _read_a(words: Sequence[str], _: bytes) -> bytes | None:
 
 
 def _read_aaaa(words: Sequence[str], _: bytes) -> bytes | None:
+    # `ipaddress` accepts a scope such as `%eth0`, which isn't valid in a record.
     try:
         return ipaddress.IPv6Address(words[0]).packed if len(words) == 1 and "%" not in words[0] else None
     except ValueError:
         return None
 
 
-def _read_numbers_and_name(words: Sequence[str], origin: bytes, numbers: int) -> bytes | None:
-    if len(words) != numbers + 1 or is_quoted(words[numbers]):
+def _read_numbers_and_name(words: Sequence[str], origin: bytes, number_count: int) -> bytes | None:
+    """Parse `number_count` 16-bit integers followed by a domain name, as in MX and SRV records."""
+    if len(words) != number_count + 1 or is_quoted(words[number_count]):
         return None
     parts = []
-    for word in words[:numbers]:
+    for word in words[:number_count]:
         if not (_NUMBER.fullmatch(word) and int(word) < 65_536):
             return None
         parts.append(int(word).to_bytes(2, "big"))
-    return b"".join(parts) + parse_name(words[numbers], origin)
+    return b"".join(parts) + parse_name(words[number_count], origin)
 
 
 def _read_ds(words: Sequence[str], _: bytes) -> bytes | None:
     if len(words) != 4 or not all(map(_NUMBER.fullmatch, words[:3])):
         return None
     key_tag, algorithm, digest_type = map(int, words[:3])
-    if key_tag > 65_535 or algorithm > 255 or len(words[3]) != 2 * _DIGEST_BYTES.get(digest_type, 0):
+    if key_tag > 65_535 or algorithm > 255:
+        return None
+    hex_digits = 2 * _DIGEST_BYTES.get(digest_type, 0)
+    if len(words[3]) != hex_digits:
         return None
     try:
         return _DS_HEADER.pack(key_tag, algorithm, digest_type) + bytes.fromhex(words[3])
@@ -62,8 +68,8 @@ def _read_texts(words: Sequence[str], _: bytes) -> bytes | None:
     return b"".join([character_strings(decode_word(word)) for word in words])
 
 
-def _write_numbers_and_name(rdata: bytes, numbers: int) -> str:
-    start = 2 * numbers
+def _write_numbers_and_name(rdata: bytes, number_count: int) -> str:
+    start = 2 * number_count
     name, end = read_rdata_name(rdata, start)
     if end != len(rdata):
         raise ValueError
@@ -73,7 +79,8 @@ def _write_numbers_and_name(rdata: bytes, numbers: int) -> str:
 
 def _write_ds(rdata: bytes) -> str | None:
     key_tag, algorithm, digest_type = _DS_HEADER.unpack_from(rdata)
-    if len(rdata) != _DS_HEADER.size + _DIGEST_BYTES.get(digest_type, -1):
+    digest_bytes = _DIGEST_BYTES.get(digest_type)
+    if digest_bytes is None or len(rdata) != _DS_HEADER.size + digest_bytes:
         return None
     return f"{key_tag} {algorithm} {digest_type} {rdata[_DS_HEADER.size :].hex().upper()}"
 
@@ -81,7 +88,7 @@ def _write_ds(rdata: bytes) -> str | None:
 def _write_texts(rdata: bytes) -> str:
     texts: list[str] = []
     offset = 0
-    while offset < len(rdata) or not texts:
+    while offset < len(rdata) or not texts:  # Empty RDATA is invalid, and raises IndexError below.
         end = offset + 1 + rdata[offset]
         texts.append(quote_string(rdata[offset + 1 : end]))
         offset = end
@@ -106,8 +113,8 @@ PLAIN_READERS: Final[dict[int, Callable[[Sequence[str], bytes], bytes | None]]] 
     _SPF: _read_texts,
     DS: _read_ds,
     **{
-        rrtype: partial(_read_numbers_and_name, numbers=numbers)
-        for rrtype, numbers in _NUMBERS_BEFORE_NAME.items()
+        rrtype: partial(_read_numbers_and_name, number_count=number_count)
+        for rrtype, number_count in _NUMBERS_BEFORE_NAME.items()
     },
 }
 PLAIN_WRITERS: Final[dict[int, Callable[[bytes], str | None]]] = {
@@ -116,7 +123,7 @@ PLAIN_WRITERS: Final[dict[int, Callable[[bytes], str | None]]] = {
     AAAA: lambda rdata: str(ipaddress.IPv6Address(rdata)),
     DS: _write_ds,
     **{
-        rrtype: partial(_write_numbers_and_name, numbers=numbers)
-        for rrtype, numbers in _NUMBERS_BEFORE_NAME.items()
+        rrtype: partial(_write_numbers_and_name, number_count=number_count)
+        for rrtype, number_count in _NUMBERS_BEFORE_NAME.items()
     },
 }

@@ -1,8 +1,8 @@
 """Converts RDATA between its wire format and its presentation format (RFC 1035 §5.1).
 
-Most types are handled by dnspython, with two groups of exceptions. `plain_types` is a fast path for the most
-common types, and a test checks that it agrees with dnspython. `rare_types` covers types that dnspython does
-not parse the way BIND does.
+Most types are handled by dnspython, with two groups of exceptions. The module `plain_types` is a fast path
+for the most common types, and the module `rare_types` covers types that dnspython does not parse the way BIND
+does.
 
 Any type can also be written in the generic form of RFC 3597 §5: `TYPE65280 \\# 3 abcdef`.
 """
@@ -46,7 +46,7 @@ _GENERIC_ONLY_TYPES: Final = {"UINFO": 100, "UID": 101, "GID": 102}
 """Registered types that can only be written in the generic form."""
 ALIASES: Final = frozenset({"ALIAS", "ANAME"})
 """The type names that other servers use for ALIAS records (see `aspen.zones.edit.aliases`)."""
-_HINTS: Final = {
+_UNKNOWN_TYPE_HINTS: Final = {
     **dict.fromkeys(ALIASES, "create an ALIAS with `aspen record set`"),
     "AWS": "replace this Route 53 alias with an `ALIAS` to a name in this cluster, or with a `CNAME`",
 }
@@ -66,9 +66,9 @@ def type_number(text: str) -> int:
     try:
         number = int(dns.rdatatype.from_text(name))
     except (ValueError, DNSException):
-        hint = _HINTS.get(name, "any type can be written as TYPEnnn \\# length hex")
+        hint = _UNKNOWN_TYPE_HINTS.get(name, "any type can be written as TYPEnnn \\# length hex")
         raise InputError(f"unknown record type {text!r} ({hint})") from None
-    if number in (0, OPT) or 128 <= number <= 255:
+    if number in (0, OPT) or 128 <= number <= 255:  # Query types and meta types.
         raise InputError(f"{name} is not a record type that can be stored in a zone (RFC 6895 §3.1)")
     return number
 
@@ -91,13 +91,14 @@ def parse_rdata(rrtype: int, words: Sequence[str], origin: bytes, *, stored: boo
     Raises `InputError` if the data is invalid, or its subclass `ZoneRuleError` if the data could be parsed
     but its values are not allowed.
     """
-    if len(words) > 1 and words[0] == "\\#" and words[1].isdigit():
+    is_generic_form = len(words) > 1 and words[0] == "\\#" and words[1].isdigit()
+    if is_generic_form:
         octets = _parse_generic(words)
         if not stored:
             check_rdata(rrtype, octets)
         return octets
-    plain = PLAIN_READERS.get(rrtype)
-    if plain is not None and (fast_rdata := plain(words, origin)) is not None:
+    fast_parser = PLAIN_READERS.get(rrtype)
+    if fast_parser is not None and (fast_rdata := fast_parser(words, origin)) is not None:
         return fast_rdata
     name = type_name(rrtype)
     try:
@@ -109,7 +110,7 @@ def parse_rdata(rrtype: int, words: Sequence[str], origin: bytes, *, stored: boo
         else:
             rdata = _parse_with_dnspython(rrtype, _adapt_for_dnspython(name, words), origin)
         if name in BIND_CHECKED_TYPES or name in MIN_RDATA_BYTES or rrtype in _SVCB_TYPES:
-            _check(rrtype, rdata)
+            _validate_wire(rrtype, rdata)
         return rdata
     except InputError as error:
         raise ZoneRuleError(RDATA, f"invalid {name} data: {error}") from None
@@ -190,14 +191,14 @@ def _find_escape_error(words: Sequence[str]) -> str:
 
 def _translate_error(error: Exception) -> str:
     reason = str(error).rstrip(".")
-    for pattern, replacement in _REASONS:
+    for pattern, replacement in _ERROR_REWRITES:
         reason = re.sub(pattern, replacement, reason)
     return reason
 
 
 _QUOTED_CHARS: Final = 80
 """The maximum length of the input that an error message quotes."""
-_REASONS: Final = (
+_ERROR_REWRITES: Final = (
     (r'expected EOL or EOF, got \d+ "(.*)"', r"unexpected '\1' after the last field"),
     (r"expecting an identifier|expecting a string|Text input ended unexpectedly", "a field is missing"),
     (r"expecting an integer", "a number is missing"),
@@ -224,8 +225,8 @@ def format_rdata(rrtype: int, rdata: bytes) -> str:
     if rrtype == ALIAS:
         rrtype = CNAME
     try:
-        plain = PLAIN_WRITERS.get(rrtype)
-        if plain is not None and (text := plain(rdata)) is not None:
+        fast_formatter = PLAIN_WRITERS.get(rrtype)
+        if fast_formatter is not None and (text := fast_formatter(rdata)) is not None:
             return text
         text = _format_typed(rrtype, rdata)
         if parse_rdata(rrtype, split_words(text), ROOT) == rdata:
@@ -246,7 +247,8 @@ def _format_typed(rrtype: int, rdata: bytes) -> str:
     if name == "CERT":
         certificate_type, tag, algorithm, certificate = text.split(" ", 3)
         if algorithm not in ALGORITHMS:  # Other servers don't know dnspython's name, so write the number.
-            return f"{certificate_type} {tag} {rdata[4]} {certificate}"
+            algorithm_number = rdata[4]  # It follows the 16-bit type and key tag.
+            return f"{certificate_type} {tag} {algorithm_number} {certificate}"
     return text.upper() if rrtype in _UPPER_CASE_TYPES else text
 
 
@@ -271,7 +273,7 @@ def check_rdata(rrtype: int, rdata: bytes) -> None:
     Call this for new records only. A zone may contain older records that would fail these checks.
     """
     try:
-        _check(rrtype, rdata)
+        _validate_wire(rrtype, rdata)
     except _PARSE_ERRORS as error:
         message = f"invalid {type_name(rrtype)} data"
         if reason := _translate_error(error):
@@ -279,7 +281,7 @@ def check_rdata(rrtype: int, rdata: bytes) -> None:
         raise ZoneRuleError(RDATA, message) from None
 
 
-def _check(rrtype: int, rdata: bytes) -> None:
+def _validate_wire(rrtype: int, rdata: bytes) -> None:
     fields = read_rdata(rdata, rrtype, 0, len(rdata))
     if b"".join(octets for _, octets in fields) != rdata:
         raise InputError("it contains a compressed name")

@@ -23,6 +23,7 @@ from aspen.errors import InputError
 
 _IPV6_BITS: Final = 128
 _NXT_TYPES: Final = 128
+"""The bitmap of an NXT record covers the types below this number."""
 
 
 class _Field(NamedTuple):
@@ -35,8 +36,9 @@ class _Field(NamedTuple):
 
 
 def _integer_field(size: int) -> _Field:
+    max_value = (1 << (8 * size)) - 1
     return _Field(
-        lambda words, origin: _parse_number(words.pop(0), (1 << 8 * size) - 1).to_bytes(size, "big"),
+        lambda words, origin: _parse_number(words.pop(0), max_value).to_bytes(size, "big"),
         lambda rdata, offset: (str(int.from_bytes(_slice(rdata, offset, size), "big")), offset + size),
     )
 
@@ -71,7 +73,7 @@ def _pop_all(words: list[str]) -> str:
 
 def _read_base64(words: list[str], _: bytes) -> bytes:
     text = _pop_all(words)
-    return b"" if text == "-" else base64.b64decode(text, validate=True)
+    return b"" if text == "-" else base64.b64decode(text, validate=True)  # `-` stands for empty data.
 
 
 def _write_hex(rdata: bytes, offset: int) -> tuple[str, int]:
@@ -104,7 +106,7 @@ def _read_bitmap(words: list[str], _: bytes) -> bytes:
         number = int(word) if word.isdigit() else dns.rdatatype.from_text(word)
         if number >= _NXT_TYPES:
             raise InputError(f"an NXT record can only list types below {_NXT_TYPES}")
-        bits[number // 8] |= 0x80 >> number % 8
+        bits[number // 8] |= 0x80 >> (number % 8)
     return bytes(bits).rstrip(b"\0")
 
 
@@ -112,27 +114,29 @@ def _write_bitmap(rdata: bytes, offset: int) -> tuple[str, int]:
     bits = rdata[offset:]
     if bits and (bits[0] & 0x80 or not bits[-1] or len(bits) > _NXT_TYPES // 8):
         raise ValueError("the bitmap lists type 0, has trailing zero bytes, or is too long")
-    present = (bit for bit in range(8 * len(bits)) if bits[bit // 8] & 0x80 >> bit % 8)
+    present = (bit for bit in range(8 * len(bits)) if bits[bit // 8] & (0x80 >> (bit % 8)))
     return " ".join(map(dns.rdatatype.RdataType.to_text, present)), len(rdata)
 
 
 def _read_a6(words: list[str], origin: bytes) -> bytes:
     """Parse the prefix length, the address suffix and, unless the length is 0, the name of the prefix."""
-    prefix = _parse_number(words.pop(0), _IPV6_BITS)
+    prefix_bits = _parse_number(words.pop(0), _IPV6_BITS)
     suffix = b""
-    if prefix < _IPV6_BITS:
-        address = int(ipaddress.IPv6Address(words.pop(0))) & (1 << _IPV6_BITS - prefix) - 1
-        suffix = address.to_bytes(16, "big")[prefix // 8 :]
-    return bytes((prefix,)) + suffix + (parse_name(words.pop(0), origin) if prefix else b"")
+    if prefix_bits < _IPV6_BITS:
+        suffix_mask = (1 << (_IPV6_BITS - prefix_bits)) - 1
+        address = int(ipaddress.IPv6Address(words.pop(0))) & suffix_mask
+        suffix = address.to_bytes(16, "big")[prefix_bits // 8 :]
+    return bytes((prefix_bits,)) + suffix + (parse_name(words.pop(0), origin) if prefix_bits else b"")
 
 
 def _write_a6(rdata: bytes, offset: int) -> tuple[str, int]:
-    prefix = rdata[offset]
-    end = offset + 1 + (_IPV6_BITS - prefix + 7) // 8
-    words = [str(prefix)]
-    if prefix < _IPV6_BITS:
+    prefix_bits = rdata[offset]
+    suffix_bytes = (_IPV6_BITS - prefix_bits + 7) // 8
+    end = offset + 1 + suffix_bytes
+    words = [str(prefix_bits)]
+    if prefix_bits < _IPV6_BITS:
         words.append(str(ipaddress.IPv6Address(rdata[offset + 1 : end].rjust(16, b"\0"))))
-    if prefix:
+    if prefix_bits:
         name, end = _write_name(rdata, end)
         words.append(name)
     return " ".join(words), end
@@ -148,8 +152,10 @@ _TEXT: Final = _Field(
     lambda words, _: decode_word(words.pop(0)),
     lambda rdata, offset: (quote_string(rdata[offset:]), len(rdata)),
 )
+# In `_HEX` and `_REQUIRED_BASE64`, `or "-"` turns missing data into invalid input, so that the decoder
+# raises.
 _HEX: Final = _Field(lambda words, _: bytes.fromhex(_pop_all(words) or "-"), _write_hex)
-_BASE64: Final = _Field(
+_BASE64_OR_DASH: Final = _Field(
     _read_base64, lambda rdata, offset: (base64.b64encode(rdata[offset:]).decode() or "-", len(rdata))
 )
 _REQUIRED_BASE64: Final = _Field(
@@ -180,12 +186,12 @@ RARE_TYPES: Final[dict[str, tuple[int, tuple[_Field, ...]]]] = {
     "SINK": (40, (_U8, _U8, _U8, _OPTIONAL_BASE64)),
     "TLSA": (52, (_U8, _U8, _U8, _HEX)),
     "SMIMEA": (53, (_U8, _U8, _U8, _HEX)),
-    "RKEY": (57, (_U16, _U8, _U8, _BASE64)),
+    "RKEY": (57, (_U16, _U8, _U8, _BASE64_OR_DASH)),
     "TALINK": (58, (_NAME, _NAME)),
     "HHIT": (67, (_REQUIRED_BASE64,)),
     "BRID": (68, (_REQUIRED_BASE64,)),
     "URI": (256, (_U16, _U16, _TEXT)),
-    "DOA": (259, (_U32, _U32, _U8, _STRING, _BASE64)),
+    "DOA": (259, (_U32, _U32, _U8, _STRING, _BASE64_OR_DASH)),
     "TA": (32_768, (_U16, _U8, _U8, _HEX)),
 }
 """Maps the name of each type to its number and its fields."""

@@ -27,6 +27,11 @@ from aspen.dns.wire.name import read_rdata_name
 _ECH: Final = 5
 _DOHPATH: Final = 7
 _PARAMETER: Final = struct.Struct(">HH")
+"""The key and the value length that precede each parameter's value."""
+_ALIAS_MODE: Final = b"\0\0"
+_SERVICE_MODE: Final = b"\0\1"
+"""A record starts with a 16-bit priority. Priority 0 means AliasMode, and any other value ServiceMode."""
+_PRIORITY_BYTES: Final = 2
 _PLACEHOLDER_ECH: Final = b"\0\4\0\0\0\0"
 _PLACEHOLDER_ECH_TEXT: Final = base64.b64encode(_PLACEHOLDER_ECH).decode()
 _ECH_TEXT: Final = re.compile(r'(?<=\sech=)("?)([A-Za-z0-9+/]+=*)\1(?!\S)')
@@ -65,13 +70,13 @@ def _groups_to_numeric_key(match: re.Match[str]) -> str:
 def restore_rdata(text: str, wire: bytes) -> bytes:
     """Return the RDATA of `text`, given the RDATA that dnspython parsed from `text_for_dnspython(text)`."""
     if text.startswith("0 "):
-        wire = b"\0\0" + wire[2:]
+        wire = _ALIAS_MODE + wire[_PRIORITY_BYTES:]
     ech = _ECH_TEXT.search(text)
     if ech is not None:
         wire = _replace_value(wire, _ECH, base64.b64decode(ech[2], validate=True))
     values = dict(_parameters(wire))
     for number, value in _NUMERIC_PARAMETER.findall(text):
-        if values.get(int(number)) != decode_word(value):
+        if values.get(int(number)) != decode_word(value):  # dnspython has dropped trailing bytes.
             raise ValueError(f"the value of key{number} is too long")
     return wire
 
@@ -82,8 +87,8 @@ def wire_for_dnspython(wire: bytes) -> bytes:
     path = values.get(_DOHPATH)
     if path is not None and not (path.startswith(b"/") and _DNS_VARIABLE.search(path)):
         raise ValueError("dohpath must start with / and contain the variable dns (RFC 9461 §5)")
-    if wire[:2] == b"\0\0" and values:
-        wire = b"\0\1" + wire[2:]
+    if wire.startswith(_ALIAS_MODE) and values:
+        wire = _SERVICE_MODE + wire[_PRIORITY_BYTES:]
     return _replace_value(wire, _ECH, _PLACEHOLDER_ECH) if values.get(_ECH) else wire
 
 
@@ -95,7 +100,8 @@ def restore_text(wire: bytes, text: str) -> str:
     words = [
         _to_portable_form(parameter.replace(_PLACEHOLDER_ECH_TEXT, ech), values) for parameter in parameters
     ]
-    return " ".join((str(wire[0] << 8 | wire[1]), target, *words))
+    priority = int.from_bytes(wire[:_PRIORITY_BYTES], "big")
+    return " ".join((str(priority), target, *words))
 
 
 def _to_portable_form(parameter: str, values: Mapping[int, bytes]) -> str:
@@ -110,7 +116,8 @@ def _to_portable_form(parameter: str, values: Mapping[int, bytes]) -> str:
 
 
 def _parameters_start(wire: bytes) -> int:
-    return read_rdata_name(wire, 2)[1]
+    _, target_end = read_rdata_name(wire, _PRIORITY_BYTES)
+    return target_end
 
 
 def _parameters(wire: bytes) -> Iterator[tuple[int, bytes]]:

@@ -22,7 +22,9 @@ _TTL: Final = re.compile(r"\d+|(?:\d+[wdhms])+", re.IGNORECASE)
 _TTL_PART: Final = re.compile(r"(\d+)([wdhms]?)", re.IGNORECASE)
 _TTL_UNITS: Final = {"": 1, "s": 1, "m": 60, "h": 3_600, "d": 86_400, "w": 604_800}
 _TTL_MAX: Final = 2**32 - 1
+_TTL_MAX_CHARS: Final = 40
 _FINAL_DOT: Final = re.compile(r"(?<!\\)(?:\\\\)*\.\Z")
+"""Matches a dot at the end of a name, unless the dot is escaped."""
 _ESCAPE: Final = re.compile(rb"\\(\d{3}|.)", re.DOTALL)
 _QUOTED_ESCAPES: Final = escapes('"\\') | {ord(" "): " "}
 
@@ -87,7 +89,7 @@ def quote_string(value: bytes) -> str:
 
 def parse_ttl(text: str) -> int:
     """Parse a number of seconds, or a duration in BIND's syntax such as `1h30m`. Raises `InputError`."""
-    if not text.isascii() or len(text) > 40 or not _TTL.fullmatch(text):
+    if not text.isascii() or len(text) > _TTL_MAX_CHARS or not _TTL.fullmatch(text):
         raise InputError(f"{text!r} is not a valid duration (examples: 3600, 1h, 1w2d)")
     seconds = sum(int(number) * _TTL_UNITS[unit.lower()] for number, unit in _TTL_PART.findall(text))
     if seconds > _TTL_MAX:
@@ -107,7 +109,7 @@ def parse_name(text: str, origin: bytes) -> bytes:
     try:
         name = name_from_text(text)
         if not _FINAL_DOT.search(text):
-            name = name[:-1] + origin
+            name = name[:-1] + origin  # Replace the root label.
         read_rdata_name(name, 0)  # Raises if appending the origin has made the name too long.
     except (DnsWireError, UnicodeEncodeError) as error:
         raise InputError(str(error)) from None

@@ -33,12 +33,12 @@ _SHA1: Final = 1
 def check_like_bind(type_name: str, rdata: bytes) -> None:
     """Check RDATA that has already been parsed. Raises `InputError`, `ValueError` or `IndexError`."""
     match type_name:
-        case "WKS" if len(rdata) > 5 and not rdata[-1]:
+        case "WKS" if len(rdata) > 5 and rdata[-1] == 0:  # The bitmap follows the address and the protocol.
             raise InputError("the bitmap has trailing zero bytes (RFC 1035 §3.4.2)")
         case "X25" if len(rdata) < 5 or not rdata[1:].isdigit():
             raise InputError("a PSDN address must consist of at least four digits (RFC 1183 §3.1)")
         case "KEY":
-            lacks_key = len(rdata) == 4
+            lacks_key = len(rdata) == 4  # Only the flags, the protocol and the algorithm.
             declares_no_key = rdata[0] & _KEY_FLAGS_NO_KEY == _KEY_FLAGS_NO_KEY
             if lacks_key != declares_no_key:
                 raise InputError("the key must be omitted if and only if NOKEY is set (RFC 2535 §3.1.2)")
@@ -63,9 +63,10 @@ def check_like_bind(type_name: str, rdata: bytes) -> None:
             if end == len(rdata):
                 raise InputError("the signature is missing")
             owner_labels = rdata[3]
-            if len(label_offsets(signer)) - 1 > owner_labels:
+            signer_labels = len(label_offsets(signer)) - 1  # The root label doesn't count.
+            if signer_labels > owner_labels:
                 raise InputError("the signer's name is longer than the owner name (RFC 4034 §3.1.3, §3.1.7)")
-        case "NSEC" if len(rdata) == read_rdata_name(rdata, 0)[1]:
+        case "NSEC" if len(rdata) == read_rdata_name(rdata, 0)[1]:  # The RDATA ends after the next name.
             raise InputError("the type bitmap is empty (RFC 4034 §4.1.2)")
         case "NSEC3" if rdata[0] == _SHA1:
             salt_bytes = rdata[4]

@@ -29,6 +29,7 @@ _COMMENTED: Final = re.compile(
 """Quoted strings followed by a comment, as in the output of `opendkim-genkey`."""
 
 _SUGGESTION_CHARS: Final = 200
+"""The maximum length of the corrected data that an error message suggests."""
 
 
 def split_user_data(rrtype: int, data: str) -> list[str]:

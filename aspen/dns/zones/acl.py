@@ -37,7 +37,7 @@ class Acl:
         for entry in entries:
             network, separator, key = entry.partition("#")
             by_key.setdefault(_parse_key_name(key, entry) if separator else None, []).append(network)
-        self._networks = {key: Networks(texts) for key, texts in by_key.items()}
+        self._networks_by_key = {key: Networks(texts) for key, texts in by_key.items()}
         self.keys = tuple(key for key in by_key if key is not None)
         """The absolute, lower-cased names of the keys that entries require."""
         self.keyless = tuple(by_key.get(None, ()))
@@ -47,7 +47,10 @@ class Acl:
 
     def allows(self, address: bytes, key: str | None) -> bool:
         """Return True if a request is allowed. `address` is packed, and `key` is None if it is unsigned."""
-        return any(address in self._networks[name] for name in (None, key) if name in self._networks)
+        # Entries without a key apply to every request, signed or not.
+        return any(
+            address in self._networks_by_key[name] for name in (None, key) if name in self._networks_by_key
+        )
 
 
 @lru_cache(maxsize=ZONE_ACLS_CACHED)
@@ -111,7 +114,7 @@ def acl_warnings(settings: ZoneSettings) -> tuple[AclWarning, ...]:
 
 
 def _open_updates_warning(updates: _AccessLists) -> AclWarning:
-    key_names = (*updates.keys, *updates.acl.keys, "KEY")
+    key_names = (*updates.keys, *updates.acl.keys, "KEY")  # "KEY" is a placeholder if the zone has no key.
     example = _format_entry(updates.acl.keyless[0], key_names[0])
     reason = (
         "update_acl accepts unsigned updates from everywhere: anybody can change this zone without a key. "

@@ -27,6 +27,7 @@ def compare(
     Both inputs must be in canonical order, as `ZoneReader.walk` returns them. None is yielded after each
     name, so that the caller can yield to the event loop even while there are no differences.
     """
+    # Merge both versions into one sorted stream of (sort key, is_new, owner, node), and group it by owner.
     old_entries = ((canonical_order(owner), False, owner, node) for owner, node in before)
     new_entries = ((canonical_order(owner), True, owner, node) for owner, node in after)
     for owner, entries in groupby(merge(old_entries, new_entries), key=lambda entry: entry[2]):

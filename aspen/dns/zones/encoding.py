@@ -50,9 +50,9 @@ def _choose_decoder(head: bytes) -> codecs.IncrementalDecoder:
             "the file is in BIND's raw format; "
             "convert it with `named-compilezone -f raw -F text -o NEW ZONE FILE`"
         )
-    # In UTF-16, every second byte of ASCII text is zero.
-    if 3 * head.count(0) > len(head):
+    # In UTF-16, every second byte of ASCII text is zero. More than a third is taken as evidence.
+    if head.count(0) > len(head) / 3:
         raise InputError("the file looks like UTF-16 without a byte-order mark; save it as UTF-8")
-    if 0 in head:
+    if b"\0" in head:
         raise InputError("the file is not text: it contains a NUL byte")
     return codecs.getincrementaldecoder("utf-8-sig")("surrogateescape")

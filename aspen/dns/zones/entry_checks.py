@@ -1,6 +1,6 @@
-"""Checks for new records, in addition to those in `rules`.
+"""Checks for records that enter a zone, in addition to the checks in `aspen.dns.zones.rules`.
 
-The checks in `rules` run in the state machine and can never change, because all versions must apply a command
+Those rules run in the state machine and can never change, because all versions must apply a command
 identically. Checks that were added later therefore live here. They run before a command is proposed, and do
 not apply to records that a zone already contains.
 """
@@ -30,26 +30,28 @@ ZONEMD: Final = 63
 _DNSKEY: Final = 48
 
 
-def check_entry(record: ZoneRecord, apex: bytes, *, changes: bool = False) -> None:
+def check_entry(record: ZoneRecord, apex: bytes, *, is_edit: bool = False) -> None:
     """Check a record that arrived in wire format, including its data. Raises `ZoneRuleError`."""
     check_rdata(record.rrtype, record.rdata)
-    check_placement(record, apex, changes=changes)
+    check_placement(record, apex, is_edit=is_edit)
 
 
-def check_placement(record: ZoneRecord, apex: bytes, *, changes: bool = False) -> None:
+def check_placement(record: ZoneRecord, apex: bytes, *, is_edit: bool = False) -> None:
     """Check that a record's type is allowed at its owner name. Raises `ZoneRuleError`.
 
-    The data is not checked, so use this for records that were parsed from text. `changes` is True if the
-    record is part of an edit and not of a whole zone. An edit may add another provider's DNSKEY at the apex,
-    but not a ZONEMD.
+    The data is not checked, so use this for records that were parsed from text.
+
+    `is_edit` is True if the record is added to an existing zone rather than imported with a whole zone. At
+    the apex, an edit may add the DNSKEY of another DNS provider, but not a ZONEMD.
     """
     owner, rrtype, _, _ = record
-    if rrtype in SIGNED_TYPES and not (changes and rrtype == _DNSKEY and owner == apex):
+    is_provider_key = is_edit and rrtype == _DNSKEY and owner == apex
+    if rrtype in SIGNED_TYPES and not is_provider_key:
         raise ZoneRuleError(
             SIGNED,
             f"{type_name(rrtype)} is a DNSSEC record, which Aspen generates itself. {_SIGNED_ZONE_HINT}",
         )
-    if rrtype == ZONEMD and owner == apex and changes:
+    if rrtype == ZONEMD and owner == apex and is_edit:
         raise ZoneRuleError(
             "zonemd", "a ZONEMD digest would become invalid with the next change to the zone (RFC 8976)"
         )

@@ -31,6 +31,8 @@ _UNSIGNED_WARNING: Final = (
     "while the parent zone has a DS record, resolvers will reject the zone until `aspen zone secure` has "
     "signed it with the same key"
 )
+_WHOLE_FILE: Final = 0
+"""The line number of a remark that isn't about a particular line."""
 
 
 class Remark(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -50,7 +52,8 @@ class ImportValidator:
         """DNSSEC records are skipped with `drop_dnssec`, accepted with `presigned`, and otherwise errors."""
         self._apex = apex
         self._apex_twice = apex[:-1] + apex if apex != ROOT else _NEVER_MATCHES
-        """The suffix of an absolute name that was written without its trailing dot."""
+        """The apex repeated, such as `example.com.example.com.`. A name ends like this if it was meant to be
+        absolute but lacks its trailing dot."""
         self._reverse_apex = apex if apex.endswith(REVERSE_SUFFIX) else _NEVER_MATCHES
         self._drop_dnssec = drop_dnssec
         self.presigned = presigned
@@ -89,7 +92,7 @@ class ImportValidator:
         zone = name_to_text(self._apex)
         if not self._in_zone_count and self._out_of_zone_count and not self._errors:
             reason = f"none of the file's {self._out_of_zone_count} records is in the zone {zone}"
-            self._add_error(Remark(0, reason, "out-of-zone"))
+            self._add_error(Remark(_WHOLE_FILE, reason, "out-of-zone"))
         elif self._foreign_soa is not None and self._soa is None:
             other = name_to_text(self._foreign_soa.record.owner)
             self.reject(
@@ -97,11 +100,11 @@ class ImportValidator:
             )
         elif self._in_zone_count and not self._errors and self._soa is None:
             reason = "the file has no SOA: add `@ SOA ns1.example.net. hostmaster 1 7200 900 1209600 300`"
-            self._add_error(Remark(0, reason, "soa"))
+            self._add_error(Remark(_WHOLE_FILE, reason, "soa"))
         elif self._soa is not None and not self._errors and not self._has_ns:
-            mname = record_text(self._soa.record).split()[4]
+            mname = record_text(self._soa.record).split()[4]  # It follows the owner, TTL, class and type.
             reason = f"the file has no NS: add a line for each of its name servers, such as `@ NS {mname}`"
-            self._add_error(Remark(0, reason, "ns"))
+            self._add_error(Remark(_WHOLE_FILE, reason, "ns"))
         self._raise_if_errors()
 
     def _raise_if_errors(self) -> None:
@@ -114,10 +117,11 @@ class ImportValidator:
     # --- records ------------------------------------------------------------------------------
 
     def correct(self, entry: ZoneFileRecord) -> ZoneFileRecord:
-        """Return the record with two unambiguous mistakes corrected, which some providers' exports contain.
+        """Return the record with two mistakes corrected that occur in some providers' exports.
 
-        If the SOA's owner lacks its trailing dot, the zone's name is assumed to lack it throughout the file.
-        An `@` in the SOA's email address is converted to a label separator.
+        1. If the SOA's owner is the zone's name without a trailing dot, all names in the file that end with
+           the zone's name are treated as absolute.
+        2. An `@` in the SOA's email address is converted to a label separator.
         """
         owner, rrtype, ttl, rdata = entry.record
         if rrtype == SOA:
@@ -152,7 +156,8 @@ class ImportValidator:
         self._in_zone_count += 1
         if rrtype == SOA:
             self._soa = entry
-        self._has_ns |= rrtype == NS and owner == self._apex
+        if rrtype == NS and owner == self._apex:
+            self._has_ns = True
         if self.presigned and rrtype in SIGNED_TYPES:
             return True
         if rrtype == ZONEMD and owner == self._apex and not self.presigned:
@@ -166,7 +171,8 @@ class ImportValidator:
             # A signed file has DNSSEC records at every name, so report only the first one.
             if error.rule != SIGNED or not self._dnssec_count:
                 self.reject(entry, error.rule, error.reason)
-            self._dnssec_count += error.rule == SIGNED
+            if error.rule == SIGNED:
+                self._dnssec_count += 1
             return False
         if owner.endswith(self._apex_twice):
             if rrtype == SOA:
@@ -176,6 +182,7 @@ class ImportValidator:
         elif rrtype in _TYPES_WITH_NAMES and self._apex_twice in rdata.lower():
             self._warn(entry, self._missing_dot_hint())
         elif rrtype == PTR and rdata.lower().endswith(self._reverse_apex) and b"_" not in owner:
+            # Names with an underscore are exempt, because DNS-SD uses PTR records that stay in the zone.
             self._warn(
                 entry, f"the host name ends in {name_to_text(self._apex)}: is its trailing dot missing?"
             )
@@ -185,7 +192,7 @@ class ImportValidator:
             self._warn(entry, "the name is not ASCII, but clients will query its xn-- form (RFC 5890)")
         if rrtype in _NS_AND_DNAME:
             self._last_owners[rrtype] = owner
-            has_both_types = len(self._last_owners) == 2 and len(set(self._last_owners.values())) == 1
+            has_both_types = self._last_owners.get(NS) == self._last_owners.get(DNAME)
             if owner != self._apex and has_both_types:
                 self._warn(entry, "the name has both DNAME and NS: resolvers see only NS (RFC 6672 §2.3)")
         try:
@@ -209,10 +216,10 @@ class ImportValidator:
     def warnings(self) -> tuple[Remark, ...]:
         warnings = sorted(self._warnings, key=lambda remark: remark.line)
         if self._omitted_warnings:
-            warnings.append(Remark(0, f"{self._omitted_warnings} more warnings"))
+            warnings.append(Remark(_WHOLE_FILE, f"{self._omitted_warnings} more warnings"))
         if self._dnssec_count:
             reason = f"{self._dnssec_count} DNSSEC records were skipped: {_UNSIGNED_WARNING}"
-            warnings.append(Remark(0, reason, SIGNED))
+            warnings.append(Remark(_WHOLE_FILE, reason, SIGNED))
         return tuple(warnings)
 
     def _warn(self, entry: ZoneFileRecord, reason: str) -> None:
@@ -227,12 +234,12 @@ class ImportValidator:
 
 def _fix_mailbox(soa: bytes) -> bytes:
     """Return SOA RDATA in which an RNAME such as `user@example.com.` is encoded as in RFC 1035 §8."""
-    start = label_offsets(soa)[-1] + 1
+    start = label_offsets(soa)[-1] + 1  # RNAME starts after the root label of MNAME.
     labels = split_labels(soa[start:])
     # The user part may contain dots, so it extends up to the first label that contains an `@`.
-    count = next((number for number, label in enumerate(labels, 1) if b"@" in label), 0)
-    user, _, host = b".".join(labels[:count]).partition(b"@")
+    user_labels = next((number for number, label in enumerate(labels, 1) if b"@" in label), 0)
+    user, _, host = b".".join(labels[:user_labels]).partition(b"@")
     if not (host and 0 < len(user) <= DNS_LABEL_BYTES):
         return soa
-    mailbox = b"".join(bytes((len(label),)) + label for label in (user, host, *labels[count:]))
+    mailbox = b"".join(bytes((len(label),)) + label for label in (user, host, *labels[user_labels:]))
     return soa[:start] + mailbox + ROOT + soa[-SOA_NUMBERS_BYTES:]

@@ -105,12 +105,12 @@ def read_record(
     apex: bytes,
     *,
     stored: bool = False,
-    changes: bool = False,
+    is_edit: bool = False,
 ) -> ZoneRecord:
     """Parse and validate one record. Raises `ZoneError.RuleBroken`.
 
     A missing TTL becomes 0. Set `stored` for an existing record that is to be deleted, which skips the checks
-    for new records. `changes` is passed to `check_placement`.
+    for new records. Set `is_edit` if the record is added to an existing zone (see `check_placement`).
     """
     ttl_text = "" if ttl is None else f" {ttl}"
     text = f"{name}{ttl_text} IN {type_name(rrtype)} {data}"
@@ -119,7 +119,7 @@ def read_record(
         record = ZoneRecord(owner_from_text(name, apex), rrtype, ttl or 0, rdata)
         check_record(record, apex, lenient=stored)
         if not stored:
-            check_placement(record, apex, changes=changes)
+            check_placement(record, apex, is_edit=is_edit)
     except InputError as error:
         raise _to_zone_error(error, text) from None
     return record
@@ -164,15 +164,15 @@ class Edit(msgspec.Struct, frozen=True):
 
 
 def read_changes(
-    changes: Sequence[RecordChange], apex: bytes, default_ttl_s: int, most: int = ZONE_BATCH_RECORDS
+    changes: Sequence[RecordChange], apex: bytes, default_ttl_s: int, max_records: int = ZONE_BATCH_RECORDS
 ) -> list[Edit]:
-    """Parse a batch of changes with at most `most` records.
+    """Parse a batch of changes with at most `max_records` records.
 
     Raises `ZoneError.RuleBroken` or `ZoneError.Limit`, or `InputError` for an invalid ALIAS.
     """
     count = sum(max(1, len(change.data)) for change in changes)
-    if not 1 <= count <= most:
-        raise ZoneError.Limit(f"the batch has {count} records, but 1 to {most} are allowed")
+    if not 1 <= count <= max_records:
+        raise ZoneError.Limit(f"the batch has {count} records, but 1 to {max_records} are allowed")
     edits = [_read_change(change, apex, default_ttl_s) for change in changes]
     ttls: dict[tuple[bytes, int], int] = {}
     for edit in edits:
@@ -201,31 +201,38 @@ def _read_change(change: RecordChange, apex: bytes, default_ttl_s: int) -> Edit:
         if rrtype is None:
             if change.data:
                 raise ZoneError.RuleBroken("a type is required to delete by data", rule=SYNTAX, record=text)
-            return Edit(owner, None, "name", (), text)
+            return Edit(owner, rrtype=None, removes="name", records=(), text=text)
         if not change.data:
-            return Edit(owner, rrtype, "rrset", (), text)
+            return Edit(owner, rrtype, removes="rrset", records=(), text=text)
         records = tuple(
             read_record(change.name, rrtype, None, data, apex, stored=True) for data in change.data
         )
-        return Edit(owner, rrtype, "records", records, text)
+        return Edit(owner, rrtype, removes="records", records=records, text=text)
     if rrtype is None or not change.data:
         raise ZoneError.RuleBroken(f"{change.op} requires a type and data", rule=SYNTAX, record=text)
     ttl = default_ttl_s if change.ttl is None and change.op == "set" else change.ttl
-    records = tuple(read_record(change.name, rrtype, ttl, data, apex, changes=True) for data in change.data)
-    return Edit(owner, rrtype, "rrset" if change.op == "set" else "nothing", records, text, ttl)
+    records = tuple(read_record(change.name, rrtype, ttl, data, apex, is_edit=True) for data in change.data)
+    return Edit(
+        owner,
+        rrtype,
+        removes="rrset" if change.op == "set" else "nothing",
+        records=records,
+        text=text,
+        ttl=ttl,
+    )
 
 
 def read_alias(change: RecordChange, apex: bytes) -> Edit:
     """Parse a change to an ALIAS. Raises `InputError`."""
     owner = owner_from_text(change.name, apex)
     if change.op == "delete":
-        return Edit(owner, ALIAS, "rrset", (), "")
+        return Edit(owner, ALIAS, removes="rrset", records=(), text="")
     if change.op == "add" or len(change.data) != 1:
         raise InputError("a name can have only one ALIAS; use set with a single target")
     if not 0 <= (change.ttl or 0) <= TTL_MAX_S:
         raise InputError(f"a TTL must be 0 to {TTL_MAX_S} seconds, not {change.ttl}")
     record = ZoneRecord(owner, ALIAS, change.ttl or 0, parse_name(change.data[0], apex))
-    return Edit(owner, ALIAS, "nothing", (record,), "", change.ttl)
+    return Edit(owner, ALIAS, removes="nothing", records=(record,), text="", ttl=change.ttl)
 
 
 # --- settings -----------------------------------------------------------------------------------
@@ -253,19 +260,19 @@ def validate_zone_settings(settings: ZoneSettings) -> ZoneSettings:
         raise ZoneError.RuleBroken(
             f"default_ttl_s must be 0 to {TTL_MAX_S} seconds, not {settings.default_ttl_s}", rule="ttl"
         )
-    keys: dict[str, tuple[str, ...]] = {}
+    normalized_keys: dict[str, tuple[str, ...]] = {}
     for field in ("query_acl", "transfer_acl", "update_acl", "notify", "transfer_keys", "update_keys"):
         texts = getattr(settings, field)
-        try:
+        try:  # The parsers are only called for their errors.
             if field == "query_acl":
                 Networks(texts)
             elif field.endswith("_acl"):
                 Acl(texts)
             elif field.endswith("_keys"):
-                keys[field] = tuple(name_to_text(parse_name(text, ROOT).lower()) for text in texts)
+                normalized_keys[field] = tuple(name_to_text(parse_name(text, ROOT).lower()) for text in texts)
             else:
                 for text in texts:
                     parse_target(text)
         except (ConfigError, InputError) as error:
             raise ZoneError.RuleBroken(f"{field}: {error}", rule="setting") from None
-    return msgspec.structs.replace(settings, **keys)
+    return msgspec.structs.replace(settings, **normalized_keys)

@@ -52,8 +52,9 @@ def check_apex(apex: bytes) -> None:
 def check_record(record: ZoneRecord, apex: bytes, *, lenient: bool = False) -> None:
     """Check the rules that concern a single record. Raises `ZoneRuleError`.
 
-    `lenient` allows MX, SRV and NS records whose target is an IP address. Commands of feature level 1 reject
-    them. Later commands accept them in imports and transfers, because other servers serve them too.
+    `lenient` allows MX, SRV and NS records whose target is an IP address. It is used for imports and
+    transfers, because other servers serve such records too. The oldest commands (feature level 1) never set
+    it.
     """
     owner, rrtype, ttl, rdata = record
     _check_name(owner, "the owner")
@@ -135,7 +136,8 @@ def _check_name(name: bytes, description: str) -> None:
     size = len(name)
     while offset < size and 0 < name[offset] <= DNS_LABEL_BYTES:
         offset += 1 + name[offset]
-    if offset != size - 1 or name[offset]:
+    ends_with_root_label = offset == size - 1 and name[offset] == 0
+    if not ends_with_root_label:
         raise ZoneRuleError("name", f"{description} is not a domain name")
     if size > DNS_NAME_BYTES:
         raise ZoneRuleError("name", f"{description} is longer than {ZONE_NAME_BYTES} characters")

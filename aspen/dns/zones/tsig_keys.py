@@ -19,7 +19,7 @@ from aspen.errors import DnsWireError, InputError
 from aspen.limits import TSIG_KEY_NAME_CHARS, TSIG_KEY_RULES, TSIG_SECRET_BYTES, TSIG_SECRET_MIN_BYTES
 
 PREFIX: Final = "tsig/"
-_LIMITED: Final = "limited/"
+_RESTRICTED_PREFIX: Final = "limited/"
 
 
 class TsigKeySettings(Protocol):
@@ -29,15 +29,16 @@ class TsigKeySettings(Protocol):
     def under(self, prefix: str) -> dict[str, bytes]: ...
 
 
-class _Stored(msgspec.Struct, frozen=True, array_like=True):
+class _StoredKey(msgspec.Struct, frozen=True, array_like=True):
     algorithm: str
-    """The algorithm's name, prefixed with `_LIMITED` if the key has update rules. Version 0.1.0 can't enforce
-    rules, and the prefix makes it ignore the key instead of treating it as unrestricted."""
+    """The algorithm's name, prefixed with `_RESTRICTED_PREFIX` if the key has update rules. Version 0.1.0
+    can't enforce rules, and the prefix makes it ignore the key instead of treating it as unrestricted."""
     secret: bytes
     only: tuple[str, ...] = ()
+    """The key's update rules (see `aspen.dns.zones.update_rules`). Empty means unrestricted."""
 
 
-_DECODER: Final = msgspec.msgpack.Decoder(_Stored)
+_DECODER: Final = msgspec.msgpack.Decoder(_StoredKey)
 
 
 class TsigKeys:
@@ -62,8 +63,13 @@ class TsigKeys:
         notify_keys = (entry.partition("#")[2] for entry in settings.notify)
         acl_keys = (*stored_acl(settings.transfer_acl).keys, *stored_acl(settings.update_acl).keys)
         names = [*settings.transfer_keys, *settings.update_keys, *acl_keys, *filter(None, notify_keys)]
-        stored = {name: self._settings.get(setting_name(name)) for name in names}
-        return tuple(name for name, value in stored.items() if value is None or not decode_key(b"", value))
+        missing = []
+        for name in dict.fromkeys(names):
+            value = self._settings.get(setting_name(name))
+            # A key with an unknown algorithm counts as missing. Its name doesn't matter for decoding.
+            if value is None or decode_key(b"", value) is None:
+                missing.append(name)
+        return tuple(missing)
 
 
 def setting_name(key_name: str) -> str:
@@ -72,15 +78,14 @@ def setting_name(key_name: str) -> str:
 
 
 def encode_key(key: TsigKey) -> bytes:
-    algorithm = (_LIMITED if key.only else "") + key.algorithm.text
-    return msgspec.msgpack.encode(_Stored(algorithm, key.secret, key.only))
+    algorithm = (_RESTRICTED_PREFIX if key.only else "") + key.algorithm.text
+    return msgspec.msgpack.encode(_StoredKey(algorithm, key.secret, key.only))
 
 
 def decode_key(name: bytes, value: bytes) -> TsigKey | None:
-    """Decode a stored key. Return None if a newer version stored it with an algorithm that is unknown
-    here."""
+    """Decode a stored key. Return None if this version doesn't know its algorithm."""
     stored = _DECODER.decode(value)
-    algorithm = ALGORITHMS.get(stored.algorithm.removeprefix(_LIMITED))
+    algorithm = ALGORITHMS.get(stored.algorithm.removeprefix(_RESTRICTED_PREFIX))
     return None if algorithm is None else TsigKey(name, algorithm, stored.secret, stored.only)
 
 

@@ -11,11 +11,13 @@ from collections.abc import Iterable
 from functools import lru_cache
 
 from aspen.dns.text.presentation import type_number
-from aspen.dns.wire.name import name_from_text, name_to_text, relative_to
+from aspen.dns.wire.name import ROOT, name_from_text, name_to_text, relative_to
 from aspen.errors import DnsWireError, InputError
 from aspen.limits import TSIG_KEY_RULES
 
-_ANY_NAME = b"\x01*\x00"
+_WILDCARD_LABEL = b"\x01*"
+_ANY_NAME = _WILDCARD_LABEL + ROOT
+"""The name `*.` in wire format."""
 _NAME = re.compile(r"\*\.?|(?:\*\.)?[^*@:]+|[^*@:]+\.\*\.?")
 """A name with at most one `*`, as its first or last label. Any other pattern would never match."""
 
@@ -27,10 +29,10 @@ def normalize_rule(text: str) -> str:
         if not _NAME.fullmatch(name):
             raise InputError("expected a domain name, optionally with one `*` as its first or last label")
         pattern = name_from_text(name.lower())
-        numbers = [type_number(type_text) for type_text in types.replace(",", " ").split()]
+        rrtypes = [type_number(type_text) for type_text in types.replace(",", " ").split()]
     except (DnsWireError, InputError) as error:
         raise InputError(f"{text[:100]!r} is not a valid rule (NAME or NAME TYPE,TYPE): {error}") from None
-    if pattern in (b"\x00", _ANY_NAME) and not numbers:
+    if pattern in (ROOT, _ANY_NAME) and not rrtypes:
         raise InputError("a rule that matches all names and types does not restrict anything")
     return f"{name_to_text(pattern).removesuffix('.') or '.'} {types.upper()}".rstrip()
 
@@ -49,8 +51,9 @@ def _parse_rule(rule: str) -> tuple[bytes, frozenset[int]]:
 
 def _matches(owner: bytes, pattern: bytes) -> bool:
     owner = owner.lower()
-    if pattern.startswith(b"\x01*"):
-        return owner != pattern[2:] and relative_to(owner, pattern[2:]) is not None
+    if pattern.startswith(_WILDCARD_LABEL):
+        parent = pattern.removeprefix(_WILDCARD_LABEL)
+        return owner != parent and relative_to(owner, parent) is not None
     if pattern.endswith(_ANY_NAME):
-        return owner.startswith(pattern[: -len(_ANY_NAME)])
+        return owner.startswith(pattern.removesuffix(_ANY_NAME))
     return owner == pattern

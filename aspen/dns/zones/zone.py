@@ -43,7 +43,9 @@ EncodedRRset = tuple[int, bytes]
 """An RRset that is already encoded for a response: the number of records and their wire format. The owner
 names are compression pointers to the question."""
 NO_DATA: Final[EncodedRRset] = (0, b"")
+"""The name exists, but has no records of the requested type."""
 NO_NAME: Final[EncodedRRset] = (-1, b"")
+"""The name doesn't exist (NXDOMAIN). The negative count distinguishes this from `NO_DATA`."""
 
 
 class ZoneSettings(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
@@ -56,6 +58,7 @@ class ZoneSettings(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fie
     """A disabled zone is not served."""
     default_ttl_s: int = 3_600
     consistency: Consistency = "stale"
+    """The read consistency of DNS answers from this zone."""
     query_acl: tuple[str, ...] = ()
     """The networks that may query the zone. If the list is empty, everyone may."""
     transfer_acl: tuple[str, ...] = ()
@@ -90,7 +93,7 @@ class SignedZone(SearchableZone, Protocol):
         ...
 
     def rrsig(self, owner: bytes, rrtype: int) -> bytes:
-        """Return the RRSIG of an RRset, or empty bytes unless there is exactly one."""
+        """Return the RRSIG of an RRset. The result is empty if the RRset has no RRSIG or several."""
         ...
 
     def gap(self, name: bytes) -> bytes:
@@ -207,7 +210,8 @@ def make_rrset(rrtype: int, ttl: int, rdatas: Iterable[bytes]) -> RRset:
 
 
 def soa_serial(rdata: bytes) -> int:
-    return int.from_bytes(rdata[-SOA_NUMBERS_BYTES:][:4], "big")
+    numbers = rdata[-SOA_NUMBERS_BYTES:]
+    return int.from_bytes(numbers[:4], "big")
 
 
 def soa_timers(rdata: bytes) -> tuple[int, int, int]:
@@ -256,7 +260,8 @@ class MemoryZone:
             nodes.setdefault(name, {})[rrtype] = make_rrset(rrtype, min(ttls), rdatas)
         # Add the empty non-terminals between each name and the apex.
         for name in (*nodes, *empty_names):
-            for offset in label_offsets(name[: len(name) - len(self.apex)] + b"\x00"):
+            relative_name = name[: len(name) - len(self.apex)] + b"\x00"
+            for offset in label_offsets(relative_name):
                 nodes.setdefault(name[offset:], {})
         if SOA not in nodes.get(self.apex, {}):
             raise DnsWireError("the zone has no SOA record")

@@ -14,8 +14,8 @@ A record without a TTL gets the first of these values that is available, as in B
 `host3 A 192.0.2.13`. `$` is the counter, `${offset,width,base}` shifts and formats it, and `$$` or `\\$` is a
 literal dollar sign.
 
-`$INCLUDE` is rejected, because it would read files on the server. Instead, `aspen.cli.zone.includes` inlines
-the file on the client, between the markers `$INCLUDED` and `$INCLUDED end`.
+`$INCLUDE` is rejected, because it would read files on the server. Instead, the command-line client inlines
+the included file between the markers `$INCLUDED` and `$INCLUDED end`.
 """
 
 from __future__ import annotations
@@ -38,18 +38,19 @@ from aspen.limits import ZONE_FILE_ENTRY_BYTES, ZONE_FILE_GENERATED_RECORDS
 
 _NEEDS_TOKENIZER: Final = re.compile(r'["();\\]|[^\x20-\x7e\t\r]')
 """Characters that need the full tokenizer. Other lines are simply split at whitespace."""
-_TTL_START: Final = re.compile(r"\d+(?:[wdhmsWDHMS]\d*)*")
+_LOOKS_LIKE_TTL: Final = re.compile(r"\d+(?:[wdhmsWDHMS]\d*)*")
 _CLASSES: Final = frozenset({"IN", "CLASS1"})
 _OTHER_CLASSES: Final = frozenset({"CH", "HS", "CS", "NONE", "ANY"})
 _BLANKS: Final = (" ", "\t")
 _ALIAS_PREFIX: Final = ";aspen "
 """The prefix of an exported ALIAS record, which makes it a comment for other servers."""
 _TINYDNS: Final = re.compile(r"[.&=+@'^CZ-][\w.*-]+:", re.ASCII)
+"""Matches the start of a line in a tinydns data file."""
 _UNICODE_SPACE: Final = re.compile(r"[^\S\x00-\x7f]")
 _OWNER_CACHE_SIZE: Final = 256
-_RANGE: Final = re.compile(r"(\d{1,9})-(\d{1,9})(?:/(\d{1,9}))?", re.ASCII)
+_GENERATE_RANGE: Final = re.compile(r"(\d{1,9})-(\d{1,9})(?:/(\d{1,9}))?", re.ASCII)
 _PLACEHOLDER: Final = re.compile(r"\\.|\$\$|\$(?:\{([^}]*)\}?)?", re.DOTALL)
-_FORMAT: Final = re.compile(r"([+-]?\d{1,9})(?:,(\d{1,3})(?:,([doxXnN]))?)?", re.ASCII)
+_COUNTER_FORMAT: Final = re.compile(r"([+-]?\d{1,9})(?:,(\d{1,3})(?:,([doxXnN]))?)?", re.ASCII)
 _WIDTH_MAX: Final = 255
 
 
@@ -82,13 +83,13 @@ class ZoneFileReader:
         """The origin and owner to restore at the end of each included file."""
         self._decoder = ZoneFileDecoder()
         self._partial_line = ""
-        self._line = 0
+        self._line_number = 0
         # The state of the current entry, which spans several lines while parentheses are open.
         self._entry: list[str] = []
         self._entry_line = 0
         self._entry_omits_owner = False
         self._entry_bytes = 0
-        self._depth = 0
+        self._open_parentheses = 0
         self._entry_failed = False
         """True if an error has been reported for the current entry."""
         self._generated: Iterator[str] | None = None
@@ -97,48 +98,49 @@ class ZoneFileReader:
         """Set this to a list to collect ALIAS records. While it is None, they are reported as errors."""
 
     def feed(self, data_untrusted: bytes) -> Iterator[ZoneFileRecord]:
-        """Parse the next chunk. Raises `MasterFileError` for an error that makes it impossible to
-        continue."""
+        """Parse the next chunk. Raises `MasterFileError` if parsing can't continue."""
         return self._parse_text(self._decode(data_untrusted))
 
     def finish(self) -> Iterator[ZoneFileRecord]:
         """Parse any remaining input. Raises `MasterFileError` as `feed` does."""
         yield from self._parse_text(self._decode(b"", final=True) + "\n")
-        if self._depth:
+        if self._open_parentheses:
             self._on_error(MasterFileError(self._entry_line, "a parenthesis is not closed"))
 
     def _decode(self, data_untrusted: bytes, final: bool = False) -> str:
         try:
             return self._decoder.decode(data_untrusted, final)
         except InputError as error:
-            raise MasterFileError(self._line + 1, str(error)) from None
+            raise MasterFileError(self._line_number + 1, str(error)) from None
 
     def _parse_text(self, text: str) -> Iterator[ZoneFileRecord]:
         *lines, self._partial_line = (self._partial_line + text).split("\n")
         for line in lines:
-            self._line += 1
+            self._line_number += 1
             if len(line) > ZONE_FILE_ENTRY_BYTES:
-                raise _line_too_long(self._line)
+                raise _line_too_long(self._line_number)
             record = self._parse_line(line)
             if record is not None:
                 yield record
             elif self._generated is not None:
                 yield from self._generate(self._generated)
         if len(self._partial_line) > ZONE_FILE_ENTRY_BYTES:
-            raise _line_too_long(self._line + 1)
+            raise _line_too_long(self._line_number + 1)
 
     # --- lines and entries --------------------------------------------------------------------
 
     def _parse_line(self, line: str) -> ZoneFileRecord | None:
         """Process one line. Return the record that ends on it, if any."""
-        if not self._depth:
+        if not self._open_parentheses:
             if not _NEEDS_TOKENIZER.search(line):
                 words = line.split()
-                return self._parse_entry(words, self._line, line.startswith(_BLANKS)) if words else None
+                return (
+                    self._parse_entry(words, self._line_number, line.startswith(_BLANKS)) if words else None
+                )
             if line.startswith(_ALIAS_PREFIX) and self.aliases is not None:
                 return self._parse_line(line.removeprefix(_ALIAS_PREFIX))
             self._entry = []
-            self._entry_line = self._line
+            self._entry_line = self._line_number
             self._entry_bytes = 0
             self._entry_omits_owner = line.startswith(_BLANKS)
             self._entry_failed = False
@@ -149,8 +151,8 @@ class ZoneFileReader:
             self._tokenize(line)
         except InputError as error:
             self._entry_failed = True  # Skip the rest of the entry, up to its closing parenthesis.
-            self._on_error(MasterFileError(self._line, str(error)))
-        if self._depth or self._entry_failed or not self._entry:
+            self._on_error(MasterFileError(self._line_number, str(error)))
+        if self._open_parentheses or self._entry_failed or not self._entry:
             return None
         entry = self._entry
         self._entry = []
@@ -162,11 +164,11 @@ class ZoneFileReader:
             if word.startswith(";"):
                 return
             if word == "(":
-                self._depth += 1
+                self._open_parentheses += 1
             elif word == ")":
-                if not self._depth:
+                if not self._open_parentheses:
                     raise InputError("a closing parenthesis has no matching opening one")
-                self._depth -= 1
+                self._open_parentheses -= 1
             elif word == '"':
                 raise InputError("a quote is not closed on its line")
             elif word == "\\":
@@ -186,8 +188,7 @@ class ZoneFileReader:
         except InputError as error:
             if words[2:4] == ["ANY", "TSIG"]:
                 return None  # dig includes the TSIG record when it saves a signed transfer.
-            # Windows (`dnscmd /ZoneExport` and `/ZonePrint`) writes a timestamp before a dynamic record's
-            # TTL.
+            # Windows DNS exports dynamic records with a timestamp before the TTL. Try again without it.
             without_age = [word for word in words if not word.startswith(("[AGE:", "[Aging:"))]
             if len(without_age) < len(words):
                 return self._parse_entry(without_age, line, omits_owner)
@@ -229,7 +230,7 @@ class ZoneFileReader:
         self._generated = None
         owner = self._owner
         for entry in entries:
-            record = self._parse_entry(split_words(entry), self._line, omits_owner=False)
+            record = self._parse_entry(split_words(entry), self._line_number, omits_owner=False)
             if record is None:
                 break  # The remaining entries would repeat the same error.
             yield record
@@ -247,7 +248,7 @@ class ZoneFileReader:
         has_class = False
         while position < len(words):
             word = words[position]
-            if ttl is None and word[0].isdigit() and _TTL_START.fullmatch(word):
+            if ttl is None and word[0].isdigit() and _LOOKS_LIKE_TTL.fullmatch(word):
                 ttl = parse_ttl(word)
             elif not has_class and word.upper() in _CLASSES:
                 has_class = True
@@ -275,7 +276,9 @@ class ZoneFileReader:
         elif self._last_ttl is not None:
             ttl = self._last_ttl
         elif rrtype == SOA:
-            ttl = self._file_ttl = int.from_bytes(rdata[-4:], "big")
+            minimum = int.from_bytes(rdata[-4:], "big")  # The SOA's last field.
+            self._file_ttl = minimum
+            ttl = minimum
         else:
             ttl = self._default_ttl
         return ZoneRecord(owner, rrtype, ttl, rdata)
@@ -294,7 +297,7 @@ def _expand_generate(words: list[str]) -> Iterator[str]:
     """Return the entries that a `$GENERATE` directive expands to. Raises `InputError` if it is invalid."""
     if len(words) < 4:
         raise InputError("$GENERATE requires a range, an owner, a type and data")
-    match = _RANGE.fullmatch(words[0])
+    match = _GENERATE_RANGE.fullmatch(words[0])
     if match is None:
         raise InputError(f"{words[0]!r} is not a range; expected start-stop or start-stop/step")
     start = int(match[1])
@@ -328,7 +331,7 @@ def _substitute(template: str, number: int) -> str:
 
 def _format_counter(modifier: str, number: int) -> str:
     """Format the counter according to the `offset,width,base` between the braces of `${…}`."""
-    match = _FORMAT.fullmatch(modifier)
+    match = _COUNTER_FORMAT.fullmatch(modifier)
     if match is None or int(match[2] or 0) > _WIDTH_MAX:
         raise InputError(f"${{{modifier}}} is not ${{offset,width,base}}, with a base of d, o, x, X, n or N")
     value = number + int(match[1])
@@ -370,7 +373,9 @@ def write_zone_file(
 def owner_text(owner: bytes, apex: bytes) -> str:
     """Format an owner name relative to its zone, or as `@` for the apex."""
     relative = relative_to(owner, apex)
-    return name_to_text(relative + b"\0")[:-1] if relative else "@"
+    if not relative:
+        return "@"
+    return name_to_text(relative + b"\0").removesuffix(".")
 
 
 def record_text(record: ZoneRecord) -> str:

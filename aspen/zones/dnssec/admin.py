@@ -1,7 +1,7 @@
 """DNSSEC operations for operators: enabling and disabling signing, key rollovers, and key import and export.
 
-`signers` hides the differences between zones and pkarr origins. `aspen.dns.dnssec.rollover` describes the
-stages of a rollover, `maintenance` carries them out on the leader, and `status` reports them.
+Related modules: `signers` hides the differences between zones and pkarr origins, `maintenance` carries out
+rollovers on the leader, and `status` reports on them. `aspen.dns.dnssec.rollover` describes their stages.
 """
 
 from __future__ import annotations
@@ -66,14 +66,14 @@ class DnssecAdmin:
     """
 
     def __init__(
-        self, changes: ZoneChanges, origins: Mapping[bytes, ZoneReader], others: ServerChecker
+        self, changes: ZoneChanges, origins: Mapping[bytes, ZoneReader], server_checker: ServerChecker
     ) -> None:
         self.changes = changes
-        self.others = others
+        self.others = server_checker
         self._zones = changes.zones
         self._signers = Signers(changes, origins)
         self.renewal = SignatureRenewal(changes)
-        self.rollovers = KeyRollovers(self._signers, others)
+        self.rollovers = KeyRollovers(self._signers, server_checker)
         self.sealing = KeyReencryption(changes)
 
     async def status(self, apex: bytes) -> SigningStatus:
@@ -84,7 +84,7 @@ class DnssecAdmin:
         await wait_until_all_can_sign(self.changes.keys.settings)
         await self.changes.proposer.barrier(Consistency.CONSISTENT)
         signer = self._signers.get(apex)
-        await signer.sign(requested, _apply_policy(requested, self._now_s()))
+        await signer.sign(requested, _policy_update(requested, self._now_s()))
         await self.rollovers.start(signer, self._now_s())
         return await self.status(apex)
 
@@ -106,12 +106,12 @@ class DnssecAdmin:
         def change(keys: ZoneKeys) -> KeyRing:
             ring = keys.ring
             now_s = self._now_s()
-            kinds = {(key.role, key.algorithm) for key in ring.keys if role in (key.role, Role.CSK)}
-            if not kinds:
+            key_specs = {(key.role, key.algorithm) for key in ring.keys if role in (key.role, Role.CSK)}
+            if not key_specs:
                 raise ZoneError.RuleBroken(
                     "the zone has a single combined signing key (CSK)", rule="rollover"
                 )
-            for key in new_keys(kinds, now_s, keys):
+            for key in new_keys(key_specs, now_s, keys):
                 ring = with_rollover(ring, (key,), now_s, online=keys.online)
             return ring
 
@@ -140,16 +140,18 @@ class DnssecAdmin:
                 if rollover.stage in AT_PARENT and not rollover.until_s
             ]
             if not waiting:
-                early = ring.rollover_at(Stage.SETTLE, Stage.PRESIGN, Stage.PUBLISH)
-                if early is None:
+                earlier_stage = ring.rollover_at(Stage.SETTLE, Stage.PRESIGN, Stage.PUBLISH)
+                if earlier_stage is None:
                     raise ZoneError.RuleBroken("no key is waiting for its DS", rule="rollover")
-                until = f" before {format_utc_time(early.until_s)}" if early.until_s else " yet"
+                until = (
+                    f" before {format_utc_time(earlier_stage.until_s)}" if earlier_stage.until_s else " yet"
+                )
                 raise ZoneError.RuleBroken(f"caches aren't ready for a new DS{until}", rule="too-early")
             parent = local_parent(self._zones, apex)
-            if parent is not None and build_ds(apex, keys.submitted[0].dnskey) not in child_ds_records(
-                parent, apex
-            ):
-                raise ZoneError.RuleBroken("the parent zone doesn't have the new DS", rule="no-ds")
+            if parent is not None:
+                new_ds = build_ds(apex, keys.submitted[0].dnskey)
+                if new_ds not in child_ds_records(parent, apex):
+                    raise ZoneError.RuleBroken("the parent zone doesn't have the new DS", rule="no-ds")
             for rollover in waiting:
                 ring = replace_rollover(ring, rollover, msgspec.structs.replace(rollover, seen=True))
             return ring
@@ -231,7 +233,7 @@ def _key_view(apex: bytes, key: ZoneKey, private: bool) -> KeyView:
     )
 
 
-def _apply_policy(requested: PolicyChange, now_s: int) -> KeyRingUpdate:
+def _policy_update(requested: PolicyChange, now_s: int) -> KeyRingUpdate:
     """Return a function that applies a policy to a signed zone's keys, starting a rollover if needed.
 
     Raises `ZoneError.RuleBroken` if the policy lists an invalid parent server.

@@ -77,7 +77,9 @@ class KeyReencryption:
 
     async def run(self, now_ms: int, led_for_ms: int) -> bool:
         commands = {command.name: command for command in self._changes.keys.reencrypt_old_keys()}
-        for apex in self._zones.signed() if commands else ():
+        if not commands:
+            return False
+        for apex in self._zones.signed():
             zone = self._zones.info(apex)
             if zone is None or commands.pop(SIGNING_KEY.format(zone.zone_id), None) is None:
                 continue
@@ -159,7 +161,8 @@ class SignatureRenewal:
             scan = self._scans.get(apex)
             if scan is not None and scan.state == state and now_s < scan.next_due_s:
                 return
-        schedule = self._scans  # Write to the old dict if `rescan` replaces it during this scan.
+        # If `rescan` replaces the dict during this scan, the result goes to the old one and is discarded.
+        scans = self._scans
         next_due_in_s = _EARLIEST_RENEWAL_S
         due: list[bytes] = []
         renewed = 0
@@ -179,7 +182,7 @@ class SignatureRenewal:
         if due:
             with pace:
                 renewed += await self._sign(apex, due)
-        schedule[apex] = _Scan(state, now_s + next_due_in_s)
+        scans[apex] = _Scan(state, now_s + next_due_in_s)
         if renewed:
             log.info("signatures_renewed", zone=name_to_text(apex), names=renewed)
 
@@ -195,8 +198,8 @@ class SignatureRenewal:
 class KeyRollovers:
     """Periodic leader task that drives the key rollovers of all zones and origins.
 
-    `aspen.dns.dnssec.rollover` describes the stages. A stage waits for caches to expire, for another server
-    to publish a record, or for both.
+    A rollover passes through the stages of `aspen.dns.dnssec.rollover.Stage`. Each stage waits for caches to
+    expire, for another server to publish a record, or for both. A `Signer` represents one zone or origin.
     """
 
     name: Final = "rollovers of zone keys"
@@ -214,7 +217,7 @@ class KeyRollovers:
         """The number of signers that are waiting for their parent zone to change the DS, in order to finish a
         rollover, become unsigned, or be trusted again."""
         self._next_ds_check_ms = 0
-        self._with_ds: set[bytes] = set()
+        self._zones_with_ds: set[bytes] = set()
         """The zones without a rollover whose parent had the correct DS at this node's last check."""
         self._slots = asyncio.Semaphore(limits.DNSSEC_PARENT_ZONES)
 
@@ -227,13 +230,13 @@ class KeyRollovers:
         self._has_run = True
         now_s = now_ms // 1_000
         busy: list[Signer] = []
-        settled: list[Signer] = []
+        idle: list[Signer] = []
         async for (signer,) in Pace().batches(self._signers.signed(), 1):
-            if _is_busy(signer, now_s):
+            if _needs_rollover_work(signer, now_s):
                 busy.append(signer)
             else:
-                settled.append(signer)
-        await self._delegate()
+                idle.append(signer)
+        await self._delegate_children()
         busy_zones = {signer.apex for signer in busy}
         self._query_backoff = {
             (apex, stage): backoff
@@ -244,11 +247,11 @@ class KeyRollovers:
         # Check the DS records when the interval has passed, or if the clock has jumped backwards.
         if not 0 < self._next_ds_check_ms - now_ms <= limits.DNSSEC_DS_CHECK_MS:
             self._next_ds_check_ms = now_ms + limits.DNSSEC_DS_CHECK_MS
-            await asyncio.gather(*(self._run_step(signer, self._check_ds(signer)) for signer in settled))
+            await asyncio.gather(*(self._run_step(signer, self._check_ds(signer)) for signer in idle))
         self.waiting = sum(map(_waits_for_parent, busy))
         return False
 
-    async def _delegate(self) -> None:
+    async def _delegate_children(self) -> None:
         """Delegate any child zones that were created while their parent zone was being signed."""
         try:
             rejections = await delegate(self._changes, self._zones.signed())
@@ -266,21 +269,21 @@ class KeyRollovers:
                 log.error("rollover_stands_still", zone=signer.name, reason=str(error))
 
     async def _check_ds(self, signer: Signer) -> None:
-        """Return to the `JOIN` stage if the parent zone has lost the DS.
+        """Check that the parent zone still has the DS. If not, return to the `JOIN` stage.
 
-        That stage restores the DS if the parent is in this cluster, and otherwise waits for it. A zone whose
-        external parent never had a DS is left alone, because its resolvers may use a trust anchor.
+        That stage restores the DS if the parent is in this cluster, and otherwise waits for it to reappear.
+        A zone whose external parent never had a DS is left alone, because resolvers may use a trust anchor.
         """
         apex = signer.apex
         keys = signer.keys()
-        parent = self._parent(apex)
+        parent = self._editable_parent(apex)
         if keys is None:
             return
         if parent is not None:
             with parent:
                 node = parent.node(apex) or {}
             answers = [ServerAnswer(name_to_text(parent.apex), node.get(DS))] if NS in node else []
-            self._with_ds.add(apex)
+            self._zones_with_ds.add(apex)
         else:
             try:
                 answers = await self._checker.ask(apex, keys.ring.policy.parents)
@@ -291,15 +294,16 @@ class KeyRollovers:
             for answer in answers
             if not answer.failure
         ]
-        if not all(problems):
-            self._with_ds.add(apex)
-        elif problems and apex in self._with_ds:
-            self._with_ds.remove(apex)
+        some_server_has_ds = any(not problem for problem in problems)
+        if some_server_has_ds:
+            self._zones_with_ds.add(apex)
+        elif problems and apex in self._zones_with_ds:
+            self._zones_with_ds.remove(apex)
             log.warning("ds_lost", zone=name_to_text(apex), reason=problems[0])
             lost = Rollover(Stage.JOIN, others_ttl_s=limits.DNSSEC_DS_TTL_S, waits_for=problems[0])
             await _compare_and_swap(signer, keys.ring, msgspec.structs.replace(keys.ring, rollovers=(lost,)))
 
-    def _parent(self, apex: bytes) -> LmdbZone | None:
+    def _editable_parent(self, apex: bytes) -> LmdbZone | None:
         """Return the parent zone if it is in this cluster and editable."""
         parent = local_parent(self._zones, apex)
         return None if parent is None or parent.presigned is not None or parent.primaries else parent
@@ -352,15 +356,14 @@ class KeyRollovers:
 
     async def advance(self, signer: Signer, now_s: int) -> None:
         """Advance a signer's rollovers as far as currently possible, and start one for an expired key."""
-        for _ in range(2 * len(Stage)):
+        for _ in range(2 * len(Stage)):  # Limit the number of steps per call.
             with self._zones.reading(signer.apex) as zone:
                 serial = 0 if zone is None else zone.serial
                 keys = signer.keys()
             if keys is None:
                 return
-            exclusive = keys.ring.rollover_at(
-                Stage.LEAVE, Stage.SETTLE
-            )  # These stages suspend all other rollovers.
+            # These two stages suspend all other rollovers.
+            exclusive = keys.ring.rollover_at(Stage.LEAVE, Stage.SETTLE)
             active = keys.ring.rollovers if exclusive is None else (exclusive,)
             for rollover in active:
                 ring = await self._next_step(signer, keys, rollover, now_s)
@@ -374,11 +377,8 @@ class KeyRollovers:
                     return
                 new = new_keys([(old.role, old.algorithm)], now_s, keys)
                 ring = with_rollover(keys.ring, new, now_s, online=keys.online)
-            if (
-                exclusive is not None
-                and exclusive.stage is Stage.LEAVE
-                and ring.rollover_at(Stage.LEAVE) is None
-            ):
+            was_leaving = exclusive is not None and exclusive.stage is Stage.LEAVE
+            if was_leaving and ring.rollover_at(Stage.LEAVE) is None:
                 # Every change of the key ring changes the serial, so this fails if an operator has
                 # re-enabled signing in the meantime.
                 await signer.unsign(serial)
@@ -397,17 +397,20 @@ class KeyRollovers:
             return replace_rollover(
                 ring, rollover, msgspec.structs.replace(rollover, until_s=0, spread_s=0, expires_s=0)
             )
+        # `spread_s` is when the secondaries should have the change. `until_s` is when the stage may end, or 0
+        # if that hasn't been computed yet.
         if rollover.spread_s and now_s >= rollover.spread_s:
             return replace_rollover(ring, rollover, await self._check_secondaries(apex, rollover, now_s))
         if now_s < rollover.until_s:
             return ring
         if stage in AT_PARENT:
-            parent = self._parent(apex)
+            parent = self._editable_parent(apex)
             if parent is not None:
                 return await self._change_parent(parent, signer, keys, rollover, now_s)
             return await self._check_parent_ds(apex, keys, rollover, now_s)
         if rollover.until_s:
             return with_next_stage(ring, rollover, now_s)
+        # The stage has no deadline yet. Compute one from the TTL of the records that caches must drop.
         if stage is Stage.PUBLISH:
             checked = await self._check_other_signers(signer, keys, rollover, now_s)
             if checked.waits_for:
@@ -445,19 +448,24 @@ class KeyRollovers:
                 serial = zone.serial
                 has_secondaries = bool(self._zones.secondaries(changed_apex))
         # Model replication within the cluster as one more version, with only a RETRY timer.
-        versions.append(_ZoneVersion(now_s, (0, limits.DNSSEC_PROPAGATION_S, 0), ttl_s))
+        replication_timers = (0, limits.DNSSEC_PROPAGATION_S, 0)  # REFRESH, RETRY, EXPIRE
+        versions.append(_ZoneVersion(now_s, replication_timers, ttl_s))
         spread_s = 0
         expires_s = 0
         until_s = 0
-        at_s = now_s
-        for signed_s, (refresh_s, retry_s, expire_s), removed_ttl_s in reversed(versions):
-            at_s = min(signed_s, now_s) or at_s
+        changed_at_s = now_s
+        for replaced_at_s, (refresh_s, retry_s, expire_s), removed_ttl_s in reversed(versions):
+            changed_at_s = (
+                min(replaced_at_s, now_s) or changed_at_s
+            )  # If the time is unknown (0), use that of the next version.
             ttl_s = max(ttl_s, removed_ttl_s)  # An older version also had the records removed later.
-            spread_s = max(spread_s, at_s + refresh_s + retry_s)
-            expires_s = max(expires_s, at_s + expire_s)
+            spread_s = max(spread_s, changed_at_s + refresh_s + retry_s)
+            expires_s = max(expires_s, changed_at_s + expire_s)
             # A lagging secondary may still be serving this version.
-            last_s = now_s if has_secondaries and at_s + expire_s > now_s else at_s
-            until_s = max(until_s, last_s + refresh_s + retry_s + min(ttl_s, limits.DNSSEC_MAX_CACHE_TTL_S))
+            served_until_s = now_s if has_secondaries and changed_at_s + expire_s > now_s else changed_at_s
+            until_s = max(
+                until_s, served_until_s + refresh_s + retry_s + min(ttl_s, limits.DNSSEC_MAX_CACHE_TTL_S)
+            )
         # A secondary stops answering after EXPIRE, so there is no need to wait for a longer REFRESH.
         until_s = min(until_s, now_s + limits.DNSSEC_LONGEST_WAIT_S - limits.DNSSEC_CLOCK_SKEW_S)
         spread_s = min(spread_s, now_s + limits.DNSSEC_EXPIRE_S)
@@ -492,10 +500,11 @@ class KeyRollovers:
                         f"may serve the old version until {format_utc_time(rollover.expires_s)}"
                     )
                     return msgspec.structs.replace(rollover, waits_for=problem)
-        until_s = now_s + rollover.until_s - rollover.spread_s
+        cache_wait_s = rollover.until_s - rollover.spread_s  # The wait for caches starts now.
+        until_s = now_s + cache_wait_s
         return msgspec.structs.replace(rollover, until_s=until_s, spread_s=0, waits_for="")
 
-    def _may_query(self, apex: bytes, ring: KeyRing, stage: Stage, now_s: int) -> bool:
+    def _try_reserve_query(self, apex: bytes, ring: KeyRing, stage: Stage, now_s: int) -> bool:
         """Return True if the backoff allows another query to other servers, and if so, extend the backoff."""
         last_ring, next_s, interval_s = self._query_backoff.get((apex, stage), (None, 0, 0))
         if last_ring != ring:
@@ -516,19 +525,21 @@ class KeyRollovers:
         """
         apex = signer.apex
         is_shared = signer.is_shared()
-        needed = [ZoneKey(key) for key in rollover.new if not is_shared or key.role & Role.ZSK]
+        required_keys = [ZoneKey(key) for key in rollover.new if not is_shared or key.role & Role.ZSK]
         with self._zones.reading(apex) as zone:
-            if zone is None or not needed or rollover.seen or not (is_shared or keys.ring.has_imported_keys):
+            has_other_signers = is_shared or keys.ring.has_imported_keys
+            is_confirmed_by_operator = rollover.seen
+            if zone is None or not required_keys or is_confirmed_by_operator or not has_other_signers:
                 return msgspec.structs.replace(rollover, waits_for="")
             names = (zone.node(apex) or {})[NS].rdatas
-        if rollover.waits_for and not self._may_query(apex, keys.ring, rollover.stage, now_s):
+        if rollover.waits_for and not self._try_reserve_query(apex, keys.ring, rollover.stage, now_s):
             return rollover
         ttl_s = rollover.others_ttl_s
         problem = ""
         for server, dnskeys, failure, _ in await self._checker.keys(apex, names):
             if dnskeys is not None:
                 ttl_s = max(ttl_s, dnskeys.ttl)
-                missing = [key.tag for key in needed if key.dnskey not in dnskeys.rdatas]
+                missing = [key.tag for key in required_keys if key.dnskey not in dnskeys.rdatas]
                 if missing and not problem:
                     problem = f"{server} doesn't publish key {missing[0]}"
             elif is_shared and not problem:
@@ -538,7 +549,7 @@ class KeyRollovers:
     async def _check_parent_ds(self, apex: bytes, keys: ZoneKeys, rollover: Rollover, now_s: int) -> KeyRing:
         """Query an external parent zone for the DS records, and return the updated key ring."""
         ring = keys.ring
-        if not self._may_query(apex, ring, rollover.stage, now_s):
+        if not self._try_reserve_query(apex, ring, rollover.stage, now_s):
             return ring
         try:
             answers = [] if rollover.seen else await self._checker.ask(apex, ring.policy.parents)
@@ -583,7 +594,8 @@ class KeyRollovers:
                 ring, rollover, msgspec.structs.replace(rollover, others_ttl_s=old_ds.ttl)
             )
         if NS not in node:
-            # A signed parent would delegate the zone, so this one is unsigned. The DS is added once it does.
+            # The zone isn't delegated, so the parent is unsigned: a signed parent delegates its children
+            # automatically. The DS is added once the delegation exists.
             return ring if rollover.stage is Stage.JOIN else with_next_stage(ring, rollover, now_s)
         if edit is not None:
             check_allowed(await self._changes.submit(edit))
@@ -594,7 +606,7 @@ class KeyRollovers:
         )
 
 
-def _is_busy(signer: Signer, now_s: int) -> bool:
+def _needs_rollover_work(signer: Signer, now_s: int) -> bool:
     """Return True if the signer has a rollover in progress, or a key that is due for one."""
     try:
         keys = signer.keys()
@@ -605,12 +617,15 @@ def _is_busy(signer: Signer, now_s: int) -> bool:
 
 def _waits_for_parent(signer: Signer) -> bool:
     keys = signer.keys()
-    return keys is not None and any(
-        rollover.stage in (Stage.SUBMIT, Stage.LEAVE)
-        or (rollover.stage is Stage.JOIN and rollover.others_ttl_s)
-        for rollover in keys.ring.rollovers
-        if not rollover.until_s
-    )
+    if keys is None:
+        return False
+    for rollover in keys.ring.rollovers:
+        if rollover.until_s:
+            continue  # The stage only waits for its deadline.
+        has_lost_ds = rollover.stage is Stage.JOIN and rollover.others_ttl_s != 0
+        if has_lost_ds or rollover.stage in (Stage.SUBMIT, Stage.LEAVE):
+            return True
+    return False
 
 
 async def _compare_and_swap(signer: Signer, old: KeyRing, new: KeyRing) -> bool:
@@ -633,7 +648,7 @@ class _ZoneVersion(NamedTuple):
     """A version of a zone that secondaries or caches may still have."""
 
     replaced_at_s: int
-    """When it was replaced, or 0 if all that is known is that it was before the next change."""
+    """When the version was replaced, or 0 if that is unknown."""
     timers: tuple[int, int, int]
     """REFRESH, RETRY and EXPIRE from its SOA record."""
     ttl_s: int

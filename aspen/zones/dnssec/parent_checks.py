@@ -24,6 +24,8 @@ from aspen.state.zones.tables import is_newer
 
 _RCODE_OFFSET: Final = 3
 _RCODE_MASK: Final = 0x0F
+_ANSWER_AND_AUTHORITY: Final = 2
+"""The number of sections to read from a reply."""
 
 
 class ServerAnswer(NamedTuple):
@@ -33,7 +35,7 @@ class ServerAnswer(NamedTuple):
     found: RRset | None = None
     """The records returned, or None if there were none."""
     failure: str = ""
-    """Why the server gave no usable response, worded to follow its name. Empty on success."""
+    """Why the server gave no usable response, such as "doesn't answer". Empty on success."""
     is_unknown: bool = False
     """True if the name doesn't exist in the parent zone (NXDOMAIN)."""
 
@@ -89,12 +91,14 @@ class ServerChecker:
         """Query all nameservers of the zone `apex` for the TXT records at `name`. Raises `NetworkError`."""
         return await self._query_all(await self._nameservers(apex), name, TXT)
 
-    async def _query_all(self, names: Collection[bytes], apex: bytes, rrtype: int) -> list[ServerAnswer]:
-        names = sorted(names, key=name_to_text)[:DNSSEC_PARENT_SERVERS]
-        addresses = await asyncio.gather(*map(self._addresses, names))
+    async def _query_all(
+        self, server_names: Collection[bytes], qname: bytes, rrtype: int
+    ) -> list[ServerAnswer]:
+        server_names = sorted(server_names, key=name_to_text)[:DNSSEC_PARENT_SERVERS]
+        addresses = await asyncio.gather(*map(self._addresses, server_names))
         queries = [
-            _query_server(name_to_text(name), servers, apex, rrtype)
-            for name, servers in zip(names, addresses, strict=True)
+            _query_server(name_to_text(name), servers, qname, rrtype)
+            for name, servers in zip(server_names, addresses, strict=True)
         ]
         return await asyncio.gather(*queries)
 
@@ -118,29 +122,33 @@ class ServerChecker:
         ]
 
 
-async def _query_server(name: str, addresses: Sequence[Server], apex: bytes, rrtype: int) -> ServerAnswer:
+async def _query_server(
+    server_name: str, addresses: Sequence[Server], qname: bytes, rrtype: int
+) -> ServerAnswer:
     if not addresses:
-        return ServerAnswer(name, failure="has no address")
+        return ServerAnswer(server_name, failure="has no address")
     try:
-        reply = await PlainDns(addresses).ask(apex, rrtype)
+        reply = await PlainDns(addresses).ask(qname, rrtype)
     except NetworkError:
-        return ServerAnswer(name, failure="doesn't answer")
-    records = [record for record in _records(reply, rrtype) if record.owner.lower() == apex]
+        return ServerAnswer(server_name, failure="doesn't answer")
+    records = [record for record in _records(reply, rrtype) if record.owner.lower() == qname]
     if records:
         rdatas = [reply[record.rdata_start : record.rdata_end] for record in records]
-        return ServerAnswer(name, make_rrset(rrtype, max(record.ttl for record in records), rdatas))
-    if rrtype == DNSKEY:
-        return ServerAnswer(name)
+        return ServerAnswer(server_name, make_rrset(rrtype, max(record.ttl for record in records), rdatas))
+    if rrtype == DNSKEY:  # The zone's own server was queried, so its negative response is reliable.
+        return ServerAnswer(server_name)
     # Only trust a negative response from the parent zone. A server of the child zone would deny the DS no
     # matter what the parent has.
     soa_owners = [record.owner.lower() for record in _records(reply, SOA)]
-    if any(zone != apex and relative_to(apex, zone) is not None for zone in soa_owners):
-        return ServerAnswer(name, is_unknown=reply[_RCODE_OFFSET] & _RCODE_MASK == Rcode.NXDOMAIN)
-    return ServerAnswer(name, failure="doesn't serve the parent zone")
+    if any(zone != qname and relative_to(qname, zone) is not None for zone in soa_owners):
+        return ServerAnswer(server_name, is_unknown=reply[_RCODE_OFFSET] & _RCODE_MASK == Rcode.NXDOMAIN)
+    return ServerAnswer(server_name, failure="doesn't serve the parent zone")
 
 
 def _records(reply: bytes, rrtype: int) -> Iterator[RecordView]:
     """Yield the records of one type from the answer and authority sections of a valid message."""
     return (
-        record for record in read_records(reply, 2) if record.rrtype == rrtype and record.rrclass == CLASS_IN
+        record
+        for record in read_records(reply, _ANSWER_AND_AUTHORITY)
+        if record.rrtype == rrtype and record.rrclass == CLASS_IN
     )

@@ -69,7 +69,7 @@ class Signers:
     """Creates the `Signer` for a zone or origin."""
 
     def __init__(self, changes: ZoneChanges, origins: Mapping[bytes, ZoneReader]) -> None:
-        """`origins` maps each pkarr origin to the default zone used when it has no primary zone."""
+        """`origins` maps each pkarr origin to the built-in zone that serves it if no zone has its name."""
         self.changes = changes
         self.origins = origins
 
@@ -77,8 +77,11 @@ class Signers:
         return OriginSigner(self, apex) if apex in self.origins else OfflineSigner(self, apex)
 
     def get_active(self, apex: bytes) -> Signer:
-        """Like `get`, but a zone that later became an origin uses the zone signer until the origin is
-        signed."""
+        """Return the signer that is currently responsible for `apex`.
+
+        This differs from `get` for an origin that isn't signed online. It may have been signed as a zone
+        before it became an origin, so the zone signer is returned.
+        """
         signer = self.get(apex)
         return signer if signer.is_signed() else OfflineSigner(self, apex)
 
@@ -106,7 +109,7 @@ class Signer(ABC):
 
     @abstractmethod
     def is_signed(self) -> bool:
-        """Return True if Aspen signs it. A presigned zone doesn't count."""
+        """Return True if Aspen signs the zone or origin. A zone signed by another server doesn't count."""
 
     @abstractmethod
     def stored_keys(self) -> ZoneKeys | None:
@@ -122,7 +125,7 @@ class Signer(ABC):
 
     @abstractmethod
     async def sign(self, policy: PolicyChange, change: KeyRingUpdate) -> None:
-        """Enable signing with the `policy` policy. If it is already enabled, apply `change` to the keys."""
+        """Enable signing with the given policy. If it is already enabled, apply `change` to the keys."""
 
     @abstractmethod
     async def unsign(self, serial: int = 0) -> None:
@@ -153,14 +156,16 @@ class Signer(ABC):
 
     async def start_unsigning(self, *, force: bool) -> None:
         """Ask the parent zone to remove the DS or, with `force`, disable signing immediately."""
+
+        def start_leaving(keys: ZoneKeys) -> KeyRing | None:
+            if keys.ring.rollover_at(Stage.LEAVE):
+                return None
+            return with_parent_stage(keys.ring, Stage.LEAVE)
+
         if force:
             await self.unsign()
         else:
-            await self.change(
-                lambda keys: (
-                    None if keys.ring.rollover_at(Stage.LEAVE) else with_parent_stage(keys.ring, Stage.LEAVE)
-                )
-            )
+            await self.change(start_leaving)
 
     async def _check_children_delegated(self, zone: ZoneReader) -> None:
         """Raise `ZoneError.RuleBroken` if the cluster serves a child zone that `zone` doesn't delegate."""
@@ -168,16 +173,20 @@ class Signer(ABC):
         if undelegated:
             name = self.name
             child = undelegated[0]
-            create = "" if self._zones.has(self.apex) else f"`aspen zone create {name} --ns <server>`, then "
+            create_hint = (
+                "" if self._zones.has(self.apex) else f"`aspen zone create {name} --ns <server>`, then "
+            )
             raise ZoneError.RuleBroken(
                 f"this cluster also serves {child}, but {name} doesn't delegate it, so validators would "
                 f"reject its answers. Delegate it first: "
-                f"{create}`aspen record set --zone {name} {child} NS <server>`",
+                f"{create_hint}`aspen record set --zone {name} {child} NS <server>`",
                 rule="not-delegated",
             )
 
 
 class OfflineSigner(Signer):
+    """Signs a zone ahead of time, and stores the signatures with its records."""
+
     def is_signed(self) -> bool:
         info = self._zones.info(self.apex)
         return info is not None and bool(info.signatures_id) and info.presigned is None
@@ -197,7 +206,9 @@ class OfflineSigner(Signer):
         apex = self.apex
         zones = self._zones
         check_editable(zones.existing(apex))
-        for child, rejection in await delegate(self._changes, {apex}):
+        rejections = await delegate(self._changes, {apex})
+        if rejections:
+            child, rejection = rejections[0]
             reason = f"{name_to_text(child)} can't be delegated: {rejection.reason}"
             raise ZoneError.RuleBroken(reason, rule=rejection.rule)
         with zones.existing(apex) as zone:
@@ -211,7 +222,8 @@ class OfflineSigner(Signer):
         await self.change(change)
         result = await self._changes.sign(apex, policy)
         (soa,) = (zones.existing(apex).node(apex) or {})[SOA].rdatas
-        if soa_timers(soa) == SOA_TIMES[:3]:  # Adjust the default timers, but not ones the user has chosen.
+        default_timers = SOA_TIMES[:3]  # REFRESH, RETRY and EXPIRE.
+        if soa_timers(soa) == default_timers:  # Don't adjust timers that the user has chosen.
             new_soa = RecordUpdate(ChangeKind.ADD, apex, SOA, UNSPECIFIED_TTL, with_safe_expire(soa))
             await self._changes.submit(ZoneEdit(apex, (new_soa,)))
         log.info("zone_signed", zone=self.name, serial=result.serial)
@@ -221,7 +233,7 @@ class OfflineSigner(Signer):
             check_editable(zone)
             if not zone.signatures_id:
                 return
-            force = force and not self._is_trusted(zone.zone_id)
+            force = force and not self._parent_expects_signatures(zone.zone_id)
             if zone.presigned is not None and not force:
                 raise ZoneError.RuleBroken(
                     "another server signs this zone: remove the DS from the parent zone, wait for its TTL to "
@@ -230,7 +242,7 @@ class OfflineSigner(Signer):
                 )
         await super().start_unsigning(force=force)
 
-    def _is_trusted(self, zone_id: int) -> bool:
+    def _parent_expects_signatures(self, zone_id: int) -> bool:
         """Return True if a signed parent zone in this cluster has a DS for the zone, or recently had one."""
         parent = signed_parent(self._zones, self._origins, self.apex)
         if parent is None:
@@ -260,14 +272,17 @@ class OfflineSigner(Signer):
 
 
 class OriginSigner(Signer):
+    """Manages the keys of a pkarr origin, whose answers are signed online."""
+
     def is_signed(self) -> bool:
         return self._keys.settings.get(SIGNED_ORIGIN.format(self.name)) is not None
 
     def stored_keys(self) -> ZoneKeys | None:
-        return self._last_ring()[1]
+        _, keys = self._last_ring()
+        return keys
 
     async def store(self, ring: KeyRing) -> None:
-        if not await self._put(self._last_number(), ring):
+        if not await self._store_next_ring(self._last_number(), ring):
             raise Overloaded("the keys of this origin are being changed: try again")
 
     async def change(self, change: KeyRingUpdate) -> bool:
@@ -276,7 +291,7 @@ class OriginSigner(Signer):
             ring = None if keys is None else change(keys)
             if ring is None:
                 return False
-            if await self._put(number, ring):
+            if await self._store_next_ring(number, ring):
                 return True
         raise Overloaded("the keys of this origin are being changed too often: try again")
 
@@ -325,6 +340,7 @@ class OriginSigner(Signer):
         return limits.DNSSEC_ONLINE_MAX_TTL_S
 
     def _last_ring(self) -> tuple[int, ZoneKeys | None]:
+        """Return the latest key ring's sequence number and keys, or `(0, None)` if there is no ring."""
         while number := self._last_number():
             try:
                 return number, self._keys.of(_RING_NAME.format(self.name, number))
@@ -338,12 +354,12 @@ class OriginSigner(Signer):
         names = self._keys.settings.under(SIGNING_KEY.format(self.name + "/"))
         return max([int(name.rpartition("/")[2]) for name in names], default=0)
 
-    async def _put(self, last: int, ring: KeyRing) -> bool:
-        """Store `ring` as the successor of number `last`. Return False if another node got there first."""
-        name = _RING_NAME.format(self.name, last + 1)
-        previous_name = _RING_NAME.format(self.name, last)
+    async def _store_next_ring(self, last_number: int, ring: KeyRing) -> bool:
+        """Store `ring` under the next sequence number. Return False if another node got there first."""
+        name = _RING_NAME.format(self.name, last_number + 1)
+        previous_name = _RING_NAME.format(self.name, last_number)
         if not await propose_setting(self._proposer, self._keys.put(name, ring, if_absent=True)):
             return False
-        if last:
+        if last_number:
             await self._proposer.propose(SettingDelete(SIGNING_KEY.format(previous_name)))
         return True

@@ -97,9 +97,9 @@ async def signing_status(signers: Signers, apex: bytes) -> SigningStatus:
     zone = zones.get(apex) or signers.origins[apex]
     keys = signers.get(apex).keys()
     if keys is None:
-        return SigningStatus(name, zone.serial, False, _NOT_SIGNED.format(name=name))
-    step = _describe_next_step(signers, apex, keys) or "Answers are signed online; no action is needed."
-    return await _signed_status(signers, zone, step, keys.submitted[0].dnskey, keys)
+        return SigningStatus(name, zone.serial, signed=False, next=_NOT_SIGNED.format(name=name))
+    next_step = _describe_next_step(signers, apex, keys) or "Answers are signed online; no action is needed."
+    return await _signed_status(signers, zone, next_step, keys.submitted[0].dnskey, keys)
 
 
 async def _zone_status(signers: Signers, zone: LmdbZone) -> SigningStatus:
@@ -115,9 +115,11 @@ async def _zone_status(signers: Signers, zone: LmdbZone) -> SigningStatus:
                 f"{parent_name} has a DS record for the zone, so resolvers reject its answers: sign it "
                 f"again, or run `aspen record delete --zone {parent_name} {name} DS`",
             )
-        return SigningStatus(name, zone.serial, False, _NOT_SIGNED.format(name=name), warnings=warnings)
+        return SigningStatus(
+            name, zone.serial, signed=False, next=_NOT_SIGNED.format(name=name), warnings=warnings
+        )
     now_s = int(signers.changes.now_s())
-    min_remaining_s = 1 << 31
+    min_remaining_s = 1 << 31  # Longer than any signature can be valid.
     async for batch in Pace().batches(zone.walk_dnssec(), DNSSEC_SCAN_NAMES):
         rrsigs = (rrsig for _, node in batch for rrsig in node[RRSIG].rdatas)
         min_remaining_s = min(min_remaining_s, *(seconds_left(rrsig, now_s) for rrsig in rrsigs))
@@ -126,34 +128,34 @@ async def _zone_status(signers: Signers, zone: LmdbZone) -> SigningStatus:
     keys: ZoneKeys | None = None
     dnskey = max(dnssec[DNSKEY].rdatas)  # The flags come first, so this prefers a key with the SEP flag.
     if zone.primaries:
-        step = f"{name} is a secondary zone, signed by its primary."
+        next_step = f"{name} is a secondary zone, signed by its primary."
     elif zone.presigned is not None:
-        step = f"Another server signs this zone: import it again before {format_utc_time(expires_s)}."
+        next_step = f"Another server signs this zone: import it again before {format_utc_time(expires_s)}."
     else:
         try:
             keys = signers.changes.keys.of(zone.zone_id)
         except SigningKeyUnusable:
-            step = _CANT_DECRYPT
+            next_step = _CANT_DECRYPT
         else:
             dnskey = keys.submitted[0].dnskey
-            step = _describe_next_step(signers, apex, keys)
+            next_step = _describe_next_step(signers, apex, keys)
             if keys.ring.expired(now_s) is not None and DNSKEY in foreign_key_records(apex, dnssec, keys):
-                step = (
+                next_step = (
                     f"A key has reached the end of its lifetime. Another provider also signs the zone, so "
                     f"run `aspen zone rollover {name}`, then give that provider the new key."
                 )
-    if not step or (expires_s <= now_s and zone.presigned is None):
-        step = _describe_renewal(now_s, renews_s, expires_s)
-    status = await _signed_status(signers, zone, step, dnskey, keys)
-    fault = "" if keys is None else check_soa_expire(apex, (zone.node(apex) or {})[SOA])
-    warnings = (*status.warnings, fault) if fault else status.warnings
+    if not next_step or (expires_s <= now_s and zone.presigned is None):
+        next_step = _describe_renewal(now_s, renews_s, expires_s)
+    status = await _signed_status(signers, zone, next_step, dnskey, keys)
+    expire_warning = "" if keys is None else check_soa_expire(apex, (zone.node(apex) or {})[SOA])
+    warnings = (*status.warnings, expire_warning) if expire_warning else status.warnings
     return msgspec.structs.replace(
         status, renews_at_ms=renews_s * 1_000, expires_at_ms=expires_s * 1_000, warnings=warnings
     )
 
 
 async def _signed_status(
-    signers: Signers, zone: ZoneReader, step: str, dnskey: bytes, keys: ZoneKeys | None
+    signers: Signers, zone: ZoneReader, next_step: str, dnskey: bytes, keys: ZoneKeys | None
 ) -> SigningStatus:
     """Build the status of a signed zone or origin. `keys` is None if this node doesn't have the keys."""
     name = name_to_text(zone.apex)
@@ -163,7 +165,7 @@ async def _signed_status(
         zone=name,
         serial=zone.serial,
         signed=True,
-        next=step,
+        next=next_step,
         key_tag=key_tag(dnskey),
         algorithm=dnskey[_ALGORITHM_OFFSET],
         dnskey=format_rdata(DNSKEY, dnskey),
@@ -183,15 +185,13 @@ def _describe_next_step(signers: Signers, apex: bytes, keys: ZoneKeys) -> str:
     """Describe the next step for the keys, or return an empty string if there is none."""
     zones = signers.changes.zones
     rollovers = keys.ring.rollovers
-    is_waiting = not rollovers or keys.ring.rollover_at(Stage.JOIN) is not None
+    is_ready_for_ds = not rollovers or keys.ring.rollover_at(Stage.JOIN) is not None
     parent = local_parent(zones, apex)
-    if is_waiting and parent is not None and signed_parent(zones, signers.origins, apex) is None:
+    if is_ready_for_ds and parent is not None and signed_parent(zones, signers.origins, apex) is None:
         return f"Validators trust the zone once you run `aspen zone secure {name_to_text(parent.apex)}`."
-    return (
-        _describe_rollover(name_to_text(apex), _most_urgent(keys.ring), keys.ring.may_have_ds)
-        if rollovers
-        else ""
-    )
+    if not rollovers:
+        return ""
+    return _describe_rollover(name_to_text(apex), _most_urgent(keys.ring), keys.ring.may_have_ds)
 
 
 def _most_urgent(ring: KeyRing) -> Rollover:
@@ -229,23 +229,26 @@ def _key_statuses(keys: ZoneKeys) -> tuple[KeyStatus, ...]:
 
 def _describe_rollover(name: str, rollover: Rollover, may_have_ds: bool) -> str:
     """Describe a rollover's next step. A stage without a deadline is waiting for an event instead."""
-    on = f"On {format_utc_time(rollover.until_s)}" if rollover.until_s else ""
+    on_date = f"On {format_utc_time(rollover.until_s)}" if rollover.until_s else ""
     detail = f" ({rollover.waits_for})" if rollover.waits_for else ""
-    ds = f"the DS record from `aspen zone ds {name}`"
+    ds_hint = f"the DS record from `aspen zone ds {name}`"
     if rollover.spread_s and detail:
         return f"The next step is delayed: {rollover.waits_for}."
     match rollover.stage:
         case Stage.SETTLE if may_have_ds:
-            later = f"on {format_utc_time(rollover.until_s)}" if on else "later"
-            return f"If the parent zone has {ds} already, leave it there. If not, add it {later}."
-        case Stage.SETTLE if on:
-            return f"{on}, when unsigned answers have expired from caches, the parent zone can get {ds}."
+            later = f"on {format_utc_time(rollover.until_s)}" if on_date else "later"
+            return f"If the parent zone has {ds_hint} already, leave it there. If not, add it {later}."
+        case Stage.SETTLE if on_date:
+            return (
+                f"{on_date}, when unsigned answers have expired from caches, the parent zone can get "
+                f"{ds_hint}."
+            )
         case Stage.SETTLE:
-            return f"The parent zone can get {ds} later: the leader is calculating when."
+            return f"The parent zone can get {ds_hint} later: the leader is calculating when."
         case Stage.JOIN:
-            return f"Validators trust the zone once its parent zone has {ds}{detail}."
-        case Stage.PRESIGN if on:
-            return f"{on}, when caches have signatures of both algorithms, the new key is published."
+            return f"Validators trust the zone once its parent zone has {ds_hint}{detail}."
+        case Stage.PRESIGN if on_date:
+            return f"{on_date}, when caches have signatures of both algorithms, the new key is published."
         case Stage.PRESIGN:
             return "The leader is adding signatures with the new key; then it publishes the key."
         case Stage.PUBLISH if detail:
@@ -253,24 +256,27 @@ def _describe_rollover(name: str, rollover: Rollover, may_have_ds: bool) -> str:
                 f"The new key signs the zone once all its servers publish it{detail}. If the leader can't "
                 f"query them, run `aspen zone key-seen {name}`."
             )
-        case Stage.PUBLISH | Stage.WITHDRAW if not on:
+        case Stage.PUBLISH | Stage.WITHDRAW if not on_date:
             return "The leader is calculating when every resolver will have the new key."
         case Stage.PUBLISH if rollover.roles & Role.KSK:
-            return f"{on}, when every resolver has the new key, its DS can replace the old one."
+            return f"{on_date}, when every resolver has the new key, its DS can replace the old one."
         case Stage.PUBLISH:
-            return f"{on}, when every resolver has the new key, it starts signing the zone."
-        case Stage.SUBMIT if on:
-            return f"{on}, when the TTL of the old DS has passed, the new key takes over."
+            return f"{on_date}, when every resolver has the new key, it starts signing the zone."
+        case Stage.SUBMIT if on_date:
+            return f"{on_date}, when the TTL of the old DS has passed, the new key takes over."
         case Stage.SUBMIT:
-            return f"The new key takes over once the parent zone has {ds}, and no old one{detail}."
-        case Stage.RESIGN if on:
-            return f"{on}, when its signatures have left caches, the old key is removed; no action is needed."
+            return f"The new key takes over once the parent zone has {ds_hint}, and no old one{detail}."
+        case Stage.RESIGN if on_date:
+            return (
+                f"{on_date}, when its signatures have left caches, the old key is removed; "
+                "no action is needed."
+            )
         case Stage.RESIGN:
             return "The leader is re-signing the zone with the new key; no action is needed."
         case Stage.WITHDRAW:
-            return f"{on}, the signatures of the old algorithm are removed; no action is needed."
-        case Stage.LEAVE if on:
-            return f"{on}, when the TTL of its DS has passed, the zone becomes unsigned."
+            return f"{on_date}, the signatures of the old algorithm are removed; no action is needed."
+        case Stage.LEAVE if on_date:
+            return f"{on_date}, when the TTL of its DS has passed, the zone becomes unsigned."
     return f"The zone becomes unsigned once its parent zone has removed the DS{detail}."
 
 

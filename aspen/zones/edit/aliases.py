@@ -1,8 +1,8 @@
 """ALIAS records, which give a name the addresses of another name. Unlike a CNAME, they work at the apex.
 
-Each alias is stored as a cluster setting, which `ZoneAuthor` changes. The leader periodically resolves the
-target in its replica and copies the A and AAAA records into the zone when they differ. From there they are
-signed, transferred and served like any other records.
+Each alias is stored as a cluster setting, separately from the zone's records. The leader periodically
+resolves the target in its replica and copies the A and AAAA records into the zone when they differ. From
+there they are signed, transferred and served like any other records.
 """
 
 from __future__ import annotations
@@ -34,6 +34,7 @@ log = structlog.get_logger("aspen.dns.aliases")
 
 TYPE: Final = "ALIAS"
 _Change = tuple[Alias, list[RecordUpdate]]
+"""An alias, and the updates that bring its addresses up to date."""
 
 
 class Aliases:
@@ -84,7 +85,7 @@ class AliasTask:
     def __init__(self, aliases: Aliases, author: ZoneAuthor) -> None:
         self._aliases = aliases
         self._author = author
-        self._failed: dict[Alias, int] = {}
+        self._failed_at_ms: dict[Alias, int] = {}
         """The time of the last attempt for each alias that failed."""
 
     async def run(self, now_ms: int, led_for_ms: int) -> bool:
@@ -93,18 +94,19 @@ class AliasTask:
             return False
         if view.services is not None:  # Round-robin rotation would change the zone on every run.
             view = view._replace(services=view.services.without_rotation())
-        self._failed = {
+        self._failed_at_ms = {
             alias: at_ms
-            for alias, at_ms in self._failed.items()
+            for alias, at_ms in self._failed_at_ms.items()
             if abs(now_ms - at_ms) < limits.ALIAS_RETRY_MS
         }
         pace = Pace()
         pending: dict[bytes, list[_Change]] = {}
-        sizes = Counter[bytes]()
+        pending_counts = Counter[bytes]()
         aliases = tuple(self._aliases.all())
+        # Each alias's target, keyed by apex and owner name, for detecting loops.
         targets = {(alias.apex, alias.owner): alias.canonical_target for alias in aliases}
         for alias in aliases:
-            if alias in self._failed:
+            if alias in self._failed_at_ms:
                 continue
             await pace.throttle()
             try:
@@ -119,9 +121,9 @@ class AliasTask:
                 await self._aliases.delete(alias)
             elif updates:
                 pending.setdefault(alias.apex, []).append((alias, updates))
-                sizes[alias.apex] += len(updates)
-                if sizes[alias.apex] >= limits.ALIAS_CHANGES:
-                    del sizes[alias.apex]
+                pending_counts[alias.apex] += len(updates)
+                if pending_counts[alias.apex] >= limits.ALIAS_CHANGES:
+                    del pending_counts[alias.apex]
                     await self._apply(pending.pop(alias.apex), now_ms)
         for changes in pending.values():
             await self._apply(changes, now_ms)
@@ -145,7 +147,7 @@ class AliasTask:
             await self._apply(changes[middle:], now_ms)
 
     def _record_failure(self, alias: Alias, now_ms: int, error: Exception) -> None:
-        self._failed[alias] = now_ms
+        self._failed_at_ms[alias] = now_ms
         log.warning(
             "alias_update_failed", name=name_to_text(alias.owner), target=alias.target, reason=str(error)
         )
@@ -194,7 +196,7 @@ def _answering_owner(view: View, name: bytes) -> tuple[bytes, bytes]:
     """Return the apex and the owner name that answer for `name`. The owner may be a wildcard (RFC 4592)."""
     zone = locate(view, name, A)
     if zone is None or isinstance(zone, PacketLocation):
-        return b"", name
+        return b"", name  # No zone answers for the name, so it can't be an alias.
     if zone.node(name) is not None:
         return zone.apex, name
     while zone.node(name) is None:

@@ -144,11 +144,14 @@ class ZoneAuthor:
         with ZoneHistory(self._zones.store, apex) as history:
             retained = history.kept(deletion)
         result = await self._propose(ZoneRestore(apex, deletion.number), aliases.attach_to(self._metadata))
-        if retained is not None and (edit := self._restore_delegation(apex, retained.delegation)) is not None:
-            await self._changes.submit(edit)
+        if retained is not None:
+            edit = self._delegation_edit(apex, retained.delegation)
+            if edit is not None:
+                await self._changes.submit(edit)
         return result
 
-    def _restore_delegation(self, apex: bytes, records: Sequence[ZoneRecord]) -> ZoneEdit | None:
+    def _delegation_edit(self, apex: bytes, records: Sequence[ZoneRecord]) -> ZoneEdit | None:
+        """Return the edit that puts the delegation back into a local parent zone, or None if unnecessary."""
         parent = local_parent(self._zones, apex)
         if not records or parent is None or NS in (parent.node(apex) or ()):
             return None
@@ -190,7 +193,8 @@ class ZoneAuthor:
         must_be_atomic = large and len(updates) > limits.ZONE_UPDATE_CHANGES
         metadata = self._metadata._replace(serial=serial, must_be_atomic=must_be_atomic)
         if any(update.rrtype == ALIAS or deletes_alias(update) for update in updates):
-            # Aliases are settings, so they move from the updates to the metadata.
+            # ALIAS records are stored as cluster settings, so they travel in the command's metadata instead
+            # of its updates.
             await self._proposer.barrier(Consistency.CONSISTENT)
             aliases = AliasEdit(self._zones, apex)
             with self._zones.existing(apex) as zone:
@@ -199,13 +203,15 @@ class ZoneAuthor:
             if self._check_permissions is not None:  # Adding a CNAME deletes an ALIAS implicitly.
                 deleted = aliases.before.keys() - aliases.after.keys()
                 self._check_permissions(apex, ((owner, "ALIAS") for owner in deleted))
-            non_alias = [index for index, update in enumerate(updates) if update.rrtype != ALIAS]
-            if len(updates) > 1 and len(non_alias) < len(updates):
+            non_alias_indexes = [index for index, update in enumerate(updates) if update.rrtype != ALIAS]
+            has_alias_update = len(non_alias_indexes) < len(updates)
+            if has_alias_update and len(updates) > 1:
                 metadata = metadata._replace(must_be_atomic=True)
+            # Keep `record_texts` aligned with the updates. The cleanup updates have no text.
             record_texts = [""] * len(cleanup) + [
-                record_texts[index] for index in non_alias if index < len(record_texts)
+                record_texts[index] for index in non_alias_indexes if index < len(record_texts)
             ]
-            updates = (*cleanup, *(updates[index] for index in non_alias))
+            updates = (*cleanup, *(updates[index] for index in non_alias_indexes))
         command = ZoneEdit(apex, updates)
         try:
             result = check_result(await self._changes.submit(command, metadata), record_texts)
@@ -213,7 +219,7 @@ class ZoneAuthor:
             if not large:
                 raise ZoneError.Limit(str(error)) from None
             result = await self._rewrite(command, metadata, record_texts)
-        except LevelTooLow:
+        except LevelTooLow:  # Some members are too old to apply `ZoneEdit`.
             with self._zones.reading(apex) as zone:
                 fallback = None if zone is None else to_strict_update(command, zone)
             if fallback is None:
@@ -239,20 +245,20 @@ class ZoneAuthor:
                 edit = with_zonemd_removed(self._zones.store, command)
                 ttl = zone.settings.default_ttl_s
                 update = await asyncio.to_thread(compute_update, content, numbers, ttl, edit)
-                if isinstance(update, ZoneResult):
+                if isinstance(update, ZoneResult):  # The edit is invalid or changes no records.
                     check_result(update, record_texts)
                     return await self._propose(ZoneEdit(command.apex, ()), metadata)
                 changed = {owner: content.get(owner) for owner in content.changed()}
                 unchanged = ((owner, node) for owner, node in zone.walk() if owner not in changed)
                 nodes = chain(changed.items(), unchanged)
-                conditional = (
-                    metadata._replace(serial=numbers.serial) if metadata.serial is None else metadata
-                )
+                conditional = metadata
+                if metadata.serial is None:
+                    conditional = metadata._replace(serial=numbers.serial)
                 try:
                     result = await self._replace(command.apex, nodes, conditional)
                     return msgspec.structs.replace(result, changed=update.changed)
                 except ZoneError.PrerequisiteFailed:
-                    if metadata.serial is not None:
+                    if metadata.serial is not None:  # The caller's own condition failed, so don't retry.
                         raise
         raise Overloaded("the zone is changing too often to apply such a large change: try again")
 
@@ -284,29 +290,32 @@ class ZoneAuthor:
         drop_dnssec: bool = False,
         presigned: bool = False,
         settings: ZoneSettings | None = None,
-        aliases: list[RecordChange] | None = None,
-        exact: Callable[[Sequence[RecordChange]], None] | None = None,
+        allow_aliases: bool = False,
+        check_aliases: Callable[[Sequence[RecordChange]], None] | None = None,
     ) -> ImportResult:
         """Import a zone file that arrives in `chunks`, creating the zone or replacing its records.
 
         With `presigned`, the signatures in the file are served too.
 
-        ALIAS records in the file are appended to `aliases`. If it is None, they are errors.
+        ALIAS records in the file are errors unless `allow_aliases` is set.
 
-        If `exact` is given, it is called with those ALIAS records and may reject them. The zone then ends up
-        with exactly the file's aliases: an invalid alias fails the import, and no existing alias is kept.
+        If `check_aliases` is given, it is called with the file's ALIAS records and may reject them. The zone
+        then gets exactly these aliases: an invalid alias fails the import, and no existing alias is kept.
         """
-        review = ImportValidator(apex, drop_dnssec=drop_dnssec, presigned=presigned)
-        async with await self._start_import(apex, replace, review, settings) as zone_import:
+        aliases: list[RecordChange] | None = [] if allow_aliases else None  # The parser fills this list.
+        validator = ImportValidator(apex, drop_dnssec=drop_dnssec, presigned=presigned)
+        async with await self._start_import(apex, replace, validator, settings) as zone_import:
             await zone_import.read(chunks, aliases)
             metadata = self._metadata
             remarks: list[Remark] = []
             if aliases is not None:
                 await self._proposer.barrier(Consistency.CONSISTENT)
-                if exact is not None:
-                    exact(aliases)
+                if check_aliases is not None:
+                    check_aliases(aliases)
                 stage_id = zone_import.staged.records.stage_id
-                metadata, remarks = self._imported_aliases(apex, stage_id, aliases, exact is not None)
+                metadata, remarks = self._imported_aliases(
+                    apex, stage_id, aliases, exact=check_aliases is not None
+                )
             result = await zone_import.activate(self._changes, settings, replace, metadata)
         return msgspec.structs.replace(result, warnings=(*result.warnings, *remarks))
 
@@ -352,13 +361,15 @@ class ZoneAuthor:
         presigned: bool = False,
     ) -> ImportResult:
         """Import the records of a zone transfer. The options are the same as for a zone file."""
-        review = ImportValidator(apex, drop_dnssec=drop_dnssec, presigned=presigned)
-        async with await self._start_import(apex, replace, review, None) as zone_import:
+        validator = ImportValidator(apex, drop_dnssec=drop_dnssec, presigned=presigned)
+        async with await self._start_import(apex, replace, validator, settings=None) as zone_import:
             await zone_import.receive(batches)
-            return await zone_import.activate(self._changes, None, replace, self._metadata)
+            return await zone_import.activate(
+                self._changes, settings=None, replace=replace, metadata=self._metadata
+            )
 
     async def _start_import(
-        self, apex: bytes, replace: bool, review: ImportValidator, settings: ZoneSettings | None
+        self, apex: bytes, replace: bool, validator: ImportValidator, settings: ZoneSettings | None
     ) -> ZoneImport:
         await self._proposer.barrier(Consistency.CONSISTENT)
         existing = self._zones.get(apex)
@@ -367,7 +378,7 @@ class ZoneAuthor:
                 raise ZoneError.Exists(f"there is a zone {name_to_text(apex)} already")
             check_editable(existing)
             settings = settings or existing.settings
-        return ZoneImport(self._proposer, apex, (settings or ZoneSettings()).default_ttl_s, review)
+        return ZoneImport(self._proposer, apex, (settings or ZoneSettings()).default_ttl_s, validator)
 
     async def _propose(
         self, command: ZoneCommand, metadata: ChangeMetadata, record_texts: Sequence[str] = ()
@@ -393,7 +404,8 @@ def _parse_changes(
         kind = ChangeKind.DELETE_RECORD if edit.removes == "records" else ChangeKind.ADD
         ttl = UNSPECIFIED_TTL if edit.ttl is None else edit.ttl
         updates += [RecordUpdate(kind, owner, rrtype, ttl, rdata) for owner, rrtype, _, rdata in edit.records]
-        record_texts += [edit.text] * (len(updates) - start - len(edit.records))
+        deletion_count = len(updates) - start - len(edit.records)
+        record_texts += [edit.text] * deletion_count
         record_texts += [_describe_record(record, edit.ttl) for record in edit.records]
     return updates, record_texts
 
@@ -405,7 +417,7 @@ def _describe_record(record: ZoneRecord, ttl: int | None) -> str:
 
 
 def to_strict_update(edit: ZoneEdit, zone: ZoneReader) -> ZoneUpdate | None:
-    """Convert an edit to a `ZoneUpdate`, for a cluster at feature level 1.
+    """Convert an edit to the older `ZoneUpdate` command, for a cluster at feature level 1.
 
     Missing TTLs are filled in from this replica. Returns None if a TTL is outside the range that a strict
     `ZoneUpdate` allows.
@@ -417,7 +429,8 @@ def to_strict_update(edit: ZoneEdit, zone: ZoneReader) -> ZoneUpdate | None:
         owner = change.owner
         rrtype = change.rrtype
         if owner not in ttls:
-            ttls[owner] = {kind: rrset.ttl for kind, rrset in (zone.node(owner) or {}).items()}
+            node = zone.node(owner) or {}
+            ttls[owner] = {stored_type: rrset.ttl for stored_type, rrset in node.items()}
         if change.kind is ChangeKind.DELETE_NAME:
             ttls[owner] = {}
         elif change.kind is ChangeKind.DELETE_RRSET:

@@ -72,15 +72,15 @@ class ZoneChanges(UnsignedChanges):
     """
 
     def __init__(
-        self, proposer: Proposer, zones: LmdbZones, seal: Encryptor, now_s: Callable[[], float]
+        self, proposer: Proposer, zones: LmdbZones, encryptor: Encryptor, now_s: Callable[[], float]
     ) -> None:
-        """`seal` encrypts the private keys."""
+        """`encryptor` protects the private keys, and `now_s` returns Unix time."""
         super().__init__(proposer, zones)
         self._store = zones.store
         self.now_s = now_s
-        self.keys = KeyStore(LmdbSettings(zones.store), seal)
-        self._drafts = ChangeSigner(zones.store, self.keys, now_s)
-        self._full_signer = FullZoneSigner(proposer, zones.store, self._drafts)
+        self.keys = KeyStore(LmdbSettings(zones.store), encryptor)
+        self._change_signer = ChangeSigner(zones.store, self.keys, now_s)
+        self._full_signer = FullZoneSigner(proposer, zones.store, self._change_signer)
         self._queues: dict[bytes, deque[_QueuedChange]] = {}
         """The queue of each signed zone that has changes in progress, keyed by apex."""
         self._tasks = Tasks()
@@ -94,7 +94,7 @@ class ZoneChanges(UnsignedChanges):
         conflicts = 0
         while True:
             outcome = await self._attempt(command, metadata)
-            if isinstance(outcome, ZoneActivate):
+            if isinstance(outcome, ZoneActivate):  # The import has to be retried with this updated command.
                 command = outcome
             elif outcome.status is not ZoneStatus.CONFLICT:
                 return outcome
@@ -117,7 +117,7 @@ class ZoneChanges(UnsignedChanges):
         Returns True if the zone changed. May also raise `CommandTooLarge`.
         """
         conflicts = 0
-        while (diff := await asyncio.to_thread(self._drafts.renewal, apex, due, change)) is not None:
+        while (diff := await asyncio.to_thread(self._change_signer.renewal, apex, due, change)) is not None:
             result = await propose_zone(self.proposer, diff)
             if result.status is not ZoneStatus.CONFLICT:
                 check_allowed(result)
@@ -136,7 +136,7 @@ class ZoneChanges(UnsignedChanges):
         result = await propose_zone(self.proposer, command, metadata)
         if not isinstance(command, ZoneActivate) or result.status is not ZoneStatus.CONFLICT:
             return result
-        # The import is valid, but it replaces a signed zone, so its records must be signed first.
+        # For an import, CONFLICT means that it is valid but replaces a signed zone, so it needs signatures.
         apex = self._staged_apex(command)
         info = None if apex is None else self.zones.info(apex)
         if info is not None and info.presigned is not None:
@@ -144,19 +144,21 @@ class ZoneChanges(UnsignedChanges):
         return result if apex is None else await self._full_signer.replace(apex, command, metadata)
 
     async def _parent_diff(self, command: ZoneCommand) -> ZoneSignedDiff | None:
-        """Wrap the command in a change of its signed parent zone, or return None if the parent is
-        unaffected."""
+        """Combine the creation or deletion of a zone with the change of its delegation in a signed parent.
+
+        Returns None if no signed parent zone is affected.
+        """
         if not isinstance(command, ZoneCreate | ZoneActivate | ZoneDelete):
             return None
         apex = self._staged_apex(command) if isinstance(command, ZoneActivate) else command.apex
         edit = None if apex is None else parent_edit(self.zones, apex, command)
         if edit is None:
             return None
-        draft = await self._draft(edit)
-        if isinstance(draft, ZoneResult):
-            reason = f"{name_to_text(edit.apex)} can't delegate the zone: {draft.reason}"
-            raise ZoneError.RuleBroken(reason, rule=draft.rule)
-        return None if draft is None else msgspec.structs.replace(draft.command, child=command)
+        signed = await self._sign_change(edit)
+        if isinstance(signed, ZoneResult):
+            reason = f"{name_to_text(edit.apex)} can't delegate the zone: {signed.reason}"
+            raise ZoneError.RuleBroken(reason, rule=signed.rule)
+        return None if signed is None else msgspec.structs.replace(signed.command, child=command)
 
     def _staged_apex(self, command: ZoneActivate) -> bytes | None:
         with self._store.read() as txn:
@@ -168,7 +170,7 @@ class ZoneChanges(UnsignedChanges):
     async def _change_records(self, command: ZoneUpdate | ZoneEdit, metadata: ChangeMetadata) -> ZoneResult:
         apex = command.apex
         info = self.zones.info(apex)
-        if info is None or not info.signatures_id or info.primaries:
+        if info is None or not info.signatures_id or info.primaries:  # There is nothing for Aspen to sign.
             if any(change.rrtype == DNSKEY and change.kind is ChangeKind.ADD for change in command.changes):
                 return _DNSKEY_IN_UNSIGNED_ZONE
             return await propose_zone(self.proposer, command, metadata)
@@ -215,7 +217,7 @@ class ZoneChanges(UnsignedChanges):
                     change.result.set_exception(error)
             return
         for index, change in enumerate(changes):
-            if results is None:
+            if results is None:  # The changes couldn't be combined, so apply them one by one.
                 await self._process_batch([change])
             elif not change.result.done():
                 change.result.set_result(results[index])
@@ -226,46 +228,49 @@ class ZoneChanges(UnsignedChanges):
         """Apply changes to distinct names in one command. Return None if they must be applied one by one."""
         updates = tuple(update for command in commands for update in command.changes)
         try:
-            draft = await self._draft(msgspec.structs.replace(commands[0], changes=updates))
-            if not isinstance(draft, SignedChange):
+            signed = await self._sign_change(msgspec.structs.replace(commands[0], changes=updates))
+            if not isinstance(signed, SignedChange):
                 return None  # One of the changes breaks a rule, or there is nothing to do.
-            result = await propose_zone(self.proposer, draft.command, metadata)
+            result = await propose_zone(self.proposer, signed.command, metadata)
         except CommandTooLarge:
             return None
         if result.status is not ZoneStatus.DONE:
             return [result] * len(commands)
-        diff = (*draft.command.removed, *draft.command.added)
+        diff = (*signed.command.removed, *signed.command.added)
         changed_owners = [
-            record.owner for record in diff if zone_part(record, draft.command.apex) is ZonePart.RECORDS
+            record.owner for record in diff if zone_part(record, signed.command.apex) is ZonePart.RECORDS
         ]
         return [
-            msgspec.structs.replace(draft.result, changed=sum(owner in owners for owner in changed_owners))
+            msgspec.structs.replace(signed.result, changed=sum(owner in owners for owner in changed_owners))
             for owners in map(_batchable_owners, commands)
         ]
 
     async def _apply_single(self, command: ZoneUpdate | ZoneEdit, metadata: ChangeMetadata) -> ZoneResult:
-        draft = await self._draft(command)
-        if isinstance(draft, ZoneResult):
+        signed = await self._sign_change(command)
+        if isinstance(signed, ZoneResult):
             # The change looks invalid or redundant, but the replica may be stale. Catch up and check again.
             await self.proposer.barrier(Consistency.CONSISTENT)
-            draft = await self._draft(command)
-        if draft is None:
+            signed = await self._sign_change(command)
+        if signed is None:  # The zone is no longer signed.
             return await propose_zone(self.proposer, command, metadata)
-        if isinstance(draft, ZoneResult):
-            if metadata.serial is not None and metadata.serial != draft.serial:
-                return serial_mismatch(metadata.serial, draft.serial)
-            if draft.status is not ZoneStatus.DONE or not metadata.aliases:
-                return draft
-            diff = self._drafts.renewal(command.apex, (), None)  # Only aliases and the serial change.
+        if isinstance(signed, ZoneResult):
+            if metadata.serial is not None and metadata.serial != signed.serial:
+                return serial_mismatch(metadata.serial, signed.serial)
+            if signed.status is not ZoneStatus.DONE or not metadata.aliases:
+                return signed
+            diff = self._change_signer.renewal(
+                command.apex, due=(), change=None
+            )  # Only aliases and the serial change.
             result = await propose_zone(self.proposer, diff or command, metadata)
             return msgspec.structs.replace(result, changed=0)
-        result = await propose_zone(self.proposer, draft.command, metadata)
-        return draft.result if result.status is ZoneStatus.DONE else result
+        result = await propose_zone(self.proposer, signed.command, metadata)
+        return signed.result if result.status is ZoneStatus.DONE else result
 
-    async def _draft(self, command: ZoneUpdate | ZoneEdit) -> SignedChange | ZoneResult | None:
+    async def _sign_change(self, command: ZoneUpdate | ZoneEdit) -> SignedChange | ZoneResult | None:
+        """Sign a change without proposing it. See `ChangeSigner.update` for the return values."""
         if len(command.changes) <= limits.DNSSEC_INLINE_CHANGES:
-            return self._drafts.update(command)
-        return await asyncio.to_thread(self._drafts.update, command)
+            return self._change_signer.update(command)
+        return await asyncio.to_thread(self._change_signer.update, command)
 
 
 def check_allowed(result: ZoneResult) -> ZoneResult:
@@ -292,7 +297,9 @@ def _pop_batch(queue: deque[_QueuedChange]) -> list[_QueuedChange]:
     batch = [first]
     owners = _batchable_owners(first.command)
     size = len(first.command.changes)
-    while queue and owners and first.metadata == queue[0].metadata == ChangeMetadata(first.metadata.author):
+    # Metadata with anything besides an author has a precondition or ALIAS changes.
+    has_only_author = first.metadata == ChangeMetadata(first.metadata.author)
+    while queue and owners and has_only_author and queue[0].metadata == first.metadata:
         next_owners = _batchable_owners(queue[0].command)
         size += len(queue[0].command.changes)
         is_same_type = type(queue[0].command) is type(first.command)

@@ -38,21 +38,23 @@ _Rejections = list[tuple[bytes, ZoneResult]]
 
 def local_parent(zones: LmdbZones, apex: bytes) -> LmdbZone | None:
     """Return the parent zone, or None if this cluster doesn't serve the zone's direct parent."""
-    parent_name = apex[1 + apex[0] :]
+    first_label_bytes = 1 + apex[0]  # A length byte and the label itself.
+    parent_name = apex[first_label_bytes:]
     parent = zones.find(parent_name) if parent_name else None
     return None if parent is None or delegates(parent, parent_name) else parent
 
 
 def signed_parent(zones: LmdbZones, origins: Collection[bytes], apex: bytes) -> LmdbZone | None:
-    """Return the parent zone if this cluster serves it and it is signed."""
+    """Return the parent zone if this cluster serves it and it is signed or is one of the pkarr `origins`."""
     parent = local_parent(zones, apex)
     return parent if parent is not None and (parent.signatures_id or parent.apex in origins) else None
 
 
 def delegates(zone: ZoneReader, name: bytes) -> bool:
     """Return True if the zone has a delegation at or above `name`."""
-    offsets = label_offsets(name)[: -len(label_offsets(zone.apex))]
-    return any(NS in (zone.node(name[offset:]) or {}) for offset in offsets)
+    apex_labels = len(label_offsets(zone.apex))
+    offsets_below_apex = label_offsets(name)[:-apex_labels]
+    return any(NS in (zone.node(name[offset:]) or {}) for offset in offsets_below_apex)
 
 
 def child_ds_records(parent: LmdbZone, apex: bytes) -> tuple[bytes, ...]:
@@ -111,7 +113,8 @@ async def _add_delegations(
     if result.status is ZoneStatus.DONE:
         return []
     if len(missing) == 1:
-        return [(missing[0][0], result)]
+        [(child, _)] = missing
+        return [(child, result)]
     middle = len(missing) // 2
     return [
         *await _add_delegations(changes, parent, missing[:middle]),
@@ -120,11 +123,11 @@ async def _add_delegations(
 
 
 def replace_ds(parent: LmdbZone, apex: bytes, rdatas: Iterable[bytes]) -> ZoneEdit | None:
-    """Return the edit that replaces a child's DS records in `parent`, keeping their TTL, or None if equal."""
+    """Return the edit that sets a child's DS records in `parent`, or None if they are already correct."""
     old = set(child_ds_records(parent, apex))
     new = set(rdatas)
     changes = [RecordUpdate(ChangeKind.ADD, apex, DS, UNSPECIFIED_TTL, rdata) for rdata in sorted(new - old)]
-    changes += [RecordUpdate(ChangeKind.DELETE_RECORD, apex, DS, 0, rdata) for rdata in sorted(old - new)]
+    changes += [RecordUpdate(ChangeKind.DELETE_RECORD, apex, DS, rdata=rdata) for rdata in sorted(old - new)]
     return ZoneEdit(parent.apex, tuple(changes)) if changes else None
 
 
@@ -138,7 +141,7 @@ def parent_edit(
         return None
     if isinstance(command, ZoneDelete):
         changes = [] if child is None else _removal_updates(parent.node, apex, child.node)
-    elif child is not None:
+    elif child is not None:  # The command replaces an existing zone, so the delegation stays.
         return None
     elif isinstance(command, ZoneActivate):
         changes = _delegation_updates(parent.node, apex, partial(zones.staged, command.stage_id))

@@ -3,8 +3,8 @@
 A whole zone is signed when DNSSEC is enabled for it, and when an import replaces a signed zone. This can take
 a long time, so it works on a read snapshot while the zone continues to be served and changed:
 
-1. The snapshot is signed, and the DNSSEC records are staged in chunks, like an import. Existing signatures of
-   unchanged RRsets are reused.
+1. The snapshot is signed, and the DNSSEC records are uploaded to the cluster in chunks ("staged"). Existing
+   signatures of unchanged RRsets are reused.
 2. One `ZoneSign` command activates the staged records. It also carries the signatures for the names that have
    changed since the snapshot.
 
@@ -88,28 +88,28 @@ class _SigningJob(NamedTuple):
 class FullZoneSigner:
     """Runs the DNSSEC operations that cover a whole zone."""
 
-    def __init__(self, proposer: Proposer, store: TableStore, drafts: ChangeSigner) -> None:
+    def __init__(self, proposer: Proposer, store: TableStore, change_signer: ChangeSigner) -> None:
         self._proposer = proposer
         self._store = store
-        self._drafts = drafts
+        self._change_signer = change_signer
 
     async def sign(self, apex: bytes, policy: PolicyChange) -> ZoneResult:
         """Sign a zone that Aspen doesn't sign yet. Raises `ZoneError` or `ProposalError`."""
         previous: PreviousRecords | None = None
         with ExitStack() as transactions:
-            zone = self._info(transactions.enter_context(self._store.read()), apex)
-            now_s = int(self._drafts.now_s())
-            keys = self._drafts.keys.initial_keys(zone.zone_id, policy, now_s)
+            zone = self._zone_info(transactions.enter_context(self._store.read()), apex)
+            now_s = int(self._change_signer.now_s())
+            keys = self._change_signer.keys.initial_keys(zone.zone_id, policy, now_s)
             if zone.presigned is not None:
                 dnskeys = self._published_dnskeys(
                     apex, transactions.enter_context(self._store.read()), zone, keys
                 )
-                keys = self._drafts.keys.initial_keys(zone.zone_id, policy, now_s, dnskeys.ttl)
-            sealed_keys = self._drafts.keys.sealed(zone.zone_id, keys.ring)
+                keys = self._change_signer.keys.initial_keys(zone.zone_id, policy, now_s, dnskeys.ttl)
+            sealed_keys = self._change_signer.keys.sealed(zone.zone_id, keys.ring)
             for _ in range(limits.DNSSEC_TRIES):
                 snapshot = transactions.enter_context(self._store.read())
-                current = self._info(snapshot, apex, zone.zone_id)
-                if current.signatures_id and current.presigned is None:
+                current = self._zone_info(snapshot, apex, zone.zone_id)
+                if current.signatures_id and current.presigned is None:  # Aspen has already signed it.
                     numbers = ZoneTables(self._store, snapshot).numbers(current.zone_id)
                     return ZoneResult(ZoneStatus.DONE, numbers.serial)
                 job = _SigningJob(apex, current, snapshot, keys, sealed_keys)
@@ -119,7 +119,7 @@ class FullZoneSigner:
                     # Too much has changed since the snapshot to fit in one command. The next attempt reuses
                     # the signatures just staged, so it is faster.
                     txn = transactions.enter_context(self._store.read())
-                    dnssec = txn, self._staged_id(txn, stage.staged)
+                    dnssec = (txn, self._staged_content_id(txn, stage.staged))
                     previous = self._previous_records(apex, (snapshot, current.content_id), dnssec)
                 if result is None or result.status is not ZoneStatus.DONE:
                     await stage.abandon()
@@ -135,16 +135,18 @@ class FullZoneSigner:
         If a concurrent change interferes, returns the command to retry with instead of a result.
         """
         with self._store.read() as snapshot:
-            zone = self._info(snapshot, apex)
+            zone = self._zone_info(snapshot, apex)
             if not zone.signatures_id:
                 return command
-            job = _SigningJob(apex, zone, snapshot, self._drafts.keys.of(zone.zone_id), imported=command)
+            job = _SigningJob(
+                apex, zone, snapshot, self._change_signer.keys.of(zone.zone_id), imported=command
+            )
             imported = Stage(self._proposer, apex, Pace(), StagedContent(command.stage_id, command.chunks))
             previous = self._previous_records(
                 apex, (snapshot, zone.content_id), (snapshot, zone.signatures_id)
             )
             stage = await self._sign_and_stage(
-                job, self._staged_id(snapshot, imported.staged), previous, imported
+                job, self._staged_content_id(snapshot, imported.staged), previous, imported
             )
             command = msgspec.structs.replace(command, chunks=imported.staged.chunks)
             result = await self._activate(job._replace(imported=command), stage.staged, metadata)
@@ -163,13 +165,15 @@ class FullZoneSigner:
             )
         return dnskeys
 
-    def _info(self, txn: Txn, apex: bytes, zone_id: int = 0) -> ZoneInfo:
+    def _zone_info(self, txn: Txn, apex: bytes, zone_id: int = 0) -> ZoneInfo:
+        """Return the zone's metadata. If `zone_id` is given, the zone must still have this ID."""
         info = ZoneTables(self._store, txn).info(apex)
         if info is None or (zone_id and info.zone_id != zone_id):
             raise ZoneError.NotFound("the zone was deleted during the operation")
         return info
 
-    def _staged_id(self, txn: Txn, staged: StagedContent) -> int:
+    def _staged_content_id(self, txn: Txn, staged: StagedContent) -> int:
+        """Return the content ID under which the records of a stage are stored."""
         stage = ZoneTables(self._store, txn).stage(staged.stage_id)
         if stage is None:
             raise ZoneError.ImportLost("the import was abandoned: start it again")
@@ -200,7 +204,7 @@ class FullZoneSigner:
         """Sign the records of `content_id` and stage the DNSSEC records, keeping other stages alive."""
         apex = job.apex
         foreign_keys = self._foreign_keys(job, job.snapshot, job.zone)
-        signer = self._drafts.signer(apex, job.keys, foreign_keys)
+        signer = self._change_signer.signer(apex, job.keys, foreign_keys)
         nodes = sign_zone(apex, self._unsigned_nodes(apex, job.snapshot, content_id), signer, before)
         pace = Pace()
         async with Stage(self._proposer, apex, pace, chunk_records=_CHUNK_RECORDS) as stage:
@@ -253,53 +257,58 @@ class FullZoneSigner:
         activate = job.imported
         with self._store.read() as txn:
             tables = ZoneTables(self._store, txn)
-            current = self._info(txn, apex, zone.zone_id)
+            current = self._zone_info(txn, apex, zone.zone_id)
             if current.signatures_id != zone.signatures_id:
                 return None
             if activate is None and current.content_id != zone.content_id:
                 return None  # An import has replaced the records.
-            if activate is not None and self._drafts.keys.of(zone.zone_id) is not job.keys:
+            if activate is not None and self._change_signer.keys.of(zone.zone_id) is not job.keys:
                 return None  # A key rollover has changed the keys.
             numbers = tables.numbers(zone.zone_id)
-            chain = tables.content(self._staged_id(txn, staged), apex)
+            dnssec_content = tables.content(self._staged_content_id(txn, staged), apex)
             changed: Iterable[bytes] = ()
             if activate is None:
                 content = tables.content(current.content_id, apex)
-                signed = Content(job.snapshot, tables.rrsets, current.content_id, apex)
+                signed_content = Content(job.snapshot, tables.rrsets, current.content_id, apex)
                 changed = self._changed_owners(job, txn)
                 put_serial(content, next_serial(numbers.serial))
                 imported = None
             else:
                 imported = StagedContent(activate.stage_id, activate.chunks)
-                content = signed = tables.content(self._staged_id(txn, imported), apex)
+                content = tables.content(self._staged_content_id(txn, imported), apex)
+                signed_content = content
                 advance_serial(content, numbers.serial)
-            signer = self._drafts.signer(apex, job.keys, self._foreign_keys(job, txn, current))
+            signer = self._change_signer.signer(apex, job.keys, self._foreign_keys(job, txn, current))
+            # This diff holds the new SOA. The empty relative name stands for the apex.
             removed, added = diff_nodes(apex, {b"": content.stored(apex)}, {b"": content.get(apex)})
-            old, new = dnssec_difference(_ChangesSinceSnapshot(content, signed), chain, changed, signer)
-        removed += old
-        added += new
+            dnssec_removed, dnssec_added = dnssec_difference(
+                _ChangesSinceSnapshot(content, signed_content), dnssec_content, changed, signer
+            )
+        removed += dnssec_removed
+        added += dnssec_added
         settings = None if activate is None else activate.settings
         return ZoneSign(
             apex, zone.zone_id, numbers.serial, staged, removed, added, job.sealed_keys, imported, settings
         )
 
-    def _changed_owners(self, job: _SigningJob, now: Txn) -> set[bytes]:
-        """Return the names whose records have changed between the snapshot and `now`."""
+    def _changed_owners(self, job: _SigningJob, current_txn: Txn) -> set[bytes]:
+        """Return the names whose records have changed between the snapshot and `current_txn`."""
         apex = job.apex
         zone = job.zone
         snapshot = job.snapshot
         serial = ZoneTables(self._store, snapshot).numbers(zone.zone_id).serial
-        differences = ZoneTables(self._store, now).differences(zone.zone_id, serial)
+        differences = ZoneTables(self._store, current_txn).differences(zone.zone_id, serial)
         if differences is None:  # The journal doesn't go back far enough, so compare all records.
             table = self._store.tables["rrsets"]
-            return {relative + apex for relative in changed_names(snapshot, now, table, zone.content_id)}
+            return {
+                relative + apex for relative in changed_names(snapshot, current_txn, table, zone.content_id)
+            }
         return {record.owner for diff in differences for record in (*diff.removed, *diff.added)}
 
     # --- presigned zones ----------------------------------------------------------------------
 
     async def serve_presigned(self, command: ZonePresigned, metadata: ChangeMetadata) -> ZoneResult:
-        """Verify the signatures of a presigned import and activate it. Raises `ZoneError` or
-        `ProposalError`."""
+        """Verify a presigned import and activate it. Raises `ZoneError` or `ProposalError`."""
         await wait_until_all_can_sign(LmdbSettings(self._store))
         staged = [command.content, command.signatures]
         if command.nsec3:
@@ -308,19 +317,23 @@ class FullZoneSigner:
         faults: list[Fault] = []
         stages = [Stage(self._proposer, command.apex, pace, content) for content in staged]
         with self._store.read() as txn:
-            content_id = self._staged_id(txn, command.content)
-            signatures_id = self._staged_id(txn, command.signatures)
-            nsec3_id = self._staged_id(txn, command.nsec3) if command.nsec3 else 0
-            presigned = Presigned(0, nsec3_id, command.nsec3param)
-            info = ZoneInfo(0, content_id, ZoneSettings(), signatures_id, presigned)
-            verifier = ZoneVerifier(LmdbZone(self._store, txn, command.apex, info), int(self._drafts.now_s()))
+            content_id = self._staged_content_id(txn, command.content)
+            signatures_id = self._staged_content_id(txn, command.signatures)
+            nsec3_id = self._staged_content_id(txn, command.nsec3) if command.nsec3 else 0
+            # Describe the staged records as a temporary zone, so that the verifier can read them.
+            presigned = Presigned(expires_s=0, nsec3_id=nsec3_id, nsec3param=command.nsec3param)
+            no_zone_id = 0
+            info = ZoneInfo(no_zone_id, content_id, ZoneSettings(), signatures_id, presigned)
+            verifier = ZoneVerifier(
+                LmdbZone(self._store, txn, command.apex, info), int(self._change_signer.now_s())
+            )
             async for fault in _paced(verifier.faults(), pace, stages):
                 if fault:
                     faults.append(fault)
                 if len(faults) == limits.ZONE_FILE_ERRORS:
                     break
         if faults:
-            mistakes = [Remark(0, str(fault), PRESIGNED) for fault in faults]
+            mistakes = [Remark(line=0, reason=str(fault), rule=PRESIGNED) for fault in faults]
             raise ZoneError.RuleBroken(mistakes[0].reason, rule=PRESIGNED, mistakes=mistakes)
         verified = msgspec.structs.replace(
             command,
@@ -333,7 +346,7 @@ class FullZoneSigner:
 
 
 class _ChangesSinceSnapshot:
-    """A `signer.ChangedZone` that compares a zone's current records with the snapshot that was signed."""
+    """Presents a zone's changes since the signed snapshot as an `aspen.dns.dnssec.signer.ChangedZone`."""
 
     def __init__(self, now: Content, snapshot: Content) -> None:
         self.apex = now.apex

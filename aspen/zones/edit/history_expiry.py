@@ -16,10 +16,10 @@ from aspen.state.zones.history import HistoryTable, Kind, RetainedCopy, Span
 class _Cutoffs(NamedTuple):
     entries_ms: int
     """Entries older than this have expired."""
-    contents_ms: int
+    copies_ms: int
     """Retained copies of replaced or deleted zones that are older than this have expired."""
     latest_ms: int
-    """A timestamp later than this came from a wrong clock."""
+    """A timestamp later than this is so far in the future that the clock must have been wrong."""
 
 
 class HistoryExpiry:
@@ -36,7 +36,7 @@ class HistoryExpiry:
     async def run(self, now_ms: int, led_for_ms: int) -> bool:
         cutoffs = _Cutoffs(
             entries_ms=self._cutoff_ms(limits.HISTORY_MS),
-            contents_ms=self._cutoff_ms(limits.HISTORY_COPY_RETENTION_MS),
+            copies_ms=self._cutoff_ms(limits.HISTORY_COPY_RETENTION_MS),
             latest_ms=now_ms + limits.HISTORY_COPY_RETENTION_MS,
         )
         for command in await asyncio.to_thread(self._expiry_commands, cutoffs):
@@ -55,7 +55,10 @@ class HistoryExpiry:
                     span = _without_oldest(table, apex, span)
                 # Each command removes a limited number of entries, oldest first.
                 boundaries = range(span.first, table.span(apex).first, -limits.HISTORY_TRIM_ENTRIES)
-                commands += [ZoneTrimHistory(apex, number, 0) for number in reversed(boundaries)]
+                commands += [
+                    ZoneTrimHistory(apex, entries_before=number, kept_before=0)
+                    for number in reversed(boundaries)
+                ]
             return [*commands, *_evict_copies(table, cutoffs)]
 
 
@@ -68,8 +71,10 @@ def _trim_to_zone_limits(table: HistoryTable, apex: bytes, span: Span, cutoffs: 
         # A recent import or deletion is exempt from the size limits, because undoing it requires its entry
         # and all later ones. Transfers from a primary don't count as imports.
         replaced_zone = oldest.kind in (Kind.IMPORTED, Kind.DELETED) and oldest.author.way is not Way.TRANSFER
-        is_protected = replaced_zone and cutoffs.contents_ms <= oldest.at_ms <= cutoffs.latest_ms
-        if oldest.at_ms >= cutoffs.entries_ms and (not is_full or is_protected):
+        is_protected = replaced_zone and cutoffs.copies_ms <= oldest.at_ms <= cutoffs.latest_ms
+        is_expired = oldest.at_ms < cutoffs.entries_ms
+        must_remove = is_expired or (is_full and not is_protected)
+        if not must_remove:
             break
         span = _without_oldest(table, apex, span)
     return span
@@ -83,6 +88,7 @@ def _fair_share(sizes: Iterable[int]) -> int:
     """Return the size to which the largest histories must be trimmed so that all fit in `HISTORY_BYTES`."""
     budget = limits.HISTORY_BYTES
     ordered = sorted(sizes, reverse=True)
+    # Histories that are smaller than an equal share stay whole, and the others split the remaining budget.
     while ordered and ordered[-1] * len(ordered) <= budget:
         budget -= ordered.pop()
     return budget // len(ordered) if ordered else limits.HISTORY_BYTES
@@ -92,24 +98,24 @@ def _evict_copies(table: HistoryTable, cutoffs: _Cutoffs) -> Iterator[ZoneTrimHi
     """Return the commands that evict retained copies of replaced and deleted zones.
 
     Copies older than `HISTORY_COPY_RETENTION_MS` are always evicted. If the remaining ones have too many
-    records in total, superseded copies are evicted first, then the rest, oldest first.
+    records in total, copies are evicted oldest first, starting with those whose zone has a newer copy.
     """
     copies = list(table.retained_copies())
     newest = {apex: number for apex, number, _ in copies}
 
-    def priority(item: tuple[bytes, int, RetainedCopy]) -> tuple[bool, int, int]:
-        apex, number, content = item
-        return number == newest[apex], content.at_ms, number
+    def retention_priority(item: tuple[bytes, int, RetainedCopy]) -> tuple[bool, int, int]:
+        apex, number, copy = item
+        return number == newest[apex], copy.at_ms, number
 
-    recent = [
-        (apex, number, content) for apex, number, content in copies if content.at_ms >= cutoffs.contents_ms
-    ]
-    records = 0
+    recent = [(apex, number, copy) for apex, number, copy in copies if copy.at_ms >= cutoffs.copies_ms]
+    record_count = 0
     retained: set[tuple[bytes, int]] = set()
-    for apex, number, content in sorted(recent, key=priority, reverse=True):
-        records += content.records
-        if records <= limits.HISTORY_COPY_RECORDS:
+    for apex, number, copy in sorted(recent, key=retention_priority, reverse=True):
+        record_count += copy.records
+        if record_count <= limits.HISTORY_COPY_RECORDS:
             retained.add((apex, number))
     return (
-        ZoneTrimHistory(apex, 0, number + 1) for apex, number, _ in copies if (apex, number) not in retained
+        ZoneTrimHistory(apex, entries_before=0, kept_before=number + 1)
+        for apex, number, _ in copies
+        if (apex, number) not in retained
     )

@@ -1,7 +1,7 @@
 """Imports a zone from a zone file or a zone transfer.
 
-Records are staged in chunks as they arrive, and a final command makes them the zone's content. A record that
-breaks a rule is skipped and the import continues, so that all errors can be reported together.
+Records are uploaded to the cluster in chunks ("staged") as they arrive, and a final command makes them the
+zone's content. A record that breaks a rule is skipped, so that all errors can be reported together.
 """
 
 from __future__ import annotations
@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import AsyncIterable, Iterator, Sequence
 from contextlib import AbstractAsyncContextManager
 from itertools import islice
+from typing import Final
 
 import msgspec
 
@@ -27,6 +28,9 @@ from aspen.state.zones.commands import StagedZone, ZoneActivate, ZonePresigned, 
 from aspen.zones.edit.proposing import ChangeMetadata, UnsignedChanges, check_result
 from aspen.zones.edit.staging import Stage
 
+_MAX_TIMESTAMP_S: Final = (1 << 32) - 1
+_NSEC3PARAM_FLAGS_OFFSET: Final = 1
+
 
 class ImportResult(ZoneResult, frozen=True):
     warnings: tuple[Remark, ...] = ()
@@ -39,17 +43,19 @@ class ZoneImport(AbstractAsyncContextManager["ZoneImport"]):
     staged records are discarded.
     """
 
-    def __init__(self, proposer: Proposer, apex: bytes, default_ttl_s: int, review: ImportValidator) -> None:
+    def __init__(
+        self, proposer: Proposer, apex: bytes, default_ttl_s: int, validator: ImportValidator
+    ) -> None:
         self._apex = apex
-        self._review = review
-        self._reader = ZoneFileReader(apex, default_ttl_s, review.add_parse_error)
+        self._validator = validator
+        self._reader = ZoneFileReader(apex, default_ttl_s, validator.add_parse_error)
         self._pace = Pace()
-        self._stages = {part: Stage(proposer, apex, self._pace, review=review) for part in ZonePart}
+        self._stages = {part: Stage(proposer, apex, self._pace, validator=validator) for part in ZonePart}
         self._nsec3param = b""
-        self._expires_s = (1 << 32) - 1  # The earliest RRSIG expiration so far.
+        self._expires_s = _MAX_TIMESTAMP_S  # The earliest RRSIG expiration so far.
 
     async def read(self, chunks: AsyncIterable[bytes], aliases: list[RecordChange] | None = None) -> None:
-        """Parse and stage a zone file. ALIAS records are appended to `aliases` instead.
+        """Parse and stage a zone file. ALIAS records aren't staged, but appended to `aliases`.
 
         Raises `ZoneError` if the file has errors, or `ProposalError`.
         """
@@ -62,33 +68,36 @@ class ZoneImport(AbstractAsyncContextManager["ZoneImport"]):
                     )
             await self._stage_records(self._reader.finish())
         except MasterFileError as error:  # The rest of the file can't be parsed.
-            self._review.add_parse_error(error)
+            self._validator.add_parse_error(error)
         await self._finish(may_be_unsigned=False)
 
     async def receive(
         self, batches: AsyncIterable[Sequence[ZoneRecord]], *, may_be_unsigned: bool = False
     ) -> None:
-        """Stage the records of a zone transfer. Raises the same errors as `read`."""
+        """Stage the records of a zone transfer. Raises the same errors as `read`.
+
+        With `may_be_unsigned`, a zone without signatures is accepted even if a presigned zone is expected.
+        """
         async for records in batches:
-            await self._stage_records(
-                filter(self._has_valid_rdata, (ZoneFileRecord(0, record) for record in records))
-            )
+            entries = (ZoneFileRecord(line=0, record=record) for record in records)
+            await self._stage_records(filter(self._has_valid_rdata, entries))
         await self._finish(may_be_unsigned)
 
     async def _finish(self, may_be_unsigned: bool) -> None:
         """Flush the remaining records. Raises `ZoneError` if the import had errors, or `ProposalError`."""
         await self._stages[ZonePart.RECORDS].flush()
-        if self._review.presigned and (not may_be_unsigned or self._stages[ZonePart.SIGNATURES].is_used):
+        is_accepted_unsigned = may_be_unsigned and not self._stages[ZonePart.SIGNATURES].is_used
+        if self._validator.presigned and not is_accepted_unsigned:
             await self._stages[ZonePart.SIGNATURES].flush()
             if not self._stages[ZonePart.NSEC3].is_used:
                 self._nsec3param = b""
             elif self._nsec3param:
                 await self._stages[ZonePart.NSEC3].flush()
             elif not may_be_unsigned:  # A secondary zone's primary may still be building the NSEC3 chain.
-                self._review.add_parse_error(
+                self._validator.add_parse_error(
                     MasterFileError(0, "the zone has NSEC3 records but no NSEC3PARAM")
                 )
-        self._review.finish()
+        self._validator.finish()
 
     @property
     def staged(self) -> StagedZone:
@@ -111,10 +120,17 @@ class ZoneImport(AbstractAsyncContextManager["ZoneImport"]):
             command = ZoneActivate(zone.records.stage_id, zone.records.chunks, settings, replace)
         else:
             command = ZonePresigned(
-                self._apex, zone.records, zone.signatures, 0, zone.nsec3, zone.nsec3param, settings, replace
+                self._apex,
+                zone.records,
+                zone.signatures,
+                expires_s=0,  # This is filled in when the signatures are verified.
+                nsec3=zone.nsec3,
+                nsec3param=zone.nsec3param,
+                settings=settings,
+                replace=replace,
             )
         result = check_result(await changes.submit(command, metadata))
-        return ImportResult(**msgspec.structs.asdict(result), warnings=self._review.warnings())
+        return ImportResult(**msgspec.structs.asdict(result), warnings=self._validator.warnings())
 
     async def __aexit__(self, exc_type: object, error: BaseException | None, trace: object) -> None:
         for stage in self._stages.values():
@@ -125,7 +141,7 @@ class ZoneImport(AbstractAsyncContextManager["ZoneImport"]):
         try:
             check_rdata(entry.record.rrtype, entry.record.rdata)
         except ZoneRuleError as error:
-            self._review.reject(entry, error.rule, error.reason)
+            self._validator.reject(entry, error.rule, error.reason)
             return False
         return True
 
@@ -133,13 +149,13 @@ class ZoneImport(AbstractAsyncContextManager["ZoneImport"]):
         has_more = True
         while has_more:
             with self._pace:  # Parsing takes time even if it finds only comments and blank lines.
-                batch = list(map(self._review.correct, islice(records, limits.ZONE_FILE_BATCH_RECORDS)))
-                accepted = [record for record in batch if self._review.accepts(record)]
+                batch = list(map(self._validator.correct, islice(records, limits.ZONE_FILE_BATCH_RECORDS)))
+                accepted = [record for record in batch if self._validator.accepts(record)]
             await self._pace.throttle()
             has_more = len(batch) == limits.ZONE_FILE_BATCH_RECORDS
             for entry in accepted:
                 record = entry.record
-                part = zone_part(record, self._apex) if self._review.presigned else ZonePart.RECORDS
+                part = zone_part(record, self._apex) if self._validator.presigned else ZonePart.RECORDS
                 if record.rrtype == RRSIG:
                     self._expires_s = min(self._expires_s, expiration(record.rdata))
                 if record.rrtype == RRSIG or record.ttl > limits.TTL_MAX_S:
@@ -147,7 +163,7 @@ class ZoneImport(AbstractAsyncContextManager["ZoneImport"]):
                     # treated as zero (RFC 2181 §8).
                     entry = entry._replace(record=record._replace(ttl=0))
                 if record.rrtype == NSEC3PARAM and record.owner == self._apex:
-                    flags = record.rdata[1]
-                    if not flags:
+                    flags = record.rdata[_NSEC3PARAM_FLAGS_OFFSET]
+                    if flags == 0:  # Records with other flags must be ignored (RFC 5155 §4.1.2).
                         self._nsec3param = record.rdata
                 await self._stages[part].add(entry)

@@ -42,14 +42,16 @@ class NotApplied(ZoneError.Limit):  # type: ignore[misc,valid-type]  # mypy sees
 
 
 class ChangeMetadata(NamedTuple):
-    """The metadata of a user's change, such as its author and precondition. See `ZoneAttributed` for the
-    fields."""
+    """The metadata of a user's change. It is sent by wrapping the command in a `ZoneAttributed`."""
 
     author: Author | None = None
     """None for changes that the cluster makes automatically. They aren't recorded in the history."""
     serial: int | None = None
+    """If set, the change only applies if the zone has this serial."""
     aliases: tuple[SettingPut | SettingDelete, ...] = ()
+    """Changes to ALIAS records, which are committed together with the command."""
     displaced: tuple[ZoneRecord, ...] = ()
+    """The address records that new ALIAS records overwrite, which the history keeps for undo."""
     must_be_atomic: bool = False
     """What to do while the cluster's feature level is too low for `ZoneAttributed`. If True, the change is
     rejected. If False, the bare command is proposed first and the alias changes follow separately."""
@@ -68,8 +70,8 @@ AUTOMATIC: Final = ChangeMetadata()
 class UnsignedChanges:
     """Proposes zone changes without signing them.
 
-    The deterministic cluster uses this class. Real nodes use the subclass
-    `aspen.zones.edit.changes.ZoneChanges`, which adds DNSSEC.
+    Real nodes use the subclass `aspen.zones.edit.changes.ZoneChanges`, which adds DNSSEC. This base class is
+    for the deterministic in-process cluster used in tests.
     """
 
     def __init__(self, proposer: Proposer, zones: LmdbZones) -> None:
@@ -91,7 +93,7 @@ async def propose_zone(
     if wrapped is not command:
         try:
             return await _propose(proposer, wrapped)
-        except LevelTooLow:
+        except LevelTooLow:  # Some members don't know `ZoneAttributed`, so try the bare command.
             if metadata.must_be_atomic or metadata.serial is not None:
                 raise
     result = await _propose(proposer, command)
@@ -127,15 +129,19 @@ def check_result(result: ZoneResult, record_texts: Sequence[str] = ()) -> ZoneRe
 
 
 async def retry_on_conflict(attempt: Callable[[], Awaitable[ZoneResult]]) -> ZoneResult:
-    """Retry a change that is conditional on the serial it reads, until no concurrent change gets in first."""
-    deadline_s = 0.0
+    """Call `attempt` until it doesn't conflict with a concurrent change. Raises `Overloaded` on timeout.
+
+    `attempt` must read the zone's serial and make its change conditional on it.
+    """
+    deadline_s: float | None = None
     while True:
         try:
             return await attempt()
         except ZoneError.PrerequisiteFailed:
             # No barrier is needed: this replica has applied the rejected command, and therefore also the
             # change that it conflicted with.
-            deadline_s = deadline_s or time.monotonic() + limits.UNDO_RETRY_MS / 1_000
+            if deadline_s is None:
+                deadline_s = time.monotonic() + limits.UNDO_RETRY_MS / 1_000
             if time.monotonic() > deadline_s:
                 raise Overloaded("the zone is changing too quickly for this operation: try again") from None
 
@@ -147,7 +153,8 @@ async def wait_until_all_can_sign(settings: LmdbSettings) -> None:
 async def wait_for_level(settings: LmdbSettings, level: int, feature: str) -> None:
     """Wait briefly for the cluster to reach a feature level. Raises `LevelTooLow` if it doesn't.
 
-    A new cluster only reaches its feature level shortly after it starts.
+    A new cluster only reaches its feature level shortly after it starts. `feature` completes the error
+    message "… runs a version that …".
     """
     for _ in range(limits.CLUSTER_LEVEL_WAIT_MS // limits.CLUSTER_LEVEL_FAST_CHECK_MS):
         if cluster_level(settings) >= level:

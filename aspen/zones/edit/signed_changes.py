@@ -41,7 +41,7 @@ from aspen.state.zones.update import compute_update
 
 
 class Encryptor(Protocol):
-    """Encrypts private keys with the cluster secret. Implemented by `aspen.tls.certificates.Box`."""
+    """Encrypts (`seal`) and decrypts (`open`) private keys with the cluster secret."""
 
     def seal(self, name: str, value: bytes) -> bytes: ...
 
@@ -56,9 +56,9 @@ class KeyStore:
     A `zone_id` is an integer for a zone, and the name of the key ring for an origin.
     """
 
-    def __init__(self, settings: LmdbSettings, seal: Encryptor) -> None:
+    def __init__(self, settings: LmdbSettings, encryptor: Encryptor) -> None:
         self.settings = settings
-        self._seal = seal
+        self._encryptor = encryptor
         self._cache: dict[int | str, tuple[bytes, ZoneKeys]] = {}
         """Decrypted keys, each with the ciphertext it came from."""
 
@@ -69,10 +69,12 @@ class KeyStore:
         if sealed is None:
             raise SigningKeyUnusable("the key that signs this zone is missing")
         cached = self._cache.get(zone_id)
-        if cached is not None and cached[0] == sealed:
-            return cached[1]
+        if cached is not None:
+            cached_ciphertext, cached_keys = cached
+            if cached_ciphertext == sealed:
+                return cached_keys
         try:
-            ring = msgspec.msgpack.decode(self._seal.open(name, sealed), type=KeyRing)
+            ring = msgspec.msgpack.decode(self._encryptor.open(name, sealed), type=KeyRing)
         except (CertificateError, *DECODE_ERRORS):
             raise SigningKeyUnusable(
                 "this node can't decrypt the zone's signing key: it was encrypted with another cluster secret"
@@ -106,27 +108,28 @@ class KeyStore:
 
     def sealed(self, zone_id: int | str, ring: KeyRing) -> bytes:
         """Encrypt a key ring for storage in its setting."""
-        return self._seal.seal(SIGNING_KEY.format(zone_id), msgspec.msgpack.encode(ring))
+        return self._encryptor.seal(SIGNING_KEY.format(zone_id), msgspec.msgpack.encode(ring))
 
     def put(self, zone_id: int | str, ring: KeyRing, *, if_absent: bool = False) -> SettingPut:
+        """Return the command that stores a key ring."""
         return SettingPut(SIGNING_KEY.format(zone_id), self.sealed(zone_id, ring), if_absent)
 
     def reencrypt_old_keys(self) -> Iterator[SettingPut]:
         """Yield commands that re-encrypt all keys that are still encrypted with an old cluster secret."""
         for name, sealed in self.settings.under(SIGNING_KEY.format("")).items():
-            if self._seal.needs_reencryption(name, sealed):
-                yield SettingPut(name, self._seal.seal(name, self._seal.open(name, sealed)))
+            if self._encryptor.needs_reencryption(name, sealed):
+                yield SettingPut(name, self._encryptor.seal(name, self._encryptor.open(name, sealed)))
 
 
 def new_keys(
-    kinds: Iterable[tuple[Role, int]], now_s: int, present: ZoneKeys | None = None
+    key_specs: Iterable[tuple[Role, int]], now_s: int, existing_keys: ZoneKeys | None = None
 ) -> tuple[StoredKey, ...]:
-    """Generate a key for each (role, algorithm) pair, avoiding key tag collisions with `present`."""
+    """Generate a key for each (role, algorithm) pair, avoiding key tag collisions with `existing_keys`."""
     keys: list[StoredKey] = []
     used_tags: set[int] = set()
-    if present is not None:
-        used_tags = {key.tag for key in (*present.published, *present.zone_signers)}
-    for role, algorithm in sorted(kinds):
+    if existing_keys is not None:
+        used_tags = {key.tag for key in (*existing_keys.published, *existing_keys.zone_signers)}
+    for role, algorithm in sorted(key_specs):
         while True:
             secret = new_rsa_secret() if algorithm == RSASHA256 else new_secret(os.urandom(RANDOM_BYTES))
             key = StoredKey(secret, algorithm, role, now_s)
@@ -155,9 +158,9 @@ class _SignedZone(NamedTuple):
     """A zone that Aspen signs."""
 
     info: ZoneInfo
-    numbers: ZoneCounters
+    counters: ZoneCounters
     content: Content
-    chain: Content
+    dnssec_content: Content
     """The zone's DNSSEC records."""
     keys: ZoneKeys
 
@@ -170,9 +173,10 @@ class ChangeSigner:
         self.keys = keys
         self.now_s = now_s
 
-    def signer(self, apex: bytes, keys: ZoneKeys, others: Node) -> ZoneSigner:
-        """Return a signer. `others` holds the key records of other providers (see `ZoneSigner`)."""
-        return ZoneSigner(apex, keys, int(self.now_s()), others)
+    def signer(self, apex: bytes, keys: ZoneKeys, foreign_keys: Node) -> ZoneSigner:
+        """Return a signer. `foreign_keys` holds the key records of other DNS providers that also sign the
+        zone."""
+        return ZoneSigner(apex, keys, int(self.now_s()), foreign_keys)
 
     def update(self, command: ZoneUpdate | ZoneEdit) -> SignedChange | ZoneResult | None:
         """Sign a record change.
@@ -184,19 +188,25 @@ class ChangeSigner:
             zone = self._load_signed_zone(txn, apex)
             if zone is None:
                 return None
-            info, numbers, content, chain, keys = zone
+            info, counters, content, dnssec_content, keys = zone
             # Other providers' keys are stored with the DNSSEC records. Overlay them so they can be edited.
-            content.add_overlay(apex, foreign_key_records(apex, chain.get(apex), keys))
-            update = compute_update(content, numbers, info.settings.default_ttl_s, command)
+            content.add_overlay(apex, foreign_key_records(apex, dnssec_content.get(apex), keys))
+            update = compute_update(content, counters, info.settings.default_ttl_s, command)
             if isinstance(update, ZoneResult):
                 return update
-            others = {rrtype: rrset for rrtype, rrset in content.get(apex).items() if rrtype in KEY_TYPES}
-            _check_keys(chain, keys)
-            old, new = dnssec_difference(content, chain, content.changed(), self.signer(apex, keys, others))
+            foreign_keys = {
+                rrtype: rrset for rrtype, rrset in content.get(apex).items() if rrtype in KEY_TYPES
+            }
+            _check_keys(dnssec_content, keys)
+            dnssec_removed, dnssec_added = dnssec_difference(
+                content, dnssec_content, content.changed(), self.signer(apex, keys, foreign_keys)
+            )
         removed = tuple([record for record in update.removed if zone_part(record, apex) is ZonePart.RECORDS])
         added = tuple([record for record in update.added if zone_part(record, apex) is ZonePart.RECORDS])
-        step = ZoneSignedDiff(apex, info.zone_id, numbers.serial, removed + old, added + new)
-        return SignedChange(step, ZoneResult(ZoneStatus.DONE, update.serial, update.changed))
+        diff = ZoneSignedDiff(
+            apex, info.zone_id, counters.serial, removed + dnssec_removed, added + dnssec_added
+        )
+        return SignedChange(diff, ZoneResult(ZoneStatus.DONE, update.serial, update.changed))
 
     def renewal(
         self, apex: bytes, due: Iterable[bytes], change: KeyRingUpdate | None
@@ -209,18 +219,21 @@ class ChangeSigner:
             zone = self._load_signed_zone(txn, apex)
             if zone is None:
                 return None
-            info, numbers, content, chain, keys = zone
+            info, counters, content, dnssec_content, keys = zone
             ring = None if change is None else change(keys)
             if change is not None and ring is None:
                 return None
-            put_serial(content, next_serial(numbers.serial))
+            put_serial(content, next_serial(counters.serial))
+            # Only the SOA has changed. The empty relative name stands for the apex.
             removed, added = diff_nodes(apex, {b"": content.stored(apex)}, {b"": content.get(apex)})
-            _check_keys(chain, keys)
-            others = foreign_key_records(apex, chain.get(apex), keys)
-            signer = self.signer(apex, keys if ring is None else ZoneKeys(ring), others)
-            old, new = dnssec_difference(content, chain, due, signer)
+            _check_keys(dnssec_content, keys)
+            foreign_keys = foreign_key_records(apex, dnssec_content.get(apex), keys)
+            signer = self.signer(apex, keys if ring is None else ZoneKeys(ring), foreign_keys)
+            dnssec_removed, dnssec_added = dnssec_difference(content, dnssec_content, due, signer)
         sealed = b"" if ring is None else self.keys.sealed(info.zone_id, ring)
-        return ZoneSignedDiff(apex, info.zone_id, numbers.serial, removed + old, added + new, sealed)
+        return ZoneSignedDiff(
+            apex, info.zone_id, counters.serial, removed + dnssec_removed, added + dnssec_added, sealed
+        )
 
     def _load_signed_zone(self, txn: Txn, apex: bytes) -> _SignedZone | None:
         tables = ZoneTables(self._store, txn)
@@ -228,23 +241,26 @@ class ChangeSigner:
         if info is None or not info.signatures_id or info.presigned is not None:
             return None
         content = tables.content(info.content_id, apex)
-        chain = tables.content(info.signatures_id, apex)
-        return _SignedZone(info, tables.numbers(info.zone_id), content, chain, self.keys.of(info.zone_id))
+        dnssec_content = tables.content(info.signatures_id, apex)
+        return _SignedZone(
+            info, tables.numbers(info.zone_id), content, dnssec_content, self.keys.of(info.zone_id)
+        )
 
 
-def _check_keys(chain: Content, keys: ZoneKeys) -> None:
-    if not set(chain.get(chain.apex)[DNSKEY].rdatas) >= {key.dnskey for key in keys.published}:
+def _check_keys(dnssec_content: Content, keys: ZoneKeys) -> None:
+    published = set(dnssec_content.get(dnssec_content.apex)[DNSKEY].rdatas)
+    if not all(key.dnskey in published for key in keys.published):
         raise SigningKeyUnusable("the zone's stored keys don't match its DNSKEY records")
 
 
 def dnssec_difference(
-    content: ChangedZone, chain: Content, changed: Iterable[bytes], signer: ZoneSigner
+    content: ChangedZone, dnssec_content: Content, changed: Iterable[bytes], signer: ZoneSigner
 ) -> tuple[tuple[ZoneRecord, ...], tuple[ZoneRecord, ...]]:
     """Return the DNSSEC records to remove and to add after the names in `changed` have changed."""
     apex = content.apex
-    end = -len(apex)
-    nodes = resign(content, chain, changed, signer)
-    old_nodes = {owner[:end]: chain.get(owner) for owner in nodes}
-    new_nodes = {owner[:end]: node for owner, node in nodes.items()}
+    relative_end = -len(apex)  # `diff_nodes` takes names relative to the apex.
+    nodes = resign(content, dnssec_content, changed, signer)
+    old_nodes = {owner[:relative_end]: dnssec_content.get(owner) for owner in nodes}
+    new_nodes = {owner[:relative_end]: node for owner, node in nodes.items()}
     removed, added = diff_nodes(apex, old_nodes, new_nodes)
     return tuple(map(with_served_ttl, removed)), tuple(map(with_served_ttl, added))

@@ -45,11 +45,12 @@ class Stage(AbstractAsyncContextManager["Stage"]):
     _proposer: Proposer
     _apex: bytes
     _pace: Pace
-    staged: StagedContent = field(default_factory=lambda: StagedContent(os.urandom(STAGE_ID_BYTES), 0))
+    staged: StagedContent = field(default_factory=lambda: StagedContent(os.urandom(STAGE_ID_BYTES), chunks=0))
     """The stage ID and the number of chunks sent so far. Pass it to resume an existing stage."""
-    review: ImportValidator | None = None
+    validator: ImportValidator | None = None
     """If set, rejected records are reported here and skipped, so that an import lists all of its errors."""
     chunk_records: int = limits.ZONE_STAGE_RECORDS // 2
+    """The number of records at which a chunk is sent."""
 
     def __post_init__(self) -> None:
         self.is_used = self.staged.chunks > 0
@@ -67,7 +68,7 @@ class Stage(AbstractAsyncContextManager["Stage"]):
     async def add_node(self, owner: bytes, node: Node) -> None:
         for rrtype, (ttl, rdatas) in node.items():
             for rdata in rdatas:
-                await self.add(ZoneFileRecord(0, ZoneRecord(owner, rrtype, ttl, rdata)))
+                await self.add(ZoneFileRecord(line=0, record=ZoneRecord(owner, rrtype, ttl, rdata)))
 
     async def flush(self) -> None:
         """Send the buffered records. A stage needs at least one chunk, even if it is empty."""
@@ -89,14 +90,16 @@ class Stage(AbstractAsyncContextManager["Stage"]):
                 await propose_zone(self._proposer, ZoneAbandon(self.staged.stage_id))
 
     async def __aexit__(self, exc_type: object, error: BaseException | None, trace: object) -> None:
-        if isinstance(error, LevelTooLow) or not isinstance(error, ProposalError | None):
+        # After most proposal errors the cluster isn't accepting writes, so abandoning would fail too.
+        is_cluster_unavailable = isinstance(error, ProposalError) and not isinstance(error, LevelTooLow)
+        if error is not None and not is_cluster_unavailable:
             await self.abandon()
 
     async def _send(self, records: list[ZoneFileRecord]) -> None:
         stage_id = self.staged.stage_id
-        chunks = self.staged.chunks
+        sequence = self.staged.chunks
         while True:
-            chunk = ZoneChunk(stage_id, self._apex, chunks, tuple(entry.record for entry in records))
+            chunk = ZoneChunk(stage_id, self._apex, sequence, tuple(entry.record for entry in records))
             try:
                 with self._pace:  # Concurrent reads and writes wait while a chunk is applied.
                     result = await self._propose_with_retries(chunk)
@@ -109,16 +112,16 @@ class Stage(AbstractAsyncContextManager["Stage"]):
             await self._pace.throttle()
             if result.status is ZoneStatus.DONE:
                 break
-            if self.review is None:
+            if self.validator is None:
                 raise ZoneError.ImportLost(result.reason)
-            if result.at < 0:  # The failure isn't caused by a particular record.
+            if result.at < 0:  # `at` is the index of the rejected record, or negative if there is none.
                 check_result(result)
-            self.review.reject(records.pop(result.at), result.rule, result.reason)
-        self.staged = StagedContent(stage_id, chunks + 1)
+            self.validator.reject(records.pop(result.at), result.rule, result.reason)
+        self.staged = StagedContent(stage_id, sequence + 1)
         self._sent_s = time.monotonic()
-        if self.review is not None:
+        if self.validator is not None:
             for index in result.other_ttls:
-                self.review.warn_ttl_mismatch(records[index].line)
+                self.validator.warn_ttl_mismatch(records[index].line)
 
     async def _propose_with_retries(self, chunk: ZoneChunk) -> ZoneResult:
         for _ in range(limits.ZONE_STAGE_RETRIES):
@@ -130,7 +133,7 @@ class Stage(AbstractAsyncContextManager["Stage"]):
     async def _propose(self, chunk: ZoneChunk) -> ZoneResult:
         try:
             return await propose_zone(self._proposer, chunk)
-        except LevelTooLow:
+        except LevelTooLow:  # Some members only know the older `ZoneStage` command.
             records, other_ttls = with_lowest_ttls(chunk.records)
             fallback = ZoneStage(chunk.stage_id, chunk.apex, chunk.sequence, records)
             return msgspec.structs.replace(

@@ -32,8 +32,8 @@ from aspen.zones.edit.author import ZoneAuthor
 from aspen.zones.edit.full_signing import PRESIGNED_READ_ONLY
 from aspen.zones.edit.proposing import check_editable, check_result, retry_on_conflict
 
-_ADDRESSES: Final = (A, AAAA)
-_ALIAS_RELATED_TYPES: Final = (ALIAS, CNAME, *_ADDRESSES)
+_ADDRESS_TYPES: Final = (A, AAAA)
+_ALIAS_RELATED_TYPES: Final = (ALIAS, CNAME, *_ADDRESS_TYPES)
 """The record types that a change to an ALIAS can affect."""
 _EDIT_ONLY_RULES: Final = ("target-address", "dname-and-ns")
 """Rules that apply to edits but not to imports."""
@@ -46,8 +46,8 @@ def find_entry(history: ZoneHistory, serial: int | None, number: int | None) -> 
     if number is not None:
         entries = (entry for entry in history.entries(number + 1) if entry.number == number)
     elif serial is not None:
-        # Deleting and restoring a zone repeat a serial. If the zone exists, prefer the change that created
-        # the serial.
+        # A serial can occur twice if the zone was deleted and restored. Prefer the change that first
+        # produced the serial in the current zone.
         current_entries = (
             entry for entry in _current_zone_entries(history) if entry.kind is not Kind.RESTORED
         )
@@ -67,6 +67,7 @@ def _current_zone_entries(history: ZoneHistory) -> Iterator[Entry]:
     """Yield the current zone's entries, newest first, skipping those of deleted zones with the same name."""
     if history.zone is None:
         return
+    # While `restored` is set, entries are skipped until the deletion that this restoration undid.
     restored = None
     for entry in history.entries():
         if restored is None:
@@ -83,12 +84,12 @@ async def undo(author: ZoneAuthor, zones: LmdbZones, apex: bytes, entry: Entry, 
 
     async def attempt() -> ZoneResult:
         with ZoneHistory(zones.store, apex) as history:
-            return await _attempt(author, zones, history, entry, since)
+            return await _try_undo(author, zones, history, entry, since)
 
     return await retry_on_conflict(attempt)
 
 
-async def _attempt(
+async def _try_undo(
     author: ZoneAuthor, zones: LmdbZones, history: ZoneHistory, entry: Entry, since: bool
 ) -> ZoneResult:
     apex = history.apex
@@ -115,16 +116,16 @@ async def _attempt(
     await change.read(entry, since=since)
     updates: list[RecordUpdate] = []
     aliases: list[RecordUpdate] = []
-    count = 0
+    record_count = 0
     async for batch in Pace().batches(change.rrsets(), limits.ZONE_SLICE):
         for rrset in filter(None, batch):
             change.check_no_conflict(rrset)
-            count += sum(map(len, changed_records(rrset)))
+            record_count += sum(map(len, changed_records(rrset)))
             if rrset.rrtype == ALIAS:
                 aliases += change.reverse_updates(rrset)
-            elif count <= limits.ZONE_UPDATE_CHANGES:
+            elif record_count <= limits.ZONE_UPDATE_CHANGES:
                 updates += change.reverse_updates(rrset)
-    if count <= limits.ZONE_UPDATE_CHANGES:
+    if record_count <= limits.ZONE_UPDATE_CHANGES:
         try:
             return await author.edit(apex, (*updates, *aliases), serial=zone.serial)
         except (ZoneError.Limit, ZoneError.RuleBroken) as error:
@@ -132,7 +133,7 @@ async def _attempt(
                 raise
     # The undo is too large for an edit, or breaks a rule that only applies to edits: import it instead.
     result = await author.replace(apex, change.reverted_nodes(), aliases, zone.serial)
-    return ZoneResult(result.status, result.serial, count)
+    return ZoneResult(result.status, result.serial, record_count)
 
 
 def changed_records(rrset: ChangedRRset) -> tuple[list[ZoneRecord], list[ZoneRecord]]:
@@ -160,7 +161,10 @@ def _other_zone_error() -> ZoneError:
 
 
 class _Version:
-    """A zone at one point in time, including ALIAS and key records: stored records plus an overlay."""
+    """A zone at one point in time. `nodes` overrides the stored records of some names.
+
+    Unlike the stored zone, it includes ALIAS records and DNSSEC key records.
+    """
 
     def __init__(self, stored: LmdbZone, nodes: dict[bytes, Node]) -> None:
         self.stored = stored
@@ -185,7 +189,7 @@ class _Version:
         for (owner, rrtype), (removed, _) in rrsets.items():
             if rrtype == ALIAS and not removed and entry.listed:
                 # Drop the addresses copied for a new ALIAS. The entry lists the addresses they replaced.
-                self.nodes[owner] = _without(self.node(owner), _ADDRESSES)
+                self.nodes[owner] = _without(self.node(owner), _ADDRESS_TYPES)
         for (owner, rrtype), (removed, added) in rrsets.items():
             ttl, rdatas = self.node(owner).get(rrtype, _EMPTY_RRSET)
             earlier = set() if rrtype == SOA else set(rdatas) - {record.rdata for record in added}
@@ -222,14 +226,16 @@ class PastChange:
         self._after = now
         for owner, alias in AliasEdit(zones, zone.apex).before.items():
             now.nodes[owner] = {**now.node(owner), ALIAS: RRset(alias.ttl, (alias.record.rdata,))}
-        keys = {kind: rrset for kind, rrset in zone.dnssec_node(zone.apex).items() if kind in KEY_TYPES}
+        apex_dnssec = zone.dnssec_node(zone.apex)
+        keys = {rrtype: rrset for rrtype, rrset in apex_dnssec.items() if rrtype in KEY_TYPES}
         now.nodes[zone.apex] = {**now.node(zone.apex), **keys}
         self._children = set(zones.below(zone.apex) if zone.signatures_id else ())
-        self._owners: set[bytes] | None = set()
+        """The child zones whose delegations the cluster maintains in this zone."""
+        self._affected_owners: set[bytes] | None = set()
         """The names that the change affects, or None if it may affect any name."""
-        self._touched: dict[tuple[bytes, int], Entry] = {}
+        self._later_changes: dict[tuple[bytes, int], Entry] = {}
         """The RRsets changed by later entries that list their records."""
-        self._imports: list[tuple[Entry, LmdbZone, _Version]] = []
+        self._later_imports: list[tuple[Entry, LmdbZone, _Version]] = []
         """Later imports that don't list their records, each with the zone before and after it."""
 
     async def read(self, target: Entry, *, since: bool = False) -> None:
@@ -239,7 +245,7 @@ class PastChange:
         """
         version = _Version(self._now.stored, dict(self._now.nodes))
         async for [entry] in Pace().batches(_current_zone_entries(self._history), 1):
-            is_later = entry.number != target.number and not since
+            is_later = entry.number != target.number and not since  # True if the entry is to be preserved.
             if entry.number < target.number:
                 break
             if entry.kind is Kind.RESTORED:
@@ -253,9 +259,9 @@ class PastChange:
             for owner, rrtype, _, _ in (*entry.removed, *entry.added):
                 if is_later:
                     for touched in _ALIAS_RELATED_TYPES if rrtype == ALIAS else (rrtype,):
-                        self._touched[owner, touched] = entry
-                elif self._owners is not None:
-                    self._owners.add(owner)
+                        self._later_changes[owner, touched] = entry
+                elif self._affected_owners is not None:
+                    self._affected_owners.add(owner)
             version.revert(entry)
             if entry.number == target.number:
                 self._before = version
@@ -267,9 +273,9 @@ class PastChange:
         if retained is None:
             raise ZoneError.NotKept(f"the records that serial {entry.serial} replaced are no longer retained")
         if is_later:
-            self._imports.append((entry, retained, after))
+            self._later_imports.append((entry, retained, after))
         else:
-            self._owners = None
+            self._affected_owners = None
         before = _Version(retained, {})
         for owner, node in after.nodes.items():
             separate = {rrtype: rrset for rrtype, rrset in node.items() if rrtype in self._separate_types}
@@ -278,11 +284,13 @@ class PastChange:
         return before
 
     def rrsets(self) -> Iterator[ChangedRRset | None]:
-        """Yield the RRsets that the change modified. As in `compare`, None lets the caller yield control."""
-        if self._owners is None:
+        """Yield the RRsets that the change modified, and now and then None so that the caller can pause."""
+        if self._affected_owners is None:
             changes = compare(self._before.walk(), self._after.walk())
         else:
-            changes = chain.from_iterable(map(self._compare_name, sorted(self._owners, key=canonical_order)))
+            changes = chain.from_iterable(
+                map(self._compare_name, sorted(self._affected_owners, key=canonical_order))
+            )
         return (None if rrset is None or self._is_derived(rrset) else rrset for rrset in changes)
 
     def _compare_name(self, owner: bytes) -> Iterator[ChangedRRset | None]:
@@ -291,9 +299,10 @@ class PastChange:
     def _is_derived(self, rrset: ChangedRRset) -> bool:
         """Return True if the cluster maintains this RRset automatically, without history entries."""
         owner, rrtype, before, after = rrset
-        if rrtype in _ADDRESSES:
+        if rrtype in _ADDRESS_TYPES:
             return all(ALIAS in version.nodes.get(owner, ()) for version in (self._before, self._after))
-        if self._owners is None and owner in self._children and after is not None:
+        if self._affected_owners is None and owner in self._children and after is not None:
+            # When a whole zone is imported, the cluster restores the delegations of its child zones.
             return rrtype == DS or (rrtype == NS and before is None)
         return rrtype == ZONEMD and owner == self._apex
 
@@ -301,12 +310,12 @@ class PastChange:
         """Raise `ZoneError.ChangedSince` if a later entry changed the RRset."""
         owner = rrset.owner
         for rrtype in _ALIAS_RELATED_TYPES if rrset.rrtype == ALIAS else (rrset.rrtype,):
-            later = self._touched.get((owner, rrtype))
+            later = self._later_changes.get((owner, rrtype))
             if later is not None:
                 raise _conflict_error(_rrset_label(owner, rrset.rrtype), later)
         if rrset.rrtype in self._separate_types:
             return
-        for later, before, after in self._imports:
+        for later, before, after in self._later_imports:
             changed = compare([(owner, before.node(owner) or {})], [(owner, after.node(owner))])
             if any(other.rrtype == rrset.rrtype for other in filter(None, changed)):
                 raise _conflict_error(_rrset_label(owner, rrset.rrtype), later)
@@ -316,8 +325,9 @@ class PastChange:
         removed, added = changed_records(rrset)
         if rrset.rrtype == ALIAS and not removed:  # Deleting an ALIAS also deletes the name's addresses.
             node = self._before.node(rrset.owner)
-            for rrtype in _ADDRESSES:
-                removed += changed_records(ChangedRRset(rrset.owner, rrtype, node.get(rrtype), None))[0]
+            for rrtype in _ADDRESS_TYPES:
+                addresses, _ = changed_records(ChangedRRset(rrset.owner, rrtype, node.get(rrtype), None))
+                removed += addresses
         updates = [RecordUpdate(ChangeKind.DELETE_RECORD, *record._replace(ttl=0)) for record in added]
         return updates + [RecordUpdate(ChangeKind.ADD, *record) for record in removed]
 
@@ -347,7 +357,7 @@ def _check_still_present(entry: Entry, after: _Version) -> None:
         rdatas.setdefault((owner, rrtype), set()).add(rdata)
     for (owner, rrtype), added in rdatas.items():
         node = after.node(owner)
-        is_derived = rrtype in (SOA, ZONEMD) or (rrtype in _ADDRESSES and ALIAS in node)
+        is_derived = rrtype in (SOA, ZONEMD) or (rrtype in _ADDRESS_TYPES and ALIAS in node)
         if not is_derived and not added <= set(node.get(rrtype, _EMPTY_RRSET).rdatas):
             raise ZoneError.ChangedSince(
                 f"{_rrset_label(owner, rrtype)} was changed again by the cluster itself"

@@ -18,21 +18,29 @@ _KEY: Final = _ZONE + "/cryptokeys/{key}"
 _ZONE_ID: Final = PathParameter(
     "zone", "The zone's name.", reader="aspen.zones.powerdns.representations:parse_zone_id", slashes=False
 )
-_REFUSED: Final = {422: "The request is invalid, breaks a rule, or exceeds the token's permissions."}
+_INVALID_REQUEST: Final = {422: "The request is invalid, breaks a rule, or exceeds the token's permissions."}
 # The handlers decode the bodies themselves, so that an unknown zone gives 404 even if the body is invalid.
 _ZONE_BODY: Final = Body({JSON: PowerDnsZone}, limits.POWERDNS_BODY_BYTES)
 _KEY_BODY: Final = Body({JSON: PowerDnsKey}, limits.HTTP_CONTROL_BYTES)
 
-_api: Final = partial(Operation, errors=_REFUSED, right=Right.POWERDNS, tag="powerdns", ignores_unknown=True)
-_zone: Final = partial(_api, errors={404: "There is no such zone or key.", **_REFUSED}, in_path=(_ZONE_ID,))
-_key: Final = partial(_zone, in_path=(_ZONE_ID, PathParameter("key", "The key tag.", slashes=False)))
+_operation: Final = partial(
+    Operation, errors=_INVALID_REQUEST, right=Right.POWERDNS, tag="powerdns", ignores_unknown=True
+)
+_zone_operation: Final = partial(
+    _operation, errors={404: "There is no such zone or key.", **_INVALID_REQUEST}, in_path=(_ZONE_ID,)
+)
+_key_operation: Final = partial(
+    _zone_operation, in_path=(_ZONE_ID, PathParameter("key", "The key tag.", slashes=False))
+)
 
-VERSIONS: Final = _api("GET /api", "List API versions", "Only version 1 is listed.", _LIST)
-SERVERS: Final = _api("GET /api/v1/servers", "List servers", "The only server is `localhost`.", _LIST)
-SERVER: Final = _api(f"GET {SERVER_PATH}", "Get the server", "The server and its version.", _OBJECT)
-CONFIG: Final = _api(f"GET {SERVER_PATH}/config", "List PowerDNS settings", "Always an empty list.", _LIST)
-STATISTICS: Final = _api(f"GET {SERVER_PATH}/statistics", "Get statistics", "Only the uptime.", _LIST)
-SEARCH: Final = _api(
+VERSIONS: Final = _operation("GET /api", "List API versions", "Only version 1 is listed.", _LIST)
+SERVERS: Final = _operation("GET /api/v1/servers", "List servers", "The only server is `localhost`.", _LIST)
+SERVER: Final = _operation(f"GET {SERVER_PATH}", "Get the server", "The server and its version.", _OBJECT)
+CONFIG: Final = _operation(
+    f"GET {SERVER_PATH}/config", "List PowerDNS settings", "Always an empty list.", _LIST
+)
+STATISTICS: Final = _operation(f"GET {SERVER_PATH}/statistics", "Get statistics", "Only the uptime.", _LIST)
+SEARCH: Final = _operation(
     f"GET {SERVER_PATH}/search-data",
     "Find zones and records",
     "The first matches.",
@@ -43,7 +51,7 @@ SEARCH: Final = _api(
             "max",
             f"The maximum number of results, capped at {limits.ZONE_SEARCH_RESULTS:,}.",
             int,
-            1,
+            1,  # The minimum.
             default=100,
         ),
         Parameter(
@@ -51,23 +59,23 @@ SEARCH: Final = _api(
         ),
     ),
 )
-LIST: Final = _api(
+LIST: Final = _operation(
     f"GET {_ZONES}",
     "List zones",
     "The zones, without their RRsets.",
     _LIST,
     parameters=(Parameter("zone", "List only this zone."),),
 )
-CREATE: Final = _api(
+CREATE: Final = _operation(
     f"POST {_ZONES}",
     "Create a zone",
     "The new zone.",
     _OBJECT,
-    errors={409: "A zone with this name already exists.", **_REFUSED},
+    errors={409: "A zone with this name already exists.", **_INVALID_REQUEST},
     body=_ZONE_BODY,
     status=201,
 )
-SHOW: Final = _zone(
+SHOW: Final = _zone_operation(
     f"GET {_ZONE}",
     "Get a zone",
     "The zone with its RRsets.",
@@ -78,41 +86,43 @@ SHOW: Final = _zone(
         Parameter("rrset_type", "Return only RRsets of this type."),
     ),
 )
-CHANGE: Final = _zone(
+CHANGE: Final = _zone_operation(
     f"PATCH {_ZONE}",
     "Replace and delete RRsets atomically",
     "The changes are stored on a quorum.",
     body=Body({JSON: PowerDnsChanges}, limits.POWERDNS_BODY_BYTES),
     status=204,
 )
-CONFIGURE: Final = _zone(
+CONFIGURE: Final = _zone_operation(
     f"PUT {_ZONE}", "Update a zone", "The zone was updated.", body=_ZONE_BODY, status=204
 )
-DELETE: Final = _zone(f"DELETE {_ZONE}", "Delete a zone", "The zone was deleted.", status=204)
-NOTIFY: Final = _zone(
+DELETE: Final = _zone_operation(f"DELETE {_ZONE}", "Delete a zone", "The zone was deleted.", status=204)
+NOTIFY: Final = _zone_operation(
     f"PUT {_ZONE}/notify", "Send NOTIFY to the secondaries", "NOTIFY is being sent.", _OBJECT
 )
-RECTIFY: Final = _zone(
+RECTIFY: Final = _zone_operation(
     f"PUT {_ZONE}/rectify", "Rectify a zone", "Does nothing, because zones are always rectified.", _OBJECT
 )
-RETRIEVE: Final = _zone(
+RETRIEVE: Final = _zone_operation(
     f"PUT {_ZONE}/axfr-retrieve", "Refresh a secondary zone", "The leader will refresh the zone.", _OBJECT
 )
-EXPORT: Final = _zone(
+EXPORT: Final = _zone_operation(
     f"GET {_ZONE}/export",
     "Export a zone",
     "The zone as text, wrapped in JSON if `Accept` requests JSON.",
     {"text/plain": TEXT, **_OBJECT},
 )
-KEYS: Final = _zone(f"GET {_ZONE}/cryptokeys", "List a zone's signing keys", "The public keys.", _LIST)
-ADD_KEY: Final = _zone(
+KEYS: Final = _zone_operation(
+    f"GET {_ZONE}/cryptokeys", "List a zone's signing keys", "The public keys.", _LIST
+)
+ADD_KEY: Final = _zone_operation(
     f"POST {_ZONE}/cryptokeys", "Sign a zone", "The zone's new key.", _OBJECT, body=_KEY_BODY, status=201
 )
-KEY: Final = _key(f"GET {_KEY}", "Get a signing key", "The public key.", _OBJECT)
-CONFIRM_KEY: Final = _key(
+KEY: Final = _key_operation(f"GET {_KEY}", "Get a signing key", "The public key.", _OBJECT)
+CONFIRM_KEY: Final = _key_operation(
     f"PUT {_KEY}", "Confirm a key's state", "The key already has this state.", body=_KEY_BODY, status=204
 )
-DELETE_KEY: Final = _key(
+DELETE_KEY: Final = _key_operation(
     f"DELETE {_KEY}",
     "Stop signing a zone",
     "The zone becomes unsigned once its parent has no DS.",

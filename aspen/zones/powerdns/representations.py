@@ -34,9 +34,9 @@ ZONE_DETAILS: Final = {
     **dict.fromkeys(("master_tsig_key_ids", "slave_tsig_key_ids"), ()),
 }
 """The fields that are returned for a single zone, but not in a list of zones."""
-_HEXADECIMAL: Final = frozenset({"DS", "CDS", "DLV", "SSHFP", "TLSA", "SMIMEA", "ZONEMD"})
+_TYPES_WITH_HEX_DATA: Final = frozenset({"DS", "CDS", "DLV", "SSHFP", "TLSA", "SMIMEA", "ZONEMD"})
 _NEEDLESS_QUOTES: Final = re.compile(r'( (?:mandatory|alpn|port|ipv[46]hint)=)"([^"\\ ;()]+)"')
-_DS_DIGESTS: Final = (2, 4)
+_DS_DIGESTS: Final = (2, 4)  # SHA-256 and SHA-384.
 _LOC_SPACES_WITHOUT_SIZES: Final = 8
 """The number of spaces in LOC data that has only latitude, longitude and altitude."""
 _PUBLIC_KEY_OFFSET: Final = 4
@@ -50,6 +50,7 @@ def zone_id(name: str) -> str:
 
 def parse_zone_id(raw_untrusted: str) -> bytes:
     """Parse a zone ID from a URL path. Raises `HttpError` or `ZoneError.RuleBroken`."""
+    # Turn PowerDNS's `=XX` escapes into URL escapes. The `=` itself may have been URL-encoded as `%3D`.
     return apex_of(re.sub(r"(?:=|%3[Dd])(?=[0-9A-Fa-f]{2})", "%", raw_untrusted))
 
 
@@ -80,7 +81,7 @@ def zone_fields(zone: LmdbZone | ZoneSummary, *, signed: bool, catalog: bytes | 
 
 def record_content(type_text: str, data: str) -> str:
     """Convert record data from Aspen's presentation format to PowerDNS's."""
-    if type_text in _HEXADECIMAL:
+    if type_text in _TYPES_WITH_HEX_DATA:
         return data.lower()
     if type_text in ("SVCB", "HTTPS"):
         return _NEEDLESS_QUOTES.sub(r"\1\2", data)
@@ -92,7 +93,7 @@ def record_content(type_text: str, data: str) -> str:
 def zone_json(fields: dict[str, object], rrsets: Iterable[RecordSetView], type_text: str) -> Iterator[str]:
     """Yield the JSON of a zone in chunks, with all of its RRsets or only those of type `type_text`."""
     yield _json(fields).removesuffix("}") + ',"rrsets":['
-    comma = ""
+    separator = ""
     for rrset in rrsets:
         if type_text and rrset.type != type_text:
             yield ""  # An empty piece lets the caller yield to the event loop.
@@ -100,8 +101,8 @@ def zone_json(fields: dict[str, object], rrsets: Iterable[RecordSetView], type_t
         records = [{"content": record_content(rrset.type, data), "disabled": False} for data in rrset.data]
         # The field order matters: acme.sh takes everything from the name to the next `]` as the records.
         entry = {"comments": (), "name": rrset.name, "records": records, "ttl": rrset.ttl, "type": rrset.type}
-        yield comma + _json(entry)
-        comma = ","
+        yield separator + _json(entry)
+        separator = ","
     yield "]}"
 
 
@@ -111,7 +112,7 @@ def export(rrsets: Iterable[RecordSetView], *, as_json: bool) -> Iterator[str]:
     for rrset in rrsets:
         for data in rrset.data:
             line = f"{rrset.name}\t{rrset.ttl}\tIN\t{rrset.type}\t{record_content(rrset.type, data)}\n"
-            yield _json(line)[1:-1] if as_json else line
+            yield _json(line)[1:-1] if as_json else line  # The slice removes the quotes around the string.
     yield '"}' if as_json else ""
 
 
@@ -138,7 +139,7 @@ def cryptokeys(apex: bytes, keys: ZoneKeys | None) -> dict[str, dict[str, object
 def _cryptokey(apex: bytes, key: ZoneKey, keys: ZoneKeys) -> dict[str, object]:
     dnskey = key.dnskey
     ds = [format_rdata(DS, build_ds(apex, dnskey, digest)).lower() for digest in _DS_DIGESTS]
-    bits = 256
+    bits = 256  # The size of ECDSA P-256 and Ed25519 keys.
     if key.algorithm == RSASHA256:
         # An RSA key consists of the exponent's length, the exponent, and the modulus (RFC 3110 §2).
         exponent_bytes = dnskey[_PUBLIC_KEY_OFFSET]

@@ -34,9 +34,11 @@ from aspen.zones.edit.aliases import TYPE as ALIAS
 
 _T = TypeVar("_T")
 _IS_SECONDARY: Final = {"native": False, "master": False, "primary": False, "slave": True, "secondary": True}
-_ADDRESSES: Final = frozenset({"A", "AAAA"})
-_WITHOUT_NAMES: Final = _ADDRESSES | {"TXT"}
+_ADDRESS_TYPES: Final = frozenset({"A", "AAAA"})
+_TYPES_WITHOUT_NAMES: Final = _ADDRESS_TYPES | {"TXT"}
 """Common record types whose data can't contain names, so the check for relative names can be skipped."""
+_SUPPORTED_ALGORITHMS: Final = {"13": ALGORITHMS["ECDSAP256SHA256"], "15": ALGORITHMS["ED25519"]}
+"""The DNSSEC algorithms for new keys, keyed by their number as text."""
 
 
 class PowerDnsRecord(msgspec.Struct, frozen=True):
@@ -94,11 +96,12 @@ class PowerDnsKey(msgspec.Struct, frozen=True):
         """Return the signing policy for a zone's first key, which is a combined signing key."""
         if self.privatekey or self.content:
             raise InputError("use `aspen zone dnssec-key import` to import private keys")
-        if (self.keytype or "csk").lower() not in ("csk", "ksk") or False in (self.active, self.published):
+        is_combined_key = (self.keytype or "csk").lower() in ("csk", "ksk")
+        if not is_combined_key or self.active is False or self.published is False:
             raise InputError("a new key must be an active, published csk; use `aspen zone secure` for others")
         name = (self.algorithm or "").upper()
-        algorithm = int(name) if name in ("13", "15") else ALGORITHMS.get(name)
-        if name and algorithm not in (13, 15):
+        algorithm = _SUPPORTED_ALGORITHMS.get(name) or ALGORITHMS.get(name)
+        if name and algorithm not in _SUPPORTED_ALGORITHMS.values():
             raise InputError("`algorithm` must be ECDSAP256SHA256 or ED25519")
         return msgspec.convert({"algorithm": algorithm}, PolicyChange)
 
@@ -122,7 +125,7 @@ async def to_record_changes(
 ) -> list[RecordChange]:
     """Translate RRsets into record changes. Deletions come first, so the order of the RRsets doesn't matter.
 
-    `aliased` contains the names that have an ALIAS. A non-empty `changetype` overrides that of every RRset.
+    `aliased` contains the names that have an ALIAS. A non-empty `changetype` overrides each RRset's own.
     """
     seen: set[tuple[str, str, str]] = set()
     deletions: list[RecordChange] = []
@@ -139,26 +142,25 @@ async def to_record_changes(
             except InputError as error:
                 raise InputError(f"RRset {rrset.name[:300]} {rrset.type[:20]}: {error}") from None
             seen.add((name, type_text, operation))
+            is_deletion = operation == "DELETE" or rrset.records == ()
+            is_provided_by_alias = name in aliased and type_text in _ADDRESS_TYPES
             if data:
                 changes.append(RecordChange("set", name, type_text, data, rrset.ttl))
-            elif (operation == "DELETE" or rrset.records == ()) and not (
-                name in aliased and type_text in _ADDRESSES
-            ):
+            elif is_deletion and not is_provided_by_alias:
                 deletions.append(RecordChange("delete", name, type_text))
     _check_addresses(deletions + changes, {*aliased})
     return deletions + changes
 
 
 def _check_addresses(changes: Sequence[RecordChange], aliased: set[str]) -> None:
-    """Reject addresses at a name with an ALIAS. The leader would overwrite them, and they would never
-    show."""
+    """Reject A and AAAA records at a name with an ALIAS, because the ALIAS would overwrite them."""
     for change in changes:
         if change.type == ALIAS and change.data:
             aliased.add(change.name)
         elif change.type == ALIAS:
             aliased.discard(change.name)
     for change in changes:
-        if change.data and change.type in _ADDRESSES and change.name in aliased:
+        if change.data and change.type in _ADDRESS_TYPES and change.name in aliased:
             raise InputError(f"{change.name} has an ALIAS, which provides its addresses")
 
 
@@ -179,8 +181,9 @@ def _record_data(rrset: PowerDnsRRset, operation: str, apex: bytes) -> Iterator[
             raise InputError("records can't be disabled")
         if rrset.ttl is None:
             raise InputError("`ttl` is missing")
-        if type_text not in _WITHOUT_NAMES:
+        if type_text not in _TYPES_WITHOUT_NAMES:
             words = split_user_data(rrtype, record.content)
+            # The data contains a relative name if the result of parsing depends on the origin.
             if parse_rdata(rrtype, words, ROOT) != parse_rdata(rrtype, words, apex):
                 raise InputError(f"a name in {record.content[:300]!r} lacks its final dot")
         yield record.content
@@ -200,11 +203,12 @@ async def to_zone_file(
         at_apex = {
             change.type: change for change in changes if change.data and change.name == name_to_text(apex)
         }
-        ns_change = at_apex.get("NS", RecordChange("set", ""))
+        ns_change = at_apex.get("NS", RecordChange("set", ""))  # The default has no data and no TTL.
         servers = (*map(_require_absolute, zone.nameservers or ()), *ns_change.data) or tuple(defaults)
         if not servers:
             raise InputError("a zone needs `nameservers`: send them, or set `aspen zone defaults --ns NAME`")
-        soa, *ns = new_zone_records(NewZone("", servers, ttl=ns_change.ttl), apex, 1)
+        first_serial = 1
+        soa, *ns = new_zone_records(NewZone("", servers, ttl=ns_change.ttl), apex, first_serial)
         records = ns if "SOA" in at_apex else [soa, *ns]
         yield "".join(record_text(record) + "\n" for record in records).encode()
     lines = (_format_line(change, data, apex) for change in changes for data in change.data)

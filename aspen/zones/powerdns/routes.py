@@ -24,8 +24,7 @@ from aspen.state.zones.commands import Author, Way
 from aspen.zones.dnssec.admin import DnssecAdmin
 from aspen.zones.edit.aliases import Aliases
 from aspen.zones.edit.author import ZoneAuthor
-from aspen.zones.powerdns import operations as declared
-from aspen.zones.powerdns import representations, requests
+from aspen.zones.powerdns import operations, representations, requests
 from aspen.zones.powerdns.requests import PowerDnsChanges, PowerDnsKey, PowerDnsZone, decode_body
 from aspen.zones.primary.notify import NotifyRecorder
 from aspen.zones.routes.defaults import ZoneDefaults
@@ -38,50 +37,50 @@ from aspen.zones.secondary.transfer_client import TransferClient
 class PowerDnsRoutes:
     def __init__(
         self,
-        security: DnssecAdmin,
+        dnssec_admin: DnssecAdmin,
         transfers: TransferClient,
         aliases: Aliases,
         defaults: ZoneDefaults,
         notify: Callable[[bytes], None],
     ) -> None:
         """`notify` sends NOTIFY to the secondaries of a zone."""
-        proposer = security.changes.proposer
-        zones = security.changes.zones
+        proposer = dnssec_admin.changes.proposer
+        zones = dnssec_admin.changes.zones
         self._proposer = proposer
         self._zones = zones
-        self._security = security
+        self._dnssec_admin = dnssec_admin
         self._aliases = aliases
         self._defaults = defaults
         self._notify = notify
         self._secondary_zones = SecondaryZoneAdmin(proposer, zones, transfers)
-        self._notices = NotifyRecorder(proposer, zones)
+        self._notify_recorder = NotifyRecorder(proposer, zones)
         self.zone_search = ZoneSearch(zones, aliases)
-        self._author = ZoneAuthor(security.changes)
+        self._author = ZoneAuthor(dnssec_admin.changes)
         self._started_s = time.monotonic()
 
     def add_routes(self, router: Router) -> None:
         handlers: dict[Operation, Handler] = {
-            declared.VERSIONS: partial(_constant, [{"url": "/api/v1", "version": 1}]),
-            declared.SERVERS: partial(_constant, [representations.SERVER]),
-            declared.SERVER: partial(_constant, representations.SERVER),
-            declared.CONFIG: partial(_constant, []),
-            declared.STATISTICS: self.statistics,
-            declared.SEARCH: self.search,
-            declared.LIST: self.list_zones,
-            declared.CREATE: self.create,
-            declared.SHOW: self.show,
-            declared.CHANGE: self.change,
-            declared.CONFIGURE: self.configure,
-            declared.DELETE: self.delete,
-            declared.NOTIFY: self.notify,
-            declared.RECTIFY: partial(_constant, {"result": "Rectified"}),
-            declared.RETRIEVE: self.retrieve,
-            declared.EXPORT: self.export,
-            declared.KEYS: self.keys,
-            declared.ADD_KEY: self.add_key,
-            declared.KEY: self.key,
-            declared.CONFIRM_KEY: self.confirm_key,
-            declared.DELETE_KEY: self.delete_key,
+            operations.VERSIONS: partial(_constant_response, [{"url": "/api/v1", "version": 1}]),
+            operations.SERVERS: partial(_constant_response, [representations.SERVER]),
+            operations.SERVER: partial(_constant_response, representations.SERVER),
+            operations.CONFIG: partial(_constant_response, []),
+            operations.STATISTICS: self.statistics,
+            operations.SEARCH: self.search,
+            operations.LIST: self.list_zones,
+            operations.CREATE: self.create,
+            operations.SHOW: self.show,
+            operations.CHANGE: self.change,
+            operations.CONFIGURE: self.configure,
+            operations.DELETE: self.delete,
+            operations.NOTIFY: self.notify,
+            operations.RECTIFY: partial(_constant_response, {"result": "Rectified"}),
+            operations.RETRIEVE: self.retrieve,
+            operations.EXPORT: self.export,
+            operations.KEYS: self.keys,
+            operations.ADD_KEY: self.add_key,
+            operations.KEY: self.key,
+            operations.CONFIRM_KEY: self.confirm_key,
+            operations.DELETE_KEY: self.delete_key,
         }
         for operation, handler in handlers.items():
             router.add(
@@ -95,7 +94,7 @@ class PowerDnsRoutes:
             raise ZoneError.NotFound(f"there is no zone {name_to_text(apex)}")
         if call.route.operation.method != "GET":
             # Clients send NOTIFY and RECTIFY after changing records, so these need no broader permission.
-            if call.route.operation in (declared.CHANGE, declared.NOTIFY, declared.RECTIFY):
+            if call.route.operation in (operations.CHANGE, operations.NOTIFY, operations.RECTIFY):
                 call.caller.need_records(apex, ())
             else:
                 call.caller.need(zone_resource(apex), write=True)
@@ -120,7 +119,7 @@ class PowerDnsRoutes:
         )
         if results.timed_out:  # The response format has no way to mark the results as incomplete.
             raise HttpError(503, "timeout", f"the search took over {limits.ZONE_SEARCH_MS // 1_000} seconds")
-        return [representations.search_result(*match) for match in results.found]
+        return [representations.search_result(hit.zone, hit.record) for hit in results.hits]
 
     # --- zones --------------------------------------------------------------------------------
 
@@ -173,11 +172,11 @@ class PowerDnsRoutes:
         if self._zones.has(apex):
             raise ZoneError.Exists(f"there is a zone {name_to_text(apex)} already")
         if new.is_secondary:
-            await self._secondary_zones.follow(apex, new.masters or (), _author(call))
+            await self._secondary_zones.make_secondary(apex, new.masters or (), _request_author(call))
         else:
             await self._import_records(call, apex, new, self._defaults.nameservers())
             if new.dnssec:
-                await self._security.secure(apex)
+                await self._dnssec_admin.secure(apex)
         return await self.show(call, apex)
 
     async def configure(self, call: Call, apex: bytes, body: bytes) -> None:
@@ -191,27 +190,30 @@ class PowerDnsRoutes:
         if primaries != old_primaries or is_secondary != was_secondary:
             call.caller.need(ALL_ZONES, write=True)  # Setting primaries lets the node connect to any address.
             if is_secondary:
-                await self._secondary_zones.follow(apex, primaries, _author(call), replace=True)
+                await self._secondary_zones.make_secondary(
+                    apex, primaries, _request_author(call), replace=True
+                )
             else:
-                await self._secondary_zones.unfollow(apex)
+                await self._secondary_zones.promote(apex)
         if requested.rrsets:
-            await self._import_records(call, apex, requested, None)
-        if requested.dnssec and (not signed or apex in self._zones.signed()):
-            await self._security.secure(apex)
+            await self._import_records(call, apex, requested, default_nameservers=None)
+        is_signed_elsewhere = signed and apex not in self._zones.signed()
+        if requested.dnssec and not is_signed_elsewhere:
+            await self._dnssec_admin.secure(apex)
         elif requested.dnssec is False and signed:
-            await self._security.unsecure(apex, force=False)
+            await self._dnssec_admin.unsecure(apex, force=False)
 
     async def _import_records(
-        self, call: Call, apex: bytes, requested: PowerDnsZone, defaults: Sequence[str] | None
+        self, call: Call, apex: bytes, requested: PowerDnsZone, default_nameservers: Sequence[str] | None
     ) -> None:
-        """Import the records in a request. `defaults` are the default nameservers, or None if the zone
-        exists."""
+        """Import the records in a request. `default_nameservers` is None if the zone already exists."""
         changes = await requests.to_record_changes(requested.rrsets or (), apex, changetype="REPLACE")
         check = partial(self._check_targets, apex)
-        author = self._author.on_behalf_of(_author(call))
-        text = requests.to_zone_file(requested, changes, apex, defaults)
+        author = self._author.on_behalf_of(_request_author(call))
+        text = requests.to_zone_file(requested, changes, apex, default_nameservers)
         try:
-            await author.import_zone(apex, text, replace=defaults is None, aliases=[], exact=check)
+            zone_exists = default_nameservers is None
+            await author.import_zone(apex, text, replace=zone_exists, allow_aliases=True, check_aliases=check)
         except ZoneError.RuleBroken as error:
             if requested.zone:
                 raise
@@ -224,7 +226,7 @@ class PowerDnsRoutes:
         self._check_targets(apex, changes)
         call.caller.need_records(apex, ((parse_name(change.name, ROOT), change.type) for change in changes))
         if changes:
-            await self._author.on_behalf_of(_author(call), call.caller.need_records).change(
+            await self._author.on_behalf_of(_request_author(call), call.caller.need_records).change(
                 apex, changes, large=True
             )
 
@@ -241,7 +243,7 @@ class PowerDnsRoutes:
                     raise InputError(f"an ALIAS can only point to a name that the cluster serves, not {name}")
 
     async def delete(self, call: Call, apex: bytes) -> None:
-        await self._author.on_behalf_of(_author(call)).delete(apex)
+        await self._author.on_behalf_of(_request_author(call)).delete(apex)
 
     async def notify(self, _call: Call, apex: bytes) -> object:
         self._notify(apex)
@@ -250,51 +252,52 @@ class PowerDnsRoutes:
     async def retrieve(self, _call: Call, apex: bytes) -> object:
         if not self._zones.existing(apex).primaries:
             raise InputError(f"{name_to_text(apex)} is not a secondary zone")
-        await self._notices.notified(apex)
+        await self._notify_recorder.notified(apex)
         return {"result": f"Added retrieval request for '{name_to_text(apex)}'"}
 
     # --- keys ---------------------------------------------------------------------------------
 
-    def _keys(self, apex: bytes) -> dict[str, dict[str, object]]:
-        return representations.cryptokeys(apex, self._security.keys_of(apex))
+    def _keys_by_tag(self, apex: bytes) -> dict[str, dict[str, object]]:
+        return representations.cryptokeys(apex, self._dnssec_admin.keys_of(apex))
 
     async def keys(self, _call: Call, apex: bytes) -> object:
-        return [*self._keys(apex).values()]
+        return [*self._keys_by_tag(apex).values()]
 
     async def key(self, _call: Call, apex: bytes, tag: str) -> dict[str, object]:
-        key = self._keys(apex).get(tag)
+        key = self._keys_by_tag(apex).get(tag)
         if key is None:
             raise HttpError(404, "not_found", "the zone has no such key")
         return key
 
     async def add_key(self, _call: Call, apex: bytes, body: bytes) -> object:
         policy = decode_body(body, PowerDnsKey).policy()
-        if self._keys(apex):
+        if self._keys_by_tag(apex):
             raise InputError("the zone is signed already: use `aspen zone rollover` to replace its keys")
-        status = await self._security.secure(apex, policy)
-        return self._keys(apex)[str(status.key_tag)]
+        status = await self._dnssec_admin.secure(apex, policy)
+        return self._keys_by_tag(apex)[str(status.key_tag)]
 
     async def confirm_key(self, call: Call, apex: bytes, tag: str, body: bytes) -> None:
         key = await self.key(call, apex, tag)
         requested = decode_body(body, PowerDnsKey)
-        if requested.active not in (None, key["active"]) or requested.published not in (
-            None,
-            key["published"],
-        ):
+        keeps_active = requested.active in (None, key["active"])
+        keeps_published = requested.published in (None, key["published"])
+        if not (keeps_active and keeps_published):
             raise InputError("keys can't be switched individually: use `aspen zone rollover` or `unsecure`")
 
     async def delete_key(self, call: Call, apex: bytes, tag: str) -> None:
         await self.key(call, apex, tag)
-        if sorted(str(key["keytype"]) for key in self._keys(apex).values()) not in (["csk"], ["ksk", "zsk"]):
+        key_types = sorted(str(key["keytype"]) for key in self._keys_by_tag(apex).values())
+        is_rolling_over = key_types not in (["csk"], ["ksk", "zsk"])
+        if is_rolling_over:
             raise InputError(
                 "a rollover removes its old key automatically; `aspen zone unsecure` stops signing"
             )
-        await self._security.unsecure(apex, force=False)
+        await self._dnssec_admin.unsecure(apex, force=False)
 
 
-async def _constant(response: object, *_: object) -> object:
+async def _constant_response(response: object, *_: object) -> object:
     return response
 
 
-def _author(call: Call) -> Author:
+def _request_author(call: Call) -> Author:
     return Author(call.caller.who, Way.POWERDNS)

@@ -30,9 +30,10 @@ log = structlog.get_logger("aspen.dns.catalog")
 
 _ZONES_LABEL: Final = b"\x05zones"
 _PLACEHOLDER_NAME: Final = "invalid."
+"""The name in the catalog's NS and SOA records. A catalog zone is only transferred, never resolved."""
 
 
-async def create_catalog(changes: ZoneChanges, name: str, settings: dict[str, Any], by: Author) -> None:
+async def create_catalog(changes: ZoneChanges, name: str, settings: dict[str, Any], author: Author) -> None:
     """Create the catalog zone. Raises `ZoneError` or `ProposalError`."""
     await changes.proposer.barrier(Consistency.CONSISTENT)
     catalog = changes.zones.catalog()
@@ -44,7 +45,7 @@ async def create_catalog(changes: ZoneChanges, name: str, settings: dict[str, An
     zone_settings = apply_setting_changes(ZoneSettings(), settings)
     apex = apex_from_text(name)
     new = NewZone(name, (_PLACEHOLDER_NAME,), _PLACEHOLDER_NAME, records=(version,), settings=zone_settings)
-    await ZoneAuthor(changes, by).create(new)
+    await ZoneAuthor(changes, author).create(new)
     await propose_setting(changes.proposer, SettingPut(CATALOG_SETTING, apex))
 
 
@@ -57,25 +58,26 @@ class CatalogTask:
     def __init__(self, changes: ZoneChanges, signed_online: Callable[[], Collection[bytes]]) -> None:
         """`signed_online` returns the zones that use online signing, which can't be transferred."""
         self._signed_online = signed_online
-        self._apply = changes.submit
+        self._submit = changes.submit
         self._proposer = changes.proposer
         self._zones = changes.zones
         self._synced_version: object = None
 
     async def run(self, now_ms: int, led_for_ms: int) -> bool:
+        """Update the catalog. Return True if changes remain that didn't fit in one command."""
         version = self._zones.version()
         if version == self._synced_version:
             return False
-        catalog = self._zones.catalog(existing=False)
+        catalog = self._zones.catalog(existing=False)  # The setting may name a zone that has been deleted.
         if catalog is not None:
-            parent = _ZONES_LABEL + catalog
-            members = await self._read_members(catalog, parent)
+            members_suffix = _ZONES_LABEL + catalog
+            members = await self._read_members(catalog, members_suffix)
             if members is None:
                 await propose_setting(self._proposer, SettingDelete(CATALOG_SETTING))
                 return False
-            changes = self._member_updates(catalog, parent, members)
+            changes = self._member_updates(catalog, members_suffix, members)
             if changes:
-                result = await self._apply(ZoneEdit(catalog, tuple(changes[:CATALOG_CHANGES])))
+                result = await self._submit(ZoneEdit(catalog, tuple(changes[:CATALOG_CHANGES])))
                 if result.status is not ZoneStatus.DONE:
                     log.warning("catalog_not_changed", zone=name_to_text(catalog), reason=result.reason)
                     return False
@@ -84,24 +86,26 @@ class CatalogTask:
         self._synced_version = version
         return False
 
-    async def _read_members(self, catalog: bytes, parent: bytes) -> set[bytes] | None:
+    async def _read_members(self, catalog: bytes, members_suffix: bytes) -> set[bytes] | None:
         """Return the owner names of the catalog's member entries, or None if the catalog zone was deleted."""
         with self._zones.reading(catalog) as zone:
             if zone is None:
                 return None
             members = set[bytes]()
-            async for batch in Pace().batches(zone.walk(parent), ZONE_CHECK_NAMES):
-                members.update(owner for owner, _ in batch if relative_to(owner, parent) is not None)
+            async for batch in Pace().batches(zone.walk(members_suffix), ZONE_CHECK_NAMES):
+                members.update(owner for owner, _ in batch if relative_to(owner, members_suffix) is not None)
         return members
 
-    def _member_updates(self, catalog: bytes, parent: bytes, members: set[bytes]) -> list[RecordUpdate]:
+    def _member_updates(
+        self, catalog: bytes, members_suffix: bytes, members: set[bytes]
+    ) -> list[RecordUpdate]:
         """Return the updates that make the member entries match the enabled zones."""
         expected: dict[bytes, bytes] = {}
         excluded = {catalog, *self._signed_online()}
         for apex, zone_id in self._zones.enabled().items():
             label = str(zone_id).encode()
             if apex not in excluded:
-                expected[bytes((len(label),)) + label + parent] = apex
+                expected[bytes((len(label),)) + label + members_suffix] = apex
         removals = [
             RecordUpdate(ChangeKind.DELETE_NAME, owner) for owner in sorted(members - expected.keys())
         ]

@@ -55,7 +55,7 @@ from aspen.zones.primary.request import (
     FLAGS_OFFSET,
     NOT_AUTHORITATIVE,
     DnsRequest,
-    Failure,
+    Outcome,
     RefusalLog,
     read_rcode,
 )
@@ -69,11 +69,11 @@ OPCODE_UPDATE: Final = 5
 Send = Callable[[bytes], Awaitable[None]]
 
 _ID_BYTES: Final = 2
-_SIGNED_ONLINE: Final = Failure(
+_SIGNED_ONLINE: Final = Outcome(
     Rcode.REFUSED, EDE_PROHIBITED, "the zone uses online signing, so there are no signatures to transfer"
 )
-_NO_DATA: Final = Failure(Rcode.SERVFAIL, EDE_NOT_READY)
-_BUSY: Final = Failure(Rcode.SERVFAIL, EDE_NOT_READY, "too many transfers are in progress")
+_NO_DATA: Final = Outcome(Rcode.SERVFAIL, EDE_NOT_READY)
+_BUSY: Final = Outcome(Rcode.SERVFAIL, EDE_NOT_READY, "too many transfers are in progress")
 
 
 class PrimaryHandler:
@@ -87,36 +87,38 @@ class PrimaryHandler:
         self._proposer = changes.proposer
         self._view = view
         self._now_s = now_s
-        self._slots = asyncio.Semaphore(limits.DNS_TRANSFERS)
+        self._transfer_slots = asyncio.Semaphore(limits.DNS_TRANSFERS)
         self._refusals = RefusalLog(now_s)
         self._updates = Updates(changes, now_s, self._refusals)
-        self._notices = NotifyRecorder(changes.proposer, changes.zones)
+        self._notify_recorder = NotifyRecorder(changes.proposer, changes.zones)
         self.transfers: Counter[TransferKind] = Counter()
         """The number of completed transfers of each kind."""
 
     async def datagram(self, message_untrusted: bytes, client: Any) -> bytes | None:
-        """Return the reply to a datagram, if any. This method implements `forward.Answer`."""
+        """Return the reply to a datagram that a UDP worker has forwarded, or None if there is no reply."""
         reply: bytes | None = None
 
         async def send(message: bytes) -> None:
             nonlocal reply
             reply = message
 
-        await self._serve(message_untrusted, client, DnsTransport.UDP, send)
+        await self._verify_and_dispatch(message_untrusted, client, DnsTransport.UDP, send)
         return reply
 
     async def stream(self, message_untrusted: bytes, client: Any, send: Send) -> None:
         """Answer a message from a connection. If this raises, the connection must be closed."""
-        await self._serve(message_untrusted, client, DnsTransport.TCP, send)
+        await self._verify_and_dispatch(message_untrusted, client, DnsTransport.TCP, send)
 
     # --- TSIG ---------------------------------------------------------------------------------
 
-    async def _serve(self, message: bytes, client: Any, transport: DnsTransport, send: Send) -> None:
+    async def _verify_and_dispatch(
+        self, message: bytes, client: Any, transport: DnsTransport, send: Send
+    ) -> None:
         if len(message) < HEADER_BYTES or message[FLAGS_OFFSET] & FLAG_QR:
             return
         if self._view().status.staleness is Staleness.NO_DATA:
             # The reply is unsigned, because the TSIG keys are part of the missing data.
-            await send(_failure_reply(DnsRequest(message, client, transport, None), _NO_DATA))
+            await send(_failure_reply(DnsRequest(message, client, transport, signer=None), _NO_DATA))
             return
         signer = None
         try:
@@ -126,7 +128,9 @@ class PrimaryHandler:
                 # Strip the TSIG record, but keep the message ID as it was received.
                 message = message[:_ID_BYTES] + tsig.strip_tsig(message, record)[_ID_BYTES:]
                 if isinstance(verdict, TsigRejection):
-                    await send(self._reject_tsig(DnsRequest(message, client, transport, None), verdict))
+                    await send(
+                        self._reject_tsig(DnsRequest(message, client, transport, signer=None), verdict)
+                    )
                     return
                 signer = verdict
         except DnsWireError as error:
@@ -138,22 +142,21 @@ class PrimaryHandler:
     def _sign_reply(self, request: DnsRequest, reply: bytes) -> bytes:
         if request.signer is None:
             return reply
-        return request.signer.sign(
-            self._truncate_to_fit(request, reply, request.signer.room), int(self._now_s())
-        )
+        reply = self._truncate_to_fit(request, reply, tsig_bytes=request.signer.room)
+        return request.signer.sign(reply, int(self._now_s()))
 
     def _reject_tsig(self, request: DnsRequest, refusal: TsigRejection) -> bytes:
         details = {"key": name_to_text(refusal.tsig.name), "client": request.client_text}
-        failure = Failure(refusal.rcode)
+        failure = Outcome(refusal.rcode)
         if refusal.key_algorithm is not None:
             used = tsig.algorithm_name(refusal.tsig.algorithm)
             expected = refusal.key_algorithm.text
             details |= {"algorithm": used, "key_algorithm": expected}
-            failure = Failure(refusal.rcode, EDE_OTHER, f"signed with {used}, but the key is for {expected}")
+            failure = Outcome(refusal.rcode, EDE_OTHER, f"signed with {used}, but the key is for {expected}")
         self._refusals.record(f"tsig_{refusal.error.name.lower()}", **details)
         return refusal.reply(_failure_reply(request, failure), int(self._now_s()))
 
-    def _truncate_to_fit(self, request: DnsRequest, reply: bytes, room: int) -> bytes:
+    def _truncate_to_fit(self, request: DnsRequest, reply: bytes, tsig_bytes: int) -> bytes:
         """Truncate a UDP reply that leaves no room for its signature, so that the client retries over TCP."""
         if request.transport is DnsTransport.TCP:
             return reply
@@ -161,9 +164,9 @@ class PrimaryHandler:
             query = parse_query(request.message)
         except DnsWireError:
             return reply
-        if len(reply) + room <= size_limit(query.edns, DnsTransport.UDP):
+        if len(reply) + tsig_bytes <= size_limit(query.edns, DnsTransport.UDP):
             return reply
-        flags = reply[FLAGS_OFFSET] & FLAG_AA | FLAG_TC
+        flags = (reply[FLAGS_OFFSET] & FLAG_AA) | FLAG_TC
         return bare_reply(request.message, query.question_end, query.edns, read_rcode(reply), flags=flags)
 
     # --- dispatch -----------------------------------------------------------------------------
@@ -183,12 +186,15 @@ class PrimaryHandler:
 
     async def _handle_query(self, request: DnsRequest, send: Send) -> None:
         query = parse_query(request.message)
-        if query.qtype in (AXFR, IXFR) and not (query.edns is not None and query.edns.version):
+        # `answer` below responds with BADVERS to any EDNS version other than 0.
+        is_edns_supported = query.edns is None or query.edns.version == 0
+        if query.qtype in (AXFR, IXFR) and is_edns_supported:
             await self._handle_transfer(request, query, send)
             return
         client = packed_address(request.client)
         reply = answer(request.message, self._view(), request.transport, client)
-        if reply is not None and reply.consistency != "stale":
+        if reply is not None and reply.consistency != Consistency.STALE.value:
+            # The zone doesn't allow stale reads. Let the replica catch up, then compute the answer again.
             failure = await self._barrier(reply.consistency)
             if failure is not None:
                 await send(failure.reply(request.message, query.question_end, query.edns))
@@ -197,12 +203,12 @@ class PrimaryHandler:
         if reply is not None:
             await send(reply.message)
 
-    async def _barrier(self, consistency: str) -> Failure | None:
+    async def _barrier(self, consistency: str) -> Outcome | None:
         """Wait for the read barrier that a zone requires. Return the failure if it can't be passed."""
         try:
             await self._proposer.barrier(Consistency(consistency))
         except ProposalError as error:
-            return Failure(Rcode.SERVFAIL, EDE_NO_REACHABLE_AUTHORITY, error.code)
+            return Outcome(Rcode.SERVFAIL, EDE_NO_REACHABLE_AUTHORITY, error.code)
         return None
 
     async def _handle_notify(self, request: DnsRequest, send: Send) -> None:
@@ -211,27 +217,29 @@ class PrimaryHandler:
         if query.qtype != SOA:
             raise DnsWireError("a NOTIFY must have the type SOA")
         zone = self._enabled_zone(query)
-        failure = Failure(Rcode.NOERROR)
+        outcome = Outcome(Rcode.NOERROR)
         if zone is None:
-            failure = NOT_AUTHORITATIVE
+            outcome = NOT_AUTHORITATIVE
         elif not zone.primaries:
-            failure = Failure(Rcode.REFUSED, EDE_PROHIBITED, "this server is the primary")
+            outcome = Outcome(Rcode.REFUSED, EDE_PROHIBITED, "this server is the primary")
         elif not _is_from_primary(request, zone.primaries):
             self._refusals.record("notify_refused", zone=name_to_text(query.name), client=request.client_text)
-            failure = Failure(Rcode.REFUSED, EDE_PROHIBITED, "not one of the zone's primaries")
-        elif self._may_be_newer(query.name, transfer.find_soa_serial(request.message, query, in_answer=True)):
+            outcome = Outcome(Rcode.REFUSED, EDE_PROHIBITED, "not one of the zone's primaries")
+        elif self._may_have_newer_serial(
+            query.name, transfer.find_soa_serial(request.message, query, in_answer=True)
+        ):
             try:
-                await self._notices.notified(query.name)
+                await self._notify_recorder.notified(query.name)
             except ProposalError:
                 return  # Without a response, the primary sends the NOTIFY again.
-        flags = FLAG_AA if failure.rcode == Rcode.NOERROR else 0
-        await send(failure.reply(request.message, query.question_end, query.edns, flags))
+        flags = FLAG_AA if outcome.rcode == Rcode.NOERROR else 0
+        await send(outcome.reply(request.message, query.question_end, query.edns, flags))
 
     def _enabled_zone(self, query: Query) -> ZoneInfo | None:
         zone = self._zones.info(query.name) if query.qclass == CLASS_IN else None
         return zone if zone is not None and zone.settings.enabled else None
 
-    def _may_be_newer(self, apex: bytes, serial: int | None) -> bool:
+    def _may_have_newer_serial(self, apex: bytes, serial: int | None) -> bool:
         zone = self._zones.get(apex)
         return serial is None or zone is None or transfer.may_be_newer(serial, zone.serial)
 
@@ -242,7 +250,7 @@ class PrimaryHandler:
             raise DnsWireError("AXFR is not allowed over UDP (RFC 5936 §4.2)")
         try:
             async with asyncio.timeout(limits.DNS_TRANSFER_WAIT_MS / 1_000):
-                await self._slots.acquire()
+                await self._transfer_slots.acquire()
         except TimeoutError:
             await send(_BUSY.reply(request.message, query.question_end, query.edns))
             return
@@ -257,21 +265,21 @@ class PrimaryHandler:
                 else:
                     await self._send_zone(request, query, zone, serial, send)
         finally:
-            self._slots.release()
+            self._transfer_slots.release()
 
     async def _send_zone(
         self, request: DnsRequest, query: Query, zone: TransferZone, serial: int | None, send: Send
     ) -> None:
         form, records = transfer.plan_transfer(zone, serial, request.transport)
-        room = 0 if request.signer is None else request.signer.room
-        steps = transfer.transfer_messages(request.message, query, records, room)
+        tsig_bytes = 0 if request.signer is None else request.signer.room
+        messages = transfer.transfer_messages(request.message, query, records, tsig_bytes)
         pace = Pace()
         while True:
             with pace:
-                message = next(steps, None)
+                message = next(messages, None)
             if message is None:
                 break
-            if message:
+            if message:  # An empty message is only an opportunity to yield to the event loop.
                 await send(message)  # The connection times out if the client stops reading.
             await pace.throttle()
         self.transfers[form] += 1
@@ -284,7 +292,7 @@ class PrimaryHandler:
                 client=request.client_text,
             )
 
-    async def _transfer_failure(self, request: DnsRequest, query: Query) -> Failure | None:
+    async def _transfer_failure(self, request: DnsRequest, query: Query) -> Outcome | None:
         """Return the reason to refuse a transfer (RFC 5936 §2.2.1), or None to allow it.
 
         This also waits for the read barrier that the zone requires.
@@ -296,16 +304,16 @@ class PrimaryHandler:
         if apex in self._view().online.zones:
             return _SIGNED_ONLINE
         if zone.expired:
-            return Failure(Rcode.SERVFAIL, EDE_INVALID_DATA)
+            return Outcome(Rcode.SERVFAIL, EDE_INVALID_DATA)
         settings = self._zones.transfer_settings(apex)
         if not request.is_allowed(settings.transfer_acl, settings.transfer_keys):
             self._refusals.record("transfer_refused", zone=name_to_text(apex), client=request.client_text)
-            return Failure(Rcode.REFUSED, EDE_PROHIBITED)
+            return Outcome(Rcode.REFUSED, EDE_PROHIBITED)
         consistency = zone.settings.consistency
-        return None if consistency == "stale" else await self._barrier(consistency)
+        return None if consistency == Consistency.STALE.value else await self._barrier(consistency)
 
 
-def _failure_reply(request: DnsRequest, failure: Failure) -> bytes:
+def _failure_reply(request: DnsRequest, failure: Outcome) -> bytes:
     """Build an error reply for any opcode. It echoes the question or zone section if that is valid."""
     try:
         if request.opcode == OPCODE_UPDATE:

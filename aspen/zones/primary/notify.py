@@ -3,9 +3,9 @@
 `Notifier` notifies a zone's secondaries when the zone changes. Every node has the same zones, but only the
 leader sends NOTIFY, so that a secondary is notified of each change once.
 
-- **Detecting changes.** After the node has applied commands, `_compare` checks the serial of every zone that
-  has secondaries against the last serial sent. Changes within `NOTIFY_DELAY_MS` share one NOTIFY. A new
-  leader sends NOTIFY for all zones, because it doesn't know what the previous leader sent.
+- **Detecting changes.** After the node has applied commands, `_notify_changed_zones` checks the serial of
+  every zone that has secondaries against the last serial sent. Changes within `NOTIFY_DELAY_MS` share one
+  NOTIFY. A new leader sends NOTIFY for all zones, because it doesn't know what the previous leader sent.
 - **Retries.** `_notify` repeats a NOTIFY with exponential backoff until it is answered, at most
   `NOTIFY_TRIES` times (RFC 1996 §3.6). If the zone changes again, it starts over with the new serial.
 
@@ -55,71 +55,75 @@ class Notifier:
     """The source address for NOTIFY messages. Secondaries use it to recognize their primaries."""
 
     def __post_init__(self) -> None:
-        self._progress = asyncio.Event()
+        self._state_changed = asyncio.Event()
         self._slots = asyncio.Semaphore(limits.NOTIFY_IN_FLIGHT)
-        self._running = Tasks()
-        self.close = self._running.stop
+        self._task_group = Tasks()
+        self.close = self._task_group.stop
         self._term: int | None = None
-        self._seen_changes = -1
-        self._sent: dict[bytes, NotifyingZone] = {}
+        self._seen_version: int | None = None
+        """The store's change counter at the last comparison. None forces a new comparison."""
+        self._notified_zones: dict[bytes, NotifyingZone] = {}
         """The zones as of the last NOTIFY that was sent or started, keyed by apex."""
         self._tasks: dict[tuple[bytes, str], asyncio.Task[None]] = {}
         self.sent = 0
+        """The number of NOTIFY messages sent, including retries."""
         self.answered = 0
+        """The number of NOTIFY messages that got a response."""
 
     def start(self) -> None:
-        self._running.start(self._watch(), "notify")
+        self._task_group.start(self._watch(), "notify")
 
     def progressed(self) -> None:
         """Signal that the state may have changed. This only wakes the task that compares the zones."""
-        self._progress.set()
+        self._state_changed.set()
 
     def notify_now(self, apex: bytes) -> None:
         """Send NOTIFY for a zone now, even if the zone hasn't changed or this node isn't the leader."""
         for target in self._zones.secondaries(apex):
-            self._start(apex, target)
+            self._start_notify(apex, target)
 
     async def _watch(self) -> None:
         pace = Pace()
         while True:
-            await self._progress.wait()
+            await self._state_changed.wait()
             # The delay coalesces changes into one NOTIFY. It also lets the followers apply them, since a
             # secondary may request the transfer from any node.
             await asyncio.sleep(limits.NOTIFY_DELAY_MS / 1_000)
-            self._progress.clear()
+            self._state_changed.clear()
             try:
                 with pace:
-                    self._compare()
+                    self._notify_changed_zones()
             except Exception:
                 log.exception("zones_not_compared")
             await pace.throttle(limits.ZONE_SCAN_IDLE_FACTOR)
 
-    def _compare(self) -> None:
+    def _notify_changed_zones(self) -> None:
         term = self._leading_term()
         if term != self._term:
             self._term = term
-            self._seen_changes = -1
-            self._sent.clear()
+            self._seen_version = None
+            self._notified_zones.clear()
             for task in self._tasks.values():
                 task.cancel()
         if term is None:
             return
-        changes = self._zones.changes()
-        if changes == self._seen_changes:
+        version = self._zones.version()
+        if version == self._seen_version:
             return
-        self._seen_changes = changes
-        before = self._sent
-        self._sent = {zone.apex: zone for zone in self._zones.announced()}
-        for apex in before.keys() - self._sent.keys():
+        self._seen_version = version
+        before = self._notified_zones
+        self._notified_zones = {zone.apex: zone for zone in self._zones.announced()}
+        for apex in before.keys() - self._notified_zones.keys():
             self._cancel(apex, before[apex].targets)
-        for apex, zone in self._sent.items():
-            old = before.get(apex) or NotifyingZone(apex, (), zone.serial)
+        for apex, zone in self._notified_zones.items():
+            # A zone that wasn't listed before has no old targets, so all of its targets are notified.
+            old = before.get(apex) or NotifyingZone(apex, targets=(), serial=zone.serial)
             if old is zone or old == zone:
                 continue  # The common case: the zone is unchanged.
             self._cancel(apex, set(old.targets) - set(zone.targets))
             for target in zone.targets:
                 if old.serial != zone.serial or target not in old.targets:
-                    self._start(apex, target)
+                    self._start_notify(apex, target)
 
     def _cancel(self, apex: bytes, targets: Iterable[str]) -> None:
         for target in targets:
@@ -127,9 +131,9 @@ class Notifier:
             if task:
                 task.cancel()
 
-    def _start(self, apex: bytes, target: str) -> None:
+    def _start_notify(self, apex: bytes, target: str) -> None:
         self._cancel(apex, (target,))
-        task = self._running.start(self._notify(apex, target))
+        task = self._task_group.start(self._notify(apex, target))
         self._tasks[apex, target] = task
         task.add_done_callback(lambda done: self._on_task_done((apex, target), done))
 
@@ -178,10 +182,10 @@ class Notifier:
             message = signer.sign(message, int(self._now_s()))
             verifier = AnswerVerifier(key, signer.mac)
         exchange = _Exchange(message, verifier, self._now_s)
-        local = target.source(self._local_host)
+        source_address = target.source(self._local_host)
         try:
             transport, _ = await asyncio.get_running_loop().create_datagram_endpoint(
-                lambda: exchange, remote_addr=(target.host, target.port), local_addr=local
+                lambda: exchange, remote_addr=(target.host, target.port), local_addr=source_address
             )
         except OSError as error:
             log.info("notify_not_sent", zone=name_to_text(apex), target=str(target), error=str(error))
@@ -233,7 +237,7 @@ class NotifyRecorder:
         self._proposer = proposer
         self._zones = zones
         self._pending: dict[bytes, asyncio.Task[None]] = {}
-        self._stored_s: dict[bytes, float] = {}
+        self._last_stored_at_s: dict[bytes, float] = {}
 
     async def notified(self, apex: bytes) -> None:
         """Record a NOTIFY for a zone, and wait until it is committed. Raises `ProposalError`."""
@@ -244,14 +248,13 @@ class NotifyRecorder:
         await asyncio.shield(task)
 
     async def _store(self, apex: bytes) -> None:
-        remaining_ms = limits.NOTIFY_RECORD_INTERVAL_MS - 1_000 * (
-            time.monotonic() - self._stored_s.get(apex, 0.0)
-        )
+        elapsed_s = time.monotonic() - self._last_stored_at_s.get(apex, 0.0)
+        remaining_ms = limits.NOTIFY_RECORD_INTERVAL_MS - 1_000 * elapsed_s
         try:
             await asyncio.sleep(max(limits.NOTIFY_RECORD_DELAY_MS, remaining_ms) / 1_000)
         finally:
             del self._pending[apex]  # A NOTIFY that arrives from now on may be for a later change.
-        self._stored_s[apex] = time.monotonic()
+        self._last_stored_at_s[apex] = time.monotonic()
         zone = self._zones.info(apex)
         if zone is not None:
             await propose_zone(self._proposer, ZoneSecondaryStatus(apex, zone.zone_id, notified=True))

@@ -1,4 +1,4 @@
-"""Request and error types shared by the handlers for transfers, dynamic updates and NOTIFY."""
+"""Request and outcome types shared by the handlers for transfers, dynamic updates and NOTIFY."""
 
 from __future__ import annotations
 
@@ -29,8 +29,8 @@ def read_rcode(message: bytes) -> int:
     return message[_RCODE_OFFSET] & _RCODE_MASK
 
 
-class Failure(NamedTuple):
-    """A response code, with an optional Extended DNS Error (RFC 8914) for clients that use EDNS."""
+class Outcome(NamedTuple):
+    """The result of a request: a response code and an optional Extended DNS Error (RFC 8914)."""
 
     rcode: Rcode
     info_code: int | None = None
@@ -42,25 +42,25 @@ class Failure(NamedTuple):
         return bare_reply(message, question_end, edns, self.rcode, options, flags)
 
 
-NOT_AUTHORITATIVE: Final = Failure(Rcode.NOTAUTH, EDE_NOT_AUTHORITATIVE)
+NOT_AUTHORITATIVE: Final = Outcome(Rcode.NOTAUTH, EDE_NOT_AUTHORITATIVE)
 
 
 class RefusalLog:
-    """A rate-limited log of refused messages. Each entry counts the suppressed events of the same kind."""
+    """A rate-limited log of refused messages. Each line reports how many of its kind were suppressed."""
 
     def __init__(self, now_s: Callable[[], float]) -> None:
         self._now_s = now_s
         self._logged_at: dict[str, float] = {}
-        self._unlogged: dict[str, int] = {}
+        self._suppressed_counts: dict[str, int] = {}
 
-    def record(self, kind: str, **details: str) -> None:
-        """Log an event. `kind` must come from a small fixed set, so put client data in `details`."""
+    def record(self, event: str, **details: str) -> None:
+        """Log an event. `event` must come from a small fixed set, so put client data in `details`."""
         now_s = self._now_s()
-        if now_s - self._logged_at.get(kind, -float("inf")) < limits.DNS_FAILURE_LOG_MS / 1_000:
-            self._unlogged[kind] = self._unlogged.get(kind, 0) + 1
+        if now_s - self._logged_at.get(event, -float("inf")) < limits.DNS_FAILURE_LOG_MS / 1_000:
+            self._suppressed_counts[event] = self._suppressed_counts.get(event, 0) + 1
             return
-        self._logged_at[kind] = now_s
-        log.info(kind, unlogged=self._unlogged.pop(kind, 0), **details)
+        self._logged_at[event] = now_s
+        log.info(event, unlogged=self._suppressed_counts.pop(event, 0), **details)
 
 
 class DnsRequest(NamedTuple):

@@ -63,7 +63,7 @@ from aspen.state.zones.commands import (
 from aspen.zones.edit.alias_edit import AliasEdit, deletes_alias
 from aspen.zones.edit.changes import ZoneChanges
 from aspen.zones.edit.proposing import ChangeMetadata, NotApplied
-from aspen.zones.primary.request import NOT_AUTHORITATIVE, DnsRequest, Failure, RefusalLog
+from aspen.zones.primary.request import NOT_AUTHORITATIVE, DnsRequest, Outcome, RefusalLog
 
 log = structlog.get_logger("aspen.dns.updates")
 
@@ -74,9 +74,10 @@ _PREREQUISITES: Final = {
     CLASS_ANY: (PrerequisiteKind.NAME_IN_USE, PrerequisiteKind.RRSET_EXISTS),
     CLASS_NONE: (PrerequisiteKind.NAME_NOT_IN_USE, PrerequisiteKind.RRSET_ABSENT),
 }
+"""The meaning of a prerequisite by its class: first if its type is ANY, then if it is any other type."""
 
 
-class UpdateZone(NamedTuple):
+class UpdateSections(NamedTuple):
     """The zone section of an UPDATE message, and the records of its prerequisite and update sections."""
 
     apex: bytes
@@ -89,11 +90,11 @@ class UpdateZone(NamedTuple):
     changes: list[RecordView]
 
 
-def parse_update_zone(message_untrusted: bytes) -> UpdateZone:
+def parse_update_zone(message_untrusted: bytes) -> UpdateSections:
     """Parse the zone section (§3.1.1) and the OPT record, if any. Raises `DnsWireError` with FORMERR."""
     message = message_untrusted
-    zones, prerequisites, changes, additional = section_counts(message)
-    if zones != 1:
+    zone_count, prerequisite_count, change_count, additional_count = section_counts(message)
+    if zone_count != 1:
         raise DnsWireError("an update must name exactly one zone")
     name, offset = read_name(message, HEADER_BYTES)
     end = offset + _QUESTION_FIXED_BYTES
@@ -105,8 +106,8 @@ def parse_update_zone(message_untrusted: bytes) -> UpdateZone:
     offset = end
     edns = None
     records = []
-    record_count = prerequisites + changes
-    for index in range(record_count + additional):
+    record_count = prerequisite_count + change_count
+    for index in range(record_count + additional_count):
         record = read_record(message, offset)
         offset = record.rdata_end
         if index < record_count:
@@ -118,16 +119,18 @@ def parse_update_zone(message_untrusted: bytes) -> UpdateZone:
             edns = Edns(record.rrclass, version, bool(record.ttl & DNSSEC_OK))
     if offset != len(message):
         raise DnsWireError("bytes after the end of the message")
-    return UpdateZone(name.lower(), zclass, end, edns, records[:prerequisites], records[prerequisites:])
+    return UpdateSections(
+        name.lower(), zclass, end, edns, records[:prerequisite_count], records[prerequisite_count:]
+    )
 
 
-def parse_update(message_untrusted: bytes, zone: UpdateZone) -> ZoneUpdate:
+def parse_update(message_untrusted: bytes, sections: UpdateSections) -> ZoneUpdate:
     """Parse the prerequisites and changes into a command. Raises `DnsWireError` with FORMERR or NOTZONE."""
     message = message_untrusted
     prerequisites: list[Prerequisite] = []
     expected_rdatas: dict[tuple[bytes, int], list[bytes]] = {}
-    for record in zone.prerequisites:
-        owner = _checked_owner(record, zone)
+    for record in sections.prerequisites:
+        owner = _checked_owner(record, sections)
         if record.ttl:
             raise DnsWireError("a prerequisite must have a TTL of 0")
         if record.rrclass == CLASS_IN:
@@ -139,8 +142,10 @@ def parse_update(message_untrusted: bytes, zone: UpdateZone) -> ZoneUpdate:
         Prerequisite(PrerequisiteKind.RRSET_IS, owner, rrtype, tuple(rdatas))
         for (owner, rrtype), rdatas in expected_rdatas.items()
     )
-    changes = tuple(_parse_change(message, record, _checked_owner(record, zone)) for record in zone.changes)
-    return ZoneUpdate(zone.apex, tuple(prerequisites), changes)
+    changes = tuple(
+        _parse_change(message, record, _checked_owner(record, sections)) for record in sections.changes
+    )
+    return ZoneUpdate(sections.apex, tuple(prerequisites), changes)
 
 
 def _parse_prerequisite(record: RecordView, owner: bytes) -> Prerequisite:
@@ -180,9 +185,9 @@ def _parse_change(message: bytes, record: RecordView, owner: bytes) -> RecordUpd
     return RecordUpdate(ChangeKind.DELETE_RRSET, owner, rrtype)
 
 
-def _checked_owner(record: RecordView, zone: UpdateZone) -> bytes:
+def _checked_owner(record: RecordView, sections: UpdateSections) -> bytes:
     owner = record.owner.lower()
-    if relative_to(owner, zone.apex) is None:
+    if relative_to(owner, sections.apex) is None:
         raise DnsWireError("a name outside the zone", Rcode.NOTZONE)
     return owner
 
@@ -196,7 +201,7 @@ class _RecentUpdate(NamedTuple):
     """An update that is remembered so that a retransmission can be recognized."""
 
     expires_s: float
-    task: asyncio.Task[Failure]
+    task: asyncio.Task[Outcome]
 
 
 class Updates:
@@ -211,29 +216,31 @@ class Updates:
     async def answer(self, request: DnsRequest) -> bytes:
         """Process an update and return the reply. Raises `DnsWireError` if the zone section is invalid."""
         message = request.message
-        zone = parse_update_zone(message)
-        if zone.edns is not None and zone.edns.version:
-            return bare_reply(message, zone.end, zone.edns, Rcode.BADVERS)
+        sections = parse_update_zone(message)
+        if sections.edns is not None and sections.edns.version != 0:
+            return bare_reply(message, sections.end, sections.edns, Rcode.BADVERS)
         try:
-            failure = self._check_access(request, zone) or await self._apply_once(request, zone)
+            outcome = self._check_access(request, sections) or await self._apply_once(request, sections)
         except DnsWireError as error:
-            failure = Failure(Rcode(error.rcode))
-        return failure.reply(message, zone.end, zone.edns)
+            outcome = Outcome(Rcode(error.rcode))
+        return outcome.reply(message, sections.end, sections.edns)
 
-    def _check_access(self, request: DnsRequest, zone: UpdateZone) -> Failure | None:
+    def _check_access(self, request: DnsRequest, sections: UpdateSections) -> Outcome | None:
         """Return the reason to refuse the client, or None if it may update the zone.
 
         This runs first, so that unauthorized clients can't probe the zone with prerequisites (§3.1, §3.3).
         """
-        info = self._changes.zones.info(zone.apex) if zone.zclass == CLASS_IN else None
+        info = self._changes.zones.info(sections.apex) if sections.zclass == CLASS_IN else None
         if info is None or not info.settings.enabled:
             return NOT_AUTHORITATIVE
         if not request.is_allowed(info.settings.update_acl, info.settings.update_keys):
-            self._refusals.record("update_refused", zone=name_to_text(zone.apex), client=request.client_text)
-            return Failure(Rcode.REFUSED, EDE_PROHIBITED)
+            self._refusals.record(
+                "update_refused", zone=name_to_text(sections.apex), client=request.client_text
+            )
+            return Outcome(Rcode.REFUSED, EDE_PROHIBITED)
         return None
 
-    async def _apply_once(self, request: DnsRequest, zone: UpdateZone) -> Failure:
+    async def _apply_once(self, request: DnsRequest, sections: UpdateSections) -> Outcome:
         """Apply an update at most once. Retransmissions get the same result as the original.
 
         A signed message is recognized by its MAC, regardless of its source address. So this node doesn't
@@ -246,33 +253,33 @@ class Updates:
             sender = repr(request.client).encode()
             lifetime_ms = limits.DNS_UPDATES_UNSIGNED_MS
         else:
-            return await self._propose(request, zone)
+            return await self._propose(request, sections)
         digest = hashlib.sha256(sender + b"\0" + request.message).digest()
         now_s = self._now_s()
-        while self._recent:
+        while self._recent:  # Evict the oldest entries while they are expired or the table is full.
             oldest, (until_s, _) = next(iter(self._recent.items()))
             if until_s > now_s and len(self._recent) < limits.DNS_UPDATES_REMEMBERED:
                 break
             del self._recent[oldest]
         recent = self._recent.get(digest)
         if recent is None or recent.expires_s < now_s:
-            task = asyncio.create_task(self._propose(request, zone))
+            task = asyncio.create_task(self._propose(request, sections))
             recent = _RecentUpdate(now_s + lifetime_ms / 1_000, task)
             self._recent[digest] = recent
         # Finish the update even if this client disconnects.
         return await asyncio.shield(recent.task)
 
-    async def _propose(self, request: DnsRequest, zone: UpdateZone) -> Failure:
-        command = parse_update(request.message, zone)
-        apex = name_to_text(zone.apex)
+    async def _propose(self, request: DnsRequest, sections: UpdateSections) -> Outcome:
+        command = parse_update(request.message, sections)
+        apex = name_to_text(sections.apex)
         client = request.client_text
         if request.signer is not None and request.signer.key.only:
-            rules = request.signer.key.only
+            rules = request.signer.key.only  # The names and types to which this key is restricted.
             touched = [(change.owner, change.rrtype) for change in command.changes]
             # Deleting an ALIAS implicitly needs permission for the name's addresses.
             deleted_aliases = {change.owner for change in command.changes if deletes_alias(change)}
             if deleted_aliases:
-                deleted_aliases &= AliasEdit(self._changes.zones, zone.apex).before.keys()
+                deleted_aliases &= AliasEdit(self._changes.zones, sections.apex).before.keys()
                 touched += [(owner, rrtype) for owner in deleted_aliases for rrtype in (A, AAAA)]
             forbidden = [owner for owner, rrtype in touched if not permits(rules, owner, rrtype)]
             if forbidden:
@@ -280,35 +287,36 @@ class Updates:
                 key = name_to_text(request.signer.key.name)
                 self._refusals.record("update_refused", zone=apex, client=client, key=key)
                 reason = f"the key {key} may not make this change at {name}"
-                return Failure(Rcode.REFUSED, EDE_PROHIBITED, reason)
+                return Outcome(Rcode.REFUSED, EDE_PROHIBITED, reason)
         refusal = _check_added_records(command, client)
         if refusal is not None:
             return refusal
-        author_name = (
-            f"key {name_to_text(request.signer.key.name)}" if request.signer else client.rsplit(":", 1)[0]
-        )
+        if request.signer:
+            author_name = f"key {name_to_text(request.signer.key.name)}"
+        else:
+            author_name = client.rsplit(":", 1)[0]  # The address without the port.
         try:
             result = await self._changes.submit(command, ChangeMetadata(Author(author_name, Way.UPDATE)))
         except OutcomeUnknown:
             log.warning("update_outcome_unknown", zone=apex)
-            return Failure(Rcode.SERVFAIL, EDE_OTHER, "it is not known whether the update was applied")
+            return Outcome(Rcode.SERVFAIL, EDE_OTHER, "it is not known whether the update was applied")
         except ProposalError as error:
-            return Failure(Rcode.SERVFAIL, EDE_NOT_READY, f"nothing was changed: {error.code}")
+            return Outcome(Rcode.SERVFAIL, EDE_NOT_READY, f"nothing was changed: {error.code}")
         except NotApplied:
-            return Failure(Rcode.SERVFAIL)
+            return Outcome(Rcode.SERVFAIL)
         except (CommandError, ZoneError.Limit) as error:
-            return Failure(Rcode.REFUSED, EDE_OTHER, str(error))
+            return Outcome(Rcode.REFUSED, EDE_OTHER, str(error))
         log.info("zone_updated", zone=apex, client=client, serial=result.serial, status=result.status.value)
-        return Failure(Rcode(result.rcode), EDE_OTHER if result.reason else None, result.reason)
+        return Outcome(Rcode(result.rcode), EDE_OTHER if result.reason else None, result.reason)
 
 
-def _check_added_records(update: ZoneUpdate, client: str) -> Failure | None:
+def _check_added_records(update: ZoneUpdate, client: str) -> Outcome | None:
     """Log and refuse the first added record that isn't allowed. Deletions are always allowed."""
     for change in update.changes:
         if change.kind is ChangeKind.ADD:
             record = ZoneRecord(change.owner, change.rrtype, change.ttl, change.rdata)
             try:
-                check_entry(record, update.apex, changes=True)
+                check_entry(record, update.apex, is_edit=True)
             except ZoneRuleError as error:
                 text = record_text(record)
                 if len(text) > limits.DNS_REFUSED_RECORD_CHARS:
@@ -322,5 +330,5 @@ def _check_added_records(update: ZoneUpdate, client: str) -> Failure | None:
                     reason=error.reason,
                 )
                 rcode = Rcode.FORMERR if error.rule == RDATA else Rcode.REFUSED
-                return Failure(rcode, EDE_OTHER, f"{text}: {error.reason}")
+                return Outcome(rcode, EDE_OTHER, f"{text}: {error.reason}")
     return None

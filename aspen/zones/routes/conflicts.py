@@ -16,7 +16,7 @@ from aspen.state.zones.reader import LmdbZones
 from aspen.zones.edit.aliases import TYPE as ALIAS
 from aspen.zones.edit.aliases import Aliases
 from aspen.zones.routes.search import user_rrsets
-from aspen.zones.routes.types import Change, Seen
+from aspen.zones.routes.types import Change, ExpectedRRset
 
 
 async def check_expected(zones: LmdbZones, aliases: Aliases, apex: bytes, changes: Sequence[Change]) -> int:
@@ -37,14 +37,15 @@ async def check_expected(zones: LmdbZones, aliases: Aliases, apex: bytes, change
             type_text = ALIAS if type_text.upper() == ALIAS else type_name(read_type(type_text))
             rrsets = user_rrsets(zone, zone_aliases, owner)
             current = next(
-                (Seen(rrset.data, rrset.ttl) for rrset in rrsets if rrset.type == type_text), Seen()
+                (ExpectedRRset(rrset.data, rrset.ttl) for rrset in rrsets if rrset.type == type_text),
+                ExpectedRRset(),
             )
             if _comparable(current, type_text) != _comparable(expected, type_text):
                 conflicts[owner, type_text] = {"name": name_to_text(owner), "type": type_text, "now": current}
     if not conflicts:
         return serial
     # Attribute each conflict to the latest history entry that changed the RRset. Entries come newest first,
-    # so a value that is already set takes precedence.
+    # and the `|` below keeps the author and time that a newer entry has set.
     with ZoneHistory(zones.store, apex) as history:
         async for [entry] in Pace().batches(islice(history.entries(), limits.HISTORY_PAGE), 1):
             changed = {(record.owner, type_name(record.rrtype)) for record in entry.removed + entry.added}
@@ -54,7 +55,7 @@ async def check_expected(zones: LmdbZones, aliases: Aliases, apex: bytes, change
     raise HttpError(409, "changed_since", reason, details={"conflicts": list(conflicts.values())})
 
 
-def _comparable(rrset: Seen, type_text: str) -> set[tuple[object, ...]]:
+def _comparable(rrset: ExpectedRRset, type_text: str) -> set[tuple[object, ...]]:
     if type_text == "SOA":  # Ignore the serial (the third field), because every change increments it.
         return {(rrset.ttl, *fields[:2], *fields[3:]) for fields in map(str.split, rrset.data)}
     return {(rrset.ttl, data) for data in rrset.data}

@@ -3,8 +3,8 @@
 A dry run calls the handler of the real operation, but its commands are applied to an in-memory overlay of the
 local replica. So it reports exactly the errors and warnings that the real operation would.
 
-Only the chunks of an import are sent to the cluster, because a zone may not fit in memory. They are abandoned
-when the dry run ends.
+An import is the exception, because a zone may not fit in memory. Its records are uploaded to the cluster in
+chunks as usual (see `aspen.zones.edit.staging`), but they are discarded when the dry run ends.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ from aspen.dns.zones.zone import Node, canonical_order
 from aspen.http.permissions import zone_resource
 from aspen.http.server.routing import Call, Router
 from aspen.operations import Operation
-from aspen.operations import zones as declared
+from aspen.operations import zones as operations
 from aspen.state.commands import Command, Result, encode_command
 from aspen.state.machine import Machine
 from aspen.state.ports import Consistency, Proposer
@@ -45,7 +45,7 @@ from aspen.zones.routes.types import DryRun, RecordSetView, RRsetDifference, rec
 
 
 class DryRunProposer:
-    """The `Proposer` for one dry run. `check` runs the validation that the real proposer would."""
+    """A `Proposer` that applies commands to an in-memory overlay. `check` validates each command first."""
 
     def __init__(
         self, store: TableStore, real: Proposer, check: Callable[[Command], None], now_ms: Callable[[], int]
@@ -69,7 +69,10 @@ class DryRunProposer:
             layer = self.store.layer or Layer(self.store.read())
             machine = Machine(self.store)
             machine.begin(layer)
-            result = await asyncio.to_thread(machine.apply, layer, 0, self._now_ms(), encode_command(command))
+            index = 0  # The command is not in the Raft log.
+            result = await asyncio.to_thread(
+                machine.apply, layer, index, self._now_ms(), encode_command(command)
+            )
             # Drop a layer without writes. Its snapshot would hide chunks that are staged later.
             self.store.layer = layer if layer.written else None
             return result
@@ -77,47 +80,58 @@ class DryRunProposer:
 
 
 def add_dry_runs(router: Router, begin: Callable[[], tuple[DryRunProposer, Router]]) -> None:
-    """Add the dry-run routes. `begin` returns a new trial and a router whose real routes use its store."""
-    router.add({dry: partial(_run, begin, real) for real, dry in declared.DRY_RUNS.items()})
+    """Add the dry-run routes.
+
+    `begin` is called for each dry run. It returns a new proposer, and a router whose handlers use it.
+    """
+    for operation, dry_run_operation in operations.DRY_RUNS.items():
+        router.add({dry_run_operation: partial(_run, begin, operation)})
 
 
 async def _run(
-    begin: Callable[[], tuple[DryRunProposer, Router]], real: Operation, call: Call, *args: Any
+    begin: Callable[[], tuple[DryRunProposer, Router]], operation: Operation, call: Call, *args: Any
 ) -> DryRun:
-    apex = apex_from_text(args[0].name) if real is declared.CREATE else args[0]
+    """Run the handler of the operation `operation` against an overlay, and report what it changed.
+
+    `args` are the handler's arguments: the apex, if the path has one, and then the request body.
+    """
+    apex = apex_from_text(args[0].name) if operation is operations.CREATE else args[0]
     call.caller.need(zone_resource(apex), write=False)  # The response reveals records.
-    trial, routes = begin()
+    proposer, routes = begin()
     try:
-        await trial.barrier(Consistency.CONSISTENT)
-        report = DryRun(await routes.handlers[real](call, *args))
-        changes = args[1].changes if real is declared.CHANGE else ()
+        await proposer.barrier(Consistency.CONSISTENT)
+        report = DryRun(await routes.handlers[operation](call, *args))
+        changes = args[1].changes if operation is operations.CHANGE else ()
         names = [owner_from_text(change.name, apex) for change in changes]
-        await _report_differences(report, trial, apex, names)
-        zone = LmdbZones(trial.store).get(apex)
+        await _report_differences(report, proposer, apex, names)
+        zone = LmdbZones(proposer.store).get(apex)
         if zone is not None:
             if names:
-                with LmdbZones(trial.store.real).existing(apex) as before:
+                with LmdbZones(proposer.store.real).existing(apex) as before:
                     await _report_warnings(report, before, zone, names)
+            # Reuse the handler of the zone check. For a large zone, check only the apex.
             call.query = {"signatures": False}
             if len(names) == 1 or zone.numbers().records > limits.ZONE_AUTO_CHECK_RECORDS:
                 call.query["name"] = name_to_text(names[0] if len(names) == 1 else apex)
-            report.check = await routes.handlers[declared.CHECK](call, apex)
+            report.check = await routes.handlers[operations.CHECK](call, apex)
         return report
     finally:
-        trial.store.layer = None
-        for stage in trial.stages.values():
+        proposer.store.layer = None
+        for stage in proposer.stages.values():
             await stage.abandon()
 
 
-async def _report_differences(report: DryRun, trial: DryRunProposer, apex: bytes, names: list[bytes]) -> None:
+async def _report_differences(
+    report: DryRun, proposer: DryRunProposer, apex: bytes, names: list[bytes]
+) -> None:
     """Add the differences at `names` to the report, or those in the whole zone if `names` is empty."""
-    layer = trial.store.layer or Layer(trial.store.read())
-    trial.store.layer = layer
-    old_store = Overlay(trial.store.real, Layer(layer.base))
-    new_store = trial.store
+    layer = proposer.store.layer or Layer(proposer.store.read())
+    proposer.store.layer = layer
+    old_store = Overlay(proposer.store.real, Layer(layer.base))
+    new_store = proposer.store
 
     def aliases_in(store: TableStore) -> dict[bytes, Alias]:
-        aliases = Aliases(LmdbSettings(store), trial, lambda: None)
+        aliases = Aliases(LmdbSettings(store), proposer, view=lambda: None)
         return {alias.owner: alias for alias in aliases.in_zone(apex)}
 
     old_aliases = aliases_in(old_store)
@@ -137,17 +151,19 @@ async def _report_differences(report: DryRun, trial: DryRunProposer, apex: bytes
     async for batch in Pace().batches(changes, limits.ZONE_SLICE):
         for owner, rrtype, before, after in filter(None, batch):
             _add_difference(report, _rrset_view(owner, rrtype, before), _rrset_view(owner, rrtype, after))
-        for stage in trial.stages.values():
-            await stage.keep_alive()  # The client sees this as progress.
+        for stage in proposer.stages.values():
+            await stage.keep_alive()  # This also counts as progress for a client that polls the import.
 
 
 async def _report_warnings(report: DryRun, before: LmdbZone, zone: LmdbZone, names: list[bytes]) -> None:
     """Add the lint warnings that the change would introduce to the report.
 
-    If records are lost, the whole zone is checked unless it is too large, because any name may refer to them.
+    If the change removes records, the whole zone is checked unless it is too large, because any other name
+    may refer to them.
     """
     whole_zone = report.lost and zone.numbers().records <= limits.ZONE_AUTO_CHECK_RECORDS
-    findings = chain.from_iterable(check_zone(zone, name) for name in ([None] if whole_zone else {*names}))
+    names_to_check = [None] if whole_zone else {*names}  # None stands for the whole zone.
+    findings = chain.from_iterable(check_zone(zone, name) for name in names_to_check)
     async for batch in Pace().batches(findings, limits.ZONE_CHECK_NAMES):
         for finding in filter(None, batch):
             if finding not in check_zone(before, owner_from_text(finding.name, zone.apex)):
@@ -161,8 +177,8 @@ def _user_nodes(
 ) -> Iterator[tuple[bytes, Node]]:
     """Yield the records that users manage at `names`, or in the whole zone if `names` is empty.
 
-    ALIAS addresses are omitted. If `names` is given, the apex includes its key records, since users may edit
-    those of other providers.
+    ALIAS addresses are omitted. If `names` is given, the apex includes its DNSSEC key records, because users
+    may add and remove the keys of other DNS providers.
     """
     zone = LmdbZones(store).get(apex)
     if zone is None:
@@ -192,7 +208,9 @@ def _add_difference(report: DryRun, before: RecordSetView | None, after: RecordS
     report.removed += len(old - new)
     report.added += len(new - old)
     report.lost += max(0, len(old) - len(new))
-    if old != new and len(report.rrsets) < limits.DRY_RUN_RRSETS:
+    if old == new:
+        return
+    if len(report.rrsets) < limits.DRY_RUN_RRSETS:
         report.rrsets.append(RRsetDifference(before, after))
-    elif old != new:
+    else:
         report.more = True

@@ -1,7 +1,7 @@
 """The dyndns2 protocol at `/nic/update`, which routers and dynamic DNS clients use to update addresses.
 
-The route is on the public listener and accepts only limited tokens. The admin token doesn't belong in a
-router, and the public listener must not reveal whether a guess at it is correct.
+The route is on the public listener and accepts only tokens with limited permissions. The admin token is too
+powerful to store in a home router, and the public listener must not let anyone test guesses of it.
 """
 
 from __future__ import annotations
@@ -83,12 +83,12 @@ class DynDns:
         self._zones = changes.zones
         self._aliases = aliases
         self._find_token = find_token
-        self._clients = clients
+        self._client_addresses = clients
         self._limiter = RateLimiter(Rate(limits.DYNDNS_PER_S, limits.DYNDNS_BURST))
 
     async def update(self, call: Call) -> web.Response:
         headers = call.request.headers
-        client = self._clients.from_request(call.request)
+        client = self._client_addresses.from_request(call.request)
         if call.request.method != "GET":
             raise HttpError(405, "method_not_allowed", "only GET changes addresses", headers={"Allow": "GET"})
         # Prevent CSRF: a browser may remember the password and send it on behalf of any site.
@@ -148,7 +148,8 @@ class DynDns:
         if "." not in name.strip(".") or not name.isascii():
             raise InputError("not a fully qualified ASCII name")
         owner = parse_name(name, ROOT).lower()
-        apex = next(filter(self._zones.has, (owner[offset:] for offset in label_offsets(owner))), None)
+        enclosing_names = (owner[offset:] for offset in label_offsets(owner))
+        apex = next(filter(self._zones.has, enclosing_names), None)
         if apex is None:  # Keep the name out of the log: it may be a token entered in the wrong field.
             raise ZoneError.NotFound("no zone contains the name")
         caller.need_records(apex, [(owner, type_name(rrtype)) for rrtype in requested])
@@ -198,7 +199,9 @@ def _requested_addresses(query: Query, client: str) -> _RequestedAddresses:
     for name in ("myip", "ip"):
         for address in _parse_addresses(name, query.get(name, "")):
             requested.setdefault(_RRTYPE_BY_VERSION[address.version], []).append(address)
-    preserved = {A, AAAA} - set(requested) if "preserve" in (query.get("myip"), query.get("ip")) else set()
+    preserved: set[int] = set()
+    if "preserve" in (query.get("myip"), query.get("ip")):
+        preserved = {A, AAAA} - set(requested)
     for name, rrtype in _SINGLE_FAMILY_PARAMETERS.items():
         if query.get(name) == "preserve":
             preserved.add(rrtype)
@@ -207,7 +210,7 @@ def _requested_addresses(query: Query, client: str) -> _RequestedAddresses:
             requested[rrtype] = _parse_addresses(name, query[name])
             if any(_RRTYPE_BY_VERSION[address.version] != rrtype for address in requested[rrtype]):
                 raise bad_query(f"{name} contains an address of the wrong family")
-    if not any(requested.values()):
+    if not any(requested.values()):  # The query has no address, so use the client's.
         [client_address] = _parse_addresses("the connection", client)
         if _RRTYPE_BY_VERSION[client_address.version] not in preserved:
             requested.setdefault(_RRTYPE_BY_VERSION[client_address.version], [client_address])

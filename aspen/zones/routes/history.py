@@ -82,14 +82,14 @@ class HistoryRoutes:
         with ZoneHistory(self._zones.store, apex) as history:
             self._check_available(history)
             if "serial" in query:
-                entry = await self._with_records(history, find_entry(history, query["serial"], None))
-                return ChangeList(
-                    name_to_text(apex), (await _change_view(entry, limits.ZONE_PAGE_RECORDS),), False
-                )
+                entry = find_entry(history, query["serial"], number=None)
+                entry = await self._with_records(history, entry)
+                view = await _change_view(entry, limits.ZONE_PAGE_RECORDS)
+                return ChangeList(name_to_text(apex), (view,), more=False)
             entries = history.entries(query.get("before"))
             async for [entry] in Pace().batches(islice(entries, query["limit"]), 1):
                 views.append(await _change_view(entry, limits.HISTORY_SHOWN_RECORDS))
-            return ChangeList(name_to_text(apex), tuple(views), next(entries, None) is not None)
+            return ChangeList(name_to_text(apex), tuple(views), more=next(entries, None) is not None)
 
     async def undo(self, call: Call, apex: bytes, body: Undo) -> Undone:
         if body.serial is not None and body.number is not None:
@@ -98,9 +98,12 @@ class HistoryRoutes:
         with ZoneHistory(self._zones.store, apex) as history:
             self._check_available(history)
             entry = find_entry(history, body.serial, body.number)
-            kept = history.kept(entry)
-        if kept is not None and kept.deleted and (kept.info.primaries or kept.info.settings.notify):
-            call.caller.need(ALL_ZONES, write=True)  # Restoring these settings is like setting them.
+            retained = history.kept(entry)
+        if retained is not None and retained.deleted:
+            # Restoring primaries or NOTIFY targets needs the same permission as setting them.
+            contacts_other_servers = retained.info.primaries or retained.info.settings.notify
+            if contacts_other_servers:
+                call.caller.need(ALL_ZONES, write=True)
         author = self._author.on_behalf_of(Author(call.caller.who, Way.HTTP))
         result = await undo(author, self._zones, apex, entry, since=body.since)
         view = await _change_view(entry, limits.HISTORY_SHOWN_RECORDS)
@@ -113,15 +116,18 @@ class HistoryRoutes:
             raise ZoneError.NotFound(f"there is no zone {name_to_text(history.apex)}")
 
     async def _with_records(self, history: ZoneHistory, entry: Entry) -> Entry:
-        """Fill in the records of a deletion or a large import from its retained copy, if there still is
-        one."""
-        kept = history.before(entry)
+        """Return the entry with its removed and added records filled in, if possible.
+
+        The entry for a deletion or a large import doesn't list its records. They can be computed as long as
+        the history retains a copy of the earlier zone.
+        """
+        earlier_zone = history.before(entry)
         removed: list[ZoneRecord] = []
         added: list[ZoneRecord] = []
-        if kept is not None and entry.kind is Kind.DELETED:
-            rrsets = compare(kept.walk(), ())
+        if earlier_zone is not None and entry.kind is Kind.DELETED:
+            rrsets = compare(earlier_zone.walk(), ())
             removed += entry.removed
-        elif kept is not None and history.zone is not None:
+        elif earlier_zone is not None and history.zone is not None:
             change = PastChange(self._zones, history, history.zone)
             await change.read(entry)
             rrsets = change.rrsets()

@@ -22,7 +22,7 @@ from aspen.dns.answer.zone_check import Level, ZoneFinding, check_signatures, ch
 from aspen.dns.dnssec.keys import Role, StoredKey
 from aspen.dns.wire.name import label_offsets, name_to_text
 from aspen.dns.zones.acl import acl_warnings
-from aspen.dns.zones.record_input import NewZone, RecordChange, apex_from_text, owner_from_text, read_type
+from aspen.dns.zones.record_input import NewZone, apex_from_text, owner_from_text, read_type
 from aspen.dns.zones.tsig_keys import TsigKeys
 from aspen.dns.zones.zone_file import write_zone_file
 from aspen.errors import HttpError, InputError, ZoneError
@@ -31,7 +31,7 @@ from aspen.http.server.connection import get_exchange
 from aspen.http.server.request import bad_query, freshness_headers, iter_body
 from aspen.http.server.routing import Call, Handler, Router
 from aspen.operations import Operation, Right
-from aspen.operations import zones as declared
+from aspen.operations import zones as operations
 from aspen.state.ports import Consistency, Proposer
 from aspen.state.zones.commands import Author, Way, ZoneResult
 from aspen.state.zones.reader import LmdbZone, LmdbZones, SecondaryZone, ZoneSummary
@@ -47,7 +47,14 @@ from aspen.zones.primary.catalog import create_catalog
 from aspen.zones.routes import types
 from aspen.zones.routes.conflicts import check_expected
 from aspen.zones.routes.history import HistoryRoutes
-from aspen.zones.routes.types import FollowView, RecordList, ZoneChanged, ZoneChecked, ZoneList, ZoneView
+from aspen.zones.routes.types import (
+    RecordList,
+    SecondaryStatusView,
+    ZoneChanged,
+    ZoneChecked,
+    ZoneList,
+    ZoneView,
+)
 from aspen.zones.secondary.admin import SecondaryZoneAdmin
 from aspen.zones.secondary.transfer_client import TransferClient, parse_primary
 
@@ -64,7 +71,7 @@ class ZoneRoutes:
         zones: LmdbZones,
         keys: TsigKeys,
         transfers: TransferClient,
-        security: DnssecAdmin,
+        dnssec_admin: DnssecAdmin,
         aliases: Aliases,
     ) -> None:
         self._proposer = proposer
@@ -72,41 +79,42 @@ class ZoneRoutes:
         self._keys = keys
         self._transfers = transfers
         self._aliases = aliases
-        self._author = ZoneAuthor(security.changes)
+        self._author = ZoneAuthor(dnssec_admin.changes)
         self._secondary_zones = SecondaryZoneAdmin(proposer, zones, transfers)
-        self._security = security
+        self._dnssec_admin = dnssec_admin
 
     def add_routes(self, router: Router) -> None:
         history_routes = HistoryRoutes(self._proposer, self._zones, self._author)
         handlers: dict[Operation, Handler] = {
-            declared.LIST: self.list_zones,
-            declared.CREATE: self.create,
-            declared.SHOW: self.show,
-            declared.CONFIGURE: self.configure,
-            declared.DELETE: self.delete,
-            declared.RECORDS: self.records,
-            declared.CHANGE: self.change,
-            declared.IMPORTS: self.imports,
-            declared.IMPORT: self.import_zone,
-            declared.MAKE_SECONDARY: self.follow,
-            declared.PROMOTE_SECONDARY: self.unfollow,
-            declared.CATALOG: self.create_catalog,
-            declared.EXPORT: self.export,
-            declared.CHECK: self.check,
-            declared.HISTORY: history_routes.history,
-            declared.UNDO: history_routes.undo,
-            declared.DNSSEC: self.dnssec,
-            declared.SECURE: self.secure,
-            declared.UNSECURE: self.unsecure,
-            declared.SIGNING_KEYS: self.signing_keys,
-            declared.IMPORT_KEYS: self.import_keys,
+            operations.LIST: self.list_zones,
+            operations.CREATE: self.create,
+            operations.SHOW: self.show,
+            operations.CONFIGURE: self.configure,
+            operations.DELETE: self.delete,
+            operations.RECORDS: self.records,
+            operations.CHANGE: self.change,
+            operations.IMPORTS: self.imports,
+            operations.IMPORT: self.import_zone,
+            operations.MAKE_SECONDARY: self.make_secondary,
+            operations.PROMOTE_SECONDARY: self.promote,
+            operations.CATALOG: self.create_catalog,
+            operations.EXPORT: self.export,
+            operations.CHECK: self.check,
+            operations.HISTORY: history_routes.history,
+            operations.UNDO: history_routes.undo,
+            operations.DNSSEC: self.dnssec,
+            operations.SECURE: self.secure,
+            operations.UNSECURE: self.unsecure,
+            operations.SIGNING_KEYS: self.signing_keys,
+            operations.IMPORT_KEYS: self.import_keys,
         }
         for operation, handler in handlers.items():
             changes_zone = operation.right in (Right.ZONE, Right.RECORDS) and operation.method != "GET"
             router.add({operation: partial(self._guard_catalog, handler) if changes_zone else handler})
 
     async def _guard_catalog(self, handler: Handler, call: Call, apex: bytes, *body: object) -> object:
-        if apex == self._zones.catalog(existing=False):
+        """Call `handler`, but require write permission for all zones if `apex` is the catalog zone."""
+        if apex == self._zones.catalog(existing=False):  # The name counts even if the zone was deleted.
             # The catalog's settings and records affect all zones and their secondaries.
             call.caller.need(ALL_ZONES, write=True)
         return await handler(call, apex, *body)
@@ -118,14 +126,14 @@ class ZoneRoutes:
         limit = query["limit"]
         after = apex_from_text(query["after"]) if "after" in query else None
         await call.wait_for_consistency(self._proposer)
-        if "for" in query:
+        if "for" in query:  # Return only the closest zone that encloses this name.
             name = apex_from_text(query["for"])
             for offset in label_offsets(name):
                 with self._zones.reading(name[offset:]) as zone:  # This includes disabled zones.
                     if zone is not None:
                         call.caller.need(zone_resource(zone.apex), write=False)
-                        return ZoneList((self._view_zone(zone),), False)
-            return ZoneList((), False)
+                        return ZoneList((self._view_zone(zone),), more=False)
+            return ZoneList((), more=False)
         presigned = self._zones.presigned()
         catalog = self._zones.catalog()
         signed = {*self._zones.signed(), *presigned}
@@ -138,16 +146,20 @@ class ZoneRoutes:
                 summaries = self._zones.summaries(after, count + 1)
                 more = len(summaries) > count
                 for summary in summaries[:count]:
-                    after = summary.apex
                     view = self._view(
-                        summary, summary, catalog, signed=after in signed, presigned=after in presigned
+                        zone=summary,
+                        counters=summary,  # A summary includes the zone's counters.
+                        catalog=catalog,
+                        signed=summary.apex in signed,
+                        presigned=summary.apex in presigned,
                     )
                     views.append(view)
+                    after = summary.apex
             await pace.throttle()
         return ZoneList(tuple(views), more)
 
     async def create(self, call: Call, new: NewZone) -> ZoneView:
-        await self._author.on_behalf_of(_author(call)).create(new)
+        await self._author.on_behalf_of(_request_author(call)).create(new)
         return self._zone_response(call, apex_from_text(new.name))
 
     async def show(self, call: Call, apex: bytes) -> ZoneView:
@@ -156,15 +168,14 @@ class ZoneRoutes:
             return self._view_zone(zone)
 
     async def configure(self, call: Call, apex: bytes, change: types.SettingsChange) -> ZoneView:
-        if (
-            "notify" in change.settings
-        ):  # This setting lets the node send to any address, signed with any key.
+        if "notify" in change.settings:
+            # Whoever sets `notify` can make the node send messages to any address and use any TSIG key.
             call.caller.need(ALL_ZONES, write=True)
         await self._author.configure(apex, change.settings)
         return self._zone_response(call, apex)
 
     async def delete(self, call: Call, apex: bytes) -> ZoneChanged:
-        deleted = await self._author.on_behalf_of(_author(call)).delete(apex)
+        deleted = await self._author.on_behalf_of(_request_author(call)).delete(apex)
         return ZoneChanged(name_to_text(apex), deleted.serial, deleted.changed)
 
     # --- records ------------------------------------------------------------------------------
@@ -180,32 +191,36 @@ class ZoneRoutes:
         with self._zones.existing(apex) as zone:
             rrsets: list[types.RecordSetView] = []
             more = False
-            if after is None and rrtype is None:
+            if after is None and rrtype is None:  # ALIAS records are all listed on the first page.
                 rrsets += [
                     types.RecordSetView(name_to_text(alias.owner), ALIAS, alias.ttl, (alias.target,))
                     for alias in self._aliases.in_zone(apex)
                     if name in (None, alias.owner)
                 ]
             if only_aliases:
-                pass
-            elif name is not None:
+                return RecordList(name_to_text(apex), zone.serial, tuple(rrsets), more=False)
+            if name is not None:
                 rrsets += types.record_sets(name, zone.node(name) or {}, rrtype)
             else:
-                names = 0
-                records = 0
-                size = 0
+                name_count = 0
+                record_count = 0
+                size_bytes = 0
                 pace = Pace()
                 for owner, node in zone.walk(after):
-                    more = names == limit or records > limits.ZONE_PAGE_RECORDS or size > limits.KV_SCAN_BYTES
+                    more = (
+                        name_count == limit
+                        or record_count > limits.ZONE_PAGE_RECORDS
+                        or size_bytes > limits.KV_SCAN_BYTES
+                    )
                     if more:
                         break
                     with pace:
-                        names += 1
+                        name_count += 1
                         for _, rdatas in node.values():
-                            records += len(rdatas)
-                            size += sum(map(len, rdatas))
+                            record_count += len(rdatas)
+                            size_bytes += sum(map(len, rdatas))
                         rrsets += types.record_sets(owner, node, rrtype)
-                    if names % _NAMES_PER_YIELD == 0:
+                    if name_count % _NAMES_PER_YIELD == 0:
                         await pace.throttle()
             return RecordList(name_to_text(apex), zone.serial, tuple(rrsets), more)
 
@@ -220,7 +235,7 @@ class ZoneRoutes:
             if any(change.expected for change in body.changes):
                 await self._proposer.barrier(Consistency.CONSISTENT)
                 serial = await check_expected(self._zones, self._aliases, apex, body.changes)
-            author = self._author.on_behalf_of(_author(call), call.caller.need_records)
+            author = self._author.on_behalf_of(_request_author(call), call.caller.need_records)
             return await author.change(apex, body.changes, serial=serial, large=large)
 
         result = await retry_on_conflict(attempt)
@@ -250,15 +265,19 @@ class ZoneRoutes:
         if "from" in query:
             primary = parse_primary(query["from"])
             async with self._transfers.transfer(apex, primary) as transfer:
-                result = await self._author.on_behalf_of(_author(call)).transfer(
+                result = await self._author.on_behalf_of(_request_author(call)).transfer(
                     apex, transfer.batches(), replace=replace, drop_dnssec=drop_dnssec, presigned=presigned
                 )
             return _import_response(apex, result)
-        aliases = list[RecordChange]()
         chunks = iter_body(call.request, limits.ZONE_IMPORT_BYTES, limits.ZONE_IMPORT_IDLE_MS)
         try:
-            result = await self._author.on_behalf_of(_author(call)).import_zone(
-                apex, chunks, replace=replace, drop_dnssec=drop_dnssec, presigned=presigned, aliases=aliases
+            result = await self._author.on_behalf_of(_request_author(call)).import_zone(
+                apex,
+                chunks,
+                replace=replace,
+                drop_dnssec=drop_dnssec,
+                presigned=presigned,
+                allow_aliases=True,
             )
         except ZoneError:
             # Drain the body. A client that is still sending would otherwise never read the error.
@@ -267,16 +286,20 @@ class ZoneRoutes:
             raise
         return _import_response(apex, result)
 
-    async def follow(self, call: Call, apex: bytes, body: types.Primaries) -> ZoneView:
-        await self._secondary_zones.follow(apex, body.primaries, _author(call), replace=body.replace)
+    async def make_secondary(self, call: Call, apex: bytes, body: types.Primaries) -> ZoneView:
+        await self._secondary_zones.make_secondary(
+            apex, body.primaries, _request_author(call), replace=body.replace
+        )
         return self._zone_response(call, apex)
 
-    async def unfollow(self, call: Call, apex: bytes) -> ZoneView:
-        await self._secondary_zones.unfollow(apex)
+    async def promote(self, call: Call, apex: bytes) -> ZoneView:
+        await self._secondary_zones.promote(apex)
         return self._zone_response(call, apex)
 
     async def create_catalog(self, call: Call, apex: bytes, body: types.SettingsChange) -> ZoneView:
-        await create_catalog(self._security.changes, name_to_text(apex), body.settings, _author(call))
+        await create_catalog(
+            self._dnssec_admin.changes, name_to_text(apex), body.settings, _request_author(call)
+        )
         return self._zone_response(call, apex)
 
     async def export(self, call: Call, apex: bytes) -> web.StreamResponse:
@@ -285,7 +308,7 @@ class ZoneRoutes:
             call.headers["Aspen-Zone-Serial"] = str(zone.serial)
             aliases = [(alias.owner, alias.ttl, alias.target) for alias in self._aliases.in_zone(apex)]
             lines = write_zone_file(apex, zone.walk(), aliases)
-            return await send_zone(call, apex, f"{declared.ZONE_FILE_MEDIA_TYPE}; charset=us-ascii", lines)
+            return await send_zone(call, apex, f"{operations.ZONE_FILE_MEDIA_TYPE}; charset=us-ascii", lines)
 
     async def check(self, call: Call, apex: bytes) -> ZoneChecked:
         query = call.query
@@ -296,7 +319,7 @@ class ZoneRoutes:
             with self._zones.existing(apex) as zone:
                 async with asyncio.timeout(limits.ZONE_CHECK_MS / 1_000):
                     signatures = query["signatures"] and name is None
-                    now_s = int(self._security.changes.now_s())
+                    now_s = int(self._dnssec_admin.changes.now_s())
                     return await _run_checks(zone, name, alias_findings, now_s, signatures=signatures)
         except TimeoutError:
             reason = f"the zone check didn't finish within {limits.ZONE_CHECK_MS // 1_000} seconds"
@@ -306,32 +329,32 @@ class ZoneRoutes:
 
     async def dnssec(self, call: Call, apex: bytes) -> SigningStatus:
         await call.wait_for_consistency(self._proposer)
-        return await self._security.status(apex)
+        return await self._dnssec_admin.status(apex)
 
     async def secure(self, call: Call, apex: bytes, body: types.SigningStep) -> SigningStatus:
         if body.step == "rollover":
-            return await self._security.roll_over(apex, Role[body.role.upper()])
+            return await self._dnssec_admin.roll_over(apex, Role[body.role.upper()])
         if body.step in ("check-parent", "look"):
-            return await self._security.check_parent(apex)
+            return await self._dnssec_admin.check_parent(apex)
         if body.step == "ds-seen":
-            return await self._security.ds_seen(apex)
+            return await self._dnssec_admin.ds_seen(apex)
         if body.step == "key-seen":
-            return await self._security.key_seen(apex)
-        return await self._security.secure(apex, body.policy)
+            return await self._dnssec_admin.key_seen(apex)
+        return await self._dnssec_admin.secure(apex, body.policy)
 
     async def unsecure(self, call: Call, apex: bytes) -> SigningStatus:
-        return await self._security.unsecure(apex, force=call.query["force"])
+        return await self._dnssec_admin.unsecure(apex, force=call.query["force"])
 
     async def signing_keys(self, call: Call, apex: bytes) -> types.KeyList:
         private = call.query["private"]
         if private and call.caller.is_limited:
             raise HttpError(403, "no_right", "a token with limited permissions may not read private keys")
         await call.wait_for_consistency(self._proposer)
-        return types.KeyList(self._security.list_keys(apex, private=private))
+        return types.KeyList(self._dnssec_admin.list_keys(apex, private=private))
 
     async def import_keys(self, call: Call, apex: bytes, body: types.KeyImport) -> types.KeyList:
         keys = [StoredKey(key.private_key, key.algorithm, Role[key.role.upper()]) for key in body.keys]
-        return types.KeyList(await self._security.import_keys(apex, keys))
+        return types.KeyList(await self._dnssec_admin.import_keys(apex, keys))
 
     # --- responses ----------------------------------------------------------------------------
 
@@ -348,7 +371,7 @@ class ZoneRoutes:
     def _view(
         self,
         zone: LmdbZone | ZoneSummary,
-        numbers: ZoneCounters | ZoneSummary,
+        counters: ZoneCounters | ZoneSummary,
         catalog: bytes | None,
         *,
         signed: bool,
@@ -356,9 +379,9 @@ class ZoneRoutes:
     ) -> ZoneView:
         return ZoneView(
             name_to_text(zone.apex),
-            numbers.serial,
-            numbers.records,
-            numbers.changed_at_ms,
+            counters.serial,
+            counters.records,
+            counters.changed_at_ms,
             zone.settings,
             self._keys.missing(zone.settings),
             signed,
@@ -369,11 +392,13 @@ class ZoneRoutes:
         )
 
 
-def _secondary_view(zone: SecondaryZone | None) -> FollowView | None:
+def _secondary_view(zone: SecondaryZone | None) -> SecondaryStatusView | None:
     if zone is None:
         return None
     state = zone.state
-    return FollowView(zone.primaries, state.refreshed_at_ms, zone.expired, state.error, state.failed_at_ms)
+    return SecondaryStatusView(
+        zone.primaries, state.refreshed_at_ms, zone.expired, state.error, state.failed_at_ms
+    )
 
 
 async def send_zone(call: Call, apex: bytes, media_type: str, chunks: Iterable[str]) -> web.StreamResponse:
@@ -400,7 +425,7 @@ async def send_zone(call: Call, apex: bytes, media_type: str, chunks: Iterable[s
     return response
 
 
-def _author(call: Call) -> Author:
+def _request_author(call: Call) -> Author:
     return Author(call.caller.who, Way.HTTP)
 
 
@@ -431,8 +456,8 @@ async def _run_checks(
     by_level: dict[Level, list[ZoneFinding]] = {"problem": [], "warning": []}
     findings = chain(_acl_findings(zone) if name is None else (), check_zone(zone, name), alias_findings)
     if signatures and zone.signatures_id:
-        renewed = zone.presigned is None
-        findings = chain(findings, check_signatures(zone, now_s, renewed=renewed))
+        is_renewed_by_aspen = zone.presigned is None
+        findings = chain(findings, check_signatures(zone, now_s, renewed=is_renewed_by_aspen))
     async for batch in Pace().batches(findings, limits.ZONE_CHECK_NAMES):
         for finding in filter(None, batch):
             counts[finding.level] += 1

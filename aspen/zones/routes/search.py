@@ -30,7 +30,7 @@ class SearchHit(NamedTuple):
 
 
 class SearchResults(NamedTuple):
-    found: list[SearchHit]
+    hits: list[SearchHit]
     timed_out: bool
     """True if the search ended before it had scanned all zones."""
 
@@ -40,7 +40,7 @@ class ZoneSearch:
         self._zones = zones
         self._aliases = aliases
         self.one_at_a_time = asyncio.Lock()
-        """Serializes searches, because each one uses half of the node's CPU time."""
+        """Serializes searches, because a search may use up to half of the node's CPU time."""
 
     async def find(
         self, caller: Caller, pattern: str | re.Pattern[str], limit: int, *, zones: bool, records: bool
@@ -52,8 +52,10 @@ class ZoneSearch:
         """
         if isinstance(pattern, str) and not 1 <= len(pattern) <= limits.ZONE_SEARCH_CHARS:
             raise InputError(f"a search pattern must have 1 to {limits.ZONE_SEARCH_CHARS} characters")
-        if isinstance(pattern, str):  # fnmatch's output doesn't backtrack, however many `*` there are.
-            pattern = re.compile(r"\A" + fnmatch.translate(pattern.replace("[", "[[]")), re.IGNORECASE)
+        if isinstance(pattern, str):
+            escaped = pattern.replace("[", "[[]")  # Match `[` literally, not as the start of a set.
+            # The regular expression from fnmatch doesn't backtrack, however many `*` there are.
+            pattern = re.compile(r"\A" + fnmatch.translate(escaped), re.IGNORECASE)
 
         def matches(text: str) -> bool:
             text = text.lower()
@@ -74,8 +76,8 @@ class ZoneSearch:
                         break
                     await pace.throttle()
         except TimeoutError:
-            return SearchResults(hits[:limit], True)
-        return SearchResults(hits[:limit], False)
+            return SearchResults(hits[:limit], timed_out=True)
+        return SearchResults(hits[:limit], timed_out=False)
 
     async def _search_zone(
         self, apex: bytes, matches: Callable[[str], bool], hits: list[SearchHit], limit: int, pace: Pace
@@ -83,9 +85,10 @@ class ZoneSearch:
         with self._zones.reading(apex) as zone:
             rrsets = () if zone is None else user_rrsets(zone, self._aliases.in_zone(apex))
             async for [rrset] in pace.batches(rrsets, 1):
+                matching_data = rrset.data if matches(rrset.name) else filter(matches, rrset.data)
                 hits += [
                     SearchHit(name_to_text(apex), RecordSetView(rrset.name, rrset.type, rrset.ttl, (data,)))
-                    for data in (rrset.data if matches(rrset.name) else filter(matches, rrset.data))
+                    for data in matching_data
                 ]
                 if len(hits) >= limit:
                     return
@@ -107,11 +110,13 @@ async def readable_zones(zones: LmdbZones, caller: Caller) -> list[ZoneSummary]:
 
 
 def user_rrsets(
-    zone: LmdbZone, aliases: Iterable[Alias], only: bytes | None = None
+    zone: LmdbZone, aliases: Iterable[Alias], only_owner: bytes | None = None
 ) -> Iterator[RecordSetView]:
-    """Yield the RRsets of a zone or of the name `only`, with each ALIAS in place of its addresses."""
-    by_owner = {alias.owner: alias for alias in aliases if only in (None, alias.owner)}
-    nodes: Iterable[tuple[bytes, Node]] = zone.walk() if only is None else [(only, zone.node(only) or {})]
+    """Yield the RRsets of a zone, or only those at `only_owner`. An ALIAS replaces its addresses."""
+    by_owner = {alias.owner: alias for alias in aliases if only_owner in (None, alias.owner)}
+    nodes: Iterable[tuple[bytes, Node]] = (
+        zone.walk() if only_owner is None else [(only_owner, zone.node(only_owner) or {})]
+    )
     for owner, node in nodes:
         hidden = (A, AAAA) if owner in by_owner else ()
         yield from record_sets(owner, {rrtype: node[rrtype] for rrtype in node if rrtype not in hidden})

@@ -29,7 +29,7 @@ class _Put(msgspec.Struct, forbid_unknown_fields=True):
     """Restricts dynamic updates to these names and types, each as `NAME TYPE,TYPE`. Empty allows all."""
 
     def __repr__(self) -> str:
-        return f"_Put({self.algorithm})"
+        return f"_Put({self.algorithm})"  # Leave out the secret.
 
 
 class KeyShown(msgspec.Struct, omit_defaults=True):

@@ -20,8 +20,8 @@ from aspen.http.server.request import unquote
 from aspen.zones.dnssec.admin import KeyView
 
 
-class FollowView(msgspec.Struct, frozen=True):
-    """The status of a secondary zone."""
+class SecondaryStatusView(msgspec.Struct, frozen=True):
+    """The refresh status of a secondary zone."""
 
     primaries: tuple[str, ...]
     refreshed_at_ms: int
@@ -46,7 +46,7 @@ class ZoneView(msgspec.Struct, frozen=True):
     """TSIG keys that the settings refer to but that don't exist, so no client can sign with them."""
     signed: bool = False
     """True if the zone is signed with DNSSEC."""
-    secondary: FollowView | None = None
+    secondary: SecondaryStatusView | None = None
     """The status of a secondary zone, or null for a primary zone."""
     presigned: bool = False
     """True if another server has signed the zone, so its records can't be edited individually."""
@@ -54,7 +54,7 @@ class ZoneView(msgspec.Struct, frozen=True):
     """True for the catalog zone. Changing it requires write permission for all zones."""
     warnings: tuple[AclWarning, ...] = ()
     """Settings that allow more than was probably intended, such as unsigned updates from any address."""
-    follows: Annotated[FollowView | None, DEPRECATED] = None
+    follows: Annotated[SecondaryStatusView | None, DEPRECATED] = None
 
     def __post_init__(self) -> None:
         fill_old_fields(self, follows="secondary")
@@ -140,12 +140,13 @@ class DryRun(msgspec.Struct):
     more: bool = False
     """True if more RRsets would change than `rrsets` lists."""
     check: Any = None
-    """What `check` would return afterwards, ignoring signatures. For a single change, it covers that name."""
+    """The result of a zone check after the change, ignoring signatures. If only one name changes, only that
+    name is checked."""
     warnings: list[ZoneFinding] = []
     """The new findings that a change of records would introduce."""
 
 
-class Seen(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+class ExpectedRRset(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """An RRset as `GET …/records` returns it. Empty `data` means that the RRset doesn't exist."""
 
     data: tuple[str, ...] = ()
@@ -153,9 +154,9 @@ class Seen(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class Change(RecordChange, frozen=True):
-    expected: Seen | None = None
+    expected: ExpectedRRset | None = None
     """Apply the changes only if the RRset with this name and type still has this value."""
-    was: Annotated[Seen | None, DEPRECATED] = None
+    was: Annotated[ExpectedRRset | None, DEPRECATED] = None
 
     def __post_init__(self) -> None:
         accept_old_fields(self, was="expected")
@@ -168,9 +169,10 @@ class RecordChanges(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class SigningStep(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    # `look` is the old name of `check-parent`.
     step: Annotated[
         Literal["secure", "rollover", "check-parent", "ds-seen", "key-seen", "look"],
-        msgspec.Meta(extra_json_schema={"x-deprecated-values": ["look"]}),  # The old name of `check-parent`.
+        msgspec.Meta(extra_json_schema={"x-deprecated-values": ["look"]}),
     ] = "secure"
     policy: PolicyChange = PolicyChange()
     """The key types and lifetimes for `secure`. A signed zone rolls its keys over to match them."""
@@ -208,6 +210,7 @@ class SettingsChange(msgspec.Struct, frozen=True):
 
 
 def record_sets(owner: bytes, node: Node, rrtype: int | None = None) -> Iterable[RecordSetView]:
+    """Yield the RRsets of one name in their API form, optionally only the one of type `rrtype`."""
     for stored_type in sorted(node):
         if rrtype is None or stored_type == rrtype:
             rrset = node[stored_type]

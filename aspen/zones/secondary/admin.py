@@ -29,8 +29,8 @@ class SecondaryZoneAdmin:
         self._zones = zones
         self._transfers = transfers
 
-    async def follow(
-        self, apex: bytes, primaries: Sequence[str], by: Author, *, replace: bool = False
+    async def make_secondary(
+        self, apex: bytes, primaries: Sequence[str], author: Author, *, replace: bool = False
     ) -> ZoneResult:
         """Make a zone a secondary of `primaries`, or replace the primaries of an existing secondary zone.
 
@@ -55,12 +55,12 @@ class SecondaryZoneAdmin:
                     await transfer.finish()
                     async with stage_transfer(self._proposer, apex, transfer) as content:
                         command = ZoneSetPrimaries(apex, tuple(primaries), content, replace)
-                        return await self._propose(command, ChangeMetadata(by))
+                        return await self._propose(command, ChangeMetadata(author))
             except ZoneError.TransferFailed as error:
                 reasons.append(str(error))
         raise ZoneError.TransferFailed("; ".join(reasons))
 
-    async def unfollow(self, apex: bytes) -> ZoneResult:
+    async def promote(self, apex: bytes) -> ZoneResult:
         """Promote a secondary zone to a primary zone, keeping its current records."""
         return await self._propose(ZoneSetPrimaries(apex, ()))
 
@@ -72,11 +72,11 @@ class SecondaryZoneAdmin:
 async def stage_transfer(
     proposer: Proposer, apex: bytes, transfer: IncomingTransfer
 ) -> AsyncIterator[StagedZone]:
-    """Stage the records of a full transfer, signed or not, for use inside the `async with` block.
+    """Upload a full transfer to the cluster, so that a command in the `async with` block can activate it.
 
     Raises `ZoneError` or `ProposalError`.
     """
-    review = ImportValidator(apex, presigned=True)
-    async with ZoneImport(proposer, apex, ZoneSettings().default_ttl_s, review) as zone_import:
+    validator = ImportValidator(apex, presigned=True)
+    async with ZoneImport(proposer, apex, ZoneSettings().default_ttl_s, validator) as zone_import:
         await zone_import.receive(transfer.batches(), may_be_unsigned=True)
         yield zone_import.staged

@@ -13,8 +13,12 @@ If a primary refuses, doesn't respond, or sends unusable data:
 4. If no refresh succeeds for EXPIRE seconds (at least REFRESH + RETRY), queries for the zone get SERVFAIL
    until one does.
 
-A slow primary must not delay other zones. So a slow refresh gives up its start slot, failing zones have their
-own queue, and a zone backs off after a long refresh that failed.
+A slow primary must not delay other zones. Three mechanisms prevent that:
+
+- Only a few refreshes may start at once. Each holds a "start slot" until it finishes or has run for
+  `ZONE_REFRESH_START_MS`, so a slow refresh soon makes room for the next one.
+- Zones whose last refresh failed queue separately from healthy zones.
+- After a refresh that took long and failed, the zone backs off.
 
 The time of the last refresh is part of the replicated state, so a new leader continues the same schedule.
 """
@@ -57,8 +61,8 @@ class _RetrySchedule(NamedTuple):
     """The retry schedule of a zone whose last refresh failed."""
 
     retry_at_ms: float
-    notices: int
-    """The zone's NOTIFY count at the time of the failure."""
+    notify_count: int
+    """How many NOTIFY messages had been recorded for the zone at the time of the failure."""
     notify_retry_at_ms: float
     """When to retry if another NOTIFY arrives. This is immediately, unless the failed refresh was slow."""
 
@@ -66,6 +70,11 @@ class _RetrySchedule(NamedTuple):
 def _semaphore_pair(slots: int) -> tuple[asyncio.Semaphore, asyncio.Semaphore]:
     """Return two independent semaphores, to be indexed with a bool."""
     return asyncio.Semaphore(slots), asyncio.Semaphore(slots)
+
+
+def _has_pending_notify(zone: SecondaryZone) -> bool:
+    """Return True if the zone has received more NOTIFY messages than its last refresh accounted for."""
+    return zone.state.notices != zone.state.handled
 
 
 class ZoneRefresher:
@@ -83,7 +92,7 @@ class ZoneRefresher:
         """Create a refresher, which does nothing until `start` is called.
 
         `leading_term` returns the current Raft term if this node is the leader, and None otherwise.
-        `cutoff_ms` takes a lifetime and returns the timestamp before which a refresh has outlived it.
+        `cutoff_ms(age_ms)` returns the timestamp before which an event is certainly older than `age_ms`.
         """
         self._zones = zones
         self._proposer = proposer
@@ -92,49 +101,49 @@ class ZoneRefresher:
         self._wall_ms = wall_ms
         self._cutoff_ms = cutoff_ms
         self._scanned_at_ms = 0
-        self._progress = asyncio.Event()
+        self._state_changed = asyncio.Event()
         # Zones whose last refresh failed get separate slots, so that they can't starve healthy zones.
         self._refresh_slots = _semaphore_pair(limits.ZONE_REFRESHES)
         self._start_slots = _semaphore_pair(limits.ZONE_REFRESH_START_SLOTS)
         # Likewise, large zones get separate slots for storing a full transfer.
         self._axfr_slots = _semaphore_pair(limits.ZONE_REFRESH_AXFR_SLOTS)
-        self._running = Tasks()
-        self.close = self._running.stop
+        self._task_group = Tasks()
+        self.close = self._task_group.stop
         self._term: int | None = None
-        self._seen_changes = -1
-        self._next_ms = 0.0
+        self._seen_version: int | None = None
+        """The store's version counter when `_secondary_zones` was loaded. None forces a reload."""
+        self._next_due_ms = 0.0
         """When the next zone is due."""
         self._secondary_zones: list[SecondaryZone] = []
-        self._tasks: dict[bytes, asyncio.Task[None]] = {}
+        self._refreshes: dict[bytes, asyncio.Task[None]] = {}
         self._failures: dict[bytes, _RetrySchedule] = {}
         self.results: Counter[str] = Counter()
         """The number of refreshes with each result: `axfr`, `ixfr`, `current` or `failed`."""
 
     def start(self) -> None:
-        self._running.start(self._watch(), "refresh of zones")
+        self._task_group.start(self._watch(), "refresh of zones")
 
     def progressed(self) -> None:
         """Signal that the state may have changed."""
-        self._progress.set()
+        self._state_changed.set()
 
     async def _watch(self) -> None:
         pace = Pace()
         while True:
-            remaining_ms = self._next_ms - self._wall_ms()
+            remaining_ms = self._next_due_ms - self._wall_ms()
             wait_s = None if remaining_ms == _NEVER else max(0.0, remaining_ms) / 1_000
             with suppress(TimeoutError):
                 async with asyncio.timeout(wait_s):
-                    await self._progress.wait()
+                    await self._state_changed.wait()
             await asyncio.sleep(limits.ZONE_REFRESH_DELAY_MS / 1_000)
-            self._progress.clear()
+            self._state_changed.clear()
             try:
                 with pace:
                     self._start_due_refreshes()
             except Exception:
                 log.exception("followed_zones_not_read")
-            await pace.throttle(
-                limits.ZONE_SCAN_IDLE_FACTOR
-            )  # Every refresh triggers a scan of all zones, so limit the rate.
+            # Every refresh triggers a scan of all zones, so limit the rate.
+            await pace.throttle(limits.ZONE_SCAN_IDLE_FACTOR)
 
     # --- scheduling ---------------------------------------------------------------------------
 
@@ -143,66 +152,72 @@ class ZoneRefresher:
         term = self._leading_term()
         if term != self._term:
             self._term = term
-            self._seen_changes = -1
+            self._seen_version = None
             self._failures.clear()
-            for task in self._tasks.values():
+            for task in self._refreshes.values():
                 task.cancel()
         if term is None:
-            self._next_ms = _NEVER
+            self._next_due_ms = _NEVER
             return
-        changes = self._zones.secondary_version()
+        version = self._zones.secondary_version()
         now_ms = self._wall_ms()
         if now_ms < self._scanned_at_ms - limits.CLOCK_TOLERANCE_MS:
             # The clock jumped backwards, so the scheduled retries are now too far in the future.
-            self._seen_changes = -1
+            self._seen_version = None
             self._failures.clear()
         self._scanned_at_ms = now_ms
-        if changes == self._seen_changes and now_ms < self._next_ms:
+        if version == self._seen_version and now_ms < self._next_due_ms:
             return
-        if changes != self._seen_changes:
-            self._seen_changes = changes
+        if version != self._seen_version:
+            self._seen_version = version
             self._secondary_zones = self._zones.followed()
-        self._next_ms = _NEVER
+        self._next_due_ms = _NEVER
         for zone in self._secondary_zones:
-            if zone.apex in self._tasks:
+            if zone.apex in self._refreshes:
                 continue
             due_ms = self._due_ms(zone)
             if due_ms <= now_ms:
-                task = self._running.start(self._refresh(zone), "refresh of a zone")
-                self._tasks[zone.apex] = task
+                task = self._task_group.start(self._refresh(zone), "refresh of a zone")
+                self._refreshes[zone.apex] = task
                 task.add_done_callback(partial(self._on_task_done, zone.apex))
             else:
-                self._next_ms = min(self._next_ms, due_ms)
+                self._next_due_ms = min(self._next_due_ms, due_ms)
 
     def _due_ms(self, zone: SecondaryZone) -> float:
         state = zone.state
         failure = self._failures.get(zone.apex)
         if failure is not None:
-            return failure.retry_at_ms if failure.notices == state.notices else failure.notify_retry_at_ms
-        if state.notices != state.handled:
-            return 0
+            was_notified_since = failure.notify_count != state.notices
+            return failure.notify_retry_at_ms if was_notified_since else failure.retry_at_ms
+        if _has_pending_notify(zone):
+            return 0  # The zone is due immediately.
         return state.refreshed_at_ms + 1_000 * max(state.refresh_s, limits.ZONE_REFRESH_MIN_S)
 
     def _on_task_done(self, apex: bytes, task: asyncio.Task[None]) -> None:
-        del self._tasks[apex]
-        self._seen_changes = -1
-        self._progress.set()
+        del self._refreshes[apex]
+        self._seen_version = None
+        self._state_changed.set()
         if not task.cancelled() and (error := task.exception()) is not None:
             log.error("refresh_failed", zone=name_to_text(apex), error=repr(error))
 
-    def _postpone(self, zone: SecondaryZone, delay_ms: float, backoff_ms: float = 0.0) -> None:
+    def _postpone(self, zone: SecondaryZone, delay_ms: float, notify_delay_ms: float = 0.0) -> None:
+        """Schedule a retry after `delay_ms`, or after `notify_delay_ms` if another NOTIFY arrives."""
         now_ms = self._wall_ms()
-        self._failures[zone.apex] = _RetrySchedule(now_ms + delay_ms, zone.state.notices, now_ms + backoff_ms)
+        self._failures[zone.apex] = _RetrySchedule(
+            retry_at_ms=now_ms + delay_ms,
+            notify_count=zone.state.notices,
+            notify_retry_at_ms=now_ms + notify_delay_ms,
+        )
 
     # --- refreshing one zone ------------------------------------------------------------------
 
     async def _refresh(self, zone: SecondaryZone) -> None:
         # Schedule a retry up front in case of an unexpected error. A successful refresh clears it.
         self._postpone(zone, limits.ZONE_REFRESH_RETRY_MS)
-        failed = bool(zone.state.error)
-        async with self._refresh_slots[failed]:
-            async with self._start_slots[failed]:
-                attempt = self._running.start(self._try_primaries(zone), "transfer of a zone")
+        has_failed = bool(zone.state.error)
+        async with self._refresh_slots[has_failed]:
+            async with self._start_slots[has_failed]:
+                attempt = self._task_group.start(self._try_primaries(zone), "transfer of a zone")
                 try:
                     await asyncio.wait({attempt}, timeout=limits.ZONE_REFRESH_START_MS / 1_000)
                 except asyncio.CancelledError:
@@ -226,7 +241,7 @@ class ZoneRefresher:
             except ZoneError as error:
                 reasons.append(str(error))
                 continue
-            if state.notices == state.handled:
+            if not _has_pending_notify(zone):
                 break
         if serial is None:
             reason = "; ".join(reasons)[: limits.ZONE_REFRESH_ERROR_CHARS]
@@ -241,7 +256,7 @@ class ZoneRefresher:
         state = zone.state
         expire_s = max(state.expire_s, state.refresh_s + state.retry_s)  # Allow at least one retry.
         remaining_ms = state.refreshed_at_ms - self._cutoff_ms(1_000 * expire_s)
-        expires = remaining_ms <= 0 and not zone.expired
+        has_just_expired = remaining_ms <= 0 and not zone.expired
         backoff_ms = 0.0
         if duration_ms > limits.ZONE_REFRESH_LONG_MS:
             backoff_ms = min(
@@ -249,11 +264,13 @@ class ZoneRefresher:
             )
         retry_ms = max(backoff_ms, 1_000 * max(state.retry_s, limits.ZONE_REFRESH_MIN_S))
         delay_ms = min(retry_ms, remaining_ms) if remaining_ms > 0 else retry_ms
-        self._postpone(zone, delay_ms, min(backoff_ms, delay_ms))
-        if expires or reason != state.error:
-            log.warning("zone_not_refreshed", zone=name_to_text(zone.apex), reason=reason, expired=expires)
-            notice = ZoneSecondaryStatus(zone.apex, zone.zone_id, expired=expires, error=reason)
-            await propose_zone(self._proposer, notice)
+        self._postpone(zone, delay_ms, notify_delay_ms=min(backoff_ms, delay_ms))
+        if has_just_expired or reason != state.error:
+            log.warning(
+                "zone_not_refreshed", zone=name_to_text(zone.apex), reason=reason, expired=has_just_expired
+            )
+            status = ZoneSecondaryStatus(zone.apex, zone.zone_id, expired=has_just_expired, error=reason)
+            await propose_zone(self._proposer, status)
 
     async def _refresh_from(self, zone: SecondaryZone, primary: NotifyTarget) -> int:
         """Fetch any newer version from one primary, and return the zone's resulting serial.
@@ -268,7 +285,8 @@ class ZoneRefresher:
                     return serial
         except ZoneError.TransferFailed:
             # Fall back to AXFR if the primary doesn't support IXFR, lacks the history, or sent invalid diffs.
-            if not transfer.is_connected or transfer.reader.form not in (None, TransferKind.IXFR):
+            may_be_ixfr_problem = transfer.is_connected and transfer.reader.form in (None, TransferKind.IXFR)
+            if not may_be_ixfr_problem:
                 raise
         async with self._transfers.transfer(zone.apex, primary) as transfer:
             serial = await self._apply_transfer(zone, primary, transfer)
@@ -289,12 +307,12 @@ class ZoneRefresher:
         assert form is not None  # Entering the transfer's context has read its first records.
         assert soa is not None
         serial = soa_serial(self._soa(zone).rdata)
-        offered = soa_serial(soa.rdata)
-        if offered == serial:
+        primary_serial = soa_serial(soa.rdata)
+        if primary_serial == serial:
             self.results["current"] += 1
-            return offered
-        if not may_be_newer(offered, serial):
-            raise ZoneError.TransferFailed(f"{primary} has serial {offered}, older than {serial} here")
+            return primary_serial
+        if not may_be_newer(primary_serial, serial):
+            raise ZoneError.TransferFailed(f"{primary} has serial {primary_serial}, older than {serial} here")
         await transfer.finish()
         new_serial: int | None
         metadata = ChangeMetadata(Author(str(primary), Way.TRANSFER))
@@ -318,11 +336,11 @@ class ZoneRefresher:
         self, zone: SecondaryZone, serial: int, differences: Sequence[Difference], metadata: ChangeMetadata
     ) -> int | None:
         """Apply IXFR diffs in order. Return the new serial, or None if a diff can't be applied."""
-        handled = zone.state.handled
+        handled_notifies = zone.state.handled
         pace = Pace()
         for removed, added in differences:
             command = ZoneRefresh(
-                zone.apex, zone.zone_id, serial, handled, removed=tuple(removed), added=tuple(added)
+                zone.apex, zone.zone_id, serial, handled_notifies, removed=tuple(removed), added=tuple(added)
             )
             try:
                 async for batch in pace.batches(added, limits.ZONE_FILE_BATCH_RECORDS):

@@ -3,8 +3,9 @@
 Whatever the query type, the first records of the response determine its form: a single SOA, a full zone, or a
 sequence of diffs. Every failure is raised as a `ZoneError.TransferFailed` that tells the operator what to do.
 
-A full zone is spooled to a temporary file until it has arrived completely. That way, no data from a failed
-transfer reaches the cluster, and a slow primary never holds an import open.
+A full zone is spooled to a temporary file, and is only uploaded to the cluster once it has arrived
+completely. That way, no data from a failed transfer reaches the cluster, and a slow primary can't leave a
+half-uploaded zone there.
 """
 
 from __future__ import annotations
@@ -73,17 +74,20 @@ class TransferClient:
     folder: str | None = None
     """The directory in which large zones are spooled."""
     parse_lock: asyncio.Lock = field(default_factory=asyncio.Lock)
+    """Ensures that only one transfer parses a message at a time."""
     pace: Pace = field(default_factory=Pace)
-    """Messages are parsed one at a time, so that all transfers together use at most half of the CPU time."""
-    open: set[IncomingTransfer] = field(default_factory=set)
+    """Sleeps for as long as parsing took, so that all transfers together use at most half of the CPU time."""
+    active_transfers: set[IncomingTransfer] = field(default_factory=set)
 
     def progress(self, apex: bytes) -> list[int]:
         """Return the number of records received so far by each open transfer of a zone."""
-        return [transfer.reader.records for transfer in self.open if transfer.apex == apex]
+        return [transfer.reader.records for transfer in self.active_transfers if transfer.apex == apex]
 
     def transfer(self, apex: bytes, primary: NotifyTarget, soa: ZoneRecord | None = None) -> IncomingTransfer:
-        """Prepare an IXFR from the version in `soa`, or an AXFR without it. Raises
-        `ZoneError.TransferFailed`."""
+        """Prepare an IXFR from the version in `soa`, or an AXFR if `soa` is None.
+
+        Raises `ZoneError.TransferFailed` if the primary's TSIG key doesn't exist.
+        """
         return IncomingTransfer(self, apex, primary, soa)
 
 
@@ -106,13 +110,13 @@ class IncomingTransfer:
         self.reader = TransferReader(apex, self._serial)
         self.apex = apex
         self._client = client
-        self._bytes = 0
+        self._received_bytes = 0
         self._deadline_s = time.monotonic() + limits.DNS_TRANSFER_MS / 1_000
         self._wait_budget_s = limits.DNS_TRANSFER_IDLE_MS / 1_000
-        """How long to wait for the next message. Waiting uses up this budget, and received bytes refill
-        it."""
+        """How long to wait for the next message. Waiting uses up this budget and received bytes refill it,
+        so a primary that only sends a trickle eventually times out."""
         self._primary = primary
-        self._local = primary.source(client.local_host())
+        self._source_address = primary.source(client.local_host())
         self._query = _build_query(apex, soa)
         self._verifier: AnswerVerifier | None = None
         self._spool = tempfile.SpooledTemporaryFile(  # noqa: SIM115  `__aexit__` closes it.
@@ -132,7 +136,7 @@ class IncomingTransfer:
             self._stream, self._writer = await self._connect()
             self.is_connected = True
             self._writer.write(len(query).to_bytes(2, "big") + query)
-            self._client.open.add(self)
+            self._client.active_transfers.add(self)
             while self.reader.form is None:
                 await self._process_next_message()
         except BaseException:
@@ -145,7 +149,10 @@ class IncomingTransfer:
         try:
             async with asyncio.timeout(limits.DNS_TRANSFER_CONNECT_MS / 1_000):
                 return await asyncio.open_connection(
-                    primary.host, primary.port, limit=limits.DNS_TRANSFER_BUFFER_BYTES, local_addr=self._local
+                    primary.host,
+                    primary.port,
+                    limit=limits.DNS_TRANSFER_BUFFER_BYTES,
+                    local_addr=self._source_address,
                 )
         except TimeoutError:
             raise ZoneError.TransferFailed(
@@ -156,7 +163,7 @@ class IncomingTransfer:
             raise ZoneError.TransferFailed(f"no server answers at {primary}: {reason}") from None
 
     async def __aexit__(self, *_: object) -> None:
-        self._client.open.discard(self)
+        self._client.active_transfers.discard(self)
         with suppress(OSError):  # The disk may be full.
             self._spool.close()
         if self.is_connected:
@@ -198,32 +205,31 @@ class IncomingTransfer:
 
     def _write_to_spool(self, message: bytes) -> None:
         self._spool.write(len(message).to_bytes(2, "big") + message)
-        if self._bytes > limits.DNS_TRANSFER_SPOOL_BYTES:
+        if self._received_bytes > limits.DNS_TRANSFER_SPOOL_BYTES:
             disk = os.fstatvfs(self._spool.fileno())
-            if (
-                disk.f_bavail * disk.f_frsize < self._bytes
-            ):  # Leave room to store the zone in the cluster too.
+            free_bytes = disk.f_bavail * disk.f_frsize
+            if free_bytes < self._received_bytes:  # Leave room to store the zone in the replica too.
                 raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
 
     async def _receive(self) -> bytes:
         progress = (
             f"after {self.reader.records} records" if self.reader.records else "before its first record"
         )
-        silence_s = limits.DNS_TRANSFER_IDLE_MS / 1_000
+        idle_timeout_s = limits.DNS_TRANSFER_IDLE_MS / 1_000
         started_s = time.monotonic()
         try:
             async with asyncio.timeout(self._wait_budget_s):
                 length = int.from_bytes(await self._stream.readexactly(2), "big")
                 message = await self._stream.readexactly(length)
         except TimeoutError:
-            reason = f"{self._primary} has sent nothing or too little for {silence_s:.0f} s, {progress}"
+            reason = f"{self._primary} has sent nothing or too little for {idle_timeout_s:.0f} s, {progress}"
             raise ZoneError.TransferFailed(reason) from None
         except (asyncio.IncompleteReadError, OSError):
             raise ZoneError.TransferFailed(f"{self._primary} ended the transfer {progress}") from None
         remaining_s = self._wait_budget_s - (time.monotonic() - started_s)
-        self._wait_budget_s = min(silence_s, remaining_s + length / limits.DNS_TRANSFER_BYTES_PER_S)
-        self._bytes += length
-        if self._bytes > limits.ZONE_IMPORT_BYTES or time.monotonic() > self._deadline_s:
+        self._wait_budget_s = min(idle_timeout_s, remaining_s + length / limits.DNS_TRANSFER_BYTES_PER_S)
+        self._received_bytes += length
+        if self._received_bytes > limits.ZONE_IMPORT_BYTES or time.monotonic() > self._deadline_s:
             limit_text = (
                 f"{limits.ZONE_IMPORT_BYTES >> 20} MiB and {limits.DNS_TRANSFER_MS // 60_000} minutes"
             )
@@ -279,7 +285,10 @@ class IncomingTransfer:
 
 def _build_query(apex: bytes, soa: ZoneRecord | None) -> bytes:
     """Build an AXFR query (RFC 5936 §2.1) or, if `soa` is given, an IXFR query (RFC 1995 §3)."""
-    header = _HEADER.pack(secrets.randbits(16), 0, 1, 0, 0 if soa is None else 1, 0)
+    flags = 0
+    authority_count = 0 if soa is None else 1
+    section_counts = (1, 0, authority_count, 0)  # Question, answer, authority, additional.
+    header = _HEADER.pack(secrets.randbits(16), flags, *section_counts)
     if soa is None:
         return header + apex + struct.pack(">HH", AXFR, CLASS_IN)
     authority = apex + _RECORD.pack(SOA, CLASS_IN, soa.ttl, len(soa.rdata)) + soa.rdata
@@ -309,8 +318,8 @@ class TransferReader:
         self.is_complete = False
         self.records = 0
         """The number of records so far."""
-        self._adding = False
-        self._bytes = 0
+        self._in_additions = False
+        self._memory_bytes = 0
 
     def feed(self, message_untrusted: bytes) -> list[ZoneRecord]:
         """Parse a message and return its zone records, without the closing SOA. Raises `DnsWireError`.
@@ -358,24 +367,28 @@ class TransferReader:
 
     def _process_diff_record(self, record: ZoneRecord, is_soa: bool) -> None:
         """Process one record of an IXFR, in which SOA records alternately start removals and additions."""
-        self._bytes += len(record.owner) + len(record.rdata) + _RECORD_OVERHEAD_BYTES
-        if self._bytes > limits.DNS_IXFR_BYTES:
+        self._memory_bytes += len(record.owner) + len(record.rdata) + _RECORD_OVERHEAD_BYTES
+        if self._memory_bytes > limits.DNS_IXFR_BYTES:
             raise DnsWireError("the diffs are too large")
-        if is_soa and not self._adding and self.differences:
-            self._adding = True
+        if (
+            is_soa and not self._in_additions and self.differences
+        ):  # This SOA starts the current diff's additions.
+            self._in_additions = True
             old_soa = self.differences[-1].removed[0]
             if not may_be_newer(soa_serial(record.rdata), soa_serial(old_soa.rdata)):
                 raise DnsWireError("a diff doesn't lead to a newer serial")
-        elif is_soa:
-            reached = soa_serial(self.differences[-1].added[0].rdata) if self.differences else self._serial
-            if self.differences and self.soa is not None and reached == soa_serial(self.soa.rdata):
+        elif is_soa:  # This SOA either starts the next diff or ends the transfer.
+            current_serial = (
+                soa_serial(self.differences[-1].added[0].rdata) if self.differences else self._serial
+            )
+            if self.differences and self.soa is not None and current_serial == soa_serial(self.soa.rdata):
                 self.is_complete = True
                 return
-            if soa_serial(record.rdata) != reached:
+            if soa_serial(record.rdata) != current_serial:
                 raise DnsWireError("a diff doesn't start at the serial where the previous one ended")
             self.differences.append(Difference([], []))
-            self._adding = False
-        if self._adding:
+            self._in_additions = False
+        if self._in_additions:
             self.differences[-1].added.append(record)
         else:
             self.differences[-1].removed.append(record)
