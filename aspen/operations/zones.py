@@ -28,10 +28,12 @@ _KEY_TYPES: Final = "aspen.zones.routes.tsig_keys:"
 _ZONE: Final = PathParameter(
     "zone",
     "The zone's name. Encode a slash as `%2F`. The root zone can also be written as `...`.",
-    reader=_TYPES + "apex_of",
+    reader=_TYPES + "apex_from_path",
     slashes=False,
 )
-_NAME: Final = PathParameter("name", "The key's name, which is a domain name.", reader=_KEY_TYPES + "name_of")
+_NAME: Final = PathParameter(
+    "name", "The key's name, which is a domain name.", reader=_KEY_TYPES + "key_name_from_path"
+)
 _NO_ZONE: Final = {404: "The zone doesn't exist."}
 _NO_CHANGE: Final = {404: "The zone or the change doesn't exist."}
 _RULES: Final = {
@@ -341,7 +343,7 @@ TSIG_KEYS: Final = _tsig(
     "GET /v1/tsig-keys",
     "List the TSIG keys, without their secrets",
     "The keys, sorted by name.",
-    answer=_KEY_TYPES + "KeysShown",
+    answer=_KEY_TYPES + "TsigKeyList",
 )
 ADD_TSIG_KEY: Final = _tsig(
     "PUT /v1/tsig-keys/{name}",
@@ -351,7 +353,7 @@ ADD_TSIG_KEY: Final = _tsig(
     errors={409: "A key with this name already exists."},
     parameters=(Parameter("replace", "Replace the key if it already exists.", bool, default=False),),
     body=Body(
-        _KEY_TYPES + "_Put",
+        _KEY_TYPES + "TsigKeyInput",
         max_bytes=limits.HTTP_CONTROL_BYTES,
         invalid="invalid TSIG key: expected `algorithm`, `secret` in base64, and `only` as a list of strings",
     ),

@@ -35,7 +35,7 @@ _WHOLE_FILE: Final = 0
 """The line number of a remark that isn't about a particular line."""
 
 
-class Remark(msgspec.Struct, frozen=True, omit_defaults=True):
+class ImportRemark(msgspec.Struct, frozen=True, omit_defaults=True):
     """An error or a warning about an imported zone."""
 
     line: int
@@ -68,21 +68,21 @@ class ImportValidator:
         self._dnssec_count = 0
         self._last_owners: dict[int, bytes] = {}
         """The owners of the most recent NS record and the most recent DNAME record."""
-        self._errors: list[Remark] = []
-        self._warnings: list[Remark] = []
+        self._errors: list[ImportRemark] = []
+        self._warnings: list[ImportRemark] = []
         self._omitted_warnings = 0
 
     # --- errors -------------------------------------------------------------------------------
 
     def add_parse_error(self, error: MasterFileError) -> None:
         """Record an error that the zone file parser has found."""
-        self._add_error(Remark(error.line, error.reason, error.rule))
+        self._add_error(ImportRemark(error.line, error.reason, error.rule))
 
     def reject(self, entry: ZoneFileRecord, rule: str, reason: str) -> None:
         """Record that a record violates a rule."""
-        self._add_error(Remark(entry.line, reason, rule, record_text(entry.record)))
+        self._add_error(ImportRemark(entry.line, reason, rule, record_text(entry.record)))
 
-    def _add_error(self, remark: Remark) -> None:
+    def _add_error(self, remark: ImportRemark) -> None:
         self._errors.append(remark)
         if len(self._errors) == ZONE_FILE_ERRORS:
             self._raise_if_errors()
@@ -92,7 +92,7 @@ class ImportValidator:
         zone = name_to_text(self._apex)
         if not self._in_zone_count and self._out_of_zone_count and not self._errors:
             reason = f"none of the file's {self._out_of_zone_count} records is in the zone {zone}"
-            self._add_error(Remark(_WHOLE_FILE, reason, "out-of-zone"))
+            self._add_error(ImportRemark(_WHOLE_FILE, reason, "out-of-zone"))
         elif self._foreign_soa is not None and self._soa is None:
             other = name_to_text(self._foreign_soa.record.owner)
             self.reject(
@@ -100,11 +100,11 @@ class ImportValidator:
             )
         elif self._in_zone_count and not self._errors and self._soa is None:
             reason = "the file has no SOA: add `@ SOA ns1.example.net. hostmaster 1 7200 900 1209600 300`"
-            self._add_error(Remark(_WHOLE_FILE, reason, "soa"))
+            self._add_error(ImportRemark(_WHOLE_FILE, reason, "soa"))
         elif self._soa is not None and not self._errors and not self._has_ns:
             mname = record_text(self._soa.record).split()[4]  # It follows the owner, TTL, class and type.
             reason = f"the file has no NS: add a line for each of its name servers, such as `@ NS {mname}`"
-            self._add_error(Remark(_WHOLE_FILE, reason, "ns"))
+            self._add_error(ImportRemark(_WHOLE_FILE, reason, "ns"))
         self._raise_if_errors()
 
     def _raise_if_errors(self) -> None:
@@ -211,21 +211,21 @@ class ImportValidator:
     def warn_ttl_mismatch(self, line: int) -> None:
         """Warn that the record on this line has a different TTL than the rest of its RRset."""
         reason = "the TTL differs from the rest of the RRset, so the lowest one is used (RFC 2181 §5.2)"
-        self._add_warning(Remark(line, reason, "rrset-ttl"))
+        self._add_warning(ImportRemark(line, reason, "rrset-ttl"))
 
-    def warnings(self) -> tuple[Remark, ...]:
+    def warnings(self) -> tuple[ImportRemark, ...]:
         warnings = sorted(self._warnings, key=lambda remark: remark.line)
         if self._omitted_warnings:
-            warnings.append(Remark(_WHOLE_FILE, f"{self._omitted_warnings} more warnings"))
+            warnings.append(ImportRemark(_WHOLE_FILE, f"{self._omitted_warnings} more warnings"))
         if self._dnssec_count:
             reason = f"{self._dnssec_count} DNSSEC records were skipped: {_UNSIGNED_WARNING}"
-            warnings.append(Remark(_WHOLE_FILE, reason, SIGNED))
+            warnings.append(ImportRemark(_WHOLE_FILE, reason, SIGNED))
         return tuple(warnings)
 
     def _warn(self, entry: ZoneFileRecord, reason: str) -> None:
-        self._add_warning(Remark(entry.line, reason, record=record_text(entry.record)))
+        self._add_warning(ImportRemark(entry.line, reason, record=record_text(entry.record)))
 
-    def _add_warning(self, remark: Remark) -> None:
+    def _add_warning(self, remark: ImportRemark) -> None:
         if len(self._warnings) < ZONE_FILE_WARNINGS:
             self._warnings.append(remark)
         else:

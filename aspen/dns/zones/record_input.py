@@ -27,7 +27,7 @@ from aspen.limits import DNS_NEGATIVE_TTL_S, TTL_MAX_S, ZONE_BATCH_RECORDS
 
 SYNTAX: Final = "syntax"
 """The name of the rule for records that can't be parsed."""
-SOA_TIMES: Final = (7_200, 900, 1_209_600, DNS_NEGATIVE_TTL_S)
+DEFAULT_SOA_TIMERS: Final = (7_200, 900, 1_209_600, DNS_NEGATIVE_TTL_S)
 """The REFRESH, RETRY, EXPIRE and MINIMUM of a new zone, based on RIPE-203 but with a short negative TTL."""
 
 
@@ -139,7 +139,7 @@ def new_zone_records(new: NewZone, apex: bytes, serial: int) -> list[ZoneRecord]
         raise ZoneError.RuleBroken("a zone needs at least one nameserver", rule="ns")
     ttl = new.settings.default_ttl_s if new.ttl is None else new.ttl
     responsible = new.responsible or "hostmaster"
-    numbers = " ".join(map(str, (serial, *SOA_TIMES)))
+    numbers = " ".join(map(str, (serial, *DEFAULT_SOA_TIMERS)))
     records = [read_record("@", SOA, ttl, f"{new.nameservers[0]} {responsible} {numbers}", apex)]
     records += [read_record("@", NS, ttl, server, apex) for server in new.nameservers]
     for rrset in new.records:

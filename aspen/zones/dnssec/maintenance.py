@@ -51,7 +51,7 @@ from aspen.state.zones.reader import LmdbZone
 from aspen.state.zones.tables import ZoneDifference
 from aspen.zones.dnssec.parent_checks import ServerAnswer, ServerChecker
 from aspen.zones.dnssec.signers import Signer, Signers
-from aspen.zones.edit.changes import ZoneChanges, check_allowed
+from aspen.zones.edit.changes import ZoneChanges, require_success
 from aspen.zones.edit.delegation import child_ds_records, delegate, local_parent, replace_ds
 from aspen.zones.edit.signed_changes import new_keys
 
@@ -286,7 +286,7 @@ class KeyRollovers:
             self._zones_with_ds.add(apex)
         else:
             try:
-                answers = await self._checker.ask(apex, keys.ring.policy.parents)
+                answers = await self._checker.query_parent_ds(apex, keys.ring.policy.parents)
             except NetworkError:
                 return
         problems = [
@@ -349,10 +349,10 @@ class KeyRollovers:
             if parent is not None or ring.may_have_ds or has_secondaries:
                 return False
         try:
-            answers = await self._checker.ask(apex, ring.policy.parents)
+            answers = await self._checker.query_parent_ds(apex, ring.policy.parents)
         except NetworkError:
             return False
-        return bool(answers) and all(answer.is_unknown for answer in answers)
+        return bool(answers) and all(answer.is_nxdomain for answer in answers)
 
     async def advance(self, signer: Signer, now_s: int) -> None:
         """Advance a signer's rollovers as far as currently possible, and start one for an expired key."""
@@ -490,7 +490,7 @@ class KeyRollovers:
         if changed_apex is not None and now_s < rollover.expires_s:
             targets = [parse_target(text) for text in self._zones.secondaries(changed_apex)]
             checks = [
-                self._checker.has(changed_apex, rollover.serial, (target.host, target.port))
+                self._checker.has_serial(changed_apex, rollover.serial, (target.host, target.port))
                 for target in targets
             ]
             for target, has_change in zip(targets, await asyncio.gather(*checks), strict=True):
@@ -536,7 +536,7 @@ class KeyRollovers:
             return rollover
         ttl_s = rollover.others_ttl_s
         problem = ""
-        for server, dnskeys, failure, _ in await self._checker.keys(apex, names):
+        for server, dnskeys, failure, _ in await self._checker.query_dnskeys(apex, names):
             if dnskeys is not None:
                 ttl_s = max(ttl_s, dnskeys.ttl)
                 missing = [key.tag for key in required_keys if key.dnskey not in dnskeys.rdatas]
@@ -552,7 +552,7 @@ class KeyRollovers:
         if not self._try_reserve_query(apex, ring, rollover.stage, now_s):
             return ring
         try:
-            answers = [] if rollover.seen else await self._checker.ask(apex, ring.policy.parents)
+            answers = [] if rollover.seen else await self._checker.query_parent_ds(apex, ring.policy.parents)
         except NetworkError as error:
             answers = [ServerAnswer("its servers", failure=f"can't be found: {error}")]
         if rollover.until_s:  # The wait is over. Only a DS that was changed back can extend it.
@@ -598,7 +598,7 @@ class KeyRollovers:
             # automatically. The DS is added once the delegation exists.
             return ring if rollover.stage is Stage.JOIN else with_next_stage(ring, rollover, now_s)
         if edit is not None:
-            check_allowed(await self._changes.submit(edit))
+            require_success(await self._changes.submit(edit))
         if rollover.stage is Stage.JOIN or (rollover.until_s and edit is None):
             return with_next_stage(ring, rollover, now_s)
         return replace_rollover(

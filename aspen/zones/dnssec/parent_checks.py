@@ -36,7 +36,7 @@ class ServerAnswer(NamedTuple):
     """The records returned, or None if there were none."""
     failure: str = ""
     """Why the server gave no usable response, such as "doesn't answer". Empty on success."""
-    is_unknown: bool = False
+    is_nxdomain: bool = False
     """True if the name doesn't exist in the parent zone (NXDOMAIN)."""
 
     @property
@@ -52,7 +52,7 @@ class ServerChecker:
         self._resolver = resolver
         self._port = port
 
-    async def ask(self, apex: bytes, servers: Sequence[str]) -> list[ServerAnswer]:
+    async def query_parent_ds(self, apex: bytes, servers: Sequence[str]) -> list[ServerAnswer]:
         """Query `servers` (`host:port`) for a zone's DS records, or all of the parent's servers by default.
 
         Raises `NetworkError`.
@@ -69,13 +69,13 @@ class ServerChecker:
                 return await self._query_all(names, apex, DS)
         raise NetworkError("dns_unreachable", "the resolver can't find the parent zone")
 
-    async def keys(self, apex: bytes, names: Collection[bytes]) -> list[ServerAnswer]:
+    async def query_dnskeys(self, apex: bytes, names: Collection[bytes]) -> list[ServerAnswer]:
         """Query a zone's nameservers for its DNSKEY records: `names`, plus any that the resolver returns."""
         with suppress(NetworkError):  # The parent zone may still delegate to other nameservers.
             names = {*map(bytes.lower, names), *await self._nameservers(apex)}
         return await self._query_all(names, apex, DNSKEY)
 
-    async def has(self, apex: bytes, serial: int, server: Server) -> bool:
+    async def has_serial(self, apex: bytes, serial: int, server: Server) -> bool:
         """Return True if a secondary has at least this serial, or responds that it doesn't serve the zone."""
         try:
             reply = await PlainDns([server]).ask(apex, SOA)
@@ -141,7 +141,7 @@ async def _query_server(
     # matter what the parent has.
     soa_owners = [record.owner.lower() for record in _records(reply, SOA)]
     if any(zone != qname and relative_to(qname, zone) is not None for zone in soa_owners):
-        return ServerAnswer(server_name, is_unknown=reply[_RCODE_OFFSET] & _RCODE_MASK == Rcode.NXDOMAIN)
+        return ServerAnswer(server_name, is_nxdomain=reply[_RCODE_OFFSET] & _RCODE_MASK == Rcode.NXDOMAIN)
     return ServerAnswer(server_name, failure="doesn't serve the parent zone")
 
 

@@ -32,7 +32,7 @@ from aspen.dns.dnssec.signer import with_safe_expire
 from aspen.dns.server.origin_keys import SIGNED_ORIGIN, signed_origins
 from aspen.dns.wire.message import SOA
 from aspen.dns.wire.name import name_to_text
-from aspen.dns.zones.record_input import SOA_TIMES
+from aspen.dns.zones.record_input import DEFAULT_SOA_TIMERS
 from aspen.dns.zones.zone import ZoneReader, soa_timers
 from aspen.errors import Overloaded, SigningKeyUnusable, ZoneError
 from aspen.state.ports import propose_setting
@@ -222,7 +222,7 @@ class OfflineSigner(Signer):
         await self.change(change)
         result = await self._changes.sign(apex, policy)
         (soa,) = (zones.existing(apex).node(apex) or {})[SOA].rdatas
-        default_timers = SOA_TIMES[:3]  # REFRESH, RETRY and EXPIRE.
+        default_timers = DEFAULT_SOA_TIMERS[:3]  # REFRESH, RETRY and EXPIRE.
         if soa_timers(soa) == default_timers:  # Don't adjust timers that the user has chosen.
             new_soa = RecordUpdate(ChangeKind.ADD, apex, SOA, UNSPECIFIED_TTL, with_safe_expire(soa))
             await self._changes.submit(ZoneEdit(apex, (new_soa,)))

@@ -19,7 +19,7 @@ from aspen.base.tasks import Pace
 from aspen.dns.wire.message import ALIAS, CNAME, NS
 from aspen.dns.wire.name import name_from_text, name_to_text
 from aspen.dns.zones.acl import stored_acl
-from aspen.dns.zones.import_checks import ImportValidator, Remark
+from aspen.dns.zones.import_checks import ImportRemark, ImportValidator
 from aspen.dns.zones.record_input import (
     NewZone,
     RecordChange,
@@ -307,7 +307,7 @@ class ZoneAuthor:
         async with await self._start_import(apex, replace, validator, settings) as zone_import:
             await zone_import.read(chunks, aliases)
             metadata = self._metadata
-            remarks: list[Remark] = []
+            remarks: list[ImportRemark] = []
             if aliases is not None:
                 await self._proposer.barrier(Consistency.CONSISTENT)
                 if check_aliases is not None:
@@ -321,20 +321,22 @@ class ZoneAuthor:
 
     def _imported_aliases(
         self, apex: bytes, stage_id: bytes, aliases: Sequence[RecordChange], exact: bool
-    ) -> tuple[ChangeMetadata, list[Remark]]:
+    ) -> tuple[ChangeMetadata, list[ImportRemark]]:
         """Return the metadata that stores the aliases of an imported file, and any warnings.
 
         The file's aliases replace the zone's. If the file has none and `exact` is False, the zone keeps its
         aliases, except at names where the file has a CNAME.
         """
         edit = AliasEdit(self._zones, apex)
-        warnings: list[Remark] = []
+        warnings: list[ImportRemark] = []
         for owner in edit.before:
             if aliases or exact or CNAME in (self._zones.staged(stage_id, owner) or ()):
                 del edit.after[owner]
         if edit.after:
             names = ", ".join(map(name_to_text, sorted(edit.after)))
-            warnings.append(Remark(0, f"the zone keeps its ALIAS at {names}, which the file doesn't mention"))
+            warnings.append(
+                ImportRemark(0, f"the zone keeps its ALIAS at {names}, which the file doesn't mention")
+            )
         for alias in aliases:
             if CNAME in (self._zones.staged(stage_id, name_from_text(alias.name).lower()) or ()):
                 raise ZoneError.RuleBroken(
@@ -348,7 +350,7 @@ class ZoneAuthor:
             except InputError as error:
                 if exact:
                     raise
-                warnings.append(Remark(0, f"the ALIAS at {alias.name} was skipped: {error}"))
+                warnings.append(ImportRemark(0, f"the ALIAS at {alias.name} was skipped: {error}"))
         return edit.attach_to(self._metadata), warnings
 
     async def transfer(

@@ -107,7 +107,7 @@ class ZoneChanges(UnsignedChanges):
         edit = with_zonemd_removed(self._store, ZoneEdit(apex, ()))
         if edit.changes:
             await self.submit(edit)
-        return check_allowed(result)
+        return require_success(result)
 
     async def renew_signatures(
         self, apex: bytes, due: Iterable[bytes] = (), change: KeyRingUpdate | None = None
@@ -120,7 +120,7 @@ class ZoneChanges(UnsignedChanges):
         while (diff := await asyncio.to_thread(self._change_signer.renewal, apex, due, change)) is not None:
             result = await propose_zone(self.proposer, diff)
             if result.status is not ZoneStatus.CONFLICT:
-                check_allowed(result)
+                require_success(result)
                 return True
             conflicts += 1
             await _back_off(conflicts)
@@ -273,7 +273,7 @@ class ZoneChanges(UnsignedChanges):
         return await asyncio.to_thread(self._change_signer.update, command)
 
 
-def check_allowed(result: ZoneResult) -> ZoneResult:
+def require_success(result: ZoneResult) -> ZoneResult:
     """Return the result if the command succeeded, and raise `ZoneError.RuleBroken` otherwise."""
     if result.status is not ZoneStatus.DONE:
         raise ZoneError.RuleBroken(result.reason, rule=result.rule)

@@ -30,7 +30,7 @@ from aspen.dns.dnssec.verify import Fault, ZoneVerifier
 from aspen.dns.wire.message import Rcode
 from aspen.dns.wire.rrset import RRset
 from aspen.dns.zones.entry_checks import SIGNED, SIGNED_TYPES, ZONEMD
-from aspen.dns.zones.import_checks import Remark
+from aspen.dns.zones.import_checks import ImportRemark
 from aspen.dns.zones.zone import Node, ZoneSettings
 from aspen.errors import CommandTooLarge, Overloaded, ZoneError
 from aspen.state.ports import Proposer
@@ -333,7 +333,7 @@ class FullZoneSigner:
                 if len(faults) == limits.ZONE_FILE_ERRORS:
                     break
         if faults:
-            mistakes = [Remark(line=0, reason=str(fault), rule=PRESIGNED) for fault in faults]
+            mistakes = [ImportRemark(line=0, reason=str(fault), rule=PRESIGNED) for fault in faults]
             raise ZoneError.RuleBroken(mistakes[0].reason, rule=PRESIGNED, mistakes=mistakes)
         verified = msgspec.structs.replace(
             command,

@@ -17,7 +17,7 @@ from aspen import limits
 from aspen.base.tasks import Pace
 from aspen.dns.dnssec.records import NSEC3PARAM, RRSIG, ZonePart, expiration, zone_part
 from aspen.dns.text.presentation import check_rdata
-from aspen.dns.zones.import_checks import ImportValidator, Remark
+from aspen.dns.zones.import_checks import ImportRemark, ImportValidator
 from aspen.dns.zones.record_input import RecordChange
 from aspen.dns.zones.rules import ZoneRecord
 from aspen.dns.zones.zone import ZoneSettings
@@ -33,7 +33,7 @@ _NSEC3PARAM_FLAGS_OFFSET: Final = 1
 
 
 class ImportResult(ZoneResult, frozen=True):
-    warnings: tuple[Remark, ...] = ()
+    warnings: tuple[ImportRemark, ...] = ()
 
 
 class ZoneImport(AbstractAsyncContextManager["ZoneImport"]):

@@ -71,7 +71,7 @@ class UnsignedChanges:
     """Proposes zone changes without signing them.
 
     Real nodes use the subclass `aspen.zones.edit.changes.ZoneChanges`, which adds DNSSEC. This base class is
-    for the deterministic in-process cluster used in tests.
+    for the simulated cluster in `aspen.deterministic`.
     """
 
     def __init__(self, proposer: Proposer, zones: LmdbZones) -> None:

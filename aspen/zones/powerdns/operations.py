@@ -50,8 +50,8 @@ SEARCH: Final = _operation(
         Parameter(
             "max",
             f"The maximum number of results, capped at {limits.ZONE_SEARCH_RESULTS:,}.",
-            int,
-            1,  # The minimum.
+            kind=int,
+            minimum=1,
             default=100,
         ),
         Parameter(

@@ -16,7 +16,7 @@ from aspen.dns.text.presentation import format_rdata
 from aspen.dns.wire.message import DS
 from aspen.dns.wire.name import name_to_text
 from aspen.state.zones.reader import LmdbZone, ZoneSummary
-from aspen.zones.routes.types import RecordSetView, apex_of
+from aspen.zones.routes.types import RecordSetView, apex_from_path
 
 SERVER_PATH: Final = "/api/v1/servers/localhost"
 SERVER: Final = {
@@ -51,7 +51,7 @@ def zone_id(name: str) -> str:
 def parse_zone_id(raw_untrusted: str) -> bytes:
     """Parse a zone ID from a URL path. Raises `HttpError` or `ZoneError.RuleBroken`."""
     # Turn PowerDNS's `=XX` escapes into URL escapes. The `=` itself may have been URL-encoded as `%3D`.
-    return apex_of(re.sub(r"(?:=|%3[Dd])(?=[0-9A-Fa-f]{2})", "%", raw_untrusted))
+    return apex_from_path(re.sub(r"(?:=|%3[Dd])(?=[0-9A-Fa-f]{2})", "%", raw_untrusted))
 
 
 def zone_fields(zone: LmdbZone | ZoneSummary, *, signed: bool, catalog: bytes | None) -> dict[str, object]:

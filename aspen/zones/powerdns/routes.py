@@ -252,7 +252,7 @@ class PowerDnsRoutes:
     async def retrieve(self, _call: Call, apex: bytes) -> object:
         if not self._zones.existing(apex).primaries:
             raise InputError(f"{name_to_text(apex)} is not a secondary zone")
-        await self._notify_recorder.notified(apex)
+        await self._notify_recorder.record(apex)
         return {"result": f"Added retrieval request for '{name_to_text(apex)}'"}
 
     # --- keys ---------------------------------------------------------------------------------

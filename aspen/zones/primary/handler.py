@@ -229,7 +229,7 @@ class PrimaryHandler:
             query.name, transfer.find_soa_serial(request.message, query, in_answer=True)
         ):
             try:
-                await self._notify_recorder.notified(query.name)
+                await self._notify_recorder.record(query.name)
             except ProposalError:
                 return  # Without a response, the primary sends the NOTIFY again.
         flags = FLAG_AA if outcome.rcode == Rcode.NOERROR else 0

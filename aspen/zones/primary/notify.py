@@ -239,7 +239,7 @@ class NotifyRecorder:
         self._pending: dict[bytes, asyncio.Task[None]] = {}
         self._last_stored_at_s: dict[bytes, float] = {}
 
-    async def notified(self, apex: bytes) -> None:
+    async def record(self, apex: bytes) -> None:
         """Record a NOTIFY for a zone, and wait until it is committed. Raises `ProposalError`."""
         task = self._pending.get(apex)
         if task is None:

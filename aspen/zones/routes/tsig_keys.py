@@ -21,7 +21,7 @@ from aspen.state.ports import Consistency, Proposer, propose_setting
 from aspen.state.settings import SettingDelete, SettingPut
 
 
-class _Put(msgspec.Struct, forbid_unknown_fields=True):
+class TsigKeyInput(msgspec.Struct, forbid_unknown_fields=True):
     algorithm: str = "hmac-sha256"
     secret: bytes | None = None
     """If omitted, the node generates a secret and returns it in the response."""
@@ -29,10 +29,10 @@ class _Put(msgspec.Struct, forbid_unknown_fields=True):
     """Restricts dynamic updates to these names and types, each as `NAME TYPE,TYPE`. Empty allows all."""
 
     def __repr__(self) -> str:
-        return f"_Put({self.algorithm})"  # Leave out the secret.
+        return f"TsigKeyInput({self.algorithm})"  # Leave out the secret.
 
 
-class KeyShown(msgspec.Struct, omit_defaults=True):
+class TsigKeyView(msgspec.Struct, omit_defaults=True):
     name: str
     algorithm: str
     only: tuple[str, ...] = ()
@@ -42,8 +42,8 @@ class KeyRemoved(msgspec.Struct):
     name: str
 
 
-class KeysShown(msgspec.Struct):
-    keys: list[KeyShown]
+class TsigKeyList(msgspec.Struct):
+    keys: list[TsigKeyView]
 
 
 class KeyAdded(msgspec.Struct, omit_defaults=True):
@@ -53,13 +53,13 @@ class KeyAdded(msgspec.Struct, omit_defaults=True):
 
 
 def add_tsig_keys(router: Router, proposer: Proposer, keys: TsigKeys) -> None:
-    async def get_all(_call: Call) -> KeysShown:
+    async def get_all(_call: Call) -> TsigKeyList:
         await proposer.barrier(Consistency.CONSISTENT)
-        return KeysShown(
-            [KeyShown(name_to_text(key.name), key.algorithm.text, key.only) for key in keys.all()]
+        return TsigKeyList(
+            [TsigKeyView(name_to_text(key.name), key.algorithm.text, key.only) for key in keys.all()]
         )
 
-    async def put(call: Call, name: str, body: _Put) -> KeyAdded:
+    async def put(call: Call, name: str, body: TsigKeyInput) -> KeyAdded:
         secret = body.secret
         if secret is None:
             secret = secrets.token_bytes(find_algorithm(body.algorithm).mac_bytes)
@@ -78,7 +78,7 @@ def add_tsig_keys(router: Router, proposer: Proposer, keys: TsigKeys) -> None:
     router.add({zones.TSIG_KEYS: get_all, zones.ADD_TSIG_KEY: put, zones.REMOVE_TSIG_KEY: delete})
 
 
-def name_of(raw: str) -> str:
+def key_name_from_path(raw: str) -> str:
     """Decode a key's name from a URL path."""
     try:
         return unquote(raw).decode("ascii")

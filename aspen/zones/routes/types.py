@@ -13,7 +13,7 @@ from aspen.dns.dnssec.rollover import PolicyChange
 from aspen.dns.text.presentation import format_rdata, type_name
 from aspen.dns.wire.name import name_to_text
 from aspen.dns.zones.acl import AclWarning
-from aspen.dns.zones.import_checks import Remark
+from aspen.dns.zones.import_checks import ImportRemark
 from aspen.dns.zones.record_input import RecordChange, apex_from_text
 from aspen.dns.zones.zone import Node, ZoneSettings
 from aspen.http.server.request import unquote
@@ -94,7 +94,7 @@ class ZoneChanged(msgspec.Struct, frozen=True):
 
 
 class ZoneImported(ZoneChanged, frozen=True, omit_defaults=True):
-    warnings: tuple[Remark, ...] = ()
+    warnings: tuple[ImportRemark, ...] = ()
     """Possible mistakes in the imported file. A `line` of 0 refers to the whole file."""
 
 
@@ -218,7 +218,7 @@ def record_sets(owner: bytes, node: Node, rrtype: int | None = None) -> Iterable
             yield RecordSetView(name_to_text(owner), type_name(stored_type), rrset.ttl, data)
 
 
-def apex_of(raw_untrusted: str) -> bytes:
+def apex_from_path(raw_untrusted: str) -> bytes:
     """Parse a zone name from a URL path. Raises `HttpError` or `ZoneError.RuleBroken`."""
     text = unquote(raw_untrusted).decode("utf-8", "replace")
     # The root zone is written `...`, because browsers remove `.` and `%2E` from a path.

@@ -29,7 +29,13 @@ from aspen.dns.text.presentation import type_name
 from aspen.dns.wire.message import DS, NS, A
 from aspen.dns.wire.name import name_from_text, name_to_text
 from aspen.dns.wire.rrset import RRset
-from aspen.dns.zones.record_input import SOA_TIMES, NewZone, RecordChange, RecordSet, new_zone_records
+from aspen.dns.zones.record_input import (
+    DEFAULT_SOA_TIMERS,
+    NewZone,
+    RecordChange,
+    RecordSet,
+    new_zone_records,
+)
 from aspen.dns.zones.rules import ZoneRecord
 from aspen.dns.zones.zone import ZoneSettings, make_rrset
 from aspen.errors import ProposalError, ZoneError
@@ -56,7 +62,7 @@ APEX = name_from_text(ZONE)
 HOUR_S = 3_600
 DAY_S = 86_400
 COOKIE = "a cookie for signing zones, long enough"
-SPREAD_S = sum(SOA_TIMES[:2]) + DNSSEC_CLOCK_SKEW_S
+SPREAD_S = sum(DEFAULT_SOA_TIMERS[:2]) + DNSSEC_CLOCK_SKEW_S
 """The time until a change has reached secondaries that missed the NOTIFY."""
 PUBLISHED_S = SPREAD_S + DNSSEC_DNSKEY_TTL_S
 FILE_HEAD = "@ 300 SOA ns1 hostmaster 7 3600 600 86400 300\n@ 300 NS ns1\nns1 300 A 192.0.2.53\n"
@@ -75,14 +81,14 @@ class ParentZone:
         """The DNSKEY RRset on each of the zone's own name servers."""
         self.serials: dict[str, int] = {}  # serial by address; unlisted secondaries are up to date
 
-    async def ask(self, apex: bytes, servers: Sequence[str]) -> list[ServerAnswer]:
+    async def query_parent_ds(self, apex: bytes, servers: Sequence[str]) -> list[ServerAnswer]:
         rrsets = {name: make_rrset(DS, self.ttl_s, ds) if ds else None for name, ds in self.servers.items()}
         return [ServerAnswer(name, rrset, self.failure) for name, rrset in rrsets.items()]
 
-    async def keys(self, apex: bytes, names: Collection[bytes]) -> list[ServerAnswer]:
+    async def query_dnskeys(self, apex: bytes, names: Collection[bytes]) -> list[ServerAnswer]:
         return [ServerAnswer(name_to_text(name), self.providers.get(name)) for name in names]
 
-    async def has(self, apex: bytes, serial: int, server: tuple[str, int]) -> bool:
+    async def has_serial(self, apex: bytes, serial: int, server: tuple[str, int]) -> bool:
         return self.serials.get(server[0], serial) >= serial
 
     def put(self, *ds: bytes) -> None:
@@ -339,13 +345,13 @@ class ServerProbe:
     def __init__(self, world: SignedWorld, port: int, zone: str) -> None:
         self._servers = ServerChecker(PlainDns([("127.0.0.1", port)]), port)
         self._apex = name_from_text(zone)
-        self.has = partial(self._servers.has, self._apex)
-        self.keys = partial(self._servers.keys, self._apex)
+        self.has = partial(self._servers.has_serial, self._apex)
+        self.keys = partial(self._servers.query_dnskeys, self._apex)
         self.lacking_challenge = AcmeRecords(world._nodes[0], self._servers).lacking
 
     async def ds(self, *servers: str) -> list[tuple[str, RRset | None, str]]:
         """Return each server's name, DS RRset and error message."""
-        return await self._servers.ask(self._apex, servers)
+        return await self._servers.query_parent_ds(self._apex, servers)
 
 
 class IxfrSecondary:

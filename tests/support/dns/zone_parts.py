@@ -96,11 +96,11 @@ class RefreshingLeader(Leader):
         super().__init__()
         self.refuses: list[type] = []  # command types that fail once with NoLeader
         transfers = Mock(wraps=TransferClient({}, time.time))
-        followed = SecondaryZoneAdmin(self, self.zones, transfers)
-        self.follow = partial(followed.follow, by=Author("a test", Way.PYTHON))
-        self.unfollow = followed.unfollow
+        secondaries = SecondaryZoneAdmin(self, self.zones, transfers)
+        self.follow = partial(secondaries.make_secondary, author=Author("a test", Way.PYTHON))
+        self.unfollow = secondaries.promote
         self.asked = transfers.transfer
-        self.notified = NotifyRecorder(self, self.zones).notified
+        self.notified = NotifyRecorder(self, self.zones).record
         refresher = ZoneRefresher(
             self.zones,
             self,
