@@ -258,9 +258,8 @@ class ZoneChanges(UnsignedChanges):
                 return serial_mismatch(metadata.serial, signed.serial)
             if signed.status is not ZoneStatus.DONE or not metadata.aliases:
                 return signed
-            diff = self._change_signer.renewal(
-                command.apex, due=(), change=None
-            )  # Only aliases and the serial change.
+            # Only aliases and the serial change.
+            diff = self._change_signer.renewal(command.apex, due=(), change=None)
             result = await propose_zone(self.proposer, diff or command, metadata)
             return msgspec.structs.replace(result, changed=0)
         result = await propose_zone(self.proposer, signed.command, metadata)

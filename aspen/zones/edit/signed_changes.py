@@ -174,8 +174,7 @@ class ChangeSigner:
         self.now_s = now_s
 
     def signer(self, apex: bytes, keys: ZoneKeys, foreign_keys: Node) -> ZoneSigner:
-        """Return a signer. `foreign_keys` holds the key records of other DNS providers that also sign the
-        zone."""
+        """Return a signer. `foreign_keys` are the key records of other providers that sign the zone."""
         return ZoneSigner(apex, keys, int(self.now_s()), foreign_keys)
 
     def update(self, command: ZoneUpdate | ZoneEdit) -> SignedChange | ZoneResult | None:
