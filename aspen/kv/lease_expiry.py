@@ -24,11 +24,11 @@ class LeaseClock:
 
     def __init__(self, leases: LmdbLeases) -> None:
         self._leases = leases
-        self._seen_index = 0
+        self._last_renewal_index = 0
         self._now_ms = 0
         self._renewals: dict[int, tuple[int, int]] = {}
         """Maps each lease ID to its deadline and the log index of its last renewal."""
-        self._queue: list[tuple[int, int]] = []
+        self._check_heap: list[tuple[int, int]] = []
         """A min-heap of (next check time, lease ID). A check is never later than the lease's deadline."""
 
     def due(self, now_ms: int) -> tuple[LeaseExpire | None, bool]:
@@ -36,43 +36,46 @@ class LeaseClock:
 
         If `now_ms` is lower than in the previous call, this node has been re-elected, and all TTLs restart.
         """
-        if now_ms < self._now_ms or not now_ms:
-            self._seen_index = 0
+        is_new_leadership = now_ms < self._now_ms or now_ms == 0
+        if is_new_leadership:
+            self._last_renewal_index = 0
             self._renewals.clear()
-            self._queue.clear()
+            self._check_heap.clear()
         self._now_ms = now_ms
-        renewed = self._leases.renewed_after(self._seen_index, LEASE_READ_BATCH)
+        renewed = self._leases.renewed_after(self._last_renewal_index, LEASE_READ_BATCH)
         for lease in renewed:
+            # A lease that is already ending still has keys to delete, so it is due immediately.
             deadline_ms = now_ms + (0 if lease.ending else lease.ttl_ms)
-            renewal = self._renewals.get(lease.lease)
+            previous = self._renewals.get(lease.lease)
             self._renewals[lease.lease] = deadline_ms, lease.renewed_index
-            if renewal is None or deadline_ms < renewal[0]:
-                heapq.heappush(self._queue, (deadline_ms, lease.lease))
-            self._seen_index = lease.renewed_index
+            # If the deadline has moved later, the existing heap entry is rescheduled when it is popped.
+            if previous is None or deadline_ms < previous[0]:
+                heapq.heappush(self._check_heap, (deadline_ms, lease.lease))
+            self._last_renewal_index = lease.renewed_index
         expired = self._pop_expired(now_ms)
         has_more = len(renewed) >= LEASE_READ_BATCH or len(expired) == LEASE_BATCH
         return (LeaseExpire(tuple(expired)) if expired else None), has_more
 
     def _pop_expired(self, now_ms: int) -> list[tuple[int, int]]:
         expired: list[tuple[int, int]] = []
-        while self._queue and self._queue[0][0] <= now_ms and len(expired) < LEASE_BATCH:
-            _, lease_id = heapq.heappop(self._queue)
+        while self._check_heap and self._check_heap[0][0] <= now_ms and len(expired) < LEASE_BATCH:
+            _, lease_id = heapq.heappop(self._check_heap)
             renewal = self._renewals.get(lease_id)
             if renewal is None:
                 continue
             deadline_ms, index = renewal
             if deadline_ms > now_ms:
-                heapq.heappush(self._queue, (deadline_ms, lease_id))
+                heapq.heappush(self._check_heap, (deadline_ms, lease_id))
                 continue
             lease = self._leases.get(lease_id)
             if lease is None or lease.renewed_index != index:
-                # The lease was revoked or renewed. In the latter case, `due` will track it again.
+                # The lease was revoked or renewed. A renewed lease is picked up again by the next scan.
                 del self._renewals[lease_id]
             else:
                 expired.append((lease_id, index))
                 # Keep the lease in the queue, so that the expiry is retried if the proposal fails.
                 self._renewals[lease_id] = now_ms + LEASE_RETRY_MS, index
-                heapq.heappush(self._queue, (now_ms + LEASE_RETRY_MS, lease_id))
+                heapq.heappush(self._check_heap, (now_ms + LEASE_RETRY_MS, lease_id))
         return expired
 
 

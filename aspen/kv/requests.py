@@ -33,7 +33,8 @@ def parse_key_path(raw_untrusted: str) -> bytes:
 
 def parse_lease_id(text: str) -> int:
     """Parse the lease ID in a path. Raises `HttpError` 400 if it is invalid."""
-    if not (text.isascii() and text.isdigit() and len(text) <= _LEASE_ID_DIGITS and int(text)):
+    is_decimal = text.isascii() and text.isdigit() and len(text) <= _LEASE_ID_DIGITS
+    if not is_decimal or int(text) == 0:
         raise HttpError(400, "invalid_request", "the lease ID must be a positive integer")
     return int(text)
 
@@ -62,7 +63,7 @@ def _build_comparison(body: CompareBody) -> commands.Compare:
         raise KeyValueStoreError.InvalidRequest("exists can only be compared with =")
     # A key exists if its version is greater than 0.
     comparison = commands.Comparison.GREATER if value else commands.Comparison.EQUAL
-    return commands.Compare(body.key, commands.CompareTarget.VERSION, comparison, 0)
+    return commands.Compare(body.key, commands.CompareTarget.VERSION, comparison, number=0)
 
 
 def _build_operation(body: OpBody) -> commands.TxnOp:

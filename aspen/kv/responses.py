@@ -1,7 +1,7 @@
 """Response types of the key-value routes.
 
-Clients decode responses into the general types of `kv_types`, but each route returns only some of their
-fields. The types here declare exactly which ones.
+Clients decode responses into the general types of `aspen.operations.kv_types`, but each route returns only
+some of their fields. The types here declare exactly which fields a route returns.
 """
 
 from __future__ import annotations

@@ -34,7 +34,7 @@ from aspen.state.kv.leases import KvLease, LmdbLeases
 from aspen.state.kv.reader import LmdbKv
 from aspen.state.ports import Consistency, Proposer, propose_kv, require_data
 
-REVISION: Final = "Aspen-Revision"
+REVISION_HEADER: Final = "Aspen-Revision"
 
 
 @dataclass
@@ -59,7 +59,7 @@ class KvRoutes:
     async def get(self, call: Call, key: bytes) -> web.StreamResponse:
         headers = await self._wait_until_fresh(call)
         entry, revision = self.reader.get_with_revision(key, call.query.get("revision"))
-        headers[REVISION] = str(revision)
+        headers[REVISION_HEADER] = str(revision)
         headers["Vary"] = "Accept"
         if entry is None:
             raise HttpError(404, "not_found", "key not found", headers=headers)
@@ -89,7 +89,7 @@ class KvRoutes:
         return await self._write_and_respond(call, commands.KvIncrement(key, body.delta))
 
     async def delete(self, call: Call, key: bytes) -> web.StreamResponse:
-        if call.query:
+        if call.query:  # The query parameters of this route are all preconditions.
             return await self._write_conditionally(
                 call, commands.compare_and_delete(_build_precondition(key, call.query))
             )
@@ -99,7 +99,7 @@ class KvRoutes:
         result, headers = await self._write(call, command)
         if result.succeeded:
             return json_response(responses.select_fields(result, call.route.answer_type), headers=headers)
-        current = result.outcomes[0].entry
+        current = result.outcomes[0].entry  # The transaction's failure branch reads the key.
         reason = "the key doesn't satisfy the condition"
         return problem(409, "compare_failed", reason, headers, revision=result.revision, current=current)
 
@@ -163,22 +163,22 @@ class KvRoutes:
         max_limit = limits.KV_COUNT_MAX if count_only else limits.KV_SCAN_MAX
         default_limit = limits.KV_COUNT_MAX if count_only else limits.KV_SCAN_DEFAULT
         limit = read_number("limit", 1, max_limit, query["limit"]) if "limit" in query else default_limit
-        headers = await self._wait_until_fresh(call, 0 if cursor is None else cursor.revision)
+        headers = await self._wait_until_fresh(call, revision=0 if cursor is None else cursor.revision)
 
         without_values = keys_only or count_only
-        encoded: list[bytes] = []
+        encoded_slices: list[bytes] = []
         count = 0
         max_bytes = limits.KV_COUNT_MAX * limits.KV_KEY_BYTES if count_only else limits.KV_SCAN_BYTES
         for chunk in self.reader.slices(range_, limit, max_bytes, revision, keys_only=without_values):
             count += len(chunk.entries)
             if chunk.entries and not count_only:
                 items = list(map(responses.without_value, chunk.entries)) if without_values else chunk.entries
-                encoded.append(msgspec.json.encode(items)[1:-1])  # Strip the array's brackets.
+                encoded_slices.append(msgspec.json.encode(items)[1:-1])  # Strip the array's brackets.
             if chunk.rest is not None and count < limit:
                 await asyncio.sleep(0)
 
         remaining = chunk.rest
-        headers[REVISION] = str(chunk.revision)
+        headers[REVISION_HEADER] = str(chunk.revision)
         headers["Content-Type"] = "application/json"
         next_cursor = None
         if remaining is not None:
@@ -196,7 +196,7 @@ class KvRoutes:
         if count_only:
             return web.Response(body=msgspec.json.encode({"count": count, **paging}), headers=headers)
         paging_fields = msgspec.json.encode(paging).removeprefix(b"{")
-        body = b'{"entries":[' + b",".join(encoded) + b"]," + paging_fields
+        body = b'{"entries":[' + b",".join(encoded_slices) + b"]," + paging_fields
         return web.Response(body=body, headers=headers)
 
     # --- Watches ------------------------------------------------------------------------------
@@ -209,6 +209,7 @@ class KvRoutes:
         if "key" in query:
             commands.validate_key(query["key"])
         start = resume_point(call.request, query.get("from"))
+        # Without a start revision, "the present" must be current, so the replica has to catch up first.
         if start is None or "consistency" in query or "min_revision" in query:
             await self._wait_until_fresh(call)
         elif start - 1 > self.reader.revision():
@@ -216,20 +217,24 @@ class KvRoutes:
             await self._wait_until_fresh(call, start - 1)
         else:
             require_data(self.proposer)
-        with self.hub.watch(range_, None if start is None else max(start - 1, 0)) as watch:
+        after_revision = None if start is None else max(start - 1, 0)
+        with self.hub.watch(range_, after_revision) as watch:
             # Read the first changes now, while an error can still be reported as an HTTP status.
-            first = self.hub.since(watch)
-            events = self._events(watch, first, keys_only=keys_only)
-            return await event_stream(call.request, events, progress=lambda: self._progress(watch))
+            backlog = self.hub.since(watch)
+            events = self._events(watch, backlog, keys_only=keys_only)
+            return await event_stream(call.request, events, progress=lambda: self._progress_event(watch))
 
     async def _events(
-        self, watch: Watch, first: list[RevisionChanges], *, keys_only: bool
+        self, watch: Watch, backlog: list[RevisionChanges], *, keys_only: bool
     ) -> AsyncGenerator[Sequence[ServerSentEvent], None]:
-        yield [changes.event(keys_only=keys_only) for changes in first] or (self._progress(watch),)
+        if backlog:
+            yield [changes.event(keys_only=keys_only) for changes in backlog]
+        else:
+            yield (self._progress_event(watch),)
         while True:
             yield [changes.event(keys_only=keys_only) for changes in await watch.next()]
 
-    def _progress(self, watch: Watch) -> ServerSentEvent:
+    def _progress_event(self, watch: Watch) -> ServerSentEvent:
         last_contact_ms = self.proposer.freshness().last_contact_ms
         data = {"revision": watch.position, "last_contact_ms": last_contact_ms}
         return ServerSentEvent(data, watch.position, "progress")
@@ -240,7 +245,7 @@ class KvRoutes:
         return await self._write_and_respond(call, commands.LeaseGrant(body.ttl_ms))
 
     async def keep_lease_alive(self, call: Call, lease_id: int) -> web.StreamResponse:
-        await read_body(call.request, limits.HTTP_CONTROL_BYTES)
+        await read_body(call.request, limits.HTTP_CONTROL_BYTES)  # Discard any body.
         return await self._write_and_respond(call, commands.LeaseKeepAlive((lease_id,)))
 
     async def keep_leases_alive(self, call: Call, body: kv_types.LeasesBody) -> web.StreamResponse:
@@ -291,7 +296,7 @@ class KvRoutes:
         result, replayed = await propose_kv(self.proposer, command, request_id)
         if isinstance(result, Rejected):
             raise HttpError(400, "rejected", result.reason)
-        headers = {REVISION: str(result.revision)}
+        headers = {REVISION_HEADER: str(result.revision)}
         if replayed:
             headers["Aspen-Replayed"] = "true"
         return result, headers
@@ -304,18 +309,19 @@ class KvRoutes:
     async def _wait_until_fresh(self, call: Call, revision: int = 0) -> dict[str, str]:
         """Wait until the replica is as fresh as the request requires, and return the freshness headers.
 
-        The replica must also have reached the request's `min_revision`, and `revision`, at which a cursor
-        continues. After a read barrier, a revision that is still missing doesn't exist. A stale read has no
-        barrier, so it waits briefly for the revision instead.
+        The replica must also have reached both the request's `min_revision` and `revision`, which is the
+        revision that a scan or watch continues from. A consistent read has already caught up with the leader,
+        so it fails immediately if that revision is missing. A stale read waits briefly for the revision.
 
         Raises `ProposalError` or `KeyValueStoreError.FutureRevision`.
         """
         await call.wait_for_consistency(self.proposer)
         min_revision = max(call.query.get("min_revision", 0), revision)
         if min_revision:
-            stale = call.query.get("consistency") == Consistency.STALE
+            is_stale_read = call.query.get("consistency") == Consistency.STALE
+            timeout_s = limits.KV_MIN_REVISION_MS / 1_000 if is_stale_read else 0
             try:
-                async with asyncio.timeout(limits.KV_MIN_REVISION_MS / 1_000 if stale else 0):
+                async with asyncio.timeout(timeout_s):
                     await self.hub.wait_past(min_revision - 1)
             except TimeoutError:
                 raise KeyValueStoreError.FutureRevision(

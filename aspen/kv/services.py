@@ -54,11 +54,12 @@ class ServiceRoutes:
         self._monotonic_ms = monotonic_ms
         self._wall_ms = wall_ms
         self._cache: dict[bytes, tuple[int, _CachedInstances]] = {}
-        """The revision and cached responses of recently requested services, by key prefix. A single change
-        may wake a thousand waiting clients."""
-        self._renewals: dict[bytes, tuple[int, int]] = {}
-        """For each instance that another owner tries to take over: the log index of its last renewal, and
-        when this node first saw that index. The renewal's own timestamp comes from another node's clock."""
+        """The revision and cached responses of recently requested services, by key prefix. The cache matters
+        because a single change may wake a thousand waiting clients."""
+        self._observed_renewals: dict[bytes, tuple[int, int]] = {}
+        """Tracks the instances that another owner tries to take over. Each value is the log index of the last
+        renewal and the local time at which it was first seen. The renewal's own timestamp can't be used,
+        because it comes from another node's clock."""
 
     def add_routes(self, router: Router) -> None:
         router.add(
@@ -76,11 +77,12 @@ class ServiceRoutes:
         await call.wait_for_consistency(self._proposer)
         revision, services = await self._read_all()
         summaries = []
+        # Process one service per batch, so that `Pace` can yield to the event loop between services.
         async for [(service, instances)] in Pace().batches(services.items(), 1):
             listed = instances.values()
             tags = sorted({tag for instance in listed for tag in instance.tags})
-            passing = sum(instance.passing for instance in listed)
-            summaries.append(registry.ServiceSummary(service, len(listed), passing, tuple(tags)))
+            passing_count = sum(instance.passing for instance in listed)
+            summaries.append(registry.ServiceSummary(service, len(listed), passing_count, tuple(tags)))
         return registry.ServiceList(revision, tuple(summaries))
 
     async def targets(self, call: Call) -> list[TargetGroup]:
@@ -113,11 +115,11 @@ class ServiceRoutes:
         if after is not None:
             wait_ms = limits.SERVICE_WAIT_MS if wait_ms is None else wait_ms
             await self._wait_for_change(call.request, prefix, after, wait_ms)
-        revision, cached = self._read(prefix)
+        revision, cached = self._read_service(prefix)
         instances = cached.encoded(query.get("passing", False), query.get("tag"))
         return {"service": service, "revision": revision, "instances": msgspec.Raw(instances)}
 
-    def _read(self, prefix: bytes) -> tuple[int, _CachedInstances]:
+    def _read_service(self, prefix: bytes) -> tuple[int, _CachedInstances]:
         """Return the current revision and the instances of a service, from the cache if possible."""
         revision, cached = self._cache.pop(prefix, (0, None))
         if cached is None or revision != self._reader.revision():
@@ -140,25 +142,27 @@ class ServiceRoutes:
         fields = msgspec.structs.asdict(registry.validate_instance(body))
         value = msgspec.json.encode(registry.OwnedInstance(**fields, owner=owner))
         lease, revision = await self._renew(key, value, ttl_ms)
-        if not lease:
+        if not lease:  # There was no identical registration to renew.
             is_new = self._reader.get(key) is None
-            if is_new and self._reader.has_at_least(
-                prefix_range(service_key(service)), limits.SERVICE_INSTANCES
-            ):
+            service_range = prefix_range(service_key(service))
+            if is_new and self._reader.has_at_least(service_range, limits.SERVICE_INSTANCES):
                 reason = f"{service} already has the maximum of {limits.SERVICE_INSTANCES} instances"
                 raise KeyValueStoreError.TooMany(reason)
             if owner:
                 lease, revision = await self._register_for_owner(key, value, ttl_ms, owner)
             else:
-                written, _ = await propose_kv(self._proposer, commands.KvSet(((key, value),), 0, ttl_ms))
+                command = commands.KvSet(((key, value),), ttl_ms=ttl_ms)
+                written, _ = await propose_kv(self._proposer, command)
                 lease = written.lease
                 revision = written.revision
         drained = self._reader.get(key + registry.DRAINED) is not None
         return registry.ServiceRegistered(service, instance_id, lease, ttl_ms, revision, drained)
 
     async def _renew(self, key: bytes, value: bytes, ttl_ms: int) -> tuple[int, int]:
-        """Renew an instance that is registered with the same value and TTL, and return its lease ID and the
-        revision. Return (0, 0) if there is no such instance."""
+        """Renew an instance that is already registered with the same value and TTL.
+
+        Return its lease ID and the revision, or (0, 0) if there is no such instance.
+        """
         entry = self._reader.get(key)
         lease = self._leases.get(entry.lease) if entry is not None and entry.value == value else None
         if lease is None or lease.ttl_ms != ttl_ms:
@@ -176,7 +180,8 @@ class ServiceRoutes:
         """
         while True:
             entry, current_owner = await self._read_instance(key)
-            lease = None if entry is None or current_owner in ("", owner) else self._leases.get(entry.lease)
+            has_other_owner = current_owner not in ("", owner)
+            lease = self._leases.get(entry.lease) if entry is not None and has_other_owner else None
             if lease is not None and self._is_owner_alive(key, lease):
                 raise HttpError(
                     409, "taken", f"the instance is registered by {current_owner}, which is still renewing it"
@@ -193,10 +198,10 @@ class ServiceRoutes:
         A live owner renews after a third of the TTL, plus the time that its health check takes.
         """
         now_ms = self._monotonic_ms()
-        index, since_ms = self._renewals.pop(key, (0, 0))
+        index, since_ms = self._observed_renewals.pop(key, (0, 0))
         if index != lease.renewed_index:
             since_ms = now_ms
-        keep_latest(self._renewals, key, (lease.renewed_index, since_ms), limits.SERVICE_INSTANCES)
+        keep_latest(self._observed_renewals, key, (lease.renewed_index, since_ms), limits.SERVICE_INSTANCES)
         return now_ms < since_ms + lease.ttl_ms * 3 // 5
 
     async def _read_instance(self, key: bytes) -> tuple[KvEntry | None, str]:
@@ -214,12 +219,17 @@ class ServiceRoutes:
     async def drain(
         self, call: Call, instance: tuple[str, str, bytes], body: registry.DrainBody
     ) -> registry.ServiceDrained:
+        """Mark an instance as drained, or remove that mark. The mark is a separate key next to the
+        instance's."""
         service, instance_id, key = instance
         command: commands.KvPlainCommand = commands.KvDelete((key + registry.DRAINED,))
         if body.drained:
-            exists = commands.Compare(key, commands.CompareTarget.VERSION, commands.Comparison.GREATER)
+            exists = commands.Compare(
+                key, commands.CompareTarget.VERSION, commands.Comparison.GREATER, number=0
+            )
             note = msgspec.json.encode({"by": call.caller.who, "at_ms": self._wall_ms()})
-            command = commands.KvTxn((exists,), (commands.TxnPut(key + registry.DRAINED, note),))
+            mark = commands.TxnPut(key + registry.DRAINED, note)
+            command = commands.KvTxn(compares=(exists,), success=(mark,))
         written, _ = await propose_kv(self._proposer, command)
         if not written.changed:
             reason = f"has no instance {instance_id}" if body.drained else f"{instance_id} isn't drained"
@@ -248,7 +258,8 @@ class ServiceRoutes:
             changed = asyncio.ensure_future(watch.next())
             signal = StreamSignal()
             try:
-                # Count the request as a stream, so that thousands can wait without blocking other requests.
+                # Long polls count against the limit for streams, so thousands can wait without blocking
+                # others.
                 with streaming(request, signal):
                     await signal.wait(changed, wait_ms)
             finally:
@@ -305,9 +316,9 @@ class _CachedInstances:
         self.entries = entries
         self._encoded: dict[tuple[bool, str | None], bytes] = {}
 
-    def encoded(self, passing: bool, tag: str | None) -> bytes:
-        """Return the instances as JSON, optionally only those that are `passing` or that have `tag`."""
-        encoded = self._encoded.get((passing, tag))
+    def encoded(self, only_passing: bool, tag: str | None) -> bytes:
+        """Return the instances as JSON, optionally only those that pass their health check or have `tag`."""
+        encoded = self._encoded.get((only_passing, tag))
         if encoded is None:
             services: dict[str, dict[str, ListedInstance]] = {}
             registry.collect_instances(services, self.entries)
@@ -315,9 +326,9 @@ class _CachedInstances:
                 instance
                 for instances in services.values()
                 for instance in instances.values()
-                if (instance.passing or not passing) and (tag is None or tag in instance.tags)
+                if (instance.passing or not only_passing) and (tag is None or tag in instance.tags)
             ]
             encoded = msgspec.json.encode(listed)
             if len(self._encoded) < limits.SERVICE_RESPONSE_CACHE_SIZE:
-                self._encoded[passing, tag] = encoded
+                self._encoded[only_passing, tag] = encoded
         return encoded

@@ -77,11 +77,13 @@ def _describe_change(event: KvEvent, *, keys_only: bool) -> object:
 
 
 class Watch:
+    """One client's subscription to the changes in a key range."""
+
     def __init__(self, hub: WatchHub, range_: KvRange, position: int) -> None:
         self.range = range_
         self.position = position
         """The client has received all changes up to this revision."""
-        self.wake = asyncio.Event()
+        self.wakeup = asyncio.Event()
         self._hub = hub
 
     async def next(self) -> list[RevisionChanges]:
@@ -92,9 +94,9 @@ class Watch:
         while True:
             if batches := self._hub.since(self):
                 return batches
-            if self.position >= self._hub.through:
-                self.wake.clear()
-                await self._hub.idle(self)
+            if self.position >= self._hub.latest_revision:
+                self.wakeup.clear()
+                await self._hub.wait_for_change(self)
             else:
                 await asyncio.sleep(0)  # Yield while skipping a long run of changes to other keys.
 
@@ -105,16 +107,18 @@ class WatchHub:
     def __init__(self, history: LmdbKv) -> None:
         self._history = history
         self._watches: set[Watch] = set()
-        self._idle: set[Watch] = set()
+        self._idle_watches: set[Watch] = set()
         """The watches that are up to date and waiting for a change."""
         self._waker = Waker()
-        self._waiting: list[tuple[int, asyncio.Future[None]]] = []
+        self._revision_waiters: list[tuple[int, asyncio.Future[None]]] = []
+        """The revision and future of each pending `wait_past` call."""
         self._recent: deque[RevisionChanges] = deque()
         self._recent_bytes = 0
         self._recent_after = 0
-        """`_recent` contains all changes after this revision, up to and including `through`."""
-        self.through = 0
-        self._scheduled = False
+        """`_recent` caches all changes after this revision, up to and including `latest_revision`."""
+        self.latest_revision = 0
+        """The latest revision whose changes the hub has read."""
+        self._is_check_scheduled = False
         self._closed = False
 
     @contextmanager
@@ -128,37 +132,37 @@ class WatchHub:
             raise KeyValueStoreError.TooMany(reason)
         if not self._watches:
             self._reset_cache()
-        watch = Watch(self, range_, self.through if after is None else after)
+        watch = Watch(self, range_, self.latest_revision if after is None else after)
         self._watches.add(watch)
         try:
             yield watch
         finally:
             self._watches.discard(watch)
-            self._idle.discard(watch)
+            self._idle_watches.discard(watch)
 
     async def wait_past(self, revision: int) -> None:
         """Wait until the replica's revision is greater than `revision`."""
         if self._history.revision() > revision:
             return
         future: asyncio.Future[None] = asyncio.get_running_loop().create_future()
-        self._waiting.append((revision, future))
+        self._revision_waiters.append((revision, future))
         try:
             await future
         finally:
-            self._waiting = [waiting for waiting in self._waiting if waiting[1] is not future]
+            self._revision_waiters = [waiter for waiter in self._revision_waiters if waiter[1] is not future]
 
     def close(self) -> None:
         self._closed = True
         for watch in self._watches:
-            watch.wake.set()
-        for _, future in self._waiting:
+            watch.wakeup.set()
+        for _, future in self._revision_waiters:
             future.cancel()
 
     # --- Methods used by watches --------------------------------------------------------------
 
     def since(self, watch: Watch) -> list[RevisionChanges]:
         """Return the next batch of changes for a watch, and advance its position past them."""
-        if watch.position >= self.through:
+        if watch.position >= self.latest_revision:
             return []
         if watch.position < self._recent_after:
             events = self._history.events(
@@ -172,18 +176,18 @@ class WatchHub:
                 break
             if (matching := batch.within(watch.range)) is not None:
                 batches.append(matching)
-        watch.position = self.through
+        watch.position = self.latest_revision
         batches.reverse()
         return batches
 
-    async def idle(self, watch: Watch) -> None:
+    async def wait_for_change(self, watch: Watch) -> None:
         """Wait until there is a change for this watch. Raises `CancelledError` when the hub closes."""
-        self._idle.add(watch)
+        self._idle_watches.add(watch)
         try:
             if not self._closed:
-                await watch.wake.wait()
+                await watch.wakeup.wait()
         finally:
-            self._idle.discard(watch)
+            self._idle_watches.discard(watch)
         if self._closed:
             raise asyncio.CancelledError
 
@@ -191,12 +195,12 @@ class WatchHub:
 
     def wake(self) -> None:
         """Schedule a check for new changes. Calls in the same event loop iteration are coalesced."""
-        if not self._scheduled and (self._watches or self._waiting):
-            self._scheduled = True
-            asyncio.get_running_loop().call_soon(self._advance)
+        if not self._is_check_scheduled and (self._watches or self._revision_waiters):
+            self._is_check_scheduled = True
+            asyncio.get_running_loop().call_soon(self._check_for_changes)
 
-    def _advance(self) -> None:
-        self._scheduled = False
+    def _check_for_changes(self) -> None:
+        self._is_check_scheduled = False
         try:
             self._read_new_changes()
         except AspenError as error:
@@ -204,41 +208,41 @@ class WatchHub:
 
     def _read_new_changes(self) -> None:
         revision = self._history.revision()
-        for waited_for, future in self._waiting:
+        for waited_for, future in self._revision_waiters:
             if revision > waited_for and not future.done():
                 future.set_result(None)
-        if not self._watches or revision <= self.through:
+        if not self._watches or revision <= self.latest_revision:
             return
         try:
             events = self._history.events(
-                self.through, lambda _key: True, limits.KV_WATCH_EVENTS, limits.KV_WATCH_BYTES
+                self.latest_revision, lambda _key: True, limits.KV_WATCH_EVENTS, limits.KV_WATCH_BYTES
             )
         except KeyValueStoreError:
             # Installing a snapshot discards the earlier history. Wake the watches, so that each one gets the
             # error from its own read.
             self._reset_cache()
-            self._wake(list(self._idle))
+            self._wake_watches(list(self._idle_watches))
             return
         batches = [RevisionChanges(revision, changes) for revision, changes in events.batches]
         for batch in batches:
-            self._cache(batch)
-        self.through = events.through
+            self._add_to_cache(batch)
+        self.latest_revision = events.through
         keys = sorted(change.entry.key for batch in batches for change in batch.changes)
         affected: list[Watch] = []
-        for watch in self._idle:
+        for watch in self._idle_watches:
             if _any_within(keys, watch.range) and batches[-1].revision > watch.position:
                 affected.append(watch)
             else:
-                watch.position = max(watch.position, self.through)
-        self._wake(affected)
-        if self.through < revision:
+                watch.position = max(watch.position, self.latest_revision)
+        self._wake_watches(affected)
+        if self.latest_revision < revision:
             self.wake()
 
-    def _wake(self, watches: list[Watch]) -> None:
-        self._idle.difference_update(watches)
-        self._waker.wake(watch.wake for watch in watches)
+    def _wake_watches(self, watches: list[Watch]) -> None:
+        self._idle_watches.difference_update(watches)
+        self._waker.wake(watch.wakeup for watch in watches)
 
-    def _cache(self, batch: RevisionChanges) -> None:
+    def _add_to_cache(self, batch: RevisionChanges) -> None:
         self._recent.append(batch)
         self._recent_bytes += batch.size
         while len(self._recent) > limits.KV_WATCH_RECENT or self._recent_bytes > limits.KV_WATCH_RECENT_BYTES:
@@ -247,8 +251,8 @@ class WatchHub:
             self._recent_after = oldest.revision
 
     def _reset_cache(self) -> None:
-        self.through = self._history.revision()
-        self._recent_after = self.through
+        self.latest_revision = self._history.revision()
+        self._recent_after = self.latest_revision
         self._recent.clear()
         self._recent_bytes = 0
 

@@ -38,10 +38,10 @@ class ApplyContext:
         self.changed_packets: list[bytes] = []
         """The public keys whose packets changed in a way that affects DNS answers."""
         self.may_defer_renewals = False
-        """True if renewals may be written to the journal. This doesn't affect the logical state."""
+        """True if republished packets may be buffered instead of written (`aspen.state.store.renewals`)."""
         self.packet_sources: dict[bytes, bytes] | None = None
-        """The source tag of each public key, while a `PacketsFrom` command is being applied."""
+        """An opaque tag for the sender of each public key, while a `PacketsFrom` command is being applied."""
         self.last_admission = 0
-        """The admission number of the last key that this command added, or 0 if it added none."""
+        """The number of the last row that this command appended to `aspen.state.packets.admissions`, or 0."""
         self.zone_difference: Any = None
         """The `ZoneDifference` of the most recently changed zone, or None if it wasn't computed."""

@@ -1,8 +1,8 @@
 """The union of all replicated commands and their results, with encoding and validation.
 
-A command is a MessagePack array that starts with a tag for its type. Apart from the state, applying it needs
-only the timestamp that the leader stored with it (`proposed_at_ms`). Tags are never reused, and the fields of
-a tag never change (see `state.level`). The tags are allocated as follows:
+A command is a MessagePack array that starts with a tag for its type. Its effect depends only on the state and
+on the timestamp that the leader stored with it in the log. Tags are never reused, and the fields of a command
+type never change (see `aspen.state.level`). The tags are allocated as follows:
 
 | area | tags |
 |---|---|
@@ -98,8 +98,8 @@ def decode_command(data_untrusted: bytes) -> Command:
         return _DECODER.decode(data_untrusted)
     except DECODE_ERRORS as error:
         # For a string that isn't valid UTF-8, msgspec raises `UnicodeDecodeError`, or a plain `DecodeError`
-        # since version 0.23. It got as far as a string field, so the tag is known and every member will find
-        # the command invalid.
+        # since version 0.23. In that case decoding got past the tag, so the command type is known, and every
+        # member will find the command invalid.
         is_bad_string = isinstance(error, UnicodeDecodeError) or type(error) is msgspec.DecodeError
         if not is_bad_string and (tag := _read_tag(data_untrusted)) is not None:
             raise StorageError(
@@ -132,7 +132,7 @@ _VALIDATORS: Final[dict[type, Callable[[Any], None]]] = {
         (CheckpointCommand, _validate_checkpoint_command),
         (ClockRewind, lambda _command: None),  # The command has no fields to validate.
     )
-    for command_type in get_args(command_types) or (command_types,)
+    for command_type in get_args(command_types) or (command_types,)  # Each is a union or a single class.
 }
 
 

@@ -6,8 +6,8 @@ up to its own level, `LEVEL`. It halts on any other command, because skipping it
 
 A command type must therefore not be proposed until all members can apply it. Each member publishes its level
 in a cluster setting, and the leader raises the *cluster's feature level* to the lowest of them
-(`aspen.cluster.level`). The cluster's level never decreases. Older versions can no longer read the log or the
-state, and refuse to start.
+(`aspen.cluster.level`). The cluster's level never decreases. Once it has been raised, older versions can't
+read the log or the state, and refuse to start.
 """
 
 from __future__ import annotations
@@ -50,7 +50,7 @@ unchanged, but then reject every client of that ACL."""
 CLOCK_PROBE_LEVEL: Final = 6
 """From this level on, members respond to clock probes. Older members would log them as malformed frames."""
 RENEWAL_JOURNAL_LEVEL: Final = 6
-"""From this level on, members use the renewal journal. Below it, a node can still be downgraded."""
+"""From this level on, members buffer packet renewals in a journal, which older versions can't read."""
 CLUSTER_SETTING: Final = "cluster-level"
 MEMBER_SETTING: Final = "cluster-level/{}"
 
@@ -62,35 +62,38 @@ def required_level(command: Command) -> int:
         case zones.ZoneAttributed(command=inner) | zones.ZoneSignedDiff(child=inner) if inner is not None:
             return max(level, required_level(inner))
     settings = getattr(command, "settings", None)
-    if settings is not None and any("#" in entry for entry in (*settings.transfer_acl, *settings.update_acl)):
+    if settings is None:
+        return level
+    acl_entries = (*settings.transfer_acl, *settings.update_acl)
+    if any("#" in entry for entry in acl_entries):  # The entry has the form NETWORK#KEY.
         return max(level, KEYED_ACL_LEVEL)
     return level
 
 
 def cluster_level(settings: LmdbSettings) -> int:
     """Return the cluster's feature level, which every member supports."""
-    return _level(settings.get(CLUSTER_SETTING))
+    return _parse_level(settings.get(CLUSTER_SETTING))
 
 
 def read_cluster_level(store: TableStore, txn: Txn) -> int:
     """Return the cluster's feature level as seen by `txn`."""
-    return _level(txn.get(CLUSTER_SETTING.encode(), db=store.tables["settings"]))
+    return _parse_level(txn.get(CLUSTER_SETTING.encode(), db=store.tables["settings"]))
 
 
 def member_level(settings: LmdbSettings, node_id: int) -> int:
     """Return the feature level that a member has announced."""
-    return _level(settings.get(MEMBER_SETTING.format(node_id)))
+    return _parse_level(settings.get(MEMBER_SETTING.format(node_id)))
 
 
 def check_level(settings: LmdbSettings, own: int = LEVEL) -> None:
     """Raise `StorageError` if this version is too old for the cluster's feature level."""
-    needed = cluster_level(settings)
-    if needed > own:
+    required = cluster_level(settings)
+    if required > own:
         raise StorageError(
-            f"this cluster is at feature level {needed}, but this version of Aspen supports only "
+            f"this cluster is at feature level {required}, but this version of Aspen supports only "
             f"level {own}: start the newer version again (docs/how-to/upgrade.md)"
         )
 
 
-def _level(value: bytes | None) -> int:
+def _parse_level(value: bytes | None) -> int:
     return FIRST_LEVEL if value is None else int(value)

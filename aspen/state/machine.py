@@ -2,7 +2,8 @@
 
 `apply` is deterministic. Its writes depend only on the state, the log index, the leader's timestamp and the
 command, never on a local clock, randomness or iteration order. Nodes that have applied the same index
-therefore have the same logical state, byte for byte (see `aspen.state.store.renewals`).
+therefore have the same logical state, byte for byte. Only their write buffering may differ (see
+`aspen.state.store.renewals`).
 
 The clocks of successive leaders may disagree. The state machine gives each command the highest timestamp seen
 so far, so time never runs backwards after a leader change. Only `ClockRewind` lowers it
@@ -58,13 +59,15 @@ class Machine:
 
     def __init__(self, store: TableStore, checkpoints: StateHashChecks | None = None) -> None:
         self._store = store
-        self._checkpoints = checkpoints
+        self._hash_checks = checkpoints
         self.time_ms = 0
         """The highest timestamp of any command so far."""
         self._time_stored_ms = 0
         self._dns_changed = False
+        """True if DNS data other than packets has changed since the last `take_dns_changes`."""
         self._changed_packets: set[bytes] = set()
         self._txn_changed_dns = False
+        """True if the current transaction has changed any DNS data, including packets."""
         self._may_defer_renewals = False
 
     def begin(self, txn: Txn) -> None:
@@ -103,8 +106,8 @@ class Machine:
         if isinstance(command, Checkpoint):
             return CheckpointResult(index)
         if isinstance(command, CheckpointReport):
-            if self._checkpoints is not None:
-                self._checkpoints.reported(command)
+            if self._hash_checks is not None:
+                self._hash_checks.reported(command)
             return CheckpointResult(command.index)
         if isinstance(command, ClockRewind):
             self.time_ms = proposed_at_ms
@@ -123,8 +126,8 @@ class Machine:
 
     def checkpoint(self, index: int) -> None:
         """Start hashing the state. Call this right after committing the `Checkpoint` command at `index`."""
-        if self._checkpoints is not None:
-            self._checkpoints.take(index)
+        if self._hash_checks is not None:
+            self._hash_checks.take(index)
 
     def end(self, txn: Txn) -> bool:
         """Store the time, and return True if the transaction changed anything that DNS answers depend on."""

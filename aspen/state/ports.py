@@ -103,4 +103,4 @@ async def propose_setting(proposer: Proposer, command: SettingCommand) -> bool:
 
 
 Cutoff = Callable[[int], int]
-"""Given a lifetime, returns the timestamp before which data has expired (`ClusterClock.expiry_cutoff_ms`)."""
+"""Maps a lifetime in milliseconds to a cutoff time. Data that is older than the cutoff has expired."""

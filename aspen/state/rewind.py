@@ -32,9 +32,9 @@ _UNFINISHED_KEY: Final = b"rewinding"
 def apply_clock_rewind(context: ApplyContext) -> ClockRewindResult:
     """Clamp a batch of timestamps to `context.time_ms`, which the state machine has already rewound."""
     _clamp_zone_times(context)
-    packets = clamp_packet_times(context, CLOCK_REWIND_BATCH)
-    requests = clamp_request_times(context, CLOCK_REWIND_BATCH)
-    more = CLOCK_REWIND_BATCH in (packets, requests)
+    clamped_packets = clamp_packet_times(context, CLOCK_REWIND_BATCH)
+    clamped_requests = clamp_request_times(context, CLOCK_REWIND_BATCH)
+    more = clamped_packets == CLOCK_REWIND_BATCH or clamped_requests == CLOCK_REWIND_BATCH
     table = context.store.tables["machine"]
     if more:
         context.txn.put(_UNFINISHED_KEY, b"", db=table)

@@ -1,8 +1,9 @@
 """State hash checks, which verify that all members have the same state at a given log index.
 
-After a `Checkpoint` command, the writer commits its transaction, and a background thread hashes the state in
-a read transaction while writes continue. Each member then proposes its hash as a `CheckpointReport`, so every
-member receives all the hashes. Reports aren't part of the state. Only the last few are kept, in memory.
+A `Checkpoint` command starts a check. After applying it, each member commits its transaction, and a
+background thread hashes the state in a read transaction while writes continue. The member then proposes its
+hash as a `CheckpointReport`, so every member receives all the hashes. Reports aren't part of the state. Only
+the last few are kept, in memory.
 """
 
 from __future__ import annotations
@@ -92,6 +93,7 @@ class StateHashChecks:
             self._on_hash(index, digest)
 
     def reported(self, report: CheckpointReport) -> None:
+        """Record a member's hash. The number of reports per check and the number of checks are limited."""
         reports = self._reports.setdefault(report.index, {})
         if report.node_id in reports or len(reports) < 2 * RAFT_MEMBERS:
             reports[report.node_id] = report.digest

@@ -49,10 +49,12 @@ def check_zone_cost(store: TableStore, command: Command) -> None:
         if target is None:
             return
         prefix = content_prefix(target.content_id)
-        end = -len(command.apex)
+        apex_bytes = len(command.apex)
         size = 0
         for owner in owners:
-            size += len(txn.get(prefix + name_key(owner[:end]), db=tables.rrsets) or b"")
+            relative_name = owner[:-apex_bytes]
+            size += len(txn.get(prefix + name_key(relative_name), db=tables.rrsets) or b"")
+            # A change to a single name is always allowed, because it can't be split any further.
             if size > ZONE_REWRITTEN_BYTES and len(owners) > 1:
                 raise CommandTooLarge(
                     f"the names in this change have more than {ZONE_REWRITTEN_BYTES} bytes of records: "

@@ -1,14 +1,14 @@
 """Applies the commands of the key-value store.
 
 The data model is etcd's. Each command that changes something increments the store's revision, and each key
-has a create revision, a mod revision and a version. `revisions` describes the tables, and `leases` implements
-the lease commands.
+has a create revision, a mod revision and a version. See `aspen.state.kv.revisions` for the tables, and
+`aspen.state.kv.leases` for the lease commands.
 
 A command that repeats the idempotency key of an earlier command isn't applied. The earlier result is returned
-instead, from these tables::
+instead. Two tables support this:
 
-    requests          request ID → time, hash of the command, result
-    requests_by_time  time ms ‖ request ID → –
+- `requests` maps each idempotency key to the time, the hash and the result of its command.
+- `requests_by_time` is an index for expiry. Its keys are a time followed by an idempotency key.
 
 Results are retained for ten minutes, measured by the timestamps in the log. When the table is full, new
 requests are rejected, because evicting a result early could let a write be applied twice.
@@ -42,14 +42,18 @@ _HEADER_FIELDS: Final = (
     kv.CompareTarget.VERSION,
     kv.CompareTarget.LEASE,
 )
+_MISSING_KEY_HEADER: Final = (0,) * len(_HEADER_FIELDS)
 _COMPARISONS: Final[dict[kv.Comparison, Callable[[Any, Any], bool]]] = {
     kv.Comparison.EQUAL: eq,
     kv.Comparison.NOT_EQUAL: ne,
     kv.Comparison.LESS: lt,
     kv.Comparison.GREATER: gt,
 }
-_NUMBER_BYTES: Final = 20
+_MAX_INTEGER_CHARS: Final = 20
 """The length of the longest decimal 64-bit integer, including its sign."""
+_KEY_USED_FOR_OTHER_REQUEST: Final = "the idempotency key stood for another request"
+_TOO_MANY_IDEMPOTENCY_KEYS: Final = f"{format.KV_REQUESTS} requests are remembered; try again later"
+_READS_TOO_LARGE: Final = f"the transaction would get more than {format.KV_SCAN_BYTES} bytes"
 
 
 class _KeyChanges:
@@ -69,7 +73,7 @@ class _KeyChanges:
         old = self.writer.stored(key)
         if old is not None:
             self.writer.delete(key, old)
-            leases.move_to_lease(self._context, key, _stored_lease(old), 0)
+            leases.move_to_lease(self._context, key, old=_stored_lease(old), new=0)
         return old is not None
 
 
@@ -105,7 +109,7 @@ def apply_kv_delete(context: ApplyContext, command: kv.KvDelete) -> kv.KvResult:
 def apply_kv_delete_range(context: ApplyContext, command: kv.KvDeleteRange) -> kv.KvResult:
     keys = _KeyChanges(context)
     cursor = context.txn.cursor(db=context.store.tables["kv"])
-    start = command.start or b"\0"
+    start = command.start or b"\0"  # The smallest possible key.
     end = command.end
     while cursor.set_range(start):
         key = cursor.key()
@@ -124,7 +128,7 @@ def apply_kv_increment(context: ApplyContext, command: kv.KvIncrement) -> kv.KvI
     value = command.delta
     if stored is not None:
         text = stored[HEADER.size :]
-        if len(text) > _NUMBER_BYTES or not text.removeprefix(b"-").isdigit():
+        if len(text) > _MAX_INTEGER_CHARS or not text.removeprefix(b"-").isdigit():
             return refused(context, "not_a_number", "the value is not a decimal integer")
         value += int(text)
     if value not in _INT64:
@@ -144,14 +148,13 @@ def apply_kv_txn(context: ApplyContext, command: kv.KvTxn) -> kv.KvTxnResult | k
         if not leases.is_active(context, lease):
             return refused(context, "lease_not_found", f"there is no lease {lease}")
     if _result_bytes(keys, branch) > format.KV_SCAN_BYTES:
-        reason = f"the transaction would get more than {format.KV_SCAN_BYTES} bytes"
-        return refused(context, "result_too_large", reason)
+        return refused(context, "result_too_large", _READS_TOO_LARGE)
     outcomes = tuple(_execute(keys, op) for op in branch)
     return kv.KvTxnResult(keys.writer.end(), succeeded, outcomes, keys.writer.changed)
 
 
 def _result_bytes(keys: _KeyChanges, branch: tuple[kv.TxnOp, ...]) -> int:
-    """Return an upper bound on the size of the gets' results: the current values plus all values put."""
+    """Return an upper bound on the bytes that a branch reads: the stored values plus all values it writes."""
     gets = [op.key for op in branch if isinstance(op, kv.TxnGet)]
     put_bytes = sum(len(op.value) for op in branch if isinstance(op, kv.TxnPut)) if gets else 0
     return put_bytes + sum(len(keys.writer.stored(key) or b"") for key in gets)
@@ -164,25 +167,26 @@ def _execute(keys: _KeyChanges, op: kv.TxnOp) -> kv.OpResult:
             return kv.OpResult(found=None if stored is None else astuple(decode_entry(key, stored)))
         case kv.TxnPut(key=key, value=value, lease=lease):
             keys.put(key, value, lease)
-            return kv.OpResult(1)
+            return kv.OpResult(changed=1)
         case kv.TxnDelete(key=key):
-            return kv.OpResult(int(keys.delete(key)))
+            existed = keys.delete(key)
+            return kv.OpResult(changed=int(existed))
 
 
 def _evaluate(compare: kv.Compare, stored: bytes | None) -> bool:
     operator = _COMPARISONS[compare.comparison]
     if compare.target is kv.CompareTarget.VALUE:
         return stored is not None and operator(stored[HEADER.size :], compare.value)
-    numbers = (0, 0, 0, 0) if stored is None else HEADER.unpack_from(stored)
-    return operator(numbers[_HEADER_FIELDS.index(compare.target)], compare.number)
+    header = _MISSING_KEY_HEADER if stored is None else HEADER.unpack_from(stored)
+    return operator(header[_HEADER_FIELDS.index(compare.target)], compare.number)
 
 
 # --- idempotency keys ---------------------------------------------------------------------------
 
 _DIGEST_BYTES: Final = 16
-_HEAD: Final = struct.Struct(f">Q{_DIGEST_BYTES}s")
+_TIME_AND_DIGEST: Final = struct.Struct(f">Q{_DIGEST_BYTES}s")
 _ENCODER: Final = msgspec.msgpack.Encoder()
-_RESULTS: Final[msgspec.msgpack.Decoder[kv.KvPlainResult]] = msgspec.msgpack.Decoder(kv.KvPlainResult)
+_RESULT_DECODER: Final[msgspec.msgpack.Decoder[kv.KvPlainResult]] = msgspec.msgpack.Decoder(kv.KvPlainResult)
 
 
 def apply_once(context: ApplyContext, once: kv.KvOnce) -> kv.KvPlainResult | kv.KvReplayed:
@@ -194,21 +198,22 @@ def apply_once(context: ApplyContext, once: kv.KvOnce) -> kv.KvPlainResult | kv.
     digest = blake3.blake3(_ENCODER.encode(once.command)).digest(_DIGEST_BYTES)
     record = txn.get(once.request_id, db=table)
     if record is not None:
-        recorded_at_ms, recorded_digest = _HEAD.unpack_from(record)
+        recorded_at_ms, recorded_digest = _TIME_AND_DIGEST.unpack_from(record)
         if recorded_at_ms + format.KV_REQUEST_MS > context.time_ms:
             if recorded_digest != digest:
-                return refused(context, "request_reused", "the idempotency key stood for another request")
-            return kv.KvReplayed(_RESULTS.decode(record[_HEAD.size :]))
+                return refused(context, "request_reused", _KEY_USED_FOR_OTHER_REQUEST)
+            return kv.KvReplayed(_RESULT_DECODER.decode(record[_TIME_AND_DIGEST.size :]))
         # The record has expired but hasn't been collected yet.
-        _remove_request(context, record[: U64.size] + once.request_id)
+        _remove_request(context, U64.pack(recorded_at_ms) + once.request_id)
     elif txn.stat(table)["entries"] >= format.KV_REQUESTS:
-        return refused(context, "too_many", f"{format.KV_REQUESTS} requests are remembered; try again later")
+        return refused(context, "too_many", _TOO_MANY_IDEMPOTENCY_KEYS)
     result: kv.KvPlainResult = HANDLERS[type(once.command)](context, once.command)
     encoded = _ENCODER.encode(result)
     if len(encoded) > format.KV_REQUEST_RESULT_BYTES:
+        # This caller gets the real result, but a retry will get the following error.
         reason = "the request was carried out before, but its answer was too long to be remembered"
         encoded = _ENCODER.encode(refused(context, "result_too_large", reason))
-    txn.put(once.request_id, _HEAD.pack(context.time_ms, digest) + encoded, db=table)
+    txn.put(once.request_id, _TIME_AND_DIGEST.pack(context.time_ms, digest) + encoded, db=table)
     txn.put(U64.pack(context.time_ms) + once.request_id, b"", db=store.tables["requests_by_time"])
     return result
 
@@ -231,14 +236,14 @@ def clamp_request_times(context: ApplyContext, limit: int) -> int:
     requests = context.store.tables["requests"]
     by_time = context.store.tables["requests_by_time"]
     now = U64.pack(context.time_ms)
-    future = list(islice(pairs_under(txn, by_time, start=U64.pack(context.time_ms + 1)), limit))
-    for time_key, _ in future:
+    future_entries = list(islice(pairs_under(txn, by_time, start=U64.pack(context.time_ms + 1)), limit))
+    for time_key, _ in future_entries:
         request_id = time_key[U64.size :]
         digest_and_result = txn.get(request_id, db=requests)[U64.size :]
         txn.delete(time_key, db=by_time)
         txn.put(request_id, now + digest_and_result, db=requests)
         txn.put(now + request_id, b"", db=by_time)
-    return len(future)
+    return len(future_entries)
 
 
 def _remove_request(context: ApplyContext, time_key: bytes) -> None:

@@ -29,7 +29,7 @@ class KvSet(msgspec.Struct, frozen=True, tag=2, array_like=True, forbid_unknown_
     lease: int = 0
     """The lease to attach the keys to. 0 detaches them from their current lease."""
     ttl_ms: int = 0
-    """If nonzero, the keys are attached to a new implicit lease with this TTL."""
+    """If nonzero, the keys are attached to a new lease with this TTL."""
 
 
 class KvDelete(msgspec.Struct, frozen=True, tag=3, array_like=True, forbid_unknown_fields=True):
@@ -173,7 +173,7 @@ class KvResult(msgspec.Struct, frozen=True, tag=1, array_like=True):
     more: bool = False
     """True if the range was too large for one command and still contains keys."""
     lease: int = 0
-    """The implicit lease that was created for `ttl_ms`."""
+    """The lease that was created for the command's `ttl_ms`, or 0."""
 
 
 class OpResult(msgspec.Struct, frozen=True, array_like=True):
@@ -253,18 +253,20 @@ def is_as_expected(key: bytes, *, value: bytes | None = None, mod_revision: int 
 
 def compare_and_swap(expected: Compare, value: bytes, lease: int = 0) -> KvTxn:
     """Build a conditional put. If the comparison fails, the result contains the current entry."""
-    return KvTxn((expected,), (TxnPut(expected.key, value, lease),), (TxnGet(expected.key),))
+    put = TxnPut(expected.key, value, lease)
+    return KvTxn(compares=(expected,), success=(put,), failure=(TxnGet(expected.key),))
 
 
 def compare_and_delete(expected: Compare) -> KvTxn:
-    return KvTxn((expected,), (TxnDelete(expected.key),), (TxnGet(expected.key),))
+    """Build a conditional delete. If the comparison fails, the result contains the current entry."""
+    return KvTxn(compares=(expected,), success=(TxnDelete(expected.key),), failure=(TxnGet(expected.key),))
 
 
 def batch(pairs: Iterable[tuple[bytes, bytes]], deletes: Iterable[bytes], lease: int = 0) -> KvTxn:
     """Build a transaction that atomically puts and deletes distinct keys."""
     ops: list[TxnOp] = [TxnPut(key, value, lease) for key, value in pairs]
     ops += [TxnDelete(key) for key in deletes]
-    return KvTxn((), tuple(ops))
+    return KvTxn(compares=(), success=tuple(ops))
 
 
 _INT64 = range(-(2**63), 2**63)

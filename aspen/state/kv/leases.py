@@ -1,10 +1,10 @@
 """Leases. A lease is a TTL that any number of keys can share, and that clients renew.
 
-::
+Three tables store them. `‖` means concatenation::
 
-    leases             lease → ttl ms, log index and time of the last renewal, number of keys, flags
-    lease_keys         lease ‖ key → –
-    leases_by_renewal  log index of the last renewal ‖ lease → –
+    leases             lease ID → TTL in ms, log index and time of the last renewal, number of keys, flags
+    lease_keys         lease ID ‖ key → (empty)
+    leases_by_renewal  log index of the last renewal ‖ lease ID → (empty)
 
 The state doesn't record when a lease expires, only the log index of its last renewal. The leader measures the
 time since that renewal (`aspen.kv.lease_expiry`).
@@ -41,6 +41,7 @@ class KvLease(NamedTuple):
     renewed_at_ms: int
     """The time of the last renewal, according to the leader at that time."""
     keys: int
+    """The number of attached keys."""
     flags: int
 
     @property
@@ -54,7 +55,8 @@ def read_lease(store: TableStore, txn: Txn, lease: int) -> KvLease | None:
 
 
 def _put(context: ApplyContext, lease: KvLease) -> None:
-    context.txn.put(U64.pack(lease.lease), _LEASE.pack(*lease[1:]), db=context.store.tables["leases"])
+    lease_id, *fields = lease
+    context.txn.put(U64.pack(lease_id), _LEASE.pack(*fields), db=context.store.tables["leases"])
 
 
 def _renewal_key(lease: KvLease) -> bytes:
@@ -81,7 +83,9 @@ def grant(context: ApplyContext, ttl_ms: int, flags: int = 0) -> int | None:
     txn = context.txn
     if txn.stat(store.tables["leases"])["entries"] >= format.LEASES:
         return None
-    lease = KvLease(context.index, ttl_ms, context.index, context.time_ms, 0, flags)
+    lease = KvLease(
+        context.index, ttl_ms, renewed_index=context.index, renewed_at_ms=context.time_ms, keys=0, flags=flags
+    )
     _put(context, lease)
     txn.put(_renewal_key(lease), b"", db=store.tables["leases_by_renewal"])
     return lease.lease
@@ -134,7 +138,7 @@ def apply_lease_keep_alive(
         return _no_lease(context, command.leases[0])
     if len(command.leases) == 1:
         return kv.LeaseResult(command.leases[0], ttl_ms, revision, renewed=tuple(renewed))
-    return kv.LeaseResult(0, 0, revision, renewed=tuple(renewed))
+    return kv.LeaseResult(lease=0, ttl_ms=0, revision=revision, renewed=tuple(renewed))
 
 
 def apply_lease_revoke(context: ApplyContext, command: kv.LeaseRevoke) -> kv.LeaseResult | kv.KvRefused:
@@ -142,8 +146,8 @@ def apply_lease_revoke(context: ApplyContext, command: kv.LeaseRevoke) -> kv.Lea
     if lease is None:
         return _no_lease(context, command.lease)
     writer = KvWriter(context.store, context.txn)
-    _end(context, writer, lease)
-    return kv.LeaseResult(command.lease, 0, writer.end(), writer.changed)
+    _delete_lease_and_keys(context, writer, lease)
+    return kv.LeaseResult(command.lease, ttl_ms=0, revision=writer.end(), changed=writer.changed)
 
 
 def apply_lease_expire(context: ApplyContext, command: kv.LeaseExpire) -> kv.LeaseResult:
@@ -152,26 +156,26 @@ def apply_lease_expire(context: ApplyContext, command: kv.LeaseExpire) -> kv.Lea
     for lease_id, renewed_index in command.leases:
         lease = read_lease(context.store, context.txn, lease_id)
         if lease is not None and lease.renewed_index == renewed_index and not writer.is_delete_limit_reached:
-            _end(context, writer, lease)
-    return kv.LeaseResult(0, 0, writer.end(), writer.changed)
+            _delete_lease_and_keys(context, writer, lease)
+    return kv.LeaseResult(lease=0, ttl_ms=0, revision=writer.end(), changed=writer.changed)
 
 
-def _end(context: ApplyContext, writer: KvWriter, lease: KvLease) -> None:
+def _delete_lease_and_keys(context: ApplyContext, writer: KvWriter, lease: KvLease) -> None:
     """Delete the lease's keys, up to the limit for one command. If none remain, delete the lease too."""
     tables = context.store.tables
     txn = context.txn
     prefix = U64.pack(lease.lease)
     cursor = txn.cursor(db=tables["lease_keys"])
-    keys = lease.keys
+    remaining_keys = lease.keys
     while cursor.set_range(prefix) and cursor.key().startswith(prefix):
         if writer.is_delete_limit_reached:
             # Record a renewal, so that the leader notices the ending lease and proposes deleting the rest.
-            _renew(context, lease._replace(keys=keys), lease.flags | _ENDING)
+            _renew(context, lease._replace(keys=remaining_keys), lease.flags | _ENDING)
             return
         lease_key = cursor.key()
         key = lease_key[U64.size :]
         txn.delete(lease_key, db=tables["lease_keys"])
-        keys -= 1
+        remaining_keys -= 1
         stored = writer.stored(key)
         if stored is not None:
             writer.delete(key, stored)
@@ -211,7 +215,8 @@ class LmdbLeases(StoreReader):
         with self._store.read() as txn:
             table = self._store.tables["leases_by_renewal"]
             for key, _ in pairs_under(txn, table, start=U64.pack(index + 1)):
-                lease = read_lease(self._store, txn, U64.unpack_from(key, U64.size)[0])
+                (lease_id,) = U64.unpack_from(key, offset=U64.size)
+                lease = read_lease(self._store, txn, lease_id)
                 if lease is not None:
                     if len(leases) >= limit and leases[-1].renewed_index != lease.renewed_index:
                         break

@@ -1,7 +1,7 @@
 """Reads keys and their changes from the local replica, at the current or an earlier revision.
 
 Long ranges are read in slices, each in its own short transaction. All slices are read at the revision of the
-first, so together they form a consistent snapshot. `revisions` describes the tables.
+first, so together they form a consistent snapshot. See `aspen.state.kv.revisions` for the tables.
 """
 
 from __future__ import annotations
@@ -18,6 +18,7 @@ from aspen.operations.kv_types import KvEntry, prefix_end
 from aspen.state.kv.revisions import (
     EVENT,
     HEADER,
+    MOD_REVISION_OFFSET,
     U64,
     KvChange,
     KvState,
@@ -29,14 +30,14 @@ from aspen.state.store.environment import StoreReader, TableStore, Txn, pairs_un
 
 
 class KvEvent(NamedTuple):
-    """A change to one key. For a deletion, the entry has no value, and `mod_revision` is its only number."""
+    """A change to one key. For a deletion, only the entry's `key` and `mod_revision` are set."""
 
     change: KvChange
     entry: KvEntry
 
 
 def stored_at(store: TableStore, txn: Txn, key: bytes, revision: int, newest: bytes | None) -> bytes | None:
-    """Return what `kv` stored for `key` at an uncompacted `revision`. `newest` is what it stores now.
+    """Return the stored value of `key` as of an uncompacted `revision`. `newest` is its current stored value.
 
     Two searches run in lockstep. One follows the key's own changes backwards. The other scans the changes of
     all keys forwards from `revision`, looking for this key's first change. The first search is fast for a key
@@ -44,7 +45,7 @@ def stored_at(store: TableStore, txn: Txn, key: bytes, revision: int, newest: by
     """
     tables = store.tables
     if newest is not None:
-        changed_at: int = U64.unpack_from(newest, U64.size)[0]
+        changed_at: int = U64.unpack_from(newest, MOD_REVISION_OFFSET)[0]
         if changed_at <= revision:
             return newest
     else:
@@ -57,7 +58,7 @@ def stored_at(store: TableStore, txn: Txn, key: bytes, revision: int, newest: by
         event = txn.get(U64.pack(changed_at) + key, db=tables["kv_events"])
         if event is None:
             return None
-        changed_at = EVENT.unpack(event)[1]
+        _, changed_at, _ = EVENT.unpack(event)  # Step back to the revision that this change replaced.
         if changed_at > revision:
             if forward_cursor is None:
                 forward_cursor = txn.cursor(db=tables["kv_events"])
@@ -65,9 +66,9 @@ def stored_at(store: TableStore, txn: Txn, key: bytes, revision: int, newest: by
             else:
                 forward_cursor.next()
             if forward_cursor.key()[U64.size :] == key:
-                changed_at = EVENT.unpack(forward_cursor.value())[1]
+                _, changed_at, _ = EVENT.unpack(forward_cursor.value())
     if not changed_at:
-        return None
+        return None  # The key had not been created yet.
     stored: bytes | None = txn.get(U64.pack(changed_at) + key, db=tables["kv_history"])
     return stored
 
@@ -77,9 +78,11 @@ def event_at(store: TableStore, txn: Txn, event_key: bytes, event: bytes) -> KvE
     revision: int = U64.unpack_from(event_key)[0]
     key = event_key[U64.size :]
     if event[0] == KvChange.DELETE:
-        return KvEvent(KvChange.DELETE, KvEntry(key, b"", 0, revision, 0))
+        return KvEvent(
+            KvChange.DELETE, KvEntry(key, b"", create_revision=0, mod_revision=revision, version=0)
+        )
     stored = txn.get(key, db=store.tables["kv"])
-    if stored is None or U64.unpack_from(stored, U64.size)[0] != revision:
+    if stored is None or U64.unpack_from(stored, MOD_REVISION_OFFSET)[0] != revision:
         stored = txn.get(event_key, db=store.tables["kv_history"])
     return KvEvent(KvChange.PUT, decode_entry(key, stored))
 
@@ -167,7 +170,7 @@ class LmdbKv(StoreReader):
         *,
         keys_only: bool = False,
     ) -> Iterator[KvSlice]:
-        """Yield the start of a range in slices, up to `limit` keys or `max_bytes` of keys and values.
+        """Read a range in slices, and stop after `limit` keys or `max_bytes` of keys and values.
 
         Raises `KeyValueStoreError.Compacted` or `.FutureRevision`.
         """
@@ -204,12 +207,14 @@ class LmdbKv(StoreReader):
                     entries.append(KvEntry(key, stored[HEADER.size : value_end], *unpack(stored)))
                 if remaining_bytes <= 0 or len(entries) == limit:
                     break
-            following = next(pairs, None)
-        return KvSlice(entries, None if following is None else range_.rest(following[0]), read_revision)
+            next_pair = next(pairs, None)
+        return KvSlice(entries, None if next_pair is None else range_.rest(next_pair[0]), read_revision)
 
     def has_at_least(self, range_: KvRange, count: int) -> bool:
-        """Return True if a range has at least `count` keys. This walks the keys, so keep `count` to a few
-        thousand."""
+        """Return True if a range has at least `count` keys.
+
+        This iterates over the keys, so `count` shouldn't exceed a few thousand.
+        """
         with self._store.read() as txn:
             cursor = txn.cursor(db=self._store.tables["kv"])
             has_entry = cursor.set_range(range_.start)
@@ -243,8 +248,8 @@ class LmdbKv(StoreReader):
         deleted: Iterator[tuple[bytes, bytes | None]] = ((key, None) for key, _ in tombstones)
         return heapq.merge(live, deleted, key=itemgetter(0), reverse=range_.descending)
 
-    def events(self, after: int, wanted: Callable[[bytes], bool], limit: int, max_bytes: int) -> KvEvents:
-        """Return the changes after the revision `after` to keys that `wanted` accepts, oldest first.
+    def events(self, after: int, key_filter: Callable[[bytes], bool], limit: int, max_bytes: int) -> KvEvents:
+        """Return the changes after the revision `after`, oldest first, filtered by a predicate on their keys.
 
         This scans about `limit` changes and returns about `max_bytes`. Both limits can be exceeded, because
         the changes of one revision are never split up. Raises `KeyValueStoreError.Compacted`.
@@ -256,7 +261,7 @@ class LmdbKv(StoreReader):
         with store.read() as txn:
             state = read_state(store, txn)
             if after < state.compacted:
-                raise compacted(after + 1, state)
+                raise _compacted_error(after + 1, state)
             self._check_not_lost(txn, after)
             for event_key, event in pairs_under(txn, store.tables["kv_events"], start=U64.pack(after + 1)):
                 revision = U64.unpack_from(event_key)[0]
@@ -264,7 +269,7 @@ class LmdbKv(StoreReader):
                     return KvEvents(batches, through)
                 through = revision
                 scanned += 1
-                if wanted(event_key[U64.size :]):
+                if key_filter(event_key[U64.size :]):
                     change = event_at(store, txn, event_key, event)
                     size += len(change.entry.key) + len(change.entry.value)
                     if batches and batches[-1][0] == revision:
@@ -283,7 +288,7 @@ class LmdbKv(StoreReader):
                 revision=state.revision,
             )
         if revision < state.compacted:
-            raise compacted(revision, state)
+            raise _compacted_error(revision, state)
         self._check_not_lost(txn, revision)
         return revision
 
@@ -295,7 +300,7 @@ class LmdbKv(StoreReader):
             )
 
 
-def compacted(revision: int, state: KvState) -> KeyValueStoreError:
+def _compacted_error(revision: int, state: KvState) -> KeyValueStoreError:
     return KeyValueStoreError.Compacted(
         f"revision {revision} is compacted: the history starts at revision {state.compacted + 1}",
         revision=state.compacted,

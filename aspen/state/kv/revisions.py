@@ -1,12 +1,12 @@
 """The multi-version tables of the key-value store, and `KvWriter`, which updates them.
 
-::
+In this layout, `→` separates a table's key from its value, and `‖` means concatenation::
 
     kv             key → create revision, mod revision, version, lease (u64 each) ‖ value
     kv_events      revision ‖ key → kind, the revision that this change replaced, size of the replaced value
-    kv_history     revision ‖ key → as in kv, for a version that was written at that revision and replaced
+    kv_history     revision ‖ key → a replaced value, in the format of `kv`
     kv_tombstones  key → the revision that deleted it, for as long as that change is retained
-    machine        `kv` → revision, compacted revision, number and total size of the retained changes
+    machine        "kv" → revision, compacted revision, number and total size of the retained changes
 
 A value is first written only to `kv`. When the key changes again, the value moves to `kv_history`, under the
 revision that wrote it. Each change links to the revision that it replaced, or to 0 if it created the key, so
@@ -18,10 +18,9 @@ that revision, and watches can start after it.
 
 A cluster that was restored from a backup or recovered after losing its quorum may lack changes that clients
 have already seen. If it reused their revisions and log indexes, a watch could miss changes, a comparison
-could succeed for the wrong value, and two clients could hold the same fencing token. Both counters therefore
-skip far beyond anything that could have been lost, and the store records the gap::
-
-    machine   `set_back` → for each rollback: the last surviving revision and index, and the new ones
+could succeed for the wrong value, and two clients could hold the same fencing token. After such a rollback,
+the revision and the log index therefore skip far beyond anything that could have been lost. The store records
+each `Gap` in the table `machine`.
 """
 
 from __future__ import annotations
@@ -43,6 +42,8 @@ HEADER: Final = struct.Struct(">QQQQ")
 EVENT: Final = struct.Struct(">BQI")
 """A row of `kv_events`: the kind of change, the revision it replaced, and the size kept in `kv_history`."""
 U64: Final = struct.Struct(">Q")
+MOD_REVISION_OFFSET: Final = U64.size
+"""The offset of the mod revision in `HEADER`."""
 _STATE: Final = struct.Struct(">QQQQ")
 _STATE_KEY: Final = b"kv"
 """The key of the `KvState` in the table `machine`."""
@@ -61,12 +62,15 @@ class KvState(NamedTuple):
     compacted: int
     """The newest revision whose changes were removed from the history."""
     events: int
+    """The number of retained changes."""
     event_bytes: int
 
 
 def read_state(store: TableStore, txn: Txn) -> KvState:
     value = txn.get(_STATE_KEY, db=store.tables["machine"])
-    return KvState(0, 0, 0, 0) if value is None else KvState(*_STATE.unpack(value))
+    if value is None:
+        return KvState(revision=0, compacted=0, events=0, event_bytes=0)
+    return KvState(*_STATE.unpack(value))
 
 
 def decode_entry(key: bytes, stored: bytes) -> KvEntry:
@@ -74,6 +78,7 @@ def decode_entry(key: bytes, stored: bytes) -> KvEntry:
 
 
 def refused(context: ApplyContext, code: str, reason: str) -> KvRefused:
+    """Build the result of a command that failed without changing anything."""
     return KvRefused(code, reason, read_state(context.store, context.txn).revision)
 
 
@@ -92,8 +97,8 @@ class KvWriter:
         self._packed_revision = U64.pack(self.revision)
         self.changed = 0
         self._deleted_bytes = 0
-        self._events = self._before.events
-        self._bytes = self._before.event_bytes
+        self._event_count = self._before.events
+        self._event_bytes = self._before.event_bytes
 
     @property
     def is_delete_limit_reached(self) -> bool:
@@ -110,20 +115,20 @@ class KvWriter:
         """Set a key. `old` is the key's current stored value, as returned by `stored`."""
         txn = self._txn
         tables = self._store.tables
-        replaced = 0
+        replaced_revision = 0
         if old is None:
             create_revision = self.revision
             version = 1
             deleted = txn.get(key, db=tables["kv_tombstones"])
             if deleted is not None:
-                replaced = U64.unpack(deleted)[0]
+                replaced_revision = U64.unpack(deleted)[0]
                 txn.delete(key, db=tables["kv_tombstones"])
         else:
-            create_revision, replaced, version, _ = HEADER.unpack_from(old)
+            create_revision, replaced_revision, version, _ = HEADER.unpack_from(old)
             version += 1
         stored = HEADER.pack(create_revision, self.revision, version, lease) + value
         txn.put(key, stored, db=tables["kv"])
-        self._record_change(KvChange.PUT, key, replaced, old)
+        self._record_change(KvChange.PUT, key, replaced_revision, old)
 
     def delete(self, key: bytes, old: bytes) -> None:
         txn = self._txn
@@ -131,19 +136,22 @@ class KvWriter:
         self._deleted_bytes += len(old)
         txn.delete(key, db=tables["kv"])
         txn.put(key, self._packed_revision, db=tables["kv_tombstones"])
-        self._record_change(KvChange.DELETE, key, U64.unpack_from(old, U64.size)[0], old)
+        (mod_revision,) = U64.unpack_from(old, MOD_REVISION_OFFSET)
+        self._record_change(KvChange.DELETE, key, mod_revision, old)
 
-    def _record_change(self, change: KvChange, key: bytes, replaced: int, old: bytes | None) -> None:
+    def _record_change(self, change: KvChange, key: bytes, replaced_revision: int, old: bytes | None) -> None:
         tables = self._store.tables
         kept_bytes = 0
         if old is not None:
             kept_bytes = len(old)
-            self._txn.put(U64.pack(replaced) + key, old, db=tables["kv_history"])
+            self._txn.put(U64.pack(replaced_revision) + key, old, db=tables["kv_history"])
         self._txn.put(
-            self._packed_revision + key, EVENT.pack(change, replaced, kept_bytes), db=tables["kv_events"]
+            self._packed_revision + key,
+            EVENT.pack(change, replaced_revision, kept_bytes),
+            db=tables["kv_events"],
         )
-        self._events += 1
-        self._bytes += format.KV_HISTORY_EVENT_BYTES + len(key) + kept_bytes
+        self._event_count += 1
+        self._event_bytes += format.KV_HISTORY_EVENT_BYTES + len(key) + kept_bytes
         self.changed += 1
 
     def end(self) -> int:
@@ -151,19 +159,20 @@ class KvWriter:
         if not self.changed:
             return self._before.revision
         compacted = self._before.compacted
-        if self._events > format.KV_HISTORY_EVENTS or self._bytes > format.KV_HISTORY_BYTES:
-            compacted = self._collect(compacted)
-        state = _STATE.pack(self.revision, compacted, self._events, self._bytes)
+        if self._event_count > format.KV_HISTORY_EVENTS or self._event_bytes > format.KV_HISTORY_BYTES:
+            compacted = self._compact(compacted)
+        state = _STATE.pack(self.revision, compacted, self._event_count, self._event_bytes)
         self._txn.put(_STATE_KEY, state, db=self._store.tables["machine"])
         return self.revision
 
-    def _collect(self, compacted: int) -> int:
+    def _compact(self, compacted: int) -> int:
         """Remove a bounded number of the oldest excess changes, and return the new compacted revision."""
         txn = self._txn
         tables = self._store.tables
         cursor = txn.cursor(db=tables["kv_events"])
+        # Remove more changes than the command added, so that any excess shrinks.
         for _ in range(2 * self.changed + format.KV_HISTORY_COLLECT):
-            if self._events <= format.KV_HISTORY_EVENTS and self._bytes <= format.KV_HISTORY_BYTES:
+            if self._event_count <= format.KV_HISTORY_EVENTS and self._event_bytes <= format.KV_HISTORY_BYTES:
                 break
             cursor.first()
             event_key, event = cursor.item()
@@ -171,15 +180,15 @@ class KvWriter:
             key = event_key[U64.size :]
             if packed_revision == self._packed_revision:
                 break  # Never remove the current command's own changes.
-            change, replaced, kept_bytes = EVENT.unpack(event)
+            change, replaced_revision, kept_bytes = EVENT.unpack(event)
             txn.delete(event_key, db=tables["kv_events"])
             if kept_bytes:
-                txn.delete(U64.pack(replaced) + key, db=tables["kv_history"])
+                txn.delete(U64.pack(replaced_revision) + key, db=tables["kv_history"])
             if change == KvChange.DELETE and txn.get(key, db=tables["kv_tombstones"]) == packed_revision:
                 txn.delete(key, db=tables["kv_tombstones"])
             compacted = U64.unpack(packed_revision)[0]
-            self._events -= 1
-            self._bytes -= format.KV_HISTORY_EVENT_BYTES + len(key) + kept_bytes
+            self._event_count -= 1
+            self._event_bytes -= format.KV_HISTORY_EVENT_BYTES + len(key) + kept_bytes
         return compacted
 
 
@@ -197,12 +206,14 @@ class Gap(NamedTuple):
 
 
 def skip_lost_revisions(txn: Txn, tables: Mapping[str, Any], index: int) -> int:
-    """Skip revisions and log indexes after a rollback to the state at `index`, and return its new index."""
-    revision, *rest = _STATE.unpack(txn.get(_STATE_KEY, bytes(_STATE.size), db=tables["machine"]))
+    """Skip revisions and log indexes after a rollback to the log index `index`. Return the new log index."""
+    stored_state = txn.get(_STATE_KEY, bytes(_STATE.size), db=tables["machine"])
+    revision, *other_fields = _STATE.unpack(stored_state)
     gap = Gap(revision, index, revision + limits.ROLLBACK_GAP, index + limits.ROLLBACK_GAP)
-    txn.put(_STATE_KEY, _STATE.pack(gap.next_revision, *rest), db=tables["machine"])
+    txn.put(_STATE_KEY, _STATE.pack(gap.next_revision, *other_fields), db=tables["machine"])
     stored_gaps = txn.get(_GAPS_KEY, db=tables["machine"]) or b""
-    recent_gaps = stored_gaps[-(limits.ROLLBACKS_KEPT - 1) * _GAP.size :]
+    keep_bytes = (limits.ROLLBACKS_KEPT - 1) * _GAP.size  # Leave room for the new gap.
+    recent_gaps = stored_gaps[-keep_bytes:]
     txn.put(_GAPS_KEY, recent_gaps + _GAP.pack(*gap), db=tables["machine"])
     return gap.next_log_index
 

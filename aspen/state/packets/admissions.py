@@ -1,6 +1,7 @@
-"""The admission list, which records every evictable key and the source that added it, in order of arrival.
+"""The admission list, which records the order in which pkarr keys were added, and who sent each of them.
 
-The rows are stored at the end of the table `packets_by_age`::
+When the store is over capacity, the leader uses this list to choose the keys to evict. The *source* of a key
+is an opaque tag for its sender. The rows are stored at the end of the table `packets_by_age`::
 
     0xff ‖ admission number u64 → source (6) ‖ public key (32)
 
@@ -41,6 +42,7 @@ def admit(context: ApplyContext, public_key: bytes) -> int:
     table = context.store.tables[_TABLE]
     number = context.last_admission + 1
     if context.last_admission == NOT_EVICTABLE:
+        # This is the command's first new key, so continue from the number of the last stored row.
         cursor = txn.cursor(db=table)
         if cursor.last() and cursor.key().startswith(_PREFIX):
             number += _ROW_KEY.unpack(cursor.key())[1]

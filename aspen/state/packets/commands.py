@@ -65,12 +65,12 @@ PutCommand = PacketPut | PacketReplace | PacketsPut
 
 
 class PacketsFrom(msgspec.Struct, frozen=True, tag=67, array_like=True, forbid_unknown_fields=True):
-    """Apply `put`, and make the keys that it adds evictable (see `admissions`). Feature level 6."""
+    """Apply `put`, record who sent its new keys, and thereby allow them to be evicted. Feature level 6."""
 
     put: PutCommand
     sources: tuple[bytes, ...] = ()
-    """An opaque tag for the sender of each packet. Renewals carry no tags. A renewal adds a key only if the
-    key was removed while the renewal was in flight, and the key then gets `UNKNOWN_SOURCE`."""
+    """An opaque tag for the sender of each packet. It is empty if the packets only renew existing keys. If
+    such a key was removed in the meantime, it is added again with `admissions.UNKNOWN_SOURCE`."""
 
 
 class PacketsEvict(msgspec.Struct, frozen=True, tag=68, array_like=True, forbid_unknown_fields=True):

@@ -2,7 +2,8 @@
 
     log index u64 → kind u8 ‖ signer's timestamp µs u64 ‖ public keys (32 each)
 
-If an entry made several changes, the value is a zero byte followed by the changes, each with exactly one key.
+If a log entry made several changes, the value starts with a zero byte. The changes follow, in the format
+above and with exactly one key each.
 
 The table is part of the replicated state, so a watcher can resume at the same index on another member. It
 retains the latest `PKARR_EVENTS` rows. Once it is full, each new row evicts the oldest.
@@ -21,10 +22,10 @@ from aspen.state.kv.revisions import index_was_lost
 from aspen.state.store.environment import StoreReader
 
 _INDEX: Final = struct.Struct(">Q")
-_HEAD: Final = struct.Struct(">BQ")
+_KIND_AND_TIME: Final = struct.Struct(">BQ")
 _KEY_BYTES: Final = 32
-_ROW_BYTES: Final = _HEAD.size + _KEY_BYTES
-_SEVERAL: Final = b"\0"
+_ROW_BYTES: Final = _KIND_AND_TIME.size + _KEY_BYTES
+_BATCH_MARKER: Final = b"\0"
 
 
 class PacketEventKind(IntEnum):
@@ -54,7 +55,7 @@ class EventPage(NamedTuple):
 
 
 def event_row(kind: PacketEventKind, timestamp_us: int, *keys: bytes) -> bytes:
-    return _HEAD.pack(kind, timestamp_us) + b"".join(keys)
+    return _KIND_AND_TIME.pack(kind, timestamp_us) + b"".join(keys)
 
 
 def append_events(context: ApplyContext, rows: Sequence[bytes]) -> None:
@@ -63,7 +64,7 @@ def append_events(context: ApplyContext, rows: Sequence[bytes]) -> None:
         return
     txn = context.txn
     table = context.store.tables["packet_events"]
-    value = rows[0] if len(rows) == 1 else _SEVERAL + b"".join(rows)
+    value = rows[0] if len(rows) == 1 else _BATCH_MARKER + b"".join(rows)
     txn.put(_INDEX.pack(context.index), value, db=table)
     if txn.stat(table)["entries"] > PKARR_EVENTS:
         cursor = txn.cursor(db=table)
@@ -84,7 +85,7 @@ class LmdbPacketEvents(StoreReader):
             table = store.tables["packet_events"]
             cursor = txn.cursor(db=table)
             if not cursor.first():
-                return EventPage((), False)
+                return EventPage(events=(), more=False)
             is_full = txn.stat(table)["entries"] >= PKARR_EVENTS
             if is_full and from_index < _INDEX.unpack(cursor.key())[0]:
                 return None
@@ -98,14 +99,14 @@ class LmdbPacketEvents(StoreReader):
 
 def _decode(key: bytes, value: bytes) -> Iterator[PacketEvent]:
     (index,) = _INDEX.unpack(key)
-    if value.startswith(_SEVERAL):
-        first = len(_SEVERAL)
+    if value.startswith(_BATCH_MARKER):
+        first_row_offset = len(_BATCH_MARKER)
         row_bytes = _ROW_BYTES
     else:
-        first = 0
+        first_row_offset = 0
         row_bytes = len(value)
-    for start in range(first, len(value), row_bytes):
-        kind, timestamp_us = _HEAD.unpack_from(value, start)
-        key_offsets = range(start + _HEAD.size, start + row_bytes, _KEY_BYTES)
+    for start in range(first_row_offset, len(value), row_bytes):
+        kind, timestamp_us = _KIND_AND_TIME.unpack_from(value, start)
+        key_offsets = range(start + _KIND_AND_TIME.size, start + row_bytes, _KEY_BYTES)
         keys = tuple(value[offset : offset + _KEY_BYTES] for offset in key_offsets)
         yield PacketEvent(index, PacketEventKind(kind), timestamp_us, keys)

@@ -1,4 +1,4 @@
-"""Applies the commands that record the source of a key and that evict keys.
+"""Applies `PacketsFrom`, which records who sent each new pkarr key, and `PacketsEvict`, which removes keys.
 
 The leader chooses which keys to evict (`aspen.pkarr.eviction`), so the eviction policy isn't part of the
 replicated format.
@@ -24,9 +24,9 @@ from aspen.state.packets.events import PacketEventKind, append_events, event_row
 
 def apply_packets_from(context: ApplyContext, command: PacketsFrom) -> PacketCommandResult:
     put = command.put
-    context.packet_sources = (
-        dict(zip(public_keys_in(put), command.sources, strict=True)) if command.sources else {}
-    )
+    context.packet_sources = {}
+    if command.sources:
+        context.packet_sources = dict(zip(public_keys_in(put), command.sources, strict=True))
     return table.HANDLERS[type(put)](context, put)
 
 
@@ -43,7 +43,8 @@ def apply_packets_evict(context: ApplyContext, command: PacketsEvict) -> EvictRe
             no_longer_served.append(public_key)
     if no_longer_served:
         context.changed_packets.extend(no_longer_served)
-        append_events(context, [event_row(PacketEventKind.EVICTED, 0, *no_longer_served)])
+        no_timestamp = 0
+        append_events(context, [event_row(PacketEventKind.EVICTED, no_timestamp, *no_longer_served)])
     return EvictResult(removed)
 
 

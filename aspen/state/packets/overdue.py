@@ -13,6 +13,7 @@ from aspen.limits import DHT_CACHE_ENTRIES, PKARR_CACHE_MAX_MS
 from aspen.state.packets.table import LmdbPackets, cache_ms
 
 _MESSAGE_START = 72
+"""The offset of the DNS message in a payload, after the signature and the timestamp."""
 
 
 class OverduePackets:
@@ -27,8 +28,9 @@ class OverduePackets:
     def is_due(self, public_key: bytes) -> bool:
         """Return True if the key should be refreshed now. If so, it won't be due again for one TTL."""
         now_ms = self._wall_ms()
-        # A wait beyond the maximum means that the clock has gone backwards, so ignore it.
-        if 0 < self._next_ms.get(public_key, 0) - now_ms <= PKARR_CACHE_MAX_MS:
+        # A wait beyond the maximum TTL means that the clock has gone backwards, so such a wait is ignored.
+        wait_ms = self._next_ms.get(public_key, 0) - now_ms
+        if 0 < wait_ms <= PKARR_CACHE_MAX_MS:
             return False
         stored = self._packets.get(public_key)
         if stored is None or stored.tombstone:

@@ -5,13 +5,15 @@ read and no parsing::
 
     timestamp µs u64 ‖ received_at ms u64 ‖ flags u8 ‖ length of answers u16 ‖ answers ‖ payload
 
-For an evictable key, the value ends with its admission number u64 (`aspen.state.packets.admissions`).
+The value of a key that may be evicted ends with its row number (u64) in `aspen.state.packets.admissions`.
+The table `packets_by_age` indexes the keys by the time of their last publication, for expiry.
 
 The most recent packet wins: the one with the higher timestamp, or on a tie, the bytewise greater message.
 This is decided when the command is applied, in log order, so all members reach the same decision.
 
-The stored value may not include the packet's latest renewal (`aspen.state.store.renewals`). Only the DNS fast
-path reads it directly. All other code goes through `store.renewals`.
+Republishing the same records is called a *renewal*. Renewals are buffered in a journal, so the stored value
+may lack the latest one (see `aspen.state.store.renewals`). Only the DNS fast path reads the stored value
+directly. All other code goes through `store.renewals`.
 """
 
 from __future__ import annotations
@@ -52,18 +54,20 @@ _LENGTH_AT: Final = 17
 _ANSWERS_AT: Final = 19
 assert _HEADER.size == _ANSWERS_AT
 _AGE_KEY: Final = struct.Struct(">BQ32s")
-_LIVE: Final = 0
-_DEAD: Final = 1
-"""The first byte of a tombstone's key in `packets_by_age`. Live packets have `_LIVE`."""
-_TOMBSTONE: Final = 1
-_EVICTABLE: Final = 2
+# The first byte of a key in `packets_by_age`.
+_AGE_LIVE: Final = 0
+_AGE_TOMBSTONE: Final = 1
+# The bits of a value's flags.
+_FLAG_TOMBSTONE: Final = 1
+_FLAG_EVICTABLE: Final = 2
 _ADMISSION_BYTES: Final = 8
 _KEY_BYTES: Final = 32
 _SIGNATURE_BYTES: Final = 64
 _MESSAGE_START: Final = 72
 _ANSWER_COUNT_AT: Final = 78
 """The offset in a payload of the DNS header's ANCOUNT field."""
-_ABOVE_ALL: Final = b"\xff" * (PKARR_PACKET_BYTES + 1)
+_ABOVE_ALL_MESSAGES: Final = b"\xff" * (PKARR_PACKET_BYTES + 1)
+"""A byte string that sorts after every DNS message."""
 
 
 class PacketRecord(NamedTuple):
@@ -88,7 +92,7 @@ class PacketRecord(NamedTuple):
         if self.payload:
             return self.payload[_SIGNATURE_BYTES:]
         # The tombstone of a deleted packet outranks every packet with the same timestamp.
-        return self.timestamp_us.to_bytes(8, "big") + _ABOVE_ALL
+        return self.timestamp_us.to_bytes(8, "big") + _ABOVE_ALL_MESSAGES
 
 
 def unpublishes(payload: bytes) -> bool:
@@ -100,21 +104,21 @@ def decode_record(public_key: bytes, value: bytes) -> PacketRecord:
     timestamp_us, received_at_ms, flags, answers_bytes = _HEADER.unpack_from(value)
     end = _HEADER.size + answers_bytes
     answers = value[_HEADER.size : end]
-    if flags & _EVICTABLE:
+    if flags & _FLAG_EVICTABLE:
         payload = value[end:-_ADMISSION_BYTES]
         admission = int.from_bytes(value[-_ADMISSION_BYTES:], "big")
     else:
         payload = value[end:]
         admission = NOT_EVICTABLE
-    tombstone = bool(flags & _TOMBSTONE)
+    tombstone = bool(flags & _FLAG_TOMBSTONE)
     return PacketRecord(public_key, timestamp_us, received_at_ms, tombstone, answers, payload, admission)
 
 
 def encode_record(record: PacketRecord) -> bytes:
-    flags = _TOMBSTONE if record.tombstone else 0
+    flags = _FLAG_TOMBSTONE if record.tombstone else 0
     admission = b""
     if record.admission != NOT_EVICTABLE:
-        flags |= _EVICTABLE
+        flags |= _FLAG_EVICTABLE
         admission = record.admission.to_bytes(_ADMISSION_BYTES, "big")
     header = _HEADER.pack(record.timestamp_us, record.received_at_ms, flags, len(record.answers))
     return header + record.answers + record.payload + admission
@@ -162,7 +166,7 @@ def _put(context: ApplyContext, command: PacketPut) -> tuple[PacketResult, Seque
     timestamp_us = int.from_bytes(payload[_SIGNATURE_BYTES:_MESSAGE_START], "big")
     tombstone = unpublishes(payload)
     outcome = PacketOutcome.STORED
-    answers = b"" if tombstone else None
+    answers = b"" if tombstone else None  # None means that the answers still have to be built.
     stored = writer.get(key)
     if stored is not None:
         old = decode_record(key, stored)
@@ -190,8 +194,10 @@ def _put(context: ApplyContext, command: PacketPut) -> tuple[PacketResult, Seque
     age_key = _age_key(record)
     if stored is None:
         writer.insert(key, value, age_key)
-    elif not (context.may_defer_renewals and writer.defer(key, stored, value, age_key)):
-        writer.replace(key, value, age_key, _age_key(old))
+    else:
+        is_journaled = context.may_defer_renewals and writer.defer(key, stored, value, age_key)
+        if not is_journaled:
+            writer.replace(key, value, age_key, _age_key(old))
     result = PacketResult(outcome, timestamp_us)
     if outcome is not PacketOutcome.STORED:
         return result, ()
@@ -211,7 +217,7 @@ def apply_packet_replace(context: ApplyContext, command: PacketReplace) -> Packe
         if stored.payload[:_SIGNATURE_BYTES] != command.replaced and not is_already_stored:
             return PacketResult(PacketOutcome.MODIFIED, stored.timestamp_us)
     elif command.replaced:
-        return PacketResult(PacketOutcome.MODIFIED, 0)
+        return PacketResult(PacketOutcome.MODIFIED, timestamp_us=0)
     return apply_packet_put(context, PacketPut(key, payload))
 
 
@@ -220,10 +226,10 @@ def apply_packet_delete(context: ApplyContext, command: PacketDelete) -> PacketR
     key = command.public_key
     old = read_record(context, key)
     if old is None:
-        return PacketResult(PacketOutcome.ABSENT, 0)
+        return PacketResult(PacketOutcome.ABSENT, timestamp_us=0)
     if old.tombstone and not old.payload:
         return PacketResult(PacketOutcome.ABSENT, old.timestamp_us)
-    record = PacketRecord(key, old.timestamp_us, context.time_ms, True, b"", b"")
+    record = PacketRecord(key, old.timestamp_us, context.time_ms, tombstone=True, answers=b"", payload=b"")
     forget_admission(context, old.admission)
     _replace_record(context, old, record)
     if not old.tombstone:
@@ -236,31 +242,36 @@ def apply_packets_expire(context: ApplyContext, command: PacketsExpire) -> Expir
     """Remove the packets and tombstones that are older than the command's cutoffs, up to its limit."""
     expired: list[bytes] = []
     removed = 0
-    for kind, before_ms in ((_LIVE, command.packets_before_ms), (_DEAD, command.tombstones_before_ms)):
-        start = _first_age_key(kind, 0)
+    for kind, before_ms in (
+        (_AGE_LIVE, command.packets_before_ms),
+        (_AGE_TOMBSTONE, command.tombstones_before_ms),
+    ):
+        start = _first_age_key(kind, time_ms=0)
         end = _first_age_key(kind, before_ms)
         for record in _records_by_age(context, start, end, command.limit - removed):
             remove_record(context, record)
             removed += 1
-            if kind == _LIVE:
+            if kind == _AGE_LIVE:
                 expired.append(record.public_key)
     if expired:
         context.changed_packets.extend(expired)
-        append_events(context, [event_row(PacketEventKind.EXPIRED, 0, *expired)])
-    return ExpireResult(removed, removed >= command.limit)
+        no_timestamp = 0
+        append_events(context, [event_row(PacketEventKind.EXPIRED, no_timestamp, *expired)])
+    return ExpireResult(removed, more=removed >= command.limit)
 
 
 def clamp_packet_times(context: ApplyContext, limit: int) -> int:
     """Clamp up to `limit` future publication times to the current time, and return how many."""
-    start = _first_age_key(_LIVE, context.time_ms + 1)
-    future = _records_by_age(context, start, _first_age_key(_DEAD, 0), limit)
-    for record in future:
+    start = _first_age_key(_AGE_LIVE, context.time_ms + 1)
+    end = _first_age_key(_AGE_TOMBSTONE, time_ms=0)
+    future_records = _records_by_age(context, start, end, limit)
+    for record in future_records:
         _replace_record(context, record, record._replace(received_at_ms=context.time_ms))
-    return len(future)
+    return len(future_records)
 
 
 def _records_by_age(context: ApplyContext, start: bytes, end: bytes, limit: int) -> list[PacketRecord]:
-    """Return up to `limit` records whose age entries are in [start, end), oldest first."""
+    """Return up to `limit` records whose keys in `packets_by_age` are in [start, end), oldest first."""
     records: list[PacketRecord] = []
     for age_key in _writer(context).find_ages(start, end, limit):
         record = read_record(context, age_key[-_KEY_BYTES:])
@@ -281,9 +292,9 @@ def _age_key(record: PacketRecord) -> bytes:
     tombstone must outlive the period in which older packets could be published.
     """
     if not record.tombstone:
-        return _AGE_KEY.pack(_LIVE, record.received_at_ms, record.public_key)
+        return _AGE_KEY.pack(_AGE_LIVE, record.received_at_ms, record.public_key)
     since_ms = max(record.received_at_ms, record.timestamp_us // 1_000)
-    return _AGE_KEY.pack(_DEAD, since_ms, record.public_key)
+    return _AGE_KEY.pack(_AGE_TOMBSTONE, since_ms, record.public_key)
 
 
 class PacketClock(NamedTuple):
@@ -291,7 +302,7 @@ class PacketClock(NamedTuple):
 
     wall_ms: Callable[[], int]
     cutoff_ms: Callable[[], int]
-    """Returns the time before which a packet must have been last published to count as expired."""
+    """Returns the expiry cutoff. A packet that was last published before that time has expired."""
 
 
 class PacketRetention(NamedTuple):
@@ -311,11 +322,14 @@ class PacketRetention(NamedTuple):
         return clock.wall_ms() - record.received_at_ms > 1_000 * longest_ttl_s
 
     def renew_ms(self, record: PacketRecord) -> int:
-        """Return the time within which republishing the same packet needs no log entry to renew it."""
-        life_ms = self.retention_ms
+        """Return the minimum interval between renewals. An identical packet that arrives sooner isn't
+        written."""
+        lifetime_ms = self.retention_ms
         if self.strict_ttl:
-            life_ms = min(life_ms, 1_000 * min(answer_ttls(record.payload[_MESSAGE_START:]), default=0))
-        return life_ms // PKARR_RENEW_DIVISOR
+            lifetime_ms = min(
+                lifetime_ms, 1_000 * min(answer_ttls(record.payload[_MESSAGE_START:]), default=0)
+            )
+        return lifetime_ms // PKARR_RENEW_DIVISOR
 
 
 def cache_ms(message: bytes) -> int:
@@ -371,12 +385,13 @@ class LmdbPackets:
     def has_expired(self, packets_before_ms: int, tombstones_before_ms: int) -> bool:
         """Return True if a `PacketsExpire` with these cutoffs would remove anything.
 
-        Stale age entries count too, because skipping them could be slow and would be repeated at every check.
+        Index entries that a renewal has superseded count too. Skipping them could be slow, and would be
+        repeated at every check until a `PacketsExpire` removes them.
         """
         with self._store.read() as txn:
             cursor = txn.cursor(db=self._store.tables["packets_by_age"])
-            for kind, before_ms in ((_LIVE, packets_before_ms), (_DEAD, tombstones_before_ms)):
-                has_entry = cursor.set_range(_first_age_key(kind, 0))
+            for kind, before_ms in ((_AGE_LIVE, packets_before_ms), (_AGE_TOMBSTONE, tombstones_before_ms)):
+                has_entry = cursor.set_range(_first_age_key(kind, time_ms=0))
                 if has_entry and cursor.key() < _first_age_key(kind, before_ms):
                     return True
         return False
@@ -421,7 +436,7 @@ class LmdbRecords:
         if value is None:
             return None
         _, received_at_ms, flags, length = _HEADER.unpack_from(value)
-        if flags & _TOMBSTONE:
+        if flags & _FLAG_TOMBSTONE:
             return None
         cutoff_ms = self._clock.cutoff_ms()
         if self._strict_ttl:
@@ -432,7 +447,10 @@ class LmdbRecords:
         return answers
 
     def _strict_answers(self, stored: PacketRecord, cutoff_ms: int) -> bytes | None:
-        """Return the unexpired answers. The journal is read only if a TTL has expired by the stored time."""
+        """Return the answers that are still within their TTL.
+
+        The renewal journal is read only if a record appears expired according to the stored receive time.
+        """
         now_ms = self._clock.wall_ms()
         shortest_ttl_ms = 1_000 * min(answer_ttls(stored.payload[_MESSAGE_START:]))
         if stored.received_at_ms >= max(cutoff_ms, now_ms - shortest_ttl_ms):
@@ -453,11 +471,14 @@ class SnapshotRecords:
         self._store = store
         self._clock = clock
         self._cutoff = b""
-        self._get: Callable[[bytes], bytes | None] = self._begin
+        """The expiry cutoff in big-endian bytes, which can be compared with a stored time without
+        decoding."""
+        self._get: Callable[[bytes], bytes | None] = self._begin_and_get
+        """The open transaction's `get` method, or a function that opens the transaction first."""
 
     def release(self) -> None:
         """End the transaction."""
-        self._get = self._begin
+        self._get = self._begin_and_get
 
     def packet_answers(self, public_key: bytes) -> bytes | None:
         value = self._get(public_key)
@@ -469,7 +490,7 @@ class SnapshotRecords:
         end = _ANSWERS_AT + (value[_LENGTH_AT] << 8 | value[_LENGTH_AT + 1])
         return value[_ANSWERS_AT:end] or None
 
-    def _begin(self, public_key: bytes) -> bytes | None:
+    def _begin_and_get(self, public_key: bytes) -> bytes | None:
         store = self._store
         self._cutoff = self._clock.cutoff_ms().to_bytes(8, "big")
         self._get = get = store.environment.begin(db=store.packets_table).get

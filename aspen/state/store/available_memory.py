@@ -14,7 +14,10 @@ _CGROUP_LIMIT_FILES: Final = ("memory.max", "memory.high", "memory.limit_in_byte
 
 
 def available_bytes(locked_bytes: int = 0, root: Path = Path("/")) -> int:
-    """Return the memory that is free or holds page cache, including the caller's own locked file pages."""
+    """Return the memory that is free or holds page cache.
+
+    `locked_bytes` is the size of the file pages that the caller has locked. They count as available to it.
+    """
     return min([_machine_bytes(root, locked_bytes), *_cgroup_bytes(root)])
 
 

@@ -1,15 +1,16 @@
 """The backup file format: a point-in-time copy of the state, in checksummed and compressed frames.
 
-::
+The layout is as follows, where `‖` means concatenation and numbers are big-endian::
 
-    "ASPENBAK" ‖ version u16 ‖ frame …
-    frame:  kind u8 ‖ number u32 ‖ length u32 ‖ CRC-32 of these u32 ‖ BLAKE3 of head and body (32) ‖ body
+    file:   "ASPENBAK" ‖ version u16 ‖ frame …
+    frame:  prefix ‖ CRC-32 of the prefix u32 ‖ BLAKE3 of the prefix and the body (32 bytes) ‖ body
+    prefix: kind u8 ‖ frame number u32 ‖ body length u32
 
-Numbers are big-endian. The first frame is the *header*, which records the source cluster, the log position
-and the table sizes. The last frame is the *trailer*, which records the number of chunks and pairs and a
-BLAKE3 hash of all preceding bytes. Both are MessagePack. The frames in between contain the chunks of
-`state.store.chunks`. Each chunk is compressed separately with zlib, so it can be read, verified and stored on
-its own. The head of a frame has its own checksum, so that a corrupt length isn't mistaken for a truncated
+The first frame is the *header*, which records the source cluster, the log position and the table sizes. The
+last frame is the *trailer*, which records the number of chunks and key-value pairs, and a BLAKE3 hash of all
+preceding bytes. Both are MessagePack. Each frame in between contains one chunk of pairs (see
+`aspen.state.store.chunks`). Chunks are compressed separately with zlib, so each can be read, verified and
+stored on its own. The prefix has its own checksum, so that a corrupt length isn't mistaken for a truncated
 file.
 
 This module does no I/O. `Encoder` returns bytes, and `Decoder` accepts them in pieces of any size and reports
@@ -36,14 +37,14 @@ from aspen.state.store.environment import STATE_TABLES
 MAGIC: Final = b"ASPENBAK"
 VERSION: Final = 1
 _PREAMBLE: Final = struct.Struct(">8sH")
-_HEAD: Final = struct.Struct(">BII")
-_HEAD_CHECKSUM: Final = struct.Struct(">I")
+_PREFIX: Final = struct.Struct(">BII")
+_PREFIX_CHECKSUM: Final = struct.Struct(">I")
 _DIGEST_BYTES: Final = 32
-_FRAME_OVERHEAD_BYTES: Final = _HEAD.size + _HEAD_CHECKSUM.size + _DIGEST_BYTES
-_HEADER: Final = 1
-_CHUNK: Final = 2
-_TRAILER: Final = 3
-_KINDS: Final = {_HEADER: "header", _CHUNK: "chunk", _TRAILER: "trailer"}
+_FRAME_OVERHEAD_BYTES: Final = _PREFIX.size + _PREFIX_CHECKSUM.size + _DIGEST_BYTES
+_KIND_HEADER: Final = 1
+_KIND_CHUNK: Final = 2
+_KIND_TRAILER: Final = 3
+_KIND_NAMES: Final = {_KIND_HEADER: "header", _KIND_CHUNK: "chunk", _KIND_TRAILER: "trailer"}
 _COMPRESSION_LEVEL: Final = 1
 """The fastest zlib level. Signatures and keys are random bytes, so higher levels gain almost nothing."""
 
@@ -103,27 +104,28 @@ class Encoder:
 
     def __init__(self) -> None:
         self._file_hash = blake3.blake3()
-        self._number = 0
+        self._frame_count = 0
         self._pairs = 0
 
     def begin(self, header: Header) -> bytes:
         preamble = _PREAMBLE.pack(MAGIC, VERSION)
         self._file_hash.update(preamble)
-        return preamble + self._frame(_HEADER, msgspec.msgpack.encode(header))
+        return preamble + self._frame(_KIND_HEADER, msgspec.msgpack.encode(header))
 
     def chunk(self, chunk: Chunk) -> bytes:
         self._pairs += len(chunk.pairs)
-        return self._frame(_CHUNK, zlib.compress(encode_chunk(chunk), _COMPRESSION_LEVEL))
+        return self._frame(_KIND_CHUNK, zlib.compress(encode_chunk(chunk), _COMPRESSION_LEVEL))
 
     def end(self) -> bytes:
-        trailer = Trailer(self._number - 1, self._pairs, self._file_hash.digest())
-        return self._frame(_TRAILER, msgspec.msgpack.encode(trailer))
+        chunk_count = self._frame_count - 1  # All frames so far, except the header.
+        trailer = Trailer(chunk_count, self._pairs, self._file_hash.digest())
+        return self._frame(_KIND_TRAILER, msgspec.msgpack.encode(trailer))
 
     def _frame(self, kind: int, body: bytes) -> bytes:
-        head = _HEAD.pack(kind, self._number, len(body))
-        self._number += 1
-        digest = blake3.blake3(head + body).digest()
-        frame = b"".join((head, _HEAD_CHECKSUM.pack(zlib.crc32(head)), digest, body))
+        prefix = _PREFIX.pack(kind, self._frame_count, len(body))
+        self._frame_count += 1
+        digest = blake3.blake3(prefix + body).digest()
+        frame = b"".join((prefix, _PREFIX_CHECKSUM.pack(zlib.crc32(prefix)), digest, body))
         self._file_hash.update(frame)
         return frame
 
@@ -150,7 +152,7 @@ class Decoder:
                 return
             self._read_preamble()
         while self.trailer is None and len(self._buffer) >= _FRAME_OVERHEAD_BYTES:
-            kind, number, length = self._parse_head()
+            kind, number, length = self._parse_prefix()
             if len(self._buffer) < _FRAME_OVERHEAD_BYTES + length:
                 return
             yield from self._read_frame(kind, number, length)
@@ -189,35 +191,40 @@ class Decoder:
 
     def _read_frame(self, kind: int, number: int, length: int) -> Iterator[ReadChunk]:
         start = self.offset
-        file_digest = self._file_hash.digest() if kind == _TRAILER else b""
+        file_digest = self._file_hash.digest() if kind == _KIND_TRAILER else b""
         frame = self._consume(_FRAME_OVERHEAD_BYTES + length)
-        name = f"chunk {number}" if kind == _CHUNK else f"the {_KINDS[kind]}"
+        name = f"chunk {number}" if kind == _KIND_CHUNK else f"the {_KIND_NAMES[kind]}"
         digest = frame[_FRAME_OVERHEAD_BYTES - _DIGEST_BYTES : _FRAME_OVERHEAD_BYTES]
         body = frame[_FRAME_OVERHEAD_BYTES:]
-        if blake3.blake3(frame[: _HEAD.size] + body).digest() != digest:
+        if blake3.blake3(frame[: _PREFIX.size] + body).digest() != digest:
             raise BackupError(f"the checksum of {name} ({length} bytes) does not match", start)
-        if kind == _CHUNK:
+        if kind == _KIND_CHUNK:
             yield ReadChunk(self._decode_chunk(body, name, start), start)
-        elif kind == _HEADER:
+        elif kind == _KIND_HEADER:
             self.header = _decode_header(body, start)
         else:
             self._read_trailer(body, start, file_digest)
 
-    def _parse_head(self) -> tuple[int, int, int]:
-        """Validate the head of the next frame, and return its kind, number and length."""
-        kind, number, length = _HEAD.unpack_from(self._buffer)
-        if zlib.crc32(self._buffer[: _HEAD.size]) != _HEAD_CHECKSUM.unpack_from(self._buffer, _HEAD.size)[0]:
+    def _parse_prefix(self) -> tuple[int, int, int]:
+        """Validate the prefix of the next frame, and return its kind, number and length."""
+        kind, number, length = _PREFIX.unpack_from(self._buffer)
+        (checksum,) = _PREFIX_CHECKSUM.unpack_from(self._buffer, _PREFIX.size)
+        if zlib.crc32(self._buffer[: _PREFIX.size]) != checksum:
             raise BackupError(f"the head of {self._describe_next_frame()} is damaged", self.offset)
         expected_number = 0 if self.header is None else self.chunks + 1
-        limit = BACKUP_CHUNK_BYTES if kind == _CHUNK else BACKUP_HEADER_BYTES
-        if kind not in _KINDS or (kind == _HEADER) != (self.header is None):
+        limit = BACKUP_CHUNK_BYTES if kind == _KIND_CHUNK else BACKUP_HEADER_BYTES
+        is_header = kind == _KIND_HEADER
+        expects_header = self.header is None
+        if kind not in _KIND_NAMES or is_header != expects_header:
             raise BackupError(
                 f"expected {self._describe_next_frame()}, but found a frame of kind {kind}", self.offset
             )
         if number != expected_number:
             raise BackupError(f"expected frame {expected_number}, but found frame {number}", self.offset)
         if length > limit:
-            raise BackupError(f"a {_KINDS[kind]} of {length} bytes exceeds the limit of {limit}", self.offset)
+            raise BackupError(
+                f"a {_KIND_NAMES[kind]} of {length} bytes exceeds the limit of {limit}", self.offset
+            )
         return kind, number, length
 
     def _decode_chunk(self, body: bytes, name: str, start: int) -> Chunk:
@@ -242,10 +249,13 @@ class Decoder:
     def _read_trailer(self, body: bytes, start: int, digest: bytes) -> None:
         trailer = _decode_struct(body, Trailer, "trailer", start)
         pair_counts = {} if self.header is None else self.header.pairs
-        declared = {name: count for name, count in pair_counts.items() if count}
+        expected_counts = {name: count for name, count in pair_counts.items() if count}
         if trailer.digest != digest:
             raise BackupError("the checksum of the whole file does not match", start)
-        if (trailer.chunks, trailer.pairs) != (self.chunks, self.pairs) or declared != self._table_pairs:
+        if (trailer.chunks, trailer.pairs) != (
+            self.chunks,
+            self.pairs,
+        ) or expected_counts != self._table_pairs:
             raise BackupError("chunks are missing: there are fewer pairs than the header says", start)
         self.trailer = trailer
 
@@ -259,8 +269,8 @@ def _decode_header(body: bytes, start: int) -> Header:
     return header
 
 
-def _decode_struct(body: bytes, kind: type[T], name: str, start: int) -> T:
+def _decode_struct(body: bytes, struct_type: type[T], name: str, start: int) -> T:
     try:
-        return msgspec.msgpack.decode(body, type=kind)
+        return msgspec.msgpack.decode(body, type=struct_type)
     except DECODE_ERRORS as error:
         raise BackupError(f"the {name} can't be read: {error}", start) from None

@@ -1,8 +1,8 @@
 """Serializes the replicated tables as a sequence of chunks, for snapshots and backups.
 
 A chunk contains consecutive key-value pairs of one table, in key order. An interrupted transfer can therefore
-resume after the last pair, and the receiver only needs to append. All chunks are read in one read transaction
-while writes continue, and are written to an environment that isn't active yet.
+resume after the last pair, and the receiver only needs to append. The sender reads all chunks in one read
+transaction while writes continue. The receiver writes them to a new LMDB environment that isn't active yet.
 """
 
 from __future__ import annotations
@@ -40,7 +40,8 @@ class Chunk(msgspec.Struct, frozen=True, array_like=True):
     @property
     def end(self) -> Position:
         """The position of the next chunk."""
-        return Position(self.sequence + 1, self.table, self.pairs[-1][0])
+        last_key, _ = self.pairs[-1]
+        return Position(self.sequence + 1, self.table, last_key)
 
 
 def encode_chunk(chunk: Chunk) -> bytes:
@@ -72,7 +73,7 @@ def count_pairs(txn: Txn, tables: dict[str, Any]) -> int:
 def read_chunks(txn: Txn, tables: dict[str, Any], position: Position) -> Iterator[Chunk | None]:
     """Yield the chunks from `position` on.
 
-    During long work between two chunks this yields None, so that the caller can yield to the event loop.
+    During long work between two chunks it produces None, so that the caller can let the event loop run.
     """
     state = LogicalState(txn, tables)
     sequence = position.sequence
@@ -106,9 +107,10 @@ def _group_into_chunks(pairs: Iterator[Pair | None]) -> Iterator[tuple[Pair, ...
 
 def write_chunk(txn: Txn, tables: dict[str, Any], chunk: Chunk, position: Position) -> Position:
     """Append a chunk and return the next position. Raises `StorageError` if it is out of order."""
-    continues_table = chunk.table == position.table and position.after is not None
+    first_key, _ = chunk.pairs[0]
+    overlaps = chunk.table == position.table and position.after is not None and first_key <= position.after
     in_order = chunk.sequence == position.sequence and chunk.table >= position.table
-    if not in_order or (continues_table and chunk.pairs[0][0] <= (position.after or b"")):
+    if overlaps or not in_order:
         raise StorageError(f"snapshot chunk {chunk.sequence} arrived out of order")
     table = tables[STATE_TABLES[chunk.table]]
     for key, value in chunk.pairs:

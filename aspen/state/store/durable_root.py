@@ -14,10 +14,10 @@ Before an environment is opened for writing, `restore_root` copies the saved met
 file. That rolls the environment back to the saved version, whichever parts of later versions reached the
 disk. The later commands are then replayed from the Raft log.
 
-Aspen 0.1.0 doesn't know about `root` and would reuse the pages of a saved version, but it refuses to open a
-store with the schema `SCHEMA`. **A saved version is therefore valid only if its schema is `SCHEMA` or later,
-which proves that its pages are intact.** Until an environment has that schema, LMDB syncs every transaction
-itself, as in 0.1.0, and the newest version is used.
+Aspen 0.1.0 doesn't know about the file `root`, so it would overwrite the pages of a saved version. However,
+it refuses to open a store whose schema version is `SCHEMA` or later. **A saved version is therefore trusted
+only if it has such a schema.** Until a store is upgraded to that schema, LMDB syncs every transaction itself,
+as in 0.1.0, and nothing is rolled back.
 
 The meta pages are parsed in the file format of LMDB 0.9. py-lmdb 3 also bundles LMDB 1.0, which has a
 different format, so new environments request 0.9. An existing environment in another format keeps it, and
@@ -80,16 +80,16 @@ class DurableRoot:
         self._environment = environment
         self._meta_bytes = 2 * environment.stat()["psize"]
         saved = _read_saved_version(folder / ROOT_FILE)
-        self._number, self._saved = saved or (0, b"")
-        self._data = os.open(folder / "data.mdb", os.O_RDONLY | os.O_CLOEXEC)
-        self._file = os.open(folder / ROOT_FILE, os.O_WRONLY | os.O_CREAT | os.O_CLOEXEC, 0o600)
+        self._save_count, self._saved_meta_pages = saved or (0, b"")
+        self._data_fd = os.open(folder / "data.mdb", os.O_RDONLY | os.O_CLOEXEC)
+        self._root_fd = os.open(folder / ROOT_FILE, os.O_WRONLY | os.O_CREAT | os.O_CLOEXEC, 0o600)
         if saved is None:
-            os.pwrite(self._file, bytes(2 * _SLOT_BYTES), 0)
+            os.pwrite(self._root_fd, bytes(2 * _SLOT_BYTES), 0)
             sync_directory(folder)
-        self._pinned: Any = None
+        self._pinning_txn: Any = None
         """The read transaction that protects the pages of the saved version."""
-        self._saving = threading.Lock()
-        self._written = threading.Event()
+        self._save_lock = threading.Lock()
+        self._has_unsaved_writes = threading.Event()
         self._closing = threading.Event()
         self._thread: threading.Thread | None = None
         self.failure: StorageError | None = None
@@ -101,16 +101,16 @@ class DurableRoot:
         if self._thread is None:
             self._thread = threading.Thread(target=self._run, name="aspen-sync", daemon=True)
             self._thread.start()
-        if not self._written.is_set():
-            self._written.set()
+        if not self._has_unsaved_writes.is_set():
+            self._has_unsaved_writes.set()
 
     def _run(self) -> None:
         # Check `_closing` on every iteration, because `clear` may have discarded the wake-up from `close`.
         while not self._closing.is_set():
-            self._written.wait()
+            self._has_unsaved_writes.wait()
             if self._closing.wait(limits.STORE_SYNC_MS / 1000):
                 return
-            self._written.clear()
+            self._has_unsaved_writes.clear()
             try:
                 self.save()
             except (OSError, lmdb.Error) as error:
@@ -119,44 +119,45 @@ class DurableRoot:
 
     def save(self) -> None:
         """Make all committed transactions durable. Raises `OSError`."""
-        with self._saving:
+        with self._save_lock:
             with self._environment.begin(write=True):  # Holding the write lock blocks other commits.
-                meta_pages = os.pread(self._data, self._meta_bytes, 0)
-                if self._pinned is not None and meta_pages == self._saved:
+                meta_pages = os.pread(self._data_fd, self._meta_bytes, 0)
+                if self._pinning_txn is not None and meta_pages == self._saved_meta_pages:
                     return
-                pinned = self._environment.begin()
+                pinning_txn = self._environment.begin()
             try:
-                if meta_pages != self._saved:
+                if meta_pages != self._saved_meta_pages:
                     self._sync(meta_pages)
             except BaseException:
-                pinned.abort()
+                pinning_txn.abort()
                 raise
-            previous = self._pinned
-            self._pinned = pinned
-            self._saved = meta_pages
+            previous = self._pinning_txn
+            self._pinning_txn = pinning_txn
+            self._saved_meta_pages = meta_pages
             if previous is not None:
                 previous.abort()
 
     def _sync(self, meta_pages: bytes) -> None:
-        os.fdatasync(self._data)
-        self._number += 1
+        os.fdatasync(self._data_fd)
+        self._save_count += 1
         page_bytes = self._meta_bytes // 2
-        content = _SLOT_HEAD.pack(0, page_bytes, self._number)[_CHECKSUM_BYTES:] + meta_pages
+        # The checksum covers the rest of the slot, so pack a placeholder and cut it off.
+        content = _SLOT_HEAD.pack(0, page_bytes, self._save_count)[_CHECKSUM_BYTES:] + meta_pages
         checksum = zlib.crc32(content).to_bytes(_CHECKSUM_BYTES, "big")
-        slot = self._number % 2
-        os.pwrite(self._file, checksum + content, slot * _SLOT_BYTES)
-        os.fdatasync(self._file)
+        slot = self._save_count % 2
+        os.pwrite(self._root_fd, checksum + content, slot * _SLOT_BYTES)
+        os.fdatasync(self._root_fd)
 
     def close(self) -> None:
         """Stop the thread and close the files. Transactions after the last `save` may be rolled back."""
         self._closing.set()
-        self._written.set()
+        self._has_unsaved_writes.set()
         if self._thread is not None:
             self._thread.join()
-        if self._pinned is not None:
-            self._pinned.abort()
-        os.close(self._file)
-        os.close(self._data)
+        if self._pinning_txn is not None:
+            self._pinning_txn.abort()
+        os.close(self._root_fd)
+        os.close(self._data_fd)
 
 
 def restore_root(folder: Path) -> tuple[bool, bool]:
@@ -174,11 +175,11 @@ def restore_root(folder: Path) -> tuple[bool, bool]:
     with open(folder / "data.mdb", "r+b") as file, mmap(file.fileno(), 0) as data:
         if saved is None and _FORMAT.unpack_from(data) != _FORMAT_OF_0_9:
             return False, False
-        if saved is None or not _has_schema(data, saved[1]):
+        if saved is None or not _has_current_schema(data, meta_pages=saved[1]):
             # There is no valid saved version, so LMDB has synced every transaction and the newest one counts.
             (folder / ROOT_FILE).unlink(missing_ok=True)
             page_bytes = _META.unpack_from(data)[0]
-            return _has_schema(data, data[: 2 * page_bytes]), False
+            return _has_current_schema(data, data[: 2 * page_bytes]), False
         _, meta_pages = saved
         if data[: len(meta_pages)] == meta_pages:
             return True, False
@@ -196,7 +197,7 @@ def data_file_size(folder: Path) -> int:
         return 0
 
 
-def _has_schema(data: mmap, meta_pages: bytes) -> bool:
+def _has_current_schema(data: mmap, meta_pages: bytes) -> bool:
     """Return True if the version that `meta_pages` describe has the schema `SCHEMA` or a later one.
 
     This parses the pages itself, because they may have been reused and LMDB doesn't validate what it reads.

@@ -57,7 +57,7 @@ class TableStore(Protocol):
 
     tables: dict[str, Any]
     packets_table: Any
-    """The stored packets, without pending renewals. Use `renewals` to read the logical values."""
+    """The stored packets, which may lack buffered updates. Read through `renewals` to include those."""
     renewals: RenewalJournal
     environment: Any
 
@@ -78,8 +78,8 @@ _KEY_TABLES: Final = ("kv", "kv_events", "kv_history", "kv_tombstones")
 _LEASE_TABLES: Final = ("leases", "lease_keys", "leases_by_renewal")
 KV_TABLES: Final = (*_KEY_TABLES, *_LEASE_TABLES, "requests", "requests_by_time")
 STATE_TABLES: Final = ("machine", "settings", *_PACKET_TABLES, *KV_TABLES, "zones", "rrsets", "zone_changes")
-"""The tables of the replicated state, which snapshots contain. Read through `aspen.state.store.logical`, they
-are identical on all members at the same applied index."""
+"""The tables of the replicated state, which snapshots contain. When read through `aspen.state.store.logical`,
+they are identical on all members at the same applied index."""
 TABLES: Final = ("meta", "log", JOURNAL_TABLE, *STATE_TABLES)
 """All tables. The first three are local to this node and aren't replicated."""
 CURRENT_FILE: Final = "current"
@@ -158,13 +158,15 @@ class Store:
         path = self.data_dir / folder
         self.folder = folder
         with _storage_errors(f"can't sync the store in {path}"):
-            has_root, was_rolled_back = (False, False) if self._read_only else restore_root(path)
+            has_durable_root = was_rolled_back = False
+            if not self._read_only:
+                has_durable_root, was_rolled_back = restore_root(path)
             self.was_rolled_back = was_rolled_back
             """True if transactions were rolled back on opening. Their commands are still in the log."""
             self.environment = open_environment(
-                path, read_only=self._read_only, map_bytes=self.map_bytes, sync=not has_root
+                path, read_only=self._read_only, map_bytes=self.map_bytes, sync=not has_durable_root
             )
-            self._root = DurableRoot(self.environment, path) if has_root else None
+            self._durable_root = DurableRoot(self.environment, path) if has_durable_root else None
         self.tables = open_tables(self.environment, create=not self._read_only)
         self.packets_table = self.tables["packets"]
         self.renewals = RenewalJournal(self.tables, self.read)
@@ -184,8 +186,8 @@ class Store:
         if folder is None:
             make_current(data_dir, store.folder)
         if not read_only:
-            for other in set(data_dir.glob("state-*")) - {store.path}:
-                shutil.rmtree(other, ignore_errors=True)
+            for inactive_folder in set(data_dir.glob("state-*")) - {store.path}:
+                shutil.rmtree(inactive_folder, ignore_errors=True)
         return store
 
     def _check_schema(self) -> None:
@@ -211,7 +213,7 @@ class Store:
     @property
     def syncs_each_write(self) -> bool:
         """True if LMDB syncs every transaction, because `DurableRoot` can't be used."""
-        return self._root is None and not self._read_only
+        return self._durable_root is None and not self._read_only
 
     @property
     def path(self) -> Path:
@@ -233,7 +235,7 @@ class Store:
         self._open(folder)
         old.close()
         if not self._read_only:
-            # Other processes keep reading the old file until they see the new epoch. Delete it in a thread,
+            # Worker processes can keep reading the deleted file until they switch too. Delete it in a thread,
             # because deleting a large file is slow.
             remove = partial(shutil.rmtree, old_path, ignore_errors=True)
             threading.Thread(target=remove, name="aspen-remove", daemon=True).start()
@@ -257,7 +259,7 @@ class Store:
         quota or memory map is full, and `StorageError` if LMDB or the disk fails. In both cases nothing was
         changed.
         """
-        root = self._root
+        root = self._durable_root
         if root is not None and root.failure is not None:
             raise root.failure
         with write_to(self.environment) as txn:
@@ -267,9 +269,9 @@ class Store:
 
     def sync(self) -> None:
         """Make all committed transactions durable. Raises `StorageError`."""
-        if self._root is not None:
+        if self._durable_root is not None:
             with _storage_errors(f"can't sync the store in {self.path}"):
-                self._root.save()
+                self._durable_root.save()
 
     def close(self) -> None:
         with suppress(StorageError):  # Unsynced commands can be replayed from the log.
@@ -280,8 +282,8 @@ class Store:
     def _prepare_to_close(self) -> None:
         for callback in self.before_close:
             callback()
-        if self._root is not None:
-            self._root.close()
+        if self._durable_root is not None:
+            self._durable_root.close()
 
 
 @contextmanager
@@ -305,8 +307,8 @@ def open_environment(path: Path, *, read_only: bool, map_bytes: int, sync: bool 
     with _storage_errors(f"can't open the store in {path}"):
         if not read_only:
             make_private(path)
-            with open(path / "lock.mdb", "ab", opener=private_opener) as readers:
-                allocate(readers.fileno(), limits.LMDB_READERS_BYTES)
+            with open(path / "lock.mdb", "ab", opener=private_opener) as lock_file:
+                allocate(lock_file.fileno(), limits.LMDB_READERS_BYTES)
         is_new = data_file_size(path) == 0
         environment = lmdb.open(
             str(path),
@@ -322,14 +324,14 @@ def open_environment(path: Path, *, read_only: bool, map_bytes: int, sync: bool 
             # Access is random and the data may be larger than memory, so readahead doesn't help.
             readahead=False,
             # For an existing file, py-lmdb selects the LMDB version from the file's format.
-            **(_select_0_9() if is_new else {}),
+            **(_lmdb_0_9_options() if is_new else {}),
         )
         if not read_only:
             environment.reader_check()  # Free the slots of readers that were killed.
         return environment
 
 
-def _select_0_9() -> dict[str, Any]:
+def _lmdb_0_9_options() -> dict[str, Any]:
     """Return the argument of `lmdb.open` that selects LMDB 0.9, if py-lmdb offers that choice."""
     try:
         lmdb.version(lib_version=0)
@@ -354,12 +356,12 @@ def write_to(environment: Any) -> Iterator[Txn]:
         raise StorageFull(f"the store is out of disk space: {error}") from error
     except lmdb.Error as error:
         # LMDB reports an I/O error if the disk fills up in the middle of a write.
-        if not isinstance(error, lmdb.PanicError) and not _has_room(Path(environment.path())):
+        if not isinstance(error, lmdb.PanicError) and not _has_free_space(Path(environment.path())):
             raise StorageFull(f"the store's disk is full: {error}") from error
         raise StorageError(f"the store could not commit: {error}") from error
 
 
-def _has_room(path: Path) -> bool:
+def _has_free_space(path: Path) -> bool:
     """Return True if a small file can be allocated. This also accounts for quotas and reserved blocks."""
     probe = path / "room"
     try:

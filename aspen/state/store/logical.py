@@ -1,7 +1,7 @@
 """Reads whole tables of the replicated state, for state hashes, snapshots and backups.
 
-The result must be the same on all members, regardless of which renewals each member still has in its journal
-(see `aspen.state.store.renewals`).
+Each node buffers packet renewals in a local journal (see `aspen.state.store.renewals`). This module returns
+the *logical* tables, with all buffered renewals applied, so that the result is the same on all members.
 """
 
 from __future__ import annotations
@@ -19,8 +19,8 @@ Pair = tuple[bytes, bytes]
 
 def count_entries(txn: Txn, tables: dict[str, Any], name: str) -> int:
     """Return the number of pairs in a logical table."""
-    stale = read_extent(txn, tables).stale_ages if name == "packets_by_age" else 0
-    return int(txn.stat(tables[name])["entries"]) - stale
+    stale_count = read_extent(txn, tables).stale_ages if name == "packets_by_age" else 0
+    return int(txn.stat(tables[name])["entries"]) - stale_count
 
 
 class LogicalState:
@@ -39,24 +39,24 @@ class LogicalState:
         cursor = view.txn.cursor(db=view.tables[name])
         stored: Iterator[Pair] = iter(cursor) if cursor.set_range(start) else iter(())
         if view.extent.rows and name == "packets":
-            return self._renewed(stored)
+            return self._with_renewals_applied(stored)
         if view.extent.stale_ages and name == "packets_by_age":
-            return self._without_stale(stored)
+            return self._without_stale_ages(stored)
         return stored
 
-    def _renewed(self, stored: Iterator[Pair]) -> Iterator[Pair | None]:
-        yield from self._index()
+    def _with_renewals_applied(self, stored: Iterator[Pair]) -> Iterator[Pair | None]:
+        yield from self._build_index()
         for public_key, value in stored:
             yield public_key, self._view.renewed(public_key, value)
 
-    def _without_stale(self, stored: Iterator[Pair]) -> Iterator[Pair | None]:
-        yield from self._index()
+    def _without_stale_ages(self, stored: Iterator[Pair]) -> Iterator[Pair | None]:
+        yield from self._build_index()
         for count, pair in enumerate(stored, 1):
             if not self._view.is_stale(pair[0]):
                 yield pair
             if count % limits.RENEWAL_BATCH_ROWS == 0:
                 yield None
 
-    def _index(self) -> Iterator[None]:
+    def _build_index(self) -> Iterator[None]:
         while not self._view.index_some():
             yield None

@@ -1,4 +1,4 @@
-"""An in-memory store for tests and the deterministic cluster.
+"""An in-memory store for tests and deterministic cluster simulations.
 
 It implements the subset of LMDB's interface that the state machine and its readers use, so the same code
 applies commands with and without a disk. It supports one thread, one transaction at a time, and no rollback.
@@ -107,7 +107,7 @@ class MemoryStore:
         self.tables = {name: MemoryTable() for name in STATE_TABLES}
         self.packets_table = self.tables["packets"]
         self.renewals = RenewalJournal(self.tables, self.read)
-        """A journal that never defers a write, because this store has no journal table."""
+        """This store has no journal table, so packet renewals are always written in place."""
         self.environment = self
 
     def read(self) -> MemoryTxn:

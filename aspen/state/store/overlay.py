@@ -30,7 +30,7 @@ class Overlay:
 class Layer(AbstractContextManager["Layer"]):
     """A transaction that buffers its writes. It implements the subset of LMDB's interface that zones use.
 
-    All readers share one layer, so `abort` does nothing.
+    All readers share one layer, so a reader's `abort` must not end it, and does nothing.
     """
 
     def __init__(self, base: Txn) -> None:
@@ -58,7 +58,9 @@ class Layer(AbstractContextManager["Layer"]):
         return True
 
     def delete(self, key: bytes, db: Any) -> bool:
-        return self.get(key, None, db) is not None and self.put(key, None, db)
+        if self.get(key, None, db) is None:
+            return False
+        return self.put(key, None, db)
 
     def cursor(self, db: Any) -> _Cursor:
         return _Cursor(self, db)

@@ -9,13 +9,13 @@ reclaim (DAMON, `memory.reclaim`) evict idle pages even while memory is plentifu
 - It loads the whole file at startup and after a snapshot has replaced it, and later loads appended data.
 - It keeps the pages mapped, because the kernel reclaims unmapped pages first.
 - It sweeps the file periodically. This marks every page as recently used, and reads evicted ones again.
-- With `lock`, it also locks the pages in memory. The workers share them, so they need no lock of their own.
+- With `lock`, it also locks the pages in memory. The workers share these pages, so they benefit too.
 
 A store that doesn't fit into memory is loaded once, as far as it fits. After that, caching is left to the
 kernel, because sweeps would evict the pages that queries actually use.
 
-The thread issues large reads instead of using readahead or huge pages. Both of those fill the cache with
-large folios, which make each of LMDB's 4 KiB writes cost several times the CPU time without speeding up
+The thread issues large reads instead of using readahead or huge pages. Both of those fill the page cache with
+large folios (groups of pages), which multiply the CPU cost of LMDB's 4 KiB writes without speeding up
 lookups. The file is mapped through ctypes, which releases the GIL during a call, unlike the `mmap` module.
 """
 
@@ -141,11 +141,11 @@ class Preloader:
         self.problem = ""
         """The reason why the store isn't completely loaded or locked, or an empty string if it is."""
         self._store = store
-        self._lock = lock
-        self._available = available
+        self._should_lock = lock
+        self._available_bytes = available
         self._file = _MappedFile(self._current_path())
         self._is_new_file = True
-        self._sweep_at_s = 0.0
+        self._next_sweep_s = 0.0
         self._closing = threading.Event()
         if lock and (problem := self._try_lock(self._file.size())):
             self._file.close()
@@ -184,21 +184,22 @@ class Preloader:
         self._reopen_if_replaced()
         size = self._file.size()
         began_s = time.monotonic()
-        is_sweep = self._is_new_file or began_s >= self._sweep_at_s
+        is_sweep = self._is_new_file or began_s >= self._next_sweep_s
         if not is_sweep and size == self.loaded_bytes:
             return self.problem
 
-        budget = self._available(self.locked_bytes) * limits.STORE_PRELOAD_MEMORY_PERCENT // 100
+        budget = self._available_bytes(self.locked_bytes) * limits.STORE_PRELOAD_MEMORY_PERCENT // 100
         if size > budget:
             self._leave_to_kernel(budget)
             return f"the store has {size // _MIB} MiB, but only {budget // _MIB} MiB of memory are available"
 
-        problem = self._try_lock(size) if self._lock else ""
+        problem = self._try_lock(size) if self._should_lock else ""
         began_cpu_s = time.thread_time()
-        self._load(0 if is_sweep else self.loaded_bytes, size)
+        start = 0 if is_sweep else self.loaded_bytes
+        self._load(start, size)
         if is_sweep:
             backoff_s = (time.thread_time() - began_cpu_s) * limits.STORE_SWEEP_IDLE_FACTOR
-            self._sweep_at_s = time.monotonic() + max(limits.STORE_SWEEP_MS / 1_000, backoff_s)
+            self._next_sweep_s = time.monotonic() + max(limits.STORE_SWEEP_MS / 1_000, backoff_s)
         if self._is_new_file and self.loaded_bytes == size:
             self._is_new_file = False
             log.info("store_preloaded", bytes=size, duration_ms=round((time.monotonic() - began_s) * 1_000))
@@ -239,7 +240,7 @@ class Preloader:
             limit, _ = resource.getrlimit(resource.RLIMIT_MEMLOCK)
             if limit == resource.RLIM_INFINITY:
                 return f"lock_store: the store can't be locked in memory: {error.strerror}"
-            needed = size + -size % _SEGMENT_BYTES  # Round up to whole segments.
+            needed = math.ceil(size / _SEGMENT_BYTES) * _SEGMENT_BYTES
             return (
                 f"lock_store needs to lock {needed // _MIB} MiB, but RLIMIT_MEMLOCK is {limit // 1_024} KiB: "
                 "set LimitMEMLOCK=infinity in the systemd unit, or run `ulimit -l unlimited`"

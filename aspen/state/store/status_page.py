@@ -50,7 +50,7 @@ PACKET_CUTOFF: Final = 8
 _RING_START: Final = 64
 CHANGE_MARK_BYTES: Final = 8
 _EVERYTHING: Final = 0
-"""The mark that means that anything may have changed."""
+"""A special mark, which tells workers that anything may have changed."""
 _HEADER_WORDS: Final = _RING_START + DNS_CHANGE_RING_SIZE
 COUNTERS_PER_WORKER: Final = 384
 HEARTBEAT_COUNTER: Final = COUNTERS_PER_WORKER - 1
@@ -72,7 +72,7 @@ class WorkerCounters(NamedTuple):
         return int(self.words[self.base + counter])
 
 
-def _word(index: int) -> property:
+def _word_property(index: int) -> property:
     def read(page: StatusPage) -> int:
         return int(page.words[index])
 
@@ -85,12 +85,12 @@ def _word(index: int) -> property:
 class StatusPage:
     """The mapped page. For frequent reads, use `words` directly: `page.words[GENERATION]`."""
 
-    generation = _word(GENERATION)
-    epoch = _word(EPOCH)
-    dns_staleness = _word(DNS_STALENESS)
-    members = _word(MEMBERS)
-    clock_offset_ms = _word(CLOCK_OFFSET)
-    packet_cutoff_ms = _word(PACKET_CUTOFF)
+    generation = _word_property(GENERATION)
+    epoch = _word_property(EPOCH)
+    dns_staleness = _word_property(DNS_STALENESS)
+    members = _word_property(MEMBERS)
+    clock_offset_ms = _word_property(CLOCK_OFFSET)
+    packet_cutoff_ms = _word_property(PACKET_CUTOFF)
 
     def __init__(self, mapping: mmap.mmap) -> None:
         self._mapping = mapping
@@ -105,15 +105,15 @@ class StatusPage:
         running can't write to the new page.
         """
         invariant(0 <= workers <= DNS_WORKERS, "too many workers for the status page")
-        words = _HEADER_WORDS + workers * COUNTERS_PER_WORKER
+        word_count = _HEADER_WORDS + workers * COUNTERS_PER_WORKER
         temporary_path = path.with_name(path.name + ".new")
         try:
-            page = cls._create_file(temporary_path, words)
+            page = cls._create_file(temporary_path, word_count)
         except OSError:
             # The disk may be full. Free the space of the old page and try again.
             path.unlink(missing_ok=True)
             try:
-                page = cls._create_file(temporary_path, words)
+                page = cls._create_file(temporary_path, word_count)
             except OSError as error:
                 raise StorageError(f"can't create the status page {path}: {error}") from None
         page.words[WORKER_COUNT] = page.worker_count = workers
@@ -137,15 +137,17 @@ class StatusPage:
         return page
 
     @classmethod
-    def _create_file(cls, path: Path, words: int) -> Self:
+    def _create_file(cls, path: Path, word_count: int) -> Self:
         with open(path, "w+b", opener=private_opener) as file:
-            allocate(file.fileno(), words * _WORD_BYTES)
-            return cls(mmap.mmap(file.fileno(), words * _WORD_BYTES))
+            allocate(file.fileno(), word_count * _WORD_BYTES)
+            return cls(mmap.mmap(file.fileno(), word_count * _WORD_BYTES))
 
     def wall_ms(self) -> int:
         """Return the cluster time, or the system time while the node is still starting."""
         offset_ms: int = self.words[CLOCK_OFFSET]
-        return time.monotonic_ns() // 1_000_000 + offset_ms if offset_ms else time.time_ns() // 1_000_000
+        if not offset_ms:
+            return time.time_ns() // 1_000_000
+        return time.monotonic_ns() // 1_000_000 + offset_ms
 
     def note_changes(self, public_keys: Collection[bytes] | None) -> None:
         """Publish that the packets of these keys have changed. None means that anything may have changed.
@@ -162,20 +164,21 @@ class StatusPage:
         words[CHANGES] += len(marks)
         words[GENERATION] += 1
 
-    def changes_since(self, seen: int) -> tuple[int, list[bytes] | None]:
-        """Return the current change count, and the marks written since the count was `seen`.
+    def changes_since(self, seen_count: int) -> tuple[int, list[bytes] | None]:
+        """Return the current change count, and the marks written since the count was `seen_count`.
 
         The marks are None if anything may have changed or if there were too many changes.
         """
         words = self.words
         count = int(words[CHANGES])
-        if count - seen > DNS_CHANGE_RING_SIZE // 2:
+        if count - seen_count > DNS_CHANGE_RING_SIZE // 2:
             return count, None
-        marks = [int(words[_RING_START + position % DNS_CHANGE_RING_SIZE]) for position in range(seen, count)]
-        # At most half of the ring is read, and the node writes at most a quarter ahead of the count. The
-        # marks can therefore have been overwritten only if the count has advanced that far, so check it
-        # again.
-        if _EVERYTHING in marks or words[CHANGES] - seen > DNS_CHANGE_RING_SIZE // 2:
+        marks = [
+            int(words[_RING_START + position % DNS_CHANGE_RING_SIZE]) for position in range(seen_count, count)
+        ]
+        # The node may have overwritten these marks while they were being read, so check the count again. It
+        # writes at most a quarter of the ring before it updates the count, so half a ring is a safe distance.
+        if _EVERYTHING in marks or words[CHANGES] - seen_count > DNS_CHANGE_RING_SIZE // 2:
             return count, None
         return count, [mark.to_bytes(CHANGE_MARK_BYTES, "big") for mark in marks]
 

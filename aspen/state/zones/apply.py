@@ -2,8 +2,11 @@
 
 This module also defines the rejections and checks that all zone command handlers share.
 
-An import writes a new content chunk by chunk, validating each chunk. The final command activates it by
+A *content* is one complete set of a zone's records, stored under a numeric ID. An import writes a new content
+chunk by chunk, and that content is called a *stage* until it is complete. The final command activates it by
 switching the zone's content ID, so readers see either the old records or the new ones, never a mixture.
+
+The `reason` texts in results are part of the replicated format, so their wording must not change.
 """
 
 from __future__ import annotations
@@ -41,6 +44,9 @@ from aspen.state.zones.tables import StageInfo, ZoneCounters, ZoneInfo, ZoneTabl
 
 _SERVFAIL: Final = 2
 _REFUSED: Final = 5
+_NOTAUTH: Final = 9
+_NO_INDEX: Final = -1
+"""The value of `ZoneResult.at` for an error that isn't caused by a particular record."""
 SIGNING_KEY: Final = "dnssec/key/{}"
 """The name of the setting that holds a zone's encrypted private keys. Format it with the zone ID."""
 
@@ -73,12 +79,12 @@ def _run_handler(handler: Handler, context: ApplyContext, command: Any) -> ZoneR
     try:
         return handler(context, ZoneTables(context.store, context.txn), command)
     except ZoneRuleError as error:
-        return RecordRefused(-1, error).result
+        return RecordRefused(_NO_INDEX, error).result
     except Refused as refused:
         return refused.result
 
 
-NO_ZONE: Final = ZoneResult(ZoneStatus.NO_ZONE, reason="there is no zone of this name", rcode=9)
+NO_ZONE: Final = ZoneResult(ZoneStatus.NO_ZONE, reason="there is no zone of this name", rcode=_NOTAUTH)
 EXISTS: Final = ZoneResult(ZoneStatus.EXISTS, reason="there is a zone of this name already")
 TOO_MANY: Final = ZoneResult(
     ZoneStatus.LIMIT, reason=f"there are {ZONES} zones already, the most there may be"
@@ -88,16 +94,16 @@ LOST: Final = ZoneResult(
 )
 
 
-def serial_conflict(numbers: ZoneCounters) -> ZoneResult:
+def serial_conflict(counters: ZoneCounters) -> ZoneResult:
     """Return the result for a command that was built for an earlier serial and must be rebuilt."""
     return ZoneResult(
-        ZoneStatus.CONFLICT, numbers.serial, reason="the zone has changed meanwhile", rcode=_SERVFAIL
+        ZoneStatus.CONFLICT, counters.serial, reason="the zone has changed meanwhile", rcode=_SERVFAIL
     )
 
 
 def read_only_secondary(primaries: Sequence[str]) -> ZoneResult:
     """Return the result for an attempt to edit a secondary zone with these primaries."""
-    primary = primaries[0].partition("#")[0]
+    primary, _, _key_name = primaries[0].partition("#")
     reason = (
         f"this zone is a copy of that at {primary}: change it there, or `aspen zone unfollow` it here first"
     )
@@ -121,7 +127,10 @@ def editable(tables: ZoneTables, apex: bytes) -> ZoneInfo:
 
 
 def replaceable(tables: ZoneTables, apex: bytes, replace: bool) -> ZoneInfo | None:
-    """Return the zone that a new zone would replace, if any. Raises `Refused` if it can't be created."""
+    """Check that a zone may be created at `apex`, and return the existing zone that it would replace, if any.
+
+    Raises `Refused` if there are too many zones, or if the existing zone may not be replaced.
+    """
     if tables.info(apex) is None:
         if tables.count() >= ZONES:
             raise Refused(TOO_MANY)
@@ -138,15 +147,15 @@ def find_stages(
 
     Raises `Refused` if a stage or one of its chunks is missing.
     """
-    ids = []
+    stage_ids = []
     stages = []
     for content in filter(None, staged):
         stage = tables.stage(content.stage_id)
         if stage is None or (stage.apex, stage.next_sequence) != (apex, content.chunks):
             raise Refused(LOST)
-        ids.append(content.stage_id)
+        stage_ids.append(content.stage_id)
         stages.append(stage)
-    return ids, stages
+    return stage_ids, stages
 
 
 def apply_zone_create(context: ApplyContext, tables: ZoneTables, command: ZoneCreate) -> ZoneResult:
@@ -155,7 +164,7 @@ def apply_zone_create(context: ApplyContext, tables: ZoneTables, command: ZoneCr
     check_apex(command.apex)
     records = _add_records(content, command.records, complete=True)
     zone_id = tables.new_id()
-    new = ZoneInfo(zone_id, zone_id, command.settings)
+    new = ZoneInfo(zone_id, content_id=zone_id, settings=command.settings)
     return serve_contents(context, tables, command.apex, new, content.serial(), records, changed=[content])
 
 
@@ -169,23 +178,24 @@ def apply_zone_configure(context: ApplyContext, tables: ZoneTables, command: Zon
 
 def apply_zone_delete(context: ApplyContext, tables: ZoneTables, command: ZoneDelete) -> ZoneResult:
     info = existing(tables, command.apex)
-    numbers = tables.numbers(info.zone_id)
+    counters = tables.numbers(info.zone_id)
     tables.delete_zone(command.apex, info)
     context.txn.delete(SIGNING_KEY.format(info.zone_id).encode(), db=context.store.tables["settings"])
     context.dns_changed = True
-    return ZoneResult(ZoneStatus.DONE, numbers.serial, numbers.records)
+    return ZoneResult(ZoneStatus.DONE, counters.serial, counters.records)
 
 
 def apply_zone_stage(context: ApplyContext, tables: ZoneTables, command: ZoneStage | ZoneChunk) -> ZoneResult:
     """Add a chunk to an import. A duplicate chunk is ignored."""
     stage = tables.stage(command.stage_id)
+    is_first_chunk = command.sequence == 0
     if stage is None:
-        if command.sequence:
+        if not is_first_chunk:
             return LOST
         if len(tables.stages()) >= ZONE_STAGES:
             reason = f"{ZONE_STAGES} imports are under way already; try again later"
             return ZoneResult(ZoneStatus.LIMIT, reason=reason)
-        stage = StageInfo(command.apex, tables.next_id(), 0, 0, context.time_ms)
+        stage = StageInfo(command.apex, tables.next_id(), next_sequence=0, records=0, at_ms=context.time_ms)
     if command.sequence > stage.next_sequence or command.apex != stage.apex:
         return LOST
     if command.sequence < stage.next_sequence:
@@ -193,11 +203,12 @@ def apply_zone_stage(context: ApplyContext, tables: ZoneTables, command: ZoneSta
     if stage.records + len(command.records) > ZONE_RECORDS:
         return ZoneResult(ZoneStatus.LIMIT, reason=f"a zone has at most {ZONE_RECORDS} records")
     content = tables.content(stage.content_id, stage.apex)
+    # Only `ZoneChunk` tolerates mixed TTLs within an RRset. Its predecessor `ZoneStage` rejects them.
     other_ttls: list[int] | None = [] if isinstance(command, ZoneChunk) else None
     check_apex(stage.apex)
     added = _add_records(content, command.records, complete=False, other_ttls=other_ttls)
     content.flush()
-    if not command.sequence:
+    if is_first_chunk:
         tables.new_id()  # Allocate the content ID only now that the first chunk has been accepted.
     records = stage.records + added
     stage = StageInfo(stage.apex, stage.content_id, stage.next_sequence + 1, records, context.time_ms)
@@ -217,7 +228,9 @@ def apply_zone_activate(context: ApplyContext, tables: ZoneTables, command: Zone
     else:
         before = tables.numbers(old.zone_id)
         if old.signatures_id:
-            return serial_conflict(before)
+            return serial_conflict(
+                before
+            )  # The zone was signed meanwhile, and this import has no signatures.
         advance_serial(content, before.serial)
         new = ZoneInfo(old.zone_id, stage.content_id, command.settings or old.settings)
     return serve_contents(
@@ -242,6 +255,7 @@ def apply_zone_abandon(context: ApplyContext, tables: ZoneTables, command: ZoneA
 
 
 def apply_zone_collect(context: ApplyContext, tables: ZoneTables, command: ZoneCollect) -> ZoneResult:
+    """Abandon idle imports, and delete a batch of names from contents that are no longer used."""
     for stage_id, stage in tables.stages():
         if stage.at_ms + ZONE_STAGE_MS < context.time_ms:
             tables.abandon_stage(stage_id, stage)
@@ -263,9 +277,9 @@ def _add_records(
 ) -> int:
     """Add records to a new content, and return how many weren't there already. Raises `RecordRefused`.
 
-    If `other_ttls` is given, validation is lenient: an RRset with mixed TTLs gets the lowest one, and the
-    indexes of the mismatched records are appended to the list. Otherwise mixed TTLs are rejected, and so are
-    records that `check_record` only accepts when `lenient`.
+    If `other_ttls` is None, an RRset with mixed TTLs is rejected. If it is a list, the RRset gets the lowest
+    TTL, and the indexes of the mismatched records are appended to the list. A list also selects the
+    `lenient` mode of `check_record`.
     """
     lenient = other_ttls is not None
     # The index of each owner's last record. Errors about the name as a whole are attributed to it.
@@ -281,12 +295,14 @@ def _add_records(
         last_index[owner] = index
         rrsets = by_owner.get(owner)
         if rrsets is None:
-            rrsets = by_owner[owner] = {kind: (rrset.ttl, []) for kind, rrset in content.get(owner).items()}
-        pending = rrsets.get(rrtype)
-        if pending is None:
+            rrsets = by_owner[owner] = {
+                rrtype: (rrset.ttl, []) for rrtype, rrset in content.get(owner).items()
+            }
+        pending_rrset = rrsets.get(rrtype)
+        if pending_rrset is None:
             rrsets[rrtype] = (ttl, [rdata])
             continue
-        rrset_ttl, rdatas = pending
+        rrset_ttl, rdatas = pending_rrset
         rdatas.append(rdata)
         if rrset_ttl != ttl:
             if other_ttls is None:
@@ -300,14 +316,16 @@ def _add_records(
         node = {kind: with_records(kind, ttl, old.get(kind), new) for kind, (ttl, new) in rrsets.items()}
         content.put(owner, node)
     if complete:
-        last_index.setdefault(content.apex, -1)
+        last_index.setdefault(content.apex, _NO_INDEX)  # Check the apex even if no record belongs to it.
     check_names(content, last_index, complete=complete, lenient=lenient)
     return count_records(content.get(owner) for owner in by_owner) - before
 
 
 def check_names(content: Content, last_index: Mapping[bytes, int], *, complete: bool, lenient: bool) -> None:
-    """Run `Content.check` on each owner in `last_index`. Raises `RecordRefused` with its last record's
-    index."""
+    """Check the zone rules for each changed name. Raises `RecordRefused`.
+
+    `last_index` maps each name to the index of its last record in the command. That record gets the blame.
+    """
     for owner, index in last_index.items():
         try:
             content.check(owner, complete=complete, lenient=lenient)

@@ -2,14 +2,15 @@
 
 - **Records** are changed by `ZoneUpdate` for dynamic updates (RFC 2136), and by `ZoneEdit` for operators.
   Both are atomic.
-- **An import** is uploaded as a series of `ZoneChunk` commands, which stage the records without serving them.
-  `ZoneActivate` then makes them the zone's content, and `ZoneCollect` deletes the old content in batches.
+- **An import** is uploaded as a series of `ZoneChunk` commands, which *stage* the records: they are stored
+  but not yet served. `ZoneActivate` then makes them the zone's *content*, which is its complete set of
+  records. `ZoneCollect` later deletes the old content in batches.
 - **Secondary zones** are created and promoted by `ZoneSetPrimaries`. Only `ZoneRefresh` changes their
   records.
 - **Signed zones** are changed by `ZoneSignedDiff` and `ZoneSign`, which include the signatures. Other
   commands that change records fail with `CONFLICT`.
-- **Presigned zones**, which another server has signed, are replaced as a whole by `ZonePresigned`, or track
-  that server's changes with `ZoneSignedDiff`.
+- **Presigned zones** are signed by another server. `ZonePresigned` replaces such a zone as a whole, and
+  `ZoneSignedDiff` applies that server's incremental changes.
 - **The history** gets an entry for each command that is wrapped in a `ZoneAttributed`. `ZoneRestore` restores
   a deleted zone, and `ZoneTrimHistory` removes old entries.
 
@@ -103,9 +104,9 @@ class ZoneUpdate(msgspec.Struct, frozen=True, tag=43, array_like=True, forbid_un
     prerequisites: tuple[Prerequisite, ...] = ()
     changes: tuple[RecordUpdate, ...] = ()
     strict: bool = False
-    """If False, invalid changes are silently ignored as RFC 2136 §3.4.2 requires, such as adding data next to
-    a CNAME or deleting the last NS record. If True, they are rejected and TTLs have narrower limits. Strict
-    mode is used for operators' edits at feature level 1."""
+    """RFC 2136 §3.4.2 requires that some invalid changes are silently ignored, such as adding data next to a
+    CNAME or deleting the last NS record. Strict mode rejects them instead, and has narrower limits for TTLs.
+    It is used for operators' edits at feature level 1."""
 
 
 class ZoneStage(msgspec.Struct, frozen=True, tag=44, array_like=True, forbid_unknown_fields=True):
@@ -118,10 +119,11 @@ class ZoneStage(msgspec.Struct, frozen=True, tag=44, array_like=True, forbid_unk
 
 
 class ZoneActivate(msgspec.Struct, frozen=True, tag=45, array_like=True, forbid_unknown_fields=True):
-    """Make a staged import the content of the zone. `chunks` is the number of chunks that it must have."""
+    """Make a staged import the content of the zone."""
 
     stage_id: bytes
     chunks: int
+    """The number of chunks that were sent. The command fails if a different number has been staged."""
     settings: ZoneSettings | None = None
     """None keeps the current settings, or uses the defaults for a new zone."""
     replace: bool = True
@@ -173,6 +175,8 @@ class ZoneSignedDiff(msgspec.Struct, frozen=True, tag=50, array_like=True, forbi
 
 
 class StagedContent(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
+    """A reference to an uploaded import: its ID and the number of chunks that were sent."""
+
     stage_id: bytes
     chunks: int
 
@@ -240,7 +244,7 @@ class ZoneSetPrimaries(msgspec.Struct, frozen=True, tag=56, array_like=True, for
 
     apex: bytes
     primaries: tuple[str, ...]
-    """In the format that `notification.parse_target` accepts."""
+    """Each primary has the same format as a NOTIFY target: an address, optionally followed by `#KEY`."""
     content: StagedZone | None = None
     replace: bool = False
     """Whether an existing primary zone may be replaced."""
@@ -257,7 +261,7 @@ class ZoneRefresh(msgspec.Struct, frozen=True, tag=57, array_like=True, forbid_u
     serial: int
     """The zone's serial when the refresh began. The command fails if the serial has changed since."""
     notices: int
-    """The value of `SecondaryState.notices` when the refresh began."""
+    """The number of NOTIFY messages that had been recorded when the refresh began."""
     content: StagedZone | None = None
     removed: tuple[ZoneRecord, ...] = ()
     added: tuple[ZoneRecord, ...] = ()
@@ -291,7 +295,7 @@ class ZoneTrimHistory(msgspec.Struct, frozen=True, tag=82, array_like=True, forb
     entries_before: int
     """Entries with a lower number are removed."""
     kept_before: int
-    """Entries with a lower number lose their retained copy of the zone, even if the entry remains."""
+    """Entries with a lower number lose their copy of the earlier zone, even if the entry itself remains."""
 
 
 class Way(StrEnum):
@@ -307,7 +311,8 @@ class Way(StrEnum):
 
 class Author(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
     who: str
-    """One of `token NAME`, `admin token`, `this machine`, `key NAME`, `this process`, or an IP address."""
+    """A description such as "token NAME", "admin token", "this machine", "key NAME" or "this process", or an
+    IP address."""
     way: Way
 
 
@@ -321,7 +326,7 @@ AttributableCommand = _RecordCommand | _WholeZoneCommand
 class ZoneAttributed(msgspec.Struct, frozen=True, tag=80, array_like=True, forbid_unknown_fields=True):
     """Apply a command and its ALIAS changes atomically, and record them in the zone's history.
 
-    A `ZoneEdit` inside this command may be as large as a `ZoneSignedDiff`.
+    Wrapping a `ZoneEdit` also raises its size limit to that of a `ZoneSignedDiff`.
     """
 
     command: AttributableCommand
@@ -438,6 +443,7 @@ def _check_attributed(wrapper: ZoneAttributed) -> None:
     else:
         validate_zone_command(command)
     if isinstance(command, ZoneSignedDiff) and size:
+        # `_check_diff` has checked the diff alone. It must also fit together with the ALIAS changes.
         size += sum(map(_record_bytes, (*command.removed, *command.added)))
     if size > format.ZONE_STEP_BYTES:
         raise CommandTooLarge(f"this change has more than {format.ZONE_STEP_BYTES} bytes of records")

@@ -39,8 +39,9 @@ _new_tuple: Final = tuple.__new__
 _SEPARATOR: Final = b"\0"
 _QNAME_POINTER: Final = b"\xc0\x0c"  # A compression pointer to the name in the question section.
 _CLASS_IN: Final = b"\x00\x01"
-_ABSENT: Final[Node] = {}
-_END: Final = b"", b""
+_EMPTY_NODE: Final[Node] = {}
+_END_OF_WALK: Final = b"", b""
+"""The (key, value) pair that stands in for the next pair of an exhausted iterator."""
 
 
 def content_prefix(content_id: int) -> bytes:
@@ -119,10 +120,10 @@ def find_rrsig(value: bytes, rrtype: int) -> bytes:
 
 
 def ready_records(value: bytes, rrtype: int) -> EncodedRRset | None:
-    """Convert one RRset of an encoded node directly to wire format, for `ZoneReader.ready`.
+    """Convert one RRset of an encoded node directly to wire format, for the fast path of UDP queries.
 
     Returns the record count and the records, or `NO_DATA` if the node lacks the type. Returns None if the
-    query needs the general path, because the node has an NS or CNAME or the RRset is too large for UDP.
+    query needs the slow path, because the node has an NS or CNAME or the RRset is too large for UDP.
     """
     result = NO_DATA
     offset = 0
@@ -157,7 +158,8 @@ def read_node(txn: Txn, table: Any, prefix: bytes, relative: bytes) -> Node | No
     value = txn.get(key, None, table)
     if value is not None:
         return decode_node(value)
-    return {} if relative and has_descendants(txn, table, key) else None
+    is_empty_non_terminal = bool(relative) and has_descendants(txn, table, key)
+    return {} if is_empty_non_terminal else None
 
 
 def has_descendants(txn: Txn, table: Any, key: bytes) -> bool:
@@ -173,27 +175,28 @@ def walk_content(
     """Yield (relative name, node) pairs in canonical order, starting at the apex or after `after`."""
     prefix = content_prefix(content_id)
     cursor = txn.cursor(db=table)
-    found = cursor.set_range(prefix if after is None else prefix + name_key(after) + _SEPARATOR)
-    while found:
+    has_entry = cursor.set_range(prefix if after is None else prefix + name_key(after) + _SEPARATOR)
+    while has_entry:
         key, value = cursor.item()
         if not key.startswith(prefix):
             return
         yield key_to_name(key[len(prefix) :]), decode_node(value)
-        found = cursor.next()
+        has_entry = cursor.next()
 
 
 def changed_names(first_txn: Txn, second_txn: Txn, table: Any, content_id: int) -> Iterator[bytes]:
     """Yield the relative names whose records differ between two read transactions."""
     prefix = content_prefix(content_id)
     walks = [pairs_under(txn, table, prefix) for txn in (first_txn, second_txn)]
-    pairs = [next(walk, _END) for walk in walks]
+    # Advance through both sorted walks together, as in a merge join.
+    pairs = [next(walk, _END_OF_WALK) for walk in walks]
     while keys := [key for key, _ in pairs if key]:
         smallest = min(keys)
         if pairs[0] != pairs[1]:
             yield key_to_name(smallest[len(prefix) :])
         for index, walk in enumerate(walks):
             if pairs[index][0] == smallest:
-                pairs[index] = next(walk, _END)
+                pairs[index] = next(walk, _END_OF_WALK)
 
 
 class Content:
@@ -210,7 +213,7 @@ class Content:
         self._stored: dict[bytes, Node] = {}
         """A cache of the stored nodes, keyed by owner. A name without records has an empty node."""
         self._changed: dict[bytes, Node] = {}
-        self._keys: dict[bytes, bytes] = {}
+        self._key_cache: dict[bytes, bytes] = {}
         # Indexes built by `check`. They are valid until the next `put`.
         self._changed_by_key: dict[bytes, Node] = {}
         self._keys_with_records: list[bytes] = []
@@ -228,7 +231,7 @@ class Content:
         node = self._stored.get(owner)
         if node is None:
             value = self._txn.get(self._key(owner), db=self._table)
-            node = self._stored[owner] = _ABSENT if value is None else decode_node(value)
+            node = self._stored[owner] = _EMPTY_NODE if value is None else decode_node(value)
         return node
 
     def serial(self) -> int:
@@ -261,11 +264,13 @@ class Content:
             return
         if not self._changed_by_key:
             self._index_changes()
-        if sum(sum(map(len, rrset.rdatas)) for rrset in node.values()) > ZONE_NODE_BYTES:
+        rdata_bytes = sum(sum(map(len, rrset.rdatas)) for rrset in node.values())
+        if rdata_bytes > ZONE_NODE_BYTES:
             raise ZoneRuleError("node-size", f"one name has at most {ZONE_NODE_BYTES} bytes of records")
-        above = self._dname_above(owner)
-        if above is not None and not (lenient and self._is_cut(above)):
-            raise below_dname_error(owner, above)
+        # No records may exist below a DNAME. Lenient mode allows them as glue if the DNAME is at a zone cut.
+        dname_owner = self._dname_above(owner)
+        if dname_owner is not None and not (lenient and self._is_cut(dname_owner)):
+            raise below_dname_error(owner, dname_owner)
         if DNAME in node and not (lenient and self._is_cut(owner)):
             below = self._any_below(owner)
             if below is not None:
@@ -288,22 +293,22 @@ class Content:
     def before(self, owner: bytes) -> bytes | None:
         """Return the stored name that precedes `owner` in canonical order."""
         cursor = self._txn.cursor(db=self._table)
-        found = cursor.prev() if cursor.set_range(self._key(owner)) else cursor.last()
-        return self._name(cursor.key()) if found and cursor.key().startswith(self._prefix) else None
+        has_entry = cursor.prev() if cursor.set_range(self._key(owner)) else cursor.last()
+        return self._name(cursor.key()) if has_entry and cursor.key().startswith(self._prefix) else None
 
     def after(self, owner: bytes) -> bytes | None:
         """Return the stored name that follows `owner` in canonical order."""
         cursor = self._txn.cursor(db=self._table)
         key = self._key(owner)
-        found = cursor.set_range(key)
-        if found and cursor.key() == key:
-            found = cursor.next()
-        return self._name(cursor.key()) if found and cursor.key().startswith(self._prefix) else None
+        has_entry = cursor.set_range(key)
+        if has_entry and cursor.key() == key:
+            has_entry = cursor.next()
+        return self._name(cursor.key()) if has_entry and cursor.key().startswith(self._prefix) else None
 
     def _key(self, owner: bytes) -> bytes:
-        key = self._keys.get(owner)
+        key = self._key_cache.get(owner)
         if key is None:
-            key = self._keys[owner] = self._prefix + name_key(self._relative(owner))
+            key = self._key_cache[owner] = self._prefix + name_key(self._relative(owner))
         return key
 
     def _relative(self, owner: bytes) -> bytes:
@@ -321,17 +326,17 @@ class Content:
     def _dname_above(self, owner: bytes) -> bytes | None:
         """Return the closest ancestor that has a DNAME, if any."""
         key = self._key(owner)
-        apex_end = len(self._prefix)
+        prefix_bytes = len(self._prefix)
         visited: list[bytes] = []
-        while len(key) > apex_end:
+        while len(key) > prefix_bytes:
             # Cut the key at its last separator to get the parent's key.
-            key = key[: max(apex_end, key.rfind(_SEPARATOR, apex_end))]
+            key = key[: max(prefix_bytes, key.rfind(_SEPARATOR, prefix_bytes))]
             if key in self._without_dname:
                 break  # Names share most of their ancestors, so check each ancestor only once.
             node = self._changed_by_key.get(key)
             if node is None:
                 value = self._txn.get(key, db=self._table)
-                node = _ABSENT if value is None else decode_node(value)
+                node = _EMPTY_NODE if value is None else decode_node(value)
             if DNAME in node:
                 return self._name(key)
             visited.append(key)
@@ -341,14 +346,15 @@ class Content:
     def _any_below(self, owner: bytes) -> bytes | None:
         """Return any descendant that has records, or None."""
         prefix = self._key(owner) + (_SEPARATOR if self._relative(owner) else b"")
-        # Descendants follow a name in key order. The apex's prefix also matches the apex itself, so check two
-        # keys.
+        # Descendants directly follow a name in key order. For the apex, the first key with the prefix may be
+        # the apex itself, so check the first two.
         index = bisect_left(self._keys_with_records, prefix)
         for key in self._keys_with_records[index : index + 2]:
             if key.startswith(prefix) and (name := self._name(key)) != owner:
                 return name
         for key, _ in pairs_under(self._txn, self._table, prefix):
-            if self._changed_by_key.get(key, True) and (name := self._name(key)) != owner:
+            is_deleted = key in self._changed_by_key and not self._changed_by_key[key]
+            if not is_deleted and (name := self._name(key)) != owner:
                 return name
         return None
 

@@ -27,7 +27,7 @@ _EMPTY: Final = RRset(0, ())
 
 
 class NodeEdit:
-    """A mutable copy of one node. Call `node` to get the result."""
+    """A mutable copy of a *node*, which is all RRsets of one name. Call `node()` to get the result."""
 
     __slots__ = ("rrsets",)
 

@@ -1,8 +1,8 @@
 """The zone history, which records who changed which records, when, and through which interface.
 
-The history is keyed by the zone's name, so it outlives the zone. It is stored in the `zone_changes` table,
-after the IXFR diffs. A separate table would change the state hash, which members running different versions
-must agree on::
+The history is keyed by the zone's name, so it outlives the zone. It shares the `zone_changes` table with the
+IXFR diffs, and its keys sort after theirs. (Adding a table would change the state hash, on which members
+that run different versions must agree.) The keys are::
 
     0xFF "h" ‖ apex               → Span: the range of existing entries
     0xFF "e" ‖ apex ‖ number u64  → Entry
@@ -32,7 +32,7 @@ from aspen.state.zones.tables import SecondaryState, ZoneInfo, ZoneTables
 
 _SPAN: Final = b"\xffh"
 _ENTRY: Final = b"\xffe"
-_KEPT: Final = b"\xffk"
+_RETAINED_COPY: Final = b"\xffk"
 _NUMBER_BYTES: Final = 8
 
 
@@ -84,14 +84,16 @@ class Span(msgspec.Struct, frozen=True, array_like=True):
 
 
 class RetainedCopy(msgspec.Struct, frozen=True, array_like=True):
-    """A retained copy of a zone as it was before an entry. Its contents are not garbage-collected."""
+    """A copy of a zone as it was before an entry. Its records stay in the store while the copy exists."""
 
     at_ms: int
     info: ZoneInfo
     serial: int
     records: int
     deleted: bool
+    """True if the entry deleted the zone, and False if it replaced the zone's records."""
     follow: SecondaryState | None = None
+    """The refresh status, if it was a secondary zone."""
     delegation: tuple[ZoneRecord, ...] = ()
     """The records that a signed parent zone removed when the zone was deleted."""
 
@@ -135,31 +137,32 @@ class HistoryTable:
 
     def remove_before(self, apex: bytes, number: int) -> None:
         span = self.span(apex)
-        first = min(max(number, span.first), span.end)
+        first = min(max(number, span.first), span.end)  # The number of the first entry that remains.
         size = span.size
-        for expired in range(span.first, first):
-            size -= self.size(apex, expired)
-            self._txn.delete(_key(_ENTRY, apex, expired), db=self._table)
+        for removed_number in range(span.first, first):
+            size -= self.size(apex, removed_number)
+            self._txn.delete(_key(_ENTRY, apex, removed_number), db=self._table)
         if first == span.end:
             self._txn.delete(_SPAN + apex, db=self._table)
         else:
             self._txn.put(_SPAN + apex, encode(Span(first, span.end, size)), db=self._table)
 
     def kept(self, apex: bytes, number: int) -> RetainedCopy | None:
-        value = self._txn.get(_key(_KEPT, apex, number), db=self._table)
+        value = self._txn.get(_key(_RETAINED_COPY, apex, number), db=self._table)
         return None if value is None else decode(value, type=RetainedCopy)
 
     def retained_copies(self, apex: bytes = b"") -> Iterator[tuple[bytes, int, RetainedCopy]]:
         """Yield (apex, entry number, copy) for one zone name, or for all. Each name's oldest comes first."""
-        for key, value in pairs_under(self._txn, self._table, _KEPT + apex):
+        for key, value in pairs_under(self._txn, self._table, _RETAINED_COPY + apex):
             number = int.from_bytes(key[-_NUMBER_BYTES:], "big")
-            yield key[len(_KEPT) : -_NUMBER_BYTES], number, decode(value, type=RetainedCopy)
+            yield key[len(_RETAINED_COPY) : -_NUMBER_BYTES], number, decode(value, type=RetainedCopy)
 
     def put_retained_copy(self, apex: bytes, number: int, kept: RetainedCopy | None) -> None:
+        """Store the retained copy for an entry, or delete it if None is passed."""
         if kept is None:
-            self._txn.delete(_key(_KEPT, apex, number), db=self._table)
+            self._txn.delete(_key(_RETAINED_COPY, apex, number), db=self._table)
         else:
-            self._txn.put(_key(_KEPT, apex, number), encode(kept), db=self._table)
+            self._txn.put(_key(_RETAINED_COPY, apex, number), encode(kept), db=self._table)
 
 
 class ZoneHistory(AbstractContextManager["ZoneHistory"]):

@@ -1,6 +1,6 @@
 """Reads zones from the local replica. Implements `Zones` and `ZoneReader` of `aspen.dns.zones.zone`.
 
-The list of zones is cached, and only reloaded when `zones_version` changes. Record changes don't affect it.
+The list of zones is cached. It is reloaded only when a zone has been created, deleted or reconfigured.
 
 A zone reader holds a read transaction, so it sees a consistent snapshot. LMDB can't reuse the snapshot's
 pages until the transaction ends. A coroutine that awaits after reading must therefore use a `with` block,
@@ -55,6 +55,8 @@ from aspen.state.zones.tables import (
 CATALOG_SETTING: Final = "catalog-zone"
 """The name of the setting that holds the apex of the catalog zone."""
 _ID_BYTES: Final = len(content_prefix(0))
+_NOT_LOADED: Final = -1
+"""The version of the zone cache before its first load."""
 
 
 class LmdbZone:
@@ -73,8 +75,8 @@ class LmdbZone:
         self.expired = info.expired
         self.presigned = info.presigned
         self.signatures_id = info.signatures_id
-        """The content ID of the DNSSEC records, or 0 if unsigned. It changes when the whole zone is
-        signed."""
+        """The ID under which the DNSSEC records are stored, or 0 if the zone is unsigned. Re-signing the
+        whole zone assigns a new ID."""
 
     def __enter__(self) -> LmdbZone:
         return self
@@ -92,8 +94,8 @@ class LmdbZone:
     @property
     def edition(self) -> object:
         # Every record change increments the serial, so this value identifies one version of the zone.
-        numbers = self.numbers()
-        return self._info, numbers.serial, numbers.changed_at_ms
+        counters = self.numbers()
+        return self._info, counters.serial, counters.changed_at_ms
 
     def node(self, owner: bytes) -> Node | None:
         relative = relative_to(owner, self.apex)
@@ -156,9 +158,10 @@ class LmdbZone:
         return key_to_name(key[_ID_BYTES:]) + self.apex, decode_node(value)
 
     def gap(self, name: bytes) -> bytes:
-        """Return a value that is equal for two names exactly if the same NSEC or NSEC3 record covers both."""
+        """Return an identifier for the NSEC or NSEC3 record that covers `name`."""
         if self.nsec3param:
-            return self.nsec3(hash_name(name, self.nsec3param))[0][0]
+            (owner, _), _ = self.nsec3(hash_name(name, self.nsec3param))
+            return owner
         key: bytes = self._cursor_before(name).key()
         return key
 
@@ -168,13 +171,14 @@ class LmdbZone:
         return b"" if self.presigned is None else self.presigned.nsec3param
 
     def nsec3(self, hashed: bytes) -> tuple[tuple[bytes, Node], bool]:
-        """Return the (owner, node) of the NSEC3 record that matches or covers a hash, and True if it
-        matches."""
+        """Find the NSEC3 record that matches or covers a hash. Return ((owner, node), is_exact_match)."""
         cursor = self._txn.cursor(self._rrsets)
         prefix = content_prefix(self._info.nsec3_id)
-        found = cursor.set_range(prefix + hashed)
-        is_match = found and cursor.key() == prefix + hashed
-        if not is_match and not (found and cursor.prev() and cursor.key().startswith(prefix)):
+        has_next = cursor.set_range(prefix + hashed)
+        is_match = has_next and cursor.key() == prefix + hashed
+        # Without an exact match, the preceding record of the same zone covers the hash.
+        is_positioned = is_match or (has_next and cursor.prev() and cursor.key().startswith(prefix))
+        if not is_positioned:
             # The chain wraps around, so the last record covers the hashes before the first.
             if cursor.set_range(content_prefix(self._info.nsec3_id + 1)):
                 cursor.prev()
@@ -206,7 +210,8 @@ class LmdbZone:
         next_signed = next(dnssec, None)
         for owner, node in self.walk():
             if next_signed is not None and next_signed[0] == owner:
-                node = {**node, **next_signed[1]}
+                _, dnssec_records = next_signed
+                node = {**node, **dnssec_records}
                 next_signed = next(dnssec, None)
             yield owner, node
         yield from self.walk_nsec3()
@@ -258,31 +263,33 @@ class LmdbZones:
 
     def __init__(self, store: TableStore) -> None:
         self.store = store
-        self._version = -1
-        self._index: dict[bytes, ZoneInfo] = {}
-        # The last results of `announced` and `followed`. Few zones change between calls, so most are reused.
-        self._announced: dict[bytes, NotifyingZone] = {}
-        self._followed: dict[bytes, tuple[bytes, ZoneInfo, SecondaryZone]] = {}
-        """Each result is stored with the encoded state and the metadata that it was built from."""
+        self._version = _NOT_LOADED
+        self._zones_by_apex: dict[bytes, ZoneInfo] = {}
+        # Few zones change between calls, so the previous results are cached and mostly reused.
+        self._notifying_cache: dict[bytes, NotifyingZone] = {}
+        self._secondary_cache: dict[bytes, tuple[bytes, ZoneInfo, SecondaryZone]] = {}
+        """For each secondary zone: its encoded state, its metadata, and the result built from them."""
 
     def count(self) -> int:
         """Return the number of zones, including disabled ones."""
-        self._begin()
-        return len(self._index)
+        self._begin_and_reload()
+        return len(self._zones_by_apex)
 
     def find(self, name: bytes) -> LmdbZone | None:
         """Return the closest enabled zone that contains `name`, if any."""
-        txn = self._begin()
-        index = self._index
-        for offset in label_offsets(name) if index else ():
-            info = index.get(name[offset:])
+        txn = self._begin_and_reload()
+        zones_by_apex = self._zones_by_apex
+        if not zones_by_apex:
+            return None
+        for offset in label_offsets(name):
+            info = zones_by_apex.get(name[offset:])
             if info is not None and info.settings.enabled:
                 return LmdbZone(self.store, txn, name[offset:], info)
         return None
 
     def get(self, apex: bytes) -> LmdbZone | None:
-        txn = self._begin()
-        info = self._index.get(apex)
+        txn = self._begin_and_reload()
+        info = self._zones_by_apex.get(apex)
         return None if info is None else LmdbZone(self.store, txn, apex, info)
 
     def existing(self, apex: bytes) -> LmdbZone:
@@ -299,12 +306,12 @@ class LmdbZones:
 
     def info(self, apex: bytes) -> ZoneInfo | None:
         """Return a zone's metadata. It holds no transaction, so it is safe to keep."""
-        self._begin()
-        return self._index.get(apex)
+        self._begin_and_reload()
+        return self._zones_by_apex.get(apex)
 
     def has(self, apex: bytes) -> bool:
-        self._begin()
-        return apex in self._index
+        self._begin_and_reload()
+        return apex in self._zones_by_apex
 
     def below(self, apex: bytes) -> list[bytes]:
         """Return the apexes of all zones below a name, including disabled ones, in canonical order."""
@@ -317,16 +324,16 @@ class LmdbZones:
         with self.store.read() as txn:
             tables = ZoneTables(self.store, txn)
             for apex, info in islice(tables.infos(after), limit):
-                numbers = tables.numbers(info.zone_id)
+                counters = tables.numbers(info.zone_id)
                 state = tables.get_secondary_state(info.zone_id) if info.primaries else None
                 followed = None if state is None else _secondary_zone(apex, info, state)
                 summary = ZoneSummary(
                     apex,
                     info.zone_id,
                     info.settings,
-                    numbers.serial,
-                    numbers.records,
-                    numbers.changed_at_ms,
+                    counters.serial,
+                    counters.records,
+                    counters.changed_at_ms,
                     followed,
                 )
                 summaries.append(summary)
@@ -334,15 +341,19 @@ class LmdbZones:
 
     def signed(self) -> list[bytes]:
         """Return the apexes of the zones that Aspen signs."""
-        self._begin()
-        return [apex for apex, info in self._index.items() if info.signatures_id and info.presigned is None]
+        self._begin_and_reload()
+        return [
+            apex
+            for apex, info in self._zones_by_apex.items()
+            if info.signatures_id and info.presigned is None
+        ]
 
     def presigned(self, *, followed: bool = True) -> dict[bytes, Presigned]:
         """Return the presigned zones by apex. Secondary zones are included if `followed` is set."""
-        self._begin()
+        self._begin_and_reload()
         return {
             apex: info.presigned
-            for apex, info in self._index.items()
+            for apex, info in self._zones_by_apex.items()
             if info.presigned is not None and (followed or not info.primaries)
         }
 
@@ -355,13 +366,13 @@ class LmdbZones:
 
         A zone without its own `notify` setting inherits the catalog zone's.
         """
-        tables = ZoneTables(self.store, self._begin())
-        previous = self._announced
-        catalog = self._index.get(self.catalog() or b"")
+        tables = ZoneTables(self.store, self._begin_and_reload())
+        previous = self._notifying_cache
+        catalog = self._zones_by_apex.get(self.catalog() or b"")
         default_targets = () if catalog is None else catalog.settings.notify
         current: dict[bytes, NotifyingZone] = {}
-        self._announced = current
-        for apex, info in self._index.items():
+        self._notifying_cache = current
+        for apex, info in self._zones_by_apex.items():
             targets = info.settings.notify or default_targets
             if info.settings.enabled and targets:
                 zone = previous.get(apex)
@@ -373,9 +384,11 @@ class LmdbZones:
 
     def secondaries(self, apex: bytes) -> tuple[str, ...]:
         """Return a zone's NOTIFY targets, which it may inherit from the catalog zone."""
-        self._begin()
-        catalog = self._index.get(self.catalog() or b"")
-        return self._index[apex].settings.notify or (() if catalog is None else catalog.settings.notify)
+        self._begin_and_reload()
+        catalog = self._zones_by_apex.get(self.catalog() or b"")
+        return self._zones_by_apex[apex].settings.notify or (
+            () if catalog is None else catalog.settings.notify
+        )
 
     # --- the catalog zone ---------------------------------------------------------------------
 
@@ -385,24 +398,26 @@ class LmdbZones:
         With `existing=False`, the configured apex is returned even if the zone has been deleted.
         """
         apex = LmdbSettings(self.store).get(CATALOG_SETTING)
-        return apex if apex is None or not existing or self.has(apex) else None
+        if apex is not None and existing and not self.has(apex):
+            return None
+        return apex
 
     def transfer_settings(self, apex: bytes) -> ZoneSettings:
         """Return the settings that control who may transfer a zone.
 
         A zone whose own settings allow nobody inherits the catalog zone's.
         """
-        self._begin()
-        settings = self._index[apex].settings
+        self._begin_and_reload()
+        settings = self._zones_by_apex[apex].settings
         if settings.transfer_acl or settings.transfer_keys:
             return settings
         catalog = self.catalog()
-        return settings if catalog is None else self._index[catalog].settings
+        return settings if catalog is None else self._zones_by_apex[catalog].settings
 
     def enabled(self) -> dict[bytes, int]:
         """Return the ID of each enabled zone, keyed by apex."""
-        self._begin()
-        return {apex: info.zone_id for apex, info in self._index.items() if info.settings.enabled}
+        self._begin_and_reload()
+        return {apex: info.zone_id for apex, info in self._zones_by_apex.items() if info.settings.enabled}
 
     def version(self) -> int:
         """Return a counter that changes whenever a zone is created, deleted or configured."""
@@ -415,16 +430,16 @@ class LmdbZones:
     # --- secondary zones ----------------------------------------------------------------------
 
     def secondary_version(self) -> int:
-        """Return a counter that changes whenever the result of `followed` changes."""
+        """Return a counter that changes whenever the list of secondary zones or their status changes."""
         return self._sum_counters(VERSION, FOLLOWS)
 
     def followed(self) -> list[SecondaryZone]:
         """Return all secondary zones with their refresh status."""
-        tables = ZoneTables(self.store, self._begin())
-        previous = self._followed
+        tables = ZoneTables(self.store, self._begin_and_reload())
+        previous = self._secondary_cache
         current: dict[bytes, tuple[bytes, ZoneInfo, SecondaryZone]] = {}
-        self._followed = current
-        for apex, info in self._index.items():
+        self._secondary_cache = current
+        for apex, info in self._zones_by_apex.items():
             if info.primaries and (value := tables.encoded_secondary_state(info.zone_id)) is not None:
                 cached = previous.get(apex)
                 if cached is None or cached[0] != value or cached[1] is not info:
@@ -448,35 +463,35 @@ class LmdbZones:
             return read_node(txn, self.store.tables["rrsets"], content_prefix(stage.content_id), relative)
 
     def has_garbage(self, before_ms: int) -> bool:
-        """Return True if an unused content needs deleting, or an import has been idle since `before_ms`."""
+        """Return True if replaced records need deleting, or an import has been idle since `before_ms`."""
         with self.store.read() as txn:
             tables = ZoneTables(self.store, txn)
             return tables.first_garbage() is not None or any(
                 stage.at_ms < before_ms for _, stage in tables.stages()
             )
 
-    def _begin(self) -> Txn:
+    def _begin_and_reload(self) -> Txn:
         """Start a read transaction, and refresh the cached list of zones if it has changed."""
         txn = self.store.read()
         tables = ZoneTables(self.store, txn)
         version = tables.word(VERSION)
         if version != self._version:
-            self._refresh_index(tables)
+            self._reload_zones(tables)
             self._version = version
         return txn
 
-    def _refresh_index(self, tables: ZoneTables) -> None:
+    def _reload_zones(self, tables: ZoneTables) -> None:
         """Reload the zones that have changed, or all zones if it isn't known which ones have."""
-        changed = tables.zones_changed_since(self._version) if self._version >= 0 else None
+        changed = None if self._version == _NOT_LOADED else tables.zones_changed_since(self._version)
         if changed is None:
-            self._index = dict(tables.infos())
+            self._zones_by_apex = dict(tables.infos())
             return
         for apex in changed:
             info = tables.info(apex)
             if info is None:
-                self._index.pop(apex, None)
+                self._zones_by_apex.pop(apex, None)
             else:
-                self._index[apex] = info
+                self._zones_by_apex[apex] = info
 
 
 class SharedSnapshotZones(LmdbZones):
@@ -508,11 +523,11 @@ class SharedSnapshotZones(LmdbZones):
 
     def has(self, apex: bytes) -> bool:
         if self._txn is None:
-            self._begin()
-        return apex in self._index
+            self._begin_and_reload()
+        return apex in self._zones_by_apex
 
-    def _begin(self) -> Txn:
+    def _begin_and_reload(self) -> Txn:
         txn = self._txn
         if txn is None:
-            txn = self._txn = super()._begin()
+            txn = self._txn = super()._begin_and_reload()
         return txn

@@ -20,6 +20,7 @@ from aspen.state.settings import apply_setting
 from aspen.state.zones import apply, secondary, signed, update
 from aspen.state.zones.apply import LOST, SIGNING_KEY, existing, handlers, replaceable
 from aspen.state.zones.commands import (
+    AttributableCommand,
     ZoneActivate,
     ZoneAttributed,
     ZoneEdit,
@@ -47,24 +48,26 @@ def serial_mismatch(expected: int, serial: int) -> ZoneResult:
 def apply_attributed_command(
     context: ApplyContext, tables: ZoneTables, wrapper: ZoneAttributed
 ) -> ZoneResult:
+    """Apply the wrapped command and its alias changes, and append a history entry if anything changed."""
     # If a signed parent's diff wraps a command for a child zone, the entry belongs to the child. The parent's
     # change is automatic.
-    command = (
-        wrapper.command.child
-        if isinstance(wrapper.command, ZoneSignedDiff) and wrapper.command.child
-        else wrapper.command
-    )
+    command: AttributableCommand = wrapper.command
+    if isinstance(command, ZoneSignedDiff) and command.child is not None:
+        command = command.child
+    # A `ZoneActivate` names only its import, which in turn names the zone.
     subject = tables.stage(command.stage_id) if isinstance(command, ZoneActivate) else command
     if subject is None:
         return LOST
     apex = subject.apex
     old = tables.info(apex)
-    before = tables.numbers(0 if old is None else old.zone_id)
+    old_zone_id = 0 if old is None else old.zone_id
+    before = tables.numbers(old_zone_id)
     if wrapper.serial is not None and tables.serial(existing(tables, apex).zone_id) != wrapper.serial:
         return serial_mismatch(wrapper.serial, before.serial)
+    # Read the signing keys and the refresh status now, because deleting a zone removes them.
     settings = context.store.tables["settings"]
-    keys_name = SIGNING_KEY.format(0 if old is None else old.zone_id).encode()
-    keys = context.txn.get(keys_name, db=settings)
+    keys_setting = SIGNING_KEY.format(old_zone_id).encode()
+    signing_keys = context.txn.get(keys_setting, db=settings)
     secondary_state = tables.get_secondary_state(old.zone_id) if old is not None and old.primaries else None
     result = HANDLERS[type(wrapper.command)](context, wrapper.command)
     if result.status is not ZoneStatus.DONE:
@@ -72,48 +75,49 @@ def apply_attributed_command(
 
     aliases = _change_aliases(context, wrapper)
     new = tables.info(apex)
-    if aliases and new is not None and isinstance(command, ZoneEdit) and result.serial == before.serial:
+    only_aliases_changed = bool(aliases) and isinstance(command, ZoneEdit) and result.serial == before.serial
+    if only_aliases_changed and new is not None:
         result = ZoneResult(ZoneStatus.DONE, _bump_serial(context, tables, apex, new))
     kind = Kind.CHANGED
     kept = None
+    # For a child zone's command, the context holds the parent's diff, which doesn't belong in this entry.
     difference = context.zone_difference if command is wrapper.command else None
     if old is None:
         kind = Kind.RESTORED if isinstance(command, ZoneRestore) else Kind.CREATED
     elif new is None:
         kind = Kind.DELETED
-        delegation = (
-            _user_records(wrapper.command.apex, wrapper.command.removed)
-            if isinstance(wrapper.command, ZoneSignedDiff)
-            else ()
-        )
+        delegation: _Records = ()
+        if isinstance(wrapper.command, ZoneSignedDiff):
+            delegation = _user_records(wrapper.command.apex, wrapper.command.removed)
         kept = RetainedCopy(
             context.time_ms,
             old,
             before.serial,
             before.records,
-            True,
-            secondary_state,
-            _without_soa(delegation),
+            deleted=True,
+            follow=secondary_state,
+            delegation=_without_soa(delegation),
         )
         # Put the deleted keys back under their usual name, so that a cluster secret rotation re-encrypts
         # them.
-        if keys is not None:
-            context.txn.put(keys_name, keys, db=settings)
+        if signing_keys is not None:
+            context.txn.put(keys_setting, signing_keys, db=settings)
     elif new.content_id != old.content_id:
         kind = Kind.IMPORTED
-        # A secondary zone's old records aren't retained, because they belong to its primary.
+        # Without a diff, retain the old records instead. A secondary zone's belong to its primary, so they
+        # aren't retained.
         if difference is None and not isinstance(command, ZoneRefresh):
             unsigned = ZoneInfo(old.zone_id, old.content_id, old.settings)
-            kept = RetainedCopy(context.time_ms, unsigned, before.serial, before.records, False)
+            kept = RetainedCopy(context.time_ms, unsigned, before.serial, before.records, deleted=False)
     elif difference is None:
         return result
 
-    is_signed_diff = isinstance(command, ZoneSignedDiff)
-    removed, added = (
-        ((), ()) if difference is None else _entry_records(apex, difference, is_signed_diff=is_signed_diff)
-    )
-    if difference is not None and not (removed or added or aliases):
-        return result
+    removed: _Records = ()
+    added: _Records = ()
+    if difference is not None:
+        removed, added = _entry_records(apex, difference, is_signed_diff=isinstance(command, ZoneSignedDiff))
+        if not (removed or added or aliases):
+            return result
     history = HistoryTable(context.store, context.txn)
     span = history.span(apex)
     after = before if new is None else tables.numbers(new.zone_id)
@@ -133,7 +137,7 @@ def apply_attributed_command(
     if kept is not None:
         history.put_retained_copy(apex, span.end, kept)
         for content_id in kept.info.contents:
-            tables.delete_garbage(content_id)
+            tables.delete_garbage(content_id)  # Cancel the pending deletion of the retained records.
     return result
 
 
@@ -153,10 +157,11 @@ def _change_aliases(context: ApplyContext, wrapper: ZoneAttributed) -> tuple[tup
 def _bump_serial(context: ApplyContext, tables: ZoneTables, apex: bytes, info: ZoneInfo) -> int:
     """Increment the serial for a change that only affects aliases, so that users can refer to the change."""
     content = tables.content(info.content_id, apex)
-    numbers = tables.numbers(info.zone_id)
-    serial = advance_serial(content, numbers.serial)
-    diff = diff_nodes(apex, {b"": content.stored(apex)}, {b"": content.get(apex)})
-    serve_changes(context, tables, info, numbers, ZoneDifference(numbers.serial, serial, *diff), [content])
+    counters = tables.numbers(info.zone_id)
+    serial = advance_serial(content, counters.serial)
+    removed, added = diff_nodes(apex, {b"": content.stored(apex)}, {b"": content.get(apex)})
+    difference = ZoneDifference(counters.serial, serial, removed, added)
+    serve_changes(context, tables, info, counters, difference, [content])
     return serial
 
 
@@ -165,8 +170,8 @@ def _entry_records(
 ) -> tuple[_Records, _Records]:
     """Return `Entry.removed` and `Entry.added` for a diff, omitting automatically maintained records.
 
-    Key records are kept if `is_signed_diff`: in a user's change to a signed zone, they belong to other
-    providers.
+    With `is_signed_diff`, key records such as DNSKEY are kept. If a user changes such records in a signed
+    zone, they are the keys of another DNS provider that also signs the zone.
     """
     removed = _user_records(apex, difference.removed, with_keys=is_signed_diff)
     added = _user_records(apex, difference.added, with_keys=is_signed_diff)
@@ -211,7 +216,7 @@ def apply_zone_restore(context: ApplyContext, tables: ZoneTables, command: ZoneR
     return serve_contents(context, tables, apex, kept.info, kept.serial, kept.records)
 
 
-def apply_zone_forget(context: ApplyContext, tables: ZoneTables, command: ZoneTrimHistory) -> ZoneResult:
+def apply_trim_history(context: ApplyContext, tables: ZoneTables, command: ZoneTrimHistory) -> ZoneResult:
     history = HistoryTable(context.store, context.txn)
     apex = command.apex
     for _, number, kept in list(history.retained_copies(apex)):
@@ -229,7 +234,7 @@ _HISTORY_HANDLERS: Final = handlers(
     {
         ZoneAttributed: apply_attributed_command,
         ZoneRestore: apply_zone_restore,
-        ZoneTrimHistory: apply_zone_forget,
+        ZoneTrimHistory: apply_trim_history,
     }
 )
 HANDLERS: Final = apply.HANDLERS | update.HANDLERS | signed.HANDLERS | secondary.HANDLERS | _HISTORY_HANDLERS

@@ -2,6 +2,8 @@
 
 The leader transfers the zone (see `aspen.zones.secondary.refresh`) and proposes what it received. A secondary
 zone keeps its primary's serial. Any other command that would change its records is rejected.
+
+The texts and rule names of the errors are part of the replicated format, so their wording must not change.
 """
 
 from __future__ import annotations
@@ -29,12 +31,17 @@ from aspen.state.zones.serving import serve_contents
 from aspen.state.zones.signed import ChangedZone
 from aspen.state.zones.tables import Presigned, SecondaryState, ZoneCounters, ZoneInfo, ZoneTables
 
+_NOT_A_SECONDARY_ZONE: Final = "this zone follows no other server"
+_NEWLY_SIGNED: Final = "the zone has become a signed one"
+_NO_LONGER_SIGNED: Final = "the zone has become an unsigned one"
+
 
 def apply_set_primaries(context: ApplyContext, tables: ZoneTables, command: ZoneSetPrimaries) -> ZoneResult:
+    """Create or replace a secondary zone from a full transfer. Without a transfer, change its primaries."""
     apex = command.apex
     primaries = command.primaries
     if command.content is None:
-        return _set_primaries(context, tables, command)
+        return _update_existing_zone(context, tables, command)
     old = tables.info(apex)
     if old is None and tables.count() >= ZONES:
         return apply.TOO_MANY
@@ -44,18 +51,21 @@ def apply_set_primaries(context: ApplyContext, tables: ZoneTables, command: Zone
         if old.signatures_id and old.presigned is None:
             raise ZoneRuleError("signed", "this zone is signed here: `aspen zone unsecure` it first")
     result = _apply_full_transfer(context, tables, apex, old, primaries, command.content)
-    _record_refresh(context, tables, apex, 0)
+    _record_refresh(context, tables, apex, handled=0)
     return result
 
 
-def _set_primaries(context: ApplyContext, tables: ZoneTables, command: ZoneSetPrimaries) -> ZoneResult:
+def _update_existing_zone(context: ApplyContext, tables: ZoneTables, command: ZoneSetPrimaries) -> ZoneResult:
+    """Change the primaries of a secondary zone. An empty list promotes it to a primary zone."""
     info = apply.existing(tables, command.apex)
     state = tables.get_secondary_state(info.zone_id)
     if state is None:
-        raise ZoneRuleError("not-followed", "this zone follows no other server")
-    # Count the change as a NOTIFY, so that the leader queries the new primaries immediately.
-    after = msgspec.structs.replace(state, notices=state.notices + 1) if command.primaries else None
-    tables.put_secondary_state(info.zone_id, after)
+        raise ZoneRuleError("not-followed", _NOT_A_SECONDARY_ZONE)
+    new_state = None
+    if command.primaries:
+        # Count the change as a NOTIFY, so that the leader queries the new primaries immediately.
+        new_state = msgspec.structs.replace(state, notices=state.notices + 1)
+    tables.put_secondary_state(info.zone_id, new_state)
     expired = info.expired and bool(command.primaries)
     tables.put_info(command.apex, msgspec.structs.replace(info, primaries=command.primaries, expired=expired))
     context.dns_changed = True
@@ -65,15 +75,15 @@ def _set_primaries(context: ApplyContext, tables: ZoneTables, command: ZoneSetPr
 def apply_zone_refresh(context: ApplyContext, tables: ZoneTables, command: ZoneRefresh) -> ZoneResult:
     apex = command.apex
     info = apply.existing(tables, apex)
-    numbers = tables.numbers(info.zone_id)
-    if not info.primaries or (info.zone_id, numbers.serial) != (command.zone_id, command.serial):
-        return apply.serial_conflict(numbers)
-    result = ZoneResult(ZoneStatus.DONE, numbers.serial)
+    counters = tables.numbers(info.zone_id)
+    if not info.primaries or (info.zone_id, counters.serial) != (command.zone_id, command.serial):
+        return apply.serial_conflict(counters)
+    result = ZoneResult(ZoneStatus.DONE, counters.serial)
     if command.content is not None:
         result = _apply_full_transfer(context, tables, apex, info, info.primaries, command.content)
     elif command.removed or command.added:
-        result = _apply_diff(context, tables, info, numbers, command)
-    if info.expired and command.content is None:
+        result = _apply_diff(context, tables, info, counters, command)
+    if info.expired and command.content is None:  # A full transfer has already cleared the flag.
         tables.put_info(apex, msgspec.structs.replace(info, expired=False))
         context.dns_changed = True
     _record_refresh(context, tables, apex, command.notices)
@@ -103,8 +113,9 @@ def _record_refresh(context: ApplyContext, tables: ZoneTables, apex: bytes, hand
     info = apply.existing(tables, apex)
     soa = tables.content(info.content_id, apex).get(apex)[SOA]
     before = tables.get_secondary_state(info.zone_id)
-    notices = 0 if before is None else before.notices
-    state = SecondaryState(context.time_ms, *soa_timers(soa.rdatas[0]), notices, handled)
+    notify_count = 0 if before is None else before.notices
+    refresh_s, retry_s, expire_s = soa_timers(soa.rdatas[0])
+    state = SecondaryState(context.time_ms, refresh_s, retry_s, expire_s, notify_count, handled)
     tables.put_secondary_state(info.zone_id, state)
 
 
@@ -116,24 +127,25 @@ def _apply_full_transfer(
     primaries: tuple[str, ...],
     transfer: StagedZone,
 ) -> ZoneResult:
-    """Make a staged transfer the zone's content, keeping the primary's serial."""
-    ids, (records, *dnssec) = apply.find_stages(
-        tables, apex, transfer.records, transfer.signatures, transfer.nsec3
-    )
-    content = tables.content(records.content_id, apex)
+    """Start serving a full transfer that has been uploaded in chunks. The primary's serial is kept."""
+    stage_ids, stages = apply.find_stages(tables, apex, transfer.records, transfer.signatures, transfer.nsec3)
+    record_stage, *dnssec_stages = stages
+    content = tables.content(record_stage.content_id, apex)
     content.check(apex)
     zone_id = tables.new_id() if old is None else old.zone_id
     settings = ZoneSettings() if old is None else old.settings
-    signatures_id = dnssec[0].content_id if dnssec else 0
-    nsec3_id = dnssec[1].content_id if len(dnssec) > 1 else 0
+    # An unsigned zone has no DNSSEC stages. A signed zone has one for signatures, and possibly one for NSEC3.
+    signatures_id = dnssec_stages[0].content_id if dnssec_stages else 0
+    nsec3_id = dnssec_stages[1].content_id if len(dnssec_stages) > 1 else 0
     presigned = None
     if signatures_id and _is_fully_signed(tables.content(signatures_id, apex).get(apex), nsec3_id):
         presigned = Presigned(transfer.expires_s, nsec3_id, transfer.nsec3param)
     else:
         signatures_id = 0
-        tables.put_garbage(*(stage.content_id for stage in dnssec))
-    new = ZoneInfo(zone_id, records.content_id, settings, signatures_id, presigned, primaries)
-    return serve_contents(context, tables, apex, new, content.serial(), records.records, stage_ids=ids)
+        tables.put_garbage(*(stage.content_id for stage in dnssec_stages))
+    new = ZoneInfo(zone_id, record_stage.content_id, settings, signatures_id, presigned, primaries)
+    record_count = record_stage.records
+    return serve_contents(context, tables, apex, new, content.serial(), record_count, stage_ids=stage_ids)
 
 
 def _is_fully_signed(apex_node: Node, nsec3_id: int) -> bool:
@@ -146,19 +158,19 @@ def _is_fully_signed(apex_node: Node, nsec3_id: int) -> bool:
 
 
 def _apply_diff(
-    context: ApplyContext, tables: ZoneTables, info: ZoneInfo, numbers: ZoneCounters, command: ZoneRefresh
+    context: ApplyContext, tables: ZoneTables, info: ZoneInfo, counters: ZoneCounters, command: ZoneRefresh
 ) -> ZoneResult:
-    """Apply an IXFR diff."""
+    """Apply an IXFR diff. A diff can't change whether the zone is signed. That takes a full transfer."""
     apex = command.apex
     records = (*command.removed, *command.added)
     if not info.signatures_id and any(zone_part(record, apex) is not ZonePart.RECORDS for record in records):
-        raise ZoneRuleError("signed", "the zone has become a signed one")
+        raise ZoneRuleError("signed", _NEWLY_SIGNED)
     zone = ChangedZone(context, tables, apex, info)
-    after = zone.change(command, numbers)
-    if info.presigned is not None and not _is_fully_signed(
-        zone.signatures.get(apex), info.presigned.nsec3_id
-    ):
-        raise ZoneRuleError("signed", "the zone has become an unsigned one")
+    after = zone.change(command, counters)
+    if info.presigned is not None:
+        dnssec_at_apex = zone.signatures.get(apex)
+        if not _is_fully_signed(dnssec_at_apex, info.presigned.nsec3_id):
+            raise ZoneRuleError("signed", _NO_LONGER_SIGNED)
     zone.serve(command, after)
     return ZoneResult(ZoneStatus.DONE, after.serial, len(records))
 

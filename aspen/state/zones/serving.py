@@ -1,5 +1,7 @@
 """Publishes a new version of a zone, by replacing its contents or by changing records in place.
 
+A *content* is a complete set of records, stored under a numeric ID. A signed zone has more than one.
+
 Every command that changes what a zone serves ends by calling `serve_contents` or `serve_changes`, after all
 of its checks have passed. Both also store the diff for IXFR (RFC 1995), so that secondaries don't have to
 transfer the whole zone.
@@ -40,37 +42,37 @@ def serve_contents(
 ) -> ZoneResult:
     """Switch a zone to the contents that `new` refers to, creating the zone if necessary.
 
-    The buffered changes of the `changed` contents are written, the stages in `stage_ids` are closed, and
-    contents that are no longer used are left for `ZoneCollect`.
+    `records` is the new number of records. The buffered changes of the `changed` contents are written, and
+    the imports in `stage_ids` are marked as finished. Unused contents are left for `ZoneCollect` to delete.
 
-    `plain_import` is set for `ZoneActivate`, which predates signed zones. For compatibility, it measures the
-    size limit for a diff differently, and treats an RRSIG like any other record.
+    `plain_import` is set for `ZoneActivate`, which predates signed zones. For compatibility, it estimates the
+    size of the diff differently, and treats an RRSIG like any other record.
     """
     old = tables.info(apex)
     before = tables.numbers(new.zone_id)
-    size = before.records + records if plain_import else 2 * max(before.records, records)
-    old_nodes = None
+    max_diff_records = before.records + records if plain_import else 2 * max(before.records, records)
+    old_nodes = None  # This stays None if no diff is to be computed.
     # A primary may send an equal or older serial, for which there can be no diff.
-    if old is not None and is_newer(serial, before.serial) and size <= ZONE_DIFFERENCE_RECORDS:
+    if old is not None and is_newer(serial, before.serial) and max_diff_records <= ZONE_DIFFERENCE_RECORDS:
         old_nodes = _load_nodes(context, tables, old)
     for content in changed:
         content.flush()
-    numbers = before._replace(serial=serial, records=records, changed_at_ms=context.time_ms)
+    counters = before._replace(serial=serial, records=records, changed_at_ms=context.time_ms)
     if old_nodes is None:
-        numbers = tables.clear_journal(new.zone_id, numbers)
+        counters = tables.clear_journal(new.zone_id, counters)
     else:
         removed, added = diff_nodes(apex, old_nodes, _load_nodes(context, tables, new))
         if not plain_import:
             removed = tuple(map(with_served_ttl, removed))
             added = tuple(map(with_served_ttl, added))
         context.zone_difference = ZoneDifference(before.serial, serial, removed, added)
-        numbers = tables.add_difference(new, numbers, context.zone_difference)
+        counters = tables.add_difference(new, counters, context.zone_difference)
     for stage_id in stage_ids:
         tables.delete_stage(stage_id)
     if old is not None:
         tables.put_garbage(*(content_id for content_id in old.contents if content_id not in new.contents))
     tables.put_info(apex, new)
-    tables.put_numbers(new.zone_id, numbers)
+    tables.put_numbers(new.zone_id, counters)
     context.dns_changed = True
     return ZoneResult(ZoneStatus.DONE, serial, records)
 
@@ -79,15 +81,15 @@ def serve_changes(
     context: ApplyContext,
     tables: ZoneTables,
     info: ZoneInfo,
-    numbers: ZoneCounters,
+    counters: ZoneCounters,
     difference: ZoneDifference,
     changed: Iterable[Content],
 ) -> None:
-    """Write the `changed` contents and store the diff. `numbers` must have the new record count."""
+    """Write the `changed` contents and store the diff. `counters` must have the new record count."""
     for content in changed:
         content.flush()
-    numbers = numbers._replace(serial=difference.to_serial, changed_at_ms=context.time_ms)
-    tables.put_numbers(info.zone_id, tables.add_difference(info, numbers, difference))
+    counters = counters._replace(serial=difference.to_serial, changed_at_ms=context.time_ms)
+    tables.put_numbers(info.zone_id, tables.add_difference(info, counters, difference))
     context.zone_difference = difference
     context.dns_changed = True
 
@@ -95,14 +97,16 @@ def serve_changes(
 def _load_nodes(context: ApplyContext, tables: ZoneTables, info: ZoneInfo) -> dict[bytes, Node]:
     """Load all records of a zone, including DNSSEC records, keyed by relative name."""
     nodes = dict(walk_content(context.txn, tables.rrsets, info.content_id))
-    for content_id in info.contents[1:]:
+    _, *dnssec_content_ids = info.contents
+    for content_id in dnssec_content_ids:
         for relative, node in walk_content(context.txn, tables.rrsets, content_id):
             nodes[relative] = {**nodes.get(relative, {}), **node}
     return nodes
 
 
 def with_served_ttl(record: ZoneRecord) -> ZoneRecord:
-    """Return a record as it is sent. An RRSIG is stored without a TTL, and gets its RRset's (RFC 4034 §3)."""
+    """Return a record with the TTL to send. An RRSIG is stored without one and uses its RRset's (RFC 4034
+    §3)."""
     return record._replace(ttl=original_ttl(record.rdata)) if record.rrtype == RRSIG else record
 
 
@@ -120,8 +124,8 @@ def put_serial(content: Content, serial: int) -> None:
     soa = node[SOA]
     rdata = soa.rdatas[0]
     end = len(rdata) + _SERIAL_END
-    changed = rdata[: end - _SERIAL_BYTES] + serial.to_bytes(_SERIAL_BYTES, "big") + rdata[end:]
-    content.put(content.apex, {**node, SOA: RRset(soa.ttl, (changed,))})
+    new_rdata = rdata[: end - _SERIAL_BYTES] + serial.to_bytes(_SERIAL_BYTES, "big") + rdata[end:]
+    content.put(content.apex, {**node, SOA: RRset(soa.ttl, (new_rdata,))})
 
 
 def diff_nodes(

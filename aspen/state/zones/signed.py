@@ -5,8 +5,11 @@ The command is valid for only one serial, which guarantees that the records serv
 Members only check structural properties that the output of any signer must have. They don't recompute
 anything that a later version of the signer might do differently.
 
-A signed zone has one content for each `ZonePart`: one for the user's records, and one for the DNSSEC records.
-A presigned zone may have a third for its NSEC3 records.
+A zone's records are stored in *contents*, which are sets of records with a numeric ID. A signed zone has one
+content for the user's records and one for the DNSSEC records. A presigned zone, which another server has
+signed, may have a third for its NSEC3 records.
+
+The texts of the errors are part of the replicated format, so their wording must not change.
 """
 
 from __future__ import annotations
@@ -60,11 +63,11 @@ _SIGNATURE_RULE: Final = "signature"
 
 def apply_signed_diff(context: ApplyContext, tables: ZoneTables, command: ZoneSignedDiff) -> ZoneResult:
     info = existing(tables, command.apex)
-    numbers = tables.numbers(info.zone_id)
-    if not info.signatures_id or (info.zone_id, numbers.serial) != (command.zone_id, command.serial):
-        return serial_conflict(numbers)
+    counters = tables.numbers(info.zone_id)
+    if not info.signatures_id or (info.zone_id, counters.serial) != (command.zone_id, command.serial):
+        return serial_conflict(counters)
     zone = ChangedZone(context, tables, command.apex, info)
-    after = zone.change(command, numbers)
+    after = zone.change(command, counters)
     result = ZoneResult(ZoneStatus.DONE, after.serial, len(command.removed) + len(command.added))
     if command.child is not None:
         result = apply.HANDLERS[type(command.child)](context, command.child)
@@ -77,68 +80,74 @@ def apply_signed_diff(context: ApplyContext, tables: ZoneTables, command: ZoneSi
 
 def apply_zone_sign(context: ApplyContext, tables: ZoneTables, command: ZoneSign) -> ZoneResult:
     old = editable(tables, command.apex)
-    numbers = tables.numbers(old.zone_id)
-    if (old.zone_id, numbers.serial) != (command.zone_id, command.serial):
-        return serial_conflict(numbers)
-    ids, (signatures, *imported) = find_stages(tables, command.apex, command.signatures, command.content)
-    content_id = imported[0].content_id if imported else old.content_id
-    new = ZoneInfo(old.zone_id, content_id, command.settings or old.settings, signatures.content_id)
+    counters = tables.numbers(old.zone_id)
+    if (old.zone_id, counters.serial) != (command.zone_id, command.serial):
+        return serial_conflict(counters)
+    stage_ids, stages = find_stages(tables, command.apex, command.signatures, command.content)
+    signatures_id = stages[0].content_id
+    content_id = old.content_id
+    before = counters
+    if command.content is not None:
+        imported = stages[1]
+        content_id = imported.content_id
+        before = counters._replace(records=imported.records)
+    new = ZoneInfo(old.zone_id, content_id, command.settings or old.settings, signatures_id)
     zone = ChangedZone(context, tables, command.apex, new)
-    before = numbers._replace(records=imported[0].records) if imported else numbers
     after = zone.change(command, before)
     _put_keys(context, new.zone_id, command.keys)
     changed = zone.contents.values()
     return serve_contents(
-        context, tables, command.apex, new, after.serial, after.records, changed=changed, stage_ids=ids
+        context, tables, command.apex, new, after.serial, after.records, changed=changed, stage_ids=stage_ids
     )
 
 
 def apply_zone_presigned(context: ApplyContext, tables: ZoneTables, command: ZonePresigned) -> ZoneResult:
     apex = command.apex
     old = replaceable(tables, apex, command.replace)
-    ids, stages = find_stages(tables, apex, command.content, command.signatures, command.nsec3)
-    records, signatures, *nsec3 = stages
-    content = tables.content(records.content_id, apex)
-    before = 0 if old is None else tables.serial(old.zone_id)
+    stage_ids, stages = find_stages(tables, apex, command.content, command.signatures, command.nsec3)
+    record_stage, signature_stage, *nsec3_stages = stages
+    content = tables.content(record_stage.content_id, apex)
+    old_serial = 0 if old is None else tables.serial(old.zone_id)
     try:
         content.check(apex)
         serial = content.serial()
-        if old is not None and not is_newer(serial, before):
+        if old is not None and not is_newer(serial, old_serial):
             reason = (
-                f"its serial {serial} isn't newer than the zone's, {before}: secondaries wouldn't "
+                f"its serial {serial} isn't newer than the zone's, {old_serial}: secondaries wouldn't "
                 "follow, and the SOA is signed, so that only its signer can change it"
             )
             raise ZoneRuleError("serial", reason)
     except ZoneRuleError as error:
-        return ZoneResult(ZoneStatus.REFUSED, before, rule=error.rule, reason=error.reason)
+        return ZoneResult(ZoneStatus.REFUSED, old_serial, rule=error.rule, reason=error.reason)
+    nsec3_id = nsec3_stages[0].content_id if nsec3_stages else 0
     new = ZoneInfo(
-        tables.new_id() if old is None else old.zone_id,
-        records.content_id,
-        command.settings or (ZoneSettings() if old is None else old.settings),
-        signatures.content_id,
-        Presigned(command.expires_s, nsec3[0].content_id if nsec3 else 0, command.nsec3param),
+        zone_id=tables.new_id() if old is None else old.zone_id,
+        content_id=record_stage.content_id,
+        settings=command.settings or (ZoneSettings() if old is None else old.settings),
+        signatures_id=signature_stage.content_id,
+        presigned=Presigned(command.expires_s, nsec3_id, command.nsec3param),
     )
-    return serve_contents(context, tables, apex, new, serial, records.records, stage_ids=ids)
+    return serve_contents(context, tables, apex, new, serial, record_stage.records, stage_ids=stage_ids)
 
 
 def apply_zone_unsign(context: ApplyContext, tables: ZoneTables, command: ZoneUnsign) -> ZoneResult:
     old = editable(tables, command.apex)
-    numbers = tables.numbers(old.zone_id)
+    counters = tables.numbers(old.zone_id)
     if not old.signatures_id:
-        return ZoneResult(ZoneStatus.DONE, numbers.serial)
-    if command.serial not in (0, numbers.serial):
-        return serial_conflict(numbers)
+        return ZoneResult(ZoneStatus.DONE, counters.serial)
+    if command.serial != 0 and command.serial != counters.serial:
+        return serial_conflict(counters)
     content = tables.content(old.content_id, command.apex)
-    serial = next_serial(numbers.serial)
+    serial = next_serial(counters.serial)
     put_serial(content, serial)
     new = ZoneInfo(old.zone_id, old.content_id, old.settings)
-    return serve_contents(context, tables, command.apex, new, serial, numbers.records, changed=[content])
+    return serve_contents(context, tables, command.apex, new, serial, counters.records, changed=[content])
 
 
-def _put_keys(context: ApplyContext, zone_id: int, sealed: bytes) -> None:
-    if sealed:
+def _put_keys(context: ApplyContext, zone_id: int, encrypted_keys: bytes) -> None:
+    if encrypted_keys:
         name = apply.SIGNING_KEY.format(zone_id).encode()
-        context.txn.put(name, sealed, db=context.store.tables["settings"])
+        context.txn.put(name, encrypted_keys, db=context.store.tables["settings"])
 
 
 class ChangedZone:
@@ -177,35 +186,36 @@ class ChangedZone:
 
     def _edit(self, removed: Iterable[ZoneRecord], added: Iterable[ZoneRecord]) -> None:
         edits: dict[tuple[bytes, ZonePart], NodeEdit] = {}
-        changed: dict[bytes, set[int]] = {}  # The record types that the diff changes at each name.
+        changed_types: dict[bytes, set[int]] = {}  # The record types that the diff changes at each name.
         new_rrsigs: set[bytes] = set()
 
         def get_edit(record: ZoneRecord) -> NodeEdit:
             check_record(record, self._apex, lenient=True)
             part = zone_part(record, self._apex)
             if part not in self.contents or record.rrtype == NSEC3PARAM:
+                # A diff can't switch to NSEC3 or change its parameters.
                 raise ZoneRuleError("nsec3", "the way names are hashed can't change in a step")
             key = record.owner, part
             if key not in edits:
                 edits[key] = NodeEdit(self.contents[part].get(record.owner))
-            changed.setdefault(record.owner, set()).add(record.rrtype)
+            changed_types.setdefault(record.owner, set()).add(record.rrtype)
             return edits[key]
 
         for record in removed:
-            if not get_edit(record).delete_record(
-                record.rrtype, canonical_rdata(record.rrtype, record.rdata)
-            ):
+            edit = get_edit(record)
+            if not edit.delete_record(record.rrtype, canonical_rdata(record.rrtype, record.rdata)):
                 raise ZoneRuleError("not-exact", "a record to remove is not there")
         for record in added:
             ttl = 0 if record.rrtype == RRSIG else record.ttl  # An RRSIG has its TTL in its RDATA.
-            if not get_edit(record).add(record.rrtype, ttl, record.rdata):
+            is_new = get_edit(record).add(record.rrtype, ttl, record.rdata)
+            if not is_new:
                 raise ZoneRuleError("not-exact", "a record to add is there already")
             if record.rrtype == RRSIG:
                 new_rrsigs.add(record.rdata)
                 self._check_rrsig(record.rdata)
         for (owner, part), edit in edits.items():
             self.contents[part].put(owner, edit.node())
-        for owner, rrtypes in changed.items():
+        for owner, rrtypes in changed_types.items():
             self._records.check(owner, lenient=True)
             self._check_signed(owner, rrtypes, new_rrsigs)
 
@@ -222,24 +232,26 @@ class ChangedZone:
                 "or of the leader is wrong",
             )
 
-    def _check_signed(self, owner: bytes, changed: set[int], new_rrsigs: set[bytes]) -> None:
+    def _check_signed(self, owner: bytes, changed_types: set[int], new_rrsigs: set[bytes]) -> None:
         """Check that every RRset of a name that needs a signature has one, and that none is stale."""
-        dnssec = self.signatures.get(owner)
-        if not dnssec or not self._is_signed_locally:
+        dnssec_node = self.signatures.get(owner)
+        if not dnssec_node or not self._is_signed_locally:
             return  # The name is below a delegation, or has been deleted.
         node = self._records.get(owner)
         at_cut = NS in node and owner != self._apex
-        needed = {rrtype: rrset.ttl for rrtype, rrset in node.items() if not at_cut or rrtype == DS}
-        needed |= {rrtype: rrset.ttl for rrtype, rrset in dnssec.items() if rrtype != RRSIG}
-        signed: dict[int, int] = {}
-        for rrsig in dnssec[RRSIG].rdatas if RRSIG in dnssec else ():
+        # Both dicts map a type to its TTL. At a zone cut, DS is the only user RRset that is signed.
+        ttls_to_sign = {rrtype: rrset.ttl for rrtype, rrset in node.items() if not at_cut or rrtype == DS}
+        ttls_to_sign |= {rrtype: rrset.ttl for rrtype, rrset in dnssec_node.items() if rrtype != RRSIG}
+        signed_ttls: dict[int, int] = {}
+        for rrsig in dnssec_node[RRSIG].rdatas if RRSIG in dnssec_node else ():
             rrtype = type_covered(rrsig)
-            signed[rrtype] = original_ttl(rrsig)
-            if rrtype in changed and rrsig not in new_rrsigs:
+            signed_ttls[rrtype] = original_ttl(rrsig)
+            if rrtype in changed_types and rrsig not in new_rrsigs:
                 raise ZoneRuleError(
                     _SIGNATURE_RULE, f"the RRset of type {rrtype} has changed and its signature hasn't"
                 )
-        if signed != needed:
+        if signed_ttls != ttls_to_sign:
+            # An RRset has no signature with the right TTL, or a signature has no RRset.
             raise ZoneRuleError(_SIGNATURE_RULE, "an RRset lacks its signature, or one has none")
 
 

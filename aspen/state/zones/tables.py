@@ -9,6 +9,9 @@
     zone_changes  zone id u64 ‖ number u64 → ZoneDifference: the most recent diffs of each zone
                   0xFF ‖ …                 → see `aspen.state.zones.history`
 
+A *content* is a complete set of records, stored under a numeric ID (see `aspen.state.zones.content`). While
+an import is still filling a content, it is called a *stage*.
+
 The `machine` table holds these counters:
 
 - `zones_version` increases whenever a `ZoneInfo` changes, so that readers can cache the list of zones.
@@ -39,18 +42,19 @@ from aspen.state.zones.content import Content, key_to_name, name_key
 
 _U64: Final = struct.Struct(">Q")
 _CHANGE_KEY: Final = struct.Struct(">QQ")
-_NUMBERS: Final = struct.Struct(">IQQQQQ")
+_COUNTERS_FORMAT: Final = struct.Struct(">IQQQQQ")
 VERSION: Final = b"zones_version"
 SERIALS: Final = b"zones_serials"
 FOLLOWS: Final = b"zones_follows"
 _LAST_ID: Final = b"zones_last_id"
-_COUNT: Final = b"zones_count"
+_ZONE_COUNT: Final = b"zones_count"
 ZONE: Final = b"z"
 _COUNTERS: Final = b"n"
-_FOLLOW: Final = b"f"
+_SECONDARY_STATE: Final = b"f"
 _STAGE: Final = b"s"
 _GARBAGE: Final = b"g"
 _VERSION_LOG: Final = b"v"
+_SERIAL_BYTES: Final = 4
 _SERIAL_HALF: Final = 1 << 31
 _SERIAL_MASK: Final = (1 << 32) - 1
 
@@ -101,6 +105,11 @@ class ZoneCounters(NamedTuple):
     """The total size of the diffs in the journal."""
 
 
+_ZERO_COUNTERS: Final = ZoneCounters(
+    serial=0, records=0, changed_at_ms=0, first_change=0, next_change=0, change_bytes=0
+)
+
+
 class SecondaryState(msgspec.Struct, frozen=True, array_like=True):
     """The refresh status of a secondary zone. Timestamps come from the leader's clock."""
 
@@ -111,9 +120,9 @@ class SecondaryState(msgspec.Struct, frozen=True, array_like=True):
     expire_s: int
     """REFRESH, RETRY and EXPIRE are copied from the SOA record."""
     notices: int = 0
-    """The number of NOTIFY messages recorded so far."""
+    """The number of NOTIFY messages received so far."""
     handled: int = 0
-    """The value of `notices` when the last successful refresh began."""
+    """The number of NOTIFY messages that had been received when the last successful refresh began."""
     failed_at_ms: int = 0
     error: str = ""
     """Why the last refresh failed, or empty if it succeeded."""
@@ -182,9 +191,9 @@ class ZoneTables:
         return 0 if value is None else int(_U64.unpack(value)[0])
 
     def _add_to_counter(self, name: bytes, amount: int) -> int:
-        word = self.word(name) + amount
-        self._txn.put(name, _U64.pack(word), db=self.machine)
-        return word
+        value = self.word(name) + amount
+        self._txn.put(name, _U64.pack(value), db=self.machine)
+        return value
 
     def next_id(self) -> int:
         """Return the ID that `new_id` would return, without allocating it."""
@@ -195,7 +204,7 @@ class ZoneTables:
         return self._add_to_counter(_LAST_ID, 1)
 
     def count(self) -> int:
-        return self.word(_COUNT)
+        return self.word(_ZONE_COUNT)
 
     # --- zones --------------------------------------------------------------------------------
 
@@ -205,7 +214,7 @@ class ZoneTables:
 
     def put_info(self, apex: bytes, info: ZoneInfo) -> None:
         if self._txn.get(zone_key(apex), db=self.zones) is None:
-            self._add_to_counter(_COUNT, 1)
+            self._add_to_counter(_ZONE_COUNT, 1)
         self._txn.put(zone_key(apex), _encode_info(info), db=self.zones)
         self._bump_version(apex)
 
@@ -214,8 +223,8 @@ class ZoneTables:
         self.clear_journal(info.zone_id, self.numbers(info.zone_id))
         self._txn.delete(zone_key(apex), db=self.zones)
         self._txn.delete(_COUNTERS + _U64.pack(info.zone_id), db=self.zones)
-        self._txn.delete(_FOLLOW + _U64.pack(info.zone_id), db=self.zones)
-        self._add_to_counter(_COUNT, -1)
+        self._txn.delete(_SECONDARY_STATE + _U64.pack(info.zone_id), db=self.zones)
+        self._add_to_counter(_ZONE_COUNT, -1)
         self._bump_version(apex)
         self.put_garbage(*info.contents)
 
@@ -240,20 +249,22 @@ class ZoneTables:
     def numbers(self, zone_id: int) -> ZoneCounters:
         """Return a zone's counters. They are all 0 for a zone that doesn't exist yet."""
         value = self._txn.get(_COUNTERS + _U64.pack(zone_id), db=self.zones)
-        return ZoneCounters(*_NUMBERS.unpack(value)) if value is not None else ZoneCounters(0, 0, 0, 0, 0, 0)
+        if value is None:
+            return _ZERO_COUNTERS
+        return ZoneCounters(*_COUNTERS_FORMAT.unpack(value))
 
-    def put_numbers(self, zone_id: int, numbers: ZoneCounters) -> None:
-        self._txn.put(_COUNTERS + _U64.pack(zone_id), _NUMBERS.pack(*numbers), db=self.zones)
+    def put_numbers(self, zone_id: int, counters: ZoneCounters) -> None:
+        self._txn.put(_COUNTERS + _U64.pack(zone_id), _COUNTERS_FORMAT.pack(*counters), db=self.zones)
         self._add_to_counter(SERIALS, 1)
 
     def serial(self, zone_id: int) -> int:
-        """Return a zone's serial. This is three times as fast as `numbers(zone_id).serial`."""
+        """Return a zone's serial. This is three times as fast as decoding all of its counters."""
         value = self._txn.get(_COUNTERS + _U64.pack(zone_id), None, self.zones)
-        return 0 if value is None else int.from_bytes(value[:4], "big")
+        return 0 if value is None else int.from_bytes(value[:_SERIAL_BYTES], "big")
 
     def encoded_secondary_state(self, zone_id: int) -> bytes | None:
         """Return the encoded `SecondaryState` of a secondary zone, or None for a primary zone."""
-        value: bytes | None = self._txn.get(_FOLLOW + _U64.pack(zone_id), None, self.zones)
+        value: bytes | None = self._txn.get(_SECONDARY_STATE + _U64.pack(zone_id), None, self.zones)
         return value
 
     def get_secondary_state(self, zone_id: int) -> SecondaryState | None:
@@ -263,11 +274,14 @@ class ZoneTables:
 
     def secondary_states(self) -> list[tuple[int, SecondaryState]]:
         """Return the ID and refresh status of each secondary zone."""
-        pairs = pairs_under(self._txn, self.zones, _FOLLOW)
-        return [(_U64.unpack(key[len(_FOLLOW) :])[0], decode_secondary_state(value)) for key, value in pairs]
+        pairs = pairs_under(self._txn, self.zones, _SECONDARY_STATE)
+        return [
+            (_U64.unpack(key[len(_SECONDARY_STATE) :])[0], decode_secondary_state(value))
+            for key, value in pairs
+        ]
 
     def put_secondary_state(self, zone_id: int, state: SecondaryState | None) -> None:
-        key = _FOLLOW + _U64.pack(zone_id)
+        key = _SECONDARY_STATE + _U64.pack(zone_id)
         if state is None:
             self._txn.delete(key, db=self.zones)
         else:
@@ -282,7 +296,8 @@ class ZoneTables:
 
     def below(self, apex: bytes) -> Iterator[bytes]:
         """Yield the apexes of the zones below a name, in canonical order."""
-        prefix = zone_key(apex) + b"\0" if len(apex) > 1 else ZONE
+        is_root = len(apex) == 1
+        prefix = ZONE if is_root else zone_key(apex) + b"\0"
         for key, _ in pairs_under(self._txn, self.zones, prefix):
             if key != ZONE:  # Skip the root zone itself.
                 yield key_to_apex(key)
@@ -290,7 +305,7 @@ class ZoneTables:
     # --- the IXFR journal ---------------------------------------------------------------------
 
     def add_difference(
-        self, info: ZoneInfo, numbers: ZoneCounters, difference: ZoneDifference
+        self, info: ZoneInfo, counters: ZoneCounters, difference: ZoneDifference
     ) -> ZoneCounters:
         """Append a diff to the journal, evict the oldest diffs if necessary, and return the new counters.
 
@@ -301,42 +316,42 @@ class ZoneTables:
         max_diffs = ZONE_CHANGES
         max_bytes = ZONE_CHANGES_BYTES
         if info.signatures_id:
-            max_diffs += numbers.records // ZONE_SIGNED_CHANGES
-            max_bytes = max(max_bytes, numbers.records * ZONE_SIGNED_CHANGES_BYTES)
+            max_diffs += counters.records // ZONE_SIGNED_CHANGES
+            max_bytes = max(max_bytes, counters.records * ZONE_SIGNED_CHANGES_BYTES)
         if len(value) > max_bytes:
-            return self.clear_journal(zone_id, numbers)
-        self._txn.put(_CHANGE_KEY.pack(zone_id, numbers.next_change), value, db=self.changes)
-        first = numbers.first_change
-        end = numbers.next_change + 1
-        size = numbers.change_bytes + len(value)
+            return self.clear_journal(zone_id, counters)
+        self._txn.put(_CHANGE_KEY.pack(zone_id, counters.next_change), value, db=self.changes)
+        first = counters.first_change
+        end = counters.next_change + 1
+        size = counters.change_bytes + len(value)
         while end - first > max_diffs or size > max_bytes:
             size -= len(self._read_diff(zone_id, first))
             self._txn.delete(_CHANGE_KEY.pack(zone_id, first), db=self.changes)
             first += 1
-        return numbers._replace(first_change=first, next_change=end, change_bytes=size)
+        return counters._replace(first_change=first, next_change=end, change_bytes=size)
 
-    def clear_journal(self, zone_id: int, numbers: ZoneCounters) -> ZoneCounters:
+    def clear_journal(self, zone_id: int, counters: ZoneCounters) -> ZoneCounters:
         """Clear a zone's journal. Secondaries with an earlier serial will need a full transfer."""
-        for number in range(numbers.first_change, numbers.next_change):
+        for number in range(counters.first_change, counters.next_change):
             self._txn.delete(_CHANGE_KEY.pack(zone_id, number), db=self.changes)
-        return numbers._replace(first_change=numbers.next_change, change_bytes=0)
+        return counters._replace(first_change=counters.next_change, change_bytes=0)
 
     def differences(self, zone_id: int, serial: int) -> Iterator[ZoneDifference] | None:
         """Return the diffs from `serial` to the current serial, or None if they are no longer stored."""
-        numbers = self.numbers(zone_id)
-        reached = numbers.serial
-        number = numbers.next_change
-        while reached != serial:
+        counters = self.numbers(zone_id)
+        oldest_serial = counters.serial
+        number = counters.next_change
+        while oldest_serial != serial:
             number -= 1
-            if number < numbers.first_change:
+            if number < counters.first_change:
                 return None
-            reached = _DIFF_HEADER_DECODER.decode(self._read_diff(zone_id, number)).from_serial
+            oldest_serial = _DIFF_HEADER_DECODER.decode(self._read_diff(zone_id, number)).from_serial
         return self.journal_diffs(zone_id, number)
 
     def journal_diffs(self, zone_id: int, first: int | None = None) -> Iterator[ZoneDifference]:
         """Yield the diffs in the journal, oldest first, optionally starting at number `first`."""
-        numbers = self.numbers(zone_id)
-        diff_numbers = range(numbers.first_change if first is None else first, numbers.next_change)
+        counters = self.numbers(zone_id)
+        diff_numbers = range(counters.first_change if first is None else first, counters.next_change)
         # Decode lazily, because a large zone's journal is too big to load into memory.
         return (_DIFFERENCE_DECODER.decode(self._read_diff(zone_id, number)) for number in diff_numbers)
 
@@ -364,31 +379,36 @@ class ZoneTables:
 
     def stages(self) -> list[tuple[bytes, StageInfo]]:
         pairs = pairs_under(self._txn, self.zones, _STAGE)
-        return [(key[1:], _STAGE_DECODER.decode(value)) for key, value in pairs]
+        return [(key[len(_STAGE) :], _STAGE_DECODER.decode(value)) for key, value in pairs]
 
     def put_garbage(self, *content_ids: int) -> None:
+        """Mark contents as unused, so that `ZoneCollect` deletes their records."""
         for content_id in content_ids:
             self._txn.put(_GARBAGE + _U64.pack(content_id), b"", db=self.zones)
 
     def delete_garbage(self, content_id: int) -> None:
+        """Remove a content from the list of unused contents, without touching its records."""
         self._txn.delete(_GARBAGE + _U64.pack(content_id), db=self.zones)
 
     def first_garbage(self) -> int | None:
         for key, _ in pairs_under(self._txn, self.zones, _GARBAGE):
-            return int(_U64.unpack(key[1:])[0])
+            return int(_U64.unpack(key[len(_GARBAGE) :])[0])
         return None
 
 
 def zone_key(apex: bytes) -> bytes:
-    return ZONE + name_key(apex[:-1])
+    return ZONE + name_key(apex[:-1])  # Without its final zero octet, the name is relative to the root.
 
 
 def key_to_apex(key: bytes) -> bytes:
-    return key_to_name(key[1:]) + b"\0"
+    return key_to_name(key[len(ZONE) :]) + b"\0"
 
 
 def _encode_info(info: ZoneInfo) -> bytes:
-    """Encode a `ZoneInfo` without trailing default fields, to match the first release, which had three."""
+    """Encode a `ZoneInfo`, omitting trailing empty fields.
+
+    The first release had only three fields. A zone that uses none of the later ones must keep that encoding.
+    """
     fields = list(msgspec.structs.astuple(info))
     while not fields[-1]:
         fields.pop()

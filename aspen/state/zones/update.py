@@ -2,6 +2,8 @@
 
 The changes are applied in order, in memory. If the result breaks a zone rule, nothing is written. Otherwise
 it is written with a new serial, together with the diff from the previous version.
+
+The `reason` texts in results are part of the replicated format, so their wording must not change.
 """
 
 from __future__ import annotations
@@ -37,13 +39,14 @@ from aspen.state.zones.edit import NodeEdit
 from aspen.state.zones.serving import advance_serial, diff_nodes, serve_changes
 from aspen.state.zones.tables import ZoneCounters, ZoneDifference, ZoneTables, is_newer
 
-_KEY: Final = 25  # The KEY record type.
+_TYPE_KEY: Final = 25  # The KEY record type.
 _SINGLETON_TYPES: Final = frozenset({CNAME, DNAME, SOA})
 """The types of which a name can have only one record. Adding another replaces it."""
-_ALLOWED_WITH_CNAME: Final = frozenset({CNAME, _KEY, RRSIG, NSEC})
+_ALLOWED_WITH_CNAME: Final = frozenset({CNAME, _TYPE_KEY, RRSIG, NSEC})
 _RCODES: Final = {"out-of-zone": Rcode.NOTZONE, "rdata": Rcode.FORMERR, "type": Rcode.FORMERR}
-"""The RCODE for each broken rule. Any other rule gives REFUSED. SearchResults must contain plain integers
-rather than enum members, as they do in released versions."""
+"""The RCODE for each broken rule. Any other rule gives REFUSED. A `ZoneResult` must hold the RCODE as a plain
+integer rather than an enum member, to match released versions."""
+_RRSET_DIFFERS: Final = "the RRset is another"
 # The position of the serial, counted from the end of an SOA's RDATA.
 _SERIAL_START: Final = -20
 _SERIAL_END: Final = -16
@@ -65,60 +68,67 @@ def apply_zone_update(
     context: ApplyContext, tables: ZoneTables, command: ZoneUpdate | ZoneEdit
 ) -> ZoneResult:
     info = editable(tables, command.apex)
-    numbers = tables.numbers(info.zone_id)
+    counters = tables.numbers(info.zone_id)
     if info.signatures_id:
-        return serial_conflict(numbers)
+        # The zone was signed after this command was built, so the command must be rebuilt with signatures.
+        return serial_conflict(counters)
     content = tables.content(info.content_id, command.apex)
-    update = compute_update(content, numbers, info.settings.default_ttl_s, command)
+    update = compute_update(content, counters, info.settings.default_ttl_s, command)
     if isinstance(update, ZoneResult):
         return update
-    difference = ZoneDifference(numbers.serial, update.serial, update.removed, update.added)
-    serve_changes(context, tables, info, numbers._replace(records=update.records), difference, [content])
+    difference = ZoneDifference(counters.serial, update.serial, update.removed, update.added)
+    serve_changes(context, tables, info, counters._replace(records=update.records), difference, [content])
     return ZoneResult(ZoneStatus.DONE, update.serial, update.changed)
 
 
 def compute_update(
-    content: Content, numbers: ZoneCounters, default_ttl_s: int, command: ZoneUpdate | ZoneEdit
+    content: Content, counters: ZoneCounters, default_ttl_s: int, command: ZoneUpdate | ZoneEdit
 ) -> Update | ZoneResult:
-    """Apply a command's changes to `content` in memory. Return a `ZoneResult` if there is nothing to
-    write."""
+    """Apply a command's changes to `content` in memory.
+
+    Return a `ZoneResult` instead of an `Update` if the command was rejected or changed nothing.
+    """
     if isinstance(command, ZoneUpdate):
         prerequisites = command.prerequisites
         strict = command.strict
-        open_ttl_s = None
+        fallback_ttl_s = None  # Every change of a `ZoneUpdate` must specify its TTL.
     else:
         prerequisites = ()
         strict = True
-        open_ttl_s = default_ttl_s
+        fallback_ttl_s = default_ttl_s
     for index, prerequisite in enumerate(prerequisites):
         failure = _check_prerequisite(content, prerequisite)
         if failure is not None:
             code, reason = failure
             return ZoneResult(
-                ZoneStatus.PREREQUISITE, numbers.serial, at=index, reason=reason, rcode=int(code)
+                ZoneStatus.PREREQUISITE, counters.serial, at=index, reason=reason, rcode=int(code)
             )
     try:
-        _apply_changes(content, command.changes, strict, open_ttl_s)
+        _apply_changes(content, command.changes, strict, fallback_ttl_s)
     except RecordRefused as refused:
         rcode = int(_RCODES.get(refused.result.rule, Rcode.REFUSED))
-        return msgspec.structs.replace(refused.result, serial=numbers.serial, rcode=rcode)
+        return msgspec.structs.replace(refused.result, serial=counters.serial, rcode=rcode)
     changed = content.changed()
     if not changed:
-        return ZoneResult(ZoneStatus.DONE, numbers.serial)
+        return ZoneResult(ZoneStatus.DONE, counters.serial)
     apex = command.apex
     soa = content.get(apex)[SOA]
-    soa_changed = _has_soa_changed(soa, content.stored(apex)[SOA], exact=open_ttl_s is not None)
-    serial = advance_serial(content, numbers.serial)
+    soa_changed = _has_soa_changed(soa, content.stored(apex)[SOA], exact=isinstance(command, ZoneEdit))
+    serial = advance_serial(content, counters.serial)
     touched = [apex, *(owner for owner in changed if owner != apex)]
-    old_nodes = {owner[: len(owner) - len(apex)]: content.stored(owner) for owner in touched}
-    new_nodes = {owner[: len(owner) - len(apex)]: content.get(owner) for owner in touched}
-    records = numbers.records + count_records(new_nodes.values()) - count_records(old_nodes.values())
+    relative_names = {owner: owner[: len(owner) - len(apex)] for owner in touched}
+    old_nodes = {relative: content.stored(owner) for owner, relative in relative_names.items()}
+    new_nodes = {relative: content.get(owner) for owner, relative in relative_names.items()}
+    records = counters.records + count_records(new_nodes.values()) - count_records(old_nodes.values())
     if records > ZONE_RECORDS:
         reason = f"a zone has at most {ZONE_RECORDS} records"
-        return ZoneResult(ZoneStatus.LIMIT, numbers.serial, reason=reason, rcode=int(Rcode.REFUSED))
+        return ZoneResult(ZoneStatus.LIMIT, counters.serial, reason=reason, rcode=int(Rcode.REFUSED))
     removed, added = diff_nodes(apex, old_nodes, new_nodes)
-    # The new serial puts an SOA in both lists. Count it as one change, and only if the command changed it.
-    return Update(serial, records, removed, added, len(removed) + len(added) - 2 + soa_changed)
+    # Both lists always contain an SOA record, because the serial changes. Don't count those two.
+    change_count = (len(removed) - 1) + (len(added) - 1)
+    if soa_changed:
+        change_count += 1
+    return Update(serial, records, removed, added, change_count)
 
 
 def _has_soa_changed(soa: RRset, before: RRset, *, exact: bool) -> bool:
@@ -154,11 +164,11 @@ def _check_prerequisite(content: Content, prerequisite: Prerequisite) -> tuple[R
             rrset = node.get(rrtype)
             rdatas = () if rrset is None else rrset.rdatas
             # An RRset has no duplicates, so comparing the sizes first avoids canonicalizing a large one.
-            if len(expected) == len(rdatas) and expected == {
-                canonical_rdata(rrtype, rdata) for rdata in rdatas
-            }:
-                return None
-            return Rcode.NXRRSET, "the RRset is another"
+            if len(expected) == len(rdatas):
+                actual = {canonical_rdata(rrtype, rdata) for rdata in rdatas}
+                if actual == expected:
+                    return None
+            return Rcode.NXRRSET, _RRSET_DIFFERS
 
 
 def _apply_changes(
@@ -205,6 +215,7 @@ def _add(
     if strict and default_ttl_s is None and not ZONE_TTL_MIN_S <= ttl <= ZONE_TTL_MAX_S:
         raise ZoneRuleError("ttl", f"a TTL is {ZONE_TTL_MIN_S} to {ZONE_TTL_MAX_S} seconds, not {ttl}")
     if not strict:
+        # Ignore a CNAME next to other data, other data next to a CNAME, and an SOA without a newer serial.
         if rrtype == CNAME and not _ALLOWED_WITH_CNAME.issuperset(rrsets):
             return
         if rrtype not in _ALLOWED_WITH_CNAME and CNAME in rrsets:
@@ -226,6 +237,7 @@ def _delete(content: Content, change: RecordUpdate, edit: NodeEdit, *, strict: b
         return
     if rrtype not in rrsets:
         return
+    # A dynamic update can't delete the apex's SOA or its last NS record.
     is_protected = at_apex and rrtype in (NS, SOA) and not strict
     if change.kind is ChangeKind.DELETE_RRSET:
         if not is_protected:
@@ -235,8 +247,9 @@ def _delete(content: Content, change: RecordUpdate, edit: NodeEdit, *, strict: b
         canonical = canonical_rdata(rrtype, change.rdata)
     except DnsWireError:
         return  # No stored record can have this invalid RDATA.
-    if not (is_protected and (rrtype == SOA or len(rrsets[rrtype].rdatas) == 1)):
-        edit.delete_record(rrtype, canonical)
+    if is_protected and (rrtype == SOA or len(rrsets[rrtype].rdatas) == 1):
+        return
+    edit.delete_record(rrtype, canonical)
 
 
 HANDLERS: Final = handlers({ZoneUpdate: apply_zone_update, ZoneEdit: apply_zone_update})

@@ -5,9 +5,10 @@ stored value, but writing it in place dirties three 4 KB pages: a random leaf of
 above it, and a random leaf of `packets_by_age`. Syncing less often wouldn't help, because LMDB is
 copy-on-write and every transaction writes new copies of the pages that it changes.
 
-A renewal is therefore recorded with two appends: a row in the table `packet_renewals`, and a new entry in
-`packets_by_age`. The stored value and the old age entry are left untouched. When the journal has about as
-many rows as there are packets, it is *merged* in key order, so that one page write covers many renewals.
+A renewal is therefore recorded with two appends: a row in the table `packet_renewals`, and a new *age entry*
+in the index `packets_by_age`. The stored value and the old age entry are left untouched. When the journal has
+about as many rows as there are packets, it is *merged* into the tables in key order, so that one page write
+covers many renewals.
 
 **Logical and physical state.** The replicated state is the *logical* state: the tables as they would be if
 every renewal had been written in place. Commands, readers, state hashes, snapshots and backups see only the

@@ -1,4 +1,8 @@
-"""The entry point to one environment's renewal journal, shared by all threads of a process."""
+"""The entry point to the renewal journal, shared by all threads of a process.
+
+The journal buffers updates to packets that were republished with the same records. The package's docstring
+explains the design.
+"""
 
 from __future__ import annotations
 
@@ -12,11 +16,11 @@ from aspen.state.store.renewals.writer import PacketWriter
 
 
 class RenewalJournal:
-    """Owns the index that the writer and short reads share.
+    """Owns the in-memory index of the journal's rows, which the writer and short reads share.
 
     Long reads build their own index (see `aspen.state.store.logical`). A reader begins its transaction while
-    it holds the lock, so the index is never ahead of that transaction. The writer needs the lock only to
-    update the index, because readers have nothing to add to the index until the writer commits.
+    it holds the lock, so the index is never ahead of that transaction. The writer holds the lock only while
+    it brings the index up to date. After that, no reader can change the index until the writer commits.
     """
 
     def __init__(self, tables: dict[str, Any], begin: Callable[[], Any]) -> None:

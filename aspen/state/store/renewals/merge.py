@@ -1,5 +1,8 @@
 """Merges the renewal journal into the packet tables incrementally, a few steps per transaction.
 
+The journal's rows are buffered updates to packets. Each row makes an *age entry* (a key in `packets_by_age`)
+stale. The *logical* value of a packet is its stored value with its latest row applied.
+
 A merge covers the rows that were in the journal when the merge started. It has four phases:
 
 1. Read the rows, and sort their public keys and the age entries that they replaced.
@@ -36,17 +39,18 @@ class Merge:
     def __init__(self, view: PacketView) -> None:
         self._view = view
         self._phases = self._run(view.extent.first, view.extent.end)
-        self.later_floor = NO_FLOOR
-        """The `Extent.floor` of the rows appended since the merge started. The writer keeps it up to date."""
+        self.floor_after_merge = NO_FLOOR
+        """The earliest receive time replaced by a row that was appended after the merge started. The writer
+        keeps it up to date, and it becomes the journal's `Extent.floor` when the merge is complete."""
 
     def advance(self, view: PacketView, steps: int) -> bool:
         """Run about `steps` steps in the view's write transaction. Return True if the merge is complete."""
         self._view = view
-        for done in self._phases:
-            steps -= done
+        for steps_done in self._phases:
+            steps -= steps_done
             if steps <= 0:
                 return False
-        view.extent.floor = self.later_floor
+        view.extent.floor = self.floor_after_merge
         return True
 
     def _run(self, first: int, end: int) -> Iterator[int]:

@@ -1,13 +1,15 @@
 """The storage formats of the renewal journal, and the fields of a stored packet that a renewal changes.
 
-::
+A *renewal* republishes a packet's records with a new timestamp and signature. A *cancellation* voids the
+pending renewal of a key. In this layout, `‖` means concatenation::
 
     packet_renewals: row number u64 → renewal or cancellation
     renewal:         public key ‖ replaced received_at u64 ‖ timestamp µs u64 ‖ received_at ms u64 ‖ signature
     cancellation:    public key
     meta:            "renewals" → `Extent`
 
-`aspen.state.packets.table` defines the values of `packets` and the keys of `packets_by_age`.
+An *age entry* is a key in `packets_by_age`: kind u8 ‖ time ms u64 ‖ public key. `aspen.state.packets.table`
+defines that table and the values of `packets`.
 """
 
 from __future__ import annotations
@@ -41,6 +43,8 @@ _ROW_RECEIVED_AT: Final = 48
 _ROW_SIGNATURE_AT: Final = 56
 _LIVE: Final = b"\0"
 """The first byte of the age entry of a live packet, as opposed to a tombstone."""
+_AGE_TIME_AT: Final = 1
+"""The offset of the time in an age entry. The public key follows it."""
 
 
 class Extent(msgspec.Struct):
@@ -105,16 +109,18 @@ def replaced_age_key(row: bytes) -> bytes:
 
 
 def may_be_stale(age_key: bytes, floor: bytes) -> bool:
-    return age_key.startswith(_LIVE) and age_key[1:-KEY_BYTES] >= floor
+    """Return True if the entry belongs to a live packet and is recent enough to have been superseded."""
+    return age_key.startswith(_LIVE) and age_key[_AGE_TIME_AT:-KEY_BYTES] >= floor
 
 
 def is_age_of_row(age_key: bytes, row: bytes) -> bool:
-    return age_key[1:-KEY_BYTES] == row[_ROW_RECEIVED_AT:_ROW_SIGNATURE_AT]
+    """Return True if the age entry has the receive time of the renewal `row`."""
+    return age_key[_AGE_TIME_AT:-KEY_BYTES] == row[_ROW_RECEIVED_AT:_ROW_SIGNATURE_AT]
 
 
 def is_age_of_value(age_key: bytes, value: bytes) -> bool:
     """Return True if the live age entry `age_key` belongs to `value`."""
-    return not value[_FLAGS_AT] & _TOMBSTONE and age_key[1:-KEY_BYTES] == received_at(value)
+    return not value[_FLAGS_AT] & _TOMBSTONE and age_key[_AGE_TIME_AT:-KEY_BYTES] == received_at(value)
 
 
 def _payload_at(value: bytes) -> int:

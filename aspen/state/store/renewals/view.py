@@ -1,4 +1,8 @@
-"""Reads the logical packet tables, which are the stored tables with pending renewals applied."""
+"""Reads the logical packet tables, which are the stored tables with pending renewals applied.
+
+A pending renewal is a row in the journal that updates a packet's times and signature. The journal's *extent*
+says which row numbers exist.
+"""
 
 from __future__ import annotations
 
@@ -105,7 +109,7 @@ class PacketView:
     def renewed(self, public_key: bytes, stored: bytes) -> bytes:
         """Return the logical value of a key whose stored value in `packets` is `stored`."""
         if received_at(stored) < self.extent.floor:
-            return stored
+            return stored  # The value is older than any that the journal has replaced.
         row = self._pending_row(public_key)
         return stored if row is None else apply_row(row, stored)
 

@@ -1,4 +1,9 @@
-"""Writes to the logical packet tables within one transaction. All packet writes go through this module."""
+"""Writes to the packet tables within one transaction. All packet writes go through this module.
+
+A renewal, which only changes a packet's times and signature, is usually appended to a journal instead of
+being written in place. The journal's *extent* holds its metadata, and an *age entry* is a key in the index
+`packets_by_age`. The package's docstring explains the design.
+"""
 
 from __future__ import annotations
 
@@ -14,6 +19,8 @@ from aspen.state.store.schema import SCHEMA, SCHEMA_WITH_RENEWALS, put_schema, r
 
 
 class PacketWriter(PacketView):
+    """A `PacketView` on a write transaction, which can also change packets and merge the journal."""
+
     def __init__(
         self, txn: Any, tables: dict[str, Any], index: RenewalIndex, previous: PacketWriter | None
     ) -> None:
@@ -27,9 +34,10 @@ class PacketWriter(PacketView):
         self._appended: dict[bytes, int] = {}
         """The rows that this transaction has appended. They enter the index only after the commit."""
         self._stored_extent = copy(self.extent)
-        self._renewals = 0
+        self._renewal_count = 0
         """The number of renewals in the current command, whether or not they were deferred."""
         self._has_renewed = False
+        """True once a command in this transaction has renewed a packet."""
 
     def insert(self, public_key: bytes, value: bytes, age_key: bytes) -> None:
         """Insert a new key."""
@@ -55,14 +63,14 @@ class PacketWriter(PacketView):
         row = renewal_row(public_key, old, new)
         if row is None or JOURNAL_TABLE not in self.tables:
             return False
-        self._renewals += 1
-        replaced = received_at(old)
-        age_ms = int.from_bytes(received_at(new)) - int.from_bytes(replaced)
+        self._renewal_count += 1
+        replaced_time = received_at(old)
+        age_ms = int.from_bytes(received_at(new)) - int.from_bytes(replaced_time)
         if age_ms > limits.RENEWAL_DEFER_AGE_MS or self.extent.rows >= limits.RENEWAL_JOURNAL_ROWS:
             return False
-        self.extent.floor = min(self.extent.floor, replaced)
+        self.extent.floor = min(self.extent.floor, replaced_time)
         if self._merge is not None:
-            self._merge.later_floor = min(self._merge.later_floor, replaced)
+            self._merge.floor_after_merge = min(self._merge.floor_after_merge, replaced_time)
         self._append(public_key, row)
         self.extent.stale_ages += 1
         self._put_age(age_key)
@@ -88,39 +96,39 @@ class PacketWriter(PacketView):
         return live
 
     def end_command(self) -> None:
-        """Store the extent. Only commands with renewals advance the merge, so others aren't slowed down."""
-        if not self._renewals and self.extent == self._stored_extent:
+        """Store the extent. If the command renewed packets, also run some steps of the merge."""
+        if not self._renewal_count and self.extent == self._stored_extent:
             return
         # Increment first, so that the next writer also detects a transaction that failed during the merge.
         self.extent.version += 1
-        if self._renewals:
+        if self._renewal_count:
             self._merge_some()
         self.txn.put(META_EXTENT, self.extent.encode(), db=self.tables["meta"])
         self._stored_extent = copy(self.extent)
 
     def _merge_some(self) -> None:
-        steps = self._renewals * limits.RENEWAL_MERGE_STEPS
-        self._renewals = 0
+        steps = self._renewal_count * limits.RENEWAL_MERGE_STEPS
+        self._renewal_count = 0
         if not self._has_renewed:
             self._has_renewed = True
-            self._raise_schema()
+            self._upgrade_schema()
             steps += limits.RENEWAL_MERGE_MIN_STEPS
         if self._merge is None:
-            packets = self.txn.stat(self.tables["packets"])["entries"]
-            if self.extent.rows < merge_threshold(packets):
+            packet_count = self.txn.stat(self.tables["packets"])["entries"]
+            if self.extent.rows < merge_threshold(packet_count):
                 return
             self._merge = Merge(self)
         if self._merge.advance(self, steps):
             self._merge = None
 
-    def _raise_schema(self) -> None:
+    def _upgrade_schema(self) -> None:
         meta = self.tables["meta"]
         if read_schema(self.txn, meta) == SCHEMA:
             put_schema(self.txn, meta, SCHEMA_WITH_RENEWALS)
 
     def _cancel_renewal(self, public_key: bytes) -> None:
         if self.extent.rows and self._pending_row(public_key) is not None:
-            self._append(public_key, public_key)
+            self._append(public_key, row=public_key)  # A cancellation row consists of just the key.
 
     def _put_age(self, age_key: bytes) -> None:
         if not self.txn.put(age_key, b"", overwrite=False, db=self.tables["packets_by_age"]):
