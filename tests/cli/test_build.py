@@ -56,6 +56,6 @@ def test_dependencies_and_their_lowest_versions_are_pinned():
 
 
 def test_modules_stay_small():
-    """No module has more than 800 lines. A module named `limits.py` is exempt."""
+    """No module has more than 800 lines."""
     large = [file.name for file in (ROOT / "aspen").rglob("*.py") if file.read_bytes().count(b"\n") > 800]
-    assert large in ([], ["limits.py"])
+    assert large == []

@@ -168,7 +168,7 @@ async def test_reported_outcomes_are_accurate(monkeypatch):
     for seed in range(25):
         print("seed", seed)
         scenario = Scenario(seed)
-        await scenario.cluster[1].control.found(scenario.cluster.founders())
+        await scenario.cluster[1].control.bootstrap(scenario.cluster.founders())
         for _ in range(40):
             if scenario.rng.random() < 0.5:
                 scenario.schedule_fault()

@@ -72,7 +72,7 @@ def _campaign(options: argparse.Namespace) -> int:
     print(
         f"sim: {len(verdicts)} seeds from {options.start}, {failed} failed, {events} events, "
         f"{len(twice)} run under two hash seeds, {len(verdicts) / minutes:.0f} seeds a minute, "
-        f"{len(verdicts) / cpu_minutes:.0f} a minute of processor time"
+        f"{len(verdicts) / cpu_minutes:.0f} per minute of CPU time"
     )
     return 1 if failed else 0
 
