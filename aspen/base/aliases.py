@@ -64,7 +64,8 @@ def renamed_keyword(old: str, new: str) -> Callable[[F], F]:
             return await function(*arguments, **rename(keywords))
 
         wrapper = wraps(function)(call_async if inspect.iscoroutinefunction(function) else call)
-        vars(wrapper)["old_keywords"] = (old,)  # for the check that released names still exist
+        # The compatibility tests read this attribute to verify that released keywords are still accepted.
+        vars(wrapper)["old_keywords"] = (old,)
         return cast(F, wrapper)
 
     return decorate

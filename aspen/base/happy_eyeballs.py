@@ -22,11 +22,13 @@ DIAL_NEXT_S: Final = DIAL_NEXT_MS / 1_000
 
 def interleave_families(addresses: Sequence[Any]) -> list[Any]:
     """Deduplicate socket addresses and interleave IPv6 with IPv4, otherwise keeping their order (§4)."""
-    counters = {False: count(), True: count()}
+    counters = {"ipv4": count(), "ipv6": count()}
     rank_in_family = {}
     for address in dict.fromkeys(addresses):
-        is_ipv6 = ":" in address[0].removeprefix("::ffff:")
-        rank_in_family[address] = next(counters[is_ipv6])
+        host = address[0].removeprefix("::ffff:")  # An IPv4-mapped address counts as IPv4.
+        family = "ipv6" if ":" in host else "ipv4"
+        rank_in_family[address] = next(counters[family])
+    # Sorting by rank puts the first address of each family first, then the second of each, and so on.
     return sorted(rank_in_family, key=rank_in_family.__getitem__)
 
 
@@ -40,6 +42,7 @@ def connect(host: str, port: int, timeout_s: float) -> socket.socket:
     sock: socket.socket
     with selectors.DefaultSelector() as selector:
         try:
+            # Each iteration starts one more attempt. The selector holds the attempts that are in progress.
             while untried or selector.get_map():
                 if untried:
                     address = untried.pop(0)
@@ -61,4 +64,5 @@ def connect(host: str, port: int, timeout_s: float) -> socket.socket:
             raise OSError(error, os.strerror(error))
         finally:
             for key in selector.get_map().values():
-                key.data[0].close()
+                pending_socket, _ = key.data
+                pending_socket.close()

@@ -1,5 +1,6 @@
-"""Limits on client resource use: concurrency (`ConcurrencyLimiter`), table size (`keep_latest`) and rate
-(`RateLimiter`).
+"""Limits on the resources that clients can use.
+
+`ConcurrencyLimiter` limits open connections, `keep_latest` table sizes, and `RateLimiter` request rates.
 
 Rates are limited with token buckets. A bucket holds up to `burst` tokens and gains `per_s` tokens per second,
 and each request takes one. Instead of a token count, the limiter stores the time at which the bucket will be
@@ -29,32 +30,33 @@ V = TypeVar("V")
 class ConcurrencyLimiter(Generic[T]):
     """A set of open resources, such as connections, with a total limit and a per-client limit.
 
-    Clients are identified by the string from `client_key`. Only the total limit applies to the client None.
+    Clients are identified by the string from `client_key`. Pass None to bypass the per-client limit.
     """
 
     def __init__(self, total: int, per_client: int, on_evict: Callable[[T], object] | None = None) -> None:
-        """Create a guard.
+        """Create a limiter.
 
-        If `on_evict` is given, a full guard evicts its oldest item and passes it to that callback, instead
+        If `on_evict` is given, a full limiter evicts its oldest item and passes it to that callback, instead
         of rejecting the new item. This suits handshakes, because a legitimate one finishes quickly.
         """
         self._total = total
         self._per_client = per_client
         self._on_evict = on_evict
-        self._open: dict[T, str | None] = {}
+        self._clients_by_item: dict[T, str | None] = {}
+        """Maps each item to its client, oldest item first."""
         self._counts: Counter[str | None] = Counter()
         self.refused = 0
         """The number of items that were rejected or evicted because of a limit."""
 
     def __len__(self) -> int:
-        return len(self._open)
+        return len(self._clients_by_item)
 
     def __contains__(self, item: T) -> bool:
-        return item in self._open
+        return item in self._clients_by_item
 
     def __iter__(self) -> Iterator[T]:
         """Iterate over a snapshot of the items, oldest first. Items may be released during iteration."""
-        return iter(list(self._open))
+        return iter(list(self._clients_by_item))
 
     def count(self, client: str | None) -> int:
         return self._counts[client]
@@ -63,27 +65,27 @@ class ConcurrencyLimiter(Generic[T]):
         """Track `item` until it is released. Return False if that would exceed a limit."""
         if not self.make_room(client):
             return False
-        self._open[item] = client
+        self._clients_by_item[item] = client
         self._counts[client] += 1
         return True
 
     def make_room(self, client: str | None) -> bool:
-        """Return True if `admit` will accept another item from this client, evicting one if necessary."""
+        """Evict an item if necessary, and return True if there is room for another from this client."""
         over_client_limit = client is not None and self._counts[client] >= self._per_client
-        if not over_client_limit and len(self._open) < self._total:
+        if not over_client_limit and len(self._clients_by_item) < self._total:
             return True
         self.refused += 1
         if over_client_limit or self._on_evict is None:
             return False
-        oldest = next(iter(self._open))
+        oldest = next(iter(self._clients_by_item))
         self.release(oldest)
         self._on_evict(oldest)
         return True
 
     def release(self, item: T) -> None:
         """Stop tracking `item`. Do nothing if it was rejected or has already been released."""
-        if item in self._open:
-            client = self._open.pop(item)
+        if item in self._clients_by_item:
+            client = self._clients_by_item.pop(item)
             self._counts[client] -= 1
             if not self._counts[client]:
                 del self._counts[client]
@@ -122,16 +124,17 @@ class RateLimiter:
         self._full_at: OrderedDict[Hashable, float] = OrderedDict()
 
     def take(self, peer: Hashable, now_s: float, count: int = 1) -> float:
-        """Take `count` tokens from a peer's bucket and return 0.
+        """Try to take `count` tokens from a peer's bucket, and return how many seconds the peer must wait.
 
-        If there are too few, take none and return the number of seconds until there will be enough.
+        A result of 0 means that the tokens were taken. If there are too few tokens, none are taken.
         """
         rate = self.rate
         if rate.unlimited:
             return 0.0
-        step_s = 1 / rate.per_s
-        full_at = max(self._full_at.get(peer, now_s), now_s) + count * step_s
-        wait_s = full_at - now_s - step_s * max(1, rate.burst)
+        seconds_per_token = 1 / rate.per_s
+        full_at = max(self._full_at.get(peer, now_s), now_s) + count * seconds_per_token
+        full_refill_s = seconds_per_token * max(1, rate.burst)
+        wait_s = full_at - now_s - full_refill_s
         if wait_s > 1e-9:  # Allow for floating-point rounding errors.
             return wait_s
         keep_latest(self._full_at, peer, full_at, self._max_peers)
@@ -150,7 +153,7 @@ def rate_limit_key(address: str) -> str:
 
     An IPv4-mapped IPv6 address (RFC 4291 §2.5.5.2) counts as the IPv4 address. Raises `ValueError`.
     """
-    ip = ip_address(address.partition("%")[0])
+    ip = ip_address(address.partition("%")[0])  # Drop the scope ID, as in fe80::1%eth0.
     if not isinstance(ip, IPv6Address):
         return str(ip)
     if ip.ipv4_mapped is not None:

@@ -26,8 +26,8 @@ from aspen.errors import ConfigError
 FIRST_DESCRIPTOR: Final = 3
 SOCKET_NAMES: Final = ("dns", "http", "admin", "https", "dot", "doq")
 """The valid values of FileDescriptorName=, one for each listener. `dns` covers both UDP and TCP."""
-_STREAMS: Final = frozenset(SOCKET_NAMES) - {"doq"}
-_DATAGRAMS: Final = frozenset({"dns", "doq"})
+_TCP_NAMES: Final = frozenset(SOCKET_NAMES) - {"doq"}
+_UDP_NAMES: Final = frozenset({"dns", "doq"})
 _US_PER_MS: Final = 1_000
 
 
@@ -49,7 +49,10 @@ def passed_descriptors(environment: Mapping[str, str], pid: int) -> list[tuple[i
 
 
 class ActivatedSockets:
-    """The sockets that systemd opened for this node, by listener. A listener must close those it takes."""
+    """The sockets that systemd opened for this node, indexed by listener name.
+
+    A listener that takes a socket becomes responsible for closing it.
+    """
 
     def __init__(self, sockets: Iterable[tuple[str, socket.socket]] = ()) -> None:
         """Index the sockets by name. Raises `ConfigError` for a socket that no listener can use."""
@@ -63,15 +66,18 @@ class ActivatedSockets:
                     f"systemd passed an unusable socket named {name!r}; it must be an Internet socket whose "
                     f"FileDescriptorName= is one of {', '.join(SOCKET_NAMES)}"
                 )
-            if name not in (_STREAMS if is_stream else _DATAGRAMS):
-                raise ConfigError(f"the socket for {name!r} is of the wrong kind: {_kind(is_stream)}")
-            if is_stream and self._streams.setdefault(name, sock) is not sock:
+            valid_names = _TCP_NAMES if is_stream else _UDP_NAMES
+            if name not in valid_names:
                 raise ConfigError(
-                    f"systemd passed two {_kind(is_stream)} sockets for {name!r}; "
-                    "listen on a single address or on the wildcard address"
+                    f"the socket for {name!r} is of the wrong kind: {_describe_socket_type(is_stream)}"
                 )
             if not is_stream:
                 self._datagrams[name].append(sock)
+            elif self._streams.setdefault(name, sock) is not sock:
+                raise ConfigError(
+                    f"systemd passed two {_describe_socket_type(is_stream)} sockets for {name!r}; "
+                    "listen on a single address or on the wildcard address"
+                )
         if ("dns" in self._streams) != ("dns" in self._datagrams):
             raise ConfigError(
                 "systemd passed only one of the UDP and TCP sockets for DNS, which needs both (RFC 7766 §5)"
@@ -128,14 +134,16 @@ class ActivatedSockets:
 NO_SOCKETS: Final = ActivatedSockets()
 
 
-def _kind(is_stream: bool) -> str:
+def _describe_socket_type(is_stream: bool) -> str:
     return "stream (TCP)" if is_stream else "datagram (UDP)"
 
 
 def watchdog_ms(environment: Mapping[str, str], pid: int) -> int | None:
     """Return the maximum time allowed between calls to `Manager.alive`, or None if there is no watchdog."""
     text = environment.get("WATCHDOG_USEC", "")
-    if not text.isdecimal() or not int(text) or environment.get("WATCHDOG_PID", str(pid)) != str(pid):
+    is_enabled = text.isdecimal() and int(text) > 0
+    is_for_this_process = environment.get("WATCHDOG_PID", str(pid)) == str(pid)
+    if not is_enabled or not is_for_this_process:
         return None
     return max(1, int(text) // _US_PER_MS)
 
@@ -161,9 +169,11 @@ class Manager:
         return bool(self._address)
 
     def ready(self) -> None:
+        """Report that startup or a reload has finished."""
         self._notify("READY=1")
 
     def alive(self) -> None:
+        """Reset the watchdog timer."""
         self._notify("WATCHDOG=1")
 
     def status(self, text: str) -> None:

@@ -70,11 +70,11 @@ async def accept(listener: socket.socket) -> tuple[socket.socket, Any]:
 class Pace:
     """Throttles a long-running task so that it does not delay requests on the event loop.
 
-    Run each step of the task inside `with pace:`, and then call `await pace.rest()`.
+    Run each step of the task inside `with pace:`, and then call `await pace.throttle()`.
 
-    `await asyncio.sleep(0)` is not enough, because it yields for only one loop iteration. A request needs
-    several iterations, and would wait for a step of the long task before each one. Instead, the task sleeps
-    for as long as it has worked, which leaves half of the time free for requests.
+    `await asyncio.sleep(0)` is not enough, because it yields for only one loop iteration. Handling a request
+    takes several iterations, and a step of the long task would run between every two of them. `throttle`
+    sleeps for as long as the task has worked instead, which leaves half of the time free for requests.
     """
 
     __slots__ = ("_clock", "_sleep", "_started_at", "_worked_s")
@@ -111,7 +111,8 @@ class Pace:
         iterator = iter(items)
         while True:
             with self:
-                if not (batch := list(islice(iterator, size))):
+                batch = list(islice(iterator, size))
+                if not batch:
                     return
                 yield batch
             await self.throttle()

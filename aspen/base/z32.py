@@ -15,14 +15,19 @@ KEY_CHARS: Final = 52
 _KEY_BYTES: Final = 32
 _PAD_BITS: Final = KEY_CHARS * 5 - _KEY_BYTES * 8
 
-# Encoding spreads the key out so that each 5-bit digit occupies one byte. Each of six steps splits every
-# group of digits in half and shifts the upper half left. A step is a pair of the shift and a mask that
-# selects the lower halves. This is twice as fast as looping over the digits.
+# Encoding spreads the key out so that each 5-bit digit occupies one byte, which is twice as fast as looping
+# over the digits. It starts with one group of 64 digits (512 bits once spread). Each step splits every group
+# in half and shifts the upper half left, by 3 spare bits for each digit in the lower half.
 _SPREAD_STEPS: Final = [
-    (3 * digits, sum((32**digits - 1) << offset for offset in range(0, 512, 16 * digits)))
-    for digits in (32, 16, 8, 4, 2, 1)
+    (
+        3 * digits,  # the shift
+        sum(
+            (32**digits - 1) << offset for offset in range(0, 512, 16 * digits)
+        ),  # a mask of the lower halves
+    )
+    for digits in (32, 16, 8, 4, 2, 1)  # the number of digits in each half
 ]
-_FROM_DIGITS: Final = ALPHABET.encode().ljust(256)
+_FROM_DIGITS: Final = ALPHABET.encode().ljust(256)  # `bytes.translate` needs a table of 256 entries.
 
 # Decoding uses int(text, 32), which is far faster than a loop. The table translates the alphabet to Python's
 # base-32 digits, and all other bytes to one that int() rejects.
@@ -39,7 +44,8 @@ def encode_key(key: bytes) -> str:
     number = int.from_bytes(key, "big") << _PAD_BITS
     for shift, mask in _SPREAD_STEPS:
         lower = number & mask
-        number = lower | (number ^ lower) << shift
+        upper = number ^ lower
+        number = lower | (upper << shift)
     return number.to_bytes(KEY_CHARS, "big").translate(_FROM_DIGITS).decode()
 
 

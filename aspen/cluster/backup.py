@@ -34,13 +34,15 @@ log = structlog.get_logger("aspen.services.backup")
 
 
 class Backups:
+    """Streams backups of this node's state, and counts them for the metrics."""
+
     def __init__(self, proposer: ClusterProposer, clock: Clock, divergence: Divergence) -> None:
         self._proposer = proposer
         self._divergence = divergence
         self._consensus = proposer.consensus
         self._store = proposer.consensus.store
         self._clock = clock
-        self._open: set[_ReadTransaction] = set()
+        self._transactions: set[_ReadTransaction] = set()
         self.completed = 0
         self.aborted = 0
         self.last_s = 0.0
@@ -49,7 +51,7 @@ class Backups:
 
     def _abort_all(self) -> None:
         """Abort all backups, because the store is closing or replacing its LMDB environment."""
-        for transaction in list(self._open):
+        for transaction in list(self._transactions):
             transaction.close()
 
     async def stream(self) -> AsyncGenerator[bytes, None]:
@@ -61,23 +63,24 @@ class Backups:
         """
         if self._consensus.initialised:
             require_data(self._proposer)
-        if self._divergence.is_self_diverged:  # The backup would pass `verify` and could replace good ones.
+        # A backup of diverged data would pass verification, and might then replace good backups.
+        if self._divergence.is_self_diverged:
             reason = "this node's data has diverged from the majority: back up another member"
             raise HttpError(503, NotReady.code, reason)
-        if len(self._open) >= BACKUPS:
+        if len(self._transactions) >= BACKUPS:
             raise HttpError(503, "overloaded", "a backup of this node is already in progress")
         transaction = _ReadTransaction(self._store)
-        self._open.add(transaction)
+        self._transactions.add(transaction)
         try:
-            header = await asyncio.to_thread(transaction.use, self._header)
+            header = await asyncio.to_thread(transaction.call, self._build_header)
             log.info("backup_started", index=header.index, pairs=header.pairs_total)
             encoder = Encoder()
             yield encoder.begin(header)
-            chunks = transaction.use(read_chunks, Position())
+            chunks = transaction.call(read_chunks, Position())
             pace = Pace()
             while True:
                 with pace:  # The thread holds the GIL, so it competes with the event loop.
-                    data = await asyncio.to_thread(transaction.use, _encode_next, encoder, chunks)
+                    data = await asyncio.to_thread(transaction.call, _encode_next, encoder, chunks)
                 if data is None:
                     break
                 if data:
@@ -91,10 +94,10 @@ class Backups:
             self.aborted += 1
             raise
         finally:
-            self._open.discard(transaction)
+            self._transactions.discard(transaction)
             transaction.close()
 
-    def _header(self, txn: Txn, tables: dict[str, Any]) -> Header:
+    def _build_header(self, txn: Txn, tables: dict[str, Any]) -> Header:
         index, term, roster = self._consensus.log_storage.read_applied(txn)
         if index == 0:
             raise HttpError(409, "not_initialized", "this node is not part of a cluster, so it has no data")
@@ -126,7 +129,8 @@ class _ReadTransaction:
         self._tables = store.tables
         self._lock = threading.Lock()
 
-    def use(self, function: Callable[..., Any], *arguments: object) -> Any:
+    def call(self, function: Callable[..., Any], *arguments: object) -> Any:
+        """Return `function(txn, tables, *arguments)`. Raises `StorageError` if the transaction is closed."""
         with self._lock:
             if self._txn is None:
                 raise StorageError("the backup was interrupted: the store was replaced or closed")

@@ -4,10 +4,13 @@
 as an *offset* from this node's monotonic clock, so a step of the local system clock is detected immediately,
 before it can timestamp a write. The node uses the first of these that applies:
 
-1. its system clock, if that agrees with a majority of the known clocks or is the only clock;
-2. the majority's time;
-3. the time from before the step or restart, if there is no majority but another member still has that time;
-4. its system clock. The time is then *disputed*: any of the known clocks may be the correct one.
+1. Its system clock, if that agrees with a majority of the known clocks or is the only clock.
+2. The time on which a majority of the clocks agrees.
+3. The time that it was using before its system clock stepped or it restarted, if another member's clock
+   still agrees with that time.
+4. Its system clock.
+
+In the last two cases the time is *disputed*: any of the known clocks may be the correct one.
 
 **Forward jumps don't age data.** A node without peers can't distinguish a clock going wrong from a clock
 being corrected, so it follows both. However, it records the interval that each forward jump skipped, and
@@ -55,11 +58,11 @@ class ClusterClock:
         self.steps = 0
         """How many times `wall_ms` has stepped since startup, in either direction."""
         self.skew_ms = 0
-        """How far the system clock is ahead of `wall_ms`. It is 0 unless other members overrule that
-        clock."""
+        """How far the system clock is ahead of `wall_ms`. This is 0 while the system clock is trusted."""
         self.maybe_earlier_ms = 0
+        """How much earlier than `wall_ms` the true time may be. This is 0 unless the time is disputed."""
         self.maybe_later_ms = 0
-        """How much earlier or later than `wall_ms` the true time may be. Both are 0 unless it is disputed."""
+        """How much later than `wall_ms` the true time may be. This is 0 unless the time is disputed."""
         self._lock = threading.Lock()
         self._readings: dict[int, _Reading] = {}
         self.is_confirmed = False
@@ -80,8 +83,9 @@ class ClusterClock:
     def wall_ms(self) -> int:
         """Return the best estimate of the current time, in Unix milliseconds."""
         system_ms = self.system.wall_ms()
-        if not clocks_agree(system_ms - self.system.monotonic_ms(), self._system_offset_ms):
-            self.update()
+        system_offset_ms = system_ms - self.system.monotonic_ms()
+        if not clocks_agree(system_offset_ms, self._system_offset_ms):
+            self.update()  # The system clock has stepped.
         return system_ms - self.skew_ms
 
     def cutoff_ms(self, lifetime_ms: int) -> int:
@@ -106,7 +110,8 @@ class ClusterClock:
         now_ms = self.wall_ms()
         for jump in self.jumps:
             skipped_ms = jump.to_ms - jump.from_ms
-            if skipped_ms > tolerated_ms and now_ms - jump.to_ms < min(skipped_ms, limits.CLOCK_SETTLE_MS):
+            is_recent = now_ms - jump.to_ms < min(skipped_ms, limits.CLOCK_SETTLE_MS)
+            if skipped_ms > tolerated_ms and is_recent:
                 return False
         return self.uncertainty_ms <= tolerated_ms
 
@@ -121,7 +126,8 @@ class ClusterClock:
         """Record a member's reply to a clock probe that was sent at monotonic time `sent_ms`."""
         now_ms = self.system.monotonic_ms()
         if 0 <= now_ms - sent_ms <= limits.CLOCK_ROUND_TRIP_MS:
-            reading = _Reading(their_system_ms - (sent_ms + now_ms) // 2, now_ms)
+            midpoint_ms = (sent_ms + now_ms) // 2  # Assume that the member read its clock halfway through.
+            reading = _Reading(offset_ms=their_system_ms - midpoint_ms, read_at_ms=now_ms)
             with self._lock:
                 self._readings[node_id] = reading
 
@@ -138,8 +144,8 @@ class ClusterClock:
     def _lifetime_ms(self, reading: _Reading) -> int:
         """Return how long a reading stays valid.
 
-        Agreeing readings last long, so that a partitioned node keeps the majority's time. Disagreeing ones
-        expire quickly, so that a dead member's wrong clock is soon forgotten.
+        A reading that agrees with our time is kept for a long time, so that a partitioned node keeps the
+        majority's time. Other readings expire quickly, so that a dead member's wrong clock is soon forgotten.
         """
         if clocks_agree(reading.offset_ms, self.offset_ms):
             return limits.CLOCK_READING_TTL_MS
@@ -167,37 +173,43 @@ class ClusterClock:
         """Read the system clock and choose the time to use, by the rules in the module docstring."""
         with self._lock:
             monotonic_ms = self.system.monotonic_ms()
-            own_ms = self.system.wall_ms() - monotonic_ms
-            others_ms = [reading.offset_ms for reading in self._readings.values()]
-            majority_ms = _majority_offset(own_ms, others_ms)
-            chosen_ms = (
-                self._choose_without_majority(own_ms, others_ms) if majority_ms is None else majority_ms
-            )
+            own_offset_ms = self.system.wall_ms() - monotonic_ms
+            peer_offsets_ms = [reading.offset_ms for reading in self._readings.values()]
+            majority_ms = _majority_offset(own_offset_ms, peer_offsets_ms)
+            if majority_ms is None:
+                chosen_ms = self._choose_without_majority(own_offset_ms, peer_offsets_ms)
+            else:
+                chosen_ms = majority_ms
             if not clocks_agree(chosen_ms, self.offset_ms):
                 self._on_step(monotonic_ms + self.offset_ms, monotonic_ms + chosen_ms)
-            self.is_confirmed = majority_ms is not None and bool(others_ms)
+            self.is_confirmed = majority_ms is not None and bool(peer_offsets_ms)
             if self.is_confirmed and not self._was_confirmed:
-                # The gap before startup was real downtime, and any step since then only corrected this node.
+                # This is the first confirmation. The gap before startup was real downtime, and any step since
+                # then corrected this node's clock, so discard the jumps that were recorded for them.
                 self.jumps = self._jumps_before_start
                 self._was_confirmed = True
                 self._forget_jumps_after(monotonic_ms + chosen_ms)
-            possible_ms = [chosen_ms, *others_ms] if majority_ms is None else [chosen_ms]
+            possible_ms = [chosen_ms, *peer_offsets_ms] if majority_ms is None else [chosen_ms]
             self.maybe_earlier_ms = chosen_ms - min(possible_ms)
             self.maybe_later_ms = max(possible_ms) - chosen_ms
             self.offset_ms = chosen_ms
-            self.skew_ms = own_ms - chosen_ms
-            self._system_offset_ms = own_ms  # Set this last: it lets other threads skip `update`.
+            self.skew_ms = own_offset_ms - chosen_ms
+            self._system_offset_ms = own_offset_ms  # Set this last: it lets other threads skip `update`.
 
-    def _choose_without_majority(self, own_ms: int, others_ms: Sequence[int]) -> int:
-        is_supported = any(clocks_agree(other_ms, self.offset_ms) for other_ms in others_ms)
-        if is_supported:
-            return own_ms if clocks_agree(own_ms, self.offset_ms) else self.offset_ms
-        if not self._was_confirmed and not self._continues_last_run(own_ms):
-            return next(filter(self._continues_last_run, others_ms), own_ms)
-        return own_ms
+    def _choose_without_majority(self, own_offset_ms: int, peer_offsets_ms: Sequence[int]) -> int:
+        """Return the offset to use while the time is disputed (rules 3 and 4 in the module docstring)."""
+        has_agreeing_member = any(
+            clocks_agree(peer_offset_ms, self.offset_ms) for peer_offset_ms in peer_offsets_ms
+        )
+        if has_agreeing_member:
+            return own_offset_ms if clocks_agree(own_offset_ms, self.offset_ms) else self.offset_ms
+        if not self._was_confirmed and not self._continues_last_run(own_offset_ms):
+            # Our clock may have gone wrong while we were down. Prefer a clock that fits the saved time.
+            return next(filter(self._continues_last_run, peer_offsets_ms), own_offset_ms)
+        return own_offset_ms
 
     def _continues_last_run(self, offset_ms: int) -> bool:
-        """Return True if, according to this clock, the node started soon after its last saved time."""
+        """Return True if a clock with this offset puts our startup shortly after the last saved time."""
         downtime_ms = offset_ms - self._last_run_offset_ms
         return -limits.CLOCK_TOLERANCE_MS < downtime_ms <= limits.CLOCK_DOWNTIME_MS
 
@@ -232,11 +244,11 @@ def _merge_jumps(jumps: Sequence[Jump]) -> tuple[Jump, ...]:
     return tuple(merged)
 
 
-def _majority_offset(own_ms: int, others_ms: Sequence[int]) -> int | None:
-    """Return the offset on which more than half of the clocks agree, preferring `own_ms`, or None."""
-    all_ms = [own_ms, *others_ms]
-    for candidate_ms in all_ms:
-        agreeing_ms = [offset_ms for offset_ms in all_ms if clocks_agree(offset_ms, candidate_ms)]
-        if 2 * len(agreeing_ms) > len(all_ms):
-            return own_ms if own_ms in agreeing_ms else median_low(agreeing_ms)
+def _majority_offset(own_offset_ms: int, peer_offsets_ms: Sequence[int]) -> int | None:
+    """Return the offset on which more than half of the clocks agree, preferring `own_offset_ms`, or None."""
+    offsets_ms = [own_offset_ms, *peer_offsets_ms]
+    for candidate_ms in offsets_ms:
+        agreeing_ms = [offset_ms for offset_ms in offsets_ms if clocks_agree(offset_ms, candidate_ms)]
+        if 2 * len(agreeing_ms) > len(offsets_ms):
+            return own_offset_ms if own_offset_ms in agreeing_ms else median_low(agreeing_ms)
     return None

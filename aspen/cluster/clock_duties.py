@@ -37,11 +37,12 @@ class ClockHandover:
         self._consensus = consensus
         self._clock = clock
         self._next_attempt_ms = 0
-        """A monotonic time. Writes block during a transfer, so a failed one isn't retried immediately."""
+        """The earliest monotonic time for the next transfer. Transfers block writes, so they are rare."""
 
     async def run(self, now_ms: int, led_for_ms: int) -> bool:
         monotonic_ms = self._clock.system.monotonic_ms()
-        if not self._clock.skew_ms or monotonic_ms < self._next_attempt_ms:
+        is_clock_wrong = self._clock.skew_ms != 0
+        if not is_clock_wrong or monotonic_ms < self._next_attempt_ms:
             return False
         voters = self._consensus.roster.conf_state.voters
         for node_id in self._clock.agreeing_members():
@@ -79,7 +80,7 @@ class StoredTimeRepair:
     async def run(self, now_ms: int, led_for_ms: int) -> bool:
         store = self._consensus.store
         ahead_ms = stored_time_ahead_ms(store, self._clock)
-        if not (ahead_ms or is_rewind_unfinished(store)):
+        if not ahead_ms and not is_rewind_unfinished(store):
             return False
         if now_ms < limits.CLOCK_EARLIEST_MS:
             return False  # Our own clock was never set.
@@ -112,7 +113,8 @@ class JumpSharing:
 
     async def run(self, now_ms: int, led_for_ms: int) -> bool:
         jumps = self._clock.jumps
-        if jumps == stored_jumps(self._proposer.settings) or self._clock.uncertainty_ms:
+        is_disputed = self._clock.uncertainty_ms != 0
+        if jumps == stored_jumps(self._proposer.settings) or is_disputed:
             return False
         if _has_compared_clocks(self._proposer, self._clock, led_for_ms):
             await self._proposer.propose(SettingPut(_JUMPS_SETTING, msgspec.json.encode(jumps)))

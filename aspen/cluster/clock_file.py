@@ -1,6 +1,6 @@
-"""Persists the last known time and the clock's jumps in `clock.json`, in the data directory.
+"""Saves the last known time and the recorded clock jumps to `clock.json` in the data directory.
 
-This keeps a node that restarts with a wrong clock from expiring data early (see `aspen.cluster.clock`).
+A node that restarts with a wrong clock uses them to avoid expiring data early (see `aspen.cluster.clock`).
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ class SavedClock(msgspec.Struct, frozen=True):
 
 def load_clock(system: Clock, data_dir: Path, store: Store) -> ClusterClock:
     """Create the node's clock. If the file is missing, as after a restore, use the time of the last write."""
-    saved = SavedClock(stored_time_ms(store))
+    saved = SavedClock(last_seen_ms=stored_time_ms(store))
     try:
         saved = msgspec.json.decode(read_bounded(data_dir / CLOCK_FILE, STATE_FILE_BYTES), type=SavedClock)
     except FileNotFoundError:

@@ -25,8 +25,7 @@ from aspen.state.commands import Checkpoint
 log = structlog.get_logger("aspen.check")
 
 MARKER_FILE: Final = "diverged"
-"""Records across restarts that this node has diverged. It is in the store's directory, and deleted with
-it."""
+"""The file that marks this node as diverged across restarts. It is deleted together with the store."""
 
 
 class Divergence:
@@ -42,7 +41,7 @@ class Divergence:
         """Whether the latest check found different hashes, none of which has a majority."""
         self._verdict_index: dict[int, int] = {}
         """Maps each node ID to the log index of the check that produced its verdict."""
-        self._compared_at = 0
+        self._last_compared_index = 0
         if self._marker.exists():
             self.diverged.add(self._consensus.node_id)
 
@@ -66,14 +65,16 @@ class Divergence:
         digests = {node_id: digest for node_id, digest in self._digests(index).items() if node_id in members}
         if not digests:
             return
-        [(common, count)] = Counter(digests.values()).most_common(1)
-        has_majority = 2 * count > len(members)
-        if index >= self._compared_at and (has_majority or len(digests) > 1):
-            self._compared_at = index
-            self.is_split = not has_majority and count < len(digests)
+        [(common_digest, agreeing_count)] = Counter(digests.values()).most_common(1)
+        has_majority = 2 * agreeing_count > len(members)
+        is_comparable = has_majority or len(digests) > 1
+        if is_comparable and index >= self._last_compared_index:
+            self._last_compared_index = index
+            digests_differ = agreeing_count < len(digests)
+            self.is_split = digests_differ and not has_majority
         if has_majority:
             for node_id, digest in digests.items():
-                self._set_verdict(node_id, index, has_diverged=digest != common)
+                self._set_verdict(node_id, index, has_diverged=digest != common_digest)
 
     def _digests(self, index: int) -> dict[int, bytes]:
         """Return the hashes of a check by node ID.
@@ -92,7 +93,8 @@ class Divergence:
         if index < self._verdict_index.get(node_id, 0):
             return
         self._verdict_index[node_id] = index
-        if has_diverged == (node_id in self.diverged):
+        was_diverged = node_id in self.diverged
+        if has_diverged == was_diverged:
             return
         if has_diverged:
             self.diverged.add(node_id)
@@ -139,7 +141,7 @@ class PeriodicHashCheck:
         self, proposer: ClusterProposer, hashes: Hashes, divergence: Divergence, period_ms: int
     ) -> None:
         self._proposer = proposer
-        self._checkpoints = hashes.checkpoints
+        self._checks = hashes.checkpoints
         self._divergence = divergence
         self._period_ms = period_ms
 
@@ -151,13 +153,14 @@ class PeriodicHashCheck:
         return False
 
     def _is_due(self) -> bool:
-        checkpoints = self._checkpoints
-        if not self._period_ms or checkpoints.is_hashing:
+        checks = self._checks
+        if not self._period_ms or checks.is_hashing:
             return False
         wait_ms = self._period_ms
         if self._divergence.has_mismatch:  # Check more often, to notice a repair quickly.
             wait_ms = min(wait_ms, limits.HASH_RECHECK_MS)
         elif len(self._proposer.consensus.roster.members) == 1:
-            return False
-        idle_s = max(wait_ms / 1000, limits.HASH_CHECK_IDLE_FACTOR * checkpoints.hash_duration_s)
-        return time.monotonic() - checkpoints.last_active_s >= idle_s
+            return False  # There is no other replica to compare with.
+        # Hashing a large store is expensive, so wait longer the longer the last check took.
+        idle_s = max(wait_ms / 1000, limits.HASH_CHECK_IDLE_FACTOR * checks.hash_duration_s)
+        return time.monotonic() - checks.last_active_s >= idle_s

@@ -48,17 +48,17 @@ class LeaderTask(Protocol):
 class ConditionalLeaderTask:
     """Wraps a periodic leader task so that it runs only while a condition is true."""
 
-    def __init__(self, duty: LeaderTask, condition: Callable[[], bool]) -> None:
-        self.name = duty.name
-        self._duty = duty
+    def __init__(self, task: LeaderTask, condition: Callable[[], bool]) -> None:
+        self.name = task.name
+        self._task = task
         self._condition = condition
 
     @property
     def interval_ms(self) -> int:
-        return self._duty.interval_ms
+        return self._task.interval_ms
 
     async def run(self, now_ms: int, led_for_ms: int) -> bool:
-        return self._condition() and await self._duty.run(now_ms, led_for_ms)
+        return self._condition() and await self._task.run(now_ms, led_for_ms)
 
 
 class LeaderTaskRunner:
@@ -72,40 +72,42 @@ class LeaderTaskRunner:
         self._wakeups: list[asyncio.Event] = []
         self.stop = self._tasks.stop
 
-    def start(self, duties: Iterable[LeaderTask]) -> None:
-        for duty in duties:
-            self._tasks.start(self._run_periodically(duty), duty.name)
+    def start(self, tasks: Iterable[LeaderTask]) -> None:
+        for task in tasks:
+            self._tasks.start(self._run_periodically(task), task.name)
 
     def wake(self) -> None:
         """Run every task now. This is called when the clock has stepped."""
         for wakeup in self._wakeups:
             wakeup.set()
 
-    async def _run_periodically(self, duty: LeaderTask) -> None:
+    async def _run_periodically(self, task: LeaderTask) -> None:
         wakeup = asyncio.Event()
         self._wakeups.append(wakeup)
         term: int | None = None
         leader_since_ms = 0
         while True:
             with suppress(TimeoutError):
-                async with asyncio.timeout(duty.interval_ms / 1000):
+                async with asyncio.timeout(task.interval_ms / 1000):
                     await wakeup.wait()
             wakeup.clear()
             if self._leading_term() != term:
                 term = self._leading_term()
                 leader_since_ms = self._clock.monotonic_ms()
             try:
-                more = term is not None
-                while more and self._leading_term() == term:
-                    more = await duty.run(self._clock.wall_ms(), self._clock.monotonic_ms() - leader_since_ms)
+                should_run = term is not None
+                while should_run and self._leading_term() == term:
+                    now_ms = self._clock.wall_ms()
+                    led_for_ms = self._clock.monotonic_ms() - leader_since_ms
+                    should_run = await task.run(now_ms, led_for_ms)
             except ProposalError as error:
-                log.info("leader_task_postponed", duty=duty.name, reason=str(error))
+                log.info("leader_task_postponed", duty=task.name, reason=str(error))
             except Exception:
-                log.exception("leader_task_failed", duty=duty.name)
+                log.exception("leader_task_failed", duty=task.name)
 
 
 class ZoneCollection:
-    """A periodic leader task that deletes unreferenced zone contents and abandoned imports."""
+    """A periodic leader task that garbage-collects unreferenced zone contents and abandoned zone imports."""
 
     name: Final = "zone collection"
     interval_ms: ClassVar[int] = limits.ZONE_COLLECT_MS
@@ -122,27 +124,34 @@ class ZoneCollection:
 
 
 class PacketExpiry:
-    """A periodic leader task that deletes expired pkarr packets, in batches so as not to delay other
-    writes."""
+    """A periodic leader task that deletes expired pkarr packets.
+
+    It deletes them in batches, so that other writes are not delayed.
+    """
 
     name: Final = "packet expiry"
 
     def __init__(
         self, proposer: Proposer, packets: LmdbPackets, cutoff_ms: Cutoff, packets_ms: int, tombstones_ms: int
     ) -> None:
-        """`packets_ms` and `tombstones_ms` are lifetimes, measured from the last publication."""
+        """`packets_ms` and `tombstones_ms` are lifetimes, measured from the last publication.
+
+        `cutoff_ms` converts a lifetime into a timestamp: anything published before then has expired.
+        """
         self._proposer = proposer
         self._packets = packets
         self._cutoff_ms = cutoff_ms
-        self._packets_ms = packets_ms
-        self._tombstones_ms = tombstones_ms
-        fraction_ms = min(packets_ms, tombstones_ms) // limits.PKARR_RENEW_DIVISOR
-        self.interval_ms = min(max(fraction_ms, limits.PKARR_EXPIRE_MIN_MS), limits.PKARR_EXPIRE_MAX_MS)
+        self._packet_lifetime_ms = packets_ms
+        self._tombstone_lifetime_ms = tombstones_ms
+        # Run several times per lifetime, within fixed limits.
+        interval_ms = min(packets_ms, tombstones_ms) // limits.PKARR_RENEW_DIVISOR
+        self.interval_ms = min(max(interval_ms, limits.PKARR_EXPIRE_MIN_MS), limits.PKARR_EXPIRE_MAX_MS)
 
     async def run(self, now_ms: int, led_for_ms: int) -> bool:
-        cutoffs_ms = self._cutoff_ms(self._packets_ms), self._cutoff_ms(self._tombstones_ms)
-        if not self._packets.has_expired(*cutoffs_ms):
+        packet_cutoff_ms = self._cutoff_ms(self._packet_lifetime_ms)
+        tombstone_cutoff_ms = self._cutoff_ms(self._tombstone_lifetime_ms)
+        if not self._packets.has_expired(packet_cutoff_ms, tombstone_cutoff_ms):
             return False
-        result = await self._proposer.propose(PacketsExpire(*cutoffs_ms))
+        result = await self._proposer.propose(PacketsExpire(packet_cutoff_ms, tombstone_cutoff_ms))
         invariant(isinstance(result, ExpireResult), "unexpected result type for PacketsExpire")
         return isinstance(result, ExpireResult) and result.more

@@ -64,14 +64,16 @@ class EarlyStart:
             self.store = stack.enter_context(closing(Store.open(config.data_path)))
             self.preloader = stack.enter_context(closing(Preloader(self.store, lock=config.lock_store)))
             if self.store.was_rolled_back:
+                # The store lost its latest transactions. Restore them from the Raft log before serving DNS.
                 from aspen.cluster.offline import replay_committed  # This import is slow and rarely needed.
 
                 replay_committed(self.store)
             self.settings = LmdbSettings(self.store)
             check_level(self.settings)
             self.initial_sync = InitialSync(self.store)
-            workers = _worker_count(config.dns_server, sockets)
-            self.page = StatusPage.create(config.data_path / STATUS_PAGE_FILE, workers)
+            worker_count = _worker_count(config.dns_server, sockets)
+            self.page = StatusPage.create(config.data_path / STATUS_PAGE_FILE, worker_count)
+            """The status page in shared memory, through which the node and its DNS workers communicate."""
             stack.callback(self.page.close)
             if self.initial_sync.is_pending:
                 self.page.dns_staleness = Staleness.NO_DATA.value
@@ -116,8 +118,10 @@ async def start_dns_early(config: ClusterBootstrapConfig, sockets: ActivatedSock
 
 
 def _worker_count(dns: DnsServerConfig, sockets: ActivatedSockets) -> int:
-    """Return the number of UDP workers: at least one per socket passed by the service manager."""
-    return max(dns.workers, sockets.count("dns")) if dns.enable and dns.workers else 0
+    """Return the number of UDP workers. Unless they are disabled, each socket from systemd gets one."""
+    if not dns.enable or not dns.workers:
+        return 0
+    return max(dns.workers, sockets.count("dns"))
 
 
 def bind_dns_sockets(

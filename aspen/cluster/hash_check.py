@@ -1,8 +1,9 @@
 """The state hash check: every member hashes its state at the same log index, and the hashes are compared.
 
-A check starts with a `Checkpoint` command in the log. A healthy member can miss one: a snapshot may take it
-past that index, it may restart, or it may still be hashing for an earlier check. The command is therefore
-repeated while a connected member has not reported, and the round with the most reports is the result.
+A check starts with a `Checkpoint` command in the log, and each member replies with a `CheckpointReport`. A
+healthy member can miss a check: it may skip that index by installing a snapshot, restart, or still be hashing
+for an earlier check. The command is therefore repeated until all connected members have reported, and the
+repetition with the most reports determines the result.
 """
 
 from __future__ import annotations
@@ -43,7 +44,7 @@ class Hashes:
         self.computed: asyncio.Queue[tuple[int, bytes]] = asyncio.Queue()
         """Pairs of log index and hash, waiting for `ClusterCheck` to report them."""
         self.own: dict[int, bytes] = {}
-        """The latest hashes that this process has computed, by index."""
+        """The latest hashes that this process has computed, by log index."""
         self.on_update: Callable[[int], None] = lambda index: None
         """Called with the log index of a check when this node's hash or any member's report arrives."""
         call_soon = asyncio.get_running_loop().call_soon_threadsafe
@@ -63,19 +64,23 @@ class Hashes:
 class ClusterCheck:
     """Reports this node's hashes, and runs a cluster-wide check on request."""
 
-    def __init__(self, hashes: Hashes, proposer: ClusterProposer, reaches: Callable[[bytes], bool]) -> None:
-        """`reaches` returns whether this node is connected to the given endpoint ID."""
+    def __init__(
+        self, hashes: Hashes, proposer: ClusterProposer, is_connected_to: Callable[[bytes], bool]
+    ) -> None:
+        """`is_connected_to` returns whether this node is connected to the given endpoint ID."""
         self._hashes = hashes
-        self._reaches = reaches
+        self._is_connected_to = is_connected_to
         self._proposer = proposer
         self._consensus = proposer.consensus
-        self._repeated_s = float("-inf")
+        self._last_repeat_at_s = float("-inf")
 
     async def keep_reporting(self) -> None:
+        """Propose a report for each hash that this node computes, until cancelled."""
         reports = Tasks()
         try:
             while True:
-                reports.start(self._report(*await self._hashes.computed.get()))
+                index, digest = await self._hashes.computed.get()
+                reports.start(self._report(index, digest))
         finally:
             self._hashes.checkpoints.abort()
             await reports.stop()
@@ -106,34 +111,36 @@ class ClusterCheck:
         started_s = now_s()
         while True:
             members = self._consensus.roster.members
-            best = self._most_reported(index, members)
-            reports = self._hashes.checkpoints.reports(best)
+            best_index = self._most_reported(index, members)
+            reports = self._hashes.checkpoints.reports(best_index)
             missing = [member for member in members if member.node_id not in reports]
-            awaits_connected = any(map(self._is_reachable, missing))
-            wait_ms = timeout_ms if awaits_connected else min(timeout_ms, HASH_CHECK_UNREACHABLE_TIMEOUT_MS)
+            is_reachable_member_missing = any(map(self._is_reachable, missing))
+            wait_ms = timeout_ms
+            if not is_reachable_member_missing:
+                wait_ms = min(timeout_ms, HASH_CHECK_UNREACHABLE_TIMEOUT_MS)
             remaining_s = started_s + wait_ms / 1000 - now_s()
             if not missing or remaining_s <= 0:
-                return self._compare(best, members, reports)
-            if awaits_connected and self._may_repeat():
+                return self._compare(best_index, members, reports)
+            if is_reachable_member_missing and self._may_repeat():
                 await self._repeat(remaining_s)
             await asyncio.sleep(_POLL_MS / 1000)
 
     def _most_reported(self, index: int, members: Sequence[Member]) -> int:
-        """Return the index, at or after `index`, of the earliest check with the most reports."""
-        checkpoints = self._hashes.checkpoints
+        """Return the log index of the earliest check with the most reports, from `index` onwards."""
+        checks = self._hashes.checkpoints
         node_ids = {member.node_id for member in members}
-        candidates = [index, *checkpoints.indexes_after(index)]
-        return max(candidates, key=lambda candidate: len(node_ids & checkpoints.reports(candidate).keys()))
+        candidates = [index, *checks.indexes_after(index)]
+        return max(candidates, key=lambda candidate: len(node_ids & checks.reports(candidate).keys()))
 
     def _may_repeat(self) -> bool:
         """Return True if other members have had time to finish hashing, judging by this node's speed."""
-        checkpoints = self._hashes.checkpoints
-        idle_s = time.monotonic() - max(checkpoints.last_active_s, self._repeated_s)
-        wait_s = max(HASH_CHECK_REPEAT_MS / 1000, checkpoints.hash_duration_s)
-        return not checkpoints.is_hashing and idle_s >= wait_s
+        checks = self._hashes.checkpoints
+        idle_s = time.monotonic() - max(checks.last_active_s, self._last_repeat_at_s)
+        wait_s = max(HASH_CHECK_REPEAT_MS / 1000, checks.hash_duration_s)
+        return not checks.is_hashing and idle_s >= wait_s
 
     async def _repeat(self, timeout_s: float) -> None:
-        self._repeated_s = time.monotonic()
+        self._last_repeat_at_s = time.monotonic()
         try:
             await asyncio.wait_for(self._proposer.propose(Checkpoint()), timeout_s)
         except (ProposalError, TimeoutError) as error:  # Continue with the reports received so far.
@@ -154,13 +161,13 @@ class ClusterCheck:
         return result.index
 
     def _is_reachable(self, member: Member) -> bool:
-        return member.node_id == self._consensus.node_id or self._reaches(member.endpoint_id)
+        return member.node_id == self._consensus.node_id or self._is_connected_to(member.endpoint_id)
 
     def _compare(self, index: int, members: Sequence[Member], reports: Mapping[int, bytes]) -> CheckReport:
         """Compare each hash with the most common one. Ties go to the leader's hash."""
         counts = Counter(reports[member.node_id] for member in members if member.node_id in reports)
         leader_digest = reports.get(self._consensus.leader_id)
-        common = max(
+        common_digest = max(
             counts, key=lambda digest: (counts[digest], digest == leader_digest, digest), default=None
         )
         checks = []
@@ -168,7 +175,7 @@ class ClusterCheck:
             digest = reports.get(member.node_id)
             if digest is None:
                 state = "silent"
-            elif digest == common:
+            elif digest == common_digest:
                 state = "alike"
             else:
                 state = "differs"

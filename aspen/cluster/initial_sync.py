@@ -1,4 +1,4 @@
-"""Tracks whether this node has completed its initial sync, that is, has caught up with its cluster once.
+"""Tracks whether this node has completed its initial sync: catching up with its cluster for the first time.
 
 Until then its replica is empty or partial, and "not found" could be a wrong answer. DNS queries therefore get
 SERVFAIL, and reads that bypass the leader raise `NotReady`. The sync is complete when the first read barrier
@@ -48,7 +48,8 @@ class InitialSync:
                 break
             except ProposalError:
                 await asyncio.sleep(INITIAL_SYNC_RETRY_MS / 1000)
-        # Nothing is awaited before the node serves, so a request that shared this barrier finds it ready.
+        # Don't await anything before clearing the flag. Other requests may have been waiting for the same
+        # barrier, and they must find the node ready when they resume.
         self.is_pending = False
         log.info("initial_sync_complete")
         on_complete()

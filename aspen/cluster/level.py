@@ -24,7 +24,7 @@ from aspen.tls.order_selection import CertificateRequest
 DASHBOARD_SETTING: Final = "dashboard/{}"
 """The setting with the address of a member's admin listener, as configured (`0.0.0.0:8080`)."""
 PROCESS_SETTING: Final = "member/{}"
-"""The setting with a member's `Process`, as JSON. The first releases don't store it."""
+"""The setting with a member's `Process`, as JSON. Members that run an early release don't have one."""
 
 log = structlog.get_logger("aspen.level")
 
@@ -35,9 +35,9 @@ class Process(msgspec.Struct, frozen=True):
     name: str = ""
     version: str = ""
     incarnation: str = ""
-    """The incarnation from its `Hello`, in hex. If the member now has another, `version` may be outdated."""
+    """The random ID of this run of the process, in hex. It changes on restart, when `version` may too."""
     wants_vote: bool = False
-    """Whether the member should be promoted when a voter slot is free. Others are never promoted this way."""
+    """Whether the member may be promoted automatically when the cluster needs another voter."""
     certificate: CertificateRequest | None = None
     """The certificate that its ACME settings request."""
 
@@ -48,9 +48,13 @@ def member_process(settings: LmdbSettings, node_id: int) -> Process:
 
 
 class ClusterLevel:
+    """Keeps this member's published settings, and the cluster's feature level, up to date."""
+
     def __init__(self, proposer: ClusterProposer, own_level: int, published: Mapping[str, bytes]) -> None:
-        """`own_level` is this member's feature level. `published` maps setting name templates to the values
-        to publish."""
+        """`own_level` is this member's feature level.
+
+        `published` maps setting name templates, such as `DASHBOARD_SETTING`, to this member's values.
+        """
         self._proposer = proposer
         self._consensus = proposer.consensus
         self._settings = proposer.settings
@@ -67,9 +71,9 @@ class ClusterLevel:
             return
         if member_level(settings, own_id) != self._own_level:
             await self._proposer.propose(SettingPut(MEMBER_SETTING.format(own_id), b"%d" % self._own_level))
-        for setting, value in self._published.items():
-            if settings.get(setting.format(own_id)) != value:
-                await self._proposer.propose(SettingPut(setting.format(own_id), value))
+        for template, value in self._published.items():
+            if settings.get(template.format(own_id)) != value:
+                await self._proposer.propose(SettingPut(template.format(own_id), value))
         set_member_names({node_id: member_process(settings, node_id).name for node_id in members})
         if not consensus.is_leader:
             return
@@ -77,8 +81,11 @@ class ClusterLevel:
         if lowest_level > cluster_level(settings):
             await self._proposer.propose(SettingPut(CLUSTER_SETTING, b"%d" % lowest_level))
             log.info("feature_level_raised", level=lowest_level)
-        for setting in (MEMBER_SETTING, DASHBOARD_SETTING, PROCESS_SETTING):
-            for name in settings.under(setting.format("")).keys() - set(map(setting.format, members)):
+        # Delete the settings of members that have been removed.
+        for template in (MEMBER_SETTING, DASHBOARD_SETTING, PROCESS_SETTING):
+            prefix = template.format("")
+            current_names = {template.format(node_id) for node_id in members}
+            for name in settings.under(prefix).keys() - current_names:
                 await self._proposer.propose(SettingDelete(name))
 
     async def run_forever(self) -> None:

@@ -1,8 +1,8 @@
 """Operations on the data of a stopped node: verifying and restoring backups, recovery, and compaction.
 
-*Restoring* a backup creates a data directory like that of a node whose log was compacted up to the backup's
-last entry. It belongs to a new cluster with this node as the only voter, so this node and the nodes of the
-old cluster reject each other. Other nodes then join as learners and receive the data.
+*Restoring* a backup creates a data directory that contains the backup's state and an empty Raft log. The
+restored node is the only voter of a new cluster, so it and the nodes of the old cluster reject each other.
+Other nodes then join as learners and receive the data.
 
 *Recovery* turns one surviving node into a new cluster after quorum has been lost permanently. It is the only
 way to change the membership without a majority, so it must be run by hand on a stopped node. Writes that
@@ -54,7 +54,7 @@ from aspen.state.store.environment import (
 
 Progress = Callable[[Decoder], None]
 
-_FOLDER: Final = "state-1"
+_RESTORED_FOLDER: Final = "state-1"
 _ALLOWED_EXISTING_FILES: Final = frozenset({"identity.key", "lock"})
 _UNLIMITED_BYTES: Final = 2**63
 
@@ -87,16 +87,18 @@ def restore(
     Raises `ConfigError` if the directory is in use or contains anything but a node key, `BackupError` if the
     backup is damaged, and `StorageError` on disk errors. A failed restore leaves nothing behind.
     """
-    if data_dir.exists() and (
-        existing := {path.name for path in data_dir.iterdir()} - _ALLOWED_EXISTING_FILES
-    ):
-        examples = ", ".join(sorted(existing)[:3])
-        raise ConfigError(f"{data_dir} is not empty (it contains {examples}): restore into a new directory")
+    if data_dir.exists():
+        unexpected = {path.name for path in data_dir.iterdir()} - _ALLOWED_EXISTING_FILES
+        if unexpected:
+            examples = ", ".join(sorted(unexpected)[:3])
+            raise ConfigError(
+                f"{data_dir} is not empty (it contains {examples}): restore into a new directory"
+            )
     with _lock_data_dir(data_dir, is_node=False):
         existing_identity = Identity.load(identity_file) if identity_file.exists() else None
         decoder = Decoder()
         cluster_id = secrets.token_bytes(CLUSTER_ID_BYTES)
-        with new_environment(data_dir / _FOLDER) as environment:
+        with new_environment(data_dir / _RESTORED_FOLDER) as environment:
             tables = open_tables(environment, create=True)
             _write_chunks(environment, tables, _read_backup(file, decoder, progress), decoder)
             header = decoder.header
@@ -106,14 +108,13 @@ def restore(
             member = Member(node_id, identity.endpoint_id, addresses, cluster_id)
             with write_to(environment) as txn:
                 index = skip_lost_revisions(txn, tables, header.index)
-                hard_state = HardState(header.term, 0, index)
-                installed = LocalRaftState(index, header.term, hard_state, single_member_roster(member))
-                put_local_state(txn, tables, NodeRecord(node_id, identity.endpoint_id), installed)
+                hard_state = HardState(term=header.term, vote=0, commit=index)
+                raft_state = LocalRaftState(index, header.term, hard_state, single_member_roster(member))
+                put_local_state(txn, tables, NodeRecord(node_id, identity.endpoint_id), raft_state)
             environment.sync(True)
-        # Record the node ID: a configuration that only describes how to join the old cluster doesn't have
-        # one.
+        # Record the node ID, since the settings may only describe how to join the old cluster.
         write_joined(data_dir, Joined(cluster_id=cluster_id.hex(), node_id=node_id))
-        make_current(data_dir, _FOLDER)
+        make_current(data_dir, _RESTORED_FOLDER)
     return Restored(header, cluster_id, node_id, identity.endpoint_id)
 
 
@@ -164,17 +165,18 @@ def _write_chunks(
     environment: Any, tables: dict[str, Any], chunks: Iterator[ReadChunk], decoder: Decoder
 ) -> None:
     position = Position()
+    # Each transaction writes `first` and the following chunks, up to `BACKUP_COMMIT_CHUNKS` in total.
     for first in chunks:
         with write_to(environment) as txn:
-            for read in chain([first], islice(chunks, limits.BACKUP_COMMIT_CHUNKS - 1)):
+            for item in chain([first], islice(chunks, limits.BACKUP_COMMIT_CHUNKS - 1)):
                 if decoder.header is not None and decoder.header.schema != STATE_SCHEMA:
                     raise BackupError(
                         f"its store has schema {decoder.header.schema}; this version has {STATE_SCHEMA}"
                     )
                 try:
-                    position = write_chunk(txn, tables, read.chunk, position)
+                    position = write_chunk(txn, tables, item.chunk, position)
                 except StorageError as error:
-                    raise BackupError(str(error), read.offset) from None
+                    raise BackupError(str(error), item.offset) from None
 
 
 def _read_backup(file: IO[bytes], decoder: Decoder, progress: Progress) -> Iterator[ReadChunk]:
@@ -194,8 +196,8 @@ class Survivor(NamedTuple):
     """The latest Raft term that the node has seen."""
     last_index: int
     last_term: int
-    """The term of the last log entry. Among several survivors, the one with the highest `last_term`, and then
-    the highest `last_index`, has the most complete log."""
+    """The term of the last log entry. The survivor with the highest (`last_term`, `last_index`) has the most
+    complete log."""
     commit_index: int
     applied_index: int
     newest_write_ms: int
@@ -212,8 +214,10 @@ def stopped_node(data_dir: Path) -> Iterator[StoppedNode]:
 
 
 class StoppedNode:
+    """The data of a stopped node, opened for inspection and recovery."""
+
     def __init__(self, store: Store) -> None:
-        written_ms = max(path.stat().st_mtime_ns for path in _files(store.path)) // 1_000_000
+        written_ms = max(path.stat().st_mtime_ns for path in _store_files(store.path)) // 1_000_000
         log = RaftStorage(store)
         machine = Machine(store)
         if log.node is None or not log.roster.members:
@@ -248,21 +252,22 @@ class StoppedNode:
         machine = Machine(self._store)
         with self._store.write() as txn:
             machine.begin(txn)
-            for entry in log.entries(first, last + 1, _UNLIMITED_BYTES) if first <= last else ():
+            unapplied = log.entries(first, last + 1, _UNLIMITED_BYTES) if first <= last else ()
+            for entry in unapplied:
                 if entry.kind is EntryKind.NORMAL:
                     _apply_command(machine, txn, entry)
                     continue
-                # Include any members that this entry adds, so that they end up listed as removed.
+                # This is a membership change. Include any members that it adds, so that the recovered
+                # membership lists them as removed.
                 context = decode_context(decode_conf_change(entry).context)
                 members_by_id = {member.node_id: member for member in (*roster.members, *context.members)}
                 roster = replace(roster, members=tuple(members_by_id.values()), version=roster.version + 1)
             machine.end(txn)
             roster = roster.recovered(node.node_id, node.endpoint_id, secrets.token_bytes(CLUSTER_ID_BYTES))
             index = skip_lost_revisions(txn, self._store.tables, last)
-            installed = LocalRaftState(
-                index, log.term(last), HardState(log.hard_state.term + 1, 0, index), roster
-            )
-            put_local_state(txn, self._store.tables, node, installed)
+            hard_state = HardState(term=log.hard_state.term + 1, vote=0, commit=index)
+            raft_state = LocalRaftState(index, log.term(last), hard_state, roster)
+            put_local_state(txn, self._store.tables, node, raft_state)
         self._store.sync()
         return roster
 
@@ -282,7 +287,7 @@ def replay_committed(store: Store) -> None:
             machine.begin(txn)
             for entry in log.entries(index + 1, commit + 1, limits.RAFT_COMMITTED_BYTES_PER_READY):
                 if entry.kind is not EntryKind.NORMAL:
-                    commit = index
+                    commit = index  # This also ends the outer loop.
                     break
                 _apply_command(machine, txn, entry)
                 log.put_applied(txn, entry.index, entry.term)
@@ -291,6 +296,7 @@ def replay_committed(store: Store) -> None:
 
 
 def _apply_command(machine: Machine, txn: Any, entry: Entry) -> None:
+    """Apply a log entry, unless it is empty or a marker, which has no command for the state machine."""
     if entry.data:
         _, proposed_at_ms, command = open_envelope(entry.data)
         if not command.startswith(MARKER):
@@ -313,14 +319,14 @@ def compact_store(data_dir: Path) -> Compacted:
     try:
         with _lock_data_dir(data_dir):
             with closing(Store.open(data_dir)) as store:
-                before = _size(store.path)
+                before = _store_size(store.path)
                 folder = store.next_folder()
                 with new_environment(data_dir / folder) as environment:
-                    _copy(store, environment)
+                    _copy_store(store, environment)
                     environment.sync(True)
             make_current(data_dir, folder)
             Store.open(data_dir).close()  # Opening the store deletes the old environment.
-            return Compacted(before, _size(data_dir / folder))
+            return Compacted(before, _store_size(data_dir / folder))
     except StorageFull as error:
         raise StorageFull(
             f"{error}. Compaction needs room for a second copy of the store: copy {data_dir} to a disk with "
@@ -328,12 +334,13 @@ def compact_store(data_dir: Path) -> Compacted:
         ) from None
 
 
-def _copy(store: Store, environment: Any) -> None:
+def _copy_store(store: Store, environment: Any) -> None:
     log = RaftStorage(store)
     tables = open_tables(environment, create=True)
     position = Position()
     with store.read() as source:
         chunks = filter(None, read_chunks(source, store.tables, position))
+        # Each transaction writes `first` and the following chunks, up to `BACKUP_COMMIT_CHUNKS` in total.
         for first in chunks:
             with write_to(environment) as txn:
                 for chunk in chain([first], islice(chunks, limits.BACKUP_COMMIT_CHUNKS - 1)):
@@ -342,9 +349,9 @@ def _copy(store: Store, environment: Any) -> None:
         copy_local_state(log, txn, tables)
 
 
-def _files(folder: Path) -> list[Path]:
+def _store_files(folder: Path) -> list[Path]:
     return [folder / "data.mdb", *folder.glob("log-*")]
 
 
-def _size(folder: Path) -> int:
-    return sum(path.stat().st_size for path in _files(folder))
+def _store_size(folder: Path) -> int:
+    return sum(path.stat().st_size for path in _store_files(folder))

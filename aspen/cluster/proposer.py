@@ -33,7 +33,7 @@ class ClusterProposer:
     async def propose(self, command: Command) -> Result:
         self._check(command)
         result = await self.consensus.propose(encode_command(command))
-        if isinstance(result, bytes):
+        if isinstance(result, bytes):  # The leader rejected the command, and logged this marker in its place.
             raise _rejection_error(result)
         invariant(isinstance(result, Result), "the state machine returned an unknown result")
         typed_result: Result = result
@@ -43,7 +43,7 @@ class ClusterProposer:
         """Propose a command and pass its result or error to `then`. See `pkarr.relay.intake.Submitter`."""
         try:
             self._check(command)
-            self.consensus.driver.propose(encode_command(command), _Callback(then), trace=trace)
+            self.consensus.driver.propose(encode_command(command), _CallbackWaiter(then), trace=trace)
         except Exception as error:
             then(error)
 
@@ -68,8 +68,8 @@ class ClusterProposer:
         )
 
 
-class _Callback:
-    """A `Waiter` that delivers its result immediately, rather than in the next event loop iteration."""
+class _CallbackWaiter:
+    """Stands in for a future, but passes the result to a callback without waiting for the event loop."""
 
     def __init__(self, then: Callable[[object], None]) -> None:
         self._then = then
@@ -88,7 +88,7 @@ class _Callback:
 
 
 def _rejection_error(marker: bytes) -> CommandError:
-    """Return the error for a command that the leader rejected and replaced with a marker entry."""
+    """Return the error for a rejected command. `marker` is the log entry with the leader's reason."""
     return CommandError(f"the leader rejected the command: {read_marker(marker).reason}")
 
 
@@ -102,14 +102,14 @@ class ProposalCheck:
         self._level = FIRST_LEVEL
 
     def check(self, command: Command) -> None:
-        """Raise the error that `Proposer.propose` raises if `command` may not be proposed."""
+        """Raise an error if `command` must not be proposed."""
         validate_command(command)
         check_zone_cost(self._store, command)
-        needed = required_level(command)
-        if needed > self._level:
+        needed_level = required_level(command)
+        if needed_level > self._level:
             self._level = cluster_level(self._settings)
-        if needed > self._level:
+        if needed_level > self._level:
             raise LevelTooLow(
-                f"this needs feature level {needed}, but the cluster is at level {self._level}: "
+                f"this needs feature level {needed_level}, but the cluster is at level {self._level}: "
                 "some members run a version that is too old"
             )

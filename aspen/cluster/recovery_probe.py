@@ -23,9 +23,9 @@ from aspen.raft.node.recovery import has_majority
 
 async def require_lost_majority(data_dir: Path, node_id: int, roster: Roster) -> None:
     """Raise `AspenError` if the running members form a quorum, alone or with the stopped node `node_id`."""
-    remembered = AddressCache(data_dir).read()
+    cached_addresses = AddressCache(data_dir).read()
     others = [member for member in roster.members if member.node_id != node_id]
-    probes = [_is_running(roster, member, remembered.get(member.endpoint_id, ())) for member in others]
+    probes = [_is_running(roster, member, cached_addresses.get(member.endpoint_id, ())) for member in others]
     results = await asyncio.gather(*probes)
     running = [member for member, is_running in zip(others, results, strict=True) if is_running]
     stopped = [member for member in roster.members if member.node_id == node_id]
@@ -37,8 +37,9 @@ async def require_lost_majority(data_dir: Path, node_id: int, roster: Roster) ->
         )
 
 
-async def _is_running(roster: Roster, member: Member, remembered: tuple[Address, ...]) -> bool:
-    resolved = await asyncio.gather(*map(_resolve, {*member.addresses, *remembered}))
+async def _is_running(roster: Roster, member: Member, cached_addresses: tuple[Address, ...]) -> bool:
+    """Return True if a process with the member's key responds at any of its known addresses."""
+    resolved = await asyncio.gather(*map(_resolve, {*member.addresses, *cached_addresses}))
     addresses = {address for results in resolved for address in results}
     keys = await asyncio.gather(*(probe_key(address, ALPN_RAFT) for address in addresses))
     return any(key is not None and roster.by_endpoint(key) == member for key in keys)

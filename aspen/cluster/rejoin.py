@@ -23,6 +23,8 @@ from aspen.state.store.environment import CURRENT_FILE
 
 _UNFINISHED: Final = "removed-unfinished"
 _ARCHIVED_PATTERNS: Final = (CURRENT_FILE, "state-*", "identity.key*")
+_STAT_BLOCK_BYTES: Final = 512  # the unit of `st_blocks`
+_MIB: Final = 1_048_576
 
 
 def find_archived_data(data_dir: Path) -> Path | None:
@@ -31,16 +33,20 @@ def find_archived_data(data_dir: Path) -> Path | None:
 
 
 def archive_data(data_dir: Path) -> Path | None:
-    """Archive a stopped node's data. Raises `OSError`, or `StorageFull` if a second copy wouldn't fit."""
-    for earlier in data_dir.glob("removed-*"):
-        shutil.rmtree(earlier)
-    used = sum(path.stat().st_blocks * 512 for path in data_dir.glob("state-*/*"))
-    if (free := shutil.disk_usage(data_dir).free) < used:
+    """Archive a stopped node's data, and return the archive's directory.
+
+    Raises `OSError`, or `StorageFull` if the disk has no room to download the data again.
+    """
+    for old_archive in data_dir.glob("removed-*"):
+        shutil.rmtree(old_archive)
+    used = sum(path.stat().st_blocks * _STAT_BLOCK_BYTES for path in data_dir.glob("state-*/*"))
+    free = shutil.disk_usage(data_dir).free
+    if free < used:
         raise StorageFull(
-            f"{data_dir} has {free >> 20} MiB free, but this node's data needs {used >> 20} MiB"
+            f"{data_dir} has {free // _MIB} MiB free, but this node's data needs {used // _MIB} MiB"
         )
     (data_dir / _UNFINISHED).mkdir(mode=0o700)
-    _move(data_dir, JOINED_FILE)
+    _move_to_archive(data_dir, JOINED_FILE)
     finish_archiving(data_dir)
     return find_archived_data(data_dir)
 
@@ -49,13 +55,13 @@ def finish_archiving(data_dir: Path) -> None:
     """Complete an archive operation, if one has been started."""
     if (data_dir / _UNFINISHED / JOINED_FILE).exists():
         for pattern in _ARCHIVED_PATTERNS:
-            _move(data_dir, pattern)
+            _move_to_archive(data_dir, pattern)
         folder = time.strftime("removed-%Y-%m-%dT%H%M%SZ", time.gmtime())
         os.replace(data_dir / _UNFINISHED, data_dir / folder)
         sync_directory(data_dir)
 
 
-def _move(data_dir: Path, pattern: str) -> None:
+def _move_to_archive(data_dir: Path, pattern: str) -> None:
     folder = data_dir / _UNFINISHED
     for path in data_dir.glob(pattern):
         os.replace(path, folder / path.name)

@@ -32,6 +32,8 @@ from aspen.state.settings import LmdbSettings, SettingDelete, SettingPut
 
 REPLACEMENT_SETTING: Final = "replacement"
 """The setting that holds the leader's plan, a `Replacement` as JSON, so that every member can report it."""
+_STALL_INTERVALS: Final = 3
+"""A gap of this many intervals between two runs means that the leader was stalled, or is new."""
 
 log = structlog.get_logger("aspen.replacement")
 
@@ -43,7 +45,10 @@ def _stored_plan(settings: LmdbSettings) -> Replacement | None:
 def was_replaced(settings: LmdbSettings, roster: Roster, node_id: int) -> bool:
     """Return True if a removed member was replaced by a spare according to the stored plan."""
     plan = _stored_plan(settings)
-    return plan is not None and plan.node_id == node_id and plan.by in roster.conf_state.voters
+    if plan is None or plan.node_id != node_id:
+        return False
+    spare_id = plan.by
+    return spare_id in roster.conf_state.voters
 
 
 def pending_replacement(
@@ -54,13 +59,17 @@ def pending_replacement(
     if plan is None or plan.node_id not in roster.conf_state.voters:
         return None
     when = time.strftime("%Y-%m-%d %H:%M UTC", time.gmtime(plan.at_s))
-    action = f"node {plan.by} replaces it at {when}" if plan.by else f"a new node can replace it after {when}"
+    spare_id = plan.by
+    if spare_id:
+        action = f"node {spare_id} replaces it at {when}"
+    else:
+        action = f"a new node can replace it after {when}"
     if plan.node_id in disk_faults:
         message = f"node {plan.node_id} has a {disk_faults[plan.node_id]} disk: {action}, unless it recovers"
     else:
         message = f"node {plan.node_id} is unreachable: {action}, unless it returns"
     message = add_member_names(message, names)
-    return msgspec.structs.replace(plan, message=message, says=message)
+    return msgspec.structs.replace(plan, message=message, says=message)  # `says` is a deprecated alias.
 
 
 @dataclass(slots=True)
@@ -70,10 +79,10 @@ class _MemberHealth:
     last_healthy_ms: int
     """When the member was last known to be healthy, or when it was first seen."""
     match_at_fault: int | None = None
-    """Its match index when it last reported a disk fault; None once it has recovered."""
+    """The last log index it had replicated when it reported a disk fault, or None if it has no fault."""
 
 
-class _LostTimes:
+class _OutageTracker:
     """Tracks, on the leader, how long each other member has been lost."""
 
     def __init__(self, consensus: Consensus) -> None:
@@ -100,15 +109,16 @@ class _LostTimes:
         A disk fault ends only when the member has persisted something. Heartbeats are not enough: a member
         that is repeatedly restarted by its watchdog answers them until it notices the fault again.
         """
-        shell = self._consensus.shell
-        if node_id in shell.disk_faults.by_member:
+        raft_io = self._consensus.shell
+        if node_id in raft_io.disk_faults.by_member:
             record.match_at_fault = match
         elif record.match_at_fault is not None:
             is_up_to_date = match >= self._consensus.driver.raw.last_index
             if match > record.match_at_fault or is_up_to_date:
                 record.match_at_fault = None
         if record.match_at_fault is None:
-            record.last_healthy_ms = max(record.last_healthy_ms, shell.heard_ms.get(node_id, 0))
+            last_heard_ms = raft_io.heard_ms.get(node_id, 0)
+            record.last_healthy_ms = max(record.last_healthy_ms, last_heard_ms)
 
 
 class VoterReplacement:
@@ -117,28 +127,30 @@ class VoterReplacement:
     name: Final = "replacement of voters"
     interval_ms: ClassVar[int] = limits.REPLACE_POLL_MS
 
-    def __init__(self, proposer: ClusterProposer, waiting: Callable[[], list[int]], after_ms: int) -> None:
-        """`waiting` returns the IDs of the reachable spares. An `after_ms` of 0 disables the task."""
+    def __init__(
+        self, proposer: ClusterProposer, reachable_spares: Callable[[], list[int]], after_ms: int
+    ) -> None:
+        """A member is replaced or removed once it has been lost for `after_ms`. 0 disables the task."""
         self._proposer = proposer
         self._consensus = proposer.consensus
         self._settings = proposer.settings
-        self._reachable_spares = waiting
+        self._reachable_spares = reachable_spares
         self._after_ms = after_ms
-        self._lost_times = _LostTimes(proposer.consensus)
+        self._outages = _OutageTracker(proposer.consensus)
         self._watching_since_ms = 0
         self._last_run_ms = 0
 
     async def run(self, now_ms: int, led_for_ms: int) -> bool:
-        clock_ms = self._consensus.driver.now_ms()
-        if clock_ms - self._last_run_ms > 3 * self.interval_ms:  # We were stalled, or were not the leader.
-            self._watching_since_ms = clock_ms
-        self._last_run_ms = clock_ms
-        watched_ms = min(clock_ms - self._watching_since_ms, led_for_ms)
-        measured = self._lost_times.measure(clock_ms) if self._after_ms else {}
+        monotonic_ms = self._consensus.driver.now_ms()
+        if monotonic_ms - self._last_run_ms > _STALL_INTERVALS * self.interval_ms:
+            self._watching_since_ms = monotonic_ms
+        self._last_run_ms = monotonic_ms
+        watched_ms = min(monotonic_ms - self._watching_since_ms, led_for_ms)
+        measured = self._outages.measure(monotonic_ms) if self._after_ms else {}
         lost_ms = {node_id: min(duration_ms, watched_ms) for node_id, duration_ms in measured.items()}
-        return await self._replace_voter(lost_ms, now_ms) or await self._remove_spare(lost_ms)
+        return await self._replace_voter(lost_ms, wall_ms=now_ms) or await self._remove_spare(lost_ms)
 
-    async def _replace_voter(self, lost_ms: Mapping[int, int], now_ms: int) -> bool:
+    async def _replace_voter(self, lost_ms: Mapping[int, int], wall_ms: int) -> bool:
         """Plan or perform the replacement of the longest-lost voter. Return True if it was replaced."""
         voters = self._consensus.roster.conf_state.voters
         lost_voter = max(voters, key=lambda voter: lost_ms.get(voter, 0))
@@ -148,9 +160,9 @@ class VoterReplacement:
                 await self._proposer.propose(SettingDelete(REPLACEMENT_SETTING))
             return False
         spare = self._best_spare()
-        await self._publish_plan(
-            Replacement(lost_voter, spare, (now_ms - voter_lost_ms + self._after_ms) // 1000)
-        )
+        lost_since_ms = wall_ms - voter_lost_ms
+        due_at_s = (lost_since_ms + self._after_ms) // 1000
+        await self._publish_plan(Replacement(node_id=lost_voter, by=spare, at_s=due_at_s))
         if not spare or voter_lost_ms < self._after_ms:
             return False
         try:
@@ -192,9 +204,10 @@ class VoterReplacement:
 
     async def _publish_plan(self, plan: Replacement) -> None:
         """Store the plan if it has changed, ignoring small differences in its time caused by clock drift."""
-        stored = _stored_plan(self._settings) or Replacement(0, 0, 0)
-        has_moved = abs(stored.at_s - plan.at_s) * 1000 >= limits.REPLACE_ANNOUNCE_MS
-        if has_moved or (stored.node_id, stored.by) != (plan.node_id, plan.by):
+        stored = _stored_plan(self._settings) or Replacement(node_id=0, by=0, at_s=0)
+        is_rescheduled = abs(stored.at_s - plan.at_s) * 1000 >= limits.REPLACE_ANNOUNCE_MS
+        has_other_nodes = stored.node_id != plan.node_id or stored.by != plan.by
+        if is_rescheduled or has_other_nodes:
             log.warning(
                 "voter_unreachable", node_id=plan.node_id, replaced_by=plan.by or None, at_s=plan.at_s
             )

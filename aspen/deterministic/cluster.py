@@ -62,6 +62,7 @@ class SimulatedTime:
         self._now_us = 0
         self._sequence = count()  # keeps events that are due at the same time in order
         self._events: list[tuple[int, int, TimedCall]] = []
+        """A heap of (due time in microseconds, sequence number, callback)."""
 
     def time(self) -> float:
         """Return the number of seconds since the simulation started."""
@@ -83,9 +84,9 @@ class SimulatedTime:
         return asyncio.get_running_loop().create_future()
 
     def run_until(self, condition: Callable[[], bool], deadline_ms: int | None = None) -> bool:
-        """Run events until `condition` is true or `deadline_ms` is reached. Return whether it is true."""
+        """Run events until `condition` is true, and return True. Return False on reaching `deadline_ms`."""
         while not condition():
-            if not self._events or (deadline_ms is not None and self._events[0][0] > deadline_ms * 1_000):
+            if not self._has_event_due_by(deadline_ms):
                 if deadline_ms is not None:
                     self._now_us = max(self._now_us, deadline_ms * 1_000)
                 return False
@@ -93,6 +94,12 @@ class SimulatedTime:
             if event.callback is not None:
                 event.callback(*event.arguments)
         return True
+
+    def _has_event_due_by(self, deadline_ms: int | None) -> bool:
+        if not self._events:
+            return False
+        next_due_us = self._events[0][0]
+        return deadline_ms is None or next_due_us <= deadline_ms * 1_000
 
     def run_for(self, duration_ms: int) -> None:
         self.run_until(lambda: False, self.now_ms() + duration_ms)
@@ -145,7 +152,7 @@ class Disk:
 class DeterministicMember(ClusterMember):
     """A simulated node. Like a `Node`, it can be passed to `KvClient`, `RaftControlClient` and `ZoneClient`.
 
-    It also implements `aspen.raft.core.ports.Shell` for its Raft driver.
+    It also provides I/O and the clock to its Raft driver, through the `aspen.raft.core.ports.Shell` protocol.
     """
 
     log = NO_LOG
@@ -169,7 +176,7 @@ class DeterministicMember(ClusterMember):
         self._send = send
         self._incarnation = 0
         self._disk = Disk()
-        self._jobs: list[WriteJob] = []
+        self._pending_writes: list[WriteJob] = []
         """The writes that are still pending."""
         self._is_run_scheduled = False
         self.replica = MemoryStore()
@@ -179,8 +186,9 @@ class DeterministicMember(ClusterMember):
         self.clock_ahead_ms = 0
         """The offset of this member's wall clock. Change it to simulate a clock jump."""
         self._lease_clock = LeaseClock(self.leases)
-        self._leading: tuple[int, int] | None = None
-        """The term and start time (ms) of this member's leadership, or None if it is not the leader."""
+        self._leading_term: int | None = None
+        """The term in which this member is the leader, or None if it is not."""
+        self._leader_since_ms = 0
         self._leases_due_ms = 0
         self.packets = LmdbPackets(self.replica)
         self.zones = LmdbZones(self.replica)
@@ -220,7 +228,7 @@ class DeterministicMember(ClusterMember):
             applied=disk.applied_index,
         )
         self._incarnation += 1
-        self._jobs = []
+        self._pending_writes = []
         self._is_run_scheduled = False
         self.driver = Driver(
             RawNode(config),
@@ -248,21 +256,23 @@ class DeterministicMember(ClusterMember):
             callback(due_s)
 
     def _tick(self, due_s: float) -> None:
-        self._schedule(self.driver.tick(due_s), self._tick)
+        next_tick_s = self.driver.tick(due_s)
+        self._schedule(next_tick_s, self._tick)
         self._expire_leases()
 
     def _expire_leases(self) -> None:
         """Expire leases while this member is the leader, as `LeaseExpiry` does on a real node."""
         now_ms = self.time.now_ms()
         if self.role is not Role.LEADER or self.removed:
-            self._leading = None
+            self._leading_term = None
             return
-        if self._leading is None or self._leading[0] != self.term:
-            self._leading = (self.term, now_ms)
+        if self._leading_term != self.term:
+            self._leading_term = self.term
+            self._leader_since_ms = now_ms
             self._leases_due_ms = now_ms
         if now_ms >= self._leases_due_ms:
             self._leases_due_ms = now_ms + LEASE_CHECK_MS
-            command, _ = self._lease_clock.due(now_ms - self._leading[1])
+            command, _ = self._lease_clock.due(now_ms - self._leader_since_ms)
             if command is not None:
                 outcome = self.time.create_future()
                 # Retrieve any exception, so that asyncio doesn't log it as unhandled.
@@ -287,13 +297,13 @@ class DeterministicMember(ClusterMember):
         self._send(self, messages)
 
     def store(self, job: WriteJob) -> None:
-        if not self._jobs:
+        if not self._pending_writes:
             self._schedule(self.now_s(), self._write)
-        self._jobs.append(job)
+        self._pending_writes.append(job)
 
     def _write(self, _: float) -> None:
-        jobs = self._jobs
-        self._jobs = []
+        jobs = self._pending_writes
+        self._pending_writes = []
         for job in jobs:
             if isinstance(job, AppendJob):
                 self._disk.append(job.entries)
@@ -309,13 +319,14 @@ class DeterministicMember(ClusterMember):
                 if entry.kind is EntryKind.NORMAL and entry.data:
                     request_id, proposed_at_ms, command = open_envelope(entry.data)
                     result: Any = command
-                    if not command.startswith(MARKER):
+                    if not command.startswith(MARKER):  # A marker has no command, and is its own result.
                         result = self._machine.apply(txn, entry.index, proposed_at_ms, command)
                     job.results.append((request_id, result))
             self._machine.end(txn)
         self._disk.applied_index = job.committed[-1].index
         if job.rosters:
-            self._disk.roster = job.rosters[-1][1]
+            _, latest_roster = job.rosters[-1]
+            self._disk.roster = latest_roster
 
     def fetch(self, message: Message) -> None:
         raise InvariantViolation("a log that is never compacted needs no snapshot")
@@ -387,7 +398,7 @@ class DeterministicCluster:
         self._rng = random.Random(seed)  # noqa: S311  determinism, not secrecy
         self._members: dict[int, DeterministicMember] = {}
         self._blocked_links: set[tuple[int, int]] = set()
-        self._arrives_at: dict[tuple[int, int], float] = {}
+        self._last_arrival_s: dict[tuple[int, int], float] = {}
         for node_id in node_ids:
             self.add(node_id)
 
@@ -404,18 +415,18 @@ class DeterministicCluster:
         return max(leaders, key=lambda member: member.term, default=None)
 
     def founders(self, *node_ids: int) -> list[InitialMember]:
-        """Return the given members (by default, all) in the form that bootstrapping a cluster requires."""
+        """Return the given nodes (by default, all) as the initial members of a new cluster."""
         members = [self[node_id] for node_id in node_ids or sorted(self._members)]
         return [(member.node_id, member.endpoint_id, ((member.host, member.port),)) for member in members]
 
     def add(self, node_id: int) -> DeterministicMember:
-        """Create a node with a new identity key, outside the cluster. It replaces any node with the same
-        ID."""
-        if node_id <= 0 or (node_id not in self._members and len(self._members) >= 2 * RAFT_MEMBERS):
+        """Create a node that is not a member yet, with a new key. It replaces any node with the same ID."""
+        is_over_limit = node_id not in self._members and len(self._members) >= 2 * RAFT_MEMBERS
+        if node_id <= 0 or is_over_limit:
             raise ControlPlaneError.InvalidRequest(f"can't add node {node_id}: invalid ID, or too many nodes")
-        old = self._members.get(node_id)
-        if old is not None and old.is_up:
-            old.crash()
+        replaced = self._members.get(node_id)
+        if replaced is not None and replaced.is_up:
+            replaced.crash()
         seed = blake3.blake3(b"%d %d %d" % (self._seed, node_id, self._rng.getrandbits(64))).digest()
         rng = random.Random(self._rng.getrandbits(64))  # noqa: S311
         member = DeterministicMember(node_id, Identity.from_seed(seed), self.time, rng, self._send)
@@ -438,8 +449,10 @@ class DeterministicCluster:
 
     def partition(self, *groups: Iterable[int]) -> None:
         """Partition the network so that members can only communicate within their own group."""
-        together = {(a, b) for group in map(frozenset, groups) for a in group for b in group}
-        self._blocked_links = {(a, b) for a in self._members for b in self._members if (a, b) not in together}
+        open_links = {(a, b) for group in map(frozenset, groups) for a in group for b in group}
+        self._blocked_links = {
+            (a, b) for a in self._members for b in self._members if (a, b) not in open_links
+        }
 
     def heal(self) -> None:
         """Remove all network partitions."""
@@ -451,8 +464,8 @@ class DeterministicCluster:
         for message in messages:
             link = (sender.node_id, message.to)
             delay = self._rng.uniform(*_DELAY_MS) / 1_000
-            arrives_at = max(self.time.time() + delay, self._arrives_at.get(link, 0.0))
-            self._arrives_at[link] = arrives_at
+            arrives_at = max(self.time.time() + delay, self._last_arrival_s.get(link, 0.0))
+            self._last_arrival_s[link] = arrives_at
             self.time.call_later(arrives_at - self.time.time(), self._deliver, sender, message)
 
     def _deliver(self, sender: DeterministicMember, message: Message) -> None:

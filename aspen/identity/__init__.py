@@ -32,6 +32,7 @@ EndpointId = bytes
 """A node's 32-byte Ed25519 public key."""
 
 SEED_BYTES: Final = 32
+_HEX_KEY_CHARS: Final = 64
 SECRET_MIN_CHARS: Final = 8
 # These secrets appear in documentation and examples. They are rejected because they are public.
 EXAMPLE_SECRETS: Final = frozenset(
@@ -125,7 +126,7 @@ class Identity:
 def parse_endpoint_id(text_untrusted: str) -> EndpointId:
     """Parse an endpoint ID written as 52 z-base-32 characters or 64 hexadecimal digits."""
     text = text_untrusted.strip()
-    if len(text) == 64:
+    if len(text) == _HEX_KEY_CHARS:
         try:
             return bytes.fromhex(text)
         except ValueError:
@@ -210,7 +211,7 @@ class ClusterSecrets:
 
 
 class Authenticators(Sequence[Authenticator]):
-    """A live view with one authenticator for each cluster secret, starting with the current one."""
+    """A sequence with one authenticator per cluster secret, the current one first. It follows rotations."""
 
     def __init__(self, secrets: ClusterSecrets, context: str) -> None:
         self._secrets = secrets
@@ -219,12 +220,12 @@ class Authenticators(Sequence[Authenticator]):
         self._cached: tuple[Authenticator, ...] = ()
 
     def __len__(self) -> int:
-        return len(self._current())
+        return len(self._up_to_date())
 
     def __getitem__(self, index: Any) -> Any:
-        return self._current()[index]
+        return self._up_to_date()[index]
 
-    def _current(self) -> tuple[Authenticator, ...]:
+    def _up_to_date(self) -> tuple[Authenticator, ...]:
         if self._cached_for is not self._secrets.all:
             self._cached_for = self._secrets.all
             self._cached = tuple(secret.authenticator(self._context) for secret in self._cached_for)

@@ -34,11 +34,10 @@ class KeyEncryptor:
         raise CertificateError(f"the setting {name} was encrypted with another cluster secret")
 
     def needs_reencryption(self, name: str, sealed: bytes) -> bool:
-        """Return True if the value was encrypted with an accepted cluster secret other than the current."""
+        """Return True if the value is encrypted with an accepted secret instead of the current one."""
         other_secrets = self._secrets.all[1:]
-        if all(_decrypt(secret, name, sealed) is None for secret in other_secrets):
-            return False
-        return _decrypt(self._secrets.current, name, sealed) is None
+        uses_other_secret = any(_decrypt(secret, name, sealed) is not None for secret in other_secrets)
+        return uses_other_secret and _decrypt(self._secrets.current, name, sealed) is None
 
 
 def _aead(secret: ClusterSecret) -> nacl.secret.Aead:

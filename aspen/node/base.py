@@ -5,7 +5,8 @@ A *part* connects one subsystem, such as DNS, pkarr or TLS, to the node. It has 
 lists the parts in startup order.
 
 A part's constructor only builds objects from the `NodeBase` and from other parts. It must not bind ports or
-start tasks, and it can't use `consensus.driver`, which exists only after the first part has started.
+start tasks. It also can't use the Raft driver, `consensus.driver`, which is created when the first part
+starts.
 """
 
 from __future__ import annotations
@@ -76,8 +77,7 @@ class Part:
         return ()
 
     def metrics(self) -> Iterable[Metric]:
-        """Return this part's metrics. This runs on the event loop for each scrape, so it must not scan
-        data."""
+        """Return this part's metrics. Keep this cheap, because it runs on the event loop for each scrape."""
         return ()
 
     def checks(self) -> Iterable[Check]:
@@ -100,6 +100,7 @@ class Parts:
 
     def __init__(self) -> None:
         self.listed: list[Part] = []
+        """All parts, in startup order."""
         self.started: list[Part] = []
         self.opened = AsyncExitStack()
         self.closed = asyncio.Event()
@@ -117,6 +118,7 @@ class Parts:
         """Start closing all parts, and return the task that does so. Repeated calls return the same task."""
         if self._closing is None:
             self._closing = asyncio.create_task(self.opened.aclose())
+            # Closing `opened` calls each part's `close`, in reverse order.
             self._closing.add_done_callback(lambda _: self.closed.set())
         return self._closing
 
@@ -147,7 +149,8 @@ class NodeBase:
 
         # The local replica and its readers.
         self.store = store = early_start.store
-        store.renewals.load()  # Otherwise the first request for a packet would stall the event loop.
+        # Load the packets' renewal times now. Loading them on the first request would stall the event loop.
+        store.renewals.load()
         self.settings = early_start.settings
         self.kv = LmdbKv(store)
         self.packets = LmdbPackets(store)
@@ -159,9 +162,9 @@ class NodeBase:
         self.address_book = AddressBook()
 
         # Time.
-        system = Clock(lambda: time.monotonic_ns() // 1_000_000, lambda: time.time_ns() // 1_000_000)
-        self.cluster_clock = load_clock(system, config.data_path, store)
-        self.clock = Clock(system.monotonic_ms, self.cluster_clock.wall_ms)
+        system_clock = Clock(lambda: time.monotonic_ns() // 1_000_000, lambda: time.time_ns() // 1_000_000)
+        self.cluster_clock = load_clock(system_clock, config.data_path, store)
+        self.clock = Clock(system_clock.monotonic_ms, self.cluster_clock.wall_ms)
         """The time as agreed with the other members. Use it instead of `time.time`, which may be wrong."""
         packet_cutoff_ms = partial(self.cluster_clock.cutoff_ms, config.pkarr.retention_secs * 1_000)
         self.packet_clock = PacketClock(self.clock.wall_ms, packet_cutoff_ms)
@@ -169,13 +172,14 @@ class NodeBase:
         # The state machine and Raft.
         self.hashes = Hashes(store)
         self.machine = Machine(store, self.hashes.checkpoints)
-        election_ms = config.election_timeout_min_ms, config.election_timeout_max_ms
         self.consensus = consensus = Consensus(
             node_id=config.node_id,
             endpoint_id=self.identity.endpoint_id,
             store=store,
             machine=self.machine,
-            timing=Timing(config.heartbeat_interval_ms, *election_ms),
+            timing=Timing(
+                config.heartbeat_interval_ms, config.election_timeout_min_ms, config.election_timeout_max_ms
+            ),
             clock=self.clock,
             known_peers={peer.node_id: peer.endpoint_id for peer in config.manual_peers},
             joining=joined_cluster(config.data_path),
@@ -188,13 +192,14 @@ class NodeBase:
         # The write path.
         self.cluster_proposer = ClusterProposer(consensus, lambda: not early_start.initial_sync.is_pending)
         self.proposer: Proposer = self.cluster_proposer
-        """The same object, typed as the interface that an in-memory node also provides."""
+        """`cluster_proposer`, typed as the narrower interface that the in-memory test node also provides."""
+
+        # Zone editing and DNSSEC.
         origins = {name: origin.zone for name, origin in compile_origins(dns_settings(config)).items()}
-        external_servers = ServerChecker(
-            PlainDns([parse_server(text) for text in config.dns_server.resolvers])
-        )
+        resolvers = [parse_server(text) for text in config.dns_server.resolvers]
+        server_checker = ServerChecker(PlainDns(resolvers))
         changes = ZoneChanges(self.proposer, self.zones, KeyEncryptor(self.cluster_secrets), self.now_s)
-        self.signing = DnssecAdmin(changes, origins, external_servers)
+        self.signing = DnssecAdmin(changes, origins, server_checker)
         """Manages DNSSEC for zones and pkarr origins."""
         self.zone_changes: UnsignedChanges = changes
 

@@ -3,10 +3,12 @@
 `join_or_bootstrap` runs before the node starts, and records the outcome in `joined.toml`.
 
 `AutoCluster` implements `auto_cluster`, in which nodes that share only the cluster secret bootstrap a cluster
-together. It is the I/O shell around `aspen.discovery.core.bootstrap`, and speaks a dedicated protocol on the
-node's QUIC port. It finds other nodes through multicast DNS, `bootstrap_nodes`, the addresses in `peers`, and
-addresses that other nodes pass on. The promises that it makes in that protocol are persisted in
-`<data_dir>/founding.json`, so the node can be restarted at any time.
+together. The protocol is in `aspen.discovery.core.bootstrap`; this module runs it on the node's QUIC port.
+Nodes find each other through multicast DNS, `bootstrap_nodes`, `peers`, and addresses that other nodes pass
+on.
+
+One node proposes the initial membership, and the others promise to wait for that proposal. A node persists
+its promise in `<data_dir>/founding.json`, so it can be restarted at any time.
 """
 
 from __future__ import annotations
@@ -50,9 +52,9 @@ from aspen.net.probe_key import probe_key
 from aspen.node.join import (
     JoinClient,
     Report,
+    clusterless_hello_factory,
     format_peer,
     gossip_topics,
-    new_hello,
     serve_single_protocol,
     without_repeats,
 )
@@ -68,6 +70,8 @@ log = structlog.get_logger("aspen.join")
 RECORD_FILE: Final = "founding.json"
 _LEARNED_SOURCE: Final = "told"
 """The address book's name for addresses passed on by other nodes."""
+_STUCK_AFTER_MS: Final = 3 * limits.BOOTSTRAP_PROPOSAL_TIMEOUT_MS
+"""How long to wait for the outcome of an accepted proposal before telling the operator how to start over."""
 
 
 class AutoCluster:
@@ -79,19 +83,20 @@ class AutoCluster:
         self._report_if_changed = without_repeats(report)
         self._file = config.data_path / RECORD_FILE
         self._record = _read_record(self._file)
-        former = find_archived_data(config.data_path)
-        self._is_rejoining = former is not None
-        """Whether this node was removed from a cluster. If so, it must rejoin that cluster and never
-        bootstrap a new one, which is ensured by using a cluster size that no proposal has."""
-        joined = None if former is None else read_joined(former)
-        self._size = limits.RAFT_MEMBERS if self._is_rejoining else config.auto_cluster
-        self._core = BootstrapCore(identity.endpoint_id, self._size, config.node_id, self._record)
+        archive = find_archived_data(config.data_path)
+        self._is_rejoining = archive is not None
+        """Whether this node was removed from a cluster, which it must now rejoin."""
+        joined = None if archive is None else read_joined(archive)
+        # A rejoining node must never bootstrap a new cluster, so it uses a size that no proposal has.
+        self._cluster_size = limits.RAFT_MEMBERS if self._is_rejoining else config.auto_cluster
+        self._core = BootstrapCore(identity.endpoint_id, self._cluster_size, config.node_id, self._record)
         self._book = AddressBook()
-        for peer in (*config.manual_peers, *map(parse_peer, joined.peers if joined else ())):
+        former_peers = map(parse_peer, joined.peers) if joined else ()
+        for peer in (*config.manual_peers, *former_peers):
             if peer.address is not None:
                 self._book.add(peer.endpoint_id, peer.address, "manual")
         self._topics = gossip_topics(config)
-        self._settled = asyncio.Event()
+        self._has_outcome = asyncio.Event()
 
     async def run(self) -> tuple[Joined, int]:
         """Wait until a cluster exists. Return this node's membership and the QUIC port that its peers know.
@@ -99,24 +104,30 @@ class AutoCluster:
         Raises `JoinError` or `ConfigError`.
         """
         service = Service(
-            alpn=ALPN_BOOTSTRAP, hello=new_hello(), admit=lambda _: None, on_frame=self._on_frame
+            alpn=ALPN_BOOTSTRAP,
+            hello=clusterless_hello_factory(),
+            admit=lambda _: None,  # Accept every node that knows the cluster secret.
+            on_frame=self._on_frame,
         )
-        async with AsyncExitStack() as opened:
+        async with AsyncExitStack() as stack:
             serving = serve_single_protocol(self._config, self._identity, service, self._book)
-            self._channel, bound = await opened.enter_async_context(serving)
+            self._channel, bound_address = await stack.enter_async_context(serving)
             if self._config.iroh.enable_mdns:
-                mdns = Mdns(self._identity.endpoint_id, lambda: self._topics, self._book, lambda: bound)
-                opened.push_async_callback(start_task(mdns.run(), "multicast DNS"))
+                mdns = Mdns(
+                    self._identity.endpoint_id, lambda: self._topics, self._book, lambda: bound_address
+                )
+                stack.push_async_callback(start_task(mdns.run(), "multicast DNS"))
             if self._config.bootstrap_addresses:
-                opened.push_async_callback(start_task(self._probe_bootstrap_nodes(), "lookups"))
-            await self._wait()
+                stack.push_async_callback(start_task(self._probe_bootstrap_nodes(), "lookups"))
+            await self._run_protocol()
         outcome = self._core.outcome
         if isinstance(outcome, ClusterExists):
             self._report(f"found the existing cluster {outcome.cluster_id.hex()}: requesting to join")
             client = JoinClient(self._config, self._identity, self._report)
-            return await client.join(self._ticket(outcome).encode())
+            return await client.join(self._build_ticket(outcome).encode())
         assert outcome is not None
-        return self._joined(outcome), bound[1]
+        _, port = bound_address
+        return self._build_membership(outcome), port
 
     async def _probe_bootstrap_nodes(self) -> None:
         """Probe the hosts in `bootstrap_nodes` for their keys until enough nodes have been found."""
@@ -125,41 +136,49 @@ class AutoCluster:
             self._book.add(endpoint_id, address, source)
             return True
 
-        places = self._config.bootstrap_addresses
-        own_id = self._identity.endpoint_id
-        bootstrap = BootstrapHosts(
-            places, lambda address: probe_key(address, ALPN_BOOTSTRAP), set, own_id, learn
-        )
-        sources: dict[str, PollSource] = {bootstrap.name: bootstrap.poll}
-        await poll_sources(sources, lambda: self._core.waiting_count < self._size, lambda: None)
+        async def probe(address: tuple[str, int]) -> bytes | None:
+            return await probe_key(address, ALPN_BOOTSTRAP)
 
-    async def _wait(self) -> None:
+        def connected_addresses() -> set[tuple[str, int]]:
+            return set()  # No address is exempt from probing.
+
+        def needs_more_nodes() -> bool:
+            return self._core.waiting_count < self._cluster_size
+
+        hosts = BootstrapHosts(
+            self._config.bootstrap_addresses, probe, connected_addresses, self._identity.endpoint_id, learn
+        )
+        sources: dict[str, PollSource] = {hosts.name: hosts.poll}
+        await poll_sources(sources, needs_more_nodes, lambda: None)
+
+    async def _run_protocol(self) -> None:
         """Drive the protocol and report progress until it has an outcome."""
-        bound_since_ms = 0
-        while not self._settled.is_set():
+        promised_at_ms = 0
+        while not self._has_outcome.is_set():
             now_ms = _now_ms()
-            self._core.tick(
-                now_ms, [Peer(peer_id, self._shareable_addresses(peer_id)) for peer_id in self._book.peers()]
-            )
-            self._pump()
-            waits_for = self._core.promised_to
-            if waits_for is None:
-                bound_since_ms = 0
-            elif not bound_since_ms:
-                bound_since_ms = now_ms
-            if waits_for is not None and now_ms - bound_since_ms > 3 * limits.BOOTSTRAP_PROPOSAL_TIMEOUT_MS:
+            peers = [Peer(peer_id, self._shareable_addresses(peer_id)) for peer_id in self._book.peers()]
+            self._core.tick(now_ms, peers)
+            self._flush()
+            proposer_id = self._core.promised_to
+            if proposer_id is None:
+                promised_at_ms = 0
+            elif not promised_at_ms:
+                promised_at_ms = now_ms
+            if proposer_id is not None and now_ms - promised_at_ms > _STUCK_AFTER_MS:
                 self._report_if_changed(
-                    f"waiting for {encode_key(waits_for)}, whose proposal this node has accepted; if that "
+                    f"waiting for {encode_key(proposer_id)}, whose proposal this node has accepted; if that "
                     "node is permanently lost and no cluster was created, stop all nodes and delete "
                     f"{self._file}"
                 )
             elif self._is_rejoining:
                 self._report_if_changed("looking for the cluster that this node was removed from")
-            elif not self._settled.is_set():
-                obstacle = f" ({self._core.conflict})" if self._core.conflict else ""
-                self._report_if_changed(f"found {self._core.waiting_count} of {self._size} nodes{obstacle}")
+            elif not self._has_outcome.is_set():
+                conflict = f" ({self._core.conflict})" if self._core.conflict else ""
+                self._report_if_changed(
+                    f"found {self._core.waiting_count} of {self._cluster_size} nodes{conflict}"
+                )
             with suppress(TimeoutError):
-                await asyncio.wait_for(self._settled.wait(), limits.BOOTSTRAP_TICK_MS / 1000)
+                await asyncio.wait_for(self._has_outcome.wait(), limits.BOOTSTRAP_TICK_MS / 1000)
 
     def _shareable_addresses(self, endpoint_id: bytes) -> tuple[tuple[str, int], ...]:
         """Return a peer's valid addresses. Other nodes would reject a message with an invalid one."""
@@ -173,9 +192,9 @@ class AutoCluster:
             log.info("bootstrap_message_invalid", endpoint_id=encode_key(peer.endpoint_id), reason=str(error))
             return
         self._core.receive(peer.endpoint_id, message, _now_ms())
-        self._pump()
+        self._flush()
 
-    def _pump(self) -> None:
+    def _flush(self) -> None:
         """Persist the protocol's state, and only then send the messages that depend on it."""
         core = self._core
         if core.record != self._record:
@@ -189,10 +208,10 @@ class AutoCluster:
         for recipient, message in core.drain():
             self._channel.send(recipient, [encode(message)])
         if core.outcome is not None:
-            self._settled.set()
+            self._has_outcome.set()
 
-    def _joined(self, decided: Decided) -> Joined:
-        node_ids = {seat.endpoint_id: seat.node_id for seat in decided.seats}
+    def _build_membership(self, decided: Decided) -> Joined:
+        node_ids = {member.endpoint_id: member.node_id for member in decided.seats}
         node_id = node_ids.pop(self._identity.endpoint_id)
         self._report(
             f"bootstrapping a cluster of {len(decided.seats)} as node {node_id}"
@@ -209,17 +228,16 @@ class AutoCluster:
             init=decided.is_proposer,
         )
 
-    def _ticket(self, late: ClusterExists) -> Ticket:
-        """Build a ticket for the existing cluster from the members with known addresses. Raises
-        `JoinError`."""
+    def _build_ticket(self, cluster: ClusterExists) -> Ticket:
+        """Build a ticket that lists the cluster's members with known addresses. Raises `JoinError`."""
         nodes = [
             Peer(endpoint_id, tuple(addresses))
-            for endpoint_id in sorted(late.members)
+            for endpoint_id in sorted(cluster.members)
             if (addresses := self._book.addresses(endpoint_id))
         ]
         if not nodes:
-            raise JoinError("unreachable", f"no address is known for cluster {late.cluster_id.hex()}")
-        return Ticket(self._topics[0], late.cluster_id, tuple(nodes[: limits.TICKET_NODES]))
+            raise JoinError("unreachable", f"no address is known for cluster {cluster.cluster_id.hex()}")
+        return Ticket(self._topics[0], cluster.cluster_id, tuple(nodes[: limits.TICKET_NODES]))
 
 
 def _read_record(file: Path) -> BootstrapRecord:
@@ -255,7 +273,8 @@ async def join_or_bootstrap(
     if not is_new and storage.node is not None and not config.node_id:
         # Earlier versions required the node ID in the settings. If it has been dropped, use the stored one.
         return config.replace(node_id=storage.node.node_id, data_dir=config.data_path)
-    if not is_new or not (config.ticket or config.auto_cluster or bootstraps_alone):
+    should_join_or_bootstrap = is_new and (config.ticket or config.auto_cluster or bootstraps_alone)
+    if not should_join_or_bootstrap:
         return config
     if bootstraps_alone:
         joined = Joined(node_id=1, init=True)
@@ -264,9 +283,9 @@ async def join_or_bootstrap(
         joined, port = await JoinClient(config, identity, report).join(config.ticket)
     else:
         joined, port = await AutoCluster(config, identity, report).run()
-    register_secrets([joined.cookie])
+    register_secrets([joined.cookie])  # `cookie` is the cluster secret, if it was received on joining.
     write_joined(config.data_path, joined)
-    # The record has served its purpose. If the log is lost later, this node must not act on it again.
+    # Delete the bootstrap promise, so that the node doesn't act on it again if it later loses its log.
     (config.data_path / RECORD_FILE).unlink(missing_ok=True)
     if "node" in structlog.contextvars.get_contextvars():
         structlog.contextvars.bind_contextvars(node=joined.node_id)
@@ -283,28 +302,30 @@ def joined_cluster(data_dir: Path) -> bytes:
 def should_rejoin(config: ClusterBootstrapConfig, consensus: Consensus) -> bool:
     """Return True if this removed node should automatically rejoin as a new member.
 
-    That applies only if it was offline when it was removed, or came back while the leader was replacing it.
-    Otherwise the removal is in its own log, and an operator intended it. Its settings must also allow it to
-    join again.
+    A node rejoins if it was removed while it was offline, or if it came back just as a spare replaced it. Any
+    other removal is taken to be an operator's decision.
     """
     joined = read_joined(config.data_path)
+    if not config.replace_after_secs or joined is None:
+        return False
+    # Rejoining takes a new identity key, and a cluster secret that is configured rather than from a ticket.
+    if config.iroh.secret_key or config.ticket or joined.cookie:
+        return False
     roster = consensus.roster
     node_id = consensus.node_id
-    missed_removal = roster.member(node_id) is not None
-    return (
-        bool(config.replace_after_secs)
-        and (missed_removal or was_replaced(LmdbSettings(consensus.store), roster, node_id))
-        and not (config.ticket or config.iroh.secret_key or joined is None or joined.cookie)
-    )
+    was_removed_offline = roster.member(node_id) is not None  # Its own log doesn't contain the removal.
+    return was_removed_offline or was_replaced(LmdbSettings(consensus.store), roster, node_id)
 
 
 def _check_cluster(data_dir: Path, roster: Roster) -> None:
     """Fail if `joined.toml` and the data belong to different clusters. Only the operator can resolve that."""
-    joined = joined_cluster(data_dir)
-    stored = roster.cluster_id
-    if NO_CLUSTER not in (joined, stored) and joined not in (stored, *roster.former_clusters):
+    joined_id = joined_cluster(data_dir)
+    stored_id = roster.cluster_id
+    if NO_CLUSTER in (joined_id, stored_id):
+        return
+    if joined_id != stored_id and joined_id not in roster.former_clusters:
         raise ConfigError(
-            f"{data_dir / JOINED_FILE} belongs to cluster {joined.hex()}, but the data in this directory "
-            f"belongs to cluster {stored.hex()}: restore whichever was replaced by mistake, or "
+            f"{data_dir / JOINED_FILE} belongs to cluster {joined_id.hex()}, but the data in this directory "
+            f"belongs to cluster {stored_id.hex()}: restore whichever was replaced by mistake, or "
             "join again with an empty data directory"
         )

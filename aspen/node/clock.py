@@ -1,11 +1,12 @@
-"""Feeds the node's `ClusterClock` with readings of the other members' clocks, and publishes the resulting
-time to the DNS workers and the data directory.
+"""Connects the node's `ClusterClock` to the other members, the DNS workers and the data directory.
 
 A member's clock is read with a probe on the Raft connection. The reply echoes the time at which the probe was
 sent, so the round-trip time bounds the error of the reading::
 
-    probe = CLOCK_FRAME ‖ 0x00 ‖ sender's monotonic ms i64 ‖ 0 i64
-    reply = CLOCK_FRAME ‖ 0x01 ‖ the same i64              ‖ system time ms i64
+    probe: CLOCK_FRAME, 0x00, the sender's monotonic time, 0
+    reply: CLOCK_FRAME, 0x01, the time from the probe, the responder's system time
+
+Times are big-endian 64-bit integers, in milliseconds.
 """
 
 from __future__ import annotations
@@ -42,7 +43,11 @@ from aspen.telemetry.metrics import gauge
 
 log = structlog.get_logger("aspen.clock")
 
-_BODY: Final = struct.Struct(">?qq")
+_BODY: Final = struct.Struct(">?qq")  # is_reply, sent_ms, system_ms
+
+
+def _encode_frame(*, is_reply: bool, sent_ms: int, system_ms: int = 0) -> bytes:
+    return CLOCK_FRAME + _BODY.pack(is_reply, sent_ms, system_ms)
 
 
 class NodeClock(Part):
@@ -53,9 +58,9 @@ class NodeClock(Part):
         self._channel = network.endpoint.channel(ALPN_RAFT)
         network.on_clock_frame = self._on_frame
         self._probed_at_ms: dict[int, int] = {}
-        self._steps = 0
-        self._jumps: tuple[Jump, ...] = node.cluster_clock.jumps
-        self._adopted: tuple[Jump, ...] = ()
+        self._seen_steps = 0
+        self._seen_jumps: tuple[Jump, ...] = node.cluster_clock.jumps
+        self._adopted_jumps: tuple[Jump, ...] = ()
         self._must_save = asyncio.Event()
 
     async def start(self) -> None:
@@ -79,17 +84,17 @@ class NodeClock(Part):
         """Probe the connected members that are due. A newly connected member is due immediately."""
         node = self.node
         now_ms = node.clock.monotonic_ms()
-        others = {
+        other_members = {
             member.node_id: member
             for member in node.consensus.roster.members
             if member.node_id != node.node_id
         }
-        self._clock.prune_readings(others)
+        self._clock.prune_readings(other_members)
         since_ms = now_ms - limits.CLOCK_PROBE_MS
         self._probed_at_ms = {
             node_id: at_ms for node_id, at_ms in self._probed_at_ms.items() if at_ms > since_ms
         }
-        due = [member for member in others.values() if member.node_id not in self._probed_at_ms]
+        due = [member for member in other_members.values() if member.node_id not in self._probed_at_ms]
         if not due:
             return
         connected = {
@@ -102,7 +107,7 @@ class NodeClock(Part):
                 continue
             if member_level(node.settings, member.node_id) >= CLOCK_PROBE_LEVEL:
                 self._probed_at_ms[member.node_id] = now_ms
-                self._channel.send(member.endpoint_id, [CLOCK_FRAME + _BODY.pack(False, now_ms, 0)])
+                self._channel.send(member.endpoint_id, [_encode_frame(is_reply=False, sent_ms=now_ms)])
 
     def _on_frame(self, peer: AuthenticatedPeer, frame_untrusted: bytes) -> None:
         if len(frame_untrusted) != len(CLOCK_FRAME) + _BODY.size:
@@ -112,28 +117,33 @@ class NodeClock(Part):
         if is_reply:
             self._clock.observe(peer.node_id, sent_ms, system_ms)
         else:
-            reply = CLOCK_FRAME + _BODY.pack(True, sent_ms, self._clock.system.wall_ms())
+            reply = _encode_frame(is_reply=True, sent_ms=sent_ms, system_ms=self._clock.system.wall_ms())
             self._channel.send(peer.endpoint_id, [reply])
 
     def _adopt_stored_jumps(self) -> None:
-        """Merge in the replicated jumps when they change, and after a step, as a slow clock drops some."""
+        """Merge the cluster's replicated list of clock jumps into this node's list.
+
+        This is repeated after the local clock steps, because a clock that was behind will have discarded the
+        jumps that seemed to be in the future.
+        """
         stored = stored_jumps(self.node.settings)
-        if stored != self._adopted or self._clock.steps != self._steps:
-            self._adopted = stored
+        if stored != self._adopted_jumps or self._clock.steps != self._seen_steps:
+            self._adopted_jumps = stored
             self._clock.adopt(stored)
 
     def _publish(self) -> None:
+        """Pass the time on to the DNS workers, and react to any step or new jump."""
         node = self.node
         clock = self._clock
         node.page.clock_offset_ms = max(1, clock.offset_ms)  # The field is unsigned, and 0 means unknown.
         node.page.packet_cutoff_ms = node.packet_clock.cutoff_ms()
-        if clock.steps != self._steps:
-            self._steps = clock.steps
+        if clock.steps != self._seen_steps:
+            self._seen_steps = clock.steps
             log.warning("clock_stepped", now_ms=clock.wall_ms(), skew_ms=clock.skew_ms)
             self._must_save.set()
             node.leader_task_runner.wake()
-        if clock.jumps != self._jumps:
-            self._jumps = clock.jumps
+        if clock.jumps != self._seen_jumps:
+            self._seen_jumps = clock.jumps
             self._must_save.set()
 
     async def _keep_saving(self) -> None:
@@ -153,7 +163,7 @@ class NodeClock(Part):
         yield JumpSharing(self.node.cluster_proposer, self._clock)
 
     def _on_rewound(self) -> None:
-        """Renew signatures now: those created under the wrong clock are not valid yet."""
+        """Renew DNSSEC signatures now, because those created with the future time are not valid yet."""
         self.node.signing.renewal.rescan()
         self.node.leader_task_runner.wake()
 

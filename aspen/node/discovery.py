@@ -12,6 +12,7 @@ import random
 import time
 from collections.abc import Iterator, Sequence
 from functools import partial
+from typing import Final
 
 import structlog
 from prometheus_client.metrics_core import Metric
@@ -22,7 +23,7 @@ from aspen.config import ClusterBootstrapConfig, format_address, is_address
 from aspen.discovery.core import gossip
 from aspen.discovery.core.gossip import KINDS
 from aspen.discovery.core.join import NONCE_BYTES, SignedTicket, Ticket, parse_ticket
-from aspen.discovery.lookups import SOURCE as REMEMBERED
+from aspen.discovery.lookups import SOURCE as CACHE_SOURCE
 from aspen.discovery.lookups import AddressCache, BootstrapHosts, DnsDiscovery, PollSource, poll_sources
 from aspen.discovery.mdns import Mdns
 from aspen.dns.client import DohDns, PlainDns
@@ -47,6 +48,8 @@ from aspen.telemetry.metrics import counters, gauge
 log = structlog.get_logger("aspen.discovery")
 gossip_log = structlog.get_logger("aspen.gossip")
 
+_NEVER_ANNOUNCED: Final = -1
+
 
 class Discovery(Part):
     """Gossip, multicast DNS and tickets. Implements `aspen.http.admin.cluster.PeersView`."""
@@ -70,7 +73,7 @@ class Discovery(Part):
             topology=self.topology,
             sign=identity.sign,
             verify=verify,
-            bound_to=self._bound_to,
+            bound_to=self._member_endpoint_id,
             contacts=self._contacts,
             wall_ahead_ms=lambda: node.clock.wall_ms() - node.clock.monotonic_ms(),
         )
@@ -81,7 +84,7 @@ class Discovery(Part):
                 alpn=ALPN_GOSSIP,
                 hello=network.hello,
                 admit=self._admit,
-                on_frame=self._gossip_received,
+                on_frame=self._on_gossip_frame,
                 on_unreachable=self._on_unreachable,
             )
             network.endpoint.serve(service)
@@ -93,7 +96,7 @@ class Discovery(Part):
             self._topics = tuple(secret.derive(gossip.TOPIC_CONTEXT) for secret in self._topic_secrets)
         return self._topics
 
-    def _ticket(self) -> Ticket:
+    def _build_ticket(self) -> Ticket:
         """Build a ticket that lists this node and all members with known addresses.
 
         If a NAT relay is connected, members without an address are listed too, since it may reach them.
@@ -112,12 +115,15 @@ class Discovery(Part):
         return Ticket(self.topics()[0], roster.cluster_id, tuple(nodes))
 
     def ticket(self) -> str:
-        return self._ticket().encode()
+        return self._build_ticket().encode()
 
     def signed_ticket(self, life_s: int) -> tuple[str, int]:
+        """Return a signed ticket that is valid for `life_s` seconds, and its expiry as a Unix time."""
         sign = self._identity.sign
         own_id = self._identity.endpoint_id
-        ticket = self._ticket().sign(own_id, sign, int(self.node.now_s()), os.urandom(NONCE_BYTES), life_s)
+        ticket = self._build_ticket().sign(
+            own_id, sign, int(self.node.now_s()), os.urandom(NONCE_BYTES), life_s
+        )
         log.info("signed_ticket_issued", expires_at_s=ticket.expires_at_s)
         return ticket.encode(), ticket.expires_at_s
 
@@ -179,7 +185,7 @@ class Discovery(Part):
 
     # --- gossip (includes nodes that aren't members yet, so that they learn all addresses) --------
 
-    def _gossip_received(self, peer: AuthenticatedPeer, frame_untrusted: bytes) -> None:
+    def _on_gossip_frame(self, peer: AuthenticatedPeer, frame_untrusted: bytes) -> None:
         try:
             message = gossip.decode_message(frame_untrusted)
         except GossipError as error:
@@ -187,22 +193,22 @@ class Discovery(Part):
             gossip_log.info("gossip_message_invalid", endpoint_id=sender, reason=str(error))
             return
         self.gossip.receive(peer.endpoint_id, message, self._now_ms())
-        self._pump_gossip()
+        self._flush_gossip()
 
     def _on_unreachable(self, endpoint_id: bytes) -> None:
         self.gossip.unreachable(endpoint_id)
-        self._pump_gossip()
+        self._flush_gossip()
 
     async def _keep_gossiping(self) -> None:
         while True:
             try:
                 self.gossip.tick(self._now_ms())
-                self._pump_gossip()
+                self._flush_gossip()
             except Exception:
                 gossip_log.exception("gossip_tick_failed")
             await asyncio.sleep(limits.GOSSIP_TICK_MS / 1000)
 
-    def _pump_gossip(self) -> None:
+    def _flush_gossip(self) -> None:
         """Handle gossip events, then send messages, so that they can use newly learned addresses."""
         for event in self.gossip.events():
             match event:
@@ -215,15 +221,14 @@ class Discovery(Part):
             frames.setdefault(recipient, []).append(gossip.encode_message(message))
         channel = self._network.endpoint.channel(ALPN_GOSSIP)
         for recipient, encoded in frames.items():
-            channel.send(
-                recipient, encoded
-            )  # The channel reports unreachable nodes through `_on_unreachable`.
+            # The channel reports unreachable nodes through `_on_unreachable`.
+            channel.send(recipient, encoded)
 
     def _on_membership_outdated(self, endpoint_id: EndpointId) -> None:
-        """React to another node having a newer membership than ours, by dialling it and every member.
+        """Dial a node that has announced a newer membership than ours, and then every member.
 
-        One of them is the leader, which may not know this node's address. Other nodes might never notice this
-        one otherwise: a learner, for example, never starts an election.
+        This node is behind, perhaps because the leader doesn't know its address. Dialling every member
+        reaches the leader. Waiting would not help a learner, because it never starts an election.
         """
         now = time.monotonic()
         is_member = self._consensus.roster.members and not self._consensus.removed
@@ -233,9 +238,10 @@ class Discovery(Part):
             self._network.endpoint.channel(ALPN_RAFT).dial(endpoint_id)
             self._network.dial_all()
 
-    # --- local view -------------------------------------------------------------------------------
+    # --- this node's view of the cluster ----------------------------------------------------------
 
     def describe(self) -> gossip.SelfDescription:
+        """Return the node ID, addresses and NAT relay that this node announces through gossip."""
         roster = self._consensus.roster
         member = roster.by_endpoint(self._identity.endpoint_id)
         addresses = dict.fromkeys((*reachable_addresses(self.node.quic_address), *self.relays.observed))
@@ -253,6 +259,7 @@ class Discovery(Part):
         if announced is not None and announced.announcement.addresses:
             return announced.announcement.addresses
         known = self._address_book.known(endpoint_id)
+        # Skip addresses that are known only as the source of an inbound connection.
         return tuple(entry.address for entry in known if entry.sources != ("inbound",))
 
     def topology(self) -> gossip.Topology:
@@ -296,10 +303,11 @@ class Discovery(Part):
     def _peer_status(self, endpoint_id: bytes, all_connections: Sequence[ConnectionStatus]) -> PeerStatus:
         connections = [connection for connection in all_connections if connection.endpoint_id == endpoint_id]
         member = self._consensus.roster.by_endpoint(endpoint_id)
-        known = self.gossip.known.get(endpoint_id)
+        announced = self.gossip.known.get(endpoint_id)
+        # Use the first nonzero node ID from the membership, a connection's handshake, or gossip.
         claimed_ids = [member.node_id if member else 0, *(connection.node_id for connection in connections)]
-        if known is not None:
-            claimed_ids.append(known.announcement.node_id)
+        if announced is not None:
+            claimed_ids.append(announced.announcement.node_id)
         now = time.monotonic()
         addresses = tuple(
             PeerAddress(
@@ -307,26 +315,31 @@ class Discovery(Part):
             )
             for entry in self._address_book.known(endpoint_id)
         )
-        path = "relay" if all(connection.relay for connection in connections) else "direct"
+        if not connections:
+            path = "none"
+        elif all(connection.relay for connection in connections):
+            path = "relay"
+        else:
+            path = "direct"
         return PeerStatus(
             endpoint_id=encode_key(endpoint_id),
             node_id=next((node_id for node_id in claimed_ids if node_id), 0),
             member=member is not None,
-            path=path if connections else "none",
+            path=path,
             addresses=addresses,
             connections=tuple(map(_peer_connection, connections)),
-            announced_ms_ago=-1 if known is None else self._now_ms() - known.at_ms,
+            announced_ms_ago=_NEVER_ANNOUNCED if announced is None else self._now_ms() - announced.at_ms,
         )
 
     def _admit(self, peer: AuthenticatedPeer) -> str | None:
-        """Admit any node that has proven the cluster secret, unless it was removed or is in another
-        cluster."""
+        """Return the reason to reject a gossip peer, or None to accept it."""
         roster = self._consensus.roster
-        if NO_CLUSTER not in (roster.cluster_id, peer.cluster_id) and roster.cluster_id != peer.cluster_id:
+        both_have_clusters = NO_CLUSTER not in (roster.cluster_id, peer.cluster_id)
+        if both_have_clusters and roster.cluster_id != peer.cluster_id:
             return "foreign_cluster"
         return "removed" if roster.has_removed(peer.endpoint_id) else None
 
-    def _bound_to(self, node_id: int) -> bytes | None:
+    def _member_endpoint_id(self, node_id: int) -> bytes | None:
         member = self._consensus.roster.member(node_id)
         return None if member is None else member.endpoint_id
 
@@ -355,21 +368,21 @@ class NodeLookups(Part):
         self._consensus = node.consensus
         self._book = node.address_book
         self._own_id = node.identity.endpoint_id
-        self._missing = partial(_missing_members, node, network)
-        self._remembered = AddressCache(node.config.data_path)
+        self._list_missing = partial(_missing_members, node, network)
+        self._address_cache = AddressCache(node.config.data_path)
 
     async def start(self) -> None:
-        sources = self._sources()
-        for endpoint_id, addresses in self._remembered.read().items():
+        sources = self._build_sources()
+        for endpoint_id, addresses in self._address_cache.read().items():
             for address in addresses:
-                self._book.add(endpoint_id, address, REMEMBERED)
+                self._book.add(endpoint_id, address, CACHE_SOURCE)
         self._network.dial_all()
         self.opened.push_async_callback(self._save_addresses)
         self.run(self._save_periodically(), "addresses of members")
         is_member_missing = partial(_is_any_member_missing, self.node, self._network)
         self.run(poll_sources(sources, is_member_missing, self._network.dial_all), "lookups")
 
-    def _sources(self) -> dict[str, PollSource]:
+    def _build_sources(self) -> dict[str, PollSource]:
         iroh = self.node.config.iroh
         # A node without gossip still serves the Raft protocol. Either TLS handshake reveals its key.
         alpn = ALPN_GOSSIP if iroh.enable_gossip else ALPN_RAFT
@@ -378,7 +391,7 @@ class NodeLookups(Part):
             lambda address: probe_key(address, alpn),
             lambda: {connection.address for connection in self._network.endpoint.connections()},
             self._own_id,
-            self._learn,
+            self._add_address,
         )
         sources: dict[str, PollSource] = {bootstrap.name: bootstrap.poll} if iroh.bootstrap_nodes else {}
         server = iroh.dns_discovery
@@ -386,25 +399,26 @@ class NodeLookups(Part):
             dns = DohDns(server.doh_url) if server.doh_url else PlainDns([(server.host, server.port)])
             self.opened.push_async_callback(dns.close)
             origins = discovery_origins(self.node.config, server.host)
-            by_dns = DnsDiscovery(dns, origins, self._missing, self._learn, bootstrap.probe)
-            sources[by_dns.name] = by_dns.poll
+            dns_discovery = DnsDiscovery(dns, origins, self._list_missing, self._add_address, bootstrap.probe)
+            sources[dns_discovery.name] = dns_discovery.poll
         if iroh.enable_pkarr:
             sources["pkarr"] = self._resolve_missing
         return sources
 
     async def _resolve_missing(self) -> bool:
-        """Query pkarr relays and the DHT for the missing nodes."""
-        return any(
-            await asyncio.gather(*map(self._resolve_with_pkarr, self._missing()[: limits.LOOKUP_MISSING]))
-        )
+        """Query pkarr relays and the DHT for the disconnected members. Return True if an address is new."""
+        endpoint_ids = self._list_missing()[: limits.LOOKUP_MISSING]
+        return any(await asyncio.gather(*map(self._resolve_with_pkarr, endpoint_ids)))
 
     async def _resolve_with_pkarr(self, endpoint_id: EndpointId) -> bool:
-        """Resolve one node and return True if an address is new. The peer must still prove its key there."""
+        """Look up one node's addresses, and return True if any is new."""
         info = (await self._resolver.resolve(endpoint_id)).info
         addresses = () if info is None else info.addresses
-        return any([self._learn(endpoint_id, address, "pkarr") for address in addresses])
+        are_new = [self._add_address(endpoint_id, address, "pkarr") for address in addresses]
+        return any(are_new)
 
-    def _learn(self, endpoint_id: EndpointId, address: Address, source: str) -> bool:
+    def _add_address(self, endpoint_id: EndpointId, address: Address, source: str) -> bool:
+        """Add an address to the address book, and return True if it is new."""
         if endpoint_id == self._own_id:
             return False
         is_new = address not in self._book.addresses(endpoint_id)
@@ -420,23 +434,23 @@ class NodeLookups(Part):
 
     async def _save_addresses(self) -> None:
         members = [member.endpoint_id for member in self._consensus.roster.members]
-        reached = [
-            (member_id, self._proven_addresses(member_id))
+        addresses_by_member = [
+            (member_id, self._verified_addresses(member_id))
             for member_id in members
             if member_id != self._own_id
         ]
-        if reached:
-            await asyncio.to_thread(self._remembered.write, reached)
+        if addresses_by_member:
+            await asyncio.to_thread(self._address_cache.write, addresses_by_member)
 
-    def _proven_addresses(self, endpoint_id: EndpointId) -> tuple[Address, ...]:
+    def _verified_addresses(self, endpoint_id: EndpointId) -> tuple[Address, ...]:
+        """Return the addresses at which a node has been reached, which are worth saving."""
         known = self._book.known(endpoint_id)
-        return tuple(entry.address for entry in known if entry.source in PROVEN)[
-            : limits.ADDRESS_CACHE_PER_NODE
-        ]
+        addresses = tuple(entry.address for entry in known if entry.source in PROVEN)
+        return addresses[: limits.ADDRESS_CACHE_PER_NODE]
 
 
 def _missing_members(node: NodeBase, network: Network) -> list[EndpointId]:
-    """Return the members that aren't connected or, if there are no members yet, such configured peers."""
+    """Return the members that aren't connected. Before the cluster exists, configured peers count instead."""
     expected = [member.endpoint_id for member in node.consensus.roster.members]
     expected = expected or [peer.endpoint_id for peer in node.config.manual_peers]
     connected = {connection.endpoint_id for connection in network.endpoint.connections()}
@@ -458,5 +472,7 @@ def discovery_origins(config: ClusterBootstrapConfig, host: str) -> tuple[str, .
     configured = config.iroh.dns_discovery_origin
     if configured is not None:
         return (configured.strip(".") or ".",)
-    named = [] if is_address(host) else [host]
-    return tuple(dict.fromkeys([*config.dns_server.all_origins, *named]))[: limits.DNS_DISCOVERY_ORIGINS]
+    origins = list(config.dns_server.all_origins)
+    if not is_address(host):
+        origins.append(host)  # The server's host name may itself be an origin.
+    return tuple(dict.fromkeys(origins))[: limits.DNS_DISCOVERY_ORIGINS]

@@ -58,6 +58,8 @@ log = structlog.get_logger("aspen.dns")
 
 
 class NodeDns(Part):
+    """Serves DNS over UDP, TCP and HTTPS, and keeps the view of the replica up to date."""
+
     # These depend on the sockets that `start` binds.
     address: Address
     local_host: str | None = None
@@ -73,16 +75,21 @@ class NodeDns(Part):
         self._addresses_of = addresses_of
         self._page = node.page
         self.settings = dns_settings(node.config)
-        self._live = MemberRecords()
+        self._member_records = MemberRecords()
         records: PacketSource = LmdbRecords(
             node.store, node.packet_clock, strict_ttl=node.config.pkarr.strict_ttl
         )
         if dht is not None and dht.asks:
-            # Wrapping the members' records first keeps their keys from being looked up in the DHT.
-            records = FallbackPacketSource(PacketsWithMembers(records, self._live), dht)
-        texts = LmdbTexts(node.store)
+            # Add the members' records before the DHT fallback, so that their keys skip the DHT.
+            records = FallbackPacketSource(PacketsWithMembers(records, self._member_records), dht)
+        kv_texts = LmdbTexts(node.store)
         view = View.build(
-            records, self.settings, node.zones, self._live, texts, registry=RegistryReader(texts)
+            records,
+            self.settings,
+            node.zones,
+            self._member_records,
+            kv_texts,
+            registry=RegistryReader(kv_texts),
         )
         view.status.now_s = int(node.now_s())
         view.status.staleness = Staleness(self._page.dns_staleness)
@@ -93,11 +100,12 @@ class NodeDns(Part):
             node.tsig_keys, node.signing.changes, lambda: view, node.now_s
         )
         self._cookies = cluster_cookies(node.settings, lambda: node.page.generation)
-        self._waiting: DhtAnswers | None = None
+        self._dht_answers: DhtAnswers | None = None
+        """Answers UDP queries that need a DHT lookup. This is None unless the DHT fallback is enabled."""
         self.defer: Defer = primary.stream
         """Handles the messages on stream transports that can't be answered immediately."""
         if self.settings.ask_elsewhere:
-            self._waiting = DhtAnswers(view, self.settings, self._cookies, primary.datagram)
+            self._dht_answers = DhtAnswers(view, self.settings, self._cookies, primary.datagram)
             self.defer = with_dht_lookups(primary.stream)
         self._doh = MessageAnswers(view, Padding.ASKED, defer=self.defer)
         self.tcp = TcpServer(view, defer=self.defer)
@@ -107,8 +115,10 @@ class NodeDns(Part):
         self._tallies: dict[str, ResponseTally] = {}
         """Statistics of the responses sent by this process, by transport."""
         self._query_log: QueryLog | None = None
-        self._generation = self._changes = 0
-        self._contact_ms = node.clock.monotonic_ms()
+        self._seen_generation = 0
+        self._seen_changes = 0
+        """The status page's generation and change count when this process last read them."""
+        self._last_contact_at_ms = node.clock.monotonic_ms()
 
     async def start(self) -> None:
         node = self.node
@@ -118,7 +128,7 @@ class NodeDns(Part):
         if self._page.worker_count:
             tcp_socket = early_start.tcp_socket or await early_start.start_dns(config)
         else:
-            udp_sockets, tcp_socket = bind_dns_sockets(config, node.sockets, 1)
+            udp_sockets, tcp_socket = bind_dns_sockets(config, node.sockets, count=1)
         self.local_host = None if is_wildcard(tcp_socket) else tcp_socket.getsockname()[0]
         leading_term = node.consensus.leading_term
         self.notifier = Notifier(node.zones, node.tsig_keys, leading_term, node.now_s, self.local_host)
@@ -126,14 +136,14 @@ class NodeDns(Part):
         self.opened.push_async_callback(self.notifier.close)
         self.opened.push_async_callback(self.tcp.close)
         self.address = await self.tcp.start_on(tcp_socket)
-        datagram = (self._waiting or self.primary).datagram
+        handle_deferred = (self._dht_answers or self.primary).datagram
         if early_start.workers is not None:
             self.udp = early_start.workers
             self.opened.push_async_callback(self.udp.close)
-            self.udp.serve_forwarded(datagram)
+            self.udp.serve_forwarded(handle_deferred)
         else:
             self.udp = InProcessUdp(
-                udp_sockets, self.view, datagram, cookies=self._cookies, settings=self.settings
+                udp_sockets, self.view, handle_deferred, cookies=self._cookies, settings=self.settings
             )
             self.opened.push_async_callback(self.udp.close)
             await self.udp.start()
@@ -145,7 +155,8 @@ class NodeDns(Part):
             self._query_log = QueryLog(path, self.settings.log_every, self._zone_name)
             self.opened.callback(self._query_log.close)
             if self.udp.samples is not None:
-                self._query_log.read_from(self.udp.samples[0])
+                read_end = self.udp.samples[0]
+                self._query_log.read_from(read_end)
         self.add_transport("tcp", self.tcp)
         self.add_transport("https", self._doh)
         self._refresh()
@@ -170,7 +181,7 @@ class NodeDns(Part):
 
     def _zone_name(self, name: bytes) -> bytes | None:
         """Return the zone or pkarr origin that contains a lower-cased name."""
-        source = locate(self.view, name, 0)
+        source = locate(self.view, name, qtype=0)
         if source is None:
             return None
         return source.origin.name if isinstance(source, PacketLocation) else source.apex
@@ -178,18 +189,16 @@ class NodeDns(Part):
     def progressed(self) -> None:
         """Pick up changes to the replica, and notify secondaries."""
         generation = self._page.generation
-        if generation != self._generation:
-            self._generation = generation
-            self._changes, packets = self._page.changes_since(self._changes)
-            if not packets:  # Something other than packets changed, so cached zone data may be stale.
+        if generation != self._seen_generation:
+            self._seen_generation = generation
+            self._seen_changes, changed_packets = self._page.changes_since(self._seen_changes)
+            if not changed_packets:  # Something other than packets changed, so cached zone data may be stale.
                 self.view.reload_origins()
                 self._origin_keys.reload()
                 self._reload_in_process_view()
-        if (
-            self.view.status.staleness is Staleness.NO_DATA
-            and not self.node.early_start.initial_sync.is_pending
-        ):
-            self._refresh()
+        was_syncing = self.view.status.staleness is Staleness.NO_DATA
+        if was_syncing and not self.node.early_start.initial_sync.is_pending:
+            self._refresh()  # Start answering now rather than at the next periodic refresh.
         self.notifier.progressed()
 
     # --- staleness ----------------------------------------------------------------------------
@@ -208,15 +217,16 @@ class NodeDns(Part):
         self._refresh_workers()
         since_ms = self.node.consensus.since_contact_ms()
         now_ms = self.node.clock.monotonic_ms()
-        if since_ms >= 0 and not self._misses_writes:
-            # Never move backwards: a former leader was up to date for as long as it led.
-            self._contact_ms = max(self._contact_ms, now_ms - since_ms)
+        has_had_contact = since_ms >= 0
+        if has_had_contact and not self._is_faulty_follower:
+            # Keep the later time, because a former leader was up to date until it stepped down.
+            self._last_contact_at_ms = max(self._last_contact_at_ms, now_ms - since_ms)
         self.view.status.now_s = int(self.node.now_s())
         dns = self.node.config.dns_server
         staleness = Staleness.FRESH
         if self.node.early_start.initial_sync.is_pending:
             staleness = Staleness.NO_DATA
-        elif dns.max_stale_ms and now_ms - self._contact_ms > dns.max_stale_ms:
+        elif dns.max_stale_ms and now_ms - self._last_contact_at_ms > dns.max_stale_ms:
             staleness = Staleness.SILENT if dns.stale_answers == "refuse" else Staleness.MARKED
         if staleness is not self.view.status.staleness:
             self.view.status.staleness = staleness
@@ -224,8 +234,8 @@ class NodeDns(Part):
             self._reload_in_process_view()
 
     @property
-    def _misses_writes(self) -> bool:
-        """A follower with a disk fault still hears its leader, but its data ages as if it were cut off."""
+    def _is_faulty_follower(self) -> bool:
+        """Whether this node is a follower with a disk fault, whose data ages although it hears the leader."""
         consensus = self.node.consensus
         return consensus.node_id in consensus.shell.disk_faults.by_member and not consensus.is_leader
 
@@ -234,7 +244,7 @@ class NodeDns(Part):
 
         Before the first contact, this is the time since startup.
         """
-        return self.node.clock.monotonic_ms() - self._contact_ms
+        return self.node.clock.monotonic_ms() - self._last_contact_at_ms
 
     @property
     def is_rejecting_queries(self) -> bool:
@@ -271,21 +281,21 @@ class NodeDns(Part):
             PublishedNode(member.node_id, member.endpoint_id, addresses_of(member.endpoint_id))
             for member in members
         ]
-        if not self._live.replace(nodes):
+        if not self._member_records.replace(nodes):
             return
         self._reload_in_process_view()
         try:
-            write_nodes(self.node.config.data_path, self._live.nodes)
+            write_nodes(self.node.config.data_path, self._member_records.nodes)
         except OSError as error:  # For example, the disk is full. Workers keep their current list.
             log.warning("nodes_not_written", error=str(error))
         else:
-            self._page.members += 1
+            self._page.members += 1  # A new version number makes the workers reread the file.
 
     def _reload_in_process_view(self) -> None:
         if isinstance(self.udp, InProcessUdp):
             self.udp.answers.replace_view(self.view)
-        if self._waiting is not None:
-            self._waiting.answers.replace_view(self.view)
+        if self._dht_answers is not None:
+            self._dht_answers.answers.replace_view(self.view)
 
     # --- metrics ------------------------------------------------------------------------------
 
@@ -300,7 +310,7 @@ class NodeDns(Part):
         udp = self._udp_tally()
         labels = ["transport", "rcode"]
         queries = CounterMetricFamily("aspen_dns_queries", "Queries answered.", labels=labels)
-        times = HistogramMetricFamily(
+        latencies = HistogramMetricFamily(
             "aspen_dns_response_seconds", "Time to build a response.", labels=labels
         )
         for transport in sorted({"udp", *self._tallies}):
@@ -308,18 +318,19 @@ class NodeDns(Part):
             if transport in self._tallies:
                 tally.add(self._tallies[transport])
             if transport == "udp":
+                # The response statistics follow the `WorkerMetric` counters in the same list.
                 tally.add(ResponseTally(udp[len(WorkerMetric) :]))
             for code, count in enumerate(tally.rcodes):
-                if count or not code:
+                if count or code == Rcode.NOERROR:  # NOERROR is exported even while it is 0.
                     label_values = [transport, _RCODE_NAMES.get(code, str(code))]
                     queries.add_metric(label_values, count)
                     buckets = cumulative(_BOUNDS_S, tally.buckets[code])
-                    times.add_metric(label_values, buckets, tally.sums_ns[code] / _NS_PER_S)
+                    latencies.add_metric(label_values, buckets, tally.sums_ns[code] / _NS_PER_S)
         yield queries
-        yield times
+        yield latencies
         for name, help_text, metric in _UDP_METRICS:
             yield counter(name, help_text, udp[metric])
-        cookies = {status: udp[metric] for status, metric in _COOKIES.items()}
+        cookies = {status: udp[metric] for status, metric in _COOKIE_METRICS.items()}
         yield counters("aspen_dns_udp_cookies", "Queries with a DNS cookie.", "standing", cookies)
         zones = {} if self._query_log is None else dict(self._query_log.zones)
         yield counters("aspen_dns_zone_queries", "Queries per zone, estimated by sampling.", "zone", zones)
@@ -340,9 +351,11 @@ class NodeDns(Part):
         yield counter("aspen_dns_tcp_refused", "DNS over TCP connections rejected by a limit.", tcp.refused)
         help_text = "Idle or stalled DNS over TCP connections that were closed to make room."
         yield counter("aspen_dns_tcp_evicted", help_text, tcp.evicted)
-        forms = {form.value: count for form, count in self.primary.transfers.items()}
+        transfers = {form.value: count for form, count in self.primary.transfers.items()}
         notifier = self.notifier
-        yield counters("aspen_dns_transfers", "Outgoing zone transfers, by type of response.", "form", forms)
+        yield counters(
+            "aspen_dns_transfers", "Outgoing zone transfers, by type of response.", "form", transfers
+        )
         yield counter("aspen_dns_notify_sent", "NOTIFY messages sent, including retries.", notifier.sent)
         yield counter("aspen_dns_notify_answered", "NOTIFY messages acknowledged.", notifier.answered)
 
@@ -350,7 +363,7 @@ class NodeDns(Part):
 _NS_PER_S: Final = 1e9
 _BOUNDS_S: Final = [bound / _NS_PER_S for bound in LATENCY_BOUNDS_NS]
 _RCODE_NAMES: Final = {code.value: code.name for code in Rcode}
-_COOKIES: Final = {
+_COOKIE_METRICS: Final = {
     "new": WorkerMetric.COOKIES_NEW,
     "good": WorkerMetric.COOKIES_GOOD,
     "bad": WorkerMetric.COOKIES_BAD,
@@ -390,17 +403,17 @@ def _worker_metrics(pids: Sequence[int]) -> Iterator[Metric]:
     yield counters("aspen_dns_worker_cpu_seconds", "CPU time of a UDP worker.", "worker", cpu)
 
 
-def check_workers(pulses: WorkerHeartbeats, started: bool, now_ms: int) -> Check:
+def check_workers(heartbeats: WorkerHeartbeats, started: bool, now_ms: int) -> Check:
     """Check that the UDP worker processes are responsive."""
     name = "workers"
-    unresponsive = pulses.stuck_workers(now_ms)
+    unresponsive = heartbeats.stuck_workers(now_ms)
     if unresponsive:
-        numbers = ", ".join(map(str, unresponsive))
-        status = HealthState.UNHEALTHY if len(unresponsive) == pulses.workers else HealthState.DEGRADED
-        return Check(name, status, f"UDP workers not responding: {numbers} (of {pulses.workers})")
+        worker_numbers = ", ".join(map(str, unresponsive))
+        status = HealthState.UNHEALTHY if len(unresponsive) == heartbeats.workers else HealthState.DEGRADED
+        return Check(name, status, f"UDP workers not responding: {worker_numbers} (of {heartbeats.workers})")
     if not started:
         return Check(name, HealthState.DEGRADED, "the UDP workers are starting")
-    restarted_ms = pulses.last_restart_ms
+    restarted_ms = heartbeats.last_restart_ms
     if restarted_ms is not None and now_ms - restarted_ms < limits.DNS_WORKER_DEGRADED_MS:
         ago_s = (now_ms - restarted_ms) // 1000
         return Check(name, HealthState.DEGRADED, f"a UDP worker was restarted {ago_s} s ago")

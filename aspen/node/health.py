@@ -1,9 +1,8 @@
 """Combines the health checks of all parts, and implements the checks for Raft and for system resources.
 
-Each check is a small function that returns a `Check`, whose reason describes the problem with numbers. The
-results are used by the HTTP health routes, by `aspen health`, and by the service manager's watchdog (which
-uses only `vital`). Status changes are logged unless another log event already covers them.
-docs/how-to/troubleshoot.md lists the checks and their remedies.
+Each check is a small function that returns a `Check`: a status and, if there is a problem, a description of
+it. The HTTP health routes and `aspen health` report all checks. The service manager's watchdog uses only the
+liveness checks. docs/how-to/troubleshoot.md lists the checks and their remedies.
 """
 
 from __future__ import annotations
@@ -35,6 +34,7 @@ log = structlog.get_logger("aspen.health")
 _DEGRADED: Final = HealthState.DEGRADED
 _UNHEALTHY: Final = HealthState.UNHEALTHY
 _LOGGED_CHECKS: Final = frozenset({"clock", "disk", "files", "map"})
+"""The checks whose status changes are logged. The others are covered by more specific log events."""
 _READINESS_CHECKS: Final = frozenset({"membership", "leader", "replica"})
 _CHECK_ORDER: Final = (
     "writer",
@@ -49,7 +49,7 @@ _CHECK_ORDER: Final = (
     "files",
     "certificate",
     "signatures",
-    "followed",
+    "followed",  # secondary zones
 )
 """The order in which checks are listed. Any others come last."""
 
@@ -61,7 +61,8 @@ def check_writer(shell: NodeShell) -> Check:
         return Check(name, _UNHEALTHY, f"this node is shutting down: {shell.failure}")
     if not shell.writer.alive:
         return Check(name, _UNHEALTHY, "the writer thread has exited")
-    if (busy_ms := shell.writer.busy_ms) > limits.WRITER_STUCK_MS:
+    busy_ms = shell.writer.busy_ms
+    if busy_ms > limits.WRITER_STUCK_MS:
         reason = f"a transaction has been running for {busy_ms / 1000:.0f} s: the disk is not responding"
         return Check(name, _UNHEALTHY, reason)
     return Check(name)
@@ -76,7 +77,8 @@ def check_membership(consensus: Consensus) -> Check:
 
 
 def check_leader(consensus: Consensus) -> Check:
-    if consensus.removed or not consensus.roster.members or consensus.driver.leader_id:
+    is_member = not consensus.removed and bool(consensus.roster.members)
+    if not is_member or consensus.driver.leader_id:  # `check_membership` covers nodes that aren't members.
         return Check("leader")
     # A brief gap is normal during an election. A longer one means that writes are failing.
     is_prolonged = consensus.driver.leaders.without_ms > limits.LEADERLESS_MS
@@ -90,9 +92,9 @@ def check_replica(
     driver = consensus.driver
     if is_syncing:
         return Check("replica", _DEGRADED, "this node has not received the cluster's data yet")
-    behind = driver.raw.commit_index - driver.applied_index
-    if behind > limits.RAFT_READY_LAG_ENTRIES:
-        return Check("replica", _DEGRADED, f"catching up: {behind} entries behind")
+    lag_entries = driver.raw.commit_index - driver.applied_index
+    if lag_entries > limits.RAFT_READY_LAG_ENTRIES:
+        return Check("replica", _DEGRADED, f"catching up: {lag_entries} entries behind")
     if max_stale_ms and without_contact_ms > max_stale_ms:
         reason = f"no contact with the cluster for {without_contact_ms // 1000} s: answers may be stale"
         return Check("replica", _DEGRADED, reason)
@@ -171,8 +173,8 @@ class NodeHealth(Part):
 
     def _log_changes(self, checks: Iterable[Check]) -> None:
         for check in checks:
-            before = self._states.get(check.name, HealthState.HEALTHY)
-            if check.name not in _LOGGED_CHECKS or check.status is before:
+            previous_status = self._states.get(check.name, HealthState.HEALTHY)
+            if check.name not in _LOGGED_CHECKS or check.status is previous_status:
                 continue
             self._states[check.name] = check.status
             if check.status is HealthState.HEALTHY:
@@ -198,8 +200,9 @@ class NodeHealth(Part):
 
     def vital(self) -> list[Check]:
         """Return the results of the liveness checks of all parts."""
-        others = [check for part in self.node.parts.listed if part is not self for check in part.vital()]
-        return [check_writer(self.node.consensus.shell), *others]
+        other_parts = [part for part in self.node.parts.listed if part is not self]
+        other_checks = [check for part in other_parts for check in part.vital()]
+        return [check_writer(self.node.consensus.shell), *other_checks]
 
     @property
     def alive(self) -> bool:
@@ -213,7 +216,7 @@ class NodeHealth(Part):
         checks.sort(key=_sort_position)
         self._log_changes(checks)
         # A removed node no longer receives updates, so it should not be sent DNS queries.
-        answers = (
+        can_answer_dns = (
             alive
             and dns is not None
             and dns.started
@@ -225,7 +228,10 @@ class NodeHealth(Part):
             check.status is HealthState.HEALTHY for check in checks if check.name in _READINESS_CHECKS
         )
         can_persist = consensus.driver.disk.full is None and not consensus.driver.disk.stalled
-        ready = alive and is_in_sync and (answers or dns is None) and can_persist
+        ready = alive and is_in_sync and (can_answer_dns or dns is None) and can_persist
         return Health(
-            tuple(checks), alive=alive, answers=answers and not has_diverged, ready=ready and not has_diverged
+            tuple(checks),
+            alive=alive,
+            answers=can_answer_dns and not has_diverged,
+            ready=ready and not has_diverged,
         )

@@ -34,9 +34,11 @@ def max_connections(configured: int) -> int:
             f"http_max_connections = {configured} needs a file limit of at least {needed}, but it is "
             f"{files}: raise it (systemd: LimitNOFILE=), or lower the setting"
         )
-    by_files = files * limits.HTTP_CONNECTIONS_FILE_SHARE
-    by_memory = available_bytes() * limits.HTTP_CONNECTIONS_MEMORY_SHARE / limits.HTTP_CONNECTION_BYTES
-    return configured or int(min(by_files, max(by_memory, limits.HTTP_CONNECTIONS)))
+    file_budget = files * limits.HTTP_CONNECTIONS_FILE_SHARE
+    memory_budget = available_bytes() * limits.HTTP_CONNECTIONS_MEMORY_SHARE / limits.HTTP_CONNECTION_BYTES
+    # Allow at least `HTTP_CONNECTIONS` even if memory is scarce, but never exceed the file budget.
+    default = int(min(file_budget, max(memory_budget, limits.HTTP_CONNECTIONS)))
+    return configured or default
 
 
 class Http(Part):

@@ -1,8 +1,8 @@
 """Loads a node's identity key, and rotates it while the cluster is running.
 
 A rotation takes two commands in the Raft log. First the node announces its next key, so that all members
-accept both keys. Then it restarts with the new key and proposes that this replace the old one. Both keys are
-on disk until the restart, so a node that is killed at any point comes back with a key that the others accept.
+accept both keys. Then it restarts with the new key and proposes to retire the old key. Both keys are on disk
+until the restart, so a node that is killed at any point comes back with a key that the others accept.
 """
 
 from __future__ import annotations
@@ -42,10 +42,10 @@ def load_node_identity(config: ClusterBootstrapConfig, store: Store) -> Identity
         return current
     successor = Identity.load(next_file)
     storage = RaftStorage(store)
-    holder = storage.roster.by_endpoint(successor.endpoint_id)
-    if storage.node is None or holder is None or holder.node_id != storage.node.node_id:
+    key_owner = storage.roster.by_endpoint(successor.endpoint_id)
+    if storage.node is None or key_owner is None or key_owner.node_id != storage.node.node_id:
         return current  # This node has not applied a command that announces the next key.
-    # Update the log's record first, so that a node that is killed between the two steps repeats both.
+    # Update the store before renaming the file. If the node is killed in between, it repeats both steps.
     storage.change_key(storage.node.node_id, successor.endpoint_id)
     os.replace(next_file, file)
     sync_directory(data_dir)
@@ -58,7 +58,7 @@ class IdentityRotation(Part):
     """Whether the node is stopping in order to restart with its next key."""
 
     async def start(self) -> None:
-        self.run(self._adopt(), "adoption of the identity")
+        self.run(self._finish_rotation(), "adoption of the identity")
 
     def routes(self, http: HttpServer) -> None:
         add_rotation(http.router, self.rotate)
@@ -77,8 +77,8 @@ class IdentityRotation(Part):
         if member is None:
             raise ControlPlaneError.NotInitialized("this node is not a member of a cluster")
         if member.endpoint_id != consensus.endpoint_id:
-            # The node is already running with its next key. Announcing another would overwrite that entry,
-            # and the other members would then accept neither of the node's keys.
+            # The node is running with its next key, but the membership still lists the old key as current.
+            # Announcing a third key would replace the next key, and the other members would reject the node.
             reason = "the previous key rotation isn't finished: try again soon"
             raise ControlPlaneError.Failed(reason)
         next_file = self.node.config.data_path / NEXT_FILE
@@ -90,7 +90,7 @@ class IdentityRotation(Part):
         asyncio.get_running_loop().call_later(RESTART_PAUSE_MS / 1000, self.node.parts.close_soon)
         return Rotated(consensus.node_id, self.node.identity.z32, successor.z32)
 
-    async def _adopt(self) -> None:
+    async def _finish_rotation(self) -> None:
         """Complete a rotation: if this node is running with its next key, make that its only key."""
         consensus = self.node.consensus
         while (member := consensus.roster.member(consensus.node_id)) is not None:

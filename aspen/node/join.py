@@ -3,7 +3,7 @@
 Before the node starts, a `JoinClient` asks the nodes listed in the ticket to add it to the cluster (see
 `aspen.discovery.core.join`). The result is written to disk (`aspen.config.joined`), so after a crash at any
 point the same command can simply be run again. The node then starts as a learner, and `Membership` requests
-its promotion once it has caught up and a voter slot is free.
+its promotion once it has caught up and the cluster needs another voter.
 """
 
 from __future__ import annotations
@@ -13,7 +13,6 @@ import os
 import time
 from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager
-from functools import lru_cache
 from typing import Final
 
 import msgspec
@@ -42,6 +41,9 @@ log = structlog.get_logger("aspen.join")
 PROTOCOL_VERSION: Final = 1
 """The version of the node-to-node protocol. Nodes with different versions reject each other."""
 
+_ANY_NODE_ID: Final = 0
+_WRONG_SECRET: Final = "wrong_cookie"  # noqa: S105  the error code for a wrong cluster secret
+
 Report = Callable[[str], None]
 """A callback that receives each progress message."""
 
@@ -54,21 +56,23 @@ async def serve_single_protocol(
 
     Raises `ConfigError` if the port can't be bound.
     """
-    cookies = ClusterSecrets.of(config.all_cluster_secrets) if config.cluster_secret else None
-    relays = RelayPool(identity, () if cookies is None else cookies.authenticators(MAC_CONTEXT))
-    async with AsyncExitStack() as opened:
-        opened.push_async_callback(relays.stop)
+    cluster_secrets = ClusterSecrets.of(config.all_cluster_secrets) if config.cluster_secret else None
+    authenticators = () if cluster_secrets is None else cluster_secrets.authenticators(MAC_CONTEXT)
+    relays = RelayPool(identity, authenticators)
+    async with AsyncExitStack() as stack:
+        stack.push_async_callback(relays.stop)
         if config.iroh.relay_mode is not RelayMode.DISABLED:
             relays.use(configured_relays(config))  # No relays have been learned through gossip yet.
-        # `is_starting` is needed because members dial a node as soon as they have added it.
+        # Members dial this node for Raft as soon as they have added it, before it serves that protocol.
+        # With `is_starting`, the endpoint ignores those connections instead of rejecting them.
         endpoint = Endpoint(
-            identity=identity, cookies=cookies, address_book=book, relays=relays, is_starting=True
+            identity=identity, cookies=cluster_secrets, address_book=book, relays=relays, is_starting=True
         )
         channel = endpoint.serve(service)
-        bound = await bind_quic(endpoint, config)
-        opened.push_async_callback(endpoint.close)
+        bound_address = await bind_quic(endpoint, config)
+        stack.push_async_callback(endpoint.close)
         relays.deliver_to(endpoint)
-        yield channel, bound
+        yield channel, bound_address
 
 
 async def bind_quic(endpoint: Endpoint, config: ClusterBootstrapConfig) -> Address:
@@ -78,15 +82,23 @@ async def bind_quic(endpoint: Endpoint, config: ClusterBootstrapConfig) -> Addre
         raise ConfigError(f"QUIC can't bind {config.quic_host}:{config.quic_port}: {error}") from None
 
 
-def new_hello() -> Callable[[], Hello]:
-    """Return a factory for the `Hello` of a node that is not part of a cluster yet."""
-    hello = Hello(PROTOCOL_VERSION, NO_CLUSTER, 0, os.urandom(INCARNATION_BYTES))
+def clusterless_hello_factory() -> Callable[[], Hello]:
+    """Return a function that supplies the handshake `Hello` of a node that has no cluster or node ID yet."""
+    hello = Hello(PROTOCOL_VERSION, NO_CLUSTER, node_id=0, incarnation=os.urandom(INCARNATION_BYTES))
     return lambda: hello
 
 
 def without_repeats(report: Report) -> Report:
     """Wrap `report` so that consecutive duplicate messages are dropped."""
-    return lru_cache(maxsize=1)(report)
+    last_message: str | None = None
+
+    def report_if_changed(message: str) -> None:
+        nonlocal last_message
+        if message != last_message:
+            report(message)
+            last_message = message
+
+    return report_if_changed
 
 
 def gossip_topics(config: ClusterBootstrapConfig) -> list[bytes]:
@@ -101,13 +113,15 @@ def configured_relays(config: ClusterBootstrapConfig) -> list[RelayUrl]:
 
 
 class JoinClient:
+    """Asks the members of a cluster to admit this node."""
+
     def __init__(self, config: ClusterBootstrapConfig, identity: Identity, report: Report) -> None:
         self._config = config
         self._identity = identity
         self._report = report
         self._request_lock = asyncio.Lock()
         self._outcome_unknown = False
-        """Whether a request had an unknown outcome, so that this node may have been added."""
+        """Whether any request went unanswered, in which case this node may already have been added."""
         self._failures: dict[bytes, str] = {}
         """The latest reason why each contacted node didn't admit this one."""
 
@@ -123,26 +137,37 @@ class JoinClient:
         self._report(
             f"contacting {len(nodes)} node(s) of cluster {ticket.cluster_id.hex()}, using {credential}"
         )
-        service = self._service(ticket.cluster_id, by_ticket=bool(ticket_text))
-        async with serve_single_protocol(self._config, self._identity, service, book) as (channel, bound):
+        service = self._build_service(ticket.cluster_id, by_ticket=bool(ticket_text))
+        async with serve_single_protocol(self._config, self._identity, service, book) as (
+            channel,
+            bound_address,
+        ):
             wants_vote = not self._config.learner
-            request = JoinRequest(ticket_text, self._config.node_id, reachable_addresses(bound), wants_vote)
-            admitted = await self._admission_under_free_id(channel, nodes, request)
+            request = JoinRequest(
+                ticket_text, self._config.node_id, reachable_addresses(bound_address), wants_vote
+            )
+            admitted = await self._request_with_id_fallback(channel, nodes, request)
         self._report(f"admitted as node {admitted.node_id}")
-        others = [member for member in admitted.members if member.endpoint_id != self._identity.endpoint_id]
+        other_members = [
+            member for member in admitted.members if member.endpoint_id != self._identity.endpoint_id
+        ]
         joined = Joined(
             cluster_id=admitted.cluster_id.hex(),
             node_id=admitted.node_id,
-            cookie=admitted.cookie,
+            cookie=admitted.cookie,  # the cluster secret, which is sent only in exchange for a signed ticket
             peers=tuple(
-                format_peer(member.node_id, member.endpoint_id, member.addresses) for member in others
+                format_peer(member.node_id, member.endpoint_id, member.addresses) for member in other_members
             ),
             learner=self._config.learner,
         )
-        return joined, bound[1]
+        _, port = bound_address
+        return joined, port
 
     def _parse_ticket(self, text_untrusted: str) -> tuple[Ticket, str]:
-        """Parse a ticket. Also return the text to present, which is empty if we know the cluster secret."""
+        """Return the parsed ticket, and the text to send as a credential.
+
+        The text is empty if this node authenticates with the cluster secret instead.
+        """
         config = self._config
         try:
             parsed = protocol.parse_ticket(text_untrusted)
@@ -161,7 +186,7 @@ class JoinClient:
             raise JoinError(error.code, f"ticket: {error}") from None
         return ticket, text_untrusted
 
-    def _service(self, cluster_id: bytes, *, by_ticket: bool) -> Service:
+    def _build_service(self, cluster_id: bytes, *, by_ticket: bool) -> Service:
         def admit(peer: AuthenticatedPeer) -> str | None:
             if peer.cluster_id == cluster_id:
                 return None
@@ -170,7 +195,7 @@ class JoinClient:
 
         return Service(
             alpn=ALPN_TICKET if by_ticket else ALPN_JOIN,
-            hello=new_hello(),
+            hello=clusterless_hello_factory(),
             admit=admit,
             needs_secret=not by_ticket,
             on_refused=self._on_refused,
@@ -179,29 +204,31 @@ class JoinClient:
     def _on_refused(self, endpoint_id: bytes, code: str) -> None:
         self._failures[endpoint_id] = code
 
-    async def _admission_under_free_id(
+    async def _request_with_id_fallback(
         self, channel: Channel, nodes: Sequence[bytes], request: JoinRequest
     ) -> Admitted:
-        """Request admission, falling back to any free node ID if `auto_cluster` is set.
+        """Request admission. With `auto_cluster`, retry with any free node ID if the configured one is taken.
 
-        With `auto_cluster`, `node_id` is only a preference. A machine is replaced by starting another with
-        the same command, while the lost one still holds that ID.
+        This lets an operator replace a dead machine by running the same command on a new one, even though
+        the dead machine is still a member with that ID.
         """
         try:
-            return await self._admission(channel, nodes, request)
+            return await self._request_from_any(channel, nodes, request)
         except JoinError as error:
-            if error.code != "node_id_taken" or not (self._config.auto_cluster and request.node_id):
+            may_change_id = self._config.auto_cluster and request.node_id != _ANY_NODE_ID
+            if error.code != "node_id_taken" or not may_change_id:
                 raise
         self._report(f"node ID {request.node_id} is taken: requesting a free one")
-        return await self._admission(channel, nodes, msgspec.structs.replace(request, node_id=0))
+        request = msgspec.structs.replace(request, node_id=_ANY_NODE_ID)
+        return await self._request_from_any(channel, nodes, request)
 
-    async def _admission(self, channel: Channel, nodes: Sequence[bytes], request: JoinRequest) -> Admitted:
+    async def _request_from_any(
+        self, channel: Channel, nodes: Sequence[bytes], request: JoinRequest
+    ) -> Admitted:
         """Try all nodes until one admits this node, one returns a final error, or the deadline passes."""
         deadline = time.monotonic() + JOIN_TIMEOUT_MS / 1000
         while nodes:
-            attempts = [
-                asyncio.create_task(self._request_admission(channel, node, request)) for node in nodes
-            ]
+            attempts = [asyncio.create_task(self._request_from(channel, node, request)) for node in nodes]
             try:
                 for done in asyncio.as_completed(attempts):
                     if (admitted := await done) is not None:
@@ -219,17 +246,17 @@ class JoinClient:
             f"no node in the ticket admitted this node ({len(nodes)} tried: {reasons or 'none to contact'})",
         )
 
-    async def _request_admission(
-        self, channel: Channel, node: bytes, request: JoinRequest
-    ) -> Admitted | None:
-        """Send the request to one node. Nodes are dialled concurrently, but requests are sent one at a
-        time."""
+    async def _request_from(self, channel: Channel, node: bytes, request: JoinRequest) -> Admitted | None:
+        """Send the request to one node. Return None if it fails in a way that is worth retrying.
+
+        Nodes are dialled concurrently, but a lock ensures that only one request is in flight.
+        """
         try:
             stream = await channel.open_stream(node)
         except ConnectionError as error:
-            if self._failures.get(node) == "wrong_cookie":
+            if self._failures.get(node) == _WRONG_SECRET:
                 reason = "this node's cluster secret doesn't match the cluster's (ASPEN_CLUSTER_SECRET)"
-                raise JoinError("wrong_cookie", reason) from None
+                raise JoinError(_WRONG_SECRET, reason) from None
             self._failures.setdefault(node, str(error))
             return None
         try:
@@ -249,12 +276,13 @@ class JoinClient:
             return answer
         if answer.code in protocol.FINAL_CODES:
             raise JoinError(answer.code, answer.reason)
-        self._outcome_unknown |= answer.code == protocol.OUTCOME_UNKNOWN
+        if answer.code == protocol.OUTCOME_UNKNOWN:
+            self._outcome_unknown = True
         self._failures[node] = answer.reason
         self._report(f"node {encode_key(node)[:8]}… can't admit this node right now: {answer.reason}")
         return None
 
 
 def format_peer(node_id: int, endpoint_id: bytes, addresses: Sequence[tuple[str, int]]) -> str:
-    """Format a peer as an entry of the `peers` setting."""
+    """Format a peer as an entry of the `peers` setting: `node_id@endpoint_id`, plus `@address` if known."""
     return "@".join([str(node_id), encode_key(endpoint_id), *map(format_address, addresses[:1])])

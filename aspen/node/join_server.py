@@ -1,8 +1,8 @@
 """The server side of joining: admits new nodes to the cluster (see `aspen.discovery.core.join`).
 
 There are two protocols. Clients on `ALPN_JOIN` have proven that they know the cluster secret. Clients on
-`ALPN_TICKET` present a signed ticket and are unauthenticated until it has been checked, so they get few
-connections and a short deadline, and the server backs off after too many invalid tickets.
+`ALPN_TICKET` present a signed ticket instead, and are untrusted until it has been checked. The server
+therefore limits their number, gives them a short deadline, and pauses after too many invalid tickets.
 
 Any member can handle a request, because `aspen.raft.node.control` forwards membership changes to the leader.
 """
@@ -43,6 +43,8 @@ log = structlog.get_logger("aspen.join")
 
 _NODE_ID_ATTEMPTS: Final = 8
 """How many times to try to claim a free node ID, when other nodes are joining concurrently."""
+_ALL_CLIENTS: Final = ""
+"""The key of the single rate-limiting bucket that all clients share."""
 
 
 @dataclass(slots=True)
@@ -63,22 +65,23 @@ class JoinServer(Part):
         self._results: Counter[str] = Counter()
         """Request counts by result: `admitted`, or the error code."""
         self._serving: set[bytes] = set()
+        """The endpoint IDs of clients with a request in progress."""
         self._ticket_clients: dict[bytes, _TicketClient] = {}
         """Ticket clients that are connected, or were until recently."""
-        self._joining = asyncio.Lock()
+        self._add_member_lock = asyncio.Lock()
         self._invalid_ticket_limiter = RateLimiter(per_minute(limits.JOIN_REFUSED_PER_MINUTE))
         self._log_limiter = RateLimiter(per_minute(limits.JOIN_LOGGED_PER_MINUTE))
         self._paused_until_s = 0.0
         serve = network.endpoint.serve
         hello = network.hello
-        by_secret = partial(self._serve, by_ticket=False)
-        serve(Service(alpn=ALPN_JOIN, hello=hello, admit=self._admit, on_stream=by_secret))
+        serve_with_secret = partial(self._serve, by_ticket=False)
+        serve(Service(alpn=ALPN_JOIN, hello=hello, admit=self._admit, on_stream=serve_with_secret))
         serve(
             Service(
                 alpn=ALPN_BOOTSTRAP, hello=hello, admit=lambda peer: None, on_frame=self._on_bootstrap_frame
             )
         )
-        for_tickets = Service(
+        ticket_service = Service(
             alpn=ALPN_TICKET,
             hello=hello,
             admit=self._admit_ticket,
@@ -86,7 +89,7 @@ class JoinServer(Part):
             on_connected=lambda peer: self._start_deadline(peer.endpoint_id),
             on_stream=partial(self._serve, by_ticket=True),
         )
-        serve(for_tickets)
+        serve(ticket_service)
 
     def metrics(self) -> Iterator[Metric]:
         help_text = "Requests to join the cluster, by result."
@@ -95,6 +98,7 @@ class JoinServer(Part):
     # --- admission --------------------------------------------------------------------------------
 
     def _admit(self, _peer: AuthenticatedPeer) -> str | None:
+        """Return the reason to reject a connection, or None. Only a member can admit other nodes."""
         return None if self._consensus.roster.members else "not_admitted"
 
     def _admit_ticket(self, peer: AuthenticatedPeer) -> str | None:
@@ -135,14 +139,16 @@ class JoinServer(Part):
         endpoint = self._network.endpoint
         if not roster.members:
             return
-        seats = tuple(bootstrap.MemberEntry(member.node_id, member.endpoint_id) for member in roster.members)
+        members = tuple(
+            bootstrap.MemberEntry(member.node_id, member.endpoint_id) for member in roster.members
+        )
         try:
             message = bootstrap.decode(frame_untrusted)
         except InputError:
             return
         if isinstance(message, bootstrap.Presence | bootstrap.Promise):
-            belongs = bootstrap.encode(bootstrap.InCluster(roster.cluster_id, seats))
-            endpoint.channel(ALPN_BOOTSTRAP).send(peer.endpoint_id, [belongs])
+            reply = bootstrap.encode(bootstrap.InCluster(roster.cluster_id, members))
+            endpoint.channel(ALPN_BOOTSTRAP).send(peer.endpoint_id, [reply])
 
     # --- request handling -------------------------------------------------------------------------
 
@@ -159,7 +165,7 @@ class JoinServer(Part):
                 raise ConnectionError("the client sent no request")
             request = join.decode_request(frame)
             async with asyncio.timeout(limits.JOIN_SERVE_MS / 1000):
-                answer = await self._answer(peer.endpoint_id, request, by_ticket)
+                answer = await self._handle_request(peer.endpoint_id, request, by_ticket)
         except InputError as error:
             answer = join.Declined("malformed", str(error))
         except TimeoutError:
@@ -173,19 +179,24 @@ class JoinServer(Part):
     def _record_result(self, peer: AuthenticatedPeer, answer: join.Answer, by_ticket: bool) -> None:
         code = answer.code if isinstance(answer, join.Declined) else "admitted"
         self._results[code] += 1
-        fields = {"by": "ticket" if by_ticket else "cookie", "endpoint_id": encode_key(peer.endpoint_id)}
+        credential = "ticket" if by_ticket else "cookie"  # The log calls the cluster secret "cookie".
+        fields = {"by": credential, "endpoint_id": encode_key(peer.endpoint_id)}
         if isinstance(answer, join.Admitted):
             log.info("join_admitted", node_id=answer.node_id, **fields)
-        elif not self._log_limiter.take("", time.monotonic()):
+            return
+        is_rate_limited = self._log_limiter.take(_ALL_CLIENTS, time.monotonic()) > 0
+        if not is_rate_limited:
             log.warning("join_rejected", code=code, reason=answer.reason, **fields)
 
-    async def _answer(self, endpoint_id: bytes, request: join.JoinRequest, by_ticket: bool) -> join.Answer:
+    async def _handle_request(
+        self, endpoint_id: bytes, request: join.JoinRequest, by_ticket: bool
+    ) -> join.Answer:
         try:
             if by_ticket:
                 await self._check_ticket(request)
             else:
                 await self._consensus.read_barrier()
-            async with self._joining:
+            async with self._add_member_lock:
                 return await self._add_member(endpoint_id, request, by_ticket)
         except TicketError as error:
             return join.Declined(error.code, str(error))
@@ -206,13 +217,14 @@ class JoinServer(Part):
             members = {member.endpoint_id for member in consensus.roster.members}
             join.check_ticket_members(ticket, members, consensus.roster.has_removed)
         except TicketError:
-            self._paused_until_s = now_s + self._invalid_ticket_limiter.take("", now_s)
+            pause_s = self._invalid_ticket_limiter.take(_ALL_CLIENTS, now_s)
+            self._paused_until_s = now_s + pause_s
             raise
 
     async def _add_member(
         self, endpoint_id: bytes, request: join.JoinRequest, by_ticket: bool
     ) -> join.Answer:
-        refusal = ""
+        last_error = ""
         for _ in range(_NODE_ID_ATTEMPTS):
             roster = self._consensus.roster
             node_id = _choose_node_id(roster, endpoint_id, request.node_id)
@@ -223,7 +235,7 @@ class JoinServer(Part):
                     node_id, endpoint_id, request.addresses, limits.JOIN_SERVE_MS
                 )
             except ControlPlaneError.InvalidRequest as error:
-                refusal = str(error)
+                last_error = str(error)
                 await self._consensus.read_barrier()  # Another node may have claimed the ID, so retry.
                 continue
             except ControlPlaneError.OutcomeUnknown as error:
@@ -231,23 +243,23 @@ class JoinServer(Part):
             except ControlPlaneError as error:
                 return join.Declined("unavailable", str(error))
             try:
-                await self._record_intent(node_id, request)
+                await self._record_wants_vote(node_id, request)
             except ProposalError as error:
                 return join.Declined(join.OUTCOME_UNKNOWN, str(error))
-            return self._admitted(node_id, by_ticket)
-        return join.Declined("unavailable", refusal)
+            return self._build_admission(node_id, by_ticket)
+        return join.Declined("unavailable", last_error)
 
-    async def _record_intent(self, node_id: int, request: join.JoinRequest) -> None:
+    async def _record_wants_vote(self, node_id: int, request: join.JoinRequest) -> None:
         """Record that the new learner wants to be promoted.
 
-        The learner publishes this itself once it has caught up, but the leader must recognize it as a lost
-        spare even if it never gets that far (see `aspen.cluster.replacement`).
+        The learner publishes this itself once it has caught up. Recording it now lets the leader remove the
+        learner automatically even if it dies before then (see `aspen.cluster.replacement`).
         """
         if request.wants_vote:
             process = msgspec.json.encode(Process(wants_vote=True))
             await self.node.cluster_proposer.propose(SettingPut(PROCESS_SETTING.format(node_id), process))
 
-    def _admitted(self, node_id: int, by_ticket: bool) -> join.Admitted:
+    def _build_admission(self, node_id: int, by_ticket: bool) -> join.Admitted:
         roster = self._consensus.roster
         book = self.node.address_book
         members = tuple(
@@ -258,12 +270,15 @@ class JoinServer(Part):
             )
             for member in roster.members
         )
-        cookie = self.node.config.cluster_secret if by_ticket else ""
-        return join.Admitted(roster.cluster_id, node_id, cookie, members)
+        cluster_secret = self.node.config.cluster_secret if by_ticket else ""
+        return join.Admitted(roster.cluster_id, node_id, cluster_secret, members)
 
 
 def _choose_node_id(roster: Roster, endpoint_id: bytes, requested_id: int) -> int | join.Declined:
-    """Choose the ID for a joining node, or reject it. A node that is already a learner keeps its ID."""
+    """Choose the ID for a joining node, or reject it. A `requested_id` of 0 means any free ID.
+
+    A node that is already a learner keeps its ID.
+    """
     member = roster.by_endpoint(endpoint_id)
     if member is not None:
         if member.node_id in roster.conf_state.voters:

@@ -30,10 +30,10 @@ class NodeKv(Part):
         self.hub.wake()
 
     def routes(self, http: HttpServer) -> None:
-        shared = (self.node.proposer, self.node.kv, self._leases, self.hub)
+        common_arguments = (self.node.proposer, self.node.kv, self._leases, self.hub)
         clock = self.node.clock
-        KvRoutes(*shared, clock.wall_ms).add_routes(http.router)
-        ServiceRoutes(*shared, clock.monotonic_ms, clock.wall_ms).add_routes(http.router)
+        KvRoutes(*common_arguments, clock.wall_ms).add_routes(http.router)
+        ServiceRoutes(*common_arguments, clock.monotonic_ms, clock.wall_ms).add_routes(http.router)
 
     def leader_tasks(self) -> Iterator[LeaderTask]:
         yield LeaseExpiry(self._leases, self.node.proposer)

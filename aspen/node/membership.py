@@ -38,45 +38,55 @@ class Membership(Part):
         self._target_voters = 0
         """The node requests promotion while the cluster has fewer voters than this. 0 means never."""
         if not config.learner and self._joined is not None:
-            # A node that arrives after `auto_cluster` is complete is promoted only when a voter is missing.
+            # With `auto_cluster`, nodes beyond that number remain learners until a voter is needed.
             self._target_voters = config.auto_cluster or RAFT_MEMBERS
         name = config.node_name or "-".join(socket.gethostname().split())
         certificate = requested_certificate(config.dns_server.https_config)
         self.process = Process(
-            name, __version__, network.incarnation.hex(), self._target_voters > 0, certificate
+            name=name,
+            version=__version__,
+            incarnation=network.incarnation.hex(),
+            wants_vote=self._target_voters > 0,
+            certificate=certificate,
         )
+        """The description of this process that is published to the other members."""
 
     async def start(self) -> None:
         config = self.node.config
         consensus = self.node.consensus
-        if (config.init or (self._joined is not None and self._joined.init)) and not consensus.initialised:
-            peers = config.manual_peers
-            others = [
-                (peer.node_id, peer.endpoint_id, (peer.address,) if peer.address else ()) for peer in peers
-            ]
-            consensus.initialise([self.founder(), *others])
+        should_bootstrap = config.init or (self._joined is not None and self._joined.init)
+        if should_bootstrap and not consensus.initialised:
+            members = [self.founder()]
+            for peer in config.manual_peers:
+                addresses = (peer.address,) if peer.address else ()
+                members.append((peer.node_id, peer.endpoint_id, addresses))
+            consensus.initialise(members)
         self._network.transport.connect_to(list(consensus.known_peers))
         if self._joined is not None:
             self.run(self._seek_promotion(), "promotion")
 
     def founder(self) -> InitialMember:
+        """Return this node's entry for the initial membership of a new cluster."""
         return self.node.node_id, self.node.identity.endpoint_id, reachable_addresses(self.node.quic_address)
 
     def members_changed(self) -> None:
         network = self._network
         network.transport.connect_to([member.node_id for member in self.node.consensus.roster.members])
-        raft = network.endpoint.channel(ALPN_RAFT)
-        raft.recheck(self._admit_with_grace)
-        asyncio.get_running_loop().call_later(RAFT_REMOVED_GRACE_MS / 1000, raft.recheck, network.admit)
+        # Close the connections that the new membership forbids. Removed nodes get a grace period.
+        channel = network.endpoint.channel(ALPN_RAFT)
+        channel.recheck(self._admit_with_grace)
+        asyncio.get_running_loop().call_later(RAFT_REMOVED_GRACE_MS / 1000, channel.recheck, network.admit)
 
     def _admit_with_grace(self, peer: AuthenticatedPeer) -> str | None:
         """Like `Network.admit`, but keep just-removed nodes connected so that they learn of their removal."""
-        reason = self._network.admit(peer)
-        roster = self.node.consensus.roster
-        return None if reason == "removed" and roster.member(peer.node_id) is None else reason
+        rejection = self._network.admit(peer)
+        is_id_reused = self.node.consensus.roster.member(peer.node_id) is not None
+        if rejection == "removed" and not is_id_reused:
+            return None
+        return rejection
 
     async def _seek_promotion(self) -> None:
-        """Report a new learner's progress, and request promotion once it has caught up and a slot is free."""
+        """Report a new learner's progress, and request promotion once it has caught up and is needed."""
         stop_reporting = start_task(self._report_progress(), "progress of the learner")
         try:
             while not await self._try_promotion():  # noqa: ASYNC110  there is no event for this condition
@@ -86,7 +96,7 @@ class Membership(Part):
         self._report(self._describe_progress())
 
     async def _try_promotion(self) -> bool:
-        """Request promotion if a voter slot is free. Return True once the node has its final role."""
+        """Request promotion if the cluster needs a voter. Return True once the node has its final role."""
         consensus = self._consensus
         if consensus.removed:
             return True
@@ -98,7 +108,8 @@ class Membership(Part):
                 await consensus.control.promote_into_vacancy(consensus.node_id, self._target_voters)
             except ControlPlaneError as error:
                 log.info("promotion_postponed", reason=str(error))
-        return self._is_voter or (self._caught_up and not self._target_voters)
+        stays_learner = self._target_voters == 0
+        return self._is_voter or (stays_learner and self._caught_up)
 
     @property
     def _is_voter(self) -> bool:
@@ -110,6 +121,7 @@ class Membership(Part):
             await asyncio.sleep(JOIN_REPORT_MS / 1000)
 
     def _describe_progress(self) -> str:
+        """Return a progress message, and set `_caught_up` once the log has been applied."""
         consensus = self._consensus
         driver = consensus.driver
         node_id = consensus.node_id
@@ -125,7 +137,8 @@ class Membership(Part):
         if not consensus.roster.members:
             return "waiting for the leader to send the log"
         is_member = consensus.roster.member(node_id) is not None
-        self._caught_up |= is_member and driver.applied_index >= driver.raw.commit_index
+        if is_member and driver.applied_index >= driver.raw.commit_index:
+            self._caught_up = True
         if self._caught_up:
             return f"caught up: node {node_id} is a learner in a cluster of {voters} voters"
         return f"learner: {driver.applied_index} of {driver.raw.commit_index} entries applied"

@@ -25,7 +25,7 @@ from aspen.state.store.environment import STATE_TABLES
 from aspen.state.store.renewals.rows import JOURNAL_TABLE
 from aspen.telemetry.metrics import MetricsPage, counter, counters, gauge, gauges, histogram
 
-_META_PAGES: Final = 2
+_META_PAGES: Final = 2  # LMDB reserves the first two pages of the file.
 
 
 class NodeMetrics(Part, MetricsPage):
@@ -40,10 +40,10 @@ class NodeMetrics(Part, MetricsPage):
         info = Metric("aspen_node_info", "This node and its version; always 1.", "gauge")
         info.add_sample(info.name, {"node_id": str(self.node.node_id), "version": __version__}, 1)
         yield info
-        yield from self._process.collect()
+        yield from self._process_collector.collect()
         yield from _raft_metrics(self.node.consensus)
         for part in self.node.parts.listed:
-            # Skip a part if the store is switching environments or has failed. /healthz reports failures.
+            # Skip a part if the store has failed, which /healthz reports, or is being replaced by a snapshot.
             with suppress(StorageError, lmdb.Error, OSError):
                 yield from part.metrics()
 
@@ -58,14 +58,14 @@ class NodeMetrics(Part, MetricsPage):
         exported = {name: tables[name] for name in (*STATE_TABLES, "log", JOURNAL_TABLE)}
         entries = {name: stat["entries"] for name, stat in exported.items()}
         table_bytes = {name: _page_count(stat) * page_bytes for name, stat in exported.items()}
-        pages = info["last_pgno"] + 1
-        in_use = _META_PAGES + _page_count(root) + sum(map(_page_count, tables.values()))
+        total_pages = info["last_pgno"] + 1
+        used_pages = _META_PAGES + _page_count(root) + sum(map(_page_count, tables.values()))
         yield gauges("aspen_store_table_entries", "Number of entries in a table.", "table", entries)
         yield gauges("aspen_store_table_bytes", "Size of a table's pages.", "table", table_bytes)
         help_text = "Size of the store's file up to its last page, including reusable pages."
-        yield gauge("aspen_store_used_bytes", help_text, pages * page_bytes)
+        yield gauge("aspen_store_used_bytes", help_text, total_pages * page_bytes)
         help_text = "Size of the reusable pages in the store's file, including the free list itself."
-        yield gauge("aspen_store_free_bytes", help_text, max(0, pages - in_use) * page_bytes)
+        yield gauge("aspen_store_free_bytes", help_text, max(0, total_pages - used_pages) * page_bytes)
         preloader = self.node.early_start.preloader
         help_text = "The part of the store's file that is kept in the page cache."
         yield gauge("aspen_store_preloaded_bytes", help_text, preloader.loaded_bytes)
@@ -125,11 +125,11 @@ def _raft_metrics(consensus: Consensus) -> Iterator[Metric]:
 
 def _peer_metrics(raw: RawNode) -> Iterator[Metric]:
     peers = {str(node_id): progress for node_id, progress in sorted(raw.followers.items())}
-    match = {peer: progress.match for peer, progress in peers.items()}
-    lag = {peer: max(0, raw.last_index - index) for peer, index in match.items()}
+    match_indexes = {peer: progress.match for peer, progress in peers.items()}
+    lag = {peer: max(0, raw.last_index - index) for peer, index in match_indexes.items()}
     inflight = {peer: len(progress.inflights) for peer, progress in peers.items()}
     name = "aspen_raft_peer_match_index"
-    yield gauges(name, "On the leader: highest log index replicated to a member.", "peer", match)
+    yield gauges(name, "On the leader: highest log index replicated to a member.", "peer", match_indexes)
     yield gauges("aspen_raft_peer_lag_entries", "On the leader: entries a member is missing.", "peer", lag)
     name = "aspen_raft_peer_inflight_messages"
     yield gauges(name, "On the leader: append messages that a member has not acknowledged.", "peer", inflight)

@@ -45,20 +45,20 @@ class Network(Part):
             # A leader must detect a broken connection before its followers' election timeout expires.
             tcp_timeout_ms=max(1, config.election_timeout_min_ms // 3) if config.raft_tcp else 0,
         )
-        raft = Service(
+        raft_service = Service(
             alpn=ALPN_RAFT,
             hello=self.hello,
             admit=self.admit,
             uses_tcp=True,
             may_repeat=lambda frame: frame.startswith(CLOCK_FRAME) or self.transport.may_repeat(frame),
-            on_frame=self._frame_received,
+            on_frame=self._on_frame,
             on_unreachable=lambda endpoint_id: self.transport.peer_unreachable(endpoint_id),
             on_refused=consensus.refused_by,
             on_connected=self._on_connected,
             on_stream=lambda peer, stream: consensus.shell.offers.serve(peer.node_id, stream),
         )
         self.transport: RaftTransport = RaftTransport(
-            self.endpoint.serve(raft),
+            self.endpoint.serve(raft_service),
             consensus.node_id,
             consensus.endpoint_id_for,
             on_message=lambda message: consensus.shell.receive(message),
@@ -74,6 +74,7 @@ class Network(Part):
         return Hello(PROTOCOL_VERSION, self.node.consensus.cluster_id, self.node.node_id, self.incarnation)
 
     def admit(self, peer: AuthenticatedPeer) -> str | None:
+        """Return the reason to reject a peer's Raft connection, or None to accept it."""
         return self.node.consensus.admit(peer.node_id, peer.endpoint_id, peer.cluster_id)
 
     def dial_all(self) -> None:
@@ -83,7 +84,7 @@ class Network(Part):
             [*consensus.known_peers, *(member.node_id for member in consensus.roster.members)]
         )
 
-    def _frame_received(self, peer: AuthenticatedPeer, frame_untrusted: bytes) -> None:
+    def _on_frame(self, peer: AuthenticatedPeer, frame_untrusted: bytes) -> None:
         if frame_untrusted.startswith(CLOCK_FRAME):
             self.on_clock_frame(peer, frame_untrusted)
         else:
@@ -98,10 +99,12 @@ class Network(Part):
         by_protocol = dict(sorted(Counter(connection.alpn for connection in connections).items()))
         help_text = "Connections to other nodes, by protocol."
         yield gauges("aspen_quic_connections", help_text, "protocol", by_protocol)
-        relayed = sum(bool(connection.relay) for connection in connections)
-        yield gauge("aspen_quic_relayed_connections", "Connections to other nodes via a NAT relay.", relayed)
-        by_tcp = sum(connection.uses_tcp for connection in connections)
-        yield gauge("aspen_tcp_connections", "Members that are sent Raft messages over TCP.", by_tcp)
+        relayed_count = sum(bool(connection.relay) for connection in connections)
+        yield gauge(
+            "aspen_quic_relayed_connections", "Connections to other nodes via a NAT relay.", relayed_count
+        )
+        tcp_count = sum(connection.uses_tcp for connection in connections)
+        yield gauge("aspen_tcp_connections", "Members that are sent Raft messages over TCP.", tcp_count)
         yield counters("aspen_quic_refusals", "Peers rejected, by reason.", "reason", self.endpoint.refusals)
 
 

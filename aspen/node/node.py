@@ -1,5 +1,4 @@
-"""The `Node` class, which wires the parts together, and its startup. See `aspen.node.base` for what a part
-is.
+"""The `Node` class and its startup. A node consists of *parts*, one per subsystem (see `aspen.node.base`).
 
 `bootstrap_node` locks the data directory and opens the store (unless the early start already has), loads the
 node's identity, and joins a cluster if it is configured to. It then starts the parts in order; they stop in
@@ -71,15 +70,15 @@ async def bootstrap_node(
     config = with_joined(with_secret_files(config))
     config.validate()
     apply_security_defaults(config)
-    ground = ground or EarlyStart(config, sockets)
+    early_start = ground or EarlyStart(config, sockets)
     node = None
     try:
-        identity = load_node_identity(config, ground.store)
-        config = await join_or_bootstrap(config, identity, ground.store, on_join)
-        node = Node(config, identity, ground, on_join)
+        identity = load_node_identity(config, early_start.store)
+        config = await join_or_bootstrap(config, identity, early_start.store, on_join)
+        node = Node(config, identity, early_start, on_join)
         await node.parts.start()
     except BaseException:
-        await asyncio.shield(ground.close() if node is None else node.shutdown())
+        await asyncio.shield(early_start.close() if node is None else node.shutdown())
         raise
     return node
 
@@ -91,15 +90,15 @@ class Node(NodeBase):
         self, config: ClusterBootstrapConfig, identity: Identity, early_start: EarlyStart, on_join: Report
     ) -> None:
         super().__init__(config, identity, early_start)
-        # First construct the parts that are referred to elsewhere, in dependency order.
+        # First construct the parts that other parts depend on.
         network = Network(self)
         tls = Tls(self)
-        keys = NodeKv(self)
+        kv = NodeKv(self)
         pkarr = Pkarr(self)
         http = Http(self, tls)
         self.http = http.server
         self.certificates = tls.certificates
-        self.kv_beyond = keys.hub.wait_past
+        self.kv_beyond = kv.hub.wait_past
         self.discovery = Discovery(self, network, http)
         addresses_of = self.discovery.addresses_of
         self.dns = dns = NodeDns(self, addresses_of, pkarr.dht) if config.dns_server.enable else None
@@ -120,13 +119,13 @@ class Node(NodeBase):
             self.discovery,
             membership,
             NodeProfiles(self, network),
-            keys,
+            kv,
             Zones(self, dns),
             tls,
             pkarr.dht,
             pkarr,
             dns,
-            dns and EncryptedDns(self, dns, tls),
+            None if dns is None else EncryptedDns(self, dns, tls),
             self.view,
             NodeMetrics(self),
             self.rotation,
@@ -229,6 +228,7 @@ def reload(node: Node, config: ClusterBootstrapConfig) -> Reloaded:
     if "cluster_secret" in changed or "cluster_secret_accepted" in changed:
         node.cluster_secrets.change(*secrets)
         node.discovery.gossip.announce_soon()
-    taken_over = [path for path in changed if path in _RELOADABLE_SETTINGS]
-    node.config = node.config.replace(**{path: after[path] for path in taken_over})
-    return Reloaded(taken_over, [path for path in changed if path not in _RELOADABLE_SETTINGS], warnings)
+    applied = [path for path in changed if path in _RELOADABLE_SETTINGS]
+    node.config = node.config.replace(**{path: after[path] for path in applied})
+    needs_restart = [path for path in changed if path not in _RELOADABLE_SETTINGS]
+    return Reloaded(applied, needs_restart, warnings)

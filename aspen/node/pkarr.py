@@ -53,22 +53,23 @@ DEFAULT_RELAY: Final = "https://dns.iroh.link/pkarr"
 
 
 class Pkarr(Part):
+    """The pkarr relay: it accepts, serves, expires and evicts signed packets."""
+
     def __init__(self, node: NodeBase) -> None:
         super().__init__(node)
         config = node.config
         iroh = config.iroh
         uses_dht_for_clients = config.dns_server.enable_dht_fallback or config.publishes_to_dht
-        self.dht = (
-            Dht(node, self) if uses_dht_for_clients or (iroh.enable_pkarr and iroh.enable_pkarr_dht) else None
-        )
-        self._life = PacketRetention(config.pkarr.retention_secs * 1_000, config.pkarr.strict_ttl)
+        uses_dht_for_discovery = iroh.enable_pkarr and iroh.enable_pkarr_dht
+        self.dht = Dht(node, self) if uses_dht_for_clients or uses_dht_for_discovery else None
+        self._retention = PacketRetention(config.pkarr.retention_secs * 1_000, config.pkarr.strict_ttl)
         self._capacity = Capacity(config.pkarr.max_packets, config.pkarr.max_mib * 1_048_576)
         admission = KeyAdmission(self._capacity, node.packets, node.settings, node.cluster_secrets.current)
         self._policy = policy = PublishPolicy(_publish_rules(config), node.settings, admission)
         self._eviction = PacketEviction(
             node.proposer, node.packets, LmdbAdmissions(node.store), self._capacity, policy.allowed_keys
         )
-        network = self.dht if uses_dht_for_clients else None
+        client_dht = self.dht if uses_dht_for_clients else None
         future_ms = config.pkarr.future_secs * 1_000
         verifier = Verifier(may_start_process=config.dns_server.workers > 0 and (os.cpu_count() or 1) > 1)
         proposer = node.cluster_proposer
@@ -76,9 +77,9 @@ class Pkarr(Part):
             proposer,
             node.packets,
             policy,
-            network,
+            client_dht,
             verifier,
-            life=self._life,
+            life=self._retention,
             clock=node.packet_clock,
             future_ms=future_ms,
         )
@@ -94,14 +95,16 @@ class Pkarr(Part):
         Relay(node.proposer, node.packets, self.intake).add_routes(http.router)
         self._watch.add_routes(http.router)
         add_packet_admin(
-            http.router, node.proposer, node.packets, node.settings, self._life, node.packet_clock
+            http.router, node.proposer, node.packets, node.settings, self._retention, node.packet_clock
         )
 
     def leader_tasks(self) -> Iterator[LeaderTask]:
         node = self.node
         tombstones_ms = node.config.pkarr.tombstone_secs * 1_000
         cutoff_ms = node.cluster_clock.expiry_cutoff_ms
-        yield PacketExpiry(node.proposer, node.packets, cutoff_ms, self._life.retention_ms, tombstones_ms)
+        yield PacketExpiry(
+            node.proposer, node.packets, cutoff_ms, self._retention.retention_ms, tombstones_ms
+        )
         yield self._eviction
 
     def metrics(self) -> Iterator[Metric]:
@@ -133,21 +136,22 @@ def _publish_rules(config: ClusterBootstrapConfig) -> PublishRules:
 
 
 class Dht(Part):
-    """DHT access for the pkarr relay and DNS, restricted to enabled features and to keys allowed here."""
+    """Gives the pkarr relay and DNS access to the DHT, for the keys that this cluster's policy allows."""
 
     def __init__(self, node: NodeBase, pkarr: Pkarr) -> None:
         super().__init__(node)
         config = node.config
         dns = config.dns_server
         self.asks = dns.enable_dht_fallback
+        """Whether keys that are missing from the replica are looked up in the DHT."""
         self.publishes = config.publishes_to_dht
         self._pkarr = pkarr
         self._overdue = OverduePackets(node.packets, node.clock.wall_ms)
         bootstrap = parse_bootstrap(dns.dht_bootstrap_nodes)
         self.client = DhtClient(bootstrap, host=_dht_host(config.quic_host), port=dns.dht_port)
-        self._dht = DhtNetwork(self.client, node.clock.monotonic_ms, store=self._store)
+        self._dht = DhtNetwork(self.client, node.clock.monotonic_ms, store=self._store_lookup_result)
         self.look_up = self._dht.look_up
-        self._publisher = DhtPublisher(self.client, dns.dht_publish_per_sec, self._adopt)
+        self._publisher = DhtPublisher(self.client, dns.dht_publish_per_sec, self._store_newer)
         self.report = self._publisher.report
         self._republish = DhtRepublish(self._publisher, node.packets, node.settings, node.proposer)
 
@@ -166,13 +170,13 @@ class Dht(Part):
         if not self.publishes:
             return
         interval_s = self._republish_interval_s()
-        life_s = limits.DHT_ITEM_LIFE_MS / 1_000
-        if interval_s <= life_s:
+        lifetime_s = limits.DHT_ITEM_LIFE_MS / 1_000
+        if interval_s <= lifetime_s:
             yield Check("dht", HealthState.HEALTHY)
             return
         reason = (
             f"republishing all packets takes at least {interval_s / 60:.0f} minutes, but they expire from "
-            f"the DHT after {life_s / 60:.0f}: check that the DHT is reachable, or raise "
+            f"the DHT after {lifetime_s / 60:.0f}: check that the DHT is reachable, or raise "
             "dns_server.dht_publish_per_sec"
         )
         yield Check("dht", HealthState.DEGRADED, reason)
@@ -196,6 +200,7 @@ class Dht(Part):
         yield gauge("aspen_dht_republish_interval_seconds", help_text, self._republish_interval_s())
 
     async def resolve(self, public_key: bytes, client: str | None = None, *, anew: bool = False) -> DhtItem:
+        """Look up a key in the DHT. Return None without a lookup if the key isn't allowed."""
         is_admitted = self._pkarr.intake.is_allowed(public_key)
         return await self._dht.resolve(public_key, client, anew=anew) if is_admitted else None
 
@@ -204,22 +209,26 @@ class Dht(Part):
             self._publisher.publish(packet, is_renewal=is_renewal)
 
     def cached_result(self, public_key: bytes) -> tuple[bool, bytes | None]:
+        """Return whether the lookup result for a key is known, and the DNS answers if it has a packet."""
         stored = self.node.packets.get(public_key)
-        if (stored is not None and stored.tombstone) or not self._pkarr.intake.is_allowed(public_key):
-            return True, None
+        is_deleted = stored is not None and stored.tombstone
+        if is_deleted or not self._pkarr.intake.is_allowed(public_key):
+            return True, None  # Such a key has no packet, whatever the DHT says.
         return self._dht.cached_result(public_key)
 
     def served(self, public_key: bytes) -> None:
+        """Check the DHT for a newer version of a packet that was just served, if a check is due."""
         if self._overdue.is_due(public_key) and self._pkarr.intake.is_allowed(public_key):
             self._dht.refresh(public_key)
 
-    async def _store(self, packet: SignedPacket) -> None:
+    async def _store_lookup_result(self, packet: SignedPacket) -> None:
         """Replicate a packet found in the DHT, if `store_dht_results` is set or its key is already served."""
         stored = self.node.packets.get(packet.public_key)
-        if (stored is not None and not stored.tombstone) or self.node.config.dns_server.store_dht_results:
+        is_served = stored is not None and not stored.tombstone
+        if is_served or self.node.config.dns_server.store_dht_results:
             await self._pkarr.intake.store_from_dht(packet)
 
-    async def _adopt(self, newer: SignedPacket) -> None:
+    async def _store_newer(self, newer: SignedPacket) -> None:
         """Replace a stored packet, even an empty one, with a newer one that was found while publishing it."""
         self._dht.remember(newer.public_key, newer)
         try:
@@ -235,7 +244,7 @@ def _dht_host(host: str) -> str:
 
 
 class OwnPacket(Part):
-    """Publishes this node's address with pkarr. `resolver` looks up other nodes at the same destinations."""
+    """Publishes this node's addresses to pkarr relays and the DHT. `resolver` finds other nodes there."""
 
     def __init__(self, node: NodeBase, dht: Dht | None) -> None:
         super().__init__(node)
@@ -267,8 +276,12 @@ class OwnPacket(Part):
 
     def _records(self) -> Sequence[str]:
         iroh = self.node.config.iroh
-        direct = reachable_addresses(self.node.quic_address) if iroh.include_pkarr_direct_addresses else ()
-        return EndpointInfo(tuple(ip_addresses_only(direct)), tuple(dict.fromkeys(iroh.relays))).records()
+        direct_addresses = (
+            reachable_addresses(self.node.quic_address) if iroh.include_pkarr_direct_addresses else ()
+        )
+        return EndpointInfo(
+            tuple(ip_addresses_only(direct_addresses)), tuple(dict.fromkeys(iroh.relays))
+        ).records()
 
 
 def ip_addresses_only(addresses: Sequence[Address]) -> list[Address]:

@@ -58,7 +58,7 @@ class NodeProfiles(Part):
         self._network = network
         service = Service(alpn=ALPN_PROFILE, hello=network.hello, admit=self.admit, on_stream=self._serve)
         network.endpoint.serve(service)
-        self._busy = False
+        self._is_profiling = False
         self._outstanding: Counter[bytes] = Counter()
         """The number of outstanding requests to each other node, by endpoint ID."""
 
@@ -82,9 +82,9 @@ class NodeProfiles(Part):
                 with closing(await channel.open_stream(endpoint_id)) as stream:
                     return await _request_profile(stream, node_id, seconds)
         except TimeoutError:
-            raise _unavailable("unavailable", node_id, "it did not respond in time") from None
+            raise _profile_error("unavailable", node_id, "it did not respond in time") from None
         except ConnectionError as error:
-            raise _unavailable("unavailable", node_id, str(error)) from None
+            raise _profile_error("unavailable", node_id, str(error)) from None
         finally:
             self._outstanding[endpoint_id] -= 1
             if not self._outstanding[endpoint_id]:
@@ -92,9 +92,9 @@ class NodeProfiles(Part):
                 channel.hang_up(endpoint_id)
 
     async def _profile_self(self, seconds: float) -> Profile:
-        if self._busy:
-            raise _unavailable("overloaded", self._consensus.node_id, "another profile is in progress")
-        self._busy = True
+        if self._is_profiling:
+            raise _profile_error("overloaded", self._consensus.node_id, "another profile is in progress")
+        self._is_profiling = True
         stop = threading.Event()
         try:
             workers = self.node.early_start.workers
@@ -104,7 +104,7 @@ class NodeProfiles(Part):
             return await asyncio.to_thread(profile, seconds, stop, pids)
         finally:
             stop.set()  # End the sampling thread if we were cancelled, for example on shutdown.
-            self._busy = False
+            self._is_profiling = False
 
     # --- server side --------------------------------------------------------------------------
 
@@ -124,12 +124,13 @@ class NodeProfiles(Part):
             raise ConnectionError("invalid profile request") from None
         try:
             data = msgpack.encode(await self._profile_self(request.seconds))
-            header = (
-                _ResponseHeader(size=len(data)) if len(data) <= PROFILE_BYTES else _ResponseHeader(_TOO_LARGE)
-            )
+            if len(data) <= PROFILE_BYTES:
+                header = _ResponseHeader(size=len(data))
+            else:
+                header = _ResponseHeader(refusal=_TOO_LARGE)
         except HttpError as error:
             data = b""
-            header = _ResponseHeader(str(error))
+            header = _ResponseHeader(refusal=str(error))
         await stream.send(msgpack.encode(header))
         for start in range(0, header.size, SNAPSHOT_CHUNK_BYTES):
             await stream.send(data[start : start + SNAPSHOT_CHUNK_BYTES])
@@ -141,7 +142,7 @@ async def _request_profile(stream: FrameStream, node_id: int, seconds: float) ->
     try:
         header = msgpack.decode(await _receive_frame(stream), type=_ResponseHeader)
         if header.refusal:
-            raise _unavailable("overloaded", node_id, header.refusal)
+            raise _profile_error("overloaded", node_id, header.refusal)
         data = bytearray()
         while len(data) < header.size:
             data += await _receive_frame(stream)
@@ -156,5 +157,5 @@ async def _receive_frame(stream: FrameStream) -> bytes:
     return frame
 
 
-def _unavailable(code: str, node_id: int, reason: str) -> HttpError:
+def _profile_error(code: str, node_id: int, reason: str) -> HttpError:
     return HttpError(503, code, f"can't profile node {node_id}: {reason}")

@@ -44,11 +44,11 @@ class NodeRelays(Part):
         certificates = http.certificates
         config = node.config
         iroh = config.iroh
-        self._configured = configured_relays(config)
+        self._configured_relays = configured_relays(config)
         self._uses_relays = iroh.relay_mode is not RelayMode.DISABLED
-        self._uses_announced = iroh.relay_mode is RelayMode.DEFAULT
+        self._uses_announced_relays = iroh.relay_mode is RelayMode.DEFAULT
         self.pool = network.relays
-        self.pool.announced = self._announced
+        self.pool.announced = self._announced_relay
         self.server: RelayServer | None = None
         if iroh.relay_server:
             url = iroh.relay_server_url
@@ -62,8 +62,8 @@ class NodeRelays(Part):
             )
         self.observed: tuple[Address, ...] = ()
         """This node's QUIC addresses as seen by the relays. Behind a NAT, these are its public addresses."""
-        self._probe_at = 0.0
-        self._observing = False
+        self._next_probe_at = 0.0
+        self._is_answering_probes = False
 
     async def start(self) -> None:
         self.opened.push_async_callback(self.pool.stop)
@@ -95,13 +95,12 @@ class NodeRelays(Part):
             await asyncio.sleep(RELAY_DISCOVERY_INTERVAL_MS / 1000)
             try:
                 self._update_relays()
-                await self._observe()
+                await self._probe_public_addresses()
             except Exception:
                 log.exception("relay_update_failed")
 
     def _update_relays(self) -> None:
-        """Update the set of relay connections, since announcements or this node's address may have
-        changed."""
+        """Update the relay connections, because the announcements or this node's address may have changed."""
         own_url = self._own_url()
         if own_url is not None and self.server is not None and self._uses_relays:
             self.pool.attach(own_url, self.server.hub)
@@ -109,41 +108,44 @@ class NodeRelays(Part):
         if self.server is not None:
             self.server.recheck()
 
-    async def _observe(self) -> None:
-        """Periodically probe the relays for this node's public address, and serve such probes as a relay."""
-        if self.server is not None and self._http.is_open and not self._observing:
-            self._observing = True
+    async def _probe_public_addresses(self) -> None:
+        """Learn this node's public addresses by probing the relays, as with STUN.
+
+        If this node runs a relay server, also start answering the probes of other nodes.
+        """
+        if self.server is not None and self._http.is_open and not self._is_answering_probes:
+            self._is_answering_probes = True
             await self.server.observe(*self._http.address)
-        seen = tuple(address for address in self.pool.observed if not is_loopback(address[0]))
-        if seen != self.observed:
-            self.observed = seen
+        public_addresses = tuple(address for address in self.pool.observed if not is_loopback(address[0]))
+        if public_addresses != self.observed:
+            self.observed = public_addresses
             self._gossip.announce_soon()
         now = time.monotonic()
-        if self.pool.probes and (now >= self._probe_at or not self.observed):
-            self._probe_at = now + RELAY_PROBE_MS / 1000
+        if self.pool.probes and (now >= self._next_probe_at or not self.observed):
+            self._next_probe_at = now + RELAY_PROBE_MS / 1000
             for address, datagram in self.pool.probes:
                 self._network.endpoint.send_raw(datagram, address)
 
     def _select_relays(self) -> list[RelayUrl]:
-        """Return the relays to use: configured ones first, then announced ones in a cluster-wide order."""
+        """Return the configured relays, then the announced ones, sorted so that all nodes choose alike."""
         if not self._uses_relays:
             return []
-        selected = {url.websocket: url for url in self._configured}
-        if self._uses_announced:
+        selected = {url.websocket: url for url in self._configured_relays}
+        if self._uses_announced_relays:
             announced = {known.announcement.relay_url or "" for known in self._gossip.known.values()}
             discovered = [url for text in announced if (url := _try_parse_url(text)) is not None]
             discovered += self.pool.connected  # Keep using a relay whose announcement is late.
             selected |= {url.websocket: url for url in sorted(discovered, key=lambda url: url.websocket)}
         return list(selected.values())
 
-    def _announced(self, endpoint_id: EndpointId) -> str | None:
+    def _announced_relay(self, endpoint_id: EndpointId) -> str | None:
+        """Return the URL of the relay that another node has announced, if any."""
         known = self._gossip.known.get(endpoint_id)
         url = None if known is None else _try_parse_url(known.announcement.relay_url or "")
         return None if url is None else url.websocket
 
     def _own_url(self) -> RelayUrl | None:
-        """Return the URL of this node's relay server, if known. It isn't cached, as the address may
-        change."""
+        """Return the current URL of this node's relay server, or None if it has no usable URL."""
         configured_url = self.node.config.iroh.relay_server_url
         if self.server is None or not self._http.is_open:
             return None

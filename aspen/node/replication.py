@@ -48,16 +48,17 @@ class Replication(Part):
         consensus = node.consensus
         transport = self._network.transport
         self.comparison = ClusterCheck(node.hashes, node.cluster_proposer, self._network.endpoint.reaches)
-        slow = SlowLog(self.node.config.slow_operation_ms)
+        slow_log = SlowLog(self.node.config.slow_operation_ms)
         listeners = Listeners(
-            self._on_dns_changed, self._notify_parts, self._on_failure, self._on_state_replaced, slow
+            self._on_dns_changed, self._notify_parts, self._on_failure, self._on_state_replaced, slow_log
         )
         consensus.start(transport, listeners, open_stream=transport.open_stream)
         self._roster = consensus.roster
         self.opened.push_async_callback(consensus.stop)
         self.run(self._level.run_forever(), "cluster level")
         self.run(self.comparison.keep_reporting(), "reports of hashes")
-        if (initial_sync := node.early_start.initial_sync).is_pending:
+        initial_sync = node.early_start.initial_sync
+        if initial_sync.is_pending:
             self.run(initial_sync.run(consensus.read_barrier, self._notify_parts), "initial sync")
 
     def members_changed(self) -> None:
@@ -97,6 +98,7 @@ class Replication(Part):
         yield gauge("aspen_state_split", help_text, divergence.is_split)
 
     def _connected_keys(self) -> set[bytes]:
+        """Return the endpoint IDs of this node and of all nodes with a Raft connection to it."""
         peers = {
             connection.endpoint_id
             for connection in self._network.endpoint.connections()
@@ -126,9 +128,9 @@ class Replication(Part):
         """Handle a snapshot replacing the state, while the writer thread waits. Raises `StorageError`."""
         check_level(self.node.settings)
         self.divergence.state_replaced()
-        # Increment the epoch first, so that a worker that sees the new generation also sees the new epoch.
+        # A new epoch makes the DNS workers reopen the store. Set it before `note_changes` alerts them.
         self.node.page.epoch += 1
-        self.node.page.note_changes(None)
+        self.node.page.note_changes(None)  # None means that anything may have changed.
 
     def _on_failure(self, error: Exception) -> None:
         log.critical("node_halting", error=str(error))
@@ -140,7 +142,7 @@ class LeaderTasks(Part):
 
     async def start(self) -> None:
         self.node.leader_task_runner.start(
-            duty for part in self.node.parts.listed for duty in part.leader_tasks()
+            task for part in self.node.parts.listed for task in part.leader_tasks()
         )
 
     async def close(self) -> None:

@@ -34,8 +34,8 @@ from aspen.zones.routes.search import ZoneSearch, readable_zones
 class Hit(msgspec.Struct, frozen=True):
     """One search result, whose `kind` is `zone`, `record`, `service`, `key` or `packet`.
 
-    `within` names the containing zone, service, key (percent-encoded) or public key. For a service, `type` is
-    `passing`, `failing` or `drained`.
+    `within` identifies where the hit was found: a zone name, a service name, a percent-encoded key, or a
+    packet's public key. For a service, `type` is `passing`, `failing` or `drained`.
     """
 
     kind: str
@@ -58,11 +58,13 @@ class SearchAnswer(msgspec.Struct, frozen=True):
 
 
 class Search:
+    """Handles search requests."""
+
     def __init__(
-        self, proposer: Proposer, in_zones: ZoneSearch, zones: LmdbZones, kv: LmdbKv, packets: LmdbPackets
+        self, proposer: Proposer, zone_search: ZoneSearch, zones: LmdbZones, kv: LmdbKv, packets: LmdbPackets
     ) -> None:
         self._proposer = proposer
-        self._in_zones = in_zones
+        self._zone_search = zone_search
         self._zones = zones
         self._kv = kv
         self._packets = packets
@@ -72,7 +74,7 @@ class Search:
         pattern = _compile_query(call.query.get("q", "").strip().lower())
         max_hits = limits.SEARCH_HITS
         # Request one extra hit, to learn whether there are more.
-        matches, timed_out = await self._in_zones.find(
+        matches, timed_out = await self._zone_search.find(
             call.caller, pattern, max_hits + 1, zones=True, records=True
         )
         hits = []
@@ -87,19 +89,22 @@ class Search:
         for section, items in scans.items():
             hit_limit = len(hits) + max_hits
             with suppress(TimeoutError):
-                async with asyncio.timeout(limits.SEARCH_SCAN_MS / 1_000), self._in_zones.one_at_a_time:
-                    async for [(kind, candidates)] in Pace().batches(items, 1):
+                async with asyncio.timeout(limits.SEARCH_SCAN_MS / 1_000), self._zone_search.one_at_a_time:
+                    async for batch in Pace().batches(items, size=1):
+                        kind, candidates = batch[0]
                         searched[kind] = searched.get(kind, 0) + 1
                         hits += filter(None, (_match(pattern, candidate) for candidate in candidates))
                         if len(hits) >= hit_limit:
                             break
-            if next(items, None):
+            has_unscanned_items = next(items, None) is not None
+            if has_unscanned_items:
                 stopped.append(section)
         return SearchAnswer(hits, searched, stopped)
 
     def _scan_keys(self, caller: Caller) -> Iterator[tuple[str, list[Hit]]]:
         """Yield the kind and the candidate hit of each key that the caller may read."""
         for prefix in _readable_prefixes(caller):
+            # No limits apply here, because `get` stops the scan.
             for batch in self._kv.slices(prefix_range(prefix), sys.maxsize, sys.maxsize):
                 for entry in batch.entries:
                     hit = self._describe_key(entry.key, entry.value)
@@ -107,35 +112,45 @@ class Search:
 
     def _describe_key(self, key: bytes, value: bytes) -> Hit:
         """Describe an entry as a service instance if it is one, and otherwise as a plain key."""
-        instances = key.startswith(PREFIX) and read_instances([(key, value)])
+        instances = read_instances([(key, value)]) if key.startswith(PREFIX) else []
         if not instances:
-            return Hit("key", quote(key), key.decode(errors="replace"), "", value.decode(errors="replace"))
+            return Hit("key", quote(key), key.decode(errors="replace"), value=value.decode(errors="replace"))
         [(instance_id, instance)] = instances
-        service = key.decode().split("/")[-2]
+        service = key.decode().split("/")[-2]  # The key ends with "<service>/<instance ID>".
         if self._kv.get(key + DRAINED):
             state = "drained"
         elif instance.passing:
             state = "passing"
         else:
             state = "failing"
-        words = list(instance.addresses)
+        details = list(instance.addresses)
         if instance.port:
-            words.append(f"port {instance.port}")
-        words += instance.tags
-        return Hit("service", service, f"{service} / {instance_id}", state, " ".join(words))
+            details.append(f"port {instance.port}")
+        details += instance.tags
+        return Hit("service", service, f"{service} / {instance_id}", state, " ".join(details))
 
     def _scan_packets(self, caller: Caller) -> Iterator[tuple[str, list[Hit]]]:
         """Yield the kind and the candidate hits, one per record, of each pkarr packet."""
         key = b""
-        while caller.may_read("packets") and (following := self._packets.payloads(key, 1)):
-            [(key, payload)] = following
-            # Each record is formatted as "owner TTL class type data".
-            records = [field.value.split(" ", 4) for field in explain(payload, key) if "answer" in field.name]
-            yield "packet", [Hit("packet", encode_key(key), owner, *rest[2:]) for owner, *rest in records]
+        while caller.may_read("packets"):
+            next_packet = self._packets.payloads(after=key, limit=1)
+            if not next_packet:
+                return
+            [(key, payload)] = next_packet
+            hits = []
+            for field in explain(payload, key):
+                if "answer" in field.name:
+                    # A record is formatted as "owner TTL class type data".
+                    owner, *columns = field.value.split(" ", 4)
+                    type_and_data = columns[2:]
+                    hits.append(Hit("packet", encode_key(key), owner, *type_and_data))
+            yield "packet", hits
 
 
 def _readable_prefixes(caller: Caller) -> list[bytes]:
     """Return the sorted key prefixes that the caller may read, omitting any that a shorter one covers."""
+    # Write permission implies read permission. The resource "keys:" has an empty prefix, so it covers all
+    # keys.
     resources = caller.rights.read + caller.rights.write if isinstance(caller, Access) else ("keys:",)
     prefixes = {
         resource.removeprefix("keys:").encode() for resource in resources if resource.startswith("keys:")
@@ -146,8 +161,8 @@ def _readable_prefixes(caller: Caller) -> list[bytes]:
 def _compile_query(text: str) -> re.Pattern[str]:
     """Compile a lower-case query into a pattern for lower-cased text.
 
-    IGNORECASE is avoided because it can take seconds on one long value. An IP address matches only as a
-    whole, and also matches the name of its PTR record.
+    IGNORECASE is avoided because it can take seconds on one long value. An IP address doesn't match inside a
+    longer address (10.0.0.1 doesn't match 10.0.0.12), but it does match the name of its PTR record.
     """
     if not 1 <= len(text) <= limits.ZONE_SEARCH_CHARS:
         raise InputError(f"a search query must be 1 to {limits.ZONE_SEARCH_CHARS} characters")
@@ -166,6 +181,7 @@ def _match(pattern: re.Pattern[str], hit: Hit) -> Hit | None:
         return None
     max_chars = limits.SEARCH_VALUE_CHARS
     excerpt = hit.value
+    # If the match is far into the value, drop the beginning but keep some context before the match.
     if match and match.start() > max_chars // 2:
         excerpt = "…" + excerpt[match.start() - max_chars // 4 :]
     if len(excerpt) > max_chars:

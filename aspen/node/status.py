@@ -40,6 +40,8 @@ from aspen.telemetry.metrics import counter, gauge, gauges
 
 
 class NodeView(Part):
+    """Reports the cluster's status, and serves the routes for membership changes and backups."""
+
     def __init__(
         self,
         node: NodeBase,
@@ -75,11 +77,13 @@ class NodeView(Part):
         yield from self._member_metrics()
 
     def _member_metrics(self) -> Iterator[Metric]:
-        reach = self.reachability()
+        reachability = self.reachability()
         help_text = "Voters that may still fail before writes stop; negative if that many are missing."
-        yield gauge("aspen_raft_failure_tolerance", help_text, reach.failure_tolerance)
+        yield gauge("aspen_raft_failure_tolerance", help_text, reachability.failure_tolerance)
         members = self._consensus.roster.members
-        faults = {str(member.node_id): float(member.node_id in reach.disk_faults) for member in members}
+        faults = {
+            str(member.node_id): float(member.node_id in reachability.disk_faults) for member in members
+        }
         help_text = "1 while a member reports that its disk is full or stalled."
         yield gauges("aspen_raft_member_disk_fault", help_text, "peer", faults)
 
@@ -103,7 +107,10 @@ class NodeView(Part):
         return self._process if is_self else member_process(self._settings, member.node_id)
 
     def _reachable_nodes(self) -> set[tuple[EndpointId, str]]:
-        """Return the endpoint ID and incarnation of every reachable node, including this one."""
+        """Return the endpoint ID and incarnation of every reachable node, including this one.
+
+        An incarnation is a random ID that changes whenever the node restarts.
+        """
         return {(self.node.identity.endpoint_id, self._process.incarnation)} | {
             (connection.endpoint_id, connection.incarnation.hex())
             for connection in self._network.endpoint.connections()
@@ -127,8 +134,12 @@ class NodeView(Part):
         dns = self._dns
         driver = consensus.driver
         roster = consensus.roster
-        reach = self.reachability()
-        reachable = self._reachable_nodes()
+        reachability = self.reachability()
+        reachable_nodes = self._reachable_nodes()
+        dns_status = None
+        if dns is not None:
+            host, port = dns.address
+            dns_status = DnsStatus(dns.settings.origins, port, host)
         return ClusterStatus(
             node_id=self.node.node_id,
             endpoint_id=self.node.identity.z32,
@@ -140,50 +151,55 @@ class NodeView(Part):
             applied_index=driver.applied_index,
             last_contact_ms=consensus.since_contact_ms(),
             version=__version__,
-            members=tuple(self._member_status(member, reach, reachable) for member in roster.members),
-            dns=None if dns is None else DnsStatus(dns.settings.origins, dns.address[1], dns.address[0]),
+            members=tuple(
+                self._member_status(member, reachability, reachable_nodes) for member in roster.members
+            ),
+            dns=dns_status,
             refusals=dict(sorted(self._network.endpoint.refusals.items())),
-            voters_reachable=reach.voters_reachable,
-            failure_tolerance=reach.failure_tolerance,
-            quorum_summary=reach.quorum_summary,
-            replacement=pending_replacement(self._settings, roster, reach.names, reach.disk_faults),
+            voters_reachable=reachability.voters_reachable,
+            failure_tolerance=reachability.failure_tolerance,
+            quorum_summary=reachability.quorum_summary,
+            replacement=pending_replacement(
+                self._settings, roster, reachability.names, reachability.disk_faults
+            ),
             old_data_dir=str(find_archived_data(consensus.store.data_dir) or ""),
         )
 
     def _member_status(
-        self, member: Member, reach: Reachability, reachable: set[tuple[EndpointId, str]]
+        self, member: Member, reachability: Reachability, reachable_nodes: set[tuple[EndpointId, str]]
     ) -> MemberStatus:
         process = self._get_process(member)
-        is_unreachable = member.node_id in reach.unreachable
-        # A member that has restarted may not have published its new version yet.
-        is_current = is_unreachable or (member.endpoint_id, process.incarnation) in reachable
+        is_unreachable = member.node_id in reachability.unreachable
+        # A member that has restarted may not have published its new version yet. For an unreachable member,
+        # show the last version that it published.
+        is_version_current = is_unreachable or (member.endpoint_id, process.incarnation) in reachable_nodes
         conf_state = self._consensus.roster.conf_state
-        voter = member.node_id in conf_state.voters or member.node_id in conf_state.voters_outgoing
+        is_voter = member.node_id in conf_state.voters or member.node_id in conf_state.voters_outgoing
         listener = self._settings.get(DASHBOARD_SETTING.format(member.node_id))
         return MemberStatus(
             node_id=member.node_id,
             endpoint_id=encode_key(member.endpoint_id),
-            role="voter" if voter else "learner",
+            role="voter" if is_voter else "learner",
             addresses=tuple(map(format_address, member.addresses)),
             reachable=not is_unreachable,
             dashboard=dashboard_url(listener, [host for host, _port in member.addresses]),
             name=process.name,
-            version=process.version if is_current else "",
-            disk_fault=str(reach.disk_faults.get(member.node_id, "")),
+            version=process.version if is_version_current else "",
+            disk_fault=str(reachability.disk_faults.get(member.node_id, "")),
             diverged=member.node_id in self._divergence.diverged,
         )
 
 
-def check_members(reach: Reachability) -> Check:
+def check_members(reachability: Reachability) -> Check:
     """Check that all members are reachable and can write to disk.
 
     If a majority is unreachable there is no leader either, which `check_leader` reports. Voters with disk
     faults still answer heartbeats, however, so there can be a leader even though nothing can be written.
     """
-    if reach.disk_faults and reach.failure_tolerance < 0:
-        return Check("members", HealthState.UNHEALTHY, str(reach))
-    if reach.disk_faults or reach.unreachable:
-        return Check("members", HealthState.DEGRADED, str(reach))
+    if reachability.disk_faults and reachability.failure_tolerance < 0:
+        return Check("members", HealthState.UNHEALTHY, str(reachability))
+    if reachability.disk_faults or reachability.unreachable:
+        return Check("members", HealthState.DEGRADED, str(reachability))
     return Check("members")
 
 
@@ -211,8 +227,7 @@ class Reachability(NamedTuple):
     voters_reachable: int = 0
     """The number of reachable voters, including this node."""
     failure_tolerance: int = 0
-    """Failure tolerance: how many more voters can fail before writes stop. If it is negative, that many
-    voters must recover before writes resume."""
+    """How many more voters can fail before writes stop. If it is -N, then N voters must recover first."""
     names: Mapping[int, str] = MappingProxyType({})
     """Member names by node ID."""
     disk_faults: Mapping[int, DiskFault] = MappingProxyType({})
@@ -254,18 +269,21 @@ def compute_reachability(
     names: Mapping[int, str] = MappingProxyType({}),
     disk_faults: Mapping[int, DiskFault] = MappingProxyType({}),
 ) -> Reachability:
-    """Compute the cluster's reachability. `reachable` contains the IDs of reachable nodes, including this
-    one."""
+    """Compute the cluster's reachability from the IDs of the reachable nodes, including this node."""
     conf = roster.conf_state
     voters = {*conf.voters, *conf.voters_outgoing}
     working = set(reachable).difference(disk_faults)
     # During joint consensus, the old and the new voters each need a majority (Raft §6).
     groups = [set(group) for group in (conf.voters, conf.voters_outgoing) if group]
+    tolerances = []
+    for group in groups:
+        quorum = len(group) // 2 + 1
+        tolerances.append(len(group & working) - quorum)
     return Reachability(
         unreachable=tuple(member.node_id for member in roster.members if member.node_id not in reachable),
         voters=len(voters),
         voters_reachable=len(voters.intersection(reachable)),
-        failure_tolerance=min((len(group & working) - (len(group) // 2 + 1) for group in groups), default=0),
+        failure_tolerance=min(tolerances, default=0),
         names=names,
         disk_faults={
             node_id: fault for node_id, fault in sorted(disk_faults.items()) if node_id in reachable

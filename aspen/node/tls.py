@@ -38,16 +38,18 @@ from aspen.zones.edit.author import ZoneAuthor
 from aspen.zones.edit.proposing import UnsignedChanges
 
 _RESET_CONTEXT: Final = "aspen 2026 doq reset identity v1"
-_DOT: Final = "dot"  # RFC 7858's registered ALPN
+_DOT_ALPN: Final = "dot"  # RFC 7858's registered ALPN
 
 
 class Tls(Part):
+    """Loads the node's certificate. With ACME, the members share a certificate that the leader renews."""
+
     def __init__(self, node: NodeBase) -> None:
         """Raises `ConfigError` if the certificate can't be loaded."""
         super().__init__(node)
         self.config = https = node.config.dns_server.https_config
         self._own_request = requested_certificate(https)
-        self._shared: ClusterSource | None = None
+        self._cluster_source: ClusterSource | None = None
         self._acme: AcmeRenewalTask | None = None
         self.certificates = None if https is None else self._load(https)
 
@@ -59,8 +61,10 @@ class Tls(Part):
         node = self.node
         self_signed = SelfSigned(node.config.data_path / "tls", https.domains or _default_names(node.config))
         if https.mode is CertMode.LETS_ENCRYPT:
-            self._shared = ClusterSource(node.settings, KeyEncryptor(node.cluster_secrets), self_signed)
-            return Certificates(self._shared)
+            self._cluster_source = ClusterSource(
+                node.settings, KeyEncryptor(node.cluster_secrets), self_signed
+            )
+            return Certificates(self._cluster_source)
         return Certificates(self_signed)
 
     def https(self) -> Https | None:
@@ -76,14 +80,15 @@ class Tls(Part):
     async def start(self) -> None:
         node = self.node
         if self.config is not None and self._own_request is not None:
-            records = AcmeRecords(node.zone_changes, node.signing.others)
+            server_checker = node.signing.others
+            records = AcmeRecords(node.zone_changes, server_checker)
             self._acme = AcmeRenewalTask(
                 self.config,
                 node.proposer,
                 node.settings,
                 KeyEncryptor(node.cluster_secrets),
                 records,
-                lambda: list(self._requests().values()),
+                lambda: list(self._certificate_requests().values()),
             )
         if self.certificates is not None:
             self.certificates.start()
@@ -119,29 +124,30 @@ class Tls(Part):
         yield Check(validity.name, status, "; ".join(filter(None, [validity.reason, *problems])))
 
     def _acme_problems(self) -> Iterator[str]:
-        if self._acme is None or self._shared is None:
+        if self._acme is None or self._cluster_source is None:
             return
-        if self._shared.is_fallback:
+        if self._cluster_source.is_fallback:
             yield "the certificate is self-signed until the CA issues one"
         elif uncovered := self._uncovered_names():
             yield f"the certificate doesn't cover {', '.join(uncovered)}"
         if self._acme.last_order_failed:
             yield "the last ACME order failed: search the leader's log for `acme_order_failed`"
-        requests = self._requests()
+        requests = self._certificate_requests()
         own_request = requests[self.node.node_id]
-        if others := [
+        differing_ids = [
             str(node_id) for node_id, request in requests.items() if request.issuer != own_request.issuer
-        ]:
-            yield f"the ACME CA or profile differs from the one configured on node {', '.join(others)}"
+        ]
+        if differing_ids:
+            yield f"the ACME CA or profile differs from the one configured on node {', '.join(differing_ids)}"
 
     def _uncovered_names(self) -> list[str]:
         """Return the names in `domains` that no CA-issued certificate covers."""
-        if self._own_request is None or self._shared is None or self.certificates is None:
+        if self._own_request is None or self._cluster_source is None or self.certificates is None:
             return []
-        certified = () if self._shared.is_fallback else self.certificates.bundle.names
-        return [name for name in self._own_request.names if name not in certified]
+        covered_names = () if self._cluster_source.is_fallback else self.certificates.bundle.names
+        return [name for name in self._own_request.names if name not in covered_names]
 
-    def _requests(self) -> dict[int, CertificateRequest]:
+    def _certificate_requests(self) -> dict[int, CertificateRequest]:
         """Return the members' certificate requests, sorted by node ID. Older versions don't publish one."""
         node = self.node
         node_ids = [member.node_id for member in node.consensus.roster.members]
@@ -157,8 +163,7 @@ def _default_names(config: ClusterBootstrapConfig) -> list[str]:
 
 
 def check_certificate(certificates: Certificates | None, wall_s: float) -> Check:
-    """Check the expiry of the TLS certificate. The warning threshold is lower for short-lived
-    certificates."""
+    """Check the expiry of the TLS certificate. A short-lived certificate gets a shorter warning period."""
     name = "certificate"
     if certificates is None:
         return Check(name)
@@ -179,10 +184,10 @@ def check_certificate(certificates: Certificates | None, wall_s: float) -> Check
 class AcmeRecords:
     """Publishes DNS-01 challenges (RFC 8555 §8.4) in the cluster's zones. See `acme.ChallengeRecords`."""
 
-    def __init__(self, changes: UnsignedChanges, servers: ServerChecker) -> None:
+    def __init__(self, changes: UnsignedChanges, server_checker: ServerChecker) -> None:
         self._author = ZoneAuthor(changes)
         self._zones = changes.zones
-        self._servers = servers
+        self._server_checker = server_checker
 
     async def add(self, name: str, text: str) -> None:
         await self._change("add", name, text)
@@ -196,24 +201,26 @@ class AcmeRecords:
         Servers that we can't query are not included, because the CA may still be able to reach them.
         """
         owner = name_from_text(f"_acme-challenge.{name}.")
-        if (apex := self._apex(owner)) is None:
+        if (apex := self._find_apex(owner)) is None:
             return []
         try:
-            answers = await self._servers.texts(apex, owner)
+            txt_responses = await self._server_checker.texts(apex, owner)
         except NetworkError:
             return []
-        expected_rdata = bytes((len(text),)) + text.encode()
+        expected_rdata = bytes((len(text),)) + text.encode()  # A TXT string is prefixed with its length.
         return [
-            answer.server for answer in answers if not answer.failure and expected_rdata not in answer.rdatas
+            response.server
+            for response in txt_responses
+            if not response.failure and expected_rdata not in response.rdatas
         ]
 
-    def _apex(self, owner: bytes) -> bytes | None:
+    def _find_apex(self, owner: bytes) -> bytes | None:
         zone = self._zones.find(owner)
         return None if zone is None else zone.apex
 
     async def _change(self, op: Literal["add", "delete"], name: str, text: str) -> None:
         owner = f"_acme-challenge.{name}."
-        if (apex := self._apex(name_from_text(owner))) is None:
+        if (apex := self._find_apex(name_from_text(owner))) is None:
             raise CertificateError(
                 f"{name} is not in any of the cluster's zones, so dns-01 can't validate it"
             )
@@ -252,7 +259,7 @@ class EncryptedDns(Part):
         self.opened.push_async_callback(dot.close)
         # RFC 7858 doesn't require clients to send ALPN, and this port serves nothing but DNS, so ignore it.
         listener = TlsListener(
-            lambda: certificates.context(_DOT),
+            lambda: certificates.context(_DOT_ALPN),
             lambda _alpn: dot.new_connection(),
             clients=Clients(self.node.config.proxy_networks),
         )
@@ -264,7 +271,10 @@ class EncryptedDns(Part):
         dns = self._dns
         try:
             inherited = self.node.sockets.datagram("doq")
-            (sock,) = adopt_udp(inherited, 1) if inherited else bind_udp(host, port, 1)
+            if inherited:
+                (sock,) = adopt_udp(inherited, count=1)
+            else:
+                (sock,) = bind_udp(host, port, count=1)
         except OSError as error:
             raise ConfigError(f"DoQ can't bind {host}:{port}: {error}") from None
         answers = MessageAnswers(dns.view, Padding.EDNS, defer=dns.defer)

@@ -1,5 +1,4 @@
-"""Primary zones, secondary zones and DNSSEC: their routes, periodic leader tasks, metrics and health
-checks."""
+"""The routes, periodic leader tasks, metrics and health checks for primary and secondary zones and DNSSEC."""
 
 from __future__ import annotations
 
@@ -93,14 +92,14 @@ class Zones(Part):
         node = self.node
         router = Router()
         check = ProposalCheck(node.store).check
-        trial = DryRunProposer(node.store, node.proposer, check, node.clock.wall_ms)
-        store = trial.store
+        dry_run = DryRunProposer(node.store, node.proposer, check, node.clock.wall_ms)
+        store = dry_run.store
         zones = LmdbZones(store)
-        changes = ZoneChanges(trial, zones, KeyEncryptor(node.cluster_secrets), node.now_s)
-        signing = DnssecAdmin(changes, {}, node.signing.others)
-        aliases = Aliases(LmdbSettings(store), trial, self._aliases.view)
-        ZoneRoutes(trial, zones, node.tsig_keys, self._transfers, signing, aliases).add_routes(router)
-        return trial, router
+        changes = ZoneChanges(dry_run, zones, KeyEncryptor(node.cluster_secrets), node.now_s)
+        signing = DnssecAdmin(changes, {}, node.signing.others)  # A dry run has no pkarr origins.
+        aliases = Aliases(LmdbSettings(store), dry_run, self._aliases.view)
+        ZoneRoutes(dry_run, zones, node.tsig_keys, self._transfers, signing, aliases).add_routes(router)
+        return dry_run, router
 
     def _notify(self, apex: bytes) -> None:
         if self._dns is None:
@@ -111,11 +110,11 @@ class Zones(Part):
         node = self.node
         dns = self._dns
         clock = node.cluster_clock
-        # Signatures created while the time is disputed might not validate, and a clock jump must not shorten
-        # a key rollover.
+        # Don't sign while the members disagree about the time, because the signatures might not validate.
         yield ConditionalLeaderTask(
             node.signing.renewal, lambda: clock.uncertainty_ms < 1_000 * limits.DNSSEC_INCEPTION_S
         )
+        # Pause key rollovers after a clock jump, which would otherwise cut their waiting periods short.
         yield ConditionalLeaderTask(
             node.signing.rollovers, partial(clock.has_settled, 1_000 * limits.DNSSEC_CLOCK_SKEW_S)
         )
@@ -136,12 +135,12 @@ class Zones(Part):
     def metrics(self) -> Iterator[Metric]:
         node = self.node
         presigned = node.zones.presigned(followed=False).values()
-        origins = 0 if self._dns is None else len(self._dns.view.online.zones)
-        signed = len(node.zones.signed()) + len(presigned) + origins
-        yield gauge("aspen_zones_signed", "Zones and pkarr origins signed with DNSSEC.", signed)
+        origin_count = 0 if self._dns is None else len(self._dns.view.online.zones)
+        signed_count = len(node.zones.signed()) + len(presigned) + origin_count
+        yield gauge("aspen_zones_signed", "Zones and pkarr origins signed with DNSSEC.", signed_count)
         help_text = "Unix time of the earliest signature expiry in a presigned zone, or +Inf."
-        first_s = min((zone.expires_s for zone in presigned), default=math.inf)
-        yield gauge("aspen_zones_presigned_not_after_timestamp_seconds", help_text, first_s)
+        earliest_expiry_s = min((zone.expires_s for zone in presigned), default=math.inf)
+        yield gauge("aspen_zones_presigned_not_after_timestamp_seconds", help_text, earliest_expiry_s)
         help_text = "Signed zones whose signatures the leader couldn't renew; 0 on other nodes."
         yield gauge("aspen_zones_not_renewed", help_text, self._renewal_failures())
         yield gauge(
@@ -161,7 +160,8 @@ def check_signatures(
     """Check for DNSSEC signatures that can't be created or are about to expire.
 
     `without_keys` lists the pkarr origins whose keys this node can't decrypt, and `not_renewed` counts the
-    zones that it failed to re-sign. Presigned zones are checked for expiry, because Aspen can't renew them.
+    zones that it failed to re-sign. Presigned zones, which were imported with their signatures, are checked
+    for expiry because Aspen can't re-sign them.
     """
     name = "signatures"
     if without_keys:
@@ -177,8 +177,8 @@ def check_signatures(
         return Check(name)  # The store is switching to a new LMDB environment.
     if not presigned:
         return Check(name)
-    apex, first = min(presigned.items(), key=lambda item: item[1].expires_s)
-    remaining_s = first.expires_s - wall_s
+    apex, earliest = min(presigned.items(), key=lambda item: item[1].expires_s)
+    remaining_s = earliest.expires_s - wall_s
     if remaining_s <= 0:
         reason = f"signatures of {name_to_text(apex)} have expired: import the zone again"
         return Check(name, HealthState.UNHEALTHY, reason)
@@ -195,7 +195,7 @@ def check_secondary_zones(zones: LmdbZones, wall_ms: int) -> Check:
 
     Even an expired zone only makes the node degraded: it isn't this node's fault, and other zones are served.
     """
-    name = "followed"
+    name = "followed"  # the API's name for secondary zones
     try:
         failed = [zone for zone in zones.followed() if zone.state.error or _overdue_at_ms(zone) < wall_ms]
     except (StorageError, lmdb.Error):
@@ -203,13 +203,13 @@ def check_secondary_zones(zones: LmdbZones, wall_ms: int) -> Check:
     if not failed:
         return Check(name)
     failed.sort(key=lambda zone: not zone.expired)  # List expired zones first.
-    listed = []
+    descriptions = []
     for zone in failed[: limits.HEALTH_ZONES]:
         suffix = " (expired)" if zone.expired else ""
-        listed.append(name_to_text(zone.apex) + suffix)
-    if len(failed) > len(listed):
-        listed.append(f"and {len(failed) - len(listed)} more")
-    reason = f"secondary zones not refreshed (see `aspen zone show`): {', '.join(listed)}"
+        descriptions.append(name_to_text(zone.apex) + suffix)
+    if len(failed) > len(descriptions):
+        descriptions.append(f"and {len(failed) - len(descriptions)} more")
+    reason = f"secondary zones not refreshed (see `aspen zone show`): {', '.join(descriptions)}"
     return Check(name, HealthState.DEGRADED, reason)
 
 

@@ -1,6 +1,7 @@
 """Counts this process's open file descriptors and raises their limit.
 
-Counting requires a descriptor of its own. One is kept in reserve, so that counting works even at the limit.
+Counting them means listing a directory, which itself needs a descriptor. A spare descriptor is therefore kept
+open, and closed just before counting, so that counting works even when the process has reached its limit.
 """
 
 from __future__ import annotations

@@ -1,7 +1,8 @@
 """A lightweight Prometheus-style histogram, with a count for each bucket and the sum of all values.
 
 Recording a value costs a binary search and two additions. The counts are made cumulative only on export. Only
-one thread may record values. Other threads may read, but can see counts and a sum that differ by one value.
+one thread may record values. Other threads may read, but may see a value in the counts before it is in the
+sum.
 """
 
 from __future__ import annotations
@@ -16,7 +17,7 @@ SECONDS: Final[Sequence[float]] = tuple(bound / 1_000 for bound in _BOUNDS_MS)
 
 
 class Histogram:
-    """Counts each value in the first bucket whose upper bound is at least that value, or else in the last."""
+    """Counts each value in the first bucket whose upper bound it doesn't exceed. The last has no bound."""
 
     def __init__(self, bounds: Sequence[float] = SECONDS) -> None:
         self.bounds = bounds

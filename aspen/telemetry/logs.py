@@ -85,7 +85,10 @@ def register_secrets(secrets: Iterable[str]) -> None:
 
 def _escaped_forms(text: str) -> set[str]:
     """Return the string and its Python, JSON and URL escapings, any of which may appear in a message."""
-    return {text, repr(text)[1:-1], repr(text.encode())[2:-1], json.dumps(text)[1:-1], quote(text, safe="")}
+    python_str = repr(text)[1:-1]  # without the quotes
+    python_bytes = repr(text.encode())[2:-1]  # without b'…'
+    json_str = json.dumps(text)[1:-1]
+    return {text, python_str, python_bytes, json_str, quote(text, safe="")}
 
 
 def redact(value: Any, depth: int = 0) -> Any:
@@ -124,7 +127,8 @@ def set_member_names(names: Mapping[int, str]) -> None:
 
 
 def _add_member_name(_logger: Any, _method: str, event: MutableMapping[str, Any]) -> MutableMapping[str, Any]:
-    if name := _member_names.get(event.get("node_id") or event.get("leader") or 0):
+    node_id = event.get("node_id") or event.get("leader") or 0
+    if name := _member_names.get(node_id):
         event.setdefault("name", name)
     return event
 
@@ -133,7 +137,7 @@ def configure(log_format: LogFormat, level: LogLevel) -> None:
     """Configure structlog and the standard library's logging. Call this once, when the process starts."""
     stream = sys.stderr
     use_console = log_format is LogFormat.CONSOLE or (log_format is LogFormat.AUTO and stream.isatty())
-    shared: list[structlog.typing.Processor] = [
+    shared_processors: list[structlog.typing.Processor] = [
         structlog.contextvars.merge_contextvars,
         _add_member_name,
         structlog.stdlib.add_log_level,
@@ -151,8 +155,10 @@ def configure(log_format: LogFormat, level: LogLevel) -> None:
     else:
         rendering.append(structlog.processors.JSONRenderer(default=str))
     handler = logging.StreamHandler(stream)
-    foreign: list[structlog.typing.Processor] = [*shared, structlog.stdlib.ExtraAdder()]
-    handler.setFormatter(structlog.stdlib.ProcessorFormatter(foreign_pre_chain=foreign, processors=rendering))
+    library_processors: list[structlog.typing.Processor] = [*shared_processors, structlog.stdlib.ExtraAdder()]
+    handler.setFormatter(
+        structlog.stdlib.ProcessorFormatter(foreign_pre_chain=library_processors, processors=rendering)
+    )
     root = logging.getLogger()
     root.handlers[:] = [handler]
     root.setLevel(level.value.upper())
@@ -163,7 +169,7 @@ def configure(log_format: LogFormat, level: LogLevel) -> None:
         processors=[
             structlog.stdlib.filter_by_level,
             structlog.stdlib.PositionalArgumentsFormatter(),
-            *shared,
+            *shared_processors,
             structlog.stdlib.ProcessorFormatter.wrap_for_formatter,
         ],
         logger_factory=structlog.stdlib.LoggerFactory(),

@@ -34,7 +34,10 @@ PARTS: Final = (
     ("loop", ("/asyncio/", "/uvloop/")),
 )
 OTHER: Final = "other"
-_WAITING: Final = frozenset({"wait", "select", "get", "poll", "_recv", "acquire", "accept", "_worker"})
+# A thread is idle if it is in a standard library function with one of these names.
+_WAITING_FUNCTIONS: Final = frozenset(
+    {"wait", "select", "get", "poll", "_recv", "acquire", "accept", "_worker"}
+)
 _ROOT: Final = str(Path(__file__).parents[2])
 _CLOCK_TICKS_PER_S: Final = 100  # USER_HZ, the unit of CPU times in /proc
 
@@ -52,7 +55,7 @@ class FunctionShare(msgspec.Struct, frozen=True):
 
 class Profile(msgspec.Struct, frozen=True):
     seconds: float
-    looks: Annotated[int, DEPRECATED]
+    looks: Annotated[int, DEPRECATED]  # the old name of `sampling_rounds`
     samples: int
     """The number of stacks recorded. Each round records one for every busy thread."""
     parts: dict[str, int]
@@ -63,7 +66,7 @@ class Profile(msgspec.Struct, frozen=True):
     """The number of samples for each stack, written outermost function first and separated by semicolons."""
     cpu: dict[str, float]
     """The CPU seconds that each process used during the profile."""
-    # Nodes also send this struct to each other, in a format that has only `looks`. UNSET is not encoded.
+    # Between nodes only `looks` is sent: this field stays UNSET, which is not encoded.
     sampling_rounds: int | msgspec.UnsetType = msgspec.UNSET
     """How many times the threads were sampled."""
 
@@ -72,7 +75,7 @@ def is_waiting(frame: FrameType) -> bool:
     """Return True if a thread is waiting for work, judging by its innermost frame."""
     name = frame.f_code.co_name
     file = frame.f_code.co_filename
-    if name in _WAITING and "/lib/python" in file:
+    if name in _WAITING_FUNCTIONS and "/lib/python" in file:
         return True
     # The Raft writer thread blocks in this function while its queue is empty.
     return name == "_dequeue_jobs" and file.endswith("/aspen/raft/node/writer.py")
@@ -101,36 +104,36 @@ def profile(seconds: float, stop: threading.Event, pids: dict[str, int]) -> Prof
     interval_s = PROFILE_INTERVAL_MS / 1000
     # While the main thread is in C code, its stack ends at the Python caller whether it is busy or not. Its
     # CPU time shows whether the event loop is working or waiting.
-    main = threading.main_thread().ident or 0
-    clock = time.pthread_getcpuclockid(main)
-    used_s = time.clock_gettime(clock)
+    main_thread_id = threading.main_thread().ident or 0
+    clock = time.pthread_getcpuclockid(main_thread_id)
+    main_cpu_s = time.clock_gettime(clock)
     rounds = 0
     parts: Counter[str] = Counter()
     stacks: Counter[tuple[CodeType, ...]] = Counter()
-    cpu = {name: _cpu_s(pid) for name, pid in pids.items()}
+    initial_cpu_s = {name: _cpu_s(pid) for name, pid in pids.items()}
     started_at = time.monotonic()
     while time.monotonic() - started_at < seconds and not stop.wait(interval_s):
         rounds += 1
-        before_s = used_s
-        used_s = time.clock_gettime(clock)
-        is_main_busy = used_s - before_s > interval_s / 10
-        for frame in _busy_frames(idle_thread=None if is_main_busy else main):
+        previous_cpu_s = main_cpu_s
+        main_cpu_s = time.clock_gettime(clock)
+        is_main_busy = main_cpu_s - previous_cpu_s > interval_s / 10  # It used over 10% of the interval.
+        for frame in _busy_frames(idle_thread=None if is_main_busy else main_thread_id):
             parts[classify_stack(frame)] += 1
             stack = _stack(frame)
             if stack not in stacks and len(stacks) >= PROFILE_STACKS:
-                stack = stack[-1:]
+                stack = stack[-1:]  # There are too many distinct stacks, so keep only the innermost frame.
             stacks[stack] += 1
     collapsed: Counter[str] = Counter()
     for stack, samples in stacks.items():
-        collapsed[";".join(map(_name, stack))] += samples
+        collapsed[";".join(map(_qualified_name, stack))] += samples
     return Profile(
         seconds=round(time.monotonic() - started_at, 3),
         looks=rounds,
         samples=stacks.total(),
         parts=dict(parts.most_common()),
-        functions=_functions(stacks),
+        functions=_summarize_functions(stacks),
         stacks=dict(collapsed.most_common()),
-        cpu={name: round(_cpu_s(pid) - cpu[name], 2) for name, pid in pids.items()},
+        cpu={name: round(_cpu_s(pid) - initial_cpu_s[name], 2) for name, pid in pids.items()},
     )
 
 
@@ -143,30 +146,34 @@ def _stack(frame: FrameType | None) -> tuple[CodeType, ...]:
     return tuple(reversed(codes))
 
 
-def _functions(stacks: Counter[tuple[CodeType, ...]]) -> list[FunctionShare]:
+def _summarize_functions(stacks: Counter[tuple[CodeType, ...]]) -> list[FunctionShare]:
     own: Counter[CodeType] = Counter()
     total: Counter[CodeType] = Counter()
     for stack, count in stacks.items():
         own[stack[-1]] += count
         for code in set(stack):
             total[code] += count
+    codes = sorted(total, key=lambda code: (-own[code], -total[code], _qualified_name(code)))
     return [
-        FunctionShare(_name(code), f"{_file(code)}:{code.co_firstlineno}", own[code], count)
-        for code, count in sorted(total.items(), key=lambda item: (-own[item[0]], -item[1], _name(item[0])))
+        FunctionShare(
+            _qualified_name(code), f"{_relative_path(code)}:{code.co_firstlineno}", own[code], total[code]
+        )
+        for code in codes
     ]
 
 
-def _name(code: CodeType) -> str:
-    module = _file(code).removesuffix(".py").removesuffix("/__init__").replace("/", ".")
+def _qualified_name(code: CodeType) -> str:
+    module = _relative_path(code).removesuffix(".py").removesuffix("/__init__").replace("/", ".")
     return f"{module}:{code.co_qualname}".replace(";", ",")
 
 
-def _file(code: CodeType) -> str:
+def _relative_path(code: CodeType) -> str:
     """Return the source file's path relative to the directory that contains its top-level package."""
     path = code.co_filename
     for pattern in ("/site-packages/", f"{_ROOT}/"):
         if pattern in path:
             return path.partition(pattern)[2]
+    # For the standard library, strip everything up to and including "lib/python3.x/".
     library = path.partition("/lib/python")[2]
     return library.partition("/")[2] or path
 
@@ -174,6 +181,7 @@ def _file(code: CodeType) -> str:
 def _cpu_s(pid: int) -> float:
     """Return the CPU seconds that a process has used, or 0 if that is unavailable."""
     try:
+        # Start after the command name, which is in parentheses and may contain spaces.
         fields = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()
     except OSError:
         return 0.0

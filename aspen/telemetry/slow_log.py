@@ -29,7 +29,8 @@ class SlowLog:
     def record(self, operation: str, elapsed_s: float, **details: Any) -> None:
         if elapsed_s < self.threshold_s:
             return
-        if self._limiter.take(None, time.monotonic()) > 0:
+        is_rate_limited = self._limiter.take(None, time.monotonic()) > 0
+        if is_rate_limited:
             self._unlogged += 1
             return
         unlogged = self._unlogged

@@ -3,9 +3,9 @@
 Every HTTP request has a `Trace` while it is being handled. The trace is available in the context variable
 `CURRENT`, so it does not need to be passed around.
 
-The ID of a *carried* trace is also written to the Raft log along with the request's command, and every member
-logs it when applying the command (`raft.core.ports`). A trace is carried only if the client supplied the
-request ID, and only a few are carried each second.
+If the client supplied the request ID, the ID can also be *carried* in the Raft log along with the request's
+command. Every member then logs it when applying the command, so the write can be followed across the cluster.
+Only a few IDs are carried each second.
 """
 
 from __future__ import annotations
@@ -29,14 +29,23 @@ class WriteTimestamps(Protocol):
     handed_s: float
     """When the committed entry was passed to the writer thread."""
     begun_s: float
+    """When the transaction began."""
     applied_s: float
+    """When the entry had been applied."""
     durable_s: float
+    """When the transaction had been synced to disk."""
 
 
 class RequestClient(Protocol):
-    def has_closed(self) -> bool: ...
+    """The connection state of the client that sent a request."""
 
-    def is_gone(self) -> bool: ...
+    def has_closed(self) -> bool:
+        """Return True if a disconnect has already been noticed. This needs no system call."""
+        ...
+
+    def is_gone(self) -> bool:
+        """Return True if the client has disconnected, according to the kernel."""
+        ...
 
     async def check(self) -> None:
         """Raise `ConnectionResetError` if the client has disconnected."""
@@ -51,6 +60,7 @@ class Trace(msgspec.Struct, eq=False):
 
     request_id: str
     carried: bool
+    """Whether the request ID is written to the Raft log."""
     began_s: float
     received_s: float = 0.0
     """When the request body was received."""
@@ -61,27 +71,27 @@ class Trace(msgspec.Struct, eq=False):
     written: WriteTimestamps | None = None
     """The timestamps of the stages that follow `queued_s`."""
     streamed_s: float = 0.0
-    """The time that the request spent waiting at the client's request, as in a long poll."""
+    """How long the response was deliberately held open, as in a long poll."""
     client: RequestClient | None = None
-    """The client that must still be connected for a write to start. It is None after the first write, or if
-    no check is needed."""
+    """The client, so that its write can be skipped if it has disconnected. This is None after the request's
+    first write, or if no check is needed."""
 
     def stages_ms(self, ended_s: float) -> dict[str, float]:
         """Return the duration of each stage that the request has completed."""
-        ends = {"receive": self.received_s, "verify": self.verified_s, "queue": self.queued_s}
+        end_times = {"receive": self.received_s, "verify": self.verified_s, "queue": self.queued_s}
         if (written := self.written) is not None:
-            ends |= {
+            end_times |= {
                 "commit": written.handed_s,
                 "writer": written.begun_s,
                 "apply": written.applied_s,
                 "sync": written.durable_s,
             }
         stages: dict[str, float] = {}
-        before_s = self.began_s
-        for stage, at_s in (ends | {"answer": ended_s}).items():
+        stage_start_s = self.began_s
+        for stage, at_s in (end_times | {"answer": ended_s}).items():
             if at_s:
-                stages[stage] = round((at_s - before_s) * 1000, 3)
-                before_s = at_s
+                stages[stage] = round((at_s - stage_start_s) * 1000, 3)
+                stage_start_s = at_s
         return stages
 
 
@@ -100,8 +110,7 @@ class RequestIds:
     """Assigns IDs to the requests of one listener."""
 
     def __init__(self, prefix: str) -> None:
-        """Create a generator whose `prefix` distinguishes this process's IDs from those of other
-        processes."""
+        """`prefix` distinguishes the IDs of this process from those of other processes."""
         self._prefix = prefix + "-"
         self._count = count(1)
 
