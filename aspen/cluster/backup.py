@@ -45,7 +45,7 @@ class Backups:
         self._transactions: set[_ReadTransaction] = set()
         self.completed = 0
         self.aborted = 0
-        self.last_s = 0.0
+        self.last_completed_s = 0.0
         """The Unix time of the last completed backup, or 0 if there has been none since startup."""
         self._store.before_close.append(self._abort_all)
 
@@ -89,7 +89,7 @@ class Backups:
             yield encoder.end()
             log.info("backup_completed", index=header.index)
             self.completed += 1
-            self.last_s = self._clock.wall_ms() / 1000
+            self.last_completed_s = self._clock.wall_ms() / 1000
         except (GeneratorExit, StorageError):
             self.aborted += 1
             raise

@@ -16,7 +16,7 @@ In the last two cases the time is *disputed*: any of the known clocks may be the
 being corrected, so it follows both. However, it records the interval that each forward jump skipped, and
 `cutoff_ms` excludes those intervals, so data expires only after its lifetime has really elapsed. A long gap
 before startup also counts as a jump, unless a majority confirms the time. The leader replicates the jumps
-(`clock_duties.JumpSharing`), so that new members and restored backups know about them too.
+(`clock_duties.JumpReplication`), so that new members and restored backups know about them too.
 """
 
 from __future__ import annotations

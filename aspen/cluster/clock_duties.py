@@ -97,7 +97,7 @@ def stored_jumps(settings: LmdbSettings) -> tuple[Jump, ...]:
     return msgspec.json.decode(settings.get(_JUMPS_SETTING) or b"[]", type=tuple[Jump, ...])
 
 
-class JumpSharing:
+class JumpReplication:
     """A periodic leader task that stores the clock jumps in a replicated setting.
 
     Timestamps from before a jump look older than they are. A member that joins later, or a cluster that is

@@ -84,7 +84,7 @@ class Divergence:
         """
         digests = self._hashes.checkpoints.reports(index)
         digests.pop(self._consensus.node_id, None)
-        own_digest = self._hashes.own.get(index)
+        own_digest = self._hashes.own_by_index.get(index)
         if own_digest is not None:
             digests[self._consensus.node_id] = own_digest
         return digests
@@ -114,7 +114,7 @@ class Divergence:
         except OSError as error:  # After a restart, the next check will restore the verdict.
             log.warning("divergence_not_stored", path=str(self._marker), error=error.strerror)
 
-    def members_changed(self) -> None:
+    def on_members_changed(self) -> None:
         """Forget members that have left, because a new member may reuse their node IDs."""
         members = {member.node_id for member in self._consensus.roster.members}
         self.diverged &= members
@@ -122,9 +122,9 @@ class Divergence:
             node_id: index for node_id, index in self._verdict_index.items() if node_id in members
         }
 
-    def state_replaced(self) -> None:
+    def on_state_replaced(self) -> None:
         """Clear this node's own verdict after a snapshot has replaced its data."""
-        self._hashes.own.clear()
+        self._hashes.own_by_index.clear()
         self.diverged.discard(self._consensus.node_id)
 
 

@@ -41,9 +41,9 @@ class Hashes:
     """Passes the hashes of this node's state from the thread that computes them to the event loop."""
 
     def __init__(self, store: Store) -> None:
-        self.computed: asyncio.Queue[tuple[int, bytes]] = asyncio.Queue()
+        self.unreported: asyncio.Queue[tuple[int, bytes]] = asyncio.Queue()
         """Pairs of log index and hash, waiting for `ClusterCheck` to report them."""
-        self.own: dict[int, bytes] = {}
+        self.own_by_index: dict[int, bytes] = {}
         """The latest hashes that this process has computed, by log index."""
         self.on_update: Callable[[int], None] = lambda index: None
         """Called with the log index of a check when this node's hash or any member's report arrives."""
@@ -56,8 +56,8 @@ class Hashes:
         """The state machine uses this to compute and collect hashes."""
 
     def _on_hash(self, index: int, digest: bytes) -> None:
-        keep_latest(self.own, index, digest, HASH_CHECKS_KEPT)
-        self.computed.put_nowait((index, digest))
+        keep_latest(self.own_by_index, index, digest, HASH_CHECKS_KEPT)
+        self.unreported.put_nowait((index, digest))
         self.on_update(index)
 
 
@@ -79,7 +79,7 @@ class ClusterCheck:
         reports = Tasks()
         try:
             while True:
-                index, digest = await self._hashes.computed.get()
+                index, digest = await self._hashes.unreported.get()
                 reports.start(self._report(index, digest))
         finally:
             self._hashes.checkpoints.abort()

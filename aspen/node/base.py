@@ -55,7 +55,7 @@ class Part:
 
     def __init__(self, node: NodeBase) -> None:
         self.node = node
-        self.opened = AsyncExitStack()
+        self.resources = AsyncExitStack()
         """The resources that `start` has acquired. `close` releases them in reverse order."""
 
     async def start(self) -> None:
@@ -63,11 +63,11 @@ class Part:
 
     async def close(self) -> None:
         """Stop the part, after all later parts. This is also called if `start` failed."""
-        await self.opened.aclose()
+        await self.resources.aclose()
 
-    def run(self, work: Coroutine[Any, Any, None], name: str) -> None:
+    def run_in_background(self, work: Coroutine[Any, Any, None], name: str) -> None:
         """Run a background task until this part is closed."""
-        self.opened.push_async_callback(start_task(work, name))
+        self.resources.push_async_callback(start_task(work, name))
 
     def routes(self, http: HttpServer) -> None:
         """Add routes to `http.router`."""
@@ -88,10 +88,10 @@ class Part:
         """Return the results of liveness checks. If any is unhealthy, the process should be restarted."""
         return ()
 
-    def progressed(self) -> None:
+    def on_progress(self) -> None:
         """Called after `start`, and whenever the applied index, role, leader or membership changes."""
 
-    def members_changed(self) -> None:
+    def on_members_changed(self) -> None:
         """Called after `start`, and whenever the membership changes."""
 
 
@@ -102,23 +102,23 @@ class Parts:
         self.listed: list[Part] = []
         """All parts, in startup order."""
         self.started: list[Part] = []
-        self.opened = AsyncExitStack()
+        self.resources = AsyncExitStack()
         self.closed = asyncio.Event()
         self._closing: asyncio.Task[None] | None = None
 
     async def start(self) -> None:
         for part in self.listed:
-            self.opened.push_async_callback(part.close)
+            self.resources.push_async_callback(part.close)
             await part.start()
             self.started.append(part)
-            part.progressed()
-            part.members_changed()
+            part.on_progress()
+            part.on_members_changed()
 
     def close_soon(self) -> asyncio.Task[None]:
         """Start closing all parts, and return the task that does so. Repeated calls return the same task."""
         if self._closing is None:
-            self._closing = asyncio.create_task(self.opened.aclose())
-            # Closing `opened` calls each part's `close`, in reverse order.
+            self._closing = asyncio.create_task(self.resources.aclose())
+            # Closing `resources` calls each part's `close`, in reverse order.
             self._closing.add_done_callback(lambda _: self.closed.set())
         return self._closing
 
@@ -145,7 +145,7 @@ class NodeBase:
         self.page = early_start.page
         """The status page in shared memory, through which the node and its DNS workers communicate."""
         self.parts = Parts()
-        self.parts.opened.push_async_callback(early_start.close)
+        self.parts.resources.push_async_callback(early_start.close)
 
         # The local replica and its readers.
         self.store = store = early_start.store
@@ -199,7 +199,7 @@ class NodeBase:
         resolvers = [parse_server(text) for text in config.dns_server.resolvers]
         server_checker = ServerChecker(PlainDns(resolvers))
         changes = ZoneChanges(self.proposer, self.zones, KeyEncryptor(self.cluster_secrets), self.now_s)
-        self.signing = DnssecAdmin(changes, origins, server_checker)
+        self.dnssec = DnssecAdmin(changes, origins, server_checker)
         """Manages DNSSEC for zones and pkarr origins."""
         self.zone_changes: UnsignedChanges = changes
 

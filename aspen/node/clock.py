@@ -25,7 +25,7 @@ from aspen import limits
 from aspen.cluster.clock import Jump
 from aspen.cluster.clock_duties import (
     ClockHandover,
-    JumpSharing,
+    JumpReplication,
     StoredTimeRepair,
     stored_jumps,
     stored_time_ahead_ms,
@@ -64,8 +64,8 @@ class NodeClock(Part):
         self._must_save = asyncio.Event()
 
     async def start(self) -> None:
-        self.run(self._keep_ticking(), "clock")
-        self.run(self._keep_saving(), "clock file")
+        self.run_in_background(self._keep_ticking(), "clock")
+        self.run_in_background(self._keep_saving(), "clock file")
 
     # --- every tick -------------------------------------------------------------------------------
 
@@ -160,11 +160,11 @@ class NodeClock(Part):
     def leader_tasks(self) -> Iterator[LeaderTask]:
         yield ClockHandover(self.node.consensus, self._clock)
         yield StoredTimeRepair(self.node.cluster_proposer, self._clock, self._on_rewound)
-        yield JumpSharing(self.node.cluster_proposer, self._clock)
+        yield JumpReplication(self.node.cluster_proposer, self._clock)
 
     def _on_rewound(self) -> None:
         """Renew DNSSEC signatures now, because those created with the future time are not valid yet."""
-        self.node.signing.renewal.rescan()
+        self.node.dnssec.renewal.rescan()
         self.node.leader_task_runner.wake()
 
     def checks(self) -> Iterator[Check]:

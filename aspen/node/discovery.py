@@ -159,14 +159,14 @@ class Discovery(Part):
         if config.ticket:
             self._use_ticket(config.ticket)
         if config.iroh.enable_gossip:
-            self.run(self._keep_gossiping(), "gossip")
+            self.run_in_background(self._keep_gossiping(), "gossip")
         if config.iroh.enable_mdns:
             own_id = self._identity.endpoint_id
             is_member_missing = partial(_is_any_member_missing, self.node, self._network)
             mdns = Mdns(
                 own_id, self.topics, self._address_book, lambda: self.node.quic_address, is_member_missing
             )
-            self.run(mdns.run(), "multicast DNS")
+            self.run_in_background(mdns.run(), "multicast DNS")
 
     def routes(self, http: HttpServer) -> None:
         add_peers(http.router, self)
@@ -271,7 +271,7 @@ class Discovery(Part):
             self.gossip.announce_soon()
         return self._topology
 
-    def members_changed(self) -> None:
+    def on_members_changed(self) -> None:
         """Add the members' addresses, and remove those of former members."""
         roster = self._consensus.roster
         for member in roster.members:
@@ -377,10 +377,10 @@ class NodeLookups(Part):
             for address in addresses:
                 self._book.add(endpoint_id, address, CACHE_SOURCE)
         self._network.dial_all()
-        self.opened.push_async_callback(self._save_addresses)
-        self.run(self._save_periodically(), "addresses of members")
+        self.resources.push_async_callback(self._save_addresses)
+        self.run_in_background(self._save_periodically(), "addresses of members")
         is_member_missing = partial(_is_any_member_missing, self.node, self._network)
-        self.run(poll_sources(sources, is_member_missing, self._network.dial_all), "lookups")
+        self.run_in_background(poll_sources(sources, is_member_missing, self._network.dial_all), "lookups")
 
     def _build_sources(self) -> dict[str, PollSource]:
         iroh = self.node.config.iroh
@@ -397,7 +397,7 @@ class NodeLookups(Part):
         server = iroh.dns_discovery
         if server is not None:
             dns = DohDns(server.doh_url) if server.doh_url else PlainDns([(server.host, server.port)])
-            self.opened.push_async_callback(dns.close)
+            self.resources.push_async_callback(dns.close)
             origins = discovery_origins(self.node.config, server.host)
             dns_discovery = DnsDiscovery(dns, origins, self._list_missing, self._add_address, bootstrap.probe)
             sources[dns_discovery.name] = dns_discovery.poll

@@ -94,11 +94,9 @@ class NodeDns(Part):
         view.status.now_s = int(node.now_s())
         view.status.staleness = Staleness(self._page.dns_staleness)
         self.view = view
-        self._origin_keys = OriginKeys(view.online, node.settings, view.origins, node.signing.keys_of)
+        self._origin_keys = OriginKeys(view.online, node.settings, view.origins, node.dnssec.keys_of)
         self._origin_keys.reload()
-        self.primary = primary = PrimaryHandler(
-            node.tsig_keys, node.signing.changes, lambda: view, node.now_s
-        )
+        self.primary = primary = PrimaryHandler(node.tsig_keys, node.dnssec.changes, lambda: view, node.now_s)
         self._cookies = cluster_cookies(node.settings, lambda: node.page.generation)
         self._dht_answers: DhtAnswers | None = None
         """Answers UDP queries that need a DHT lookup. This is None unless the DHT fallback is enabled."""
@@ -133,19 +131,19 @@ class NodeDns(Part):
         leading_term = node.consensus.leading_term
         self.notifier = Notifier(node.zones, node.tsig_keys, leading_term, node.now_s, self.local_host)
         self.notifier.start()
-        self.opened.push_async_callback(self.notifier.close)
-        self.opened.push_async_callback(self.tcp.close)
+        self.resources.push_async_callback(self.notifier.close)
+        self.resources.push_async_callback(self.tcp.close)
         self.address = await self.tcp.start_on(tcp_socket)
         handle_deferred = (self._dht_answers or self.primary).datagram
         if early_start.workers is not None:
             self.udp = early_start.workers
-            self.opened.push_async_callback(self.udp.close)
+            self.resources.push_async_callback(self.udp.close)
             self.udp.serve_forwarded(handle_deferred)
         else:
             self.udp = InProcessUdp(
                 udp_sockets, self.view, handle_deferred, cookies=self._cookies, settings=self.settings
             )
-            self.opened.push_async_callback(self.udp.close)
+            self.resources.push_async_callback(self.udp.close)
             await self.udp.start()
         if self.udp.forwarded is not None:
             self._tallies["udp"] = self.udp.forwarded.tally
@@ -153,14 +151,14 @@ class NodeDns(Part):
             file = config.dns_server.query_log
             path = None if file is None else config.data_path / file
             self._query_log = QueryLog(path, self.settings.log_every, self._zone_name)
-            self.opened.callback(self._query_log.close)
+            self.resources.callback(self._query_log.close)
             if self.udp.samples is not None:
                 read_end = self.udp.samples[0]
                 self._query_log.read_from(read_end)
         self.add_transport("tcp", self.tcp)
         self.add_transport("https", self._doh)
         self._refresh()
-        self.run(self._refresh_periodically(), "staleness")
+        self.run_in_background(self._refresh_periodically(), "staleness")
 
     def add_transport(self, name: str, answers: MessageAnswers) -> None:
         """Enable metrics, the slow log and the query log for a transport."""
@@ -186,7 +184,7 @@ class NodeDns(Part):
             return None
         return source.origin.name if isinstance(source, PacketLocation) else source.apex
 
-    def progressed(self) -> None:
+    def on_progress(self) -> None:
         """Pick up changes to the replica, and notify secondaries."""
         generation = self._page.generation
         if generation != self._seen_generation:

@@ -160,7 +160,7 @@ class NodeHealth(Part):
         DESCRIPTORS.keep_reserve()
 
     async def start(self) -> None:
-        self.run(self._watch(), "health")
+        self.run_in_background(self._watch(), "health")
 
     def routes(self, http: HttpServer) -> None:
         add_health(http.router, self.health)

@@ -67,7 +67,7 @@ class Http(Part):
     async def start(self) -> None:
         for part in self.node.parts.listed:
             part.routes(self.server)
-        self.opened.push_async_callback(self.server.close)
+        self.resources.push_async_callback(self.server.close)
         await self.server.start()
         self.node.sockets.check_all_taken()
 

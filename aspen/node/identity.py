@@ -58,7 +58,7 @@ class IdentityRotation(Part):
     """Whether the node is stopping in order to restart with its next key."""
 
     async def start(self) -> None:
-        self.run(self._finish_rotation(), "adoption of the identity")
+        self.run_in_background(self._finish_rotation(), "adoption of the identity")
 
     def routes(self, http: HttpServer) -> None:
         add_rotation(http.router, self.rotate)

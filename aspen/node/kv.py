@@ -26,7 +26,7 @@ class NodeKv(Part):
     async def close(self) -> None:
         self.hub.close()
 
-    def progressed(self) -> None:
+    def on_progress(self) -> None:
         self.hub.wake()
 
     def routes(self, http: HttpServer) -> None:

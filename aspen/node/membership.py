@@ -63,13 +63,13 @@ class Membership(Part):
             consensus.initialise(members)
         self._network.transport.connect_to(list(consensus.known_peers))
         if self._joined is not None:
-            self.run(self._seek_promotion(), "promotion")
+            self.run_in_background(self._seek_promotion(), "promotion")
 
     def founder(self) -> InitialMember:
         """Return this node's entry for the initial membership of a new cluster."""
         return self.node.node_id, self.node.identity.endpoint_id, reachable_addresses(self.node.quic_address)
 
-    def members_changed(self) -> None:
+    def on_members_changed(self) -> None:
         network = self._network
         network.transport.connect_to([member.node_id for member in self.node.consensus.roster.members])
         # Close the connections that the new membership forbids. Removed nodes get a grace period.

@@ -68,7 +68,7 @@ class Network(Part):
 
     async def start(self) -> None:
         self.node.quic_address = await bind_quic(self.endpoint, self.node.config)
-        self.opened.push_async_callback(self.endpoint.close)
+        self.resources.push_async_callback(self.endpoint.close)
 
     def hello(self) -> Hello:
         return Hello(PROTOCOL_VERSION, self.node.consensus.cluster_id, self.node.node_id, self.incarnation)

@@ -35,10 +35,10 @@ from aspen.node.kv import NodeKv
 from aspen.node.membership import Membership
 from aspen.node.metrics import NodeMetrics
 from aspen.node.network import Network, TcpPort
-from aspen.node.pkarr import OwnPacket, Pkarr
+from aspen.node.pkarr import Pkarr, PkarrDiscovery
 from aspen.node.profiles import NodeProfiles
 from aspen.node.replication import LeaderTasks, Replication
-from aspen.node.status import NodeView
+from aspen.node.status import NodeStatus
 from aspen.node.tls import EncryptedDns, Tls
 from aspen.node.zones import Zones
 from aspen.raft.core.admission import InitialMember
@@ -105,10 +105,10 @@ class Node(NodeBase):
         self.join_server = JoinServer(self, network)
         self._membership = membership = Membership(self, network, on_join)
         self._replication = Replication(self, network, membership.process)
-        self.view = NodeView(self, self, network, membership.process, dns, self._replication.divergence)
+        self.view = NodeStatus(self, self, network, membership.process, dns, self._replication.divergence)
         self.rotation = IdentityRotation(self)
         self.health = NodeHealth(self, dns)
-        own_packet = OwnPacket(self, pkarr.dht)
+        pkarr_discovery = PkarrDiscovery(self, pkarr.dht)
         # The parts start in this order and stop in reverse.
         parts = (
             self._replication,
@@ -131,8 +131,8 @@ class Node(NodeBase):
             self.rotation,
             http,
             TcpPort(self, network),  # This binds last, because another listener may need the same port.
-            own_packet,
-            NodeLookups(self, network, own_packet.resolver),
+            pkarr_discovery,
+            NodeLookups(self, network, pkarr_discovery.resolver),
             self.health,
             LeaderTasks(self),
         )
@@ -173,7 +173,7 @@ class Node(NodeBase):
             raise ControlPlaneError.Timeout("log compaction timed out: see the node's log") from None
 
     async def check(self, timeout_ms: int, index: int = 0) -> CheckReport:
-        return await self._replication.comparison.check(timeout_ms, index)
+        return await self._replication.hash_check.check(timeout_ms, index)
 
 
 class _InMemory(Node):

@@ -83,11 +83,11 @@ class Pkarr(Part):
             clock=node.packet_clock,
             future_ms=future_ms,
         )
-        self.opened.push_async_callback(self.intake.close)
+        self.resources.push_async_callback(self.intake.close)
         events = LmdbPacketEvents(node.store)
         self._watch = PacketWatch(events, proposer, lambda: node.consensus.driver.applied_index, policy)
 
-    def progressed(self) -> None:
+    def on_progress(self) -> None:
         self._watch.progressed()
 
     def routes(self, http: HttpServer) -> None:
@@ -157,10 +157,10 @@ class Dht(Part):
 
     async def start(self) -> None:
         await self.client.start()
-        self.opened.push_async_callback(self.client.close)
-        self.opened.push_async_callback(self._dht.close)
+        self.resources.push_async_callback(self.client.close)
+        self.resources.push_async_callback(self._dht.close)
         self._publisher.start()
-        self.opened.push_async_callback(self._publisher.close)
+        self.resources.push_async_callback(self._publisher.close)
 
     def leader_tasks(self) -> Iterator[LeaderTask]:
         if self.publishes:
@@ -243,7 +243,7 @@ def _dht_host(host: str) -> str:
     return host if is_ipv4 and not is_loopback(host) else "0.0.0.0"  # noqa: S104
 
 
-class OwnPacket(Part):
+class PkarrDiscovery(Part):
     """Publishes this node's addresses to pkarr relays and the DHT. `resolver` finds other nodes there."""
 
     def __init__(self, node: NodeBase, dht: Dht | None) -> None:
@@ -263,7 +263,7 @@ class OwnPacket(Part):
         if not node.config.iroh.enable_pkarr:
             return
         for relay in self._relays:
-            await self.opened.enter_async_context(relay)
+            await self.resources.enter_async_context(relay)
         publisher = Publisher(
             node.identity,
             self._destinations,
@@ -272,7 +272,7 @@ class OwnPacket(Part):
             republish_ms=node.config.iroh.pkarr_republish_delay_secs * 1_000,
         )
         publisher.start()
-        self.opened.push_async_callback(publisher.close)
+        self.resources.push_async_callback(publisher.close)
 
     def _records(self) -> Sequence[str]:
         iroh = self.node.config.iroh

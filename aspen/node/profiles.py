@@ -65,7 +65,7 @@ class NodeProfiles(Part):
     def routes(self, http: HttpServer) -> None:
         add_profile(http.router, self.profile)
 
-    def members_changed(self) -> None:
+    def on_members_changed(self) -> None:
         self._network.endpoint.channel(ALPN_PROFILE).recheck(self.admit)
 
     async def profile(self, node_id: int | None, seconds: float) -> Profile:

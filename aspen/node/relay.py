@@ -66,10 +66,10 @@ class NodeRelays(Part):
         self._is_answering_probes = False
 
     async def start(self) -> None:
-        self.opened.push_async_callback(self.pool.stop)
+        self.resources.push_async_callback(self.pool.stop)
         self.pool.deliver_to(self._network.endpoint)
         self._update_relays()
-        self.run(self._update_periodically(), "relays")
+        self.run_in_background(self._update_periodically(), "relays")
 
     async def close(self) -> None:
         if self.server is not None:

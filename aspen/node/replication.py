@@ -47,22 +47,24 @@ class Replication(Part):
         node = self.node
         consensus = node.consensus
         transport = self._network.transport
-        self.comparison = ClusterCheck(node.hashes, node.cluster_proposer, self._network.endpoint.reaches)
+        self.hash_check = ClusterCheck(node.hashes, node.cluster_proposer, self._network.endpoint.reaches)
         slow_log = SlowLog(self.node.config.slow_operation_ms)
         listeners = Listeners(
             self._on_dns_changed, self._notify_parts, self._on_failure, self._on_state_replaced, slow_log
         )
         consensus.start(transport, listeners, open_stream=transport.open_stream)
         self._roster = consensus.roster
-        self.opened.push_async_callback(consensus.stop)
-        self.run(self._level.run_forever(), "cluster level")
-        self.run(self.comparison.keep_reporting(), "reports of hashes")
+        self.resources.push_async_callback(consensus.stop)
+        self.run_in_background(self._level.run_forever(), "cluster level")
+        self.run_in_background(self.hash_check.keep_reporting(), "reports of hashes")
         initial_sync = node.early_start.initial_sync
         if initial_sync.is_pending:
-            self.run(initial_sync.run(consensus.read_barrier, self._notify_parts), "initial sync")
+            self.run_in_background(
+                initial_sync.run(consensus.read_barrier, self._notify_parts), "initial sync"
+            )
 
-    def members_changed(self) -> None:
-        self.divergence.members_changed()
+    def on_members_changed(self) -> None:
+        self.divergence.on_members_changed()
 
     def leader_tasks(self) -> Iterator[LeaderTask]:
         node = self.node
@@ -114,11 +116,11 @@ class Replication(Part):
             return  # Most Raft activity affects only the log.
         self._notified_state = state
         for part in self.node.parts.started:
-            part.progressed()
+            part.on_progress()
         if driver.roster is not self._roster:
             self._roster = driver.roster
             for part in self.node.parts.started:
-                part.members_changed()
+                part.on_members_changed()
 
     def _on_dns_changed(self) -> None:
         """Notify the DNS workers of changes. Only the writer thread calls this, so no lock is needed."""
@@ -127,7 +129,7 @@ class Replication(Part):
     def _on_state_replaced(self) -> None:
         """Handle a snapshot replacing the state, while the writer thread waits. Raises `StorageError`."""
         check_level(self.node.settings)
-        self.divergence.state_replaced()
+        self.divergence.on_state_replaced()
         # A new epoch makes the DNS workers reopen the store. Set it before `note_changes` alerts them.
         self.node.page.epoch += 1
         self.node.page.note_changes(None)  # None means that anything may have changed.

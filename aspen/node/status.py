@@ -39,7 +39,7 @@ from aspen.raft.node.disk_faults import DiskFault
 from aspen.telemetry.metrics import counter, gauge, gauges
 
 
-class NodeView(Part):
+class NodeStatus(Part):
     """Reports the cluster's status, and serves the routes for membership changes and backups."""
 
     def __init__(
@@ -73,7 +73,7 @@ class NodeView(Part):
         yield counter("aspen_backups", "Backups completed by this node.", backups.completed)
         yield counter("aspen_backup_failures", "Backups that were interrupted.", backups.aborted)
         help_text = "Unix time of this node's last completed backup; 0 if there has been none since startup."
-        yield gauge("aspen_backup_last_timestamp_seconds", help_text, backups.last_s)
+        yield gauge("aspen_backup_last_timestamp_seconds", help_text, backups.last_completed_s)
         yield from self._member_metrics()
 
     def _member_metrics(self) -> Iterator[Metric]:

@@ -80,7 +80,7 @@ class Tls(Part):
     async def start(self) -> None:
         node = self.node
         if self.config is not None and self._own_request is not None:
-            server_checker = node.signing.others
+            server_checker = node.dnssec.others
             records = AcmeRecords(node.zone_changes, server_checker)
             self._acme = AcmeRenewalTask(
                 self.config,
@@ -92,7 +92,7 @@ class Tls(Part):
             )
         if self.certificates is not None:
             self.certificates.start()
-            self.opened.push_async_callback(self.certificates.stop)
+            self.resources.push_async_callback(self.certificates.stop)
 
     def routes(self, http: HttpServer) -> None:
         add_acme_challenge(http.router, self.node.settings, self.node.proposer)
@@ -256,14 +256,14 @@ class EncryptedDns(Part):
             raise ConfigError(f"DoT can't bind {host}:{port}: {error}") from None
         dot = TcpServer(dns.view, defer=dns.defer, encrypted=True)
         dns.add_transport("tls", dot)
-        self.opened.push_async_callback(dot.close)
+        self.resources.push_async_callback(dot.close)
         # RFC 7858 doesn't require clients to send ALPN, and this port serves nothing but DNS, so ignore it.
         listener = TlsListener(
             lambda: certificates.context(_DOT_ALPN),
             lambda _alpn: dot.new_connection(),
             clients=Clients(self.node.config.proxy_networks),
         )
-        self.opened.push_async_callback(listener.close)
+        self.resources.push_async_callback(listener.close)
         listener.start(sock)
 
     def _start_doq(self, port: int, certificates: Certificates) -> None:
@@ -283,5 +283,5 @@ class EncryptedDns(Part):
         # reset tokens of node-to-node connections (RFC 9000 §21.11).
         seed = blake3.blake3(self.node.identity.seed, derive_key_context=_RESET_CONTEXT).digest()
         doq = DoqServer(answers, certificates, Identity.from_seed(seed))
-        self.opened.callback(doq.stop)
+        self.resources.callback(doq.stop)
         doq.listen(sock)

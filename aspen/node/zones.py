@@ -64,27 +64,27 @@ class Zones(Part):
 
     async def start(self) -> None:
         self._refresher.start()
-        self.opened.push_async_callback(self._refresher.close)
+        self.resources.push_async_callback(self._refresher.close)
 
-    def progressed(self) -> None:
+    def on_progress(self) -> None:
         self._refresher.progressed()
 
     def routes(self, http: HttpServer) -> None:
         node = self.node
         zones = ZoneRoutes(
-            node.proposer, node.zones, node.tsig_keys, self._transfers, node.signing, self._aliases
+            node.proposer, node.zones, node.tsig_keys, self._transfers, node.dnssec, self._aliases
         )
         zones.add_routes(http.router)
         defaults = ZoneDefaults(node.proposer, node.settings)
         defaults.add_routes(http.router)
-        powerdns = PowerDnsRoutes(node.signing, self._transfers, self._aliases, defaults, self._notify)
+        powerdns = PowerDnsRoutes(node.dnssec, self._transfers, self._aliases, defaults, self._notify)
         powerdns.add_routes(http.router)
         search = Search(node.proposer, powerdns.zone_search, node.zones, node.kv, node.packets)
         http.router.add({SEARCH: search.get})
         add_tsig_keys(http.router, node.proposer, node.tsig_keys)
         add_dry_runs(http.router, self._start_dry_run)
         clients = ClientAddress(node.config.proxy_networks)
-        dyndns = DynDns(node.signing.changes, self._aliases, http.guard.find_scoped_token, clients)
+        dyndns = DynDns(node.dnssec.changes, self._aliases, http.guard.find_scoped_token, clients)
         http.router.add({UPDATE: dyndns.update})
 
     def _start_dry_run(self) -> tuple[DryRunProposer, Router]:
@@ -96,9 +96,9 @@ class Zones(Part):
         store = dry_run.store
         zones = LmdbZones(store)
         changes = ZoneChanges(dry_run, zones, KeyEncryptor(node.cluster_secrets), node.now_s)
-        signing = DnssecAdmin(changes, {}, node.signing.others)  # A dry run has no pkarr origins.
+        dnssec = DnssecAdmin(changes, {}, node.dnssec.others)  # A dry run has no pkarr origins.
         aliases = Aliases(LmdbSettings(store), dry_run, self._aliases.view)
-        ZoneRoutes(dry_run, zones, node.tsig_keys, self._transfers, signing, aliases).add_routes(router)
+        ZoneRoutes(dry_run, zones, node.tsig_keys, self._transfers, dnssec, aliases).add_routes(router)
         return dry_run, router
 
     def _notify(self, apex: bytes) -> None:
@@ -112,20 +112,20 @@ class Zones(Part):
         clock = node.cluster_clock
         # Don't sign while the members disagree about the time, because the signatures might not validate.
         yield ConditionalLeaderTask(
-            node.signing.renewal, lambda: clock.uncertainty_ms < 1_000 * limits.DNSSEC_INCEPTION_S
+            node.dnssec.renewal, lambda: clock.uncertainty_ms < 1_000 * limits.DNSSEC_INCEPTION_S
         )
         # Pause key rollovers after a clock jump, which would otherwise cut their waiting periods short.
         yield ConditionalLeaderTask(
-            node.signing.rollovers, partial(clock.has_settled, 1_000 * limits.DNSSEC_CLOCK_SKEW_S)
+            node.dnssec.rollovers, partial(clock.has_settled, 1_000 * limits.DNSSEC_CLOCK_SKEW_S)
         )
-        yield node.signing.sealing
+        yield node.dnssec.sealing
         yield ZoneCollection(node.proposer, node.zones)
         yield HistoryExpiry(node.proposer, node.zones.store, clock.expiry_cutoff_ms)
-        yield CatalogTask(node.signing.changes, lambda: () if dns is None else dns.view.online.zones)
+        yield CatalogTask(node.dnssec.changes, lambda: () if dns is None else dns.view.online.zones)
         yield AliasTask(self._aliases, ZoneAuthor(node.zone_changes))
 
     def _renewal_failures(self) -> int:
-        return self.node.signing.renewal.failed if self.node.consensus.is_leader else 0
+        return self.node.dnssec.renewal.failed if self.node.consensus.is_leader else 0
 
     def checks(self) -> Iterator[Check]:
         without_keys = () if self._dns is None else self._dns.view.online.without_keys()
@@ -146,7 +146,7 @@ class Zones(Part):
         yield gauge(
             "aspen_zones_waiting_for_ds",
             "Signed zones waiting for the parent to replace, remove or restore the DS (leader only).",
-            node.signing.rollovers.waiting if node.consensus.is_leader else 0,
+            node.dnssec.rollovers.waiting if node.consensus.is_leader else 0,
         )
         yield gauge("aspen_zones", "Zones, whether enabled or not.", node.zones.count())
         yield from _secondary_zone_metrics(node.zones.followed(), node.now_s())
