@@ -51,8 +51,10 @@ class DnsClient(Protocol):
     def host(self) -> str: ...
 
     async def ask(self, name: bytes, rrtype: int) -> bytes:
-        """Query a name in wire format, and return the validated NOERROR or NXDOMAIN reply. Raises
-        `NetworkError`."""
+        """Query a name in wire format, and return the validated NOERROR or NXDOMAIN reply.
+
+        Raises `NetworkError`.
+        """
         ...
 
     async def close(self) -> None: ...
@@ -62,8 +64,7 @@ class PlainDns:
     """Queries each server in turn over UDP, and falls back to TCP if the reply is truncated."""
 
     def __init__(self, servers: Sequence[Server] = ()) -> None:
-        """If `servers` is empty, the servers in `/etc/resolv.conf` are used. The file is read for every
-        query."""
+        """If `servers` is empty, every query uses the servers currently listed in `/etc/resolv.conf`."""
         self._servers = tuple(servers)
         self.host = servers[0][0] if servers else ""
 
@@ -128,7 +129,7 @@ def system_servers() -> list[Server]:
     except OSError:
         return []
     entries = (line.split() for line in lines)
-    return [(words[1], DNS_PORT) for words in entries if len(words) > 1 and words[0] == "nameserver"]
+    return [(fields[1], DNS_PORT) for fields in entries if len(fields) > 1 and fields[0] == "nameserver"]
 
 
 def parse_server(text: str) -> Server:
@@ -142,7 +143,8 @@ def parse_server(text: str) -> Server:
         host = text
         port = str(DNS_PORT)
     host = host.removeprefix("[").removesuffix("]")
-    if not (host and port.isascii() and port.isdigit() and len(port) <= 5 and 0 < int(port) < 65_536):
+    is_valid_port = port.isascii() and port.isdigit() and len(port) <= 5 and 0 < int(port) < 65_536
+    if not host or not is_valid_port:
         raise ConfigError(f"not a valid DNS server address: {text!r} (expected something like 192.0.2.1:53)")
     return host, int(port)
 
@@ -157,8 +159,7 @@ async def _query_server(server: Server, name: bytes, rrtype: int) -> bytes:
 
 
 def _validate_reply(query: bytes, reply_untrusted: bytes) -> bytes:
-    """Return the reply if it is a valid NOERROR or NXDOMAIN response to the query, or raise
-    `DnsWireError`."""
+    """Return the reply if it is a valid NOERROR or NXDOMAIN response, or raise `DnsWireError`."""
     if not _matches_query(query, reply_untrusted):
         raise DnsWireError("the reply doesn't match the query")
     validate_message(reply_untrusted)
@@ -170,7 +171,8 @@ def _validate_reply(query: bytes, reply_untrusted: bytes) -> bytes:
 
 def _matches_query(query: bytes, reply: bytes) -> bool:
     """Return True if a message is a response with the query's ID and question (RFC 5452 §9.1)."""
-    question_end = query.index(b"\0", HEADER_BYTES) + 1 + QUESTION_FIXED_BYTES
+    name_end = query.index(b"\0", HEADER_BYTES) + 1
+    question_end = name_end + QUESTION_FIXED_BYTES
     return (
         len(reply) >= question_end
         and reply[:ID_BYTES] == query[:ID_BYTES]

@@ -43,7 +43,7 @@ class PublishedNode(msgspec.Struct, frozen=True, array_like=True):
     """The host and port of each of its QUIC endpoint's addresses."""
 
     @property
-    def sockets(self) -> Iterator[tuple[ipaddress.IPv4Address | ipaddress.IPv6Address, int]]:
+    def socket_addresses(self) -> Iterator[tuple[ipaddress.IPv4Address | ipaddress.IPv6Address, int]]:
         """The addresses that can be published, which excludes host names and wildcard addresses."""
         for host, port in self.addresses:
             try:
@@ -58,7 +58,7 @@ class PacketSource(Protocol):
     """Read access to the stored pkarr packets."""
 
     def packet_answers(self, public_key: bytes) -> bytes | None:
-        """Return the answer block of a key's packet, or None if the packet is missing or has expired.
+        """Return the precomputed answers of a key's packet, or None if it is missing or has expired.
 
         Raises `NetworkError` if it can't currently be determined whether the key has a packet.
         """
@@ -71,7 +71,7 @@ class MemberRecords:
     def __init__(self) -> None:
         self.nodes: tuple[PublishedNode, ...] = ()
         self.blocks: dict[bytes, bytes] = {}
-        """Answer blocks by endpoint ID. `Templates` holds a reference, so this dict is updated in place."""
+        """Precomputed answers by endpoint ID. `Templates` holds a reference, so update this in place."""
         self._names: dict[bytes, dict[bytes, Node]] = {}
 
     def replace(self, nodes: Iterable[PublishedNode]) -> bool:
@@ -81,7 +81,9 @@ class MemberRecords:
             return False
         self.nodes = sorted_nodes
         self.blocks.clear()
-        self.blocks.update((node.public_key, _iroh_block(node)) for node in sorted_nodes if any(node.sockets))
+        self.blocks.update(
+            (node.public_key, _iroh_block(node)) for node in sorted_nodes if any(node.socket_addresses)
+        )
         self._names = {}
         return True
 
@@ -99,20 +101,21 @@ class MemberRecords:
 
 @dataclass(slots=True)
 class PacketsWithMembers:
-    """A `PacketSource` that falls back to the members' records, so that their keys aren't sought in the
-    DHT."""
+    """A `PacketSource` that also answers for cluster members, so their keys aren't looked up in the DHT."""
 
     records: PacketSource
-    live: MemberRecords
+    members: MemberRecords
 
     def packet_answers(self, public_key: bytes) -> bytes | None:
         block = self.records.packet_answers(public_key)
-        return self.live.blocks.get(public_key) if block is None else block
+        return self.members.blocks.get(public_key) if block is None else block
 
 
 def _address_texts(node: PublishedNode) -> list[bytes]:
-    sockets = (f"{ip}:{port}" if ip.version == 4 else f"[{ip}]:{port}" for ip, port in node.sockets)
-    return [character_strings(f"addr={socket}".encode()) for socket in sockets]
+    socket_addresses = (
+        f"{ip}:{port}" if ip.version == 4 else f"[{ip}]:{port}" for ip, port in node.socket_addresses
+    )
+    return [character_strings(f"addr={socket}".encode()) for socket in socket_addresses]
 
 
 def _iroh_block(node: PublishedNode) -> bytes:
@@ -123,23 +126,24 @@ def _iroh_block(node: PublishedNode) -> bytes:
 
 
 def _member_names(nodes: Iterable[PublishedNode], origin: bytes) -> Iterator[tuple[bytes, Node]]:
-    # Listing `service.<origin>` keeps the fast path from denying it. `service_names` provides its contents.
+    # `service_names` provides the contents of `service.<origin>`. The name is listed here so that the UDP
+    # fast path doesn't answer NXDOMAIN for it.
     yield _SERVICE_REGISTRY + origin, {}
     service = _ASPEN_SERVICE + origin
     srv = []
     txt = []
     for node in nodes:
-        sockets = list(node.sockets)
-        if not sockets:
+        socket_addresses = list(node.socket_addresses)
+        if not socket_addresses:
             continue
         label = f"node-{node.node_id}".encode()
         host = bytes((len(label),)) + label + service
         identity = (f"node={node.node_id}", f"id={encode_key(node.public_key)}")
         txt.append(b"".join([character_strings(text.encode()) for text in identity] + _address_texts(node)))
-        for port in sorted({port for _, port in sockets}):
+        for port in sorted({port for _, port in socket_addresses}):
             srv.append(bytes(4) + port.to_bytes(2, "big") + host)  # Priority and weight are 0.
         addresses: dict[int, list[bytes]] = {}
-        for address, _ in sockets:
+        for address, _ in socket_addresses:
             addresses.setdefault(A if address.version == 4 else AAAA, []).append(address.packed)
         yield (
             host,
@@ -151,4 +155,4 @@ def _member_names(nodes: Iterable[PublishedNode], origin: bytes) -> Iterator[tup
             service,
             {rrtype: make_rrset(rrtype, DNS_MEMBERS_TTL_S, rdatas) for rrtype, rdatas in records.items()},
         )
-        yield _UDP + origin, {}
+        yield _UDP + origin, {}  # An empty non-terminal.

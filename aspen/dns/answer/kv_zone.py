@@ -48,12 +48,13 @@ class KvSubtree:
         self._store = store
         self._prefix = prefix
 
+    # In the result, None means NXDOMAIN, and an empty node means that the name exists but has no records.
     def apply_layer(self, zone: ZoneReader, owner: bytes, node: Node | None) -> Node | None:
         """Add the keys as a `Layer`. They replace any other records below `kv.<origin>`."""
         relative = relative_to(owner, self.apex)
         if relative is None:
             return node
-        if not relative:
+        if not relative:  # The name is `kv.<origin>` itself.
             return node or {}
         key = self._prefix + b"/".join(reversed(split_labels(relative + b"\x00")))
         if len(key) > KV_KEY_BYTES:

@@ -21,7 +21,7 @@ from collections.abc import Callable
 from aspen.dns.zones.zone import Node, ZoneReader
 
 Layer = Callable[[ZoneReader, bytes, Node | None], Node | None]
-"""A function from the base zone, a lower-cased name and the node so far to the node to serve."""
+"""Takes the base zone, a lower-cased name and its records so far, and returns the records to serve."""
 
 
 class ServedZone:

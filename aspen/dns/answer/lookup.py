@@ -1,11 +1,12 @@
 """Finds the records that answer a query (RFC 1034 §4.3.2).
 
-- `locate` selects the source of a name. If the label directly below a pkarr origin is a public key, the name
-  belongs to that key's packet, regardless of any zones, so the most common query costs a single read. Any
-  other name belongs to the closest enclosing zone or origin, possibly with synthesized records (`layers`).
+- `locate` selects the source of a name. A pkarr origin is a domain under which public keys are served. If the
+  label directly below an origin is a public key, the name belongs to that key's packet, regardless of any
+  zones, so the most common query costs a single read. Any other name belongs to the closest enclosing zone or
+  origin, possibly with synthesized records (see `layers`).
 - `search` looks up a name in one zone, including wildcards (RFC 4592).
 - `resolve` follows aliases across zones and packets, and collects the sections of the reply.
-- `glue` and `addresses` collect the additional section.
+- `find_glue` and `find_addresses` collect the additional section.
 
 In this module, `name` is in the letter case that the client used, and `canonical` is its lower-cased form.
 Functions that take only one name state which form they expect.
@@ -69,7 +70,7 @@ __all__ = ["DnsSettings", "PacketLocation", "View", "find_in_packet", "locate", 
 
 # RRSIG and NSEC can coexist with a CNAME (RFC 4035 §2.5), so queries for them don't follow the alias.
 _COEXIST_WITH_CNAME: Final = frozenset({RRSIG, NSEC})
-_TARGET_AT: Final = {NS: 0, MX: 2, SRV: 6, SVCB: 2, HTTPS: 2}
+_TARGET_OFFSETS: Final = {NS: 0, MX: 2, SRV: 6, SVCB: 2, HTTPS: 2}
 """The types that trigger additional section processing, and the offset of the host name in their RDATA.
 
 See RFC 1035, RFC 2782 and RFC 9460 §4.1.
@@ -77,22 +78,23 @@ See RFC 1035, RFC 2782 and RFC 9460 §4.1.
 _SVCB_TYPES: Final = frozenset({SVCB, HTTPS})
 _ALIAS_MODE_PRIORITY: Final = b"\x00\x00"  # The SvcPriority of an SVCB record in AliasMode.
 _STRICTNESS: Final[dict[Consistency, int]] = {"stale": 0, "consistent": 1, "leader": 2}
+"""The read consistency modes, from weakest to strongest."""
 
 
 class View(NamedTuple):
-    """All data and settings needed to answer queries. Copies of a view share its mutable members."""
+    """All data and settings needed to answer queries. Copies of a view share its mutable fields."""
 
     records: PacketSource
     zones: Zones
-    configured: Origins
+    configured_origins: Origins
     """The pkarr origins as configured, ignoring any stored zones with the same names."""
     origins: dict[bytes, Origin]
     """The pkarr origins with their current SOA records. Call `reload_origins` after a zone has changed."""
     policy: Policy
     status: ViewStatus
-    live: MemberRecords
+    members: MemberRecords
     online: OnlineSigning
-    keys: list[KvSubtree]
+    kv_subtrees: list[KvSubtree]
     """The `kv.<origin>` subtrees, longest origin first. Empty unless `kv_prefix` is configured."""
     services: ServiceNames | None
 
@@ -102,32 +104,33 @@ class View(NamedTuple):
         records: PacketSource,
         settings: DnsSettings,
         zones: Zones,
-        live: MemberRecords | None = None,
-        texts: KvSource | None = None,
+        members: MemberRecords | None = None,
+        kv_store: KvSource | None = None,
         online: OnlineSigning | None = None,
         registry: Registry | None = None,
     ) -> View:
-        """Create a view. `texts` reads the key-value store, and `registry` reads the registered services.
+        """Create a view. `kv_store` reads the key-value store, and `registry` reads the registered services.
 
         Raises `ConfigError` if the settings are invalid.
         """
         origins = compile_origins(settings)
-        keys: list[KvSubtree] = []
-        if texts is not None and settings.kv_prefix is not None:
+        kv_subtrees: list[KvSubtree] = []
+        if kv_store is not None and settings.kv_prefix is not None:
             for name in sorted(origins, key=len, reverse=True):
-                keys.append(KvSubtree(origins[name].zone, texts, settings.kv_prefix.encode()))
+                kv_subtrees.append(KvSubtree(origins[name].zone, kv_store, settings.kv_prefix.encode()))
         current = with_stored_soas(origins, zones)
         policy = compile_policy(settings)
-        live = live or MemberRecords()
+        members = members or MemberRecords()
         online = online or OnlineSigning()
         services = None if registry is None else ServiceNames(registry)
-        return cls(records, zones, origins, current, policy, ViewStatus(), live, online, keys, services)
+        return cls(
+            records, zones, origins, current, policy, ViewStatus(), members, online, kv_subtrees, services
+        )
 
     def reload_origins(self) -> bool:
-        """Reload the SOA of each pkarr origin, in this view and all its copies. Return True if any
-        changed."""
+        """Reload the origins' SOA records in this view and its copies. Return True if any has changed."""
         changed = False
-        for name, origin in with_stored_soas(self.configured, self.zones).items():
+        for name, origin in with_stored_soas(self.configured_origins, self.zones).items():
             if origin.negative_soa != self.origins[name].negative_soa:
                 self.origins[name] = origin
                 changed = True
@@ -158,7 +161,7 @@ def locate(view: View, name: bytes, qtype: int) -> PacketLocation | ServedZone |
             return _locate_zone(view, name, qtype, None)
         key_offset = offset
         offset += 1 + length
-    if offset and name[key_offset] == KEY_CHARS:
+    if offset > 0 and name[key_offset] == KEY_CHARS:  # The label just below the origin may be a key.
         try:
             public_key = decode_key(name[key_offset + 1 : offset])
         except IdentityError:
@@ -176,9 +179,9 @@ def _locate_zone(view: View, name: bytes, qtype: int, origin: Origin | None) -> 
         zone = ServedZone(stored)
     else:
         return None
-    if qtype == DS and zone.apex == name and len(name) > 1:
+    if qtype == DS and zone.apex == name and name != ROOT:
         # The DS RRset belongs to the parent zone (RFC 4035 §3.1.4.1), so use that zone if we serve it.
-        parent = locate(view, get_parent_name(name), 0)
+        parent = locate(view, get_parent_name(name), qtype=0)
         if parent is not None and not isinstance(parent, PacketLocation):
             return parent
     return zone
@@ -193,17 +196,17 @@ def _with_layers(view: View, name: bytes, origin: Origin, stored: ZoneReader | N
         stored = None
     # A stored zone at or below `kv.<origin>` takes precedence over the key-value store.
     min_apex_bytes = len(origin.name) if stored is None else len(stored.apex) + 1
-    keys = _find_kv_subtree(view, name, min_apex_bytes)
-    if keys is not None and origin.name not in view.online.zones:
+    kv_subtree = _find_kv_subtree(view, name, min_apex_bytes)
+    if kv_subtree is not None and origin.name not in view.online.zones:
         # `kv.<origin>` is normally a zone of its own. In a signed origin, that would require a delegation.
-        stored = keys.zone
+        stored = kv_subtree.zone
     zone = ServedZone(origin.zone if stored is None else stored)
-    if keys is not None:
-        zone.layers.append(keys.apply_layer)
+    if kv_subtree is not None:
+        zone.layers.append(kv_subtree.apply_layer)
         zone.reads_kv_store = True
     if zone.apex == origin.name:
         if not is_service_name(name, origin.name):
-            zone.layers.append(view.live.apply_layer)
+            zone.layers.append(view.members.apply_layer)
         elif view.services is not None:
             zone.layers.append(view.services.apply_layer)
             zone.reads_kv_store = True
@@ -213,27 +216,30 @@ def _with_layers(view: View, name: bytes, origin: Origin, stored: ZoneReader | N
 
 def _find_kv_subtree(view: View, name: bytes, min_apex_bytes: int) -> KvSubtree | None:
     """Return the `kv.<origin>` subtree that contains `name`, if its apex has at least `min_apex_bytes`."""
-    for keys in view.keys:
-        if len(keys.apex) >= min_apex_bytes and relative_to(name, keys.apex) is not None:
-            return keys
+    for subtree in view.kv_subtrees:
+        if len(subtree.apex) >= min_apex_bytes and relative_to(name, subtree.apex) is not None:
+            return subtree
     return None
 
 
 def get_answer_block(view: View, public_key: bytes) -> bytes | None:
-    """Return the answer block for a public key, from its packet or else from the cluster member with that
-    key.
+    """Return the precomputed answers for a public key (see `packet_answers`), or None if there are none.
+
+    They come from the key's packet, or else from the cluster member that has this key.
 
     Raises `NetworkError` if it can't currently be determined whether the key has a packet.
     """
     block = view.records.packet_answers(public_key)
-    return view.live.blocks.get(public_key) if block is None else block
+    return view.members.blocks.get(public_key) if block is None else block
 
 
 def find_in_packet(
     block: bytes | None, source: PacketLocation, name: bytes, qtype: int
 ) -> PrecomputedAnswer | None:
-    """Look up a lower-cased name in a packet's answer block. Return None if the packet is stored as a
-    zone."""
+    """Look up a lower-cased name in a packet's answer block.
+
+    Return None if the packet has no precomputed answers and must be searched as a `PacketZone`.
+    """
     if block is None:
         return NO_SUCH_NAME
     if block[0] == ZONE_BLOCK_VERSION:
@@ -241,7 +247,7 @@ def find_in_packet(
     relative = name[: source.key_offset]
     if qtype == ANY:
         return find_any(block, relative)
-    # NS records in packets are never served (see `PacketZone`), so NS queries get the default entry.
+    # NS records in packets are never served (see `PacketZone`). Type 0 selects the answer for absent types.
     return find_answer(block, relative, 0 if qtype == NS else qtype)
 
 
@@ -308,10 +314,12 @@ def search(zone: SearchableZone, name: bytes, qtype: int) -> SearchResult:
             return _NXDOMAIN if wildcard is None else _match(wildcard, qtype)
         node = child
         encloser = owner
+        is_cut = NS in node and offset != apex_offset
+        is_above_name = offset > 0
         # At the cut itself, the parent is authoritative only for DS (RFC 4035 §3.1.4.1).
-        if NS in node and offset != apex_offset and (offset or qtype != DS):
+        if is_cut and (is_above_name or qtype != DS):
             return SearchResult(Verdict.REFERRAL, offset, NS, node[NS])
-        if offset and DNAME in node:
+        if is_above_name and DNAME in node:
             return SearchResult(Verdict.REDIRECT, offset, DNAME, node[DNAME])
     return _match(node, qtype)
 
@@ -323,8 +331,8 @@ def _match(node: Node, qtype: int) -> SearchResult:
     if not node:
         return _NODATA
     if qtype == ANY:  # Answer with a single RRset (RFC 8482 §4.1).
-        lowest = min(node)
-        return SearchResult(Verdict.DATA, 0, lowest, node[lowest])
+        lowest_type = min(node)
+        return SearchResult(Verdict.DATA, 0, lowest_type, node[lowest_type])
     alias = node.get(CNAME)
     if alias is None or qtype in _COEXIST_WITH_CNAME:
         return _NODATA
@@ -341,7 +349,7 @@ def _match(node: Node, qtype: int) -> SearchResult:
 
 def _target_hosts(owner: bytes, rrtype: int, rrset: RRset) -> Iterator[bytes]:
     """Yield the distinct host names in an RRset, in their original letter case."""
-    offset = _TARGET_AT.get(rrtype)
+    offset = _TARGET_OFFSETS.get(rrtype)
     if offset is None:
         return
     seen = set()
@@ -354,7 +362,7 @@ def _target_hosts(owner: bytes, rrtype: int, rrset: RRset) -> Iterator[bytes]:
             yield host
 
 
-def glue(zone: SearchableZone, cut: bytes, servers: RRset) -> tuple[list[Records], list[Records]]:
+def find_glue(zone: SearchableZone, cut: bytes, servers: RRset) -> tuple[list[Records], list[Records]]:
     """Return the required and the optional address records for a referral to the lower-cased name `cut`.
 
     Addresses are required for nameservers at or below the cut.
@@ -368,7 +376,7 @@ def glue(zone: SearchableZone, cut: bytes, servers: RRset) -> tuple[list[Records
     return required, optional
 
 
-def addresses(zone: SearchableZone, owner: bytes, rrtype: int, rrset: RRset) -> list[Records]:
+def find_addresses(zone: SearchableZone, owner: bytes, rrtype: int, rrset: RRset) -> list[Records]:
     """Return the zone's address records for the hosts named in an RRset.
 
     For SVCB and HTTPS, the target's records of the same type are included as well (RFC 9460 §4.1).
@@ -377,9 +385,9 @@ def addresses(zone: SearchableZone, owner: bytes, rrtype: int, rrset: RRset) -> 
     rrtypes = (A, AAAA, rrtype) if rrtype in _SVCB_TYPES else (A, AAAA)
     for host in _target_hosts(owner, rrtype, rrset):
         canonical = host.lower()
-        records.extend(
-            _host_records(zone, host, canonical, rrtypes if canonical != owner.lower() else (A, AAAA))
-        )
+        # If the target is the owner itself, its SVCB or HTTPS records are already in the answer.
+        host_types = (A, AAAA) if canonical == owner.lower() else rrtypes
+        records.extend(_host_records(zone, host, canonical, host_types))
     return records
 
 
@@ -393,8 +401,10 @@ def _host_records(
         if node is not None:
             if rrtype in node:
                 yield to_records(host, rrtype, node[rrtype])
-        elif (result := search(zone, canonical, rrtype)).verdict is Verdict.DATA:
-            yield to_records(host, rrtype, result.rrset)
+        else:  # The host may still match a wildcard.
+            result = search(zone, canonical, rrtype)
+            if result.verdict is Verdict.DATA:
+                yield to_records(host, rrtype, result.rrset)
 
 
 # --- following aliases ------------------------------------------------------------------------------
@@ -419,16 +429,15 @@ class Resolution:
         self.additional: list[Records] = []
         self.rcode = Rcode.NOERROR
         self.authoritative = True
-        """True if this server is authoritative for the queried name. This is the AA flag (RFC 1034
-        §4.1.1)."""
+        """The AA flag, which is set if this server is authoritative for the queried name."""
         self.compact = False
         """True if the answer uses online signing with compact denial of existence (RFC 9824)."""
-        self.expired = False
+        self.signature_expired = False
         """True if a signature in the answer has expired."""
         self.forbidden = False
         """True if the ACL of the queried name's zone denies this client."""
         self.consistency: Consistency = "stale"
-        """The strictest consistency of the zones that were read."""
+        """The strictest read consistency mode among the zones that were read."""
         self.shared = True
         """True if the answer is the same for all clients."""
         self.zone_expired = False
@@ -454,7 +463,7 @@ class _Resolver:
         self._compact_ok = compact_ok
         self._reads_dnssec = dnssec_ok or qtype in GENERATED_TYPES
         """True if the answer may contain DNSSEC records."""
-        self._online: dict[bytes, OnlineZone] = view.online.zones if self._reads_dnssec else {}
+        self._online_zones: dict[bytes, OnlineZone] = view.online.zones if self._reads_dnssec else {}
         self._view = view
         self._qtype = qtype
         self._client = client
@@ -476,9 +485,9 @@ class _Resolver:
                 return
             if isinstance(source, PacketLocation):
                 name = self._resolve_pkarr(source, name, canonical)
-            elif not self._apply_zone_settings(source):
+            elif not self._enter_zone(source):
                 return
-            elif (online := self._online.get(source.apex)) is not None:
+            elif (online := self._online_zones.get(source.apex)) is not None:
                 name = self._resolve_in_online_zone(source, online, name, canonical)
             elif self._reads_dnssec and (signed := source.base.signed) is not None:
                 name = self._resolve_in_signed_zone(source, signed, name, canonical)
@@ -495,9 +504,13 @@ class _Resolver:
             return False
         return source.node(name) is None
 
-    def _apply_zone_settings(self, zone: ServedZone) -> bool:
-        """Apply a zone's settings to the resolution. Return False if the zone has expired or denies the
-        client."""
+    def _enter_zone(self, zone: ServedZone) -> bool:
+        """Apply a zone's consistency mode and ACL, and return True if the zone may be searched.
+
+        An expired zone or a denied client is an error only for the queried name. For an alias target, it just
+        ends the chain.
+        """
+        is_queried_name = self._alias_count == 0
         resolution = self.resolution
         settings = zone.base.settings
         if _STRICTNESS[settings.consistency] > _STRICTNESS[resolution.consistency]:
@@ -505,14 +518,14 @@ class _Resolver:
         if zone.rotates_answers:
             resolution.shared = False
         if zone.base.expired:
-            resolution.zone_expired = not self._alias_count
+            resolution.zone_expired = is_queried_name
             return False
         if not settings.query_acl:
             return True
         resolution.shared = False
         if self._client in networks(settings.query_acl):
             return True
-        if not self._alias_count:
+        if is_queried_name:
             resolution.forbidden = True
             resolution.authoritative = False
             resolution.rcode = Rcode.REFUSED
@@ -545,7 +558,7 @@ class _Resolver:
             exists = resolution.rcode is not Rcode.NXDOMAIN
             resolution.authority += proofs.authority(new_authority, canonical, exists=exists)
             resolution.additional = list(proofs.additional(resolution.additional))
-            resolution.expired = resolution.expired or proofs.expired
+            resolution.signature_expired = resolution.signature_expired or proofs.expired
         return next_name
 
     def _resolve_in_online_zone(
@@ -563,7 +576,7 @@ class _Resolver:
     def _resolve_pkarr(self, source: PacketLocation, name: bytes, canonical: bytes) -> bytes | None:
         """Perform one step for a pkarr name, and sign the result if its origin uses online signing."""
         block = get_answer_block(self._view, source.public_key)
-        online = self._online.get(source.origin.name)
+        online = self._online_zones.get(source.origin.name)
         if online is None:
             return self._resolve_in_packet(source, block, name, canonical, name[source.key_offset :])
         step = OnlineSigningStep(self.resolution, online, name, self._qtype)
@@ -608,11 +621,12 @@ class _Resolver:
             resolution.answer.append(to_records(owner, result.rrtype, rrset))
         if result.verdict is Verdict.DATA:
             if origin is None and not self._view.policy.minimal:
-                resolution.additional = addresses(zone, owner, result.rrtype, rrset)
+                resolution.additional = find_addresses(zone, owner, result.rrtype, rrset)
             return None
         self._alias_count += 1
         if result.verdict is Verdict.ALIAS:
             return rrset.rdatas[0]
+        # The result is a DNAME. Replace the suffix of the name, and synthesize a CNAME.
         target = name[: result.owner_offset] + rrset.rdatas[0]
         if len(target) > DNS_NAME_BYTES:
             resolution.rcode = Rcode.YXDOMAIN  # RFC 6672 §2.2
@@ -623,10 +637,10 @@ class _Resolver:
 
     def _add_referral(self, zone: SearchableZone, owner: bytes, result: SearchResult) -> None:
         resolution = self.resolution
-        if not self._alias_count:
+        if self._alias_count == 0:  # The AA flag refers to the queried name, not to an alias target.
             resolution.authoritative = False
         resolution.authority.append(to_records(owner, result.rrtype, result.rrset))
-        resolution.glue, optional = glue(zone, owner.lower(), result.rrset)
+        resolution.glue, optional = find_glue(zone, owner.lower(), result.rrset)
         if not self._view.policy.minimal:
             resolution.additional = optional
 

@@ -1,9 +1,9 @@
 """Fast path for DNSSEC queries for pkarr names, under origins that use online signing.
 
 A signed reply is specific to one public key, so it can't be assembled from a shared template as in
-`aspen.dns.answer.templates`. Instead, the pipeline answers the first query for each query shape and key, and
-its reply is cached together with the packet's answer block. Later queries reuse the reply, with their own
-question spliced in, until the packet changes or the signatures are due for renewal.
+`aspen.dns.answer.templates`. Instead, replies are cached by public key and *query shape*, which is the query
+without its ID and key. The general pipeline answers the first such query. Later ones reuse that reply, with
+their own question spliced in, until the packet changes or the signatures are due for renewal.
 """
 
 from __future__ import annotations
@@ -38,7 +38,7 @@ class _QueryShape(NamedTuple):
 class _CachedReply(NamedTuple):
     public_key: bytes
     block: bytes | None
-    """The answer block that the reply was built from, or None if the key had no packet."""
+    """The packet's precomputed answers when the reply was built, or None if the key had no packet."""
     expires_s: int
     header: bytes
     """The reply's header, without the ID."""
@@ -53,7 +53,7 @@ class SignedReplyCache:
         self._view = view
         self._shapes: dict[bytes, _QueryShape] = {}
         self._replies: dict[tuple[bytes, bytes], _CachedReply] = {}
-        self.public_key = b""
+        self.last_public_key = b""
         """The public key of the packet that the last reply came from."""
 
     def clear(self) -> None:
@@ -77,7 +77,7 @@ class SignedReplyCache:
         if cached is not None and 0 < cached.expires_s - view.status.now_s <= DNSSEC_ONLINE_STEP_S:
             block = get_answer_block(view, cached.public_key)
             if block == cached.block:
-                self.public_key = cached.public_key
+                self.last_public_key = cached.public_key
                 question = query[HEADER_BYTES : len(query) - self._shapes[shape].trailer_bytes]
                 return cached.header + question + cached.sections
         fields = self._shapes.get(shape)
@@ -98,14 +98,13 @@ class SignedReplyCache:
             if block[0] != ANSWER_BLOCK_VERSION:
                 return None  # The packet is stored as a zone.
             stored = find_answer(block, fields.relative_name, fields.qtype)
-            if stored.record_count and stored.records[_TYPE_START:_TYPE_END] != fields.qtype.to_bytes(
-                2, "big"
-            ):
+            first_type = stored.records[_TYPE_START:_TYPE_END]
+            if stored.record_count and first_type != fields.qtype.to_bytes(2, "big"):
                 return None  # The name is an alias.
         reply = answer(query, view, DnsTransport.UDP, UNKNOWN)
         if reply is None:
             return None
-        self.public_key = public_key
+        self.last_public_key = public_key
         message = reply.message
         if reply.shared:  # False if the reply couldn't be signed.
             if len(self._replies) >= DNSSEC_ONLINE_REPLIES:

@@ -16,7 +16,7 @@ from aspen.dns.answer.packet_zone import ZONE_BLOCK_VERSION, PacketZone
 from aspen.dns.dnssec.online import OnlineZone
 from aspen.dns.dnssec.records import KEY_TYPES, NSEC, RRSIG
 from aspen.dns.wire.message import DS, NS, SOA
-from aspen.dns.wire.name import label_offsets
+from aspen.dns.wire.name import ancestor_offsets, label_offsets
 from aspen.dns.wire.writer import Records, to_records
 from aspen.dns.zones.zone import WILDCARD, SearchableZone, negative_ttl
 
@@ -37,7 +37,7 @@ class _Sections(Protocol):
 
 
 class OnlineSigningStep:
-    """Signs the records that one resolution step adds to a reply.
+    """Signs the records that one resolution step, a lookup in a single zone or packet, adds to a reply.
 
     Create this object before the step, so that it can note the section lengths. Call `sign_from_zone` or
     `sign_from_packet` after the step.
@@ -79,14 +79,15 @@ class OnlineSigningStep:
         for records in additional:
             sections.additional.append(records)
             owner = records.owner.lower()
-            ancestor_offsets = label_offsets(owner)[: -len(label_offsets(zone.apex))]
-            # Addresses below a delegation have no signature (RFC 4035 §2.2).
-            if not any(_is_cut(zone, owner[offset:]) for offset in ancestor_offsets):
+            # Addresses at or below a delegation have no signature (RFC 4035 §2.2).
+            is_glue = _is_cut(zone, owner) or any(
+                _is_cut(zone, owner[offset:]) for offset in ancestor_offsets(owner, zone.apex)
+            )
+            if not is_glue:
                 sections.additional.append(online.signatures(records))
 
     def sign_from_packet(self, origin: Origin, block: bytes | None, key_name: bytes) -> None:
-        """Sign the records that the step found in a packet. `key_name` is the lower-cased
-        `<key>.<origin>`."""
+        """Sign the records that the step found in a packet. `key_name` is `<key>.<origin>` in lower case."""
         sections = self._sections
         online = self._online
         name = self._name
@@ -94,7 +95,8 @@ class OnlineSigningStep:
         if answer and answer[-1].rrtype in _HIDDEN_PACKET_TYPES:
             # Turn the answer into NODATA.
             answer.pop()
-            authority = [to_records(name[len(name) - len(origin.name) :], SOA, origin.soa)]
+            soa_owner = name[len(name) - len(origin.name) :]
+            authority = [to_records(soa_owner, SOA, origin.soa)]
         sections.answer += online.answer(sections.answer, answer)
         for soa in authority:
             # After a CNAME chain, the negative answer is about the chain's last target.
@@ -126,8 +128,10 @@ def _is_cut(zone: ServedZone, name: bytes) -> bool:
 
 
 def _types_in_zone(zone: SearchableZone, name: bytes) -> Iterable[int] | None:
-    """Return the types at a lower-cased name or its matching wildcard (RFC 9824 §3.3), or None if neither
-    exists."""
+    """Return the types at a lower-cased name or at its matching wildcard (RFC 9824 §3.3).
+
+    Return None if neither exists.
+    """
     node = zone.node(name)
     if node is not None:
         return node
@@ -143,5 +147,6 @@ def _types_in_packet(block: bytes | None, key_name: bytes, name: bytes) -> Itera
     if block[0] == ZONE_BLOCK_VERSION:
         types = _types_in_zone(PacketZone(block, key_name), name)
     else:
-        types = list_types(block, name[: len(name) - len(key_name)])
+        relative_name = name[: len(name) - len(key_name)]
+        types = list_types(block, relative_name)
     return None if types is None else [rrtype for rrtype in types if rrtype not in _HIDDEN_PACKET_TYPES]

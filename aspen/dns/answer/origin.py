@@ -46,7 +46,8 @@ class Origin:
 
     def authority(self, origin_offset: int) -> bytes:
         """Return the SOA record for a negative answer whose question has the origin at `origin_offset`."""
-        owner = (_POINTER_FLAGS | origin_offset).to_bytes(2, "big") if len(self.name) > 1 else b"\x00"
+        is_root = len(self.name) == 1
+        owner = b"\x00" if is_root else (_POINTER_FLAGS | origin_offset).to_bytes(2, "big")
         return owner + self.negative_soa
 
 
@@ -54,28 +55,32 @@ Origins = Mapping[bytes, Origin]
 """Origins by lower-cased name."""
 
 
-def _configured_zone(name: bytes, settings: DnsSettings, others: Iterable[bytes]) -> MemoryZone:
+def _configured_zone(name: bytes, settings: DnsSettings, other_origins: Iterable[bytes]) -> MemoryZone:
     """Build an origin's zone from the settings. Raises `DnsWireError` or `ValueError`.
 
     The zone contains the SOA, the NS records and the addresses of in-zone nameservers. It also has empty
     non-terminals that lead to any other origins below it.
     """
     servers = [name_from_text(text) for text in settings.nameservers] or [_child_name("ns1", name)]
-    responsible = name_from_text(settings.responsible or name_to_text(_child_name("hostmaster", name)))
-    numbers = _SOA_NUMBERS.pack(
+    rname = name_from_text(settings.responsible or name_to_text(_child_name("hostmaster", name)))
+    serial_and_timers = _SOA_NUMBERS.pack(
         settings.serial, settings.refresh_s, settings.retry_s, settings.expire_s, settings.negative_ttl_s
     )
-    records = [(name, SOA, servers[0] + responsible + numbers)]
+    records = [(name, SOA, servers[0] + rname + serial_and_timers)]
     for server in servers:
         records.append((name, NS, server))
         for text in settings.nameserver_addresses:
             address = ipaddress.ip_address(text)
             records.append((server, A if address.version == 4 else AAAA, address.packed))
-    in_zone = [record for record in records if relative_to(record[0].lower(), name) is not None]
-    empty_names = [other.lower() for other in (*servers, *others)]
+    in_zone_records = [
+        (owner, rrtype, settings.ttl_s, rdata)
+        for owner, rrtype, rdata in records
+        if relative_to(owner.lower(), name) is not None
+    ]
+    empty_names = [other.lower() for other in (*servers, *other_origins)]
     return MemoryZone(
         name,
-        [(owner, rrtype, settings.ttl_s, rdata) for owner, rrtype, rdata in in_zone],
+        in_zone_records,
         empty_names=[other for other in empty_names if relative_to(other, name) is not None],
     )
 

@@ -66,13 +66,15 @@ MARKER_OFFSET: Final = 1
 INDEX_OFFSET: Final = 3
 DEFAULT_MARKER: Final = b"\xff\xfe"
 ENTRY: Final = struct.Struct(">HBHH")  # The end of an index entry: count, outcome, start, end.
-DEFAULT_TYPE: Final = b"\x00\x00"  # Type 0 is reserved (RFC 6895 §3.1), so no record has it.
+_DEFAULT_RRTYPE: Final = 0  # Marks a default entry. Type 0 is reserved (RFC 6895 §3.1), so no record has it.
+DEFAULT_TYPE: Final = b"\x00\x00"  # The same type in wire format.
 
 _TYPE_BYTES: Final = 2
 _RR_FIXED: Final = struct.Struct(">HHI")  # Type, class, TTL.
 _QNAME_POINTER: Final = b"\xc0\x0c"
 _POINTER_FLAGS: Final = 0xC000
-# A longer relative name could exceed 255 bytes under the longest origin, so it is served as it was published.
+# A relative name longer than this could exceed 255 bytes under the longest origin. Such a name is not
+# rewritten for the origin, but served as it was published.
 _MAX_RELATIVE_BYTES: Final = DNS_NAME_BYTES - (1 + DNS_LABEL_BYTES) - DNS_ORIGIN_BYTES
 
 
@@ -88,7 +90,7 @@ class Outcome(IntEnum):
 
 
 Rdata = tuple[bytes, ...]
-"""RDATA, split wherever a name ends in the zone's name. Joining the fragments with that name restores it."""
+"""RDATA with the key's label removed from its names. Joining the fragments with that label restores it."""
 
 
 class SplitRRset(NamedTuple):
@@ -136,8 +138,7 @@ def split_rdata(fields: list[tuple[int, bytes]], zone: bytes, *, kinds: Containe
 def add_record(
     names: dict[bytes, dict[int, SplitRRset]], owner: bytes, rrtype: int, ttl: int, rdata: Rdata
 ) -> None:
-    """Add a record to `names`, ignoring duplicates. An RRset gets the lowest TTL of its records (RFC 2181
-    §5)."""
+    """Add a record to `names`, unless it is a duplicate. An RRset gets its lowest TTL (RFC 2181 §5)."""
     rrsets = names.setdefault(owner, {})
     rrset = rrsets.get(rrtype)
     if rrset is None:
@@ -157,7 +158,7 @@ def pack_answers(names: Names) -> bytes:
     """
     packer = _Packer()
     for owner in sorted(names):
-        pointer = _zone_pointer(owner)
+        pointer = _pointer_to_key(owner)
         for rrtype, rrset in sorted(names[owner].items()):
             records = _serialize_rrset(_QNAME_POINTER, rrtype, rrset, pointer)
             packer.add(owner, rrtype, Outcome.SUCCESS, len(rrset.rdatas), records)
@@ -168,14 +169,13 @@ def pack_answers(names: Names) -> bytes:
         if CNAME in names.get(owner, ()):
             _pack_chain(packer, names, existing, owner)
         else:
-            packer.add(owner, 0, Outcome.NODATA, 0, b"")
+            packer.add(owner, _DEFAULT_RRTYPE, Outcome.NODATA, count=0, records=b"")
     return packer.finish()
 
 
 def _pack_chain(packer: _Packer, names: Names, existing: set[bytes], alias: bytes) -> None:
-    """Add the entries for an alias: its default entry, and one for each type at the end of its CNAME
-    chain."""
-    pointer = _zone_pointer(alias)
+    """Add an alias's default entry, and one entry for each type at the end of its CNAME chain."""
+    pointer = _pointer_to_key(alias)
     chain = b""
     owner = _QNAME_POINTER
     count = 0
@@ -191,12 +191,13 @@ def _pack_chain(packer: _Packer, names: Names, existing: set[bytes], alias: byte
         # A target under this packet's key was split into two fragments. Any other target is in one piece.
         leaves_packet = len(fragments) != 2
         if leaves_packet or count == DNS_CNAME_CHAIN or name in seen:
-            packer.add(alias, 0, Outcome.CNAME, count, chain)
+            packer.add(alias, _DEFAULT_RRTYPE, Outcome.CNAME, count, chain)
             return
         seen.add(name)
         if CNAME not in names.get(name, ()):
             break
-    packer.add(alias, 0, Outcome.NODATA if name in existing else Outcome.NXDOMAIN, count, chain)
+    outcome = Outcome.NODATA if name in existing else Outcome.NXDOMAIN
+    packer.add(alias, _DEFAULT_RRTYPE, outcome, count, chain)
     rrsets = names.get(name, {})
     for rrtype, rrset in sorted(rrsets.items()):
         if rrtype not in names[alias]:
@@ -204,9 +205,9 @@ def _pack_chain(packer: _Packer, names: Names, existing: set[bytes], alias: byte
             packer.add(alias, rrtype, Outcome.SUCCESS, count + len(rrset.rdatas), records)
 
 
-def _zone_pointer(owner: bytes) -> bytes:
+def _pointer_to_key(owner: bytes) -> bytes:
     """Return a compression pointer to the key's label in a question for the relative name `owner`."""
-    return (_POINTER_FLAGS | HEADER_BYTES + len(owner)).to_bytes(2, "big")
+    return (_POINTER_FLAGS | (HEADER_BYTES + len(owner))).to_bytes(2, "big")
 
 
 def _serialize_rrset(owner: bytes, rrtype: int, rrset: SplitRRset, pointer: bytes) -> bytes:
@@ -275,7 +276,7 @@ def find_answer(block: bytes, owner: bytes, rrtype: int) -> PrecomputedAnswer:
 def find_any(block: bytes, owner: bytes) -> PrecomputedAnswer:
     """Answer an ANY query with a single RRset (RFC 8482 §4.1): the lowest type other than NS."""
     types = [rrtype for rrtype in list_types(block, owner) or () if rrtype != NS]
-    return find_answer(block, owner, types[0] if types else 0)
+    return find_answer(block, owner, types[0] if types else _DEFAULT_RRTYPE)
 
 
 def list_types(block: bytes, owner: bytes) -> list[int] | None:

@@ -7,8 +7,8 @@ advance, which isn't the case if the packet contains:
 - a name under its own key in RDATA that must not be compressed (RFC 3597 §4), as in SRV, SVCB and HTTPS. The
   bytes of such a name differ for each pkarr origin.
 
-These packets are stored as a list of records with the key and origin removed from their names, and each query
-searches them like a small zone::
+Such a packet is stored as a *zone block*: a list of records with the key and origin removed from their names.
+Each query searches it like a small zone. RDATA is split into fragments wherever a name was shortened::
 
     block:     version (u8) | records
     record:    owner length (u8) | owner | type (u16) | TTL (u32) | fragment count (u8) | RDATA fragments
@@ -48,15 +48,18 @@ def build_answer_block(message: bytes, zone_label: bytes, *, expired_ms: int = 0
     """Convert a packet's DNS message into an answer block, or into a zone block if necessary.
 
     `zone_label` is the public key in lower-case z-base-32. Only class IN records in the answer section whose
-    names end in that label are included. Records with a TTL shorter than `expired_ms` are omitted.
+    names end in that label are included. `expired_ms` is the age of the packet for the purpose of TTL expiry:
+    records with a shorter TTL are omitted.
 
     The state machine calls this function, so it must be deterministic, and it must not fail for any message
     that passed `validate_message`.
     """
     zone = bytes((len(zone_label),)) + zone_label + b"\x00"
     names, depends_on_origin = _read_names(message, zone, expired_ms)
-    has_patterns = any(owner.startswith(WILDCARD) or DNAME in rrsets for owner, rrsets in names.items())
-    return pack_zone(names) if depends_on_origin or has_patterns else pack_answers(names)
+    has_wildcard_or_dname = any(
+        owner.startswith(WILDCARD) or DNAME in rrsets for owner, rrsets in names.items()
+    )
+    return pack_zone(names) if depends_on_origin or has_wildcard_or_dname else pack_answers(names)
 
 
 def _read_names(message: bytes, zone: bytes, expired_ms: int) -> tuple[Names, bool]:
@@ -110,7 +113,7 @@ class PacketZone:
         """`apex` is `<key>.<origin>`, in the letter case that names in RDATA should have."""
         self.apex = apex.lower()
         self._nodes: dict[bytes, dict[int, RRset]] = {self.apex: {}}
-        offset = 1
+        offset = 1  # Skip the version byte.
         while offset < len(block):
             start = offset + 1
             offset = start + block[offset]

@@ -4,8 +4,9 @@
 address, class and type, in that order. It then finds the source of the data, looks up the name, and writes as
 much of the result as fits. No input makes it raise an exception or exceed the client's size limit.
 
-The resulting `Reply` tells the caller whether the message may be cached for other clients, and whether the
-caller must first wait for a read barrier and then call `answer` again.
+The resulting `Reply` tells the caller whether the message may be cached for other clients. If the zone
+requires consistent reads, the caller must wait for a read barrier, which ensures that the replica has all
+committed changes, and then call `answer` again.
 """
 
 from __future__ import annotations
@@ -88,7 +89,7 @@ class Reply(NamedTuple):
 
     message: bytes
     consistency: Consistency = "stale"
-    """Unless this is `stale`, the caller must wait for a read barrier of this kind and answer again."""
+    """The zone's read mode. For any mode but `stale`, wait for a read barrier and answer again."""
     shared: bool = True
     """True if the reply is valid for all clients and may be cached."""
 
@@ -122,16 +123,16 @@ def answer(
     message = query_untrusted
     if not _is_answerable(message):
         return None
-    if message[FLAGS_OFFSET] & OPCODE_MASK:
+    if message[FLAGS_OFFSET] & OPCODE_MASK:  # The opcode is not QUERY.
         return Reply(error_reply(message, Rcode.NOTIMP), shared=False)
     try:
         query = parse_query(message)
     except DnsWireError as error:
         return Reply(error_reply(message, error.rcode))
-    if query.edns is not None and query.edns.version:
+    if query.edns is not None and query.edns.version != 0:
         # Don't cache this reply. Cache hits are counted by their header, which can't express BADVERS.
         return Reply(_empty_reply(message, query, Rcode.BADVERS), shared=False)
-    is_shared = view.policy.clients is None
+    is_shared = view.policy.clients is None  # With an ACL, the reply depends on the client.
     if view.policy.clients is not None and client not in view.policy.clients:
         return Reply(_empty_reply(message, query, Rcode.REFUSED, _EDE_PROHIBITED), shared=False)
     if query.qclass == CLASS_CHAOS:
@@ -157,7 +158,8 @@ def answer(
     dnssec_ok = query.edns is not None and query.edns.dnssec_ok
     compact_ok = query.edns is not None and query.edns.compact_ok
     try:
-        # Most pkarr queries can be answered directly from the packet's precomputed answers.
+        # Most pkarr queries can be answered directly from the packet's precomputed answers, unless the reply
+        # has to be signed.
         if isinstance(source, PacketLocation) and not (dnssec_ok and source.origin.name in view.online.zones):
             stored = find_in_packet(
                 get_answer_block(view, source.public_key), source, query.name, query.qtype
@@ -178,7 +180,7 @@ def answer(
 
     if resolution.forbidden:
         return Reply(_empty_reply(message, query, Rcode.REFUSED, _EDE_PROHIBITED), shared=False)
-    if resolution.expired:  # This node has been isolated for a long time. Let the client try another.
+    if resolution.signature_expired:  # This node has been isolated for long, so let the client try another.
         reply = _empty_reply(message, query, Rcode.SERVFAIL, _EDE_EXPIRED)
         return Reply(reply, shared=is_shared and resolution.shared)
     if resolution.zone_expired:
@@ -214,12 +216,13 @@ def error_reply(message_untrusted: bytes, rcode: int) -> bytes:
     reply (RFC 6891 §7). An unknown EDNS version overrides `rcode` with BADVERS.
     """
     message = message_untrusted
-    opt, _, _ = find_opt(message)
-    if not opt:
+    opt_start, _, _ = find_opt(message)
+    if not opt_start:
         return reply_header(message, rcode)
-    if message[opt + OPT_VERSION_OFFSET]:
+    if message[opt_start + OPT_VERSION_OFFSET] != 0:
         rcode = Rcode.BADVERS
-    edns = Edns(0, 0, dnssec_ok=bool(message[opt + OPT_FLAGS_OFFSET] & OPT_DO_BIT))
+    dnssec_ok = bool(message[opt_start + OPT_FLAGS_OFFSET] & OPT_DO_BIT)
+    edns = Edns(udp_bytes=0, version=0, dnssec_ok=dnssec_ok)
     return reply_header(message, rcode, counts=(0, 0, 0, 1)) + opt_record(edns, rcode)
 
 
@@ -243,8 +246,8 @@ def _answer_chaos(query_bytes: bytes, query: Query, view: View) -> bytes:
     resolution = Resolution()
     if query.qtype in (TXT, ANY):
         name = query_bytes[HEADER_BYTES : query.question_end - QUESTION_FIXED_BYTES]
-        resolution.answer.append(Records(name, TXT, 0, (text,), CLASS_CHAOS))
-    return _write_reply(query_bytes, query, resolution, b"", DNS_UDP_PLAIN_BYTES)
+        resolution.answer.append(Records(name, TXT, ttl=0, rdatas=(text,), rrclass=CLASS_CHAOS))
+    return _write_reply(query_bytes, query, resolution, options=b"", limit=DNS_UDP_PLAIN_BYTES)
 
 
 def _reply_options(query: Query, view: View, rcode: Rcode) -> bytes:
@@ -310,18 +313,19 @@ def _write_reply(
         opt = opt_record(query.edns, resolution.rcode, options, compact)
     writer = ReplyWriter(question, limit - len(opt))
     flags = _aa_flag(query, authoritative=resolution.authoritative)
-    counts = [1, 0, 0, 1 if opt else 0]
+    counts = [1, 0, 0, 1 if opt else 0]  # The question and the OPT record are already included.
     required = (
         (_ANSWER, resolution.answer),
         (_AUTHORITY, resolution.authority),
         (_ADDITIONAL, resolution.glue),
     )
-    for section, records in ((section, records) for section, rrsets in required for records in rrsets):
+    required_rrsets = ((section, records) for section, rrsets in required for records in rrsets)
+    for section, records in required_rrsets:
         if not writer.add(records):
             flags |= FLAG_TC
             break
         counts[section] += len(records.rdatas)
-    else:
+    else:  # All required RRsets fit, so add as many optional ones as possible.
         for records in resolution.additional:
             if writer.add(records):
                 counts[_ADDITIONAL] += len(records.rdatas)

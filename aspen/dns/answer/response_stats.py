@@ -1,7 +1,8 @@
 """Counts DNS replies by response code and latency, for the metrics.
 
 A latency is counted in the first histogram bucket whose upper bound it doesn't exceed. All transports use the
-same buckets. UDP workers publish their counts on the status page, as a flat list of integers.
+same buckets. UDP workers publish their counts as a flat list of integers ("words") on the status page, which
+is memory that they share with the node process.
 """
 
 from __future__ import annotations
@@ -48,7 +49,7 @@ class ResponseTally:
     """Latency histograms, by response code, for the replies of one transport since the node started."""
 
     def __init__(self, words: Sequence[int] | None = None) -> None:
-        """Start from zero, or from the result of `words` in another process."""
+        """Start from zero, or from the result of `to_words` in another process."""
         self.buckets = [[0] * LATENCY_BUCKETS for _ in range(EXTENDED_RCODES)]
         """The bucket counts for each response code. They are not cumulative."""
         self.sums_ns = [0] * EXTENDED_RCODES
@@ -90,7 +91,7 @@ class ResponseTally:
             self.buckets[rcode] = [a + b for a, b in zip(self.buckets[rcode], buckets, strict=True)]
             self.sums_ns[rcode] += other.sums_ns[rcode]
 
-    def words(self) -> list[int]:
+    def to_words(self) -> list[int]:
         """Flatten the histograms into `RESPONSE_WORDS` integers for the status page."""
         return [word for rcode in _COUNTED_RCODES for word in (*self.buckets[rcode], self.sums_ns[rcode])]
 

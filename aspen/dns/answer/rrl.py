@@ -54,8 +54,7 @@ class ResponseRateLimiter:
     """
 
     def __init__(self, settings: RrlSettings, processes: int = 1) -> None:
-        """Divide the configured rate among `processes`. Raises `ConfigError` if an exempt network is
-        invalid."""
+        """Divide the configured rate among `processes`. Raises `ConfigError` for an invalid network."""
         self.rate = -(-settings.rate // processes)  # Rounded up.
         self._slip = settings.slip
         self._exempt = Networks(settings.exempt)
@@ -65,7 +64,7 @@ class ResponseRateLimiter:
         self._watch_threshold = max(1, self.rate // self.stride) if self.rate else 0
         self._samples: dict[bytes, int] = {}
         self.watched: set[bytes] = set()
-        """The prefixes of networks above the rate. The set is nearly always empty, so test it first."""
+        """The prefixes of networks above the rate. If this is empty, as usual, callers can skip `decide`."""
         self._tokens = [0.0] * DNS_RRL_BUCKETS
         self._refilled_at_s = [0.0] * DNS_RRL_BUCKETS
         self._limited_count = 0
@@ -81,6 +80,7 @@ class ResponseRateLimiter:
         samples = self._samples
         prefix = _network_prefix(client)
         count = samples.get(prefix, 0) + 1
+        # When the table is full, keep counting the networks in it, but don't add new ones.
         if count > 1 or len(samples) < DNS_RRL_PREFIXES:
             samples[prefix] = count
         if (
@@ -100,9 +100,8 @@ class ResponseRateLimiter:
             return RateDecision.SEND
         bucket = hash((prefix, *_response_class(reply))) % DNS_RRL_BUCKETS
         rate = self.rate
-        tokens = min(
-            self._tokens[bucket] + (now_s - self._refilled_at_s[bucket]) * rate, rate * DNS_RRL_WINDOW_S
-        )
+        refill = (now_s - self._refilled_at_s[bucket]) * rate
+        tokens = min(self._tokens[bucket] + refill, rate * DNS_RRL_WINDOW_S)
         self._refilled_at_s[bucket] = now_s
         if tokens >= 1:
             self._tokens[bucket] = tokens - 1
@@ -137,7 +136,7 @@ def _network_prefix(client: bytes) -> bytes:
 def truncated(reply: bytes) -> bytes:
     """Reduce a reply without ID to its header and question, and set TC."""
     flags = bytes((reply[NO_ID_FLAGS_OFFSET] | FLAG_TC, reply[NO_ID_RCODE_OFFSET]))
-    counts = reply[NO_ID_QDCOUNT_OFFSET:NO_ID_ANCOUNT_OFFSET] + _ZERO_COUNT * 3
+    counts = reply[NO_ID_QDCOUNT_OFFSET:NO_ID_ANCOUNT_OFFSET] + _ZERO_COUNT * 3  # Keep only QDCOUNT.
     return flags + counts + reply[NO_ID_QUESTION_OFFSET : _question_end(reply)]
 
 

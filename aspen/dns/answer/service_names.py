@@ -29,7 +29,7 @@ from aspen.operations.registry import INSTANCES_LABEL, ServiceInstance
 
 _SERVICE: Final = b"\x07service"
 _PROTOCOLS: Final = frozenset({b"_tcp", b"_udp"})
-_INSTANCES: Final = INSTANCES_LABEL.encode()
+_INSTANCES_LABEL: Final = INSTANCES_LABEL.encode()
 _SRV: Final = Struct(">HHH")  # Priority, weight, port.
 _PRIORITY: Final = 1
 
@@ -46,6 +46,7 @@ class Instance(NamedTuple):
     name: str
     tags: tuple[str, ...]
     passing: bool
+    """True if the instance is healthy."""
     ttl_s: int
     addresses: Mapping[int, tuple[bytes, ...]]
     """The RDATA of its A and AAAA records, by type."""
@@ -129,15 +130,18 @@ class ServiceNames:
         if node or not is_service_name(owner, zone.apex):
             return node
         if node is None and not self._registry.any() and zone.node(WILDCARD + zone.apex) is not None:
-            return None  # As long as no service is registered, the zone's wildcard applies to these names.
+            return None  # While the registry is empty, the zone's wildcard applies to these names.
         service_node = self.node(owner, zone.apex)
         return node if service_node is None else service_node
 
     def node(self, owner: bytes, origin: bytes) -> Node | None:
-        """Return the records of a lower-cased name at or below `service.<origin>`, or None if it doesn't
-        exist."""
+        """Return the records of a lower-cased name at or below `service.<origin>`.
+
+        Return None if the name doesn't exist, and an empty node if it exists without records.
+        """
         relative = owner[: len(owner) - len(_SERVICE) - len(origin)]
-        match split_labels(relative + b"\x00")[::-1]:
+        labels_from_right = split_labels(relative + b"\x00")[::-1]
+        match labels_from_right:
             case []:
                 return {}
             case [protocol] if protocol in _PROTOCOLS:
@@ -153,12 +157,12 @@ class ServiceNames:
             case [service]:
                 instances = self._instances(service)
                 return self._build_node(instances.passing, service, origin) if instances else None
-            case [service, selector] if selector == _INSTANCES:
+            case [service, selector] if selector == _INSTANCES_LABEL:
                 return {} if self._instances(service) else None
             case [service, selector]:
                 tagged = self._instances(service).tagged(selector.decode("latin-1"))
                 return None if tagged is None else self._build_node(tagged, service, origin)
-            case [service, selector, name] if selector == _INSTANCES:
+            case [service, selector, name] if selector == _INSTANCES_LABEL:
                 instance = self._instances(service).find(name.decode("latin-1"))
                 if instance is None:
                     return None
@@ -173,7 +177,7 @@ class ServiceNames:
             return {}
         passing = self._choose_subset(passing) if self._rotate else passing[:SERVICE_ANSWERS]
         ttl = min(instance.ttl_s for instance in passing)
-        target_suffix = _label(_INSTANCES) + _label(service) + _SERVICE + origin
+        target_suffix = _label(_INSTANCES_LABEL) + _label(service) + _SERVICE + origin
         rdatas = {
             rrtype: dict.fromkeys(rdata for instance in passing for rdata in instance.addresses[rrtype])
             for rrtype in (A, AAAA)
@@ -190,9 +194,10 @@ class ServiceNames:
         self._random_state = (self._random_state * _LCG_MULTIPLIER + _LCG_INCREMENT) & _LCG_MASK
         choice = self._random_state >> _LCG_DISCARDED_BITS
         subset_count = -(-len(passing) // SERVICE_ANSWERS)  # Rounded up.
-        passing = passing[choice % subset_count :: subset_count]
-        first = choice // subset_count % len(passing)
-        return [*passing[first:], *passing[:first]]
+        # Interleave the subsets, so that their sizes differ by at most one.
+        subset = passing[choice % subset_count :: subset_count]
+        first = (choice // subset_count) % len(subset)
+        return [*subset[first:], *subset[:first]]
 
 
 def _label(text: bytes) -> bytes:

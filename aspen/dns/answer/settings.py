@@ -31,8 +31,7 @@ class RrlSettings(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fiel
     """Settings for response rate limiting (see `rrl`)."""
 
     rate: int = 0
-    """The maximum number of replies per second, per client network and response class. 0 disables the
-    limit."""
+    """The maximum replies per second for each client network and response class. 0 means no limit."""
     slip: int = 2
     """Every `slip`-th reply above the rate is sent empty with TC instead of being dropped. 0 drops all."""
     exempt: tuple[str, ...] = ("127.0.0.0/8", "::1")
@@ -44,7 +43,7 @@ class DnsSettings(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fiel
 
     origins: tuple[str, ...] = ("aspen.local",)
     ask_elsewhere: bool = False
-    """Look up unknown public keys in the DHT (see `external_source`)."""
+    """Look up unknown public keys in the DHT (see `aspen.dns.server.dht_fallback`)."""
     nameservers: tuple[str, ...] = ()
     """The NS names of every origin. The first is also the SOA's MNAME. Defaults to `ns1.<origin>`."""
     nameserver_addresses: tuple[str, ...] = ()
@@ -64,8 +63,7 @@ class DnsSettings(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fiel
     version: str = "Aspen"
     """The CHAOS TXT record for version.bind and version.server. If empty, these queries get REFUSED."""
     identity: str = ""
-    """The CHAOS TXT record for id.server and hostname.bind (RFC 4892). If empty, these queries get
-    REFUSED."""
+    """The CHAOS TXT record for id.server and hostname.bind (RFC 4892). If empty, they get REFUSED."""
     minimal_responses: bool = False
     """Omit additional records that aren't required."""
     kv_prefix: str | None = None
@@ -85,12 +83,11 @@ class Staleness(Enum):
 
     FRESH = 0
     MARKED = 1
-    """The node has lost contact with the cluster and adds extended error 3 or 19 (RFC 8914 §4.4, §4.20)."""
+    """The node has lost contact with the cluster, and marks answers as stale (RFC 8914 §4.4, §4.20)."""
     SILENT = 2
-    """The node has lost contact with the cluster and returns SERVFAIL with extended error 22 (RFC 8914
-    §4.23)."""
+    """The node has lost contact with the cluster, and returns SERVFAIL (RFC 8914 §4.23)."""
     NO_DATA = 3
-    """The node hasn't received any data yet and returns SERVFAIL with extended error 14 (RFC 8914 §4.15)."""
+    """The node hasn't received any data yet, and returns SERVFAIL (RFC 8914 §4.15)."""
 
 
 class ViewStatus:

@@ -27,8 +27,8 @@ and leaves the first two bytes in place.
 The records come from one of two sources:
 
 - **A pkarr packet**, if the name contains a public key. The packet's answers were serialized when it was
-  stored (`packet_answers`). Here only the key is cut out of the query, so the shape also includes the labels
-  before and after the key. Signed pkarr origins are handled by `online_templates`.
+  stored, into an *answer block* (see `packet_answers`). For these queries, only the key is cut out, so the
+  shape also includes the labels before and after it. `online_templates` handles signed pkarr origins.
 - **A zone.** Names with the same parent have the same zone, zone settings, delegations and wildcard, so
   these are looked up once per parent and cached until the zone changes (`_ZoneLookup`). Each query then reads
   only the records of its own name.
@@ -52,7 +52,8 @@ Queries that fall back to the pipeline
 
 - Queries with EDNS options or extra records, and queries for a meta type or a class other than IN.
 - In zones: aliases, delegations, wildcard matches, and types whose RDATA may contain names.
-- Queries that are subject to an ACL or a read barrier, and all queries while the node's data may be stale.
+- Queries that are subject to an ACL or need a consistent read, and all queries while the node's data may be
+  stale.
 - Replies that exceed the client's UDP payload size.
 
 This module is compiled by mypyc, which inlines `Final` integer literals.
@@ -134,7 +135,8 @@ _KEY_PADDING_MASK: Final = 0b1111
 _PUBLIC_KEY_BYTES: Final = 32
 _KEY_LABEL_BYTES: Final = 1 + KEY_CHARS
 
-# Query types that always go to the pipeline. Type 0 would match a name's default entry in an answer block.
+# Query types that always go to the pipeline. Type 0 is among them because answer blocks use it for a name's
+# default entry, which answers queries for the types that the name doesn't have.
 _SPECIAL_QTYPES: Final = META_QTYPES | {0, NS, NXNAME, ANY, AXFR, IXFR}
 # Types whose RDATA contains no names, so it needs neither compression nor additional section processing.
 _PLAIN_TYPES: Final = frozenset(
@@ -152,7 +154,7 @@ _PLAIN_TYPES: Final = frozenset(
     }
 )
 
-# Any label can be prepended to a name of up to this length without exceeding the limit for names.
+# Any label can be prepended to a parent of at most this length without making the name too long.
 _MAX_PARENT_BYTES: Final = DNS_NAME_BYTES - 1 - DNS_LABEL_BYTES
 _NO_NAMES: Final[Mapping[bytes, Node]] = {}
 _NO_SOA: Final = Records(ROOT, SOA, 0, ())
@@ -240,7 +242,7 @@ class _ZoneLookup:
 
     def __init__(self, edition: object, generation: int) -> None:
         self.edition = edition
-        """The zone's `edition` at the time of the lookup. The entry is valid until that changes."""
+        """The zone's version at the time of the lookup. The entry is valid until the version changes."""
         self.generation = generation
         """The value of `Templates._generation` when `edition` was last checked."""
         self.allows_fast_path = False
@@ -260,8 +262,7 @@ class _ZoneLookup:
         can't be used. This is a byte string because a set of names for each of 10,000 zones would take 8 MB.
         """
         self.soa_by_label_length: dict[int, bytes] = {}
-        """The SOA in wire format. Its compression pointers depend on the length of the query's first
-        label."""
+        """The SOA in wire format, by the length of the query's first label, which shifts its pointers."""
 
     def build_soa(self, label_length: int, parent: bytes) -> bytes:
         """Serialize and cache the SOA for negative answers to names whose first label has this length."""
@@ -297,12 +298,12 @@ class Templates:
 
     def __init__(self, view: View) -> None:
         self._view = view
-        self._configured_apexes = {*view.origins, *[keys.apex for keys in view.keys]}
+        self._configured_apexes = {*view.origins, *[subtree.apex for subtree in view.kv_subtrees]}
         """The apexes of the zones that are built from settings."""
 
         # `_answer_from_packet` inlines the two steps of `get_answer_block` to save a call.
         self._packet_answers = view.records.packet_answers
-        self._member_blocks = view.live.blocks
+        self._member_blocks = view.members.blocks
         self._get_zone = view.zones.get
         self._has_zone = view.zones.has
 
@@ -318,17 +319,17 @@ class Templates:
         self._generation = 0
         """Incremented whenever a zone may have changed."""
 
-        self.packets: tuple[bytes, ...] = ()
-        """The public key of the packet that the last reply came from. Empty if it came from a zone."""
+        self.last_public_keys: tuple[bytes, ...] = ()
+        """The key of the packet that the last reply came from. Empty if the reply came from a zone."""
 
-    def invalidate_zones(self, *, origins: bool) -> None:
+    def invalidate_zones(self, *, origins_changed: bool) -> None:
         """Revalidate each cached zone lookup before its next use, because zones may have changed.
 
-        Set `origins` if the SOA of a pkarr origin has changed. This drops the pkarr templates, which contain
-        that record.
+        Set `origins_changed` if the SOA of a pkarr origin has changed. This drops the pkarr templates, which
+        contain that record.
         """
         self._generation += 1
-        if origins:
+        if origins_changed:
             self._packet_templates.clear()
             self._signed_packets.clear()
 
@@ -413,7 +414,7 @@ class Templates:
             key_bits = int(query[key_offset + 1 : key_end].translate(_Z32_TO_DIGITS), _Z32_BASE)
         except ValueError:
             return None
-        if key_bits & _KEY_PADDING_MASK:
+        if key_bits & _KEY_PADDING_MASK:  # The label isn't the encoding of a key.
             return None
         public_key = (key_bits >> _KEY_PADDING_BITS).to_bytes(_PUBLIC_KEY_BYTES, "big")
 
@@ -447,7 +448,7 @@ class Templates:
 
         if len(reply) > base.max_reply_bytes:
             return None
-        self.packets = (public_key,)
+        self.last_public_keys = (public_key,)
         return reply
 
     def _add_packet_template(self, shape: bytes, query: bytes, key_offset: int) -> _PacketTemplate | None:
@@ -492,7 +493,7 @@ class Templates:
     def _answer_from_signed_origin(self, shape: bytes, query: bytes, key_offset: int) -> bytes | None:
         reply = self._signed_packets.answer(shape, query, key_offset)
         if reply is not None:
-            self.packets = (self._signed_packets.public_key,)
+            self.last_public_keys = (self._signed_packets.last_public_key,)
         return reply
 
     # --- names in zones -----------------------------------------------------------------------
@@ -530,7 +531,7 @@ class Templates:
             if signed_zone is not None:
                 rrsig = signed_zone.rrsig(owner, template.qtype)
                 if not rrsig or seconds_left(rrsig, self._view.status.now_s) < 0:
-                    return None
+                    return None  # The signature is missing or has expired.
                 ttl = records[_TTL_START:_TTL_END]
                 records += _RRSIG_PREFIX + ttl + len(rrsig).to_bytes(2, "big") + rrsig
                 count += 1
@@ -539,9 +540,10 @@ class Templates:
             name_exists = count != _NXDOMAIN_COUNT
             if (lookup.has_wildcard and not name_exists) or owner in lookup.member_names:
                 return None  # The pipeline may synthesize an answer.
-            # The cached authority sections assume lower-case names and no pointer to the first label.
             if owner in lookup.soa_names:
-                return None
+                return None  # The pipeline might compress the SOA with a pointer to the first label.
+            # The cached authority sections assume a lower-case name. Without DNSSEC, only the case of the
+            # parent matters.
             if qname != owner and (signed_zone is not None or get_parent_name(qname) != parent):
                 return None
 
@@ -562,7 +564,7 @@ class Templates:
         reply = header + query[HEADER_BYTES : name_end + QUESTION_FIXED_BYTES] + records + template.opt
         if len(reply) > template.max_reply_bytes:
             return None
-        self.packets = ()
+        self.last_public_keys = ()
         return reply
 
     def _get_denial_proof(
@@ -615,13 +617,14 @@ class Templates:
         self._zone_lookups[parent] = lookup
         if not 0 < len(parent) <= _MAX_PARENT_BYTES:
             return lookup
-        source = locate(self._view, parent, 0)
+        source = locate(self._view, parent, qtype=0)
         # Packets and the key-value store change without a new edition, so their names can't be cached here.
         if source is None or isinstance(source, PacketLocation) or source.reads_kv_store:
             return lookup
 
         zone = source.base
         settings = zone.settings
+        # The read mode "stale" lets any replica answer without contacting the leader.
         is_unrestricted = settings.consistency == "stale" and not settings.query_acl and not zone.expired
         lookup.allows_fast_path = is_unrestricted and _is_ordinary_parent(source, parent)
         lookup.has_wildcard = source.node(WILDCARD + parent) is not None
@@ -631,7 +634,7 @@ class Templates:
         lookup.soa_names = lookup.soa.rdatas[0][:-SOA_NUMBERS_BYTES].lower()
         origin = self._view.origins.get(source.apex)
         if origin is not None:
-            lookup.member_names = self._view.live.names(origin.name)
+            lookup.member_names = self._view.members.names(origin.name)
             lookup.zone = zone if zone is origin.zone else None
         return lookup
 

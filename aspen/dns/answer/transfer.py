@@ -57,8 +57,7 @@ class TransferZone(ZoneReader, Protocol):
         ...
 
     def differences(self, serial: int) -> Iterable[Difference] | None:
-        """Return the diffs from `serial` to the current version, oldest first, or None if they are no longer
-        stored."""
+        """Return the diffs since `serial`, oldest first, or None if they are no longer stored."""
         ...
 
 
@@ -81,7 +80,8 @@ def find_soa_serial(message: bytes, query: Query, *, in_answer: bool) -> int | N
     """
     answer_count = int.from_bytes(message[ANCOUNT_OFFSET:NSCOUNT_OFFSET], "big")
     for index, record in enumerate(read_records(message, sections=2)):
-        is_in_section = (index < answer_count) == in_answer
+        is_answer_record = index < answer_count
+        is_in_section = is_answer_record if in_answer else not is_answer_record
         if is_in_section and record.rrtype == SOA and record.owner.lower() == query.name:
             if record.rdata_end - record.rdata_start < SOA_NUMBERS_BYTES:
                 raise DnsWireError("the SOA record is too short")
@@ -89,13 +89,14 @@ def find_soa_serial(message: bytes, query: Query, *, in_answer: bool) -> int | N
     return None
 
 
-def may_be_newer(serial: int, than: int) -> bool:
-    """Return True if `serial` is greater than `than` in serial number arithmetic (RFC 1982 §3.2).
+def may_be_newer(serial: int, other: int) -> bool:
+    """Return True if `serial` is greater than `other` in serial number arithmetic (RFC 1982 §3.2).
 
     The RFC leaves the result undefined for serials exactly 2**31 apart. We return True, which causes a
     transfer.
     """
-    return 0 < (serial - than) & _SERIAL_MASK <= _SERIAL_HALF
+    distance = (serial - other) & _SERIAL_MASK
+    return 0 < distance <= _SERIAL_HALF
 
 
 class TransferKind(Enum):
@@ -151,14 +152,14 @@ def _ixfr_records(soa: ZoneRecord, diffs: Iterable[Difference]) -> Iterator[Zone
 
 
 def transfer_messages(
-    message: bytes, query: Query, records: Iterable[ZoneRecord], room: int = 0
+    message: bytes, query: Query, records: Iterable[ZoneRecord], tsig_bytes: int = 0
 ) -> Iterator[bytes]:
-    """Pack records into reply messages, leaving `room` bytes in each for a TSIG record.
+    """Pack records into reply messages, reserving `tsig_bytes` in each for a TSIG record.
 
     Only the first message has the question and the OPT record (RFC 5936 §2.2.1, §2.2.5). The generator also
-    yields `b""` at regular intervals, so that the caller can yield to the event loop.
+    yields `b""` at regular intervals. That is not a message, but lets the caller yield to the event loop.
     """
-    limit = DNS_TCP_MESSAGE_BYTES - room
+    limit = DNS_TCP_MESSAGE_BYTES - tsig_bytes
     question = message[HEADER_BYTES : query.question_end]
     opt = b"" if query.edns is None else opt_record(query.edns)
     preferred_limit = min(DNS_TRANSFER_MESSAGE_BYTES, limit)
@@ -169,7 +170,7 @@ def transfer_messages(
             yield b""
         entry = Records(record.owner, record.rrtype, record.ttl, (record.rdata,))
         if not writer.add(entry):
-            if count:
+            if count > 0:  # The message is full, so start the next one.
                 yield _finish_message(message, question, writer, count, opt)
                 question = b""
                 opt = b""

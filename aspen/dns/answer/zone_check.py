@@ -20,7 +20,7 @@ from aspen.dns.dnssec.verify import VerifiedZone, ZoneVerifier
 from aspen.dns.text.lint import lint_record, lint_txt_rrset
 from aspen.dns.text.presentation import FULLY_PARSED_TYPES, RDATA, format_rdata, type_name
 from aspen.dns.wire.message import AAAA, ANY, CNAME, DNAME, HTTPS, MX, NS, SOA, SRV, SVCB, TXT, A
-from aspen.dns.wire.name import ROOT, label_offsets, name_to_text, relative_to
+from aspen.dns.wire.name import ROOT, ancestor_offsets, label_offsets, name_to_text, relative_to
 from aspen.dns.wire.rrset import RRset
 from aspen.dns.zones.entry_checks import PTR, SIGNED_TYPES, ZONEMD, check_entry, check_placement
 from aspen.dns.zones.rules import ZoneRecord, check_delegation, check_node, check_target
@@ -38,11 +38,13 @@ _STALE_DIGEST: Final = (
     "the digest is for another serial, so servers will reject the zone: delete it (RFC 8976 §4)"
 )
 
+# The rule IDs appear in the API. "doubt" covers all warnings from `aspen.dns.text.lint`.
+_LINT_RULE: Final = "doubt"
 _HOST_NAME_RULE: Final = "host-name"
 _HOST_LABEL: Final = re.compile(rb"[a-z0-9](?:[a-z0-9-]*[a-z0-9])?", re.IGNORECASE)
 _HOST_OWNER_TYPES: Final = frozenset({A, AAAA, MX})
 """Types whose owner must be a valid host name."""
-_GLUE: Final = frozenset({A, AAAA})
+_GLUE_TYPES: Final = frozenset({A, AAAA})
 _SPF: Final = 99
 _SPF_VERSION: Final = b"v=spf1"
 _NAME_OFFSETS: Final = {CNAME: 0, PTR: 0, DNAME: 0, SVCB: 2, HTTPS: 2}
@@ -64,8 +66,8 @@ class ZoneFinding(msgspec.Struct, frozen=True):
     reason: str
 
 
-def check_zone(zone: ZoneReader, only: bytes | None = None) -> Iterator[ZoneFinding | None]:
-    """Yield the findings for a zone in canonical name order, or only the findings for the name `only`.
+def check_zone(zone: ZoneReader, single_name: bytes | None = None) -> Iterator[ZoneFinding | None]:
+    """Yield the findings for a zone in canonical name order, or only the findings for the name `single_name`.
 
     The generator yields None after each name, so that the caller can yield to the event loop.
     """
@@ -74,21 +76,21 @@ def check_zone(zone: ZoneReader, only: bytes | None = None) -> Iterator[ZoneFind
     repeated_apex = apex[:-1] + apex if apex != ROOT else None
     check_host = lru_cache(ZONE_CHECK_TARGETS)(partial(_check_host, zone))
     reported_dnssec_types: set[int] = set()
-    cut = None if only is None else _cut_above(zone, only)
-    nodes = zone.walk() if only is None else [(only, zone.node(only) or {})]
+    cut = None if single_name is None else _cut_above(zone, single_name)
+    nodes = zone.walk() if single_name is None else [(single_name, zone.node(single_name) or {})]
     for owner, node in nodes:
         if cut is not None and relative_to(owner, cut) is None:
             cut = None
-        yield from _check_owner(zone, owner, node, repeated_apex, cut, is_only_name=bool(only))
+        yield from _check_owner(zone, owner, node, repeated_apex, cut, is_single_name_check=bool(single_name))
         for rrtype, rrset in sorted(node.items()):
-            # A zone that contains DNSSEC records has them at every name, so each type is reported only once.
+            # A zone with DNSSEC records has them at every name, so report each such type only once.
             if rrtype not in reported_dnssec_types:
                 yield from _check_rules(owner, rrtype, rrset, apex)
                 if rrtype in SIGNED_TYPES:
                     reported_dnssec_types.add(rrtype)
             for rdata in rrset.rdatas:
                 if reason := lint_record(owner, rrtype, rdata):
-                    yield _record_finding("warning", owner, rrtype, rdata, "doubt", reason)
+                    yield _record_finding("warning", owner, rrtype, rdata, _LINT_RULE, reason)
                 if repeated_apex is not None and repeated_apex in rdata.lower():
                     yield _record_finding(
                         "warning", owner, rrtype, rdata, "missing-dot", f"it {_REPEATED_APEX}"
@@ -110,7 +112,7 @@ def _check_owner(
     repeated_apex: bytes | None,
     cut: bytes | None,
     *,
-    is_only_name: bool,
+    is_single_name_check: bool,
 ) -> Iterator[ZoneFinding]:
     """Yield the findings that concern a name as a whole. `cut` is the delegation above it, if any."""
     apex = zone.apex
@@ -126,13 +128,15 @@ def _check_owner(
     if repeated_apex is not None and relative_to(owner, repeated_apex) is not None:
         yield ZoneFinding("warning", name_to_text(owner), "", "missing-dot", f"the name {_REPEATED_APEX}")
     if cut is not None:
-        has_non_glue = bool(node.keys() - _GLUE)
-        if has_non_glue or (is_only_name and node and not _is_nameserver(zone, cut, owner)):
+        has_non_glue = bool(node.keys() - _GLUE_TYPES)
+        # A check of the whole zone accepts any address as glue. A check of one name is stricter, and also
+        # reports addresses that don't belong to a nameserver of this delegation.
+        has_unused_glue = is_single_name_check and bool(node) and not _is_nameserver(zone, cut, owner)
+        if has_non_glue or has_unused_glue:
             reason = f"the name is below the delegation of {name_to_text(cut)}, whose servers answer for it"
             yield ZoneFinding("warning", name_to_text(owner), "", "below-delegation", reason)
-    if _HOST_OWNER_TYPES & node.keys() and not _is_host_name(
-        _strip_exempt_labels(relative_to(owner, apex) or b"")
-    ):
+    relative_name = relative_to(owner, apex) or b""
+    if _HOST_OWNER_TYPES & node.keys() and not _is_host_name(_strip_exempt_labels(relative_name)):
         yield ZoneFinding("warning", name_to_text(owner), "", _HOST_NAME_RULE, f"the name {_NOT_A_HOST_NAME}")
 
     texts = _rdatas(node, TXT)
@@ -144,7 +148,7 @@ def _check_owner(
     if digests and all(int.from_bytes(digest[:4]) != zone.serial for digest in digests):
         yield ZoneFinding("warning", name_to_text(owner), type_name(ZONEMD), "zonemd", _STALE_DIGEST)
     if lint_warning := lint_txt_rrset(owner, texts):
-        yield ZoneFinding("warning", name_to_text(owner), type_name(TXT), "doubt", lint_warning)
+        yield ZoneFinding("warning", name_to_text(owner), type_name(TXT), _LINT_RULE, lint_warning)
 
 
 def _check_host_record(
@@ -170,18 +174,21 @@ def _check_host_record(
         )
     if is_below_cut or target == ROOT or relative_to(target, zone.apex) is None:
         return
-    fault = check_host(target)
+    host_error = check_host(target)
     is_delegation = rrtype == NS and owner != zone.apex
-    if fault is None and _looks_external(zone, target):
+    if host_error is None and _looks_external(zone, target):
         yield _record_finding("warning", owner, rrtype, rdata, "missing-dot", _NO_SUCH_NAME)
-    elif fault is not None and (is_delegation or not fault.is_glue):
+    elif host_error is not None and (is_delegation or not host_error.is_glue):
+        # BIND rejects a zone if one of its own nameservers has no address.
         level: Level = "problem" if rrtype == NS and not is_delegation else "warning"
-        yield _record_finding(level, owner, rrtype, rdata, fault.rule, fault.reason)
+        yield _record_finding(level, owner, rrtype, rdata, host_error.rule, host_error.reason)
 
 
 def check_signatures(zone: VerifiedZone, now_s: int, *, renewed: bool) -> Iterator[ZoneFinding | None]:
-    """Like `check_zone`, but for DNSSEC records. Set `renewed` if Aspen renews the zone's signatures
-    itself."""
+    """Like `check_zone`, but for DNSSEC records.
+
+    Set `renewed` if Aspen signs the zone and so renews its signatures automatically.
+    """
     verifier = ZoneVerifier(zone, now_s)
     for fault in verifier.faults():
         if fault is None:
@@ -199,6 +206,7 @@ def check_signatures(zone: VerifiedZone, now_s: int, *, renewed: bool) -> Iterat
 
 def _check_rules(owner: bytes, rrtype: int, rrset: RRset, apex: bytes) -> Iterator[ZoneFinding]:
     """Yield a finding for each record that the current rules would reject."""
+    # The data of some types was fully validated when it was stored, so only their placement needs a check.
     check = check_placement if rrtype in FULLY_PARSED_TYPES else check_entry
     for rdata in rrset.rdatas:
         try:
@@ -228,10 +236,11 @@ def _is_host_name(name: bytes) -> bool:
 
 def _cut_above(zone: ZoneReader, owner: bytes) -> bytes | None:
     """Return the nearest delegation above a name, or None."""
-    ancestor_offsets = label_offsets(owner)[1 : -len(label_offsets(zone.apex))]
-    return next(
-        (owner[offset:] for offset in ancestor_offsets if NS in (zone.node(owner[offset:]) or {})), None
-    )
+    for offset in ancestor_offsets(owner, zone.apex):
+        ancestor = owner[offset:]
+        if NS in (zone.node(ancestor) or {}):
+            return ancestor
+    return None
 
 
 def _is_nameserver(zone: ZoneReader, cut: bytes, name: bytes) -> bool:
@@ -248,7 +257,8 @@ def _rdatas(node: Node, rrtype: int) -> tuple[bytes, ...]:
 
 def _is_missing(zone: ZoneReader, rdata: bytes) -> bool:
     """Return True if the name at the start of `rdata` belongs to the zone but doesn't exist."""
-    target = rdata[: label_offsets(rdata)[-1] + 1]
+    name_end = label_offsets(rdata)[-1] + 1
+    target = rdata[:name_end]
     if relative_to(target, zone.apex) is None:
         return False
     return _looks_external(zone, target) or search(zone, target, ANY).verdict is Verdict.NXDOMAIN
@@ -261,8 +271,11 @@ def _looks_external(zone: ZoneReader, target: bytes) -> bool:
     the mistake if a wildcard at the apex matches the name.
     """
     offsets = label_offsets(target)
-    below_apex = len(offsets) - len(label_offsets(zone.apex))
-    return below_apex > 1 and zone.node(target[offsets[below_apex - 1] :]) is None
+    labels_below_apex = len(offsets) - len(label_offsets(zone.apex))
+    if labels_below_apex <= 1:
+        return False
+    child_of_apex = target[offsets[labels_below_apex - 1] :]
+    return zone.node(child_of_apex) is None
 
 
 class _HostError(NamedTuple):
@@ -271,7 +284,7 @@ class _HostError(NamedTuple):
     rule: str
     reason: str
     is_glue: bool = False
-    """True if the host is below a delegation, in which case only delegations need its address."""
+    """True if the host is below a delegation. Its address is then needed only as glue for an NS record."""
 
 
 def _check_host(zone: ZoneReader, target: bytes) -> _HostError | None:
@@ -285,7 +298,7 @@ def _check_host(zone: ZoneReader, target: bytes) -> _HostError | None:
         if result.verdict is Verdict.REDIRECT:
             return _HostError("target-alias", "the name is below a DNAME (RFC 2181 §10.3)")
         if result.verdict is Verdict.REFERRAL:
-            if _GLUE & (zone.node(target) or {}).keys():
+            if _GLUE_TYPES & (zone.node(target) or {}).keys():
                 return None
             return _HostError("no-glue", "the name is below a delegation and has no A or AAAA", is_glue=True)
     return _HostError("no-address", "the name is in this zone and has no A or AAAA")

@@ -50,11 +50,11 @@ class _NsecDenial:
         """Return the closest encloser of a nonexistent name, which is its longest existing ancestor."""
         return closest_encloser(name, *self._predecessor(name))
 
-    def no_closer(self, name: bytes) -> Iterator[Link]:
+    def prove_no_closer_match(self, name: bytes) -> Iterator[Link]:
         """Prove that no closer match exists for a name that was answered from a wildcard (§3.1.3.3)."""
         yield self._predecessor(name)
 
-    def no_data(self, name: bytes) -> Iterator[Link]:
+    def prove_no_data(self, name: bytes) -> Iterator[Link]:
         """Prove that a name lacks the queried type.
 
         The proof is the name's own NSEC, or the preceding NSEC for an empty non-terminal (§3.1.3.1). For a
@@ -66,12 +66,13 @@ class _NsecDenial:
             return
         previous, covering = self._predecessor(name)
         yield previous, covering
-        if relative_to(next_name(covering[NSEC]), name) is None:
+        is_empty_non_terminal = relative_to(next_name(covering[NSEC]), name) is not None
+        if not is_empty_non_terminal:  # The name doesn't exist, so it was matched by a wildcard.
             wildcard = WILDCARD + closest_encloser(name, previous, covering)
             if wildcard not in (previous, name):
-                yield from self.no_data(wildcard)
+                yield from self.prove_no_data(wildcard)
 
-    def no_name(self, name: bytes) -> Iterator[Link]:
+    def prove_no_name(self, name: bytes) -> Iterator[Link]:
         """Prove that neither a name nor a matching wildcard exists (§3.1.3.2)."""
         previous, covering = self._predecessor(name)
         yield previous, covering
@@ -80,7 +81,7 @@ class _NsecDenial:
     def _predecessor(self, name: bytes) -> Link:
         """Return the closest preceding name that has an NSEC.
 
-        A secondary zone can have names without one if its primary signed it incorrectly.
+        Names without an NSEC can occur in a secondary zone whose primary signed it incorrectly.
         """
         owner, dnssec = self._zone.previous_in_chain(name)
         while NSEC not in dnssec and owner != self._zone.apex:
@@ -91,7 +92,8 @@ class _NsecDenial:
 def next_name(nsec: RRset) -> bytes:
     """Return the Next Domain Name field of an NSEC record."""
     rdata = nsec.rdatas[0]
-    return rdata[: label_offsets(rdata)[-1] + 1]
+    name_end = label_offsets(rdata)[-1] + 1
+    return rdata[:name_end]
 
 
 def closest_encloser(name: bytes, previous: bytes, dnssec: Node) -> bytes:
@@ -133,12 +135,12 @@ class _Nsec3Denial:
         ancestors = (name[offset:] for offset in label_offsets(name)[1:])
         return next(ancestor for ancestor in ancestors if self._zone.node(ancestor) is not None)
 
-    def no_closer(self, name: bytes) -> Iterator[Link]:
+    def prove_no_closer_match(self, name: bytes) -> Iterator[Link]:
         """Prove that no closer match exists for a name that was answered from a wildcard (§7.2.6)."""
         *_, next_closer = self._closest_encloser_proof(name)
         yield next_closer
 
-    def no_data(self, name: bytes) -> Iterator[Link]:
+    def prove_no_data(self, name: bytes) -> Iterator[Link]:
         """Prove that a name lacks the queried type.
 
         The proof is normally the name's own NSEC3 (§7.2.3). With opt-out, it may instead show that the name
@@ -150,20 +152,22 @@ class _Nsec3Denial:
             yield link
             return
         encloser = yield from self._closest_encloser_proof(name)
-        if self._zone.node(name) is None:
-            yield self._find(WILDCARD + encloser)[0]
+        if self._zone.node(name) is None:  # The name was matched by a wildcard.
+            wildcard_link, _ = self._find(WILDCARD + encloser)
+            yield wildcard_link
 
-    def no_name(self, name: bytes) -> Iterator[Link]:
+    def prove_no_name(self, name: bytes) -> Iterator[Link]:
         """Prove that neither a name nor a matching wildcard exists (§7.2.2)."""
         encloser = yield from self._closest_encloser_proof(name)
-        yield self._find(WILDCARD + encloser)[0]
+        wildcard_link, _ = self._find(WILDCARD + encloser)
+        yield wildcard_link
 
     def _closest_encloser_proof(self, name: bytes) -> Generator[Link, None, bytes]:
         """Yield the closest encloser proof for a name (§7.2.1), and return the closest provable encloser.
 
         The proof consists of the encloser's NSEC3 and the NSEC3 that covers the next closer name.
         """
-        next_closer = self._find(name)[0]
+        next_closer, _ = self._find(name)
         for offset in label_offsets(name)[1:]:
             ancestor = name[offset:]
             link, is_match = self._find(ancestor)

@@ -59,8 +59,8 @@ def read_key(text: str, public: str = "", role: Role = Role.KSK) -> StoredKey:
     flags = _DNSKEY_FLAGS.search(public)
     if flags is not None:
         role = {SECURE_ENTRY_POINT: Role.KSK, ZONE_KEY: Role.ZSK}.get(int(flags[1]), role)
-    key = _read_pem(text) if "-----BEGIN" in text else _read_private(text)
-    stored = StoredKey(*key, role)
+    secret, algorithm = _read_pem(text) if "-----BEGIN" in text else _read_bind_private(text)
+    stored = StoredKey(secret, algorithm, role)
     check_key(stored)
     return stored
 
@@ -82,7 +82,7 @@ def with_roles(keys: list[StoredKey]) -> tuple[StoredKey, ...]:
     """
     roles = sorted(key.role for key in keys)
     if roles in ([Role.KSK], [Role.CSK]):
-        return (StoredKey(keys[0].secret, keys[0].algorithm),)
+        return (StoredKey(keys[0].secret, keys[0].algorithm, Role.CSK),)
     if roles != [Role.KSK, Role.ZSK]:
         raise InputError(
             "a zone needs one KSK and one ZSK, or one key for both roles: finish any rollover first"
@@ -92,7 +92,8 @@ def with_roles(keys: list[StoredKey]) -> tuple[StoredKey, ...]:
     return tuple(keys)
 
 
-def _read_private(text: str) -> tuple[bytes, int]:
+def _read_bind_private(text: str) -> tuple[bytes, int]:
+    """Return the private key and the algorithm number in a `.private` file."""
     fields = dict(re.findall(r"^(\w+): *(\S+)", text, re.MULTILINE))
     algorithm = fields.get("Algorithm", "")
     if not algorithm:
@@ -113,10 +114,11 @@ def _read_private(text: str) -> tuple[bytes, int]:
 
 
 def _read_pem(text: str) -> tuple[bytes, int]:
+    """Return the private key and the algorithm number in a PEM file."""
     der = _decode_pem(text)
     if _P256_OID in der and (offset := der.find(_EC_KEY_PREFIX)) >= 0:
-        # Parse P-256 keys by hand. GnuTLS, which Knot uses, encodes half of all keys with a leading zero as
-        # 33 bytes, and OpenSSL rejects those.
+        # Parse P-256 keys by hand. GnuTLS, which Knot uses, pads half of all keys to 33 bytes with a leading
+        # zero, and OpenSSL rejects that encoding.
         field = der[offset + len(_EC_KEY_PREFIX) :]
         length = int.from_bytes(field[:1], "big")
         value = field[1 : 1 + length]
@@ -159,6 +161,7 @@ def private_file(key: StoredKey) -> str:
         private = serialization.load_der_private_key(key.secret, None)
         assert isinstance(private, rsa.RSAPrivateKey)  # Guaranteed by `check_key`.
         numbers = private.private_numbers()
+        # The modulus and the public exponent aren't among the private numbers, and are filled in below.
         values = {field: getattr(numbers, name, 0) for field, name in _RSA_FIELDS.items()}
         values |= {"Modulus": numbers.public_numbers.n, "PublicExponent": numbers.public_numbers.e}
         fields = {field: value.to_bytes((value.bit_length() + 7) // 8) for field, value in values.items()}

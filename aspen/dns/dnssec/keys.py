@@ -89,7 +89,9 @@ _ECDSA_SCHEME: Final = _ecdsa_scheme()
 
 def new_secret(random: bytes) -> bytes:
     """Derive an ECDSA or Ed25519 private key from `RANDOM_BYTES` random bytes."""
-    return (int.from_bytes(random, "big") % (_P256_ORDER - 1) + 1).to_bytes(_NUMBER_BYTES, "big")
+    # A P-256 private key is a number from 1 to the order minus 1. Any 32 bytes are a valid Ed25519 seed.
+    scalar = int.from_bytes(random, "big") % (_P256_ORDER - 1) + 1
+    return scalar.to_bytes(_NUMBER_BYTES, "big")
 
 
 class ZoneKey:
@@ -129,7 +131,7 @@ def _load_ed25519(secret: bytes) -> tuple[bytes, Sign]:
     return private.public_key().public_bytes_raw(), private.sign
 
 
-# Validating an RSA key takes about 100 ms, and keys are reloaded at every stage of a rollover.
+# Validating an RSA key takes about 100 ms, and keys are reloaded at every stage of a key rollover.
 @lru_cache(DNSSEC_RSA_KEYS)
 def _load_rsa(secret: bytes) -> tuple[bytes, Sign]:
     """Return the public key in DNSKEY format (RFC 3110 §2) and a signing function (§3)."""
@@ -152,8 +154,10 @@ _LOADERS: Final[dict[int, Callable[[bytes], tuple[bytes, Sign]]]] = {
 
 def key_tag(dnskey: bytes) -> int:
     """Compute the key tag of a DNSKEY record (RFC 4034 appendix B)."""
-    total = sum(octet if index & 1 else octet << 8 for index, octet in enumerate(dnskey))
-    return (total + (total >> 16)) & 0xFFFF
+    # Sum the RDATA as big-endian 16-bit words, and fold the carry back in.
+    total = sum(octet if index % 2 else octet << 8 for index, octet in enumerate(dnskey))
+    carry = total >> 16
+    return (total + carry) & 0xFFFF
 
 
 def build_ds(apex: bytes, dnskey: bytes, digest_type: int = _DIGEST_SHA256) -> bytes:

@@ -52,8 +52,7 @@ _CacheKey = tuple[bytes, int, RRset]
 
 
 class OnlineSigning:
-    """The origins that use online signing, and their signature cache. All copies of a view share this
-    object."""
+    """The origins that use online signing, and their signature cache. It is shared by all answers."""
 
     def __init__(self, cache: int = DNSSEC_ONLINE_CACHE, per_s: int = DNSSEC_ONLINE_PER_S) -> None:
         """`cache` is the number of cached signatures. `per_s` limits new signatures per second for UDP."""
@@ -68,15 +67,15 @@ class OnlineSigning:
         self._cache_size = cache
         self._per_s = per_s
         self._now_s = 0
-        self._is_limited = False
-        self._budget = 0
+        self._is_rate_limited = False
+        self._remaining_budget = 0
         # Two generations approximate an LRU cache. A hit in the older one is copied to the recent one. When
         # the recent generation is full, it replaces the older one.
         self._recent: dict[_CacheKey, _Signatures] = {}
         self._older: dict[_CacheKey, _Signatures] = {}
 
     def replace(self, keys: Mapping[bytes, ZoneKeys | None]) -> None:
-        """Set the signed origins and their keys. None means that this process hasn't got the keys yet."""
+        """Set the signed origins and their keys. None means that this process hasn't received them yet."""
         self.zones = {apex: OnlineZone(apex, zone_keys, self) for apex, zone_keys in keys.items()}
         self._recent = {}
         self._older = {}
@@ -92,16 +91,15 @@ class OnlineSigning:
         """
         if now_s != self._now_s:
             self._now_s = now_s
-            self._budget = self._per_s
-        self._is_limited = is_limited
+            self._remaining_budget = self._per_s
+        self._is_rate_limited = is_limited
         self.until_s = now_s + DNSSEC_ONLINE_STEP_S
 
     def rrsigs(
         self, apex: bytes, keys: ZoneKeys | None, owner: bytes, rrtype: int, rrset: RRset
     ) -> tuple[bytes, ...]:
         """Return the RRSIG RDATA for an RRset at a lower-cased owner. Raises `CannotSign`."""
-        # Canonicalize the RRset, so that rotated answers share a cache entry and are signed in the right
-        # order.
+        # Canonicalize the RRset, so that rotated answers share a cache entry and are signed in sorted order.
         if rrtype not in _TYPES_WITHOUT_NAMES or len(rrset.rdatas) > 1:
             rrset = make_rrset(rrtype, rrset.ttl, rrset.rdatas)
         key = owner, rrtype, rrset
@@ -126,20 +124,20 @@ class OnlineSigning:
         self, apex: bytes, keys: ZoneKeys | None, owner: bytes, rrtype: int, rrset: RRset
     ) -> _Signatures:
         now_s = self._now_s
-        if keys is None or not now_s:
+        if keys is None or not now_s:  # The time is 0 until the clock has first been read.
             raise CannotSign("this process doesn't have the origin's signing key")
-        if self._is_limited:
-            if self._budget <= 0:
+        if self._is_rate_limited:
+            if self._remaining_budget <= 0:
                 self.delayed += 1
                 raise CannotSign("the rate limit for new signatures was exceeded")
-            self._budget -= 1
+            self._remaining_budget -= 1
         self.signed += 1
         # Hashing the name spreads renewals evenly over the day.
         since_s = now_s - (now_s + crc32(owner)) % DNSSEC_ONLINE_STEP_S
-        valid_s = since_s - DNSSEC_INCEPTION_S, since_s + DNSSEC_ONLINE_S
+        validity_s = since_s - DNSSEC_INCEPTION_S, since_s + DNSSEC_ONLINE_S
         rdatas = []
         for key in keys.signers(rrtype):
-            fields = rrsig_fields(owner, rrtype, rrset.ttl, key.algorithm, key.tag, apex, valid_s)
+            fields = rrsig_fields(owner, rrtype, rrset.ttl, key.algorithm, key.tag, apex, validity_s)
             rdatas.append(fields + key.sign(signed_data(fields, owner, rrtype, rrset)))
         return _Signatures(since_s, since_s + DNSSEC_ONLINE_STEP_S, tuple(rdatas))
 
@@ -173,21 +171,25 @@ class OnlineZone:
             yield records
             if records.rrtype == DNAME:
                 dnames.append(records.owner.lower())
-            elif records.rrtype == CNAME and any(
-                relative_to(records.owner.lower(), dname) for dname in dnames
-            ):
-                continue
+            elif records.rrtype == CNAME:
+                is_synthesized = any(relative_to(records.owner.lower(), dname) for dname in dnames)
+                if is_synthesized:
+                    continue
             yield self.signatures(records)
 
     def denial(self, name: bytes, types: Iterable[int] | None, ttl: int) -> Iterator[Records]:
-        """Yield the signed NSEC of a name that has `types`, or doesn't exist if None (RFC 9824 §3.1,
-        §3.2)."""
+        """Yield the signed NSEC for a name with the given `types` (RFC 9824 §3.1, §3.2).
+
+        Pass None if the name doesn't exist.
+        """
         bitmap_types = (RRSIG, NSEC, NXNAME) if types is None else (RRSIG, NSEC, *types)
         yield from self._nsec(name, next_name(name.lower(), self.apex), bitmap_types, ttl)
 
     def no_ds(self, cut: bytes, ttl: int) -> Iterator[Records]:
-        """Yield the signed NSEC that proves a delegation unsigned. It skips the names below (RFC 9824
-        §3.4)."""
+        """Yield the signed NSEC that proves that a delegation has no DS (RFC 9824 §3.4).
+
+        Its next name skips all names below the delegation.
+        """
         yield from self._nsec(cut, next_sibling(cut.lower(), self.apex), (NS, RRSIG, NSEC), ttl)
 
     def _nsec(self, owner: bytes, successor: bytes, types: Iterable[int], ttl: int) -> Iterator[Records]:
@@ -210,7 +212,7 @@ def next_sibling(name: bytes, apex: bytes) -> bytes:
     label = name[1:end]
     parent = name[end:]
     if len(label) < DNS_LABEL_BYTES and len(name) < DNS_NAME_BYTES:
-        return bytes((len(label) + 1,)) + label + b"\x00" + parent
+        return bytes((len(label) + 1,)) + label + b"\x00" + parent  # Append a zero byte to the label.
     # The label can't grow, so increment its last byte, carrying if necessary.
     label = label.rstrip(b"\xff")
     if not label:

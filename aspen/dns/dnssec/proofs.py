@@ -37,12 +37,13 @@ class Proofs:
             if dnssec:
                 yield from self._signatures(records, dnssec)
                 continue
+            # The name has no DNSSEC records of its own, so its records may have come from a wildcard.
             dnssec = self._zone.dnssec_node(WILDCARD + self._denial.encloser(owner))
             # A CNAME synthesized from a DNAME has no signature (RFC 6672 §5.3.1).
             signatures = list(self._signatures(records, dnssec))
             if signatures:
                 yield from signatures
-                authority += self._signed_links(self._denial.no_closer(owner))
+                authority += self._signed_links(self._denial.prove_no_closer_match(owner))
 
     def authority(self, rrsets: Iterable[Records], name: bytes, *, exists: bool) -> Iterator[Records]:
         """Yield the authority section with its signatures and proofs.
@@ -57,11 +58,13 @@ class Proofs:
             owner = records.owner.lower()
             if records.rrtype == SOA:
                 yield from self._signatures(records, zone.dnssec_node(owner))
-                yield from self._signed_links(denial.no_data(name) if exists else denial.no_name(name))
+                yield from self._signed_links(
+                    denial.prove_no_data(name) if exists else denial.prove_no_name(name)
+                )
             elif records.rrtype == NS:
                 ds = (zone.node(owner) or {}).get(DS)
                 if ds is None:
-                    yield from self._signed_links(denial.no_data(owner))
+                    yield from self._signed_links(denial.prove_no_data(owner))
                 else:
                     yield to_records(records.owner, DS, ds)
                     yield from self._signatures(to_records(records.owner, DS, ds), zone.dnssec_node(owner))
@@ -80,7 +83,7 @@ class Proofs:
         rrsigs = dnssec.get(RRSIG)
         if rrsigs is None:
             return
-        type_prefix = records.rrtype.to_bytes(2, "big")
+        type_prefix = records.rrtype.to_bytes(2, "big")  # RRSIG RDATA starts with the type covered.
         rdatas = tuple([rdata for rdata in rrsigs.rdatas if rdata.startswith(type_prefix)])
         if rdatas:
             self.expired = self.expired or any(seconds_left(rdata, self._now_s) < 0 for rdata in rdatas)

@@ -31,7 +31,7 @@ class ZonePart(Enum):
     RECORDS = 0
     """The ordinary records."""
     SIGNATURES = 1
-    """The records that the signer generates for those names (`GENERATED_TYPES`)."""
+    """The records that the signer generates (`GENERATED_TYPES`)."""
     NSEC3 = 2
     """NSEC3 records and their signatures, whose owner names are hashes (RFC 5155 §3)."""
 
@@ -96,8 +96,7 @@ def seconds_left(rrsig: bytes, now_s: int) -> int:
 
 
 def seconds_valid(rrsig: bytes, now_s: int) -> int:
-    """Return the number of seconds since an RRSIG's inception. The result is negative if it isn't valid
-    yet."""
+    """Return the seconds since an RRSIG's inception. The result is negative if it isn't valid yet."""
     elapsed = (now_s - int.from_bytes(rrsig[_INCEPTION_OFFSET:_KEY_TAG_OFFSET], "big")) & _SERIAL_MASK
     return elapsed if elapsed < _SERIAL_HALF else elapsed - _SERIAL_MASK - 1
 
@@ -105,7 +104,8 @@ def seconds_valid(rrsig: bytes, now_s: int) -> int:
 def signer_name(rrsig: bytes) -> bytes:
     """Return the signer's name in an RRSIG."""
     remainder = rrsig[RRSIG_SIGNER_OFFSET:]
-    return remainder[: label_offsets(remainder)[-1] + 1]
+    name_end = label_offsets(remainder)[-1] + 1
+    return remainder[:name_end]
 
 
 def label_count(owner: bytes) -> int:
@@ -115,11 +115,11 @@ def label_count(owner: bytes) -> int:
 
 
 def rrsig_fields(
-    owner: bytes, rrtype: int, ttl: int, algorithm: int, tag: int, apex: bytes, valid_s: tuple[int, int]
+    owner: bytes, rrtype: int, ttl: int, algorithm: int, tag: int, apex: bytes, validity_s: tuple[int, int]
 ) -> bytes:
-    """Build the RDATA of an RRSIG up to the signature. `valid_s` is the pair (inception, expiration)."""
-    inception = valid_s[0] & _SERIAL_MASK
-    expiry = valid_s[1] & _SERIAL_MASK
+    """Build the RDATA of an RRSIG up to the signature. `validity_s` is the pair (inception, expiration)."""
+    inception = validity_s[0] & _SERIAL_MASK
+    expiry = validity_s[1] & _SERIAL_MASK
     return _RRSIG_FIXED.pack(rrtype, algorithm, label_count(owner), ttl, expiry, inception, tag) + apex
 
 
@@ -138,7 +138,7 @@ def nsec_rdata(next_name: bytes, types: Iterable[int]) -> bytes:
         # The high byte of a type selects the window, and the low byte selects a bit within it.
         bits = windows.setdefault(rrtype >> 8, bytearray(_WINDOW_BYTES))
         bit_index = rrtype & 0xFF
-        bits[bit_index >> 3] |= 0x80 >> (bit_index & 7)
+        bits[bit_index // 8] |= 0x80 >> (bit_index % 8)
     fields = [next_name]
     for window in sorted(windows):
         bits = windows[window].rstrip(b"\0")

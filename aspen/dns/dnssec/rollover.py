@@ -1,8 +1,11 @@
 """The keys of a zone, and the state machine of key rollovers (RFC 6781 §4.1, RFC 7583).
 
+A zone has either a key-signing key (KSK) and a zone-signing key (ZSK), or one combined signing key (CSK).
+
 A rollover proceeds in stages. Each stage lasts until no resolver can still have cached data that conflicts
 with the next one, so that every answer validates at all times. At each stage, a key may be published in the
 DNSKEY RRset, may sign the zone, and may have a DS record in the parent zone:
+
 
 | stage | old keys | new keys | ends when |
 |---|---|---|---|
@@ -13,14 +16,14 @@ DNSKEY RRset, may sign the zone, and may have a DS record in the parent zone:
 | `WITHDRAW` | signing | published, signing, DS | the old DNSKEY RRset has left all caches |
 
 - A ZSK rollover uses `PUBLISH` and `RESIGN` (the pre-publication method). A KSK rollover uses `PUBLISH` and
-  `SUBMIT` (the double-KSK method). A CSK rollover uses all three.
+  `SUBMIT` (the double-KSK method). A CSK rollover uses all three of these stages.
 - An algorithm rollover replaces all keys together and uses every stage except `RESIGN`, because a validator
   may require signatures for every algorithm that it has seen (RFC 6781 §4.1.4). The new keys sign throughout,
   and `PRESIGN` lasts until caches have both signatures for every RRset.
 - If any old or new key is a CSK, an extra ZSK signs from `PRESIGN` onwards. It is either the new ZSK, or the
-  new CSK without the SEP flag. This works around Knot 3.2 as a validating secondary, which ignores zone data
-  signed by a SEP key while several keys are published. Resolvers don't need these signatures, so there is no
-  need to wait for caches.
+  new CSK without the secure entry point (SEP) flag. This works around Knot 3.2 as a validating secondary,
+  which ignores zone data signed by a SEP key while several keys are published. Resolvers don't need the extra
+  signatures, so there is no need to wait for caches.
 
 Three further stages involve no new keys and only concern the chain of trust from the parent zone:
 
@@ -96,8 +99,7 @@ class Rollover(msgspec.Struct, frozen=True, array_like=True):
     zsk: StoredKey | None = None
     """The extra ZSK that signs at every stage of a rollover that involves a CSK."""
     spread_s: int = 0
-    """The time by which the secondaries should have the change that started the stage, or 0 if they have
-    it."""
+    """The time by which the secondaries should have the change that started this stage, or 0 if they do."""
     expires_s: int = 0
     """The time at which the zone expires on any secondary that still lacks that change."""
     serial: int = 0
@@ -158,7 +160,7 @@ class PolicyChange(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
         """Return the policy `before` with this change applied. Raises `ZoneError.RuleBroken`."""
         values = {name: getattr(self, name) for name in KeyPolicy.__struct_fields__}
         changes = {name: value for name, value in values.items() if value is not None}
-        lifetimes_s = filter(None, (self.ksk_lifetime_s, self.zsk_lifetime_s))
+        lifetimes_s = filter(None, (self.ksk_lifetime_s, self.zsk_lifetime_s))  # Skip None and 0.
         if any(lifetime_s < limits.DNSSEC_LIFETIME_MIN_S for lifetime_s in lifetimes_s):
             days = limits.DNSSEC_LIFETIME_MIN_S // 86_400
             raise ZoneError.RuleBroken(
@@ -206,6 +208,7 @@ class KeyRing(msgspec.Struct, frozen=True, array_like=True):
 
         This is the case if the keys were imported, or if the zone was about to become unsigned.
         """
+        # A nonzero TTL means that a DS record has been seen in the parent zone.
         settle = self.rollover_at(Stage.SETTLE)
         return self.has_imported_keys or (settle is not None and settle.others_ttl_s > 0)
 
@@ -240,9 +243,10 @@ class KeyRing(msgspec.Struct, frozen=True, array_like=True):
 
 
 def with_rollover(ring: KeyRing, new: tuple[StoredKey, ...], now_s: int, *, online: bool) -> KeyRing:
-    """Return the ring with a rollover to the `new` keys started. They replace the keys with the same roles.
+    """Return the ring with a rollover started, in which the `new` keys replace those with the same roles.
 
-    `online` has the same meaning as for `ZoneKeys`. Raises `ZoneError.RuleBroken`.
+    Set `online` for an origin that uses online signing, which has no secondaries and so needs no extra ZSK.
+    Raises `ZoneError.RuleBroken`.
     """
     changes_algorithm = {key.algorithm for key in new} != {key.algorithm for key in ring.keys}
     has_csk = Role.CSK in {key.role for key in (*ring.keys, *new)}
@@ -278,25 +282,27 @@ def with_parent_stage(ring: KeyRing, stage: Stage) -> KeyRing:
     return msgspec.structs.replace(ring, rollovers=(Rollover(stage), *key_rollovers))
 
 
-def with_next_stage(ring: KeyRing, ended: Rollover, now_s: int) -> KeyRing:
-    """Return the ring with the rollover `ended` advanced. After its last stage, its keys replace the old
-    ones."""
-    if later_stages := [stage for stage in ended.stages if stage > ended.stage]:
-        return replace_rollover(
-            ring, ended, Rollover(later_stages[0], ended.new, ended.changes_algorithm, zsk=ended.zsk)
-        )
-    unchanged = [key for key in ring.keys if not key.role & ended.roles]
-    activated = [msgspec.structs.replace(key, since_s=now_s) for key in ended.new]
+def with_next_stage(ring: KeyRing, rollover: Rollover, now_s: int) -> KeyRing:
+    """Return the ring with a rollover advanced to its next stage.
+
+    After the last stage, the rollover is removed and its keys replace the old ones.
+    """
+    later_stages = [stage for stage in rollover.stages if stage > rollover.stage]
+    if later_stages:
+        advanced = Rollover(later_stages[0], rollover.new, rollover.changes_algorithm, zsk=rollover.zsk)
+        return replace_rollover(ring, rollover, advanced)
+    unchanged = [key for key in ring.keys if not key.role & rollover.roles]
+    activated = [msgspec.structs.replace(key, since_s=now_s) for key in rollover.new]
     foreign_ttl_s = 0 if activated else ring.foreign_ttl_s
     return msgspec.structs.replace(
-        replace_rollover(ring, ended), keys=(*unchanged, *activated), foreign_ttl_s=foreign_ttl_s
+        replace_rollover(ring, rollover), keys=(*unchanged, *activated), foreign_ttl_s=foreign_ttl_s
     )
 
 
 def foreign_key_records(apex: bytes, dnssec: Node, keys: ZoneKeys) -> Node:
     """Return the DNSKEY, CDS and CDNSKEY records of other providers in a multi-signer zone (RFC 8901 §2.1.2).
 
-    `dnssec` contains the DNSSEC records at the apex, and `keys` are our keys that signed them.
+    `dnssec` contains the DNSSEC records at the apex. `keys` are our own keys, whose records are left out.
     """
     our_records = keys.apex_records(apex)
     foreign_records: dict[int, RRset] = {}
@@ -309,10 +315,9 @@ def foreign_key_records(apex: bytes, dnssec: Node, keys: ZoneKeys) -> Node:
 
 
 def describe_ds_problem(keys: ZoneKeys, apex: bytes, server: str, ds_records: Collection[bytes]) -> str:
-    """Describe what is wrong with the DS records on one of the parent's servers. Return "" if they are
-    correct."""
+    """Describe what is wrong with the DS records on a server of the parent zone, or return ""."""
     ring = keys.ring
-    obsolete = list(ds_records)
+    obsolete = list(ds_records)  # If the zone is becoming unsigned, every DS must be removed.
     if ring.rollover_at(Stage.LEAVE) is None:
         for key in keys.submitted:
             if not any(ds_matches_key(ds, apex, key.dnskey) for ds in ds_records):
@@ -324,13 +329,11 @@ def describe_ds_problem(keys: ZoneKeys, apex: bytes, server: str, ds_records: Co
                     return f"{server} has the DS of another key instead, so resolvers reject the zone"
                 return f"{server} doesn't have it"
         # Only a DS for one of our outgoing keys is obsolete. Any other may belong to another signer.
-        outgoing = (
-            [key for key in keys.published if key not in keys.submitted]
-            if ring.rollover_at(Stage.SUBMIT)
-            else []
-        )
+        outgoing = []
+        if ring.rollover_at(Stage.SUBMIT):
+            outgoing = [key for key in keys.published if key not in keys.submitted]
         obsolete = [ds for ds in ds_records if any(ds_matches_key(ds, apex, key.dnskey) for key in outgoing)]
-    tags = sorted(int.from_bytes(ds[:2], "big") for ds in obsolete)
+    tags = sorted(int.from_bytes(ds[:2], "big") for ds in obsolete)  # DS RDATA starts with the key tag.
     return f"{server} still has the DS of key {tags[0]}" if tags else ""
 
 
@@ -348,7 +351,7 @@ def _key_uses(ring: KeyRing) -> dict[StoredKey, int]:
             continue  # SETTLE, JOIN and LEAVE involve no keys.
         _, new_key_uses = _USES_BY_STAGE[rollover.stage]
         for key in rollover.new:
-            uses[key] = new_key_uses | _SIGNS if rollover.changes_algorithm else new_key_uses
+            uses[key] = (new_key_uses | _SIGNS) if rollover.changes_algorithm else new_key_uses
         if rollover.zsk is not None:  # This may be one of the new keys.
             uses[rollover.zsk] = new_key_uses | _SIGNS
     return uses
@@ -368,7 +371,7 @@ class ZoneKeys:
 
         self.ring = ring
         self.online = online
-        self.published = select(_PUBLISHED, Role.CSK)
+        self.published = select(_PUBLISHED, Role.CSK)  # As a mask, CSK matches every role.
         """The keys in the DNSKEY RRset."""
         self.key_signers = select(_PUBLISHED, Role.KSK)
         """The keys that sign the DNSKEY, CDS and CDNSKEY RRsets."""
@@ -382,8 +385,7 @@ class ZoneKeys:
         return self.key_signers if rrtype in KEY_TYPES else self.zone_signers
 
     def have_signed(self, dnssec: Node) -> bool:
-        """Return True if the DNSSEC records of a name were signed by exactly the current zone-signing
-        keys."""
+        """Return True if a name's DNSSEC records were signed by exactly the current zone-signing keys."""
         tags = {
             rrsig_key_tag(rrsig) for rrsig in dnssec[RRSIG].rdatas if type_covered(rrsig) not in KEY_TYPES
         }

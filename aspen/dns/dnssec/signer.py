@@ -1,8 +1,9 @@
 """Signs a zone by generating its RRSIG, NSEC and DNSKEY records (RFC 4035 §2).
 
-A name's DNSSEC records are stored separately from its ordinary records, in a second node. That node contains
-the name's NSEC, the RRSIGs of all its RRsets and, at the apex, DNSKEY, CDS and CDNSKEY. Empty non-terminals
-and names below a delegation have no DNSSEC records (RFC 4035 §2.2), so the names that do form the NSEC chain.
+A *node* is a mapping from record type to RRset. Each name has one node for its ordinary records, and a second
+one for its DNSSEC records: its NSEC, the RRSIGs of all its RRsets and, at the apex, DNSKEY, CDS and CDNSKEY.
+Empty non-terminals and names below a delegation have no DNSSEC records (RFC 4035 §2.2). All other names form
+the NSEC chain.
 
 `sign_zone` signs a whole zone, and `resign` signs only the names that a change affects. Both reuse the
 signatures of unchanged RRsets until they are due for renewal.
@@ -23,14 +24,13 @@ from aspen.dns.dnssec.records import DNSKEY, KEY_TYPES, NSEC, RRSIG, nsec_rdata,
 from aspen.dns.dnssec.rollover import Stage, ZoneKeys
 from aspen.dns.text.presentation import format_rdata
 from aspen.dns.wire.message import DS, NS, SOA
-from aspen.dns.wire.name import label_offsets, name_to_text, relative_to
+from aspen.dns.wire.name import ancestor_offsets, name_to_text, relative_to
 from aspen.dns.wire.rrset import RRset
 from aspen.dns.zones.zone import Node, canonical_order, make_rrset, negative_ttl, soa_timers
 
 _EMPTY_NODE: Final[Node] = {}
 PreviousRecords = Callable[[bytes], tuple[Node, Node]]
-"""A function that returns a name's ordinary records and DNSSEC records as they were when it was last
-signed."""
+"""Returns a name's ordinary records and DNSSEC records as they were when the name was last signed."""
 
 
 class ChangedZone(Protocol):
@@ -63,26 +63,25 @@ class Chain(Protocol):
 class ZoneSigner:
     """Signs the names of one zone with its keys, as of the Unix time `now_s`."""
 
-    def __init__(self, apex: bytes, keys: ZoneKeys, now_s: int, others: Node = _EMPTY_NODE) -> None:
-        """`others` contains other providers' DNSKEY, CDS and CDNSKEY records, which are published with
-        ours."""
+    def __init__(self, apex: bytes, keys: ZoneKeys, now_s: int, foreign_keys: Node = _EMPTY_NODE) -> None:
+        """`foreign_keys` has other providers' DNSKEY, CDS and CDNSKEY records, to publish alongside ours."""
         self._apex = apex
         self._keys = keys
         self._now_s = now_s
         self._key_records = dict(keys.apex_records(apex))
         is_going_unsigned = keys.ring.rollover_at(Stage.LEAVE) is not None
-        for rrtype, rrset in others.items():
+        for rrtype, rrset in foreign_keys.items():
             if is_going_unsigned and rrtype != DNSKEY:
                 continue  # A request to delete the DS must be the only record in its RRset (RFC 8078 §4).
             our_rrset = self._key_records.get(rrtype, RRset(limits.DNSSEC_DNSKEY_TTL_S, ()))
             self._key_records[rrtype] = make_rrset(rrtype, our_rrset.ttl, (*our_rrset.rdatas, *rrset.rdatas))
 
     def sign_name(
-        self, owner: bytes, node: Node, following: bytes, nsec_ttl: int, old_node: Node, old_dnssec: Node
+        self, owner: bytes, node: Node, next_owner: bytes, nsec_ttl: int, old_node: Node, old_dnssec: Node
     ) -> Node:
         """Return the DNSSEC records for a name whose ordinary records are `node`.
 
-        `following` is the next name in the NSEC chain. `old_node` and `old_dnssec` are the name's records
+        `next_owner` is the next name in the NSEC chain. `old_node` and `old_dnssec` are the name's records
         from when it was last signed, whose signatures are reused where possible.
         """
         at_cut = NS in node and owner != self._apex
@@ -93,32 +92,34 @@ class ZoneSigner:
             for rrtype, rrset in node.items()
             if (not at_cut or rrtype == DS) and not (at_apex and rrtype in KEY_TYPES)
         }
-        types = {NS, *rrsets} if at_cut else set(rrsets)
-        result = dict(self._key_records) if at_apex else {}
-        result[NSEC] = RRset(nsec_ttl, (nsec_rdata(following, {RRSIG, *types, NSEC, *result}),))
+        bitmap_types = {NS, *rrsets} if at_cut else set(rrsets)
+        dnssec = dict(self._key_records) if at_apex else {}
+        dnssec[NSEC] = RRset(nsec_ttl, (nsec_rdata(next_owner, {RRSIG, *bitmap_types, NSEC, *dnssec}),))
 
         old_rrsigs = old_dnssec[RRSIG].rdatas if old_dnssec else ()
         fresh_rrsigs = (rrsig for rrsig in old_rrsigs if not is_due(rrsig, self._now_s))
         reusable = {(type_covered(rrsig), rrsig_key_tag(rrsig)): rrsig for rrsig in fresh_rrsigs}
         rrsigs = []
-        for rrtype, rrset in (*rrsets.items(), *result.items()):
-            old_rrsets = old_dnssec if rrtype in result else old_node
+        for rrtype, rrset in (*rrsets.items(), *dnssec.items()):
+            old_rrsets = old_dnssec if rrtype in dnssec else old_node
             is_unchanged = rrset == old_rrsets.get(rrtype)
             keys = self._keys.signers(rrtype) if at_apex else self._keys.zone_signers
             for key in keys:
                 rrsig = reusable.get((rrtype, key.tag)) if is_unchanged else None
                 rrsigs.append(rrsig or self._sign(key, owner, rrtype, rrset))
         # The TTL here is a placeholder. Each RRSIG is served with the original TTL in its RDATA.
-        result[RRSIG] = RRset(0, tuple(sorted(rrsigs)))
-        return result
+        dnssec[RRSIG] = RRset(0, tuple(sorted(rrsigs)))
+        return dnssec
 
     def _sign(self, key: ZoneKey, owner: bytes, rrtype: int, rrset: RRset) -> bytes:
         # Stagger expiration times by a hash of the name. Otherwise, all signatures of a zone that was signed
         # in one go would always be due for renewal at the same time.
         latest_s = self._now_s + limits.DNSSEC_SIGNATURE_S
         expiration_s = latest_s - (latest_s - crc32(owner)) % limits.DNSSEC_SPREAD_S
-        valid_s = self._now_s - limits.DNSSEC_INCEPTION_S, expiration_s
-        fields = records.rrsig_fields(owner, rrtype, rrset.ttl, key.algorithm, key.tag, self._apex, valid_s)
+        validity_s = self._now_s - limits.DNSSEC_INCEPTION_S, expiration_s
+        fields = records.rrsig_fields(
+            owner, rrtype, rrset.ttl, key.algorithm, key.tag, self._apex, validity_s
+        )
         return fields + key.sign(records.signed_data(fields, owner, rrtype, rrset))
 
 
@@ -132,13 +133,13 @@ def sign_zone(
     apex: bytes,
     nodes: Iterable[tuple[bytes, Node]],
     signer: ZoneSigner,
-    before: PreviousRecords | None = None,
+    previous_records: PreviousRecords | None = None,
 ) -> Iterator[tuple[bytes, Node]]:
     """Yield the DNSSEC records for each name of a zone. `nodes` must be in canonical order."""
 
-    def sign(owner: bytes, node: Node, following: bytes) -> tuple[bytes, Node]:
-        old_node, old_dnssec = (_EMPTY_NODE, _EMPTY_NODE) if before is None else before(owner)
-        return owner, signer.sign_name(owner, node, following, nsec_ttl, old_node, old_dnssec)
+    def sign(owner: bytes, node: Node, next_owner: bytes) -> tuple[bytes, Node]:
+        old_node, old_dnssec = previous_records(owner) if previous_records else (_EMPTY_NODE, _EMPTY_NODE)
+        return owner, signer.sign_name(owner, node, next_owner, nsec_ttl, old_node, old_dnssec)
 
     cut: bytes | None = None
     # A name can only be signed once its successor in the chain is known.
@@ -148,13 +149,13 @@ def sign_zone(
         if cut is not None and relative_to(owner, cut) is not None:
             continue
         cut = owner if NS in node and owner != apex else None
-        if pending is None:
+        if pending is None:  # The first name is the apex.
             nsec_ttl = negative_ttl(node[SOA])  # RFC 9077
         else:
-            yield sign(*pending, following=owner)
+            yield sign(*pending, next_owner=owner)
         pending = (owner, node)
     if pending is not None:
-        yield sign(*pending, following=apex)
+        yield sign(*pending, next_owner=apex)
 
 
 def resign(
@@ -182,6 +183,7 @@ def resign(
     predecessors: dict[bytes, bytes | None] = {}
     for owner in sorted({*added, *removed}, key=canonical_order):
         name = chain.before(owner)
+        # If the predecessor is being removed too, its own predecessor has already been determined.
         predecessors[owner] = predecessors[name] if name in removed else name
     to_sign = in_new_chain | {name for name in predecessors.values() if name is not None}
 
@@ -205,9 +207,7 @@ def resign(
 
 
 def _is_below_cut(zone: ChangedZone, owner: bytes) -> bool:
-    depth = len(label_offsets(zone.apex))
-    ancestor_offsets = label_offsets(owner)[1:-depth]
-    return any(NS in zone.get(owner[offset:]) for offset in ancestor_offsets)
+    return any(NS in zone.get(owner[offset:]) for offset in ancestor_offsets(owner, zone.apex))
 
 
 def with_safe_expire(rdata: bytes) -> bytes:

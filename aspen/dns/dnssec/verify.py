@@ -46,14 +46,13 @@ from aspen.dns.dnssec.records import (
 )
 from aspen.dns.text.presentation import type_name
 from aspen.dns.wire.message import DS, NS
-from aspen.dns.wire.name import label_offsets, name_to_text, relative_to
+from aspen.dns.wire.name import ancestor_offsets, name_to_text, relative_to
 from aspen.dns.wire.rrset import RRset
 from aspen.dns.zones.zone import Node, SignedZone
 from aspen.limits import DNSSEC_ITERATIONS
 
 Verify = Callable[[bytes, bytes], None]
-"""A function that takes a signature and the signed data, and raises `InvalidSignature` if they don't
-match."""
+"""Takes a signature and the signed data, and raises `InvalidSignature` if they don't match."""
 
 # DNSKEY flags.
 _REVOKED: Final = 0x0080
@@ -75,6 +74,7 @@ _UNCOMPRESSED_POINT: Final = b"\x04"
 
 _NSEC3_SHA1: Final = 1
 _NSEC3_OPT_OUT: Final = 1
+_MAX_VALIDITY_S: Final = (1 << 31) - 1  # The limit of serial number arithmetic (RFC 4034 §3.1.5).
 
 _MISSING: Final = "the record is missing"
 _WRONG_NEXT: Final = "its next name isn't the next name in the zone"
@@ -156,8 +156,8 @@ class ZoneVerifier:
         self._nsec3_name_count = 0
         """The number of names found so far that have an NSEC3 record."""
         self._opted_out: list[bytes] = []
-        """Names without an NSEC3 record. Opt-out permits this unless a signed name turns up below them."""
-        self.expires_s = now_s + (1 << 31) - 1
+        """Names without an NSEC3 record. Opt-out permits this unless a signed name is found below them."""
+        self.expires_s = now_s + _MAX_VALIDITY_S
         """The earliest time at which some RRset will no longer be validly signed."""
 
     def faults(self) -> Iterator[Fault | None]:
@@ -170,7 +170,7 @@ class ZoneVerifier:
             return
 
         cut: bytes | None = None
-        signed_names = 0
+        signed_name_count = 0
         previous = apex
         previous_types: set[int] = set()
         for owner, node in zone.walk():
@@ -179,7 +179,7 @@ class ZoneVerifier:
             cut = owner if NS in node and owner != apex else None
             dnssec = zone.dnssec_node(owner)
             if dnssec:
-                signed_names += 1
+                signed_name_count += 1
             yield from self._check_signatures(owner, node, dnssec, at_cut=cut is not None)
             types = set(node) if cut is None else {NS, DS} & node.keys()
             if zone.nsec3param:
@@ -198,18 +198,18 @@ class ZoneVerifier:
             yield from self._check_nsec(previous, previous_types, apex)
 
         # The walk above only visits names with ordinary records, so look for signatures at any other names.
-        names_with_signatures = 0
+        dnssec_name_count = 0
         for _ in zone.walk_dnssec():
-            names_with_signatures += 1
+            dnssec_name_count += 1
             yield None
-        if orphaned := names_with_signatures - signed_names:
-            yield Fault(apex, RRSIG, f"{orphaned} names have signatures but no records to sign")
+        orphan_count = dnssec_name_count - signed_name_count
+        if orphan_count:
+            yield Fault(apex, RRSIG, f"{orphan_count} names have signatures but no records to sign")
 
     # --- keys and signatures ------------------------------------------------------------------
 
     def _read_keys(self) -> Fault | None:
-        """Load the zone's keys and determine the algorithms in use. Return an error if the keys are
-        unusable."""
+        """Load the zone's keys and determine the algorithms in use. Return a fault if they are unusable."""
         apex = self._zone.apex
         dnssec = self._zone.dnssec_node(apex)
         if DNSKEY not in dnssec:
@@ -229,12 +229,13 @@ class ZoneVerifier:
                         entry_points.setdefault(key, []).append(verify)
         if not self._keys:
             return Fault(apex, DNSKEY, "Aspen supports none of the algorithms that the zone is signed with")
-        # The parent's DS refers to a SEP key, so if there are any, one of them must sign the DNSKEY RRset.
-        keys = self._keys
-        self._keys = entry_points or keys
+        # The parent's DS refers to a secure entry point (SEP) key. If the zone has such keys, one of them
+        # must sign the DNSKEY RRset, so verify that RRset with only these keys.
+        all_keys = self._keys
+        self._keys = entry_points or all_keys
         algorithms = {algorithm for algorithm, _ in self._keys}
         expiry_by_algorithm, reason = self._verify_rrset(apex, DNSKEY, dnssec[DNSKEY], dnssec, algorithms)
-        self._keys = keys
+        self._keys = all_keys
         self._algorithms = set(expiry_by_algorithm)
         return None if expiry_by_algorithm else Fault(apex, DNSKEY, reason)
 
@@ -269,7 +270,7 @@ class ZoneVerifier:
                 continue
             expires_s = self._now_s + records.seconds_left(rrsig, self._now_s)
             if expires_s <= expiry_by_algorithm.get(algorithm, 0):
-                continue
+                continue  # This algorithm already has a valid signature that lasts at least as long.
             if expires_s <= self._now_s:
                 reason = "its signature has expired"
             elif records.seconds_valid(rrsig, self._now_s) < 0:
@@ -315,25 +316,24 @@ class ZoneVerifier:
             return Fault(self._zone.apex, NSEC3PARAM, reason)
         return None
 
-    def _check_nsec(self, owner: bytes, types: set[int], following: bytes) -> Iterator[Fault]:
+    def _check_nsec(self, owner: bytes, types: set[int], next_owner: bytes) -> Iterator[Fault]:
         nsec = self._zone.dnssec_node(owner).get(NSEC)
         if nsec is None:
             yield Fault(owner, NSEC, _MISSING)
             return
         rdata = nsec.rdatas[0]
         end = len(next_name(nsec))
-        if len(nsec.rdatas) > 1 or rdata[:end].lower() != following:
+        if len(nsec.rdatas) > 1 or rdata[:end].lower() != next_owner:
             yield Fault(owner, NSEC, _WRONG_NEXT)
-        elif rdata[end:] != nsec_rdata(b"", types):
+        elif rdata[end:] != _type_bitmap(types):
             yield Fault(owner, NSEC, _WRONG_TYPES)
 
     def _check_nsec3_with_ancestors(
         self, owner: bytes, previous: bytes, types: set[int], *, is_unsigned: bool
     ) -> Iterator[Fault]:
-        """Check the NSEC3 of a name, and of the empty non-terminals above it that haven't been checked
-        yet."""
-        for offset in label_offsets(owner)[1 : -len(label_offsets(self._zone.apex))]:
-            if relative_to(previous, owner[offset:]) is None:
+        """Check the NSEC3 of a name, and of any unchecked empty non-terminals above it."""
+        for offset in ancestor_offsets(owner, self._zone.apex):
+            if relative_to(previous, owner[offset:]) is None:  # Otherwise it was checked with `previous`.
                 yield from self._check_nsec3(owner[offset:], set(), may_opt_out=True)
         yield from self._check_nsec3(owner, types, may_opt_out=is_unsigned)
         if not is_unsigned:
@@ -350,7 +350,7 @@ class ZoneVerifier:
         if is_match:
             self._nsec3_name_count += 1
             _, type_bitmap = _split_nsec3(nsec3)
-            if type_bitmap != nsec_rdata(b"", types):
+            if type_bitmap != _type_bitmap(types):
                 yield Fault(name, NSEC3, _WRONG_TYPES)
         elif may_opt_out and nsec3[NSEC3_FLAGS_OFFSET] & _NSEC3_OPT_OUT:  # RFC 5155 §6
             self._opted_out.append(name)
@@ -389,6 +389,10 @@ class ZoneVerifier:
                 NSEC3,
                 f"{count - self._nsec3_name_count} records are for names that don't exist",
             )
+
+
+def _type_bitmap(types: set[int]) -> bytes:
+    return nsec_rdata(next_name=b"", types=types)
 
 
 def _rrsigs(dnssec: Node) -> tuple[bytes, ...]:

@@ -1,7 +1,7 @@
 """Answering logic shared by the connection-based transports: TCP, TLS, QUIC and HTTPS.
 
 Most queries are answered immediately from the replica. Transfers, updates, and queries that must wait for a
-read barrier or a DHT lookup go to an asynchronous `defer` handler.
+read barrier (a consistent read) or a DHT lookup go to an asynchronous handler, `defer`.
 """
 
 from __future__ import annotations
@@ -28,8 +28,7 @@ log = structlog.get_logger("aspen.dns.answers")
 
 Send = Callable[[bytes], Awaitable[None]]
 Defer = Callable[[bytes, Any, Send], Awaitable[None]]
-"""A handler that answers a client's message with one or more messages. If it raises, the connection is
-closed."""
+"""Answers a client's message with one or more messages. If it raises, the connection is closed."""
 
 
 class Padding(Enum):
@@ -47,8 +46,7 @@ class MessageAnswers:
     """Answers queries from `view`, with cookies, padding and metrics. `view` may be replaced at any time."""
 
     def __init__(self, view: View, padding: Padding = Padding.NONE, *, defer: Defer | None = None) -> None:
-        """`defer` handles messages that can't be answered immediately (see `needs_deferring` and
-        `must_wait`)."""
+        """`defer` handles the messages that can't be answered immediately."""
         self.view = view
         self.padding = padding
         self.defer = defer
@@ -57,11 +55,9 @@ class MessageAnswers:
         self.must_wait = False
         """True if the last query must be deferred, because it needs a read barrier or a DHT lookup."""
         self.tally = ResponseTally()
-        """Response times. A response with several messages is counted once, when its first message is
-        ready."""
+        """Latency histograms. A response with several messages is timed until its first one is ready."""
         self.slow = SlowLog()
-        """Logs slow answers. UDP workers have no equivalent, because timing each of their answers costs too
-        much."""
+        """Logs slow answers. UDP workers have no such log, because timing every answer costs too much."""
         self.on_answer: Callable[[bytes, bytes], None] | None = None
         """A callback that receives the client's packed address and each reply."""
         self._failure_logged_at = -float("inf")
@@ -122,7 +118,8 @@ class MessageAnswers:
         result = answer(query_untrusted, self.view, DnsTransport.TCP, client)
         if result is None:
             return None
-        if result.consistency != "stale" and self.defer is not None:
+        needs_read_barrier = result.consistency != "stale"
+        if needs_read_barrier and self.defer is not None:
             self.must_wait = True
             return None
         return result.message

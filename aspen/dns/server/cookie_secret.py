@@ -46,8 +46,7 @@ def cluster_cookies(stored: LmdbSettings, generation: Callable[[], int]) -> Call
 
 
 class CookieSecretRotation:
-    """The periodic leader task that creates and rotates the secret (see
-    `aspen.cluster.duties.LeaderTask`)."""
+    """The periodic leader task that creates and rotates the cookie secret."""
 
     name = "dns_cookie_secret"
     interval_ms = DNS_COOKIE_CHECK_MS
@@ -57,13 +56,17 @@ class CookieSecretRotation:
         self._settings = settings
 
     async def run(self, now_ms: int, led_for_ms: int) -> bool:
-        """Propose new secrets if there are none or a rotation is due. Raises `ProposalError`."""
+        """Propose new secrets if there are none or a rotation is due. Raises `ProposalError`.
+
+        The result is always False, which tells the scheduler that the task needn't run again immediately.
+        """
         maker = read_cookie_maker(self._settings)
-        fresh = secrets.token_bytes(SECRET_BYTES)
+        next_secret = secrets.token_bytes(SECRET_BYTES)
         if maker is None:
-            value = CookieSecrets(secrets.token_bytes(SECRET_BYTES), fresh, rolled_at_ms=now_ms)
+            value = CookieSecrets(secrets.token_bytes(SECRET_BYTES), next_secret, rolled_at_ms=now_ms)
+        # `abs` also triggers a rotation if the clock has been set back a long way.
         elif abs(now_ms - maker.secrets.rolled_at_ms) >= DNS_COOKIE_SECRET_MS:
-            value = maker.secrets.rotate(fresh, now_ms)
+            value = maker.secrets.rotate(next_secret, now_ms)
         else:
             return False
         await self._proposer.propose(SettingPut(SETTING, msgspec.msgpack.encode(value)))

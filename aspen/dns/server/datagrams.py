@@ -71,8 +71,7 @@ _sendmmsg.argtypes = (ctypes.c_int, ctypes.c_void_p, ctypes.c_uint, ctypes.c_int
 
 
 class Datagrams:
-    """The buffers for a batch of up to `DNS_UDP_BATCH` datagrams. Each datagram occupies one slot of
-    `area`."""
+    """The buffers for a batch of up to `DNS_UDP_BATCH` datagrams, with one slot of `area` for each."""
 
     def __init__(self, sock: socket.socket) -> None:
         self._descriptor = sock.fileno()
@@ -84,10 +83,10 @@ class Datagrams:
         headers_offset = self._controls_offset + count * _CONTROL_BYTES
         iovecs_offset = headers_offset + count * _MMSGHDR.size
         end = iovecs_offset + count * _IOVEC.size
-        area = mmap.mmap(-1, end)
+        area = mmap.mmap(-1, end)  # Anonymous memory, whose address never changes.
         self.area = area
         base = ctypes.addressof(ctypes.c_char.from_buffer(area))
-        self._headers = base + headers_offset
+        self._headers_address = base + headers_offset
         for slot in range(count):
             iovec = iovecs_offset + slot * _IOVEC.size
             _IOVEC.pack_into(area, iovec, base + slot * SLOT_BYTES, SLOT_BYTES)
@@ -97,6 +96,7 @@ class Datagrams:
             if self._is_wildcard:
                 control = base + self._controls_offset + slot * _CONTROL_BYTES
                 control_bytes = _CONTROL_BYTES
+            # One iovec. The kernel fills in the last two fields: the flags and the datagram's length.
             header = (address, _SOCKADDR_BYTES, base + iovec, 1, control, control_bytes, 0, 0)
             _MMSGHDR.pack_into(area, headers_offset + slot * _MMSGHDR.size, *header)
 
@@ -118,7 +118,7 @@ class Datagrams:
         The list is empty after a socket timeout or a signal. Raises `OSError` if the socket is closed.
         """
         self._live_headers[:] = self._initial_headers
-        count: int = _recvmmsg(self._descriptor, self._headers, DNS_UDP_BATCH, _MSG_WAITFORONE, None)
+        count: int = _recvmmsg(self._descriptor, self._headers_address, DNS_UDP_BATCH, _MSG_WAITFORONE, None)
         if count < 0:
             if ctypes.get_errno() in _CLOSED_ERRNOS:
                 raise _last_error()
@@ -136,7 +136,9 @@ class Datagrams:
         """
         rejected = 0
         while first < end:
-            sent: int = _sendmmsg(self._descriptor, self._headers + first * _MMSGHDR.size, end - first, 0)
+            sent: int = _sendmmsg(
+                self._descriptor, self._headers_address + first * _MMSGHDR.size, end - first, 0
+            )
             if sent < 0:
                 code = ctypes.get_errno()
                 if code in _CLOSED_ERRNOS:
@@ -172,29 +174,38 @@ class Datagrams:
             client = (host, port)
         source: Ancillary = []
         if self._is_wildcard:
-            info = self._controls_offset + slot * _CONTROL_BYTES + _PKTINFO_OFFSET
+            pktinfo_start = self._controls_offset + slot * _CONTROL_BYTES + _PKTINFO_OFFSET
             if self._is_v6:
                 source = [
-                    (socket.IPPROTO_IPV6, socket.IPV6_PKTINFO, self.area[info : info + _V6_PKTINFO_BYTES])
+                    (
+                        socket.IPPROTO_IPV6,
+                        socket.IPV6_PKTINFO,
+                        self.area[pktinfo_start : pktinfo_start + _V6_PKTINFO_BYTES],
+                    )
                 ]
             else:
-                source = [(socket.IPPROTO_IP, IP_PKTINFO, self.area[info : info + _V4_PKTINFO_BYTES])]
+                source = [
+                    (
+                        socket.IPPROTO_IP,
+                        IP_PKTINFO,
+                        self.area[pktinfo_start : pktinfo_start + _V4_PKTINFO_BYTES],
+                    )
+                ]
         return Forwarded(self.area[slot * SLOT_BYTES : slot * SLOT_BYTES + size], client, source)
 
     def _clear_interface(self, slot: int) -> None:
-        """Clear the interface in a slot's control message, so that the routing table chooses it for the
-        reply.
+        """Clear the interface in a slot's control message, so that the reply is routed normally.
 
         An IPv6 link-local address is meaningless without its interface, so in that case it is kept.
         """
         area = self.area
-        info = self._controls_offset + slot * _CONTROL_BYTES + _PKTINFO_OFFSET
+        pktinfo_start = self._controls_offset + slot * _CONTROL_BYTES + _PKTINFO_OFFSET
         if not self._is_v6:
-            area[info : info + _INTERFACE_BYTES] = _ANY_INTERFACE
+            area[pktinfo_start : pktinfo_start + _INTERFACE_BYTES] = _ANY_INTERFACE
             return
-        is_link_local = area[info] == 0xFE and area[info + 1] & 0xC0 == 0x80  # fe80::/10
+        is_link_local = area[pktinfo_start] == 0xFE and area[pktinfo_start + 1] & 0xC0 == 0x80  # fe80::/10
         if not is_link_local:
-            area[info + _V6_INTERFACE_START : info + _V6_PKTINFO_BYTES] = _ANY_INTERFACE
+            area[pktinfo_start + _V6_INTERFACE_START : pktinfo_start + _V6_PKTINFO_BYTES] = _ANY_INTERFACE
 
 
 def _last_error() -> OSError:

@@ -24,7 +24,7 @@ from aspen.limits import DNS_TCP_MESSAGE_BYTES
 _EDE_FROM_DHT: Final = extended_error(EDE_OTHER, "from the DHT, not replicated")
 
 
-def with_dht_lookups(stream: Defer) -> Defer:
+def with_dht_lookups(defer: Defer) -> Defer:
     """Wrap the deferred handler of a stream transport so that it waits for DHT lookups of unknown keys."""
 
     async def handler(message_untrusted: bytes, client: Any, send: Send) -> None:
@@ -32,7 +32,7 @@ def with_dht_lookups(stream: Defer) -> Defer:
             await send(_mark_as_from_dht(reply, DNS_TCP_MESSAGE_BYTES) if uses_external_data() else reply)
 
         # Retrying is safe, because `UnknownKey` is raised before anything is sent.
-        await answer_with_lookups(lambda: stream(message_untrusted, client, send_marked), client)
+        await answer_with_lookups(lambda: defer(message_untrusted, client, send_marked), client)
 
     return handler
 
@@ -46,16 +46,19 @@ def _mark_as_from_dht(reply: bytes, limit: int) -> bytes:
 
 
 class DhtAnswers:
-    """Answers datagrams forwarded by UDP workers. The `datagram` method is a `forward.Answer`."""
+    """Answers the datagrams that UDP workers forward to the node process."""
 
     def __init__(
-        self, view: View, settings: DnsSettings, cookies: Callable[[], CookieMaker | None], otherwise: Answer
+        self,
+        view: View,
+        settings: DnsSettings,
+        cookies: Callable[[], CookieMaker | None],
+        other_handler: Answer,
     ) -> None:
-        """`view` must read from `FallbackPacketSource`. `otherwise` handles all other requests, such as
-        updates."""
-        self.answers = UdpAnswers(view, policy=settings.cookies, caching=False, waiting=True)
+        """`view` must read from a `FallbackPacketSource`. `other_handler` gets updates and the like."""
+        self.answers = UdpAnswers(view, policy=settings.cookies, caching=False, raises_unknown_key=True)
         self._cookies = cookies
-        self._otherwise = otherwise
+        self._other_handler = other_handler
 
     async def datagram(self, query_untrusted: bytes, client: Any) -> bytes | None:
         """Return the reply to a datagram, or None if it must be ignored."""
@@ -68,12 +71,11 @@ class DhtAnswers:
                 if reply is not None:
                     reply = query_untrusted[:ID_BYTES] + reply
                     if uses_external_data():
-                        return _mark_as_from_dht(
-                            reply, size_limit(parse_query(query_untrusted).edns, DnsTransport.UDP)
-                        )
+                        limit = size_limit(parse_query(query_untrusted).edns, DnsTransport.UDP)
+                        return _mark_as_from_dht(reply, limit)
                     return reply
                 if not answers.must_forward:
                     return None
-            return await self._otherwise(query_untrusted, client)
+            return await self._other_handler(query_untrusted, client)
 
         return await answer_with_lookups(attempt, client)

@@ -1,9 +1,9 @@
 """Falls back to an external source, the DHT, for public keys that aren't in the replica.
 
-The answer pipeline is synchronous, but a DHT lookup takes time. The packet source therefore raises
-`UnknownKey` for a key that hasn't been looked up yet. In the node process, `answer_with_lookups` catches the
-exception, waits for the lookup, and runs the pipeline again. A UDP worker can't wait, so it forwards the
-query instead (see `forward`).
+The answer pipeline is synchronous, but a DHT lookup takes time. The packet sources in this module therefore
+raise `UnknownKey` for a key that hasn't been looked up yet. In the node process, `answer_with_lookups`
+catches the exception, waits for the lookup, and runs the pipeline again. A UDP worker can't wait, so it
+forwards the query to the node process instead (see `forward`).
 
 If the lookup fails or times out, the answer is SERVFAIL rather than NXDOMAIN, because the key may have a
 packet. This module never writes lookup results to the replica.
@@ -43,7 +43,7 @@ class ExternalSource(Protocol):
     """Looks up keys that aren't in the replica."""
 
     def cached_result(self, public_key: bytes) -> tuple[bool, bytes | None]:
-        """Return whether a recent lookup result is cached, and the answer block if it found a packet."""
+        """Return whether a recent lookup is cached, and the packet's precomputed answers if it found one."""
         ...
 
     def served(self, public_key: bytes) -> None:
@@ -69,11 +69,11 @@ class ForwardingPacketSource:
     """
 
     _records: PacketSource
-    _is_due: Callable[[bytes], bool]
+    _is_due_for_refresh: Callable[[bytes], bool]
 
     def packet_answers(self, public_key: bytes) -> bytes | None:
         block = self._records.packet_answers(public_key)
-        if block is None or self._is_due(public_key):
+        if block is None or self._is_due_for_refresh(public_key):
             raise UnknownKey(public_key)
         return block
 
@@ -91,14 +91,14 @@ class FallbackPacketSource:
         if block is not None:
             self._source.served(public_key)
             return block
-        known, block = self._source.cached_result(public_key)
+        is_cached, block = self._source.cached_result(public_key)
         state = _lookup_state.get()
         if state is None:
             # Outside `answer_with_lookups`, we can neither wait for a lookup nor mark the answer as external.
-            if not known or block is not None:
+            if not is_cached or block is not None:
                 raise UnknownKey(public_key, self._source)
             return None
-        if not known:
+        if not is_cached:
             if public_key in state.attempted_keys:
                 raise NetworkError("network_unreachable", "the key couldn't be looked up")
             raise UnknownKey(public_key, self._source)
@@ -117,12 +117,11 @@ class _LookupState:
         """True if the answer uses data from the external source."""
 
 
-_lookup_state: ContextVar[_LookupState | None] = ContextVar("waiting", default=None)
+_lookup_state: ContextVar[_LookupState | None] = ContextVar("dht_lookup_state", default=None)
 
 
 def uses_external_data() -> bool:
-    """Return True if the answer being built within `answer_with_lookups` uses data from the external
-    source."""
+    """Return True if the current answer of `answer_with_lookups` uses data from the external source."""
     state = _lookup_state.get()
     return state is not None and state.used_external_data
 
@@ -142,12 +141,12 @@ async def answer_with_lookups(
             state.used_external_data = False
             try:
                 return await answer()
-            except UnknownKey as unknown:
-                state.attempted_keys.add(unknown.public_key)
+            except UnknownKey as error:
+                state.attempted_keys.add(error.public_key)
                 with suppress(TimeoutError):
                     async with asyncio.timeout_at(deadline):
-                        if unknown.source is not None:
-                            await unknown.source.look_up(unknown.public_key, rate_limit_key(client[0]))
+                        if error.source is not None:
+                            await error.source.look_up(error.public_key, rate_limit_key(client[0]))
         raise InvariantViolation("a query referred to more unknown keys than a CNAME chain can contain")
     finally:
         _lookup_state.reset(token)

@@ -1,12 +1,12 @@
 """Forwards requests that a UDP worker can't handle to the node process.
 
 A worker can only read the replica. TSIG-signed messages (RFC 8945), dynamic updates (RFC 2136) and queries
-that must wait for a read barrier need the node process. The worker sends it the datagram and the client's
+that need a consistent read must go to the node process. The worker passes on the datagram and the client's
 address over a socket pair. The node process replies through its own copy of the worker's socket, so the
 client sees a single server.
 
-If a queue is full, the datagram is dropped and the client will retry. For fairness, a client may occupy only
-as many slots as remain free for others.
+If a queue is full, the datagram is dropped and the client will retry. At most `DNS_FORWARDED` requests are
+handled concurrently. For fairness, one client may use only as many of these slots as remain free for others.
 """
 
 from __future__ import annotations
@@ -67,7 +67,7 @@ def needs_node(query_untrusted: bytes) -> bool:
     query = query_untrusted
     if len(query) < HEADER_BYTES:
         return False
-    if query[FLAGS_OFFSET] & OPCODE_MASK in _FORWARDED_OPCODES:
+    if (query[FLAGS_OFFSET] & OPCODE_MASK) in _FORWARDED_OPCODES:
         return True
     if _IXFR_PATTERN in query:
         return _has_qtype(query, IXFR) or _is_signed(query)
@@ -97,8 +97,7 @@ def needs_deferring(query_untrusted: bytes) -> bool:
 
 
 def create_forward_sockets() -> tuple[socket.socket, socket.socket]:
-    """Create a socket pair for forwarding, and return the node's end and the worker's end. Raises
-    `OSError`."""
+    """Return a new socket pair: the node's end and the worker's end. Raises `OSError`."""
     node, worker = socket.socketpair(socket.AF_UNIX, socket.SOCK_DGRAM)
     for end in (node, worker):
         end.setblocking(False)
@@ -126,13 +125,13 @@ class ForwardedQueries:
         self._sockets = sockets
         self._answer = answer
         self._tasks: ConcurrencyLimiter[asyncio.Task[None]] = ConcurrencyLimiter(
-            limits.DNS_FORWARDED, limits.DNS_FORWARDED
+            total=limits.DNS_FORWARDED, per_client=limits.DNS_FORWARDED
         )
         """The queries currently being answered."""
         self.tally = ResponseTally()
         self.dropped = 0
         """The number of datagrams dropped because of the concurrency limit or the rate limit."""
-        self._limiter = RateLimiter(Rate(limits.DNS_FORWARDED_PER_S, limits.DNS_FORWARDED), peers=1)
+        self._rate_limiter = RateLimiter(Rate(limits.DNS_FORWARDED_PER_S, limits.DNS_FORWARDED), peers=1)
         """Keeps a flood of queries from starving Raft, which runs on the same event loop."""
         for pair, udp in sockets:
             asyncio.get_running_loop().add_reader(pair.fileno(), self._on_readable, pair, udp)
@@ -147,12 +146,13 @@ class ForwardedQueries:
         await asyncio.gather(*self._tasks, return_exceptions=True)
 
     def submit(self, udp: socket.socket, forwarded: Forwarded) -> None:
-        """Answer a datagram in a background task, and send the reply through `udp`, the socket it arrived
-        on."""
+        """Answer a datagram in a background task, and reply through `udp`, the socket it arrived on."""
         loop = asyncio.get_running_loop()
         client = rate_limit_key(forwarded.client[0])
         free_slots = limits.DNS_FORWARDED - len(self._tasks)
-        if self._tasks.count(client) >= free_slots or self._limiter.take(None, loop.time()):
+        is_client_at_limit = self._tasks.count(client) >= free_slots
+        # All clients share one token bucket. `take` returns the time to wait, which is 0 if a token is free.
+        if is_client_at_limit or self._rate_limiter.take(None, loop.time()) > 0:
             self.dropped += 1
             return
         task = loop.create_task(self._reply(udp, forwarded))

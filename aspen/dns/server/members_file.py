@@ -1,6 +1,6 @@
 """The file through which the node process passes the cluster members' addresses to the UDP workers.
 
-The addresses come from discovery, so the workers can't read them from the replica.
+The addresses come from peer discovery and are not replicated, so the workers can't read them from the store.
 """
 
 from __future__ import annotations

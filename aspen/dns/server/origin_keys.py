@@ -2,8 +2,8 @@
 
 The replicated settings list the origins that use online signing and hold their keys, encrypted with the
 cluster secret. Only the node process knows that secret. It sends the decrypted keys to the UDP workers over
-their socket pairs, so that they never appear in a file, a command line or the environment. A worker that
-doesn't have a key yet sets TC, which sends the client to the node process over TCP.
+their socket pairs, so that the keys never appear in a file, a command line or the environment. A worker that
+doesn't have a key yet truncates its reply, so the client retries over TCP, which the node process serves.
 """
 
 from __future__ import annotations
@@ -44,19 +44,19 @@ def signed_origins(settings: LmdbSettings) -> frozenset[bytes]:
 class ReceivedKeys:
     """Receives signing keys in a UDP worker."""
 
-    def __init__(self, online: OnlineSigning, node: socket.socket) -> None:
-        """`node` is the worker's end of the socket pair to the node process."""
+    def __init__(self, online: OnlineSigning, node_socket: socket.socket) -> None:
+        """`node_socket` is the worker's end of the socket pair to the node process."""
         self._online = online
-        self._node = node
-        self._signed: frozenset[bytes] = frozenset()
+        self._node_socket = node_socket
+        self._signed_origins: frozenset[bytes] = frozenset()
         self._keys: dict[bytes, ZoneKeys] = {}
 
     def update(self, signed: frozenset[bytes]) -> bool:
-        """Receive any pending keys and sign for the origins in `signed`. Return True if anything changed."""
-        has_changed = signed != self._signed
-        self._signed = signed
+        """Receive pending keys, and sign for the origins in `signed`. Return True if anything changed."""
+        has_changed = signed != self._signed_origins
+        self._signed_origins = signed
         with suppress(OSError):  # BlockingIOError means that there are no more messages.
-            while message := self._node.recv(SETTING_VALUE_BYTES, socket.MSG_DONTWAIT):
+            while message := self._node_socket.recv(SETTING_VALUE_BYTES, socket.MSG_DONTWAIT):
                 # This import costs 8 MB, which workers without signed origins shouldn't pay.
                 from aspen.dns.dnssec.rollover import KeyRing, ZoneKeys
 

@@ -33,6 +33,7 @@ log = structlog.get_logger("aspen.dns.queries")
 _RCODES: Final = {code.value: code.name for code in Rcode}
 OTHER_ZONES: Final = "other"
 _NO_QUESTION: Final = bytes(2)
+_SAMPLES_PER_READ: Final = QUERY_LOG_PER_S // 100
 # Without `O_NONBLOCK`, a named pipe with no reader would block the whole node.
 _OPEN_FLAGS: Final = os.O_WRONLY | os.O_APPEND | os.O_CREAT | os.O_CLOEXEC | os.O_NONBLOCK
 
@@ -47,7 +48,7 @@ class QueryLog:
         self._file = file
         self._every = every
         self._zone_of = zone_of
-        self._until_next_sample = every
+        self._queries_until_sample = every
         self.zones: Counter[str] = Counter()
         """The estimated number of queries for each zone."""
         self._lines: list[bytes] = []
@@ -57,34 +58,34 @@ class QueryLog:
         """The unwritten remainder of a line after a partial write."""
         self._is_failing = False
         """True after a write error has been logged, until a write succeeds completely."""
-        self._second = 0
+        self._current_second = 0
         self._timer: asyncio.TimerHandle | None = None
-        self._samples: socket.socket | None = None
+        self._sample_socket: socket.socket | None = None
 
     def read_from(self, samples: socket.socket) -> None:
         """Start reading the samples that UDP workers send to a socket."""
         samples.setblocking(False)
-        self._samples = samples
+        self._sample_socket = samples
         asyncio.get_running_loop().add_reader(samples.fileno(), self._read_samples, samples)
 
     def close(self) -> None:
-        if self._samples is not None:
-            asyncio.get_running_loop().remove_reader(self._samples.fileno())
+        if self._sample_socket is not None:
+            asyncio.get_running_loop().remove_reader(self._sample_socket.fileno())
         if self._timer is not None:
             self._timer.cancel()
             self._flush()
 
     def answered(self, transport: str, client: bytes, reply: bytes) -> None:
         """Count a query that was answered over a connection, and log it if it is sampled."""
-        self._until_next_sample -= 1
-        if self._until_next_sample <= 0:
-            self._until_next_sample = self._every
+        self._queries_until_sample -= 1
+        if self._queries_until_sample <= 0:
+            self._queries_until_sample = self._every
             self._record(transport, client, len(reply), reply[:SAMPLE_BYTES])
 
     def _read_samples(self, samples: socket.socket) -> None:
-        for _ in range(QUERY_LOG_PER_S // 100):  # Yield to the event loop after a limited number of samples.
+        for _ in range(_SAMPLES_PER_READ):  # Then yield to the event loop.
             try:
-                sample = samples.recv(2 * SAMPLE_BYTES)
+                sample = samples.recv(2 * SAMPLE_BYTES)  # Enough for the reply and the fields before it.
             except OSError:
                 return
             self._record("udp", *read_sample(sample))
@@ -104,8 +105,8 @@ class QueryLog:
         if self._file is None:
             return
         now_s = time.time()
-        if int(now_s) != self._second:
-            self._second = int(now_s)
+        if int(now_s) != self._current_second:
+            self._current_second = int(now_s)
             self._line_budget = QUERY_LOG_PER_S
         if self._line_budget <= 0:
             self._omitted += 1
@@ -146,7 +147,9 @@ class QueryLog:
                 data = self._partial_line + b"".join(unwritten)
                 written = os.write(descriptor, data)
                 # After a partial write, keep the interrupted line for the next flush and drop the later ones.
-                self._partial_line, *unwritten = data[written:].splitlines(keepends=True) or [b""]
+                remaining_lines = data[written:].splitlines(keepends=True)
+                self._partial_line = remaining_lines[0] if remaining_lines else b""
+                unwritten = remaining_lines[1:]
                 if written == len(data):
                     self._is_failing = False
             finally:

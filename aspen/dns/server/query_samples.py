@@ -32,6 +32,7 @@ class QuerySampler:
         """Sample a batch of `count` datagrams that has just been answered."""
         self._until_next_sample -= count
         while self._until_next_sample <= 0:
+            # The countdown is now zero or negative, and gives the position relative to the last slot.
             slot = count - 1 + self._until_next_sample
             self._until_next_sample += self._every
             start = slot * SLOT_BYTES
@@ -53,5 +54,7 @@ class QuerySampler:
 
 def read_sample(sample: bytes) -> tuple[bytes, int, bytes]:
     """Decode a sample into the client's packed address, the reply's size, and the start of the reply."""
-    end = 1 + sample[0]
-    return sample[1:end], int.from_bytes(sample[end : end + 2], "big"), sample[end + 2 :]
+    address_end = 1 + sample[0]
+    reply_start = address_end + 2
+    size = int.from_bytes(sample[address_end:reply_start], "big")
+    return sample[1:address_end], size, sample[reply_start:]

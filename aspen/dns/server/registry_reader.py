@@ -30,7 +30,7 @@ class RegistryReader:
         self._store = store
         self._monotonic_s = monotonic_s or time.monotonic
         self._cache: dict[bytes, _CacheEntry] = {}
-        self._count = 0
+        self._pair_count = 0
         """The total number of key-value pairs in the cache."""
 
     def instances(self, service: bytes) -> Instances:
@@ -44,6 +44,7 @@ class RegistryReader:
         if cached is not None and by_pair.keys() == previous.keys():
             instances = cached.instances
         else:
+            # An instance is drained if its key also exists with the suffix `DRAINED`. It counts as unhealthy.
             drained = {key for key, _ in pairs if key.endswith(DRAINED)}
             instances = Instances(
                 [
@@ -52,10 +53,10 @@ class RegistryReader:
                     if instance is not None
                 ]
             )
-        self._count += len(by_pair) - len(previous)
-        if len(self._cache) >= SERVICE_CACHE_NAMES or self._count > SERVICE_CACHE_INSTANCES:
+        self._pair_count += len(by_pair) - len(previous)
+        if len(self._cache) >= SERVICE_CACHE_NAMES or self._pair_count > SERVICE_CACHE_INSTANCES:
             self._cache.clear()
-            self._count = len(by_pair)
+            self._pair_count = len(by_pair)
         self._cache[service] = _CacheEntry(now_s, by_pair, instances)
         return instances
 

@@ -20,6 +20,7 @@ from typing import Any, Final
 from aspen.limits import DNS_BIND_MS, DNS_UDP_BUFFER_BYTES
 
 Ancillary = list[tuple[int, int, bytes]]
+"""Control messages as `socket.sendmsg` takes them: level, type and data."""
 
 # The `socket` module of Python 3.11 lacks this constant. Its value on Linux is 8.
 IP_PKTINFO: Final = getattr(socket, "IP_PKTINFO", 8)
@@ -55,7 +56,8 @@ def adopt_udp(inherited: Sequence[socket.socket], count: int) -> list[socket.soc
     """
     for sock in inherited:
         _configure_udp(sock, sock.getsockname())
-    return [*inherited, *(inherited[index % len(inherited)].dup() for index in range(len(inherited), count))]
+    duplicates = [inherited[index % len(inherited)].dup() for index in range(len(inherited), count)]
+    return [*inherited, *duplicates]
 
 
 def bind_udp_and_tcp(host: str, port: int, count: int) -> tuple[list[socket.socket], socket.socket]:
@@ -66,11 +68,12 @@ def bind_udp_and_tcp(host: str, port: int, count: int) -> tuple[list[socket.sock
     for attempt in range(_EPHEMERAL_TRIES):
         udp = bind_udp(host, port, count)
         try:
-            return udp, bind_tcp(host, udp[0].getsockname()[1])
+            _, bound_port, *_ = udp[0].getsockname()
+            return udp, bind_tcp(host, bound_port)
         except OSError:
             for sock in udp:
                 sock.close()
-            if port or attempt == _EPHEMERAL_TRIES - 1:
+            if port != 0 or attempt == _EPHEMERAL_TRIES - 1:
                 raise
     raise OSError(errno.EADDRINUSE, "no port is free for both UDP and TCP")
 
@@ -124,17 +127,17 @@ def _configure_udp(udp: socket.socket, address: Any) -> None:
 
 def _resolve(host: str, port: int) -> tuple[socket.AddressFamily, Any]:
     flags = socket.AI_PASSIVE | socket.AI_NUMERICSERV
-    family, _, _, _, address = socket.getaddrinfo(
-        host or None, port, family=0 if host else socket.AF_INET, type=socket.SOCK_DGRAM, flags=flags
-    )[0]
+    family = socket.AF_UNSPEC if host else socket.AF_INET
+    results = socket.getaddrinfo(host or None, port, family=family, type=socket.SOCK_DGRAM, flags=flags)
+    family, _, _, _, address = results[0]
     return family, address
 
 
 def _wait_until_free(family: socket.AddressFamily, address: Any) -> None:
     """Wait up to `DNS_BIND_MS` for the port to be free, and raise `OSError` if it isn't.
 
-    The workers of a killed node may hold the port briefly. The probe doesn't set SO_REUSEPORT, because we
-    would otherwise silently share the port with any other program that does.
+    The workers of a killed node may hold the port briefly. The probe doesn't set SO_REUSEPORT, because it
+    would then fail to detect another program that has bound the port with that option.
     """
     deadline = time.monotonic() + DNS_BIND_MS / 1_000
     while True:

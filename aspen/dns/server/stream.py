@@ -32,8 +32,7 @@ log = structlog.get_logger("aspen.dns.stream")
 
 _LENGTH_BYTES: Final = 2
 _FINAL_BATCHES: Final = 8
-"""The number of batches of `DNS_TCP_PIPELINE` queries still answered after a client closes a TLS
-connection."""
+"""How many more batches of queries are answered after a client closes a TLS connection."""
 
 
 class TcpServer(MessageAnswers):
@@ -67,9 +66,8 @@ class TcpServer(MessageAnswers):
 class _Connection(asyncio.Protocol):
     """A client connection.
 
-    A connection is always waiting for one of three things: the start of a query, the rest of a query, or for
-    the client to read its replies. `_deadline` is the timeout of the current wait, enforced by a single
-    timer.
+    A connection always waits for one of three things: the start of a query, the rest of a query, or the
+    client to read its replies. `_deadline` is the end of the current wait, and a single timer enforces it.
     """
 
     def __init__(self, server: TcpServer) -> None:
@@ -81,12 +79,12 @@ class _Connection(asyncio.Protocol):
         self._timer: asyncio.TimerHandle | None = None
         self._next_batch: asyncio.Handle | None = None
         self._reading = True
-        self._inside_message = False
+        self._has_partial_message = False
         self._write_paused = False
         """True while the write buffer is full. No queries are answered until the client catches up."""
         self._eof_received = False
         """True once the client has closed its sending side."""
-        self._deferred: set[asyncio.Task[None]] = set()
+        self._deferred_tasks: set[asyncio.Task[None]] = set()
         self._writable = asyncio.Event()
         self._writable.set()
         self._peer: Any = None
@@ -107,7 +105,7 @@ class _Connection(asyncio.Protocol):
         for handle in (self._timer, self._next_batch):
             if handle is not None:
                 handle.cancel()
-        for task in self._deferred:
+        for task in self._deferred_tasks:
             task.cancel()
         self._writable.set()
 
@@ -129,7 +127,8 @@ class _Connection(asyncio.Protocol):
         return not self._server.encrypted  # True keeps our side open for the outstanding replies.
 
     def waits_for_client(self) -> bool:
-        return self._write_paused or not self._deferred
+        """Return True unless the connection is waiting for the server to finish a deferred answer."""
+        return self._write_paused or not self._deferred_tasks
 
     def evict(self) -> None:
         self.transport.close()  # With TLS, this sends close_notify.
@@ -159,13 +158,14 @@ class _Connection(asyncio.Protocol):
             self.transport.close()  # The peer isn't a DNS client.
         if self._write_paused or self.transport.is_closing():
             return
-        if consumed and self._has_message():
+        if consumed and self._has_message():  # Let other connections run before the next batch.
             self._set_reading(False)
             self._next_batch = self._loop.call_soon(self._answer_batch)
             return
-        self._set_reading(len(self._deferred) < limits.DNS_TCP_DEFERRED)
+        self._set_reading(len(self._deferred_tasks) < limits.DNS_TCP_DEFERRED)
         self._update_read_timeout(bool(replies))
-        if not (self._received or self._deferred or self.transport.get_write_buffer_size()):
+        is_busy = self._received or self._deferred_tasks or self.transport.get_write_buffer_size()
+        if not is_busy:
             self._server.connections.mark_idle(self)
         self._close_when_done()
 
@@ -177,32 +177,32 @@ class _Connection(asyncio.Protocol):
         """
         received = self._received
         offset = 0
-        size = 0
+        reply_bytes = 0
         replies: list[bytes] = []
         while (
             len(replies) < limits.DNS_TCP_PIPELINE
-            and size < limits.DNS_TCP_WRITE_BYTES
+            and reply_bytes < limits.DNS_TCP_WRITE_BYTES
             and self._has_message(offset)
         ):
             start = offset + _LENGTH_BYTES
             end = start + (received[offset] << 8 | received[offset + 1])
             message = bytes(received[start:end])
             defer = self._server.defer
-            is_slow = defer is not None and needs_deferring(message)
-            reply = None if is_slow else self._server.answer(message, self._address)
-            if defer is not None and (is_slow or self._server.must_wait):
-                if len(self._deferred) >= limits.DNS_TCP_DEFERRED:
+            must_defer = defer is not None and needs_deferring(message)
+            reply = None if must_defer else self._server.answer(message, self._address)
+            if defer is not None and (must_defer or self._server.must_wait):
+                if len(self._deferred_tasks) >= limits.DNS_TCP_DEFERRED:
                     break
                 offset = end
                 task = self._loop.create_task(self._answer_deferred(defer, message))
-                self._deferred.add(task)
+                self._deferred_tasks.add(task)
                 task.add_done_callback(self._on_deferred_done)
                 continue
             offset = end
-            if reply is None:
+            if reply is None:  # The message is too short, or is a response.
                 return replies, offset, False
             replies.append(len(reply).to_bytes(_LENGTH_BYTES, "big") + reply)
-            size += len(reply)
+            reply_bytes += len(reply)
         return replies, offset, True
 
     # --- deferred answers ---------------------------------------------------------------------
@@ -221,7 +221,7 @@ class _Connection(asyncio.Protocol):
         self.transport.write(len(reply).to_bytes(_LENGTH_BYTES, "big") + reply)
 
     def _on_deferred_done(self, task: asyncio.Task[None]) -> None:
-        self._deferred.discard(task)
+        self._deferred_tasks.discard(task)
         if not self.transport.is_closing() and not self._write_paused and self._next_batch is None:
             self._set_timeout(limits.DNS_TCP_IDLE_MS)
             self._answer_batch()
@@ -231,8 +231,8 @@ class _Connection(asyncio.Protocol):
     def _has_message(self, offset: int = 0) -> bool:
         """Return True if the receive buffer has a complete message at `offset`."""
         received = self._received
-        size = len(received) - offset - _LENGTH_BYTES
-        return size >= 0 and size >= (received[offset] << 8 | received[offset + 1])
+        available = len(received) - offset - _LENGTH_BYTES
+        return available >= 0 and available >= (received[offset] << 8 | received[offset + 1])
 
     def _set_reading(self, enabled: bool) -> None:
         if enabled != self._reading:
@@ -242,24 +242,29 @@ class _Connection(asyncio.Protocol):
             else:
                 self.transport.pause_reading()
 
-    def _update_read_timeout(self, answered: bool) -> None:
+    def _update_read_timeout(self, has_answered: bool) -> None:
         """Start the idle timeout, or the read timeout if a partial message has just begun."""
         if not self._received:
-            if answered or self._inside_message:
+            if has_answered or self._has_partial_message:
                 self._set_timeout(limits.DNS_TCP_IDLE_MS)
-            self._inside_message = False
-        elif answered or not self._inside_message:
+            self._has_partial_message = False
+        elif has_answered or not self._has_partial_message:
             self._set_timeout(limits.DNS_TCP_READ_MS)
-            self._inside_message = True
+            self._has_partial_message = True
 
     def _close_when_done(self) -> None:
         """Close a half-closed connection once all its queries have been answered."""
-        if self._eof_received and not self._write_paused and self._next_batch is None and not self._deferred:
+        if (
+            self._eof_received
+            and not self._write_paused
+            and self._next_batch is None
+            and not self._deferred_tasks
+        ):
             self.transport.close()  # This flushes the write buffer first.
             self._set_timeout(limits.DNS_TCP_WRITE_MS)
 
     def _set_timeout(self, timeout_ms: int) -> None:
-        """Set the deadline. A timer that fires earlier is left running, because it will reschedule itself."""
+        """Set the deadline. If the timer is due before it, the timer will simply reschedule itself."""
         self._deadline = self._loop.time() + timeout_ms / 1_000
         if self._timer is None or self._timer.when() > self._deadline:
             if self._timer is not None:
@@ -270,7 +275,7 @@ class _Connection(asyncio.Protocol):
         """Abort the connection if its deadline has passed. This also limits how long closing can take."""
         now = self._loop.time()
         if now >= self._deadline:
-            if self._write_paused or not self._deferred:
+            if self._write_paused or not self._deferred_tasks:
                 self.transport.abort()
                 return
             # The client is waiting for a deferred answer, so it isn't idle.

@@ -1,4 +1,4 @@
-"""The node process's side of DNS over UDP.
+"""Runs DNS over UDP on behalf of the node process.
 
 `UdpWorkers` starts one worker process per socket and restarts it if it crashes. `InProcessUdp` answers on the
 event loop instead. It is slower but needs no subprocesses, which suits tests and embedded nodes.
@@ -38,9 +38,9 @@ def create_sample_sockets(every: int) -> tuple[socket.socket, socket.socket] | N
     """Create the (reader, writer) socket pair for query log samples, or return None if `every` is 0."""
     if not every:
         return None
-    pair = socket.socketpair(socket.AF_UNIX, socket.SOCK_DGRAM)
-    pair[1].setblocking(False)
-    return pair
+    reader, writer = socket.socketpair(socket.AF_UNIX, socket.SOCK_DGRAM)
+    writer.setblocking(False)
+    return reader, writer
 
 
 class UdpWorkers:
@@ -65,18 +65,20 @@ class UdpWorkers:
 
         Queries that the workers forward are queued until `serve_forwarded` is called.
         """
-        self._on_end = on_end
+        self._on_crash = on_end
         self._sockets = list(sockets)
-        self._pairs = [create_forward_sockets() for _ in self._sockets]
+        self._forward_pairs = [create_forward_sockets() for _ in self._sockets]
+        """One socket pair per worker: the node's end and the worker's end."""
         self.forwarded: ForwardedQueries | None = None
         """Answers and counts the queries that workers forward."""
         self.samples = create_sample_sockets(settings.log_every)
+        """The (reader, writer) socket pair for query log samples, or None if the query log is disabled."""
         samples_descriptor = -1 if self.samples is None else self.samples[1].fileno()
         self._options = [
             WorkerOptions(
                 index=index,
                 descriptor=sock.fileno(),
-                forward_descriptor=self._pairs[index][1].fileno(),
+                forward_descriptor=self._forward_pairs[index][1].fileno(),
                 samples_descriptor=samples_descriptor,
                 parent_pid=os.getpid(),
                 data_dir=str(data_dir),
@@ -112,7 +114,9 @@ class UdpWorkers:
 
     def serve_forwarded(self, answer: Answer) -> None:
         """Start answering forwarded queries with `answer`."""
-        ends = [(node, sock) for (node, _), sock in zip(self._pairs, self._sockets, strict=True)]
+        ends = [
+            (node_end, sock) for (node_end, _), sock in zip(self._forward_pairs, self._sockets, strict=True)
+        ]
         self.forwarded = ForwardedQueries(answer, ends)
 
     def send_signing_keys(self, messages: Sequence[bytes]) -> None:
@@ -120,11 +124,11 @@ class UdpWorkers:
 
         Call this regularly, because a restarted worker has no keys.
         """
-        for index, (node, _) in enumerate(self._pairs):
+        for index, (node_end, _) in enumerate(self._forward_pairs):
             if self._sent_keys.get(index, ()) is not messages:
                 with suppress(OSError):  # The worker's queue is full. The next call retries.
                     for message in messages:
-                        node.send(message)
+                        node_end.send(message)
                     self._sent_keys[index] = messages
 
     async def close(self) -> None:
@@ -133,7 +137,7 @@ class UdpWorkers:
         self._processes.clear()
         if self.forwarded is not None:
             await self.forwarded.close()
-        pair_ends = [end for pair in self._pairs for end in pair]
+        pair_ends = [end for pair in self._forward_pairs for end in pair]
         for sock in (*self._sockets, *pair_ends, *(self.samples or ())):
             sock.close()
 
@@ -158,7 +162,7 @@ class UdpWorkers:
             status = await process.wait() if process is not None else None
             if time.monotonic() - started_at > limits.DNS_WORKER_RESTART_MAX_MS / 1_000:
                 delay_ms = limits.DNS_WORKER_RESTART_MIN_MS
-            self._on_end()
+            self._on_crash()
             log.warning("worker_ended", worker=options.index, status=status, restart_ms=delay_ms)
             await asyncio.sleep(delay_ms / 1_000)
             delay_ms = min(2 * delay_ms, limits.DNS_WORKER_RESTART_MAX_MS)
@@ -190,10 +194,10 @@ class WorkerHeartbeats:
 
     last_restart_ms: int | None = None
     _restarts: int = 0
-    _heartbeats: list[tuple[int, int]] = field(default_factory=list)
+    _last_heartbeats: list[tuple[int, int]] = field(default_factory=list)
     """Each worker's last heartbeat value, and the time at which it was first seen."""
 
-    def observe(self, pulses: Sequence[int], restarts: int, now_ms: int) -> None:
+    def observe(self, heartbeats: Sequence[int], restarts: int, now_ms: int) -> None:
         """Record the current heartbeat counters. Call this several times per `DNS_WORKER_STUCK_MS`.
 
         `restarts` is the total number of worker restarts so far.
@@ -201,20 +205,21 @@ class WorkerHeartbeats:
         if restarts != self._restarts:
             self._restarts = restarts
             self.last_restart_ms = now_ms
-        previous = self._heartbeats or [(-1, now_ms)] * len(pulses)
-        self._heartbeats = [
-            (pulse, since_ms if pulse == last_pulse else now_ms)
-            for (last_pulse, since_ms), pulse in zip(previous, pulses, strict=True)
+        # On the first call, compare with a value that no counter has.
+        previous = self._last_heartbeats or [(-1, now_ms)] * len(heartbeats)
+        self._last_heartbeats = [
+            (heartbeat, since_ms if heartbeat == last_heartbeat else now_ms)
+            for (last_heartbeat, since_ms), heartbeat in zip(previous, heartbeats, strict=True)
         ]
 
     @property
     def workers(self) -> int:
-        return len(self._heartbeats)
+        return len(self._last_heartbeats)
 
     def stuck_workers(self, now_ms: int) -> list[int]:
         """Return the indexes of the workers whose heartbeat has stopped."""
         cutoff_ms = now_ms - limits.DNS_WORKER_STUCK_MS
-        return [worker for worker, (_, since_ms) in enumerate(self._heartbeats) if since_ms < cutoff_ms]
+        return [worker for worker, (_, since_ms) in enumerate(self._last_heartbeats) if since_ms < cutoff_ms]
 
 
 class InProcessUdp:

@@ -117,9 +117,9 @@ class ReplyCache:
 
 
 class WorkerMetric(IntEnum):
-    """The index of each counter in a worker's block on the status page.
+    """The index of each counter in a worker's block on the status page, the memory shared with the node.
 
-    The counters run from the start of the node. The counters of `ResponseTally` follow them in the block.
+    The values are totals since the node started. The counters of `ResponseTally` follow them in the block.
     """
 
     HITS = 0
@@ -144,7 +144,7 @@ class WorkerMetric(IntEnum):
     SLIPPED = 11
     """Replies that the rate limiter replaced with an empty, truncated reply."""
     FORGOTTEN = 12
-    """Packet changes that were invalidated in the reply cache individually."""
+    """Packet changes, each of which invalidates only the cached replies for that packet."""
     FLUSHED = 13
     """Other changes, each of which clears the whole reply cache."""
     SIGNATURES = 14
@@ -188,8 +188,8 @@ class UdpAnswers:
         view: The data and settings to answer from.
         processes: The number of processes that share the rate limit in `rrl`.
         forwards: Set this in a worker, which can forward requests to the node process.
-        waiting: Let `UnknownKey` propagate, so that the caller can wait for a DHT lookup (see
-            `external_source.answering`).
+        raises_unknown_key: Let `UnknownKey` propagate, so that the caller can wait for a DHT lookup (see
+            `dht_fallback.answer_with_lookups`).
 
     Raises:
         ConfigError: If `rrl` is invalid.
@@ -205,7 +205,7 @@ class UdpAnswers:
         cache_life_ms: int = limits.DNS_CACHE_LIFE_MS,
         caching: bool = True,
         forwards: bool = False,
-        waiting: bool = False,
+        raises_unknown_key: bool = False,
         wall_s: Callable[[], float] | None = None,
         monotonic_s: Callable[[], float] | None = None,
     ) -> None:
@@ -218,26 +218,26 @@ class UdpAnswers:
         self._responses = ResponseTally()
         self._pending_rcodes = [0] * EXTENDED_RCODES
         """Reply counts by response code that have not been added to `_responses` yet."""
-        self._policy = policy
+        self._cookie_policy = policy
         self._cookie_required = policy is CookiePolicy.REQUIRED
         self._cookie_counts = [0] * len(CookieStatus)
         """Counts of queries with cookies, indexed by `CookieStatus`."""
         self._hits = 0
         self._misses = 0
-        self._caching = caching
+        self._is_cache_enabled = caching
         self._use_cache = caching
         """False while the cache is bypassed. Templates alone are faster when most names are new."""
-        self._cache_ticks = cache_life_ms // limits.DNS_TICK_MS
+        self._cache_life_ticks = cache_life_ms // limits.DNS_TICK_MS
         self._ticks = 0
         self._bypass_ticks = 0
-        """The number of busy ticks left before the cache is tried again."""
+        """The number of ticks with heavy traffic that remain before the cache is tried again."""
         self._next_bypass_ticks = limits.DNS_CACHE_BYPASS_MIN_TICKS
         # A cache that was empty at the last tick is still warming up, so a low hit rate means nothing.
         self._was_warm = False
         self._hits_at_last_tick = 0
         self._misses_at_last_tick = 0
-        self._forwards = forwards
-        self._waiting = waiting
+        self._can_forward = forwards
+        self._raises_unknown_key = raises_unknown_key
         self._failure_logged_at_s = -float("inf")
         self._cookie_maker: CookieMaker | None = None
         self._wall_s = wall_s or time.time
@@ -250,14 +250,14 @@ class UdpAnswers:
         self._templates = Templates(view)
         self._view = view._replace(records=_TrackingPacketSource(view.records, self._keys_read))
 
-    def invalidate_zones(self, *, origins: bool) -> None:
-        """Invalidate everything that depends on zones. Set `origins` if a pkarr origin's SOA has changed."""
+    def invalidate_zones(self, *, origins_changed: bool) -> None:
+        """Invalidate all that depends on zones. Set `origins_changed` if an origin has a new SOA."""
         self.cache.clear()
-        self._templates.invalidate_zones(origins=origins)
+        self._templates.invalidate_zones(origins_changed=origins_changed)
 
     def use_cookies(self, maker: CookieMaker | None) -> None:
         """Switch to the cluster's current cookie secrets. If `maker` is None, cookies are ignored."""
-        if maker is not self._cookie_maker and self._policy is not CookiePolicy.OFF:
+        if maker is not self._cookie_maker and self._cookie_policy is not CookiePolicy.OFF:
             self._cookie_maker = maker
             self.cache.clear()
 
@@ -277,7 +277,7 @@ class UdpAnswers:
         for size in sizes:
             query = area[start : start + size]
             reply = None
-            if not limiter.watched:
+            if not limiter.watched:  # While any network is rate limited, every reply must be checked.
                 try:
                     reply = self._try_fast_path(query)
                 except Exception:  # noqa: S110 -- `reply_to` will hit the same error and handle it
@@ -293,9 +293,9 @@ class UdpAnswers:
                 self._send(datagrams, first_unsent, slot)
                 first_unsent = slot + 1
             else:
-                end = len(reply) + ID_BYTES
-                area[start + ID_BYTES : start + end] = reply
-                reply_sizes[slot] = end
+                reply_size = len(reply) + ID_BYTES
+                area[start + ID_BYTES : start + reply_size] = reply
+                reply_sizes[slot] = reply_size
             slot += 1
             start += SLOT_BYTES
         self._responses.record_batch(self._pending_rcodes, time.perf_counter_ns() - started_ns)
@@ -317,7 +317,7 @@ class UdpAnswers:
         Return None if no reply should be sent, or if the node process must answer, in which case
         `must_forward` is set. The reply is SERVFAIL if the replica can't be read.
 
-        Raises `UnknownKey` if this object was created with `waiting`.
+        Raises `UnknownKey` if this object was created with `raises_unknown_key`.
         """
         query = query_untrusted
         self.must_forward = False
@@ -336,12 +336,12 @@ class UdpAnswers:
         except DnsWireError as error:
             reply = error_reply(query, error.rcode)[ID_BYTES:]
         except UnknownKey:
-            if self._waiting:
+            if self._raises_unknown_key:
                 raise
             self.must_forward = True
             return None
         except Exception as error:
-            reply = self._fail(query, error)
+            reply = self._handle_failure(query, error)
         if reply is not None and self.limiter.watched:
             reply = self._apply_rate_limit(query, reply, client, cookie)
         if reply is not None:
@@ -352,6 +352,7 @@ class UdpAnswers:
 
     def _take_cookie(self, query: bytes, client: bytes) -> Cookie | None:
         """Extract and validate the query's DNS cookie, if it has one, and count the result."""
+        # A cookie is part of the OPT record, so a query without additional records has none.
         if self._cookie_maker is None or len(query) <= HEADER_BYTES or not query[ARCOUNT_LOW_OFFSET]:
             return None
         required = self._cookie_required
@@ -381,7 +382,7 @@ class UdpAnswers:
                 if self.cache.is_thrashing():
                     self._bypass_cache()
                 else:
-                    self.cache.put(key, reply, self._templates.packets)
+                    self.cache.put(key, reply, self._templates.last_public_keys)
         return reply
 
     def _bypass_cache(self) -> None:
@@ -410,25 +411,26 @@ class UdpAnswers:
             # Restore the client's letter case in the question.
             return reply[:NO_ID_QUESTION_OFFSET] + name + reply[NO_ID_QUESTION_OFFSET + len(name) :]
         self._keys_read.clear()
-        if self._forwards and needs_node(query):
+        if self._can_forward and needs_node(query):
             self.must_forward = True
             return None
         result = answer(query, self._view, DnsTransport.UDP, client)
         if result is None:
             self.tally[WorkerMetric.IGNORED] += 1
             return None
-        if result.consistency != "stale" and self._forwards:
+        needs_read_barrier = result.consistency != "stale"
+        if needs_read_barrier and self._can_forward:
             self.must_forward = True
             return None
         reply = result.message[ID_BYTES:]
-        if self._caching and result.shared and result.consistency == "stale":
+        if self._is_cache_enabled and result.shared and not needs_read_barrier:
             if not reply[NO_ID_FLAGS_OFFSET] & FLAG_TC:
                 self.cache.put(key, reply, self._keys_read)
-            elif not self._keys_read:
+            elif not self._keys_read:  # The reply came from a zone, not from a packet.
                 self.cache.put_truncated(lowercase_query, reply)
         return reply
 
-    def _fail(self, query_untrusted: bytes, error: Exception) -> bytes | None:
+    def _handle_failure(self, query_untrusted: bytes, error: Exception) -> bytes | None:
         """Log an unexpected error and return SERVFAIL.
 
         No query can make the pipeline raise, so the error means that the replica is currently unreadable.
@@ -468,17 +470,17 @@ class UdpAnswers:
         """Expire the cache and decide whether to bypass it. Call this every `DNS_TICK_MS`."""
         self.limiter.tick()
         self._ticks += 1
-        if self._ticks % self._cache_ticks == 0:
+        if self._ticks % self._cache_life_ticks == 0:
             self.cache.clear()
         hits = self._hits - self._hits_at_last_tick
         misses = self._misses - self._misses_at_last_tick
         self._hits_at_last_tick = self._hits
         self._misses_at_last_tick = self._misses
-        if self._caching and hits + misses > _BUSY_QUERIES_PER_TICK:
+        if self._is_cache_enabled and hits + misses > _BUSY_QUERIES_PER_TICK:
             if self._bypass_ticks:
                 self._bypass_ticks -= 1
-                self._use_cache = not self._bypass_ticks
-            elif hits >= misses:
+                self._use_cache = self._bypass_ticks == 0
+            elif hits >= misses:  # The cache is paying off, so reset the backoff.
                 self._next_bypass_ticks = limits.DNS_CACHE_BYPASS_MIN_TICKS
             elif self._was_warm:
                 self._bypass_cache()
@@ -487,7 +489,7 @@ class UdpAnswers:
     def totals(self) -> list[int]:
         """Return all counters: first those of `WorkerMetric`, then those of `ResponseTally`."""
         self._responses.record_batch(self._pending_rcodes, 0)
-        totals = [*self.tally, *self._responses.words()]
+        totals = [*self.tally, *self._responses.to_words()]
         totals[WorkerMetric.HITS] = self._hits
         totals[WorkerMetric.MISSES] = self._misses
         online = self._view.online

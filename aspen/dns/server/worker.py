@@ -8,7 +8,7 @@ The worker learns of changes through the status page, a small file that both pro
 pkarr packet changes, only the cached replies for its key are dropped. Any other change that affects DNS
 clears the whole cache.
 
-One read transaction serves many queries. It is released after every such change, and once per second.
+One read transaction serves many queries. It is released after every change, and once per second.
 """
 
 from __future__ import annotations
@@ -64,8 +64,11 @@ from aspen.telemetry.logs import configure
 log = structlog.get_logger("aspen.dns.worker")
 
 _TICK_S: Final = DNS_TICK_MS / 1_000
-_TIMEVAL: Final = struct.Struct("@ll")
-invariant(COUNTERS <= HEARTBEAT_COUNTER, "a worker's counters fit in its block of the status page")
+_TIMEVAL: Final = struct.Struct("@ll")  # Seconds and microseconds.
+_NEVER_READ: Final = -1
+"""The initial value of a version number. It matches no real version, which forces the first load."""
+# The counters occupy the indexes 0 to COUNTERS - 1, and the heartbeat must come after them.
+invariant(COUNTERS - 1 < HEARTBEAT_COUNTER, "a worker's counters fit in its block of the status page")
 
 
 class WorkerOptions(msgspec.Struct, frozen=True, kw_only=True):
@@ -91,27 +94,30 @@ class Worker:
 
     def __init__(self, options: WorkerOptions) -> None:
         self._options = options
-        self._page = StatusPage.open(Path(options.status_page))
-        self._counters = self._page.worker(options.index)
-        self._published = [0] * COUNTERS
-        self._epoch = -1
+        self._status_page = StatusPage.open(Path(options.status_page))
+        self._counters = self._status_page.worker(options.index)
+        self._published_totals = [0] * COUNTERS
+        self._epoch = _NEVER_READ
+        """The version of the open store, which changes when the node process replaces the store."""
         self._seen_changes = 0
+        """The value of the status page's change counter when the cache was last invalidated."""
         self._store: Store | None = None
         self._readers: tuple[SnapshotRecords | SharedSnapshotZones, ...] = ()
         """Readers that keep a read transaction open."""
         self._view: View
-        self._live = MemberRecords()
-        self._members_version = -1
+        self._members = MemberRecords()
+        self._members_version = _NEVER_READ
         self._answers: UdpAnswers
         self._node_socket = socket.socket(fileno=options.forward_descriptor)
         self._online = OnlineSigning()
-        self._keys = ReceivedKeys(self._online, self._node_socket)
+        self._signing_keys = ReceivedKeys(self._online, self._node_socket)
         self._refresh()
-        self._read_nodes()
+        self._reload_members()
         self._socket = socket.socket(fileno=options.descriptor)
         self._socket.setblocking(True)
         # Make `receive` time out, so that `_tick` also runs when no queries arrive.
-        timeout = _TIMEVAL.pack(0, int(_TICK_S * 1e6 / 2))
+        timeout_us = int(_TICK_S * 1e6 / 2)
+        timeout = _TIMEVAL.pack(0, timeout_us)
         self._socket.setsockopt(socket.SOL_SOCKET, socket.SO_RCVTIMEO, timeout)
         self._datagrams = Datagrams(self._socket)
         self._sampler: QuerySampler | None = None
@@ -123,7 +129,7 @@ class Worker:
         """Answer queries until a signal handler raises `SystemExit`."""
         datagrams = self._datagrams
         answers = self._answers
-        words = self._page.words
+        shared_counters = self._status_page.words
         sampler = self._sampler
         is_waiting_for_data = self._view.status.staleness is Staleness.NO_DATA
         self._counters.add(HEARTBEAT_COUNTER, 1)  # The first heartbeat signals that the worker is ready.
@@ -131,14 +137,14 @@ class Worker:
         try:
             while True:
                 sizes = datagrams.receive()
-                if is_waiting_for_data and self._page.dns_staleness != Staleness.NO_DATA.value:
+                if is_waiting_for_data and self._status_page.dns_staleness != Staleness.NO_DATA.value:
                     is_waiting_for_data = False
                     self._tick()  # The node already reports that it is ready, so start answering now.
-                if words[CHANGES] != self._seen_changes:
+                if shared_counters[CHANGES] != self._seen_changes:
                     self._refresh()
                 for slot in answers.serve(datagrams, sizes):
-                    was_forwarded = forward_to_node(self._node_socket, datagrams.forwarded(slot, sizes[slot]))
-                    answers.tally[WorkerMetric.FORWARDED] += was_forwarded
+                    if forward_to_node(self._node_socket, datagrams.forwarded(slot, sizes[slot])):
+                        answers.tally[WorkerMetric.FORWARDED] += 1
                 if sampler is not None:
                     sampler.sample_batch(datagrams, len(sizes))
                 now_s = time.monotonic()
@@ -152,8 +158,10 @@ class Worker:
 
     def _refresh(self) -> None:
         """Invalidate cached data that the node process has changed."""
-        # Read the list of changes before the data, so that cached replies are never older than the list.
-        page = self._page
+        # Read the list of changes first, and only then start new read transactions. In the opposite order, a
+        # change could be marked as seen although the transactions don't include it, and old replies would
+        # stay in the cache.
+        page = self._status_page
         self._seen_changes, key_prefixes = page.changes_since(self._seen_changes)
         self._release_readers()
         epoch = int(page.words[EPOCH])
@@ -163,7 +171,7 @@ class Worker:
         # `changes_since` returns None if the change wasn't limited to a few known packets.
         elif key_prefixes is None:
             self._answers.tally[WorkerMetric.FLUSHED] += 1
-            self._answers.invalidate_zones(origins=self._view.reload_origins())
+            self._answers.invalidate_zones(origins_changed=self._view.reload_origins())
             self._answers.use_cookies(read_cookie_maker(self._cluster_settings))
             self._update_signing_keys()
         else:
@@ -191,7 +199,7 @@ class Worker:
         self._cluster_settings = LmdbSettings(store)
         zones = SharedSnapshotZones(store)
         settings = options.settings
-        clock = PacketClock(self._page.wall_ms, lambda: self._page.packet_cutoff_ms)
+        clock = PacketClock(self._status_page.wall_ms, lambda: self._status_page.packet_cutoff_ms)
         records: PacketSource
         self._readers = (zones,)
         if settings.packet_ttl_strict:
@@ -205,15 +213,15 @@ class Worker:
             )
         kv_store = LmdbTexts(store)
         registry = RegistryReader(kv_store)
-        self._view = View.build(records, settings, zones, self._live, kv_store, self._online, registry)
-        self._view.status.staleness = Staleness(self._page.dns_staleness)
-        self._view.status.now_s = self._page.wall_ms() // 1_000
+        self._view = View.build(records, settings, zones, self._members, kv_store, self._online, registry)
+        self._view.status.staleness = Staleness(self._status_page.dns_staleness)
+        self._view.status.now_s = self._status_page.wall_ms() // 1_000
         if old_store is None:
             self._answers = UdpAnswers(
                 self._view,
                 policy=settings.cookies,
                 rrl=settings.rrl,
-                processes=self._page.worker_count,
+                processes=self._status_page.worker_count,
                 forwards=True,
                 cache_life_ms=DNS_TICK_MS if settings.packet_ttl_strict else DNS_CACHE_LIFE_MS,
             )
@@ -226,7 +234,7 @@ class Worker:
     def _update_signing_keys(self) -> None:
         """Check which pkarr origins are signed, and receive any new signing keys."""
         signed = signed_origins(self._cluster_settings).intersection(self._view.origins)
-        if self._keys.update(signed):
+        if self._signing_keys.update(signed):
             self._answers.replace_view(self._view)
 
     def _tick(self) -> None:
@@ -236,31 +244,31 @@ class Worker:
         self._answers.tick()
         if self._sampler is not None:
             self._sampler.tick()
-        self._read_nodes()
+        self._reload_members()
         self._update_signing_keys()
-        self._view.status.now_s = self._page.wall_ms() // 1_000
-        staleness = Staleness(self._page.dns_staleness)
+        self._view.status.now_s = self._status_page.wall_ms() // 1_000
+        staleness = Staleness(self._status_page.dns_staleness)
         if staleness is not self._view.status.staleness:
             self._view.status.staleness = staleness
             self._answers.replace_view(self._view)
-        if os.getppid() != self._options.parent_pid:
+        if os.getppid() != self._options.parent_pid:  # The node process has died.
             raise SystemExit(0)
 
-    def _read_nodes(self) -> None:
+    def _reload_members(self) -> None:
         """Reload the list of cluster members if the node process has changed it."""
-        members = self._page.members
-        if members != self._members_version:
-            self._members_version = members
-            if self._live.replace(read_nodes(Path(self._options.data_dir))):
+        version = self._status_page.members
+        if version != self._members_version:
+            self._members_version = version
+            if self._members.replace(read_nodes(Path(self._options.data_dir))):
                 self._answers.replace_view(self._view)
 
     def _publish_counters(self) -> None:
         """Add the new counts to the status page, and send a heartbeat."""
         totals = self._answers.totals()
         for counter, total in enumerate(totals):
-            self._counters.add(counter, total - self._published[counter])
+            self._counters.add(counter, total - self._published_totals[counter])
         self._counters.add(HEARTBEAT_COUNTER, 1)
-        self._published = totals
+        self._published_totals = totals
 
 
 def _stop(_signal: int, _frame: object) -> NoReturn:

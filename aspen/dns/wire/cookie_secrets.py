@@ -18,11 +18,10 @@ class CookieSecrets(msgspec.Struct, frozen=True, array_like=True):
     rolled_at_ms: int = 0
 
     def __post_init__(self) -> None:
-        in_use = (self.current, self.next, self.previous or self.current)
+        in_use = (self.current, self.next, self.previous or self.current)  # `previous` may be empty.
         if any(len(secret) != SECRET_BYTES for secret in in_use):
             raise ValueError(f"a cookie secret must be {SECRET_BYTES} bytes long")
 
-    def rotate(self, fresh: bytes, now_ms: int) -> CookieSecrets:
-        """Return the secrets after a rotation: `next` becomes current, and `fresh` becomes the next
-        secret."""
-        return CookieSecrets(self.next, fresh, self.current, now_ms)
+    def rotate(self, new_secret: bytes, now_ms: int) -> CookieSecrets:
+        """Return the secrets after a rotation, in which `next` becomes current."""
+        return CookieSecrets(current=self.next, next=new_secret, previous=self.current, rolled_at_ms=now_ms)

@@ -2,7 +2,8 @@
 
 The client sends a *client cookie* of eight bytes. The server replies with a *server cookie*, which contains a
 MAC over the client cookie, a timestamp and the client's address. A client that echoes the server cookie must
-have received a reply at that address. All members share the secret, so they accept each other's cookies::
+must have received a reply at that address. All cluster members share the secret, so they accept each other's
+cookies::
 
     server cookie:  version (1) | reserved (3) | timestamp (4) | SipHash-2-4 (8)
 
@@ -100,13 +101,13 @@ class Cookie:
 
     def __init__(
         self,
-        standing: CookieStatus,
+        status: CookieStatus,
         value: bytes,
         udp_bytes: int,
         stripped_query: bytes,
         reply: bytes | None = None,
     ) -> None:
-        self.standing = standing
+        self.standing = status
         self.value = value
         """The client and server cookie to send in the reply."""
         self.udp_bytes = udp_bytes
@@ -139,47 +140,46 @@ class CookieMaker:
         digest: bytes = self._digest_buffer[:]
         return digest
 
-    def make(self, client: bytes, address: bytes, now_s: int) -> bytes:
+    def make(self, client_cookie: bytes, address: bytes, now_s: int) -> bytes:
         """Create the server cookie for a client cookie and a packed client address (RFC 9018 §4)."""
         head = _VERSION + (now_s & _TIMESTAMP_MASK).to_bytes(4, "big")
-        return head + self._siphash24(client + head + address, self._current)
+        return head + self._siphash24(client_cookie + head + address, self._current)
 
     def validate(
-        self, client: bytes, server: bytes, address: bytes, now_s: int
+        self, client_cookie: bytes, server_cookie: bytes, address: bytes, now_s: int
     ) -> tuple[CookieStatus, bytes]:
         """Validate a query's cookie, and return the result and the server cookie for the reply.
 
         A valid, recent cookie is echoed. In all other cases, the client gets a new one (RFC 9018 §4.3).
         """
-        if not server:
-            return _NEW, self.make(client, address, now_s)
-        cache_key = client + server + address
-        if len(server) == SERVER_BYTES and now_s < self._verified_until.get(cache_key, 0):
-            return _GOOD, server
-        age = _age_s(server, now_s)
+        if not server_cookie:
+            return _NEW, self.make(client_cookie, address, now_s)
+        cache_key = client_cookie + server_cookie + address
+        if len(server_cookie) == SERVER_BYTES and now_s < self._verified_until.get(cache_key, 0):
+            return _GOOD, server_cookie
+        age = _age_s(server_cookie, now_s)
         if age is not None:
-            head = server[:_DIGEST_OFFSET]
-            data = client + head + address
+            head = server_cookie[:_DIGEST_OFFSET]
+            data = client_cookie + head + address
             for secret in self._accepted_secrets:
-                if hmac.compare_digest(self._siphash24(data, secret), server[_DIGEST_OFFSET:]):
+                if hmac.compare_digest(self._siphash24(data, secret), server_cookie[_DIGEST_OFFSET:]):
                     # Nonzero reserved bytes are accepted, but we must not send them (RFC 9018 §4.2).
                     is_recent = age < DNS_COOKIE_RENEW_S and secret is self._current
                     if is_recent and head.startswith(_VERSION):
                         if len(self._verified_until) >= DNS_COOKIE_CACHE_ENTRIES:
                             self._verified_until.clear()
                         self._verified_until[cache_key] = now_s - age + DNS_COOKIE_RENEW_S
-                        return CookieStatus.GOOD, server
-                    return CookieStatus.GOOD, self.make(client, address, now_s)
-        return CookieStatus.BAD, self.make(client, address, now_s)
+                        return CookieStatus.GOOD, server_cookie
+                    return CookieStatus.GOOD, self.make(client_cookie, address, now_s)
+        return CookieStatus.BAD, self.make(client_cookie, address, now_s)
 
 
-def _age_s(server: bytes, now_s: int) -> int | None:
-    """Return a server cookie's age, or None if it has an unknown format, has expired, or is from the
-    future."""
-    if len(server) != SERVER_BYTES or server[0] != _VERSION[0]:
+def _age_s(server_cookie: bytes, now_s: int) -> int | None:
+    """Return a server cookie's age, or None if its format is unknown or its timestamp is out of range."""
+    if len(server_cookie) != SERVER_BYTES or server_cookie[0] != _VERSION[0]:
         return None
     # Use serial number arithmetic (RFC 1982), because the 32-bit timestamp wraps around in 2106.
-    timestamp = int.from_bytes(server[_TIMESTAMP_OFFSET:_DIGEST_OFFSET], "big")
+    timestamp = int.from_bytes(server_cookie[_TIMESTAMP_OFFSET:_DIGEST_OFFSET], "big")
     age = ((now_s - timestamp + _TIMESTAMP_HALF_RANGE) & _TIMESTAMP_MASK) - _TIMESTAMP_HALF_RANGE
     return age if -DNS_COOKIE_FUTURE_S <= age <= DNS_COOKIE_LIFE_S else None
 
@@ -197,7 +197,7 @@ def extract_cookie(
     """
     query = query_untrusted
     if len(query) < HEADER_BYTES or query[FLAGS_OFFSET] & _QUERY_MASK or not query[ARCOUNT_LOW_OFFSET]:
-        return None
+        return None  # The message is truncated, isn't a standard query, or has no additional records.
     opt_start, opt_end, is_signed = find_opt(query)
     if not opt_start or is_signed:
         return None
@@ -220,28 +220,28 @@ def extract_cookie(
     cookie = query[start + _OPTION_HEAD_BYTES : stop]
     if len(cookie) != CLIENT_BYTES and not _MIN_FULL_COOKIE_BYTES <= len(cookie) <= _MAX_FULL_COOKIE_BYTES:
         raise DnsWireError("a cookie must be 8 bytes or 16 to 40 bytes long")
-    client = cookie[:CLIENT_BYTES]
-    standing, server = maker.validate(client, cookie[CLIENT_BYTES:], address, now_s)
-    value = client + server
+    client_cookie = cookie[:CLIENT_BYTES]
+    status, server_cookie = maker.validate(client_cookie, cookie[CLIENT_BYTES:], address, now_s)
+    value = client_cookie + server_cookie
     size_offset = opt_start + OPT_PAYLOAD_SIZE_OFFSET
     udp_bytes = query[size_offset] << 8 | query[size_offset + 1]
 
     # A query without a question only requests a server cookie (RFC 7873 §5.4). Test one byte before slicing.
     if not query[QDCOUNT_OFFSET + 1] and query[QDCOUNT_OFFSET:ARCOUNT_OFFSET] == _THREE_ZERO_COUNTS:
-        rcode = Rcode.BADCOOKIE if standing is CookieStatus.BAD else Rcode.NOERROR
-        return Cookie(standing, value, udp_bytes, b"", cookie_only_reply(query, value, rcode))
-    if required and standing is not _GOOD:
-        return Cookie(standing, value, udp_bytes, b"", cookie_only_reply(query, value))
+        rcode = Rcode.BADCOOKIE if status is CookieStatus.BAD else Rcode.NOERROR
+        return Cookie(status, value, udp_bytes, b"", cookie_only_reply(query, value, rcode))
+    if required and status is not _GOOD:
+        return Cookie(status, value, udp_bytes, b"", cookie_only_reply(query, value))
 
     before_rdlength = query[: rdata_start - RDLENGTH_BYTES]
     if start == rdata_start and stop == len(query):
         # The common case: the cookie is the only option, and the OPT record ends the message.
-        return Cookie(standing, value, udp_bytes, before_rdlength + _ZERO_RDLENGTH)
+        return Cookie(status, value, udp_bytes, before_rdlength + _ZERO_RDLENGTH)
     rdlength = opt_end - rdata_start - (stop - start)
     stripped_query = (
         before_rdlength + rdlength.to_bytes(RDLENGTH_BYTES, "big") + query[rdata_start:start] + query[stop:]
     )
-    return Cookie(standing, value, udp_bytes, stripped_query)
+    return Cookie(status, value, udp_bytes, stripped_query)
 
 
 def add_cookie(reply: bytes, cookie: bytes, limit: int) -> bytes:
@@ -266,10 +266,13 @@ def cookie_only_reply(query: bytes, cookie: bytes, rcode: Rcode = Rcode.BADCOOKI
     """Build a reply that contains only the question and the cookie. The query must have an OPT record."""
     opt_start, _, _ = find_opt(query)
     dnssec_ok = bool(query[opt_start + OPT_FLAGS_OFFSET] & OPT_DO_BIT)
-    questions = query[QDCOUNT_OFFSET + 1]
+    question_count = query[QDCOUNT_OFFSET + 1]
     question_end = HEADER_BYTES
-    if questions:
+    if question_count:
         _, name_end = read_name(query, HEADER_BYTES)
         question_end = name_end + QUESTION_FIXED_BYTES
-    opt = opt_record(Edns(0, 0, dnssec_ok), rcode, _REPLY_OPTION_HEAD + cookie)
-    return reply_header(query, rcode, counts=(questions, 0, 0, 1)) + query[HEADER_BYTES:question_end] + opt
+    edns = Edns(udp_bytes=0, version=0, dnssec_ok=dnssec_ok)
+    opt = opt_record(edns, rcode, _REPLY_OPTION_HEAD + cookie)
+    return (
+        reply_header(query, rcode, counts=(question_count, 0, 0, 1)) + query[HEADER_BYTES:question_end] + opt
+    )

@@ -130,10 +130,11 @@ _COUNTS: Final = struct.Struct(">HHHH")
 _RR_FIXED: Final = struct.Struct(">HHIH")  # Type, class, TTL, RDLENGTH.
 _RR_FIXED_BYTES: Final = 10
 _RDLENGTH_OFFSET: Final = 8
-_QUESTION: Final = struct.Struct(">HH")
-_HEADER: Final = struct.Struct(">HBBHHHH")
+_QUESTION: Final = struct.Struct(">HH")  # Type, class.
+_HEADER: Final = struct.Struct(">HBBHHHH")  # ID, two bytes of flags and RCODE, four section counts.
+# Owner (the root), type, UDP payload size, extended RCODE, version, flags, RDLENGTH.
 _OPT_RECORD: Final = struct.Struct(">BHHBBHH")
-_OPTION: Final = struct.Struct(">HH")
+_OPTION: Final = struct.Struct(">HH")  # Code, length.
 
 
 class RecordView(NamedTuple):
@@ -152,7 +153,8 @@ def is_data_type(rrtype: int) -> bool:
 
     The state machine calls this function, so its result must never change.
     """
-    return 0 < rrtype < 65_536 and not 128 <= rrtype < 256 and rrtype != OPT
+    is_query_or_meta_type = 128 <= rrtype < 256 or rrtype == OPT
+    return 0 < rrtype < 65_536 and not is_query_or_meta_type
 
 
 def section_counts(message_untrusted: bytes) -> tuple[int, int, int, int]:
@@ -167,7 +169,8 @@ def skip_questions(message_untrusted: bytes, count: int) -> int:
     """Return the offset after the first `count` questions. Raises `DnsWireError`."""
     offset = HEADER_BYTES
     for _ in range(count):
-        offset = read_name(message_untrusted, offset)[1] + _QUESTION.size
+        _, name_end = read_name(message_untrusted, offset)
+        offset = name_end + _QUESTION.size
         if offset > len(message_untrusted):
             raise DnsWireError("a question runs past the end of the message")
     return offset
@@ -209,8 +212,8 @@ def has_options(query_untrusted: bytes) -> bool:
     """Guess, without parsing, whether a query has EDNS options.
 
     An OPT record without options ends with an RDLENGTH of zero, so this only checks the last two bytes. It
-    wrongly returns False if the options happen to end with two zero bytes, which is 1 in 65,536 for random
-    data.
+    wrongly returns False if the options happen to end with two zero bytes. For random data, the chance of
+    that is 1 in 65,536.
     """
     query = query_untrusted
     return len(query) > HEADER_BYTES and query[ARCOUNT_LOW_OFFSET] != 0 and (query[-1] != 0 or query[-2] != 0)
@@ -226,18 +229,18 @@ def find_opt(message_untrusted: bytes) -> tuple[int, int, bool]:
     if len(message) < HEADER_BYTES or not (message[ARCOUNT_OFFSET] or message[ARCOUNT_LOW_OFFSET]):
         return 0, 0, False
     # In compiled code, shifting bytes is faster than calling `struct`.
-    questions = message[QDCOUNT_OFFSET] << 8 | message[QDCOUNT_OFFSET + 1]
-    records = message[ANCOUNT_OFFSET] << 8 | message[ANCOUNT_OFFSET + 1]
-    records += message[NSCOUNT_OFFSET] << 8 | message[NSCOUNT_OFFSET + 1]
-    records += message[ARCOUNT_OFFSET] << 8 | message[ARCOUNT_OFFSET + 1]
+    question_count = message[QDCOUNT_OFFSET] << 8 | message[QDCOUNT_OFFSET + 1]
+    record_count = message[ANCOUNT_OFFSET] << 8 | message[ANCOUNT_OFFSET + 1]
+    record_count += message[NSCOUNT_OFFSET] << 8 | message[NSCOUNT_OFFSET + 1]
+    record_count += message[ARCOUNT_OFFSET] << 8 | message[ARCOUNT_OFFSET + 1]
     offset = HEADER_BYTES
     opt_start = 0
     opt_end = 0
     is_signed = False
     try:
-        for _ in range(questions):
+        for _ in range(question_count):
             offset = skip_name(message, offset) + QUESTION_FIXED_BYTES
-        for _ in range(records):
+        for _ in range(record_count):
             start = offset
             offset = skip_name(message, offset)
             rrtype = message[offset] << 8 | message[offset + 1]
@@ -260,10 +263,10 @@ def validate_message(message_untrusted: bytes) -> set[int]:
 
     Raises `DnsWireError` if the header, a name or any RDATA is malformed, or if there are trailing bytes.
     """
-    questions, *others = section_counts(message_untrusted)
+    questions, *record_counts = section_counts(message_untrusted)
     offset = skip_questions(message_untrusted, questions)
     types: set[int] = set()
-    for _ in range(sum(others)):
+    for _ in range(sum(record_counts)):
         record = read_record(message_untrusted, offset)
         read_rdata(message_untrusted, record.rrtype, record.rdata_start, record.rdata_end)
         types.add(record.rrtype)
@@ -330,7 +333,10 @@ def parse_query(query_untrusted: bytes) -> Query:
 
 
 def _read_edns(query: bytes, offset: int, before_additional: int, additional: int) -> Edns | None:
-    """Read all records from `offset` to the end of a query, and return its EDNS parameters, if any."""
+    """Read all records from `offset` to the end of a query, and return its EDNS parameters, if any.
+
+    `before_additional` is the number of answer and authority records, and `additional` is ARCOUNT.
+    """
     edns = None
     for index in range(before_additional + additional):
         record = read_record(query, offset)
@@ -340,9 +346,9 @@ def _read_edns(query: bytes, offset: int, before_additional: int, additional: in
                 raise DnsWireError(
                     "the OPT record must be unique, owned by the root, and in the additional section"
                 )
-            read_rdata(query, OPT, record.rdata_start, offset)
+            read_rdata(query, OPT, record.rdata_start, offset)  # Validate the framing of the options.
             # An OPT record stores its version and flags in the TTL field, and the payload size in the class.
-            version = record.ttl >> 16 & 0xFF
+            version = (record.ttl >> 16) & 0xFF
             options = query[record.rdata_start : offset]
             ttl = record.ttl
             edns = Edns(record.rrclass, version, bool(ttl & DNSSEC_OK), options, bool(ttl & COMPACT_OK))
@@ -353,8 +359,10 @@ def _read_edns(query: bytes, offset: int, before_additional: int, additional: in
 
 def build_query(message_id: int, name: bytes, qtype: int, flags: int = 0) -> bytes:
     """Build an EDNS query for a name in wire format. `flags` is a combination of the `FLAG_` constants."""
-    opt = _OPT_RECORD.pack(0, OPT, DNS_UDP_EDNS_BYTES, 0, 0, 0, 0)
-    return _HEADER.pack(message_id, flags, 0, 1, 0, 0, 1) + name + _QUESTION.pack(qtype, CLASS_IN) + opt
+    opt = opt_record(Edns(udp_bytes=DNS_UDP_EDNS_BYTES, version=0, dnssec_ok=False))
+    counts = (1, 0, 0, 1)  # One question and the OPT record.
+    header = _HEADER.pack(message_id, flags, 0, *counts)
+    return header + name + _QUESTION.pack(qtype, CLASS_IN) + opt
 
 
 def is_reply(reply_untrusted: bytes, query: bytes) -> bool:

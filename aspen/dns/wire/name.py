@@ -33,13 +33,13 @@ _CHARACTER: Final = re.compile(rb"\\\d{3}|\\\D|.", re.DOTALL)
 def read_name(message_untrusted: bytes, offset: int) -> tuple[bytes, int]:
     """Return the decompressed name at `offset`, in its original case, and the offset that follows it.
 
-    Each compression pointer must point before the run of labels that it terminates. The runs therefore start
-    at strictly decreasing offsets, which rules out loops. Raises `DnsWireError`.
+    A compressed name consists of runs of labels that are linked by pointers. Each pointer must point before
+    the start of its own run, which rules out loops. Raises `DnsWireError`.
     """
     message = message_untrusted
     run_start = offset
-    end = -1  # The offset after the first pointer, once there is one.
-    pointers = 0
+    end = -1  # The offset after the first pointer, or -1 until a pointer is found.
+    pointer_count = 0
     name = b""
     try:
         while (length := message[offset]) != 0:
@@ -52,8 +52,8 @@ def read_name(message_untrusted: bytes, offset: int) -> tuple[bytes, int]:
             target = (length & _POINTER_OFFSET_MASK) << 8 | message[offset + 1]
             if end < 0:
                 end = offset + 2
-            pointers += 1
-            if not HEADER_BYTES <= target < run_start or pointers > DNS_NAME_POINTERS:
+            pointer_count += 1
+            if not HEADER_BYTES <= target < run_start or pointer_count > DNS_NAME_POINTERS:
                 raise DnsWireError("a compression pointer that doesn't lead strictly backwards")
             if len(name) >= DNS_NAME_BYTES:
                 raise DnsWireError("a name longer than 255 octets")
@@ -92,6 +92,16 @@ def label_offsets(name: bytes) -> list[int]:
         offset += 1 + name[offset]
         offsets.append(offset)
     return offsets
+
+
+def ancestor_offsets(name: bytes, apex: bytes) -> list[int]:
+    """Return the offsets of the ancestors that lie strictly between a name and its zone's apex.
+
+    The parent comes first. For `a.b.c.example.` in `example.`, the ancestors are `b.c.example.` and
+    `c.example.`.
+    """
+    apex_label_count = len(label_offsets(apex))
+    return label_offsets(name)[1:-apex_label_count]
 
 
 def split_labels(name: bytes) -> list[bytes]:
@@ -148,7 +158,8 @@ def _unescape_labels(octets: bytes, text: str) -> Iterator[bytes]:
     """Yield the labels of a name, decoding the escapes \\DDD (a decimal byte value) and \\X (a literal X)."""
     label = bytearray()
     for character in _CHARACTER.findall(octets):
-        octet = int(character[1:]) if len(character) == 4 else character[-1]
+        is_decimal_escape = len(character) == len(rb"\DDD")
+        octet = int(character[1:]) if is_decimal_escape else character[-1]
         if character == b"\\" or octet > 255:
             raise DnsWireError(f"a bad escape in the name {text!r}")
         if character == b".":
@@ -161,8 +172,10 @@ def _unescape_labels(octets: bytes, text: str) -> Iterator[bytes]:
 
 
 def escapes(special: str) -> dict[int, str]:
-    """Build a `str.translate` table that escapes spaces and unprintable bytes as \\DDD and `special` as
-    \\X."""
+    """Build a `str.translate` table for presentation format.
+
+    It escapes spaces and unprintable bytes as \\DDD, and the characters in `special` as \\X.
+    """
     unprintable = {octet: f"\\{octet:03d}" for octet in range(256) if not 0x20 < octet < 0x7F}
     return unprintable | {ord(character): "\\" + character for character in special}
 

@@ -24,7 +24,7 @@ class Networks:
     def __init__(self, texts: Iterable[str]) -> None:
         """Parse addresses and networks. Raises `ConfigError` if one is invalid."""
         # Networks are grouped by address size and number of host bits, so each group needs one set lookup.
-        masks: dict[tuple[int, int], set[int]] = {}
+        groups: dict[tuple[int, int], set[int]] = {}
         for text in texts:
             try:
                 network = ipaddress.ip_network(text, strict=False)
@@ -34,9 +34,10 @@ class Networks:
                 ) from None
             octets = network.network_address.packed
             host_bits = 8 * len(octets) - network.prefixlen
-            masks.setdefault((len(octets), host_bits), set()).add(int.from_bytes(octets, "big") >> host_bits)
-        self._masks = tuple(
-            (size, host_bits, frozenset(prefixes)) for (size, host_bits), prefixes in masks.items()
+            prefix = int.from_bytes(octets, "big") >> host_bits
+            groups.setdefault((len(octets), host_bits), set()).add(prefix)
+        self._groups = tuple(
+            (size, host_bits, frozenset(prefixes)) for (size, host_bits), prefixes in groups.items()
         )
 
     def __contains__(self, address: bytes) -> bool:
@@ -44,8 +45,8 @@ class Networks:
         address = unmapped(address)
         number = int.from_bytes(address, "big")
         return any(
-            len(address) == size and number >> host_bits in prefixes
-            for size, host_bits, prefixes in self._masks
+            len(address) == size and (number >> host_bits) in prefixes
+            for size, host_bits, prefixes in self._groups
         )
 
 

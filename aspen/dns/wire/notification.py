@@ -29,9 +29,11 @@ class NotifyTarget(NamedTuple):
     """The name of the TSIG key to sign with."""
 
     def source(self, host: str | None) -> tuple[str, int] | None:
-        """Return the socket address to send from, or None if `host` is unset or of the wrong address
-        family."""
-        return (host, 0) if host is not None and (":" in host) == (":" in self.host) else None
+        """Return the socket address to send from, or None if `host` is unset or has the wrong IP version."""
+        if host is None:
+            return None
+        is_same_family = (":" in host) == (":" in self.host)
+        return (host, 0) if is_same_family else None
 
     def __str__(self) -> str:
         return f"[{self.host}]:{self.port}" if ":" in self.host else f"{self.host}:{self.port}"
@@ -56,7 +58,8 @@ def parse_target(text: str, role: str = "secondary") -> NotifyTarget:
         raise ConfigError(
             f"{text!r} is not a {role}: ADDRESS, ADDRESS:PORT or [ADDRESS]:PORT, with an optional #KEY"
         ) from None
-    if not (port.isascii() and port.isdigit() and len(port) <= 5 and 0 < int(port) < 65_536):
+    is_valid_port = port.isascii() and port.isdigit() and len(port) <= 5 and 0 < int(port) < 65_536
+    if not is_valid_port:
         raise ConfigError(f"{text!r} has an invalid port: expected 1 to 65535")
     if separator and not key:
         raise ConfigError(f"{text!r} lacks a key name after #")

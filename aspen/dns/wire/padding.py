@@ -19,10 +19,11 @@ _OPTION_HEAD_BYTES: Final = 4
 
 def option_codes(message_untrusted: bytes) -> frozenset[int] | None:
     """Return the EDNS option codes in a message, or None if it has no OPT record or is malformed."""
-    opt, end, _ = find_opt(message_untrusted)
-    if not opt:
+    opt_start, opt_end, _ = find_opt(message_untrusted)
+    if not opt_start:
         return None
-    return frozenset([code for code, _ in read_options(message_untrusted[opt + OPT_FIXED_BYTES : end])])
+    options = message_untrusted[opt_start + OPT_FIXED_BYTES : opt_end]
+    return frozenset([code for code, _ in read_options(options)])
 
 
 def padded(reply: bytes) -> bytes:

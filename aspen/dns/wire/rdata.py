@@ -29,9 +29,8 @@ REST: Final = -5  # All remaining bytes.
 SVC_PARAMS: Final = -6  # RFC 9460 §2.2
 OPTIONS: Final = -7  # RFC 6891 §6.1.2
 
-_PARAM_HEAD_BYTES: Final = (
-    4  # Service parameters and EDNS options start with a 16-bit key and a 16-bit length.
-)
+# Service parameters and EDNS options start with a 16-bit key and a 16-bit length.
+_PARAM_HEAD_BYTES: Final = 4
 
 _LAYOUTS: Final[dict[int, tuple[int, ...]]] = {
     1: (4,),  # A
@@ -124,8 +123,7 @@ def read_rdata(message_untrusted: bytes, rrtype: int, start: int, end: int) -> l
 
 
 def _field_end(message: bytes, kind: int, offset: int, end: int) -> int:
-    """Return the end offset of a variable-length field. The result exceeds `end` if the field is
-    truncated."""
+    """Return the end offset of a variable-length field. It exceeds `end` if the field is truncated."""
     if kind == REST:
         return end
     if kind == STRING:
@@ -137,7 +135,7 @@ def _field_end(message: bytes, kind: int, offset: int, end: int) -> int:
             offset += 1 + message[offset]
         return offset
     # The kind is SVC_PARAMS or OPTIONS.
-    previous_key = -1
+    previous_key = -1  # Lower than any key.
     while offset < end:
         if offset + _PARAM_HEAD_BYTES > end:
             return end + 1

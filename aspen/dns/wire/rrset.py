@@ -11,5 +11,7 @@ class RRset(NamedTuple):
     ttl: int
     """The TTL in seconds."""
     rdatas: tuple[bytes, ...]
-    """At least one RDATA, uncompressed, in its original case, unique and in canonical order (RFC 4034
-    §6.3)."""
+    """The distinct RDATA values, of which there is at least one.
+
+    They are uncompressed, in their original letter case, and in canonical order (RFC 4034 §6.3).
+    """

@@ -34,7 +34,7 @@ from aspen.errors import DnsWireError
 from aspen.limits import TSIG_ALGORITHM_CHARS, TSIG_FUDGE_S, TSIG_UNSIGNED
 
 _RR_FIXED: Final = struct.Struct(">HHIH")  # Type, class, TTL, RDLENGTH.
-_TIMES: Final = struct.Struct(">HIH")  # The 48-bit signing time in two parts, and the fudge.
+_TIMERS: Final = struct.Struct(">HIH")  # The 48-bit signing time in two parts, and the fudge.
 _TIME_BYTES: Final = 6
 _MAC_SIZE: Final = struct.Struct(">H")
 _TAIL: Final = struct.Struct(">HHH")  # Original ID, error, length of the other data.
@@ -55,6 +55,7 @@ class TsigError(IntEnum):
 
 class Algorithm(NamedTuple):
     text: str
+    """The algorithm's common name, such as `hmac-sha256`."""
     wire: bytes
     """The algorithm's name in lower-cased wire format."""
     digest: Callable[..., Any]
@@ -90,8 +91,7 @@ class TsigKey(NamedTuple):
     algorithm: Algorithm
     secret: bytes
     only: tuple[str, ...] = ()
-    """Rules that restrict the key's dynamic updates (see `aspen.dns.zones.update_rules`). Empty allows
-    all."""
+    """Rules that restrict the key's dynamic updates (see `update_rules`). If empty, all are allowed."""
 
     def __repr__(self) -> str:
         return f"TsigKey({self.name!r}, {self.algorithm.text})"
@@ -118,6 +118,7 @@ class TsigRecord(NamedTuple):
     original_id: int
     error: int
     other: bytes
+    """The Other Data field, which holds the server's time in a BADTIME response."""
 
 
 def read_tsig(message_untrusted: bytes) -> TsigRecord | None:
@@ -149,8 +150,8 @@ def read_tsig(message_untrusted: bytes) -> TsigRecord | None:
 def _read_rdata(message: bytes, start: int, name: bytes, rdata_start: int, end: int) -> TsigRecord:
     algorithm, offset = read_name(message, rdata_start)
     try:
-        high, low, fudge_s = _TIMES.unpack_from(message, offset)
-        offset += _TIMES.size
+        high, low, fudge_s = _TIMERS.unpack_from(message, offset)
+        offset += _TIMERS.size
         (size,) = _MAC_SIZE.unpack_from(message, offset)
         offset += _MAC_SIZE.size
         mac = message[offset : offset + size]
@@ -168,7 +169,8 @@ def _read_rdata(message: bytes, start: int, name: bytes, rdata_start: int, end: 
 
 def strip_tsig(message: bytes, tsig: TsigRecord) -> bytes:
     """Return the message as it was before signing, which is what the MAC covers (RFC 8945 §4.3.2)."""
-    return tsig.original_id.to_bytes(ID_BYTES, "big") + _adjust_arcount(message[: tsig.start], -1)[ID_BYTES:]
+    without_tsig = _adjust_arcount(message[: tsig.start], delta=-1)
+    return tsig.original_id.to_bytes(ID_BYTES, "big") + without_tsig[ID_BYTES:]
 
 
 def _adjust_arcount(message: bytes, delta: int) -> bytes:
@@ -178,13 +180,15 @@ def _adjust_arcount(message: bytes, delta: int) -> bytes:
 
 
 def _encode_timers(time_s: int, fudge_s: int) -> bytes:
-    return _TIMES.pack(time_s >> 32 & 0xFFFF, time_s & 0xFFFFFFFF, fudge_s)
+    time_high = (time_s >> 32) & 0xFFFF
+    time_low = time_s & 0xFFFFFFFF
+    return _TIMERS.pack(time_high, time_low, fudge_s)
 
 
-def _encode_variables(key: TsigKey, times: bytes, error: int, other: bytes) -> bytes:
+def _encode_variables(key: TsigKey, timers: bytes, error: int, other: bytes) -> bytes:
     """Encode the TSIG variables that the MAC covers (RFC 8945 §4.3.3)."""
     owner = key.name + CLASS_ANY.to_bytes(2, "big") + bytes(4)  # Name, class, and a TTL of 0.
-    return owner + key.algorithm.wire + times + _ERROR_AND_OTHER.pack(error, len(other)) + other
+    return owner + key.algorithm.wire + timers + _ERROR_AND_OTHER.pack(error, len(other)) + other
 
 
 def _with_length(mac: bytes) -> bytes:
@@ -192,11 +196,11 @@ def _with_length(mac: bytes) -> bytes:
 
 
 def _append_tsig(
-    message: bytes, name: bytes, algorithm: bytes, times: bytes, mac: bytes, error: int, other: bytes
+    message: bytes, name: bytes, algorithm: bytes, timers: bytes, mac: bytes, error: int, other: bytes
 ) -> bytes:
     """Append a TSIG record to a message, using the message's ID as the original ID."""
     tail = message[:ID_BYTES] + _ERROR_AND_OTHER.pack(error, len(other)) + other
-    rdata = algorithm + times + _MAC_SIZE.pack(len(mac)) + mac + tail
+    rdata = algorithm + timers + _MAC_SIZE.pack(len(mac)) + mac + tail
     return _adjust_arcount(message, 1) + name + _RR_FIXED.pack(TSIG, CLASS_ANY, 0, len(rdata)) + rdata
 
 
@@ -214,7 +218,7 @@ class TsigSigner:
     def room(self) -> int:
         """The maximum number of bytes that signing adds to a message."""
         algorithm = self.key.algorithm
-        fixed = _RR_FIXED.size + _TIMES.size + _MAC_SIZE.size + _TAIL.size + _TIME_BYTES
+        fixed = _RR_FIXED.size + _TIMERS.size + _MAC_SIZE.size + _TAIL.size + _TIME_BYTES
         return len(self.key.name) + fixed + len(algorithm.wire) + algorithm.mac_bytes
 
     def sign(
@@ -226,16 +230,16 @@ class TsigSigner:
         reports ours in its other data (RFC 8945 §5.2.3).
         """
         other = b""
-        times = _encode_timers(now_s, TSIG_FUDGE_S)
+        timers = _encode_timers(now_s, TSIG_FUDGE_S)
         if request is not None:
-            times = _encode_timers(request.time_s, request.fudge_s)
+            timers = _encode_timers(request.time_s, request.fudge_s)
             other = now_s.to_bytes(_TIME_BYTES, "big")
         # After the first message, the MAC covers only the timers instead of all variables.
-        covered = _encode_variables(self.key, times, error, other) if self._is_first else times
+        covered = _encode_variables(self.key, timers, error, other) if self._is_first else timers
         algorithm = self.key.algorithm
         self.mac = hmac.digest(self.key.secret, _with_length(self.mac) + message + covered, algorithm.digest)
         self._is_first = False
-        return _append_tsig(message, self.key.name, algorithm.wire, times, self.mac, error, other)
+        return _append_tsig(message, self.key.name, algorithm.wire, timers, self.mac, error, other)
 
 
 class TsigRejection(NamedTuple):
@@ -256,8 +260,9 @@ class TsigRejection(NamedTuple):
         """Append a TSIG record that reports the error to the response `message`."""
         if self.signer is not None:
             return self.signer.sign(message, now_s, self.error, self.tsig)
-        times = _encode_timers(now_s, self.tsig.fudge_s)
-        return _append_tsig(message, self.tsig.name, self.tsig.algorithm, times, b"", self.error, b"")
+        timers = _encode_timers(now_s, self.tsig.fudge_s)
+        tsig = self.tsig
+        return _append_tsig(message, tsig.name, tsig.algorithm, timers, mac=b"", error=self.error, other=b"")
 
 
 def verify_request(
@@ -269,11 +274,11 @@ def verify_request(
     """
     key = keys.get(tsig.name)
     if key is None:
-        return TsigRejection(TsigError.BADKEY, tsig, None)
+        return TsigRejection(TsigError.BADKEY, tsig, signer=None)
     if key.algorithm.wire != tsig.algorithm:
-        return TsigRejection(TsigError.BADKEY, tsig, None, key.algorithm)
-    if not _mac_matches(key, message, tsig, b"", is_first=True):
-        return TsigRejection(TsigError.BADSIG, tsig, None)
+        return TsigRejection(TsigError.BADKEY, tsig, signer=None, key_algorithm=key.algorithm)
+    if not _mac_matches(key, message, tsig, prefix=b"", is_first=True):
+        return TsigRejection(TsigError.BADSIG, tsig, signer=None)
     signer = TsigSigner(key, tsig.mac)
     if abs(now_s - tsig.time_s) > tsig.fudge_s:
         return TsigRejection(TsigError.BADTIME, tsig, signer)
@@ -289,9 +294,9 @@ def _mac_matches(key: TsigKey, message: bytes, tsig: TsigRecord, prefix: bytes, 
     if not max(_MIN_MAC_BYTES, full_size // 2) <= len(tsig.mac) <= full_size:
         if tsig.mac:
             raise DnsWireError("the TSIG MAC has an invalid size")
-        return False
-    times = _encode_timers(tsig.time_s, tsig.fudge_s)
-    covered = _encode_variables(key, times, tsig.error, tsig.other) if is_first else times
+        return False  # An empty MAC is well-formed, but authenticates nothing.
+    timers = _encode_timers(tsig.time_s, tsig.fudge_s)
+    covered = _encode_variables(key, timers, tsig.error, tsig.other) if is_first else timers
     data = prefix + strip_tsig(message, tsig) + covered
     expected = hmac.digest(key.secret, data, key.algorithm.digest)
     return hmac.compare_digest(expected[: len(tsig.mac)], tsig.mac)

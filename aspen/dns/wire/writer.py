@@ -43,20 +43,20 @@ class ReplyWriter:
         """`question` is a single uncompressed question, or empty."""
         self._buffer = bytearray(question)
         self._limit = limit - HEADER_BYTES
-        self._names: dict[bytes, int] = {}
+        self._name_offsets: dict[bytes, int] = {}
         """The message offset of each name and name suffix written so far."""
         if question:
             offset = 0
             end = len(question) - QUESTION_FIXED_BYTES
             while length := question[offset]:
-                self._names[question[offset:end]] = HEADER_BYTES + offset
+                self._name_offsets[question[offset:end]] = HEADER_BYTES + offset
                 offset += 1 + length
 
     def add(self, records: Records) -> bool:
         """Append an RRset and return True. If it doesn't fit, write nothing and return False."""
         buffer = self._buffer
         start = len(buffer)
-        name_count = len(self._names)
+        name_count = len(self._name_offsets)
         owner, rrtype, ttl, rdatas, rrclass = records
         fixed = _FIXED.pack(rrtype, rrclass, ttl)
         has_names = rrtype in COMPRESSIBLE
@@ -71,8 +71,8 @@ class ReplyWriter:
             if len(buffer) > self._limit:
                 # Roll back the RRset, including the compression targets that it added.
                 del buffer[start:]
-                while len(self._names) > name_count:
-                    self._names.popitem()
+                while len(self._name_offsets) > name_count:
+                    self._name_offsets.popitem()
                 return False
         return True
 
@@ -93,17 +93,17 @@ class ReplyWriter:
 
     def _add_name(self, name: bytes) -> None:
         buffer = self._buffer
-        names = self._names
+        name_offsets = self._name_offsets
         offset = 0
         while length := name[offset]:
             suffix = name[offset:]
-            target = names.get(suffix)
+            target = name_offsets.get(suffix)
             if target is not None:
                 buffer += (_POINTER_FLAGS | target).to_bytes(2, "big")
                 return
             target = HEADER_BYTES + len(buffer)
             if target < _POINTER_RANGE:
-                names[suffix] = target
+                name_offsets[suffix] = target
             buffer += name[offset : offset + 1 + length]
             offset += 1 + length
         buffer.append(0)
