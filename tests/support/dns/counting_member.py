@@ -49,7 +49,7 @@ class Member(OneMember):
         """Apply the commands and invalidate the caches, as a worker does when it is notified."""
         self.apply(*commands)
         self.moment.release()
-        self.answers.invalidate_zones(origins=self.view.reload_origins())
+        self.answers.invalidate_zones(origins_changed=self.view.reload_origins())
 
     def ask(self, query):
         """Send the query twice, and check both replies against a fresh view without caches."""
