@@ -9,6 +9,7 @@ import pytest
 from dns.edns import GenericOption
 
 from aspen.base.z32 import encode_key
+from aspen.dns.server.udp_answers import WorkerMetric
 from aspen.dns.wire.message import FLAG_TC, Rcode
 from aspen.limits import (
     DNS_CACHE_ENTRIES,
@@ -290,6 +291,6 @@ async def test_worker_never_serves_stale_data(replica, changing):
             stop.set()
             await writing
     if changing == "packets":
-        assert replica.counted("forgotten") > 20
+        assert replica.counted(WorkerMetric.FORGOTTEN.name) > 20
         assert replica.counted("flushed") <= 2
         assert replica.counted("hits") > asked * 3 // 4, "replies from the unchanged packet stay cached"
