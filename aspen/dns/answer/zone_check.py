@@ -184,10 +184,12 @@ def _check_host_record(
         yield _record_finding(level, owner, rrtype, rdata, host_error.rule, host_error.reason)
 
 
-def check_signatures(zone: VerifiedZone, now_s: int, *, renewed: bool) -> Iterator[ZoneFinding | None]:
+def check_signatures(
+    zone: VerifiedZone, now_s: int, *, is_renewed_by_aspen: bool
+) -> Iterator[ZoneFinding | None]:
     """Like `check_zone`, but for DNSSEC records.
 
-    Set `renewed` if Aspen signs the zone and so renews its signatures automatically.
+    Set `is_renewed_by_aspen` if Aspen signs the zone and so renews its signatures automatically.
     """
     verifier = ZoneVerifier(zone, now_s)
     for fault in verifier.faults():
@@ -196,10 +198,10 @@ def check_signatures(zone: VerifiedZone, now_s: int, *, renewed: bool) -> Iterat
         else:
             rrtype = type_name(fault.rrtype) if fault.rrtype else ""
             yield ZoneFinding("problem", name_to_text(fault.owner), rrtype, "dnssec", fault.reason)
-    if renewed and (reason := check_soa_expire(zone.apex, (zone.node(zone.apex) or {})[SOA])):
+    if is_renewed_by_aspen and (reason := check_soa_expire(zone.apex, (zone.node(zone.apex) or {})[SOA])):
         yield ZoneFinding("warning", name_to_text(zone.apex), type_name(SOA), "expire", reason)
     remaining_s = verifier.expires_s - now_s
-    if remaining_s < DNSSEC_WARN_S and not renewed:
+    if remaining_s < DNSSEC_WARN_S and not is_renewed_by_aspen:
         reason = f"the first signature expires in {remaining_s / 86_400:.1f} days: import the zone again"
         yield ZoneFinding("warning", name_to_text(zone.apex), type_name(RRSIG), "dnssec", reason)
 

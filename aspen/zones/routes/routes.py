@@ -457,7 +457,7 @@ async def _run_checks(
     findings = chain(_acl_findings(zone) if name is None else (), check_zone(zone, name), alias_findings)
     if signatures and zone.signatures_id:
         is_renewed_by_aspen = zone.presigned is None
-        findings = chain(findings, check_signatures(zone, now_s, renewed=is_renewed_by_aspen))
+        findings = chain(findings, check_signatures(zone, now_s, is_renewed_by_aspen=is_renewed_by_aspen))
     async for batch in Pace().batches(findings, limits.ZONE_CHECK_NAMES):
         for finding in filter(None, batch):
             counts[finding.level] += 1

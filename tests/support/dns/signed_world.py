@@ -316,7 +316,7 @@ class SignedWorld(OneMember):
     def findings(self, now_s: float) -> list[Any]:
         """Return the findings of a zone check at the time `now_s`."""
         zone = self._zone()
-        of_signatures = check_signatures(zone, int(now_s), renewed=zone.presigned is None)
+        of_signatures = check_signatures(zone, int(now_s), is_renewed_by_aspen=zone.presigned is None)
         return list(filter(None, (*check_zone(zone), *of_signatures)))
 
     def verify(self, program: str, *options: str) -> None:
@@ -327,7 +327,9 @@ class SignedWorld(OneMember):
 
     def check(self) -> None:
         """Assert that Aspen and third-party tools find the zone valid at the simulated time."""
-        assert not list(filter(None, check_signatures(self._zone(), int(self.now_s), renewed=True)))
+        assert not list(
+            filter(None, check_signatures(self._zone(), int(self.now_s), is_renewed_by_aspen=True))
+        )
         self.verify("ldns-verify-zone", "-t", time.strftime("%Y%m%d%H%M%S", time.gmtime(self.now_s)))
         self.verify("kzonecheck", "-d", "on", "-t", str(int(self.now_s)), "-o", ZONE)
         # dnssec-verify uses the real time, so run it only while the signatures are valid at that time.
