@@ -115,7 +115,8 @@ class RaftControlClient:
 
     async def add_learner(self, request: AddLearnerRequest) -> ClusterState:
         """Add a non-voting member that replicates the log. For an existing member, update its address."""
-        await self._control.add_learner(*self._resolve_member(request.learner), request.timeout_ms)
+        node_id, endpoint_id, addresses = self._resolve_member(request.learner)
+        await self._control.add_learner(node_id, endpoint_id, addresses, request.timeout_ms)
         return await self.current_state()
 
     async def change_membership(self, request: ChangeMembershipRequest) -> ClusterState:
@@ -140,36 +141,39 @@ class RaftControlClient:
 
     async def current_state(self) -> ClusterState:
         """Return the membership, as far as the local node has applied it."""
-        local = self._control.member
-        roster = local.roster
+        local_member = self._control.member
+        roster = local_member.roster
         if not roster.members:
             raise ControlPlaneError.NotInitialized("this node belongs to no cluster yet")
         nodes = []
         for member in roster.members:
             addresses = ",".join(map(format_address, member.addresses))
             nodes.append(ClusterNode(member.node_id, addresses, encode_key(member.endpoint_id)))
+        # In a joint configuration, `learners_next` lists the voters that are being demoted to learners.
+        learners = {*roster.conf_state.learners, *roster.conf_state.learners_next}
         return ClusterState(
-            node_id=local.node_id,
-            leader_id=local.leader_id,
-            term=local.term,
+            node_id=local_member.node_id,
+            leader_id=local_member.leader_id,
+            term=local_member.term,
             members=tuple(sorted(roster.conf_state.voters)),
             nodes=tuple(nodes),
-            learners=tuple(sorted({*roster.conf_state.learners, *roster.conf_state.learners_next})),
+            learners=tuple(sorted(learners)),
         )
 
     def _resolve_member(self, node: ClusterNode) -> tuple[int, bytes, tuple[tuple[str, int], ...]]:
         """Return a node's ID, endpoint ID and addresses. Raises `ControlPlaneError.InvalidRequest`."""
-        local = self._control.member
+        local_member = self._control.member
         if node.endpoint_id is not None:
             try:
                 endpoint_id = parse_endpoint_id(node.endpoint_id)
             except IdentityError as error:
                 raise ControlPlaneError.InvalidRequest(f"member {node.node_id}: {error}") from None
-        elif node.node_id == local.node_id:
-            endpoint_id = local.endpoint_id
+        elif node.node_id == local_member.node_id:
+            endpoint_id = local_member.endpoint_id
         else:
             raise ControlPlaneError.InvalidRequest(f"member {node.node_id} needs an endpoint id")
-        return node.node_id, endpoint_id, tuple(map(_split_address, node.address.split(",")))
+        addresses = tuple(map(_split_address, node.address.split(",")))
+        return node.node_id, endpoint_id, addresses
 
 
 def _split_address(text: str) -> tuple[str, int]:

@@ -33,7 +33,7 @@ class Handle(Protocol):
     def zones(self) -> LmdbZones: ...
 
     def kv_beyond(self, revision: int, /) -> Awaitable[None]:
-        """Wait until the node's replica contains a key-value change later than `revision`."""
+        """Wait until the key-value store on this node has advanced beyond `revision`."""
 
 
 Text = str | bytes
@@ -133,7 +133,7 @@ def _encode_pairs(pairs: Pairs) -> tuple[tuple[bytes, bytes], ...]:
     return tuple((_to_bytes(key), _to_bytes(value)) for key, value in items)
 
 
-def _to_replicated(command: AnyWrite) -> KvPlainCommand:
+def _to_raft_command(command: AnyWrite) -> KvPlainCommand:
     """Translate a public write command into the command that is proposed to Raft."""
     match command:
         case WriteCommand.Set(key, value, lease, ttl_ms):
@@ -209,12 +209,13 @@ class KvClient:
         Raises `KeyValueStoreError.CompareFailed` if the command's condition is not met, and
         `KeyValueStoreError.OutcomeUnknown` if the write may or may not have been applied.
         """
-        replicated = _to_replicated(command)
-        if not isinstance(replicated, commands.KvTxn):
-            return await self._propose(replicated, KvResult, idempotency_key)
-        result = await self._propose(replicated, KvTxnResult, idempotency_key)
+        raft_command = _to_raft_command(command)
+        if not isinstance(raft_command, commands.KvTxn):
+            return await self._propose(raft_command, KvResult, idempotency_key)
+        result = await self._propose(raft_command, KvTxnResult, idempotency_key)
         if result.succeeded:
             return KvResult(result.revision, result.changed)
+        # When the comparison fails, the transaction's only operation reads the key's current entry.
         entry = result.outcomes[0].entry
         actual = "there is no such key" if entry is None else f"it was modified at {entry.mod_revision}"
         reason = f"the key is not as expected: {actual}"
@@ -228,7 +229,7 @@ class KvClient:
         Raises `KeyValueStoreError.NotFound` if the key doesn't exist.
         """
         commands.validate_key(_to_bytes(key))
-        await self._barrier(consistency)
+        await self._read_barrier(consistency)
         entry = self._node.kv.get(_to_bytes(key), revision)
         if entry is None:
             raise KeyValueStoreError.NotFound(f"no such key: {key!r}")
@@ -252,7 +253,7 @@ class KvClient:
         """
         if not 1 <= limit <= KV_SCAN_MAX:
             raise KeyValueStoreError.Failed(f"a scan's limit must be from 1 to {KV_SCAN_MAX}, not {limit}")
-        await self._barrier(consistency)
+        await self._read_barrier(consistency)
         start = None if after is None else _to_bytes(after)
         key_range = prefix_range(_to_bytes(prefix), after=start, descending=descending)
         return self._node.kv.scan(key_range, limit, KV_SCAN_BYTES, revision=revision, keys_only=keys_only)
@@ -285,15 +286,17 @@ class KvClient:
         if key is None:
             key_range = prefix_range(_to_bytes(prefix))
         else:
+            # Appending a zero byte gives the smallest later key, so the range contains only `key`.
             key_range = KvRange(_to_bytes(key), _to_bytes(key) + b"\0")
-        position = self._node.kv.revision() if after is None else after
+        last_revision = self._node.kv.revision() if after is None else after
         while True:
-            events = self._node.kv.events(position, key_range.has, KV_WATCH_EVENTS, KV_WATCH_BYTES)
+            events = self._node.kv.events(last_revision, key_range.has, KV_WATCH_EVENTS, KV_WATCH_BYTES)
             for revision, changes in events.batches:
                 yield revision, changes
-            position = events.through
-            if position >= self._node.kv.revision():
-                await self._node.kv_beyond(position)
+            # `through` is the last revision that was scanned, even if it changed no matching key.
+            last_revision = events.through
+            if last_revision >= self._node.kv.revision():
+                await self._node.kv_beyond(last_revision)
 
     # --- leases -------------------------------------------------------------------------------
 
@@ -319,21 +322,21 @@ class KvClient:
         try:
             result, _ = await propose_kv(self._node.proposer, command, request_id)
         except ProposalError as error:
-            raise _kv_error(error) from error
+            raise _to_kv_error(error) from error
         except CommandError as error:
             raise KeyValueStoreError.Failed(str(error)) from error
         if not isinstance(result, result_type):
             raise KeyValueStoreError.Failed(f"the write was rejected: {result}")
         return result
 
-    async def _barrier(self, consistency: Consistency) -> None:
+    async def _read_barrier(self, consistency: Consistency) -> None:
         try:
             await self._node.proposer.barrier(consistency)
         except ProposalError as error:
-            raise _kv_error(error) from error
+            raise _to_kv_error(error) from error
 
 
-def _kv_error(error: ProposalError) -> KeyValueStoreError:
+def _to_kv_error(error: ProposalError) -> KeyValueStoreError:
     match error:
         case OutcomeUnknown():
             return KeyValueStoreError.OutcomeUnknown(str(error))

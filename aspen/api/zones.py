@@ -60,26 +60,27 @@ class ZoneClient:
 
     def __init__(self, node: Handle) -> None:
         self._node = node
-        # A node's `zone_changes` also signs DNSSEC zones. It is optional, because `Handle` doesn't require
-        # it.
+        # A real node has `zone_changes`, which also signs DNSSEC zones. Other handles may lack it.
         changes = getattr(node, "zone_changes", None) or UnsignedChanges(node.proposer, node.zones)
-        self._author = ZoneAuthor(changes, Author("this process", Way.PYTHON))
+        # The zone history attributes this client's changes to this author.
+        author = Author("this process", Way.PYTHON)
+        self._editor = ZoneAuthor(changes, author)
 
     async def create(self, zone: NewZone) -> ZoneResult:
         """Create a primary zone. Raises `ZoneError.Exists` if there already is a zone with that name."""
-        return await self._author.create(zone)
+        return await self._editor.create(zone)
 
     async def configure(self, name: str, **settings: Any) -> ZoneSettings:
         """Change the given settings, which are fields of `ZoneSettings`, and return all current settings."""
-        return await self._author.configure(apex_from_text(name), settings)
+        return await self._editor.configure(apex_from_text(name), settings)
 
     async def delete(self, name: str) -> ZoneResult:
         """Delete a zone and all of its records."""
-        return await self._author.delete(apex_from_text(name))
+        return await self._editor.delete(apex_from_text(name))
 
     async def change(self, name: str, changes: Iterable[RecordChange]) -> ZoneResult:
         """Apply a list of record changes atomically."""
-        return await self._author.change(apex_from_text(name), tuple(changes))
+        return await self._editor.change(apex_from_text(name), tuple(changes))
 
     async def records(
         self,
@@ -95,8 +96,11 @@ class ZoneClient:
             owner_filter = None if owner is None else owner_from_text(owner, apex)
         except InputError as error:
             raise ZoneError.RuleBroken(str(error), rule="syntax") from None
-        zone = await self._zone(apex, consistency)
-        nodes = zone.walk() if owner_filter is None else [(owner_filter, zone.node(owner_filter) or {})]
+        zone = await self._read_zone(apex, consistency)
+        if owner_filter is None:
+            nodes: Iterable[tuple[bytes, Any]] = zone.walk()
+        else:
+            nodes = [(owner_filter, zone.node(owner_filter) or {})]
         record_sets = []
         for node_name, node in nodes:
             for node_type, rrset in sorted(node.items()):
@@ -122,14 +126,14 @@ class ZoneClient:
         serve them.
         """
         chunks = _split_into_chunks(master_file) if isinstance(master_file, bytes) else master_file
-        return await self._author.import_zone(
+        return await self._editor.import_zone(
             apex_from_text(name), chunks, replace=replace, drop_dnssec=drop_dnssec, presigned=presigned
         )
 
     async def export_zone(self, name: str, consistency: Consistency = Consistency.CONSISTENT) -> str:
         """Return the zone as a zone file."""
         apex = apex_from_text(name)
-        with await self._zone(apex, consistency) as zone:
+        with await self._read_zone(apex, consistency) as zone:
             return "".join(write_zone_file(apex, zone.walk()))
 
     async def list_zones(self, consistency: Consistency = Consistency.CONSISTENT) -> list[ZoneSummary]:
@@ -137,11 +141,11 @@ class ZoneClient:
         await self._node.proposer.barrier(consistency)
         return self._node.zones.summaries()
 
-    async def _zone(self, apex: bytes, consistency: Consistency) -> LmdbZone:
+    async def _read_zone(self, apex: bytes, consistency: Consistency) -> LmdbZone:
         await self._node.proposer.barrier(consistency)
         return self._node.zones.existing(apex)
 
 
-async def _split_into_chunks(master_file: bytes) -> AsyncIterator[bytes]:
-    for start in range(0, len(master_file), CLIENT_IMPORT_BYTES):
-        yield master_file[start : start + CLIENT_IMPORT_BYTES]
+async def _split_into_chunks(zone_file: bytes) -> AsyncIterator[bytes]:
+    for start in range(0, len(zone_file), CLIENT_IMPORT_BYTES):
+        yield zone_file[start : start + CLIENT_IMPORT_BYTES]

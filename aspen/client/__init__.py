@@ -16,13 +16,14 @@ from importlib import import_module
 from typing import TYPE_CHECKING, Any
 
 if TYPE_CHECKING:
-    from aspen.client.exports import *  # noqa: F403  shows type checkers the names that `__getattr__` loads
+    # Type checkers can't see the names that `__getattr__` loads, so import them here.
+    from aspen.client.exports import *  # noqa: F403
 
 
 def __getattr__(name: str) -> Any:
     """Import the public names on first use, so that importing `aspen.client.plain` doesn't load aiohttp."""
     exports = import_module("aspen.client.exports")
-    globals().update({name: value for name, value in vars(exports).items() if not name.startswith("_")})
+    globals().update({key: value for key, value in vars(exports).items() if not key.startswith("_")})
     if name not in globals():
         raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
     return globals()[name]

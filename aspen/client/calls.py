@@ -1,8 +1,8 @@
 """Builds the requests of Aspen's HTTP API and interprets the responses, independently of any transport.
 
-`KvCalls` implements the key-value operations on top of an abstract `call`. `NodeCalls` adds the operations
-that address a single node, on top of an abstract `exchange`. Each concrete client inherits from one of them
-and supplies the transport. The zone operations are in `zones.py`.
+`KvCalls` implements the key-value operations on top of the abstract method `call`. `NodeCalls` adds the
+operations that address a single node, on top of the abstract method `exchange`. Each concrete client inherits
+from one of the two classes and supplies the transport. The zone operations are in `zones.py`.
 """
 
 from __future__ import annotations
@@ -29,11 +29,12 @@ Query = Mapping[str, str | bytes]
 Json = dict[str, Any]
 
 accepts_once: Final = renamed_keyword("once", "idempotency_key")
+"""A decorator that accepts `once=`, the former name of the keyword argument `idempotency_key=`."""
 
 DEFAULT_ADDR: Final = "http://127.0.0.1:8080"
 
-# These codes belong to an `aspen.errors.ProposalError` that guarantees that the node changed nothing.
-_NOT_PROPOSED: Final = {
+# With these error codes, the node rejected a write before proposing it (see `aspen.errors.ProposalError`).
+_NOT_PROPOSED_CODES: Final = {
     "no_leader",
     "not_leader",
     "overloaded",
@@ -42,18 +43,20 @@ _NOT_PROPOSED: Final = {
     "signing_key_unusable",
     "not_ready",
 }
-_NOTHING_DONE: Final = _NOT_PROPOSED | {"timeout", "unavailable", "too_many", "future_revision"}
-_NOT_FOUND: Final = frozenset(
+# With any of these codes, the request had no effect and can be retried.
+_RETRYABLE_CODES: Final = _NOT_PROPOSED_CODES | {"timeout", "unavailable", "too_many", "future_revision"}
+_NOT_FOUND_CODES: Final = frozenset(
     {"not_found", "no_such_zone", "no_such_change", "lease_not_found", "unknown_node", "http_404"}
 )
 
 
+# A host name or IPv4 address, or an IPv6 address with an optional scope.
 _HOST: Final = re.compile(r"[\w.-]+|[0-9a-f:.]+(%\w+)?")
-_SHOWN_CHARS: Final = 300  # how much of an invalid address an error message quotes
+_SHOWN_CHARS: Final = 300  # An error message quotes this much of an invalid address.
 
 
 class NodeUrl(NamedTuple):
-    """The base URL of a node. Unlike `yarl.URL`, it costs no import time."""
+    """The base URL of a node. It stands in for `yarl.URL`, which is slow to import."""
 
     scheme: str
     host: str
@@ -71,7 +74,7 @@ def parse_url(text: str) -> NodeUrl:
         url = NodeUrl(parts.scheme, parts.hostname or "", parts.port)
         url.host.encode("idna")  # rejects labels longer than 63 bytes, which the resolver would fail on
     except ValueError:
-        url = NodeUrl("", "", None)
+        url = NodeUrl(scheme="", host="", port=None)  # This is rejected below.
     if url.scheme not in ("http", "https") or not _HOST.fullmatch(url.host):
         raise errors.ConfigError(f"invalid node address: {text[:_SHOWN_CHARS]!r} (example: {DEFAULT_ADDR})")
     return url
@@ -94,7 +97,7 @@ class HttpResponse(NamedTuple):
             ) from None
 
 
-class _Problem(msgspec.Struct):
+class _ErrorBody(msgspec.Struct):
     """The JSON body of an error response."""
 
     error: str = "failed"
@@ -108,31 +111,32 @@ class _Problem(msgspec.Struct):
 def response_error(status: int, body: bytes, is_write: bool, path: str = "") -> errors.ClientError:
     """Return the exception for a response with a status of 300 or above."""
     try:
-        problem = msgspec.json.decode(body, type=_Problem)
+        details = msgspec.json.decode(body, type=_ErrorBody)
     except DECODE_ERRORS:
-        problem = _Problem(f"http_{status}", f"HTTP status {status}, not a response from an Aspen node")
+        details = _ErrorBody(f"http_{status}", f"HTTP status {status}, not a response from an Aspen node")
         if status == 404 and path.startswith("/v1/"):
             # The 404 came from some other server, so it says nothing about whether the key or zone exists.
-            return errors.ClientUnavailable(status, problem.error, problem.reason)
-    code = problem.error
-    reason = problem.reason or problem.error
-    if status == 404 and code in _NOT_FOUND:
+            return errors.ClientUnavailable(status, details.error, details.reason)
+    code = details.error
+    reason = details.reason or details.error
+    if status == 404 and code in _NOT_FOUND_CODES:
         return errors.ClientNotFound(status, code, reason)
     if code == "compare_failed":
-        return errors.ClientCompareFailed(status, code, reason, current=problem.current)
+        return errors.ClientCompareFailed(status, code, reason, current=details.current)
     if code == "older":
-        return errors.ClientOlder(status, code, reason, stored_timestamp_us=problem.stored_timestamp_us)
+        # The node already has a pkarr packet that is newer than the submitted one.
+        return errors.ClientOlder(status, code, reason, stored_timestamp_us=details.stored_timestamp_us)
     if code == "compacted":
-        return errors.ClientCompacted(status, code, reason, revision=problem.revision)
+        return errors.ClientCompacted(status, code, reason, revision=details.revision)
     if code == "outcome_unknown":
         return errors.ClientOutcomeUnknown(status, code, reason)
-    if code in _NOTHING_DONE or status == 429:
+    if code in _RETRYABLE_CODES or status == 429:
         return errors.ClientUnavailable(status, code, reason)
     if status >= 500:
         # After an unrecognized server error, a write may or may not have been applied.
         error_class = errors.ClientOutcomeUnknown if is_write else errors.ClientUnavailable
         return error_class(status, code, reason)
-    return errors.ClientError(status, code, reason, mistakes=problem.mistakes)
+    return errors.ClientError(status, code, reason, mistakes=details.mistakes)
 
 
 def check_header_value(description: str, text: str) -> str:
@@ -151,7 +155,7 @@ def build_path(operation: Operation, *names: str | bytes | int) -> str:
     for name in names:
         segment = quote(str(name) if isinstance(name, int) else name, safe="")
         if not segment.strip("."):
-            segment = segment.replace(".", "%2E")  # or URL normalization would remove `.` and `..`
+            segment = segment.replace(".", "%2E")  # URL normalization would remove `.` and `..`.
         segments.append(segment)
     value = "/".join(segments)
     return operation.path.format_map({parameter.name: value for parameter in operation.in_path})
@@ -160,8 +164,8 @@ def build_path(operation: Operation, *names: str | bytes | int) -> str:
 def build_query(operation: Operation, **arguments: object) -> dict[str, str | bytes]:
     """Return the query parameters of an operation.
 
-    A trailing underscore is dropped from each keyword, so `from_` becomes `from`. None is omitted, and so is
-    False unless the parameter defaults to True. Raises `TypeError` for an undeclared parameter.
+    A trailing underscore is dropped from each keyword, so `from_` becomes `from`. A value of None is omitted.
+    False is sent only if the parameter defaults to True. Raises `TypeError` for an undeclared parameter.
     """
     defaults = {
         parameter.name: parameter.default for parameter in operation.parameters if parameter.where == "query"
@@ -187,6 +191,8 @@ def request_target(path: str, query: Query | None) -> str:
 
 
 # --- transport errors -------------------------------------------------------------------------
+
+# These errors have status 0, because there was no HTTP response.
 
 
 def connect_error(base: object, error: OSError) -> errors.ClientUnavailable:
@@ -285,6 +291,7 @@ class KvCalls:
         `names` fill in the path, and any other keyword arguments become query parameters. The body is encoded
         as JSON unless the operation takes raw bytes.
         """
+        # An operation with a raw body declares a mapping of media types instead of a JSON type.
         if operation.body is not None and not isinstance(operation.body.kind, Mapping):
             body = msgspec.json.encode(body)
         if idempotency_key is not None:
@@ -356,7 +363,7 @@ class KvCalls:
         Raises `ClientNotFound` if it doesn't exist, and `ClientCompareFailed` if it doesn't match `if_value`
         or `if_mod_revision`.
         """
-        written = await self.perform(
+        result = await self.perform(
             kv.DELETE,
             kv_types.KvWritten,
             key,
@@ -364,9 +371,9 @@ class KvCalls:
             if_value=if_value,
             if_mod_revision=if_mod_revision,
         )
-        if not written.changed:
+        if not result.changed:
             raise errors.ClientNotFound(200, "not_found", "there was no such key")
-        return written
+        return result
 
     @accepts_once
     async def kv_increment(
@@ -405,9 +412,10 @@ class KvCalls:
         if cursor is None:
             if start is None and end is None:
                 query["prefix"] = prefix
-            else:  # the node accepts either a prefix or a range, so send their intersection
-                ends = [key for key in (end, kv_types.prefix_end(prefix)) if key is not None]
-                query |= {"start": max(prefix, start or b""), "end": min(ends, default=None)}
+            else:
+                # The node accepts either a prefix or a range, so send their intersection as a range.
+                upper_bounds = [key for key in (end, kv_types.prefix_end(prefix)) if key is not None]
+                query |= {"start": max(prefix, start or b""), "end": min(upper_bounds, default=None)}
             query |= {"after": after, "revision": revision, "order": "desc" if descending else None}
             query |= {"keys_only": keys_only, "count_only": count_only}
         return await self.perform(
@@ -437,10 +445,10 @@ class KvCalls:
         """
         changed = 0
         while True:
-            written = await self.perform(kv.DELETE_RANGE, kv_types.KvWritten, prefix=prefix)
-            changed += written.changed
-            if not written.more:
-                return kv_types.KvWritten(written.revision, changed)
+            result = await self.perform(kv.DELETE_RANGE, kv_types.KvWritten, prefix=prefix)
+            changed += result.changed
+            if not result.more:
+                return kv_types.KvWritten(result.revision, changed)
 
     @accepts_once
     async def kv_txn(
@@ -488,6 +496,7 @@ def read_event(name: str, data: bytes) -> kv_types.Changes:
     """Decode a server-sent event of a watch. Raises `ClientError` if the event ends the stream."""
     try:
         if name == "end":
+            # The event's data is an error body, so treat it like a 410 Gone response.
             raise response_error(410, data, is_write=False)
         return msgspec.json.decode(data, type=kv_types.Changes)
     except DECODE_ERRORS as error:
@@ -535,14 +544,14 @@ class NodeCalls(KvCalls):
             if not (200 <= status < 300 or status in accept):
                 raise response_error(status, content, is_write, path)
         except errors.ClientUnavailable:
-            raise  # nothing was changed
+            raise  # The request had no effect, so `has_written` stays unchanged.
         except errors.ClientError:
             self.has_written |= is_write
             raise
         self.has_written |= is_write
         return HttpResponse(content, int(revision) if revision.isdigit() else 0)
 
-    ask = request  # the old name
+    ask = request  # an alias for backward compatibility
 
     def parts(self, path: str, query: Query | None = None) -> AsyncGenerator[bytes, None]:
         """Send a GET request and yield the response body in chunks as they arrive."""
@@ -584,9 +593,9 @@ class NodeCalls(KvCalls):
         self, action: str, request: dict[str, Any], *, timeout_ms: int = CONTROL_MS
     ) -> dict[str, Any]:
         """Send `POST /v1/cluster/<action>`. The cluster has `timeout_ms` to complete the action."""
-        if action != "init":
+        if action != "init":  # `init` has no timeout field.
             request = {**request, "timeout_ms": timeout_ms}
-        timeout_ms += CLIENT_REQUEST_MS
+        timeout_ms += CLIENT_REQUEST_MS  # Wait longer than the node does, to receive its response.
         return await self.json("POST", f"{admin.CLUSTER_PATH}/{action}", value=request, timeout_ms=timeout_ms)
 
     async def profile(self, seconds: float, node_id: int | None = None) -> dict[str, Any]:
@@ -635,19 +644,19 @@ class NodeCalls(KvCalls):
         if secret is not None:
             body["secret"] = secret
         return await self.perform(
-            zones.ADD_TSIG_KEY, Json, name.rstrip(".") or ".", replace=replace, body=body
+            zones.ADD_TSIG_KEY, Json, _strip_final_dot(name), replace=replace, body=body
         )
 
     async def tsig_key_delete(self, name: str) -> dict[str, Any]:
         """Delete a TSIG key. Raises `ClientNotFound` if it doesn't exist."""
-        return await self.perform(zones.REMOVE_TSIG_KEY, Json, name.rstrip(".") or ".")
+        return await self.perform(zones.REMOVE_TSIG_KEY, Json, _strip_final_dot(name))
 
     async def tokens(self) -> list[dict[str, Any]]:
         """Return the scoped API tokens, without their secrets."""
         return list((await self.perform(admin.TOKENS, Json))["tokens"])
 
     async def token_put(self, name: str, new: Mapping[str, Any]) -> dict[str, Any]:
-        """Create an API token. `new` lists the resources that it may `read` and `write`.
+        """Create an API token. The fields `read` and `write` of `new` list the resources that it may access.
 
         The token's secret appears only in this response. Raises `ClientError` with status 409 if a token with
         this name already exists.
@@ -663,8 +672,10 @@ class NodeCalls(KvCalls):
         await self.request("PUT", build_path(pkarr.PUT, z32), body=payload)
 
     async def pkarr_get(self, z32: str) -> bytes:
-        """Return the pkarr relay payload for a public key, unverified. Verify it with
-        `SignedPacket.parse`."""
+        """Return the signed packet for a public key in z-base-32, as a pkarr relay payload.
+
+        The signature is not verified. Use `SignedPacket.parse` for that.
+        """
         return (await self.request("GET", build_path(pkarr.GET, z32))).body
 
     async def json(
@@ -680,3 +691,8 @@ class NodeCalls(KvCalls):
         body = None if value is None else msgspec.json.encode(value)
         response = await self.request(method, path, query, body=body, timeout_ms=timeout_ms)
         return response.read(dict[str, Any])
+
+
+def _strip_final_dot(name: str) -> str:
+    """Return a domain name without its final dot. The root name stays `.`."""
+    return name.rstrip(".") or "."

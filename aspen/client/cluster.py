@@ -35,8 +35,10 @@ class Client(ClusterCalls):
         timeout_ms: int = limits.CLIENT_REQUEST_MS,
         monotonic: bool = False,
     ) -> None:
-        """`timeout_ms` applies to a call including its retries. Raises `ConfigError` for an invalid
-        address."""
+        """Create a client. `timeout_ms` applies to a call including its retries.
+
+        Raises `ConfigError` for an invalid address.
+        """
         addrs = [addrs] if isinstance(addrs, str) else addrs
         self._clients = [NodeClient(addr, token=token, timeout_ms=timeout_ms) for addr in addrs]
         super().__init__(self._clients, timeout_ms, monotonic)
@@ -63,35 +65,36 @@ class Client(ClusterCalls):
         from, and `ClientUnavailable` if no node responds for the client's `timeout_ms`.
         """
         loop = asyncio.get_running_loop()
-        silence_ms = limits.CLIENT_WATCH_IDLE_TIMEOUT_MS if len(self._nodes) > 1 else None
+        idle_timeout_ms = limits.CLIENT_WATCH_IDLE_TIMEOUT_MS if len(self._nodes) > 1 else None
         backoff_ms = limits.CLIENT_RETRY_MIN_MS
-        failures = 0
+        failed_attempts = 0
         failing_since = 0.0
         while True:
             index = self._current
-            watch = self._clients[index].kv_watch(prefix, key=key, start=start, silence_ms=silence_ms)
+            watch = self._clients[index].kv_watch(prefix, key=key, start=start, silence_ms=idle_timeout_ms)
             try:
                 async with aclosing(watch):
                     async for event in watch:
-                        failures = 0
+                        failed_attempts = 0
                         self._failures[index] = 0
                         backoff_ms = limits.CLIENT_RETRY_MIN_MS
                         if start is not None and event.changes and event.revision < start:
-                            continue
+                            continue  # These changes precede the revision that the watch resumes from.
                         start = event.revision + 1
                         self.revision = max(self.revision, event.revision)
                         yield event
-                failure = ClientUnavailable(0, "unreachable", "the watch ended")
+                last_error = ClientUnavailable(0, "unreachable", "the watch ended")
             except ClientUnavailable as error:
-                failure = error
+                last_error = error
             self._fail_over(index)
-            if not failures:
+            if not failed_attempts:
                 failing_since = loop.time()
-            failures += 1
-            if failures >= len(self._nodes) and failure.code == "future_revision":
-                raise ClientCompacted(failure.status, failure.code, str(failure))
+            failed_attempts += 1
+            if failed_attempts >= len(self._nodes) and last_error.code == "future_revision":
+                # As many attempts as there are nodes have failed, and this node lacks the start revision.
+                raise ClientCompacted(last_error.status, last_error.code, str(last_error))
             # Try every node at least once, even if the first one used up the timeout.
-            if failures > len(self._nodes) and loop.time() - failing_since > self._timeout_s:
-                raise failure
+            if failed_attempts > len(self._nodes) and loop.time() - failing_since > self._timeout_s:
+                raise last_error
             await asyncio.sleep(random.uniform(0.5, 1.0) * backoff_ms / 1_000)  # noqa: S311  jitter
             backoff_ms = min(2 * backoff_ms, limits.CLIENT_RETRY_MAX_MS)

@@ -1,15 +1,18 @@
 """Distributed locks, leader election, counters and barriers, built on keys, leases and watches.
 
 A `Session` keeps a lease alive, and every key that it creates is attached to that lease. If the process dies
-or loses its connection, the lease expires, its keys are deleted, and the next waiter acquires the lock. The
-previous holder may not notice this immediately. Each holder therefore gets a *fencing token*, a number that
-increases with every holder. The protected resource should reject a token lower than the highest it has seen.
+or loses its connection, the lease expires, its keys are deleted, and the next waiter acquires the lock.
 
-Locks and elections are queues. Each waiting task creates one key under the queue's prefix, called its
-*place*, and places are ordered by create revision. A waiter watches only the place before its own, so
-releasing a lock wakes one waiter rather than all of them. Places are created and deleted in conditional
-transactions. That makes it safe to retry a request on another node, and a delayed duplicate can't affect a
-later place with the same key.
+The previous holder may not notice immediately that it has lost the lock. Each holder therefore gets a
+*fencing token*, a number that increases with every holder. The protected resource should reject a token lower
+than the highest it has seen.
+
+Locks and elections are queues. Each waiting task creates one key under the queue's prefix. That key is the
+task's *place* in the queue, and places are ordered by the revision at which they were created. A waiter
+watches only the place before its own, so releasing a lock wakes one waiter rather than all of them.
+
+Places are created and deleted in conditional transactions. A request can therefore safely be retried on
+another node, and a delayed duplicate can't affect a later place with the same key.
 """
 
 from __future__ import annotations
@@ -50,6 +53,7 @@ class Place:
 
     def __init__(self, queue: bytes, key: bytes, owner: object, value: bytes) -> None:
         self.queue = queue
+        """The key prefix of the queue."""
         self.key = key
         self.owner: object = owner
         """The lock, election or barrier that created the place, or None once it is being deleted."""
@@ -79,12 +83,14 @@ class Session:
         self.lease = 0
         self.lost = asyncio.Event()
         self.calls = RetryableCalls(client)
+        """The same client, for requests that are safe to send twice."""
         self.places: dict[bytes, Place] = {}
         """This session's places, by key. A place is removed only when its key has definitely been deleted."""
         self._ttl_ms = ttl_ms
         self._expires_at = 0.0
         self._tasks = Tasks()
         self._timeouts: set[asyncio.Timeout] = set()
+        """One timeout per running `while_alive` block. Making it expire cancels the block."""
 
     async def __aenter__(self) -> Self:
         loop = asyncio.get_running_loop()
@@ -154,14 +160,14 @@ class Session:
         The key is named after the lease, with a numeric suffix if that name is already in use.
         """
         base_key = queue + b"%016x" % self.lease
-        for number in count():
-            key = base_key + (b"-%d" % number if number else b"")
+        for attempt in count():
+            key = base_key + (b"-%d" % attempt if attempt else b"")
             if key in self.places:
                 continue
             place = Place(queue, key, owner, value)
             self.places[key] = place
             try:
-                if await self._put(place):
+                if await self._create_key(place):
                     return place
             except BaseException:
                 self.leave(place)
@@ -172,22 +178,22 @@ class Session:
     def leave(self, place: Place) -> asyncio.Task[None]:
         """Give up a place. Return the background task that deletes its key."""
         place.owner = None
-        return self._tasks.start(self._leave(place))
+        return self._tasks.start(self._delete_key(place))
 
     async def retry(self, ask: Callable[[], Awaitable[T]]) -> T:
-        """Call `ask` until it succeeds, retrying while the cluster is unavailable."""
+        """Call the function `ask` until it succeeds, retrying while the cluster is unavailable."""
         while True:
             try:
                 return await ask()
             except (errors.ClientUnavailable, errors.ClientOutcomeUnknown, errors.ClientCompacted):
-                await self._pause()
+                await self._wait_before_retry()
 
     async def scan(self, queue: bytes, *, keys_only: bool = True) -> tuple[list[KvEntry], int]:
         """Return the places of all sessions in a queue, in queue order, and the revision of the read.
 
         Unrelated keys under the prefix are skipped: a key is a place only if it is named after its own lease.
         """
-        # The range covers all keys that continue with a hexadecimal digit.
+        # The range covers all keys in which a hexadecimal digit (0 to f) follows the prefix.
         page = await self.client.kv_scan(start=queue + b"0", end=queue + b"g", keys_only=keys_only)
         entries = list(page.entries)
         while page.cursor is not None:
@@ -197,7 +203,10 @@ class Session:
         return sorted(places, key=lambda entry: entry.create_revision), page.revision
 
     async def wait_deleted(self, key: bytes, revision: int) -> None:
-        """Wait until a place that existed at `revision` is deleted. This may return early, so check again."""
+        """Wait until the place `key`, which existed at `revision`, is deleted.
+
+        This may return early, so the caller must check again.
+        """
         place = self.places.get(key)
         if place is not None:
             await place.deleted.wait()  # the place belongs to this session, so no watch is needed
@@ -205,7 +214,10 @@ class Session:
             await self.wait_changed(revision + 1, key=key)
 
     async def wait_changed(self, start: int, prefix: bytes = b"", *, key: bytes | None = None) -> None:
-        """Wait for a change at revision `start` or later. This may return early, so check again."""
+        """Wait for a change under `prefix`, or to a single `key`, at revision `start` or later.
+
+        This may return early, so the caller must check again.
+        """
         try:
             async with aclosing(self.client.kv_watch(prefix, key=key, start=start)) as watch:
                 async for event in watch:
@@ -214,9 +226,9 @@ class Session:
         except errors.ClientCompacted:
             return
         except errors.ClientUnavailable:
-            await self._pause()
+            await self._wait_before_retry()
 
-    # The old names.
+    # Aliases for backward compatibility.
     patiently = retry
     living = while_alive
     gone = wait_deleted
@@ -224,34 +236,34 @@ class Session:
 
     # --- internals ----------------------------------------------------------------------------
 
-    async def _put(self, place: Place) -> bool:
+    async def _create_key(self, place: Place) -> bool:
         """Create the key of a place. Return False if another program already has a key with that name."""
         put = op_put(place.key, place.value, self.lease)
         absent = compare(place.key, exists=False)
-        result = await self.calls.kv_txn([absent], [put], [op_get(place.key)])
-        entry = result.results[0].entry
+        result = await self.calls.kv_txn([absent], success=[put], failure=[op_get(place.key)])
+        entry = result.results[0].entry  # This is None if the put ran, and the existing entry otherwise.
         if entry is not None and entry.lease != self.lease:
             return False
         # If the key already exists with our lease, an earlier attempt of this request created it.
         place.revision = result.revision if entry is None else entry.create_revision
         return True
 
-    async def _leave(self, place: Place) -> None:
-        # A held place gets one attempt even after the session is lost, because a new leader may have kept the
-        # lease alive.
+    async def _delete_key(self, place: Place) -> None:
+        # If the place holds the lock, try once even after the session is lost. The lease may still exist,
+        # because a new Raft leader may have extended it.
         while place.held or not self.lost.is_set():
             try:
                 # The original put may still be in flight. Repeat it to learn the key's create revision.
-                if not place.revision and not await self._put(place):
-                    break
+                if not place.revision and not await self._create_key(place):
+                    break  # The key belongs to another program.
                 is_same_key = compare(place.key, create_revision=place.revision)
-                await self.calls.kv_txn([is_same_key], [op_delete(place.key)])
+                await self.calls.kv_txn([is_same_key], success=[op_delete(place.key)])
             except (errors.ClientUnavailable, errors.ClientOutcomeUnknown):
                 if self.lost.is_set():
                     break
-                await self._pause()
+                await self._wait_before_retry()
             except errors.ClientError:
-                break  # the node rejects the request, so it must have rejected the put too
+                break  # The node rejects this request, so it must have rejected the put too.
             else:
                 break
         self.places.pop(place.key, None)
@@ -268,9 +280,9 @@ class Session:
                     await self._renew()
                 self._expires_at = started_at + ttl_s
         except TimeoutError:
-            pass
+            pass  # The lease has expired, or may have.
         finally:
-            if not self.lost.is_set():  # `abandon` sets it beforehand
+            if not self.lost.is_set():  # If `abandon` cancelled this task, `lost` is already set.
                 self.lost.set()
                 self._interrupt_waits()
 
@@ -281,12 +293,12 @@ class Session:
                 await self.client.lease_keep_alive(self.lease, timeout_ms=max(int(remaining_s * 1_000), 1))
             except errors.ClientError as error:
                 if error.code == "lease_not_found":
-                    raise TimeoutError from None
-                await self._pause()
+                    raise TimeoutError from None  # `_keep_alive` treats this like a missed deadline.
+                await self._wait_before_retry()
             else:
                 return
 
-    async def _pause(self) -> None:
+    async def _wait_before_retry(self) -> None:
         await asyncio.sleep(self._ttl_ms / 1_000 / _RETRIES_PER_TTL)
 
     def _interrupt_waits(self) -> None:
@@ -301,6 +313,7 @@ def _session_lost_error() -> errors.ClientUnavailable:
 
 
 def _is_place(entry: KvEntry, prefix_length: int) -> bool:
+    """Return True if the key, after its prefix, is its lease ID in hexadecimal with an optional `-NUMBER`."""
     lease_hex, _, suffix = entry.key[prefix_length:].partition(b"-")
     return entry.lease != 0 and lease_hex == b"%016x" % entry.lease and (not suffix or suffix.isdigit())
 
@@ -313,14 +326,14 @@ class _Queue:
         self._prefix = name + b"/"
         self._has_queued = False
 
-    async def _enter(self, value: bytes) -> int:
+    async def _acquire(self, value: bytes) -> int:
         """Join the queue and wait to reach its front. Return the create revision of this task's place."""
         self._has_queued = True
         session = self._session
         async with session.while_alive():
             place = await session.take(self._prefix, self, value)
             try:
-                while (predecessor := await self._predecessor(place)) is not None:
+                while (predecessor := await self._find_predecessor(place)) is not None:
                     await session.wait_deleted(*predecessor)
                 if not session.valid:
                     raise _session_lost_error()
@@ -330,28 +343,29 @@ class _Queue:
             place.held = True
             return place.revision
 
-    async def _leave(self) -> None:
+    async def _release(self) -> None:
         """Give up the held place or, if there is none, all places that are still waiting."""
+        # An object that has never queued acts on behalf of all objects in its session.
+        any_owner = not self._has_queued
         places = [
             place
             for place in self._session.places.values()
-            # An object that has never queued acts on behalf of all objects in its session.
-            if place.queue == self._prefix and place.owner and (place.owner is self or not self._has_queued)
+            if place.queue == self._prefix and place.owner and (any_owner or place.owner is self)
         ]
-        held = [place for place in places if place.held]
-        deletions = [self._session.leave(place) for place in held or places]
+        held_places = [place for place in places if place.held]
+        deletions = [self._session.leave(place) for place in held_places or places]
         if deletions:
             await asyncio.wait(deletions, timeout=CLIENT_REQUEST_MS / 1_000)
 
-    async def _first(self) -> KvEntry | None:
+    async def _read_first_place(self) -> KvEntry | None:
         queue, _ = await self._session.scan(self._prefix, keys_only=False)
         return queue[0] if queue else None
 
-    async def _predecessor(self, place: Place) -> tuple[bytes, int] | None:
+    async def _find_predecessor(self, place: Place) -> tuple[bytes, int] | None:
         """Return the key directly before `place` and the revision of the read, or None if it is first."""
         queue, revision = await self._session.retry(lambda: self._session.scan(self._prefix))
         if all(entry.create_revision != place.revision for entry in queue):
-            raise _session_lost_error()
+            raise _session_lost_error()  # The place has been deleted along with its lease.
         earlier = [entry.key for entry in queue if entry.create_revision < place.revision]
         return (earlier[-1], revision) if earlier else None
 
@@ -378,36 +392,40 @@ class Lock(_Queue):
 
         Raises `ClientUnavailable` with code `lease_not_found` if the session is lost while waiting.
         """
-        self.token = await self._enter(self._value)
+        self.token = await self._acquire(self._value)
         return self.token
 
     async def release(self) -> None:
-        """Release the lock. If no node responds, the session retries in the background until its lease
-        ends."""
+        """Release the lock.
+
+        If no node responds, the session retries in the background until its lease ends.
+        """
         self.token = 0
-        await self._leave()
+        await self._release()
 
     async def holder(self) -> KvEntry | None:
         """Return the key-value entry of the current holder, or None if the lock is free."""
-        return await self._first()
+        return await self._read_first_place()
 
 
 class Election(_Queue):
-    """Elects one leader at a time among several candidates. The leader publishes a value that all can
-    read."""
+    """Elects one leader at a time among several candidates.
+
+    The leader publishes a value that every client can read.
+    """
 
     async def campaign(self, value: bytes) -> int:
         """Wait to be elected, and return the term: a number that increases with every new leader."""
-        return await self._enter(value)
+        return await self._acquire(value)
 
     async def resign(self) -> None:
         """Give up leadership, or withdraw from the election if not yet elected."""
         if self._has_queued:
-            await self._leave()
+            await self._release()
 
     async def leader(self) -> KvEntry | None:
         """Return the leader's entry, or None if there is no leader. Its `create_revision` is the term."""
-        return await self._first()
+        return await self._read_first_place()
 
 
 class Counter:
@@ -438,6 +456,8 @@ class Barrier:
     """Blocks its waiters until there are `parties` of them. A waiter whose session ends no longer counts.
 
     The barrier is reusable: after it has opened, it waits for another `parties` waiters.
+
+    Waiters queue under `NAME/at/`. A write to the key `NAME/open` releases the waiters that preceded it.
     """
 
     def __init__(self, session: Session, name: bytes, parties: int) -> None:
@@ -451,28 +471,28 @@ class Barrier:
         async with session.while_alive():
             place = await session.take(self._prefix + b"at/", self)
             try:
-                while (revision := await session.retry(lambda: self._closed_at(place))) is not None:
+                while (revision := await session.retry(lambda: self._try_pass(place))) is not None:
                     await session.wait_changed(revision + 1, self._prefix)
             finally:
                 session.leave(place)
 
-    async def _closed_at(self, place: Place) -> int | None:
-        """Return the revision at which the barrier was still closed for `place`, or None if it has opened.
+    async def _try_pass(self, place: Place) -> int | None:
+        """Return None if the barrier has opened for `place`, or else a revision at which it was still closed.
 
-        If enough parties are waiting, also open the barrier, which the next call will observe.
+        If enough parties are waiting, this also opens the barrier. The next call will observe that.
         """
         session = self._session
-        key = self._prefix + b"open"
+        open_key = self._prefix + b"open"
         arrivals, revision = await session.scan(self._prefix + b"at/")
         try:
-            opened = (await session.client.kv_get(key, revision=revision)).mod_revision
+            opened_revision = (await session.client.kv_get(open_key, revision=revision)).mod_revision
         except errors.ClientNotFound:
-            opened = 0
-        if opened > place.revision:
+            opened_revision = 0
+        if opened_revision > place.revision:
             return None
-        if sum(entry.create_revision > opened for entry in arrivals) >= self._parties:
-            # Writing the key releases everyone who arrived earlier. The write is conditional because another
-            # party may be opening the barrier concurrently.
+        waiter_count = sum(entry.create_revision > opened_revision for entry in arrivals)
+        if waiter_count >= self._parties:
+            # The write is conditional because another party may be opening the barrier concurrently.
             with suppress(errors.ClientCompareFailed):
-                await session.calls.kv_put(key, b"", if_mod_revision=opened)
+                await session.calls.kv_put(open_key, b"", if_mod_revision=opened_revision)
         return revision

@@ -4,6 +4,9 @@ If a node has definitely not executed a request, the request is retried on the n
 backoff, until the deadline. A write with an unknown outcome is retried only if that is safe: it has an
 idempotency key, or executing it twice has no further effect. Otherwise the caller gets the error, and the
 next request goes to another node.
+
+For monotonic reads, the client sends the highest revision that it has seen as `min_revision`. A node that
+doesn't have that revision responds with the error `future_revision`.
 """
 
 from __future__ import annotations
@@ -40,7 +43,7 @@ class ClusterCalls(KvCalls):
         self._failures = [0] * len(nodes)
         """The number of failures of each node since its last successful response."""
         self.revision = 0
-        """The highest revision seen in any response. It is reset if the cluster's history is replaced."""
+        """The highest revision seen in any response. It is reset if the cluster has lost that revision."""
 
     async def pause(self, seconds: float) -> None:
         """Sleep between two attempts."""
@@ -58,13 +61,13 @@ class ClusterCalls(KvCalls):
         timeout_ms: int | None = None,
     ) -> HttpResponse:
         may_repeat = repeat or method == "GET" or kv.IDEMPOTENCY_KEY.name in (headers or {})
-        is_monotonic = self._monotonic and method == "GET" and path.startswith(_PATHS_WITH_MIN_REVISION)
+        is_monotonic_read = self._monotonic and method == "GET" and path.startswith(_PATHS_WITH_MIN_REVISION)
         deadline = time.monotonic() + (self._timeout_s if timeout_ms is None else timeout_ms / 1_000)
         backoff_ms = limits.CLIENT_RETRY_MIN_MS
         attempts = 0
-        is_revision_missing = False  # whether a node in this round didn't have `min_revision`
+        is_revision_missing = False  # True if a node in this round of attempts lacked `min_revision`
         consistency_override: dict[str, str] = {}
-        outcome_unknown: ClientError | None = None
+        unknown_outcome_error: ClientError | None = None
         while True:
             remaining_ms = int((deadline - time.monotonic()) * 1_000)
             if may_repeat and len(self._nodes) > 1:
@@ -73,26 +76,27 @@ class ClusterCalls(KvCalls):
             index = self._current
             parameters = {**(query or {}), **consistency_override}
             min_revision = self.revision
-            if is_monotonic and min_revision:
+            if is_monotonic_read and min_revision:
                 parameters["min_revision"] = str(min_revision)
             try:
                 response = await self._nodes[index].request(
                     method, path, parameters, body=body, headers=headers, timeout_ms=max(remaining_ms, 1)
                 )
             except ClientOutcomeUnknown as error:
-                self._fail_over(index, is_unreachable=not error.status)
+                self._fail_over(index, is_unreachable=error.status == 0)  # Status 0 means no response.
                 if not may_repeat:
                     raise
-                failure: ClientError = error
-                outcome_unknown = error
+                last_error: ClientError = error
+                unknown_outcome_error = error
             except ClientUnavailable as error:
-                self._fail_over(index, is_unreachable=not error.status)
-                failure = error
+                self._fail_over(index, is_unreachable=error.status == 0)
+                last_error = error
                 if error.code == "future_revision" and "min_revision" in parameters:
                     is_revision_missing = True
             except BaseException as error:
-                if not isinstance(error, Exception):
-                    self._fail_over(index)  # the caller may have cancelled because this node was too slow
+                is_cancelled = not isinstance(error, Exception)
+                if is_cancelled:
+                    self._fail_over(index)  # The caller may have given up because this node was too slow.
                 raise
             else:
                 self.revision = max(self.revision, response.revision)
@@ -103,28 +107,30 @@ class ClusterCalls(KvCalls):
             if attempts % len(self._nodes) == 0:  # back off after each round of attempts
                 pause_s = random.uniform(0.5, 1.0) * backoff_ms / 1_000  # noqa: S311  jitter
                 backoff_ms = min(2 * backoff_ms, limits.CLIENT_RETRY_MAX_MS)
+                # If the caller asked for a specific revision, that one may be the missing revision.
                 if not is_revision_missing or "revision" in parameters:
                     consistency_override = {}
                 elif parameters.get("consistency") == "stale":
-                    consistency_override = {"consistency": "consistent"}  # the replica may just be lagging
+                    # The replicas may just be lagging, so try a linearizable read in the next round.
+                    consistency_override = {"consistency": "consistent"}
                 elif self.revision >= min_revision:
                     # Even a linearizable read didn't reach the revision, so it belongs to a different
                     # history. For example, the cluster may have been restored from a backup.
                     self.revision = 0
                 is_revision_missing = False
             if time.monotonic() + pause_s >= deadline:
-                # An attempt with an unknown outcome may still take effect, however later attempts failed.
-                raise outcome_unknown or failure
+                # An attempt with an unknown outcome may still take effect, so its error has precedence.
+                raise unknown_outcome_error or last_error
             await self.pause(pause_s)
 
     def _fail_over(self, index: int, *, is_unreachable: bool = False) -> None:
         """Record a node's failure and switch to another node, unless a concurrent request already has."""
         node_count = len(self._nodes)
         if is_unreachable and node_count > 1:
-            self._nodes[index].end_streams()  # otherwise its watches would wait for their longer timeout
+            self._nodes[index].end_streams()  # Otherwise its watches would wait for their longer timeout.
         self._failures[index] = min(self._failures[index] + 1, _MAX_COUNTED_FAILURES)
         if self._current == index and node_count > 1:
-            others = [(index + offset) % node_count for offset in range(1, node_count)]
-            # Prefer the node with the fewest failures, so that timeouts of two slow nodes don't keep sending
-            # requests back to an unreachable one.
-            self._current = min(others, key=self._failures.__getitem__)
+            other_indexes = [(index + offset) % node_count for offset in range(1, node_count)]
+            # Prefer the node with the fewest failures. With plain rotation, every timeout of a slow node
+            # could send the next request to a node that is down.
+            self._current = min(other_indexes, key=lambda other: self._failures[other])

@@ -55,7 +55,7 @@ class NodeClient(NodeCalls):
             total=timeout_ms / 1_000, sock_connect=min(CLIENT_CONNECT_MS, timeout_ms) / 1_000
         )
         self._session: aiohttp.ClientSession | None = None
-        self._streaming: aiohttp.ClientSession | None = None
+        self._stream_session: aiohttp.ClientSession | None = None
         self._streams: set[aiohttp.ClientResponse] = set()
 
     async def __aenter__(self) -> Self:
@@ -63,17 +63,17 @@ class NodeClient(NodeCalls):
         # By default, aiohttp silently resends a PUT or DELETE if the connection closes before the response.
         # That would repeat a write whose outcome is unknown. There is no public option to turn this off.
         self._session._retry_connection = False
-        # A stream holds its connection until it ends. Streams get their own pool, so they can't starve
-        # requests.
+        # A stream occupies its connection until it ends. A separate pool keeps it from starving requests.
         unlimited = aiohttp.TCPConnector(limit=0)
-        self._streaming = aiohttp.ClientSession(connector=unlimited, headers=self._headers)
+        self._stream_session = aiohttp.ClientSession(connector=unlimited, headers=self._headers)
         return self
 
     async def __aexit__(self, *_: object) -> None:
-        for session in (self._session, self._streaming):
+        for session in (self._session, self._stream_session):
             if session is not None:
                 await session.close()
-        self._session = self._streaming = None
+        self._session = None
+        self._stream_session = None
 
     async def exchange(
         self,
@@ -101,7 +101,10 @@ class NodeClient(NodeCalls):
         headers: Mapping[str, str] | None = None,
         silence_ms: int | None = None,
     ) -> AsyncGenerator[bytes, None]:
-        """Send a GET request and yield the lines of the response as they arrive. Raises like `parts`."""
+        """Send a GET request and yield the lines of the response as they arrive.
+
+        Raises the same errors as `parts`.
+        """
         buffer = bytearray()
         async with aclosing(self.parts(path, query, headers=headers, silence_ms=silence_ms)) as chunks:
             async for chunk in chunks:
@@ -125,10 +128,11 @@ class NodeClient(NodeCalls):
 
         Raises `ClientUnavailable` if the connection breaks or no data arrives for `silence_ms`.
         """
-        silence_s = (silence_ms or CLIENT_IDLE_TIMEOUT_MS) / 1_000
-        timeout = aiohttp.ClientTimeout(sock_connect=self._timeout.sock_connect, sock_read=silence_s)
+        idle_timeout_s = (silence_ms or CLIENT_IDLE_TIMEOUT_MS) / 1_000
+        timeout = aiohttp.ClientTimeout(sock_connect=self._timeout.sock_connect, sock_read=idle_timeout_s)
+        target = request_target(path, query)
         async with self._send(
-            self._streaming, "GET", request_target(path, query), None, headers, timeout
+            self._stream_session, "GET", target, body=None, headers=headers, timeouts=timeout
         ) as response:
             if response.status != 200:
                 raise response_error(
@@ -162,17 +166,17 @@ class NodeClient(NodeCalls):
         compacted.
         """
         query = build_query(kv.WATCH, prefix=prefix if key is None else None, key=key, from_=start)
-        name = "message"  # the default type of a server-sent event
+        event_type = "message"  # the default type of a server-sent event
         data = b""
         async with aclosing(self.stream(kv.WATCH.path, query, silence_ms=silence_ms)) as lines:
             async for line in lines:
                 if line.startswith(b"event: "):
-                    name = line.removeprefix(b"event: ").decode("ascii", "replace")
+                    event_type = line.removeprefix(b"event: ").decode("ascii", "replace")
                 elif line.startswith(b"data: "):
                     data = line.removeprefix(b"data: ")
-                elif not line and data:
-                    yield read_event(name, data)
-                    name = "message"
+                elif not line and data:  # An empty line ends an event.
+                    yield read_event(event_type, data)
+                    event_type = "message"
                     data = b""
 
     def backup(self) -> AsyncGenerator[bytes, None]:
@@ -187,7 +191,7 @@ class NodeClient(NodeCalls):
         path_and_query: str,
         body: bytes | AsyncIterable[bytes] | None,
         headers: Mapping[str, str] | None,
-        time_limits: aiohttp.ClientTimeout,
+        timeouts: aiohttp.ClientTimeout,
     ) -> AsyncIterator[aiohttp.ClientResponse]:
         """Send a request and yield its response. Errors of aiohttp are translated into `ClientError`."""
         if session is None:
@@ -198,7 +202,7 @@ class NodeClient(NodeCalls):
             all_headers[name] = check_header_value(name, text)
         try:
             async with session.request(
-                method, url, data=body, headers=all_headers, allow_redirects=False, timeout=time_limits
+                method, url, data=body, headers=all_headers, allow_redirects=False, timeout=timeouts
             ) as response:
                 yield response
         except aiohttp.ClientConnectorCertificateError as error:

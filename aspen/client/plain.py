@@ -5,9 +5,9 @@ these clients avoid both. They return the same results and raise the same errors
 but don't support streams.
 
 The methods are still coroutines, so that all clients share one implementation of the API (`calls.py`) and of
-failover (`failover.py`) instead of having a synchronous copy of each. A coroutine needs an event loop only if
-it suspends. Here the two methods that would suspend, `exchange` and `pause`, block instead, so a call runs
-to completion the first time it is resumed. `finish` does that::
+failover (`failover.py`). A coroutine needs an event loop only if it suspends. Here, the only two methods that
+would suspend, `exchange` and `pause`, block instead. A call therefore runs to completion in a single step,
+which the function `finish` performs::
 
     entry = finish(BlockingNodeClient("127.0.0.1:8080").kv_get(b"key"))
 """
@@ -75,7 +75,7 @@ class BlockingNodeClient(NodeCalls):
         deadline = time.monotonic() + timeout_s
         connection = self._connect(path, min(CLIENT_CONNECT_MS / 1_000, timeout_s))
         # A socket timeout restarts with every read, so a timer enforces the deadline for the whole request.
-        timer = Timer(deadline - time.monotonic(), _abort, (connection.sock,))
+        timer = Timer(deadline - time.monotonic(), _abort, args=(connection.sock,))
         timer.start()
         assert not isinstance(body, AsyncIterable)  # for the type checker
         try:
@@ -116,8 +116,7 @@ class BlockingNodeClient(NodeCalls):
 
 
 class BlockingClusterClient(ClusterCalls):
-    """A blocking client that fails over between several `BlockingNodeClient` clients. Run its calls with
-    `finish`."""
+    """A blocking client that fails over between several nodes. Run its calls with `finish`."""
 
     async def pause(self, seconds: float) -> None:
         time.sleep(seconds)  # noqa: ASYNC251  there is no event loop to block
@@ -144,11 +143,14 @@ def _abort(sock: socket.socket) -> None:
 
 def _read_bounded(response: HTTPResponse) -> bytes:
     """Read the whole response body. Raises `ClientError` if it exceeds the size limit."""
-    if (response.length or 0) <= CLIENT_RESPONSE_BYTES:
-        # `read` detects a body that is shorter than its Content-Length only if it is called without a size.
-        body = response.read(CLIENT_RESPONSE_BYTES + 1) if response.length is None else response.read()
-        if not body and response.length is None and not response.chunked:
-            raise IncompleteRead(body)  # this is how a response with truncated headers appears
-        if len(body) <= CLIENT_RESPONSE_BYTES:
-            return body
-    raise ClientError(response.status, "answer_too_large", "the node's response is too large")
+    too_large = ClientError(response.status, "answer_too_large", "the node's response is too large")
+    if (response.length or 0) > CLIENT_RESPONSE_BYTES:
+        raise too_large
+    # `read` detects a body that is shorter than its Content-Length only if it is called without a size.
+    body = response.read(CLIENT_RESPONSE_BYTES + 1) if response.length is None else response.read()
+    if not body and response.length is None and not response.chunked:
+        # If the connection closes in the middle of the headers, `http.client` reports an empty body.
+        raise IncompleteRead(body)
+    if len(body) > CLIENT_RESPONSE_BYTES:
+        raise too_large
+    return body

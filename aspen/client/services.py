@@ -36,8 +36,7 @@ from aspen.operations.registry import (
 _RENEWALS_PER_TTL: Final = 3
 """How many times an instance is renewed within its TTL."""
 _RETRIES_PER_RENEWAL: Final = 10
-"""How many attempts fit into one renewal interval, if no node responds or another process owns the
-instance."""
+"""The delay before retrying a failed renewal is the renewal interval divided by this number."""
 
 Check = Callable[[], Awaitable[str | None]]
 """A health check. It returns None if the instance is healthy, and a description of the failure otherwise."""
@@ -135,16 +134,17 @@ class Services:
         ttl_ms: int = SERVICE_TTL_MS,
         failures: int = 1,
         successes: int = 1,
-        hands_over: Callable[[], bool] = bool,
+        hands_over: Callable[[], bool] = lambda: False,
         on_change: Callable[[ListedInstance], None] = lambda _: None,
         on_wait: Callable[[str], None] = lambda _: None,
     ) -> None:
         """Keep an instance registered until the task is cancelled, and then remove it.
 
-        `check` runs three times per `ttl_ms`, with a timeout of one sixth of it. After `failures` consecutive
-        failures, the instance is excluded from DNS but stays registered. It is included again after
-        `successes` consecutive successes. `on_change` is called after the first registration and whenever the
-        instance's state changes.
+        `check` runs three times per `ttl_ms`, and each run times out after `ttl_ms / 6`. After `failures`
+        consecutive failures, the instance is excluded from DNS but stays registered. It is included again
+        after `successes` consecutive successes.
+
+        `on_change` is called after the first registration and whenever the instance's state changes.
 
         If another process owns an instance with this ID, `on_wait` is called with the reason, and this method
         waits until that process stops or misses a renewal.
@@ -152,15 +152,17 @@ class Services:
         If `hands_over()` returns True on cancellation, the instance stays registered without an owner, so
         that a successor process can take it over immediately.
         """
-        import asyncio  # slow to import, and the other methods also work without an event loop
+        import asyncio  # This import is slow, and the other methods don't need it.
 
         owner = process_label()
         interval_s = ttl_ms / 1_000 / _RENEWALS_PER_TTL
         registered: ListedInstance | None = None
         current = instance
-        # Counts consecutive checks that contradict `current`. The initial value lets the first check decide.
+        # The number of consecutive checks that contradict `current.passing`. It starts at the threshold, so
+        # that the first check takes effect immediately.
         streak = max(failures, successes)
-        is_waiting = False
+        is_waiting_for_owner = False
+        is_first_attempt = True
         next_check_at = 0.0
         timeout_ms = None
         loop = asyncio.get_running_loop()
@@ -171,7 +173,8 @@ class Services:
                     output = None if check is None else await check_with_timeout(check, interval_s / 2)
                     passes = output is None
                     streak += 1
-                    if passes == current.passing or streak >= (successes if passes else failures):
+                    threshold = successes if passes else failures
+                    if passes == current.passing or streak >= threshold:
                         current = replace(instance, passing=passes, output=output or "")
                         streak = 0
                 wait_s = interval_s / _RETRIES_PER_RENEWAL
@@ -180,31 +183,33 @@ class Services:
                         service, instance_id, current, ttl_ms=ttl_ms, owner=owner, timeout_ms=timeout_ms
                     )
                 except (ClientUnavailable, ClientOutcomeUnknown):
-                    if (
-                        timeout_ms is None
-                    ):  # only the first attempt is fatal; later, the TTL covers an election
+                    # Later failures are retried, because the TTL is long enough to outlast an election.
+                    if is_first_attempt:
                         raise
                 except ClientError as error:
                     if error.code != "taken":
                         raise
-                    if not is_waiting:
+                    if not is_waiting_for_owner:
                         on_wait(str(error))
-                    is_waiting = True
+                    is_waiting_for_owner = True
                     registered = None
                 else:
                     effective = replace(current, passing=current.passing and not result.drained)
+                    # `ListedInstance` is the instance as other clients see it.
                     listed = ListedInstance(**asdict(effective), id=instance_id, drained=result.drained)
                     if listed != registered:
                         on_change(listed)
-                    is_waiting = False
+                    is_waiting_for_owner = False
                     registered = listed
                     wait_s = max(next_check_at - loop.time(), 0)
-                    next_check_at = 0.0
-                timeout_ms = round(interval_s * 1_000)  # leaves time to fail over if a node hangs
+                    next_check_at = 0.0  # Run the check right after the sleep, even if that ends early.
+                is_first_attempt = False
+                timeout_ms = round(interval_s * 1_000)  # This leaves time to fail over if a node hangs.
                 await asyncio.sleep(wait_s)
         finally:
             if registered is not None:
                 if hands_over():
+                    # Register once more, without an owner.
                     await self.register(
                         service, instance_id, current, ttl_ms=ttl_ms, timeout_ms=round(interval_s * 1_000)
                     )
@@ -215,9 +220,10 @@ class Services:
 
 def process_label() -> str:
     """Return a unique label for this process, made of the host name, the PID and a random suffix."""
-    host = re.sub(r"[^a-z0-9]+", "-", socket.gethostname().partition(".")[0].lower()).strip("-") or "host"
-    process = f"-{os.getpid()}-{secrets.token_hex(2)}"  # host names are not necessarily unique
-    return host[: DNS_LABEL_BYTES - len(process)] + process
+    short_name = socket.gethostname().partition(".")[0].lower()
+    host = re.sub(r"[^a-z0-9]+", "-", short_name).strip("-") or "host"
+    suffix = f"-{os.getpid()}-{secrets.token_hex(2)}"  # Host names are not necessarily unique.
+    return host[: DNS_LABEL_BYTES - len(suffix)] + suffix
 
 
 # --- health checks --------------------------------------------------------------------------------
@@ -237,18 +243,20 @@ async def check_with_timeout(check: Check, timeout_s: float) -> str | None:
 def parse_check(text: str, instance: ServiceInstance) -> Check:
     """Parse the description of a health check. Raises `InputError` if it is invalid.
 
-    It is `tcp` (connect to the instance's own port), `tcp://HOST:PORT`, an HTTP or HTTPS URL, or a shell
+    `text` is `tcp` (connect to the instance's own port), `tcp://HOST:PORT`, an HTTP or HTTPS URL, or a shell
     command.
     """
     if text == "tcp":
         if not instance.port:
             raise InputError("the tcp check needs a port")
         return lambda: _check_tcp(instance.addresses[0], instance.port)
-    if "://" not in text.partition(" ")[0]:
+    first_word = text.partition(" ")[0]
+    if "://" not in first_word:
         return lambda: _check_command(text)
     with suppress(ValueError):
         parts = urlsplit(text)
-        host, port = parts.hostname, parts.port
+        host = parts.hostname
+        port = parts.port
         if host and parts.scheme in ("http", "https"):
             return lambda: _check_http(text)
         if host and port and parts.scheme == "tcp":
@@ -280,12 +288,15 @@ async def _check_http(url: str) -> str | None:
 async def _check_command(command: str) -> str | None:
     import asyncio
 
-    # Create the pipe here, because asyncio's would stay open as long as any descendant of the shell holds it.
+    # A pipe created by asyncio would stay open while any descendant of the shell has it, so create it here.
     loop = asyncio.get_running_loop()
     reader = asyncio.StreamReader()
     output = b""
     read_fd, write_fd = os.pipe()
-    with os.fdopen(read_fd, "rb", 0) as read_end, os.fdopen(write_fd, "wb", 0) as write_end:
+    with (
+        os.fdopen(read_fd, "rb", buffering=0) as read_end,
+        os.fdopen(write_fd, "wb", buffering=0) as write_end,
+    ):
         pipe, _ = await loop.connect_read_pipe(lambda: asyncio.StreamReaderProtocol(reader), read_end)
         with closing(pipe):
             process = await asyncio.create_subprocess_shell(
@@ -298,16 +309,16 @@ async def _check_command(command: str) -> str | None:
             write_end.close()
             try:
                 while chunk := await reader.read(4_096):
-                    output = (output + chunk)[-SERVICE_OUTPUT_CHARS:]
-                code = await process.wait()
+                    output = (output + chunk)[-SERVICE_OUTPUT_CHARS:]  # Keep only the end of the output.
+                exit_code = await process.wait()
             finally:
                 # Kill the whole process group: the shell's children may outlive it.
                 with suppress(ProcessLookupError):
                     os.killpg(process.pid, signal.SIGKILL)
                 await process.wait()
-    if code == 0:
+    if exit_code == 0:
         return None
-    return output.decode("utf-8", "replace").strip() or f"exit code {code}"
+    return output.decode("utf-8", "replace").strip() or f"exit code {exit_code}"
 
 
 def _owner_header(owner: str) -> dict[str, str]:

@@ -3,7 +3,8 @@
 Each class wraps the asyncio class of the same name and has the same methods, without `await`, `async for` or
 `async with`. A `SyncClient` runs an event loop in a background thread, and every call is submitted to it.
 
-The wrappers are created at import time, so `make pages` generates `sync.pyi` for editors and type checkers.
+The wrappers are created at import time, so editors and type checkers can't see their methods. They read the
+stub file `sync.pyi` instead, which `make pages` generates.
 """
 
 from __future__ import annotations
@@ -36,7 +37,11 @@ def _blocking(method: Callable[..., Any]) -> Callable[..., Any]:
 
 
 class _Sync:
-    """Base class of the wrappers. A subclass gets a blocking version of each public method of `kind`."""
+    """The base class of the wrappers.
+
+    A subclass names the asyncio class that it wraps as `kind`, and gets a blocking version of each of that
+    class's public methods.
+    """
 
     calls: Any = None
     """The wrapped asyncio object. Its coroutines can be passed to `run`."""
@@ -44,10 +49,11 @@ class _Sync:
     def __init_subclass__(cls, kind: type) -> None:
         cls._kind = kind
         for name, method in inspect.getmembers(kind, inspect.isfunction):
-            if name[0] != "_":
+            if not name.startswith("_"):
                 setattr(cls, name, _blocking(method))
 
     def __init__(self, client: _Sync, *arguments: Any, **options: Any) -> None:
+        # `client` is a `SyncClient` or a blocking `Session`, whose event loop this object shares.
         self._loop = client._loop
         self._thread = client._thread
         self.calls = self._kind(client.calls, *arguments, **options)
@@ -56,12 +62,13 @@ class _Sync:
         return getattr(self.calls, name)
 
     def __enter__(self) -> Any:
-        entered = self.run(self.calls.__aenter__())
-        return self if entered is self.calls else entered
+        result = self.run(self.calls.__aenter__())
+        # A session returns itself, so return its wrapper. A lock returns its fencing token.
+        return self if result is self.calls else result
 
-    def __exit__(self, *error: object) -> None:
+    def __exit__(self, *exc_info: object) -> None:
         if self._thread.is_alive():
-            self.run(self.calls.__aexit__(*error))
+            self.run(self.calls.__aexit__(*exc_info))
 
     def run(self, call: Coroutine[Any, Any, T]) -> T:
         """Run a coroutine in the client's event loop, and return its result or raise its exception."""
@@ -114,8 +121,8 @@ class SyncClient(_Sync, kind=Client):
     def __enter__(self) -> Self:
         return self
 
-    def __exit__(self, *error: object) -> None:
-        super().__exit__(*error)
+    def __exit__(self, *exc_info: object) -> None:
+        super().__exit__(*exc_info)
         if self._thread.is_alive():
             self._loop.call_soon_threadsafe(self._loop.stop)
             self._thread.join()

@@ -25,6 +25,7 @@ class NodeZones:
         self._client = client
 
     async def _call(self, operation: Operation, *zone: str, **options: Any) -> dict[str, Any]:
+        """Send an operation. `zone` is empty for operations that have no zone name in their path."""
         return await self._client.perform(operation, Json, *zone, **options)
 
     async def list_all(self, consistency: str = "consistent") -> list[dict[str, Any]]:
@@ -50,7 +51,7 @@ class NodeZones:
         return await self._call(zones.CREATE, body=new)
 
     async def default_nameservers(self, wanted: Iterable[str] | None = None) -> dict[str, Any]:
-        """Return the default name servers, after setting them to `wanted` if that is not None.
+        """Return the default name servers. If `wanted` is given, replace them with it first.
 
         They apply to zones that are created through the PowerDNS API without name servers.
         """
@@ -110,9 +111,9 @@ class NodeZones:
     ) -> dict[str, Any]:
         """Import a zone file, which `pieces` yields in chunks.
 
-        There is no overall timeout. Instead, this raises `ClientOutcomeUnknown` if the import stalls, meaning
-        that the node stops reading the file and the cluster stops receiving records. If `pieces` raises an
-        exception, the import is aborted without changing the zone, and the exception propagates.
+        There is no overall timeout. Instead, this raises `ClientOutcomeUnknown` if neither the upload nor the
+        number of imported records advances. If `pieces` raises an exception, the import is aborted without
+        changing the zone, and the exception propagates.
         """
         bytes_sent = 0
         read_error: Exception | None = None
@@ -123,7 +124,7 @@ class NodeZones:
                 async for chunk in pieces:
                     yield chunk
                     bytes_sent += len(chunk)
-            except Exception as error:  # save it, because aiohttp only reports a broken connection
+            except Exception as error:  # Save the error, because aiohttp only reports a broken connection.
                 read_error = error
                 raise
 
@@ -148,7 +149,7 @@ class NodeZones:
         query = build_query(
             zones.IMPORT, replace=replace, drop_dnssec=drop_dnssec, presigned=presigned, from_=primary
         )
-        return await self._import(zones.IMPORT, zone, query, None, lambda: 0)
+        return await self._import(zones.IMPORT, zone, query, None, _nothing_uploaded)
 
     async def make_secondary(
         self, zone: str, primaries: Iterable[str], *, replace: bool = False
@@ -159,7 +160,7 @@ class NodeZones:
         an existing primary zone.
         """
         body = msgspec.json.encode({"primaries": list(primaries), "replace": replace})
-        return await self._import(zones.MAKE_SECONDARY, zone, {}, body, lambda: 0)
+        return await self._import(zones.MAKE_SECONDARY, zone, {}, body, _nothing_uploaded)
 
     async def create_catalog(self, zone: str, settings: Mapping[str, Any]) -> dict[str, Any]:
         """Create a catalog zone, from which secondary servers learn about all other zones."""
@@ -178,11 +179,11 @@ class NodeZones:
         bytes_sent: Callable[[], int],
     ) -> dict[str, Any]:
         """Send a long-running request, and wait for the response as long as the import makes progress."""
-        import asyncio  # slow to import, and the other methods also work without an event loop
+        import asyncio  # This import is slow, and the other methods don't need it.
 
         path = build_path(operation, zone)
         request = asyncio.ensure_future(
-            self._client.request(operation.method, path, query, body=body, timeout_ms=0)
+            self._client.request(operation.method, path, query, body=body, timeout_ms=0)  # no timeout
         )
         previous_progress: tuple[int, list[Any]] | None = None
         try:
@@ -203,7 +204,10 @@ class NodeZones:
             await asyncio.wait({request})
 
     async def imported_so_far(self, zone: str) -> int:
-        """Return the record count of the zone's furthest advanced import, or 0 if no import is running."""
+        """Return how many records the zone's running import has stored, or 0 if no import is running.
+
+        If several imports are running, return the highest count.
+        """
         return max((running["records"] for running in await self._running_imports(zone)), default=0)
 
     async def _running_imports(self, zone: str) -> list[Any]:
@@ -233,6 +237,7 @@ class NodeZones:
 
         Page through it with `limit` and `before` (a change number), or pass `serial` to get a single change.
         """
+        # Finding a change by serial can take as long as a zone check.
         timeout_ms = ZONE_CHECK_MS + CLIENT_REQUEST_MS if query.get("serial") else None
         return await self._call(zones.HISTORY, zone, timeout_ms=timeout_ms, consistency=consistency, **query)
 
@@ -260,7 +265,7 @@ class NodeZones:
 
     async def check_parent(self, zone: str) -> dict[str, Any]:
         """Query the parent zone now instead of at the next scheduled check, and return the DNSSEC status."""
-        # Every version knows this step by its old name.
+        # All versions accept `look`, the step's original name.
         return await self._call_signing(zones.SECURE, zone, body={"step": "look"})
 
     async def ds_seen(self, zone: str) -> dict[str, Any]:
@@ -285,7 +290,7 @@ class NodeZones:
         response = await self._call(zones.IMPORT_KEYS, zone, body={"keys": list(keys)})
         return list(response["keys"])
 
-    # The old names.
+    # Aliases for backward compatibility.
     of = find_zone
     bring_in = import_zone
     follow = make_secondary
@@ -299,6 +304,7 @@ class NodeZones:
     async def _pages(
         self, operation: Operation, field: str, *zone: str, after: str = "", **query: object
     ) -> AsyncIterator[list[dict[str, Any]]]:
+        """Yield the list in `field` from each page of a paginated operation."""
         while True:
             page = await self._call(operation, *zone, after=after or None, **query)
             yield page[field]
@@ -307,28 +313,35 @@ class NodeZones:
             after = page[field][-1]["name"]
 
 
+def _nothing_uploaded() -> int:
+    """The upload progress of an import that sends no zone file."""
+    return 0
+
+
 def _with_old_field_name(change: Mapping[str, Any]) -> Mapping[str, Any]:
-    """Return the change with `expected` renamed to `was`, which older nodes understand too."""
+    """Rename the field `expected` to its original name `was`, which all versions accept."""
     if "expected" not in change or "was" in change:
-        return change  # if it has both, the node checks that they agree
+        return change  # If both fields are present, the node checks that they agree.
     return {"was" if name == "expected" else name: value for name, value in change.items()}
 
 
 class DryRunZones(NodeZones):
     """A `NodeZones` that performs dry runs: it returns what the real calls would, but changes nothing.
 
-    The node's full response to the last change, including the diff, is stored in the dict `found`. Raises
-    `ClientError` with code `no_dry_run` if the node is too old to support dry runs.
+    The caller passes the dict `found`, which receives the node's full response to the last change. Its field
+    `answer` is the result of the real call, and `check` is the result of checking the changed zone.
+
+    Raises `ClientError` with code `no_dry_run` if the node is too old to support dry runs.
     """
 
     def __init__(self, client: NodeCalls, found: dict[str, Any]) -> None:
         super().__init__(client)
         self.found = found
 
-    async def _dry_run_operation(self, real: Operation) -> Operation:
+    async def _get_dry_run_variant(self, operation: Operation) -> Operation:
         # Check for support first. An older node rejects the request without a useful reason, and may close
         # the connection in the middle of an upload.
-        dry_run = zones.DRY_RUNS[real]
+        dry_run = zones.DRY_RUNS[operation]
         with suppress(ClientNotFound):
             if dry_run.path.encode() in (await self._client.call("GET", "/openapi.json")).body:
                 return dry_run
@@ -338,12 +351,13 @@ class DryRunZones(NodeZones):
         if operation.method == "GET":
             return await super()._call(operation, *zone, **options)
         options["timeout_ms"] = ZONE_CHECK_MS + CLIENT_REQUEST_MS
-        self.found |= await super()._call(await self._dry_run_operation(operation), *zone, **options)
+        self.found |= await super()._call(await self._get_dry_run_variant(operation), *zone, **options)
         return dict(self.found["answer"])
 
     async def _import(self, operation: Operation, *arguments: Any) -> dict[str, Any]:
-        self.found |= await super()._import(await self._dry_run_operation(operation), *arguments)
+        self.found |= await super()._import(await self._get_dry_run_variant(operation), *arguments)
         return dict(self.found["answer"])
 
     async def check(self, *_: Any, **__: Any) -> dict[str, Any]:
+        """Return the check result that came with the last dry run, without sending a request."""
         return dict(self.found["check"])

@@ -1,8 +1,8 @@
-"""Every tunable bound in Aspen, in one module for each area.
+"""Every tunable limit in Aspen, in one module for each area.
 
-The suffix of a name is its unit; a name without one is a count. A limit is defined here even if only one
-module uses it, so that this package shows how large everything can grow and how long it can take. Import
-limits from this package rather than from its modules.
+The suffix of a name is its unit, and a name without a suffix is a count. A limit is defined here even if only
+one module uses it, so that this package gives a complete picture of sizes and timeouts. Import limits from
+this package rather than from its modules.
 
 The values in `format.py` are the exception: they are part of the replicated format and must never change.
 """
@@ -25,28 +25,33 @@ from aspen.limits.store import *
 from aspen.limits.tls import *
 from aspen.limits.zones import *
 
-# These relations between areas must hold however the limits are tuned.
+# The following relations must hold however the limits are tuned.
 assert (
     CERTIFICATE_WARN_FRACTION < ACME_RENEW_LATEST_FRACTION < ACME_RENEW_FRACTION < ACME_RENEW_SHORT_FRACTION
 )
-assert 2 * (HTTP_IN_FLIGHT + HTTP_STREAMS) < TCP_ACTIVE_CONNECTIONS  # HTTP and HTTPS share a pool
+# The HTTP and HTTPS listeners share one pool of connections.
+assert 2 * (HTTP_IN_FLIGHT + HTTP_STREAMS) < TCP_ACTIVE_CONNECTIONS
 assert KV_VALUE_BYTES < HTTP_BODY_BYTES < RAFT_ENTRY_BYTES < RAFT_FRAME_BYTES
-assert 2 * ZONE_STAGE_KEEPALIVE_MS < CLIENT_IDLE_TIMEOUT_MS  # a client sees that its import is worked on
-assert HISTORY_COPY_RETENTION_MS < 1_000 * (
-    DNSSEC_REFRESH_S - DNSSEC_MIN_VALIDITY_S
-)  # a restored zone has valid signatures
+# A client must see its zone import make progress before it times out.
+assert 2 * ZONE_STAGE_KEEPALIVE_MS < CLIENT_IDLE_TIMEOUT_MS
+# A zone that is restored from its history must still have valid signatures.
+assert HISTORY_COPY_RETENTION_MS < 1_000 * (DNSSEC_REFRESH_S - DNSSEC_MIN_VALIDITY_S)
 assert RAFT_MESSAGE_BYTES <= RAFT_INFLIGHT_BYTES <= NET_SEND_BACKLOG_BYTES
 assert RAFT_FRAME_BYTES < NET_RECEIVE_WINDOW_BYTES
-# A whole frame always fits, though the window moves on in quarters.
+# The flow control window advances a quarter at a time, so a frame must fit into the other three quarters.
 assert SNAPSHOT_FRAME_BYTES < NET_STREAM_WINDOW_BYTES * 3 // 4
 assert RELAY_CLIENTS + HTTP_CONNECTIONS_PER_CLIENT < HTTP_CONNECTIONS
 assert NET_DIAL_MS < JOIN_SERVE_MS < JOIN_TIMEOUT_MS
 assert JOIN_TICKET_CLIENTS < NET_UNAUTHENTICATED < NET_CONNECTIONS
 assert TICKET_CHARS <= CONFIG_TEXT_CHARS
 assert RAFT_MEMBERS < GOSSIP_PEERS < GOSSIP_IDS
-assert 4 * RAFT_MEMBERS <= BOOTSTRAP_CONTACTS  # those who answer leave room for those who may
+# During bootstrap, the contacts that have responded must leave room for those that haven't yet.
+assert 4 * RAFT_MEMBERS <= BOOTSTRAP_CONTACTS
 assert HTTP_HEARTBEAT_MS < CLIENT_WATCH_IDLE_TIMEOUT_MS < CLIENT_IDLE_TIMEOUT_MS
-assert 2 * DISK_REPORT_MS < NET_MEMBER_TIMEOUT_MS  # a report expires after that time
-assert REPLACE_POLL_MS < SNAPSHOT_DISK_FULL_MS  # the leader's check sees each such report
+# A disk fault report expires after the member timeout, so it must be repeated well before that.
+assert 2 * DISK_REPORT_MS < NET_MEMBER_TIMEOUT_MS
+# A member that had no space for a snapshot must report that for long enough for the leader's poll to see it.
+assert REPLACE_POLL_MS < SNAPSHOT_DISK_FULL_MS
 assert NET_DIAL_MS + SNAPSHOT_SUPERSEDE_MS < SNAPSHOT_REQUEST_TIMEOUT_MS
-assert RAFT_PROPOSE_MS < CLIENT_REQUEST_MS  # the node's own answer comes first
+# A client must receive the node's timeout error before its own timeout expires.
+assert RAFT_PROPOSE_MS < CLIENT_REQUEST_MS

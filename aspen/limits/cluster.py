@@ -6,29 +6,29 @@ from aspen.limits.raft import SNAPSHOT_FRAME_BYTES
 
 # --- Clocks ------------------------------------------------------------------------------------
 
-# Two clocks agree if they differ by less than this. A larger step of one clock is a jump.
+# Two clocks agree if they differ by less than this. If one clock changes by more than this, it has *jumped*.
 CLOCK_TOLERANCE_MS: Final = 5_000
 # The time shared with the DNS workers is updated at this interval.
 CLOCK_TICK_MS: Final = 100
 # Each member's clock is probed at this interval.
 CLOCK_PROBE_MS: Final = 1_000
-# A reading with a longer round-trip time is too imprecise, and is discarded.
+# A probe whose round trip takes longer than this gives an imprecise clock reading, which is discarded.
 CLOCK_ROUND_TRIP_MS: Final = 2_000
 # The last reading from an unreachable member stays valid for this long.
 CLOCK_READING_TTL_MS: Final = 3_600_000
-# A reading that disagrees with the cluster's time expires sooner.
+# A reading that disagrees with the cluster's time stays valid only for this long.
 CLOCK_OUTLIER_TTL_MS: Final = 10_000
 # A leader whose clock is wrong attempts a leadership transfer at this interval.
 CLOCK_HANDOVER_MS: Final = 5_000
-# The leader runs its clock tasks, such as checking for a stored time in the future, at this interval.
+# The leader checks at this interval whether the time stored in the replicated state lies in the future.
 CLOCK_REPAIR_MS: Final = 250
-# The state machine's time is rewound if it is further in the future than this.
+# That stored time is rewound if it is further in the future than this.
 CLOCK_REWIND_MS: Final = 30_000
 # A clock that shows a date before 2026-01-01 has never been set.
 CLOCK_EARLIEST_MS: Final = 1_767_225_600_000
 # The current time is saved to the data directory at this interval.
 CLOCK_SAVE_MS: Final = 600_000
-# A longer gap between the saved time and startup is treated as a jump.
+# If the clock at startup is more than this ahead of the saved time, it is treated as having jumped.
 CLOCK_DOWNTIME_MS: Final = 2 * CLOCK_SAVE_MS
 # Maximum number of recorded forward jumps. Beyond that, the oldest two are merged.
 CLOCK_JUMPS: Final = 64
@@ -40,9 +40,9 @@ CLOCK_SETTLE_MS: Final = 86_400_000
 # The range of `replace_after_secs`. The minimum leaves enough time for a process to restart.
 REPLACE_AFTER_MIN_S: Final = 30
 REPLACE_AFTER_MAX_S: Final = 30 * 86_400
-# Once a voter has been lost for this long, the cluster status shows when it will be replaced.
+# Once a voter has been unreachable for this long, the cluster status shows when it will be replaced.
 REPLACE_ANNOUNCE_MS: Final = 10_000
-# The leader checks for lost voters at this interval.
+# The leader checks for unreachable voters at this interval.
 REPLACE_POLL_MS: Final = 5_000
 # A node without data waits this long before retrying a failed read barrier.
 INITIAL_SYNC_RETRY_MS: Final = 20
@@ -62,6 +62,8 @@ BACKUP_COMMIT_CHUNKS: Final = 32
 
 # --- Feature levels ----------------------------------------------------------------------------
 
+# The cluster's feature level is the newest set of features that all its members support.
+
 # Members check at this interval whether the cluster's feature level can be raised.
 CLUSTER_LEVEL_CHECK_MS: Final = 5_000
 # They check more often while the cluster's level is below their own, as it is in a new cluster.
@@ -71,13 +73,16 @@ CLUSTER_LEVEL_WAIT_MS: Final = 5_000
 
 # --- State hash checks -------------------------------------------------------------------------
 
+# In a state hash check, every member hashes its replica at the same log index, and the hashes are compared.
+
 # Default time for every member to report its hash.
 HASH_CHECK_TIMEOUT_MS: Final = 30_000
-# A shorter timeout applies if all missing members are disconnected from the node that runs the check.
+# This shorter timeout applies if the node that runs the check is disconnected from all members that have yet
+# to report.
 HASH_CHECK_UNREACHABLE_TIMEOUT_MS: Final = 3_000
 # The CLI polls for the progress of a check at this interval.
 HASH_CHECK_PROGRESS_MS: Final = 1_000
-# A check is repeated for members that missed it at most this often.
+# Minimum interval between repetitions of a check for members that missed it.
 HASH_CHECK_REPEAT_MS: Final = 1_000
 # The hashes of this many recent checks are kept.
 HASH_CHECKS_KEPT: Final = 64
@@ -93,5 +98,5 @@ HASH_CHECK_INTERVAL_MAX_S: Final = 30 * 86_400
 HASH_RECHECK_MS: Final = 10_000
 # After computing a hash, the leader waits at least 50 times as long as that took.
 HASH_CHECK_IDLE_FACTOR: Final = 50
-# The leader polls at this interval whether a check is due.
+# The leader tests at this interval whether the next check is due.
 HASH_CHECK_POLL_MS: Final = 500

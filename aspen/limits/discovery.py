@@ -27,7 +27,7 @@ GOSSIP_MAX_SKEW_MS: Final = 60_000
 GOSSIP_NODE_TTL_MS: Final = 45_000
 # Announcements from at most this many nodes are remembered.
 GOSSIP_KNOWN_PEERS: Final = 4_096
-# At this interval, a node invites up to this many contacts to become its peers.
+# In each interval, a node invites up to this many of the nodes that it has discovered to become its peers.
 GOSSIP_INVITE_INTERVAL_MS: Final = 1_000
 GOSSIP_INVITES_PER_ROUND: Final = 4
 # A node that already has peers waits this long before it invites the same contact again.
@@ -42,7 +42,7 @@ GOSSIP_PEER_TIMEOUT_MS: Final = 15_000
 GOSSIP_SEEN_MESSAGES: Final = 4_096
 # One message may list at most this many message IDs.
 GOSSIP_IDS: Final = 256
-# A shuffle message from version 0.1 may list at most this many nodes.
+# Version 0.1 exchanges peer lists in *shuffle* messages. One such message may list at most this many nodes.
 GOSSIP_SHUFFLED: Final = 8
 # At most this many outgoing messages are queued. Beyond that, the oldest are dropped.
 GOSSIP_OUTBOX: Final = 4_096
@@ -59,14 +59,16 @@ MDNS_LOOKUPS: Final = 64
 MDNS_LOOKUP_MS: Final = 3_000
 # A node checks its own addresses for changes at this interval.
 MDNS_REFRESH_MS: Final = 5_000
-# zeroconf sends the first four queries by itself within this time. Aspen's own queries start afterwards.
+# The zeroconf library sends the first four queries itself, within this time. Aspen's queries start after it.
 MDNS_STARTUP_MS: Final = 15_000
-# zeroconf gets this long to send one query, which it delays by up to 120 ms.
+# The library gets this long to send one query, because it delays each query by up to 120 ms.
 MDNS_QUERY_MS: Final = 500
 # After multicast DNS fails on a link, it is retried after this delay.
 MDNS_RETRY_MS: Final = 30_000
 
 # --- Address lookups ------------------------------------------------------------------------------
+
+# Address sources are polled for the addresses of other nodes, especially of *missing* (unconnected) ones.
 
 # One poll of an address source must finish within this time.
 LOOKUP_MS: Final = 30_000
@@ -79,7 +81,7 @@ LOOKUP_REFRESH_MS: Final = 120_000
 LOOKUP_MISSING: Final = 16
 # At most this many nodes are used from one response.
 LOOKUP_NODES: Final = 64
-# At most this many addresses are probed for their keys concurrently.
+# At most this many addresses are probed concurrently to learn the key of the node behind them.
 LOOKUP_PROBES: Final = 16
 # The configuration may list at most this many bootstrap nodes and DNS discovery origins.
 BOOTSTRAP_NODES: Final = 64
@@ -128,6 +130,9 @@ JOIN_RETRY_MS: Final = 500
 JOIN_REPORT_MS: Final = 1_000
 
 # --- Bootstrapping a cluster ----------------------------------------------------------------------
+
+# Nodes that are waiting for a cluster agree on its initial members in a Paxos-like exchange: one node
+# proposes a list of members under a ballot number, and each listed node promises to accept it.
 
 # A waiting node repeats its messages at this interval.
 BOOTSTRAP_TICK_MS: Final = 500

@@ -16,7 +16,7 @@ from aspen.limits.format import (
 DNS_STRING_BYTES: Final = 255
 # The maximum size of a UDP reply to a query without EDNS.
 DNS_UDP_PLAIN_BYTES: Final = 512
-# The UDP payload size that we advertise and never exceed, as recommended by DNS Flag Day 2020.
+# The UDP payload size that the server advertises and never exceeds, as recommended by DNS Flag Day 2020.
 DNS_UDP_EDNS_BYTES: Final = 1232
 # The maximum size of a message over TCP.
 DNS_TCP_MESSAGE_BYTES: Final = 65_535
@@ -29,7 +29,7 @@ DNS_PADDING_BLOCK_BYTES: Final = 468
 
 # The negative-caching TTL. It is short because clients often look up a key just before it is published.
 DNS_NEGATIVE_TTL_S: Final = 3
-# The TTL of the records synthesized for cluster members. iroh uses the same value.
+# The TTL of the records that are synthesized for cluster members. iroh uses the same value.
 DNS_MEMBERS_TTL_S: Final = 30
 # The TTL of TXT records that expose the key-value store.
 DNS_KV_TTL_S: Final = 5
@@ -64,19 +64,20 @@ DNS_CACHE_ENTRIES: Final = 65_536
 DNS_CACHE_ENTRY_BYTES: Final = 512
 # The capacity of the separate cache for truncated replies.
 DNS_CACHE_TRUNCATED: Final = 1_024
-# A worker bypasses a cache with a low hit rate for this many busy ticks. The duration doubles after each
-# unsuccessful retry, up to the maximum.
+# A worker bypasses a cache with a low hit rate for a number of ticks (`DNS_TICK_MS`), counting only busy
+# ones. That number starts at the minimum, and doubles each time the hit rate is still low.
 DNS_CACHE_BYPASS_MIN_TICKS: Final = 10
 DNS_CACHE_BYPASS_MAX_TICKS: Final = 60
 # The maximum age of a cached reply, even if its data hasn't changed.
 DNS_CACHE_LIFE_MS: Final = 5_000
-# The size of the ring buffer that notifies workers of changed packets. On overflow, they clear their caches.
+# The size of the ring buffer that notifies workers of changed pkarr packets. If it overflows, the workers
+# clear their caches.
 DNS_CHANGE_RING_SIZE: Final = 4_096
-# The maximum number of fast-path templates. There is one for each query shape.
+# The maximum number of prebuilt reply templates. Queries of the same shape share one template.
 DNS_TEMPLATES: Final = 1_024
 # The maximum number of cached DNSSEC denial-of-existence proofs.
 DNS_PROOFS: Final = 16_384
-# The maximum number of cached zone lookups. There is one for each parent of a queried name.
+# The maximum number of cached zone lookups. Names with the same parent share one entry.
 DNS_ZONE_LOOKUPS: Final = 16_384
 
 # --- DNS cookies ---
@@ -96,7 +97,7 @@ DNS_COOKIE_CHECK_MS: Final = 1_000
 
 # --- Response rate limiting ---
 
-# The number of token buckets in each worker. Networks and response classes are hashed onto them.
+# The number of token buckets in each worker. Each pair of client network and response class hashes to one.
 DNS_RRL_BUCKETS: Final = 16_384
 # The maximum number of client networks that each worker tracks.
 DNS_RRL_PREFIXES: Final = 4_096
@@ -118,14 +119,14 @@ DNS_WORKER_STUCK_MS: Final = 10_000
 DNS_WORKER_DEGRADED_MS: Final = 300_000
 # A worker that hasn't exited this long after being asked to stop is killed.
 DNS_WORKER_STOP_MS: Final = 2_000
-# How long a starting node waits for the workers of a killed predecessor to release the port. A worker that
-# is still starting up takes about a second to exit.
+# If the previous node process was killed, its workers may still hold the port. A starting node waits this
+# long for them, because a worker that is itself still starting takes about a second to exit.
 DNS_BIND_MS: Final = 2_000
 # The kernel buffer size requested for each UDP socket.
 DNS_UDP_BUFFER_BYTES: Final = 4 * 1_048_576
 # The maximum number of datagrams received or sent in one system call.
 DNS_UDP_BATCH: Final = 32
-# An unreadable replica is logged at most once in this interval.
+# A failure to read the local database is logged at most once in this interval.
 DNS_FAILURE_LOG_MS: Final = 60_000
 
 # --- Queries that workers forward to the node process ---
@@ -160,7 +161,7 @@ DOQ_CONNECTIONS: Final = 256
 DOQ_CONNECTIONS_PER_CLIENT: Final = 32
 # The maximum number of concurrent handshakes.
 DOQ_HANDSHAKES: Final = 64
-# Above this many concurrent handshakes, new clients must first validate their address with a Retry.
+# Above this many concurrent handshakes, new clients must first validate their address (QUIC Retry).
 DOQ_RETRY_ABOVE: Final = 16
 # The maximum number of concurrent queries on one connection.
 DOQ_STREAMS: Final = 64
@@ -183,7 +184,7 @@ QUERY_LOG_FLUSH_MS: Final = 200
 QUERY_LOG_PER_S: Final = 10_000
 # Queries are counted separately for this many zones. All other zones share one counter.
 QUERY_LOG_ZONES: Final = 1_000
-# The maximum number of samples per second from each UDP worker.
+# The maximum number of sampled replies per second from each UDP worker.
 QUERY_SAMPLES_PER_S: Final = 5_000
 
 # These relations must hold however the values above are tuned.

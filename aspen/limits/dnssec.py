@@ -6,8 +6,8 @@ from aspen.limits.format import DNSSEC_MIN_VALIDITY_S
 
 # --- Signature lifetimes --------------------------------------------------------------------------
 
-# A signature is valid for at most `DNSSEC_SIGNATURE_S`. Each name subtracts a different amount of up to
-# `DNSSEC_SPREAD_S`, so that a zone's signatures don't all expire together.
+# A signature is valid for at most `DNSSEC_SIGNATURE_S`. The validity is shortened by up to `DNSSEC_SPREAD_S`,
+# by a different amount for each name, so that a zone's signatures don't all expire together.
 DNSSEC_SIGNATURE_S: Final = 21 * 86_400
 DNSSEC_SPREAD_S: Final = 10 * 86_400
 
@@ -23,7 +23,7 @@ DNSSEC_EXPIRE_S: Final = DNSSEC_REFRESH_S - 86_400
 # Signatures are backdated by this much, because a validator's clock may be slow.
 DNSSEC_INCEPTION_S: Final = 3_600
 
-# Warnings begin this long before the signatures of a presigned zone expire.
+# Warnings begin this long before the signatures expire in a zone that was signed elsewhere (presigned).
 DNSSEC_WARN_S: Final = 3 * 86_400
 
 # --- Key rollovers --------------------------------------------------------------------------------
@@ -46,7 +46,7 @@ DNSSEC_LONGEST_WAIT_S: Final = DNSSEC_REFRESH_S + DNSSEC_MAX_CACHE_TTL_S
 # The TTL assumed for a DS record whose real TTL is unknown.
 DNSSEC_DS_TTL_S: Final = 86_400
 
-# The DS record of a zone without a rollover in progress is checked at this interval.
+# While no rollover is in progress, a zone's DS record is checked at this interval.
 DNSSEC_DS_CHECK_MS: Final = 21_600_000
 
 # The allowed range for a key's lifetime. The minimum leaves room for a rollover, which takes up to ten days.
@@ -76,7 +76,7 @@ DNSSEC_CONFLICT_MS: Final = 5
 # A node queues at most this many changes for one signed zone.
 DNSSEC_QUEUED_CHANGES: Final = 8_192
 
-# Changes from different requests are batched into one command up to this many.
+# Up to this many changes from different requests are batched into one command.
 DNSSEC_BATCH_CHANGES: Final = 200
 
 # A command with more changes than this is signed in a thread.
@@ -88,7 +88,7 @@ DNSSEC_SIGN_NAMES: Final = 8
 # How long a client waits for a whole zone to be signed.
 DNSSEC_SIGN_MS: Final = 1_800_000
 
-# This many loaded RSA keys are cached, so that they aren't validated again whenever their key ring changes.
+# This many loaded RSA keys are cached, so that they aren't validated again whenever a zone's key set changes.
 DNSSEC_RSA_KEYS: Final = 64
 
 # --- Online signing -------------------------------------------------------------------------------
@@ -100,13 +100,13 @@ DNSSEC_ONLINE_STEP_S: Final = 86_400
 # Each process caches this many online signatures, which use at most 25 MB.
 DNSSEC_ONLINE_CACHE: Final = 32_768
 
-# Resolvers cache no answer from a pkarr origin for longer than this.
+# Answers from a pkarr origin (a domain that serves pkarr packets) are cached by resolvers at most this long.
 DNSSEC_ONLINE_MAX_TTL_S: Final = 86_400
 
 # Each UDP worker caches this many signed replies with their pkarr packets, which use at most 15 MB.
 DNSSEC_ONLINE_REPLIES: Final = 16_384
 
-# Each process creates at most this many signatures per second for UDP. Further clients are sent to TCP.
+# Each process creates at most this many signatures per second for UDP. Beyond that, clients must use TCP.
 DNSSEC_ONLINE_PER_S: Final = 2_000
 
 # --- Maintenance ----------------------------------------------------------------------------------
@@ -114,7 +114,7 @@ DNSSEC_ONLINE_PER_S: Final = 2_000
 # At this interval, the leader checks for signatures that are due for renewal.
 DNSSEC_RENEW_MS: Final = 600_000
 
-# A node runs its first check this long after it first becomes the leader.
+# A node runs its first such check this long after it first becomes the leader.
 DNSSEC_FIRST_SCAN_MS: Final = 5_000
 
 # A scan of a zone's signatures yields to the event loop after this many names.

@@ -25,7 +25,8 @@ DNS_NAME_POINTERS: Final = 127
 # At most this many CNAME records are followed in one answer.
 DNS_CNAME_CHAIN: Final = 8
 
-# Maximum length of a pkarr origin in wire format. It leaves room for a key and for labels below the key.
+# Maximum length in wire format of a pkarr origin, the domain under which pkarr keys are served. The limit
+# leaves room for a key and for labels below the key.
 DNS_ORIGIN_BYTES: Final = 101
 
 # Maximum size of the precomputed DNS answers that are stored with one pkarr packet.
@@ -46,7 +47,7 @@ PKARR_PAYLOAD_BYTES: Final = 64 + 8 + PKARR_PACKET_BYTES
 PKARR_PUT_BATCH: Final = 256
 PKARR_EXPIRE_BATCH: Final = 256
 
-# Length of the tag that identifies the sender of a new key.
+# Length of the tag that identifies the network and address from which a key was first published.
 PKARR_SOURCE_BYTES: Final = 6
 
 # This many packet changes are retained for watchers.
@@ -75,15 +76,15 @@ KV_SCAN_BYTES: Final = 8 * 1_048_576
 KV_DELETE_RANGE_KEYS: Final = 1_000
 KV_DELETE_RANGE_BYTES: Final = 8 * 1_048_576
 
-# The history serves watches and reads of earlier revisions. It retains this many changes, up to this total
-# size. The size includes keys and replaced values.
+# The history of changes serves watches and reads of earlier revisions. It retains this many changes, up to
+# this total size. The size includes keys and replaced values.
 KV_HISTORY_EVENTS: Final = 200_000
 KV_HISTORY_BYTES: Final = 128 * 1_048_576
 
-# Each change adds this fixed overhead to the size of the history.
+# Each change counts this many additional bytes towards the size of the history.
 KV_HISTORY_EVENT_BYTES: Final = 64
 
-# A command compacts up to this many old changes, plus twice the number of changes that it adds.
+# Each command removes up to this many old changes from the history, plus two for each change that it adds.
 KV_HISTORY_COLLECT: Final = 64
 
 # Maximum length of an idempotency key.
@@ -93,7 +94,8 @@ KV_REQUEST_ID_BYTES: Final = 128
 KV_REQUEST_MS: Final = 600_000
 KV_REQUESTS: Final = 100_000
 
-# A larger result is not stored with its idempotency key; only the fact that the request ran is.
+# Maximum size of a result that is stored with its idempotency key. For a larger result, only the fact that
+# the request ran is stored.
 KV_REQUEST_RESULT_BYTES: Final = 4_096
 
 # One command removes at most this many expired idempotency keys.
@@ -130,7 +132,7 @@ ZONE_RECORDS: Final = 5_000_000
 # Maximum length of a name in text form, without its trailing dot.
 ZONE_NAME_BYTES: Final = DNS_NAME_BYTES - 2
 
-# The range of TTLs accepted by `ZoneUpdate`, the command of feature level 1.
+# The range of TTLs that the command `ZoneUpdate` accepts. Clusters at feature level 1 use that command.
 ZONE_TTL_MIN_S: Final = 60
 ZONE_TTL_MAX_S: Final = 604_800
 
@@ -169,8 +171,8 @@ ZONE_COLLECT_NAMES: Final = 2_000
 ZONE_CHANGES: Final = 1_000
 ZONE_CHANGES_BYTES: Final = 4 * 1_048_576
 
-# A large signed zone retains more, to cover several days of re-signing: one additional diff for every 100
-# records, and up to 256 bytes of diffs per record.
+# A large signed zone retains more diffs, to cover several days of re-signing. It gets one additional diff for
+# every 100 records, and its size limit is raised to 256 bytes per record.
 ZONE_SIGNED_CHANGES: Final = 100
 ZONE_SIGNED_CHANGES_BYTES: Final = 256
 

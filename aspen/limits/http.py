@@ -12,7 +12,7 @@ TOKEN_RESOURCES: Final = 64
 TOKEN_MAX_LIFETIME_S: Final = 10 * 366 * 86_400
 # The tokens of running requests are revalidated at this interval.
 TOKEN_CHECK_S: Final = 1
-# Denied admin requests are logged once per local user or proxy header, for at most this many of them.
+# A denied admin request is logged once for each local user or proxy header. At most this many are logged.
 ADMIN_DENIALS_LOGGED: Final = 100
 
 # --- Connections -------------------------------------------------------------------------------
@@ -23,7 +23,7 @@ HTTP_CONNECTIONS: Final = 4_096
 HTTP_CONNECTIONS_FILE_SHARE: Final = 2 / 3
 # An explicit `http_max_connections` may use up to this share of the file descriptor limit.
 HTTP_CONNECTIONS_FILE_SHARE_MAX: Final = 3 / 4
-# By default, connections may also use at most this share of memory, at HTTP_CONNECTION_BYTES each.
+# By default, connections may also use at most this share of memory, assuming HTTP_CONNECTION_BYTES for each.
 HTTP_CONNECTIONS_MEMORY_SHARE: Final = 1 / 2
 # Worst-case memory use of an idle TLS connection that has served large requests.
 HTTP_CONNECTION_BYTES: Final = 65_536
@@ -45,7 +45,8 @@ HTTP_SEND_MS: Final = 60_000
 HTTP_KEEPALIVE_MS: Final = 620_000
 # If a client half-closes after incomplete headers, the parser gets this long to report an error.
 HTTP_PARSER_GRACE_MS: Final = 10
-# A half-closed client must acknowledge a probe byte within this time, or it counts as disconnected.
+# A client that has half-closed its connection is sent one byte as a probe. Unless TCP acknowledges that byte
+# within this time, the client counts as disconnected.
 HTTP_PROBE_ACK_TIMEOUT_MS: Final = 1_000
 
 # --- Request sizes -----------------------------------------------------------------------------
@@ -81,7 +82,8 @@ HTTP2_STREAMS: Final = 100
 # Burst size and sustained rate of stream resets per connection. Each completed response allows one more.
 HTTP2_RESETS: Final = 200
 HTTP2_RESETS_PER_S: Final = 50
-# Header blocks up to this size are decoded, so that oversized headers fail their stream, not the connection.
+# Header blocks up to this size are decoded, so that oversized headers fail only their own stream. A larger
+# block fails the whole connection.
 HTTP2_HEADER_BLOCK_BYTES: Final = 262_144
 # The same limit after decompression, counting 32 bytes of overhead per field.
 HTTP2_HEADER_LIST_BYTES: Final = 524_288
@@ -91,7 +93,7 @@ HTTP2_BODY_WAIT_MS: Final = 50
 HTTP2_SEND_BUFFER_BYTES: Final = 65_536
 # Maximum unsent data across all streams of a listener. Above it, the longest-stalled stream is reset.
 HTTP2_UNSENT_BYTES: Final = 128 * 1_048_576
-# One stream is charged at most this share of HTTP2_UNSENT_BYTES, so that a large export still fits.
+# A single stream counts for at most this share of HTTP2_UNSENT_BYTES, so that a large export isn't reset.
 HTTP2_UNSENT_STREAM_SHARE: Final = 1 / 8
 # Maximum number of PING, SETTINGS, WINDOW_UPDATE and empty DATA frames between two requests.
 HTTP2_IDLE_FRAMES: Final = 1_000

@@ -13,7 +13,8 @@ SERVICE_ADDRESSES: Final = 16
 SERVICE_TAGS: Final = 32
 # The output of a health check is truncated to this length.
 SERVICE_OUTPUT_CHARS: Final = 1_000
-# A service may have at most this many instances. Each instance has one key, and a second while it is drained.
+# A service may have at most this many instances. Each instance uses one key in the key-value store, and a
+# second one while it is drained.
 SERVICE_INSTANCES: Final = 1_000
 SERVICE_KEYS: Final = 2 * SERVICE_INSTANCES
 # A DNS response includes at most this many instances.
@@ -35,7 +36,7 @@ KV_SCAN_DEFAULT: Final = 1_000
 KV_SCAN_MAX: Final = 10_000
 # One request counts at most this many keys.
 KV_COUNT_MAX: Final = 100_000
-# A scan yields to the event loop after this many keys or bytes. A larger value is read in a slice by itself.
+# A scan yields to the event loop after this many keys or bytes. A value above the size limit is read alone.
 KV_SLICE_KEYS: Final = 200
 KV_SLICE_BYTES: Final = 262_144
 # A stale read with `min_revision` waits at most this long for the replica to catch up.
@@ -43,7 +44,8 @@ KV_MIN_REVISION_MS: Final = 4_000
 
 # --- Restore and import -----------------------------------------------------------------------
 
-# A restore skips this many revisions and log indexes. That is more than it can have lost, so none is reused.
+# Restoring a backup advances the revision and the log index by this much. That is more than the restore can
+# have lost, so no number is used twice.
 ROLLBACK_GAP: Final = 10_000_000_000
 # The store remembers this many such gaps.
 ROLLBACKS_KEPT: Final = 64

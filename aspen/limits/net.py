@@ -4,8 +4,8 @@ from typing import Final
 
 # --- NAT relay: server ----------------------------------------------------------------------------
 
-# The largest datagram that a NAT relay forwards is the largest QUIC datagram that fits in an Ethernet frame.
-# Aspen itself sends datagrams of at most 1,200 bytes.
+# The largest datagram that a NAT relay forwards. It is the largest QUIC datagram that fits in an Ethernet
+# frame. Aspen itself sends datagrams of at most 1,200 bytes.
 RELAY_DATAGRAM_BYTES: Final = 1_452
 # The maximum size of one frame of the NAT relay protocol.
 RELAY_FRAME_BYTES: Final = 2_048
@@ -34,7 +34,7 @@ RELAY_HEARTBEAT_MS: Final = 4_000
 # reconnect before the QUIC connections that pass through the relay time out.
 RELAY_RECONNECT_MIN_MS: Final = 100
 RELAY_RECONNECT_MAX_MS: Final = 3_000
-# After a NAT relay reports that a peer is not connected to it, it is tried last for that peer for this long.
+# If a NAT relay reports that a peer isn't connected, the other relays are preferred for that peer this long.
 RELAY_PEER_ABSENT_MS: Final = 10_000
 # A client remembers such reports for at most this many peers.
 RELAY_ABSENT_PEERS: Final = 1_024
@@ -121,7 +121,8 @@ NET_STREAM_BATCH_BYTES: Final = 65_536
 
 # Datagrams of this size fit on every network path that supports QUIC (RFC 9000 §14.1).
 NET_DATAGRAM_BYTES: Final = 1_200
-# Datagrams on loopback can be larger, but aioquic encodes the length of stream data in 14 bits.
+# Datagrams on loopback can be larger. They are limited because aioquic encodes stream data lengths in 14
+# bits.
 NET_LOOPBACK_DATAGRAM_BYTES: Final = 16_384
 # Stateless resets are limited to this rate.
 NET_RESETS_PER_S: Final = 100

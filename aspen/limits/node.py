@@ -11,7 +11,7 @@ REQUEST_ID_CHARS: Final = 64
 # Sustained rate and burst size of the requests that one node traces through the cluster.
 TRACES_PER_S: Final = 20
 TRACES_BURST: Final = 100
-# Maximum number of request IDs that are buffered because they arrived before their log entries.
+# A trace's request ID can arrive before the log entry that it belongs to. At most this many IDs are buffered.
 TRACES_WAITING: Final = 1_024
 # By default, operations that take longer than this are logged as slow.
 SLOW_OPERATION_MS: Final = 1_000
@@ -39,7 +39,7 @@ PROFILE_STACKS: Final = 20_000
 
 # The writer is considered stuck if one transaction takes longer than this.
 WRITER_STUCK_MS: Final = 60_000
-# Usage of the disk or the LMDB map at which the node becomes degraded and unhealthy.
+# Above these percentages of the disk or the LMDB map, the node is degraded and unhealthy, respectively.
 DISK_WARN_PERCENT: Final = 80
 DISK_UNHEALTHY_PERCENT: Final = 95
 # The node is degraded when its certificate expires within 14 days or within a quarter of its lifetime,
@@ -48,7 +48,7 @@ CERTIFICATE_WARN_S: Final = 14 * 86_400
 CERTIFICATE_WARN_FRACTION: Final = 1 / 4
 # The node is unhealthy after this long without a leader. An election takes less time.
 LEADERLESS_MS: Final = 15_000
-# Usage of the file descriptor limit at which the node becomes degraded and unhealthy.
+# Above these percentages of the file descriptor limit, the node is degraded and unhealthy, respectively.
 FILES_WARN_PERCENT: Final = 80
 FILES_UNHEALTHY_PERCENT: Final = 95
 # A health check names at most this many zones, and counts the rest.
@@ -63,7 +63,7 @@ SERVICE_PROBE_MS: Final = 1_000
 SERVICE_PROBE_RETRY_MS: Final = 100
 # The status line is updated at this interval.
 SERVICE_STATUS_MS: Final = 1_000
-# A slow start or stop requests a timeout extension at this interval, each time for twice the interval.
+# During a slow start or stop, the node asks systemd at this interval to extend its timeout by two intervals.
 SERVICE_EXTEND_MS: Final = 5_000
 # Maximum total extension for a start or a stop.
 SERVICE_MAX_EXTENSION_MS: Final = 1_800_000
@@ -85,7 +85,7 @@ CONFIG_KEY_PARTS: Final = 64
 CONFIG_PROBLEMS_LISTED: Final = 10
 # Values are truncated to this length in messages.
 CONFIG_SHOWN_CHARS: Final = 400
-# Maximum number of cluster secrets, or admin tokens, that are accepted in addition to the current one.
+# During a rotation, this many cluster secrets or admin tokens can be accepted besides the current one.
 SECRETS_ACCEPTED: Final = 4
 # Maximum size of a file that contains a secret.
 SECRET_FILE_BYTES: Final = 4_096
@@ -96,7 +96,7 @@ STATE_FILE_BYTES: Final = 1_048_576
 
 # On shutdown, running work gets this long to finish.
 SHUTDOWN_MS: Final = 5_000
-# After working for PACE_SLICE_MS, a long task sleeps in proportion to its work, for at most
+# A long task sleeps after every PACE_SLICE_MS of work. The sleep is proportional to the work, and at most
 # PACE_MAX_SLEEP_MS.
 PACE_SLICE_MS: Final = 1
 PACE_MAX_SLEEP_MS: Final = 250

@@ -10,7 +10,7 @@ from aspen.limits.format import PKARR_PUT_BATCH
 PKARR_FUTURE_MS: Final = 300_000
 # By default, a packet expires this long after it was last published.
 PKARR_RETENTION_MS: Final = 7 * 86_400_000
-# Republishing an identical packet within the first tenth of its lifetime doesn't need a log entry.
+# If an identical packet is republished within the first tenth of its lifetime, nothing is written.
 PKARR_RENEW_DIVISOR: Final = 10
 # The interval between the leader's checks for expired packets is clamped to this range.
 PKARR_EXPIRE_MIN_MS: Final = 100
@@ -20,7 +20,7 @@ PKARR_EXPIRE_MAX_MS: Final = 60_000
 
 # Re-signed packets whose records are unchanged are collected and written at this interval.
 PKARR_RENEWAL_BATCH_MS: Final = 500
-# New packets wait at most this long for the previous log entry to be applied.
+# New packets are batched until the previous batch has been applied, but for at most this long.
 PKARR_ENTRY_WAIT_MS: Final = 20
 # Packets are verified in batches of this size. Larger batches would leave the log writer waiting.
 PKARR_VERIFY_BATCH: Final = 32
@@ -33,58 +33,59 @@ PKARR_VERIFIER_BACKOFF_MS: Final = 10_000
 
 # --- Capacity ---------------------------------------------------------------------------------
 
-# This is the default of `max_packets`.
+# The default of the setting `max_packets`.
 PKARR_MAX_PACKETS: Final = 10_000_000
-# This is the default of `max_mib`. Including its headroom, it is less than half of `LMDB_MAP_BYTES`.
+# The default of the setting `max_mib`. Even with its headroom, it is less than half of `LMDB_MAP_BYTES`.
 PKARR_MAX_MIB: Final = 8_192
-# While the leader evicts, the store may exceed `max_packets` by a tenth and `max_mib` by twice its value,
-# or by these minima if they are larger. Pages that were two thirds full can split until they are a quarter
-# full, so gaps alone can make the table 2.7 times as large.
+# The *headroom* is the amount by which the store may exceed those settings while the leader evicts packets.
+# It is a tenth of `max_packets` and twice `max_mib`, but at least the minimum. The headroom in bytes is large
+# because LMDB pages that were two thirds full can split until they are only a quarter full. Unused space
+# alone can therefore make the table 2.7 times as large.
 PKARR_HEADROOM_DIVISOR: Final = 10
 PKARR_HEADROOM_BYTES_FACTOR: Final = 2
 PKARR_HEADROOM_MIN_PACKETS: Final = 4_096
 PKARR_HEADROOM_MIN_BYTES: Final = 2 * 1024**2
-# Gaps in pages may take up this share of the headroom of `max_mib`.
+# Unused space in pages may take up this share of the headroom in bytes before packets are evicted.
 PKARR_HEADROOM_GAP_SHARE: Final = 7 / 8
-# While the store is full, a node admits new keys from each address and network at this (rate per second,
-# burst).
+# While the store is full, new keys are rate-limited per client address and per network. Each value is a pair
+# of the rate per second and the burst size.
 PKARR_HEADROOM_ADDRESS_RATE: Final = (10, 100)
 PKARR_HEADROOM_NETWORK_RATE: Final = (40, 400)
-# The store is far from its limits while it has room for this many more packets and bytes.
+# The store counts as far from its limits while it has room for this many more packets and bytes.
 PKARR_FAR_PACKETS: Final = 100_000
 PKARR_FAR_BYTES: Final = 1024**3
-# The leader checks the size of the store at these intervals when it is far from its limits and near them.
+# The leader checks the size of the store at these intervals, depending on whether it is far from its limits.
 PKARR_CAPACITY_FAR_MS: Final = 1_000
 PKARR_CAPACITY_NEAR_MS: Final = 50
 
 # --- Eviction ---------------------------------------------------------------------------------
 
-# When the table exceeds this multiple of `max_mib`, the leader estimates the live bytes from a sample.
+# When the table exceeds this multiple of `max_mib`, the leader samples packets to estimate their total size.
 PKARR_OVERSIZE_FACTOR: Final = 1.25
-# It then evicts packets until the live bytes are at most this share of `max_mib`.
+# It then evicts packets until that size is at most this share of `max_mib`.
 PKARR_PAGE_FILL: Final = 2 / 3
 # The sample contains this many packets, or up to twice as many.
 PKARR_SAMPLED_PACKETS: Final = 4_096
-# A new sample is taken when the table has changed by a hundredth.
+# A new sample is taken when the table has changed by 1%.
 PKARR_RESAMPLE_DIVISOR: Final = 100
-# Eviction spares a network's first key while that key is among the newest tenth of the store.
+# The first key from a client network is not evicted while it is among the newest 10% of all keys.
 PKARR_NEWCOMER_DIVISOR: Final = 10
 # In the eviction ranking, the newest key weighs this many times as much as the oldest.
 PKARR_NEWEST_WEIGHT: Final = 64
-# A scan reads this many rows of the admission list per transaction.
+# An eviction scan reads this many keys per transaction from the list of evictable keys.
 PKARR_EVICTION_PAGE: Final = 512
 # A scan selects at most this many keys. Each takes about 150 bytes of memory.
 PKARR_EVICTED_PER_SCAN: Final = 1_000_000
 # After a scan, the leader waits for this multiple of the scan's duration.
 PKARR_EVICTION_IDLE_FACTOR: Final = 1
-# While the table exceeds `max_mib`, one command evicts at most a hundredth of the packets.
+# While the table exceeds `max_mib`, one command evicts at most 1% of the packets.
 PKARR_EVICTION_STEP_DIVISOR: Final = 100
 # Evictions are logged at most once per this interval.
 PKARR_EVICTION_LOG_MS: Final = 60_000
 
 # --- HTTP routes of the pkarr relay -----------------------------------------------------------
 
-# This is the maximum size of the reason that is stored with a key on the allow list or the deny list.
+# The maximum size of the reason that is stored with a key on the allow list or the deny list.
 PKARR_REASON_BYTES: Final = 1_024
 # One client address may have this many watch streams open.
 PKARR_WATCHES_PER_CLIENT: Final = 32
@@ -98,9 +99,9 @@ PKARR_CACHE_MAX_MS: Final = 86_400_000
 
 # --- pkarr clients ----------------------------------------------------------------------------
 
-# This is the timeout for a request to a pkarr relay.
+# The timeout for a request to a pkarr relay.
 PKARR_RELAY_MS: Final = 10_000
-# This is the timeout for resolving a key from all sources.
+# The timeout for resolving a key from all sources.
 PKARR_RESOLVE_MS: Final = 12_000
 # A node republishes its own packet at this interval.
 PKARR_REPUBLISH_MS: Final = 600_000
@@ -115,7 +116,7 @@ PKARR_RESIGN_MS: Final = 86_400_000
 DHT_CLOSEST: Final = 20
 # A lookup has at most this many queries in flight.
 DHT_LOOKUP_CONCURRENCY: Final = 16
-# This is the timeout for a single query.
+# The timeout for a single query.
 DHT_QUERY_MS: Final = 1_000
 # After this time, a lookup returns the best result that it has so far.
 DHT_LOOKUP_MS: Final = 8_000
@@ -150,16 +151,16 @@ DHT_NEGATIVE_MS: Final = 30_000
 
 # --- Publishing to the DHT --------------------------------------------------------------------
 
-# These are the default and the maximum of `dht_publish_per_sec`.
+# The default and the maximum of the setting `dht_publish_per_sec`.
 DHT_PUBLISH_PER_S: Final = 60
 DHT_PUBLISH_MAX_PER_S: Final = 1_000
 # At most this many seconds' worth of publications may be in progress concurrently.
 DHT_PUBLISH_OVERLAP_S: Final = 8
-# Each lane of the publication queue holds at most this many packets.
+# The publication queue has one *lane* for each priority. Each lane holds at most this many packets.
 DHT_PUBLISH_LANE_SIZE: Final = 8_192
-# Publications that a client is waiting for may start this far ahead of schedule.
+# Publications that a client is waiting for may start this much earlier than the rate limit would allow.
 DHT_PUBLISH_BORROW_MS: Final = 1_000
-# If a busy event loop delays the schedule, the publisher catches up on at most this much time.
+# If a busy event loop delays publications, the publisher makes up for at most this much lost time.
 DHT_PUBLISH_CATCH_UP_MS: Final = 250
 # Repeated PUTs of an identical packet are published in a burst of this size, and then once per interval.
 DHT_REPEAT_BURST: Final = 5
@@ -173,15 +174,15 @@ DHT_REPORT_STORE_MS: Final = 400
 
 # DHT nodes may drop an item after this time (BEP 44).
 DHT_ITEM_LIFE_MS: Final = 7_200_000
-# The leader starts a republishing round at this interval.
+# At this interval, the leader starts a *round*, in which it republishes the stored packets.
 DHT_REPUBLISH_MS: Final = DHT_ITEM_LIFE_MS // 2
 # A round skips packets that this node has published within this time.
 DHT_REPUBLISH_SKIP_MS: Final = 300_000
-# A round queues at most this many seconds of work beyond its position.
+# A round may have this many seconds' worth of publications unfinished at a time.
 DHT_REPUBLISH_PENDING_S: Final = 20
-# The leader saves the round's position to the log at this interval.
+# The leader saves the round's progress to the Raft log at this interval.
 DHT_REPUBLISH_SAVE_MS: Final = 10_000
-# A new leader saves it more often: its time as the leader, divided by this number, caps the interval.
+# A new leader saves more often: the interval is at most a quarter of the time since it became the leader.
 DHT_REPUBLISH_SAVE_DIVISOR: Final = 4
 # The leader queues more packets for the round at this interval.
 DHT_REPUBLISH_TICK_MS: Final = 1_000

@@ -32,15 +32,15 @@ RAFT_UNCOMMITTED_BYTES: Final = 64 * 1_048_576
 # Maximum size of the committed entries that are handed to the state machine at a time.
 RAFT_COMMITTED_BYTES_PER_READY: Final = 4 * 1_048_576
 
-# The leader delays a commit notice this long, in case the next append can carry the commit index instead.
+# The leader delays a message that only carries the commit index this long, in case an append can carry it.
 RAFT_COMMIT_NOTICE_MS: Final = 5
 
-# A follower that forwarded a request within this time gets commit notices without that delay.
+# That delay doesn't apply to a follower that has forwarded a request within this time.
 RAFT_COMMIT_NOTICE_BYPASS_MS: Final = 1_000
 
-# At most this many appends may be queued for the disk. Beyond that, heartbeats are delayed too, so the limit
-# must exceed what a busy node produces during one slow fsync. The limits on uncommitted and in-flight bytes
-# bound the total size of the queue.
+# At most this many appends may be queued for the disk. A full queue also delays heartbeats, so the limit must
+# exceed what a busy node produces during one slow fsync. The size of the queue in bytes is bounded by the
+# limits on uncommitted and in-flight bytes.
 RAFT_BATCHES_IN_FLIGHT: Final = 8_192
 
 # --- Proposals and reads -------------------------------------------------------------------------
@@ -69,8 +69,8 @@ RAFT_READ_RETRY_MS: Final = 500
 
 # --- The disk and the writer thread --------------------------------------------------------------
 
-# The disk counts as stalled when a write or fsync takes this many minimum election timeouts, and at least
-# `DISK_STALL_MIN_MS`.
+# The disk counts as stalled when a write or fsync takes this multiple of the minimum election timeout, and at
+# least `DISK_STALL_MIN_MS`.
 DISK_STALL_ELECTIONS: Final = 3
 DISK_STALL_MIN_MS: Final = 2_000
 
@@ -141,8 +141,8 @@ CONTROL_POLL_MS: Final = 5
 RAFT_LOG_KEEP_ENTRIES: Final = 20_000
 RAFT_LOG_KEEP_BYTES: Final = 256 * 1_048_576
 
-# The log is compacted by deleting whole segment files. However few entries are retained, a segment may grow
-# to half this many entries.
+# The log is compacted by deleting whole segment files. A segment may always grow to half this many entries,
+# even if few entries are retained.
 RAFT_COMPACT_ENTRIES: Final = 512
 
 # A new segment file is started when the current one reaches this size.
@@ -166,7 +166,8 @@ SNAPSHOT_CHUNK_BYTES: Final = 262_144
 # Maximum size of an encoded chunk.
 SNAPSHOT_FRAME_BYTES: Final = 2 * 1_048_576
 
-# At most this many snapshots are on offer at a time. Each offer holds a read transaction open.
+# The leader *offers* a snapshot, which a lagging member then fetches. Each offer holds a read transaction
+# open, so at most this many exist at a time.
 SNAPSHOT_OFFERS: Final = 2
 
 # An offer expires if the member hasn't requested the snapshot within this time.

@@ -16,7 +16,7 @@ LMDB_MAP_BYTES: Final = 64 * 1024**3
 # Maximum number of concurrent read transactions.
 LMDB_READERS: Final = 512
 
-# Size of LMDB's lock file, which contains the reader table.
+# Size of LMDB's lock file: a header of 192 bytes that includes the first reader, and 64 for each further one.
 LMDB_READERS_BYTES: Final = (LMDB_READERS - 1) * 64 + 192
 
 # Maximum number of tables (named databases).
@@ -47,8 +47,8 @@ STORE_PRELOAD_BUFFER_BYTES: Final = 131_072
 # The preloaded store may use this share of the available memory.
 STORE_PRELOAD_MEMORY_PERCENT: Final = 80
 
-# Minimum interval between sweeps over the preloaded pages. Proactive reclaim evicts pages that have been idle
-# for minutes.
+# The preloaded pages are touched periodically (a *sweep*), because the kernel's proactive reclaim evicts
+# pages that have been idle for minutes. This is the minimum interval between sweeps.
 STORE_SWEEP_MS: Final = 30_000
 
 # After a sweep, sleep at least 200 × the CPU time that the sweep used.
@@ -56,14 +56,17 @@ STORE_SWEEP_IDLE_FACTOR: Final = 200
 
 # --- The renewal journal -------------------------------------------------------------------------
 
+# A *renewal* is a pkarr packet that was re-signed with unchanged records. Renewals are appended to a journal,
+# which is later merged into the packet table. See `aspen.state.store.renewals`.
+
 # The journal is merged when it has as many rows as there are packets, clamped to this range.
 RENEWAL_MERGE_MIN_ROWS: Final = 4_096
 RENEWAL_MERGE_MAX_ROWS: Final = 250_000
 
-# When the journal has this many rows, further renewals are written in place.
+# When the journal has this many rows, further renewals are written directly to the packet table.
 RENEWAL_JOURNAL_ROWS: Final = 400_000
 
-# The renewal of a packet older than this is written in place, so that DNS and expiry rarely need the journal.
+# The renewal of a packet older than this also bypasses the journal, so that DNS and expiry rarely need it.
 RENEWAL_DEFER_AGE_MS: Final = PKARR_RETENTION_MS - 86_400_000
 
 # Each renewal advances a running merge by this many steps. Merging a row takes up to four steps.
@@ -81,5 +84,6 @@ RENEWAL_INDEX_SEGMENT_ROWS: Final = 40_000
 # These relations must hold however the values above are tuned.
 assert RENEWAL_MERGE_MAX_ROWS * (1 + 4 / RENEWAL_MERGE_STEPS) <= RENEWAL_JOURNAL_ROWS
 assert KV_KEY_BYTES + 8 < LMDB_KEY_BYTES  # Some tables prefix the key with a revision or a lease ID.
-assert 8 + 2 * (DNS_NAME_BYTES - 5) + 3 <= LMDB_KEY_BYTES  # A content ID and a fully escaped owner name.
+# A zone table's key consists of a content ID and an owner name, in which every byte may be escaped.
+assert 8 + 2 * (DNS_NAME_BYTES - 5) + 3 <= LMDB_KEY_BYTES
 assert STORE_PRELOAD_SEGMENT_BYTES // STORE_PRELOAD_BUFFER_BYTES <= 1_024  # IOV_MAX

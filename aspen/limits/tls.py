@@ -10,17 +10,17 @@ TCP_BACKLOG: Final = 4_096
 TCP_ACCEPT_BATCH: Final = 128
 # At most this many connections of one listener are served in one event loop iteration.
 TCP_POLL_BATCH: Final = 256
-# The first keepalive probe is sent after this much idle time, which is longer than iroh keeps an idle
-# connection. Further probes follow at the interval, and the connection closes after this many go unanswered.
+# TCP keepalive: the idle time before the first probe, the interval between probes, and the number of
+# unanswered probes that close the connection. The idle time is longer than iroh keeps an idle connection.
 TCP_KEEPALIVE_IDLE_S: Final = 120
 TCP_KEEPALIVE_INTERVAL_S: Final = 10
 TCP_KEEPALIVE_PROBES: Final = 3
 # When a connection is closed, the client has this long to read the data that is still buffered.
 TCP_FLUSH_MS: Final = 60_000
-# The next two limits are not `Final`, so that tests can change them even when the pool is compiled.
+# The next two limits are not `Final`, because mypyc would inline them and tests couldn't change them.
 # With more active (non-idle) connections than this, the oldest stalled one is closed.
 TCP_ACTIVE_CONNECTIONS: int = 8_192
-# A client may take this long before it counts as stalled.
+# A connection counts as stalled once the server has waited this long for the client.
 TCP_EVICTION_GRACE_MS: int = 1_000
 
 # --- TLS ------------------------------------------------------------------------------------------
@@ -62,7 +62,7 @@ TLS_SELF_SIGNED_RENEW_DAYS: Final = 30
 ACME_CHECK_MS: Final = 5_000
 # A certificate is renewed when this fraction of its lifetime remains.
 ACME_RENEW_FRACTION: Final = 1 / 3
-# A certificate with a lifetime shorter than this is instead renewed when half of it remains.
+# A certificate whose lifetime is shorter than this is instead renewed when half of its lifetime remains.
 ACME_SHORT_LIFETIME_S: Final = 10 * 86_400
 ACME_RENEW_SHORT_FRACTION: Final = 1 / 2
 # Even if the CA suggests a later time, renewal starts when this fraction of the lifetime remains.

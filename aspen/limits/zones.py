@@ -6,8 +6,8 @@ from aspen.limits.format import SETTING_NAME_BYTES, ZONE_RECORDS, ZONE_STAGES
 
 # --- Outgoing zone transfers ----------------------------------------------------------------------
 
-# A node serves this many transfers concurrently. Another request waits this long for a free slot and then
-# gets SERVFAIL, so that the secondary retries.
+# A node serves this many transfers concurrently. A further request waits this long for a free slot. If there
+# is none, it gets SERVFAIL, so that the secondary retries.
 DNS_TRANSFERS: Final = 16
 DNS_TRANSFER_WAIT_MS: Final = 5_000
 
@@ -46,7 +46,7 @@ DNS_REFUSED_RECORD_CHARS: Final = 120
 # A node remembers this many updates, so that it doesn't apply a retransmission again.
 DNS_UPDATES_REMEMBERED: Final = 4_096
 
-# An unsigned update is remembered only briefly, because nothing but its sender and message identify it.
+# An unsigned update is remembered only briefly, because it can be identified only by its sender and content.
 DNS_UPDATES_UNSIGNED_MS: Final = 15_000
 
 # A signed update is remembered for as long as its signature can be valid, which is twice `TSIG_FUDGE_S`.
@@ -136,11 +136,11 @@ ZONE_EDIT_CHANGES: Final = 15_000
 # A signed change or an IXFR diff can contain this many records, which take about half a second to apply.
 ZONE_DIFF_COMMAND_RECORDS: Final = 40_000
 
-# The names that one command changes may have this many bytes of stored records in total.
+# Maximum total size of the stored records of all names that one command changes.
 ZONE_REWRITTEN_BYTES: Final = 8 * 1_048_576
 
-# A change that doesn't fit in one command is applied by rewriting the zone. The zone may have this many
-# records, and the rewrite is attempted this many times if concurrent changes interfere.
+# A change that doesn't fit in one command is applied by rewriting the whole zone. These are the maximum size
+# of such a zone, and the number of attempts if concurrent changes interfere.
 ZONE_REWRITE_RECORDS: Final = 100_000
 ZONE_REWRITE_TRIES: Final = 3
 
@@ -155,6 +155,8 @@ ZONE_ACLS_CACHED: Final = 1_024
 
 # --- Imports --------------------------------------------------------------------------------------
 
+# An import uploads its records to a staging area (a *stage*) in chunks, with one Raft command per chunk.
+
 # The maximum size of an uploaded zone file or an incoming transfer.
 ZONE_IMPORT_BYTES: Final = 512 * 1_048_576
 
@@ -164,11 +166,11 @@ ZONE_IMPORT_IDLE_MS: Final = 60_000
 # While an import is being signed, empty chunks at this interval keep it from expiring.
 ZONE_STAGE_KEEPALIVE_MS: Final = 10_000
 
-# A chunk is retried if its outcome is unknown or there is no leader.
+# A chunk is retried this many times, after this delay, if its outcome is unknown or there is no leader.
 ZONE_STAGE_RETRIES: Final = 20
 ZONE_STAGE_RETRY_MS: Final = 250
 
-# At this interval, the leader checks for replaced contents and abandoned imports to delete.
+# At this interval, the leader checks for abandoned imports and old zone contents that can be deleted.
 ZONE_COLLECT_MS: Final = 1_000
 
 # An import yields to the event loop after parsing this many bytes or records.
@@ -195,7 +197,7 @@ ZONE_FILE_WARNINGS: Final = 50
 # One response lists at most this many zones, or names of a zone.
 ZONE_PAGE: Final = 1_000
 
-# A page ends with the name at which it reaches this many records.
+# A page of records ends after the name that brings it to this many records.
 ZONE_PAGE_RECORDS: Final = 20_000
 
 # Long loops over zones, names or RRsets yield to the event loop after this many items.
@@ -217,7 +219,7 @@ ZONE_SEARCH_CHARS: Final = 255
 # /v1/search returns up to this many hits each for zones, key-value entries and pkarr packets.
 SEARCH_HITS: Final = 200
 
-# /v1/search spends at most this long on key-value entries, and as long again on pkarr packets.
+# /v1/search spends at most this long on key-value entries, and the same time on pkarr packets.
 SEARCH_SCAN_MS: Final = 3_000
 
 # The values in its results are truncated to this length.
@@ -249,15 +251,15 @@ ZONE_CHECK_TARGETS: Final = 4_096
 # of the same size.
 ZONE_REFRESHES: Final = 128
 
-# At most this many refreshes of each pool may be in their first second at once. Most finish in that time, and
-# a slower one frees its slot.
+# To avoid bursts, a new refresh must also take one of its pool's *start slots*. It releases the slot when it
+# finishes, or after `ZONE_REFRESH_START_MS` if it is slow. Most refreshes finish within that time.
 ZONE_REFRESH_START_SLOTS: Final = 16
 ZONE_REFRESH_START_MS: Final = 1_000
 
-# This many full transfers of small zones can be stored concurrently, and the same number of large zones.
+# This many full transfers can be stored concurrently. Small and large zones each have a pool of this size.
 ZONE_REFRESH_AXFR_SLOTS: Final = 2
 
-# The health check reports a zone whose refresh is overdue by REFRESH + RETRY plus this margin.
+# The health check reports a zone that hasn't been refreshed for its SOA REFRESH + RETRY plus this margin.
 ZONE_REFRESH_LATE_MS: Final = 30_000
 
 # If a refresh fails after more than `ZONE_REFRESH_LONG_MS`, the zone backs off for a multiple of the time
@@ -269,13 +271,13 @@ ZONE_REFRESH_BACKOFF_MAX_MS: Final = 300_000
 # The minimum interval between scheduled refreshes, regardless of the SOA timers.
 ZONE_REFRESH_MIN_S: Final = 2
 
-# State changes within this time are handled by one scan for due zones.
+# After a state change, the scan for zones that are due waits this long, so that it covers later changes too.
 ZONE_REFRESH_DELAY_MS: Final = 50
 
 # After scanning all zones, sleep for this multiple of the scan's duration.
 ZONE_SCAN_IDLE_FACTOR: Final = 10
 
-# The delay before retrying a refresh that failed in this cluster rather than at the primary.
+# The delay before retrying a refresh that failed because of this cluster rather than the primary.
 ZONE_REFRESH_RETRY_MS: Final = 1_000
 
 # The metrics report the age of this many secondary zones, choosing the least recently refreshed.
@@ -294,7 +296,7 @@ CATALOG_CHANGES: Final = 1_000
 # History entries are retained for this long.
 HISTORY_MS: Final = 90 * 86_400_000
 
-# The size limits of one zone's history, which has room for several of the largest changes. They may be
+# The size limits of one zone's history. They leave room for several changes of the maximum size, and may be
 # exceeded to retain an import or a deletion from the last week.
 HISTORY_ZONE_ENTRIES: Final = 10_000
 HISTORY_ZONE_BYTES: Final = 16 * 1_048_576
@@ -313,7 +315,7 @@ HISTORY_CHECK_MS: Final = 60_000
 # One command removes at most this many entries.
 HISTORY_TRIM_ENTRIES: Final = 2_000
 
-# One response lists this many entries, each with up to this many removed and this many added records.
+# One response lists this many history entries. For each, it shows up to this many removed and added records.
 HISTORY_PAGE: Final = 100
 HISTORY_SHOWN_RECORDS: Final = 100
 
@@ -326,5 +328,6 @@ UNDO_RETRY_MS: Final = 30_000
 # These relations must hold however the values above are tuned.
 assert DNS_UPDATES_REMEMBERED_MS >= 2_000 * TSIG_FUDGE_S
 assert TSIG_KEY_NAME_CHARS + 8 < SETTING_NAME_BYTES
-# Each transfer in the two pools uses up to three stages (records, signatures, NSEC3). Imports need some too.
+# Each transfer in the two AXFR pools uses up to three stages (records, signatures and NSEC3). Some stages
+# must remain for imports.
 assert 3 * 2 * ZONE_REFRESH_AXFR_SLOTS < ZONE_STAGES

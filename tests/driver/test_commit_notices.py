@@ -59,7 +59,7 @@ def append(to, commit):
 
 
 def test_notice_is_sent_after_a_short_delay(leader):
-    leader.notices.pass_on([notice(2, 5), notice(3, 5)])
+    leader.notices.send_or_delay([notice(2, 5), notice(3, 5)])
     leader.passes(RAFT_COMMIT_NOTICE_MS - 1)
     assert leader.took() == []
     leader.passes(2)
@@ -69,8 +69,8 @@ def test_notice_is_sent_after_a_short_delay(leader):
 
 
 def test_next_append_replaces_the_notice(leader):
-    leader.notices.pass_on([notice(2, 5), notice(3, 5)])
-    leader.notices.pass_on([append(2, 5)])
+    leader.notices.send_or_delay([notice(2, 5), notice(3, 5)])
+    leader.notices.send_or_delay([append(2, 5)])
     assert leader.took() == [append(2, 5)]
     leader.passes(RAFT_COMMIT_NOTICE_MS + 1)
     assert leader.took() == [notice(3, 5)]
@@ -78,43 +78,43 @@ def test_next_append_replaces_the_notice(leader):
 
 def test_latest_notice_wins_and_gets_the_full_delay(leader):
     for commit in range(5, 9):
-        leader.notices.pass_on([notice(2, commit)])
-        leader.notices.pass_on([append(2, commit)])
+        leader.notices.send_or_delay([notice(2, commit)])
+        leader.notices.send_or_delay([append(2, commit)])
         leader.passes(RAFT_COMMIT_NOTICE_MS - 1)
     assert leader.took() == [append(2, commit) for commit in range(5, 9)]
-    leader.notices.pass_on([notice(2, 9)])
-    leader.notices.pass_on([notice(2, 10)])
+    leader.notices.send_or_delay([notice(2, 9)])
+    leader.notices.send_or_delay([notice(2, 10)])
     leader.passes(RAFT_COMMIT_NOTICE_MS + 1)
     assert leader.took() == [notice(2, 10)]
 
 
 def test_other_messages_are_not_delayed(leader):
     others = [Message(kind, to=2, sender=1) for kind in (MessageType.HEARTBEAT, MessageType.APP_RESP)]
-    leader.notices.pass_on([notice(2, 5), *others])
+    leader.notices.send_or_delay([notice(2, 5), *others])
     assert leader.took() == others
 
 
 @pytest.mark.parametrize("question", [MessageType.PROP, MessageType.READ_INDEX])
 def test_waiting_follower_is_notified_immediately(leader, question):
-    leader.notices.pass_on([notice(2, 5), notice(3, 5)])
-    leader.notices.received(Message(question, to=1, sender=2))
+    leader.notices.send_or_delay([notice(2, 5), notice(3, 5)])
+    leader.notices.on_message(Message(question, to=1, sender=2))
     assert leader.took() == [notice(2, 5)]
-    leader.notices.pass_on([notice(2, 6), notice(3, 6)])
+    leader.notices.send_or_delay([notice(2, 6), notice(3, 6)])
     assert leader.took() == [notice(2, 6)]
     leader.passes(RAFT_COMMIT_NOTICE_BYPASS_MS + 1)
     assert leader.took() == [notice(3, 6)]
-    leader.notices.pass_on([notice(2, 7)])
+    leader.notices.send_or_delay([notice(2, 7)])
     assert leader.took() == []
 
 
 def test_no_delay_during_membership_change(leader):
     leader.is_changing = True
-    leader.notices.pass_on([notice(2, 5)])
+    leader.notices.send_or_delay([notice(2, 5)])
     assert leader.took() == [notice(2, 5)]
 
 
 def test_stopped_node_sends_no_notices(leader):
-    leader.notices.pass_on([notice(2, 5)])
+    leader.notices.send_or_delay([notice(2, 5)])
     leader.notices.cancel()
     leader.passes(1_000)
     assert leader.took() == []

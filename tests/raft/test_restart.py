@@ -21,7 +21,7 @@ def test_overwritten_entries_stay_gone_after_restart(tmp_path):
         log = RaftStorage(store)
         for batch in (entries(1, 1, 1, 1, 1), [Entry(2, 3)]):
             log.write(HardState(batch[-1].term, 0, 0), batch)
-            log.durable(batch)
+            log.on_durable(batch)
     with closing(Store.open(tmp_path, map_bytes=MAP_BYTES)) as store:
         again = raw_node(1, RaftStorage(store))
         assert (again.last_index, again.raft.log.last_term) == (3, 2)

@@ -22,7 +22,7 @@ def entries(first, *terms: int):
 
 def append(log, batch):
     log.write(HardState(batch[-1].term, 0, 0), batch)
-    log.durable(batch)
+    log.on_durable(batch)
 
 
 def test_everything_survives_a_restart(tmp_path):

@@ -1,1 +1,5 @@
-"""The Raft state machine (Ongaro and Ousterhout 2014; Ongaro's thesis). Sans-IO."""
+"""The Raft algorithm as a sans-IO state machine.
+
+A bare section number such as §5.3 refers to the Raft paper (Ongaro and Ousterhout, 2014). "Thesis" refers to
+Ongaro's dissertation.
+"""

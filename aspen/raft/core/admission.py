@@ -5,16 +5,16 @@ change is therefore followed by a *marker*, a normal entry with the change's req
 is applied, the change succeeded. If only the marker is applied, the change was rejected, and the leader has
 written the reason into the marker.
 
-The core accepts a change if it is valid and no other change is pending. The leader's driver also requires:
+The Raft core accepts a change if it is valid and no other change is pending. This module also requires:
 
 - Node IDs and keys don't collide.
 - The membership is still the one that the proposing node saw.
 - A learner has caught up before it is promoted. Otherwise writes would wait for it (thesis §4.2.1).
 - The new voters include a quorum that is reachable and has no disk faults.
 
-A *plan* describes a goal rather than a step. Given the current membership, it returns the change that is
-still needed, or None. That makes it safe to retry after a rejection, and after an unknown outcome the
-membership shows whether the goal was reached.
+A *plan* describes a goal rather than a step. Given the current membership (the *roster*), it returns the
+change that is still needed, or None. A plan is therefore safe to retry after a rejection. After an unknown
+outcome, it shows whether the goal was reached.
 
 Adding or removing a single voter is a simple change (thesis §4.1). Other changes use a joint configuration,
 which the leader leaves automatically (Raft §6, thesis §4.3). Voters are never demoted to learners: a voter
@@ -83,13 +83,13 @@ class AddLearner:
                 )
             if existing == member or not self._addresses:
                 return None
-            return _change(roster, [(ConfChangeType.UPDATE_NODE, node_id)], (member,))
+            return _change(roster, [(ConfChangeType.UPDATE_NODE, node_id)], members=(member,))
         owner = roster.by_endpoint(endpoint_id)
         if owner is not None:
             raise ControlPlaneError.InvalidRequest(f"that key is bound to node {owner.node_id}")
         if len(roster.members) >= RAFT_MEMBERS:
             raise ControlPlaneError.InvalidRequest(f"a cluster has at most {RAFT_MEMBERS} members")
-        return _change(roster, [(ConfChangeType.ADD_LEARNER_NODE, node_id)], (member,))
+        return _change(roster, [(ConfChangeType.ADD_LEARNER_NODE, node_id)], members=(member,))
 
 
 class AnnounceKey:
@@ -123,8 +123,8 @@ class AdoptKey:
             return None
         if roster.next_key(self._node_id) != self._endpoint_id:
             raise ControlPlaneError.InvalidRequest(f"node {self._node_id} has not announced this key")
-        changed = Member(self._node_id, self._endpoint_id, member.addresses, roster.cluster_id)
-        return _change(roster, [(ConfChangeType.UPDATE_NODE, self._node_id)], (changed,))
+        updated = Member(self._node_id, self._endpoint_id, member.addresses, roster.cluster_id)
+        return _change(roster, [(ConfChangeType.UPDATE_NODE, self._node_id)], members=(updated,))
 
 
 class ChangeVoters:
@@ -195,6 +195,8 @@ def _change(
     members: tuple[Member, ...] = (),
     next_keys: tuple[NextKey, ...] = (),
 ) -> ConfChangeV2:
+    """Build a change from (type, node ID) pairs. Its context lists the voters that are expected
+    afterwards."""
     change = ConfChangeV2(tuple(ConfChangeSingle(kind, node_id) for kind, node_id in singles))
     voters = tuple(sorted(voters_after(roster, change)))
     context = ChangeContext(members, voters=voters, next_keys=next_keys)
@@ -237,6 +239,7 @@ class ChangeRefusal(NamedTuple):
     reason: str
 
     def marker(self) -> bytes:
+        """Encode the rejection as a marker command."""
         return MARKER + self.code.value + b":" + self.reason.encode()
 
 
@@ -250,6 +253,7 @@ def read_marker(command: bytes) -> ChangeRefusal:
     for candidate in RefusalCode:
         if candidate.value == code:
             return ChangeRefusal(candidate, reason.decode("utf-8", "replace"))
+    # The marker has no reason if it was the Raft core that dropped the change.
     return _CHANGE_IN_PROGRESS
 
 
@@ -285,6 +289,7 @@ def validate_proposals(
         if refusal is None:
             continue
         result[position] = Entry()
+        # The next entry should be the change's marker.
         following = entries[position + 1] if position + 1 < len(entries) else Entry()
         if following.kind is EntryKind.NORMAL and following.data:
             envelope = open_envelope(following.data)
@@ -347,6 +352,7 @@ def check_change(raft: RaftState, roster: Roster, entry: Entry) -> ChangeRefusal
         after, _ = membership.change(raft.configuration, raft.progress, change, raft.progress_defaults())
     except ConfigurationRefused as error:
         return ChangeRefusal(RefusalCode.INVALID, str(error))
+    # Each check returns its rejection, or None if the change passes.
     return (
         _identity_refusal(roster, change, context)
         or _stale_refusal(after, context)
@@ -366,6 +372,7 @@ def _identity_refusal(roster: Roster, change: ConfChangeV2, context: ChangeConte
             )
     for member in context.members:
         owner = roster.member(member.node_id)
+        # An existing member may keep its current key or switch to the key that it announced.
         bound = () if owner is None else (owner.endpoint_id, roster.next_key(member.node_id))
         if bound and member.endpoint_id not in bound:
             return ChangeRefusal(RefusalCode.INVALID, f"node ID {member.node_id} is bound to another key")
@@ -384,6 +391,7 @@ def _identity_refusal(roster: Roster, change: ConfChangeV2, context: ChangeConte
 
 
 def _stale_refusal(after: Configuration, context: ChangeContext) -> ChangeRefusal | None:
+    """Check that the change results in the voters that the proposing node expected."""
     if context.voters and after.voters != frozenset(context.voters):
         return ChangeRefusal(RefusalCode.STALE, "the membership was changed concurrently")
     return None
@@ -422,6 +430,7 @@ def _quorum_refusal(raft: RaftState, after: Configuration) -> ChangeRefusal | No
 def _no_quorum(
     voters: frozenset[int], unreachable: Collection[int], disk_faults: Collection[int]
 ) -> ChangeRefusal | None:
+    """Return a rejection if the healthy voters aren't a majority, and None if they are."""
     if len(voters.difference(unreachable, disk_faults)) > len(voters) // 2:
         return None
     causes = {
@@ -433,5 +442,6 @@ def _no_quorum(
 
 
 def _nodes_are(node_ids: Sequence[int]) -> str:
+    """Return the start of a sentence: "node 1 is" or "nodes 1, 2 are"."""
     listed = ", ".join(map(str, node_ids))
     return f"node {listed} is" if len(node_ids) == 1 else f"nodes {listed} are"

@@ -19,8 +19,8 @@ production:
 While its disk is full or stalled, a member *withdraws* from everything that requires a durable write. A
 leader transfers leadership to the most up-to-date voter, and steps down if the transfer hasn't completed
 within an election timeout. After that, the member doesn't campaign, vote or accept entries, as if those
-messages had been lost (§5.5). It still responds to heartbeats, which need no disk write, so it keeps track of
-the leader and the commit index.
+messages had been lost (Raft paper §5.5). It still responds to heartbeats, which need no disk write, so it
+keeps track of the leader and the commit index.
 
 A stalled disk may merely be slow. A leader with a stalled disk therefore withdraws only once a quorum of the
 other voters has proved to be faster. A single node, or a cluster whose disks are all slow, keeps its leader.
@@ -116,13 +116,13 @@ class DiskGuard:
         self._hand_over(now)
 
     def stall(self) -> None:
-        """Record that the disk has stalled. A leader hands over at a later tick if a quorum is faster."""
+        """Record that the disk has stalled. If a quorum proves faster, a later tick transfers leadership."""
         self.stalled = True
         self._last_index_at_stall = self._raw.last_index
         self._is_handing_over = False
         if self._raw.role is Role.LEADER and self._quorum_is_faster():
-            # The followers may have persisted those entries long ago and be just as slow now, so test them
-            # with an empty entry.
+            # The followers have all entries so far, but they may have persisted them long ago and be just as
+            # slow now. Test their current speed with an empty entry.
             with suppress(ProposalDropped):
                 self._raw.propose(b"")
             self._last_index_at_stall = self._raw.last_index
@@ -131,7 +131,7 @@ class DiskGuard:
         self._is_handing_over = True
         self._lead_until = now
         if healthy := self._healthy_voters():
-            successor = max((match, node_id) for node_id, match in healthy.items())[1]
+            _, successor = max((match, node_id) for node_id, match in healthy.items())
             self._raw.transfer_leader(successor)
             self._lead_until += self._election_seconds
 
@@ -152,9 +152,9 @@ class DiskGuard:
         return persisted >= self._last_index_at_stall
 
     def may_tick(self, now: float) -> bool:
-        """Return True if the core should be ticked.
+        """Advance the handling of a disk fault, and return True if the core should be ticked.
 
-        This is also where a withdrawn leader steps down if its leadership transfer has timed out.
+        A stalled leader starts its leadership transfer here, and steps down if the transfer has timed out.
         """
         if not self.withdrawn:
             if self.stalled and self._quorum_is_faster():
@@ -310,8 +310,11 @@ class Driver:
         tick_s: float,
         incarnation: bytes,
     ) -> None:
-        """`raw` must use asynchronous storage writes, and `roster` is the membership at its applied index.
-        `incarnation` must be unique among all processes that any member has ever run."""
+        """Create the driver for the core `raw`, which must use asynchronous storage writes.
+
+        `roster` is the membership at the core's applied index. `incarnation` identifies this process, and
+        must differ from that of every other process that any member has ever run.
+        """
         self.raw = raw
         self.node_id = raw.node_id
         self.endpoint_id = endpoint_id
@@ -363,7 +366,7 @@ class Driver:
     def tick(self, due_s: float) -> float:
         """Process the tick that was due at `due_s`, and return the time at which the next tick is due."""
         now_s = self._shell.now_s()
-        # Check for removal first, so that a member that was replaced because of a disk fault notices it.
+        # `removal` comes first, so that a member with a disk fault still notices that it was replaced.
         if self.removal.may_tick(leads=self.role is Role.LEADER) and self.disk.may_tick(now_s):
             self.raw.tick(self.lease.ticks_passed())
         self.proposals.expire(now_s)
@@ -421,8 +424,8 @@ class Driver:
     def _needs_snapshot(self, message: Message) -> bool:
         """Return True if the core needs the snapshot that a SNAP message offers.
 
-        Otherwise the core responds immediately, because the leader may not know this node's position, for
-        instance after a restart.
+        If it doesn't, the core gets the message right away and responds with its position. The leader may not
+        know that position, for instance after a restart.
         """
         if message.term < self.raw.term or message.snapshot is None:
             return False
@@ -470,7 +473,7 @@ class Driver:
         """Propose a command, or a membership change. For a change, `command` must be `MARKER`.
 
         Once the entry is applied on this node, `waiter` receives the state machine's result. The result of a
-        membership change is True, or a marker with the reason for its rejection (`admission.read_marker`).
+        membership change is True, or the encoded reason for its rejection (see `admission.read_marker`).
 
         `NoLeader`, `Overloaded` and `NoRoom`, whether raised here or passed to `waiter`, guarantee that the
         command was not proposed. Every other failure is reported as `OutcomeUnknown`.
@@ -555,7 +558,7 @@ class Driver:
         raw = self.raw
         proposals = self.proposals
         if raw.raft.lead_transferee:
-            return  # The commands stay queued for the next leader.
+            return  # Leadership is being transferred. The commands stay queued for the next leader.
         now_s = self._shell.now_s()
         batch = proposals.take(now_s)
         if not batch:
@@ -572,8 +575,10 @@ class Driver:
             proposals.refuse(batch, Overloaded(f"not proposed: {error}; try again"))
             return
         proposals.proposed(batch, raw.term, now_s)
-        for trace in _traced_request_ids(batch):
-            self._shell.log.info("write_proposed", request_id=trace, leader=raw.leader_id, term=raw.term)
+        for http_request_id in _traced_request_ids(batch):
+            self._shell.log.info(
+                "write_proposed", request_id=http_request_id, leader=raw.leader_id, term=raw.term
+            )
 
     def _propose_forwarded(self, message: Message) -> None:
         """Propose the entries that another node has forwarded.
@@ -586,9 +591,10 @@ class Driver:
             log.warning("forwarded_proposal_malformed", sender=message.sender, reason="no envelope")
             return
         leads = self.raw.role is Role.LEADER
+        # Only the commands matter for tracing, so the request IDs of this batch are left empty.
         commands = [(b"", e.data[HEAD_BYTES:]) for e in message.entries if e.kind is EntryKind.NORMAL]
-        for trace in _traced_request_ids(commands):
-            log.info("write_forwarded", request_id=trace, sender=message.sender, leads=leads)
+        for http_request_id in _traced_request_ids(commands):
+            log.info("write_forwarded", request_id=http_request_id, sender=message.sender, leads=leads)
         if leads:
             now_ms = self._shell.wall_ms()
             entries = tuple(
@@ -650,6 +656,7 @@ class Driver:
             self._shell.send(outgoing)
         self.commits.note(append.entries if append else (), self.role is Role.LEADER, self.raw.commit_index)
         if append is not None:
+            # The core leaves all three fields at 0 if the hard state is unchanged.
             changed = append.term or append.vote or append.commit
             hard_state = HardState(append.term, append.vote, append.commit) if changed else None
             responses = (
@@ -672,13 +679,13 @@ class Driver:
         This is safe because the storage never applies an entry before it is durable. It reduces a write from
         two storage jobs to one.
         """
-        others: list[Message] = []
+        other_responses: list[Message] = []
         for message in responses:
             if message.type is MessageType.APP_RESP and message.to == self.node_id:
                 self.raw.step(message)
             else:
-                others.append(message)
-        return others
+                other_responses.append(message)
+        return other_responses
 
     def append(self, job: AppendJob) -> None:
         self._appends_in_flight += 1
@@ -775,6 +782,7 @@ class Driver:
         self._shell.wake()
 
     def storage_responds(self) -> None:
+        """Report that the overdue write or fsync has completed."""
         self._shell.log.warning("disk_recovered")
         self.disk.stalled = False
 

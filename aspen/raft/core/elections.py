@@ -12,9 +12,10 @@ counts only once it is on disk. That includes the candidate's vote for itself.
 Without PreVote, a follower becomes a candidate directly. This is the only module that changes the role, the
 term and the per-term state.
 
-**Debugging a denied vote.** All reasons are in `ignores_vote_request` and `_refusal`. The reason is stored in
-`RaftState.vote_refusal`, and the driver logs it as `vote_refused`. Some requests never get here, because
-`Driver._is_ignored` drops them: all requests while the disk is full, and requests from non-members.
+**Debugging a denied vote.** The functions `ignores_vote_request` and `_refusal` contain all the reasons. The
+latest one is stored in `RaftState.vote_refusal`, and the driver logs it as `vote_refused`. Some requests
+never reach this module: `Driver._is_ignored` drops those from non-members, and all of them while the disk is
+full.
 
 Raft paper §5.2, §5.4.1; thesis §9.6 (PreVote), §3.10 (transfer), §6.2 (leader stickiness).
 """
@@ -67,7 +68,10 @@ def become_follower(raft: RaftState, term: int, leader_id: int) -> None:
 
 
 def become_pre_candidate(raft: RaftState) -> None:
-    """Keep the term and the vote, so that a node that can't win doesn't disrupt the cluster (thesis §9.6)."""
+    """Start a PreVote round (thesis §9.6).
+
+    The term and the vote stay unchanged, so that a node that can't win doesn't disrupt the cluster.
+    """
     invariant(raft.role is not Role.LEADER, "a leader can't become pre-candidate")
     raft.votes.clear()
     raft.leader_id = NO_NODE
@@ -92,6 +96,7 @@ def become_leader(raft: RaftState) -> None:
     own_progress.recent_active = True
     # The uncommitted entries may contain a membership change, so accept no new change until they are applied.
     raft.pending_conf_index = raft.log.last_index
+    # The call does the append. An empty entry is never rejected.
     invariant(append_entries(raft, (Entry(),)), "the first entry of a term was rejected")
 
 
@@ -99,6 +104,7 @@ TRANSFER_CONTEXT: Final = b"CampaignTransfer"
 """Marks a vote request that the leader itself initiated, so that voters disregard the leader's lease."""
 
 _SCAN_BYTES: Final = 1_048_576
+"""The log is searched for membership changes in pages of this size."""
 
 
 class Campaign(Enum):
@@ -118,7 +124,7 @@ def start_election(raft: RaftState, campaign: Campaign) -> None:
 
 
 def _has_unapplied_change(raft: RaftState) -> bool:
-    """Return True if a committed membership change isn't applied yet, so that the voters are uncertain."""
+    """Return True if a committed membership change isn't applied yet. The set of voters is then outdated."""
     low = raft.log.applied + 1
     end = raft.log.committed + 1
     while low < end:
@@ -196,6 +202,7 @@ def ignores_vote_request(raft: RaftState, message: Message) -> bool:
     leader. The leader lease also relies on this rule (`RaftState.holds_lease`).
     """
     if message.term < raft.term:
+        # `step` handles messages from earlier terms, so only record the reason here.
         _record_refusal(raft, message, f"this node is already in term {raft.term}")
         return False
     if message.context == TRANSFER_CONTEXT:
@@ -210,6 +217,7 @@ def ignores_vote_request(raft: RaftState, message: Message) -> bool:
 
 
 def _record_refusal(raft: RaftState, message: Message, reason: str) -> bool:
+    """Store the reason for logging. Always return True, for `ignores_vote_request` to pass on."""
     raft.vote_refusal = VoteRefusal(message.sender, message.term, reason)
     return True
 
@@ -221,21 +229,20 @@ def _follows_live_leader(raft: RaftState) -> bool:
 def hold_vote(raft: RaftState) -> None:
     """Keep ignoring vote requests for the rest of the current leader's lease.
 
-    This is called before a delayed response moves a follower to a higher term. The follower didn't take part
-    in that term's election, so its previous leader may still rely on the lease that the follower confirmed.
+    A delayed response can move a follower to a higher term, which makes it forget its leader. That leader may
+    still rely on the follower's promise not to vote, so this is called before the term changes.
     """
     if raft.role is Role.FOLLOWER and _follows_live_leader(raft):
-        left = raft.config.election_ticks - raft.election_elapsed
-        raft.vote_hold_ticks = max(raft.vote_hold_ticks, left)
+        remaining_ticks = raft.config.election_ticks - raft.election_elapsed
+        raft.vote_hold_ticks = max(raft.vote_hold_ticks, remaining_ticks)
 
 
 def handle_vote_request(raft: RaftState, message: Message) -> None:
     """Respond to a VOTE or PRE_VOTE request for the current or a higher term, in any role.
 
-    Learners vote too, because a learner may have been promoted without knowing it. For example, with voters 2
-    and 3 and learner 1, nodes 2 and 3 alone can commit the promotion of 1. If 2 then fails, 3 needs the vote
-    of 1 to win, but 1 can learn of its promotion only from a leader. If 1 really is still a learner, the
-    candidate doesn't count its vote.
+    Learners vote too, because a learner may have been promoted without knowing it. For example, voters A and
+    B can commit the promotion of learner C without C. If A then fails, B needs C's vote to win, but C can
+    learn of its promotion only from a leader. The vote of a node that really is a learner isn't counted.
     """
     pre_vote = message.type is MessageType.PRE_VOTE
     response = MessageType.PRE_VOTE_RESP if pre_vote else MessageType.VOTE_RESP
@@ -252,7 +259,8 @@ def handle_vote_request(raft: RaftState, message: Message) -> None:
 
 def _refusal(raft: RaftState, message: Message) -> str | None:
     """Return the reason for denying the vote, or None if it is granted."""
-    # A pre-vote for a higher term isn't binding, and the vote that this node has cast is for an earlier term.
+    # A pre-vote for a higher term skips these checks, because this node's vote and leader are of an older
+    # term.
     if not (message.type is MessageType.PRE_VOTE and message.term > raft.term):
         if raft.vote not in (NO_NODE, message.sender):
             return f"this node voted for node {raft.vote} in term {raft.term}"
@@ -268,9 +276,9 @@ def _refusal(raft: RaftState, message: Message) -> str | None:
 def _refuse_vote(raft: RaftState, response: MessageType, to: int) -> None:
     """Deny the vote. A node that is no longer a member includes its commit index in the response.
 
-    A removed leader may be the only node that knows that its removal is committed, and its log may be longer
-    than the logs of the nodes that still need its vote. It can't campaign itself, and they can't win, unless
-    this response tells them about the commit.
+    A removed leader may be the only node that knows that its removal is committed. The other nodes then still
+    need its vote, which it denies if its log is longer than theirs. It can't campaign itself either. The
+    commit index ends this deadlock, because it lets the other nodes apply the removal.
     """
     commit = raft.log.committed if raft.node_id not in raft.progress else 0
     raft.emit(

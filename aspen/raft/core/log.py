@@ -1,6 +1,8 @@
-"""The Raft log: stable entries in the storage, unstable entries in memory, and the commit index.
+"""The Raft log: *stable* entries in the storage, *unstable* entries that are only in memory so far, and the
+commit index.
 
-    storage: first .. last │ unstable: offset .. last_index
+The unstable entries start at the index `Unstable.offset`. These indexes are always ordered:
+
     applied <= applying <= committed <= last_index
 
 Entries up to `applying` have been handed to the state machine, and entries up to `applied` have been applied.
@@ -145,7 +147,7 @@ class LogStorage(Protocol):
 
 
 def entries_bytes(entries: Sequence[Entry]) -> int:
-    """Return the size of `entries` as counted by the limits on message size and on applying."""
+    """Return the size of `entries` for the limits on messages and on entries that are being applied."""
     size = ENTRY_OVERHEAD_BYTES * len(entries)
     for entry in entries:
         size += len(entry.data)
@@ -184,7 +186,7 @@ class RaftLog:
         self._applying_bytes = 0
         self._applying_paused = False
         self.unstable = Unstable(storage.last_index() + 1)
-        # Only applied entries are compacted.
+        # Only applied entries are compacted, so everything before the first entry is committed and applied.
         self.committed = self.applying = self.applied = storage.first_index() - 1
 
     # --- reading ------------------------------------------------------------------------------
@@ -237,6 +239,7 @@ class RaftLog:
         offset = self.unstable.offset
         if low >= offset:
             return limit_bytes(self.unstable.slice(low, high), max_bytes)
+        # The range starts in the storage. `cut` is the end of its stable part.
         cut = min(high, offset)
         stable = limit_bytes(self._storage.entries(low, cut, max_bytes), max_bytes)
         if high <= offset or len(stable) < cut - low:
@@ -287,8 +290,9 @@ class RaftLog:
     def find_conflict_by_term(self, index: int, term: int) -> tuple[int, int]:
         """Return the index and term of the last entry up to `index` whose term is at most `term`.
 
-        Later entries can't match a log whose entry at `index` has `term`, so one response can skip them all
-        (§5.3, last paragraph). If the entry's term is unknown, the returned term is 0 and it may match.
+        The other node's log has `term` at `index`, so local entries with a higher term can't match it. This
+        lets one response skip them all (§5.3, last paragraph). A returned term of 0 means that the entry's
+        term is unknown, so it may match.
         """
         if index > self.last_index:
             return index, 0
@@ -299,6 +303,7 @@ class RaftLog:
         if high < low:
             return index, 0
         if (low_term := self._term_or_zero(low)) > term:
+            # Even the oldest known term is too high, so the result lies among the compacted entries.
             return (low - 1, 0) if low > 0 else (0, 0)
         while low < high:
             middle = (low + high + 1) // 2
@@ -363,7 +368,7 @@ class RaftLog:
     def accept_applying(self, index: int, size: int, allow_unstable: bool) -> None:
         """Record that the entries up to `index`, `size` bytes in total, were handed to the state machine.
 
-        Applying is paused if the entries reach the size limit or were truncated by it.
+        Applying is paused if these entries reach the size limit, or if the limit left out further entries.
         """
         invariant(index <= self.committed, "an uncommitted entry would be applied")
         self.applying = index

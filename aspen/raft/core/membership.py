@@ -27,6 +27,8 @@ class ConfigurationRefused(AspenError):
 
 @dataclass(frozen=True, slots=True)
 class Configuration:
+    """The IDs of the members, by role. With `auto_leave`, the leader leaves a joint configuration itself."""
+
     voters: frozenset[int] = frozenset()
     voters_outgoing: frozenset[int] = frozenset()
     learners: frozenset[int] = frozenset()
@@ -67,8 +69,8 @@ class ProgressDefaults:
         inflights = Inflights(self.max_inflight_messages, self.max_inflight_bytes)
         # The first probe starts at the end of the leader's log. A member that lags rejects it with a hint.
         progress = Progress(max(self.last_index, 1), inflights, is_learner=is_learner)
-        # Count the member as active until the next CheckQuorum. Otherwise adding it could cost the leader its
-        # quorum.
+        # Count the member as active until the leader next checks its quorum. Otherwise adding a voter could
+        # make the leader step down.
         progress.recent_active = True
         return progress
 
@@ -171,6 +173,7 @@ def simple(
         raise ConfigurationRefused("can't apply simple config change in joint config")
     draft = _Draft(configuration, progress, defaults)
     draft.apply(changes)
+    # `^` gives the voters that were added or removed.
     if len(configuration.voters ^ draft.voters) > 1:
         raise ConfigurationRefused("more than one voter changed without entering joint config")
     return draft.finish(auto_leave=configuration.auto_leave)
@@ -217,7 +220,7 @@ def change(
     conf_change: ConfChangeV2,
     defaults: ProgressDefaults,
 ) -> tuple[Configuration, ProgressMap]:
-    """Apply `conf_change` using one of the three functions above. Raises `ConfigurationRefused`."""
+    """Apply `conf_change` as a simple or a joint change, as it requires. Raises `ConfigurationRefused`."""
     if conf_change.leaves_joint:
         return leave_joint(configuration, progress, defaults)
     if conf_change.enters_joint:

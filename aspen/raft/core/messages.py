@@ -4,8 +4,8 @@ The values are immutable, so the core, the network and the storage can share the
 etcd-raft. `sender` and `to` are node IDs, and 0 means no node. The two highest IDs are reserved for the local
 storage, which appends and applies entries (see "Asynchronous storage writes" in `rawnode`).
 
-On the wire, each message is one MessagePack array. Local message types, local IDs and nested responses are
-rejected there, so that a peer can't impersonate this node's storage.
+On the wire, each message is one MessagePack array. Message types, IDs and fields that are meant for local use
+are rejected there, so that a peer can't impersonate this node's storage.
 
 Raft paper: figure 2. Configuration changes: §6 and thesis §4.
 """
@@ -47,21 +47,21 @@ class Entry(msgspec.Struct, frozen=True, array_like=True, gc=False):
 class MessageType(IntEnum):
     """The message types of etcd-raft, with the same values. `LOCAL_TYPES` are never sent to other nodes."""
 
-    HUP = 0
-    BEAT = 1
-    PROP = 2
-    APP = 3
+    HUP = 0  # Start an election.
+    BEAT = 1  # Send heartbeats.
+    PROP = 2  # A proposal.
+    APP = 3  # AppendEntries.
     APP_RESP = 4
     VOTE = 5
     VOTE_RESP = 6
-    SNAP = 7
+    SNAP = 7  # InstallSnapshot.
     HEARTBEAT = 8
     HEARTBEAT_RESP = 9
     UNREACHABLE = 10
-    SNAP_STATUS = 11
+    SNAP_STATUS = 11  # A snapshot was delivered or lost.
     CHECK_QUORUM = 12
     TRANSFER_LEADER = 13
-    TIMEOUT_NOW = 14
+    TIMEOUT_NOW = 14  # Makes the target of a leadership transfer start an election.
     READ_INDEX = 15
     READ_INDEX_RESP = 16
     PRE_VOTE = 17
@@ -172,8 +172,8 @@ class ConfChangeTransition(IntEnum):
     """How to move to the new configuration. AUTO uses a joint configuration only when necessary."""
 
     AUTO = 0
-    JOINT_IMPLICIT = 1
-    JOINT_EXPLICIT = 2
+    JOINT_IMPLICIT = 1  # The leader leaves the joint configuration automatically.
+    JOINT_EXPLICIT = 2  # Leaving it takes a separate proposal.
 
 
 class ConfChangeSingle(msgspec.Struct, frozen=True, array_like=True, gc=False):
@@ -193,7 +193,10 @@ class ConfChange(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class ConfChangeV2(msgspec.Struct, frozen=True, array_like=True):
-    """Any number of membership changes, applied atomically. The empty change leaves a joint configuration."""
+    """Any number of membership changes, applied atomically.
+
+    An instance without changes means "leave the joint configuration".
+    """
 
     changes: tuple[ConfChangeSingle, ...] = ()
     transition: ConfChangeTransition = ConfChangeTransition.AUTO

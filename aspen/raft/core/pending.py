@@ -2,6 +2,9 @@
 
 The number of pending requests is limited, and no request waits forever. Each one completes by its deadline,
 either with a result or with an error that says whether the write may have taken effect.
+
+Besides commands, the queue contains *markers*: log entries that accompany a membership change or a traced
+write, and that bypass the state machine. `ports` describes them.
 """
 
 from __future__ import annotations
@@ -45,7 +48,8 @@ class PendingProposals:
     """This node's proposals by request ID. Each waits first for a leader, and then to be applied."""
 
     def __init__(self, incarnation: bytes) -> None:
-        """`incarnation` is the prefix of all request IDs. It must differ each time the node starts."""
+        """`incarnation` identifies this process and prefixes all request IDs. It must change with each
+        start."""
         self._incarnation = incarnation
         self._counter = 0
         self._pending: dict[bytes, _Proposal] = {}
@@ -72,19 +76,23 @@ class PendingProposals:
         change: ConfChangeV2 | None = None,
         trace: Trace | None = None,
     ) -> None:
-        """Queue a proposal. With a `change`, `command` is its marker. Raises `Overloaded` if full."""
+        """Queue a proposal. Raises `Overloaded` if the queue is full.
+
+        For a membership change, pass the `change`, and its marker as `command`.
+        """
         if len(self._pending) >= limits.RAFT_PENDING_PROPOSALS:
             self.failures[Overloaded.code] += 1
             raise Overloaded(f"{limits.RAFT_PENDING_PROPOSALS} writes are waiting on this node; try again")
         request_id = self._next_id()
         proposal = self._pending[request_id] = _Proposal(waiter, now_s)
         if trace is not None:
-            # A disconnected client cancels only the first write of its HTTP request, not the later ones.
+            # Only the first write of an HTTP request is dropped if its client disconnects, so move the client
+            # from the trace to this proposal.
             proposal.client = trace.client
             trace.client = None
             if change is None:
                 proposal.trace = trace
-                if trace.carried:
+                if trace.carried:  # The request's ID should reach the other members' logs.
                     proposal.trace_marker_id = self._next_id()
                     self.waiting[proposal.trace_marker_id] = encode_trace_marker(request_id, trace.request_id)
         self.waiting[request_id] = command
@@ -108,14 +116,17 @@ class PendingProposals:
         return [pair for pair in batch if pair[0] not in left_out]
 
     def _is_abandoned(self, request_id: bytes, cutoff_s: float) -> bool:
+        """Return True if the caller was cancelled, or queued the write before `cutoff_s` and has
+        disconnected."""
         proposal = self._pending.get(request_id)
         if proposal is None:
-            return False  # The entry is a trace marker.
+            return False  # The ID belongs to a trace marker.
         if proposal.waiter.cancelled():
             return True
         return proposal.client is not None and proposal.since_s < cutoff_s and proposal.client.is_gone()
 
     def _oldest(self) -> Batch:
+        """Dequeue the oldest commands, up to the batch size."""
         if len(self.waiting) <= limits.RAFT_PROPOSAL_BATCH:
             return self.take_all()
         pairs = zip(self.waiting.items(), range(limits.RAFT_PROPOSAL_BATCH), strict=False)
@@ -148,6 +159,7 @@ class PendingProposals:
     def applied(
         self, request_id: bytes, result: Any, now_s: float, written: WriteTimestamps | None = None
     ) -> None:
+        """Pass the result of an applied entry to its proposer, if this node proposed it."""
         proposal = self._pending.pop(request_id, None)
         if proposal is not None:
             if proposal.trace is not None and written is not None:
@@ -165,7 +177,8 @@ class PendingProposals:
         if term <= self._newest_term:
             return
         self._newest_term = term
-        for request_id in [rid for rid, proposal in self._pending.items() if 0 < proposal.term < term]:
+        lost_ids = [request_id for request_id, proposal in self._pending.items() if 0 < proposal.term < term]
+        for request_id in lost_ids:
             self._fail(request_id, OutcomeUnknown("the leader changed before the write was confirmed"))
 
     def expire(self, now_s: float) -> None:
@@ -195,7 +208,7 @@ class PendingProposals:
     def _fail(self, request_id: bytes, error: ProposalError) -> None:
         proposal = self._pending.pop(request_id, None)
         if proposal is None:
-            return  # The entry is a trace marker.
+            return  # The ID belongs to a trace marker.
         self.changes.pop(request_id, None)
         self.failures[error.code] += 1
         if not proposal.waiter.done():
@@ -210,8 +223,9 @@ def _with_request_id(change: ConfChangeV2, request_id: bytes) -> ConfChangeV2:
 class PendingReads:
     """Linearizable reads that wait for a ReadIndex round.
 
-    A round confirms only the reads that arrived before it started (thesis §6.4), so reads that arrive during
-    a round are batched into the next one.
+    In a round, the leader confirms its leadership with a quorum and returns its commit index, the *read
+    index*. A round confirms only the reads that arrived before it started (thesis §6.4), so reads that arrive
+    during a round are batched into the next one. Each round is identified by a unique *context*.
     """
 
     def __init__(self, incarnation: bytes) -> None:
@@ -220,6 +234,7 @@ class PendingReads:
         self._open: deque[tuple[float, Waiter]] = deque()
         """(arrival time, waiter) for all reads, oldest first. Finished reads are removed from the front."""
         self.waiting: list[Waiter] = []
+        """The reads for the next round."""
         self._rounds: dict[bytes, tuple[float, list[Waiter]]] = {}
         """The start time and the reads of each round in progress, by context."""
         self._confirmed: list[tuple[int, list[Waiter]]] = []
@@ -251,7 +266,8 @@ class PendingReads:
     def confirmed(self, context: bytes, index: int, applied_index: int) -> None:
         """Record that the leader confirmed a round. Its reads are served once `index` is applied."""
         if (read_round := self._rounds.pop(context, None)) is not None:
-            self._confirmed.append((index, read_round[1]))
+            _, reads = read_round
+            self._confirmed.append((index, reads))
             self.applied(applied_index)
 
     def applied(self, index: int) -> None:

@@ -3,11 +3,11 @@
 The data of a normal log entry is an *envelope*, which prefixes the command with a request ID and a
 timestamp::
 
-    request ID (16) ‖ proposed_at ms u64 BE ‖ command
+    request ID (16 bytes) ‖ proposed_at_ms (u64, big-endian) ‖ command
 
 The request ID consists of 8 random bytes per process and a counter. It lets the proposing node recognise its
 entry when the entry is applied. If a follower forwards the entry, the leader overwrites the timestamp with
-its own. An entry without data is a leader's no-op (Raft §8).
+its own time. An entry without data is a leader's no-op (Raft §8).
 
 A command that starts with `MARKER` bypasses the state machine. It changes nothing and is returned to the node
 that proposed it. There are two kinds of marker:
@@ -43,6 +43,7 @@ class Envelope(NamedTuple):
 
 
 def seal(request_id: bytes, proposed_at_ms: int, command: bytes) -> bytes:
+    """Wrap a command in an envelope."""
     return _HEAD.pack(request_id, proposed_at_ms) + command
 
 
@@ -54,6 +55,7 @@ def open_envelope(data: bytes) -> Envelope:
 
 
 HEAD_BYTES: Final = _HEAD.size
+"""The size of an envelope without its command."""
 
 
 class TraceMarker(NamedTuple):
@@ -121,11 +123,13 @@ class ApplyJob:
     results: list[tuple[bytes, Any]] = field(default_factory=list)
     """(request ID, result) for each command, filled in by the storage. A marker is its own result."""
     handed_s: float = 0.0
-    """This and the next three fields are the monotonic times at which the job was queued, started, applied
-    and made durable."""
+    """The monotonic time at which the job was queued. The following times use the same clock."""
     begun_s: float = 0.0
+    """When the storage started to apply the entries."""
     applied_s: float = 0.0
+    """When it had applied them."""
     durable_s: float = 0.0
+    """When it had committed the transaction."""
 
     def split(self, count: int) -> tuple[ApplyJob, ApplyJob]:
         """Split the job into one for the first `count` entries and one for the remaining entries."""

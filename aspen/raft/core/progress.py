@@ -98,7 +98,8 @@ class Progress:
         self.sent_commit = 0
         """The highest commit index sent to the member. It is lowered if that message may have been lost."""
         self.recent_active = False
-        """True if the member has responded since the last CheckQuorum. Always true for the leader itself."""
+        """True if the member has responded since the leader last checked its quorum. Always true for the
+        leader itself."""
         self.probe_sent = False
         """True if appends are paused until the next response, because a probe is outstanding (PROBE) or the
         window is full (REPLICATE). Heartbeats are still sent. Always false in SNAPSHOT."""
@@ -192,7 +193,9 @@ class Progress:
         return True
 
     def maybe_decrease(self, rejected: int, hint: int) -> bool:
-        """Handle a rejection of the append after index `rejected`. The member's log may match up to `hint`.
+        """Handle the rejection of the append that follows index `rejected`.
+
+        `hint` is the highest index at which the member's log may match the leader's.
 
         Return False if the rejection is stale. Messages can be reordered, so `next` never drops to `match` or
         below, and in PROBE only the response to the latest probe counts.
@@ -233,7 +236,7 @@ def committed_index(voters: Collection[int], acknowledged: Mapping[int, int]) ->
         return INFINITE_INDEX
     get = acknowledged.get
     indexes = sorted([get(voter, 0) for voter in voters])
-    # In ascending order, the voters from this position on are a majority and have at least that index.
+    # This voter and all later ones in the sorted list are a majority, and each has at least this index.
     return indexes[(count - 1) // 2]
 
 
@@ -249,7 +252,8 @@ def vote_result(voters: Collection[int], votes: Mapping[int, bool]) -> VoteResul
     """Return the result of an election among `voters`. Votes from other nodes are ignored."""
     if not voters:
         return VoteResult.WON
-    granted = missing = 0
+    granted = 0
+    missing = 0
     for voter in voters:
         vote = votes.get(voter)
         if vote is None:

@@ -1,7 +1,7 @@
 """The public interface of the Raft core, modelled on etcd-raft's `RawNode`.
 
-The caller feeds in ticks, messages and proposals, and processes each `Ready` that comes out. The core never
-modifies a value that it has returned. There are two modes.
+The caller feeds in ticks, messages and proposals. It then takes the resulting work as a `Ready` and processes
+it. The core never modifies a value that it has returned. There are two modes.
 
 **Asynchronous storage writes** (used by `driver`). All work is in `Ready.messages`. Two message types are
 addressed to the local storage: STORAGE_APPEND carries the hard state, entries and a snapshot, and
@@ -80,6 +80,7 @@ class Ready(NamedTuple):
     messages: tuple[Message, ...]
     messages_after_persist: tuple[Message, ...]
     must_sync: bool
+    """True if the write needs an fsync, because it contains entries or a new term or vote."""
 
 
 class RawNode:
@@ -141,11 +142,14 @@ class RawNode:
     # --- input --------------------------------------------------------------------------------
 
     def tick(self, passed: int = 1) -> None:
-        """Advance the timeouts by one tick, and the lease by the `passed` ticks that have really elapsed."""
+        """Advance the timeouts by one tick, and the lease's clock by `passed` ticks.
+
+        `passed` is the real elapsed time in ticks, which is more than 1 if ticks were missed.
+        """
         core.tick(self.raft, passed)
 
     def skip_ticks(self, count: int) -> None:
-        """Advance only the lease by `count` ticks. Call this before relying on the lease."""
+        """Advance only the lease's clock by `count` ticks. Call this before relying on the lease."""
         self.raft.ticks += count
 
     def campaign(self) -> None:
@@ -182,8 +186,8 @@ class RawNode:
     def knows(self, message: Message) -> bool:
         """Return True if `step` should process the message.
 
-        Local message types must come from the storage, and responses must come from members. Messages between
-        members must have a term, except for forwarded requests, which must not.
+        Local message types must come from the storage, and responses must come from members. A forwarded
+        request must have no term, and every other message between members must have one.
         """
         if message.sender in _LOCAL_THREADS:
             return True
@@ -209,6 +213,7 @@ class RawNode:
         return raft.log.committed if raft.holds_lease and raft.committed_in_term else None
 
     def transfer_leader(self, to: int) -> None:
+        # In this message type, `sender` is the target of the transfer.
         core.step(self.raft, Message(MessageType.TRANSFER_LEADER, sender=to))
 
     def forget_leader(self) -> None:
@@ -237,11 +242,11 @@ class RawNode:
         invariant(raft.log.last_index == 0 and raft.term == 0, "only an empty log can be bootstrapped")
         # Make the first Ready include the complete hard state.
         self._hard_state = _EMPTY_HARD_STATE
-        become_follower(raft, 1, 0)
+        become_follower(raft, term=1, leader_id=NO_NODE)
         changes = [ConfChange(ConfChangeType.ADD_NODE, node_id, context) for node_id, context in peers]
         raft.log.append(
             [
-                Entry(1, index, EntryKind.CONF_CHANGE, encode_conf_change(change))
+                Entry(term=1, index=index, kind=EntryKind.CONF_CHANGE, data=encode_conf_change(change))
                 for index, change in enumerate(changes, 1)
             ]
         )
@@ -312,6 +317,7 @@ class RawNode:
         return ready
 
     def _accept(self, soft_state: SoftState, hard_state: HardState, committed: tuple[Entry, ...]) -> None:
+        """Record that the current work has been returned, so that the next `Ready` doesn't repeat it."""
         raft = self.raft
         self._soft_state = soft_state
         self._hard_state = hard_state
@@ -325,21 +331,24 @@ class RawNode:
     def _append_message(
         self, entries: tuple[Entry, ...], hard_state: HardState | None, snapshot: Snapshot | None
     ) -> Message | None:
-        """Build the STORAGE_APPEND message, or return None if nothing needs to be written or to wait."""
+        """Build the STORAGE_APPEND message.
+
+        Return None if there is nothing to write and no message is waiting for a write.
+        """
         raft = self.raft
         responses = raft.messages_after_append
         if not (entries or hard_state or snapshot or responses):
             return None
         if raft.log.unstable.entries or snapshot is not None:
             responses = [*responses, self._append_response(snapshot)]
-        durable = hard_state or _EMPTY_HARD_STATE
+        new_state = hard_state or _EMPTY_HARD_STATE
         return Message(
             MessageType.STORAGE_APPEND,
             to=LOCAL_APPEND_THREAD,
             sender=raft.node_id,
-            term=durable.term,
-            vote=durable.vote,
-            commit=durable.commit,
+            term=new_state.term,
+            vote=new_state.vote,
+            commit=new_state.commit,
             entries=entries,
             snapshot=snapshot,
             responses=tuple(responses),
@@ -348,9 +357,10 @@ class RawNode:
     def _append_response(self, snapshot: Snapshot | None) -> Message:
         """Build the response with which the storage will confirm that the current log is on disk.
 
-        The response carries the current term, even if the last entry was handed to the storage in an earlier
-        term. Responses from earlier terms are dropped to avoid an ABA problem: the entry may have been
-        overwritten and then restored with the same index and term. The newest response confirms it instead.
+        The core ignores such a response once the term has changed. This avoids an ABA problem: in between,
+        the entry may have been overwritten and then restored with the same index and term. Each response
+        therefore covers the whole unstable log, including entries that an ignored response would have
+        covered.
         """
         log = self.raft.log
         has_entries = bool(log.unstable.entries)

@@ -22,14 +22,14 @@ _Batch = tuple[int, tuple[Entry, ...], int]
 """The term of the preceding entry, the entries, and the total size of their data."""
 
 _Prepared = dict[int, _Batch]
-"""Batches by their first index, so that followers that need the same entries can share a batch."""
+"""A cache of batches by their first index, so that followers that need the same entries share one batch."""
 
 
 def data_bytes(entries: Sequence[Entry]) -> int:
-    """Return the total size of the entries' data, as counted by the uncommitted limit and the window.
+    """Return the total size of the entries' data, for the limits on uncommitted and in-flight bytes.
 
-    There is no per-entry overhead, so the empty entries that start a term or leave a joint configuration are
-    never rejected.
+    There is no per-entry overhead, so those limits never reject the empty entries that start a term or leave
+    a joint configuration.
     """
     size = 0
     for entry in entries:
@@ -41,7 +41,7 @@ def append_entries(raft: RaftState, proposed: Sequence[Entry]) -> bool:
     """Append to the leader's log. Return False if that would exceed the limit on uncommitted data."""
     size = data_bytes(proposed)
     pending = raft.uncommitted_bytes
-    # With nothing pending, accept a proposal of any size. Otherwise a large one could never succeed.
+    # If nothing is uncommitted, accept a proposal of any size. Otherwise a large one could never succeed.
     if pending and size and pending + size > raft.config.max_uncommitted_bytes:
         return False
     raft.uncommitted_bytes = pending + size
@@ -78,12 +78,12 @@ def broadcast_append(raft: RaftState) -> None:
 
 def send_append(raft: RaftState, to: int) -> None:
     """Send a follower its missing entries, or at least the commit index, unless replication is paused."""
-    _maybe_send_append(raft, to, raft.progress[to], {}, send_if_empty=True)
+    _maybe_send_append(raft, to, raft.progress[to], prepared={}, send_if_empty=True)
 
 
 def maybe_send_entries(raft: RaftState, to: int) -> bool:
     """Send a follower one append. Return False if there are no entries to send or replication is paused."""
-    return _maybe_send_append(raft, to, raft.progress[to], {}, send_if_empty=False)
+    return _maybe_send_append(raft, to, raft.progress[to], prepared={}, send_if_empty=False)
 
 
 def _maybe_send_append(

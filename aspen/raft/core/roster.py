@@ -2,14 +2,16 @@
 
 The Raft core deals only in node IDs. Each membership entry carries a `ChangeContext`, which binds those IDs
 to keys when the entry is applied. A peer can connect under a node ID only with the key that is bound to it.
-The keys of removed members are remembered for a while, so that a member that was partitioned can be notified.
-A member rotates its key in two steps: it announces the next key, after which both keys are valid, and then
-adopts it.
+
+A member rotates its key in two steps. It first announces the next key, after which both keys are valid, and
+then adopts it.
 
 A node normally learns of its removal by applying the entry (`RemovalStatus`). A partitioned node never
-receives that entry. Instead, the other members reject its connections and give the removal as the reason. The
-node accepts such a report only if no leader contacts it within an election timeout, and discards it as soon
-as one does, because a lagging member may not know that the node has been added again.
+receives that entry, so the roster remembers the keys of removed members for a while. The other members reject
+such a node's connections, and give the removal as the reason.
+
+The node believes such a report only if no leader contacts it within an election timeout, and discards the
+report as soon as one does. The reporting member may be lagging, and not know that the node was added again.
 
 A removed node doesn't campaign or accept proposals, but it keeps voting for a while. A candidate that has the
 removal entry but doesn't know that it is committed still counts the removed node in its quorum, and may need
@@ -78,9 +80,10 @@ class Roster(msgspec.Struct, frozen=True, array_like=True):
     removed: tuple[FormerMember, ...] = ()
     """The most recently removed members, oldest first, except those that have been added again."""
     version: int = 0
-    """The number of changes so far. It shows which of two rosters of the same cluster is newer."""
+    """The number of membership changes so far. Of two rosters of the same cluster, the higher one is
+    newer."""
     former_clusters: tuple[bytes, ...] = ()
-    """The IDs of this cluster's predecessors, which lost their quorum and were recovered (`recovered`)."""
+    """The IDs that this cluster had before it was recovered from a loss of quorum. See `recovered`."""
     next_keys: tuple[NextKey, ...] = ()
     """The keys that have been announced but not adopted yet."""
 
@@ -143,6 +146,7 @@ class Roster(msgspec.Struct, frozen=True, array_like=True):
         removed = self._removed_after(remaining)
         version = self.version + 1
         current_keys = {member.node_id: member.endpoint_id for member in remaining}
+        # An announced key is dropped once it has been adopted or its member has been removed.
         announced = tuple(
             key
             for node_id, key in sorted(next_keys.items())
@@ -153,9 +157,11 @@ class Roster(msgspec.Struct, frozen=True, array_like=True):
     def recovered(self, node_id: int, endpoint_id: bytes, cluster_id: bytes) -> Roster:
         """Return the roster of a new single-member cluster, to recover from the loss of this one's quorum.
 
-        All other members are removed. If they connect, they are recognised by the former cluster ID and
-        notified. `endpoint_id` is the key that the surviving member uses now, which can differ from its key
-        in this roster if a key rotation was in progress.
+        All other members are removed. If one of them connects, it is recognised by the former cluster ID and
+        notified of its removal.
+
+        `endpoint_id` is the key that the surviving member uses now. It can differ from that member's key in
+        this roster if a key rotation was in progress.
         """
         remaining = tuple(
             msgspec.structs.replace(member, endpoint_id=endpoint_id, cluster_id=cluster_id)
@@ -168,6 +174,7 @@ class Roster(msgspec.Struct, frozen=True, array_like=True):
         return Roster(cluster_id, ConfState(voters=(node_id,)), remaining, removed, version, former)
 
     def _removed_after(self, remaining: tuple[Member, ...]) -> tuple[FormerMember, ...]:
+        """Return the list of removed members for a roster whose members are `remaining`."""
         member_keys = {member.endpoint_id for member in remaining}
         previous = (FormerMember(member.node_id, member.endpoint_id) for member in self.members)
         removed = [former for former in (*self.removed, *previous) if former.endpoint_id not in member_keys]
@@ -217,8 +224,9 @@ _VOTE_REQUESTS: Final = frozenset({MessageType.VOTE, MessageType.PRE_VOTE})
 def has_valid_sender(message: Message, roster: Roster, leader_id: int) -> bool:
     """Return True if the message's sender is a member, or could be a member that this node doesn't know yet.
 
-    An unknown sender may have been added recently. It is ignored while a different node is the leader, which
-    would have replicated that change, and its proposals are always ignored.
+    An unknown sender may have been added recently, and may now be a candidate or the leader. If this node has
+    a different leader, the sender is ignored, because that leader would have replicated the addition.
+    Proposals from unknown senders are always ignored. `leader_id` is 0 if there is no leader.
     """
     if not roster.members or roster.member(message.sender) is not None:
         return True
@@ -244,11 +252,13 @@ class RemovalStatus:
         self._log = log
         self._on_removed = on_removed
         self._in_log = roster.has_removed(endpoint_id)
+        """True if this node has applied its own removal."""
         self._is_reported = False
         """True if other members reported the removal and no leader has contradicted them."""
         self._report_s: float | None = None
         """The time of the first report since the last contact with a leader."""
         self._since_s = now_s()
+        """The time at which this node learned of its removal, or else the time at which it started."""
 
     @property
     def removed(self) -> bool:
@@ -287,10 +297,10 @@ class RemovalStatus:
         self._report_s = None
 
     def may_tick(self, *, leads: bool) -> bool:
-        """Return True if the core should be ticked.
+        """Act on a removal report that no leader has contradicted, and return True if the core should tick.
 
-        A removed node gets no ticks, so that it never campaigns. A leader always does, so that it can notice
-        the loss of its quorum.
+        A removed node gets no ticks, so that it never campaigns. A leader always gets them, so that it can
+        notice the loss of its quorum.
         """
         if leads:
             return True

@@ -1,4 +1,4 @@
-"""The settings and state of one node: the variables of figure 2, the members, pending reads and the outbox.
+"""The settings and state of one Raft node. Section and figure numbers refer to the Raft paper.
 
 The other modules of the core are functions that operate on `RaftState`: `elections` changes the role, `step`
 processes messages and membership changes, and `replication` sends entries.
@@ -8,12 +8,13 @@ the caller provides, so a seed reproduces the run of a whole cluster (§5.2, §9
 
 Linearizable reads use ReadIndex and need no log entries (thesis §6.4). When a read arrives, the leader
 records its commit index. The read can be served once a quorum has acknowledged a heartbeat that was sent
-*after* the read arrived, which proves that no newer leader had committed anything by then. Heartbeat
-broadcasts are numbered rounds, and a quorum for round n confirms all reads that arrived before that round.
-The caller's contexts are only labels, so two reads with the same context are still separate reads.
+*after* the read arrived, which proves that no newer leader had committed anything by then.
+
+Each broadcast of heartbeats is a numbered *round*, and a quorum for a round confirms all reads that arrived
+before it. A read carries a *context*, an opaque label that the caller uses to match the response.
 
 The same acknowledgements renew the leader lease (thesis §6.4.1). A follower that has acknowledged a round
-grants no vote for an election timeout, so for slightly less than that no other node can become leader.
+grants no vote for one election timeout. No other node can become leader during that time.
 """
 
 from __future__ import annotations
@@ -62,6 +63,7 @@ class ReadQueue:
         self._round = last_round
         self._pending: deque[PendingRead] = deque()
         self._answered: dict[int, int] = {}
+        """The latest round that each member has acknowledged, by node ID."""
         self._sent_at: deque[tuple[int, int]] = deque(maxlen=_ROUNDS_REMEMBERED)
         """(round, tick) for the first round of each tick."""
         self.confirmed_at: int | None = None
@@ -105,6 +107,7 @@ class ReadQueue:
 
     def confirm(self, voters: Collection[int], voters_outgoing: Collection[int]) -> list[PendingRead]:
         """Remove and return the reads that a quorum has confirmed, oldest first."""
+        # The latest round that a quorum has acknowledged is computed like a commit index.
         confirmed = joint_committed_index(voters, voters_outgoing, self._answered)
         sent_at = self._sent_at
         while sent_at and sent_at[0][0] <= confirmed:
@@ -264,8 +267,8 @@ class RaftState:
         self.progress: ProgressMap = {}
         """The progress of every member of `configuration`. Only a leader keeps it up to date."""
         self.disk_faults: frozenset[int] = frozenset()
-        """The members that report a disk fault, as set by the shell. They still respond to heartbeats, but
-        aren't promoted, sent snapshots or offered leadership. Safety doesn't depend on this set."""
+        """The members that report a disk fault. The code around the core sets this. Such members aren't
+        promoted, sent snapshots or offered leadership. Safety doesn't depend on this set."""
         self.votes: dict[int, bool] = {}
         """For each voter that has responded in this election, whether it granted its vote."""
         self.vote_refusal: VoteRefusal | None = None
@@ -274,9 +277,10 @@ class RaftState:
         """The number of elections in which this node was a candidate, not counting PreVote rounds."""
 
         self.ticks = 0
+        """The lease's clock: the ticks that have elapsed since startup, including missed ones."""
         self.election_elapsed = 0
         """The ticks since this node last heard from the leader, granted a vote or started an election. On a
-        leader, the ticks since the last CheckQuorum or the start of a leadership transfer."""
+        leader, the ticks since it last checked its quorum or started a leadership transfer."""
         self.heartbeat_elapsed = 0
         """On a leader, the ticks since the last heartbeat broadcast."""
         self.randomized_timeout = config.election_ticks
@@ -288,8 +292,8 @@ class RaftState:
         self.lead_transferee = NO_NODE
         """The target of the leadership transfer in progress. Proposals are dropped during a transfer."""
         self.timeout_now_sent = False
-        """True if this node has sent TIMEOUT_NOW in this term. Voters disregard the lease in the resulting
-        election, so the lease is no longer valid."""
+        """True if this leader has asked another node to take over (TIMEOUT_NOW) in this term. Voters
+        disregard the lease in the resulting election, so the lease is no longer valid."""
         self.pending_conf_index = 0
         """The leader accepts no membership change until it has applied this index, so that only one change
         is in progress at a time (thesis §4.1)."""

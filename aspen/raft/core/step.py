@@ -11,8 +11,8 @@ requests are handled in any role, and finally all other messages are dispatched 
   progress of the member concerned. If there is no such member, the message is ignored.
 - **A membership change** takes effect when its entry is applied, not when it is appended, so a leader accepts
   no new change until it has applied the previous one. A removed leader steps down if it is configured to.
-  With auto-leave, the leader proposes leaving a joint configuration as soon as it has applied the entry that
-  entered it (§6; thesis §4.2.2, §4.3).
+- **A joint configuration** with `auto_leave` is temporary. As soon as the leader has applied it, the leader
+  proposes the entry that ends it (§6; thesis §4.2.2, §4.3).
 
 Raft paper, figure 2 and §8; thesis §3.10 (transfer), §6.2 (CheckQuorum), §6.4 (reads).
 """
@@ -108,6 +108,7 @@ def _forward(raft: RaftState, message: Message) -> None:
             raise ProposalDropped("this node is not the leader")
     elif raft.leader_id == NO_NODE:
         return
+    # Proposals and reads are forwarded without a term, because any leader can handle them.
     term = raft.term if message.type is MessageType.TRANSFER_LEADER else 0
     raft.emit(
         Message(
@@ -177,6 +178,7 @@ def _restore(raft: RaftState, snapshot: Snapshot) -> bool:
     raft.log.restore(snapshot)
     # The snapshot's membership completely replaces the old configuration.
     switch_configuration(raft, *membership.restore(metadata.conf_state, raft.progress_defaults()))
+    # This node's own log now matches up to the snapshot.
     own_progress = raft.progress[raft.node_id]
     own_progress.maybe_update(own_progress.next - 1)
     return True
@@ -213,6 +215,7 @@ def _handle_proposal(raft: RaftState, message: Message) -> None:
         raise ProposalDropped("this leader was removed")
     if raft.lead_transferee != NO_NODE:
         raise ProposalDropped("leadership is being transferred")
+    # `admit_conf_changes` may advance `pending_conf_index`, which must be undone if the append fails.
     pending_conf_index = raft.pending_conf_index
     if not append_entries(raft, admit_conf_changes(raft, message.entries)):
         raft.pending_conf_index = pending_conf_index
@@ -256,9 +259,8 @@ def _handle_append_response(raft: RaftState, message: Message, progress: Progres
 def _step_back(raft: RaftState, message: Message, progress: Progress) -> None:
     """Handle a rejected append by retrying from the last index at which the two logs could match.
 
-    The follower's hint is its last entry whose term is at most the term of the entry that preceded the
-    append. Entries in the leader's log with a higher term than the hint can't match either (§5.3, last
-    paragraph).
+    The follower's hint is the last index at which its own log could match, along with its term there. The
+    leader then also skips its own entries with a higher term than that (§5.3, last paragraph).
     """
     hint = message.reject_hint
     if message.log_term:
@@ -286,9 +288,10 @@ def _handle_snapshot_status(raft: RaftState, message: Message, progress: Progres
     if progress.state is not ReplicationState.SNAPSHOT:
         return
     if message.reject:
+        # The snapshot was lost, so probing must not start after it.
         progress.pending_snapshot = 0
     progress.become_probe()
-    progress.probe_sent = True
+    progress.probe_sent = True  # Pause until the follower's next response.
 
 
 def _handle_unreachable(_raft: RaftState, _message: Message, progress: Progress) -> None:
@@ -322,12 +325,14 @@ def _handle_check_quorum(raft: RaftState, _message: Message) -> None:
 
 
 def _handle_transfer(raft: RaftState, message: Message, progress: Progress) -> None:
-    """Transfer leadership to `message.sender`: bring its log up to date, then send it TIMEOUT_NOW (thesis
-    §3.10)."""
+    """Transfer leadership to `message.sender` (thesis §3.10).
+
+    The leader first brings the target's log up to date, and then sends it TIMEOUT_NOW.
+    """
     transferee = message.sender
     if progress.is_learner or raft.lead_transferee == transferee:
         return
-    raft.lead_transferee = NO_NODE
+    raft.lead_transferee = NO_NODE  # Abort any transfer to another node.
     if transferee == raft.node_id:
         return
     # The transfer is aborted if it doesn't complete within an election timeout.
@@ -424,9 +429,10 @@ def start(config: RaftConfig) -> RaftState:
     raft.term = hard_state.term
     raft.vote = hard_state.vote
     if hard_state.term and config.keeps_lease:
+        # Before the restart, this node may have confirmed a lease that is still running.
         raft.vote_hold_ticks = config.election_ticks
     if config.applied:
-        raft.log.applied_to(config.applied, 0)
+        raft.log.applied_to(config.applied, size=0)
     become_follower(raft, raft.term, NO_NODE)
     return raft
 
@@ -435,7 +441,10 @@ def start(config: RaftConfig) -> RaftState:
 
 
 def tick(raft: RaftState, passed: int = 1) -> None:
-    """Advance the timeouts by one tick, and the lease by the `passed` ticks that have really elapsed."""
+    """Advance the timeouts by one tick, and the lease's clock by `passed` ticks.
+
+    `passed` is the real elapsed time in ticks, which is more than 1 if ticks were missed.
+    """
     raft.ticks += passed
     raft.election_elapsed += 1
     if raft.role is Role.LEADER:
@@ -511,9 +520,9 @@ def _answer_lower_term(raft: RaftState, message: Message) -> None:
     """Ignore a message from an earlier term, unless its sender would otherwise be stuck in that term."""
     kind = message.type
     if kind in (MessageType.HEARTBEAT, MessageType.APP) and (raft.check_quorum or raft.config.pre_vote):
-        # The sender is a stale leader. Suppose node 3 was partitioned and has a higher term than leader 1.
-        # The other nodes ignore its vote requests because they follow 1, and it can't accept entries from 1.
-        # This response makes 1 step down, and the next leader will have a term that 3 accepts.
+        # The sender is a stale leader. This node may have reached its higher term during a partition. It now
+        # can't accept the sender's entries, and the other nodes ignore its vote requests. This response makes
+        # the sender step down, so that the next leader has a term that this node accepts.
         raft.reply(MessageType.APP_RESP, message.sender)
     elif kind is MessageType.PRE_VOTE:
         # Without a response, two nodes could deadlock: the node with the higher term and the shorter log
@@ -535,7 +544,7 @@ def _answer_lower_term(raft: RaftState, message: Message) -> None:
 def _snapshot_stored(raft: RaftState, snapshot: Snapshot) -> None:
     index = snapshot.metadata.index
     raft.log.unstable.stable_snapshot_to(index)
-    applied_to(raft, index, 0)
+    applied_to(raft, index, size=0)
 
 
 def apply_conf_change(raft: RaftState, change: ConfChangeV2) -> ConfState:
@@ -546,6 +555,7 @@ def apply_conf_change(raft: RaftState, change: ConfChangeV2) -> ConfState:
 
 
 def switch_configuration(raft: RaftState, configuration: Configuration, progress: ProgressMap) -> ConfState:
+    """Make `configuration` the current one, and react to the change if this node is the leader."""
     raft.configuration = configuration
     raft.progress = progress
     # The lease was confirmed by a quorum of the old members, which may not overlap every new quorum.
@@ -598,6 +608,7 @@ def _is_change_allowed(raft: RaftState, entry: Entry) -> bool:
         return True
     if raft.pending_conf_index > raft.log.applied:
         return False
+    # In a joint configuration, only the empty change that leaves it is allowed. Outside one, that is invalid.
     if raft.configuration.joint == bool(change.changes):
         return False
     # Every member would have to apply the change, so an invalid one must never be committed.
@@ -613,7 +624,8 @@ def applied_to(raft: RaftState, index: int, size: int) -> None:
     applied = max(index, raft.log.applied)
     raft.log.applied_to(applied, size)
     auto_leaves = raft.configuration.auto_leave and raft.role is Role.LEADER
-    # Nothing is proposed during a transfer. The next leader will leave instead, or this one after an abort.
+    # Nothing is proposed during a leadership transfer. The next leader will propose the entry instead, or
+    # this leader will if the transfer is aborted.
     if auto_leaves and applied >= raft.pending_conf_index and raft.lead_transferee == NO_NODE:
         raft.pending_conf_index = raft.log.last_index + 1
         append_entries(raft, (Entry(kind=EntryKind.CONF_CHANGE_V2),))

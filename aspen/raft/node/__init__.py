@@ -1,4 +1,4 @@
-"""The I/O around the sans-IO core on a real node: event loop, log files, writer thread, transport, snapshots.
+"""Connects the sans-IO Raft core to a real node's event loop, disk and network.
 
 The rest of the node uses Raft through `cluster.Consensus`.
 """

@@ -1,7 +1,8 @@
 """The interface between Raft and the rest of the node.
 
 `Consensus` proposes commands, provides read barriers, reports the leader and the membership, and decides
-which peers may connect.
+which peers may connect. The membership is stored in the *roster*. It binds each member's node ID to the
+member's public key, which is also called its endpoint ID.
 """
 
 from __future__ import annotations
@@ -55,6 +56,7 @@ class Consensus(ClusterMember):
     """This node's membership in its Raft cluster. Call `start` before any other method."""
 
     shell: NodeShell
+    """The runtime around the Raft core: the tick timer, the writer thread and the snapshot transfers."""
 
     def __init__(
         self,
@@ -86,9 +88,9 @@ class Consensus(ClusterMember):
         self._unlisted_peers: dict[int, bytes] = {}
         """The keys of admitted peers that aren't in this node's roster, by node ID."""
         self._last_key: dict[int, bytes] = {}
-        """The key that each member last connected with, by node ID. It matters during a key rotation."""
-        self._joining = joining
-        self.connected_keys: Callable[[], Collection[bytes]] = tuple
+        """The key that each member last connected with, by node ID. During a rotation, a member has two."""
+        self._joining_cluster_id = joining
+        self.connected_keys: Callable[[], Collection[bytes]] = lambda: ()
         """A callback, set by the node, that returns the keys of all connected members including this one."""
         self._recovery = RecoveryClaim()
         self.control = MembershipControl(self)
@@ -135,6 +137,7 @@ class Consensus(ClusterMember):
         self.driver = self.shell.driver
         self.shell.start()
         if self.roster.conf_state.voters == (self.node_id,):
+            # The only voter can't lose an election, so it needn't wait for the election timeout.
             self.driver.campaign_once_applied(self.driver.raw.commit_index)
 
     async def stop(self) -> None:
@@ -154,11 +157,11 @@ class Consensus(ClusterMember):
     async def compact(self) -> int:
         """Compact the log now, keeping only the newest entries, and return the new first index."""
         async with asyncio.timeout(CONTROL_MS / 1000):
-            more = True
-            while more:
-                done: asyncio.Future[bool] = asyncio.get_running_loop().create_future()
-                self.driver.append(AppendJob(compaction=done))
-                more = await done
+            may_have_more = True
+            while may_have_more:
+                result: asyncio.Future[bool] = asyncio.get_running_loop().create_future()
+                self.driver.append(AppendJob(compaction=result))
+                may_have_more = await result
         return self.first_index
 
     def admit(self, peer_node_id: int, peer_endpoint_id: bytes, peer_cluster_id: bytes) -> str | None:
@@ -168,33 +171,35 @@ class Consensus(ClusterMember):
         vote twice.
 
         An unknown node ID is admitted if the peer has proved that it has the cluster secret and presents this
-        cluster's ID. The peer may be a new member that this node can learn about only from the peer itself.
+        cluster's ID. Such a peer may have been added while this node was lagging, and may now be the leader.
 
-        A node that doesn't belong to a cluster yet commits to the first cluster that connects. The node IDs
-        in `known_peers` still require their configured keys.
+        A node that doesn't belong to a cluster yet adopts the cluster ID of the first peer that presents one.
+        The node IDs in `known_peers` still require their configured keys.
         """
         roster = self.driver.roster
-        cluster_id = roster.cluster_id if roster.members else self._joining
+        cluster_id = roster.cluster_id if roster.members else self._joining_cluster_id
         if NO_CLUSTER not in (cluster_id, peer_cluster_id) and cluster_id != peer_cluster_id:
-            # A peer from the cluster that this one was recovered from must rejoin without its data.
-            left_behind = peer_cluster_id in roster.former_clusters and roster.has_removed(peer_endpoint_id)
-            return "removed" if left_behind else "foreign_cluster"
+            # A forced recovery gives the cluster a new ID. Members that were left out still present the old
+            # ID, and must rejoin without their data.
+            was_left_out = peer_cluster_id in roster.former_clusters and roster.has_removed(peer_endpoint_id)
+            return "removed" if was_left_out else "foreign_cluster"
         owner = roster.by_endpoint(peer_endpoint_id)
         if owner is not None:
             return None if owner.node_id == peer_node_id else "node_id_claimed"
         bound_key = self._bound_key(peer_node_id)
-        # Without a leader, this node may not know yet that the peer was added again.
+        # The roster of a node without a leader may be outdated, and the removed peer may have been added
+        # again. Such a node therefore rejects the peer only if the peer's node ID is taken.
         if roster.has_removed(peer_endpoint_id) and (bound_key is not None or self.leader_id):
             return "removed"
-        if peer_node_id == self.node_id or bound_key not in (None, peer_endpoint_id):
+        is_bound_to_other_key = bound_key is not None and bound_key != peer_endpoint_id
+        if peer_node_id == self.node_id or is_bound_to_other_key:
             return "node_id_claimed"
         if bound_key is None and peer_cluster_id == NO_CLUSTER:
             return "not_admitted"  # The peer has no cluster and hasn't been added to this one.
         if not roster.members and peer_cluster_id != NO_CLUSTER:
-            self._joining = peer_cluster_id
-        if bound_key is None and (
-            peer_node_id in self._unlisted_peers or len(self._unlisted_peers) < ADDRESS_BOOK_PEERS
-        ):
+            self._joining_cluster_id = peer_cluster_id
+        has_space = peer_node_id in self._unlisted_peers or len(self._unlisted_peers) < ADDRESS_BOOK_PEERS
+        if bound_key is None and has_space:
             self._unlisted_peers[peer_node_id] = peer_endpoint_id  # The key is needed to send responses.
         return None
 
@@ -202,25 +207,29 @@ class Consensus(ClusterMember):
         """Record that a member has connected with the given key."""
         if self.driver.roster.member(peer_node_id) is not None:
             self._last_key[peer_node_id] = peer_endpoint_id
-        self._recovery.connections_changed(self.driver, self.connected_keys())
+        self._recovery.on_connections_changed(self.driver, self.connected_keys())
 
     def refused_by(self, peer_endpoint_id: bytes, reason: str) -> None:
         """Handle the rejection of this node's connection by an authenticated peer."""
         if not self._is_known_peer(peer_endpoint_id):
             return
         if reason == "removed" and not self.is_leader:
-            self._recovery.is_believed = False
+            self._recovery.is_accepted = False
             self.driver.removal.reported()
         elif reason == "recovered":
             self._recovery.receive(self.driver, peer_endpoint_id, self.connected_keys())
         elif reason == "duplicate" and self.driver.last_contact_ms is None:
-            # A process that has had contact with a leader is the original, whatever a single peer claims.
+            # The peer has seen two processes with this node's key. A process that has had contact with a
+            # leader is the original and keeps running. This process has had none.
             self.shell.halt(DuplicateNodeError())
 
     @property
     def is_removal_provisional(self) -> bool:
-        """True if the removal was reported only by a recovered node. This node must then keep its data."""
-        return self._recovery.is_believed and not self.roster.has_removed(self.endpoint_id)
+        """True if this node counts as removed only because a force-recovered node says so (see `recovery`).
+
+        This node must then keep its data.
+        """
+        return self._recovery.is_accepted and not self.roster.has_removed(self.endpoint_id)
 
     def _is_known_peer(self, endpoint_id: bytes) -> bool:
         roster = self.driver.roster

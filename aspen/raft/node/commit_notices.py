@@ -1,12 +1,12 @@
 """Delays commit notices: empty appends whose only purpose is to send a follower the commit index.
 
-The next regular append carries the commit index too. A client that writes sequentially sends its next write
-within milliseconds, so with a short delay each follower handles one message per write instead of two. Without
-it, the leader and the followers would be busy with the notice while the client waits for its next write.
+The next regular append carries the commit index too, and a client that writes sequentially sends its next
+write within milliseconds. A short delay therefore lets each follower handle one message per write instead of
+two. It also keeps the nodes from being busy with a notice when the client's next write arrives.
 
 There are two exceptions. A follower that has recently forwarded a request is notified immediately, because
-its client is waiting for it to apply the entry. During a membership change all followers are, because a
-removed member can't be reached afterwards.
+its client is waiting for that follower to apply the entry. During a membership change, all followers are
+notified immediately, because a removed member can't be reached afterwards.
 """
 
 from __future__ import annotations
@@ -29,19 +29,18 @@ class CommitNotices:
         send: Callable[[Sequence[Message]], None],
         call_later: Callable[[float, Callable[[], None]], TimerHandle],
         now_s: Callable[[], float],
-        is_changing: Callable[[], bool],
+        is_membership_changing: Callable[[], bool],
     ) -> None:
-        """`is_changing` returns True while a membership change is in progress."""
         self._send = send
         self._call_later = call_later
         self._now_s = now_s
-        self._is_changing = is_changing
+        self._is_membership_changing = is_membership_changing
         self._delayed: dict[int, Message] = {}
         self._timer: TimerHandle | None = None
         self._last_request_s: dict[int, float] = {}
         """The time of each follower's last forwarded request, by node ID."""
 
-    def pass_on(self, messages: Sequence[Message]) -> None:
+    def send_or_delay(self, messages: Sequence[Message]) -> None:
         """Send `messages`, except for commit notices that can be delayed."""
         immediate: list[Message] = []
         for message in messages:
@@ -49,7 +48,7 @@ class CommitNotices:
                 if (
                     not message.entries
                     and not self._has_recent_request(message.to)
-                    and not self._is_changing()
+                    and not self._is_membership_changing()
                 ):
                     self._delayed[message.to] = message
                     continue
@@ -62,7 +61,7 @@ class CommitNotices:
         elif not self._delayed:
             self.cancel()
 
-    def received(self, message: Message) -> None:
+    def on_message(self, message: Message) -> None:
         """Inspect an incoming message. A forwarded request releases the sender's delayed notice."""
         if message.type in _FORWARDED_REQUESTS:
             self._last_request_s[message.sender] = self._now_s()

@@ -1,10 +1,15 @@
 """Membership changes and leadership transfers. They can be requested on any node.
 
-Each attempt passes a read barrier, reads the current membership, plans the change that is still needed, and
-proposes it. The change is then applied, definitely rejected, or of unknown outcome (`admission` explains how
-a follower can tell). If the rejection is temporary, for example because another change is in progress or a
-learner hasn't caught up, the attempt is retried until the deadline. An attempt with an unknown outcome is
-never retried, but the membership may show that it succeeded.
+A request is expressed as a *plan*, which computes the change that leads from a given membership to the goal.
+Each attempt waits for a read barrier, so that the local membership is up to date, and then proposes the
+plan's change. There are three outcomes:
+
+- The change is applied.
+- It is rejected. If the cause is temporary, such as another change in progress or a learner that hasn't
+  caught up, the attempt is retried until the deadline.
+- The outcome is unknown. The attempt is never retried, but the membership may show that it succeeded.
+
+The module `aspen.raft.core.admission` explains how a follower learns of a rejection.
 
 Before the leader is removed, it transfers leadership so that writes don't stall for an election timeout. The
 transfer is skipped if the change would be rejected anyway.
@@ -45,21 +50,21 @@ _TRANSFER_REQUESTS_PER_TIMEOUT: Final = 4
 
 
 class _FillVacancy(NamedTuple):
-    """A plan to promote a learner without exceeding `voters` voters. Learners may compete for a vacancy."""
+    """A plan to promote a learner within a limit on voters. Several learners may compete for a vacancy."""
 
     node_id: int
-    voters: int
+    max_voters: int
     instead_of: int
-    """A voter to remove in the same change, if it is still a voter."""
+    """A voter to remove in the same change if it is still a voter, or 0."""
 
     def change(self, roster: Roster) -> ConfChangeV2 | None:
-        current = frozenset(roster.conf_state.voters)
-        after = current - {self.instead_of} | {self.node_id}
-        if self.node_id in current:
+        old_voters = frozenset(roster.conf_state.voters)
+        new_voters = (old_voters - {self.instead_of}) | {self.node_id}
+        if self.node_id in old_voters:
             return None
-        if len(after) > self.voters:
-            raise ControlPlaneError.InvalidRequest(f"the cluster already has {len(current)} voters")
-        return ChangeVoters(after).change(roster)
+        if len(new_voters) > self.max_voters:
+            raise ControlPlaneError.InvalidRequest(f"the cluster already has {len(old_voters)} voters")
+        return ChangeVoters(new_voters).change(roster)
 
 
 class MembershipControl:
@@ -105,7 +110,7 @@ class MembershipControl:
     ) -> None:
         """Promote a learner once it has caught up, either into a vacancy or to replace `instead_of`.
 
-        The cluster never ends up with more than `voters` voters.
+        `voters` is the maximum number of voters after the change.
         """
         await self._execute(_FillVacancy(node_id, voters, instead_of), timeout_ms)
 
@@ -113,7 +118,8 @@ class MembershipControl:
         """Remove a member from the cluster."""
         self._check_bootstrapped()
         if self.member.roster.member(node_id) is None:
-            await self._barrier(timeout_ms)
+            # The local roster may be outdated, so check again after a read barrier.
+            await self._wait_for_current_roster(timeout_ms)
             if self.member.roster.member(node_id) is None:
                 raise ControlPlaneError.UnknownNode(f"node {node_id} is not a member")
         await self._execute(Remove(node_id), timeout_ms)
@@ -133,13 +139,13 @@ class MembershipControl:
     async def resign_leadership(self, timeout_ms: int = CONTROL_MS) -> None:
         """If this node is the leader, try to transfer leadership to another voter."""
         member = self.member
-        others = frozenset(member.roster.conf_state.voters) - {member.node_id}
-        await self._retire_leader(others, member.driver.now_ms() + timeout_ms)
+        other_voters = frozenset(member.roster.conf_state.voters) - {member.node_id}
+        await self._move_leadership_into(other_voters, member.driver.now_ms() + timeout_ms)
 
     async def transfer_leader(self, to: int, timeout_ms: int = CONTROL_MS) -> None:
         """Transfer leadership to the voter `to`."""
         self._check_bootstrapped()
-        await self._barrier(timeout_ms)
+        await self._wait_for_current_roster(timeout_ms)
         if self.member.roster.member(to) is None:
             raise ControlPlaneError.UnknownNode(f"node {to} is not a member")
         if to not in self.member.roster.conf_state.voters:
@@ -147,7 +153,7 @@ class MembershipControl:
         if to in self.member.driver.raw.raft.disk_faults:
             raise ControlPlaneError.Failed(f"node {to} can't lead: it is unable to write to disk")
         deadline = self.member.driver.now_ms() + timeout_ms
-        while not await self._hand_over_to(to, deadline):
+        while not await self._try_transfer_to(to, deadline):
             await self.member.sleep_ms(CONTROL_BACKOFF_MIN_MS)
             if self.member.driver.now_ms() >= deadline:
                 leader_id = self.member.leader_id
@@ -188,7 +194,7 @@ class MembershipControl:
         member = self.member
         if _has_removed_self(plan, member):
             return None
-        await self._barrier(max(0, deadline - member.driver.now_ms()))
+        await self._wait_for_current_roster(max(0, deadline - member.driver.now_ms()))
         if member.roster.joint:
             return ChangeRefusal(RefusalCode.BUSY, "another membership change is in progress")
         change = plan.change(member.roster)
@@ -196,12 +202,13 @@ class MembershipControl:
             return None
         voters = voters_after(member.roster, change)
         if member.leader_id not in voters:
+            # The change removes the leader. Don't transfer leadership for a change that would be rejected.
             refusal = predict_refusal(
                 member.driver.raw.raft, member.roster, change, self.unreachable_members()
             )
             if refusal is not None:
                 return refusal
-        await self._retire_leader(voters, self._extend_deadline(deadline))
+        await self._move_leadership_into(voters, self._extend_deadline(deadline))
         try:
             return await member.propose_change(change)
         except (Overloaded, NoLeader, NoRoom) as error:
@@ -230,20 +237,21 @@ class MembershipControl:
 
     # --- leadership ---------------------------------------------------------------------------
 
-    async def _retire_leader(self, voters: frozenset[int], deadline: int) -> None:
+    async def _move_leadership_into(self, voters: frozenset[int], deadline: int) -> None:
         """If the leader isn't one of the future `voters`, transfer leadership to one of them."""
         member = self.member
         if not member.leader_id or member.leader_id in voters:
             return
         eligible = voters.intersection(member.roster.conf_state.voters)
-        # Prefer this node, then go by node ID.
+        # Try this node first, then the other voters in order of node ID.
         successors = sorted(eligible, key=lambda node_id: (node_id != member.node_id, node_id))
         for successor in successors:
-            if await self._hand_over_to(successor, deadline):
+            if await self._try_transfer_to(successor, deadline):
                 return
         log.info("leader_transfer_failed", voters=sorted(voters), reason="no eligible voter")
 
-    async def _hand_over_to(self, node_id: int, deadline: int) -> bool:
+    async def _try_transfer_to(self, node_id: int, deadline: int) -> bool:
+        """Request a leadership transfer for up to one election timeout. Return True if it succeeded."""
         member = self.member
         if member.leader_id == node_id:
             return True
@@ -268,7 +276,7 @@ class MembershipControl:
         if not (member.roster.members or member.leader_id or member.driver.initialised):
             raise ControlPlaneError.NotInitialized("this node doesn't belong to a cluster yet")
 
-    async def _barrier(self, timeout_ms: int) -> None:
+    async def _wait_for_current_roster(self, timeout_ms: int) -> None:
         """Wait until the roster is up to date. Raises `ControlPlaneError.Timeout` or `.Failed`."""
         member = self.member
         deadline = member.driver.now_ms() + timeout_ms
@@ -284,7 +292,7 @@ class MembershipControl:
                 await member.sleep_ms(CONTROL_BACKOFF_MIN_MS)
 
     def _extend_deadline(self, deadline: int) -> int:
-        """Extend `deadline` to at least an election timeout from now, for a step that must be completed."""
+        """Return the later of `deadline` and one election timeout from now, so that a step can finish."""
         return max(deadline, self.member.driver.now_ms() + int(self.member.driver.election_timeout_s * 1000))
 
     async def _wait_until(self, condition: Callable[[], bool], deadline: int) -> bool:

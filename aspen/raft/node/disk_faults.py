@@ -1,8 +1,8 @@
 """Detects stalls of the local disk, and tracks which members have a disk fault.
 
 A member whose disk is full or stalled still responds to heartbeats, so the other members can't detect the
-fault themselves. The member therefore reports it to all members, not only to the leader, and repeats the
-report for as long as the fault lasts. A report expires unless it is repeated.
+fault themselves. The affected member therefore reports the fault to all members, not only to the leader. It
+repeats the report for as long as the fault lasts, because reports expire.
 
 A report is a HEARTBEAT_RESP with term 0 and the fault in `reject_hint`. The Raft core never sends such a
 message, and all released versions ignore it, so it is safe in a mixed-version cluster.
@@ -31,7 +31,7 @@ class DiskFault(StrEnum):
 
 
 _WIRE_CODES: Final[Mapping[DiskFault | None, int]] = {None: 0, DiskFault.FULL: 1, DiskFault.STALLED: 2}
-_FAULTS: Final = {code: fault for fault, code in _WIRE_CODES.items()}
+_FAULTS_BY_CODE: Final = {code: fault for fault, code in _WIRE_CODES.items()}
 
 
 def is_disk_report(message: Message) -> bool:
@@ -55,13 +55,15 @@ class StallDetector:
         self._waited_ticks = 0
 
     def tick(self) -> None:
+        # The writer numbers its waits for the disk, and 0 means that it isn't waiting. The same number on
+        # consecutive ticks means that one wait is still going on.
         wait_id = self._writer.disk_wait.current
         if wait_id and wait_id == self._wait_id:
             self._waited_ticks += 1
         else:
             self._wait_id = wait_id
             self._waited_ticks = 0
-        # The disk can also block the thread outside a declared wait, for example in a page fault.
+        # The disk can also block the thread outside `disk_wait`, for example in a page fault.
         is_stuck = self._writer.busy_ms > limits.WRITER_STUCK_MS
         is_stalled = self._waited_ticks >= self._stall_ticks or is_stuck
         if is_stalled == self._driver.disk.stalled:
@@ -76,12 +78,12 @@ class DiskFaults:
     """Reports this node's disk fault, and collects the reports of the other members."""
 
     def __init__(
-        self, driver: Driver, intake: SnapshotReceiver, send: Callable[[Sequence[Message]], None]
+        self, driver: Driver, snapshot_receiver: SnapshotReceiver, send: Callable[[Sequence[Message]], None]
     ) -> None:
         self.by_member: dict[int, DiskFault] = {}
         """The current fault of each affected member, including this node, by node ID."""
         self._driver = driver
-        self._intake = intake
+        self._snapshot_receiver = snapshot_receiver
         self._send = send
         self._reported_ms: dict[int, int] = {}
         """The time at which each fault in `by_member` was last reported."""
@@ -91,19 +93,19 @@ class DiskFaults:
         own_id = self._driver.node_id
         now_ms = self._driver.now_ms()
         fault = self._own_fault()
-        is_due = now_ms - self._reported_ms.get(own_id, now_ms) >= limits.DISK_REPORT_MS
-        if is_due or fault is not self.by_member.get(own_id):
+        is_repeat_due = now_ms - self._reported_ms.get(own_id, now_ms) >= limits.DISK_REPORT_MS
+        if is_repeat_due or fault is not self.by_member.get(own_id):
             self._set_fault(own_id, fault)
-            self._report(fault)
+            self._send_report(fault)
         for node_id, reported_ms in list(self._reported_ms.items()):
             if now_ms - reported_ms > limits.NET_MEMBER_TIMEOUT_MS:
                 self._set_fault(node_id, None)
 
-    def received(self, report: Message) -> None:
+    def on_report(self, report: Message) -> None:
         if self._driver.roster.member(report.sender) is None:
             return
         # A newer version may report a fault that this version doesn't know. Treat it as a stall.
-        fault = _FAULTS.get(report.reject_hint, DiskFault.STALLED)
+        fault = _FAULTS_BY_CODE.get(report.reject_hint, DiskFault.STALLED)
         if fault is not self.by_member.get(report.sender):
             if fault is None:
                 log.info("member_disk_recovered", node_id=report.sender)
@@ -112,11 +114,11 @@ class DiskFaults:
         self._set_fault(report.sender, fault)
 
     def _own_fault(self) -> DiskFault | None:
-        if self._driver.disk.full is not None or self._intake.lacks_room:
+        if self._driver.disk.full is not None or self._snapshot_receiver.is_out_of_space:
             return DiskFault.FULL
         return DiskFault.STALLED if self._driver.disk.stalled else None
 
-    def _report(self, fault: DiskFault | None) -> None:
+    def _send_report(self, fault: DiskFault | None) -> None:
         own_id = self._driver.node_id
         code = _WIRE_CODES[fault]
         self._send(

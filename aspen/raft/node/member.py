@@ -1,7 +1,7 @@
 """An async interface to the `Driver` of a cluster member that runs in this process.
 
-This is the base class of `Consensus`, which waits on a real event loop, and of the members of a
-`DeterministicCluster`, which wait by advancing simulated time.
+`ClusterMember` has two subclasses. `Consensus` waits on a real event loop, and the members of a
+`DeterministicCluster` wait by advancing simulated time.
 """
 
 from __future__ import annotations
@@ -76,6 +76,7 @@ class ClusterMember:
 
         See `Driver.propose` for the errors and for the `change` argument.
         """
+        # Raises an error if the HTTP client has already disconnected.
         await check_client()
         result: asyncio.Future[Any] = asyncio.get_running_loop().create_future()
         self.driver.propose(command, result, change=change, trace=CURRENT.get())
@@ -89,6 +90,7 @@ class ClusterMember:
         that configuration automatically later.
         """
         result = await self.propose(MARKER, change)
+        # The result is True, or else a marker command that encodes the reason for the rejection.
         return None if result is True else read_marker(result)
 
     async def read_barrier(self, *, leased: bool = False) -> None:
@@ -97,11 +99,12 @@ class ClusterMember:
         With `leased`, a leader that holds its lease returns immediately (thesis §6.4.1). Raises `NoLeader` or
         `Overloaded`.
         """
-        if not (leased and self.driver.may_read_now()):
-            confirmed: asyncio.Future[None] = asyncio.get_running_loop().create_future()
-            self.driver.read(confirmed)
-            self._pass_time(confirmed)
-            await confirmed
+        if leased and self.driver.may_read_now():
+            return
+        confirmed: asyncio.Future[None] = asyncio.get_running_loop().create_future()
+        self.driver.read(confirmed)
+        self._pass_time(confirmed)
+        await confirmed
 
     def _pass_time(self, until: asyncio.Future[Any]) -> None:
         """A hook for simulations, which advance time here until the future is done."""

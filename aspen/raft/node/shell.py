@@ -1,4 +1,6 @@
-"""Runs this node's `Driver` on an event loop, with the writer thread, snapshots, the network and real clocks.
+"""The *shell* of a real node: it performs the I/O that the sans-IO Raft `Driver` requests.
+
+It connects the driver to the event loop, the clocks, the network, snapshot transfers and the writer thread.
 
 The driver is called only on the event loop's thread. If a call raises an exception, because an invariant is
 violated or the log is unreadable, the node immediately stops all Raft traffic. A broken leader must not
@@ -31,6 +33,7 @@ from aspen.telemetry.slow_log import SlowLog
 
 
 def seconds_since_boot() -> float:
+    """Return a monotonic time that, where the platform allows it, includes time spent in suspend."""
     return time.clock_gettime(getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC))
 
 
@@ -38,15 +41,15 @@ def seconds_since_boot() -> float:
 class Listeners:
     """Callbacks for the rest of the node. They are called on the event loop unless stated otherwise."""
 
-    dns_changed: Callable[[], None]
+    on_dns_changed: Callable[[], None]
     """Called on the writer thread, right after a commit that changed data visible to DNS."""
-    progressed: Callable[[], None]
+    on_progress: Callable[[], None]
     """Called when the role, the leader, the membership or an index may have changed."""
-    failed: Callable[[Exception], None]
+    on_failure: Callable[[Exception], None]
     """Called once, after a fatal error."""
-    replaced: Callable[[], None]
+    on_state_replaced: Callable[[], None]
     """Called when a snapshot has replaced the state. The writer thread waits until this returns."""
-    slow: SlowLog = field(default_factory=SlowLog)
+    slow_log: SlowLog = field(default_factory=SlowLog)
     """The log for slow transactions of the writer thread."""
 
 
@@ -78,11 +81,12 @@ class NodeShell:
         self._tick_timer: asyncio.TimerHandle | None = None
         self.heard_ms: dict[int, int] = {}
         """The time of each peer's last message on the driver's clock, by node ID."""
+        # These attributes implement methods of the `Shell` protocol.
         self.now_s = time.monotonic  # uvloop's clock has only millisecond resolution.
         self.boot_s = seconds_since_boot
         self.wall_ms = clock.wall_ms
         self.refuses = machine.refuses
-        self.progressed = listeners.progressed
+        self.progressed = listeners.on_progress
         self.driver = Driver(
             raw,
             self,
@@ -96,21 +100,21 @@ class NodeShell:
             log_storage,
             machine,
             retention,
-            on_durable=self._written,
-            on_installed=lambda install, switched: self._from_writer(self._switch, install, switched),
-            on_no_room=lambda error: self._from_writer(self.driver.storage_full, error),
-            on_failure=lambda error: self._from_writer(self.halt, error),
-            slow=listeners.slow,
+            on_durable=self._on_jobs_written,
+            on_installed=lambda install, switched: self._call_on_loop(self._switch_store, install, switched),
+            on_no_room=lambda error: self._call_on_loop(self.driver.storage_full, error),
+            on_failure=lambda error: self._call_on_loop(self.halt, error),
+            slow=listeners.slow_log,
         )
-        self._stalls = StallDetector(self.driver, self.writer, tick_ms)
-        self._notices = CommitNotices(
+        self._stall_detector = StallDetector(self.driver, self.writer, tick_ms)
+        self._commit_notices = CommitNotices(
             transport.send,
             self._loop.call_later,
             self.now_s,
-            lambda: raw.raft.pending_conf_index > raw.raft.log.applied,
+            is_membership_changing=lambda: raw.raft.pending_conf_index > raw.raft.log.applied,
         )
         self.offers = SnapshotOffers(log_storage, self.driver.node_id, self.driver.snapshot_lost)
-        self.intake = SnapshotReceiver(log_storage.store, open_stream, self._fetched)
+        self.intake = SnapshotReceiver(log_storage.store, open_stream, self._on_snapshot_fetched)
         self.disk_faults = DiskFaults(self.driver, self.intake, transport.send)
         log_storage.offer_snapshot = self.offers.offer
 
@@ -118,7 +122,7 @@ class NodeShell:
 
     def start(self) -> None:
         self.writer.start()
-        self._arm_tick(self.now_s())
+        self._schedule_tick(self.now_s())
         self.wake()
 
     async def stop(self) -> None:
@@ -132,21 +136,21 @@ class NodeShell:
 
     def _stop_traffic(self) -> None:
         self.driver.stopped = True
-        self._notices.cancel()
+        self._commit_notices.cancel()
         if self._tick_timer is not None:
             self._tick_timer.cancel()
 
-    def _arm_tick(self, due_s: float) -> None:
-        self._tick_timer = self._loop.call_at(due_s, self._guard, self._tick, due_s)
+    def _schedule_tick(self, due_s: float) -> None:
+        self._tick_timer = self._loop.call_at(due_s, self._call_or_halt, self._tick, due_s)
 
     def _tick(self, due_s: float) -> None:
-        self._stalls.tick()
+        self._stall_detector.tick()
         self.disk_faults.tick()
-        self._arm_tick(self.driver.tick(due_s))
+        self._schedule_tick(self.driver.tick(due_s))
         self.offers.expire()
 
-    def _guard(self, function: Callable[..., Any], *arguments: Any) -> None:
-        """Call `function`, and halt if it raises. The loop would just continue with an inconsistent core."""
+    def _call_or_halt(self, function: Callable[..., Any], *arguments: Any) -> None:
+        """Call `function`, and halt if it raises, because the core may then be inconsistent."""
         try:
             function(*arguments)
         except Exception as error:
@@ -159,10 +163,11 @@ class NodeShell:
         self.failure = error
         self._stop_traffic()
         self.writer.stop_soon()
-        bug = None if isinstance(error, StorageError | DuplicateNodeError) else error
-        self.log.critical("node_halted", error=str(error), exc_info=bug)
+        # Expected errors are logged without a traceback.
+        exc_info = None if isinstance(error, StorageError | DuplicateNodeError) else error
+        self.log.critical("node_halted", error=str(error), exc_info=exc_info)
         self.driver.fail_requests()
-        self._listeners.failed(error)
+        self._listeners.on_failure(error)
 
     # --- network ------------------------------------------------------------------------------
 
@@ -170,35 +175,36 @@ class NodeShell:
         """Process a message from another member. The connection has authenticated `message.sender`."""
         self.heard_ms[message.sender] = self.driver.now_ms()
         if is_disk_report(message):
-            self._guard(self._handle_disk_report, message)
+            self._call_or_halt(self._handle_disk_report, message)
             return
-        self._notices.received(message)
-        self._guard(self.driver.receive, message)
+        self._commit_notices.on_message(message)
+        self._call_or_halt(self.driver.receive, message)
         if message.type is MessageType.APP_RESP and not message.reject:
-            self._guard(self.offers.acknowledged, message.sender, message.index)
+            self._call_or_halt(self.offers.on_acknowledged, message.sender, message.index)
 
     def _handle_disk_report(self, report: Message) -> None:
-        self.disk_faults.received(report)
+        self.disk_faults.on_report(report)
         if report.sender in self.disk_faults.by_member:
-            self.offers.cannot_persist(report.sender)
+            self.offers.on_disk_fault(report.sender)
 
     def unreachable(self, node_id: int) -> None:
         """Report that messages to a member were lost."""
         if not self.driver.stopped:
-            self._guard(self.driver.unreachable, node_id)
-            self.offers.unreachable(node_id)
+            self._call_or_halt(self.driver.unreachable, node_id)
+            self.offers.on_unreachable(node_id)
 
     def send(self, messages: Sequence[Message]) -> None:
         for message in messages:
             if message.type is MessageType.SNAP:
                 self.offers.assign(message)
-        self._notices.pass_on(messages)
+        self._commit_notices.send_or_delay(messages)
 
     def fetch(self, message: Message) -> None:
         self.intake.begin(message)
 
-    def _fetched(self, incoming: Incoming) -> None:
-        if not self.driver.fetched(incoming.message):
+    def _on_snapshot_fetched(self, incoming: Incoming) -> None:
+        is_needed = self.driver.fetched(incoming.message)
+        if not is_needed:
             self.log.info("snapshot_obsolete")
             self.intake.discard()
 
@@ -207,7 +213,7 @@ class NodeShell:
     def wake(self) -> None:
         if not self._wake_scheduled:
             self._wake_scheduled = True
-            self._loop.call_soon(self._guard, self._run)
+            self._loop.call_soon(self._call_or_halt, self._run)
 
     def _run(self) -> None:
         self._wake_scheduled = False
@@ -227,30 +233,30 @@ class NodeShell:
             job.install = Install(incoming.environment, incoming.tables, incoming.folder, local_state)
         self.writer.submit(job)
 
-    def _from_writer(self, function: Callable[..., None], *arguments: Any) -> None:
-        self._loop.call_soon_threadsafe(self._guard, function, *arguments)
+    def _call_on_loop(self, function: Callable[..., None], *arguments: Any) -> None:
+        self._loop.call_soon_threadsafe(self._call_or_halt, function, *arguments)
 
-    def _written(
+    def _on_jobs_written(
         self, jobs: Sequence[WriteJob], dns_changed: bool, compacted_to: tuple[int, int] | None
     ) -> None:
         """Pass finished jobs to the event loop. This runs on the writer thread, after the commit."""
         if dns_changed:
-            self._listeners.dns_changed()
-        self._from_writer(self._durable, jobs, compacted_to)
+            self._listeners.on_dns_changed()
+        self._call_on_loop(self._complete_jobs, jobs, compacted_to)
 
-    def _durable(self, jobs: Sequence[WriteJob], compacted_to: tuple[int, int] | None) -> None:
+    def _complete_jobs(self, jobs: Sequence[WriteJob], compacted_to: tuple[int, int] | None) -> None:
         for job in jobs:
             if isinstance(job, AppendJob):
-                self._log_storage.durable(job.entries)
+                self._log_storage.on_durable(job.entries)
                 if job.compaction is not None and not job.compaction.done():
                     job.compaction.set_result(compacted_to is not None)
         self.driver.stored(jobs)
         if not self.writer.report_processed.is_set():
             self.writer.report_processed.set()
         if compacted_to is not None:
-            self._log_storage.compacted(*compacted_to)
+            self._log_storage.on_compacted(*compacted_to)
 
-    def _switch(self, install: Install, switched: threading.Event) -> None:
+    def _switch_store(self, install: Install, switched: threading.Event) -> None:
         """Switch the store to the environment of an installed snapshot, while the writer thread waits."""
         local_state = install.local_state
         try:
@@ -260,7 +266,7 @@ class NodeShell:
             self.intake.incoming = None
             members = [member.node_id for member in local_state.roster.members]
             self.log.info("snapshot_installed", index=local_state.index, members=members)
-            self._listeners.replaced()
+            self._listeners.on_state_replaced()
         finally:
             switched.set()
         self.driver.installed(local_state.index, local_state.term, local_state.roster)

@@ -2,11 +2,12 @@
 
 The leader's SNAP message doesn't contain the state. It carries a log position and the ID of an *offer*, an
 open LMDB read transaction that pins the state at exactly that position. The member fetches the state chunk by
-chunk, on a stream separate from the Raft messages, and writes it into a new LMDB environment. Its core sees
-the SNAP message only after the transfer is complete. Each side holds only one chunk in memory at a time.
+chunk, on a stream separate from the Raft messages, and writes it into a new LMDB environment. The member's
+Raft core sees the SNAP message only after the transfer is complete. Each side holds only one chunk in memory
+at a time.
 
 An interrupted transfer resumes after the last chunk that was written. If an offer is withdrawn before the
-transfer succeeds, the leader's core is notified and makes a new one.
+transfer succeeds, the leader's Raft core is notified and makes a new offer.
 
 A snapshot contains only committed state, so a transfer continues across a leader change as long as it makes
 progress. If it stalls, a newer offer replaces it.
@@ -44,7 +45,7 @@ from aspen.state.store.chunks import (
 from aspen.state.store.environment import Store, Txn, open_environment, open_tables, write_to
 
 log = structlog.get_logger("aspen.raft.snapshots")
-member_log = structlog.get_logger("aspen.raft")
+raft_log = structlog.get_logger("aspen.raft")
 
 
 class SnapshotStream(Protocol):
@@ -70,6 +71,7 @@ class Reference(msgspec.Struct, frozen=True, array_like=True):
 
     offer_id: bytes
     node_id: int
+    """The node that made the offer."""
     roster: Roster
 
 
@@ -81,24 +83,25 @@ class Fetch(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Manifest(msgspec.Struct, frozen=True, array_like=True):
-    """The first frame of the response. If `known` is false, the offer has expired and no chunks follow."""
+    """The first frame of the response. If the offer has expired, no chunks follow."""
 
-    known: bool
-    pairs: int = 0
+    offer_exists: bool
+    pair_count: int = 0
+    """The number of key-value pairs in the snapshot."""
 
 
 _ENCODER: Final = msgspec.msgpack.Encoder()
-_REFERENCE: Final = msgspec.msgpack.Decoder(Reference)
-_FETCH: Final = msgspec.msgpack.Decoder(Fetch)
-_MANIFEST: Final = msgspec.msgpack.Decoder(Manifest)
-_END: Final = b""
+_REFERENCE_DECODER: Final = msgspec.msgpack.Decoder(Reference)
+_FETCH_DECODER: Final = msgspec.msgpack.Decoder(Fetch)
+_MANIFEST_DECODER: Final = msgspec.msgpack.Decoder(Manifest)
+_END_FRAME: Final = b""
 """The frame after the last chunk. A stream that ends without it was interrupted."""
 
 
 def decode_reference(message: Message) -> Reference:
     """Decode the reference in a SNAP message. Raises `RaftWireError`."""
     try:
-        return _REFERENCE.decode(message.snapshot.data if message.snapshot is not None else b"")
+        return _REFERENCE_DECODER.decode(message.snapshot.data if message.snapshot is not None else b"")
     except DECODE_ERRORS as error:
         raise RaftWireError(f"not a snapshot reference: {error}") from None
 
@@ -111,20 +114,20 @@ class _Offer:
     txn: Txn
     tables: dict[str, Any]
     snapshot: Snapshot
-    used_at: float
+    last_used_s: float
     """The time at which the offer was created or last sent a chunk."""
-    streams: int = 0
+    open_streams: int = 0
     node_id: int = 0
     """The member that the offer is for, or 0 until the SNAP message is sent."""
-    requested: bool = False
-    complete: bool = False
+    is_requested: bool = False
+    is_complete: bool = False
     """True once the whole snapshot has been sent."""
 
     @property
     def idle_limit_ms(self) -> int:
-        if self.streams:
+        if self.open_streams:
             return limits.SNAPSHOT_STREAM_IDLE_MS
-        return limits.SNAPSHOT_OFFER_MS if self.requested else limits.SNAPSHOT_REQUEST_TIMEOUT_MS
+        return limits.SNAPSHOT_OFFER_MS if self.is_requested else limits.SNAPSHOT_REQUEST_TIMEOUT_MS
 
 
 class SnapshotOffers:
@@ -147,12 +150,12 @@ class SnapshotOffers:
         """Offer the current state. Raises `LogUnavailable` if there are too many offers or no state yet."""
         self.expire()
         if len(self._offers) >= limits.SNAPSHOT_OFFERS:
-            raise LogUnavailable(0)
+            raise LogUnavailable(index=0)
         txn = self._store.environment.begin()
         index, term, roster = self._log_storage.read_applied(txn)
         if index == 0:
             txn.abort()
-            raise LogUnavailable(0)
+            raise LogUnavailable(index=0)
         offer_id = secrets.token_bytes(16)
         reference = _ENCODER.encode(Reference(offer_id, self._node_id, roster))
         snapshot = Snapshot(reference, SnapshotMetadata(roster.conf_state, index, term))
@@ -162,15 +165,16 @@ class SnapshotOffers:
     def expire(self) -> None:
         """Withdraw the offers that were never requested or whose transfer has stalled.
 
-        The SNAP message may have been lost or ignored, and the core sends nothing more to that member until
-        the offer ends. A member with a stalled disk keeps its stream open but stops reading from it.
+        An offer is never requested if its SNAP message was lost or ignored. It must expire, because the core
+        sends nothing more to that member until the offer ends. A transfer stalls if the member's disk does,
+        because the member then stops reading from the stream.
         """
         now = self._clock()
         for offer_id, offer in list(self._offers.items()):
-            if now - offer.used_at > offer.idle_limit_ms / 1000:
+            if now - offer.last_used_s > offer.idle_limit_ms / 1000:
                 self._withdraw(offer_id, "not fetched in time")
 
-    def acknowledged(self, node_id: int, index: int) -> None:
+    def on_acknowledged(self, node_id: int, index: int) -> None:
         """Withdraw a member's offer if its log, acknowledged up to `index`, now covers the snapshot.
 
         This frees the slot for another member.
@@ -185,19 +189,19 @@ class SnapshotOffers:
             if offer.node_id == node_id:
                 self._withdraw(offer_id, "the member restarted")
 
-    def unreachable(self, node_id: int) -> None:
+    def on_unreachable(self, node_id: int) -> None:
         """Withdraw an unreachable member's offer if it wasn't requested, since the SNAP may be lost."""
         for offer_id, offer in list(self._offers.items()):
-            if offer.node_id == node_id and not offer.requested:
+            if offer.node_id == node_id and not offer.is_requested:
                 self._withdraw(offer_id, "the member can't be reached")
 
-    def cannot_persist(self, node_id: int) -> None:
+    def on_disk_fault(self, node_id: int) -> None:
         """Withdraw the offer of a member that reports a disk fault, unless its transfer is running.
 
         The member has abandoned or ignored the offer, and will get a new one when it has recovered.
         """
         for offer_id, offer in list(self._offers.items()):
-            if offer.node_id == node_id and not offer.streams:
+            if offer.node_id == node_id and not offer.open_streams:
                 self._withdraw(offer_id, "the member can't write to its disk")
 
     def _withdraw(self, offer_id: bytes, reason: str) -> None:
@@ -205,7 +209,7 @@ class SnapshotOffers:
         offer = self._offers.pop(offer_id)
         offer.txn.abort()
         if offer.node_id:
-            if not offer.complete:
+            if not offer.is_complete:
                 log.info("snapshot_offer_withdrawn", to=offer.node_id, reason=reason)
             self._on_withdrawn(offer.node_id)
 
@@ -225,20 +229,20 @@ class SnapshotOffers:
         """Serve a member's request for chunks."""
         try:
             request = await stream.receive()
-            fetch = _FETCH.decode(request or b"")
+            fetch = _FETCH_DECODER.decode(request or b"")
             offer = self._offers.get(fetch.offer_id)
             if offer is None:
-                await stream.send(_ENCODER.encode(Manifest(False)))
+                await stream.send(_ENCODER.encode(Manifest(offer_exists=False)))
                 return
-            offer.streams += 1
-            offer.requested = True
-            offer.used_at = self._clock()
+            offer.open_streams += 1
+            offer.is_requested = True
+            offer.last_used_s = self._clock()
             log.info("snapshot_sending", to=node_id, chunk=fetch.position.sequence)
             try:
                 await self._send(fetch.offer_id, offer, fetch.position, stream)
             finally:
-                offer.streams -= 1
-                offer.used_at = self._clock()
+                offer.open_streams -= 1
+                offer.last_used_s = self._clock()
         except DECODE_ERRORS:
             log.warning("snapshot_request_malformed", to=node_id)
         except ConnectionError as error:
@@ -247,19 +251,20 @@ class SnapshotOffers:
             stream.close()
 
     async def _send(self, offer_id: bytes, offer: _Offer, position: Position, stream: SnapshotStream) -> None:
-        await stream.send(_ENCODER.encode(Manifest(True, count_pairs(offer.txn, offer.tables))))
-        if offer_id not in self._offers:
+        pair_count = count_pairs(offer.txn, offer.tables)
+        await stream.send(_ENCODER.encode(Manifest(offer_exists=True, pair_count=pair_count)))
+        if offer_id not in self._offers:  # The offer was withdrawn during the send.
             return
         for chunk in read_chunks(offer.txn, offer.tables, position):
-            if chunk is None:
+            if chunk is None:  # No chunk is ready yet. Yield to the event loop.
                 await asyncio.sleep(0)
             else:
                 await stream.send(encode_chunk(chunk))
             if offer_id not in self._offers:  # The offer was withdrawn, and its transaction is closed.
                 return
-            offer.used_at = self._clock()
-        await stream.send(_END)
-        offer.complete = True
+            offer.last_used_s = self._clock()
+        await stream.send(_END_FRAME)
+        offer.is_complete = True
 
 
 # --- the receiver ------------------------------------------------------------------------------
@@ -276,8 +281,9 @@ class Incoming:
     tables: dict[str, Any]
     position: Position = field(default_factory=Position)
     pairs: int = 0
+    """The number of key-value pairs received so far."""
     pairs_total: int = 0
-    writing: threading.Lock = field(default_factory=threading.Lock)
+    write_lock: threading.Lock = field(default_factory=threading.Lock)
     """Held while a thread writes a chunk, because cancelling the task doesn't stop the thread."""
 
 
@@ -291,30 +297,30 @@ class SnapshotReceiver:
         self._open_stream = open_stream
         self._on_complete = on_complete
         self._task: asyncio.Task[None] | None = None
-        self._next: Message | None = None
+        self._next_offer: Message | None = None
         """The latest SNAP message that arrived during the current transfer."""
         self.incoming: Incoming | None = None
-        self._no_room_until_s = 0.0
+        self._out_of_space_until_s = 0.0
 
     @property
-    def lacks_room(self) -> bool:
+    def is_out_of_space(self) -> bool:
         """True if a snapshot recently didn't fit on the disk. Log writes may still succeed."""
-        return time.monotonic() < self._no_room_until_s
+        return time.monotonic() < self._out_of_space_until_s
 
-    def _note_failure(self, error: AspenError) -> None:
+    def _record_if_disk_full(self, error: AspenError) -> None:
         if isinstance(error, StorageFull):
-            self._no_room_until_s = time.monotonic() + limits.SNAPSHOT_DISK_FULL_MS / 1000
+            self._out_of_space_until_s = time.monotonic() + limits.SNAPSHOT_DISK_FULL_MS / 1000
 
     def begin(self, message: Message) -> None:
         """Start fetching the snapshot that a SNAP message offers.
 
-        If a transfer is already running, the new one starts only when that transfer fails or stalls. This
-        happens if the earlier offer was withdrawn or came from a leader that has failed.
+        If a transfer is already running, the new one starts only when the running one fails or stalls, for
+        example because its offer was withdrawn or came from a leader that has failed.
         """
         if self.incoming is not None:
-            self._next = message
+            self._next_offer = message
             return
-        self._next = None
+        self._next_offer = None
         try:
             reference = decode_reference(message)
             folder = self._store.next_folder()
@@ -326,15 +332,15 @@ class SnapshotReceiver:
             )
             self._task = asyncio.ensure_future(self._transfer(self.incoming))
         except AspenError as error:
-            member_log.warning("snapshot_fetch_failed", sender=message.sender, reason=str(error))
-            self._note_failure(error)
+            raft_log.warning("snapshot_fetch_failed", sender=message.sender, reason=str(error))
+            self._record_if_disk_full(error)
 
     def discard(self) -> None:
         """Discard the received snapshot and its files."""
         incoming = self.incoming
         self.incoming = None
         if incoming is not None:
-            with incoming.writing:
+            with incoming.write_lock:
                 incoming.environment.close()
             shutil.rmtree(self._store.data_dir / incoming.folder, ignore_errors=True)
 
@@ -354,20 +360,22 @@ class SnapshotReceiver:
             self._on_complete(incoming)
             return
         self.discard()
-        if self._next is not None:
-            self.begin(self._next)
+        if self._next_offer is not None:
+            self.begin(self._next_offer)
 
     async def _fetch_unless_superseded(self, incoming: Incoming) -> bool:
         """Like `_fetch`, but give up if the transfer stalls while a newer offer is waiting."""
         fetching = asyncio.ensure_future(self._fetch(incoming))
         try:
             while True:
-                before = incoming.position
+                previous_position = incoming.position
                 await asyncio.wait([fetching], timeout=limits.SNAPSHOT_SUPERSEDE_MS / 1000)
                 if fetching.done():
                     return fetching.result()
-                if self._next is not None and incoming.position == before:
-                    log.info("snapshot_superseded", source=incoming.reference.node_id, by=self._next.sender)
+                if self._next_offer is not None and incoming.position == previous_position:
+                    log.info(
+                        "snapshot_superseded", source=incoming.reference.node_id, by=self._next_offer.sender
+                    )
                     return False
         finally:
             fetching.cancel()
@@ -375,18 +383,20 @@ class SnapshotReceiver:
 
     async def _fetch(self, incoming: Incoming) -> bool:
         """Fetch all chunks, resuming after interruptions. Return True if the snapshot is complete."""
-        tries = 0
-        while tries < limits.SNAPSHOT_TRIES:
-            before = incoming.position
+        tries_without_progress = 0
+        while tries_without_progress < limits.SNAPSHOT_TRIES:
+            previous_position = incoming.position
             try:
                 return await self._fetch_remaining(incoming)
             except ConnectionError as error:
                 log.info("snapshot_transfer_interrupted", reason=str(error), pairs=incoming.pairs)
             except AspenError as error:
                 log.warning("snapshot_transfer_failed", reason=str(error))
-                self._note_failure(error)
+                self._record_if_disk_full(error)
                 return False
-            tries = 0 if incoming.position != before else tries + 1
+            tries_without_progress = (
+                0 if incoming.position != previous_position else tries_without_progress + 1
+            )
             await asyncio.sleep(limits.SNAPSHOT_RETRY_MS / 1000)
         return False
 
@@ -403,13 +413,13 @@ class SnapshotReceiver:
             if first_frame is None:
                 raise ConnectionError("the stream ended before the manifest arrived")
             try:
-                manifest = _MANIFEST.decode(first_frame)
+                manifest = _MANIFEST_DECODER.decode(first_frame)
             except DECODE_ERRORS as error:
                 raise StorageError(f"not a snapshot manifest: {error}") from None
-            if not manifest.known:
+            if not manifest.offer_exists:
                 log.info("snapshot_offer_expired", source=incoming.reference.node_id)
                 return False
-            incoming.pairs_total = manifest.pairs
+            incoming.pairs_total = manifest.pair_count
             await self._receive_chunks(incoming, stream)
         finally:
             stream.close()
@@ -417,7 +427,7 @@ class SnapshotReceiver:
 
     async def _receive_chunks(self, incoming: Incoming, stream: SnapshotStream) -> None:
         logged_at = time.monotonic()
-        while (frame := await stream.receive()) != _END:
+        while (frame := await stream.receive()) != _END_FRAME:
             if frame is None:
                 raise ConnectionError("the stream ended before the snapshot was complete")
             await _run_to_completion(asyncio.to_thread(_store_chunk, incoming, frame))
@@ -439,6 +449,6 @@ async def _run_to_completion(work: Coroutine[Any, Any, None]) -> None:
 
 def _store_chunk(incoming: Incoming, frame_untrusted: bytes) -> None:
     chunk = decode_chunk(frame_untrusted)
-    with incoming.writing, write_to(incoming.environment) as txn:
+    with incoming.write_lock, write_to(incoming.environment) as txn:
         incoming.position = write_chunk(txn, incoming.tables, chunk, incoming.position)
     incoming.pairs += len(chunk.pairs)

@@ -1,13 +1,15 @@
 """This node's local Raft state on disk: its log, and how much of the log its replica has applied.
 
-The log and the hard state are stored in segment files (`log_files`). The applied index, the membership at
-that index and the node's identity are stored in LMDB, and are updated in the same transactions as the
-replicated state. A power cut or `kill -9` may roll back the most recent transactions, whose entries are then
-replayed from the log. The state must therefore be synced before the log is compacted.
+The log and the hard state (term, vote and commit index) are stored in segment files; see `log_files`. The
+applied index, the membership at that index and the node's identity are stored in LMDB. They are updated in
+the same transactions as the replicated state.
 
-Two threads use this module. The writer thread writes. The core's thread reads through the `LogStorage`
-methods, which return only entries that have been reported through `durable`. The newest entries are cached in
-memory, because the core reads them most often.
+A power cut or `kill -9` may roll back the most recent LMDB transactions, whose entries are then replayed from
+the log. LMDB must therefore be synced before the log is compacted.
+
+Two threads use this module. All writes come from the writer thread. The thread of the Raft core reads through
+the `LogStorage` methods, which return only entries that have been reported through `on_durable`. The newest
+entries are cached in memory, because the core reads them most often.
 
 The log can also be stored in LMDB. That is the case for version 0.1.0, and for an environment that was just
 created from a snapshot or backup (`put_local_state`). Such a log is moved to files when the storage is
@@ -36,6 +38,7 @@ from aspen.state.store.schema import SCHEMA, SCHEMA_WITH_LOG, SCHEMA_WITH_RENEWA
 
 _U64: Final = struct.Struct(">Q")
 _POSITION: Final = struct.Struct(">QQ")
+"""A log position: index and term."""
 
 _META_HARD_STATE: Final = b"hard_state"
 _META_LOG_START: Final = b"log_start"
@@ -69,6 +72,7 @@ class RaftStorage:
         """Load the state from disk. Raises `StorageError` if it is damaged or incomplete."""
         self.store = store
         self.offer_snapshot: Callable[[], Snapshot] = _no_snapshot
+        """The callback that creates a snapshot offer. `NodeShell` sets it."""
         with store.read() as txn:
             self.applied_index, self.applied_term, self.roster = self.read_applied(txn)
             node = txn.get(_META_IDENTITY, db=self.store.tables["meta"])
@@ -80,17 +84,20 @@ class RaftStorage:
 
     def open_log(self, applied: int) -> None:
         """Open the log for a state that is at index `applied`. This runs at startup and after a snapshot."""
-        self._applied = applied
-        self._files = files = LogFiles(self.store.path)
-        self._start, self._start_term = files.start
-        self._last = files.last_index
-        self._tail: dict[int, Entry] = {}
-        self._tail_first = self._last + 1
-        self._tail_bytes = 0
-        if not self._start <= applied <= self._last:
+        self._applied_on_writer = applied
+        """The applied index as the writer thread advances it. `applied_index` is the value at startup."""
+        files = LogFiles(self.store.path)
+        self._files = files
+        # The log starts after the last compacted entry.
+        self._compacted_index, self._compacted_term = files.start
+        self._last_index = files.last_index
+        self._cache: dict[int, Entry] = {}
+        self._cache_first_index = self._last_index + 1
+        self._cache_bytes = 0
+        if not self._compacted_index <= applied <= self._last_index:
             raise StorageError(
                 f"the state in {self.store.path} is at index {applied}, but its log contains the entries "
-                f"from {self._start + 1} to {self._last}: log files are missing"
+                f"from {self._compacted_index + 1} to {self._last_index}: log files are missing"
             )
         # Applied entries are committed, even if the stored commit index lags behind.
         hard_state = files.hard_state
@@ -108,30 +115,30 @@ class RaftStorage:
         return self.hard_state, self.roster.conf_state
 
     def first_index(self) -> int:
-        return self._start + 1
+        return self._compacted_index + 1
 
     def last_index(self) -> int:
-        return self._last
+        return self._last_index
 
     def term(self, index: int) -> int:
         """Return the term at `index` (0 for index 0). Raises `LogCompacted` or `LogUnavailable`."""
-        if (entry := self._tail.get(index)) is not None:
+        if (entry := self._cache.get(index)) is not None:
             return entry.term
-        if index == self._start:
-            return self._start_term
-        if index < self._start:
+        if index == self._compacted_index:
+            return self._compacted_term
+        if index < self._compacted_index:
             raise LogCompacted(index)
-        if index > self._last:
+        if index > self._last_index:
             raise LogUnavailable(index)
         return next(self._read(index, index + 1)).term
 
     def entries(self, low: int, high: int, max_bytes: int) -> list[Entry]:
         """Return the entries [low, high), limited to `max_bytes` of data but at least one entry."""
-        if low <= self._start:
+        if low <= self._compacted_index:
             raise LogCompacted(low)
-        invariant(high <= self._last + 1, "entries past the durable log were requested")
-        is_cached = low >= self._tail_first
-        source = map(self._tail.__getitem__, range(low, high)) if is_cached else self._read(low, high)
+        invariant(high <= self._last_index + 1, "entries past the durable log were requested")
+        is_cached = low >= self._cache_first_index
+        source = map(self._cache.__getitem__, range(low, high)) if is_cached else self._read(low, high)
         entries: list[Entry] = []
         size = 0
         for entry in source:
@@ -159,30 +166,31 @@ class RaftStorage:
         if expected == low:
             raise LogCompacted(low)
 
-    def durable(self, entries: Sequence[Entry]) -> None:
-        """Report that `entries` are durable."""
+    def on_durable(self, entries: Sequence[Entry]) -> None:
+        """Make `entries`, which are now durable, visible to the core, and add them to the cache."""
         if not entries:
             return
         first = entries[0].index
-        for index in range(max(first, self._tail_first), self._last + 1):
-            self._tail_bytes -= len(self._tail.pop(index).data)
-        if first < self._tail_first:
-            self._tail_first = first
+        # Drop the cached entries that the new ones replace.
+        for index in range(max(first, self._cache_first_index), self._last_index + 1):
+            self._cache_bytes -= len(self._cache.pop(index).data)
+        if first < self._cache_first_index:
+            self._cache_first_index = first
         for entry in entries:
-            self._tail[entry.index] = entry
-            self._tail_bytes += len(entry.data)
-        self._last = entries[-1].index
-        while len(self._tail) > RAFT_LOG_CACHE_ENTRIES or self._tail_bytes > RAFT_LOG_CACHE_BYTES:
-            self._tail_bytes -= len(self._tail.pop(self._tail_first).data)
-            self._tail_first += 1
+            self._cache[entry.index] = entry
+            self._cache_bytes += len(entry.data)
+        self._last_index = entries[-1].index
+        while len(self._cache) > RAFT_LOG_CACHE_ENTRIES or self._cache_bytes > RAFT_LOG_CACHE_BYTES:
+            self._cache_bytes -= len(self._cache.pop(self._cache_first_index).data)
+            self._cache_first_index += 1
 
-    def compacted(self, index: int, term: int) -> None:
-        """Report that the log was compacted up to `index`."""
-        for removed_index in range(self._tail_first, min(index, self._last) + 1):
-            self._tail_bytes -= len(self._tail.pop(removed_index).data)
-        self._tail_first = max(self._tail_first, index + 1)
-        self._start = index
-        self._start_term = term
+    def on_compacted(self, index: int, term: int) -> None:
+        """Record that the log was compacted up to `index`."""
+        for removed_index in range(self._cache_first_index, min(index, self._last_index) + 1):
+            self._cache_bytes -= len(self._cache.pop(removed_index).data)
+        self._cache_first_index = max(self._cache_first_index, index + 1)
+        self._compacted_index = index
+        self._compacted_term = term
 
     # --- the writer thread --------------------------------------------------------------------
 
@@ -193,13 +201,13 @@ class RaftStorage:
         which case the call can be retried, and `StorageError` for other failures.
         """
         files = self._files
-        before = files.hard_state
-        after = before if hard_state is None else hard_state
-        if entries or (after.term, after.vote) != (before.term, before.vote):
-            files.write(after, entries, sync=sync)
+        old_state = files.hard_state
+        new_state = old_state if hard_state is None else hard_state
+        if entries or (new_state.term, new_state.vote) != (old_state.term, old_state.vote):
+            files.write(new_state, entries, sync=sync)
         else:
-            # The commit index needn't be durable (figure 2), so it can wait for the next write.
-            files.hard_state = after
+            # The commit index needn't be durable (Raft paper, figure 2), so it can wait for the next write.
+            files.hard_state = new_state
 
     def sync(self) -> None:
         """Make the last `write` durable. Raises the same errors as `write`."""
@@ -209,25 +217,25 @@ class RaftStorage:
         """Test that the disk completes a write and an fsync. Raises the same errors as `write`."""
         self._files.probe()
 
-    def applied(self, index: int) -> None:
-        """Report that the state at `index` has been committed to LMDB."""
-        self._applied = index
-        self._files.note_commit(index)
+    def on_applied(self, index: int) -> None:
+        """Record that the state at `index` has been committed to LMDB."""
+        self._applied_on_writer = index
+        self._files.store_commit_index(index)
 
     def compact(self, keep_entries: int, keep_bytes: int) -> tuple[int, int] | None:
         """Delete the oldest applied entries that exceed the retention limits.
 
         Return the (index, term) of the last deleted entry, or None if nothing was deleted.
         """
-        is_compacted = self._files.compact(self._applied, keep_entries, keep_bytes, self.store.sync)
+        is_compacted = self._files.compact(self._applied_on_writer, keep_entries, keep_bytes, self.store.sync)
         return self._files.start if is_compacted else None
 
-    def put_installed(self, txn: Txn, tables: dict[str, Any], install: LocalRaftState) -> None:
+    def put_installed(self, txn: Txn, tables: dict[str, Any], local_state: LocalRaftState) -> None:
         """Write this node's local state to an environment that was created from a snapshot."""
         node = self.node
         if node is None:
             raise InvariantViolation("a node without an identity can't install a snapshot")
-        put_local_state(txn, tables, node, install)
+        put_local_state(txn, tables, node, local_state)
 
     def put_applied(self, txn: Txn, index: int, term: int) -> None:
         txn.put(META_APPLIED, _POSITION.pack(index, term), db=self.store.tables["meta"])
@@ -236,8 +244,10 @@ class RaftStorage:
         txn.put(_META_ROSTER, encode_roster(roster), db=self.store.tables["meta"])
 
     def claim(self, node_id: int, endpoint_id: bytes) -> None:
-        """Bind the data directory to this node on first use. Raises `StorageError` if it has another
-        owner."""
+        """Bind the data directory to this node on first use.
+
+        Raises `StorageError` if the directory belongs to another node.
+        """
         record = NodeRecord(node_id, endpoint_id)
         if self.node is None:
             with self.store.write() as txn:
@@ -258,34 +268,36 @@ class RaftStorage:
         self.claim(node_id, endpoint_id)
 
 
-def put_local_state(txn: Txn, tables: dict[str, Any], node: NodeRecord, install: LocalRaftState) -> None:
-    """Write a node's local state, with an empty log, to an environment whose state is fully applied.
+def put_local_state(txn: Txn, tables: dict[str, Any], node: NodeRecord, local_state: LocalRaftState) -> None:
+    """Write a node's local state, with an empty log, to an environment created from a snapshot or backup.
 
     Everything must be written in one transaction, so the empty log stays in LMDB until the storage is opened.
     """
     meta = tables["meta"]
-    position = _POSITION.pack(install.index, install.term)
+    position = _POSITION.pack(local_state.index, local_state.term)
     put_schema(txn, meta, SCHEMA_WITH_LOG)
-    txn.put(_META_HARD_STATE, _HARD_STATE.pack(*msgspec.structs.astuple(install.hard_state)), db=meta)
+    txn.put(_META_HARD_STATE, _HARD_STATE.pack(*msgspec.structs.astuple(local_state.hard_state)), db=meta)
     txn.put(META_APPLIED, position, db=meta)
     txn.put(_META_LOG_START, position, db=meta)
-    txn.put(_META_ROSTER, encode_roster(install.roster), db=meta)
+    txn.put(_META_ROSTER, encode_roster(local_state.roster), db=meta)
     txn.put(_META_IDENTITY, msgspec.msgpack.encode(node), db=meta)
 
 
-def copy_local_state(log: RaftStorage, txn: Txn, tables: dict[str, Any]) -> None:
+def copy_local_state(storage: RaftStorage, txn: Txn, tables: dict[str, Any]) -> None:
     """Copy the node's local state, including unapplied log entries, to a copy of its replicated state."""
-    store = log.store
+    store = storage.store
     with store.read() as source:
         for name, value in source.cursor(db=store.tables["meta"]):
             if name != META_EXTENT:  # The copy has the logical state, and an empty renewal journal.
                 txn.put(name, value, db=tables["meta"])
-    position = _POSITION.pack(log.applied_index, log.applied_term)
+    position = _POSITION.pack(storage.applied_index, storage.applied_term)
     put_schema(txn, tables["meta"], SCHEMA_WITH_LOG)
     txn.put(_META_LOG_START, position, db=tables["meta"])
-    txn.put(_META_HARD_STATE, _HARD_STATE.pack(*msgspec.structs.astuple(log.hard_state)), db=tables["meta"])
-    for index in range(log.applied_index + 1, log.last_index() + 1):
-        (entry,) = log.entries(index, index + 1, 0)
+    txn.put(
+        _META_HARD_STATE, _HARD_STATE.pack(*msgspec.structs.astuple(storage.hard_state)), db=tables["meta"]
+    )
+    for index in range(storage.applied_index + 1, storage.last_index() + 1):
+        (entry,) = storage.entries(index, index + 1, max_bytes=0)
         txn.put(_U64.pack(index), encode_entry(entry), db=tables["log"], append=True)
 
 
@@ -305,7 +317,9 @@ def move_log(environment: Any, tables: dict[str, Any], folder: Path) -> None:
         for path in folder.glob("log-*"):
             path.unlink()
         files = LogFiles(folder)
-        files.begin(start, term, HardState(hard_state.term, hard_state.vote, min(hard_state.commit, start)))
+        files.start_segment(
+            start, term, HardState(hard_state.term, hard_state.vote, min(hard_state.commit, start))
+        )
         entries: list[Entry] = []
         size = 0
         for key, value in txn.cursor(db=table):
@@ -323,7 +337,8 @@ def move_log(environment: Any, tables: dict[str, Any], folder: Path) -> None:
         txn.delete(_META_HARD_STATE, db=meta)
         txn.delete(_META_LOG_START, db=meta)
         txn.drop(table, delete=False)
-        put_schema(txn, meta, SCHEMA_WITH_RENEWALS if read_extent(txn, tables).rows else SCHEMA)
+        has_renewals = read_extent(txn, tables).rows > 0
+        put_schema(txn, meta, SCHEMA_WITH_RENEWALS if has_renewals else SCHEMA)
 
 
 def _read_position(txn: Txn, meta: Any, name: bytes) -> tuple[int, int]:
@@ -335,4 +350,4 @@ def _read_position(txn: Txn, meta: Any, name: bytes) -> tuple[int, int]:
 
 
 def _no_snapshot() -> Snapshot:
-    raise LogUnavailable(0)
+    raise LogUnavailable(index=0)

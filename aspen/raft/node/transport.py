@@ -1,4 +1,4 @@
-"""Sends and receives Raft messages through the node's endpoint.
+"""Sends and receives Raft messages through the node's endpoint, which manages the connections to peers.
 
 Raft tolerates message loss, so there is no retransmission. A message that can't be sent right now is dropped,
 and the core is notified that the member is unreachable. An incoming message is accepted only if it is
@@ -20,14 +20,16 @@ from aspen.raft.node.snapshots import SnapshotStream
 log = structlog.get_logger("aspen.raft.transport")
 
 
-class ProvenPeer(Protocol):
+class AuthenticatedPeer(Protocol):
     """A peer's identity, as authenticated by the connection's handshake."""
 
     @property
     def node_id(self) -> int: ...
 
     @property
-    def incarnation(self) -> bytes: ...
+    def incarnation(self) -> bytes:
+        """A random value that changes whenever the peer's process restarts."""
+        ...
 
 
 class FrameSender(Protocol):
@@ -54,18 +56,21 @@ class RaftTransport:
         self,
         endpoint: FrameSender,
         node_id: int,
-        endpoint_of: Callable[[int], bytes | None],
+        endpoint_id_for: Callable[[int], bytes | None],
         on_message: Callable[[Message], None],
         on_unreachable: Callable[[int], None],
         on_restarted: Callable[[int], None],
     ) -> None:
-        """`endpoint_of` returns a member's endpoint ID, or None. `on_restarted` is called when a member
-        reconnects after a restart."""
+        """Create the transport.
+
+        `endpoint_id_for` maps a node ID to the member's endpoint ID, or to None. `on_restarted` is called
+        when a member reconnects after a restart.
+        """
         self.dropped: Counter[str] = Counter()
         """The number of dropped messages, by cause."""
         self._endpoint = endpoint
         self._node_id = node_id
-        self._endpoint_of = endpoint_of
+        self._endpoint_id_for = endpoint_id_for
         self._on_message = on_message
         self._on_unreachable = on_unreachable
         self._on_restarted = on_restarted
@@ -84,7 +89,7 @@ class RaftTransport:
                 continue
             by_node.setdefault(message.to, []).append(frame)
         for node_id, frames in by_node.items():
-            endpoint_id = self._endpoint_of(node_id)
+            endpoint_id = self._endpoint_id_for(node_id)
             if endpoint_id is None:
                 self.dropped["unknown_node"] += len(frames)
                 continue
@@ -93,27 +98,26 @@ class RaftTransport:
                 self.dropped["unreachable"] += len(frames)
 
     def connect_to(self, node_ids: Sequence[int]) -> None:
-        """Connect to members eagerly, so that they close their connections to this node's previous
-        process."""
+        """Connect to members now, so that they drop their connections to this node's previous process."""
         for node_id in node_ids:
-            endpoint_id = self._endpoint_of(node_id)
+            endpoint_id = self._endpoint_id_for(node_id)
             if endpoint_id is not None and node_id != self._node_id:
                 self._node_ids[endpoint_id] = node_id
                 self._endpoint.dial(endpoint_id)
 
     async def open_stream(self, node_id: int) -> SnapshotStream:
         """Open a stream to a member, for data too large for a message. Raises `ConnectionError`."""
-        endpoint_id = self._endpoint_of(node_id)
+        endpoint_id = self._endpoint_id_for(node_id)
         if endpoint_id is None:
             raise ConnectionError(f"node {node_id} is not a member")
         return await self._endpoint.open_stream(endpoint_id)
 
-    def frame_received(self, peer: ProvenPeer, frame_untrusted: bytes) -> None:
+    def frame_received(self, peer: AuthenticatedPeer, frame_untrusted: bytes) -> None:
         """Validate and deliver an incoming frame. This is the endpoint's `on_frame` callback."""
         try:
             message = decode_message(frame_untrusted)
         except RaftWireError as error:
-            if not self.dropped["malformed"]:
+            if not self.dropped["malformed"]:  # Only the first malformed frame is logged.
                 log.error("raft_frame_malformed", node_id=peer.node_id, reason=str(error))
             self.dropped["malformed"] += 1
             return
@@ -135,7 +139,7 @@ class RaftTransport:
         if node_id is not None:
             self._on_unreachable(node_id)
 
-    def peer_connected(self, peer: ProvenPeer) -> None:
+    def peer_connected(self, peer: AuthenticatedPeer) -> None:
         """Detect that a member has restarted. This is the endpoint's `on_connected` callback."""
         previous = self._incarnations.get(peer.node_id)
         self._incarnations[peer.node_id] = peer.incarnation

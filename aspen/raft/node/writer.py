@@ -12,8 +12,9 @@ new entries in time, whether it is a follower or the leader.
 After a failed fsync the node stops, because it can't know which data the kernel has discarded. A full disk is
 different: nothing was written, so the thread retries, and reports no jobs until there is space again.
 
-A hung disk returns no error. The thread therefore publishes when it is waiting for the disk (`DiskWait`), and
-the event loop monitors that. When idle, the thread probes the disk to detect faults before a write hits them.
+A hung disk returns no error. The thread therefore sets a flag while it waits for the disk (`DiskWait`), and
+the event loop monitors that flag. When idle, the thread probes the disk, to detect faults before a write
+does.
 """
 
 from __future__ import annotations
@@ -76,7 +77,7 @@ class StateMachine(Protocol):
 
     @property
     def checkpoint_command(self) -> bytes:
-        """The command for a state hash check. It ends the transaction, so `checkpoint` can hash the state."""
+        """The command for a state hash check. It ends the transaction, so that the state can be hashed."""
         ...
 
     def checkpoint(self, index: int) -> None:
@@ -107,11 +108,12 @@ class Retention(NamedTuple):
 
 
 _STOP: Final = None
+"""The queue item that makes the thread exit."""
 
 R = TypeVar("R")
 
 
-class _StoppedWaiting(Exception):
+class _StoppedWhileFull(Exception):
     """The node is stopping while the disk is full. Queued jobs are unacknowledged and can be dropped."""
 
 
@@ -160,21 +162,21 @@ class StoreWriter:
         slow: SlowLog,
     ) -> None:
         self._store = store
-        self._log = log
+        self._storage = log
         self._machine = machine
         self._retention = retention
         self._on_durable = on_durable
         self._on_installed = on_installed
         self._on_no_room = on_no_room
         self._on_failure = on_failure
-        self._slow = slow
+        self._slow_log = slow
         self._traces = AppliedTraces()
         self._stopping = threading.Event()
         self._jobs: queue.SimpleQueue[WriteJob | None] = queue.SimpleQueue()
         # These jobs have been dequeued but aren't finished yet.
         self._appends: list[AppendJob] = []
         self._applies: deque[ApplyJob] = deque()
-        self._installing: AppendJob | None = None
+        self._pending_install: AppendJob | None = None
         """A snapshot to install once all earlier jobs are finished. Until then, no more jobs are dequeued."""
         self._stop_dequeued = False
         self._thread = threading.Thread(target=self._run, name="aspen-writer", daemon=True)
@@ -219,9 +221,9 @@ class StoreWriter:
     def _run(self) -> None:
         try:
             while self._dequeue_jobs():
-                if self._installing is not None and not (self._appends or self._applies):
-                    job = self._installing
-                    self._installing = None
+                if self._pending_install is not None and not (self._appends or self._applies):
+                    job = self._pending_install
+                    self._pending_install = None
                     if job.install is not None:
                         self._retry_while_full(partial(self._make_current, job.install))
                         job.install.environment.close()
@@ -230,11 +232,12 @@ class StoreWriter:
                         switched.wait()
                     self._appends.append(job)
                 elif self._appends or self._applies:
-                    self._write()
+                    self._write_and_apply()
                 else:
                     self._retry_while_full(self._probe)
+                    # Report no jobs. After a full disk, this signals that there is space again.
                     self._on_durable([], False, None)
-        except _StoppedWaiting:
+        except _StoppedWhileFull:
             pass
         except Exception as error:
             self._on_failure(error)
@@ -244,7 +247,7 @@ class StoreWriter:
 
         Return False if all jobs are finished and the thread should exit.
         """
-        while self._installing is None and not self._stop_dequeued:
+        while self._pending_install is None and not self._stop_dequeued:
             try:
                 job = self._jobs.get(block=not (self._appends or self._applies), timeout=DISK_PROBE_MS / 1000)
             except queue.Empty:
@@ -254,13 +257,14 @@ class StoreWriter:
             elif isinstance(job, ApplyJob):
                 self._applies.append(job)
             elif job.install is not None:
-                self._installing = job
+                self._pending_install = job
             else:
                 self._appends.append(job)
-        return bool(self._appends or self._applies or self._installing) or not self._stop_dequeued
+        has_work = bool(self._appends or self._applies or self._pending_install)
+        return has_work or not self._stop_dequeued
 
     def _retry_while_full(self, operation: Callable[[], R]) -> R:
-        """Return the result of `operation`, retrying while the disk is full. Raises `_StoppedWaiting`."""
+        """Return the result of `operation`, retrying while the disk is full. Raises `_StoppedWhileFull`."""
         is_reported = False
         while True:
             try:
@@ -271,13 +275,13 @@ class StoreWriter:
                     self._on_no_room(error)
                     is_reported = True
                 if self._stopping.wait(RAFT_DISK_FULL_RETRY_MS / 1000):
-                    raise _StoppedWaiting from None
+                    raise _StoppedWhileFull from None
             finally:
                 self._busy_since = None
 
     def _probe(self) -> None:
         with self.disk_wait:
-            self._log.probe()
+            self._storage.probe()
 
     def _sync_store(self) -> None:
         with self.disk_wait:
@@ -286,44 +290,45 @@ class StoreWriter:
     def _make_current(self, install: Install) -> None:
         """Make a received snapshot durable, then atomically make its environment the current one."""
         with write_to(install.environment) as txn:
-            self._log.put_installed(txn, install.tables, install.local_state)
+            self._storage.put_installed(txn, install.tables, install.local_state)
         folder = self._store.data_dir / install.folder
         move_log(install.environment, install.tables, folder)
         install.environment.sync(True)
         make_current(self._store.data_dir, install.folder)
 
-    def _write(self) -> None:
+    def _write_and_apply(self) -> None:
         """Write all queued appends, then apply one transaction. Report each step when it is done."""
         compactions: list[AppendJob] = []
         unreported: list[AppendJob] = []
         if self._appends:
             # In a single-member cluster, no response depends on most appends. Their fsync is deferred to
-            # `_commit`, so that the disk writes them while their commands are being applied.
-            awaited = not self._applies or any(map(_is_awaited, self._appends))
-            self._retry_while_full(partial(self._append, sync=awaited))
+            # `_apply_and_commit`, so that the disk writes them while their commands are being applied.
+            sync_now = not self._applies or any(map(_needs_immediate_sync, self._appends))
+            self._retry_while_full(partial(self._write_appends, sync=sync_now))
             compactions = [job for job in self._appends if job.compaction is not None]
             unreported = [job for job in self._appends if job.compaction is None]
             self._appends.clear()
-            if awaited:
+            if sync_now:
                 # Let the event loop send the acknowledgements now. Otherwise this thread would hold the GIL,
                 # and the leader would get them only after the commands are applied.
-                yields = bool(self._applies) and any(map(_is_awaited_by_others, unreported))
-                if yields:
+                should_yield = bool(self._applies) and any(map(_has_remote_response, unreported))
+                if should_yield:
                     self.report_processed.clear()
                 self._on_durable(unreported, False, None)
-                if yields:
+                if should_yield:
                     self.report_processed.wait(WRITER_YIELD_MS / 1000)
                 unreported = []
         if self._applies:
             # Appends that no response depends on are reported together with the applied entries.
             self._apply_batch(unreported)
+        # A requested compaction ignores the number of entries that are normally retained.
         keep_entries = 0 if compactions else self._retention.entries
         with self.disk_wait:
-            compacted_to = self._log.compact(keep_entries, self._retention.size_bytes)
+            compacted_to = self._storage.compact(keep_entries, self._retention.size_bytes)
         if compacted_to or compactions:
             self._on_durable(compactions, False, compacted_to)
 
-    def _append(self, *, sync: bool) -> None:
+    def _write_appends(self, *, sync: bool) -> None:
         """Write all queued appends to the log. Where they overlap, the later append wins."""
         began_s = time.monotonic()
         hard_state: HardState | None = None
@@ -334,12 +339,12 @@ class StoreWriter:
                 entries = [entry for entry in entries if entry.index < job.entries[0].index]
             entries += job.entries
         with self.disk_wait:
-            self._log.write(hard_state, entries, sync=sync)
-        self._record_timing(0.0, time.monotonic() - began_s, entries=len(entries))
+            self._storage.write(hard_state, entries, sync=sync)
+        self._record_timing(apply_s=0.0, sync_s=time.monotonic() - began_s, entries=len(entries))
 
     def _apply_batch(self, unreported: Sequence[AppendJob]) -> None:
         """Apply one transaction, and report it together with the appends in `unreported`."""
-        transaction = self._retry_while_full(self._commit)
+        transaction = self._retry_while_full(self._apply_and_commit)
         jobs: list[ApplyJob] = []
         for part in transaction.parts:
             job = self._applies.popleft()
@@ -352,47 +357,49 @@ class StoreWriter:
             job.durable_s = transaction.durable_s
             jobs.append(job)
         if any(job.rosters for job in jobs):
-            # Sync membership changes now: at startup, `load_node_identity` reads them before the log is
-            # replayed.
+            # Sync membership changes now, because `load_node_identity` reads them at startup before the log
+            # is replayed.
             self._retry_while_full(self._sync_store)
-        self._retry_while_full(partial(self._log.applied, transaction.parts[-1].entries[-1].index))
-        if transaction.checkpoint:
-            self._machine.checkpoint(transaction.checkpoint)
+        last_entry = transaction.parts[-1].entries[-1]
+        self._retry_while_full(partial(self._storage.on_applied, last_entry.index))
+        if transaction.hash_check_index:
+            self._machine.checkpoint(transaction.hash_check_index)
         self._on_durable([*unreported, *jobs], transaction.dns_changed, None)
 
-    def _commit(self) -> _Transaction:
+    def _apply_and_commit(self) -> _Transaction:
         machine = self._machine
         self._traces.begin()
         began_s = time.monotonic()
+        # The commit happens when the inner context exits, so `until_committed` extends `disk_wait` over it.
         with ExitStack() as until_committed, self._store.write() as txn:
             machine.begin(txn)
-            parts, checkpoint = self._apply(txn, began_s + WRITER_APPLY_MS / 1000)
+            parts, hash_check_index = self._apply(txn, began_s + WRITER_APPLY_MS / 1000)
             dns_changed = machine.end(txn)
             applied_s = time.monotonic()
             until_committed.enter_context(self.disk_wait)
-            self._log.sync()
-        transaction = _Transaction(parts, checkpoint, dns_changed, began_s, applied_s, time.monotonic())
+            self._storage.sync()
+        transaction = _Transaction(parts, hash_check_index, dns_changed, began_s, applied_s, time.monotonic())
         apply_s = transaction.applied_s - transaction.begun_s
         sync_s = transaction.durable_s - transaction.applied_s
         self.apply_seconds.observe(apply_s)
-        self._traces.durable(apply_s, sync_s)
+        self._traces.log_applied(apply_s, sync_s)
         self._record_timing(apply_s, sync_s, commands=sum(len(part.entries) for part in parts))
         return transaction
 
-    def _apply(self, txn: Txn, until_s: float) -> tuple[list[_Part], int]:
+    def _apply(self, txn: Txn, until_s: float) -> tuple[list[_JobPart], int]:
         """Apply at least one committed entry, and continue until `until_s` or a state hash check.
 
         Return the applied part of each job, and the index of the state hash check or 0.
         """
-        parts: list[_Part] = []
+        parts: list[_JobPart] = []
         for job in self._applies:
-            part = _Part([], [])
+            part = _JobPart(entries=[], results=[])
             parts.append(part)
             for entry in job.committed:
                 part.entries.append(entry)
                 if entry.kind is EntryKind.NORMAL and entry.data:
                     part.results.append(self._apply_entry(txn, entry))
-                    if self._is_checkpoint(entry):
+                    if self._is_hash_check(entry):
                         self._put_applied(txn, job, entry)
                         return parts, entry.index
                 if time.monotonic() >= until_s:
@@ -401,23 +408,23 @@ class StoreWriter:
             self._put_applied(txn, job, job.committed[-1])
         return parts, 0
 
-    def _is_checkpoint(self, entry: Entry) -> bool:
-        checkpoint = self._machine.checkpoint_command
-        return len(entry.data) == HEAD_BYTES + len(checkpoint) and entry.data.endswith(checkpoint)
+    def _is_hash_check(self, entry: Entry) -> bool:
+        command = self._machine.checkpoint_command
+        return len(entry.data) == HEAD_BYTES + len(command) and entry.data.endswith(command)
 
     def _apply_entry(self, txn: Txn, entry: Entry) -> tuple[bytes, Any]:
         request_id, proposed_at_ms, command = open_envelope(entry.data)
-        if command.startswith(MARKER):
-            self._traces.saw_marker(command)
+        if command.startswith(MARKER):  # A marker bypasses the state machine, and is its own result.
+            self._traces.record_marker(command)
             return request_id, command
         result = self._machine.apply(txn, entry.index, proposed_at_ms, command)
-        self._traces.saw_command(entry, request_id, result)
+        self._traces.record_command(entry, request_id, result)
         return request_id, result
 
     def _record_timing(self, apply_s: float, sync_s: float, *, entries: int = 0, commands: int = 0) -> None:
         self.commit_seconds.observe(sync_s)
-        if apply_s + sync_s >= self._slow.threshold_s:
-            self._slow.record(
+        if apply_s + sync_s >= self._slow_log.threshold_s:
+            self._slow_log.record(
                 "commit",
                 apply_s + sync_s,
                 apply_ms=round(apply_s * 1000, 1),
@@ -429,17 +436,18 @@ class StoreWriter:
     def _put_applied(self, txn: Txn, job: ApplyJob, last: Entry) -> None:
         rosters = [roster for index, roster in job.rosters if index <= last.index]
         if rosters:
-            self._log.put_roster(txn, rosters[-1])
-        self._log.put_applied(txn, last.index, last.term)
+            self._storage.put_roster(txn, rosters[-1])
+        self._storage.put_applied(txn, last.index, last.term)
 
 
-def _is_awaited(job: AppendJob) -> bool:
+def _needs_immediate_sync(job: AppendJob) -> bool:
     """Return True if a vote or an acknowledgement of entries depends on this append."""
-    unawaited = (MessageType.STORAGE_APPEND_RESP, None if job.entries else MessageType.APP_RESP)
-    return any(message.type not in unawaited for message in job.responses)
+    # Two responses don't count: the notification of the local core, and the acknowledgement of no entries.
+    exempt_types = (MessageType.STORAGE_APPEND_RESP, None if job.entries else MessageType.APP_RESP)
+    return any(message.type not in exempt_types for message in job.responses)
 
 
-def _is_awaited_by_others(job: AppendJob) -> bool:
+def _has_remote_response(job: AppendJob) -> bool:
     """Return True if another member is waiting for this append."""
     return any(
         message.type is not MessageType.STORAGE_APPEND_RESP and message.to != message.sender
@@ -447,7 +455,7 @@ def _is_awaited_by_others(job: AppendJob) -> bool:
     )
 
 
-class _Part(NamedTuple):
+class _JobPart(NamedTuple):
     """The entries of one job that a transaction has applied."""
 
     entries: list[Entry]
@@ -455,11 +463,11 @@ class _Part(NamedTuple):
 
 
 class _Transaction(NamedTuple):
-    """A committed transaction. Times are those of `time.monotonic`."""
+    """A committed transaction. The timestamps come from `time.monotonic`."""
 
-    parts: list[_Part]
-    """One part for each of the first queued jobs, in order."""
-    checkpoint: int
+    parts: list[_JobPart]
+    """The applied part of each job that the transaction reached, in queue order."""
+    hash_check_index: int
     """The index of the state hash check that ended the transaction, or 0."""
     dns_changed: bool
     begun_s: float
@@ -468,7 +476,11 @@ class _Transaction(NamedTuple):
 
 
 class AppliedTraces:
-    """Logs when traced writes are applied. It keeps each HTTP request ID until its entry is durable."""
+    """Logs when traced writes are applied.
+
+    A traced write is preceded in the log by a marker with the ID of its HTTP request. This class keeps that
+    ID until the write is durable.
+    """
 
     def __init__(self) -> None:
         self._request_ids: dict[bytes, str] = {}
@@ -478,16 +490,16 @@ class AppliedTraces:
         """Start a transaction, discarding what a failed attempt has recorded."""
         self._applied.clear()
 
-    def saw_marker(self, command: bytes) -> None:
+    def record_marker(self, command: bytes) -> None:
         if (trace := decode_trace_marker(command)) is not None:
             # The traced entry may never arrive, so the map must be bounded.
             keep_latest(self._request_ids, trace.entry_id, trace.request_id, TRACES_WAITING)
 
-    def saw_command(self, entry: Entry, entry_id: bytes, result: Any) -> None:
+    def record_command(self, entry: Entry, entry_id: bytes, result: Any) -> None:
         if self._request_ids and entry_id in self._request_ids:
             self._applied.append((entry_id, entry, type(result).__name__))
 
-    def durable(self, apply_s: float, sync_s: float) -> None:
+    def log_applied(self, apply_s: float, sync_s: float) -> None:
         """Log the traced writes of the transaction, which is now durable."""
         for entry_id, entry, result in self._applied:
             log.info(
