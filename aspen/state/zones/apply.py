@@ -5,8 +5,6 @@ This module also defines the rejections and checks that all zone command handler
 A *content* is one complete set of a zone's records, stored under a numeric ID. An import writes a new content
 chunk by chunk, and that content is called a *stage* until it is complete. The final command activates it by
 switching the zone's content ID, so readers see either the old records or the new ones, never a mixture.
-
-The `reason` texts in results are part of the replicated format, so their wording must not change.
 """
 
 from __future__ import annotations

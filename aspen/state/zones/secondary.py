@@ -2,8 +2,6 @@
 
 The leader transfers the zone (see `aspen.zones.secondary.refresh`) and proposes what it received. A secondary
 zone keeps its primary's serial. Any other command that would change its records is rejected.
-
-The texts and rule names of the errors are part of the replicated format, so their wording must not change.
 """
 
 from __future__ import annotations

@@ -8,8 +8,6 @@ anything that a later version of the signer might do differently.
 A zone's records are stored in *contents*, which are sets of records with a numeric ID. A signed zone has one
 content for the user's records and one for the DNSSEC records. A presigned zone, which another server has
 signed, may have a third for its NSEC3 records.
-
-The texts of the errors are part of the replicated format, so their wording must not change.
 """
 
 from __future__ import annotations

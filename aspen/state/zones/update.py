@@ -2,8 +2,6 @@
 
 The changes are applied in order, in memory. If the result breaks a zone rule, nothing is written. Otherwise
 it is written with a new serial, together with the diff from the previous version.
-
-The `reason` texts in results are part of the replicated format, so their wording must not change.
 """
 
 from __future__ import annotations
