@@ -158,15 +158,15 @@ async def test_an_expired_zone_is_servfail_until_a_primary_is_back(turn_clock, n
 
 async def test_notify_selects_the_primary_with_the_newest_serial(servers, member):
     await member.follow(APEX, [server.address for server in servers])
-    await member.until(lambda: member.copy().state.handled == member.copy().state.notices)
-    notices = member.copy().state.notices
+    await member.until(lambda: member.copy().state.handled_notify_count == member.copy().state.notify_count)
+    notices = member.copy().state.notify_count
     await servers[0].aclose()
     servers[1].serial = 6
     servers[2].serial = 7
     await asyncio.gather(*(member.notified(APEX) for _ in range(20)))
     await member.wait_for_serial(7)
-    await member.until(lambda: member.copy().state.handled == notices + 1)
-    assert member.copy().state.notices == notices + 1, "the notifications must be coalesced"
+    await member.until(lambda: member.copy().state.handled_notify_count == notices + 1)
+    assert member.copy().state.notify_count == notices + 1, "the notifications must be coalesced"
 
 
 async def test_notify_clears_an_error_and_is_rate_limited(server, member, monkeypatch):

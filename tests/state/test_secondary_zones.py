@@ -121,14 +121,18 @@ def test_refresh_revives_an_expired_zone(world):
     world.do(ZoneSecondaryStatus(APEX, zone_id, expired=True))
     assert world.dns_changed
     followed = world.zone(ZONE).followed
-    assert (followed.expired, followed.state.notices, followed.state.handled) == (True, 1, 0)
+    assert (followed.expired, followed.state.notify_count, followed.state.handled_notify_count) == (
+        True,
+        1,
+        0,
+    )
     assert (followed.state.error, followed.state.failed_at_ms) == ("no answer", world.time_ms - 1)
     before = world.zone(ZONE).edition
     assert refresh(world, 7, notices=1).status is ZoneStatus.DONE
     assert world.dns_changed
     assert world.zone(ZONE).edition != before
     followed = world.zone(ZONE).followed
-    assert (followed.expired, followed.state.error, followed.state.handled) == (False, "", 1)
+    assert (followed.expired, followed.state.error, followed.state.handled_notify_count) == (False, "", 1)
     refresh(world, 7)
     assert not world.dns_changed
     world.do(c.ZoneDelete(APEX))

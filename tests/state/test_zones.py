@@ -305,7 +305,7 @@ def test_change_rebuilds_one_entry_of_the_secondary_list(world):
     assert kept(read, world, c.ZoneSetPrimaries(n("z1."), ("192.0.2.2",), None, False)) == 8
     assert kept(read, world, c.ZoneDelete(n("z2."))) == 8
     assert read() == World(world.store).zones.followed()
-    assert [each.state.notices for each in read()] == [1, 1] + [0] * 6
+    assert [each.state.notify_count for each in read()] == [1, 1] + [0] * 6
 
 
 # --- properties -----------------------------------------------------------------------------------

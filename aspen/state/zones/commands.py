@@ -260,7 +260,7 @@ class ZoneRefresh(msgspec.Struct, frozen=True, tag=57, array_like=True, forbid_u
     zone_id: int
     serial: int
     """The zone's serial when the refresh began. The command fails if the serial has changed since."""
-    notices: int
+    notify_count: int
     """The number of NOTIFY messages that had been recorded when the refresh began."""
     content: StagedZone | None = None
     removed: tuple[ZoneRecord, ...] = ()

@@ -92,7 +92,7 @@ class RetainedCopy(msgspec.Struct, frozen=True, array_like=True):
     records: int
     deleted: bool
     """True if the entry deleted the zone, and False if it replaced the zone's records."""
-    follow: SecondaryState | None = None
+    secondary_state: SecondaryState | None = None
     """The refresh status, if it was a secondary zone."""
     delegation: tuple[ZoneRecord, ...] = ()
     """The records that a signed parent zone removed when the zone was deleted."""

@@ -95,7 +95,7 @@ def apply_attributed_command(
             before.serial,
             before.records,
             deleted=True,
-            follow=secondary_state,
+            secondary_state=secondary_state,
             delegation=_without_soa(delegation),
         )
         # Put the deleted keys back under their usual name, so that a cluster secret rotation re-encrypts
@@ -211,8 +211,8 @@ def apply_zone_restore(context: ApplyContext, tables: ZoneTables, command: ZoneR
     if kept is None or not kept.deleted:
         return ZoneResult(ZoneStatus.NO_ZONE, reason="the deleted zone isn't kept any more")
     history.put_retained_copy(apex, command.number, None)
-    if kept.follow is not None:
-        tables.put_secondary_state(kept.info.zone_id, kept.follow)
+    if kept.secondary_state is not None:
+        tables.put_secondary_state(kept.info.zone_id, kept.secondary_state)
     return serve_contents(context, tables, apex, kept.info, kept.serial, kept.records)
 
 

@@ -49,7 +49,7 @@ def apply_set_primaries(context: ApplyContext, tables: ZoneTables, command: Zone
         if old.signatures_id and old.presigned is None:
             raise ZoneRuleError("signed", "this zone is signed here: `aspen zone unsecure` it first")
     result = _apply_full_transfer(context, tables, apex, old, primaries, command.content)
-    _record_refresh(context, tables, apex, handled=0)
+    _record_refresh(context, tables, apex, handled_notify_count=0)
     return result
 
 
@@ -62,7 +62,7 @@ def _update_existing_zone(context: ApplyContext, tables: ZoneTables, command: Zo
     new_state = None
     if command.primaries:
         # Count the change as a NOTIFY, so that the leader queries the new primaries immediately.
-        new_state = msgspec.structs.replace(state, notices=state.notices + 1)
+        new_state = msgspec.structs.replace(state, notify_count=state.notify_count + 1)
     tables.put_secondary_state(info.zone_id, new_state)
     expired = info.expired and bool(command.primaries)
     tables.put_info(command.apex, msgspec.structs.replace(info, primaries=command.primaries, expired=expired))
@@ -84,7 +84,7 @@ def apply_zone_refresh(context: ApplyContext, tables: ZoneTables, command: ZoneR
     if info.expired and command.content is None:  # A full transfer has already cleared the flag.
         tables.put_info(apex, msgspec.structs.replace(info, expired=False))
         context.dns_changed = True
-    _record_refresh(context, tables, apex, command.notices)
+    _record_refresh(context, tables, apex, command.notify_count)
     return result
 
 
@@ -96,7 +96,7 @@ def apply_secondary_status(
     if info is None or state is None or info.zone_id != command.zone_id:
         return apply.NO_ZONE
     if command.notified:
-        state = msgspec.structs.replace(state, notices=state.notices + 1)
+        state = msgspec.structs.replace(state, notify_count=state.notify_count + 1)
     if command.error:
         state = msgspec.structs.replace(state, error=command.error, failed_at_ms=context.time_ms)
     if command.expired and not info.expired:
@@ -106,14 +106,16 @@ def apply_secondary_status(
     return ZoneResult(ZoneStatus.DONE, tables.numbers(info.zone_id).serial)
 
 
-def _record_refresh(context: ApplyContext, tables: ZoneTables, apex: bytes, handled: int) -> None:
-    """Record a successful refresh, which covers the first `handled` NOTIFY messages."""
+def _record_refresh(
+    context: ApplyContext, tables: ZoneTables, apex: bytes, handled_notify_count: int
+) -> None:
+    """Record a successful refresh, which covers the first `handled_notify_count` NOTIFY messages."""
     info = apply.existing(tables, apex)
     soa = tables.content(info.content_id, apex).get(apex)[SOA]
     before = tables.get_secondary_state(info.zone_id)
-    notify_count = 0 if before is None else before.notices
+    notify_count = 0 if before is None else before.notify_count
     refresh_s, retry_s, expire_s = soa_timers(soa.rdatas[0])
-    state = SecondaryState(context.time_ms, refresh_s, retry_s, expire_s, notify_count, handled)
+    state = SecondaryState(context.time_ms, refresh_s, retry_s, expire_s, notify_count, handled_notify_count)
     tables.put_secondary_state(info.zone_id, state)
 
 

@@ -119,9 +119,9 @@ class SecondaryState(msgspec.Struct, frozen=True, array_like=True):
     retry_s: int
     expire_s: int
     """REFRESH, RETRY and EXPIRE are copied from the SOA record."""
-    notices: int = 0
+    notify_count: int = 0
     """The number of NOTIFY messages received so far."""
-    handled: int = 0
+    handled_notify_count: int = 0
     """The number of NOTIFY messages that had been received when the last successful refresh began."""
     failed_at_ms: int = 0
     error: str = ""

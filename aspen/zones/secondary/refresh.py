@@ -74,7 +74,7 @@ def _semaphore_pair(slots: int) -> tuple[asyncio.Semaphore, asyncio.Semaphore]:
 
 def _has_pending_notify(zone: SecondaryZone) -> bool:
     """Return True if the zone has received more NOTIFY messages than its last refresh accounted for."""
-    return zone.state.notices != zone.state.handled
+    return zone.state.notify_count != zone.state.handled_notify_count
 
 
 class ZoneRefresher:
@@ -187,7 +187,7 @@ class ZoneRefresher:
         state = zone.state
         failure = self._failures.get(zone.apex)
         if failure is not None:
-            was_notified_since = failure.notify_count != state.notices
+            was_notified_since = failure.notify_count != state.notify_count
             return failure.notify_retry_at_ms if was_notified_since else failure.retry_at_ms
         if _has_pending_notify(zone):
             return 0  # The zone is due immediately.
@@ -205,7 +205,7 @@ class ZoneRefresher:
         now_ms = self._wall_ms()
         self._failures[zone.apex] = _RetrySchedule(
             retry_at_ms=now_ms + delay_ms,
-            notify_count=zone.state.notices,
+            notify_count=zone.state.notify_count,
             notify_retry_at_ms=now_ms + notify_delay_ms,
         )
 
@@ -247,7 +247,7 @@ class ZoneRefresher:
             reason = "; ".join(reasons)[: limits.ZONE_REFRESH_ERROR_CHARS]
             await self._all_primaries_failed(zone, reason, 1_000 * (time.monotonic() - started_s))
             return
-        await self._propose(ZoneRefresh(zone.apex, zone.zone_id, serial, state.notices))
+        await self._propose(ZoneRefresh(zone.apex, zone.zone_id, serial, state.notify_count))
         self._failures.pop(zone.apex, None)
 
     async def _all_primaries_failed(self, zone: SecondaryZone, reason: str, duration_ms: float) -> None:
@@ -324,7 +324,9 @@ class ZoneRefresher:
                 self._axfr_slots[is_large],
                 stage_transfer(self._proposer, zone.apex, transfer) as content,
             ):
-                command = ZoneRefresh(zone.apex, zone.zone_id, serial, zone.state.handled, content)
+                command = ZoneRefresh(
+                    zone.apex, zone.zone_id, serial, zone.state.handled_notify_count, content
+                )
                 new_serial = await self._propose(command, metadata)
         if new_serial is not None:
             self.results[form.name.lower()] += 1
@@ -336,7 +338,7 @@ class ZoneRefresher:
         self, zone: SecondaryZone, serial: int, differences: Sequence[Difference], metadata: ChangeMetadata
     ) -> int | None:
         """Apply IXFR diffs in order. Return the new serial, or None if a diff can't be applied."""
-        handled_notifies = zone.state.handled
+        handled_notifies = zone.state.handled_notify_count
         pace = Pace()
         for removed, added in differences:
             command = ZoneRefresh(

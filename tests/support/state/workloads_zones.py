@@ -303,7 +303,7 @@ class ZoneWorkload:
         )
 
     def refresh(self, zone: Zone) -> zones.ZoneRefresh:
-        unchanged = zones.ZoneRefresh(*self.version(zone), notices=self.dice.below(3))
+        unchanged = zones.ZoneRefresh(*self.version(zone), notify_count=self.dice.below(3))
         signed = bool(zone.dnssec) != self.dice.one_in(6)
         match self.dice.below(5):
             case 0:
