@@ -199,10 +199,12 @@ class Dht(Part):
         help_text = "Longest time between two republications of a packet; 0 if publishing is off."
         yield gauge("aspen_dht_republish_interval_seconds", help_text, self._republish_interval_s())
 
-    async def resolve(self, public_key: bytes, client: str | None = None, *, anew: bool = False) -> DhtItem:
+    async def resolve(
+        self, public_key: bytes, client: str | None = None, *, bypass_cache: bool = False
+    ) -> DhtItem:
         """Look up a key in the DHT. Return None without a lookup if the key isn't allowed."""
         is_admitted = self._pkarr.intake.is_allowed(public_key)
-        return await self._dht.resolve(public_key, client, anew=anew) if is_admitted else None
+        return await self._dht.resolve(public_key, client, bypass_cache=bypass_cache) if is_admitted else None
 
     def publish(self, packet: SignedPacket, *, is_renewal: bool) -> None:
         if self.publishes:

@@ -75,12 +75,14 @@ class DhtNetwork:
         entry = self._get_cached(public_key)
         return (entry is not None, entry.answers if entry is not None else None)
 
-    async def resolve(self, public_key: bytes, client: str | None = None, *, anew: bool = False) -> DhtItem:
-        """Return the newest item for a key. With `anew`, always start a new lookup.
+    async def resolve(
+        self, public_key: bytes, client: str | None = None, *, bypass_cache: bool = False
+    ) -> DhtItem:
+        """Return the newest item for a key. With `bypass_cache`, always start a new lookup.
 
         Raises `NetworkError` if the DHT is unreachable or too many lookups are running.
         """
-        if anew:
+        if bypass_cache:
             if (task := self._running_lookups.get(public_key)) is not None:
                 await asyncio.wait({task})  # That lookup may have started before the latest publication.
         elif (entry := self._get_cached(public_key)) is not None:

@@ -47,10 +47,14 @@ class World:
         self.now_ms += after_ms
         return await self.network.resolve(KEY), self.gets
 
-    async def begin(self, *keys: bytes, client: str | None = None, anew: bool = False) -> list[asyncio.Task]:
+    async def begin(
+        self, *keys: bytes, client: str | None = None, bypass_cache: bool = False
+    ) -> list[asyncio.Task]:
         """Start lookups that block until `open` is set."""
         self.open.clear()
-        tasks = [asyncio.create_task(self.network.resolve(key, client, anew=anew)) for key in keys]
+        tasks = [
+            asyncio.create_task(self.network.resolve(key, client, bypass_cache=bypass_cache)) for key in keys
+        ]
         for _ in range(2):
             await asyncio.sleep(0)
         return tasks
@@ -86,12 +90,12 @@ async def test_older_result_does_not_replace_a_cached_one(world):
 
 async def test_forced_refresh_uses_a_lookup_started_afterwards(world):
     (first,) = await world.begin(KEY)
-    anew = await world.begin(KEY, KEY, KEY, anew=True)
+    uncached = await world.begin(KEY, KEY, KEY, bypass_cache=True)
     assert world.gets == 1
     world.open.set()
     assert await first is None
     world.found = DhtLookup(OLD, 8)
-    assert await asyncio.gather(*anew) == [OLD] * 3
+    assert await asyncio.gather(*uncached) == [OLD] * 3
     assert await world.resolve(None) == (OLD, 2)
 
 

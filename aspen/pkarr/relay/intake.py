@@ -64,10 +64,12 @@ class PacketNetwork(Protocol):
         """True if packets are published to the DHT."""
         ...
 
-    async def resolve(self, public_key: bytes, client: str | None = None, *, anew: bool = False) -> DhtItem:
+    async def resolve(
+        self, public_key: bytes, client: str | None = None, *, bypass_cache: bool = False
+    ) -> DhtItem:
         """Return the newest verified item for a key, or None if there is none.
 
-        The result may be cached, unless `anew` is set. Raises `NetworkError` if no node responds, or
+        The result may be cached, unless `bypass_cache` is set. Raises `NetworkError` if no node responds, or
         if too many lookups are running, either overall or for this client.
         """
         ...

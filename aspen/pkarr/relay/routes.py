@@ -193,7 +193,7 @@ class Relay:
                 raise failure
             return None, None
         try:
-            return await self._network.resolve(public_key, client, anew=True), failure
+            return await self._network.resolve(public_key, client, bypass_cache=True), failure
         except errors.NetworkError as error:
             if failure is not None:
                 raise
