@@ -51,7 +51,7 @@ class Node:
             limits.NET_LOOPBACK_DATAGRAM_BYTES = datagram_bytes
         self.endpoint = Endpoint(
             identity=identity,
-            cookies=ClusterSecrets(ClusterSecret("a cookie for the bench")),
+            cluster_secrets=ClusterSecrets(ClusterSecret("a cookie for the bench")),
             address_book=self.book,
             tcp_timeout_ms=1_000 if tcp else 0,
         )

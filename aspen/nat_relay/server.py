@@ -84,14 +84,14 @@ class RelayServer:
         self,
         access: core.RelayAccess,
         relay_limits: core.RelayLimits | None = None,
-        certified: Callable[[], Collection[str]] = lambda: (),
+        certificate_names: Callable[[], Collection[str]] = lambda: (),
     ) -> None:
-        """Create a relay. `certified` returns the names in the current TLS certificate."""
+        """Create a relay. `certificate_names` returns the names in the current TLS certificate."""
         self.hub = core.Hub(relay_limits or core.RelayLimits())
         self.refusals = Refusals()
         self._probe_transport: asyncio.DatagramTransport | None = None
         self._access = access
-        self._certificate_names = certified
+        self._certificate_names = certificate_names
         self._sessions_by_token: dict[bytes, core.RelaySession] = {}
         self.handshakes = ConcurrencyLimiter[object](
             limits.RELAY_HANDSHAKES, limits.RELAY_HANDSHAKES_PER_ADDRESS

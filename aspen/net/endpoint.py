@@ -71,7 +71,7 @@ class Endpoint(Driver[NodeConnection]):
         self,
         *,
         identity: Identity,
-        cookies: ClusterSecrets | None,
+        cluster_secrets: ClusterSecrets | None,
         address_book: AddressBook,
         relays: udp.Relays | None = None,
         tcp_timeout_ms: int = 0,
@@ -79,7 +79,7 @@ class Endpoint(Driver[NodeConnection]):
     ) -> None:
         """Create an endpoint.
 
-        `cookies` contains the cluster secrets, which only services with `needs_secret` require.
+        `cluster_secrets` contains the cluster secrets, which only services with `needs_secret` require.
 
         A TCP connection counts as broken once data has been unacknowledged for `tcp_timeout_ms`. A value of 0
         disables TCP.
@@ -96,7 +96,7 @@ class Endpoint(Driver[NodeConnection]):
         )
         self._identity = identity
         self._address_book = address_book
-        self._cluster_secrets = cookies
+        self._cluster_secrets = cluster_secrets
         self._is_starting = is_starting
         self._certificate_and_key = make_certificate(identity)
         self._relays = relays or udp.Relays()

@@ -66,7 +66,11 @@ async def serve_single_protocol(
         # Members dial this node for Raft as soon as they have added it, before it serves that protocol.
         # With `is_starting`, the endpoint ignores those connections instead of rejecting them.
         endpoint = Endpoint(
-            identity=identity, cookies=cluster_secrets, address_book=book, relays=relays, is_starting=True
+            identity=identity,
+            cluster_secrets=cluster_secrets,
+            address_book=book,
+            relays=relays,
+            is_starting=True,
         )
         channel = endpoint.serve(service)
         bound_address = await bind_quic(endpoint, config)

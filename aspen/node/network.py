@@ -39,7 +39,7 @@ class Network(Part):
         consensus = node.consensus
         self.endpoint = Endpoint(
             identity=node.identity,
-            cookies=node.cluster_secrets,
+            cluster_secrets=node.cluster_secrets,
             address_book=node.address_book,
             relays=self.relays,
             # A leader must detect a broken connection before its followers' election timeout expires.

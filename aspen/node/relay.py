@@ -58,7 +58,7 @@ class NodeRelays(Part):
                     names=[] if url is None else [parse_relay_url("iroh.relay_server_url", url).name],
                     refuses=lambda endpoint_id: node.consensus.roster.has_removed(endpoint_id),
                 ),
-                certified=lambda: () if certificates is None else certificates.bundle.names,
+                certificate_names=lambda: () if certificates is None else certificates.bundle.names,
             )
         self.observed: tuple[Address, ...] = ()
         """This node's QUIC addresses as seen by the relays. Behind a NAT, these are its public addresses."""

@@ -127,7 +127,7 @@ class Peer:
         with patch.multiple(limits, **limit_overrides):
             self.endpoint = endpoint.Endpoint(
                 identity=self.identity,
-                cookies=cookie and ClusterSecrets.of([cookie]),
+                cluster_secrets=cookie and ClusterSecrets.of([cookie]),
                 address_book=self.book,
                 relays=relay and relay.serve(self),
                 tcp_timeout_ms=silence_ms,
