@@ -455,9 +455,8 @@ class KeyRollovers:
         until_s = 0
         changed_at_s = now_s
         for replaced_at_s, (refresh_s, retry_s, expire_s), removed_ttl_s in reversed(versions):
-            changed_at_s = (
-                min(replaced_at_s, now_s) or changed_at_s
-            )  # If the time is unknown (0), use that of the next version.
+            # If the time is unknown (0), use that of the next version.
+            changed_at_s = min(replaced_at_s, now_s) or changed_at_s
             ttl_s = max(ttl_s, removed_ttl_s)  # An older version also had the records removed later.
             spread_s = max(spread_s, changed_at_s + refresh_s + retry_s)
             expires_s = max(expires_s, changed_at_s + expire_s)

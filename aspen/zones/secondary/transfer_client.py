@@ -370,9 +370,8 @@ class TransferReader:
         self._memory_bytes += len(record.owner) + len(record.rdata) + _RECORD_OVERHEAD_BYTES
         if self._memory_bytes > limits.DNS_IXFR_BYTES:
             raise DnsWireError("the diffs are too large")
-        if (
-            is_soa and not self._in_additions and self.differences
-        ):  # This SOA starts the current diff's additions.
+        if is_soa and not self._in_additions and self.differences:
+            # This SOA starts the current diff's additions.
             self._in_additions = True
             old_soa = self.differences[-1].removed[0]
             if not may_be_newer(soa_serial(record.rdata), soa_serial(old_soa.rdata)):
