@@ -263,8 +263,8 @@ async def test_lost_snapshot_offer_is_replaced_immediately(tmp_path, monkeypatch
         assert back.replaced == 0
         back.network.stream_breaks_after.clear()
         offers = leader.consensus.shell.offers
-            notify = offers.restarted if how == "restarted" else offers.on_unreachable
-            notify(3)
+        notify = offers.restarted if how == "restarted" else offers.on_unreachable
+        notify(3)
         await back.until(lambda: back.kv.get(b"k119") is not None)
         assert back.replaced == 1
 
