@@ -121,7 +121,10 @@ class GossipError(CodedInputError):
 
 
 class TicketError(CodedInputError):
-    """A join ticket is invalid. `code` is `malformed`, `forged`, `expired`, `not_yet` or `foreign`."""
+    """A join ticket is invalid.
+
+    `code` is `malformed`, `forged`, `expired`, `not_yet` (not valid yet) or `foreign` (for another cluster).
+    """
 
 
 class RelayError(CodedInputError):
@@ -133,7 +136,7 @@ class RelayError(CodedInputError):
 
 
 class HandshakeError(CodedInputError):
-    """A peer failed authentication. `code` is the reason under which the failure is counted."""
+    """A peer failed authentication. `code` identifies the reason in the node's status and metrics."""
 
 
 class ZoneRuleError(InputError):
@@ -146,7 +149,7 @@ class ZoneRuleError(InputError):
 
 
 class MasterFileError(InputError):
-    """A zone file can't be parsed.
+    """A zone file (a "master file" in RFC 1035) can't be parsed.
 
     `line` starts at 1, and is 0 for an error in the file as a whole. `rule` is as in `ZoneRuleError`.
     """
@@ -280,7 +283,7 @@ class StatusError(AspenError):
 
 
 class _SubclassSpec(NamedTuple):
-    """A class attribute that replaces itself with a subclass of its owner once the owner has been created."""
+    """A placeholder that `_subclass` returns. Once its class exists, it replaces itself with the subclass."""
 
     code: str
     status: int
@@ -373,7 +376,12 @@ class OutcomeUnknown(ProposalError):
 class ZoneError(StatusError):
     """A zone operation failed, and the zone was not changed.
 
-    The subclasses are attributes of this class, such as `ZoneError.NotFound`.
+    The subclasses are attributes of this class, such as `ZoneError.NotFound`. The less obvious ones are:
+
+    - `ImportLost`: the records uploaded for an import were discarded, so the import must be restarted.
+    - `NoChange`: the zone's history has no such change.
+    - `ChangedSince`: a change can't be undone, because a later change touched the same records.
+    - `NotKept`: the history no longer has the data that is needed to undo a change.
 
     `rule` is the machine-readable name of the violated rule. `record` is the offending record as it was
     submitted, and `line` is its line number in a zone file (0 if it didn't come from one). `mistakes` lists
@@ -423,7 +431,7 @@ class ControlPlaneError(StatusError):
     """
 
     InvalidRequest: ClassVar[type[ControlPlaneError]] = _subclass("invalid_request", 400)
-    UnknownNode: ClassVar[type[ControlPlaneError]] = _subclass("unknown_node", 404, "InvalidRequest")
+    UnknownNode: ClassVar[type[ControlPlaneError]] = _subclass("unknown_node", 404, parent="InvalidRequest")
     NotInitialized: ClassVar[type[ControlPlaneError]] = _subclass("not_initialized", 409)
     Failed: ClassVar[type[ControlPlaneError]] = _subclass("failed", 409)
     Timeout: ClassVar[type[ControlPlaneError]] = _subclass("timeout", 503)
@@ -435,7 +443,8 @@ class KeyValueStoreError(StatusError):
     """A `KeyValueStore` operation failed.
 
     The subclasses are attributes of this class, such as `KeyValueStoreError.NotFound`. `TooMany` means that
-    the limit on leases, idempotency keys or watches has been reached.
+    the limit on leases, idempotency keys or watches has been reached. `RequestReused` means that the
+    idempotency key was already used for a different request.
 
     `revision` is the store's revision when the request was rejected or, for `Compacted`, the oldest revision
     that can still be read. It is 0 if neither applies.
@@ -510,7 +519,10 @@ class ClientCompareFailed(ClientError):
 
 
 class ClientOlder(ClientError):
-    """The key already has a newer pkarr packet, stored or deleted. `stored_timestamp_us` is its timestamp."""
+    """A pkarr packet was rejected because it is older than the last one published for its key.
+
+    `stored_timestamp_us` is the timestamp of that newer packet, which may since have been deleted.
+    """
 
     def __init__(self, status: int, code: str, reason: str, *, stored_timestamp_us: int = 0) -> None:
         super().__init__(status, code, reason)

@@ -7,7 +7,8 @@ This module adds four things to typer:
 - Error reporting. Every command runs inside `report_errors`, which turns an exception into a message and an
   exit code.
 - Fast startup. A command is built only when it is used, and simple values are converted without pydantic.
-- Commands defined with `async def`. They run without an event loop, so they may await only `Nodes.kv`.
+- Commands defined with `async def`. These run without an event loop, so they may only await methods of the
+  blocking key-value client (`Nodes.kv` in `common.py`), which never suspend.
 """
 
 from __future__ import annotations
@@ -35,8 +36,8 @@ RENAMED_OPTIONS: Final = {
     "look": "check_parent",
     "once": "idempotency_key",
 }
-"""Maps the old name of an option to its current name. A command with the current option also accepts the old
-one, which --help doesn't show."""
+"""Maps the old name of an option to its current name. Old names are still accepted, but hidden from
+--help."""
 
 F = TypeVar("F", bound=Callable[..., object])
 
@@ -72,11 +73,13 @@ class Group(typer.Typer):
     ) -> None:
         self.factories: dict[str, Callable[[], Any]] = {}
         """Maps the name of each subcommand to a function that builds it."""
+        # typer instantiates the group class itself, so the data is passed as attributes of a subclass.
+        group_class = type(
+            "GroupCommand", (_GroupCommand,), {"factories": self.factories, "aliases": aliases or {}}
+        )
         super().__init__(
             help=f"{summary}\n\n{EXIT_CODES}",
-            cls=type(
-                "GroupCommand", (_GroupCommand,), {"factories": self.factories, "aliases": aliases or {}}
-            ),
+            cls=group_class,
             no_args_is_help=True,
             add_completion=completion,
             **_TYPER_SETTINGS,
@@ -98,7 +101,7 @@ class Group(typer.Typer):
 
 
 class _LazyCommands(Mapping[str, Any]):
-    """Builds each command on first access. Building them all would take longer than most commands run."""
+    """Builds each command on first access, because building all of them would dominate the run time."""
 
     def __init__(self, factories: Mapping[str, Callable[[], Any]]) -> None:
         self._factories = factories
@@ -138,13 +141,13 @@ def build_command(
 def _with_options(function: Callable[..., object]) -> Callable[..., None]:
     """Wrap `function` for typer, expanding each `Options` parameter into the options that it declares."""
     signature = inspect.signature(function, eval_str=True)
-    direct: list[inspect.Parameter] = []
-    shared: dict[str, Mapping[str, inspect.Parameter]] = {}
+    own_parameters: list[inspect.Parameter] = []
+    shared_options: dict[str, Mapping[str, inspect.Parameter]] = {}
     for name, parameter in signature.parameters.items():
         if isinstance(parameter.annotation, type) and issubclass(parameter.annotation, Options):
-            shared[name] = inspect.signature(parameter.annotation, eval_str=True).parameters
+            shared_options[name] = inspect.signature(parameter.annotation, eval_str=True).parameters
         else:
-            direct.append(parameter)
+            own_parameters.append(parameter)
 
     old_options = _old_options(signature.parameters)
 
@@ -153,7 +156,7 @@ def _with_options(function: Callable[..., object]) -> Callable[..., None]:
             for old_option in old_options:
                 _merge_old_option(values, old_option.name)
             instances = {}
-            for name, options in shared.items():
+            for name, options in shared_options.items():
                 options_class = signature.parameters[name].annotation
                 instances[name] = options_class(**{key: values.pop(key) for key in options})
             result = function(**instances, **values)
@@ -162,8 +165,8 @@ def _with_options(function: Callable[..., object]) -> Callable[..., None]:
 
                 finish(result)
 
-    parameters = [*direct, *old_options]
-    for options in shared.values():
+    parameters = [*own_parameters, *old_options]
+    for options in shared_options.values():
         parameters.extend(options.values())
     keywords = [parameter.replace(kind=inspect.Parameter.KEYWORD_ONLY) for parameter in parameters]
     command.__signature__ = signature.replace(parameters=keywords)  # type: ignore[attr-defined]
@@ -211,6 +214,7 @@ def _install_fast_conversion(parameters: list[Any], callback: Callable[..., Any]
     typer converts values with pydantic, and importing pydantic takes as long as a short command. With this
     fast path, typer sees only invalid values, for which it produces the error message.
     """
+    # `get_args` splits `Annotated[type, info]`, where `info` is the result of `option` or `argument`.
     declared = {} if callback is None else inspect.signature(callback, eval_str=True).parameters
     for parameter in parameters:
         if parameter.name in declared:
@@ -223,7 +227,7 @@ def _install_fast_conversion(parameters: list[Any], callback: Callable[..., Any]
 
 
 def _process_value(parameter: Any, value_type: Any, info: Any, ctx: Any, raw: Any) -> Any:
-    value = None if raw == () else raw
+    value = None if raw == () else raw  # A repeatable parameter that was not given is an empty tuple.
     try:
         if value is None and parameter.required:
             raise ValueError
@@ -254,7 +258,7 @@ def _convert(value_type: Any, info: Any, raw: Any) -> Any:
         return info.parser(raw)
     if get_origin(value_type) is Literal:
         choices = get_args(value_type)
-        return choices[choices.index(raw)]
+        return choices[choices.index(raw)]  # `index` raises `ValueError` for an invalid choice.
     if value_type not in (str, int, float, Path):
         raise ValueError
     value = value_type(raw)
@@ -271,8 +275,8 @@ def _convert(value_type: Any, info: Any, raw: Any) -> Any:
 class _Command(TyperCommand):
     """A command with fast value conversion and a stricter `ignore_unknown_options`.
 
-    That setting lets arguments start with one dash, as in `-5`, but an unknown `--option` is still an error.
-    If `allow_extra_args` is also set, all unknown options are passed through.
+    Here, `ignore_unknown_options` only allows arguments that start with one dash, such as `-5`. An unknown
+    `--option` is still an error, unless `allow_extra_args` is also set.
     """
 
     def get_params(self, ctx: Any) -> list[Any]:
@@ -284,7 +288,7 @@ class _Command(TyperCommand):
             for parameter in self.get_params(ctx):
                 known.update(parameter.opts, parameter.secondary_opts)
             used = {word.partition("=")[0] for word in args if word.startswith("--")}
-            ctx.ignore_unknown_options = used <= known
+            ctx.ignore_unknown_options = used.issubset(known)
         return super().parse_args(ctx, args)
 
 
@@ -300,4 +304,6 @@ class _GroupCommand(TyperGroup):
         return _install_fast_conversion(super().get_params(ctx), self.callback)
 
     def resolve_command(self, ctx: Any, args: list[str]) -> Any:
-        return super().resolve_command(ctx, [*self.aliases.get(args[0], args[:1]), *args[1:]])
+        name, *arguments = args
+        expansion = self.aliases.get(name, [name])
+        return super().resolve_command(ctx, [*expansion, *arguments])

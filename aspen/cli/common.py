@@ -70,14 +70,15 @@ class Output(Options):
     def __init__(self, as_json: Json = False) -> None:
         self.as_json = as_json
 
-    def confirm(self, facts: str, question: str, flag: str) -> None:
+    def confirm(self, explanation: str, question: str, flag: str) -> None:
         """Ask the user to confirm a destructive action, and raise `AspenError` if they decline.
 
         If the command is not interactive, the error names the `flag` that skips the prompt.
         """
-        if self.as_json or sys.stdin is None or not (sys.stdin.isatty() and sys.stderr.isatty()):
-            raise AspenError(f"{facts} Nothing was changed; add {flag} to proceed.")
-        print(facts, file=sys.stderr)
+        is_interactive = sys.stdin is not None and sys.stdin.isatty() and sys.stderr.isatty()
+        if self.as_json or not is_interactive:
+            raise AspenError(f"{explanation} Nothing was changed; add {flag} to proceed.")
+        print(explanation, file=sys.stderr)
         if not typer.confirm(question, err=True):
             raise AspenError("nothing was changed")
 
@@ -105,8 +106,8 @@ class Nodes(Output):
     def __init__(self, as_json: Json = False, addr: Addrs = None, token: Token = None) -> None:
         super().__init__(as_json)
         self.token = token
-        named = [part.strip() for text in addr or () for part in text.split(",")]
-        self.explicit_addrs = [part for part in named if part]
+        entries = [entry.strip() for text in addr or () for entry in text.split(",")]
+        self.explicit_addrs = [entry for entry in entries if entry]
         """The addresses from --addr or ASPEN_ADDR. Empty if the default is used."""
         self.addrs = self.explicit_addrs or [DEFAULT_ADDR]
 
@@ -114,6 +115,7 @@ class Nodes(Output):
         """Run `action` with a blocking client for the first available node.
 
         If a node is unavailable, the action is retried on the next one, unless it has already sent a write.
+        The client never suspends, so `action` is run to completion without an event loop.
         """
         from aspen.client.plain import BlockingNodeClient, finish
 
@@ -122,6 +124,7 @@ class Nodes(Output):
         )
 
     def call_zones(self, action: Callable[[NodeZones], Awaitable[T]]) -> T:
+        """Like `call`, but pass the zone API to `action`."""
         return self.call(lambda client: action(self._zones(client)))
 
     def _zones(self, client: NodeCalls) -> NodeZones:
@@ -176,7 +179,7 @@ class Nodes(Output):
                 try:
                     return await action(client)
                 except ClientUnavailable as error:
-                    if client.has_written:
+                    if client.has_written:  # Rerunning the action could apply its write twice.
                         raise
                     failures.append(error)
         if len(failures) == 1:
@@ -224,6 +227,7 @@ class JsonList:
 
     def __init__(self, name: str) -> None:
         self._prefix = f"{{{json.dumps(name)}: ["
+        """The text to print before the next item: first the opening of the object, then a comma."""
 
     def add(self, items: Iterable[Any]) -> None:
         for item in items:
@@ -233,7 +237,8 @@ class JsonList:
     def end(self, **extra_fields: Any) -> None:
         """Close the list and the object. `extra_fields` become additional fields."""
         extra = "".join(f", {json.dumps(name)}: {json.dumps(value)}" for name, value in extra_fields.items())
-        print(f"{self._prefix.removeprefix(', ')}]{extra}}}")
+        opening = self._prefix.removeprefix(", ")  # Still unprinted only if the list is empty.
+        print(f"{opening}]{extra}}}")
 
 
 Advance = Callable[[int, int], None]
@@ -244,7 +249,7 @@ Advance = Callable[[int, int], None]
 def progress(label: str, total: int | None) -> Iterator[Advance]:
     """Show a progress bar if standard error is a terminal. If `total` is None, show only the count."""
     if not sys.stderr.isatty():
-        yield lambda _more, _done: None
+        yield lambda _increment, _done: None
         return
     from rich.console import Console
     from rich.progress import BarColumn, Progress, TextColumn, TimeRemainingColumn
@@ -252,4 +257,4 @@ def progress(label: str, total: int | None) -> Iterator[Advance]:
     columns = (BarColumn(), TextColumn("{task.description}"), TimeRemainingColumn())
     with Progress(*columns, console=Console(stderr=True)) as bar:
         task = bar.add_task(f"{label} 0", total=total)
-        yield lambda more, done: bar.update(task, advance=more, description=f"{label} {done}")
+        yield lambda increment, done: bar.update(task, advance=increment, description=f"{label} {done}")

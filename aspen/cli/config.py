@@ -24,7 +24,8 @@ app = Group(
 
 # Placeholder values for required settings that are often supplied only when the node is started.
 _PLACEHOLDERS: Final = {"node_id": 1, "cluster_secret": "stands in for the real one"}
-# For each of those settings, the alternatives that let a node obtain the value when it joins a cluster.
+# A setting in `_PLACEHOLDERS` is not required if one of these is set, because the node then obtains its
+# value when it joins or bootstraps a cluster.
 _ALTERNATIVES: Final = {"node_id": ("ticket", "auto_cluster", "init"), "cluster_secret": ("ticket",)}
 
 _INSTALLED_CONFIG: Final = Path("/etc/aspen/aspen.toml")
@@ -40,11 +41,11 @@ class ConfigFile(Options):
         self.path = config or file
 
 
-Origin = Annotated[bool, option("--origin", "Show all settings, and the source of each value.")]
+OriginFlag = Annotated[bool, option("--origin", "Show all settings, and the source of each value.")]
 
 
 @app.command()
-def check(file: ConfigFile, output: Output, origin: Origin = False) -> None:
+def check(file: ConfigFile, output: Output, origin: OriginFlag = False) -> None:
     """Validate the configuration in the environment and FILE, as a node does at startup.
 
     Exits 2 if a node would reject it. A missing node ID or cluster secret is reported but is not an error,
@@ -54,9 +55,9 @@ def check(file: ConfigFile, output: Output, origin: Origin = False) -> None:
     loaded, overridden, unit = load_node_config(file.path, problems)
     missing, warnings, security = validate_config(loaded, problems)
     warnings = [*warnings, *overridden]
-    rows = _rows(loaded, everything=origin)
+    rows = _rows(loaded, include_defaults=origin)
     if output.as_json:
-        # Scripts compare these values, so the cluster secret keeps its released name here.
+        # For compatibility with existing scripts, the cluster secret keeps its old name here.
         needed = ["cookie" if name == "cluster_secret" else name for name in missing]
         print_json(
             {
@@ -84,10 +85,10 @@ def check(file: ConfigFile, output: Output, origin: Origin = False) -> None:
 
 
 @app.command()
-def show(file: ConfigFile, output: Output, origin: Origin = False) -> None:
+def show(file: ConfigFile, output: Output, origin: OriginFlag = False) -> None:
     """Show all effective settings, with secrets hidden. The settings are not validated."""
     loaded, _overridden, _unit = load_node_config(file.path)
-    rows = _rows(loaded, everything=True)
+    rows = _rows(loaded, include_defaults=True)
     output.show(_document(rows), lambda: _print_settings(rows, with_origin=origin))
 
 
@@ -147,7 +148,10 @@ def validate_config(
     except ConfigError as error:
         # Settings that failed to parse have their default values here, so errors about them would mislead.
         unparsed = {path.rpartition(".")[2] for path, _text in problems}
-        problems += [("", text) for text in error.problems if not unparsed & set(_SETTING_NAME.findall(text))]
+        for text in error.problems:
+            mentioned_settings = _SETTING_NAME.findall(text)
+            if unparsed.isdisjoint(mentioned_settings):
+                problems.append(("", text))
     if problems:
         raise ConfigError(*(text for _setting, text in problems))
     https = loaded.config.dns_server.https_config
@@ -155,23 +159,24 @@ def validate_config(
         from aspen.tls.certificates import FileSource
 
         try:
-            FileSource(Path(https.cert_file), Path(https.key_file)).load(0)
+            FileSource(Path(https.cert_file), Path(https.key_file)).load(now_s=0)
         except CertificateError as error:  # Only a warning, because the files may be on another machine.
             warnings = [*warnings, f"a node will not start with this certificate: {error}"]
     return missing, warnings, security_report(loaded.config, loaded.origin)
 
 
-def _rows(loaded: LoadedConfig, *, everything: bool) -> list[tuple[str, Any, str]]:
-    """Return the name, value and source of each explicit setting, or of all settings with `everything`."""
+def _rows(loaded: LoadedConfig, *, include_defaults: bool) -> list[tuple[str, Any, str]]:
+    """Return the name, value and source of each explicit setting, and optionally of the others too."""
     from aspen.config import RENAMED_SETTINGS, SECRET_SETTINGS, settings
     from aspen.config.sources import SETTING_ALIASES
 
     rows = []
     for path, value, _default in sorted(settings(loaded.config), key=lambda setting: setting[0]):
         if path in RENAMED_SETTINGS and path not in loaded.old_names:
-            continue
+            continue  # An old name is listed only if the configuration uses it.
         is_explicit = RENAMED_SETTINGS.get(path, path) in loaded.sources
-        if not is_explicit and (not everything or path in SETTING_ALIASES):
+        is_listed_default = include_defaults and path not in SETTING_ALIASES
+        if not (is_explicit or is_listed_default):
             continue
         shown = value if value is None or isinstance(value, bool | int | float | list) else str(value)
         if path in SECRET_SETTINGS and value:
@@ -199,5 +204,8 @@ def _print_settings(rows: list[tuple[str, Any, str]], *, with_origin: bool) -> N
             return shortened(", ".join(map(str, value)), CONFIG_TEXT_CHARS) or "–"
         return "–" if value is None or value == "" else str(value)
 
-    columns = ("setting", "value", "from") if with_origin else ("setting", "value")
-    print_table(None, columns, [(name, text(value), origin)[: len(columns)] for name, value, origin in rows])
+    if with_origin:
+        cells = [(name, text(value), origin) for name, value, origin in rows]
+        print_table(None, ("setting", "value", "from"), cells)
+    else:
+        print_table(None, ("setting", "value"), [(name, text(value)) for name, value, _origin in rows])

@@ -17,6 +17,8 @@ if TYPE_CHECKING:
 
 _TIMEOUT_S = 3.0
 _TRIES = 2
+_QUERY_ONLY_TYPES = {"ANY": 255, "IXFR": 251, "AXFR": 252}
+_ROOT = b"\0"
 
 
 def dig(
@@ -52,21 +54,21 @@ def dig(
 async def _get_dns_address(client: NodeCalls) -> tuple[str, int]:
     status = await client.status()
     if not status.get("dns"):
-        raise ClientUnavailable(0, "no_dns", "the node does not serve DNS")
+        raise ClientUnavailable(status=0, code="no_dns", reason="the node does not serve DNS")
     return client.base.host or "127.0.0.1", int(status["dns"]["port"])
 
 
 def _resolve_server(server: str) -> tuple[str, int]:
     """Resolve --server. Raises `ConfigError` if it is malformed, `ClientUnavailable` if it is unknown."""
-    from aspen.config import parse_place
+    from aspen.config import parse_host_and_optional_port
     from aspen.dns.client import DNS_PORT
 
-    host, port = parse_place("--server", server, DNS_PORT)
+    host, port = parse_host_and_optional_port("--server", server, DNS_PORT)
     try:
-        sockaddr = socket.getaddrinfo(host, port, type=socket.SOCK_DGRAM)[0][4]
+        *_, sockaddr = socket.getaddrinfo(host, port, type=socket.SOCK_DGRAM)[0]
     except (socket.gaierror, UnicodeError) as error:
         reason = error.strerror if isinstance(error, socket.gaierror) else "not a valid host name"
-        raise ClientUnavailable(0, "unknown_host", f"--server: {host}: {reason}") from None
+        raise ClientUnavailable(status=0, code="unknown_host", reason=f"--server: {host}: {reason}") from None
     return str(sockaddr[0]), port
 
 
@@ -77,9 +79,9 @@ def _query(address: tuple[str, int], name: str, rrtype: str, tcp: bool) -> Forma
     from aspen.dns.text.tokens import parse_name
     from aspen.dns.wire.message import build_query
 
-    qtype = {"ANY": 255, "IXFR": 251, "AXFR": 252}.get(rrtype.upper()) or type_number(rrtype)
+    qtype = _QUERY_ONLY_TYPES.get(rrtype.upper()) or type_number(rrtype)
     message_id = secrets.randbits(16)
-    query = build_query(message_id, parse_name(name, b"\0"), qtype)
+    query = build_query(message_id, parse_name(name, _ROOT), qtype)
     if not tcp:
         reply = _query_udp(address, query, message_id)
         if not reply.truncated:
@@ -90,11 +92,11 @@ def _query(address: tuple[str, int], name: str, rrtype: str, tcp: bool) -> Forma
 def _query_udp(address: tuple[str, int], query: bytes, message_id: int) -> FormattedResponse:
     from aspen.dns.text.inspect import decode_response
 
-    family = socket.getaddrinfo(*address, type=socket.SOCK_DGRAM)[0][0]
+    family, *_ = socket.getaddrinfo(*address, type=socket.SOCK_DGRAM)[0]
     with socket.socket(family, socket.SOCK_DGRAM) as sock:
         sock.settimeout(_TIMEOUT_S)
         sock.connect(address)
-        for _ in range(_TRIES):
+        for _attempt in range(_TRIES):
             try:
                 sock.send(query)
                 reply = decode_response(sock.recv(65_535))
@@ -102,7 +104,8 @@ def _query_udp(address: tuple[str, int], query: bytes, message_id: int) -> Forma
                 continue
             if reply.message_id == message_id:
                 return reply
-    raise ClientUnavailable(0, "unreachable", f"no DNS server answers at {address[0]} port {address[1]}")
+    reason = f"no DNS server answers at {address[0]} port {address[1]}"
+    raise ClientUnavailable(status=0, code="unreachable", reason=reason)
 
 
 def _query_tcp(address: tuple[str, int], query: bytes) -> FormattedResponse:
@@ -115,4 +118,4 @@ def _query_tcp(address: tuple[str, int], query: bytes) -> FormattedResponse:
             return decode_response(stream.read(size))
     except (TimeoutError, ConnectionError) as error:
         reason = f"no DNS server answers over TCP at {address[0]} port {address[1]}: {error}"
-        raise ClientUnavailable(0, "unreachable", reason) from None
+        raise ClientUnavailable(status=0, code="unreachable", reason=reason) from None

@@ -32,6 +32,7 @@ class DryRunNodes(Nodes):
 
     def show(self, document: Any, text: object) -> None:
         if self.dry_run:
+            # `answer` is the simulated response and `check` the lint result. Both are reported separately.
             diff = {key: value for key, value in self.diff.items() if key not in ("answer", "check")}
             document = {**document, "dry_run": diff}
             text = "\n".join(_diff_lines(diff))
@@ -44,7 +45,8 @@ def _diff_lines(diff: dict[str, Any]) -> Iterator[str]:
         new = set(record_lines([rrset["after"]] if rrset["after"] else []))
         yield from (f"-{line}" for line in sorted(old - new))
         yield from (f"+{line}" for line in sorted(new - old))
-    if diff["more"]:
+    is_truncated = diff["more"]
+    if is_truncated:
         yield "… and more"
     yield f"dry run, nothing was changed: {diff['removed']} to remove, {diff['added']} to add"
 

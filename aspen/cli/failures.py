@@ -30,7 +30,8 @@ EXIT_CODES: Final = (
     "4 no reachable node or no leader (nothing was changed), "
     "5 a write was sent but its outcome is unknown, 6 a precondition failed (nothing was changed)."
 )
-_SHOWN_CHARS: Final = 60
+_MAX_VALUE_CHARS: Final = 60
+_EXIT_INTERRUPTED: Final = 130  # 128 + SIGINT, by shell convention
 
 
 class Exit(IntEnum):
@@ -57,11 +58,11 @@ def report_errors(*, as_json: bool) -> Iterator[None]:
     except BrokenPipeError:
         raise  # The reader closed the pipe. `main` exits without a message.
     except (FileNotFoundError, NotADirectoryError, IsADirectoryError) as error:
-        _exit_with_error(
-            InputError(f"{error.filename}: {error.strerror}"), as_json
-        )  # A bad path is a usage error.
+        # A bad path is a usage error.
+        _exit_with_error(InputError(f"{error.filename}: {error.strerror}"), as_json)
     except OSError as error:
-        sys.stdout.flush()  # If standard output is the cause, this raises again and only `main` reports it.
+        # If writing to standard output failed, this flush raises too, and `main` reports the error instead.
+        sys.stdout.flush()
         _exit_with_error(
             AspenError(f"{error.filename or 'input or output'}: {error.strerror or error}"), as_json
         )
@@ -70,7 +71,7 @@ def report_errors(*, as_json: bool) -> Iterator[None]:
             _exit_with_error(InputError("an argument is not UTF-8 text"), as_json)
         _exit_with_error(InputError("the locale supports only ASCII: set LC_ALL=C.UTF-8"), as_json)
     except KeyboardInterrupt:
-        raise SystemExit(130) from None
+        raise SystemExit(_EXIT_INTERRUPTED) from None
 
 
 def _exit_with_error(error: AspenError, as_json: bool) -> NoReturn:
@@ -99,9 +100,9 @@ def exit_code(error: AspenError) -> Exit:
             return Exit.COMPARE_FAILED
         case ClientUnavailable() | JoinError(code="unreachable"):
             return Exit.UNAVAILABLE
-        case ClientOutcomeUnknown() | JoinError(code="unanswered"):
+        case ClientOutcomeUnknown() | JoinError(code="unanswered"):  # The node may have been added.
             return Exit.OUTCOME_UNKNOWN
-        case StorageSetBack() | RemovedError() | DuplicateNodeError():
+        case StorageSetBack() | RemovedError() | DuplicateNodeError():  # rolled back, removed or cloned
             return Exit.NO_MEMBER
         case ConfigError() | InputError() | JoinError(code="malformed"):
             return Exit.USAGE
@@ -118,8 +119,9 @@ def _hint(error: AspenError) -> str:
             return "Add --replace to overwrite it."
         case ClientError(code="certificate"):
             return "Aspen trusts the system CAs and those in the file named by SSL_CERT_FILE."
-        case ClientError(code="no_right"):
+        case ClientError(code="no_right"):  # The token lacks a permission.
             return "Pass a token with this permission, or the admin token, in --token or ASPEN_ADMIN_TOKEN."
+        # The admin token would not help with the two excluded codes.
         case ClientError(status=401 | 403) if error.code not in ("reserved_key", "no_operator"):
             return "Pass the node's admin token in --token or ASPEN_ADMIN_TOKEN."
         case ClientCompareFailed():
@@ -139,5 +141,5 @@ def _describe_current(entry: dict[str, Any] | None) -> str:
     if entry is None:
         return "The key does not exist."
     value = text_or_escaped(base64.b64decode(entry.get("value", "")))
-    shown = value if len(value) <= _SHOWN_CHARS else f"{value[:_SHOWN_CHARS]}…"
+    shown = value if len(value) <= _MAX_VALUE_CHARS else f"{value[:_MAX_VALUE_CHARS]}…"
     return f"The current value is {printable(shown)!r}, last changed at revision {entry.get('mod_revision')}."

@@ -1,4 +1,4 @@
-"""Findings of `aspen doctor`, and lint warnings of `aspen zone check` and of commands that change zones."""
+"""Builds and formats the findings of `aspen doctor` and the lint warnings about zones."""
 
 from __future__ import annotations
 
@@ -60,26 +60,27 @@ async def lint_after_change(
         return []
     return [
         {
-            "line": 0,
+            "line": 0,  # The finding doesn't come from a file.
             "reason": finding["reason"],
             "rule": finding["rule"],
             "record": f"{finding['name']} {finding['type']}".rstrip(),
         }
         for finding in findings
+        # A finding without a type concerns the name as a whole.
         if rrtype is None or finding["type"] in ("", rrtype.upper())
     ]
 
 
-def print_warnings(remarks: Iterable[dict[str, Any]]) -> None:
-    for remark in remarks:
-        print("warning: " + format_remark(remark), file=sys.stderr)
+def print_warnings(warnings: Iterable[dict[str, Any]]) -> None:
+    for diagnostic in warnings:
+        print("warning: " + format_diagnostic(diagnostic), file=sys.stderr)
 
 
-def format_remark(remark: dict[str, Any]) -> str:
+def format_diagnostic(diagnostic: dict[str, Any]) -> str:
     """Format an error or warning as `file:line: record: reason`, omitting the parts that it lacks."""
-    location = f"{remark['file']}:{remark['line']}: " if remark["line"] else ""
-    record = f"`{remark['record']}`: " if remark.get("record") else ""
-    return location + record + str(remark["reason"])
+    location = f"{diagnostic['file']}:{diagnostic['line']}: " if diagnostic["line"] else ""
+    record = f"`{diagnostic['record']}`: " if diagnostic.get("record") else ""
+    return location + record + str(diagnostic["reason"])
 
 
 def accepts_unsigned_updates(zone: dict[str, Any]) -> bool:

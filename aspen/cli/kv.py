@@ -28,13 +28,16 @@ if TYPE_CHECKING:
     from aspen.client.calls import KvCalls
     from aspen.operations.kv_types import Change, Changes, KvEntry, LeaseInfo
 
+_MAX_TTL_S: Final = 365 * 86_400
+_RENEWALS_PER_TTL: Final = 3
+
 
 def input_bytes(text: str) -> bytes:
     """Return the argument as bytes. `-` reads standard input."""
     return sys.stdin.buffer.read(limits.KV_VALUE_BYTES + 1) if text == "-" else os.fsencode(text)
 
 
-def json_bytes(name: str, data: bytes) -> dict[str, str | None]:
+def bytes_to_json(name: str, data: bytes) -> dict[str, str | None]:
     """Return two JSON fields for `data`: `name` as text (null unless it is UTF-8), and `<name>_base64`."""
     try:
         text: str | None = data.decode()
@@ -48,7 +51,7 @@ def entry_json(entry: KvEntry | Change) -> dict[str, Any]:
 
     metadata = asdict(entry)
     del metadata["key"], metadata["value"]
-    return {**json_bytes("key", entry.key), **json_bytes("value", entry.value), **metadata}
+    return {**bytes_to_json("key", entry.key), **bytes_to_json("value", entry.value), **metadata}
 
 
 def json_to_bytes(item: dict[str, Any], name: str) -> bytes:
@@ -81,7 +84,7 @@ _FIELDS: Final = frozenset({"key", "key_base64", "value", "value_base64", "ttl"}
 _IGNORED_FIELDS: Final = frozenset(
     {"create_revision", "mod_revision", "version", "lease", "type", "revision"}
 )
-"""Additional fields in the --json output of `get`, `scan` and `watch`, so that it can be imported too."""
+"""Fields that `import` ignores, so that it also accepts the --json output of `get`, `scan` and `watch`."""
 
 _FORMAT_HINT: Final = (
     'expected one key per line, as in {"key": "a", "value": "1"}, or with key_base64 and value_base64, and '
@@ -96,30 +99,32 @@ def read_batches(source: IO[bytes]) -> Iterator[tuple[dict[bytes, bytes], int, i
     `InputError` that includes the line number.
     """
     pairs: dict[bytes, bytes] = {}
-    size = 0
-    input_size = 0
+    batch_bytes = 0
+    consumed_bytes = 0
     batch_ttl_ms = 0
     # Limit each read, so that an overlong line is detected without loading all of it.
     lines = iter(lambda: source.readline(limits.KV_JSON_BYTES + 1), b"")
     for number, line in enumerate(lines, 1):
-        input_size += len(line)
+        consumed_bytes += len(line)
         if not line.strip():
             continue
         try:
             key, value, ttl_ms = _parse_line(line)
         except InputError as error:
             raise InputError(f"line {number}: {error}") from None
-        is_full = len(pairs) == limits.KV_BATCH_KEYS or size + len(key) + len(value) > limits.KV_IMPORT_BYTES
+        is_full = (
+            len(pairs) == limits.KV_BATCH_KEYS or batch_bytes + len(key) + len(value) > limits.KV_IMPORT_BYTES
+        )
         if pairs and (is_full or ttl_ms != batch_ttl_ms):
-            yield pairs, batch_ttl_ms, input_size - len(line)
+            yield pairs, batch_ttl_ms, consumed_bytes - len(line)
             pairs = {}
-            size = 0
-            input_size = len(line)
+            batch_bytes = 0
+            consumed_bytes = len(line)
         pairs[key] = value
         batch_ttl_ms = ttl_ms
-        size += len(key) + len(value)
+        batch_bytes += len(key) + len(value)
     if pairs:
-        yield pairs, batch_ttl_ms, input_size
+        yield pairs, batch_ttl_ms, consumed_bytes
 
 
 def _parse_line(line: bytes) -> tuple[bytes, bytes, int]:
@@ -139,7 +144,8 @@ def _parse_line(line: bytes) -> tuple[bytes, bytes, int]:
     if not isinstance(item, dict):
         raise InputError(f"not an object; {_FORMAT_HINT}")
     # Reject unknown fields: they may indicate a Consul or etcd export, in which `value` is base64.
-    allowed = _FIELDS | _IGNORED_FIELDS if "key_base64" in item else _FIELDS
+    # Aspen's own output always has `key_base64`.
+    allowed = (_FIELDS | _IGNORED_FIELDS) if "key_base64" in item else _FIELDS
     if unknown := sorted(item.keys() - allowed):
         raise InputError(f"unknown field {truncate(unknown[0])!r}; {_FORMAT_HINT}")
     if item.get("lease"):
@@ -214,7 +220,7 @@ async def put(
             "SECONDS",
             "Delete the key after this time, unless it is set again. 0 means no expiry.",
             min=0,
-            max=31_536_000,
+            max=_MAX_TTL_S,
         ),
     ] = 0,
     if_revision: IfRevision = None,
@@ -295,7 +301,7 @@ async def delete(
 
 
 def _show_write(nodes: Nodes, key: str, text: str, **metadata: int) -> None:
-    nodes.show({**json_bytes("key", os.fsencode(key)), **metadata}, text)
+    nodes.show({**bytes_to_json("key", os.fsencode(key)), **metadata}, text)
 
 
 @app.command()
@@ -339,7 +345,9 @@ async def scan(
             document.add(map(entry_json, page.entries))
         else:
             rows.extend(map(_row, page.entries))
-        if not ((all_keys or count) and page.more and page.cursor):
+        wants_all_pages = all_keys or count
+        has_next_page = page.more and page.cursor
+        if not (wants_all_pages and has_next_page):
             break
         if len(rows) >= limits.TABLE_BATCH_ROWS:  # Start printing before the scan is complete.
             print_table(None, _COLUMNS, rows)
@@ -385,7 +393,8 @@ async def txn(
     Use key_base64 and value_base64 for binary data. To compare a number, write
     {"key": "a", "is": ">", "version": 3}. To test for existence, write {"key": "a", "exists": false}.
     """
-    result = await nodes.kv.kv_txn(*_read_txn(file), idempotency_key=idempotency_key)
+    compare, success, failure = _read_txn(file)
+    result = await nodes.kv.kv_txn(compare, success, failure, idempotency_key=idempotency_key)
     results: list[dict[str, Any]] = []
     lines = [f"{'succeeded' if result.succeeded else 'failed'} at revision {result.revision}"]
     for outcome in result.results:
@@ -420,17 +429,17 @@ def _read_txn(file: str) -> list[list[dict[str, Any]]]:
         raise InputError(f"the transaction is not JSON: {error}") from None
     if not isinstance(transaction, dict) or transaction.keys() - _TXN_FIELDS:
         raise InputError("a transaction must be an object with only compare, success and failure")
-    return [list(_parse_txn_items(part, transaction.get(part, []))) for part in _TXN_FIELDS]
+    return [list(_parse_txn_items(field, transaction.get(field, []))) for field in _TXN_FIELDS]
 
 
-def _parse_txn_items(part: str, items: object) -> Iterator[dict[str, Any]]:
+def _parse_txn_items(field: str, items: object) -> Iterator[dict[str, Any]]:
     if not isinstance(items, list):
-        raise InputError(f"{part} is not a list")
+        raise InputError(f"{field} is not a list")
     for item in items:
         if not isinstance(item, dict):
-            raise InputError(f"an item of {part} is not an object")
+            raise InputError(f"an item of {field} is not an object")
         if any(isinstance(value, dict | list) for value in item.values()):
-            raise InputError(f"an item of {part} contains a list or an object")
+            raise InputError(f"an item of {field} contains a list or an object")
         parsed = {name: value for name, value in item.items() if not name.endswith("_base64")}
         parsed["key"] = json_to_bytes(item, "key")
         if "value" in item or "value_base64" in item:
@@ -467,7 +476,7 @@ def _change_lines(batch: Changes, as_json: bool) -> Iterator[str]:
     for change in batch.changes:
         if as_json:
             document = {"type": change.type, "revision": batch.revision}
-            document |= entry_json(change) if change.type == "put" else json_bytes("key", change.key)
+            document |= entry_json(change) if change.type == "put" else bytes_to_json("key", change.key)
             yield json_text(document)
         else:
             value = f"  {truncate(text_or_escaped(change.value))!r}" if change.type == "put" else ""
@@ -514,7 +523,7 @@ def export(
 
     async def action(client: KvCalls) -> int:
         key_count = 0
-        remaining_s: dict[int, int] = {}
+        remaining_s: dict[int, int] = {}  # by lease ID; fetched when the first key with a lease appears
         total = (await client.kv_scan(os.fsencode(prefix), count_only=True, limit=None)).count
         page = await client.kv_scan(os.fsencode(prefix), limit=limits.KV_SCAN_DEFAULT)
         with open_output(file) as out, progress("exported", total) as advance:
@@ -523,8 +532,11 @@ def export(
                     if entry.lease and not remaining_s:
                         async for lease in _leases(client):
                             remaining_s[lease.lease] = max(1, math.ceil(lease.remaining_ms / 1_000))
-                    item: dict[str, Any] = json_bytes("key", entry.key) | json_bytes("value", entry.value)
-                    if entry.lease:  # If the lease is not listed, it has expired since the scan began.
+                    item: dict[str, Any] = bytes_to_json("key", entry.key) | bytes_to_json(
+                        "value", entry.value
+                    )
+                    if entry.lease:
+                        # An unlisted lease has expired since the scan began, so use the shortest TTL.
                         item["ttl"] = remaining_s.get(entry.lease, 1)
                     out.write(json.dumps(item, ensure_ascii=False).encode() + b"\n")
                 key_count += len(page.entries)
@@ -545,13 +557,13 @@ def _open_input(file: str) -> AbstractContextManager[IO[bytes]]:
 lease_app = Group("Manage leases. When a lease expires or is revoked, its keys are deleted.")
 app.add_group("lease", lease_app)
 
-Id = Annotated[int, argument("LEASE", "The lease ID.", min=1)]
+LeaseId = Annotated[int, argument("LEASE", "The lease ID.", min=1)]
 
 
 @lease_app.command()
 async def grant(
     nodes: Nodes,
-    ttl: Annotated[float, argument("SECONDS", "The TTL of the lease.", min=1, max=31_536_000)],
+    ttl: Annotated[float, argument("SECONDS", "The TTL of the lease.", min=1, max=_MAX_TTL_S)],
     idempotency_key: IdempotencyKey = None,
 ) -> None:
     """Create a lease and print its ID."""
@@ -562,20 +574,21 @@ async def grant(
 @lease_app.command("keep-alive")
 async def keep_alive(
     nodes: Nodes,
-    lease: Id,
+    lease: LeaseId,
     forever: Annotated[bool, option("--forever", "Keep renewing until interrupted.")] = False,
 ) -> None:
     """Renew a lease, resetting its TTL."""
     renewed = await nodes.kv.lease_keep_alive(lease)
     while forever:
-        time.sleep(renewed.ttl_ms / 3_000)  # noqa: ASYNC251  there is no event loop
+        interval_s = renewed.ttl_ms / (1_000 * _RENEWALS_PER_TTL)
+        time.sleep(interval_s)  # noqa: ASYNC251  there is no event loop
         renewed = await nodes.kv.lease_keep_alive(lease)
     text = f"renewed for {renewed.ttl_ms / 1_000:g} s"
     nodes.show({"lease": renewed.lease, "ttl_ms": renewed.ttl_ms}, text)
 
 
 @lease_app.command()
-async def revoke(nodes: Nodes, lease: Id) -> None:
+async def revoke(nodes: Nodes, lease: LeaseId) -> None:
     """Revoke a lease and delete its keys."""
     written = await nodes.kv.lease_revoke(lease)
     document = {"lease": lease, "deleted": written.changed, "revision": written.revision}
@@ -583,12 +596,12 @@ async def revoke(nodes: Nodes, lease: Id) -> None:
 
 
 @lease_app.command()
-async def show(nodes: Nodes, lease: Id, consistency: Consistency = "consistent") -> None:
+async def show(nodes: Nodes, lease: LeaseId, consistency: Consistency = "consistent") -> None:
     """Show a lease and the first keys attached to it."""
     info = await nodes.kv.lease_get(lease, consistency)
     times = f"TTL {info.ttl_ms / 1_000:g} s, about {info.remaining_ms / 1_000:.1f} s left"
     lines = [f"lease {info.lease}: {times}, {info.keys} keys", *map(text_or_escaped, info.attached)]
-    attached = [json_bytes("key", key) for key in info.attached]
+    attached = [bytes_to_json("key", key) for key in info.attached]
     nodes.show({**_lease_json(info), "attached": attached}, "\n  ".join(map(printable, lines)))
 
 
@@ -606,14 +619,14 @@ async def list_(nodes: Nodes, consistency: Consistency = "consistent") -> None:
 
 
 async def _leases(client: KvCalls, consistency: str = "consistent") -> AsyncIterator[LeaseInfo]:
-    last = 0
+    last_id = 0
     while True:
-        page = await client.leases(after=last, consistency=consistency)
+        page = await client.leases(after=last_id, consistency=consistency)
         for lease in page.leases:
             yield lease
         if not page.more:
             return
-        last = page.leases[-1].lease
+        last_id = page.leases[-1].lease
 
 
 def _lease_row(lease: LeaseInfo) -> tuple[str, str, str, str]:

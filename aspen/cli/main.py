@@ -48,7 +48,7 @@ app.factories |= {name: partial(_load_command, name) for name in COMMANDS}
 
 @app.command()
 def version() -> None:
-    """Print the version, and whether the query-path modules are compiled."""
+    """Print the version, and whether the performance-critical modules are compiled to native code."""
     from aspen.build import describe
 
     print(describe())

@@ -19,13 +19,15 @@ import typer
 from aspen.errors import InputError
 
 ROUTE_53_STAR: Final = r"\052"
-"""Route 53's octal escape for `*`. DNS escapes are decimal, so it means the digit 4 (RFC 1035 §5.1)."""
+"""Route 53 writes `*` as this octal escape. Standard DNS escapes are decimal (RFC 1035 §5.1), so elsewhere it
+means the digit 4."""
 _IDNA_DOTS: Final = re.compile("[.\u3002\uff0e\uff61]")
 """The label separators of IDNA: the ASCII, ideographic, fullwidth and halfwidth full stops."""
 _UNESCAPED_DOT: Final = re.compile(r"(?<!\\)(?:\\\\)*\.")
 """A dot that isn't escaped."""
 _TTL: Final = re.compile(r"\d+(?:[wdhms]\d*)*", re.IGNORECASE | re.ASCII)
 _WORD: Final = re.compile(r'"(?:[^"\\]|\\.)*"|\S+')
+"""A field of record data: a quoted string, or a run of non-space characters."""
 _NAME_FIELDS: Final[Mapping[str, tuple[int, ...]]] = {
     **dict.fromkeys(("ALIAS", "CNAME", "DNAME", "NS", "PTR"), (0,)),
     **dict.fromkeys(("AFSDB", "HTTPS", "KX", "LP", "MX", "RT", "SVCB"), (1,)),
@@ -40,7 +42,8 @@ _ADDRESS: Final = re.compile(r"[\d.]+|[\da-f:.]*:[\da-f:.]*", re.IGNORECASE | re
 _NETWORK: Final = re.compile(f"(?:{_ADDRESS.pattern})/\\d+", re.IGNORECASE | re.ASCII)
 _INVALID_IN_NAME: Final = re.compile(r'[@:,;<>"]')
 _INVALID_IN_ZONE_NAME: Final = re.compile(r'[\s@,;:"()<>*]|(?<!\d)/|/(?!\d)|^[\d.]+$')
-"""Matches what a zone name must not contain. A slash is allowed only between digits (RFC 2317)."""
+"""Matches a character that is invalid in a zone name, or a name of only digits and dots. A slash is allowed
+between digits (RFC 2317)."""
 
 
 def ascii_name(text: str) -> str:
@@ -50,7 +53,7 @@ def ascii_name(text: str) -> str:
     import idna  # Rarely needed, so imported on demand.
 
     try:
-        text.encode()
+        text.encode()  # Raises if the argument contained invalid UTF-8.
         labels = (
             label if label.isascii() else idna.encode(label, uts46=True).decode()
             for label in _IDNA_DOTS.split(text)
@@ -75,8 +78,11 @@ def ascii_data(rrtype: str, data: str) -> str:
 
 def _find_names(rrtype: str, data: str) -> list[re.Match[str]]:
     """Find the domain names in record data, last first, so that replacing one does not shift the others."""
-    words = [] if data.lstrip().startswith("\\#") else list(_WORD.finditer(data))
-    return [words[index] for index in reversed(_NAME_FIELDS.get(rrtype.upper(), ())) if index < len(words)]
+    if data.lstrip().startswith("\\#"):  # Generic record data (RFC 3597) is just hexadecimal digits.
+        return []
+    words = list(_WORD.finditer(data))
+    indexes = _NAME_FIELDS.get(rrtype.upper(), ())
+    return [words[index] for index in reversed(indexes) if index < len(words)]
 
 
 class NameQualifier:
@@ -94,16 +100,20 @@ class NameQualifier:
         self._reported = set[str]()
 
     def qualify(self, name: str) -> str:
-        dots = [dot.end() for dot in _UNESCAPED_DOT.finditer(name)]
-        if name == "@" or name.startswith('"') or len(name) in dots:
+        dot_ends = [dot.end() for dot in _UNESCAPED_DOT.finditer(name)]
+        has_trailing_dot = len(name) in dot_ends
+        if name == "@" or name.startswith('"') or has_trailing_dot:
             return name
         if (invalid := _INVALID_IN_NAME.search(name)) and "\\" not in name:
             raise InputError(f"{name!r} is not a domain name: it contains {invalid[0]!r}")
-        qualified = self.in_zone(name)
-        if dots and not (self._exists(qualified) or self._exists("*" + qualified[dots[0] - 1 :])):
-            if not name.strip("0123456789."):
-                raise InputError(f"{name!r} is an IP address, but a host name is expected")
-            qualified = name + "."
+        qualified = self.append_zone(name)
+        if dot_ends:  # The name has several labels, so it may be absolute.
+            wildcard = "*." + qualified[dot_ends[0] :]
+            if not (self._exists(qualified) or self._exists(wildcard)):
+                is_numeric = not name.strip("0123456789.")
+                if is_numeric:
+                    raise InputError(f"{name!r} is an IP address, but a host name is expected")
+                qualified = name + "."
         if name not in self._reported:
             self._reported.add(name)
             self._note(f"{name} is read as {qualified}")
@@ -120,7 +130,7 @@ class NameQualifier:
             data = data[: match.start()] + self.qualify(match[0]) + data[match.end() :]
         return data
 
-    def in_zone(self, name: str) -> str:
+    def append_zone(self, name: str) -> str:
         return f"{name}.{self._zone.strip('.')}".rstrip(".") + "."
 
 
@@ -136,26 +146,28 @@ def parse_new_records(
 ) -> tuple[NameQualifier, list[ParsedRecord]]:
     """Parse records in zone file syntax for a new, empty zone. Raises `InputError`.
 
-    Returns a `NameQualifier` that knows these records, and the records with their names qualified.
+    Returns a `NameQualifier` for which these records exist, and the records with their names qualified.
     """
     owners = set[str]()
     names = NameQualifier(zone, lambda name: name.lower() in owners, note)
     records = []
     for text in texts:
-        count, ttl = parse_ttl_and_class(text.split()[1:])
-        words = text.split(None, count + 2)
-        if len(words) != count + 3:
+        optional_count, ttl = parse_ttl_and_class(text.split()[1:])
+        field_count = optional_count + 3  # The owner, type and data are required.
+        words = text.split(maxsplit=field_count - 1)
+        if len(words) != field_count:
             raise InputError(f"expected a record of the form name [TTL] [IN] type data, not {text!r}")
         owner, *_, rrtype, data = words
         owner = names.qualify_owner(ascii_name(owner))
         records.append(ParsedRecord(owner, ttl, rrtype, ascii_data(rrtype, data)))
     for record in records:
-        owners |= {record.owner.lower(), names.in_zone(record.owner).lower()}
+        owners |= {record.owner.lower(), names.append_zone(record.owner).lower()}
     return names, [record._replace(data=names.qualify_data(record.type, record.data)) for record in records]
 
 
 def parse_ttl_and_class(words: Sequence[str]) -> tuple[int, int | None]:
-    """Parse the optional TTL and class that precede a record's type. Return their word count and the TTL."""
+    """Parse the optional TTL and class before a record's type. Return the number of words parsed, and the
+    TTL."""
     ttl = None
     count = 0
     for word in words:
@@ -187,7 +199,7 @@ def name_argument(text: str) -> str:
     name = text.strip()
     if not name:
         raise typer.BadParameter("the name is empty: use '.' for the root or '@' for the zone apex")
-    name = name.removeprefix("@.") or name
+    name = name.removeprefix("@.") or name  # `@.example.com` means the apex of that zone.
     if name.startswith(ROUTE_53_STAR):
         name = name.replace(ROUTE_53_STAR, "*", 1)
     if name != text:
@@ -205,7 +217,8 @@ def mailbox_argument(text: str) -> str:
         return name_argument(text)
     if not (user and host):
         raise typer.BadParameter(f"{text!r} is not an email address")
-    return re.sub(r"(?<!\\)\.", r"\.", user) + f".{zone_argument(host).rstrip('.')}."
+    escaped_user = re.sub(r"(?<!\\)\.", r"\.", user)  # The local part must remain a single label.
+    return f"{escaped_user}.{zone_argument(host).rstrip('.')}."
 
 
 def reverse_name(text: str) -> str:
@@ -243,7 +256,7 @@ def zone_argument(text: str) -> str:
 
 
 def rule_argument(text: str) -> str:
-    """Convert the name in a `NAME TYPE,TYPE` rule to ASCII."""
+    """Convert the name in an --only rule, such as `www.example.com A,AAAA`, to ASCII."""
     return " ".join(map(ascii_name, text.split()))
 
 
@@ -271,4 +284,5 @@ def _reverse_zone(text: str) -> str:
             f"{bits_per_label}: use the name of the zone that your provider delegates (RFC 2317)"
         )
     labels = network.network_address.reverse_pointer.split(".")
-    return ".".join(labels[(network.max_prefixlen - network.prefixlen) // bits_per_label :])
+    host_label_count = (network.max_prefixlen - network.prefixlen) // bits_per_label
+    return ".".join(labels[host_label_count:])

@@ -29,7 +29,8 @@ if TYPE_CHECKING:
     from aspen.pkarr.core.packet import SignedPacket
 
 SignPacket = Callable[[int], "SignedPacket"]
-"""Signs a packet with the current time, or just after the given timestamp (microseconds) if that is later."""
+"""Signs a packet. Its timestamp is the current time, but always later than the argument (in microseconds)."""
+_NO_STORED_TIMESTAMP: Final = 0
 
 
 class RemoteOptions(Options):
@@ -74,7 +75,7 @@ class RemoteOptions(Options):
 def prepare_signer(
     output: Output, key_file: Path, record_texts: list[str], ttl: int = 0
 ) -> tuple[SignPacket, list[ParsedRecord]]:
-    """Parse the records, and return a function that signs them together with the parsed records.
+    """Parse the records. Return a function that signs them, and the parsed records.
 
     If there are records and the key file does not exist, a new key is created.
     """
@@ -102,10 +103,10 @@ def prepare_signer(
 
 async def publish_to_node(client: NodeCalls, sign: SignPacket) -> SignedPacket:
     """Publish to a node, and return the packet that it accepted. Raises `ClientError`."""
-    packet = sign(0)
+    packet = sign(_NO_STORED_TIMESTAMP)
     try:
         await client.pkarr_put(packet.z32, packet.payload)
-    except errors.ClientOlder as conflict:
+    except errors.ClientOlder as conflict:  # The node has a newer packet.
         packet = sign(conflict.stored_timestamp_us)
         try:
             await client.pkarr_put(packet.z32, packet.payload)
@@ -125,7 +126,7 @@ def publish_to_remotes(remotes: RemoteOptions, sign: SignPacket, output: Output)
     async def run() -> tuple[SignedPacket, dict[str, str]]:
         async with AsyncExitStack() as stack:
             clients = await remotes.open(stack)
-            packet = sign(0)
+            packet = sign(_NO_STORED_TIMESTAMP)
             newest_us, problems = await _publish(clients, packet)
             if newest_us:
                 packet = sign(newest_us)
@@ -163,6 +164,7 @@ async def _publish(remotes: Sequence[Any], packet: SignedPacket) -> tuple[int, d
 
 
 _KEY_FILE_BYTES = 64
+"""A key file has 64 hexadecimal digits. Any packet is longer."""
 _MAX_READ_BYTES = 65_536
 """The most that `show` reads from a file. This is larger than any packet."""
 
@@ -233,7 +235,8 @@ def show(
     from aspen.identity import Identity, parse_endpoint_id
 
     data = _read_file(file)
-    if key is None and len(data.strip()) <= _KEY_FILE_BYTES and str(file) != "-":
+    is_key_file = key is None and len(data.strip()) <= _KEY_FILE_BYTES and str(file) != "-"
+    if is_key_file:
         _show_key(output, Identity.load(file))
         return
     from aspen.pkarr.core.explain import explain
@@ -294,10 +297,10 @@ def publish(
     else:
         from aspen.client.calls import parse_url
 
-        packet = sign(0)
+        packet = sign(_NO_STORED_TIMESTAMP)
         out.write_bytes(packet.payload)
         url = parse_url(nodes.addrs[0])
-        dig = _dig_command(packet.z32, parsed[0], url.host, {})
+        dig = _dig_command(packet.z32, parsed[0], url.host, dns_status={})
         curl = f"curl -X PUT --data-binary @{out} {url}/pkarr/{packet.z32}"
         text = f"written to {out}; publish it with:\n  {curl}"
     nodes.show({**_packet_json(packet), "published": out is None, "dig": dig}, f"{packet.z32}\n{text}")
@@ -306,7 +309,7 @@ def publish(
 @app.command()
 def delete(remotes: RemoteOptions, nodes: Nodes, key: KeyFile) -> None:
     """Delete all records of a key by publishing an empty packet."""
-    sign, _ = prepare_signer(nodes, key, [])
+    sign, _ = prepare_signer(nodes, key, record_texts=[])
     if remotes.is_selected:
         publish_to_remotes(remotes, sign, nodes)
         return
@@ -367,9 +370,12 @@ def _resolve_from_remotes(remotes: RemoteOptions, key: bytes, server: str | None
     async def run() -> ResolvedKey:
         async with AsyncExitStack() as stack:
             sources = await remotes.open(stack)
-            servers = [parse_server(server)] if server not in (None, "system") else []
-            dns = [DnsSource(origin, PlainDns(servers))] if server is not None else []
-            return await Resolver(sources, dns).resolve(key)
+            dns_sources = []
+            if server is not None:
+                # An empty list selects the system's resolvers.
+                servers = [] if server == "system" else [parse_server(server)]
+                dns_sources.append(DnsSource(origin, PlainDns(servers)))
+            return await Resolver(sources, dns_sources).resolve(key)
 
     return asyncio.run(run())
 
@@ -387,16 +393,15 @@ def _show_resolution(output: Output, resolved: ResolvedKey, key: bytes) -> None:
             print(f"aspen: {failure}", file=sys.stderr)
     if resolved.packet is not None:
         _show_packet(output, resolved.packet, resolved.source)
-    elif resolved.info is not None:
+    elif resolved.info is not None:  # The records came from DNS, without a signed packet.
         lines = resolved.info.records()
         z32 = encode_key(key)
         document = {"public_key": z32, "verified": False, "source": resolved.source, "records": lines}
         head = f"; {z32} from {resolved.source}, not verified: DNS answers do not include the signature"
         output.show(document, "\n".join([head, *map(printable, lines)]))
     elif resolved.failures:
-        raise errors.ClientUnavailable(
-            0, "unreachable", "no packet was found, and some sources did not respond"
-        )
+        reason = "no packet was found, and some sources did not respond"
+        raise errors.ClientUnavailable(status=0, code="unreachable", reason=reason)
     else:
         raise errors.ClientNotFound(404, "not_found", "no packet was found for this key")
 

@@ -13,9 +13,9 @@ from typing import Final, NamedTuple
 from aspen.cli.findings import DoctorFinding, ok, problem
 from aspen.config import ClusterBootstrapConfig, format_address
 
-_PRIVILEGED_PORTS: Final = 1024
+_MIN_USER_PORT: Final = 1024
 _MAX_PORT: Final = 65_535
-_TRIES: Final = 100
+_PORT_SEARCH_LIMIT: Final = 100
 _UDP: Final = socket.SOCK_DGRAM
 _TCP: Final = socket.SOCK_STREAM
 
@@ -54,12 +54,12 @@ def listen_ports(config: ClusterBootstrapConfig) -> Iterator[ListenPort]:
             yield ListenPort("DoQ", "https_config.doq_port", config.encrypted_dns_host, https.doq_port, _UDP)
 
 
-def bind_error(host: str, number: int, socket_type: socket.SocketKind) -> OSError | None:
+def bind_error(host: str, port: int, socket_type: socket.SocketKind) -> OSError | None:
     """Try to bind the port as a node would. Return the error, or None on success."""
-    if number > _MAX_PORT:
+    if port > _MAX_PORT:
         return OSError(errno.EINVAL, "there is no such port")
     try:
-        family, _, _, _, address = socket.getaddrinfo(host, number, type=socket_type)[0]
+        family, _, _, _, address = socket.getaddrinfo(host, port, type=socket_type)[0]
         with socket.socket(family, socket_type) as probe:
             if socket_type is _TCP:
                 probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)  # as a node does
@@ -80,8 +80,8 @@ def check_port(listener: ListenPort) -> DoctorFinding:
     if error.errno == errno.EADDRINUSE:
         reason = f"in use by {port_holder(listener.number, listener.socket_type) or 'another process'}"
         hint = f"stop that process, or {hint}"
-    elif error.errno in (errno.EACCES, errno.EPERM) and listener.number < _PRIVILEGED_PORTS:
-        hint = f"ports below {_PRIVILEGED_PORTS} need CAP_NET_BIND_SERVICE (systemd: AmbientCapabilities=)"
+    elif error.errno in (errno.EACCES, errno.EPERM) and listener.number < _MIN_USER_PORT:
+        hint = f"ports below {_MIN_USER_PORT} need CAP_NET_BIND_SERVICE (systemd: AmbientCapabilities=)"
     elif error.errno == errno.EADDRNOTAVAIL:
         hint = f"{listener.host} is not an address of this machine: see `ip address`"
     elif isinstance(error, socket.gaierror):
@@ -89,26 +89,26 @@ def check_port(listener: ListenPort) -> DoctorFinding:
     return problem("ports", f"{description}: {reason}", hint)
 
 
-def port_holder(number: int, socket_type: socket.SocketKind) -> str | None:
+def port_holder(port: int, socket_type: socket.SocketKind) -> str | None:
     """Describe the process that is listening on the port. Return None if this user can't see it."""
     table = "udp" if socket_type is _UDP else "tcp"
     inodes = set()
     for file in (Path(f"/proc/net/{table}"), Path(f"/proc/net/{table}6")):
         try:
-            lines = file.read_text("ascii").splitlines()[1:]
+            _header, *lines = file.read_text("ascii").splitlines() or [""]
         except OSError:
             continue
         for line in lines:
             fields = line.split()
             listening = table == "udp" or fields[_STATE_COLUMN] == _TCP_LISTEN
             port_hex = fields[_LOCAL_ADDRESS_COLUMN].rpartition(":")[2]
-            if listening and int(port_hex, 16) == number:
+            if listening and int(port_hex, 16) == port:
                 inodes.add(f"socket:[{fields[_INODE_COLUMN]}]")
     for descriptor in Path("/proc").glob("[0-9]*/fd/*"):
         try:
             if os.readlink(descriptor) in inodes:
-                process = descriptor.parts[2]
-                return f"process {process} ({_process_name(Path('/proc', process))})"
+                pid = descriptor.parent.parent.name
+                return f"process {pid} ({_process_name(Path('/proc', pid))})"
         except OSError:
             continue
     return None
@@ -129,24 +129,30 @@ def start_command(node_id: int, data_dir: Path, addresses: Sequence[tuple[str, i
     """
     words = ["aspen", "node", "run", "--node-id", str(node_id), "--data-dir", str(data_dir)]
     default = ClusterBootstrapConfig()
-    if addresses and bind_error(addresses[0][0], 0, _UDP) is None:  # The address belongs to this machine.
-        default = ClusterBootstrapConfig(host=addresses[0][0])
-        words += ["--host", default.host]
-    quic = addresses[0][1] if addresses else _find_free_port(default.quic_port, default.quic_host, _UDP)
-    if quic not in (None, default.quic_port):
-        words += ["--quic-port", str(quic)]
-    dns = _find_free_port(default.dns_port, default.dns_host, _UDP, _TCP)
-    if dns not in (None, default.dns_port):
-        words += ["--dns-port", str(dns)]
-    http = _find_free_port(default.http_listen[1], default.http_listen[0], _TCP)
-    if http not in (None, default.http_listen[1]):
-        words += ["--http-addr", format_address((default.http_listen[0], http))]
+    quic_port: int | None
+    if addresses:
+        host, quic_port = addresses[0]
+        is_local_address = bind_error(host, port=0, socket_type=_UDP) is None
+        if is_local_address:
+            default = ClusterBootstrapConfig(host=host)
+            words += ["--host", default.host]
+    else:
+        quic_port = _find_free_port(default.quic_port, default.quic_host, _UDP)
+    if quic_port not in (None, default.quic_port):
+        words += ["--quic-port", str(quic_port)]
+    dns_port = _find_free_port(default.dns_port, default.dns_host, _UDP, _TCP)
+    if dns_port not in (None, default.dns_port):
+        words += ["--dns-port", str(dns_port)]
+    http_host, default_http_port = default.http_listen
+    http_port = _find_free_port(default_http_port, http_host, _TCP)
+    if http_port is not None and http_port != default_http_port:
+        words += ["--http-addr", format_address((http_host, http_port))]
     return shlex.join(words)
 
 
 def _find_free_port(first: int, host: str, *socket_types: socket.SocketKind) -> int | None:
     """Return the lowest free port at or above `first`, or None if the search gives up."""
-    for number in range(first, first + _TRIES):
-        if not any(bind_error(host, number, socket_type) for socket_type in socket_types):
-            return number
+    for port in range(first, first + _PORT_SEARCH_LIMIT):
+        if not any(bind_error(host, port, socket_type) for socket_type in socket_types):
+            return port
     return None

@@ -77,11 +77,12 @@ def set_records(
     change = {"op": "add" if add else "set", "type": rrtype, "ttl": inline_ttl if ttl is None else ttl}
 
     async def action(zones: NodeZones) -> tuple[dict[str, Any], list[dict[str, Any]]]:
-        zone_name, owner = await _locate(nodes, zones, zone, name, rrtype)
-        names = _make_qualifier(nodes, zones, zone_name)
-        qualified = [names.qualify_data(rrtype, text) for text in data]
+        zone_name, owner = await _find_zone_and_owner(nodes, zones, zone, name, rrtype)
+        qualifier = _make_qualifier(nodes, zones, zone_name)
+        qualified = [qualifier.qualify_data(rrtype, text) for text in data]
         result = await zones.change(zone_name, [{**change, "name": owner, "data": qualified}])
-        return result, [] if nodes.as_json else await lint_after_change(zones, zone_name, owner, rrtype)
+        warnings = [] if nodes.as_json else await lint_after_change(zones, zone_name, owner, rrtype)
+        return result, warnings
 
     result, warnings = nodes.call_zones(action)
     _print_changed(result, nodes)
@@ -101,15 +102,16 @@ def delete(
         _, rrtype, data = _parse_record_arguments([rrtype, *(data or ())], nodes)
 
     async def action(zones: NodeZones) -> dict[str, Any]:
-        zone_name, owner = await _locate(nodes, zones, zone, name, rrtype)
+        zone_name, owner = await _find_zone_and_owner(nodes, zones, zone, name, rrtype)
         change = {"op": "delete", "name": owner, "type": rrtype, "data": data or ()}
         if rrtype is not None and data:
+            # Read a name in DATA as relative if the stored records contain its qualified form.
             stored = await zones.records(zone_name, owner, rrtype)
             stored_words: set[str] = set()
             for rrset in stored:
                 stored_words.update(" ".join(rrset["data"]).lower().split())
-            names = NameQualifier(zone_name, lambda target: target.lower() in stored_words, nodes.note)
-            change["data"] = [names.qualify_data(rrtype, text) for text in data]
+            qualifier = NameQualifier(zone_name, lambda target: target.lower() in stored_words, nodes.note)
+            change["data"] = [qualifier.qualify_data(rrtype, text) for text in data]
         result = await zones.change(zone_name, [change])
         if not result["changed"]:
             raise ClientNotFound(200, "not_found", "no matching records")
@@ -129,7 +131,7 @@ def get(
     """Print the records of NAME. Exits 3 if there are none."""
 
     async def action(zones: NodeZones) -> list[dict[str, Any]]:
-        zone_name, owner = await _locate(nodes, zones, zone, name, rrtype)
+        zone_name, owner = await _find_zone_and_owner(nodes, zones, zone, name, rrtype)
         records = await zones.records(zone_name, owner, rrtype, consistency)
         if not records:
             raise ClientNotFound(404, "not_found", f"no matching records at {name}")
@@ -151,16 +153,16 @@ def list_records(
     """List all records in a zone. Exits 3 if the zone does not exist."""
 
     document = JsonList("records")
-    last = ""
+    last_name = ""
 
     async def action(zones: NodeZones) -> None:
-        nonlocal last  # If this node fails, the next one resumes from here.
-        async for page in zones.record_pages(zone, rrtype, consistency, after=last):
+        nonlocal last_name  # If this node fails, the next one resumes from here.
+        async for page in zones.record_pages(zone, rrtype, consistency, after=last_name):
             if nodes.as_json:
                 document.add(page)
             else:
                 _print_records(page)
-            last = page[-1]["name"] if page else last
+            last_name = page[-1]["name"] if page else last_name
 
     nodes.call_zones(action)
     if nodes.as_json:
@@ -177,8 +179,9 @@ def _parse_record_arguments(words: list[str], output: Output) -> tuple[int | Non
     Normally each DATA argument is one record. If the user forgot to quote a record with several words, such
     as `10 mail` or `v=spf1 mx -all`, the arguments are joined.
     """
-    count, ttl = parse_ttl_and_class(words)
-    rrtype, *data = words[count:] or words
+    optional_count, ttl = parse_ttl_and_class(words)
+    # If there are no other words, take the first as the type, so that it is rejected as an unknown type.
+    rrtype, *data = words[optional_count:] or words
     rrtype = type_argument(rrtype)
     if _is_unquoted_record(rrtype.upper(), data):
         data = [" ".join(text or '""' for text in data)]
@@ -194,11 +197,12 @@ def _is_unquoted_record(rrtype: str, data: list[str]) -> bool:
         return True
     # Join text only if it is a single policy, such as SPF (`v=spf1 mx -all`) or DKIM (`k=rsa; p=…`).
     first, *others = data
-    starts_policy = first[:2].lower() == "v=" or first.endswith(";")
-    return starts_policy and not any(text[:2].lower() == "v=" for text in others)
+    starts_policy = first.lower().startswith("v=") or first.endswith(";")
+    has_second_policy = any(text.lower().startswith("v=") for text in others)
+    return starts_policy and not has_second_policy
 
 
-async def _locate(
+async def _find_zone_and_owner(
     output: Output, zones: NodeZones, zone: str | None, name: str, rrtype: str | None
 ) -> tuple[str, str]:
     """Return the zone and the owner name for a request. A DS record is in the parent zone (RFC 4035 §2.4)."""

@@ -30,7 +30,9 @@ def relay(
     allow: Annotated[
         list[str] | None, option("ENDPOINT", "Accept the node with this endpoint ID. Repeatable.")
     ] = None,
-    open_: Annotated[bool, option("--open", "Accept any node that proves its endpoint ID.")] = False,
+    open_: Annotated[
+        bool, option("--open", "Accept any node. Nodes must still prove their endpoint ID.")
+    ] = False,
     name: Annotated[
         list[str] | None,
         option(
@@ -118,7 +120,7 @@ def relay(
 
 
 def _build_access(
-    secret_files: list[Path] | None, allow: list[str] | None, open_: bool, names: list[str] | None
+    secret_files: list[Path] | None, allow: list[str] | None, allow_all: bool, names: list[str] | None
 ) -> RelayAccess:
     """Build the access policy. Raises `ConfigError` if the options are invalid or allow no node."""
     from aspen.config.sources import read_secrets
@@ -139,9 +141,11 @@ def _build_access(
         endpoint_ids = frozenset(parse_endpoint_id(text) for text in allow or ())
     except IdentityError as error:
         raise ConfigError(f"--allow: {error}") from None
-    if not (secrets or endpoint_ids or open_):
+    if not (secrets or endpoint_ids or allow_all):
         raise ConfigError(
             f"specify which nodes may use this relay: {_SECRET_VARIABLE} or --cluster-secret-file for a "
             "cluster, --allow for individual nodes, or --open for all"
         )
-    return RelayAccess(open_, endpoint_ids, authenticators, names or ())
+    return RelayAccess(
+        open=allow_all, endpoint_ids=endpoint_ids, authenticators=authenticators, names=names or ()
+    )

@@ -19,7 +19,7 @@ if TYPE_CHECKING:
 app = Group("Register and discover services. An instance is in DNS while its health check passes.")
 
 Name = Annotated[str, argument("SERVICE", "Name of the service. May contain a-z, 0-9 and -.")]
-Id = Annotated[str, argument("ID", "ID of the instance.")]
+InstanceId = Annotated[str, argument("ID", "ID of the instance.")]
 
 
 @app.command(example="aspen service register web --address 192.0.2.7 --port 80 --check http://192.0.2.7/")
@@ -52,8 +52,12 @@ def register(
         ),
     ] = SERVICE_TTL_MS / 1_000,
     dns_ttl: Annotated[int, option("SECONDS", "TTL of the DNS records.", min=0, max=86_400)] = 5,
-    failures: Annotated[int, option("N", "Consecutive failed checks that remove it from DNS.", min=1)] = 1,
-    successes: Annotated[int, option("N", "Consecutive passed checks that return it to DNS.", min=1)] = 1,
+    failures: Annotated[
+        int, option("N", "Remove the instance from DNS after N consecutive failed checks.", min=1)
+    ] = 1,
+    successes: Annotated[
+        int, option("N", "Return the instance to DNS after N consecutive passed checks.", min=1)
+    ] = 1,
 ) -> None:
     """Register an instance and keep it registered until interrupted (Ctrl-C or SIGTERM).
 
@@ -66,11 +70,11 @@ def register(
     from aspen.operations.registry import ServiceInstance, service_key, validate_instance
 
     name = instance_id or process_label()
-    service_key(service, name)
+    service_key(service, name)  # Raises if the service name or the instance ID is invalid.
     instance = validate_instance(
         ServiceInstance(tuple(address), port, tuple(tag or ()), weight, ttl_s=dns_ttl)
     )
-    checks = None if check is None else parse_check(check, instance)
+    health_check = None if check is None else parse_check(check, instance)
 
     def print_status(text: str, **fields: object) -> None:
         nodes.show({"service": service, "id": name, **fields}, f"{service} {name}: {text}")
@@ -89,11 +93,12 @@ def register(
         print_status(f"registered, {state}", **fields)
 
     async def action(client: KvCalls) -> None:
-        hung_up = asyncio.Event()
+        # SIGHUP leaves an instance with a fixed --id registered, so that the next process can take it over.
+        keep_for_successor = asyncio.Event()
 
         def on_signal(number: int) -> None:
             if number == signal.SIGHUP and instance_id is not None:
-                hung_up.set()
+                keep_for_successor.set()
             registration.cancel()
 
         registration = asyncio.ensure_future(
@@ -101,24 +106,24 @@ def register(
                 service,
                 name,
                 instance,
-                checks,
+                health_check,
                 ttl_ms=round(ttl * 1_000),
                 failures=failures,
                 successes=successes,
-                hands_over=hung_up.is_set,
+                hands_over=keep_for_successor.is_set,
                 on_change=on_change,
                 on_wait=lambda reason: print_status(f"waiting: {reason}", registered=False, reason=reason),
             )
         )
         for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
-            # Under nohup(1), SIGHUP stays ignored.
-            if number != signal.SIGHUP or signal.getsignal(number) != signal.SIG_IGN:
+            is_under_nohup = number == signal.SIGHUP and signal.getsignal(number) == signal.SIG_IGN
+            if not is_under_nohup:
                 asyncio.get_running_loop().add_signal_handler(number, on_signal, number)
         await asyncio.wait([registration])
         if not registration.cancelled():
             registration.result()
         if instance_id is None:
-            # A generated ID is never used again, so don't leave its drain marker behind.
+            # A generated ID is never used again, so delete the marker that `drain` may have stored for it.
             with suppress(ClientNotFound):
                 await _services(client).undrain(service, name)
 
@@ -126,21 +131,21 @@ def register(
 
 
 @app.command()
-async def remove(nodes: Nodes, service: Name, instance_id: Id) -> None:
+async def remove(nodes: Nodes, service: Name, instance_id: InstanceId) -> None:
     """Remove an instance. Exits 3 if it does not exist. A running `register` will add it again."""
     removed = await _services(nodes.kv).remove(service, instance_id)
     nodes.show({"service": service, "id": instance_id, "revision": removed.revision}, "removed")
 
 
 @app.command()
-async def drain(nodes: Nodes, service: Name, instance_id: Id) -> None:
+async def drain(nodes: Nodes, service: Name, instance_id: InstanceId) -> None:
     """Take an instance out of DNS until `undrain`, even across restarts. Exits 3 if it does not exist."""
     revision = await _services(nodes.kv).drain(service, instance_id)
     nodes.show({"service": service, "id": instance_id, "revision": revision}, "drained")
 
 
 @app.command()
-async def undrain(nodes: Nodes, service: Name, instance_id: Id) -> None:
+async def undrain(nodes: Nodes, service: Name, instance_id: InstanceId) -> None:
     """Return a drained instance to DNS once its check passes. Exits 3 if it is not drained."""
     revision = await _services(nodes.kv).undrain(service, instance_id)
     nodes.show({"service": service, "id": instance_id, "revision": revision}, "no longer drained")
@@ -177,14 +182,14 @@ def watch(nodes: Nodes, service: Name) -> None:
 
     async def action(client: KvCalls) -> None:
         after: int | None = None
-        last: tuple[object, ...] | None = None
+        last_printed: tuple[object, ...] | None = None
         while True:
             response = await _services(client).instances(service, after=after, wait_ms=SERVICE_WAIT_MS // 10)
             after = response.revision
             active = tuple(instance for instance in response.instances if not instance.drained)
             response = msgspec.structs.replace(response, instances=active)
-            if response.instances != last:
-                last = response.instances
+            if response.instances != last_printed:
+                last_printed = response.instances
                 _show_instances(nodes, response)
                 sys.stdout.flush()
 

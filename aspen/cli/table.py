@@ -1,7 +1,7 @@
 """Prints tables, and escapes stored data so that it is safe to print.
 
-Tables look like rich's `SIMPLE_HEAD` tables, but rich is too slow to do all the work. Importing it takes a
-quarter of a short command's run time, and it needs about a millisecond per row. There are two paths:
+Tables look like rich's `SIMPLE_HEAD` tables, but rich itself is slow: importing it accounts for a quarter of
+a short command's run time, and rendering takes about a millisecond per row. So there are two paths:
 
 - If the output is piped and the table needs no wrapping, `_print_plain` prints it without importing rich.
 - Otherwise, `_print_wrapped` lets rich choose the column widths and render the header, using a table with one
@@ -49,8 +49,9 @@ def print_table(
 
     is_terminal = sys.stdout.isatty()
     is_utf8 = (sys.stdout.encoding or "").lower() == "utf-8"
-    fits = all(widths) and _display_width(title or "") <= _table_width(widths) <= _PIPED_CHARS
-    if fits and is_utf8 and not is_terminal:
+    has_empty_column = 0 in widths
+    fits = _display_width(title or "") <= _table_width(widths) <= _PIPED_CHARS
+    if fits and not has_empty_column and is_utf8 and not is_terminal:
         _print_plain(title, columns, rows, widths)
         return
 
@@ -62,7 +63,7 @@ def print_table(
     required_width = _table_width(widths) + 1
     if no_wrap and required_width > console.width:
         if is_terminal:
-            _print_split(title, columns, rows, no_wrap, widths[0])
+            _print_split(title, columns, rows, no_wrap, label_width=widths[0])
             return
         console.width = required_width
     _print_wrapped(console, title, columns, rows, no_wrap, content_widths)
@@ -90,7 +91,7 @@ def _print_plain(title: str | None, columns: _Row, rows: Sequence[_Row], widths:
 def _print_split(
     title: str | None, columns: _Row, rows: Sequence[_Row], no_wrap: Collection[str], label_width: int
 ) -> None:
-    """Print the table without its `no_wrap` columns, then list those columns, labelled by the first one."""
+    """Print the `no_wrap` columns below the rest of the table. Each line starts with its row's first cell."""
     in_table = [index for index, name in enumerate(columns) if name not in no_wrap]
     below_table = [index for index, name in enumerate(columns) if name in no_wrap]
     print_table(title, _select(columns, in_table), [_select(row, in_table) for row in rows])
@@ -117,8 +118,9 @@ def _print_wrapped(
     placeholders = [_Placeholder(width) for width in content_widths]
     with console.capture() as captured:
         console.print(_build_rich_table(title, columns, [placeholders], no_wrap))
-    if not any(content_widths) or not all(placeholder.has_final_width for placeholder in placeholders):
-        # The table is empty, or the terminal is too narrow for some column. Let rich render all of it.
+    is_empty = not any(content_widths)
+    all_columns_fit = all(placeholder.has_final_width for placeholder in placeholders)
+    if is_empty or not all_columns_fit:  # Leave these special cases to rich.
         console.print(_build_rich_table(title, columns, (map(Text, row) for row in rows), no_wrap))
         return
 

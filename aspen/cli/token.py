@@ -62,10 +62,10 @@ def revoke(nodes: Nodes, name: Name) -> None:
 
 
 def _row(token: dict[str, Any]) -> tuple[str, ...]:
-    until = ""
+    expiry = ""
     if expires_s := token.get("expires_s", 0):
         date = time.strftime("%Y-%m-%d", time.localtime(expires_s))
-        until = date if expires_s > time.time() else f"{date} (expired)"
+        expiry = date if expires_s > time.time() else f"{date} (expired)"
     reads = " ".join(token["read"])
     writes = " ".join(token["write"])
-    return token["name"], reads, writes, until, "; ".join(token.get("only", ()))
+    return token["name"], reads, writes, expiry, "; ".join(token.get("only", ()))

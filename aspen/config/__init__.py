@@ -1,6 +1,6 @@
 """Node configuration: the settings, how they are loaded, and how they are validated.
 
-Start with `ClusterBootstrapConfig`, which `aspen.node.bootstrap_node` takes.
+The main class is `ClusterBootstrapConfig`, which is passed to `aspen.node.bootstrap_node`.
 """
 
 from aspen.config.cluster import DEFAULT_DNS_PORT as DEFAULT_DNS_PORT
@@ -21,11 +21,15 @@ from aspen.config.values import ControlBackend as ControlBackend
 from aspen.config.values import LogFormat as LogFormat
 from aspen.config.values import LogLevel as LogLevel
 from aspen.config.values import Profile as Profile
-from aspen.config.values import expected as expected
+from aspen.config.values import describe_type as describe_type
 from aspen.config.values import is_address as is_address
 from aspen.config.values import is_loopback as is_loopback
 from aspen.config.values import parse_address as parse_address
+from aspen.config.values import parse_host_and_optional_port as parse_host_and_optional_port
 from aspen.config.values import parse_peer as parse_peer
-from aspen.config.values import parse_place as parse_place
 from aspen.config.values import settings as settings
 from aspen.identity import format_address as format_address
+
+# Old names, kept for compatibility.
+expected = describe_type
+parse_place = parse_host_and_optional_port

@@ -41,13 +41,13 @@ from aspen.config.values import (
     is_loopback,
     limit_per_setting,
     parse_address,
+    parse_host_and_optional_port,
     parse_peer,
-    parse_place,
     settings,
+    short_repr,
     shortened,
-    shown,
     struct_setting_types,
-    wrong_type,
+    wrong_type_message,
 )
 from aspen.errors import ConfigError, IdentityError
 from aspen.identity import ClusterSecret, EndpointId, Identity
@@ -66,6 +66,7 @@ FROM_PROFILE: Final = -1
 """The default of the Raft timings. The constructor replaces it with the value from the profile."""
 
 TIMINGS: Final = ("heartbeat_interval_ms", "election_timeout_min_ms", "election_timeout_max_ms")
+"""The settings whose defaults depend on the profile. `_PROFILE_TIMINGS` lists values in the same order."""
 _PROFILE_TIMINGS: Final = {Profile.DEFAULT: (500, 1_500, 3_000), Profile.LAN: (50, 150, 300)}
 
 
@@ -135,9 +136,9 @@ class ClusterBootstrapConfig(msgspec.Struct, kw_only=True):
     """Bootstrap a cluster automatically once this many nodes have discovered each other. Set the same value
     on all of them."""
     replace_after_secs: Annotated[int, msgspec.Meta(ge=0, le=limits.REPLACE_AFTER_MAX_S)] = 0
-    """Replace a voter that has been unreachable or unable to write to disk for this long (at least 30) with a
-    spare, which is a learner waiting to be promoted. A spare that fails in the same way is removed. Requires
-    `auto_cluster`. 0 disables automatic replacement."""
+    """Replace a voter that has been unreachable or unable to write to disk for this long. Its replacement is
+    a spare: a learner waiting to be promoted. A spare that fails for this long is removed. Requires
+    `auto_cluster`. The minimum is 30, and 0 disables automatic replacement."""
     init: bool = False
     """Bootstrap a cluster of this node and its `peers`, unless the node is already a member. If neither
     `peers` nor `node_id` is set, the node ID is 1."""
@@ -169,8 +170,8 @@ class ClusterBootstrapConfig(msgspec.Struct, kw_only=True):
     """Interval at which the leader compares the state hashes of all members. 0 disables the check. With a
     large store, the interval is extended so that hashing takes at most 2 % of the time."""
     slow_operation_ms: Annotated[int, msgspec.Meta(ge=0)] = limits.SLOW_OPERATION_MS
-    """Log requests, commits and connection-based DNS queries that take longer than this. 0 disables the slow
-    operation log."""
+    """Log requests, commits and DNS queries that take longer than this. Only queries that arrive over a
+    connection are timed. 0 disables the slow operation log."""
     iroh: sections.IrohConfig = msgspec.field(default_factory=sections.IrohConfig)
     dns_server: sections.DnsServerConfig = msgspec.field(default_factory=sections.DnsServerConfig)
     pkarr: sections.PkarrConfig = msgspec.field(default_factory=sections.PkarrConfig)
@@ -199,6 +200,7 @@ class ClusterBootstrapConfig(msgspec.Struct, kw_only=True):
             self.ticket = self.iroh.gossip_ticket
 
     def __setattr__(self, name: str, value: Any) -> None:
+        """Set an attribute, keeping the old and the new name of a renamed setting in sync."""
         for spelling in _both_names(name):
             msgspec.Struct.__setattr__(self, spelling, value)
 
@@ -275,7 +277,10 @@ class ClusterBootstrapConfig(msgspec.Struct, kw_only=True):
     def bootstrap_addresses(self) -> tuple[tuple[str, int], ...]:
         """The host and port of each entry in `iroh.bootstrap_nodes`. Raises `ConfigError` if invalid."""
         port = self.quic_port or DEFAULT_QUIC_PORT
-        return tuple(parse_place("iroh.bootstrap_nodes", text, port) for text in self.iroh.bootstrap_nodes)
+        return tuple(
+            parse_host_and_optional_port("iroh.bootstrap_nodes", text, port)
+            for text in self.iroh.bootstrap_nodes
+        )
 
     def validate(self) -> list[str]:
         """Check the configuration and return warnings. Raises `ConfigError` listing all invalid settings."""
@@ -325,7 +330,7 @@ def _merge_aliases(setting: str, value: Any, default: Any, *alias_values: Any) -
     values += [alias_value for alias_value in alias_values if alias_value is not None]
     if any(other != values[0] for other in values):
         raise ConfigError(
-            f"{setting} is set to both {' and '.join(map(shown, values))} "
+            f"{setting} is set to both {' and '.join(map(short_repr, values))} "
             f"(at the top level and in [dns_server]), but they are the same setting"
         )
     return values[0] if values else default
@@ -342,17 +347,17 @@ _LOOPBACK: Final = (ip_network("127.0.0.0/8"), ip_network("::1"))
 _BASE64URL: Final = re.compile(r"[A-Za-z0-9_-]+={0,2}")
 
 
-def check(config: ClusterBootstrapConfig, given: frozenset[str] = frozenset()) -> list[str]:
+def check(config: ClusterBootstrapConfig, explicit_settings: frozenset[str] = frozenset()) -> list[str]:
     """Check a configuration and return warnings. Raises `ConfigError` listing all invalid settings.
 
-    `given` contains the names of the settings that the user set explicitly.
+    `explicit_settings` contains the names of the settings that the user set explicitly.
     """
     problems = list(_type_errors(config))
     if not problems:  # the value checks assume correct types
         problems = list(_value_errors(config))
     if problems:
         raise ConfigError(*limit_per_setting(problems))
-    return [*_warnings(config), *_ignored_setting_warnings(config, given)]
+    return [*_warnings(config), *_ignored_setting_warnings(config, explicit_settings)]
 
 
 def _type_errors(config: ClusterBootstrapConfig) -> Iterator[str]:
@@ -364,7 +369,7 @@ def _type_errors(config: ClusterBootstrapConfig) -> Iterator[str]:
         try:
             msgspec.convert(plain, types.get(path), strict=True)  # an absent section is None
         except msgspec.ValidationError:
-            yield wrong_type(path, value, types[path])
+            yield wrong_type_message(path, value, types[path])
 
 
 def _value_errors(config: ClusterBootstrapConfig) -> Iterator[str]:
@@ -376,7 +381,10 @@ def _value_errors(config: ClusterBootstrapConfig) -> Iterator[str]:
         )
     name = config.node_name
     if " " in name or not name.isprintable() or len(name) > limits.NODE_NAME_CHARS:
-        yield f"node_name: {shown(name)} is not a single word of at most {limits.NODE_NAME_CHARS} characters"
+        yield (
+            f"node_name: {short_repr(name)} is not a single word of at most {limits.NODE_NAME_CHARS} "
+            "characters"
+        )
     yield from _secret_errors(config)
     if config.auto_cluster and config.init:
         yield "init and auto_cluster can't be combined: both bootstrap a cluster"
@@ -413,7 +421,7 @@ def _value_errors(config: ClusterBootstrapConfig) -> Iterator[str]:
     yield from _address_errors(config)
     for origin in config.dns_server.all_origins:
         if not _is_domain_name(origin):
-            yield f"dns_server.origins: {shown(origin)} is not a domain name"
+            yield f"dns_server.origins: {short_repr(origin)} is not a domain name"
     dns = config.dns_server
     for setting, networks in (("rrl_exempt", dns.rrl_exempt), ("query_acl", dns.query_acl)):
         for network in networks:
@@ -421,7 +429,7 @@ def _value_errors(config: ClusterBootstrapConfig) -> Iterator[str]:
                 ip_network(network, strict=False)
             except ValueError:
                 yield (
-                    f"dns_server.{setting}: {shown(network)} is not an address or a network such as "
+                    f"dns_server.{setting}: {short_repr(network)} is not an address or a network such as "
                     "192.0.2.0/24"
                 )
     for setting, text in (("nsid", dns.nsid), ("identity", dns.identity), ("version", dns.version)):
@@ -434,8 +442,8 @@ def _value_errors(config: ClusterBootstrapConfig) -> Iterator[str]:
     yield from _relay_errors(config)
 
 
-def _parse_error(prefix: str, parse: Callable[..., object], *arguments: object) -> Iterator[str]:
-    """Call `parse` with the arguments, and yield its error message if it rejects them."""
+def _errors_from(prefix: str, parse: Callable[..., object], *arguments: object) -> Iterator[str]:
+    """Call `parse(*arguments)`. If it raises, yield the error message, preceded by `prefix`."""
     try:
         parse(*arguments)
     except (ConfigError, IdentityError, ValueError) as error:
@@ -449,7 +457,7 @@ def _relay_errors(config: ClusterBootstrapConfig) -> Iterator[str]:
     urls.append(("relay_server_url", iroh.relay_server_url))
     for setting, url in urls:
         if url is not None and not _is_http_url(url, ("http", "https", "ws", "wss")):
-            yield f"iroh.{setting}: {shown(url)} is not a relay URL such as https://relay.example.com"
+            yield f"iroh.{setting}: {short_repr(url)} is not a relay URL such as https://relay.example.com"
     relays = set(iroh.relays)
     if iroh.relay_mode is sections.RelayMode.CUSTOM and not relays:
         yield 'iroh.relay_mode is "custom" but iroh.relay_urls is empty'
@@ -460,15 +468,15 @@ def _relay_errors(config: ClusterBootstrapConfig) -> Iterator[str]:
 
 
 def _secret_errors(config: ClusterBootstrapConfig) -> Iterator[str]:
-    if (
-        config.cluster_secret or not config.ticket
-    ):  # a node that joins with a signed ticket is sent the secret
-        yield from _parse_error("cluster_secret: ", ClusterSecret, config.cluster_secret)
+    # A node that joins with a signed ticket receives the secret from the cluster.
+    may_receive_secret = config.ticket and not config.cluster_secret
+    if not may_receive_secret:
+        yield from _errors_from("cluster_secret: ", ClusterSecret, config.cluster_secret)
     for setting in ("cluster_secret_accepted", "admin_token_accepted"):
         if len(getattr(config, setting)) > limits.SECRETS_ACCEPTED:
             yield f"{setting}: more than {limits.SECRETS_ACCEPTED} entries; remove unused ones"
     for number, secret in enumerate(config.cluster_secret_accepted, 1):
-        yield from _parse_error(f"cluster_secret_accepted, entry {number}: ", ClusterSecret, secret)
+        yield from _errors_from(f"cluster_secret_accepted, entry {number}: ", ClusterSecret, secret)
     if config.admin_token is not None and not config.admin_token.strip():
         yield "admin_token is empty"
     if config.admin_token_accepted and not config.admin_token:
@@ -479,7 +487,7 @@ def _secret_errors(config: ClusterBootstrapConfig) -> Iterator[str]:
 
 def _address_errors(config: ClusterBootstrapConfig) -> Iterator[str]:
     try:
-        _ = config.http_listen
+        _ = config.http_listen  # Both properties raise if the address is invalid.
         admin = config.admin_listen
     except ConfigError as error:
         yield str(error)
@@ -501,7 +509,7 @@ def _discovery_errors(config: ClusterBootstrapConfig) -> Iterator[str]:
     iroh = config.iroh
     for url in iroh.pkarr_relays:
         if not _is_http_url(url):
-            yield f"iroh.pkarr_relay_url: {shown(url)} is not an http or https URL"
+            yield f"iroh.pkarr_relay_url: {short_repr(url)} is not an http or https URL"
     if iroh.enable_pkarr and iroh.pkarr_republish_delay_secs == 0:
         yield "iroh.pkarr_republish_delay_secs must be greater than 0"
     if len(iroh.bootstrap_nodes) > limits.BOOTSTRAP_NODES:
@@ -509,13 +517,13 @@ def _discovery_errors(config: ClusterBootstrapConfig) -> Iterator[str]:
         yield f"iroh.bootstrap_nodes: at most {limits.BOOTSTRAP_NODES} hosts are allowed, but got {count}"
     origin = iroh.dns_discovery_origin
     if origin is not None and not _is_domain_name(origin.rstrip(".") or "."):
-        yield f"iroh.dns_discovery_origin: {shown(origin)} is not a domain name"
+        yield f"iroh.dns_discovery_origin: {short_repr(origin)} is not a domain name"
     if iroh.dns_discovery_url is not None:
-        yield from _parse_error("", sections.DnsUrl.parse, iroh.dns_discovery_url)
-    yield from _parse_error("", lambda: config.bootstrap_addresses)
+        yield from _errors_from("", sections.DnsUrl.parse, iroh.dns_discovery_url)
+    yield from _errors_from("", lambda: config.bootstrap_addresses)
     for setting in ("dht_bootstrap_nodes", "resolvers"):
         for text in getattr(config.dns_server, setting):
-            yield from _parse_error("", parse_address, f"dns_server.{setting}", text)
+            yield from _errors_from("", parse_address, f"dns_server.{setting}", text)
 
 
 def _is_http_url(text: str, schemes: Collection[str] = ("http", "https")) -> bool:
@@ -534,11 +542,12 @@ def _https_errors(https: sections.HttpsConfig) -> Iterator[str]:
         yield f"{section}: cert_mode manual requires cert_file and key_file"
     if https.mode is not sections.CertMode.MANUAL and files != (None, None):
         yield f"{section}: cert_file and key_file only apply to cert_mode manual, not {https.mode}"
-    if https.enable_dot and https.dot_port == https.port != 0:
+    if https.enable_dot and https.port != 0 and https.dot_port == https.port:
         yield f"{section}: port and dot_port are both {https.port}: HTTPS and DoT need different ports"
     for domain in https.domains:
-        if not (_is_domain_name(domain.rstrip(".")) or is_address(domain)) or domain == ".":
-            yield f"{section}.domains: {shown(domain)} is not a domain name"
+        is_name = domain != "." and _is_domain_name(domain.rstrip("."))
+        if not (is_name or is_address(domain)):
+            yield f"{section}.domains: {short_repr(domain)} is not a domain name"
     if https.mode is sections.CertMode.LETS_ENCRYPT:
         yield from _acme_errors(https, section)
 
@@ -561,9 +570,9 @@ def _acme_errors(https: sections.HttpsConfig, section: str) -> Iterator[str]:
 def _pkarr_errors(config: ClusterBootstrapConfig) -> Iterator[str]:
     for name in ("denied_keys", "allowed_keys"):
         for text in getattr(config.pkarr, name):
-            yield from _parse_error(f"pkarr.{name}: {shown(text)}: ", decode_key, text)
+            yield from _errors_from(f"pkarr.{name}: {short_repr(text)}: ", decode_key, text)
     for text in config.trusted_proxies:
-        yield from _parse_error("trusted_proxies: ", ip_network, text)
+        yield from _errors_from("trusted_proxies: ", ip_network, text)
 
 
 def _warnings(config: ClusterBootstrapConfig) -> Iterator[str]:
@@ -614,7 +623,10 @@ def _timing_warnings(config: ClusterBootstrapConfig) -> Iterator[str]:
 def _admin_warnings(config: ClusterBootstrapConfig) -> Iterator[str]:
     for name in ("http_addr", "admin_addr"):
         text = getattr(config, name)
-        if text is not None and parse_address(name, text)[1] in (80, 443):
+        if text is None:
+            continue
+        _host, port = parse_address(name, text)
+        if port in (80, 443):
             yield (
                 f"{name} uses a well-known port ({text}): binding it requires privileges, and another "
                 "program may already be using it"
@@ -677,10 +689,16 @@ _IGNORED_SETTINGS: Final = {
 }
 
 
-def _ignored_setting_warnings(config: ClusterBootstrapConfig, given: frozenset[str]) -> Iterator[str]:
+def _ignored_setting_warnings(
+    config: ClusterBootstrapConfig, explicit_settings: frozenset[str]
+) -> Iterator[str]:
     """Warn about each ignored setting that differs from its default or was set explicitly."""
     for path, value, default in settings(config):
-        if path in _IGNORED_SETTINGS and value is not None and (value != default or path in given):
+        if (
+            path in _IGNORED_SETTINGS
+            and value is not None
+            and (value != default or path in explicit_settings)
+        ):
             yield f"{path} has no effect: {_IGNORED_SETTINGS[path]}"
 
 
@@ -696,7 +714,7 @@ def _is_label(label: str) -> bool:
 def permission_fix_command(file: Path, data_dir: Path) -> str | None:
     """Return a shell command that restricts a secret file to the node's user, or None if that isn't needed.
 
-    If the file belongs to another user (usually root), it may be accessible to the node's group.
+    If the file belongs to another user (usually root), access for the node's group is considered safe.
     """
     if not file.exists():
         return None

@@ -1,8 +1,8 @@
 """Reads and writes `<data_dir>/joined.toml`, the settings that a node received when it joined its cluster.
 
-The file contains the node ID, the cluster secret and the other members. It is written once, before the node
-first starts as a member (also after a bootstrap), and read at every start. Only its owner can read it (mode
-0600). The configuration takes precedence over the file, so a new cluster secret is set in the configuration.
+The file contains the node ID, the cluster secret and the other members, so only its owner can read it (mode
+0600). It is written once, after the node has joined or bootstrapped a cluster, and is read at every start.
+The configuration takes precedence over the file, so to change the cluster secret, edit the configuration.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ import msgspec
 
 from aspen.base.files import describe_os_error, replace_file
 from aspen.config.cluster import ClusterBootstrapConfig
-from aspen.config.values import TomlError, parse_peer, read_toml, shortened, shown
+from aspen.config.values import TomlError, parse_peer, read_toml, short_repr, shortened
 from aspen.errors import ConfigError
 
 JOINED_FILE: Final = "joined.toml"
@@ -36,7 +36,7 @@ class Joined(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tr
     """The cluster ID in hexadecimal, or empty if the cluster has not been bootstrapped yet."""
     node_id: int
     cookie: str = ""
-    """The cluster secret."""
+    """The cluster secret, under its old name."""
     peers: tuple[str, ...] = ()
     learner: bool = False
     """Whether the node joined as a learner."""
@@ -45,7 +45,7 @@ class Joined(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tr
 
     def __post_init__(self) -> None:
         if self.cluster_id and not _CLUSTER_ID.fullmatch(self.cluster_id):
-            raise ValueError(f"cluster_id must be 32 hexadecimal digits, not {shown(self.cluster_id)}")
+            raise ValueError(f"cluster_id must be 32 hexadecimal digits, not {short_repr(self.cluster_id)}")
 
 
 def read_joined(data_dir: Path) -> Joined | None:
@@ -78,8 +78,8 @@ def with_joined(config: ClusterBootstrapConfig) -> ClusterBootstrapConfig:
     # With `auto_cluster`, a node whose ID was already in use has been assigned a different one.
     if config.node_id not in (0, joined.node_id) and not config.auto_cluster:
         raise ConfigError(f"node_id is {config.node_id}, but this node joined as {joined.node_id} ({file})")
-    is_bootstrapping = config.auto_cluster > 0
-    configured_peers = [text for text in config.peers if _is_usable_peer(text, joined, is_bootstrapping)]
+    uses_auto_cluster = config.auto_cluster > 0
+    configured_peers = [text for text in config.peers if _is_usable_peer(text, joined, uses_auto_cluster)]
     configured_ids = {parse_peer(text).node_id for text in configured_peers}
     other_peers = [text for text in joined.peers if parse_peer(text).node_id not in configured_ids]
     return config.replace(
@@ -94,15 +94,16 @@ def with_joined(config: ClusterBootstrapConfig) -> ClusterBootstrapConfig:
     )
 
 
-def _is_usable_peer(text: str, joined: Joined, is_bootstrapping: bool) -> bool:
+def _is_usable_peer(text: str, joined: Joined, uses_auto_cluster: bool) -> bool:
     """Return False for an entry of `peers` that contradicts the outcome of an automatic bootstrap.
 
-    Bootstrapping nodes use `peers` only to find each other. Afterwards, the node IDs that they agreed on
-    apply, and a listed node that did not take part is not an initial member.
+    During an automatic bootstrap, the nodes use `peers` only to find each other, and then agree on their node
+    IDs. Those IDs take precedence over the ones in `peers`. The node that bootstraps the cluster also ignores
+    any peer that did not take part, so that it does not become an initial member.
     """
     peer = parse_peer(text)
-    agreed = {other.node_id: other.endpoint_id for other in map(parse_peer, joined.peers)}
-    overlaps_agreement = peer.node_id in agreed or peer.endpoint_id in agreed.values()
-    if joined.init or (is_bootstrapping and overlaps_agreement):
-        return agreed.get(peer.node_id) == peer.endpoint_id
+    agreed_ids = {other.node_id: other.endpoint_id for other in map(parse_peer, joined.peers)}
+    reuses_agreed_id = peer.node_id in agreed_ids or peer.endpoint_id in agreed_ids.values()
+    if joined.init or (uses_auto_cluster and reuses_agreed_id):
+        return agreed_ids.get(peer.node_id) == peer.endpoint_id
     return True

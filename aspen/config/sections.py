@@ -11,7 +11,7 @@ from urllib.parse import urlsplit
 
 import msgspec
 
-from aspen.config.values import shown
+from aspen.config.values import short_repr
 from aspen.errors import ConfigError
 from aspen.limits import (
     DHT_PUBLISH_MAX_PER_S,
@@ -47,6 +47,7 @@ class CertMode(StrEnum):
 
     @classmethod
     def _missing_(cls, value: object) -> CertMode | None:
+        """Accept alternative spellings, such as `LetsEncrypt` or `acme`."""
         names = {
             "manual": cls.MANUAL,
             "files": cls.MANUAL,
@@ -89,7 +90,7 @@ class HttpsConfig(msgspec.Struct, kw_only=True):
     `tls-alpn-01` (RFC 8737). For `dns-01`, it looks up a record that the cluster adds to its own zones.
     Wildcard certificates require `dns-01`."""
     acme_profile: str | None = None
-    """Certificate profile to request, such as `shortlived`. By default the authority chooses."""
+    """Certificate profile to request, such as `shortlived`. By default the CA chooses."""
     acme_eab_kid: str | None = None
     """Key ID for external account binding, if the CA requires it (RFC 8555 §7.3.4)."""
     acme_eab_hmac_key: str | None = None
@@ -157,9 +158,9 @@ class DnsServerConfig(msgspec.Struct, kw_only=True):
     """Publish accepted packets to the BitTorrent DHT. Defaults to true if both `iroh.enable_pkarr` and
     `iroh.enable_pkarr_dht` are true."""
     dht_publish_per_sec: Annotated[int, msgspec.Meta(ge=1, le=DHT_PUBLISH_MAX_PER_S)] = DHT_PUBLISH_PER_S
-    """Maximum number of packets per second that this node publishes to the DHT. The leader's hourly
-    republishing gets at least half of this rate, so each packet per second keeps 3,600 to 7,200 keys alive in
-    the DHT."""
+    """Maximum number of packets per second that this node publishes to the DHT. The leader republishes stored
+    packets every hour, using at least half of this rate. So each unit of the rate keeps 3,600 to 7,200 keys
+    alive in the DHT."""
     dht_bootstrap_nodes: list[str] = []
     """DHT bootstrap nodes, as `host:port`. Defaults to well-known public nodes."""
     dht_port: Port = 0
@@ -167,9 +168,9 @@ class DnsServerConfig(msgspec.Struct, kw_only=True):
     store_dht_results: bool = False
     """Store packets found in the DHT as if they had been published to this cluster."""
     workers: Annotated[int, msgspec.Meta(ge=0, le=DNS_WORKERS)] = 0
-    """Number of UDP worker processes. With 0, the node starts no child processes: the main process answers
-    UDP queries and also verifies pkarr signatures, which a busy node otherwise offloads to a separate
-    process. The default is 0 for a node embedded in a Python program."""
+    """Number of UDP worker processes. With 0, the node starts no child processes at all: the main process
+    answers UDP queries, and it verifies pkarr signatures even under heavy load. The default is 0 for a node
+    embedded in a Python program."""
     cookies: Literal["off", "on", "required"] = "on"
     """DNS cookies (RFC 7873). With `required`, a UDP client that sends a cookie must include a valid server
     cookie."""
@@ -197,9 +198,8 @@ class DnsServerConfig(msgspec.Struct, kw_only=True):
     query_log_every: Annotated[int, msgspec.Meta(ge=0, le=1_000_000)] = 0
     """Sample one in this many queries for `query_log` and the per-zone metrics. 0 disables sampling."""
     resolvers: list[str] = []
-    """Recursive resolvers, as `host:port`. The node uses them to find the name servers of parent zones (to
-    check DS records) and the name servers that must serve an ACME `dns-01` challenge. Defaults to the
-    resolvers in `/etc/resolv.conf`."""
+    """Recursive resolvers, as `host:port`. The node uses them to look up name servers when it checks a DS
+    record or an ACME `dns-01` challenge. Defaults to the resolvers in `/etc/resolv.conf`."""
     query_acl: list[str] = []
     """Networks that may query this node. An empty list allows all. A zone can restrict access further."""
     kv_prefix: str | None = None
@@ -230,6 +230,7 @@ class DnsUrl(NamedTuple):
 
     host: str
     port: int
+    """May be 0 if `doh_url` is set."""
     doh_url: str | None
 
     @classmethod
@@ -249,12 +250,12 @@ class DnsUrl(NamedTuple):
         if host and not (parts.query or parts.fragment or parts.username):
             has_path = parts.path not in ("", "/")
             if parts.scheme == "dns" and not has_path:
-                return cls(host, port or _DNS_PORT, None)
+                return cls(host, port or _DNS_PORT, doh_url=None)
             if parts.scheme in ("https", "http"):
                 doh_url = text if has_path else text.rstrip("/") + _DOH_PATH
                 return cls(host, port or 0, doh_url)
         raise ConfigError(
-            f"iroh.dns_discovery_url: {shown(text_untrusted)} is not dns://host:port or https://host/dns-query"
+            f"iroh.dns_discovery_url: {short_repr(text_untrusted)} is not dns://host:port or https://host/dns-query"
         )
 
 
@@ -344,7 +345,7 @@ class PkarrConfig(msgspec.Struct, kw_only=True):
     strict_ttl: bool = False
     """Stop serving a record once its TTL has elapsed since its packet was last published."""
     tombstone_secs: Annotated[int, msgspec.Meta(ge=1)] = PKARR_RETENTION_MS // 1_000
-    """How long older packets for a key are rejected after its packet was unpublished or deleted."""
+    """After a key's packet is unpublished or deleted, reject older packets for that key for this long."""
     future_secs: Annotated[int, msgspec.Meta(ge=0)] = PKARR_FUTURE_MS // 1_000
     """How far a packet's timestamp may be ahead of this node's clock."""
     max_packets: Annotated[int, msgspec.Meta(ge=0)] = PKARR_MAX_PACKETS

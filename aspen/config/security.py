@@ -12,7 +12,7 @@ from aspen.config.cluster import ClusterBootstrapConfig
 from aspen.config.values import is_loopback, shortened
 from aspen.limits import CONFIG_TEXT_CHARS
 
-Origin = Callable[[str], str]
+DescribeSource = Callable[[str], str]
 """A function that takes the name of a setting and describes where its value comes from."""
 
 
@@ -28,54 +28,54 @@ def apply_security_defaults(config: ClusterBootstrapConfig) -> dict[str, str]:
     return {"iroh.enable_raft_auth": f"iroh.enable_raft_auth = false is overruled: {reason}"}
 
 
-def security_report(config: ClusterBootstrapConfig, origin: Origin) -> dict[str, str]:
+def security_report(config: ClusterBootstrapConfig, describe_source: DescribeSource) -> dict[str, str]:
     """Return a human-readable description of each aspect of the node's security, keyed by topic."""
     return {
-        "peers": _peers(config),
-        "trust": _trust(config, origin),
-        "identity": _identity(config, origin),
-        "admin": _admin(config),
-        "publishing": _publishing(config),
-        "dns": _dns(config),
-        "announced": _announced(config),
+        "peers": _describe_peers(config),
+        "trust": _describe_cluster_secret(config, describe_source),
+        "identity": _describe_identity(config, describe_source),
+        "admin": _describe_admin_access(config),
+        "publishing": _describe_publishing(config),
+        "dns": _describe_dns(config),
+        "announced": _describe_announcements(config),
         "relays": "for nodes that know the cluster secret, at /relay" if config.iroh.relay_server else "off",
-        "encrypted": _encrypted(config),
+        "encrypted": _describe_encryption(config),
     }
 
 
-def _peers(config: ClusterBootstrapConfig) -> str:
+def _describe_peers(config: ClusterBootstrapConfig) -> str:
     requirement = " (required by iroh.enable_pkarr)" if config.iroh.enable_pkarr else ""
     address = f"{config.quic_host}:{config.quic_port}"
     return f"at {address}, authenticated by identity key and cluster secret, encrypted by QUIC{requirement}"
 
 
-def _trust(config: ClusterBootstrapConfig, origin: Origin) -> str:
+def _describe_cluster_secret(config: ClusterBootstrapConfig, describe_source: DescribeSource) -> str:
     if not config.cluster_secret:
         source = "the signed ticket contains it" if config.ticket else "set ASPEN_CLUSTER_SECRET"
         return f"no cluster secret yet: {source}"
     if config.cluster_secret_file is not None:
         source = f"in the file {config.cluster_secret_file}"
-    elif "flag" in origin("cluster_secret"):
-        flag = origin("cluster_secret").removeprefix("flag ")
+    elif "flag" in describe_source("cluster_secret"):
+        flag = describe_source("cluster_secret").removeprefix("flag ")
         source = f"given by {flag}, which every process on this machine can see"
     else:
-        source = f"from {origin('cluster_secret')}"
+        source = f"from {describe_source('cluster_secret')}"
     accepted_count = len(config.all_cluster_secrets) - 1
     if accepted_count:
         return f"cluster secret {source}; {accepted_count} more accepted from other nodes"
     return f"cluster secret {source}"
 
 
-def _identity(config: ClusterBootstrapConfig, origin: Origin) -> str:
+def _describe_identity(config: ClusterBootstrapConfig, describe_source: DescribeSource) -> str:
     if config.iroh.secret_key is not None:
-        return f"iroh.secret_key from {origin('iroh.secret_key')}"
+        return f"iroh.secret_key from {describe_source('iroh.secret_key')}"
     file = config.data_path / "identity.key"
     if file.exists():
         return f"{file}, readable only by its owner"
     return f"{file}, which will be created, readable only by its owner"
 
 
-def _admin(config: ClusterBootstrapConfig) -> str:
+def _describe_admin_access(config: ClusterBootstrapConfig) -> str:
     """Describe who can use the admin routes (key-value store, zones, cluster, peers and metrics)."""
     host, port = config.admin_listen or config.http_listen
     if not is_loopback(host) and not config.admin_tokens:
@@ -92,7 +92,7 @@ def _admin(config: ClusterBootstrapConfig) -> str:
     return f"{clients}, with {token}{caveat}"
 
 
-def _publishing(config: ClusterBootstrapConfig) -> str:
+def _describe_publishing(config: ClusterBootstrapConfig) -> str:
     host, port = config.http_listen
     clients = "this machine" if is_loopback(host) else "everybody"
     pkarr = config.pkarr
@@ -101,7 +101,7 @@ def _publishing(config: ClusterBootstrapConfig) -> str:
     return f"accepts signed packets from {clients} at {host}:{port}, for {keys}, {limit}"
 
 
-def _dns(config: ClusterBootstrapConfig) -> str:
+def _describe_dns(config: ClusterBootstrapConfig) -> str:
     dns = config.dns_server
     if not dns.enable:
         return "off"
@@ -112,7 +112,7 @@ def _dns(config: ClusterBootstrapConfig) -> str:
     return f"answers {clients} at {config.dns_host}:{config.dns_port}; {limits}"
 
 
-def _announced(config: ClusterBootstrapConfig) -> str:
+def _describe_announcements(config: ClusterBootstrapConfig) -> str:
     """Describe where this node announces its addresses."""
     iroh = config.iroh
     channels = ["the cluster (gossip)"] if iroh.enable_gossip else []
@@ -126,7 +126,7 @@ def _announced(config: ClusterBootstrapConfig) -> str:
     return f"this node's address to {', '.join(channels)}" if channels else "nowhere"
 
 
-def _encrypted(config: ClusterBootstrapConfig) -> str:
+def _describe_encryption(config: ClusterBootstrapConfig) -> str:
     https = config.dns_server.https_config
     if https is None:
         return "HTTP and DNS are not encrypted (no https_config)"

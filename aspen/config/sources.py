@@ -4,7 +4,7 @@ In increasing order of precedence, the sources are: defaults, `joined.toml`, the
 and command-line flags.
 
 Each source is read into a *layer*, a flat mapping from dotted setting names to values. Layers are checked
-separately, so an unknown name or a errors type raises a `ConfigError` that names the source. A setting in a
+separately, so an unknown name or a wrong type raises a `ConfigError` that names the source. A setting in a
 later layer overrides all of its aliases in earlier layers (for example, `dns_port`, `dns_server.dns_port` and
 `dns_server.port`).
 
@@ -17,7 +17,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 import msgspec
 
@@ -25,7 +25,7 @@ from aspen.base.files import describe_os_error, read_bounded
 from aspen.config.cluster import TIMINGS, ClusterBootstrapConfig, check, setting_types
 from aspen.config.joined import JOINED_FILE, JOINED_SETTINGS, with_joined
 from aspen.config.sections import DnsServerConfig, HttpsConfig, IrohConfig, PkarrConfig
-from aspen.config.values import RENAMED_SETTINGS, TomlError, read_toml, shortened, wrong_type
+from aspen.config.values import RENAMED_SETTINGS, TomlError, read_toml, shortened, wrong_type_message
 from aspen.errors import ConfigError
 from aspen.limits import CONFIG_PROBLEMS_LISTED, CONFIG_SHOWN_CHARS, CONFIG_TEXT_CHARS, SECRET_FILE_BYTES
 
@@ -42,7 +42,7 @@ _ALIASES: Final = (
     ("dns_server.origins", "dns_server.origin"),
     ("ticket", "iroh.gossip_ticket"),
 )
-_SPELLINGS: Final = tuple(map(frozenset, _ALIASES))
+_ALIAS_GROUPS: Final = tuple(map(frozenset, _ALIASES))
 SETTING_ALIASES: Final = frozenset(alias for _preferred, *aliases in _ALIASES for alias in aliases)
 
 # Maps each secret to the settings for its file and for its additionally accepted values. A source may set
@@ -52,12 +52,12 @@ _SECRET_FILES: Final = {
     "admin_token": ("admin_token_file", "admin_token_accepted"),
 }
 
-_CARGO: Final = (
+_CARGO_HINT: Final = (
     "this looks like a Cargo.toml. Aspen's DNS server is always built in; write [dns_server] with "
     "enable = true, origin and dns_port"
 )
 FOREIGN_SETTING_HINTS: Final = {
-    **dict.fromkeys(("dependencies", "dev-dependencies", "features", "package", "workspace"), _CARGO),
+    **dict.fromkeys(("dependencies", "dev-dependencies", "features", "package", "workspace"), _CARGO_HINT),
     "http": 'write http_addr = "host:port"',
     "https": 'write [dns_server.https_config], with host = "::" for all addresses',
     "dns": "write [dns_server] with dns_port, host and origins",
@@ -73,17 +73,24 @@ NODE_DEFAULTS: Final = {"dns_server.workers": 1}
 """The defaults of `aspen node run`, where they differ from those of an embedded node."""
 
 # Maps a setting to its option in `aspen node run`, where the two names differ.
-_OPTIONS: Final = {
+_OPTION_NAMES: Final = {
     "dns_server.origins": "origin",
     "iroh.enable_gossip": "disable_gossip",
     "iroh.enable_mdns": "disable_mdns",
 }
 
-Layer = dict[str, tuple[Any, str]]
-"""Maps a dotted setting name to its value and a description of its source."""
+
+class SourcedValue(NamedTuple):
+    value: Any
+    source: str
+    """Where the value comes from, such as "flag --host"."""
+
+
+Layer = dict[str, SourcedValue]
+"""The settings from one source, by dotted name."""
 
 Problems = list[tuple[str, str]]
-"""Pairs of a setting that had to be ignored (or "" if there is none) and the error message."""
+"""Each item is the name of a setting and an error message. The name is "" if no known setting is affected."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -93,16 +100,16 @@ class LoadedConfig:
     config: ClusterBootstrapConfig
     sources: dict[str, str]
     old_names: frozenset[str] = frozenset()
-    """The old names of settings that any source used. `sources` has only their current names."""
+    """The deprecated setting names that were used. `sources` always uses the current names."""
 
     def origin(self, path: str) -> str:
         """Describe where a setting's value comes from, for example "flag --host" or "default"."""
         path = RENAMED_SETTINGS.get(path, path)
         if path in self.sources:
             return self.sources[path]
-        for spellings in _SPELLINGS:
-            if path in spellings:
-                for other in sorted(spellings & self.sources.keys()):
+        for aliases in _ALIAS_GROUPS:
+            if path in aliases:
+                for other in sorted(aliases & self.sources.keys()):
                     return f"{self.sources[other]}, as {other}"
         for secret, (file, accepted) in _SECRET_FILES.items():
             if path in (secret, accepted) and getattr(self.config, file) is not None:
@@ -138,7 +145,7 @@ def load_config(
     merged: Layer = {}
     old_names: set[str] = set()
     for layer in (
-        {name: (value, "default") for name, value in (defaults or {}).items()},
+        {name: SourcedValue(value, "default") for name, value in (defaults or {}).items()},
         _read_environment(environment, errors),
         _read_toml(config_file, errors) if config_file is not None else {},
         _read_flags(flags, errors),
@@ -147,42 +154,42 @@ def load_config(
         _rename_old_settings(layer, errors)
         for secret, (file, accepted) in _SECRET_FILES.items():
             if secret in layer and file in layer:
-                errors.append((secret, f"{layer[file][1]}: give {secret} or {file}, not both"))
+                errors.append((secret, f"{layer[file].source}: give {secret} or {file}, not both"))
                 del layer[secret]
             if secret in layer or file in layer:
                 for other in {secret, file, accepted} - layer.keys():
                     merged.pop(other, None)
-        for spellings in _SPELLINGS:
-            if spellings & layer.keys():
-                errors += _alias_conflicts(layer, spellings)
-                for other in spellings - layer.keys():
+        for aliases in _ALIAS_GROUPS:
+            if aliases & layer.keys():
+                errors += _alias_conflicts(layer, aliases)
+                for other in aliases - layer.keys():
                     merged.pop(other, None)
         merged |= layer
     if errors and problems is None:
         raise ConfigError(*(text for _setting, text in errors))
     values = {name: value for name, (value, _source) in merged.items()}
     sources = {name: source for name, (_value, source) in merged.items() if source != "default"}
-    config = with_secret_files(_build(values))
-    joined = with_joined(config)
+    config = with_secret_files(_build_config(values))
+    joined_config = with_joined(config)
     for name in JOINED_SETTINGS:
-        if getattr(joined, name) != getattr(config, name):
-            sources[name] = str(joined.data_path / JOINED_FILE)
-    return LoadedConfig(joined, sources, frozenset(old_names))
+        if getattr(joined_config, name) != getattr(config, name):
+            sources[name] = str(joined_config.data_path / JOINED_FILE)
+    return LoadedConfig(joined_config, sources, frozenset(old_names))
 
 
 def _rename_old_settings(layer: Layer, errors: Problems) -> None:
     """Move values from old setting names to the current ones, and report names that disagree.
 
-    An empty value doesn't conflict with the other name, because the packaged environment file has an empty
-    line for the cluster secret.
+    An empty value doesn't conflict with the other name, because the packaged environment file sets the
+    cluster secret to an empty string.
     """
     for old, new in RENAMED_SETTINGS.items():
         if old not in layer:
             continue
         old_value, source = layer.pop(old)
-        if new not in layer or not layer[new][0]:
-            layer[new] = (old_value, source)
-        elif old_value and old_value != layer[new][0]:
+        if new not in layer or not layer[new].value:
+            layer[new] = SourcedValue(old_value, source)
+        elif old_value and old_value != layer[new].value:
             errors.append((new, f"{source}: {old} is the old name of {new}, but they have different values"))
 
 
@@ -217,14 +224,14 @@ def read_secrets(setting: str, file: Path) -> list[str]:
     return secrets
 
 
-def _alias_conflicts(layer: Layer, spellings: frozenset[str]) -> Iterator[tuple[str, str]]:
+def _alias_conflicts(layer: Layer, aliases: frozenset[str]) -> Iterator[tuple[str, str]]:
     """Report aliases that have different values in one layer, and remove all but the first of them."""
-    if "dns_server.origins" in spellings:
+    if "dns_server.origins" in aliases:
         return  # `origin` is added to `origins`, so they can't conflict
-    first, *others = sorted(spellings & layer.keys())
+    first, *others = sorted(aliases & layer.keys())
     for other in others:
-        if layer[first][0] != layer[other][0]:
-            source = layer[other][1]
+        if layer[first].value != layer[other].value:
+            source = layer[other].source
             yield first, f"{source}: {first} and {other} are the same setting, but have different values"
             del layer[other]
 
@@ -236,7 +243,7 @@ def variable_of(path: str) -> str:
 
 def _read_environment(environment: Mapping[str, str], errors: Problems) -> Layer:
     """Read the settings from the `ASPEN_*` environment variables."""
-    names = {variable_of(path): path for path in setting_types()}
+    setting_by_variable = {variable_of(path): path for path in setting_types()}
     layer: Layer = {}
     unknown = _UnknownNames(errors)
     for variable, text in sorted(environment.items()):
@@ -244,10 +251,12 @@ def _read_environment(environment: Mapping[str, str], errors: Problems) -> Layer
         if is_other or not variable.startswith(PREFIX):
             continue
         source = f"environment variable {variable}"
-        if variable in names:
-            _add_setting(layer, names[variable], text, source, errors, is_text=True)
+        if variable in setting_by_variable:
+            _add_setting(layer, setting_by_variable[variable], text, source, errors, is_text=True)
         else:
-            unknown.add(f"environment variable {shortened(variable)}: no such setting", variable, names)
+            unknown.add(
+                f"environment variable {shortened(variable)}: no such setting", variable, setting_by_variable
+            )
     unknown.finish("the environment")
     return layer
 
@@ -299,11 +308,10 @@ class _UnknownNames:
     def add(self, problem: str, name: str, known: Mapping[str, Any]) -> None:
         self._count += 1
         if self._count <= CONFIG_PROBLEMS_LISTED:
-            hint = (
-                f"; {FOREIGN_SETTING_HINTS[name]}"
-                if name in FOREIGN_SETTING_HINTS
-                else _suggestion(name, known)
-            )
+            if name in FOREIGN_SETTING_HINTS:
+                hint = f"; {FOREIGN_SETTING_HINTS[name]}"
+            else:
+                hint = _suggestion(name, known)
             self._errors.append(("", problem + hint))
 
     def finish(self, source: str) -> None:
@@ -313,9 +321,13 @@ class _UnknownNames:
 
 
 def option_settings() -> dict[str, str]:
-    """Map each option name of `aspen node run` to its setting. A top-level setting wins over a namesake."""
+    """Map each option name of `aspen node run` to its setting.
+
+    If several settings have the same last component, such as `host` and `dns_server.host`, the top-level one
+    wins.
+    """
     names = {path.rpartition(".")[2]: path for path in reversed(setting_types())}
-    return names | {option: path for path, option in _OPTIONS.items()}
+    return names | {option: path for path, option in _OPTION_NAMES.items()}
 
 
 def _read_flags(flags: Mapping[str, Any], errors: Problems) -> Layer:
@@ -323,7 +335,7 @@ def _read_flags(flags: Mapping[str, Any], errors: Problems) -> Layer:
     for path, value in flags.items():
         if value is None:
             continue
-        option = _OPTIONS.get(path) or path.rpartition(".")[2]
+        option = _OPTION_NAMES.get(path) or path.rpartition(".")[2]
         source = "flag --" + option.replace("_", "-")
         _add_setting(layer, path, value, source, errors, is_text=isinstance(value, str))
     return layer
@@ -344,12 +356,12 @@ def _add_setting(
         errors.append((path, f"{source}: {path}: a string is longer than {CONFIG_TEXT_CHARS} characters"))
         return
     try:
-        layer[path] = (msgspec.convert(value, setting_type, strict=not is_text), source)
+        layer[path] = SourcedValue(msgspec.convert(value, setting_type, strict=not is_text), source)
     except msgspec.ValidationError:
-        errors.append((path, f"{source}: {wrong_type(path, value, setting_type)}"))
+        errors.append((path, f"{source}: {wrong_type_message(path, value, setting_type)}"))
 
 
-def _build(values: dict[str, Any]) -> ClusterBootstrapConfig:
+def _build_config(values: dict[str, Any]) -> ClusterBootstrapConfig:
     sections: dict[str, dict[str, Any]] = {}
     for path, value in values.items():
         section, _, name = path.rpartition(".")

@@ -20,10 +20,10 @@ from aspen.base.files import decode_text, read_bounded
 from aspen.errors import ConfigError, IdentityError
 from aspen.identity import EndpointId, parse_endpoint_id
 
-_SETTING_END: Final = re.compile("[:, ]")
+_SETTING_NAME_END: Final = re.compile("[:, ]")
 
 
-def shown(value: object) -> str:
+def short_repr(value: object) -> str:
     """Return the `repr` of a value, shortened for an error message."""
     return shortened(repr(value))
 
@@ -41,11 +41,15 @@ def limit_per_setting(problems: Iterable[str]) -> Iterator[str]:
 
     Each problem must start with the name of its setting.
     """
-    for setting, group in groupby(problems, lambda problem: _SETTING_END.split(problem, maxsplit=1)[0]):
+    for setting, group in groupby(problems, _leading_setting_name):
         messages = list(group)
         yield from messages[: limits.CONFIG_PROBLEMS_LISTED]
         if len(messages) > limits.CONFIG_PROBLEMS_LISTED:
             yield f"{setting}: {len(messages) - limits.CONFIG_PROBLEMS_LISTED} more problems like these"
+
+
+def _leading_setting_name(problem: str) -> str:
+    return _SETTING_NAME_END.split(problem, maxsplit=1)[0]
 
 
 RENAMED_SETTINGS: Final = {
@@ -69,6 +73,7 @@ SECRET_SETTINGS: Final = frozenset(
         "iroh.gossip_ticket",
     }
 )
+"""Settings whose values must never be printed or logged."""
 
 
 class ControlBackend(StrEnum):
@@ -105,21 +110,21 @@ class LogLevel(StrEnum):
 def struct_setting_types(struct: type[msgspec.Struct], prefix: str = "") -> dict[str, Any]:
     """Return the type of every setting in a struct and its nested sections, keyed by dotted name."""
     types: dict[str, Any] = {}
-    for name, hint in get_type_hints(struct, include_extras=True).items():
+    for name, annotation in get_type_hints(struct, include_extras=True).items():
         path = prefix + name
-        union_members = get_args(hint) if get_origin(hint) is not Annotated else ()
-        sections = [candidate for candidate in (hint, *union_members) if _is_struct(candidate)]
+        union_members = get_args(annotation) if get_origin(annotation) is not Annotated else ()
+        sections = [candidate for candidate in (annotation, *union_members) if _is_struct(candidate)]
         if sections:
             types |= struct_setting_types(sections[0], f"{path}.")
         elif path == "data_dir":
             types[path] = str | None  # a `Path` can only come from Python
         else:
-            types[path] = hint
+            types[path] = annotation
     return types
 
 
-def _is_struct(hint: Any) -> bool:
-    return isinstance(hint, type) and issubclass(hint, msgspec.Struct)
+def _is_struct(annotation: Any) -> bool:
+    return isinstance(annotation, type) and issubclass(annotation, msgspec.Struct)
 
 
 def settings(struct: msgspec.Struct, prefix: str = "") -> Iterator[tuple[str, Any, Any]]:
@@ -133,34 +138,36 @@ def settings(struct: msgspec.Struct, prefix: str = "") -> Iterator[tuple[str, An
             yield prefix + field.name, value, default
 
 
-def wrong_type(path: str, value: object, hint: Any) -> str:
+def wrong_type_message(path: str, value: object, annotation: Any) -> str:
     """Return the error message for a value of the wrong type. The message never includes a secret."""
     if path in SECRET_SETTINGS:
-        return f"{path}: not {expected(hint)}"
-    return f"{path}: {shown(value)} is not {expected(hint)}"
+        return f"{path}: not {describe_type(annotation)}"
+    return f"{path}: {short_repr(value)} is not {describe_type(annotation)}"
 
 
-def expected(hint: Any) -> str:
+def describe_type(annotation: Any) -> str:
     """Describe the values that a type allows, for error messages and the manual."""
-    if get_origin(hint) is Annotated:
-        base_type, constraints = get_args(hint)[:2]
+    if get_origin(annotation) is Annotated:
+        base_type, constraints = get_args(annotation)[:2]
         minimum = getattr(constraints, "ge", None)
         maximum = getattr(constraints, "le", None)
         if minimum is None:
-            return expected(base_type)
+            return describe_type(base_type)
         noun = "an integer" if base_type is int else "a number"
         if maximum is None:
             return f"{noun} of at least {minimum}"
         return f"{noun} from {minimum} to {maximum}"
-    if get_origin(hint) in (Union, UnionType):
-        return " or ".join(expected(member) for member in get_args(hint) if member is not type(None))
-    if get_origin(hint) is Literal:
-        return f"one of {', '.join(map(str, get_args(hint)))}"
-    if get_origin(hint) is list:
+    if get_origin(annotation) in (Union, UnionType):
+        return " or ".join(
+            describe_type(member) for member in get_args(annotation) if member is not type(None)
+        )
+    if get_origin(annotation) is Literal:
+        return f"one of {', '.join(map(str, get_args(annotation)))}"
+    if get_origin(annotation) is list:
         return "a list of strings"
-    if isinstance(hint, type) and issubclass(hint, StrEnum):
-        return f"one of {', '.join(hint)}"
-    return {bool: "true or false", str: "a string"}[hint]
+    if isinstance(annotation, type) and issubclass(annotation, StrEnum):
+        return f"one of {', '.join(annotation)}"
+    return {bool: "true or false", str: "a string"}[annotation]
 
 
 @dataclass(frozen=True, slots=True)
@@ -179,25 +186,27 @@ def parse_address(setting: str, text_untrusted: str) -> tuple[str, int]:
         host = host[1:-1]
     elif ":" in host:
         host = ""  # an IPv6 address without brackets is ambiguous: its last group could be the port
-    if not colon or not host or not port.isascii() or not port.isdigit() or int(port) > 65_535:
-        raise ConfigError(f"{setting}: {shown(text_untrusted)} is not host:port (or [v6]:port)")
+    is_valid_port = port.isascii() and port.isdigit() and int(port) <= 65_535
+    if not (colon and host and is_valid_port):
+        raise ConfigError(f"{setting}: {short_repr(text_untrusted)} is not host:port (or [v6]:port)")
     return host, int(port)
 
 
-def parse_place(setting: str, text_untrusted: str, default_port: int) -> tuple[str, int]:
+def parse_host_and_optional_port(setting: str, text_untrusted: str, default_port: int) -> tuple[str, int]:
     """Parse `host` or `host:port`. Raises `ConfigError`, naming `setting`, if invalid."""
     text = text_untrusted.strip()
-    has_port = text.rpartition("]")[2].count(":") == 1
+    has_port = text.rpartition("]")[2].count(":") == 1  # An IPv6 address without brackets has more colons.
     if not has_port:
         is_bare_ipv6 = ":" in text and not text.startswith("[")
         text = f"[{text}]:{default_port}" if is_bare_ipv6 else f"{text}:{default_port}"
+    message = f"{setting}: {short_repr(text_untrusted)} is not a host or host:port"
     try:
         host, port = parse_address(setting, text)
     except ConfigError:
-        host = ""
-        port = 0
-    if not port or not host.isascii() or not host.isprintable() or set(host) & set(" /@"):
-        raise ConfigError(f"{setting}: {shown(text_untrusted)} is not a host or host:port")
+        raise ConfigError(message) from None
+    is_valid_host = host.isascii() and host.isprintable() and set(host).isdisjoint(" /@")
+    if port == 0 or not is_valid_host:
+        raise ConfigError(message)
     return host, port
 
 
@@ -222,16 +231,18 @@ def parse_peer(text_untrusted: str, setting: str = "peers") -> ManualPeer:
     """Parse `<node id>@<endpoint id>[@host:port]`. Raises `ConfigError` if invalid."""
     parts = text_untrusted.strip().split("@")
     if len(parts) not in (2, 3) or not parts[0].isascii() or not parts[0].isdigit():
-        raise ConfigError(f"{setting}: {shown(text_untrusted)} is not <node id>@<endpoint id>[@host:port]")
+        raise ConfigError(
+            f"{setting}: {short_repr(text_untrusted)} is not <node id>@<endpoint id>[@host:port]"
+        )
     node_id = int(parts[0])
     if not 0 < node_id <= limits.RAFT_NODE_ID:
         raise ConfigError(
-            f"{setting}: {shown(text_untrusted)}: the node ID must be from 1 to {limits.RAFT_NODE_ID}"
+            f"{setting}: {short_repr(text_untrusted)}: the node ID must be from 1 to {limits.RAFT_NODE_ID}"
         )
     try:
         endpoint_id = parse_endpoint_id(parts[1])
     except IdentityError as error:
-        raise ConfigError(f"{setting}: {shown(text_untrusted)}: {error}") from None
+        raise ConfigError(f"{setting}: {short_repr(text_untrusted)}: {error}") from None
     address = parse_address(setting, parts[2]) if len(parts) == 3 else None
     return ManualPeer(node_id, endpoint_id, address)
 

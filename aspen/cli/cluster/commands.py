@@ -201,16 +201,19 @@ def rotate_identity(nodes: Nodes, timeout: Timeout = None) -> None:
     Pass exactly one node in --addr. Afterwards, update the endpoint ID wherever you have configured it, such
     as in `peers`.
     """
-    response = nodes.call_async(lambda client: _rotate(client, timeout_to_ms(timeout)))
-    nodes.show(
-        response, f"node {response['node_id']} was {response['was']}\nand is now {response['becomes']}"
-    )
+    response = nodes.call_async(lambda client: _rotate_and_wait(client, timeout_to_ms(timeout)))
+    old_endpoint_id = response["was"]
+    new_endpoint_id = response["becomes"]
+    nodes.show(response, f"node {response['node_id']} was {old_endpoint_id}\nand is now {new_endpoint_id}")
 
 
-async def _rotate(client: NodeClient, timeout_ms: int) -> dict[str, Any]:
+async def _rotate_and_wait(client: NodeClient, timeout_ms: int) -> dict[str, Any]:
+    """Start the rotation, then poll until both the node and the membership show its new endpoint ID."""
     import asyncio
 
     response = await client.control("rotate-identity", {}, timeout_ms=timeout_ms)
+    node_id = response["node_id"]
+    new_endpoint_id = response["becomes"]
     deadline = time.monotonic() + limits.ROTATION_MS / 1000
     while time.monotonic() < deadline:
         await asyncio.sleep(limits.CONTROL_POLL_MS / 1000)
@@ -219,10 +222,10 @@ async def _rotate(client: NodeClient, timeout_ms: int) -> dict[str, Any]:
         except ClientUnavailable:
             continue  # The node is restarting.
         endpoint_ids = {member["node_id"]: member["endpoint_id"] for member in status.get("members", ())}
-        if status["endpoint_id"] == response["becomes"] == endpoint_ids.get(response["node_id"]):
+        if status["endpoint_id"] == new_endpoint_id and endpoint_ids.get(node_id) == new_endpoint_id:
             return response
-    reason = f"node {response['node_id']} has not restarted as {response['becomes']} yet: check its log"
-    raise ClientOutcomeUnknown(0, "outcome_unknown", reason)
+    reason = f"node {node_id} has not restarted as {new_endpoint_id} yet: check its log"
+    raise ClientOutcomeUnknown(status=0, code="outcome_unknown", reason=reason)
 
 
 def _parse_member(text: str) -> dict[str, Any]:
@@ -234,7 +237,10 @@ def _parse_member(text: str) -> dict[str, Any]:
 
 
 def _show_status(nodes: Nodes, status: dict[str, Any]) -> None:
-    """Print a cluster status response."""
+    """Print a cluster status response.
+
+    This reads the old JSON field names, because nodes of every version send them.
+    """
     if nodes.as_json:
         print_json(status)
         return
@@ -256,15 +262,16 @@ def _show_status(nodes: Nodes, status: dict[str, Any]) -> None:
         print(f"  aspen cluster add-learner {node_id}@{status.get('endpoint_id')}@<host>:<QUIC port>")
         return
 
-    if status.get("outlook"):
+    if quorum_summary := status.get("outlook"):
         voters = [member for member in members if member.get("role") == "voter"]
         disk_faults = sum(1 for voter in voters if voter.get("disk_fault"))
         fault_note = f", {disk_faults} unable to write to disk" if disk_faults else ""
-        print(f"{status['voters_heard']} of {len(voters)} voters reachable{fault_note}: {status['outlook']}")
+        reachable = status["voters_heard"]
+        print(f"{reachable} of {len(voters)} voters reachable{fault_note}: {quorum_summary}")
     if status.get("replacement"):
         print(status["replacement"]["says"])
-    if status.get("former_data"):
-        print(f"node {node_id} has rejoined as a new member; its old data is in {status['former_data']}")
+    if old_data_dir := status.get("former_data"):
+        print(f"node {node_id} has rejoined as a new member; its old data is in {old_data_dir}")
     columns = ("node", "role", "endpoint id", "addresses", "state", "name", "version")
     rows = [_member_row(member, leader_id) for member in members]
     print_table(None, columns, rows, no_wrap={"endpoint id"})
@@ -276,11 +283,15 @@ def _member_row(member: dict[str, Any], leader_id: int) -> tuple[str, ...]:
     role = str(member.get("role", ""))
     if node_id == leader_id and role != "leader":
         role = f"{role}, leader"
-    state = "heard" if member.get("heard", True) else "silent"
-    if member.get("diverged") and state == "heard":
-        state = "diverged"
+    # Scripts match these values. "heard" means reachable, and "silent" means unreachable.
     if member.get("disk_fault"):
         state = f"disk-{member['disk_fault']}"
+    elif not member.get("heard", True):
+        state = "silent"
+    elif member.get("diverged"):
+        state = "diverged"
+    else:
+        state = "heard"
     name = member.get("name") or "–"
     version = member.get("version") or "–"
     return (str(node_id), role, str(member.get("endpoint_id", "")), addresses, state, name, version)
@@ -371,10 +382,12 @@ def restore(
         "pairs": restored.header.pairs_total,
         "start": start_command(node_id, data_dir, addresses),
     }
-    hint = " (set ASPEN_CLUSTER_SECRET; only the old secret decrypts the keys of signed zones)"
+    # The last two are the old names of the first two.
     secret_settings = ("cluster_secret", "cluster_secret_file", "cookie", "cookie_file")
-    if any(variable_of(setting) in os.environ for setting in secret_settings):
-        hint = ""
+    has_secret = any(variable_of(setting) in os.environ for setting in secret_settings)
+    hint = ""
+    if not has_secret:
+        hint = " (set ASPEN_CLUSTER_SECRET; only the old secret decrypts the keys of signed zones)"
     output.show(
         document,
         f"restored {restored.header.pairs_total} pairs (state at index {restored.header.index}) "
@@ -464,10 +477,12 @@ def _show_backup(output: Output, file: str, decoder: Decoder) -> None:
     print(f"cluster {document['cluster_id']} (members {ids}), taken from node {header.node_id}")
     position = f"index {header.index}, term {header.term}, revision {header.revision}"
     print(f"at {document['created_at']}: {position}; aspen {header.aspen_version}")
-    print_table(None, ("table", "pairs"), [(name, str(n)) for name, n in header.pairs.items() if n])
+    rows = [(table, str(count)) for table, count in header.pairs.items() if count]
+    print_table(None, ("table", "pairs"), rows)
 
 
 def _survivor_summary(survivor: Survivor) -> dict[str, Any]:
+    """Return the log position of the surviving member, in the form that `recover --json` prints."""
     return {
         "node_id": survivor.node_id,
         "cluster_id": survivor.roster.cluster_id.hex(),
@@ -521,7 +536,7 @@ def _write_atomically(file: str) -> Iterator[IO[bytes]]:
 
 @contextmanager
 def _backup_progress(verb: str) -> Iterator[Callable[[Decoder], None]]:
-    """Yield a progress callback. The bar appears once the header, which has the total, has been decoded."""
+    """Yield a progress callback. The bar appears once the backup's header has provided the total."""
     advance: Advance | None = None
     reported_pairs = 0
 
@@ -571,7 +586,8 @@ def check(
         print_table(None, ("node", "state", "hash", "name"), rows, no_wrap={"hash"})
     if any(member.get("state") == "differs" for member in members):
         raise SystemExit(Exit.FAILED)
-    if not report.get("alike"):
+    all_hashes_match = report.get("alike")
+    if not all_hashes_match:
         raise SystemExit(Exit.UNAVAILABLE)
 
 
@@ -582,23 +598,25 @@ async def _poll_hash_check(
     import asyncio
 
     started = time.monotonic()
-    announced: set[int] = set()
+    reported_ids: set[int] = set()
     request: dict[str, Any] = {}
     while True:
         polled_at = time.monotonic()
         remaining_ms = timeout_ms - round((polled_at - started) * 1000)
         poll_ms = max(0, min(limits.HASH_CHECK_PROGRESS_MS, remaining_ms))
         report = await client.control("check", request, timeout_ms=poll_ms)
+        # The state "silent" means that the member has not sent its hash yet.
         pending = [member for member in report.get("members", ()) if member.get("state") == "silent"]
         waited_ms = round((time.monotonic() - started) * 1000)
         max_wait_ms = timeout_ms
-        if not any(member.get("reached", True) for member in pending):
+        only_unreachable_pending = not any(member.get("reached", True) for member in pending)
+        if only_unreachable_pending:
             max_wait_ms = min(timeout_ms, limits.HASH_CHECK_UNREACHABLE_TIMEOUT_MS)
         if not pending or waited_ms >= max_wait_ms:
             return report
         for member in report.get("members", ()):
-            if member not in pending and member["node_id"] not in announced:
-                announced.add(member["node_id"])
+            if member not in pending and member["node_id"] not in reported_ids:
+                reported_ids.add(member["node_id"])
                 output.note(add_member_names(f"node {member['node_id']} has hashed its state", names))
         waiting = ", ".join(_describe_pending(member) for member in pending)
         line = f"waiting for {waiting}: {waited_ms / 1000:.0f} of {max_wait_ms / 1000:g} s"
@@ -660,8 +678,13 @@ def _print_profile(result: dict[str, Any], title: str, top: int) -> None:
     def share(count: int) -> str:
         return f"{100 * count / max(1, result['samples']):.1f} %"
 
-    cpu = (f"{name} {100 * s / max(0.001, result['seconds']):.0f} %" for name, s in result["cpu"].items())
-    print(f"{title}; CPU (of one core): {', '.join(cpu)}")
-    print_table(None, ("part", "share"), [(part, share(count)) for part, count in result["parts"].items()])
-    rows = [(share(f["own"]), share(f["total"]), f["name"], f["place"]) for f in result["functions"][:top]]
-    print_table(None, ("own", "with callees", "function", "place"), rows)
+    duration_s = max(0.001, result["seconds"])
+    cpu_usage = [f"{name} {100 * cpu_s / duration_s:.0f} %" for name, cpu_s in result["cpu"].items()]
+    print(f"{title}; CPU (of one core): {', '.join(cpu_usage)}")
+    component_rows = [(component, share(count)) for component, count in result["parts"].items()]
+    print_table(None, ("part", "share"), component_rows)
+    function_rows = [
+        (share(function["own"]), share(function["total"]), function["name"], function["place"])
+        for function in result["functions"][:top]
+    ]
+    print_table(None, ("own", "with callees", "function", "place"), function_rows)

@@ -16,6 +16,9 @@ _WIDTH: Final = 1_400
 _ROW_HEIGHT: Final = 18
 _CHAR_WIDTH: Final = 6.6
 """The width of one character of the font."""
+_LABEL_PADDING: Final = 3
+_LABEL_BASELINE: Final = 13
+_MIN_LABEL_CHARS: Final = 3
 _MIN_BAR_WIDTH: Final = 0.5
 """Bars narrower than this are not drawn."""
 _HUES: Final = {"aspen": 25, "uvloop": 200, "asyncio": 200, "aioquic": 285, "aiohttp": 110}
@@ -42,9 +45,10 @@ def flame_graph(stacks: Mapping[str, int], title: str) -> str:
             bar = bar.callees.setdefault(name, _Bar())
             bar.samples += count
     depth = max((stack.count(";") + 1 for stack in stacks), default=0)
-    height = (depth + 3) * _ROW_HEIGHT
+    height = (depth + 3) * _ROW_HEIGHT  # The extra rows are for the title and the margins.
     scale = _WIDTH / max(1, root.samples)
-    bars = "\n".join(_bars(root, 0.0, height - 2 * _ROW_HEIGHT, scale, root.samples))
+    bottom_row_y = height - 2 * _ROW_HEIGHT
+    bars = "\n".join(_render_callees(root, x=0.0, y=bottom_row_y, scale=scale, total_samples=root.samples))
     return (
         f'<svg xmlns="http://www.w3.org/2000/svg" width="{_WIDTH}" height="{height}" '
         f'viewBox="0 0 {_WIDTH} {height}" font-family="monospace" font-size="11">\n'
@@ -53,27 +57,30 @@ def flame_graph(stacks: Mapping[str, int], title: str) -> str:
     )
 
 
-def _bars(bar: _Bar, x: float, y: int, scale: float, samples: int) -> Iterator[str]:
-    """Yield the SVG elements for the callees of `bar`, recursively."""
+def _render_callees(bar: _Bar, x: float, y: int, scale: float, total_samples: int) -> Iterator[str]:
+    """Yield the SVG elements for the callees of `bar`, recursively. `scale` is in pixels per sample."""
     for name, callee in sorted(bar.callees.items()):
         width = callee.samples * scale
         if width >= _MIN_BAR_WIDTH:
-            tooltip = f"{name}: {callee.samples} samples, {100 * callee.samples / samples:.1f} %"
+            tooltip = f"{name}: {callee.samples} samples, {100 * callee.samples / total_samples:.1f} %"
             yield (
                 f'<g><title>{escape(tooltip)}</title><rect x="{x:.1f}" y="{y}" width="{width:.1f}" '
                 f'height="{_ROW_HEIGHT - 1}" rx="1" fill="{_colour(name)}"/>{_label(name, x, y, width)}</g>'
             )
-            yield from _bars(callee, x, y - _ROW_HEIGHT, scale, samples)
+            yield from _render_callees(callee, x, y - _ROW_HEIGHT, scale, total_samples)
         x += width
 
 
 def _label(name: str, x: float, y: int, width: float) -> str:
-    max_chars = int((width - 6) / _CHAR_WIDTH)
-    if max_chars < 3:
+    max_chars = int((width - 2 * _LABEL_PADDING) / _CHAR_WIDTH)
+    if max_chars < _MIN_LABEL_CHARS:
         return ""
-    short = name.rpartition(":")[2] if len(name) > max_chars else name
-    label = short if len(short) <= max_chars else short[: max_chars - 1] + "…"
-    return f'<text x="{x + 3:.1f}" y="{y + 13}">{escape(label)}</text>'
+    label = name
+    if len(label) > max_chars:
+        label = label.rpartition(":")[2]  # Drop the module name.
+    if len(label) > max_chars:
+        label = label[: max_chars - 1] + "…"
+    return f'<text x="{x + _LABEL_PADDING:.1f}" y="{y + _LABEL_BASELINE}">{escape(label)}</text>'
 
 
 def _colour(name: str) -> str:
@@ -81,4 +88,6 @@ def _colour(name: str) -> str:
     package = name.partition(".")[0].partition(":")[0]
     hue = _HUES.get(package, _OTHER_HUE)
     shade = hashlib.blake2b(name.encode(), digest_size=1).digest()[0]
-    return f"hsl({hue},{65 + shade % 20}%,{66 + shade % 13}%)"
+    saturation = 65 + shade % 20
+    lightness = 66 + shade % 13
+    return f"hsl({hue},{saturation}%,{lightness}%)"

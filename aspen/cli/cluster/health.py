@@ -27,14 +27,14 @@ def _print_health(response: dict[str, Any]) -> None:
 
 
 _COLUMNS = ("node", "endpoint id", "path", "RTT ms", "last announced", "addresses", "transport", "name")
-_SHORT_CHARS = 12
+_ABBREVIATED_ID_CHARS = 12
 
 
 def peers(nodes: Nodes) -> None:
     """List a node's peers and how it reaches them.
 
-    Each address is followed by its sources. Only `connected` and `inbound` addresses have been verified by a
-    connection.
+    Each address is followed by how the node learned of it. Only addresses marked `connected` or `inbound`
+    have been verified by a connection.
     """
     response = nodes.call(lambda client: client.peers())
     if nodes.as_json:
@@ -44,7 +44,7 @@ def peers(nodes: Nodes) -> None:
     rows = [(*_peer_row(peer), names.get(peer["node_id"]) or "–") for peer in response["peers"]]
     no_wrap = {"addresses"}
     if not all(peer["member"] for peer in response["peers"]):
-        no_wrap.add("endpoint id")
+        no_wrap.add("endpoint id")  # A non-member's endpoint ID is shown in full, so that it can be copied.
     print_table(f"{len(rows)} peers; gossip with {response['neighbours']}", _COLUMNS, rows, no_wrap=no_wrap)
     if response["refused"]:
         rejected = ", ".join(f"{reason} {count}" for reason, count in response["refused"].items())
@@ -62,13 +62,13 @@ def peer_transport(peer: dict[str, Any]) -> str:
 
 def _peer_row(peer: dict[str, Any]) -> tuple[str, ...]:
     rtts = [connection["rtt_ms"] for connection in peer["connections"]]
-    announced_ms_ago = peer["announced_ms_ago"]
+    announced_ms_ago = peer["announced_ms_ago"]  # Negative if the peer has not announced itself by gossip.
     addresses = " ".join(f"{entry['address']} ({', '.join(entry['sources'])})" for entry in peer["addresses"])
     node = str(peer["node_id"] or "?")
     endpoint_id = peer["endpoint_id"]
     if peer["member"]:
         # The node ID identifies a member, so its endpoint ID can be abbreviated.
-        endpoint_id = endpoint_id[:_SHORT_CHARS] + "…"
+        endpoint_id = endpoint_id[:_ABBREVIATED_ID_CHARS] + "…"
     else:
         node += " (not a member)"
     return (

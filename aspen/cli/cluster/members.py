@@ -67,9 +67,10 @@ class Members:
         matches = [member for member in self.all if text.lower() in _identifiers(member)]
         if not matches:
             members = describe_members(self.all)
-            raise ClientNotFound(0, "unknown_node", f"{text!r} is not a member. Members: {members}")
+            reason = f"{text!r} is not a member. Members: {members}"
+            raise ClientNotFound(status=0, code="unknown_node", reason=reason)
         if len(matches) > 1:
-            unreachable = [member for member in matches if not member.get("heard", True)]
+            unreachable = [member for member in matches if not _is_reachable(member)]
             hint = f"; {_describe_state(unreachable, 'unreachable')}" if unreachable else ""
             raise InputError(f"{text!r} could be {describe_members(matches)}: use the node ID{hint}")
         return int(matches[0]["node_id"])
@@ -80,7 +81,7 @@ class Members:
         staying = [m for m in self.all if m["node_id"] not in removed]
         healthy = [m for m in leaving if _is_healthy(m)]
         failed = {
-            "unreachable": [m for m in staying if not m.get("heard", True)],
+            "unreachable": [m for m in staying if not _is_reachable(m)],
             "unable to write to disk": [m for m in staying if m.get("disk_fault")],
             "damaged": [m for m in staying if m.get("diverged")],
         }
@@ -103,14 +104,16 @@ class Members:
                 try:
                     return await client.control(action, request, timeout_ms=first_attempt_ms)
                 except ClientError as error:
-                    if first_attempt_ms == timeout_ms or error.code not in ("failed", "timeout"):
+                    has_time_left = first_attempt_ms < timeout_ms
+                    is_retryable = error.code in ("failed", "timeout")
+                    if not (has_time_left and is_retryable):
                         raise
                     # Drop the prefix "the membership is unchanged: " or "nothing was changed: ".
                     reason = add_member_names(str(error).rpartition("changed: ")[2], self.names)
                     self._nodes.note(f"waiting up to {(timeout_ms - first_attempt_ms) / 1000:g} s: {reason}")
                 return await client.control(action, request, timeout_ms=timeout_ms - first_attempt_ms)
             except ClientError as error:
-                if error.status:
+                if error.status:  # The status is 0 if the node did not respond.
                     await self._annotate_error(client, error)
                 raise
 
@@ -124,13 +127,18 @@ class Members:
         except ClientError:
             pass  # The original error is more useful.
         message = str(error)
-        if old_leader_id and self._leader_id not in (0, old_leader_id):
+        leader_changed = old_leader_id and self._leader_id and self._leader_id != old_leader_id
+        if leader_changed:
             message += f"; the leader changed from node {old_leader_id} to node {self._leader_id}"
         error.args = (add_member_names(message, self.names),)
 
 
+def _is_reachable(member: Member) -> bool:
+    return bool(member.get("heard", True))  # `heard` is the old name of `reachable`, which all nodes send.
+
+
 def _is_healthy(member: Member) -> bool:
-    return member.get("heard", True) and not member.get("disk_fault") and not member.get("diverged")
+    return _is_reachable(member) and not member.get("disk_fault") and not member.get("diverged")
 
 
 def _describe_state(members: Sequence[Member], state: str) -> str:

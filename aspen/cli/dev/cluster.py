@@ -50,6 +50,10 @@ MAKE_VARIABLE: Final = "ASPEN_DEV_MAKE"
 _PORT_POLL_MS: Final = 100
 _PORT_STEP: Final = 10
 """The step between candidate ports when searching for a free range."""
+_PORT_SEARCH_STEPS: Final = 50
+_MAX_PORT: Final = 65_535
+_DEFAULT_HTTP_PORT: Final = 8080
+_SECRET_FILE: Final = "cookie"  # noqa: S105  the file's name, from when the secret was called a cookie
 
 
 @dataclass(frozen=True, slots=True)
@@ -76,8 +80,10 @@ class DevNode:
 
     @property
     def command(self) -> list[str]:
-        """The command that starts the node. The cluster secret is passed in the environment instead, because
-        other users can see a process's arguments."""
+        """The command that starts the node.
+
+        The cluster secret is passed in the environment, because other users can see a process's arguments.
+        """
         return [sys.executable, "-m", "aspen.cli.main", "node", "run", "--config", str(self.config_file)]
 
     @property
@@ -112,29 +118,39 @@ def lock_data_dir(data_dir: Path) -> Iterator[None]:
 
 def load_or_create_secret(data_dir: Path) -> str:
     """Return the cluster secret, generating it on first use."""
-    file = data_dir / "cookie"
+    file = data_dir / _SECRET_FILE
     with contextlib.suppress(FileExistsError):
         descriptor = os.open(file, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)
-        with os.fdopen(descriptor, "w", encoding="ascii") as new:
-            new.write(secrets.token_urlsafe(24) + "\n")
+        with os.fdopen(descriptor, "w", encoding="ascii") as stream:
+            stream.write(secrets.token_urlsafe(24) + "\n")
     return read_secrets("the secret of `aspen dev`", file)[0]
 
 
-def prepare(data_dir: Path, nodes: int, ports: Sequence[int], settings: Mapping[str, str]) -> list[DevNode]:
+def prepare(
+    data_dir: Path, node_count: int, ports: Sequence[int], settings: Mapping[str, str]
+) -> list[DevNode]:
     """Create each node's directory, identity and configuration file.
 
     `ports` are the DNS, HTTP and QUIC ports of node 1. Raises `ConfigError` if the directory contains a
     cluster of a different size or the port ranges overlap, and `AspenError` if a port is in use.
     """
     existing = sum(1 for path in data_dir.glob("node-*") if (path / "identity.key").exists())
-    if existing not in (0, nodes):
+    if existing not in (0, node_count):
+        noun = "nodes" if existing > 1 else "node"
         raise ConfigError(
-            f"{data_dir} contains a cluster of {existing} node{'s' if existing > 1 else ''}, not {nodes}: "
+            f"{data_dir} contains a cluster of {existing} {noun}, not {node_count}: "
             f"use --nodes {existing}, or another --data-dir"
         )
+    dns_port, http_port, quic_port = ports
     dev_nodes = [
-        DevNode(index + 1, (data_dir / f"node-{index + 1}").absolute(), *(port + index for port in ports))
-        for index in range(nodes)
+        DevNode(
+            node_id=index + 1,
+            directory=(data_dir / f"node-{index + 1}").absolute(),
+            dns_port=dns_port + index,
+            http_port=http_port + index,
+            quic_port=quic_port + index,
+        )
+        for index in range(node_count)
     ]
     _check_overlaps(dev_nodes)
     _check_ports(dev_nodes)
@@ -145,11 +161,11 @@ def prepare(data_dir: Path, nodes: int, ports: Sequence[int], settings: Mapping[
         peers[node] = f"{node.node_id}@{endpoint_id}@{HOST}:{node.quic_port}"
     for node in dev_nodes:
         others = [peer for other, peer in peers.items() if other is not node]
-        node.config_file.write_text(_configuration(node, others, settings))
+        node.config_file.write_text(_render_node_toml(node, others, settings))
     return dev_nodes
 
 
-def _configuration(node: DevNode, peers: list[str], settings: Mapping[str, str]) -> str:
+def _render_node_toml(node: DevNode, peers: list[str], settings: Mapping[str, str]) -> str:
     values: dict[str, object] = {
         "node_id": node.node_id,
         "node_name": f"dev-{node.node_id}",
@@ -172,12 +188,12 @@ def _configuration(node: DevNode, peers: list[str], settings: Mapping[str, str])
 
 def _check_overlaps(nodes: list[DevNode]) -> None:
     """Raise `ConfigError` if the port ranges of two services overlap."""
-    taken: dict[tuple[socket.SocketKind, int], tuple[int, str]] = {}
+    users: dict[tuple[socket.SocketKind, int], tuple[int, str]] = {}  # port → node ID and service
     for node in nodes:
         for service, socket_type, port in node.listeners:
-            other, other_service = taken.setdefault((socket_type, port), (node.node_id, service))
-            if (other, other_service) != (node.node_id, service):
-                first = f"the {other_service} port of node {other}"
+            other_id, other_service = users.setdefault((socket_type, port), (node.node_id, service))
+            if (other_id, other_service) != (node.node_id, service):
+                first = f"the {other_service} port of node {other_id}"
                 second = f"the {service} port of node {node.node_id}"
                 raise ConfigError(
                     f"port {port} would be both {first} and {second}: "
@@ -203,8 +219,8 @@ def _first_port_error(nodes: list[DevNode]) -> str | None:
         for service, socket_type, port in node.listeners:
             if (error := bind_error(HOST, port, socket_type)) is not None:
                 name = "UDP" if socket_type == socket.SOCK_DGRAM else "TCP"
-                taken = f"{name} port {port} of node {node.node_id} can't be bound ({error.strerror})"
-                return f"{taken}: {_suggest_free_port(service, nodes)}"
+                problem = f"{name} port {port} of node {node.node_id} can't be bound ({error.strerror})"
+                return f"{problem}: {_suggest_free_port(service, nodes)}"
     return None
 
 
@@ -215,8 +231,8 @@ def _suggest_free_port(service: str, nodes: list[DevNode]) -> str:
         return f"choose another --{service}-port"
     option = f"--{service}-port {first}"
     if target := os.environ.get(MAKE_VARIABLE):
-        others = re.sub(rf"--{service}-port[ =]+\S+", "", os.environ.get("ARGS", ""))
-        arguments = " ".join([*others.split(), option])
+        other_args = re.sub(rf"--{service}-port[ =]+\S+", "", os.environ.get("ARGS", ""))
+        arguments = " ".join([*other_args.split(), option])
         return f"run make {target} ARGS={shlex.quote(arguments)}"
     return f"add {option}"
 
@@ -224,20 +240,19 @@ def _suggest_free_port(service: str, nodes: list[DevNode]) -> str:
 def _find_free_range(service: str, nodes: list[DevNode]) -> int | None:
     """Find a free range with one port per node, above the requested range, and return its first port."""
     listeners = [listener for node in nodes for listener in node.listeners]
-    requested = min(port for other, _type, port in listeners if other == service)
-    others = {port for other, _type, port in listeners if other != service}
-    socket_types = {socket_type for other, socket_type, _port in listeners if other == service}
-    for first in range(
-        requested + _PORT_STEP, min(requested + 50 * _PORT_STEP, 65_536 - len(nodes)), _PORT_STEP
-    ):
+    requested = min(port for name, _type, port in listeners if name == service)
+    other_services_ports = {port for name, _type, port in listeners if name != service}
+    socket_types = {socket_type for name, socket_type, _port in listeners if name == service}
+    search_end = min(requested + _PORT_SEARCH_STEPS * _PORT_STEP, _MAX_PORT + 1 - len(nodes))
+    for first in range(requested + _PORT_STEP, search_end, _PORT_STEP):
         ports = range(first, first + len(nodes))
-        taken = (bind_error(HOST, port, socket_type) for port in ports for socket_type in socket_types)
-        if others.isdisjoint(ports) and not any(taken):
+        bind_errors = (bind_error(HOST, port, socket_type) for port in ports for socket_type in socket_types)
+        if other_services_ports.isdisjoint(ports) and not any(bind_errors):
             return first
     return None
 
 
-_COLOURS: Final = ("36", "33", "35", "32", "34", "31")
+_ANSI_COLOURS: Final = ("36", "33", "35", "32", "34", "31")
 _READY_POLL_MS: Final = 100
 _LOG_TAIL_MS: Final = 1_000  # How long to wait for the last log lines of a node that has exited.
 _STOP_GRACE_MS: Final = 2_000  # Added to a node's own shutdown timeout before it is killed.
@@ -247,7 +262,7 @@ class DevCluster:
     """Runs the nodes as child processes and merges their logs into standard output."""
 
     def __init__(
-        self, nodes: Sequence[DevNode], data_dir: Path, cluster_secret: str, *, prefix: bool
+        self, nodes: Sequence[DevNode], data_dir: Path, cluster_secret: str, *, label_lines: bool
     ) -> None:
         self._nodes = nodes
         self._data_dir = data_dir
@@ -256,8 +271,9 @@ class DevCluster:
             "ASPEN_CLUSTER_SECRET": cluster_secret,
             PARENT_VARIABLE: str(os.getpid()),
         }
-        self._environment.pop("ASPEN_COOKIE", None)  # the old name would conflict with the new one
-        self._prefix = prefix
+        # The old name of the variable would conflict with the new one.
+        self._environment.pop("ASPEN_COOKIE", None)
+        self._label_lines = label_lines
         self._processes: list[Process] = []
         self._stopping = asyncio.Event()
 
@@ -267,12 +283,12 @@ class DevCluster:
         for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
             asyncio.get_running_loop().add_signal_handler(number, self._stopping.set)
         watchers = [asyncio.create_task(self._watch(node, await self._start(node))) for node in self._nodes]
-        stop_announcing = start_task(self._announce(), "announce")
+        stop_banner_task = start_task(self._print_banner_when_ready(), "announce")
         all_exited = asyncio.gather(*watchers)
         all_exited.add_done_callback(lambda _: self._stopping.set())
         await self._stopping.wait()
         was_interrupted = not all_exited.done()
-        await stop_announcing()
+        await stop_banner_task()
         if was_interrupted:
             _print_line("stopping …")
         await self._stop()
@@ -307,20 +323,20 @@ class DevCluster:
         if not self._stopping.is_set():
             outcome = f"was killed by signal {-code}" if code < 0 else f"exited with code {code}"
             _print_line(f"node {node.node_id} (process {process.pid}) {outcome}; to start it again:")
-            secret_file = shlex.quote(str((self._data_dir / "cookie").resolve()))
+            secret_file = shlex.quote(str((self._data_dir / _SECRET_FILE).resolve()))
             _print_line(f'  ASPEN_CLUSTER_SECRET="$(cat {secret_file})" {shlex.join(node.command)}')
 
     async def _copy_log(self, node: DevNode, process: Process) -> None:
-        colour = _COLOURS[(node.node_id - 1) % len(_COLOURS)]
+        colour = _ANSI_COLOURS[(node.node_id - 1) % len(_ANSI_COLOURS)]
         name = f"node-{node.node_id}"
         tag = ""
-        if self._prefix:
+        if self._label_lines:
             tag = f"\x1b[{colour}m{name} │\x1b[0m " if sys.stdout.isatty() else f"{name} | "
         assert process.stdout is not None
         while line := await _next_line(process.stdout):
             _print_line(tag + line.decode("utf-8", "replace").rstrip("\n"))
 
-    async def _announce(self) -> None:
+    async def _print_banner_when_ready(self) -> None:
         """Print example commands once every node is ready."""
 
         async def wait_ready(node: DevNode) -> None:
@@ -370,13 +386,14 @@ def _ready_banner(nodes: Sequence[DevNode], data_dir: Path) -> list[str]:
     first = nodes[0]
     last = nodes[-1]
     aspen = _aspen_command()
+    addr_option = f" --addr {last.http_url}" if len(nodes) > 1 else ""
     lines = ["", f"Aspen is ready: {len(nodes)} node{'s' if len(nodes) > 1 else ''}, data in {data_dir}"]
     for node in nodes:
         dns = f"DNS {HOST}:{node.dns_port} (UDP, TCP)"
         quic = f"QUIC {HOST}:{node.quic_port}"
         lines.append(f"  node {node.node_id}:  {dns}   HTTP {node.http_url}   {quic}")
     lines += ["", "Try, in another terminal:"]
-    if first.http_port != 8080:
+    if first.http_port != _DEFAULT_HTTP_PORT:
         lines.append(f"  export ASPEN_ADDR={first.http_url}")
     lines += [
         f"  {aspen} cluster status",
@@ -384,7 +401,7 @@ def _ready_banner(nodes: Sequence[DevNode], data_dir: Path) -> list[str]:
         f"  {aspen} record set www.example.org A 192.0.2.1",
         f"  dig @127.0.0.1 -p {last.dns_port} +short www.example.org A",
         f"  {aspen} kv put greeting hello",
-        f"  {aspen} kv get greeting{f' --addr {last.http_url}' if len(nodes) > 1 else ''}",
+        f"  {aspen} kv get greeting{addr_option}",
         f"  {aspen} pkarr publish --key alice.key '_iroh TXT \"relay=https://relay.example./\"'",
     ]
     if len(nodes) > 1:

@@ -14,7 +14,7 @@ Port = Annotated[int, option(help="Port of node 1. The other nodes count up from
 def dev(
     nodes: Annotated[int, option(help="Number of nodes.", min=1, max=RAFT_MEMBERS)] = 1,
     profile: Annotated[
-        Literal["default", "lan"], option(help="Timing profile. lan has fast elections, for low latency.")
+        Literal["default", "lan"], option(help="Raft timing profile. `lan` suits low-latency networks.")
     ] = "default",
     data_dir: Annotated[Path, option("DIR", "Directory for all data.")] = Path(".aspen-dev"),
     dns_port: Port = 5300,
@@ -37,9 +37,8 @@ def dev(
     settings = {"profile": profile, "log_format": log_format, "log_level": log_level}
     with lock_data_dir(data_dir):
         dev_nodes = prepare(data_dir, nodes, (dns_port, http_port, quic_port), settings)
-        cluster = DevCluster(
-            dev_nodes, data_dir, load_or_create_secret(data_dir), prefix=log_format != "json"
-        )
+        secret = load_or_create_secret(data_dir)
+        cluster = DevCluster(dev_nodes, data_dir, secret, label_lines=log_format != "json")
         code = asyncio.run(cluster.run())
     if code:
         raise SystemExit(code)

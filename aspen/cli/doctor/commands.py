@@ -36,7 +36,6 @@ if TYPE_CHECKING:
     from aspen.config.sources import LoadedConfig
 
 _IDENTIFYING_SETTINGS: Final = frozenset({"data_dir", "node_id"})
-"""Settings that identify a node."""
 
 
 def doctor(file: ConfigFile, nodes: Nodes) -> None:
@@ -92,12 +91,13 @@ async def _run_checks(file: Path | None, addrs: list[str], token: str | None) ->
         host = "127.0.0.1" if host in ("0.0.0.0", "::") else host  # noqa: S104  compared, not bound
         urls = [f"http://{format_address((host, port))}"]
         token = token or settings.admin_token
-    status, node_results = await _check_node(urls, token, is_explicit=bool(addrs))
+    status, running_findings = await _check_node(urls, token, is_explicit=bool(addrs))
     if loaded is None:
-        return findings + node_results
+        return findings + running_findings
     if addrs and not _is_node_specific(file, loaded):
-        return findings + node_results  # The node may be on another machine, so skip the local checks.
+        return findings + running_findings  # The node may be on another machine, so skip the local checks.
 
+    # Without --addr, we contacted the configured address, where a different node might be listening.
     running = status is not None
     if status is not None and not addrs:
         mismatch = check_same_node(status, loaded.config)
@@ -107,12 +107,12 @@ async def _run_checks(file: Path | None, addrs: list[str], token: str | None) ->
                     f"node {status.get('node_id')} runs here with its own configuration; "
                     "`aspen doctor FILE` checks it"
                 )
-                return [skipped("this machine", reason), *findings, *node_results]
+                return [skipped("this machine", reason), *findings, *running_findings]
             running = False
-            node_results = [mismatch]
+            running_findings = [mismatch]
     findings += machine_findings(loaded.config, running=running)
     findings += await external_findings(loaded.config)
-    return findings + node_results
+    return findings + running_findings
 
 
 def _check_configuration(file: Path | None) -> tuple[LoadedConfig | None, list[DoctorFinding]]:
@@ -130,8 +130,11 @@ def _check_configuration(file: Path | None) -> tuple[LoadedConfig | None, list[D
     findings = [
         warning(topic, text, "see docs/reference/configuration.md") for text in (*warnings, *overridden)
     ]
-    source = str(file or "from the environment") if unit is None else f"{file}, as {unit.name} reads it"
-    return loaded, findings or [ok(topic, source)]
+    if findings:
+        return loaded, findings
+    if unit is not None:
+        return loaded, [ok(topic, f"{file}, as {unit.name} reads it")]
+    return loaded, [ok(topic, str(file or "from the environment"))]
 
 
 def _is_node_specific(file: Path | None, loaded: LoadedConfig) -> bool:
@@ -153,7 +156,9 @@ def check_same_node(status: dict[str, Any], config: ClusterBootstrapConfig) -> D
         expected_id = Identity.load(config.data_path / "identity.key").z32
     except IdentityError:
         expected_id = ""
-    if not status or status.get("endpoint_id") == expected_id or config.iroh.secret_key is not None:
+    # There is nothing to compare if the status was unreadable or the key does not come from the file.
+    can_compare = bool(status) and config.iroh.secret_key is None
+    if not can_compare or status.get("endpoint_id") == expected_id:
         return None
     description = f"node {status.get('node_id')} (endpoint id {status.get('endpoint_id')})"
     message = f"{description} is listening on the configured http_addr, but uses a different data directory"
@@ -166,7 +171,8 @@ async def _check_node(
 ) -> tuple[dict[str, Any] | None, list[DoctorFinding]]:
     """Check the first node that responds, and return its status and the findings.
 
-    The status is None if no node responds, and empty if the node does not let us read it.
+    The status is None if no node responds, and empty if access to it is denied. `is_explicit` means that the
+    user passed --addr, in which case an unreachable node is a problem.
     """
     from aspen.client import NodeClient
 
@@ -183,8 +189,8 @@ async def _check_node(
                 continue
             except ClientError as error:
                 return None, [problem("node", f"{addr} is not an Aspen node: {error}", "correct --addr")]
-            status, node_results = await _check_running_node(client, health)
-            return status, [*findings, *node_results]
+            status, running_findings = await _check_running_node(client, health)
+            return status, [*findings, *running_findings]
     return None, findings
 
 
@@ -196,7 +202,7 @@ async def _check_running_node(
         peers = await client.peers()
     except ClientError as error:
         hint = "pass the node's admin token (--token or ASPEN_ADMIN_TOKEN), or its admin_addr in --addr"
-        if error.code == "no_operator":
+        if error.code == "no_operator":  # Without a token, only privileged local users have access.
             hint = "run this with sudo"
         return {}, [*health_findings(health), warning("node", f"cannot read its status: {error}", hint)]
     names = {member["node_id"]: member.get("name", "") for member in status.get("members", ())}
@@ -216,7 +222,7 @@ async def _check_zones(client: Any) -> list[DoctorFinding]:
     try:
         zones = [
             zone
-            async for page in NodeZones(client).pages("stale")
+            async for page in NodeZones(client).pages(consistency="stale")
             for zone in page
             if accepts_unsigned_updates(zone)
         ]
@@ -237,8 +243,9 @@ async def _check_dns(host: str, dns: dict[str, Any]) -> DoctorFinding:
     from aspen.dns.client import PlainDns
     from aspen.dns.wire.message import SOA
 
-    bound = ip_address(dns.get("host") or "::")
-    host = host if bound.is_unspecified or bound.is_loopback else str(bound)
+    listen_ip = ip_address(dns.get("host") or "::")
+    if not (listen_ip.is_unspecified or listen_ip.is_loopback):
+        host = str(listen_ip)
     port = int(dns["port"])
     origin = (dns.get("origins") or ["."])[0]
     if (error := await dns_error(PlainDns([(host, port)]), origin, SOA)) is not None:
@@ -330,8 +337,8 @@ def node_findings(
             "to reuse this machine, stop the node and delete its data directory, including identity.key; "
             "then run `aspen cluster ticket --signed` on a member and `aspen cluster join` here",
         )
-        others = [check for check in health.get("checks", ()) if check["name"] not in _MEMBER_CHECKS]
-        yield from health_findings({"checks": others})
+        local_checks = [check for check in health.get("checks", ()) if check["name"] not in _MEMBER_CHECKS]
+        yield from health_findings({"checks": local_checks})
         return
     yield from health_findings(health)
     yield from peer_findings(status, peers)
@@ -353,8 +360,8 @@ def health_findings(health: Mapping[str, Any]) -> Iterator[DoctorFinding]:
 def peer_findings(status: Mapping[str, Any], peers: Mapping[str, Any]) -> Iterator[DoctorFinding]:
     """Check that the node can reach every other member."""
     peers_by_id = {peer["endpoint_id"]: peer for peer in peers.get("peers", ())}
-    others = [m for m in status.get("members", ()) if m["endpoint_id"] != status.get("endpoint_id")]
-    for member in others:
+    other_members = [m for m in status.get("members", ()) if m["endpoint_id"] != status.get("endpoint_id")]
+    for member in other_members:
         peer = peers_by_id.get(member["endpoint_id"])
         name = f"node {member['node_id']}"
         if peer is not None and peer["path"] != "none":
@@ -368,10 +375,10 @@ def peer_findings(status: Mapping[str, Any], peers: Mapping[str, Any]) -> Iterat
             yield problem("peers", f"{name} is unreachable at {', '.join(addresses)}", hint)
         else:
             yield problem("peers", f"{name}: no address is known", "add one to `peers`, or use a ticket")
-    if others and not peers.get("neighbours"):
+    if other_members and not peers.get("neighbours"):
         hint = "check iroh.enable_gossip, and `peers` above"
         yield warning("gossip", "this node has no gossip neighbours", hint)
-    elif others:
+    elif other_members:
         yield ok("gossip", f"{peers['neighbours']} neighbours")
 
 

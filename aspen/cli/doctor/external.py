@@ -43,13 +43,13 @@ async def external_findings(config: ClusterBootstrapConfig) -> list[DoctorFindin
     else:
         skipped_checks.append(skipped("DNS discovery", "iroh.enable_dns_discovery is off"))
     if iroh.enable_pkarr and iroh.enable_pkarr_relay:
-        urls = [*filter(None, iroh.pkarr_relays)] or [_DEFAULT_PKARR_RELAY]
+        urls = [url for url in iroh.pkarr_relays if url] or [_DEFAULT_PKARR_RELAY]
         probes += [check_pkarr_relay(f"{url.rstrip('/')}/{_UNUSED_KEY}") for url in urls]
     else:
         skipped_checks.append(skipped("pkarr relay", "iroh.enable_pkarr or enable_pkarr_relay is off"))
-    relays = [*filter(None, iroh.relays)]
-    probes += [check_nat_relay(url, config) for url in relays]
-    if not relays:
+    nat_relays = [url for url in iroh.relays if url]
+    probes += [check_nat_relay(url, config) for url in nat_relays]
+    if not nat_relays:
         skipped_checks.append(skipped("relay", "iroh.relay_url is not set"))
     probes += [check_host_name("iroh.bootstrap_nodes", text) for text in iroh.bootstrap_nodes]
     dht_nodes = config.dns_server.dht_bootstrap_nodes
@@ -94,8 +94,8 @@ async def check_nat_relay(url: str, config: ClusterBootstrapConfig) -> DoctorFin
     from aspen.nat_relay.core import MAC_CONTEXT, parse_relay_url
 
     parsed = parse_relay_url("iroh.relay_url", url)
-    address = "http" + parsed.websocket.removeprefix("ws")
-    finding = await check_http("relay", address, 'iroh.relay_mode = "disabled"')
+    http_url = "http" + parsed.websocket.removeprefix("ws")  # ws:// becomes http://, and wss:// https://
+    finding = await check_http("relay", http_url, 'iroh.relay_mode = "disabled"')
     if finding.level != "ok":
         return finding
     authenticators = (
@@ -128,14 +128,19 @@ async def check_pkarr_relay(url: str) -> DoctorFinding:
         return problem(
             topic, f"{url} does not accept PUT: {_describe_error(error)}", f"{_UNREACHABLE_HINT} ({setting})"
         )
-    if status in _PUT_UNSUPPORTED_STATUSES or status < 400:
+    # A working relay rejects the invalid body as a bad request.
+    accepted_invalid_body = status < 400
+    if status in _PUT_UNSUPPORTED_STATUSES or accepted_invalid_body:
         hint = "make sure that the URL points to a pkarr relay"
         return problem(topic, f"{url} answers a PUT with status {status}", hint)
     return ok(topic, f"{url} answers, and accepts packets")
 
 
 async def check_http(topic: str, url: str, setting: str) -> DoctorFinding:
-    """Check that the URL responds without a server error, and that its clock agrees with ours."""
+    """Check that the URL responds without a server error, and that the server's clock agrees with ours.
+
+    `setting` is the setting that turns the feature off. It is mentioned in the hint.
+    """
     try:
         async with aiohttp.request("GET", url, allow_redirects=False, timeout=_TIMEOUT) as response:
             status = response.status
@@ -158,6 +163,7 @@ async def check_http(topic: str, url: str, setting: str) -> DoctorFinding:
 
 
 async def check_host_name(setting: str, text: str) -> DoctorFinding:
+    """Check that the host in a `host[:port]` value of `setting` resolves."""
     try:
         host = parse_address(setting, text)[0]
     except ConfigError:
@@ -168,4 +174,5 @@ async def check_host_name(setting: str, text: str) -> DoctorFinding:
     except (OSError, TimeoutError) as error:
         reason = getattr(error, "strerror", "") or "timed out"
         return warning("names", f"{setting}: cannot resolve {host}: {reason}", "correct the name")
-    return ok("names", f"{setting}: {host} is {addresses[0][4][0]}")
+    *_, sockaddr = addresses[0]
+    return ok("names", f"{setting}: {host} is {sockaddr[0]}")

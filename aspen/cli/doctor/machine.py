@@ -1,6 +1,6 @@
 """The `aspen doctor` checks of the local machine: data directory, disk, identity, ports and multicast.
 
-They work without a running node and change nothing.
+These checks work without a running node and change nothing.
 """
 
 from __future__ import annotations
@@ -92,6 +92,7 @@ def check_identity(config: ClusterBootstrapConfig) -> DoctorFinding:
 
 
 def check_disk(data_dir: Path) -> DoctorFinding:
+    # The data directory may not exist yet, so use its closest existing ancestor.
     existing = next(path for path in (data_dir.absolute(), *data_dir.absolute().parents) if path.exists())
     usage = shutil.disk_usage(existing)
     percent = 100 * usage.used / (usage.used + usage.free)
@@ -106,12 +107,13 @@ def check_disk(data_dir: Path) -> DoctorFinding:
 def check_multicast(host: str) -> DoctorFinding:
     """Check that a socket can join the mDNS multicast group and send to it."""
     topic = "multicast"
-    interface = host if ":" not in host else "0.0.0.0"  # noqa: S104  any interface
+    is_ipv6 = ":" in host  # The test uses IPv4, so it can't select an interface by its IPv6 address.
+    interface = "0.0.0.0" if is_ipv6 else host  # noqa: S104  any interface
     try:
         with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as sock:
             sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-            group = socket.inet_aton(_MDNS_GROUP[0]) + socket.inet_aton(interface)
-            sock.setsockopt(socket.IPPROTO_IP, socket.IP_ADD_MEMBERSHIP, group)
+            membership_request = socket.inet_aton(_MDNS_GROUP[0]) + socket.inet_aton(interface)
+            sock.setsockopt(socket.IPPROTO_IP, socket.IP_ADD_MEMBERSHIP, membership_request)
             sock.setsockopt(socket.IPPROTO_IP, socket.IP_MULTICAST_IF, socket.inet_aton(interface))
             sock.sendto(b"", _MDNS_GROUP)
     except OSError as error:

@@ -1,8 +1,8 @@
 """Waits for listen addresses that this machine doesn't have yet.
 
 At boot, a service may start before DHCP or a VPN has assigned its address, while an IPv6 address is still
-tentative (RFC 4862 §5.4), or before its host name resolves. A mistyped address looks the same, so the wait
-has no deadline, and each warning names the setting and the addresses that the machine does have.
+tentative (RFC 4862 §5.4), or before its host name resolves. The wait has no deadline. A mistyped address
+can't be distinguished from a late one, so each warning names the setting and the machine's actual addresses.
 
 Binding with IP_FREEBIND instead would hide a typo behind a node that looks healthy, and doesn't help with
 host names.
@@ -37,13 +37,13 @@ class ListenHost(NamedTuple):
     """The setting or flag that configures this host."""
     host: str
     binds_all: bool = False
-    """Plain HTTP binds every address of a host name. The other listeners bind the first."""
+    """True if the listener binds every address that the host name resolves to, not just the first."""
 
 
 def listen_hosts(config: ClusterBootstrapConfig, sockets: ActivatedSockets) -> list[ListenHost]:
     """Return the hosts that the node will bind, skipping listeners that use socket activation.
 
-    Raft over TCP and the DHT share the QUIC host. The built-in NAT relay shares the HTTP host.
+    Raft over TCP, the DHT and the built-in NAT relay need no entry, because they use the QUIC or HTTP host.
     """
     hosts = [ListenHost("host" if config.quic_host == config.host else "quic_host", config.quic_host)]
     if sockets.address("http") is None:
@@ -76,7 +76,7 @@ def missing_addresses(hosts: Sequence[ListenHost]) -> str:
 
 
 def _problems(listen: ListenHost) -> Iterator[str]:
-    """Yield the problems that waiting may fix. The listener reports others, such as a malformed address."""
+    """Yield the problems that waiting may fix. Any other problem is reported when the listener starts."""
     setting, host, binds_all = listen
     if is_address(host):
         addresses = [host]
@@ -87,12 +87,14 @@ def _problems(listen: ListenHost) -> Iterator[str]:
             yield f"{host} ({setting}) doesn't resolve: {error.strerror}"
             return
         first, *others = (str(address[0]) for *_, address in results)
-        # `localhost` may list ::1 on a machine without IPv6.
-        addresses = [first, *(other for other in others if binds_all and not is_loopback(other))]
+        addresses = [first]
+        if binds_all:
+            # Skip further loopback addresses: `localhost` may list ::1 on a machine without IPv6.
+            addresses += [other for other in others if not is_loopback(other)]
     else:
         return
     for address in addresses:
-        failure = bind_error(address, 0, socket.SOCK_DGRAM)
+        failure = bind_error(address, port=0, socket_type=socket.SOCK_DGRAM)
         if failure is None:
             continue
         is_interface_missing = isinstance(failure, socket.gaierror) or failure.errno == errno.ENODEV
@@ -106,20 +108,20 @@ async def wait_for_addresses(
 ) -> None:
     """Return when all hosts can be bound, or when `stop` is set."""
     started_s = time.monotonic()
-    logged = ""
-    log_again_s = started_s
+    last_logged = ""
+    next_log_s = started_s
     while missing := await asyncio.to_thread(missing_addresses, hosts):
-        if missing != logged or time.monotonic() >= log_again_s:
+        if missing != last_logged or time.monotonic() >= next_log_s:
             log.warning("waiting_for_address", reason=missing, local_addresses=_local_addresses())
-            logged = missing
-            log_again_s = time.monotonic() + limits.ADDRESS_LOG_MS / 1_000
+            last_logged = missing
+            next_log_s = time.monotonic() + limits.ADDRESS_LOG_MS / 1_000
         if show_status is not None:
             show_status(f"waiting for an address: {missing}")
         with suppress(TimeoutError):
             await asyncio.wait_for(stop.wait(), limits.ADDRESS_POLL_MS / 1_000)
         if stop.is_set():
             return
-    if logged:
+    if last_logged:
         log.info("address_available", waited_s=round(time.monotonic() - started_s, 1))
         if show_status is not None:
             show_status("starting")
@@ -129,4 +131,4 @@ def _local_addresses() -> list[str]:
     import ifaddr  # Most starts don't need it, and every import delays the first DNS answer.
 
     ips = [entry.ip for adapter in ifaddr.get_adapters() for entry in adapter.ips]
-    return [ip if isinstance(ip, str) else ip[0] for ip in ips]
+    return [ip if isinstance(ip, str) else ip[0] for ip in ips]  # ifaddr gives IPv6 addresses as tuples.

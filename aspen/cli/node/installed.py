@@ -66,11 +66,17 @@ def as_unit_user(unit: Unit | None) -> Iterator[None]:
 
     The user is restored when the block exits. The working directory is not.
     """
-    with suppress(OSError):  # There is no unit, or its directory does not exist yet.
-        os.chdir(unit.working_dir if unit is not None else "")
+    if unit is None:
+        yield
+        return
+    with suppress(OSError):  # The unit has no working directory, or it does not exist yet.
+        os.chdir(unit.working_dir)
+    if os.geteuid() != 0:
+        yield
+        return
     try:
-        user = pwd.getpwnam(unit.user if unit is not None and os.geteuid() == 0 else "")
-    except KeyError:  # There is no user to switch to, or it does not exist yet.
+        user = pwd.getpwnam(unit.user)
+    except KeyError:  # The unit has no user, or the user does not exist yet.
         yield
         return
     groups = os.getgroups()
@@ -100,9 +106,9 @@ def _query_systemctl(unit: str) -> dict[str, list[str]]:
 def _read_unit_files(unit: str) -> dict[str, list[str]]:
     """Return the unit's properties from its files, for an image or container without a running systemd."""
     instance = unit.partition("@")[2].removesuffix(".service")
-    template = re.sub("@.*[.]", "@.", unit)
-    unit_files = [Path(directory, template) for directory in _UNIT_DIRECTORIES]
-    files = [file for file in unit_files if file.is_file()][:1]
+    template = re.sub("@.*[.]", "@.", unit)  # `aspen@a.service` is defined by `aspen@.service`.
+    candidates = [Path(directory, template) for directory in _UNIT_DIRECTORIES]
+    files = [file for file in candidates if file.is_file()][:1]  # Only the first unit file applies.
     # Drop-ins apply in the order of their names. For equal names, the earlier directory wins.
     drop_ins = {}
     for directory in reversed(_UNIT_DIRECTORIES):
@@ -135,7 +141,8 @@ def _environment(unit: str, properties: dict[str, list[str]]) -> dict[str, str]:
         try:
             environment |= _parse_environment_file(Path(file).read_text("utf-8"))
         except FileNotFoundError:
-            if not value.startswith("-") and "ignore_errors=yes" not in value:
+            is_optional = value.startswith("-") or "ignore_errors=yes" in value
+            if not is_optional:
                 raise AspenError(f"{unit} can't start without its environment file {file}") from None
         except OSError as error:
             raise AspenError(
@@ -149,8 +156,10 @@ def _parse_environment_file(text: str) -> Iterator[tuple[str, str]]:
     for line in text.replace("\\\n", "").splitlines():
         name, equals, value = (part.strip() for part in line.partition("="))
         if equals and not name.startswith(("#", ";")):
-            quoted = value.startswith(("'", '"'))
-            yield name, "".join(shlex.split(value)) if quoted else re.sub(r"\\(.)", r"\1", value)
+            if value.startswith(("'", '"')):
+                yield name, "".join(shlex.split(value))
+            else:
+                yield name, re.sub(r"\\(.)", r"\1", value)  # Remove backslash escapes.
 
 
 def _parse_run_arguments(arguments: list[str]) -> tuple[Path | None, dict[str, Any]]:

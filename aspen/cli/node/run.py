@@ -49,9 +49,9 @@ PARENT_VARIABLE: Final = "ASPEN_DEV_PARENT"
 exited."""
 
 
-# The options have no `envvar`, because the TOML file overrides the environment. `load_config` reads both.
+# The options have no `envvar`, because a variable would then override the TOML file, like a flag.
 # Types and defaults are not taken from `aspen.config`, because importing it would slow down `aspen --help`.
-@app.command(epilog=f"{EXIT_CODES[:-1]}, 7 this node can no longer be a member.")
+@app.command(epilog=f"{EXIT_CODES.removesuffix('.')}, 7 this node can no longer be a member.")
 def run(
     config: Annotated[Path | None, option("FILE", "TOML configuration file.")] = None,
     node_id: Annotated[int | None, option(help="ID of this node in the cluster, starting at 1.")] = None,
@@ -156,14 +156,18 @@ def settings_from_options(options: Mapping[str, Any]) -> dict[str, Any]:
     """Convert the options of `run` to a mapping of settings, omitting options that were not given."""
     from aspen.config.sources import option_settings
 
-    settings = option_settings()
+    setting_by_option = option_settings()
     flags: dict[str, Any] = {}
     for name, value in options.items():
         if isinstance(value, list | tuple):
             value = ",".join(value) or None
-        if name in settings and value is not None and value is not False:
-            value = str(value) if isinstance(value, Path) else value
-            flags[settings[name]] = False if name.startswith("disable_") else value
+        if name not in setting_by_option or value is None or value is False:
+            continue
+        if name.startswith("disable_"):  # For example, --disable-mdns sets `enable_mdns` to false.
+            value = False
+        elif isinstance(value, Path):
+            value = str(value)
+        flags[setting_by_option[name]] = value
     return flags
 
 
@@ -189,7 +193,8 @@ def run_node(config_file: Path | None, flags: dict[str, Any], *, show_joining: b
     loaded = load()
     is_new_node = not loaded.config.data_path.exists()
     warnings = [*loaded.validate(), *apply_security_defaults(loaded.config).values()]
-    if show_joining and is_new_node:  # Otherwise, the node's previous process may still be exiting.
+    # Check only a new node. The ports of an existing node may still be held by its previous process.
+    if show_joining and is_new_node:
         _check_ports(loaded.config)
     logs.configure(loaded.config.log_format, loaded.config.log_level)
 
@@ -212,7 +217,8 @@ def run_node(config_file: Path | None, flags: dict[str, Any], *, show_joining: b
         with asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
             should_restart = runner.run(_serve(loaded.config, lambda: load().config, show_joining))
     except Exception as error:
-        if isinstance(error, InvariantViolation) or not isinstance(error, AspenError | OSError):
+        is_expected = isinstance(error, AspenError | OSError) and not isinstance(error, InvariantViolation)
+        if not is_expected:
             log.exception("node_failed")  # This is a bug, so log the traceback.
             raise SystemExit(Exit.FAILED) from None
         if is_new_node and loaded.config.ticket and _was_not_added(error, loaded.config.data_path):
@@ -247,10 +253,11 @@ def _secrets(config: ClusterBootstrapConfig) -> Iterator[str]:
             yield from [value] if isinstance(value, str) else value
 
 
-def _was_not_added(error: AspenError | OSError, data_dir: Path) -> bool:
+def _was_not_added(error: Exception, data_dir: Path) -> bool:
     """Return True if the error proves that the cluster has not added this node."""
     from aspen.config.joined import JOINED_FILE
 
+    # After "unanswered", a member may have added the node without our having seen the response.
     was_rejected = isinstance(error, ConfigError) or (
         isinstance(error, JoinError) and error.code != "unanswered"
     )
@@ -258,11 +265,11 @@ def _was_not_added(error: AspenError | OSError, data_dir: Path) -> bool:
 
 
 async def _serve(
-    config: ClusterBootstrapConfig, load: Callable[[], ClusterBootstrapConfig], show_joining: bool
+    config: ClusterBootstrapConfig, reread_config: Callable[[], ClusterBootstrapConfig], show_joining: bool
 ) -> bool:
     """Wait for the listen addresses, start answering DNS early if possible, then run the full node.
 
-    Returns True if the process should re-execute itself.
+    `reread_config` is called on SIGHUP. Returns True if the process should re-execute itself.
     """
     import asyncio
 
@@ -276,7 +283,8 @@ async def _serve(
     hosts = listen_hosts(config, sockets)
     stop = asyncio.Event()
     remove_handlers = stop_on_signals(stop)
-    # After this limit systemd restarts the node, so a mistyped address doesn't delay the boot for long.
+    # Limit the extension, so that a mistyped address doesn't delay the boot for long. Afterwards systemd
+    # restarts the node.
     with extend_timeout(manager, ADDRESS_MAX_EXTENSION_MS):
         await wait_for_addresses(hosts, stop, manager.status)
     if stop.is_set():
@@ -285,10 +293,11 @@ async def _serve(
     early_start = None
     try:
         early_start = await start_dns_early(config, sockets)
-        return await _run_until_stopped(early_start, sockets, manager, config, load, show_joining)
+        return await _run_until_stopped(early_start, sockets, manager, config, reread_config, show_joining)
     except ConfigError as error:
         if await asyncio.to_thread(missing_addresses, hosts):
-            # An address vanished during the start. systemd wouldn't restart after a configuration error.
+            # An address vanished during startup. Change the error type, because systemd does not restart
+            # the node after a configuration error.
             raise AspenError(str(error)) from None
         raise
     finally:
@@ -301,7 +310,7 @@ async def _run_until_stopped(
     sockets: ActivatedSockets,
     manager: Manager,
     config: ClusterBootstrapConfig,
-    load: Callable[[], ClusterBootstrapConfig],
+    reread_config: Callable[[], ClusterBootstrapConfig],
     show_joining: bool,
 ) -> bool:
     """Start the node, run it until it is stopped, removed or fails, and shut it down.
@@ -321,8 +330,9 @@ async def _run_until_stopped(
     log = structlog.get_logger("aspen.cli")
     _tune_garbage_collector()
     stop = asyncio.Event()
-    running: list[Node] = []  # Contains the node while it is able to reload its configuration.
-    remove_handlers = _install_handlers(stop, running, load, manager)
+    # Empty during startup and shutdown, when SIGHUP must not reload the configuration.
+    reloadable: list[Node] = []
+    remove_handlers = _install_handlers(stop, reloadable, reread_config, manager)
 
     on_join = _print_progress if show_joining else log_report
     starting = asyncio.ensure_future(bootstrap_node(config, sockets, on_join, early_start))
@@ -334,7 +344,7 @@ async def _run_until_stopped(
     async with node:
         pid_file = config.data_path / PID_FILE
         write_pid(pid_file, os.getpid())
-        running.append(node)
+        reloadable.append(node)
         _announce_start(node, config, show_joining)
         reporting = asyncio.create_task(report_to_manager(manager, node), name="service manager")
         closed = asyncio.ensure_future(node.wait_closed())
@@ -344,7 +354,7 @@ async def _run_until_stopped(
         stopped_itself = closed.done()
         was_removed = removed.done()
         will_rejoin = was_removed and should_rejoin(node.config, node.consensus)
-        running.clear()
+        reloadable.clear()
         for task in (stopping, closed, removed, reporting):
             task.cancel()
         remove_handlers()  # A second signal terminates the process immediately.
@@ -354,7 +364,7 @@ async def _run_until_stopped(
     remove_pid(pid_file, os.getpid())
     log.info("node_stopped")
 
-    # A service manager must do any restart itself, so that it can pass the sockets again.
+    # Under a service manager, exit and let it restart the node, so that it passes the sockets again.
     can_restart_itself = not manager.is_connected
     if stopped_itself and node.rotation.wants_restart:
         return can_restart_itself
@@ -380,7 +390,10 @@ def _tune_garbage_collector() -> None:
 
 
 def _install_handlers(
-    stop: Event, running: Sequence[Node], load: Callable[[], ClusterBootstrapConfig], manager: Manager
+    stop: Event,
+    reloadable: Sequence[Node],
+    reread_config: Callable[[], ClusterBootstrapConfig],
+    manager: Manager,
 ) -> Callable[[], None]:
     """Handle stop and reload requests. Return a function that removes the SIGINT and SIGTERM handlers."""
     import asyncio
@@ -389,7 +402,7 @@ def _install_handlers(
     remove_handlers = stop_on_signals(stop)
     if os.environ.get(PARENT_VARIABLE):
         loop.add_reader(sys.stdin.fileno(), _stop_at_end_of_input, loop, stop)
-    loop.add_signal_handler(signal.SIGHUP, _make_sighup_handler(running, load, stop, manager))
+    loop.add_signal_handler(signal.SIGHUP, _make_sighup_handler(reloadable, reread_config, stop, manager))
     return remove_handlers
 
 
@@ -472,7 +485,10 @@ def stop_on_signals(stop: Event) -> Callable[[], None]:
 
 
 def _make_sighup_handler(
-    running: Sequence[Node], load: Callable[[], ClusterBootstrapConfig], stop: Event, manager: Manager
+    reloadable: Sequence[Node],
+    reread_config: Callable[[], ClusterBootstrapConfig],
+    stop: Event,
+    manager: Manager,
 ) -> Callable[[], None]:
     """Return a SIGHUP handler that reloads the configuration, or stops the node if its terminal closed."""
     import structlog
@@ -480,22 +496,23 @@ def _make_sighup_handler(
     from aspen.node.node import reload
 
     log = structlog.get_logger("aspen.cli")
-    has_terminal = sys.stdin is not None and sys.stdin.isatty()
+    had_terminal = sys.stdin is not None and sys.stdin.isatty()
 
     def handle_sighup() -> None:
-        if has_terminal and not sys.stdin.isatty():
+        terminal_closed = had_terminal and not sys.stdin.isatty()
+        if terminal_closed:
             stop.set()
             return
-        for node in running:
+        for node in reloadable:
             manager.reloading()
             try:
-                taken_over, waiting, warnings = reload(node, load())
+                applied, needs_restart, warnings = reload(node, reread_config())
             except AspenError as error:
                 log.error("configuration_reload_failed", reason=str(error))
             else:
                 for text in warnings:
                     log.warning("configuration", says=text)
-                log.info("configuration_reloaded", taken_over=taken_over, waits_for_restart=waiting)
+                log.info("configuration_reloaded", taken_over=applied, waits_for_restart=needs_restart)
             manager.ready()
 
     return handle_sighup
@@ -536,5 +553,5 @@ def compact(output: Output, data_dir: DataDir) -> None:
     from aspen.cluster.offline import compact_store
 
     sizes = compact_store(data_dir)._asdict()
-    before, after = (size / 1_048_576 for size in sizes.values())
-    output.show(sizes, f"compacted the store from {before:.1f} MiB to {after:.1f} MiB")
+    before_mib, after_mib = (size / 1_048_576 for size in sizes.values())
+    output.show(sizes, f"compacted the store from {before_mib:.1f} MiB to {after_mib:.1f} MiB")

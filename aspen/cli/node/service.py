@@ -20,14 +20,14 @@ from aspen.node import Node
 log = structlog.get_logger("aspen.service")
 
 _KEEPALIVES_PER_TIMEOUT: Final = 3
-"""Keep-alives per watchdog timeout. Three allow one of them to be late."""
+"""With three keep-alives per timeout, one can be late without causing a restart."""
 
 
 def status_line(node: Node) -> str:
     """Return the text that `systemctl status` shows."""
     status = node.view.status()
     health = node.health.health()
-    leader = "no leader is known" if not status.leader_id else f"leader is node {status.leader_id}"
+    leader = f"leader is node {status.leader_id}" if status.leader_id else "no leader is known"
     parts = [
         f"node {status.node_id}",
         status.role,
@@ -39,7 +39,10 @@ def status_line(node: Node) -> str:
 
 
 async def wait_until_removed(node: Node) -> None:
-    """Return `NODE_REMOVED_MS` after the node's removal from the cluster. A recovery does not count."""
+    """Return once this node has been removed from the cluster for `NODE_REMOVED_MS`.
+
+    A removal does not count if it was reported only by a node on which `aspen cluster recover` was run.
+    """
     consensus = node.consensus
     removal = consensus.driver.removal
     while consensus.is_removal_provisional or removal.removed_ms < limits.NODE_REMOVED_MS:  # noqa: ASYNC110 (time has no event)
@@ -69,13 +72,13 @@ async def report_to_manager(manager: Manager, node: Node) -> None:
 async def _feed_watchdog(manager: Manager, watchdog_ms: int, detector: StallDetector) -> None:
     """Send keep-alives. A failed check is retried quickly, so only a lasting stall causes a restart."""
     interval_ms = watchdog_ms / _KEEPALIVES_PER_TIMEOUT
-    previous = None
+    previous_stall = None
     while True:
         stall = await detector.check()
         if stall is None:
             manager.alive()
-        elif stall != previous:
+        elif stall != previous_stall:
             log.error("watchdog_keepalive_withheld", reason=stall)
-        previous = stall
+        previous_stall = stall
         delay_ms = interval_ms if stall is None else limits.SERVICE_PROBE_RETRY_MS
         await asyncio.sleep(delay_ms / 1000)

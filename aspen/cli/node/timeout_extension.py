@@ -22,7 +22,7 @@ def extend_timeout(manager: Manager, limit_ms: int) -> Iterator[None]:
 
     async def keep_extending() -> None:
         for _ in range(limit_ms // limits.SERVICE_EXTEND_MS):
-            manager.extend(2 * limits.SERVICE_EXTEND_MS)
+            manager.extend(2 * limits.SERVICE_EXTEND_MS)  # Two intervals, in case the next one is late.
             await asyncio.sleep(limits.SERVICE_EXTEND_MS / 1000)
 
     task = asyncio.create_task(keep_extending(), name="timeout extension")

@@ -1,7 +1,7 @@
 """Distinguishes a stalled node from an overloaded one, for the service manager's watchdog.
 
-A node is stalled if a vital check fails, if a UDP worker's heartbeat has stopped, or if DNS handles no
-queries. These checks run on the event loop, so a blocked loop sends no watchdog message either.
+A node is stalled if one of its vital health checks fails, if a UDP worker's heartbeat has stopped, or if it
+handles no DNS queries. These checks run on the event loop, so a blocked loop also trips the watchdog.
 
 Under overload the kernel drops queries, including the node's own, and a restart would only make things worse.
 So any handled query counts as progress. The node queries itself only if its query counter has not increased.
@@ -21,14 +21,14 @@ from aspen.identity import Address
 from aspen.node import Node
 
 _ROOT: Final = b"\0"
-_LOOPBACK: Final = {"0.0.0.0": ("127.0.0.1",), "::": ("::1", "127.0.0.1")}  # noqa: S104 -- not bound here
+_WILDCARD_PROBE_HOSTS: Final = {"0.0.0.0": ("127.0.0.1",), "::": ("::1", "127.0.0.1")}  # noqa: S104 -- not bound here
 """The addresses at which to probe a wildcard listener. A listener on `::` serves IPv4 even without IPv6."""
 
 
 class StallDetector:
     def __init__(self, node: Node) -> None:
         self._node = node
-        self._queries = 0
+        self._query_count = 0
         """The UDP query count at the previous check."""
 
     async def check(self) -> str | None:
@@ -42,9 +42,9 @@ class StallDetector:
         # The kernel keeps sending a share of the queries to a stuck worker, even if the others are healthy.
         if stuck := dns.heartbeats.stuck_workers(node.clock.monotonic_ms()):
             return f"UDP workers that don't respond: {', '.join(map(str, stuck))}"
-        previous_queries = self._queries
-        self._queries = dns.udp_queries
-        if self._queries == previous_queries and await _ignores_queries(dns.address):
+        previous_count = self._query_count
+        self._query_count = dns.udp_queries
+        if self._query_count == previous_count and await _ignores_queries(dns.address):
             return "DNS doesn't answer"
         return None
 
@@ -66,7 +66,7 @@ async def _ignores_queries(address: Address) -> bool:
 
     with ExitStack() as stack:
         sockets = []
-        for target in _LOOPBACK.get(host, (host,)):
+        for target in _WILDCARD_PROBE_HOSTS.get(host, (host,)):
             with suppress(OSError):
                 family = socket.AF_INET6 if ":" in target else socket.AF_INET
                 sock = stack.enter_context(socket.socket(family, socket.SOCK_DGRAM))

@@ -55,10 +55,10 @@ def create(
     record: Annotated[list[str] | None, option("RECORD", _RECORD_HELP)] = None,
 ) -> None:
     """Create a primary zone with SOA and NS records, plus any given with --record."""
-    names, records = parse_new_records(record or (), name, nodes.note)
-    servers = [names.qualify(host) for host in _split_names(nameserver)]
+    qualifier, records = parse_new_records(record or (), name, nodes.note)
+    servers = [qualifier.qualify(host) for host in _split_names(nameserver)]
     if "." in responsible:
-        responsible = names.qualify(responsible)
+        responsible = qualifier.qualify(responsible)
     default_ttl = settings.values.get("default_ttl_s", ZONE_TTL_DEFAULT_S)
     rrsets = [
         {"name": owner, "type": rrtype, "ttl": default_ttl if ttl is None else ttl, "data": [data]}
@@ -68,7 +68,8 @@ def create(
     zone = nodes.call_zones(lambda zones: zones.create({**request, "settings": settings.values}))
     nodes.show(zone, lambda: _print_zone(zone, nodes, f"created {zone['name']}"))
     if not nodes.as_json:
-        printed = {warning["reason"] for warning in zone.get("warnings", ()) if not nodes.dry_run}
+        # `_print_zone` has already printed the zone's own warnings, except in a dry run.
+        printed = set() if nodes.dry_run else {warning["reason"] for warning in zone.get("warnings", ())}
         warnings = nodes.call_zones(lambda zones: lint_after_change(zones, name))
         print_warnings(warning for warning in warnings if warning["reason"] not in printed)
 
@@ -82,7 +83,8 @@ def _split_names(values: list[str]) -> list[str]:
 def catalog(settings: ZoneSettings, nodes: Nodes, name: Name) -> None:
     """Create a catalog zone (RFC 9432), which lets secondaries discover the zones automatically.
 
-    The catalog lists all enabled zones. Its transfer and NOTIFY settings apply to every zone that has none.
+    The catalog lists all enabled zones. Zones without their own transfer and NOTIFY settings inherit those of
+    the catalog.
     """
     zone = nodes.call_zones(lambda zones: zones.create_catalog(name, settings.values))
     _print_zone(zone, nodes, f"created {zone['name']}")
@@ -106,16 +108,16 @@ def list_zones(nodes: Nodes, consistency: Consistency = "consistent") -> None:
     """List all zones."""
     document = JsonList("zones")
     rows: list[tuple[str, str, str, str]] = []
-    last = ""
+    last_name = ""
 
     async def action(zones: NodeZones) -> None:
-        nonlocal last  # If this node fails, the next one resumes from here.
-        async for page in zones.pages(consistency, after=last):
+        nonlocal last_name  # If this node fails, the next one resumes from here.
+        async for page in zones.pages(consistency, after=last_name):
             if nodes.as_json:
                 document.add(page)
             else:
                 rows.extend(map(_row, page))
-            last = page[-1]["name"] if page else last
+            last_name = page[-1]["name"] if page else last_name
 
     nodes.call_zones(action)
     if nodes.as_json:
@@ -132,6 +134,7 @@ def show(nodes: Nodes, name: Name, consistency: Consistency = "consistent") -> N
         zone = await zones.show(name, consistency)
         if nodes.as_json:
             return zone, []
+        # Fetch one name too many, to find out whether there are more records.
         pages = zones.record_pages(name, consistency=consistency, names=ZONE_SHOWN_RECORDS + 1)
         return zone, await anext(pages)
 
@@ -208,9 +211,11 @@ def export(
 def check(nodes: Nodes, name: Name, consistency: Consistency = "consistent") -> None:
     """Check a zone for problems and likely mistakes.
 
-    A problem is a record that Aspen would reject today, or that stops BIND from loading the zone. Warnings
-    cover the other findings of named-checkzone and kzonecheck, names that seem to lack a trailing dot, and
-    overly permissive ACLs. Exits 1 if there is a problem.
+    A problem is a record that Aspen would now reject, or that would stop BIND from loading the zone. Exits 1
+    if there is a problem.
+
+    Warnings cover the other checks of named-checkzone and kzonecheck, names that seem to lack a trailing dot,
+    and overly permissive ACLs.
     """
     report = nodes.call_zones(lambda zones: zones.check(name, consistency))
     if nodes.as_json:
@@ -243,7 +248,7 @@ def _row(zone: dict[str, Any]) -> tuple[str, str, str, str]:
         notes.append("signed")
     if accepts_unsigned_updates(zone):
         notes.append("open to unsigned updates")
-    if secondary_status := zone.get("follows"):
+    if secondary_status := zone.get("follows"):  # `follows` is the old JSON name of `secondary`.
         notes += [f"{name} {text}" for name, text in secondary_rows(secondary_status).items()]
     return zone["name"], str(zone["serial"]), str(zone["records"]), ", ".join(notes)
 
@@ -255,8 +260,8 @@ def _print_zone(zone: dict[str, Any], output: Output, heading: str = "") -> None
     if heading:
         print(heading)
     rows = [(name, str(zone.get(name, False)).lower()) for name in ("serial", "records", "signed")]
-    if zone.get("follows"):
-        rows += secondary_rows(zone["follows"]).items()
+    if secondary_status := zone.get("follows"):
+        rows += secondary_rows(secondary_status).items()
     for name, value in zone["settings"].items():
         if isinstance(value, list):
             rows.append((name, ", ".join(map(str, value)) or "–"))

@@ -109,7 +109,7 @@ def ds(nodes: Nodes, name: Name) -> None:
     elif status["ds"]:
         print(f"{status['zone']} IN DS {status['ds']}")
         print(f"; for a registrar that wants the key: {status['zone']} IN DNSKEY {status['dnskey']}")
-    nodes.note(status["next"])  # This says if it is too early to submit the DS.
+    nodes.note(status["next"])  # The description of the next step warns if it is too early to submit the DS.
     if not status["ds"]:
         raise SystemExit(Exit.FAILED)
 
@@ -175,6 +175,7 @@ def import_keys(
 
 
 def _read_key_file(file: Path, role: Literal["ksk", "zsk"]) -> dict[str, Any]:
+    """Read a signing key. For a BIND key pair, `file` may be either the .private or the .key file."""
     from aspen.dns.dnssec.key_files import read_key
     from aspen.dns.dnssec.keys import Role
 
@@ -216,6 +217,7 @@ def _write_key_files(directory: Path, name: str, key: dict[str, Any]) -> str:
     secret = base64.b64decode(key["private_key"])
     stored = StoredKey(secret, key["algorithm"], Role[key["role"].upper()])
     zone = name.rstrip(".") + "."
+    # BIND's naming scheme: K<zone>+<algorithm>+<key tag>
     stem = directory / f"K{zone.replace('/', '%2F')}+{key['algorithm']:03}+{key['tag']:05}"
     public = stem.with_name(stem.name + ".key")
     private = stem.with_name(stem.name + ".private")

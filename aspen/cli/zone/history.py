@@ -1,4 +1,9 @@
-"""`aspen zone log` and `aspen zone undo`."""
+"""`aspen zone log` and `aspen zone undo`.
+
+Each change in a zone's history has the zone's SOA `serial` and a sequence `number`. The field `by` is its
+author, and `way` is its source, such as the API or a dynamic update. If `complete` is false, the diff is
+truncated.
+"""
 
 from __future__ import annotations
 
@@ -65,11 +70,11 @@ def undo(
         if not changes:
             raise AspenError(f"the history of {name} is empty")
         latest = changes[0]
-        facts = [_describe_change(latest)]
+        explanation = [_describe_change(latest)]
         if latest["kind"] in ("created", "restored"):
-            facts.append("Undoing it deletes the zone.")
-        facts.append("This is the latest change.")
-        nodes.confirm("\n".join(facts), "Undo it?", "--yes")
+            explanation.append("Undoing it deletes the zone.")
+        explanation.append("This is the latest change.")
+        nodes.confirm("\n".join(explanation), "Undo it?", "--yes")
         selector["number"] = latest["number"]  # Undo the confirmed change, even if a newer one has arrived.
     result = nodes.call_zones(lambda zones: zones.undo(name, **selector))
     change = result["undone"]
@@ -79,7 +84,9 @@ def undo(
     elif change["kind"] in ("created", "restored"):
         lines = [f"deleted {zone} and its {result['changed']} records"]
     else:
-        lines = _diff_lines(change["added"], change["removed"]) if change["complete"] and not since else []
+        lines = []
+        if change["complete"] and not since:  # The undo's diff is the reverse of the original change.
+            lines = _diff_lines(removed=change["added"], added=change["removed"])
         undone = f"serial {change['serial']}"
         if since:
             undone += " and all later changes"

@@ -1,7 +1,9 @@
-"""The commands that load a zone from elsewhere.
+"""The commands that load a zone from a file or from another server.
 
 `aspen zone import` uploads a zone file with its includes, or has the node transfer the zone once.
 `aspen zone secondary` keeps a zone in sync with its primaries, and `aspen zone promote` stops that.
+
+If the node rejects a zone, the result of the import has the field `mistakes`, which lists the errors.
 """
 
 from __future__ import annotations
@@ -19,7 +21,7 @@ from aspen.cli.command import argument, option
 from aspen.cli.common import Nodes, json_text, progress
 from aspen.cli.dry_run import DryRunNodes
 from aspen.cli.failures import Exit
-from aspen.cli.findings import format_remark, lint_after_change, print_warnings
+from aspen.cli.findings import format_diagnostic, lint_after_change, print_warnings
 from aspen.cli.zone.includes import IncludeExpander
 from aspen.cli.zone.options import Name
 from aspen.errors import ClientError, InputError
@@ -69,55 +71,60 @@ def import_zone(
     """
     options = {"replace": replace is not False, "drop_dnssec": drop_dnssec, "presigned": presigned}
     if source is not None and file is None:
-        _show_import(
-            nodes, _import(nodes, name, replace, lambda zones: zones.transfer(name, source, **options))
+        result = _import_with_confirmation(
+            nodes, name, replace, lambda zones: zones.transfer(name, source, **options)
         )
+        _show_import(nodes, result)
         return
     if file is None or source is not None:
         raise InputError("specify either FILE or --from")
-    with _open_seekable(file) as (stream, lines):
-        files = IncludeExpander(file, include or ())
+    with _open_seekable(file) as (stream, line_count):
+        expander = IncludeExpander(file, include or ())
 
         async def read_chunks() -> AsyncIterator[bytes]:
             stream.seek(0)  # This may be a retry on another node, or follow a dry run.
-            files.reset()
-            for chunk in files.read_chunks(stream):
+            expander.reset()
+            for chunk in expander.read_chunks(stream):
                 yield chunk
 
-        result = _import(
-            nodes, name, replace, lambda zones: zones.import_zone(name, read_chunks(), **options), lines
+        result = _import_with_confirmation(
+            nodes, name, replace, lambda zones: zones.import_zone(name, read_chunks(), **options), line_count
         )
     # The node numbers the lines of the combined text. Map them back to the original files.
-    for remark in (*result.get("mistakes", ()), *result.get("warnings", ())):
-        if remark["line"]:
-            remark["reason"] = files.include_errors.get(remark["line"], remark["reason"])
-            path, remark["line"] = files.locate(remark["line"])
-            remark["file"] = str(path)
-    if files.has_octal_star:
+    for diagnostic in (*result.get("mistakes", ()), *result.get("warnings", ())):
+        if diagnostic["line"]:
+            diagnostic["reason"] = expander.include_errors.get(diagnostic["line"], diagnostic["reason"])
+            path, diagnostic["line"] = expander.locate(diagnostic["line"])
+            diagnostic["file"] = str(path)
+    if expander.has_octal_star:
         reason = r"`\052` is the digit 4 in a zone file: write `*` for a Route 53 wildcard"
+        # "doubt" is the rule name for input that is valid but probably not what the user meant.
         result.setdefault("warnings", []).append({"line": 0, "reason": reason, "rule": "doubt"})
     if "mistakes" in result:
-        result["reason"] = format_remark(result["mistakes"][0])
+        result["reason"] = format_diagnostic(result["mistakes"][0])
     _show_import(nodes, result)
 
 
-def _import(
+def _import_with_confirmation(
     nodes: DryRunNodes,
     name: str,
     replace: bool | None,
     send: Callable[[NodeZones], Coroutine[Any, Any, dict[str, Any]]],
-    lines: int | None = None,
+    line_count: int | None = None,
 ) -> dict[str, Any]:
-    """Run the import. If `replace` is None, first use a dry run to see how many records would be lost."""
+    """Run the import by calling `send`.
+
+    If `replace` is None, first do a dry run, and ask for confirmation if many records would be lost.
+    """
 
     def run(target: Nodes) -> dict[str, Any]:
-        return target.call_zones_async(lambda zones: _with_progress(zones, name, send(zones), lines))
+        return target.call_zones_async(lambda zones: _with_progress(zones, name, send(zones), line_count))
 
     if replace is not None or nodes.dry_run:
         return run(nodes)
-    trial = DryRunNodes(True, nodes.as_json, nodes.addrs, nodes.token)
+    trial = DryRunNodes(dry_run=True, as_json=nodes.as_json, addr=nodes.addrs, token=nodes.token)
     try:
-        nodes.call_zones(lambda zones: zones.show(name))
+        nodes.call_zones(lambda zones: zones.show(name))  # Raises `no_such_zone` for a new zone.
         trial_result = run(trial)
         if "mistakes" in trial_result:
             return trial_result
@@ -136,9 +143,9 @@ def _import(
         return run(nodes)
     lost = trial.diff["lost"]
     records = trial.diff["records"]
-    if 3 * lost > records:
-        facts = f"The import removes {lost} of the {records} records of {name}; --dry-run shows which."
-        nodes.confirm(facts, "Replace the zone?", "--replace")
+    if 3 * lost > records:  # more than a third
+        explanation = f"The import removes {lost} of the {records} records of {name}; --dry-run shows which."
+        nodes.confirm(explanation, "Replace the zone?", "--replace")
     return run(nodes)
 
 
@@ -146,14 +153,14 @@ def _show_import(nodes: Nodes, result: dict[str, Any]) -> None:
     """Print the result of an import, together with lint warnings."""
     _exit_if_rejected(result, nodes.as_json)
     # Linting a large zone takes long, so check only its apex.
-    name = None if result["changed"] <= ZONE_AUTO_CHECK_RECORDS else "@"
+    lint_name = None if result["changed"] <= ZONE_AUTO_CHECK_RECORDS else "@"
     warnings = result.get("warnings", [])
     already_warned: set[str] = set()
     for warning in warnings:
         if fields := warning.get("record", "").split():
             owner, _ttl, _class, rrtype = fields[:4]
             already_warned.update((owner, f"{owner} {rrtype}"))
-    findings = nodes.call_zones(lambda zones: lint_after_change(zones, result["zone"], name))
+    findings = nodes.call_zones(lambda zones: lint_after_change(zones, result["zone"], lint_name))
     warnings += [finding for finding in findings if finding["record"] not in already_warned]
     if warnings:
         result["warnings"] = warnings
@@ -173,18 +180,18 @@ def _exit_if_rejected(result: dict[str, Any], as_json: bool) -> None:
     count = len(result["mistakes"])
     noun = "errors" if count > 1 else "error"
     print(f"aspen: nothing was imported: {count} {noun}", file=sys.stderr)
-    for mistake in result["mistakes"]:
-        print("  " + format_remark(mistake), file=sys.stderr)
+    for error in result["mistakes"]:
+        print("  " + format_diagnostic(error), file=sys.stderr)
     raise SystemExit(Exit.FAILED)
 
 
 @contextmanager
 def _open_seekable(file: Path) -> Iterator[tuple[IO[bytes], int]]:
     """Yield a seekable file and its line count. Standard input and pipes are copied to a temporary file."""
-    is_input = str(file) == "-"
+    is_stdin = str(file) == "-"
     with ExitStack() as stack:
-        stream: IO[bytes] = sys.stdin.buffer if is_input else stack.enter_context(file.open("rb"))
-        if is_input or not file.is_file():
+        stream: IO[bytes] = sys.stdin.buffer if is_stdin else stack.enter_context(file.open("rb"))
+        if is_stdin or not file.is_file():
             source = stream
             stream = stack.enter_context(tempfile.TemporaryFile())
             shutil.copyfileobj(source, stream)
@@ -194,17 +201,17 @@ def _open_seekable(file: Path) -> Iterator[tuple[IO[bytes], int]]:
 
 
 async def _with_progress(
-    zones: NodeZones, name: str, importing: Coroutine[Any, Any, dict[str, Any]], lines: int | None = None
+    zones: NodeZones, name: str, importing: Coroutine[Any, Any, dict[str, Any]], line_count: int | None = None
 ) -> dict[str, Any]:
-    """Wait for an import while showing its progress. `lines` is an estimate of the number of records."""
+    """Wait for an import while showing its progress. `line_count` estimates the number of records."""
     import asyncio
 
-    sending = asyncio.ensure_future(importing)
+    import_task = asyncio.ensure_future(importing)
     if sys.stderr.isatty():
-        with progress("records:", lines) as advance:
+        with progress("records:", line_count) as advance:
             shown_records = 0
-            while not sending.done():
-                await asyncio.wait((sending,), timeout=CLIENT_PROGRESS_MS / 1_000)
+            while not import_task.done():
+                await asyncio.wait((import_task,), timeout=CLIENT_PROGRESS_MS / 1_000)
                 try:
                     records = await zones.imported_so_far(name)
                 except ClientError:
@@ -212,7 +219,7 @@ async def _with_progress(
                 advance(records - shown_records, records)
                 shown_records = records
     try:
-        return await sending
+        return await import_task
     except ClientError as error:
         if not error.mistakes:
             raise

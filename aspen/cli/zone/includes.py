@@ -6,8 +6,8 @@ The zone file may be untrusted, so it can include only:
 - files under a directory that the user has allowed with --include,
 - non-hidden files directly in its parent directory, which zones often share.
 
-The included text is wrapped in `$INCLUDED` and `$INCLUDED end`, so that the node can restore the previous
-origin and owner name afterwards.
+The included text is wrapped in `$INCLUDED` and `$INCLUDED end`. These directives are specific to Aspen, and
+make the node restore the previous origin and owner name afterwards.
 """
 
 from __future__ import annotations
@@ -36,35 +36,36 @@ class IncludeExpander:
     recorded in `include_errors`.
     """
 
-    def __init__(self, first: Path, directories: Iterable[Path] = ()) -> None:
-        """`first` is the top-level zone file. `directories` may also be included from."""
-        self._first = first
-        self._directory = first.parent.resolve()
-        self._allowed = (self._directory, *(directory.resolve() for directory in directories))
+    def __init__(self, zone_file: Path, directories: Iterable[Path] = ()) -> None:
+        """`directories` are the additional directories from which files may be included."""
+        self._zone_file = zone_file
+        self._directory = zone_file.parent.resolve()
+        self._allowed_directories = (self._directory, *(directory.resolve() for directory in directories))
         self.reset()
 
     def reset(self) -> None:
         """Prepare to read the file from the beginning."""
-        self._line = 1
+        self._next_line = 1
         """The number of the next line of the combined text."""
         self._segment_starts: list[int] = []
         """The first line of each segment of the combined text. A segment comes from a single file."""
-        self._sources: list[tuple[Path, int]] = []
+        self._segment_sources: list[tuple[Path, int]] = []
         """For each segment, its source file and first line in that file."""
         self.include_errors: dict[int, str] = {}
         """Maps a line of the combined text to the reason why its `$INCLUDE` failed."""
         self.has_octal_star = False
+        """Whether the text contains Route 53's octal escape for `*`."""
 
     def read_chunks(self, stream: IO[bytes]) -> Iterator[bytes]:
         """Yield the combined text. Raises `ConfigError` or `OSError` if reading cannot continue."""
-        for text in self._read(self._first, stream, 0):
+        for text in self._read(self._zone_file, stream, depth=0):
             yield text.encode("utf-8", "surrogateescape")
 
     def locate(self, line: int) -> tuple[Path, int]:
         """Return the source file and line number for a line of the combined text."""
         segment = bisect_right(self._segment_starts, line) - 1
-        file, first = self._sources[segment]
-        return file, first + line - self._segment_starts[segment]
+        file, first_line = self._segment_sources[segment]
+        return file, first_line + line - self._segment_starts[segment]
 
     def _read(self, file: Path, stream: IO[bytes], depth: int) -> Iterator[str]:
         decoder = ZoneFileDecoder()
@@ -103,14 +104,15 @@ class IncludeExpander:
                 raise InputError("$INCLUDE takes a file name and an optional origin")
             included = (self._directory / (match["quoted"] or match["bare"])).resolve()
             is_in_parent = included.parent == self._directory.parent and not included.name.startswith(".")
-            if not is_in_parent and not any(map(included.is_relative_to, self._allowed)):
+            is_in_allowed_tree = any(map(included.is_relative_to, self._allowed_directories))
+            if not (is_in_parent or is_in_allowed_tree):
                 raise InputError(
                     f"{included} is outside {self._directory}: allow it with --include {included.parent}"
                 )
             stream = included.open("rb")
         except (InputError, OSError) as error:
             reason = f"{included}: {error.strerror}" if isinstance(error, OSError) else str(error)
-            self.include_errors[self._line] = reason
+            self.include_errors[self._next_line] = reason
             yield self._emit("$INCLUDE")
             return
         origin_directive = f"$ORIGIN {match['origin']}\n" if match["origin"] else ""
@@ -120,12 +122,11 @@ class IncludeExpander:
         yield self._emit("\n$INCLUDED end")
 
     def _start_segment(self, file: Path, line: int) -> None:
-        self._segment_starts.append(self._line)
-        self._sources.append((file, line))
+        self._segment_starts.append(self._next_line)
+        self._segment_sources.append((file, line))
 
     def _emit(self, text: str) -> str:
-        """Return `text` unchanged, after counting its lines and checking it for Route 53's wildcard
-        escape."""
-        self._line += text.count("\n")
+        """Account for `text` as the next part of the combined text, and return it unchanged."""
+        self._next_line += text.count("\n")
         self.has_octal_star |= ROUTE_53_STAR in text
         return text

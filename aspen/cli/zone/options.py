@@ -56,9 +56,9 @@ class ZoneSettings(Options):
             "update_keys": update_key,
             "notify": notify,
         }
-        self.values: dict[str, Any] = {
-            # Dropping empty entries lets '' clear a list.
-            name: [entry for entry in value if entry] if isinstance(value, list) else value
-            for name, value in values.items()
-            if value is not None
-        }
+        self.values: dict[str, Any] = {}
+        for name, value in values.items():
+            if isinstance(value, list):
+                self.values[name] = [entry for entry in value if entry]  # This lets '' clear the list.
+            elif value is not None:
+                self.values[name] = value

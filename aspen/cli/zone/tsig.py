@@ -43,7 +43,7 @@ def add(
             case_sensitive=False,
         ),
     ] = "hmac-sha256",
-    stdin: Annotated[
+    secret_stdin: Annotated[
         bool, option("--secret-stdin", "Read a base64 secret or a key file from standard input.")
     ] = False,
     only: Annotated[
@@ -66,7 +66,7 @@ def add(
     Unless --secret-stdin is given, the secret is generated and printed as a BIND `key` clause, which works
     with nsupdate -k and dig -k.
     """
-    secret, file_algorithm = _read_secret() if stdin else (None, "")
+    secret, file_algorithm = _read_secret() if secret_stdin else (None, "")
     rules = only or ()
     added = nodes.call(
         lambda client: client.tsig_key_put(
@@ -107,15 +107,16 @@ _SECRET: Final = re.compile(
 _ALGORITHM: Final = re.compile(
     r"(?:\balgorithm\b.*?|^|[ ](?=\S+ \S+$))hmac[-_](md5|sha\d+)", re.IGNORECASE | re.MULTILINE
 )
+"""Finds the algorithm in the same formats."""
 
 
 def _read_secret() -> tuple[str, str]:
-    """Read a secret or a key file from standard input. Return the secret and the algorithm, or "" if none.
+    """Read a secret or a key file from standard input. Return the secret and the algorithm ("" if not given).
 
     Raises `InputError`, whose message never contains the secret.
     """
     text = read_stdin(TSIG_FILE_BYTES)
-    secrets = _SECRET.findall(text) or ["".join(text.split())]
+    secrets = _SECRET.findall(text) or ["".join(text.split())]  # Without a match, the input is a bare secret.
     if len(secrets) > 1:
         raise InputError(f"standard input contains {len(secrets)} keys, but only one is allowed")
     try:
