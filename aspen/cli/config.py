@@ -204,8 +204,6 @@ def _print_settings(rows: list[tuple[str, Any, str]], *, with_origin: bool) -> N
             return shortened(", ".join(map(str, value)), CONFIG_TEXT_CHARS) or "–"
         return "–" if value is None or value == "" else str(value)
 
-    if with_origin:
-        cells = [(name, text(value), origin) for name, value, origin in rows]
-        print_table(None, ("setting", "value", "from"), cells)
-    else:
-        print_table(None, ("setting", "value"), [(name, text(value)) for name, value, _origin in rows])
+    columns = ("setting", "value", "from") if with_origin else ("setting", "value")
+    cells = [(name, text(value), origin) for name, value, origin in rows]
+    print_table(None, columns, [row[: len(columns)] for row in cells])
