@@ -105,7 +105,7 @@ def decode_command(data_untrusted: bytes) -> Command:
             raise StorageError(
                 f"a command (kind {tag}) that this version of Aspen doesn't know: {error}"
             ) from None
-        raise CommandError(f"not a command: {error}") from None
+        raise CommandError(f"malformed command: {error}") from None
 
 
 def _read_tag(data_untrusted: bytes) -> int | None:

@@ -27,13 +27,13 @@ def check_zone_cost(store: TableStore, command: Command) -> None:
         command = command.command
     if isinstance(command, zones.ZoneUpdate | zones.ZoneEdit):
         if len(command.changes) > ZONE_EDIT_CHANGES:
-            raise CommandTooLarge(f"at most {ZONE_EDIT_CHANGES} changes in one command")
+            raise CommandTooLarge(f"a command can have at most {ZONE_EDIT_CHANGES} changes")
         owners = {change.owner for change in command.changes}
     elif isinstance(command, zones.ZoneSignedDiff | zones.ZoneRefresh):
         if len(command.removed) + len(command.added) > ZONE_DIFF_COMMAND_RECORDS:
             raise CommandTooLarge(
                 f"with its signatures, this change has more than {ZONE_DIFF_COMMAND_RECORDS} records: "
-                "change fewer at a time"
+                "change fewer records at a time"
             )
         owners = {record.owner for records in (command.removed, command.added) for record in records}
     elif isinstance(command, zones.ZoneStage | zones.ZoneChunk):

@@ -84,7 +84,7 @@ def test_documented_commands_succeed(request, sh, page):
 def test_zone_lifecycle(sh):
     created = sh(f"{CREATE} --transfer-acl 192.0.2.0/24")
     assert ("created example.com." in created.stdout, "TSIG" in created.stderr) == (True, False)
-    sh(CREATE, 1, "there is a zone of this name already")
+    sh(CREATE, 1, "the zone already exists")
     sh("zone configure example.com --disable --transfer-acl '' --notify 192.0.2.9")
     settings = sh.json("zone show example.com")["settings"]
     assert (settings["enabled"], settings["transfer_acl"], settings["notify"]) == (False, [], ["192.0.2.9"])
@@ -108,7 +108,7 @@ def test_secondary_zone_shows_its_status(server, sh, closed):
     sh(f"zone follow example.com --primary {closed}", 1, f"no server answers at {closed}")
     sh(CREATE)
     sh(f"zone follow example.com --primary {closed}", 1, "use --replace to overwrite its records")
-    sh("zone unfollow example.com", 1, "follows no other server")
+    sh("zone unfollow example.com", 1, "is not a secondary zone")
     server.run(server.propose(ZoneChunk(STAGE, apex := n("example.com."), 0, tuple(basics("example.com.")))))
     follow = ZoneSetPrimaries(apex, (closed,), StagedZone(StagedContent(STAGE, 1)), True)
     assert server.run(server.propose(follow)).serial == 1
@@ -119,7 +119,7 @@ def test_secondary_zone_shows_its_status(server, sh, closed):
     assert all(each in row for each in (f"follows {closed}, refreshed", "last error no answer")), row
     shown = sh("zone show example.com").stdout
     assert all(each in shown for each in (closed, " s ago", "no answer")), shown
-    failure = sh("record set example.com TXT x", 1, f"is a copy of that at {closed}: change it there")
+    failure = sh("record set example.com TXT x", 1, f"make the change on its primary {closed}")
     assert sh.import_text("@ TXT x\n", 1, to="example.com").stderr == failure.stderr
     assert "is now a primary zone" in sh("zone unfollow example.com").stdout
     sh("record set example.com TXT x")
@@ -216,7 +216,7 @@ def test_records_are_set_got_listed_and_deleted(sh):
         sh(f"record delete www.example.com {what}", code)
     sh("record get www.example.com", 3)
     sh("record get www.example.org", 3)
-    failure = sh("record set example.com CNAME www", 1, "the apex has SOA and NS")
+    failure = sh("record set example.com CNAME www", 1, "not allowed at the zone apex")
     assert "`example.com. 3600 IN CNAME www.example.com.`" in failure.stderr
     sh("record set example.com TXT a --tll 5m", 2, "No such option: --tll")
     sh("record set example.com TXT a --ttl soon", 2)
@@ -410,7 +410,7 @@ def test_all_errors_are_reported_with_file_and_line(sh):
     places = [Path(line.split(": ")[0].strip()).name for line in lines]
     assert places == ["a.zone:5", "a.zone:6", "more.zone:2", "a.zone:8"]
     assert "a.zone:5: '192.0.2' is not valid A data" in lines[0]
-    assert "c.example. is an alias, which has no other data" in lines[3]
+    assert "c.example. is an alias (CNAME), so it can't have other records" in lines[3]
     output = json.loads(sh.import_text(text, 1, to="example --json").stderr)
     assert [mistake["line"] for mistake in output["mistakes"]] == [5, 6, 2, 8]
 

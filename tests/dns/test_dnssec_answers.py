@@ -364,7 +364,7 @@ async def test_presigned_zone_changes_only_by_import(world, bind):
     for change in (world.bring_in(text_of(8)), world.roll_over(), world.unsecure()):
         with refused("another server signs this zone"):
             await change
-    with refused("its serial 7 isn't newer"):
+    with refused("serial 7 isn't newer"):
         await import_presigned(world, bind().sign("NSEC3"))
     await import_presigned(world, bind().sign("NSEC3", 8, LATER))
     assert (await world.next_step()).startswith("Another server signs this zone: import it again before 20")

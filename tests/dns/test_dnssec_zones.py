@@ -225,7 +225,7 @@ async def test_signer_with_wrong_clock_is_rejected(world):
     before = world.served()
     for leader_s in (2 * limits.DNSSEC_SIGNATURE_S, -DAY_S):
         world.leader_s = leader_s
-        with refused("the clock of the node that signed"):
+        with refused("check the clocks"):
             await world.change("set a A 192.0.2.2")
     assert world.served() == before
 

@@ -103,7 +103,7 @@ def test_secondary_zone_stays_in_sync_across_a_failover(cluster, server_class, t
     change = {"op": "set", "name": "a", "type": "A", "data": ["192.0.2.1"]}
     refused = call(node, "POST", "/records", {"changes": [change]})
     assert refused.status == 422
-    assert f"a copy of that at {HOST}:{primary.port}" in refused.json["reason"]
+    assert f"on its primary {HOST}:{primary.port}" in refused.json["reason"]
     metrics = cluster.leader().request("GET", "/metrics").body.decode()
     assert f'aspen_zones_followed_age_seconds{{primaries="{primary.address}",zone="{ZONE}"}} ' in metrics
     assert transfer_types(*cluster).count("IXFR") > max(

@@ -121,7 +121,7 @@ async def test_large_change_is_atomic(node, monkeypatch, most):
     changes = [*texts(120), RecordChange("set", "@", "ALIAS", ("t1",))]
     with pytest.raises(ZoneError.RuleBroken, match=r"t7\.example\.com\. IN CNAME"):
         await node.author.change(APEX, [*changes, RecordChange("add", "t7", "CNAME", ("x",))], large=True)
-    with pytest.raises(ZoneError.PrerequisiteFailed, match=f"has serial {serial} now, not 77"):
+    with pytest.raises(ZoneError.PrerequisiteFailed, match=f"serial is {serial}, but 77 was expected"):
         await node.author.change(APEX, changes, large=True, serial=77)
     done = await node.author.change(APEX, changes, large=True, serial=serial)
     assert (done.serial, done.changed, len(diff_lines(entries(node)[0]))) == (serial + 1, 121, 121)
@@ -167,7 +167,7 @@ async def test_deleted_zone_is_restorable_for_a_week(node):
         await node.author.restore(LOW, deletion)
     await node.send("DELETE", low)
     await node.expire_history(7.1)
-    with pytest.raises(ZoneError.NotFound, match="isn't kept any more"):
+    with pytest.raises(ZoneError.NotFound, match="is no longer retained"):
         await node.author.restore(LOW, entries(node, LOW)[0])
     assert (await node.propose(ZoneCollect())).changed == 6  # three names, and their signatures
     assert len(node.node.settings.under("dnssec/key/")) == 1

@@ -128,7 +128,7 @@ def test_retried_request_gets_the_original_result(log):
     assert (first[1].code, first[2].succeeded) == ("lease_not_found", True)
     log.apply(LeaseGrant(1_000), KvIncrement(b"n", 10), KvSet(((b"a", b""),)))
     assert [log.apply(request) for request in once] == [kv.KvReplayed(answer) for answer in first]
-    reused = kv.KvRefused("request_reused", "the idempotency key stood for another request", 3)
+    reused = kv.KvRefused("request_reused", "the idempotency key was already used for a different request", 3)
     assert (log.count_once(0, delta=2), log.get(b"n").value) == (reused, b"11")
 
 

@@ -96,7 +96,7 @@ def test_only_transfers_change_a_secondary_zone(world):
     ):
         refused = world.do(command)
         assert (refused.status, refused.rule) == (ZoneStatus.REFUSED, "copy")
-        assert "192.0.2.1: change it there" in refused.reason
+        assert "on its primary 192.0.2.1," in refused.reason
         assert "transfer.example" not in refused.reason
     assert world.update(ZONE, add(WWW), strict=False).rcode == 5
     assert world.do(c.ZoneConfigure(APEX, c.ZoneSettings(notify=("192.0.2.9",)))).status == "done"

@@ -104,7 +104,7 @@ def test_oversized_diff_is_rejected_on_admission(world):
     refresh = c.ZoneRefresh(n(ZONE), zone_id, 1, 0, removed=many[:-1], added=many[:1])
     for command in (refresh, c.ZoneSignedDiff(n(ZONE), zone_id, 1, many[:1], many[:-1])):
         world.admit(command)
-        with pytest.raises(CommandTooLarge, match="change fewer at a time"):
+        with pytest.raises(CommandTooLarge, match="change fewer records at a time"):
             world.admit(msgspec.structs.replace(command, added=many))
 
 

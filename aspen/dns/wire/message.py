@@ -160,7 +160,7 @@ def is_data_type(rrtype: int) -> bool:
 def section_counts(message_untrusted: bytes) -> tuple[int, int, int, int]:
     """Return QDCOUNT, ANCOUNT, NSCOUNT and ARCOUNT. Raises `DnsWireError`."""
     if len(message_untrusted) < HEADER_BYTES:
-        raise DnsWireError("shorter than a message header")
+        raise DnsWireError("the message is shorter than a DNS header")
     questions, answers, authority, additional = _COUNTS.unpack_from(message_untrusted, QDCOUNT_OFFSET)
     return questions, answers, authority, additional
 
@@ -272,7 +272,7 @@ def validate_message(message_untrusted: bytes) -> set[int]:
         types.add(record.rrtype)
         offset = record.rdata_end
     if offset != len(message_untrusted):
-        raise DnsWireError("bytes after the end of the message")
+        raise DnsWireError("trailing bytes after the end of the message")
     return types
 
 
@@ -353,7 +353,7 @@ def _read_edns(query: bytes, offset: int, before_additional: int, additional: in
             ttl = record.ttl
             edns = Edns(record.rrclass, version, bool(ttl & DNSSEC_OK), options, bool(ttl & COMPACT_OK))
     if offset != len(query):
-        raise DnsWireError("bytes after the end of the message")
+        raise DnsWireError("trailing bytes after the end of the message")
     return edns
 
 

@@ -6,8 +6,6 @@ whole name, because a length byte is at most 63 and is therefore never an ASCII 
 
 A *relative* name consists of the labels that precede some suffix, such as an origin or a public key. It has
 no final zero byte, and `b""` denotes the apex.
-
-The state machine includes this module's error messages in its results, so they must not be reworded.
 """
 
 from __future__ import annotations
@@ -47,22 +45,24 @@ def read_name(message_untrusted: bytes, offset: int) -> tuple[bytes, int]:
                 offset += 1 + length
                 continue
             if length < _POINTER_MARK:
-                raise DnsWireError("a label of a reserved type")
+                raise DnsWireError("a name contains a reserved label type")
             name += message[run_start:offset]
             target = (length & _POINTER_OFFSET_MASK) << 8 | message[offset + 1]
             if end < 0:
                 end = offset + 2
             pointer_count += 1
             if not HEADER_BYTES <= target < run_start or pointer_count > DNS_NAME_POINTERS:
-                raise DnsWireError("a compression pointer that doesn't lead strictly backwards")
+                raise DnsWireError(
+                    "a compression pointer doesn't point to an earlier name, or there are too many pointers"
+                )
             if len(name) >= DNS_NAME_BYTES:
-                raise DnsWireError("a name longer than 255 octets")
+                raise DnsWireError("a name is longer than 255 octets")
             run_start = offset = target
     except IndexError:
         raise DnsWireError("a name runs past the end of the message") from None
     name += message[run_start : offset + 1]
     if len(name) > DNS_NAME_BYTES:
-        raise DnsWireError("a name longer than 255 octets")
+        raise DnsWireError("a name is longer than 255 octets")
     return name, end if end >= 0 else offset + 1
 
 
@@ -161,7 +161,7 @@ def _unescape_labels(octets: bytes, text: str) -> Iterator[bytes]:
         is_decimal_escape = len(character) == len(rb"\DDD")
         octet = int(character[1:]) if is_decimal_escape else character[-1]
         if character == b"\\" or octet > 255:
-            raise DnsWireError(f"a bad escape in the name {text!r}")
+            raise DnsWireError(f"invalid escape sequence in the name {text!r}")
         if character == b".":
             yield bytes(label)
             label.clear()

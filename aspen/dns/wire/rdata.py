@@ -115,10 +115,10 @@ def read_rdata(message_untrusted: bytes, rrtype: int, start: int, end: int) -> l
             field_end = offset + kind if kind > 0 else _field_end(message, kind, offset, end)
             fields.append((REST, message[offset:field_end]))
         if field_end > end:
-            raise DnsWireError(f"RDATA of type {rrtype} is too short for its fields")
+            raise DnsWireError(f"the RDATA is too short for type {rrtype}")
         offset = field_end
     if offset != end:
-        raise DnsWireError(f"RDATA of type {rrtype} is longer than its fields")
+        raise DnsWireError(f"the RDATA is too long for type {rrtype}")
     return fields
 
 
@@ -141,7 +141,7 @@ def _field_end(message: bytes, kind: int, offset: int, end: int) -> int:
             return end + 1
         key = message[offset] << 8 | message[offset + 1]
         if kind == SVC_PARAMS and key <= previous_key:
-            raise DnsWireError("service parameters out of order")
+            raise DnsWireError("the SvcParam keys are not in strictly increasing order")
         previous_key = key
         length = message[offset + 2] << 8 | message[offset + 3]
         offset += _PARAM_HEAD_BYTES + length

@@ -9,8 +9,8 @@ The state machine checks these rules when it applies a change, so an inconsisten
 - The apex has one SOA record and at least one NS record (RFC 1034 §4.2.1, RFC 2181 §6.1).
 - The targets of NS, MX and SRV records are host names, not addresses.
 
-**Don't change these rules or their error messages.** They are part of the replicated format, so all versions
-must produce the same result for the same command. Add new rules to `entry_checks` instead.
+**Don't change these rules or their names.** All versions must accept and reject the same commands, so add new
+rules to `entry_checks` instead. The error messages may be reworded.
 """
 
 from __future__ import annotations
@@ -46,7 +46,7 @@ class ZoneRecord(NamedTuple):
 
 def check_apex(apex: bytes) -> None:
     """Check the name of a zone. Raises `ZoneRuleError`."""
-    _check_name(apex, "the zone's name")
+    _check_name(apex, "the zone name")
 
 
 def check_record(record: ZoneRecord, apex: bytes, *, lenient: bool = False) -> None:
@@ -57,15 +57,15 @@ def check_record(record: ZoneRecord, apex: bytes, *, lenient: bool = False) -> N
     it.
     """
     owner, rrtype, ttl, rdata = record
-    _check_name(owner, "the owner")
+    _check_name(owner, "the owner name")
     if relative_to(owner, apex) is None:
         raise ZoneRuleError(
             "out-of-zone", f"the owner {name_to_text(owner)} is not in the zone {name_to_text(apex)}"
         )
     if not is_data_type(rrtype):
-        raise ZoneRuleError("type", f"type {rrtype} is no type of data (RFC 6895 §3.1)")
+        raise ZoneRuleError("type", f"type {rrtype} is not a data type (RFC 6895 §3.1)")
     if not 0 <= ttl <= TTL_MAX_S:
-        raise ZoneRuleError("ttl", f"a TTL is 0 to {TTL_MAX_S} seconds (RFC 2181 §8), not {ttl}")
+        raise ZoneRuleError("ttl", f"the TTL must be 0 to {TTL_MAX_S} seconds (RFC 2181 §8), not {ttl}")
     try:
         fields = read_rdata(rdata, rrtype, 0, len(rdata))
         uncompressed = b"".join(octets for _, octets in fields)
@@ -76,10 +76,11 @@ def check_record(record: ZoneRecord, apex: bytes, *, lenient: bool = False) -> N
     if rrtype in _TARGETS and not lenient:
         check_target(record, apex)
     if rrtype == SOA and owner != apex:
-        raise ZoneRuleError("soa", "an SOA stands at the apex of its zone only (RFC 1035 §3.3.13)")
+        raise ZoneRuleError("soa", "an SOA record is allowed only at the zone apex (RFC 1035 §3.3.13)")
     if rrtype == CNAME and owner == apex:
         raise ZoneRuleError(
-            "cname-at-apex", "the apex has SOA and NS, so it can't be an alias (RFC 1912 §2.4)"
+            "cname-at-apex",
+            "a CNAME is not allowed at the zone apex, which has SOA and NS records (RFC 1912 §2.4)",
         )
 
 
@@ -93,12 +94,15 @@ def check_node(
     """
     if CNAME in node and not _ALLOWED_WITH_CNAME.issuperset(node):
         raise ZoneRuleError(
-            "cname-alone", f"{name_to_text(owner)} is an alias, which has no other data (RFC 1034 §3.6.2)"
+            "cname-alone",
+            f"{name_to_text(owner)} is an alias (CNAME), so it can't have other records (RFC 1034 §3.6.2)",
         )
     for rrtype, name in ((CNAME, "CNAME"), (SOA, "SOA"), (DNAME, "DNAME")):
         if rrtype in node and len(node[rrtype].rdatas) > 1:
             raise ZoneRuleError(
-                f"one-{name.lower()}", f"{name_to_text(owner)} has {len(node[rrtype].rdatas)} {name} records"
+                f"one-{name.lower()}",
+                f"{name_to_text(owner)} has {len(node[rrtype].rdatas)} {name} records, "
+                "but only one is allowed",
             )
     if not lenient:
         check_delegation(owner, node, apex)
@@ -107,26 +111,31 @@ def check_node(
         if size > ZONE_RRSET_BYTES:
             raise ZoneRuleError(
                 "rrset-size",
-                f"the RRset of type {rrtype} at {name_to_text(owner)} takes {size} bytes; "
-                f"at most {ZONE_RRSET_BYTES} fit into an answer",
+                f"the RRset of type {rrtype} at {name_to_text(owner)} is {size} bytes; "
+                f"at most {ZONE_RRSET_BYTES} fit in a response",
             )
     if owner == apex and complete and SOA not in node:
-        raise ZoneRuleError("soa", f"the zone {name_to_text(apex)} has no SOA at its apex")
+        raise ZoneRuleError("soa", f"the zone {name_to_text(apex)} has no SOA record at its apex")
     if owner == apex and complete and NS not in node:
-        raise ZoneRuleError("ns", f"the zone {name_to_text(apex)} has no NS at its apex (RFC 1034 §4.2.1)")
+        raise ZoneRuleError(
+            "ns", f"the zone {name_to_text(apex)} has no NS records at its apex (RFC 1034 §4.2.1)"
+        )
 
 
 def check_delegation(owner: bytes, node: Node, apex: bytes) -> None:
     """Reject a DNAME at a delegation, where resolvers would never see it. Raises `ZoneRuleError`."""
     if DNAME in node and NS in node and owner != apex:
-        raise ZoneRuleError("dname-and-ns", f"{name_to_text(owner)} has both DNAME and NS (RFC 6672 §2.3)")
+        raise ZoneRuleError(
+            "dname-and-ns", f"{name_to_text(owner)} can't have both DNAME and NS records (RFC 6672 §2.3)"
+        )
 
 
 def below_dname_error(owner: bytes, dname_owner: bytes) -> ZoneRuleError:
     """Return the error for a name that is below a DNAME."""
     return ZoneRuleError(
         "below-dname",
-        f"{name_to_text(owner)} lies below {name_to_text(dname_owner)}, which has a DNAME (RFC 6672 §2.4)",
+        f"{name_to_text(owner)} is not allowed below the DNAME at {name_to_text(dname_owner)} "
+        "(RFC 6672 §2.4)",
     )
 
 
@@ -138,11 +147,11 @@ def _check_name(name: bytes, description: str) -> None:
         offset += 1 + name[offset]
     ends_with_root_label = offset == size - 1 and name[offset] == 0
     if not ends_with_root_label:
-        raise ZoneRuleError("name", f"{description} is not a domain name")
+        raise ZoneRuleError("name", f"{description} is not a valid domain name")
     if size > DNS_NAME_BYTES:
         raise ZoneRuleError("name", f"{description} is longer than {ZONE_NAME_BYTES} characters")
     if name != name.lower():
-        raise ZoneRuleError("name", f"{description} is not in lower case")
+        raise ZoneRuleError("name", f"{description} must be lowercase")
 
 
 def check_target(record: ZoneRecord, apex: bytes) -> None:
@@ -164,7 +173,7 @@ def check_target(record: ZoneRecord, apex: bytes) -> None:
     if address:
         raise ZoneRuleError(
             "target-address",
-            f"the target of {type_name} is the address {address}; it must be the name of a host "
+            f"the {type_name} target is the address {address}; it must be the name of a host "
             f"that has A or AAAA records",
         )
 

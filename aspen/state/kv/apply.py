@@ -13,7 +13,8 @@ instead. Two tables support this:
 Results are retained for ten minutes, measured by the timestamps in the log. When the table is full, new
 requests are rejected, because evicting a result early could let a write be applied twice.
 
-The reasons in `KvRefused` results are stored in these tables, so their wording must never change.
+If the wrapped command fails, the reason in its `KvRefused` result is stored too, so the wording of those
+reasons must never change. The two errors that reject the idempotency key itself are not stored.
 """
 
 from __future__ import annotations
@@ -51,8 +52,10 @@ _COMPARISONS: Final[dict[kv.Comparison, Callable[[Any, Any], bool]]] = {
 }
 _MAX_INTEGER_CHARS: Final = 20
 """The length of the longest decimal 64-bit integer, including its sign."""
-_KEY_USED_FOR_OTHER_REQUEST: Final = "the idempotency key stood for another request"
-_TOO_MANY_IDEMPOTENCY_KEYS: Final = f"{format.KV_REQUESTS} requests are remembered; try again later"
+_KEY_USED_FOR_OTHER_REQUEST: Final = "the idempotency key was already used for a different request"
+_TOO_MANY_IDEMPOTENCY_KEYS: Final = (
+    f"the limit of {format.KV_REQUESTS} idempotency keys has been reached; try again later"
+)
 _READS_TOO_LARGE: Final = f"the transaction would get more than {format.KV_SCAN_BYTES} bytes"
 
 
@@ -210,7 +213,7 @@ def apply_once(context: ApplyContext, once: kv.KvOnce) -> kv.KvPlainResult | kv.
     result: kv.KvPlainResult = HANDLERS[type(once.command)](context, once.command)
     encoded = _ENCODER.encode(result)
     if len(encoded) > format.KV_REQUEST_RESULT_BYTES:
-        # This caller gets the real result, but a retry will get the following error.
+        # This caller gets the real result, but a retry will get this stored error. Don't reword it.
         reason = "the request was carried out before, but its answer was too long to be remembered"
         encoded = _ENCODER.encode(refused(context, "result_too_large", reason))
     txn.put(once.request_id, _TIME_AND_DIGEST.pack(context.time_ms, digest) + encoded, db=table)

@@ -216,8 +216,8 @@ class LeaseResult(msgspec.Struct, frozen=True, tag=4, array_like=True):
 class KvRefused(msgspec.Struct, frozen=True, tag=5, array_like=True):
     """The result of a command that failed and changed nothing. `code` is a `KeyValueStoreError` code.
 
-    Never change the wording of a reason. Reasons are stored with idempotency keys, so they are part of the
-    replicated state and must be identical on all members.
+    Never reword a reason that a command wrapped in `KvOnce` can return. It is stored with the idempotency
+    key, so it is part of the replicated state and must be identical on all members.
     """
 
     code: str
@@ -320,7 +320,10 @@ def validate_kv_command(command: KvCommand) -> None:
             _validate_leases((lease,))
         case LeaseExpire(leases=renewals):
             _validate_leases([lease for lease, _ in renewals])
-            _require(all(index in _UINT64 for _, index in renewals), "not a log index")
+            _require(
+                all(index in _UINT64 for _, index in renewals),
+                "a log index must be an unsigned 64-bit integer",
+            )
         case KvOnce(request_id=request_id, command=inner):
             if not 1 <= len(request_id) <= format.KV_REQUEST_ID_BYTES:
                 raise KeyValueStoreError.InvalidRequest(
@@ -333,7 +336,7 @@ def _validate_txn(txn: KvTxn) -> None:
     for part in (txn.compares, txn.success, txn.failure):
         if len(part) > format.KV_BATCH_KEYS:
             raise KeyValueStoreError.BatchTooLarge(
-                f"{len(part)} comparisons or operations in a part of a transaction; "
+                f"the transaction has {len(part)} comparisons, or that many operations in one branch; "
                 f"at most {format.KV_BATCH_KEYS} are allowed"
             )
     _require(bool(txn.success or txn.failure), "a transaction needs at least one operation")

@@ -159,4 +159,4 @@ def validate_packet_command(command: PacketCommand) -> None:
 
 def _check_packet(public_key: bytes, payload: bytes) -> None:
     if len(public_key) != _KEY_BYTES or not _MESSAGE_START < len(payload) <= PKARR_PAYLOAD_BYTES:
-        raise CommandError("a packet needs a 32-byte key and a payload within bounds")
+        raise CommandError("a packet must have a 32-byte key and a payload of a valid length")

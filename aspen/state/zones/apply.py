@@ -82,20 +82,18 @@ def _run_handler(handler: Handler, context: ApplyContext, command: Any) -> ZoneR
         return refused.result
 
 
-NO_ZONE: Final = ZoneResult(ZoneStatus.NO_ZONE, reason="there is no zone of this name", rcode=_NOTAUTH)
-EXISTS: Final = ZoneResult(ZoneStatus.EXISTS, reason="there is a zone of this name already")
-TOO_MANY: Final = ZoneResult(
-    ZoneStatus.LIMIT, reason=f"there are {ZONES} zones already, the most there may be"
-)
+NO_ZONE: Final = ZoneResult(ZoneStatus.NO_ZONE, reason="the zone does not exist", rcode=_NOTAUTH)
+EXISTS: Final = ZoneResult(ZoneStatus.EXISTS, reason="the zone already exists")
+TOO_MANY: Final = ZoneResult(ZoneStatus.LIMIT, reason=f"the cluster has reached the limit of {ZONES} zones")
 LOST: Final = ZoneResult(
-    ZoneStatus.NO_STAGE, reason="the import was given up, or one of its chunks is missing; start it again"
+    ZoneStatus.NO_STAGE, reason="the import was aborted, or one of its chunks is missing; start it again"
 )
 
 
 def serial_conflict(counters: ZoneCounters) -> ZoneResult:
     """Return the result for a command that was built for an earlier serial and must be rebuilt."""
     return ZoneResult(
-        ZoneStatus.CONFLICT, counters.serial, reason="the zone has changed meanwhile", rcode=_SERVFAIL
+        ZoneStatus.CONFLICT, counters.serial, reason="the zone was changed concurrently", rcode=_SERVFAIL
     )
 
 
@@ -103,7 +101,8 @@ def read_only_secondary(primaries: Sequence[str]) -> ZoneResult:
     """Return the result for an attempt to edit a secondary zone with these primaries."""
     primary, _, _key_name = primaries[0].partition("#")
     reason = (
-        f"this zone is a copy of that at {primary}: change it there, or `aspen zone unfollow` it here first"
+        f"this is a secondary zone: make the change on its primary {primary}, "
+        "or run `aspen zone promote` first"
     )
     return ZoneResult(ZoneStatus.REFUSED, rule="copy", reason=reason, rcode=_REFUSED)
 
@@ -191,7 +190,7 @@ def apply_zone_stage(context: ApplyContext, tables: ZoneTables, command: ZoneSta
         if not is_first_chunk:
             return LOST
         if len(tables.stages()) >= ZONE_STAGES:
-            reason = f"{ZONE_STAGES} imports are under way already; try again later"
+            reason = f"{ZONE_STAGES} imports are already in progress; try again later"
             return ZoneResult(ZoneStatus.LIMIT, reason=reason)
         stage = StageInfo(command.apex, tables.next_id(), next_sequence=0, records=0, at_ms=context.time_ms)
     if command.sequence > stage.next_sequence or command.apex != stage.apex:
@@ -199,7 +198,7 @@ def apply_zone_stage(context: ApplyContext, tables: ZoneTables, command: ZoneSta
     if command.sequence < stage.next_sequence:
         return ZoneResult(ZoneStatus.DONE, changed=stage.records)
     if stage.records + len(command.records) > ZONE_RECORDS:
-        return ZoneResult(ZoneStatus.LIMIT, reason=f"a zone has at most {ZONE_RECORDS} records")
+        return ZoneResult(ZoneStatus.LIMIT, reason=f"a zone can have at most {ZONE_RECORDS} records")
     content = tables.content(stage.content_id, stage.apex)
     # Only `ZoneChunk` tolerates mixed TTLs within an RRset. Its predecessor `ZoneStage` rejects them.
     other_ttls: list[int] | None = [] if isinstance(command, ZoneChunk) else None
@@ -304,7 +303,7 @@ def _add_records(
         rdatas.append(rdata)
         if rrset_ttl != ttl:
             if other_ttls is None:
-                reason = f"the records of one RRset have one TTL (RFC 2181 §5.2): {rrset_ttl} or {ttl}"
+                reason = f"an RRset must have a single TTL (RFC 2181 §5.2), but has {rrset_ttl} and {ttl}"
                 raise RecordRefused(index, ZoneRuleError("rrset-ttl", reason))
             other_ttls.append(index)
             rrsets[rrtype] = (min(rrset_ttl, ttl), rdatas)

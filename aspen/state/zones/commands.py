@@ -403,7 +403,7 @@ def validate_zone_command(command: ZoneCommand) -> None:
             max_count = format.ZONE_STAGE_RECORDS
             max_bytes = format.ZONE_STAGE_BYTES
             if len(records) > max_count or sum(map(_record_bytes, records)) > max_bytes:
-                raise CommandError(f"a chunk has at most {max_count} records of {max_bytes} bytes in all")
+                raise CommandError(f"a chunk can have at most {max_count} records and {max_bytes} bytes")
         case ZoneSignedDiff(child=child):
             _check_diff(command)
             if child is not None:
@@ -416,7 +416,9 @@ def validate_zone_command(command: ZoneCommand) -> None:
         case ZoneRefresh():
             _check_diff(command)
         case ZoneSecondaryStatus(error=error) if len(error) > format.ZONE_REFRESH_ERROR_CHARS:
-            raise CommandError(f"the reason has at most {format.ZONE_REFRESH_ERROR_CHARS} characters")
+            raise CommandError(
+                f"a refresh error must be at most {format.ZONE_REFRESH_ERROR_CHARS} characters"
+            )
         case ZoneAttributed():
             _check_attributed(command)
         case ZoneRestore(apex=apex, number=number):
@@ -424,15 +426,15 @@ def validate_zone_command(command: ZoneCommand) -> None:
         case ZoneTrimHistory(apex=apex):
             _check_history_numbers(apex, command.entries_before, command.kept_before)
         case ZoneCollect(names=names) if not 1 <= names <= format.ZONE_COLLECT_NAMES:
-            raise CommandError(f"1 to {format.ZONE_COLLECT_NAMES} names are collected at a time")
+            raise CommandError(f"a garbage collection batch must be 1 to {format.ZONE_COLLECT_NAMES} names")
     stage_id = getattr(command, "stage_id", None)
     if stage_id is not None and len(stage_id) != STAGE_ID_BYTES:
-        raise CommandError(f"an import's id is {STAGE_ID_BYTES} bytes")
+        raise CommandError(f"an import ID must be {STAGE_ID_BYTES} bytes")
 
 
 def _check_attributed(wrapper: ZoneAttributed) -> None:
     if not 1 <= len(wrapper.author.who) <= format.HISTORY_AUTHOR_CHARS:
-        raise CommandError(f"an author's name has 1 to {format.HISTORY_AUTHOR_CHARS} characters")
+        raise CommandError(f"an author's name must be 1 to {format.HISTORY_AUTHOR_CHARS} characters")
     command = wrapper.command
     size = sum(map(_record_bytes, wrapper.displaced))
     for alias in wrapper.aliases:
@@ -451,7 +453,7 @@ def _check_attributed(wrapper: ZoneAttributed) -> None:
 
 def _check_history_numbers(apex: bytes, *numbers: int) -> None:
     if not 1 <= len(apex) <= format.DNS_NAME_BYTES or min(numbers) < 0:
-        raise CommandError("no zone's history has such an entry")
+        raise CommandError("invalid zone name or history entry number")
 
 
 def _record_bytes(record: ZoneRecord | RecordUpdate) -> int:
@@ -461,17 +463,18 @@ def _record_bytes(record: ZoneRecord | RecordUpdate) -> int:
 def _check_size(count: int, size: int, noun: str) -> None:
     if count > format.ZONE_UPDATE_CHANGES or size > format.ZONE_UPDATE_BYTES:
         raise CommandError(
-            f"at most {format.ZONE_UPDATE_CHANGES} {noun} of {format.ZONE_UPDATE_BYTES} bytes in one command"
+            f"a command can have at most {format.ZONE_UPDATE_CHANGES} {noun}, "
+            f"totalling at most {format.ZONE_UPDATE_BYTES} bytes"
         )
 
 
 def _check_diff(command: ZoneSignedDiff | ZoneSign | ZoneRefresh) -> None:
     if not isinstance(command, ZoneRefresh) and len(command.keys) > format.SETTING_VALUE_BYTES:
-        raise CommandError(f"sealed keys have at most {format.SETTING_VALUE_BYTES} bytes")
+        raise CommandError(f"the encrypted signing keys must be at most {format.SETTING_VALUE_BYTES} bytes")
     if sum(map(_record_bytes, (*command.removed, *command.added))) > format.ZONE_STEP_BYTES:
         raise CommandTooLarge(
             f"with its signatures, this change has more than {format.ZONE_STEP_BYTES} "
-            "bytes of records: change fewer at a time"
+            "bytes of records: change fewer records at a time"
         )
 
 
@@ -479,7 +482,7 @@ def _check_settings(settings: ZoneSettings | None) -> None:
     if settings is None:
         return
     if not 0 <= settings.default_ttl_s <= format.TTL_MAX_S:
-        raise CommandError(f"default_ttl_s is 0 to {format.TTL_MAX_S}")
+        raise CommandError(f"default_ttl_s must be 0 to {format.TTL_MAX_S}")
     for name, value in msgspec.structs.asdict(settings).items():
         if isinstance(value, tuple):
             _check_entries(value, name, "entries")
@@ -489,4 +492,6 @@ def _check_entries(entries: tuple[str, ...], subject: str, noun: str) -> None:
     max_count = format.ZONE_SETTING_ENTRIES
     max_chars = format.ZONE_SETTING_CHARS
     if len(entries) > max_count or any(len(entry) > max_chars for entry in entries):
-        raise CommandError(f"{subject} has at most {max_count} {noun} of {max_chars} characters")
+        raise CommandError(
+            f"{subject} can have at most {max_count} {noun} of up to {max_chars} characters each"
+        )

@@ -266,7 +266,7 @@ class Content:
             self._index_changes()
         rdata_bytes = sum(sum(map(len, rrset.rdatas)) for rrset in node.values())
         if rdata_bytes > ZONE_NODE_BYTES:
-            raise ZoneRuleError("node-size", f"one name has at most {ZONE_NODE_BYTES} bytes of records")
+            raise ZoneRuleError("node-size", f"a name can have at most {ZONE_NODE_BYTES} bytes of records")
         # No records may exist below a DNAME. Lenient mode allows them as glue if the DNAME is at a zone cut.
         dname_owner = self._dname_above(owner)
         if dname_owner is not None and not (lenient and self._is_cut(dname_owner)):

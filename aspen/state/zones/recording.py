@@ -41,7 +41,7 @@ _SERIAL_BYTES: Final = 4
 
 def serial_mismatch(expected: int, serial: int) -> ZoneResult:
     """Return the result for a conditional change that expected a different serial."""
-    reason = f"the zone has serial {serial} now, not {expected}"
+    reason = f"the zone's serial is {serial}, but {expected} was expected"
     return ZoneResult(ZoneStatus.PREREQUISITE, serial, rule="serial", reason=reason)
 
 
@@ -209,7 +209,7 @@ def apply_zone_restore(context: ApplyContext, tables: ZoneTables, command: ZoneR
     replaceable(tables, apex, replace=False)
     kept = history.kept(apex, command.number)
     if kept is None or not kept.deleted:
-        return ZoneResult(ZoneStatus.NO_ZONE, reason="the deleted zone isn't kept any more")
+        return ZoneResult(ZoneStatus.NO_ZONE, reason="the deleted zone is no longer retained")
     history.put_retained_copy(apex, command.number, None)
     if kept.secondary_state is not None:
         tables.put_secondary_state(kept.info.zone_id, kept.secondary_state)

@@ -29,9 +29,9 @@ from aspen.state.zones.serving import serve_contents
 from aspen.state.zones.signed import ChangedZone
 from aspen.state.zones.tables import Presigned, SecondaryState, ZoneCounters, ZoneInfo, ZoneTables
 
-_NOT_A_SECONDARY_ZONE: Final = "this zone follows no other server"
-_NEWLY_SIGNED: Final = "the zone has become a signed one"
-_NO_LONGER_SIGNED: Final = "the zone has become an unsigned one"
+_NOT_A_SECONDARY_ZONE: Final = "this zone is not a secondary zone"
+_NEWLY_SIGNED: Final = "an incremental transfer can't add DNSSEC records to an unsigned zone"
+_NO_LONGER_SIGNED: Final = "an incremental transfer can't make a signed zone unsigned"
 
 
 def apply_set_primaries(context: ApplyContext, tables: ZoneTables, command: ZoneSetPrimaries) -> ZoneResult:
@@ -47,7 +47,7 @@ def apply_set_primaries(context: ApplyContext, tables: ZoneTables, command: Zone
         if not command.replace:
             return apply.EXISTS
         if old.signatures_id and old.presigned is None:
-            raise ZoneRuleError("signed", "this zone is signed here: `aspen zone unsecure` it first")
+            raise ZoneRuleError("signed", "this cluster signs the zone: run `aspen zone unsecure` first")
     result = _apply_full_transfer(context, tables, apex, old, primaries, command.content)
     _record_refresh(context, tables, apex, handled_notify_count=0)
     return result

@@ -111,8 +111,8 @@ def apply_zone_presigned(context: ApplyContext, tables: ZoneTables, command: Zon
         serial = content.serial()
         if old is not None and not is_newer(serial, old_serial):
             reason = (
-                f"its serial {serial} isn't newer than the zone's, {old_serial}: secondaries wouldn't "
-                "follow, and the SOA is signed, so that only its signer can change it"
+                f"serial {serial} isn't newer than the current serial {old_serial}, so secondaries wouldn't "
+                "transfer the zone; the SOA is signed, so only its signer can increase the serial"
             )
             raise ZoneRuleError("serial", reason)
     except ZoneRuleError as error:
@@ -169,12 +169,12 @@ class ChangedZone:
         self._edit(command.removed, command.added)
         self._records.check(self._apex)  # For an import, this is the first complete check of the apex.
         if not is_newer(self._records.serial(), before.serial):
-            raise ZoneRuleError("serial", "the serial doesn't move on")
+            raise ZoneRuleError("serial", "the change doesn't increase the serial")
         changed = self._records.changed()
         records = before.records + count_records(map(self._records.get, changed))
         records -= count_records(map(self._records.stored, changed))
         if records > ZONE_RECORDS:
-            raise ZoneRuleError("records", f"a zone has at most {ZONE_RECORDS} records")
+            raise ZoneRuleError("records", f"a zone can have at most {ZONE_RECORDS} records")
         return before._replace(serial=self._records.serial(), records=records)
 
     def serve(self, command: ZoneSignedDiff | ZoneRefresh, after: ZoneCounters) -> None:
@@ -191,8 +191,9 @@ class ChangedZone:
             check_record(record, self._apex, lenient=True)
             part = zone_part(record, self._apex)
             if part not in self.contents or record.rrtype == NSEC3PARAM:
-                # A diff can't switch to NSEC3 or change its parameters.
-                raise ZoneRuleError("nsec3", "the way names are hashed can't change in a step")
+                raise ZoneRuleError(
+                    "nsec3", "an incremental change can't enable NSEC3 or alter its parameters"
+                )
             key = record.owner, part
             if key not in edits:
                 edits[key] = NodeEdit(self.contents[part].get(record.owner))
@@ -202,12 +203,12 @@ class ChangedZone:
         for record in removed:
             edit = get_edit(record)
             if not edit.delete_record(record.rrtype, canonical_rdata(record.rrtype, record.rdata)):
-                raise ZoneRuleError("not-exact", "a record to remove is not there")
+                raise ZoneRuleError("not-exact", "the diff removes a record that doesn't exist")
         for record in added:
             ttl = 0 if record.rrtype == RRSIG else record.ttl  # An RRSIG has its TTL in its RDATA.
             is_new = get_edit(record).add(record.rrtype, ttl, record.rdata)
             if not is_new:
-                raise ZoneRuleError("not-exact", "a record to add is there already")
+                raise ZoneRuleError("not-exact", "the diff adds a record that already exists")
             if record.rrtype == RRSIG:
                 new_rrsigs.add(record.rdata)
                 self._check_rrsig(record.rdata)
@@ -221,13 +222,13 @@ class ChangedZone:
         if not self._is_signed_locally:
             return
         if signer_name(rrsig) != self._apex:
-            raise ZoneRuleError(_SIGNATURE_RULE, "a signature is not the zone's own")
+            raise ZoneRuleError(_SIGNATURE_RULE, "the signer name of an RRSIG is not the zone's apex")
         now_s = self._context.time_ms // 1_000
         if seconds_valid(rrsig, now_s) < 0 or seconds_left(rrsig, now_s) < DNSSEC_MIN_VALIDITY_S:
             raise ZoneRuleError(
                 _SIGNATURE_RULE,
-                "a new signature isn't valid yet, or expires within a day: the clock of the node that signed "
-                "or of the leader is wrong",
+                "a new signature isn't valid yet, or expires within a day: check the clocks of the leader "
+                "and of the node that signed it",
             )
 
     def _check_signed(self, owner: bytes, changed_types: set[int], new_rrsigs: set[bytes]) -> None:
@@ -246,11 +247,12 @@ class ChangedZone:
             signed_ttls[rrtype] = original_ttl(rrsig)
             if rrtype in changed_types and rrsig not in new_rrsigs:
                 raise ZoneRuleError(
-                    _SIGNATURE_RULE, f"the RRset of type {rrtype} has changed and its signature hasn't"
+                    _SIGNATURE_RULE, f"the RRset of type {rrtype} was changed but not re-signed"
                 )
         if signed_ttls != ttls_to_sign:
-            # An RRset has no signature with the right TTL, or a signature has no RRset.
-            raise ZoneRuleError(_SIGNATURE_RULE, "an RRset lacks its signature, or one has none")
+            raise ZoneRuleError(
+                _SIGNATURE_RULE, "an RRset has no signature with a matching TTL, or a signature has no RRset"
+            )
 
 
 HANDLERS: Final = handlers(

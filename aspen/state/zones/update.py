@@ -44,7 +44,7 @@ _ALLOWED_WITH_CNAME: Final = frozenset({CNAME, _TYPE_KEY, RRSIG, NSEC})
 _RCODES: Final = {"out-of-zone": Rcode.NOTZONE, "rdata": Rcode.FORMERR, "type": Rcode.FORMERR}
 """The RCODE for each broken rule. Any other rule gives REFUSED. A `ZoneResult` must hold the RCODE as a plain
 integer rather than an enum member, to match released versions."""
-_RRSET_DIFFERS: Final = "the RRset is another"
+_RRSET_DIFFERS: Final = "the RRset doesn't match the expected records"
 # The position of the serial, counted from the end of an SOA's RDATA.
 _SERIAL_START: Final = -20
 _SERIAL_END: Final = -16
@@ -119,7 +119,7 @@ def compute_update(
     new_nodes = {relative: content.get(owner) for owner, relative in relative_names.items()}
     records = counters.records + count_records(new_nodes.values()) - count_records(old_nodes.values())
     if records > ZONE_RECORDS:
-        reason = f"a zone has at most {ZONE_RECORDS} records"
+        reason = f"a zone can have at most {ZONE_RECORDS} records"
         return ZoneResult(ZoneStatus.LIMIT, counters.serial, reason=reason, rcode=int(Rcode.REFUSED))
     removed, added = diff_nodes(apex, old_nodes, new_nodes)
     # Both lists always contain an SOA record, because the serial changes. Don't count those two.
@@ -147,13 +147,13 @@ def _check_prerequisite(content: Content, prerequisite: Prerequisite) -> tuple[R
     node = content.stored(owner)
     match prerequisite.kind:
         case PrerequisiteKind.RRSET_EXISTS:
-            return None if rrtype in node else (Rcode.NXRRSET, "there is no such RRset")
+            return None if rrtype in node else (Rcode.NXRRSET, "the RRset does not exist")
         case PrerequisiteKind.RRSET_ABSENT:
-            return (Rcode.YXRRSET, "there is such an RRset") if rrtype in node else None
+            return (Rcode.YXRRSET, "the RRset already exists") if rrtype in node else None
         case PrerequisiteKind.NAME_IN_USE:
             return None if node else (Rcode.NXDOMAIN, "the name is not in use")
         case PrerequisiteKind.NAME_NOT_IN_USE:
-            return (Rcode.YXDOMAIN, "the name is in use") if node else None
+            return (Rcode.YXDOMAIN, "the name is already in use") if node else None
         case PrerequisiteKind.RRSET_IS:
             try:
                 expected = {canonical_rdata(rrtype, rdata) for rdata in prerequisite.rdatas}
@@ -211,7 +211,7 @@ def _add(
         ttl = rrsets[rrtype].ttl if rrtype in rrsets else default_ttl_s
     check_record(ZoneRecord(owner, rrtype, ttl, rdata), apex)
     if strict and default_ttl_s is None and not ZONE_TTL_MIN_S <= ttl <= ZONE_TTL_MAX_S:
-        raise ZoneRuleError("ttl", f"a TTL is {ZONE_TTL_MIN_S} to {ZONE_TTL_MAX_S} seconds, not {ttl}")
+        raise ZoneRuleError("ttl", f"the TTL must be {ZONE_TTL_MIN_S} to {ZONE_TTL_MAX_S} seconds, not {ttl}")
     if not strict:
         # Ignore a CNAME next to other data, other data next to a CNAME, and an SOA without a newer serial.
         if rrtype == CNAME and not _ALLOWED_WITH_CNAME.issuperset(rrsets):
