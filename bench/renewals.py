@@ -163,7 +163,7 @@ class OfflineStore:
         self._put(self._random.choices(range(self._endpoints.count), k=count))
 
     def renew_until(self, rows: int) -> None:
-        while (missing := rows - self.extent.rows) > 0:
+        while (missing := rows - self.extent.row_count) > 0:
             self.renew(min(missing, FILL_BATCH))
 
     def apply(self, commands: Iterable[Command]) -> None:
@@ -336,10 +336,10 @@ def main() -> int:
     for rate in options.rates:
         name = f"renewal_{rate:g}_per_s"
         merge = merge_bytes(endpoints, rate) if merge_pending else 0.0
-        load.report(f"{name}_disk_bytes", live[rate] + merge, peer.get(rate), "iroh-dns-server")
+        load.wait_for_result(f"{name}_disk_bytes", live[rate] + merge, peer.get(rate), "iroh-dns-server")
         if merge_pending:
-            load.report(f"{name}_live_bytes", round(live[rate]))
-            load.report(f"{name}_merge_bytes", round(merge))
+            load.wait_for_result(f"{name}_live_bytes", round(live[rate]))
+            load.wait_for_result(f"{name}_merge_bytes", round(merge))
     return 0
 
 

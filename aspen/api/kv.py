@@ -149,11 +149,11 @@ def _to_raft_command(command: AnyWrite) -> KvPlainCommand:
             return commands.KvDeleteRange(key_range.start, key_range.end)
         case WriteCommand.CompareAndSwap(key, expected, new_value, lease):
             expected_value = None if expected is None else _to_bytes(expected)
-            condition = commands.is_as_expected(_to_bytes(key), value=expected_value)
+            condition = commands.build_precondition(_to_bytes(key), value=expected_value)
             return commands.compare_and_swap(condition, _to_bytes(new_value), lease)
         case WriteCommand.CompareAndDelete(key, expected):
             return commands.compare_and_delete(
-                commands.is_as_expected(_to_bytes(key), value=_to_bytes(expected))
+                commands.build_precondition(_to_bytes(key), value=_to_bytes(expected))
             )
         case WriteCommand.Batch(pairs, deletes):
             return commands.batch(_encode_pairs(pairs), map(_to_bytes, deletes))
@@ -294,7 +294,7 @@ class KvClient:
             for revision, changes in events.batches:
                 yield revision, changes
             # `through` is the last revision that was scanned, even if it changed no matching key.
-            last_revision = events.through
+            last_revision = events.complete_through
             if last_revision >= self._node.kv.revision():
                 await self._node.kv_beyond(last_revision)
 

@@ -17,7 +17,7 @@ from aspen.dns.zones.zone_file import write_zone_file
 from aspen.errors import InputError, ZoneError
 from aspen.limits import CLIENT_IMPORT_BYTES
 from aspen.state.ports import Consistency
-from aspen.state.zones.commands import Author, Way, ZoneResult
+from aspen.state.zones.commands import Author, ChangeChannel, ZoneResult
 from aspen.state.zones.reader import LmdbZone, ZoneSummary
 from aspen.zones.edit.author import ZoneAuthor
 from aspen.zones.edit.importing import ImportResult
@@ -63,7 +63,7 @@ class ZoneClient:
         # A real node has `zone_changes`, which also signs DNSSEC zones. Other handles may lack it.
         changes = getattr(node, "zone_changes", None) or UnsignedChanges(node.proposer, node.zones)
         # The zone history attributes this client's changes to this author.
-        author = Author("this process", Way.PYTHON)
+        author = Author("this process", ChangeChannel.PYTHON)
         self._editor = ZoneAuthor(changes, author)
 
     async def create(self, zone: NewZone) -> ZoneResult:

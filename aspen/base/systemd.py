@@ -100,17 +100,17 @@ class ActivatedSockets:
                 ) from None
         return cls(sockets)
 
-    def stream(self, name: str) -> socket.socket | None:
+    def take_tcp(self, name: str) -> socket.socket | None:
         """Take a listener's TCP socket, if systemd passed one."""
         self._taken.add(name)
         return self._streams.get(name)
 
-    def datagram(self, name: str) -> list[socket.socket]:
+    def take_udp(self, name: str) -> list[socket.socket]:
         """Take a listener's UDP sockets. There can be several that share a port (ReusePort=)."""
         self._taken.add(name)
         return list(self._datagrams.get(name, ()))
 
-    def count(self, name: str) -> int:
+    def udp_count(self, name: str) -> int:
         """Return the number of UDP sockets for a listener, without taking them."""
         return len(self._datagrams.get(name, ()))
 
@@ -139,7 +139,8 @@ def _describe_socket_type(is_stream: bool) -> str:
 
 
 def watchdog_ms(environment: Mapping[str, str], pid: int) -> int | None:
-    """Return the maximum time allowed between calls to `Manager.alive`, or None if there is no watchdog."""
+    """Return the maximum time allowed between calls to `ServiceManager.alive`, or None if there is no
+    watchdog."""
     text = environment.get("WATCHDOG_USEC", "")
     is_enabled = text.isdecimal() and int(text) > 0
     is_for_this_process = environment.get("WATCHDOG_PID", str(pid)) == str(pid)
@@ -148,7 +149,7 @@ def watchdog_ms(environment: Mapping[str, str], pid: int) -> int | None:
     return max(1, int(text) // _US_PER_MS)
 
 
-class Manager:
+class ServiceManager:
     """Sends notifications to the service manager that started this process, if there is one."""
 
     def __init__(self, address: str = "", watchdog_ms: int | None = None) -> None:
@@ -158,7 +159,7 @@ class Manager:
         self._status = ""
 
     @classmethod
-    def from_environment(cls, environment: MutableMapping[str, str], pid: int) -> Manager:
+    def from_environment(cls, environment: MutableMapping[str, str], pid: int) -> ServiceManager:
         limit_ms = watchdog_ms(environment, pid)
         for name in ("WATCHDOG_USEC", "WATCHDOG_PID"):
             environment.pop(name, None)
@@ -168,28 +169,28 @@ class Manager:
     def is_connected(self) -> bool:
         return bool(self._address)
 
-    def ready(self) -> None:
+    def notify_ready(self) -> None:
         """Report that startup or a reload has finished."""
         self._notify("READY=1")
 
-    def alive(self) -> None:
+    def notify_alive(self) -> None:
         """Reset the watchdog timer."""
         self._notify("WATCHDOG=1")
 
-    def status(self, text: str) -> None:
+    def set_status(self, text: str) -> None:
         """Set the status line that `systemctl status` shows. Nothing is sent if it is unchanged."""
         if text != self._status:
             self._status = text
             self._notify("STATUS=" + text.replace("\n", " "))
 
-    def reloading(self) -> None:
-        """Report that the configuration is being reloaded. Call `ready` afterwards."""
+    def notify_reloading(self) -> None:
+        """Report that the configuration is being reloaded. Call `notify_ready` afterwards."""
         self._notify(f"RELOADING=1\nMONOTONIC_USEC={time.monotonic_ns() // 1_000}")
 
-    def stopping(self) -> None:
+    def notify_stopping(self) -> None:
         self._notify("STOPPING=1")
 
-    def extend(self, milliseconds: int) -> None:
+    def extend_timeout(self, milliseconds: int) -> None:
         """Request more time to start or stop."""
         self._notify(f"EXTEND_TIMEOUT_USEC={milliseconds * _US_PER_MS}")
 

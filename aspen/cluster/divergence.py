@@ -18,7 +18,7 @@ from typing import Final
 import structlog
 
 from aspen import limits
-from aspen.cluster.hash_check import Hashes
+from aspen.cluster.hash_check import LocalHashes
 from aspen.cluster.proposer import ClusterProposer
 from aspen.state.commands import Checkpoint
 
@@ -31,7 +31,7 @@ MARKER_FILE: Final = "diverged"
 class Divergence:
     """The verdicts of the state hash checks that this node has seen."""
 
-    def __init__(self, hashes: Hashes, proposer: ClusterProposer) -> None:
+    def __init__(self, hashes: LocalHashes, proposer: ClusterProposer) -> None:
         self._hashes = hashes
         self._proposer = proposer
         self._consensus = proposer.consensus
@@ -82,7 +82,7 @@ class Divergence:
         This node's own report in the log may describe data that has since been replaced, so it is ignored in
         favour of a hash computed from the current store.
         """
-        digests = self._hashes.checkpoints.reports(index)
+        digests = self._hashes.checks.reports(index)
         digests.pop(self._consensus.node_id, None)
         own_digest = self._hashes.own_by_index.get(index)
         if own_digest is not None:
@@ -138,10 +138,10 @@ class PeriodicHashCheck:
     interval_ms: Final = limits.HASH_CHECK_POLL_MS
 
     def __init__(
-        self, proposer: ClusterProposer, hashes: Hashes, divergence: Divergence, period_ms: int
+        self, proposer: ClusterProposer, hashes: LocalHashes, divergence: Divergence, period_ms: int
     ) -> None:
         self._proposer = proposer
-        self._checks = hashes.checkpoints
+        self._checks = hashes.checks
         self._divergence = divergence
         self._period_ms = period_ms
 

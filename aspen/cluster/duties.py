@@ -106,7 +106,7 @@ class LeaderTaskRunner:
                 log.exception("leader_task_failed", duty=task.name)
 
 
-class ZoneCollection:
+class ZoneGarbageCollection:
     """A periodic leader task that garbage-collects unreferenced zone contents and abandoned zone imports."""
 
     name: Final = "zone collection"

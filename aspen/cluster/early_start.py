@@ -41,7 +41,7 @@ def dns_settings(config: ClusterBootstrapConfig) -> DnsSettings:
         query_acl=tuple(dns.query_acl),
         kv_prefix=dns.kv_prefix,
         packet_ttl_strict=config.pkarr.strict_ttl,
-        ask_elsewhere=dns.enable_dht_fallback,
+        use_dht_fallback=dns.enable_dht_fallback,
     )
 
 
@@ -72,16 +72,16 @@ class EarlyStart:
             check_level(self.settings)
             self.initial_sync = InitialSync(self.store)
             worker_count = _worker_count(config.dns_server, sockets)
-            self.page = StatusPage.create(config.data_path / STATUS_PAGE_FILE, worker_count)
+            self.status_page = StatusPage.create(config.data_path / STATUS_PAGE_FILE, worker_count)
             """The status page in shared memory, through which the node and its DNS workers communicate."""
-            stack.callback(self.page.close)
+            stack.callback(self.status_page.close)
             if self.initial_sync.is_pending:
-                self.page.dns_staleness = Staleness.NO_DATA.value
+                self.status_page.dns_staleness = Staleness.NO_DATA.value
             self._stack = stack.pop_all()
 
     async def start_dns(self, config: ClusterBootstrapConfig) -> socket.socket:
         """Start the UDP workers and return the TCP socket. Raises `ConfigError` if a port can't be bound."""
-        udp, self.tcp_socket = bind_dns_sockets(config, self.sockets, self.page.worker_count)
+        udp, self.tcp_socket = bind_dns_sockets(config, self.sockets, self.status_page.worker_count)
         self.workers = UdpWorkers(
             config.data_path,
             udp,
@@ -89,7 +89,7 @@ class EarlyStart:
             config.data_path / STATUS_PAGE_FILE,
             log_format=config.log_format,
             log_level=config.log_level,
-            on_end=self.store.forget_dead_readers,
+            on_crash=self.store.forget_dead_readers,
         )
         await self.workers.start()
         return self.tcp_socket
@@ -121,19 +121,19 @@ def _worker_count(dns: DnsServerConfig, sockets: ActivatedSockets) -> int:
     """Return the number of UDP workers. Unless they are disabled, each socket from systemd gets one."""
     if not dns.enable or not dns.workers:
         return 0
-    return max(dns.workers, sockets.count("dns"))
+    return max(dns.workers, sockets.udp_count("dns"))
 
 
 def bind_dns_sockets(
     config: ClusterBootstrapConfig, sockets: ActivatedSockets, count: int
 ) -> tuple[list[socket.socket], socket.socket]:
     """Bind or adopt the UDP sockets for `count` workers, and the TCP socket. Raises `ConfigError`."""
-    inherited_tcp = sockets.stream("dns")
+    inherited_tcp = sockets.take_tcp("dns")
     host = config.dns_host
     port = config.dns_port
     try:
         if inherited_tcp is not None:
-            return adopt_udp(sockets.datagram("dns"), count), inherited_tcp
+            return adopt_udp(sockets.take_udp("dns"), count), inherited_tcp
         return bind_udp_and_tcp(host, port, count)
     except OSError as error:
         raise ConfigError(f"DNS can't bind {host}:{port}: {error}") from None

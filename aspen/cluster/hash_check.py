@@ -37,18 +37,18 @@ _REPORT_ATTEMPTS = 5
 _POLL_MS = 20  # The interval for polling for new reports.
 
 
-class Hashes:
+class LocalHashes:
     """Passes the hashes of this node's state from the thread that computes them to the event loop."""
 
     def __init__(self, store: Store) -> None:
         self.unreported: asyncio.Queue[tuple[int, bytes]] = asyncio.Queue()
-        """Pairs of log index and hash, waiting for `ClusterCheck` to report them."""
+        """Pairs of log index and hash, waiting for `HashCheckRunner` to report them."""
         self.own_by_index: dict[int, bytes] = {}
         """The latest hashes that this process has computed, by log index."""
         self.on_update: Callable[[int], None] = lambda index: None
         """Called with the log index of a check when this node's hash or any member's report arrives."""
         call_soon = asyncio.get_running_loop().call_soon_threadsafe
-        self.checkpoints = StateHashChecks(
+        self.checks = StateHashChecks(
             store,
             on_hash=lambda index, digest: call_soon(self._on_hash, index, digest),
             on_report=lambda index: call_soon(self.on_update, index),
@@ -61,11 +61,11 @@ class Hashes:
         self.on_update(index)
 
 
-class ClusterCheck:
+class HashCheckRunner:
     """Reports this node's hashes, and runs a cluster-wide check on request."""
 
     def __init__(
-        self, hashes: Hashes, proposer: ClusterProposer, is_connected_to: Callable[[bytes], bool]
+        self, hashes: LocalHashes, proposer: ClusterProposer, is_connected_to: Callable[[bytes], bool]
     ) -> None:
         """`is_connected_to` returns whether this node is connected to the given endpoint ID."""
         self._hashes = hashes
@@ -82,7 +82,7 @@ class ClusterCheck:
                 index, digest = await self._hashes.unreported.get()
                 reports.start(self._report(index, digest))
         finally:
-            self._hashes.checkpoints.abort()
+            self._hashes.checks.abort()
             await reports.stop()
 
     async def _report(self, index: int, digest: bytes) -> None:
@@ -112,7 +112,7 @@ class ClusterCheck:
         while True:
             members = self._consensus.roster.members
             best_index = self._most_reported(index, members)
-            reports = self._hashes.checkpoints.reports(best_index)
+            reports = self._hashes.checks.reports(best_index)
             missing = [member for member in members if member.node_id not in reports]
             is_reachable_member_missing = any(map(self._is_reachable, missing))
             wait_ms = timeout_ms
@@ -127,14 +127,14 @@ class ClusterCheck:
 
     def _most_reported(self, index: int, members: Sequence[Member]) -> int:
         """Return the log index of the earliest check with the most reports, from `index` onwards."""
-        checks = self._hashes.checkpoints
+        checks = self._hashes.checks
         node_ids = {member.node_id for member in members}
         candidates = [index, *checks.indexes_after(index)]
         return max(candidates, key=lambda candidate: len(node_ids & checks.reports(candidate).keys()))
 
     def _may_repeat(self) -> bool:
         """Return True if other members have had time to finish hashing, judging by this node's speed."""
-        checks = self._hashes.checkpoints
+        checks = self._hashes.checks
         idle_s = time.monotonic() - max(checks.last_active_s, self._last_repeat_at_s)
         wait_s = max(HASH_CHECK_REPEAT_MS / 1000, checks.hash_duration_s)
         return not checks.is_hashing and idle_s >= wait_s

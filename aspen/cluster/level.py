@@ -47,7 +47,7 @@ def member_process(settings: LmdbSettings, node_id: int) -> Process:
     return msgspec.json.decode(settings.get(PROCESS_SETTING.format(node_id)) or b"{}", type=Process)
 
 
-class ClusterLevel:
+class MemberSettingsUpdater:
     """Keeps this member's published settings, and the cluster's feature level, up to date."""
 
     def __init__(self, proposer: ClusterProposer, own_level: int, published: Mapping[str, bytes]) -> None:

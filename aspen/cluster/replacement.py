@@ -117,7 +117,7 @@ class _OutageTracker:
             if match > record.match_at_fault or is_up_to_date:
                 record.match_at_fault = None
         if record.match_at_fault is None:
-            last_heard_ms = raft_io.heard_ms.get(node_id, 0)
+            last_heard_ms = raft_io.last_message_ms.get(node_id, 0)
             record.last_healthy_ms = max(record.last_healthy_ms, last_heard_ms)
 
 

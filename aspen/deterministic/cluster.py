@@ -272,7 +272,7 @@ class DeterministicMember(ClusterMember):
             self._leases_due_ms = now_ms
         if now_ms >= self._leases_due_ms:
             self._leases_due_ms = now_ms + LEASE_CHECK_MS
-            command, _ = self._lease_clock.due(now_ms - self._leader_since_ms)
+            command, _ = self._lease_clock.collect_expired(now_ms - self._leader_since_ms)
             if command is not None:
                 outcome = self.time.create_future()
                 # Retrieve any exception, so that asyncio doesn't log it as unhandled.

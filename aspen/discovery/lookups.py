@@ -275,14 +275,14 @@ class DnsDiscovery:
 
     async def _query_service(self, name: bytes) -> tuple[int, bool]:
         """Return the number of nodes listed at `name`, and whether any address is new."""
-        nodes = read_nodes(await self._client.ask(name, TXT))
+        nodes = read_nodes(await self._client.query(name, TXT))
         if nodes:
             is_new = False
             for node in nodes:
                 for address in node.addresses:
                     is_new |= self._add_address(node.endpoint_id, address, self.name)
             return len(nodes), is_new
-        hosts = read_hosts(await self._client.ask(name, SRV))
+        hosts = read_hosts(await self._client.query(name, SRV))
         if not hosts:
             return 0, False
         return len(hosts), await self._probe_hosts(hosts, self.name)

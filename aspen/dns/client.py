@@ -50,7 +50,7 @@ class DnsClient(Protocol):
     @property
     def host(self) -> str: ...
 
-    async def ask(self, name: bytes, rrtype: int) -> bytes:
+    async def query(self, name: bytes, rrtype: int) -> bytes:
         """Query a name in wire format, and return the validated NOERROR or NXDOMAIN reply.
 
         Raises `NetworkError`.
@@ -68,7 +68,7 @@ class PlainDns:
         self._servers = tuple(servers)
         self.host = servers[0][0] if servers else ""
 
-    async def ask(self, name: bytes, rrtype: int) -> bytes:
+    async def query(self, name: bytes, rrtype: int) -> bytes:
         reason = "no DNS server is configured"
         code = "dns_unreachable"
         servers: Sequence[Server] = self._servers or await asyncio.to_thread(system_servers)
@@ -93,7 +93,7 @@ class DohDns:
         self.host = self._url.host or ""
         self._session: aiohttp.ClientSession | None = None
 
-    async def ask(self, name: bytes, rrtype: int) -> bytes:
+    async def query(self, name: bytes, rrtype: int) -> bytes:
         query = build_query(0, name, rrtype, FLAG_RD)  # RFC 8484 §4.1 recommends the ID 0.
         if self._session is None:
             timeout = aiohttp.ClientTimeout(total=limits.DNS_QUERY_TIMEOUT_MS / 1_000)

@@ -14,7 +14,7 @@ from aiohttp import web
 
 from aspen.http.server.errors import problem
 from aspen.http.server.routing import Call, Router
-from aspen.operations import BINARY, OCTETS, Operation, PathParameter, Right
+from aspen.operations import BINARY, OCTETS, Operation, PathParameter, Permission
 from aspen.state.ports import Consistency, Proposer
 from aspen.state.settings import LmdbSettings
 from aspen.tls.acme import CHALLENGE
@@ -27,7 +27,7 @@ _GET: Final = Operation(
     answer={OCTETS: BINARY},
     errors={404: "Unknown challenge token."},
     in_path=(PathParameter("token", "The challenge's token."),),
-    right=Right.PUBLIC,
+    right=Permission.PUBLIC,
     tag="certificates",
     ignores_unknown=True,
 )

@@ -2,10 +2,11 @@
 
 A token grants access to resources: `zone:example.com`, `zone:*`, `keys:<prefix>`, `packets` or `cluster`.
 Write access implies read access. Each operation declares the permission it requires as an
-`aspen.operations.Right`.
+`aspen.operations.Permission`.
 
 A token can be further restricted to certain records by update rules (see `update_rules`). Such a token has no
-write access to any zone as a whole. Instead, `need_records` checks each of its changes against the rules.
+write access to any zone as a whole. Instead, `require_record_access` checks each of its changes against the
+rules.
 """
 
 from __future__ import annotations
@@ -25,7 +26,7 @@ from aspen.http.server.request import parse_query_string, unquote
 from aspen.http.server.routing import Caller, Route
 from aspen.http.server.service import Request
 from aspen.limits import KV_KEY_BYTES, TOKEN_RESOURCES, TSIG_KEY_RULES
-from aspen.operations import Right
+from aspen.operations import Permission
 from aspen.operations.registry import PREFIX as SERVICES_PREFIX
 from aspen.state.kv.reader import KvRange, prefix_range
 
@@ -84,10 +85,10 @@ def zone_resource(apex: bytes) -> str:
     return f"zone:{name_to_text(apex).removesuffix('.') or '.'}"
 
 
-class Access(Caller):
+class ScopedCaller(Caller):
     """A caller with a scoped token. Failed checks raise `HttpError` 403."""
 
-    is_limited = True
+    is_scoped = True
 
     def __init__(self, name: str, rights: TokenPermissions, is_valid: Callable[[], bool]) -> None:
         super().__init__(name, is_valid)
@@ -105,53 +106,53 @@ class Access(Caller):
         present = parse_query_string(request, dict.fromkeys(overrides, bytes), ignore_unknown=True)
         required = next((overrides[name] for name in present), route.operation.right)
         match required:
-            case Right.ANY_TOKEN:
+            case Permission.ANY_TOKEN:
                 pass
-            case Right.KEY:
-                self.need_keys(route.path_values(path_parameters), write=write)
-            case Right.KEY_RANGE:
+            case Permission.KEY:
+                self.require_key_access(route.path_values(path_parameters), write=write)
+            case Permission.KEY_RANGE:
                 self._require_ranges([parse_range(route.query(request))], write=write)
-            case Right.ANY_KEYS:
+            case Permission.ANY_KEYS:
                 self._require_any("keys", write=write)
-            case Right.SERVICE:
+            case Permission.SERVICE:
                 # The path parameter is `<service>` or `<service>/<id>`. Without it, all services are meant.
                 service = (
                     unquote(path_parameters[0].partition("/")[0]) + b"/" if any(path_parameters) else b""
                 )
                 self._require_ranges([prefix_range(SERVICES_PREFIX + service)], write=write)
-            case Right.ZONE:
-                self.need(zone_resource(route.path_values(path_parameters)[0]), write=write)
-            case Right.RECORDS:
-                self.need_records(route.path_values(path_parameters)[0], changed=())
-            case Right.ANY_ZONE:
+            case Permission.ZONE:
+                self.require_access(zone_resource(route.path_values(path_parameters)[0]), write=write)
+            case Permission.RECORDS:
+                self.require_record_access(route.path_values(path_parameters)[0], changed=())
+            case Permission.ANY_ZONE:
                 self._require_any("zone", write=write)
-            case Right.POWERDNS:
+            case Permission.POWERDNS:
                 self._require_any("zone", write=False)
-            case Right.ALL_ZONES:
-                self.need(ALL_ZONES, write=write)
-            case Right.PACKETS:
-                self.need("packets", write=write)
-            case Right.CLUSTER if not write:
-                self.need("cluster", write=False)
+            case Permission.ALL_ZONES:
+                self.require_access(ALL_ZONES, write=write)
+            case Permission.PACKETS:
+                self.require_access("packets", write=write)
+            case Permission.CLUSTER if not write:
+                self.require_access("cluster", write=False)
             case _:
                 raise self._forbidden("use this route")
 
-    def need(self, resource: str, *, write: bool) -> None:
+    def require_access(self, resource: str, *, write: bool) -> None:
         if not _includes(self._allowed(write=write), resource):
             action = f"{_verb(write)} {resource}"
             if _includes(self.rights.edit, resource):
                 action += " as a whole, only some records"
             raise self._forbidden(action)
 
-    def need_records(self, apex: bytes, changed: Iterable[tuple[bytes, str | None]]) -> None:
+    def require_record_access(self, apex: bytes, changed: Iterable[tuple[bytes, str | None]]) -> None:
         if not _includes(self.rights.edit, zone_resource(apex)):
-            self.need(zone_resource(apex), write=True)
+            self.require_access(zone_resource(apex), write=True)
             return
         for owner, type_name in changed:
             if not all(permits(self.rights.only, owner, rrtype) for rrtype in _affected_types(type_name)):
                 raise self._forbidden(f"change {type_name or 'all types'} at {name_to_text(owner)}")
 
-    def need_keys(self, keys: Iterable[bytes], *, write: bool) -> None:
+    def require_key_access(self, keys: Iterable[bytes], *, write: bool) -> None:
         self._require_ranges(map(single_key_range, keys), write=write)
 
     def _require_ranges(self, ranges: Iterable[KvRange], *, write: bool) -> None:

@@ -19,7 +19,7 @@ import structlog
 
 from aspen.base.files import DECODE_ERRORS
 from aspen.errors import HttpError, InputError
-from aspen.http.permissions import Access, TokenPermissions, validate_permissions
+from aspen.http.permissions import ScopedCaller, TokenPermissions, validate_permissions
 from aspen.http.server.routing import Call, Router
 from aspen.limits import TOKEN_MAX_LIFETIME_S, TOKENS
 from aspen.operations import admin as operations
@@ -83,7 +83,7 @@ class Tokens:
         self._now_s = now_s
         self._settings = settings
 
-    def find(self, bearer_untrusted: bytes) -> Access | None:
+    def find(self, bearer_untrusted: bytes) -> ScopedCaller | None:
         """Return the permissions of a token, or None if it is invalid.
 
         Raises `NotReady` if this node doesn't have the cluster's data yet.
@@ -101,7 +101,7 @@ class Tokens:
         def is_valid() -> bool:
             return self._now_s() < expires_s and self._settings.get(PREFIX + name) == value
 
-        return Access(name, stored.rights, is_valid) if is_valid() else None
+        return ScopedCaller(name, stored.rights, is_valid) if is_valid() else None
 
     def add_routes(self, router: Router) -> None:
         router.add({operations.TOKENS: self.get_all, operations.CREATE_TOKEN: self.create})
@@ -117,7 +117,7 @@ class Tokens:
         return TokenList(tuple(tokens))
 
     async def get_own(self, call: Call, name: str) -> TokenInfo:
-        if name == "self" and not call.caller.is_limited:
+        if name == "self" and not call.caller.is_scoped:
             return TokenInfo(call.caller.name, read=(), write=(), created_s=0, admin=True)
         stored = None
         if name == "self":

@@ -31,7 +31,7 @@ class LeaseClock:
         self._check_heap: list[tuple[int, int]] = []
         """A min-heap of (next check time, lease ID). A check is never later than the lease's deadline."""
 
-    def due(self, now_ms: int) -> tuple[LeaseExpire | None, bool]:
+    def collect_expired(self, now_ms: int) -> tuple[LeaseExpire | None, bool]:
         """Return the expiry command to propose, if any, and whether to call again immediately.
 
         If `now_ms` is lower than in the previous call, this node has been re-elected, and all TTLs restart.
@@ -45,7 +45,7 @@ class LeaseClock:
         renewed = self._leases.renewed_after(self._last_renewal_index, LEASE_READ_BATCH)
         for lease in renewed:
             # A lease that is already ending still has keys to delete, so it is due immediately.
-            deadline_ms = now_ms + (0 if lease.ending else lease.ttl_ms)
+            deadline_ms = now_ms + (0 if lease.is_ending else lease.ttl_ms)
             previous = self._renewals.get(lease.lease)
             self._renewals[lease.lease] = deadline_ms, lease.renewed_index
             # If the deadline has moved later, the existing heap entry is rescheduled when it is popped.
@@ -90,7 +90,7 @@ class LeaseExpiry:
         self._proposer = proposer
 
     async def run(self, now_ms: int, led_for_ms: int) -> bool:
-        command, has_more = self._clock.due(led_for_ms)
+        command, has_more = self._clock.collect_expired(led_for_ms)
         if command is not None:
             await self._proposer.propose(command)
         return has_more

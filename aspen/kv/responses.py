@@ -29,11 +29,11 @@ def _response_type(
 
 
 ENTRY: Any = _response_type("Entry", kv_types.KvEntry, "key value create_revision mod_revision version lease")
-ENTRY_OF_SCAN: Any = _response_type(
+SCAN_ENTRY: Any = _response_type(
     "EntryOfScan", kv_types.KvEntry, "key create_revision mod_revision version lease", "value"
 )
 PAGE: Final = _response_type(
-    "Page", kv_types.KvScan, "more revision cursor", "entries count", entries=tuple[ENTRY_OF_SCAN, ...]
+    "Page", kv_types.KvScan, "more revision cursor", "entries count", entries=tuple[SCAN_ENTRY, ...]
 )
 WRITTEN: Final = _response_type("Written", kv_types.KvWritten, "revision changed", "lease")
 RANGE_DELETED: Final = _response_type("RangeDeleted", kv_types.KvWritten, "revision changed more")
@@ -41,16 +41,16 @@ INCREMENTED: Final = _response_type("Incremented", kv_types.KvIncremented, "revi
 OPERATION_RESULT: Any = _response_type(
     "OperationResult", kv_types.TxnOutcome, "op", "changed entry", entry=ENTRY | None
 )
-TXN_ANSWER: Final = _response_type(
+TXN_RESPONSE: Final = _response_type(
     "TxnAnswer", kv_types.TxnResult, "revision succeeded results", results=tuple[OPERATION_RESULT, ...]
 )
 GRANTED: Final = _response_type("Granted", kv_types.LeaseInfo, "lease ttl_ms revision")
 REVOKED: Final = _response_type("Revoked", kv_types.KvWritten, "lease changed revision")
-LEASE_SHOWN: Any = _response_type(
+LEASE_DETAILS: Any = _response_type(
     "LeaseShown", kv_types.LeaseInfo, "lease ttl_ms remaining_ms keys", "attached"
 )
 LEASE_PAGE: Final = _response_type(
-    "LeasePage", kv_types.LeaseList, "leases more", leases=tuple[LEASE_SHOWN, ...]
+    "LeasePage", kv_types.LeaseList, "leases more", leases=tuple[LEASE_DETAILS, ...]
 )
 
 
@@ -73,4 +73,4 @@ def select_fields(result: object, response_type: type[msgspec.Struct]) -> dict[s
 
 
 def without_value(entry: kv_types.KvEntry) -> dict[str, Any]:
-    return {name: getattr(entry, name) for name in ENTRY_OF_SCAN.__struct_fields__ if name != "value"}
+    return {name: getattr(entry, name) for name in SCAN_ENTRY.__struct_fields__ if name != "value"}

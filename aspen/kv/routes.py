@@ -107,7 +107,7 @@ class KvRoutes:
 
     async def batch(self, call: Call, body: kv_types.BatchBody) -> web.StreamResponse:
         pairs = tuple((pair.key, pair.value) for pair in body.pairs)
-        call.caller.need_keys([*(key for key, _ in pairs), *body.deletes], write=True)
+        call.caller.require_key_access([*(key for key, _ in pairs), *body.deletes], write=True)
         command: commands.KvPlainCommand
         if not body.deletes:
             command = commands.KvSet(pairs, body.lease, body.ttl_ms)
@@ -127,9 +127,9 @@ class KvRoutes:
 
     async def txn(self, call: Call, body: kv_types.TxnBody) -> web.StreamResponse:
         ops = (*body.success, *body.failure)
-        call.caller.need_keys([op.key for op in ops if op.op != "get"], write=True)
+        call.caller.require_key_access([op.key for op in ops if op.op != "get"], write=True)
         compared_keys = [comparison.key for comparison in body.compare]
-        call.caller.need_keys(compared_keys + [op.key for op in ops], write=False)
+        call.caller.require_key_access(compared_keys + [op.key for op in ops], write=False)
         result, headers = await self._write(call, build_txn(body))
         branch = body.success if result.succeeded else body.failure
         results: list[dict[str, Any]] = []
@@ -174,10 +174,10 @@ class KvRoutes:
             if chunk.entries and not count_only:
                 items = list(map(responses.without_value, chunk.entries)) if without_values else chunk.entries
                 encoded_slices.append(msgspec.json.encode(items)[1:-1])  # Strip the array's brackets.
-            if chunk.rest is not None and count < limit:
+            if chunk.remainder is not None and count < limit:
                 await asyncio.sleep(0)
 
-        remaining = chunk.rest
+        remaining = chunk.remainder
         headers[REVISION_HEADER] = str(chunk.revision)
         headers["Content-Type"] = "application/json"
         next_cursor = None
@@ -220,7 +220,7 @@ class KvRoutes:
         after_revision = None if start is None else max(start - 1, 0)
         with self.hub.watch(range_, after_revision) as watch:
             # Read the first changes now, while an error can still be reported as an HTTP status.
-            backlog = self.hub.since(watch)
+            backlog = self.hub.take_changes(watch)
             events = self._events(watch, backlog, keys_only=keys_only)
             return await event_stream(call.request, events, progress=lambda: self._progress_event(watch))
 
@@ -272,16 +272,16 @@ class KvRoutes:
 
     async def _authorize_lease(self, call: Call, lease_id: int, *, write: bool) -> None:
         """Check that the caller may access the keys attached to a lease. Revoking the lease deletes them."""
-        if call.caller.is_limited:
+        if call.caller.is_scoped:
             await self.proposer.barrier(Consistency.CONSISTENT)
-            call.caller.need_keys(self.leases.keys(lease_id, limits.KV_COUNT_MAX), write=write)
+            call.caller.require_key_access(self.leases.keys(lease_id, limits.KV_COUNT_MAX), write=write)
 
     def _describe_lease(self, lease: KvLease) -> dict[str, Any]:
         # This is only an estimate. The leader decides when a lease expires, using a different clock.
         left_ms = lease.renewed_at_ms + lease.ttl_ms - self.wall_ms()
-        remaining_ms = 0 if lease.ending else min(max(left_ms, 0), lease.ttl_ms)
+        remaining_ms = 0 if lease.is_ending else min(max(left_ms, 0), lease.ttl_ms)
         info = kv_types.LeaseInfo(lease.lease, lease.ttl_ms, remaining_ms, lease.keys)
-        return responses.select_fields(info, responses.LEASE_SHOWN)
+        return responses.select_fields(info, responses.LEASE_DETAILS)
 
     # --- Access to the replicated state -------------------------------------------------------
 
@@ -332,6 +332,6 @@ class KvRoutes:
 
 
 def _build_precondition(key: bytes, query: Query) -> commands.Compare:
-    return commands.is_as_expected(
+    return commands.build_precondition(
         key, value=query.get("if_value"), mod_revision=query.get("if_mod_revision")
     )

@@ -31,7 +31,7 @@ from aspen.operations import services as operations
 from aspen.operations.kv_types import KvEntry
 from aspen.operations.registry import ListedInstance, TargetGroup, service_key
 from aspen.state.kv import commands
-from aspen.state.kv.commands import compare_and_delete, compare_and_swap, is_as_expected
+from aspen.state.kv.commands import build_precondition, compare_and_delete, compare_and_swap
 from aspen.state.kv.leases import KvLease, LmdbLeases
 from aspen.state.kv.reader import LmdbKv, prefix_range
 from aspen.state.ports import Consistency, Proposer, propose_kv
@@ -187,7 +187,7 @@ class ServiceRoutes:
                     409, "taken", f"the instance is registered by {current_owner}, which is still renewing it"
                 )
             granted, _ = await propose_kv(self._proposer, commands.LeaseGrant(ttl_ms))
-            unchanged = is_as_expected(key, mod_revision=0 if entry is None else entry.mod_revision)
+            unchanged = build_precondition(key, mod_revision=0 if entry is None else entry.mod_revision)
             written, _ = await propose_kv(self._proposer, compare_and_swap(unchanged, value, granted.lease))
             if written.succeeded:
                 return granted.lease, written.revision
@@ -227,7 +227,7 @@ class ServiceRoutes:
             exists = commands.Compare(
                 key, commands.CompareTarget.VERSION, commands.Comparison.GREATER, number=0
             )
-            note = msgspec.json.encode({"by": call.caller.who, "at_ms": self._wall_ms()})
+            note = msgspec.json.encode({"by": call.caller.author_name, "at_ms": self._wall_ms()})
             mark = commands.TxnPut(key + registry.DRAINED, note)
             command = commands.KvTxn(compares=(exists,), success=(mark,))
         written, _ = await propose_kv(self._proposer, command)
@@ -243,7 +243,7 @@ class ServiceRoutes:
             entry, current_owner = await self._read_instance(key)
             if entry is None or current_owner != owner:
                 raise HttpError(404, "not_found", f"{owner} hasn't registered {service} {instance_id}")
-            command = compare_and_delete(is_as_expected(key, mod_revision=entry.mod_revision))
+            command = compare_and_delete(build_precondition(key, mod_revision=entry.mod_revision))
         written, _ = await propose_kv(self._proposer, command)
         if not written.changed:
             raise HttpError(404, "not_found", f"{service} has no instance {instance_id}")

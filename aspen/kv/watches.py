@@ -92,7 +92,7 @@ class Watch:
         Raises `KeyValueStoreError.Compacted` or `StorageError`, or `CancelledError` when the hub closes.
         """
         while True:
-            if batches := self._hub.since(self):
+            if batches := self._hub.take_changes(self):
                 return batches
             if self.position >= self._hub.latest_revision:
                 self.wakeup.clear()
@@ -160,7 +160,7 @@ class WatchHub:
 
     # --- Methods used by watches --------------------------------------------------------------
 
-    def since(self, watch: Watch) -> list[RevisionChanges]:
+    def take_changes(self, watch: Watch) -> list[RevisionChanges]:
         """Return the next batch of changes for a watch, and advance its position past them."""
         if watch.position >= self.latest_revision:
             return []
@@ -168,7 +168,7 @@ class WatchHub:
             events = self._history.events(
                 watch.position, watch.range.has, limits.KV_WATCH_EVENTS, limits.KV_WATCH_BYTES
             )
-            watch.position = events.through
+            watch.position = events.complete_through
             return [RevisionChanges(revision, changes) for revision, changes in events.batches]
         batches: list[RevisionChanges] = []
         for batch in reversed(self._recent):
@@ -226,7 +226,7 @@ class WatchHub:
         batches = [RevisionChanges(revision, changes) for revision, changes in events.batches]
         for batch in batches:
             self._add_to_cache(batch)
-        self.latest_revision = events.through
+        self.latest_revision = events.complete_through
         keys = sorted(change.entry.key for batch in batches for change in batch.changes)
         affected: list[Watch] = []
         for watch in self._idle_watches:

@@ -211,9 +211,9 @@ class RelayPool(Relays):
     def __init__(self, identity: Identity, authenticators: Sequence[Authenticator]) -> None:
         self.receive: Callable[[str, EndpointId, bytes], None] = lambda relay, endpoint_id, datagram: None
         """Called with the relay's URL, the sender and the datagram."""
-        self.changed: Callable[[], None] = lambda: None
+        self.on_relay_available: Callable[[], None] = lambda: None
         """Called when a relay becomes available."""
-        self.announced: Callable[[EndpointId], str | None] = lambda endpoint_id: None
+        self.get_announced_relay: Callable[[EndpointId], str | None] = lambda endpoint_id: None
         """Returns the URL of the relay that a peer has announced, if any."""
         self._identity = identity
         self._authenticators = authenticators
@@ -226,8 +226,8 @@ class RelayPool(Relays):
 
     def deliver_to(self, endpoint: Endpoint) -> None:
         """Deliver received datagrams to `endpoint`."""
-        self.receive = endpoint.relayed
-        self.changed = endpoint.relays_changed
+        self.receive = endpoint.receive_relayed_datagram
+        self.on_relay_available = endpoint.relays_changed
 
     def use(self, urls: Sequence[core.RelayUrl]) -> None:
         """Connect to the first `RELAY_URLS` relays in `urls`, and disconnect from all others."""
@@ -246,7 +246,7 @@ class RelayPool(Relays):
             self._local[relay] = LocalRelay(
                 hub, self._identity.endpoint_id, partial(self._handle_datagram, relay)
             )
-            self.changed()
+            self.on_relay_available()
 
     def _detach(self) -> None:
         if self._local:
@@ -276,18 +276,18 @@ class RelayPool(Relays):
         return [client.probe for client in self._clients.values() if client.probe is not None]
 
     @property
-    def observed(self) -> list[tuple[str, int]]:
+    def observed_addresses(self) -> list[tuple[str, int]]:
         """The public addresses of this node's QUIC port, as seen by the relays."""
         seen = [client.observed for client in self._clients.values() if client.connected and client.observed]
         return list(dict.fromkeys(seen))
 
     @property
-    def home(self) -> str | None:
+    def home_relay(self) -> str | None:
         """The relay that this node announces, which is the first connected one."""
         return next((relay for relay, client in self._connections() if client.connected), None)
 
     def candidate_relays(self, endpoint_id: EndpointId) -> Sequence[str]:
-        announced = self.announced(endpoint_id)
+        announced = self.get_announced_relay(endpoint_id)
         now = time.monotonic()
 
         def rank(relay: str) -> tuple[bool, bool]:
@@ -307,7 +307,7 @@ class RelayPool(Relays):
         receive = partial(self._handle_datagram, url.websocket)
         on_absent = partial(self._mark_absent, url.websocket)
         client = RelayClient(
-            url, self._identity, self._authenticators, receive, on_absent, lambda: self.changed()
+            url, self._identity, self._authenticators, receive, on_absent, lambda: self.on_relay_available()
         )
         client.start()
         return client

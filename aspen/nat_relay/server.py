@@ -35,7 +35,7 @@ from aspen.http.server.service import HttpLimits, Request, StreamSignal
 from aspen.identity import Address
 from aspen.nat_relay import core
 from aspen.net.refusals import Refusals
-from aspen.operations import JSON, Operation, Right
+from aspen.operations import JSON, Operation, Permission
 from aspen.telemetry.metrics import MetricsPage, counter, counters, gauge, gauges
 from aspen.tls.certificates import Certificates, certificate_metrics
 
@@ -50,7 +50,7 @@ _OPERATION: Final = Operation(
     "The connection has switched to the NAT relay protocol.",
     None,
     {426: "The request is not a WebSocket handshake over HTTP/1.1.", 503: "There are too many clients."},
-    right=Right.PUBLIC,
+    right=Permission.PUBLIC,
     status=101,
     tag="relay",
     ignores_unknown=True,
@@ -106,7 +106,7 @@ class RelayServer:
     def add_routes(self, router: Router) -> None:
         router.add({_OPERATION: self.connect})
 
-    async def observe(self, host: str, port: int) -> None:
+    async def listen_for_probes(self, host: str, port: int) -> None:
         """Listen for UDP probes, so that clients can learn their public addresses. Failure is only logged."""
         bind = asyncio.get_running_loop().create_datagram_endpoint
         try:
@@ -122,7 +122,7 @@ class RelayServer:
                 hint="nodes behind NATs cannot learn their public address from this relay",
             )
 
-    def stop_observing(self) -> None:
+    def stop_listening_for_probes(self) -> None:
         if self._probe_transport is not None:
             self._probe_transport.close()
             self._probe_transport = None
@@ -134,7 +134,7 @@ class RelayServer:
                 session.end(RelayError("not_allowed", core.REMOVED_REASON))
 
     async def close(self) -> None:
-        self.stop_observing()
+        self.stop_listening_for_probes()
         for session in self.hub.sessions:
             session.end(RelayError("stopping", "the relay is stopping"))
         if self._handlers:
@@ -292,7 +292,7 @@ _HEALTH: Final = Operation(
     "Check the NAT relay's health",
     "The relay is running.",
     {JSON: {"type": "object"}},
-    right=Right.PUBLIC,
+    right=Permission.PUBLIC,
     tag="about",
     ignores_unknown=True,
 )
@@ -350,7 +350,7 @@ class StandaloneRelay(MetricsPage):
                 await self._listeners[0].close()
                 raise
         self.metrics_address = self._listeners[-1].address if shares_listener or admin is not None else None
-        await self.server.observe(*address)
+        await self.server.listen_for_probes(*address)
         metrics = "nowhere" if self.metrics_address is None else "{}:{}".format(*self.metrics_address)
         names = self.server.names or "by the address it is reached at"
         log.info("relay_started", address="{}:{}".format(*self.address), called=names, metrics=metrics)
@@ -371,7 +371,7 @@ class StandaloneRelay(MetricsPage):
         yield gauges(
             "aspen_relay_info", "The NAT relay's version. The value is always 1.", "version", {__version__: 1}
         )
-        yield from self._process.collect()
+        yield from self._process_collector.collect()
         yield from relay_metrics(self.server)
         if self._certificates is not None:
             yield from certificate_metrics(self._certificates)

@@ -15,7 +15,7 @@ from typing import Final
 from aspen.identity import Address, EndpointId
 from aspen.limits import ADDRESS_BOOK_PEERS, ADDRESSES_PER_PEER
 
-PROVEN: Final = ("connected", "inbound")
+AUTHENTICATED_SOURCES: Final = ("connected", "inbound")
 """The sources that report the address of an authenticated connection. They are the most trusted, and rank
 equally, so the newer address comes first."""
 _UNVERIFIED_SOURCES: Final = (
@@ -30,7 +30,7 @@ _UNVERIFIED_SOURCES: Final = (
     "pkarr",
 )
 """The other sources, most trusted first. Unlisted sources rank last."""
-_RANK: Final = dict.fromkeys(PROVEN, 0) | {
+_RANK: Final = dict.fromkeys(AUTHENTICATED_SOURCES, 0) | {
     source: rank for rank, source in enumerate(_UNVERIFIED_SOURCES, start=1)
 }
 """The rank of each source. A lower rank is more trusted."""

@@ -26,7 +26,7 @@ from aspen.identity import EndpointId
 from aspen.net import handshake
 from aspen.net.driver import Connection, State
 from aspen.net.handshake import AuthenticatedPeer, Credentials, DiallerHandshake, Handshake, ListenerHandshake
-from aspen.net.quic_internals import QuicPipe
+from aspen.net.quic_internals import ExtendedQuicConnection
 from aspen.net.streams import FrameReader, Streams, encode_frames
 from aspen.net.udp import SocketAddress
 
@@ -59,7 +59,7 @@ class NodeConnection(Connection):
 
     def __init__(
         self,
-        quic: QuicPipe,
+        quic: ExtendedQuicConnection,
         address: SocketAddress,
         now: float,
         credentials: Mapping[str, Credentials],

@@ -39,7 +39,7 @@ from aioquic.quic.retry import QuicRetryTokenHandler
 from aspen import limits
 from aspen.base.ratelimit import ConcurrencyLimiter, client_key
 from aspen.identity import Address, Identity
-from aspen.net.quic_internals import CONNECTION_ID_BYTES, VERSION, QuicPipe, ResetTokens
+from aspen.net.quic_internals import CONNECTION_ID_BYTES, VERSION, ExtendedQuicConnection, ResetTokens
 from aspen.net.udp import SocketAddress, normalize_sender, relay_url
 
 _DATAGRAM_MAX_BYTES: Final = 65_536
@@ -71,7 +71,7 @@ class State(Enum):
 class Connection(ABC):
     """One QUIC connection. It never reads the clock: callers pass in the current time."""
 
-    def __init__(self, quic: QuicPipe, address: SocketAddress, now: float) -> None:
+    def __init__(self, quic: ExtendedQuicConnection, address: SocketAddress, now: float) -> None:
         self.quic = quic
         self.address = address
         self.state = State.HANDSHAKE

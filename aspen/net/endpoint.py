@@ -24,7 +24,7 @@ from aspen.net.driver import Ancillary, Datagram, Driver, State
 from aspen.net.duplicates import DuplicateGuard
 from aspen.net.handshake import Credentials
 from aspen.net.link import Dialler
-from aspen.net.quic_internals import QuicPipe, configuration, make_certificate
+from aspen.net.quic_internals import ExtendedQuicConnection, configuration, make_certificate
 from aspen.net.refusals import Refusals
 from aspen.net.tcp import TcpConnections
 from aspen.net.udp import SocketAddress
@@ -148,7 +148,9 @@ class Endpoint(Driver[NodeConnection]):
         for channel in self._channels.values():
             channel.forget_all()
 
-    def relayed(self, relay: str, endpoint_id: EndpointId, datagram_untrusted: bytes) -> None:
+    def receive_relayed_datagram(
+        self, relay: str, endpoint_id: EndpointId, datagram_untrusted: bytes
+    ) -> None:
         """Queue a datagram from a NAT relay. The relay reports the sender, and QUIC verifies it."""
         if self.is_running:
             if not self._relayed_datagrams:
@@ -173,7 +175,7 @@ class Endpoint(Driver[NodeConnection]):
         for channel in self._channels.values():
             channel.relays_changed()
 
-    def reaches(self, endpoint_id: EndpointId) -> bool:
+    def is_connected_to(self, endpoint_id: EndpointId) -> bool:
         """Return True if there is an authenticated connection with the given node."""
         return any(connection.endpoint_id == endpoint_id for connection in self.connections())
 
@@ -217,11 +219,11 @@ class Endpoint(Driver[NodeConnection]):
 
     def _create_pipe(
         self, alpn: list[str], address: SocketAddress, ids: tuple[bytes | None, bytes | None], **settings: Any
-    ) -> QuicPipe:
+    ) -> ExtendedQuicConnection:
         if udp.is_loopback(address):
             settings["max_datagram_size"] = self._loopback_datagram_bytes
         timeout_s = self._idle_s * _TIMEOUT_FRACTION
-        return QuicPipe(configuration(alpn, timeout_s, **settings), self._reset_tokens, ids)
+        return ExtendedQuicConnection(configuration(alpn, timeout_s, **settings), self._reset_tokens, ids)
 
     def _make_room_for(self, address: SocketAddress) -> bool:
         # Evict a handshake first, so that unauthenticated clients cannot occupy the last free slots.

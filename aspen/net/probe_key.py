@@ -13,7 +13,7 @@ from aioquic.quic import events
 from aspen.identity import Address, EndpointId, Identity
 from aspen.limits import NET_DIAL_MS
 from aspen.net.driver import Connection, Driver
-from aspen.net.quic_internals import QuicPipe, configuration
+from aspen.net.quic_internals import ExtendedQuicConnection, configuration
 from aspen.net.udp import SocketAddress, open_udp, to_socket_address
 
 
@@ -33,7 +33,7 @@ async def probe_key(address: Address, alpn: str) -> EndpointId | None:
 
 
 class _ProbeConnection(Connection):
-    def __init__(self, quic: QuicPipe, address: SocketAddress, now: float) -> None:
+    def __init__(self, quic: ExtendedQuicConnection, address: SocketAddress, now: float) -> None:
         super().__init__(quic, address, now)
         self.key: EndpointId | None = None
         self.done = asyncio.Event()
@@ -48,7 +48,7 @@ class _ProbeDriver(Driver[_ProbeConnection]):
     async def fetch_key(self, address: Address, alpn: str) -> EndpointId | None:
         if (resolved := to_socket_address(self.family, address)) is None:
             return None
-        quic = QuicPipe(configuration([alpn], NET_DIAL_MS / 1_000), self._reset_tokens)
+        quic = ExtendedQuicConnection(configuration([alpn], NET_DIAL_MS / 1_000), self._reset_tokens)
         probe = self.connect(_ProbeConnection(quic, resolved, self.now()))
         await probe.done.wait()
         return probe.key

@@ -1,8 +1,8 @@
 """Extends and configures aioquic's connection. This is the only module that uses aioquic's private API.
 
 aioquic is a sans-IO implementation of QUIC (RFC 9000) with a small public interface. Each member of
-`QuicPipe` documents the gap that it fills. After upgrading aioquic, run `tests/net/test_quic_internals.py` to
-see which of these internals have changed.
+`ExtendedQuicConnection` documents the gap that it fills. After upgrading aioquic, run
+`tests/net/test_quic_internals.py` to see which of these internals have changed.
 """
 
 from __future__ import annotations
@@ -145,7 +145,7 @@ class ResetTokens:
         return blake3.blake3(connection_id, key=self._key).digest(length=STATELESS_RESET_TOKEN_SIZE)
 
 
-class QuicPipe(QuicConnection):
+class ExtendedQuicConnection(QuicConnection):
     """An aioquic connection with the features that its public interface lacks."""
 
     def __init__(

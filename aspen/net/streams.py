@@ -21,7 +21,7 @@ from typing import Final, Protocol
 
 from aspen import limits
 from aspen.errors import HandshakeError, invariant
-from aspen.net.quic_internals import QuicPipe
+from aspen.net.quic_internals import ExtendedQuicConnection
 
 LENGTH_BYTES: Final = 4
 KIND_FRAMES: Final = b"\x01"
@@ -104,7 +104,9 @@ class FrameStream(Protocol):
 class QuicStream:
     """A `FrameStream` on a QUIC connection."""
 
-    def __init__(self, quic: QuicPipe, stream_id: int, request_flush: Callable[[], None]) -> None:
+    def __init__(
+        self, quic: ExtendedQuicConnection, stream_id: int, request_flush: Callable[[], None]
+    ) -> None:
         """Create a stream that calls `request_flush` whenever QUIC has something to send."""
         self.stream_id = stream_id
         self.kind = KIND_FRAMES
@@ -261,7 +263,7 @@ class QuicStream:
 class Streams:
     """The streams of one connection."""
 
-    def __init__(self, quic: QuicPipe, request_flush: Callable[[], None]) -> None:
+    def __init__(self, quic: ExtendedQuicConnection, request_flush: Callable[[], None]) -> None:
         self.accepted: list[QuicStream] = []
         """Streams that the peer has opened and the endpoint has not yet dispatched."""
         self._quic = quic

@@ -24,7 +24,7 @@ from aspen.base.tasks import start_task
 from aspen.cluster.clock_file import load_clock
 from aspen.cluster.duties import LeaderTask, LeaderTaskRunner
 from aspen.cluster.early_start import EarlyStart, dns_settings
-from aspen.cluster.hash_check import Hashes
+from aspen.cluster.hash_check import LocalHashes
 from aspen.cluster.proposer import ClusterProposer
 from aspen.config import ClusterBootstrapConfig
 from aspen.dns.answer.origin import compile_origins
@@ -84,7 +84,7 @@ class Part:
         """Return the results of this part's health checks."""
         return ()
 
-    def vital(self) -> Iterable[Check]:
+    def liveness_checks(self) -> Iterable[Check]:
         """Return the results of liveness checks. If any is unhealthy, the process should be restarted."""
         return ()
 
@@ -99,7 +99,7 @@ class Parts:
     """Starts parts in order, and closes them in reverse."""
 
     def __init__(self) -> None:
-        self.listed: list[Part] = []
+        self.all: list[Part] = []
         """All parts, in startup order."""
         self.started: list[Part] = []
         self.resources = AsyncExitStack()
@@ -107,7 +107,7 @@ class Parts:
         self._closing: asyncio.Task[None] | None = None
 
     async def start(self) -> None:
-        for part in self.listed:
+        for part in self.all:
             self.resources.push_async_callback(part.close)
             await part.start()
             self.started.append(part)
@@ -142,7 +142,7 @@ class NodeBase:
         self.early_start = early_start
         self.sockets = early_start.sockets
         """Sockets passed in by the service manager."""
-        self.page = early_start.page
+        self.status_page = early_start.status_page
         """The status page in shared memory, through which the node and its DNS workers communicate."""
         self.parts = Parts()
         self.parts.resources.push_async_callback(early_start.close)
@@ -170,8 +170,8 @@ class NodeBase:
         self.packet_clock = PacketClock(self.clock.wall_ms, packet_cutoff_ms)
 
         # The state machine and Raft.
-        self.hashes = Hashes(store)
-        self.machine = Machine(store, self.hashes.checkpoints)
+        self.hashes = LocalHashes(store)
+        self.machine = Machine(store, self.hashes.checks)
         self.consensus = consensus = Consensus(
             node_id=config.node_id,
             endpoint_id=self.identity.endpoint_id,

@@ -135,8 +135,10 @@ class NodeClock(Part):
         """Pass the time on to the DNS workers, and react to any step or new jump."""
         node = self.node
         clock = self._clock
-        node.page.clock_offset_ms = max(1, clock.offset_ms)  # The field is unsigned, and 0 means unknown.
-        node.page.packet_cutoff_ms = node.packet_clock.cutoff_ms()
+        node.status_page.clock_offset_ms = max(
+            1, clock.offset_ms
+        )  # The field is unsigned, and 0 means unknown.
+        node.status_page.packet_cutoff_ms = node.packet_clock.cutoff_ms()
         if clock.steps != self._seen_steps:
             self._seen_steps = clock.steps
             log.warning("clock_stepped", now_ms=clock.wall_ms(), skew_ms=clock.skew_ms)

@@ -31,7 +31,7 @@ from aspen.errors import GossipError, JoinError, TicketError
 from aspen.http.admin.cluster import PeerAddress, PeerConnection, PeersStatus, PeerStatus, add_peers
 from aspen.http.server.listeners import HttpServer
 from aspen.identity import Address, ClusterSecret, EndpointId, verify
-from aspen.net.address_book import PROVEN
+from aspen.net.address_book import AUTHENTICATED_SOURCES
 from aspen.net.channel import Service
 from aspen.net.endpoint import ALPN_GOSSIP, ALPN_RAFT, ConnectionStatus
 from aspen.net.handshake import AuthenticatedPeer
@@ -73,7 +73,7 @@ class Discovery(Part):
             topology=self.topology,
             sign=identity.sign,
             verify=verify,
-            bound_to=self._member_endpoint_id,
+            member_key=self._member_endpoint_id,
             contacts=self._contacts,
             wall_ahead_ms=lambda: node.clock.wall_ms() - node.clock.monotonic_ms(),
         )
@@ -109,7 +109,7 @@ class Discovery(Part):
         nodes = [gossip.Peer(own_id, reachable_addresses(self.node.quic_address))]
         for member in roster.members:
             addresses = tuple(self._address_book.addresses(member.endpoint_id))
-            if member.endpoint_id != own_id and (addresses or self.relays.pool.home):
+            if member.endpoint_id != own_id and (addresses or self.relays.pool.home_relay):
                 nodes.append(gossip.Peer(member.endpoint_id, addresses))
         nodes = sorted(nodes[: limits.TICKET_NODES], key=lambda node: node.endpoint_id)
         return Ticket(self.topics()[0], roster.cluster_id, tuple(nodes))
@@ -196,7 +196,7 @@ class Discovery(Part):
         self._flush_gossip()
 
     def _on_unreachable(self, endpoint_id: bytes) -> None:
-        self.gossip.unreachable(endpoint_id)
+        self.gossip.on_unreachable(endpoint_id)
         self._flush_gossip()
 
     async def _keep_gossiping(self) -> None:
@@ -445,7 +445,7 @@ class NodeLookups(Part):
     def _verified_addresses(self, endpoint_id: EndpointId) -> tuple[Address, ...]:
         """Return the addresses at which a node has been reached, which are worth saving."""
         known = self._book.known(endpoint_id)
-        addresses = tuple(entry.address for entry in known if entry.source in PROVEN)
+        addresses = tuple(entry.address for entry in known if entry.source in AUTHENTICATED_SOURCES)
         return addresses[: limits.ADDRESS_CACHE_PER_NODE]
 
 

@@ -37,16 +37,16 @@ from aspen.dns.server.registry_reader import RegistryReader
 from aspen.dns.server.sockets import is_wildcard
 from aspen.dns.server.stream import TcpServer
 from aspen.dns.server.udp import InProcessUdp, UdpWorkers, WorkerHeartbeats
-from aspen.dns.server.udp_answers import COUNTERS, WorkerMetric
+from aspen.dns.server.udp_answers import COUNTER_COUNT, WorkerMetric
 from aspen.dns.wire.message import Rcode
 from aspen.http.admin.health import Check, HealthState
 from aspen.http.dns.doh import DohRoutes
-from aspen.http.server.forwarded import ClientAddress
+from aspen.http.server.forwarded import ClientAddressResolver
 from aspen.http.server.listeners import HttpServer
 from aspen.identity import Address
 from aspen.node.base import NodeBase, Part
 from aspen.node.pkarr import Dht
-from aspen.state.kv.reader import LmdbTexts
+from aspen.state.kv.reader import LmdbKvSource
 from aspen.state.packets.table import LmdbRecords
 from aspen.state.store.status_page import HEARTBEAT_COUNTER
 from aspen.telemetry.metrics import counter, counters, cumulative, gauge, gauges
@@ -73,16 +73,16 @@ class NodeDns(Part):
         """Raises `ConfigError` for unusable settings."""
         super().__init__(node)
         self._addresses_of = addresses_of
-        self._page = node.page
+        self._page = node.status_page
         self.settings = dns_settings(node.config)
         self._member_records = MemberRecords()
         records: PacketSource = LmdbRecords(
             node.store, node.packet_clock, strict_ttl=node.config.pkarr.strict_ttl
         )
-        if dht is not None and dht.asks:
+        if dht is not None and dht.performs_lookups:
             # Add the members' records before the DHT fallback, so that their keys skip the DHT.
             records = FallbackPacketSource(PacketsWithMembers(records, self._member_records), dht)
-        kv_texts = LmdbTexts(node.store)
+        kv_texts = LmdbKvSource(node.store)
         view = View.build(
             records,
             self.settings,
@@ -97,15 +97,15 @@ class NodeDns(Part):
         self._origin_keys = OriginKeys(view.online, node.settings, view.origins, node.dnssec.keys_of)
         self._origin_keys.reload()
         self.primary = primary = PrimaryHandler(node.tsig_keys, node.dnssec.changes, lambda: view, node.now_s)
-        self._cookies = cluster_cookies(node.settings, lambda: node.page.generation)
+        self._cookies = cluster_cookies(node.settings, lambda: node.status_page.generation)
         self._dht_answers: DhtAnswers | None = None
         """Answers UDP queries that need a DHT lookup. This is None unless the DHT fallback is enabled."""
         self.defer: Defer = primary.stream
         """Handles the messages on stream transports that can't be answered immediately."""
-        if self.settings.ask_elsewhere:
+        if self.settings.use_dht_fallback:
             self._dht_answers = DhtAnswers(view, self.settings, self._cookies, primary.datagram)
             self.defer = with_dht_lookups(primary.stream)
-        self._doh = MessageAnswers(view, Padding.ASKED, defer=self.defer)
+        self._doh = MessageAnswers(view, Padding.IF_REQUESTED, defer=self.defer)
         self.tcp = TcpServer(view, defer=self.defer)
         if self.settings.cookies is not CookiePolicy.OFF:
             self.tcp.cookies = self._cookies
@@ -163,18 +163,18 @@ class NodeDns(Part):
     def add_transport(self, name: str, answers: MessageAnswers) -> None:
         """Enable metrics, the slow log and the query log for a transport."""
         self._tallies[name] = answers.tally
-        answers.slow = SlowLog(self.node.config.slow_operation_ms)
+        answers.slow_log = SlowLog(self.node.config.slow_operation_ms)
         if self._query_log is not None:
-            answers.on_answer = partial(self._query_log.answered, name)
+            answers.on_answer = partial(self._query_log.on_answer, name)
 
     def routes(self, http: HttpServer) -> None:
-        clients = ClientAddress(self.node.config.proxy_networks)
+        clients = ClientAddressResolver(self.node.config.proxy_networks)
         DohRoutes(self._doh, self.node.proposer, clients).add_routes(http.router)
 
     def leader_tasks(self) -> Iterator[LeaderTask]:
         yield CookieSecretRotation(self.node.proposer, self.node.settings)
 
-    def vital(self) -> Iterator[Check]:
+    def liveness_checks(self) -> Iterator[Check]:
         yield check_workers(self.heartbeats, self.started, self.node.clock.monotonic_ms())
 
     def _zone_name(self, name: bytes) -> bytes | None:
@@ -225,7 +225,7 @@ class NodeDns(Part):
         if self.node.early_start.initial_sync.is_pending:
             staleness = Staleness.NO_DATA
         elif dns.max_stale_ms and now_ms - self._last_contact_at_ms > dns.max_stale_ms:
-            staleness = Staleness.SILENT if dns.stale_answers == "refuse" else Staleness.MARKED
+            staleness = Staleness.STALE_FAILING if dns.stale_answers == "refuse" else Staleness.STALE_SERVING
         if staleness is not self.view.status.staleness:
             self.view.status.staleness = staleness
             self._page.dns_staleness = staleness.value  # Workers read this once per second.
@@ -247,7 +247,7 @@ class NodeDns(Part):
     @property
     def is_rejecting_queries(self) -> bool:
         """Whether queries are being rejected because this node's data is missing or may be stale."""
-        return self.view.status.staleness in (Staleness.SILENT, Staleness.NO_DATA)
+        return self.view.status.staleness in (Staleness.STALE_FAILING, Staleness.NO_DATA)
 
     @property
     def started(self) -> bool:
@@ -287,7 +287,7 @@ class NodeDns(Part):
         except OSError as error:  # For example, the disk is full. Workers keep their current list.
             log.warning("nodes_not_written", error=str(error))
         else:
-            self._page.members += 1  # A new version number makes the workers reread the file.
+            self._page.members_version += 1  # A new version number makes the workers reread the file.
 
     def _reload_in_process_view(self) -> None:
         if isinstance(self.udp, InProcessUdp):
@@ -302,7 +302,7 @@ class NodeDns(Part):
         if isinstance(self.udp, InProcessUdp):
             return self.udp.answers.totals()
         workers = [self._page.worker(index) for index in range(self._page.worker_count)]
-        return [sum(worker.get(counter) for worker in workers) for counter in range(COUNTERS)]
+        return [sum(worker.get(counter) for worker in workers) for counter in range(COUNTER_COUNT)]
 
     def metrics(self) -> Iterator[Metric]:
         udp = self._udp_tally()
@@ -318,7 +318,7 @@ class NodeDns(Part):
             if transport == "udp":
                 # The response statistics follow the `WorkerMetric` counters in the same list.
                 tally.add(ResponseTally(udp[len(WorkerMetric) :]))
-            for code, count in enumerate(tally.rcodes):
+            for code, count in enumerate(tally.counts_by_rcode):
                 if count or code == Rcode.NOERROR:  # NOERROR is exported even while it is 0.
                     label_values = [transport, _RCODE_NAMES.get(code, str(code))]
                     queries.add_metric(label_values, count)
@@ -332,12 +332,12 @@ class NodeDns(Part):
         yield counters("aspen_dns_udp_cookies", "Queries with a DNS cookie.", "standing", cookies)
         zones = {} if self._query_log is None else dict(self._query_log.zones)
         yield counters("aspen_dns_zone_queries", "Queries per zone, estimated by sampling.", "zone", zones)
-        signatures = self.view.online.signed
+        signatures = self.view.online.signed_count
         if isinstance(self.udp, UdpWorkers):  # In-process UDP is already included in the count above.
             signatures += udp[WorkerMetric.SIGNATURES]
         yield counter("aspen_dns_signatures", "Signatures created by online signing.", signatures)
         help_text = "Clients redirected to TCP by the online signing rate limit."
-        yield counter("aspen_dns_signatures_limited", help_text, udp[WorkerMetric.UNSIGNED])
+        yield counter("aspen_dns_signatures_limited", help_text, udp[WorkerMetric.SIGNING_LIMITED])
         if isinstance(self.udp, UdpWorkers):
             yield counter("aspen_dns_worker_restarts", "Restarts of UDP workers.", self.udp.restarts)
             yield from _worker_metrics(self.udp.pids)
@@ -380,7 +380,11 @@ _UDP_METRICS: Final = (
     ("aspen_dns_udp_truncated", "Truncated responses, including RRL slips.", WorkerMetric.TRUNCATED),
     ("aspen_dns_udp_limited", "Responses dropped by RRL.", WorkerMetric.LIMITED),
     ("aspen_dns_udp_slipped", "Responses that RRL replaced with an empty one.", WorkerMetric.SLIPPED),
-    ("aspen_dns_udp_forgotten", "Packet changes that invalidated cached responses.", WorkerMetric.FORGOTTEN),
+    (
+        "aspen_dns_udp_forgotten",
+        "Packet changes that invalidated cached responses.",
+        WorkerMetric.PACKET_INVALIDATIONS,
+    ),
     ("aspen_dns_udp_flushes", "Response cache flushes, caused by other changes.", WorkerMetric.FLUSHED),
 )
 
@@ -407,8 +411,12 @@ def check_workers(heartbeats: WorkerHeartbeats, started: bool, now_ms: int) -> C
     unresponsive = heartbeats.stuck_workers(now_ms)
     if unresponsive:
         worker_numbers = ", ".join(map(str, unresponsive))
-        status = HealthState.UNHEALTHY if len(unresponsive) == heartbeats.workers else HealthState.DEGRADED
-        return Check(name, status, f"UDP workers not responding: {worker_numbers} (of {heartbeats.workers})")
+        status = (
+            HealthState.UNHEALTHY if len(unresponsive) == heartbeats.worker_count else HealthState.DEGRADED
+        )
+        return Check(
+            name, status, f"UDP workers not responding: {worker_numbers} (of {heartbeats.worker_count})"
+        )
     if not started:
         return Check(name, HealthState.DEGRADED, "the UDP workers are starting")
     restarted_ms = heartbeats.last_restart_ms

@@ -198,21 +198,24 @@ class NodeHealth(Part):
             yield check_memory(self.node.early_start.preloader)
         yield check_files(*DESCRIPTORS.used())
 
-    def vital(self) -> list[Check]:
+    def liveness_checks(self) -> list[Check]:
         """Return the results of the liveness checks of all parts."""
-        other_parts = [part for part in self.node.parts.listed if part is not self]
-        other_checks = [check for part in other_parts for check in part.vital()]
+        other_parts = [part for part in self.node.parts.all if part is not self]
+        other_checks = [check for part in other_parts for check in part.liveness_checks()]
         return [check_writer(self.node.consensus.shell), *other_checks]
 
     @property
     def alive(self) -> bool:
-        return all(check.status is not _UNHEALTHY for check in self.vital())
+        return all(check.status is not _UNHEALTHY for check in self.liveness_checks())
 
     def health(self) -> Health:
         consensus = self.node.consensus
         dns = self._dns
         alive = self.alive
-        checks = [*self.vital(), *(check for part in self.node.parts.listed for check in part.checks())]
+        checks = [
+            *self.liveness_checks(),
+            *(check for part in self.node.parts.all for check in part.checks()),
+        ]
         checks.sort(key=_sort_position)
         self._log_changes(checks)
         # A removed node no longer receives updates, so it should not be sent DNS queries.

@@ -65,7 +65,7 @@ class Http(Part):
         self.server.guard.find_scoped_token = self._tokens.find
 
     async def start(self) -> None:
-        for part in self.node.parts.listed:
+        for part in self.node.parts.all:
             part.routes(self.server)
         self.resources.push_async_callback(self.server.close)
         await self.server.start()

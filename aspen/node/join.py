@@ -158,7 +158,8 @@ class JoinClient:
         joined = Joined(
             cluster_id=admitted.cluster_id.hex(),
             node_id=admitted.node_id,
-            cookie=admitted.cookie,  # the cluster secret, which is sent only in exchange for a signed ticket
+            # the cluster secret, which is sent only in exchange for a signed ticket
+            cookie=admitted.cluster_secret,
             peers=tuple(
                 format_peer(member.node_id, member.endpoint_id, member.addresses) for member in other_members
             ),

@@ -176,7 +176,7 @@ class JoinServer(Part):
         self._record_result(peer, answer, by_ticket)
         await stream.send(join.encode(answer))
 
-    def _record_result(self, peer: AuthenticatedPeer, answer: join.Answer, by_ticket: bool) -> None:
+    def _record_result(self, peer: AuthenticatedPeer, answer: join.JoinResponse, by_ticket: bool) -> None:
         code = answer.code if isinstance(answer, join.Declined) else "admitted"
         self._results[code] += 1
         credential = "ticket" if by_ticket else "cookie"  # The log calls the cluster secret "cookie".
@@ -190,7 +190,7 @@ class JoinServer(Part):
 
     async def _handle_request(
         self, endpoint_id: bytes, request: join.JoinRequest, by_ticket: bool
-    ) -> join.Answer:
+    ) -> join.JoinResponse:
         try:
             if by_ticket:
                 await self._check_ticket(request)
@@ -223,7 +223,7 @@ class JoinServer(Part):
 
     async def _add_member(
         self, endpoint_id: bytes, request: join.JoinRequest, by_ticket: bool
-    ) -> join.Answer:
+    ) -> join.JoinResponse:
         last_error = ""
         for _ in range(_NODE_ID_ATTEMPTS):
             roster = self._consensus.roster

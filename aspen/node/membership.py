@@ -56,7 +56,7 @@ class Membership(Part):
         consensus = self.node.consensus
         should_bootstrap = config.init or (self._joined is not None and self._joined.init)
         if should_bootstrap and not consensus.initialised:
-            members = [self.founder()]
+            members = [self.initial_member()]
             for peer in config.manual_peers:
                 addresses = (peer.address,) if peer.address else ()
                 members.append((peer.node_id, peer.endpoint_id, addresses))
@@ -65,7 +65,7 @@ class Membership(Part):
         if self._joined is not None:
             self.run_in_background(self._seek_promotion(), "promotion")
 
-    def founder(self) -> InitialMember:
+    def initial_member(self) -> InitialMember:
         """Return this node's entry for the initial membership of a new cluster."""
         return self.node.node_id, self.node.identity.endpoint_id, reachable_addresses(self.node.quic_address)
 
@@ -131,7 +131,7 @@ class Membership(Part):
         if self._is_voter:
             prefix = "promoted: " if self._requested_promotion else ""
             return f"{prefix}node {node_id} is one of {voters} voters"
-        incoming = consensus.shell.intake.incoming
+        incoming = consensus.shell.snapshot_receiver.incoming
         if incoming is not None:
             return f"receiving a snapshot: {incoming.pairs} of {incoming.pairs_total or '?'} key-value pairs"
         if not consensus.roster.members:

@@ -40,9 +40,9 @@ class NodeMetrics(Part, MetricsPage):
         info = Metric("aspen_node_info", "This node and its version; always 1.", "gauge")
         info.add_sample(info.name, {"node_id": str(self.node.node_id), "version": __version__}, 1)
         yield info
-        yield from self._process.collect()
+        yield from self._process_collector.collect()
         yield from _raft_metrics(self.node.consensus)
-        for part in self.node.parts.listed:
+        for part in self.node.parts.all:
             # Skip a part if the store has failed, which /healthz reports, or is being replaced by a snapshot.
             with suppress(StorageError, lmdb.Error, OSError):
                 yield from part.metrics()

@@ -53,7 +53,7 @@ class Network(Part):
             may_repeat=lambda frame: frame.startswith(CLOCK_FRAME) or self.transport.may_repeat(frame),
             on_frame=self._on_frame,
             on_unreachable=lambda endpoint_id: self.transport.peer_unreachable(endpoint_id),
-            on_refused=consensus.refused_by,
+            on_refused=consensus.on_refused,
             on_connected=self._on_connected,
             on_stream=lambda peer, stream: consensus.shell.offers.serve(peer.node_id, stream),
         )
@@ -62,7 +62,7 @@ class Network(Part):
             consensus.node_id,
             consensus.endpoint_id_for,
             on_message=lambda message: consensus.shell.receive(message),
-            on_unreachable=lambda node_id: consensus.shell.unreachable(node_id),
+            on_unreachable=lambda node_id: consensus.shell.on_unreachable(node_id),
             on_restarted=lambda node_id: consensus.shell.offers.restarted(node_id),
         )
 
@@ -75,7 +75,7 @@ class Network(Part):
 
     def admit(self, peer: AuthenticatedPeer) -> str | None:
         """Return the reason to reject a peer's Raft connection, or None to accept it."""
-        return self.node.consensus.admit(peer.node_id, peer.endpoint_id, peer.cluster_id)
+        return self.node.consensus.check_admission(peer.node_id, peer.endpoint_id, peer.cluster_id)
 
     def dial_all(self) -> None:
         """Dial the configured peers and all members."""
@@ -91,7 +91,7 @@ class Network(Part):
             self.transport.frame_received(peer, frame_untrusted)
 
     def _on_connected(self, peer: AuthenticatedPeer) -> None:
-        self.node.consensus.connected(peer.node_id, peer.endpoint_id)
+        self.node.consensus.on_connected(peer.node_id, peer.endpoint_id)
         self.transport.peer_connected(peer)
 
     def metrics(self) -> Iterator[Metric]:

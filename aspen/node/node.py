@@ -136,7 +136,7 @@ class Node(NodeBase):
             self.health,
             LeaderTasks(self),
         )
-        self.parts.listed += filter(None, parts)  # Disabled parts are None.
+        self.parts.all += filter(None, parts)  # Disabled parts are None.
 
     async def __aenter__(self) -> Self:
         return self
@@ -156,8 +156,8 @@ class Node(NodeBase):
     def dns_address(self) -> Address | None:
         return None if self.dns is None else self.dns.address
 
-    def founder(self) -> InitialMember:
-        return self._membership.founder()
+    def initial_member(self) -> InitialMember:
+        return self._membership.initial_member()
 
     async def compact(self) -> int:
         """Compact the Raft log now, and return the index of the oldest remaining entry.

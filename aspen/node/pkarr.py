@@ -88,7 +88,7 @@ class Pkarr(Part):
         self._watch = PacketWatch(events, proposer, lambda: node.consensus.driver.applied_index, policy)
 
     def on_progress(self) -> None:
-        self._watch.progressed()
+        self._watch.on_entries_applied()
 
     def routes(self, http: HttpServer) -> None:
         node = self.node
@@ -142,7 +142,7 @@ class Dht(Part):
         super().__init__(node)
         config = node.config
         dns = config.dns_server
-        self.asks = dns.enable_dht_fallback
+        self.performs_lookups = dns.enable_dht_fallback
         """Whether keys that are missing from the replica are looked up in the DHT."""
         self.publishes = config.publishes_to_dht
         self._pkarr = pkarr
@@ -152,7 +152,7 @@ class Dht(Part):
         self._dht = DhtNetwork(self.client, node.clock.monotonic_ms, store=self._store_lookup_result)
         self.look_up = self._dht.look_up
         self._publisher = DhtPublisher(self.client, dns.dht_publish_per_sec, self._store_newer)
-        self.report = self._publisher.report
+        self.wait_for_result = self._publisher.wait_for_result
         self._republish = DhtRepublish(self._publisher, node.packets, node.settings, node.proposer)
 
     async def start(self) -> None:
@@ -195,7 +195,7 @@ class Dht(Part):
         yield counter("aspen_dht_publish_conflicts", help_text, publisher.conflicts)
         help_text = "Packets not queued because the queue was full."
         yield counter("aspen_dht_publish_dropped", help_text, publisher.dropped)
-        yield gauge("aspen_dht_publish_waiting", "Packets queued to be published.", publisher.waiting)
+        yield gauge("aspen_dht_publish_waiting", "Packets queued to be published.", publisher.queue_length)
         help_text = "Longest time between two republications of a packet; 0 if publishing is off."
         yield gauge("aspen_dht_republish_interval_seconds", help_text, self._republish_interval_s())
 
@@ -218,9 +218,9 @@ class Dht(Part):
             return True, None  # Such a key has no packet, whatever the DHT says.
         return self._dht.cached_result(public_key)
 
-    def served(self, public_key: bytes) -> None:
+    def on_packet_served(self, public_key: bytes) -> None:
         """Check the DHT for a newer version of a packet that was just served, if a check is due."""
-        if self._overdue.is_due(public_key) and self._pkarr.intake.is_allowed(public_key):
+        if self._overdue.claim_refresh(public_key) and self._pkarr.intake.is_allowed(public_key):
             self._dht.refresh(public_key)
 
     async def _store_lookup_result(self, packet: SignedPacket) -> None:

@@ -48,7 +48,7 @@ class NodeRelays(Part):
         self._uses_relays = iroh.relay_mode is not RelayMode.DISABLED
         self._uses_announced_relays = iroh.relay_mode is RelayMode.DEFAULT
         self.pool = network.relays
-        self.pool.announced = self._announced_relay
+        self.pool.get_announced_relay = self._announced_relay
         self.server: RelayServer | None = None
         if iroh.relay_server:
             url = iroh.relay_server_url
@@ -73,7 +73,7 @@ class NodeRelays(Part):
 
     async def close(self) -> None:
         if self.server is not None:
-            self.server.stop_observing()
+            self.server.stop_listening_for_probes()
         await super().close()
 
     def routes(self, http: HttpServer) -> None:
@@ -88,7 +88,7 @@ class NodeRelays(Part):
     def announce(self) -> str | None:
         """Return the relay URL to announce: this node's own relay, or else one that it is connected to."""
         own_url = self._own_url()
-        return self.pool.home if own_url is None else own_url.websocket
+        return self.pool.home_relay if own_url is None else own_url.websocket
 
     async def _update_periodically(self) -> None:
         while True:
@@ -115,8 +115,10 @@ class NodeRelays(Part):
         """
         if self.server is not None and self._http.is_open and not self._is_answering_probes:
             self._is_answering_probes = True
-            await self.server.observe(*self._http.address)
-        public_addresses = tuple(address for address in self.pool.observed if not is_loopback(address[0]))
+            await self.server.listen_for_probes(*self._http.address)
+        public_addresses = tuple(
+            address for address in self.pool.observed_addresses if not is_loopback(address[0])
+        )
         if public_addresses != self.observed:
             self.observed = public_addresses
             self._gossip.announce_soon()

@@ -10,8 +10,14 @@ from prometheus_client.metrics_core import Metric
 
 from aspen.cluster.divergence import Divergence, PeriodicHashCheck
 from aspen.cluster.duties import LeaderTask
-from aspen.cluster.hash_check import ClusterCheck
-from aspen.cluster.level import DASHBOARD_SETTING, PROCESS_SETTING, ClusterLevel, Process, member_process
+from aspen.cluster.hash_check import HashCheckRunner
+from aspen.cluster.level import (
+    DASHBOARD_SETTING,
+    PROCESS_SETTING,
+    MemberSettingsUpdater,
+    Process,
+    member_process,
+)
 from aspen.http.admin.health import Check, HealthState
 from aspen.net.endpoint import ALPN_RAFT
 from aspen.node.base import NodeBase, Part
@@ -35,7 +41,7 @@ class Replication(Part):
         config = node.config
         dashboard = config.admin_addr if config.admin_addr is not None else config.http_addr
         published = {DASHBOARD_SETTING: dashboard.encode(), PROCESS_SETTING: msgspec.json.encode(process)}
-        self._level = ClusterLevel(node.cluster_proposer, LEVEL, published)
+        self._level = MemberSettingsUpdater(node.cluster_proposer, LEVEL, published)
         self.divergence = Divergence(node.hashes, node.cluster_proposer)
         node.hashes.on_update = self.divergence.compare
         node.consensus.connected_keys = self._connected_keys
@@ -47,7 +53,9 @@ class Replication(Part):
         node = self.node
         consensus = node.consensus
         transport = self._network.transport
-        self.hash_check = ClusterCheck(node.hashes, node.cluster_proposer, self._network.endpoint.reaches)
+        self.hash_check = HashCheckRunner(
+            node.hashes, node.cluster_proposer, self._network.endpoint.is_connected_to
+        )
         slow_log = SlowLog(self.node.config.slow_operation_ms)
         listeners = Listeners(
             self._on_dns_changed, self._notify_parts, self._on_failure, self._on_state_replaced, slow_log
@@ -124,15 +132,15 @@ class Replication(Part):
 
     def _on_dns_changed(self) -> None:
         """Notify the DNS workers of changes. Only the writer thread calls this, so no lock is needed."""
-        self.node.page.note_changes(self.node.machine.take_dns_changes())
+        self.node.status_page.note_changes(self.node.machine.take_dns_changes())
 
     def _on_state_replaced(self) -> None:
         """Handle a snapshot replacing the state, while the writer thread waits. Raises `StorageError`."""
         check_level(self.node.settings)
         self.divergence.on_state_replaced()
         # A new epoch makes the DNS workers reopen the store. Set it before `note_changes` alerts them.
-        self.node.page.epoch += 1
-        self.node.page.note_changes(None)  # None means that anything may have changed.
+        self.node.status_page.epoch += 1
+        self.node.status_page.note_changes(None)  # None means that anything may have changed.
 
     def _on_failure(self, error: Exception) -> None:
         log.critical("node_halting", error=str(error))
@@ -144,7 +152,7 @@ class LeaderTasks(Part):
 
     async def start(self) -> None:
         self.node.leader_task_runner.start(
-            task for part in self.node.parts.listed for task in part.leader_tasks()
+            task for part in self.node.parts.all for task in part.leader_tasks()
         )
 
     async def close(self) -> None:

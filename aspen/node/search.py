@@ -20,7 +20,7 @@ from aspen import limits
 from aspen.base.tasks import Pace
 from aspen.base.z32 import encode_key
 from aspen.errors import InputError
-from aspen.http.permissions import Access
+from aspen.http.permissions import ScopedCaller
 from aspen.http.server.routing import Call, Caller
 from aspen.operations.registry import DRAINED, PREFIX, read_instances
 from aspen.pkarr.core.explain import explain
@@ -89,7 +89,7 @@ class Search:
         for section, items in scans.items():
             hit_limit = len(hits) + max_hits
             with suppress(TimeoutError):
-                async with asyncio.timeout(limits.SEARCH_SCAN_MS / 1_000), self._zone_search.one_at_a_time:
+                async with asyncio.timeout(limits.SEARCH_SCAN_MS / 1_000), self._zone_search.lock:
                     async for batch in Pace().batches(items, size=1):
                         kind, candidates = batch[0]
                         searched[kind] = searched.get(kind, 0) + 1
@@ -151,7 +151,7 @@ def _readable_prefixes(caller: Caller) -> list[bytes]:
     """Return the sorted key prefixes that the caller may read, omitting any that a shorter one covers."""
     # Write permission implies read permission. The resource "keys:" has an empty prefix, so it covers all
     # keys.
-    resources = caller.rights.read + caller.rights.write if isinstance(caller, Access) else ("keys:",)
+    resources = caller.rights.read + caller.rights.write if isinstance(caller, ScopedCaller) else ("keys:",)
     prefixes = {
         resource.removeprefix("keys:").encode() for resource in resources if resource.startswith("keys:")
     }

@@ -80,7 +80,7 @@ class Tls(Part):
     async def start(self) -> None:
         node = self.node
         if self.config is not None and self._own_request is not None:
-            server_checker = node.dnssec.others
+            server_checker = node.dnssec.server_checker
             records = AcmeRecords(node.zone_changes, server_checker)
             self._acme = AcmeRenewalTask(
                 self.config,
@@ -195,7 +195,7 @@ class AcmeRecords:
     async def remove(self, name: str, text: str) -> None:
         await self._change("delete", name, text)
 
-    async def lacking(self, name: str, text: str) -> list[str]:
+    async def servers_without_record(self, name: str, text: str) -> list[str]:
         """Return the zone's nameservers that don't serve the challenge record yet.
 
         Servers that we can't query are not included, because the CA may still be able to reach them.
@@ -204,7 +204,7 @@ class AcmeRecords:
         if (apex := self._find_apex(owner)) is None:
             return []
         try:
-            txt_responses = await self._server_checker.texts(apex, owner)
+            txt_responses = await self._server_checker.query_txt(apex, owner)
         except NetworkError:
             return []
         expected_rdata = bytes((len(text),)) + text.encode()  # A TXT string is prefixed with its length.
@@ -251,7 +251,7 @@ class EncryptedDns(Part):
         host = self.node.config.encrypted_dns_host
         dns = self._dns
         try:
-            sock = self.node.sockets.stream("dot") or bind_tcp(host, port)
+            sock = self.node.sockets.take_tcp("dot") or bind_tcp(host, port)
         except OSError as error:
             raise ConfigError(f"DoT can't bind {host}:{port}: {error}") from None
         dot = TcpServer(dns.view, defer=dns.defer, encrypted=True)
@@ -270,14 +270,14 @@ class EncryptedDns(Part):
         host = self.node.config.encrypted_dns_host
         dns = self._dns
         try:
-            inherited = self.node.sockets.datagram("doq")
+            inherited = self.node.sockets.take_udp("doq")
             if inherited:
                 (sock,) = adopt_udp(inherited, count=1)
             else:
                 (sock,) = bind_udp(host, port, count=1)
         except OSError as error:
             raise ConfigError(f"DoQ can't bind {host}:{port}: {error}") from None
-        answers = MessageAnswers(dns.view, Padding.EDNS, defer=dns.defer)
+        answers = MessageAnswers(dns.view, Padding.ALWAYS, defer=dns.defer)
         dns.add_transport("quic", answers)
         # Derive a separate key. With the node's own key, this port could be used to obtain the stateless
         # reset tokens of node-to-node connections (RFC 9000 §21.11).

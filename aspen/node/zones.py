@@ -12,12 +12,12 @@ from prometheus_client.core import GaugeMetricFamily
 from prometheus_client.metrics_core import Metric
 
 from aspen import limits
-from aspen.cluster.duties import ConditionalLeaderTask, LeaderTask, ZoneCollection
+from aspen.cluster.duties import ConditionalLeaderTask, LeaderTask, ZoneGarbageCollection
 from aspen.cluster.proposer import ProposalCheck
 from aspen.dns.wire.name import name_to_text
 from aspen.errors import InputError, StorageError
 from aspen.http.admin.health import Check, HealthState
-from aspen.http.server.forwarded import ClientAddress
+from aspen.http.server.forwarded import ClientAddressResolver
 from aspen.http.server.listeners import HttpServer
 from aspen.http.server.routing import Router
 from aspen.identity.key_encryption import KeyEncryptor
@@ -83,7 +83,7 @@ class Zones(Part):
         http.router.add({SEARCH: search.get})
         add_tsig_keys(http.router, node.proposer, node.tsig_keys)
         add_dry_runs(http.router, self._start_dry_run)
-        clients = ClientAddress(node.config.proxy_networks)
+        clients = ClientAddressResolver(node.config.proxy_networks)
         dyndns = DynDns(node.dnssec.changes, self._aliases, http.guard.find_scoped_token, clients)
         http.router.add({UPDATE: dyndns.update})
 
@@ -96,7 +96,7 @@ class Zones(Part):
         store = dry_run.store
         zones = LmdbZones(store)
         changes = ZoneChanges(dry_run, zones, KeyEncryptor(node.cluster_secrets), node.now_s)
-        dnssec = DnssecAdmin(changes, {}, node.dnssec.others)  # A dry run has no pkarr origins.
+        dnssec = DnssecAdmin(changes, {}, node.dnssec.server_checker)  # A dry run has no pkarr origins.
         aliases = Aliases(LmdbSettings(store), dry_run, self._aliases.view)
         ZoneRoutes(dry_run, zones, node.tsig_keys, self._transfers, dnssec, aliases).add_routes(router)
         return dry_run, router
@@ -118,8 +118,8 @@ class Zones(Part):
         yield ConditionalLeaderTask(
             node.dnssec.rollovers, partial(clock.has_settled, 1_000 * limits.DNSSEC_CLOCK_SKEW_S)
         )
-        yield node.dnssec.sealing
-        yield ZoneCollection(node.proposer, node.zones)
+        yield node.dnssec.reencryption
+        yield ZoneGarbageCollection(node.proposer, node.zones)
         yield HistoryExpiry(node.proposer, node.zones.store, clock.expiry_cutoff_ms)
         yield CatalogTask(node.dnssec.changes, lambda: () if dns is None else dns.view.online.zones)
         yield AliasTask(self._aliases, ZoneAuthor(node.zone_changes))
@@ -149,7 +149,7 @@ class Zones(Part):
             node.dnssec.rollovers.waiting if node.consensus.is_leader else 0,
         )
         yield gauge("aspen_zones", "Zones, whether enabled or not.", node.zones.count())
-        yield from _secondary_zone_metrics(node.zones.followed(), node.now_s())
+        yield from _secondary_zone_metrics(node.zones.secondary_zones(), node.now_s())
         help_text = "Secondary zone refreshes by this node, by result."
         yield counters("aspen_zone_refreshes", help_text, "result", self._refresher.results)
 
@@ -197,7 +197,9 @@ def check_secondary_zones(zones: LmdbZones, wall_ms: int) -> Check:
     """
     name = "followed"  # the API's name for secondary zones
     try:
-        failed = [zone for zone in zones.followed() if zone.state.error or _overdue_at_ms(zone) < wall_ms]
+        failed = [
+            zone for zone in zones.secondary_zones() if zone.state.error or _overdue_at_ms(zone) < wall_ms
+        ]
     except (StorageError, lmdb.Error):
         return Check(name)  # The store is switching to a new LMDB environment.
     if not failed:

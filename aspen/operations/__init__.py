@@ -31,7 +31,7 @@ READ_BY_HANDLER: Final = 0
 """A value for `Body.max_bytes`: the server doesn't read the body, because the handler does."""
 
 
-class Right(Enum):
+class Permission(Enum):
     """The permission that a request needs.
 
     `ANY_TOKEN` and the values after it can be granted to a scoped token (see `http/permissions.py`). GET
@@ -57,7 +57,8 @@ class Right(Enum):
     ZONE = auto()
     """Access to the zone in the path."""
     RECORDS = auto()
-    """Access to some records of the zone in the path. The handler checks each change with `need_records`."""
+    """Access to some records of the zone in the path. The handler checks each change with
+    `require_record_access`."""
     ANY_ZONE = auto()
     """Access to at least one zone. The handler checks the zone that the request resolves to."""
     ALL_ZONES = auto()
@@ -85,7 +86,7 @@ class Parameter(msgspec.Struct, frozen=True):
     where: str = "query"
     """OpenAPI's `in` field: `query`, `header` or `path`."""
     required: bool = False
-    right: Right | None = None
+    right: Permission | None = None
     """If set, a request with this parameter needs this permission instead of the operation's."""
     schema: Mapping[str, object] | None = None
     """A JSON Schema for `/openapi.json`, if the handler validates the value more strictly than `kind`."""
@@ -135,7 +136,7 @@ class Operation(msgspec.Struct, frozen=True, eq=False):
     parameters: tuple[Parameter, ...] = ()
     body: Body | None = None
     in_path: tuple[PathParameter, ...] = ()
-    right: Right = Right.ADMIN
+    right: Permission = Permission.ADMIN
     status: int = 200
     headers: Mapping[str, str] = {}
     """Maps the names of response headers to their descriptions."""

@@ -6,7 +6,7 @@ from functools import partial
 from typing import Final
 
 from aspen import limits
-from aspen.operations import BINARY, OCTETS, TEXT, Body, Operation, Parameter, PathParameter, Right
+from aspen.operations import BINARY, OCTETS, TEXT, Body, Operation, Parameter, PathParameter, Permission
 
 _TYPES: Final = "aspen.http.admin.cluster:"
 _REJECTED: Final = {409: "The cluster rejected the request; `reason` explains why."}
@@ -56,7 +56,7 @@ STATUS: Final = _cluster(
     "Get the cluster's status",
     "The status, as seen by this node.",
     answer=_TYPES + "ClusterStatus",
-    right=Right.CLUSTER,
+    right=Permission.CLUSTER,
 )
 TARGETS: Final = _cluster(
     "GET /v1/prometheus/members",
@@ -64,7 +64,7 @@ TARGETS: Final = _cluster(
     "This node, and every member whose `/metrics` is reachable from other machines. Each target has the "
     "labels `__meta_aspen_node_id`, `__meta_aspen_name` and `__meta_aspen_role`.",
     answer=_TYPES + "Targets",
-    right=Right.CLUSTER,
+    right=Permission.CLUSTER,
     monitored=True,
 )
 PEERS: Final = _cluster(
@@ -72,7 +72,7 @@ PEERS: Final = _cluster(
     "List the peers that this node has discovered",
     "The peers.",
     answer=_TYPES + "PeersStatus",
-    right=Right.CLUSTER,
+    right=Permission.CLUSTER,
 )
 TICKET: Final = _cluster(
     "GET /cluster-ticket",
@@ -116,7 +116,7 @@ BACKUP: Final = _cluster(
 )
 
 _HEALTH_TYPES: Final = "aspen.http.admin.health:"
-_health: Final = partial(Operation, tag="health", right=Right.PUBLIC, ignores_unknown=True)
+_health: Final = partial(Operation, tag="health", right=Permission.PUBLIC, ignores_unknown=True)
 HEALTHZ: Final = _health(
     "GET /healthz",
     "Check whether the process is alive (liveness probe)",
@@ -144,7 +144,7 @@ METRICS: Final = Operation(
     "Get the node's Prometheus metrics",
     "The metrics, in version 0.0.4 of the Prometheus text format.",
     answer={"text/plain": TEXT},
-    right=Right.CLUSTER,
+    right=Permission.CLUSTER,
     tag="health",
     monitored=True,
 )
@@ -165,7 +165,7 @@ OWN_TOKEN: Final = _token(
     "The caller's permissions.",
     answer=_ACCESS_TYPES + "TokenInfo",
     errors={404: "The name is not `self`."},
-    right=Right.ANY_TOKEN,
+    right=Permission.ANY_TOKEN,
 )
 CREATE_TOKEN: Final = _token(
     "PUT /v1/tokens/{name}",
@@ -195,6 +195,6 @@ SEARCH: Final = Operation(
             required=True,
         ),
     ),
-    right=Right.ANY_TOKEN,
+    right=Permission.ANY_TOKEN,
     tag="search",
 )

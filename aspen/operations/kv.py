@@ -20,7 +20,7 @@ from aspen.operations import (
     Operation,
     Parameter,
     PathParameter,
-    Right,
+    Permission,
     kv_types,
 )
 
@@ -83,9 +83,9 @@ _COMPACTED: Final = {
 _NOT_REACHED: Final = {409: "`future_revision`: this node has not reached `min_revision`."}
 _NO_LEASE: Final = {404: "`lease_not_found`: the lease has expired, was revoked, or never existed."}
 
-_read: Final = partial(Operation, tag="kv", right=Right.ANY_KEYS)
+_read: Final = partial(Operation, tag="kv", right=Permission.ANY_KEYS)
 _write: Final = partial(_read, headers=_WRITE_HEADERS, parameters=(IDEMPOTENCY_KEY,))
-_write_key: Final = partial(_write, in_path=(_KEY,), right=Right.KEY)
+_write_key: Final = partial(_write, in_path=(_KEY,), right=Permission.KEY)
 
 GET: Final = _read(
     "GET /v1/kv/{key}",
@@ -95,7 +95,7 @@ GET: Final = _read(
     errors={**_RESERVED, **_COMPACTED, 404: "The key doesn't exist."},
     parameters=(*_READ_PARAMETERS, _AT_REVISION),
     in_path=(_KEY,),
-    right=Right.KEY,
+    right=Permission.KEY,
     headers=_REVISION | FRESHNESS,
 )
 PUT: Final = _write_key(
@@ -175,7 +175,7 @@ SCAN: Final = _read(
         Parameter("count_only", "Return only the number of keys.", bool),
         Parameter("cursor", "Continue a scan. Send the previous page's cursor instead of a range.", bytes),
     ),
-    right=Right.KEY_RANGE,
+    right=Permission.KEY_RANGE,
     headers=_REVISION | FRESHNESS,
 )
 BATCH: Final = _write(
@@ -193,7 +193,7 @@ DELETE_RANGE: Final = _write(
     answer=_RESPONSES + "RANGE_DELETED",
     errors=_REUSED,
     parameters=(*RANGE, IDEMPOTENCY_KEY),
-    right=Right.KEY_RANGE,
+    right=Permission.KEY_RANGE,
 )
 TXN: Final = _write(
     "POST /v1/txn",
@@ -217,7 +217,7 @@ WATCH: Final = _read(
         _KEYS_ONLY,
         Parameter("Last-Event-ID", "Resume the stream after this revision.", int, where="header"),
     ),
-    right=Right.KEY_RANGE,
+    right=Permission.KEY_RANGE,
 )
 
 LEASES: Final = _read(

@@ -18,7 +18,7 @@ from aspen.operations import (
     Operation,
     Parameter,
     PathParameter,
-    Right,
+    Permission,
 )
 
 SIGNED_PACKET: Final = "application/x-pkarr-signed-packet"
@@ -46,7 +46,7 @@ _CACHE_HEADERS: Final = {
     **FRESHNESS,
 }
 
-_public: Final = partial(Operation, right=Right.PUBLIC, tag="pkarr")
+_public: Final = partial(Operation, right=Permission.PUBLIC, tag="pkarr")
 
 PUT: Final = _public(
     "PUT /pkarr/{key}",
@@ -142,7 +142,7 @@ WATCH_KEY: Final = _public(
 )
 
 _TYPES: Final = "aspen.pkarr.relay.admin:"
-_packets: Final = partial(Operation, right=Right.PACKETS, tag="packets")
+_packets: Final = partial(Operation, right=Permission.PACKETS, tag="packets")
 _packet: Final = partial(_packets, in_path=(replace(_KEY, reader="aspen.pkarr.core.packet:parse_key"),))
 WATCH_ALL: Final = _packets(
     "GET /v1/packets/watch/all",

@@ -6,7 +6,7 @@ from functools import partial
 from typing import Final
 
 from aspen import limits
-from aspen.operations import CONSISTENCY, Body, Operation, Parameter, PathParameter, Right
+from aspen.operations import CONSISTENCY, Body, Operation, Parameter, PathParameter, Permission
 from aspen.operations.registry import (
     OWNER,
     DrainBody,
@@ -25,7 +25,7 @@ _INSTANCE: Final = PathParameter(
     "`<service>/<id>`, where both parts are DNS labels.",
     reader="aspen.kv.services:parse_instance_path",
 )
-_service: Final = partial(Operation, tag="services", right=Right.SERVICE)
+_service: Final = partial(Operation, tag="services", right=Permission.SERVICE)
 
 LIST: Final = _service(
     "GET /v1/services",

@@ -16,7 +16,7 @@ from aspen.operations import (
     Operation,
     Parameter,
     PathParameter,
-    Right,
+    Permission,
 )
 
 ZONE_FILE_MEDIA_TYPE: Final = "text/dns"
@@ -42,8 +42,8 @@ _RULES: Final = {
 }
 _ONLY_NAME: Final = Parameter("name", "Select one owner name. It is relative unless it ends in a dot.")
 
-_zones: Final = partial(Operation, tag="zones", right=Right.ALL_ZONES)
-_zone: Final = partial(_zones, in_path=(_ZONE,), right=Right.ZONE)
+_zones: Final = partial(Operation, tag="zones", right=Permission.ALL_ZONES)
+_zone: Final = partial(_zones, in_path=(_ZONE,), right=Permission.ZONE)
 _cluster_wide_zone: Final = partial(_zones, in_path=(_ZONE,))
 """Declares an operation on one zone that needs permission for all zones, because its effects reach further.
 
@@ -58,7 +58,7 @@ LIST: Final = _zones(
     answer=_TYPES + "ZoneList",
     parameters=(
         Parameter("after", "Return only the zones that sort after this name."),
-        Parameter("for", "Return only the zone that contains this domain name.", right=Right.ANY_ZONE),
+        Parameter("for", "Return only the zone that contains this domain name.", right=Permission.ANY_ZONE),
         Parameter(
             "limit",
             "The maximum number of zones.",
@@ -135,7 +135,7 @@ CHANGE: Final = _zone(
         **_RULES,
     },
     body=Body(_TYPES + "RecordChanges"),
-    right=Right.RECORDS,
+    right=Permission.RECORDS,
     description="Record data uses zone file syntax, except that TXT, SPF and CAA text needs no quotes. If "
     "`ttl` is omitted, `add` keeps the TTL of an existing RRset. Otherwise the zone's default TTL applies.",
 )
@@ -163,7 +163,7 @@ IMPORT: Final = _zone(
             "from",
             "Transfer the zone from this server instead of reading the body. The format is `ADDRESS:PORT`, "
             "optionally followed by `#KEY` to sign the request with a TSIG key.",
-            right=Right.ALL_ZONES,
+            right=Permission.ALL_ZONES,
         ),
     ),
     body=Body({ZONE_FILE_MEDIA_TYPE: TEXT}, max_bytes=READ_BY_HANDLER, required=False),

@@ -62,7 +62,7 @@ class DnsSource:
         """Return the endpoint's unverified addresses, or None if it has no records. Raises `NetworkError`."""
         owner = f"{LABEL}.{encode_key(public_key)}"
         name = f"{owner}.{self._origin}" if self._origin else owner
-        texts = texts_at(await self._client.ask(name_from_text(name), TXT), name)
+        texts = texts_at(await self._client.query(name_from_text(name), TXT), name)
         return EndpointInfo.of_attributes(texts) if texts else None
 
 
@@ -219,7 +219,7 @@ class DhtSource:
         Raises `NetworkError` otherwise.
         """
         result = await self._client.put(packet)
-        if result.newer is None and not result.nodes:
+        if result.newer is None and not result.node_count:
             reasons = ", ".join(dict.fromkeys(result.refusals)) or "no node responded"
             raise NetworkError("network_unreachable", f"no DHT node accepted the packet: {reasons}")
         return result.newer

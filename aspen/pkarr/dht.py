@@ -80,7 +80,7 @@ class DhtLookup(NamedTuple):
 class DhtPutResult(NamedTuple):
     """The result of publishing a packet to the DHT."""
 
-    nodes: int
+    node_count: int
     """The number of nodes that acknowledged the packet."""
     newer: SignedPacket | None
     """A newer packet that was found in the DHT, if any."""
@@ -143,13 +143,13 @@ class DhtClient(asyncio.DatagramProtocol):
         await search.run(timeout_ms, can_end_early=search.has_item)
         lookup = search.lookup
         packet = search.packet if search.invalid is None else None
-        return DhtLookup(packet, lookup.answers, timed_out=not lookup.done, invalid=search.invalid)
+        return DhtLookup(packet, lookup.response_count, timed_out=not lookup.done, invalid=search.invalid)
 
     async def put(self, packet: SignedPacket, timeout_ms: int = limits.DHT_LOOKUP_MS) -> DhtPutResult:
         """Store a packet on the nodes closest to its key, unless one of them has a newer item."""
         return await DhtPut(self, packet).run(timeout_ms)
 
-    async def ask_for(self, address: Address, target: bytes) -> krpc.DhtResponse | None:
+    async def query_node(self, address: Address, target: bytes) -> krpc.DhtResponse | None:
         """Send a `get` query to a single node. Return its response, or None if the query fails."""
         return self._record_reply(address, await self._send_get(address, target))
 
@@ -302,11 +302,11 @@ class _Search:
         self._reply_received.set()
         response = self._client._record_reply(address, None if reply.cancelled() else reply.result())
         if response is None:
-            self.lookup.failed(address)
+            self.lookup.on_failure(address)
             return
         own_id = self._client.own_id
         contacts = (contact for contact in response.contacts if contact.node_id != own_id)
-        self.lookup.answered(address, response.node_id, contacts, response.token)
+        self.lookup.on_response(address, response.node_id, contacts, response.token)
         self._read_item(address, response.fields)
 
     def _read_item(self, address: Address, fields_untrusted: Mapping[bytes, krpc.Value]) -> None:
@@ -329,7 +329,7 @@ class _Search:
 class DhtPut:
     """Publishes one packet by looking up the closest nodes and sending a `put` to each of them (BEP 44).
 
-    A caller that can't wait for `run` to finish can read the partial result from `stored`.
+    A caller that can't wait for `run` to finish can read the partial result from `result`.
     """
 
     def __init__(self, client: DhtClient, packet: SignedPacket) -> None:
@@ -341,10 +341,10 @@ class DhtPut:
     @property
     def reached_dht(self) -> bool:
         """True if any node has responded to the lookup."""
-        return self._search.lookup.answers > 0
+        return self._search.lookup.response_count > 0
 
     @property
-    def stored(self) -> DhtPutResult:
+    def result(self) -> DhtPutResult:
         """The result so far."""
         replies = [
             reply.result() for reply in self._replies.values() if reply.done() and not reply.cancelled()
@@ -362,11 +362,11 @@ class DhtPut:
         self.store_at_closest()
         if self._replies:
             await asyncio.wait(self._replies.values())
-        if self.stored.is_outdated and not self._has_found_newer():
+        if self.result.is_outdated and not self._has_found_newer():
             # A newer item was stored after our lookup. Look the key up again to fetch it.
             self._search = _Search(self._client, self.packet.public_key)
             await self._search.run(timeout_ms, can_end_early=self._has_found_newer)
-        return self.stored
+        return self.result
 
     def store_at_closest(self) -> None:
         """Send the packet to the closest nodes that have responded so far, at most once per node.

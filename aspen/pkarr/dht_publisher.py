@@ -39,7 +39,7 @@ from aspen.pkarr.dht import DhtClient, DhtPut, DhtPutResult
 
 log = structlog.get_logger("aspen.pkarr.network")
 
-_NOT_STORED: Final = DhtPutResult(nodes=0, newer=None, refusals=())
+_NOT_STORED: Final = DhtPutResult(node_count=0, newer=None, refusals=())
 
 
 class Lane(Enum):
@@ -68,14 +68,14 @@ class Publication:
         self._result = _NOT_STORED
 
     @property
-    def stored(self) -> DhtPutResult:
+    def result(self) -> DhtPutResult:
         """The result so far."""
-        return self._result if self.put is None else self.put.stored
+        return self._result if self.put is None else self.put.result
 
     def end(self) -> None:
         """Save the result, release the lookup's state, and wake any waiters."""
         if self.put is not None:
-            self._result = self.put.stored
+            self._result = self.put.result
             self.was_unreachable = not (self.put.reached_dht or self._result.is_outdated)
         self.put = None
         self.ended.set()
@@ -114,7 +114,7 @@ class DhtPublisher:
         await self._tasks.stop()
 
     @property
-    def waiting(self) -> int:
+    def queue_length(self) -> int:
         """The number of queued packets."""
         return len(self._queued)
 
@@ -136,7 +136,8 @@ class DhtPublisher:
             self._enqueue(packet, lane)
         else:
             self.dropped += 1
-            # Keep `report` from mistaking the previous publication's result for the result of this PUT.
+            # Keep `wait_for_result` from mistaking the previous publication's result for the result of this
+            # PUT.
             self._last_started.pop(key, None)
 
     def republish(self, packet: SignedPacket) -> Publication:
@@ -144,11 +145,11 @@ class DhtPublisher:
         last = self._last_started.get(packet.public_key)
         if last is not None and last.packet == packet:
             is_recent = time.monotonic() - last.started_s < limits.DHT_REPUBLISH_SKIP_MS / 1_000
-            if not last.ended.is_set() or (is_recent and last.stored.nodes):
+            if not last.ended.is_set() or (is_recent and last.result.node_count):
                 return last
         return self._enqueue(packet, Lane.ROUND)
 
-    async def report(self, packet: SignedPacket, wait_s: float) -> DhtPutResult:
+    async def wait_for_result(self, packet: SignedPacket, wait_s: float) -> DhtPutResult:
         """Wait for the publication of a packet that was just passed to `publish`, and return its result.
 
         If the publication takes longer than `wait_s`, return the partial result.
@@ -162,7 +163,7 @@ class DhtPublisher:
             publication = self._enqueue(packet, Lane.AWAITED)
         if publication.packet != packet:
             # Another PUT has superseded this packet.
-            return DhtPutResult(nodes=0, newer=publication.packet, refusals=(), is_outdated=True)
+            return DhtPutResult(node_count=0, newer=publication.packet, refusals=(), is_outdated=True)
         # Shortly before the deadline, store the packet on the nodes that the lookup has found so far.
         store_s = min(limits.DHT_REPORT_STORE_MS / 1_000, wait_s / 2)
         await _wait_for_event(publication.ended, wait_s - store_s)
@@ -171,7 +172,7 @@ class DhtPublisher:
         await _wait_for_event(publication.ended, store_s)
         if self._queued.get(key) is publication:
             self._demote(key)
-        return publication.stored
+        return publication.result
 
     def _has_room(self, lane: Lane) -> bool:
         return len(self._lanes[lane]) < limits.DHT_PUBLISH_LANE_SIZE
@@ -245,7 +246,7 @@ class DhtPublisher:
                 log.info("dht_publish_superseded", key=key, is_packet=result.newer is not None)
                 if result.newer is not None:
                     await self._on_newer_packet(result.newer)
-            elif result.nodes:
+            elif result.node_count:
                 self.published += 1
             else:
                 self.failures += 1

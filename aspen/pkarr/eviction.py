@@ -169,7 +169,7 @@ class PacketEviction:
             self._steady_count = None
         self._led_for_ms = led_for_ms
         usage = self._packets.usage()
-        is_far_from_limits = self._capacity.is_far(usage)
+        is_far_from_limits = self._capacity.is_far_from_limits(usage)
         self.interval_ms = (
             limits.PKARR_CAPACITY_FAR_MS if is_far_from_limits else limits.PKARR_CAPACITY_NEAR_MS
         )

@@ -107,7 +107,7 @@ class Machine:
             return CheckpointResult(index)
         if isinstance(command, CheckpointReport):
             if self._hash_checks is not None:
-                self._hash_checks.reported(command)
+                self._hash_checks.record_report(command)
             return CheckpointResult(command.index)
         if isinstance(command, ClockRewind):
             self.time_ms = proposed_at_ms
@@ -127,7 +127,7 @@ class Machine:
     def checkpoint(self, index: int) -> None:
         """Start hashing the state. Call this right after committing the `Checkpoint` command at `index`."""
         if self._hash_checks is not None:
-            self._hash_checks.take(index)
+            self._hash_checks.start_hashing(index)
 
     def end(self, txn: Txn) -> bool:
         """Store the time, and return True if the transaction changed anything that DNS answers depend on."""

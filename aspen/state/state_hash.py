@@ -60,7 +60,7 @@ class StateHashChecks:
     def is_hashing(self) -> bool:
         return self._thread is not None and self._thread.is_alive()
 
-    def take(self, index: int) -> None:
+    def start_hashing(self, index: int) -> None:
         """Start hashing the state, which is committed up to `index`, unless a hash is already running."""
         if self.is_hashing:
             log.warning("state_hash_skipped", index=index, reason="the previous hash is still running")
@@ -92,7 +92,7 @@ class StateHashChecks:
             self.hash_duration_s = self.last_active_s - began_s
             self._on_hash(index, digest)
 
-    def reported(self, report: CheckpointReport) -> None:
+    def record_report(self, report: CheckpointReport) -> None:
         """Record a member's hash. The number of reports per check and the number of checks are limited."""
         reports = self._reports.setdefault(report.index, {})
         if report.node_id in reports or len(reports) < 2 * RAFT_MEMBERS:

@@ -26,7 +26,7 @@ class MetricsPage(Collector):
     """
 
     def __init__(self) -> None:
-        self._process = ProcessCollector(registry=None)
+        self._process_collector = ProcessCollector(registry=None)
         DESCRIPTORS.keep_reserve()
 
     def render(self) -> bytes:

@@ -50,7 +50,7 @@ if TYPE_CHECKING:
 
 log = structlog.get_logger("aspen.tls.acme")
 
-Kind = Literal["http-01", "tls-alpn-01", "dns-01"]
+ChallengeType = Literal["http-01", "tls-alpn-01", "dns-01"]
 
 CHALLENGE: Final = "tls/acme-challenge/"
 """The prefix of the settings that contain challenge responses. HTTP-01 responses are keyed by token."""
@@ -76,7 +76,7 @@ class ChallengeRecords(Protocol):
 
     async def remove(self, name: str, text: str) -> None: ...
 
-    async def lacking(self, name: str, text: str) -> Sequence[str]:
+    async def servers_without_record(self, name: str, text: str) -> Sequence[str]:
         """Return the name servers whose responses do not contain the record."""
 
 
@@ -143,10 +143,10 @@ class StoredOrder(msgspec.Struct, frozen=True, array_like=True):
     """Whether the last attempt failed and the certificate is still needed."""
 
 
-async def fulfil(
+async def complete_order(
     client: AcmeClient,
     stored: StoredOrder,
-    challenge_type: Kind,
+    challenge_type: ChallengeType,
     proposer: Proposer,
     records: ChallengeRecords,
 ) -> bytes:
@@ -175,7 +175,11 @@ async def fulfil(
 
 
 async def _respond_to_challenges(
-    client: AcmeClient, order: Order, challenge_type: Kind, proposer: Proposer, records: ChallengeRecords
+    client: AcmeClient,
+    order: Order,
+    challenge_type: ChallengeType,
+    proposer: Proposer,
+    records: ChallengeRecords,
 ) -> None:
     """Publish the challenge responses to every node, and then ask the CA to validate them."""
     answered = []
@@ -229,7 +233,9 @@ async def _wait_for_propagation(records: ChallengeRecords, txt_records: Sequence
     logged_servers: list[str] = []
     while True:
         await asyncio.sleep(limits.ACME_DNS_MS / 1_000)
-        results = await asyncio.gather(*(records.lacking(name, text) for name, text in txt_records))
+        results = await asyncio.gather(
+            *(records.servers_without_record(name, text) for name, text in txt_records)
+        )
         servers = sorted({server for stale_servers in results for server in stale_servers})
         if not servers:
             return
@@ -529,7 +535,9 @@ class AcmeRenewalTask:
             url = await to_thread(client.new_order, wanted.names, wanted.profile, replaced)
             key = ec.generate_private_key(ec.SECP256R1())
             stored = await self._save_order(stored, url=url, key_pem=key_pem(key))
-        chain_pem = await fulfil(client, stored, self._https.acme_challenge, self._proposer, self._records)
+        chain_pem = await complete_order(
+            client, stored, self._https.acme_challenge, self._proposer, self._records
+        )
         bundle = Bundle.parse(chain_pem, stored.key_pem)
         shared = SharedCertificate(wanted.authority, bundle.chain_pem, bundle.key_pem, wanted.profile)
         await self._put_encrypted(CERTIFICATE, msgspec.msgpack.encode(shared))

@@ -31,7 +31,7 @@ from aspen.dns.wire.networks import packed_address
 from aspen.dns.wire.padding import TCP_KEEPALIVE, option_codes
 from aspen.identity import Identity
 from aspen.net.driver import Ancillary, Connection, Driver, State
-from aspen.net.quic_internals import QuicPipe, configuration
+from aspen.net.quic_internals import ExtendedQuicConnection, configuration
 from aspen.net.udp import SocketAddress
 from aspen.tls.certificates import Certificates
 
@@ -53,7 +53,9 @@ class DoqError(IntEnum):
 
 
 class DoqConnection(Connection):
-    def __init__(self, quic: QuicPipe, address: SocketAddress, now: float, server: DoqServer) -> None:
+    def __init__(
+        self, quic: ExtendedQuicConnection, address: SocketAddress, now: float, server: DoqServer
+    ) -> None:
         super().__init__(quic, address, now)
         self.deferred_tasks: set[asyncio.Task[None]] = set()
         """The tasks that are producing deferred responses, at most one per stream."""
@@ -145,7 +147,7 @@ class DoqConnection(Connection):
         is_deferred = answers.defer is not None and needs_deferring(query_untrusted)
         reply = None if is_deferred else answers.answer(query_untrusted, self._client)
         # `answer` sets `must_wait` if it could not answer the query right away.
-        if is_deferred or answers.must_wait:
+        if is_deferred or answers.must_defer:
             task = asyncio.get_running_loop().create_task(self._answer_later(stream_id, query_untrusted))
             self.deferred_tasks.add(task)
             task.add_done_callback(self.deferred_tasks.discard)
@@ -228,7 +230,9 @@ class DoqServer(Driver[DoqConnection]):
         )
         # DoQ forbids unidirectional streams. Let QUIC accept one, so that we can close with a DoQ error code.
         max_unidirectional = 1
-        quic = QuicPipe(settings, self._reset_tokens, ids, streams=(limits.DOQ_STREAMS, max_unidirectional))
+        quic = ExtendedQuicConnection(
+            settings, self._reset_tokens, ids, streams=(limits.DOQ_STREAMS, max_unidirectional)
+        )
         return DoqConnection(quic, address, now, self)
 
     def _evict_handshake(self, connection: DoqConnection) -> None:

@@ -15,7 +15,7 @@ import pytest
 from aspen.cli.main import app
 from aspen.config.sources import load_config
 from aspen.identity import Identity
-from tests.support.cli.documented import own_ports
+from tests.support.cli.documented import allocate_port_ranges
 from tests.support.cli.runner import Exit, aspen
 from tests.support.e2e.processes import wait_until
 
@@ -33,14 +33,14 @@ def stand_in(tmp_path, monkeypatch):
 
 
 def dev(folder: Path, nodes: int, **ports: int) -> list[str]:
-    options = [f"--{use}-port={port}" for use, port in (own_ports() | ports).items()]
+    options = [f"--{use}-port={port}" for use, port in (allocate_port_ranges() | ports).items()]
     return ["dev", f"--data-dir={folder}", f"--nodes={nodes}", "--profile=lan", *options]
 
 
 @pytest.mark.usefixtures("fill_disk")
 def test_cluster_layout_is_created_and_reused(tmp_path):
     folder = tmp_path / 'odd "characters" \\ é'
-    ports = own_ports()
+    ports = allocate_port_ranges()
     aspen(*dev(folder, 3), code=Exit.FAILED)
     keys = {n: Identity.load(folder / f"node-{n}" / "identity.key").endpoint_id for n in (1, 2, 3)}
     cookie = (folder / "cookie").read_text().strip()
@@ -74,7 +74,7 @@ def test_port_conflict_suggests_a_command(use, protocol, tmp_path, monkeypatch, 
 
     monkeypatch.setattr("time.sleep", turn_clock)
     monkeypatch.delenv("ARGS", raising=False)
-    port = own_ports()[use]
+    port = allocate_port_ranges()[use]
     with socket.socket(type=socket.SOCK_DGRAM if protocol == "UDP" else socket.SOCK_STREAM) as taken:
         taken.bind(("127.0.0.1", port))
         (free,) = re.findall(rf"^{protocol} port {port} of node 1 .*: add --{use}-port (\d+)$", refused())

@@ -24,7 +24,7 @@ import typer
 import yaml
 
 from aspen.cli.main import app
-from tests.support.cli.documented import PAGES, ROOT, blocks, own_ports, run, running_cluster
+from tests.support.cli.documented import PAGES, ROOT, allocate_port_ranges, blocks, run, running_cluster
 
 ALL = [block for page in PAGES for block in blocks(page)]
 TO_RUN = [block for block in ALL if block.language == "sh" and not block.how]
@@ -36,7 +36,7 @@ def run_with_cluster(tmp_path_factory):
     if not (shutil.which("dig") and shutil.which("curl")):
         pytest.skip("needs dig and curl")
     directory = tmp_path_factory.mktemp("documented")
-    ports = own_ports()
+    ports = allocate_port_ranges()
     with running_cluster(directory, ports):
         yield lambda script: run(script, directory, ports)
 

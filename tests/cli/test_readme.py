@@ -4,14 +4,14 @@ import shutil
 
 import pytest
 
-from tests.support.cli.documented import blocks_for, own_ports, run, running_cluster
+from tests.support.cli.documented import allocate_port_ranges, blocks_for, run, running_cluster
 from tests.support.cli.runner import aspen
 
 
 @pytest.mark.long
 @pytest.mark.skipif(not (shutil.which("dig") and shutil.which("curl")), reason="needs dig and curl")
 def test_getting_started_tutorial(request, tmp_path):
-    with running_cluster(tmp_path, ports := own_ports()):
+    with running_cluster(tmp_path, ports := allocate_port_ranges()):
         shown = [run(block, tmp_path, ports) for block in blocks_for(request)["tutorials/getting-started.md"]]
     status, zone, publish, plain_http, kv, kill = shown
     assert "2 peers" in status

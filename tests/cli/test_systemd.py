@@ -19,7 +19,7 @@ import dns.message
 import dns.query
 import pytest
 
-from aspen.base.systemd import ActivatedSockets, Manager, passed_descriptors, watchdog_ms
+from aspen.base.systemd import ActivatedSockets, ServiceManager, passed_descriptors, watchdog_ms
 from aspen.errors import ConfigError
 from tests.support.e2e.clients import http_request
 from tests.support.e2e.ports import free_port
@@ -68,9 +68,9 @@ def test_watchdog_variables_are_not_inherited():
     assert watchdog_ms(watched, 42) == 3_000
     assert watchdog_ms(watched, 43) is watchdog_ms({"WATCHDOG_USEC": "0"}, 42) is watchdog_ms({}, 42) is None
     environment = {"WATCHDOG_USEC": "3000000", "NOTIFY_SOCKET": "/nowhere", "HOME": "/"}
-    manager = Manager.from_environment(environment, 42)
+    manager = ServiceManager.from_environment(environment, 42)
     assert (environment, manager.is_connected, manager.watchdog_ms) == ({"HOME": "/"}, True, 3_000)
-    manager.ready()  # a missing notification socket is harmless
+    manager.notify_ready()  # a missing notification socket is harmless
 
 
 def test_sockets_are_selected_by_name_and_type(bound):
@@ -78,11 +78,11 @@ def test_sockets_are_selected_by_name_and_type(bound):
     tcp = bound(SOCK_STREAM)
     doq = bound(SOCK_DGRAM)
     inherited = ActivatedSockets([("dns", udp), ("dns", tcp), ("doq", doq)])
-    assert (inherited.count("dns"), inherited.address("dns")) == (1, tcp.getsockname())
-    assert (inherited.stream("dns"), inherited.datagram("dns")) == (tcp, [udp])
+    assert (inherited.udp_count("dns"), inherited.address("dns")) == (1, tcp.getsockname())
+    assert (inherited.take_tcp("dns"), inherited.take_udp("dns")) == (tcp, [udp])
     with pytest.raises(ConfigError, match="doq, which this node's settings don't enable"):
         inherited.check_all_taken()
-    assert inherited.datagram("doq") == [doq]
+    assert inherited.take_udp("doq") == [doq]
     inherited.check_all_taken()
 
 

@@ -58,7 +58,7 @@ async def test_a_diverged_member_is_not_ready(nodes):
     assert (health.alive, health.ready, health.answers) == (True, False, False)
     assert two.health.health().ready
     await until(lambda: "node 3" in state_check(one).reason, "the leader reports node 3")
-    metrics = [metric for part in one.parts.listed for metric in part.metrics()]
+    metrics = [metric for part in one.parts.all for metric in part.metrics()]
     [diverged] = [metric for metric in metrics if metric.name == "aspen_state_diverged"]
     assert [sample.labels for sample in diverged.samples if sample.value] == [{"member": "3"}]
 
@@ -129,7 +129,7 @@ async def test_check_repeats_for_a_member_that_missed_it(nodes, monkeypatch):
     monkeypatch.setitem(SETTINGS, "hash_check_interval_secs", 0)
     one, two = await start_cluster(nodes, 2)
     with monkeypatch.context() as patched:
-        patched.setattr(two.hashes.checkpoints, "take", lambda index: None)
+        patched.setattr(two.hashes.checks, "take", lambda index: None)
         missed = await one.check(0)
         await two.consensus.read_barrier()
     report = await one.check(30_000, missed.index)

@@ -47,7 +47,7 @@ class Node:
             topology=lambda: gossip.Topology(5, b"h" * 32),
             sign=lambda message: sign_as(OWN, message),
             verify=verify,
-            bound_to=lambda node_id: endpoint_id_of(node_id) if node_id < 10 else None,
+            member_key=lambda node_id: endpoint_id_of(node_id) if node_id < 10 else None,
             contacts=lambda: (),
         )
         self.core = gossip.GossipCore(ports, Random(1))

@@ -291,6 +291,6 @@ async def test_worker_never_serves_stale_data(replica, changing):
             stop.set()
             await writing
     if changing == "packets":
-        assert replica.counted(WorkerMetric.FORGOTTEN.name) > 20
+        assert replica.counted(WorkerMetric.PACKET_INVALIDATIONS.name) > 20
         assert replica.counted("flushed") <= 2
         assert replica.counted("hits") > asked * 3 // 4, "replies from the unchanged packet stay cached"

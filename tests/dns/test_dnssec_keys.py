@@ -106,8 +106,8 @@ def test_rrsig_fields():
     rrsig = rrsig_fields(b"\x01*\x01a" + APEX, A, 60, 13, 7, APEX, (NOW_S - 5, NOW_S + 9)) + bytes(64)
     assert rrsig[3] == 3  # RFC 4034 §3.1.3: without the asterisk
     assert (type_covered(rrsig), records.original_ttl(rrsig), records.signer_name(rrsig)) == (A, 60, APEX)
-    assert (seconds_left(rrsig, NOW_S), records.seconds_valid(rrsig, NOW_S)) == (9, 5)
-    assert (seconds_left(rrsig, NOW_S + 10), records.seconds_valid(rrsig, NOW_S - 6)) == (-1, -1)
+    assert (seconds_left(rrsig, NOW_S), records.seconds_since_inception(rrsig, NOW_S)) == (9, 5)
+    assert (seconds_left(rrsig, NOW_S + 10), records.seconds_since_inception(rrsig, NOW_S - 6)) == (-1, -1)
 
 
 def test_rfc4034_type_bitmap():

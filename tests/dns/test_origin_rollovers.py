@@ -95,7 +95,7 @@ async def test_parent_zone_must_delegate_the_origin_and_gets_its_ds(world, tmp_p
     anchor = (await world.secure()).dnskey
     assert (await world.secure(zone=ORIGIN)).warnings == ()
     await world.renew(HOUR_S, 48)
-    assert world.published(DS) == {ds_for(world.keys(ORIGIN).submitted[0].dnskey, ORIGIN)}
+    assert world.published(DS) == {ds_for(world.keys(ORIGIN).ds_keys[0].dnskey, ORIGIN)}
     world.worker_key_messages()
     server = world.server(time.time())
     server.publish('_iroh 30 TXT "relay=https://relay.example./"', KEY)

@@ -104,7 +104,7 @@ class Walk:
         skew_s = rng.choice((0, 0, 300))  # of the leader's clock
         to_s = world.now_s + rng.choice((60, 3_600, 20_000, DAY_S))
         if world.is_signed() and rng.random() < 0.8:
-            times = [at - skew_s for each in world.under_way() for at in (each.until_s, each.spread_s)]
+            times = [at - skew_s for each in world.under_way() for at in (each.until_s, each.propagated_by_s)]
             to_s = min([at for at in times if at > world.now_s], default=to_s)
         while due := [each for each in self.secondaries if each.due_s <= to_s and not each.is_cut_off]:
             first = min(due, key=lambda each: each.due_s)

@@ -128,7 +128,7 @@ def test_high_rates_are_sampled():
     sampled = []
     while at < 1_000:
         count = rng.randrange(1, 40)
-        sampled += [at + answer for answer in limiter.sampled(count)]
+        sampled += [at + answer for answer in limiter.select_samples(count)]
         at += count
     assert sampled == list(range(0, at, 16)), "sampling is independent of batch sizes"
     for _ in range(500 // 16):

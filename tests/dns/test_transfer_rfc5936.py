@@ -27,7 +27,7 @@ from tests.support.dns.encrypted import SECONDS, ca_file, client_context, run
 from tests.support.dns.loopback import eventually, next_message
 from tests.support.dns.scripted_primary import ZONE, records_in, records_of
 from tests.support.dns.zone_parts import APEX, transfer_of
-from tests.support.state.zone_node import HEAD, KEYRING, OPEN, ZoneNode, rests_of_transfers, zone_node
+from tests.support.state.zone_node import HEAD, KEYRING, OPEN, ZoneNode, hook_transfer_yields, zone_node
 
 ODD_TYPES = r"""
 alias 60 CNAME www.zone.example.
@@ -194,7 +194,7 @@ async def test_transfer_waits_for_the_barrier_and_concurrency_is_limited(node, m
 
 async def test_transfer_yields_to_the_event_loop_within_a_message(node, monkeypatch):
     await node.load(hosts(2_000))
-    rest = rests_of_transfers(monkeypatch)
+    rest = hook_transfer_yields(monkeypatch)
     wires = await raw(node, AXFR)
     assert sum(int.from_bytes(wire[6:8]) for wire in wires) == 2_005
     assert rest.await_count >= 2_000 // DNS_TRANSFER_RECORDS > 5 * len(wires)

@@ -67,7 +67,7 @@ def test_5_3_1_signed_responses_interoperate_with_dnspython(algorithm):
         message = dns.message.from_wire(answer, dnspython_key(key), mac, tsig_ctx=context, multi=True)
         context = message.tsig_ctx
         assert (message.had_tsig, message.keyname.to_text()) == (True, "transfer.example.")
-        assert len(answer) - len(reply_to(query)) <= signer.room
+        assert len(answer) - len(reply_to(query)) <= signer.overhead_bytes
         assert verifier.verify(answer, NOW_S) is TsigError.NONE
     assert AnswerVerifier(key, mac).verify(answers[1], NOW_S) is TsigError.BADSIG
 

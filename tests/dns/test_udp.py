@@ -113,7 +113,7 @@ async def test_workers_count_queries_track_the_store_and_stop(replica):
 
 @pytest.mark.both_loops
 async def test_killed_worker_releases_pages_and_is_restarted(replica):
-    async with replica.workers(count=2, on_end=replica.store.forget_dead_readers) as (udp, port):
+    async with replica.workers(count=2, on_crash=replica.store.forget_dead_readers) as (udp, port):
         pids = udp.pids
         for pid in pids:
             while not reading(replica, [pid]):  # it has just answered

@@ -221,7 +221,7 @@ async def test_an_ignored_offer_is_repeated(tmp_path, monkeypatch, short_log, me
     monkeypatch.setattr("aspen.limits.SNAPSHOT_OFFER_MS", 3_600_000)
     back = await fall_behind(members, tmp_path)
     with monkeypatch.context() as lost:
-        lost.setattr(back.consensus.shell.intake, "begin", begin := Mock())
+        lost.setattr(back.consensus.shell.snapshot_receiver, "begin", begin := Mock())
         await members[1].until(lambda: begin.called)
     monkeypatch.setattr("aspen.limits.SNAPSHOT_REQUEST_TIMEOUT_MS", 50)
     await back.until(lambda: back.replaced)
@@ -256,8 +256,8 @@ async def test_lost_snapshot_offer_is_replaced_immediately(tmp_path, monkeypatch
         back = await fall_behind(members, tmp_path, 0)
         leader = members[1]
         with monkeypatch.context() as lost:
-            begin = Mock(wraps=back.consensus.shell.intake.begin if how == "restarted" else None)
-            lost.setattr(back.consensus.shell.intake, "begin", begin)
+            begin = Mock(wraps=back.consensus.shell.snapshot_receiver.begin if how == "restarted" else None)
+            lost.setattr(back.consensus.shell.snapshot_receiver, "begin", begin)
             await leader.until(lambda: begin.called)
         await asyncio.gather(*back.network.streams, put(leader, b"later", b"v"), return_exceptions=True)
         assert back.replaced == 0

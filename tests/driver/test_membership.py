@@ -74,7 +74,9 @@ def looks(leader: Member, monkeypatch):
         nonlocal now_ms
         await started
         now_ms += 1_000 * seconds
-        consensus.shell.heard_ms.update({n: 0 if n in leader.network.cut else now_ms for n in voters(leader)})
+        consensus.shell.last_message_ms.update(
+            {n: 0 if n in leader.network.cut else now_ms for n in voters(leader)}
+        )
         then()
         return await duty(0, 1_000 * led_for_s)
 
@@ -309,11 +311,11 @@ async def test_stale_removal_report_is_ignored_by_connected_member(tmp_path):
     async with cluster(tmp_path, timing=QUICK) as members:
         two = members[2]
         two.network.cut = {2}
-        two.consensus.refused_by(Identity.generate().endpoint_id, "removed")
+        two.consensus.on_refused(Identity.generate().endpoint_id, "removed")
         ticks = two.driver.raw.raft.ticks + 2 * two.driver.raw.raft.config.timeout_bounds[1]
         await two.until(lambda: two.driver.raw.raft.ticks > ticks)
         assert not two.consensus.removed
-        two.consensus.refused_by(members[1].identity.endpoint_id, "removed")
+        two.consensus.on_refused(members[1].identity.endpoint_id, "removed")
         await two.until(lambda: two.consensus.removed)
         assert 2 in voters(two)  # its log contains no removal
         with pytest.raises(NoLeader, match="removed"):

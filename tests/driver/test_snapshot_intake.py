@@ -7,7 +7,7 @@ from msgspec import msgpack
 
 from aspen.raft.core.messages import Message, MessageType, Snapshot
 from aspen.raft.core.roster import Roster
-from aspen.raft.node.snapshots import Manifest, Reference, SnapshotReceiver
+from aspen.raft.node.snapshots import Manifest, SnapshotReceiver, SnapshotReference
 from aspen.state.store.environment import Store
 
 
@@ -19,7 +19,7 @@ async def test_offer_received_during_a_fetch_is_not_lost(tmp_path):
     intake = SnapshotReceiver(store, AsyncMock(return_value=stream), received.put_nowait)
     try:
         for offer_id in (b"withdrawn", b"valid"):
-            reference = msgpack.encode(Reference(offer_id, 1, Roster()))
+            reference = msgpack.encode(SnapshotReference(offer_id, 1, Roster()))
             intake.begin(Message(MessageType.SNAP, snapshot=Snapshot(reference)))
         assert (await asyncio.wait_for(received.get(), 30)).reference.offer_id == b"valid"
     finally:
@@ -41,7 +41,7 @@ async def test_a_new_leader_supersedes_a_transfer_without_progress(tmp_path, mon
     intake = SnapshotReceiver(store, open_stream, received.put_nowait)
     try:
         for leader_id in (1, 2):
-            reference = msgpack.encode(Reference(b"offer", leader_id, Roster()))
+            reference = msgpack.encode(SnapshotReference(b"offer", leader_id, Roster()))
             intake.begin(Message(MessageType.SNAP, sender=leader_id, snapshot=Snapshot(reference)))
         assert (await asyncio.wait_for(received.get(), 30)).reference.node_id == 2
     finally:

@@ -121,8 +121,8 @@ def test_hashing_is_aborted_when_the_store_is_released(tmp_path, monkeypatch):
     with opened(tmp_path) as store:
         fill(store, {b"%04d" % i: b"v" for i in range(1_000)})
         checkpoints = StateHashChecks(store, hashes.__setitem__)
-        checkpoints.take(1)
-        checkpoints.take(2)  # one at a time
+        checkpoints.start_hashing(1)
+        checkpoints.start_hashing(2)  # one at a time
         assert sum(thread.name == "aspen-hash" for thread in threading.enumerate()) == 1
     assert not any(thread.name == "aspen-hash" for thread in threading.enumerate())
     assert hashes == {}
@@ -138,14 +138,14 @@ def test_node_can_stop_while_hashing_starts(store, monkeypatch):
 
     with monkeypatch.context() as patched:
         patched.setattr(threading.Thread, "start", start_late)
-        checkpoints.take(1)
+        checkpoints.start_hashing(1)
 
 
 def test_stored_reports_are_bounded(store):
     checkpoints = StateHashChecks(store, lambda index, digest: None)
     for index in range(3 * HASH_CHECKS_KEPT):
         for node_id in range(1, 4 * RAFT_MEMBERS):
-            checkpoints.reported(CheckpointReport(index, node_id, b"d" * 32))
+            checkpoints.record_report(CheckpointReport(index, node_id, b"d" * 32))
     assert checkpoints.reports(0) == {}
     assert len(checkpoints.reports(3 * HASH_CHECKS_KEPT - 1)) == 2 * RAFT_MEMBERS
 

@@ -24,9 +24,9 @@ def test_unauthorized_peer_is_rejected_logged_once_and_counted(request, cluster,
     options = {"cookie": "e2e-another-cookie-entirely", "identity": victim.identity}
     stranger = NodeProcess(victim.node_id, tmp_path / "other", **(options if code == "wrong_cookie" else {}))
     stranger.peers = victim.peers
-    request.addfinalizer(stranger.end_whatever_is_left)
+    request.addfinalizer(stranger.kill_all_processes)
     for _ in range(2):  # the second attempt is counted but not logged, to prevent log flooding
-        stranger.end_whatever_is_left()
+        stranger.kill_all_processes()
         before = {node: refusals(node, code) for node in others}
         stranger.start()
         for node, count in before.items():
@@ -36,7 +36,7 @@ def test_unauthorized_peer_is_rejected_logged_once_and_counted(request, cluster,
                 30,
             )
     assert [sum(code in line for line in node.log().splitlines()) for node in others] == [1, 1]
-    stranger.wait_answers()
+    stranger.wait_responding()
     assert stranger.request("GET", "/readyz").status == 503
     packet = sign("while=knocking")
     assert others[0].put(packet).status == 204
@@ -72,7 +72,7 @@ def test_member_with_a_lost_disk_cannot_fork_the_cluster(cluster):
     written = sign("meanwhile=yes")
     restart_without_disk(first, init=True)
     wait_until(lambda: refusals(others[0], "foreign_cluster"), "the other nodes reject it", timeout_s=30)
-    first.wait_answers()
+    first.wait_responding()
     assert (first.put(sign("into=nothing")).status, first.ready()) == (503, False)
     wait_until(lambda: others[0].put(written).status == 204, "the other nodes accept writes", timeout_s=30)
     # Without `--init`, it rejoins under its old key and catches up from the others.

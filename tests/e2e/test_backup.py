@@ -171,7 +171,7 @@ def test_single_survivor_is_recovered(old, tmp_path):
     for node in (returning, other):
         node.start()
     for node in (returning, other):
-        node.wait_answers()
+        node.wait_responding()
     wait_until(lambda: "peer_refused" in survivor.log(), "the old members have tried to connect")
     assert (survivor.status_field("leader_id"), survivor.roles()) == (
         survivor.node_id,
@@ -188,6 +188,6 @@ def test_single_survivor_is_recovered(old, tmp_path):
     old.nodes[:] = [survivor, replacement]
     replacement.peers = [survivor.as_peer]
     replacement.start()
-    replacement.wait_answers()
+    replacement.wait_responding()
     grow(old, replacement)
     assert replacement.read("after") == (200, b"recovered")

@@ -41,7 +41,7 @@ def test_cluster_faults_are_reported(cluster, tmp_path, request):
     stranger = NodeProcess(7, tmp_path / "stranger", cookie="another cookie than theirs")
     stranger.peers = [node.as_peer]
     stranger.start()
-    request.addfinalizer(stranger.end_whatever_is_left)
+    request.addfinalizer(stranger.kill_all_processes)
     finding = wait_until(lambda: doctor(node, "problem").get("peers"), "the dead member is reported", 60, 1)
     assert finding.startswith(f"node 3 ({socket.gethostname()}) is unreachable at ")
     assert "firewall" in finding.partition("→")[2]

@@ -12,7 +12,7 @@ import pytest
 from tests.support.cli.documented import blocks_for
 from tests.support.e2e.clients import texts
 from tests.support.e2e.cluster import Cluster, started
-from tests.support.e2e.releases import WITH_ROOT, released, tree_of
+from tests.support.e2e.releases import WITH_ROOT, extract_source_tree, released
 
 pytestmark = pytest.mark.long
 NAME = "home.example.com"
@@ -57,7 +57,7 @@ def test_clients_update_their_address_across_a_failover(request, cluster, tmp_pa
 def test_earlier_release_denies_tokens_with_update_rules(tmp_path):
     cluster = Cluster(tmp_path, 2)
     new, old = cluster
-    _, old.tree = tree_of(tmp_path / "old", lambda: released(WITH_ROOT))
+    _, old.tree = extract_source_tree(tmp_path / "old", lambda: released(WITH_ROOT))
     with started(cluster):
         bearer = {"Authorization": f"Bearer {create_token(new)}"}
         cluster.wait_caught_up()

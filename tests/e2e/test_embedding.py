@@ -13,10 +13,10 @@ from aspen.config import ClusterBootstrapConfig
 from aspen.errors import AspenError
 from aspen.node import bootstrap_node
 from tests.support.e2e.clients import HOST, dns_query, http_request, sign, texts
-from tests.support.e2e.cluster import COOKIE, without_settings
+from tests.support.e2e.cluster import COOKIE, environment_without_aspen
 from tests.support.e2e.ports import free_port
 from tests.support.e2e.processes import children, dns_workers
-from tests.support.e2e.releases import released, tree_of
+from tests.support.e2e.releases import extract_source_tree, released
 
 EXAMPLES = sorted((Path(__file__).parents[2] / "examples").glob("*.py"))
 
@@ -52,7 +52,9 @@ async def test_embedded_node_serves_http_and_dns(tmp_path):
 
 def run_example(example):
     command = [sys.executable, str(example)]
-    done = subprocess.run(command, env=without_settings(), capture_output=True, text=True, timeout=120)
+    done = subprocess.run(
+        command, env=environment_without_aspen(), capture_output=True, text=True, timeout=120
+    )
     assert (done.returncode, "Traceback" in done.stderr) == (0, False), done.stderr
     assert done.stdout.strip()
 
@@ -67,5 +69,5 @@ def test_example(example):
 @pytest.mark.parametrize("name", ["pkarr_dns.py", "iroh_discovery.py"])
 def test_example_of_the_first_release(name, tmp_path):
     """These two examples import modules that have moved since the first release."""
-    tree_of(tmp_path, released, "examples")
+    extract_source_tree(tmp_path, released, "examples")
     run_example(tmp_path / "examples" / name)

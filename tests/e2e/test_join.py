@@ -85,7 +85,7 @@ def test_interrupted_join_resumes_as_the_same_member(seed_cluster, tmp_path):
         newcomer.wait_ready(60)
     finally:
         seed_cluster.node(1).request("POST", "/v1/cluster/remove", b'{"node_id": 2}')
-        newcomer.end_whatever_is_left()
+        newcomer.kill_all_processes()
 
 
 def test_a_learner_is_a_read_replica_for_dns(seed_cluster, tmp_path):
@@ -105,7 +105,7 @@ def test_a_learner_is_a_read_replica_for_dns(seed_cluster, tmp_path):
         assert newcomer.put(sign("written=there")).status == 204  # writes are forwarded to the leader
     finally:
         seed_cluster.node(1).request("POST", "/v1/cluster/remove", b'{"node_id": 9}')
-        newcomer.end_whatever_is_left()
+        newcomer.kill_all_processes()
 
 
 def test_rejected_join_exits_with_a_message(seed_cluster, tmp_path):

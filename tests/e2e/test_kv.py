@@ -13,7 +13,7 @@ from aspen.client import Change, Changes, Client, Counter, Session
 from aspen.errors import ClientError, ClientOutcomeUnknown
 from tests.support.e2e.clients import texts
 from tests.support.e2e.cluster import Cluster, NodeProcess, running
-from tests.support.e2e.kv_history import PRESENT, HistoryOfKeys, Told, judge
+from tests.support.e2e.kv_history import PRESENT, KvHistoryRecorder, KvOperation, check_kv_history
 from tests.support.e2e.processes import wait_until
 
 pytestmark = pytest.mark.long
@@ -30,7 +30,7 @@ async def client(cluster):
         yield client
 
 
-def inject_faults(cluster: Cluster, history: HistoryOfKeys) -> None:
+def inject_faults(cluster: Cluster, history: KvHistoryRecorder) -> None:
     """Kill and then pause the leader while clients write, once for every five of `SECONDS`."""
 
     def wait_for_progress() -> None:
@@ -71,7 +71,7 @@ async def collect_changes(client: Client, start: int) -> list[Changes]:
 
 
 async def test_history_is_linearizable_and_watches_are_exactly_once(cluster, client):
-    history = HistoryOfKeys([node.addr for node in cluster], seed=7)
+    history = KvHistoryRecorder([node.addr for node in cluster], seed=7)
     until = asyncio.Event()
     first = (await client.kv_scan(count_only=True, limit=None)).revision
     numbers = itertools.count()
@@ -91,20 +91,20 @@ async def test_history_is_linearizable_and_watches_are_exactly_once(cluster, cli
         await client.kv_put(END, END, once="end")
     seen, *others = (watcher.result() for watcher in watchers)
     assert others == [seen, seen]
-    assert judge(history.told, seen, first) == []
+    assert check_kv_history(history.told, seen, first) == []
     once = [int(entry.changes[0].value[1:]) for entry in seen if entry.changes[0].key.startswith(b"w/")]
     assert sorted(once) == list(range(next(numbers)))
 
 
 def test_checker_detects_anomalies():
-    def entry(kind: str, called: int, revision: int, outcome: str = "ok", **more) -> Told:
-        return Told(1, 1, kind, b"k", called, called + 1, outcome, revision, **more)
+    def entry(kind: str, called: int, revision: int, outcome: str = "ok", **more) -> KvOperation:
+        return KvOperation(1, 1, kind, b"k", called, called + 1, outcome, revision, **more)
 
     changes = [Changes(n, (Change("put", b"k", b"%d" % n),)) for n in (1, 2)]
     put = entry("put", 0, 1, wrote=b"1")
     swap = entry("cas", 4, 2, wrote=b"2", before=b"1")
-    assert judge([put, entry("read", 2, 1, found=b"1"), swap], changes, 0) == []
-    assert judge([put], [*changes, changes[-1]], 0), "a duplicate watch event is detected"
+    assert check_kv_history([put, entry("read", 2, 1, found=b"1"), swap], changes, 0) == []
+    assert check_kv_history([put], [*changes, changes[-1]], 0), "a duplicate watch event is detected"
     for wrong, *history in (
         ("a lost write", put, entry("read", 2, 1, found=b"")),
         ("a stale read", swap, entry("read", 6, 1, found=b"1")),
@@ -115,7 +115,7 @@ def test_checker_detects_anomalies():
         ("a swap with the wrong precondition", entry("cas", 0, 2, wrote=b"2", before=b"0")),
         ("a conditional write to an absent key", entry("txn", 0, 1, wrote=b"1", before=PRESENT)),
     ):
-        assert judge(history, changes, 0), wrong
+        assert check_kv_history(history, changes, 0), wrong
 
 
 async def test_counters_and_sessions_survive_a_failover(cluster, client):

@@ -15,7 +15,7 @@ from aspen.state.store.environment import Store
 from tests.support.cli.runner import Exit
 from tests.support.e2e.cluster import NodeProcess, running
 from tests.support.e2e.forked import with_limits
-from tests.support.e2e.load import meanwhile
+from tests.support.e2e.load import in_background
 from tests.support.e2e.processes import wait_until
 
 THREE_VOTERS = dict.fromkeys((1, 2, 3), "voter")
@@ -68,7 +68,7 @@ def test_resizing_from_1_to_3_to_5_to_3_under_load(tmp_path, stranger):
     with running(tmp_path, 1, profile="default", workers=0, settings=settings) as cluster:
         nodes = cluster.nodes
         serving = list(cluster)
-        with meanwhile(write, write, write, pause_s=0.03):
+        with in_background(write, write, write, pause_s=0.03):
             for size in (3, 5):
                 for n in (size - 1, size):
                     nodes.append(stranger(n, nodes[0]))
@@ -175,7 +175,7 @@ def test_bootstrap_by_command_and_divergence_check(tmp_path):
             txn.put(b"key-2", value[:-1] + bytes([value[-1] ^ 1]), db=store.tables["kv"])
         cluster.leader().cli_json("cluster", "check", "--timeout", "1", code=4)
         corrupted.start()
-        corrupted.wait_answers()  # a node that knows it has diverged is not ready
+        corrupted.wait_responding()  # a node that knows it has diverged is not ready
         cluster.leader()
         for node in cluster:
             members = node.cli_json("cluster", "check", code=1)["members"]

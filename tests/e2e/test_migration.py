@@ -21,7 +21,7 @@ from aspen.state.commands import encode_command
 from aspen.state.kv.commands import KvSet
 from aspen.state.store.environment import Store
 from tests.support.cli.runner import aspen
-from tests.support.e2e.releases import REPOSITORY, WITH_ROOT, released, tree_of
+from tests.support.e2e.releases import REPOSITORY, WITH_ROOT, extract_source_tree, released
 from tests.support.state.state_member import Member as State
 
 KEY = b"k" * 32
@@ -114,7 +114,7 @@ def release(tmp_path_factory):
     """Return the source tree of 0.1.0. Its subdirectory `node` is a data directory written by that
     version.
     """
-    _, tree = tree_of(tmp_path_factory.mktemp("released"), released)
+    _, tree = extract_source_tree(tmp_path_factory.mktemp("released"), released)
     run(tree, WRITE, tree / "node")
     return tree
 
@@ -157,7 +157,11 @@ def test_unmigrated_node_can_be_recovered(data_dir):
 @pytest.mark.parametrize("newer", ["this version", pytest.param(WITH_ROOT, marks=pytest.mark.long)])
 def test_writes_after_a_downgrade_are_kept(release, data_dir, tmp_path, newer):
     """Upgrade and downgrade twice. `WITH_ROOT` leaves a `root` file that refers to pages reused since."""
-    tree = tree_of(tmp_path / "tree", partial(released, newer))[1] if newer == WITH_ROOT else REPOSITORY
+    tree = (
+        extract_source_tree(tmp_path / "tree", partial(released, newer))[1]
+        if newer == WITH_ROOT
+        else REPOSITORY
+    )
     for leave in (CRASH_IN_MIGRATION, COMPACT):
         run(tree, leave, data_dir)
         run(release, WRITE_MORE, data_dir)

@@ -10,7 +10,7 @@ import pytest
 
 from tests.support.e2e.cluster import running
 from tests.support.e2e.forked import with_limits
-from tests.support.e2e.load import meanwhile, publish
+from tests.support.e2e.load import in_background, publish
 from tests.support.e2e.processes import wait_until
 from tests.support.e2e.renewing import SMALL_JOURNAL, Renewer
 
@@ -64,7 +64,7 @@ def test_acknowledged_packets_survive_a_power_cut(disk):
     acknowledged = []
     with running(disk.path, 1) as (node,):
         for target in (50, 250, 600):
-            with meanwhile(*[partial(publish, node, acknowledged)] * 8):
+            with in_background(*[partial(publish, node, acknowledged)] * 8):
                 wait_until(lambda target=target: len(acknowledged) >= target, "packets are stored", 60)
                 disk.cut_power()
                 node.kill()

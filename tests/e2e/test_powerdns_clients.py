@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.cli.documented import blocks_for, filled_in, run
+from tests.support.cli.documented import blocks_for, fill_placeholders, run
 from tests.support.e2e.clients import texts
 from tests.support.e2e.cluster import Cluster, NodeProcess
 from tests.support.e2e.forked import run_aspen
@@ -139,7 +139,7 @@ def test_external_dns_adds_and_removes_its_records(request, cluster, tmp_path):
     def sync(node: NodeProcess, below: str, policy: str = "sync") -> set[str]:
         """Run external-dns and return the names for which it has created A records."""
         source = f"fake --fqdn-template={below}.{zone} --once --metrics-address=127.0.0.1:0"
-        shell(node, tmp_path, filled_in(script, source=source).replace("=sync", f"={policy}"))
+        shell(node, tmp_path, fill_placeholders(script, source=source).replace("=sync", f"={policy}"))
         listed = run_aspen("record", "list", zone, "--addr", node.addr, check=True).stdout.splitlines()
         return {line.split()[0] for line in listed if " IN A " in line} - {f"own.{zone}."}
 

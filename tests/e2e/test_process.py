@@ -8,9 +8,9 @@ from contextlib import closing
 import pytest
 
 from aspen.state.store.status_page import StatusPage
-from tests.support.cli.documented import own_ports
+from tests.support.cli.documented import allocate_port_ranges
 from tests.support.e2e.clients import http_request, sign
-from tests.support.e2e.cluster import COOKIE, running, without_settings
+from tests.support.e2e.cluster import COOKIE, environment_without_aspen, running
 from tests.support.e2e.forked import ASPEN
 from tests.support.e2e.processes import session_members, wait_until
 
@@ -66,12 +66,12 @@ def test_a_killed_worker_is_replaced(node):
 
 @pytest.mark.long
 def test_ctrl_c_stops_the_dev_cluster(tmp_path):
-    ports = own_ports()
+    ports = allocate_port_ranges()
     log_path = tmp_path / "dev.log"
     data_dir = tmp_path / "dev"
     command = [*ASPEN, "dev", "--nodes", "3", "--profile", "lan", "--data-dir", data_dir]
     command += [f"--{use}-port={port}" for use, port in ports.items()]
-    environment = without_settings() | {"ASPEN_IROH_ENABLE_MDNS": "false"}
+    environment = environment_without_aspen() | {"ASPEN_IROH_ENABLE_MDNS": "false"}
     with open(log_path, "wb") as log:
         streams = {"stdin": subprocess.DEVNULL, "stdout": log, "stderr": log}
         process = subprocess.Popen(command, env=environment, cwd=tmp_path, start_new_session=True, **streams)

@@ -12,7 +12,7 @@ from aspen.limits import RAFT_INFLIGHT_BYTES
 from tests.support.e2e.clients import sign, texts
 from tests.support.e2e.cluster import running
 from tests.support.e2e.forked import with_limits
-from tests.support.e2e.load import meanwhile
+from tests.support.e2e.load import in_background
 from tests.support.e2e.processes import wait_until
 
 MEGABYTES_IN_FLIGHT = 3 * RAFT_INFLIGHT_BYTES // 2 // 1_000_000
@@ -95,7 +95,7 @@ def test_dns_is_uninterrupted_by_a_snapshot_install(short_log_cluster):
     answers = []
     wait_until(lambda: lag.node.resolves(lag.before), "the worker answers")
     workers = lag.node.workers_alive()
-    with meanwhile(lambda: answers.append(tuple(texts(lag.node.dig(lag.before.name())))), pause_s=0.01):
+    with in_background(lambda: answers.append(tuple(texts(lag.node.dig(lag.before.name())))), pause_s=0.01):
         with lag.node.paused():
             lag.miss(MEGABYTES_IN_FLIGHT)
         lag.wait_logged("snapshot_installed")

@@ -10,7 +10,7 @@ from tests.support.e2e.clients import HOST, sign
 from tests.support.e2e.cluster import Cluster, NodeProcess, started
 from tests.support.e2e.load import repeated
 from tests.support.e2e.processes import wait_until
-from tests.support.e2e.tcp_wire import TcpWire, offers_lead_to
+from tests.support.e2e.tcp_wire import TcpProxy, redirect_tcp_offers
 
 pytestmark = pytest.mark.long
 
@@ -37,9 +37,9 @@ def test_dropped_connections_lose_no_writes(tmp_path):
         return "counted" if answer.status == 200 else answer.json["error"]
 
     with ExitStack() as stack:
-        wires = [stack.enter_context(closing(TcpWire(node.quic_port))) for node in cluster]
+        wires = [stack.enter_context(closing(TcpProxy(node.quic_port))) for node in cluster]
         for node, wire in zip(cluster, wires, strict=True):
-            node.enter = partial(offers_lead_to, wire.port)
+            node.enter = partial(redirect_tcp_offers, wire.port)
         stack.enter_context(started(cluster))
         wait_until(all_use_tcp, "all reach each other by TCP")
         leader = cluster.leader()

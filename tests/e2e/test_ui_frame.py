@@ -106,7 +106,7 @@ def test_membership_changes(browser, tmp_path, request):
         new = NodeProcess(4, tmp_path / "new", profile="default")
         new.settings = {"ASPEN_TICKET": ticket, "ASPEN_NODE_NAME": "db-4"}
         new.start()
-        request.addfinalizer(new.end_whatever_is_left)
+        request.addfinalizer(new.kill_all_processes)
         shows(page, "has joined")
         expect(rows(page, "Members").filter(has_text="db-4")).to_contain_text("Voter")
 
@@ -149,7 +149,7 @@ def test_sign_in_keeps_the_token_out_of_urls(browser, tmp_path, request):
     node.init = True
     node.settings |= {"ASPEN_ADMIN_TOKEN": TOKEN, "ASPEN_DNS_SERVER_HOST": HOST}
     node.start()
-    request.addfinalizer(node.end_whatever_is_left)
+    request.addfinalizer(node.kill_all_processes)
     node.wait_ready()
     with opened(browser, ui(node, "cluster"), NARROW) as page:
         page.on("request", lambda request: urls.append(request.url))

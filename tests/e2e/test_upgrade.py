@@ -11,9 +11,9 @@ from aspen.state.store.environment import Store
 from tests.support.cli.runner import aspen
 from tests.support.e2e.clients import sign
 from tests.support.e2e.cluster import Cluster, running, started
-from tests.support.e2e.load import meanwhile, publish
+from tests.support.e2e.load import in_background, publish
 from tests.support.e2e.processes import wait_until
-from tests.support.e2e.releases import earlier, released, tree_of
+from tests.support.e2e.releases import extract_source_tree, previous_commit, released
 
 ZONE = "/v1/zones/up.example"
 ZONE_HEADER = "$TTL 300\n@ SOA ns1 host 1 7200 900 1209600 300\n@ NS ns1\nns1 A 192.0.2.1\n"
@@ -24,7 +24,7 @@ class OldCluster(Cluster):
 
     def __init__(self, base, find):
         super().__init__(base, 3)
-        _, self.tree = tree_of(base / "old", find)
+        _, self.tree = extract_source_tree(base / "old", find)
         for node in self:
             node.tree = self.tree
         self.acknowledged = []
@@ -48,7 +48,7 @@ class OldCluster(Cluster):
     def under_load(self):
         """Write in the background, and check afterwards that no acknowledged write was lost."""
         publishers = [partial(publish, node, self.acknowledged) for node in self]
-        with meanwhile(self._count, *publishers, pause_s=0.05):
+        with in_background(self._count, *publishers, pause_s=0.05):
             self.wait_written()
             yield
         self.wait_same_state()
@@ -79,7 +79,7 @@ class OldCluster(Cluster):
 
 @pytest.mark.long
 def test_rolling_upgrade_from_the_previous_build(tmp_path):
-    cluster = OldCluster(tmp_path, earlier)
+    cluster = OldCluster(tmp_path, previous_commit)
     with started(cluster), cluster.under_load():
         for node in cluster:
             cluster.replace(node)

@@ -13,7 +13,7 @@ from aspen.state.level import CLUSTER_SETTING, LEVEL
 from tests.support.e2e.clients import HOST, texts
 from tests.support.e2e.cluster import Cluster, NodeProcess, started
 from tests.support.e2e.processes import wait_until
-from tests.support.e2e.releases import WITH_HISTORY, WITH_ROOT, released, tree_of
+from tests.support.e2e.releases import WITH_HISTORY, WITH_ROOT, extract_source_tree, released
 
 ADMIN_TOKEN = "admin-token-of-this-test"
 SIGNED = "signed.example"
@@ -60,7 +60,7 @@ class Upgrade:
 
     def __init__(self, stack, base, commit):
         self.cluster = Cluster(base, 3, workers=0, settings={"ASPEN_ADMIN_TOKEN": ADMIN_TOKEN})
-        _, tree = tree_of(base / "old", partial(released, commit))
+        _, tree = extract_source_tree(base / "old", partial(released, commit))
         for node in self.cluster:
             node.tree = tree
             node.request = partial(as_admin, node.request)

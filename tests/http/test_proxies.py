@@ -82,15 +82,15 @@ def proxy(name: str, user: str, node_port: int, site: str = "", main: str = "") 
     with tempfile.TemporaryDirectory() as folder:
         shutil.chown(folder, user)
 
-        def filled_in(text: str) -> str:
+        def fill_placeholders(text: str) -> str:
             for word, value in {"FOLDER": folder, "USER": user, "PORT": port, "NODE": node_port}.items():
                 text = text.replace(word, str(value))
             return text
 
         for file, text in (("main", main or default_main), ("site.yml", site or default_site)):
-            (Path(folder) / file).write_text(filled_in(text))
+            (Path(folder) / file).write_text(fill_placeholders(text))
         process = subprocess.Popen(
-            [name, *map(filled_in, arguments)],
+            [name, *map(fill_placeholders, arguments)],
             env=os.environ | {"HOME": folder, "XDG_DATA_HOME": folder, "XDG_CONFIG_HOME": folder},
             user="root" if name == "nginx" else user,  # nginx drops its root privileges itself.
             preexec_fn=end_with_parent,
@@ -118,7 +118,7 @@ def node(folder: Path, **settings: str) -> Iterator[NodeProcess]:
         process.wait_ready()
         yield process
     finally:
-        process.end_whatever_is_left()
+        process.kill_all_processes()
 
 
 @pytest.fixture(scope="module")
@@ -368,10 +368,10 @@ def unready(tmp_path_factory):
     process = NodeProcess(2, tmp_path_factory.mktemp("unready") / "node")
     try:
         process.start()
-        process.wait_answers()
+        process.wait_responding()
         yield process
     finally:
-        process.end_whatever_is_left()
+        process.kill_all_processes()
 
 
 def test_haproxy_avoids_an_unready_node(start_documented, unready, backend):

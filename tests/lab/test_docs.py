@@ -9,7 +9,7 @@ import shlex
 
 import pytest
 
-from tests.support.cli.documented import blocks_for, filled_in
+from tests.support.cli.documented import blocks_for, fill_placeholders
 from tests.support.e2e.processes import wait_until
 from tests.support.lab.machines import Machine, on_one_lan
 
@@ -42,7 +42,9 @@ def run_lifecycle(
     nightly, restore, preview, recover = pages["how-to/backup.md"]
 
     ids = [each.run(keygen).strip() for each in (one, two, three)]
-    nodes = [one.start(filled_in(node_run, endpoint_id=ids[1:]), STARTED, ASPEN_COOKIE=CLUSTER_SECRET)]
+    nodes = [
+        one.start(fill_placeholders(node_run, endpoint_id=ids[1:]), STARTED, ASPEN_COOKIE=CLUSTER_SECRET)
+    ]
     told = [f"--peers {i}@{key}@192.0.2.{i}:7300" for i, key in enumerate(ids, start=1)]
     for i, each in ((2, two), (3, three)):
         others = " ".join(told[: i - 1] + told[i:])
@@ -52,7 +54,7 @@ def run_lifecycle(
     assert voters(one) == [1, 2, 3]
 
     ticket, join, check = grow.splitlines()
-    join = filled_in(join, ticket=one.run(ticket).strip())
+    join = fill_placeholders(join, ticket=one.run(ticket).strip())
     newcomer = four.start(join, "promoted: node 4 is one of 4 voters")
     assert one.run(check).count("alike") == 4
     one.run(shrink)
@@ -90,7 +92,7 @@ def run_lifecycle(
     assert two.run(f"aspen kv get kept {elsewhere}") == "what matters\n"
     two.run(f"aspen kv get newer {elsewhere}", code=3)
     two.write("/etc/aspen/aspen.toml", f'node_id = 2\nhost = "192.0.2.2"\ncookie = "{CLUSTER_SECRET}"\n')
-    here, healthy = two.run(filled_in(doctor, token=token)).split("0 problems")[:2]
+    here, healthy = two.run(fill_placeholders(doctor, token=token)).split("0 problems")[:2]
     assert "UDP 192.0.2.2:7300 is free" in here
     assert ") answers, version" in healthy
 
@@ -98,7 +100,7 @@ def run_lifecycle(
 def test_five_machines_bootstrap_a_cluster(request, tmp_path):
     (together,) = blocks_for(request)["how-to/membership.md"]
     with on_one_lan(tmp_path, 5, **FAST_TIMEOUTS) as machines:
-        script = filled_in(together, your_secret=shlex.quote(CLUSTER_SECRET))
+        script = fill_placeholders(together, your_secret=shlex.quote(CLUSTER_SECRET))
         for each in machines:
             each.start(script, " of 5 nodes")
         wait_until(lambda: len(voters(machines[0])) == 5, "the five nodes form a cluster", 60, 0.2)

@@ -10,7 +10,7 @@ import sys
 import pytest
 
 from tests.support import SUPPORT
-from tests.support.cli.documented import ROOT, blocks, blocks_for, filled_in
+from tests.support.cli.documented import ROOT, blocks, blocks_for, fill_placeholders
 from tests.support.lab.machines import Machine, Running, on_one_lan
 
 CLUSTER_SECRET = "of this machine alone, which nobody guesses"
@@ -109,7 +109,7 @@ def test_dns_over_https_by_name(request, node):
 
 def test_keys_are_denied(request, node):
     script = only_block(request)
-    shown = node.run(filled_in(script, key=[OTHER_KEY, OTHER_KEY]))
+    shown = node.run(fill_placeholders(script, key=[OTHER_KEY, OTHER_KEY]))
     assert OTHER_KEY in shown
     assert "abuse" in shown
     *_, listing, _ = script.splitlines()

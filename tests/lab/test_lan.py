@@ -8,7 +8,16 @@ from aspen.base.z32 import decode_key
 from aspen.discovery.core.gossip import TOPIC_CONTEXT
 from aspen.identity import ClusterSecret
 from tests.support.e2e.processes import wait_until
-from tests.support.lab.relayed import NO_MDNS, QUIET, all_is_well, captured, found, holds, on_lan, put
+from tests.support.lab.relayed import (
+    NO_MDNS,
+    QUIET,
+    bootstrap_cluster,
+    captured,
+    has_stored_text,
+    on_lan,
+    put,
+    wait_cluster_healthy,
+)
 
 
 @pytest.fixture
@@ -27,7 +36,7 @@ def test_rfc6762_6_2_mdns_announces_the_address_of_each_link(lab, lan):
         for node in lab.nodes:
             node.start()
         for node in lab.nodes:
-            node.wait_answers()
+            node.wait_responding()
         wait_until(
             lambda: multihomed.hears(two, three) and two.hears(multihomed),
             "the nodes discover each other",
@@ -54,7 +63,7 @@ def test_same_machine_manual_peers_on_loopback(lab):
         node.quic_port, node.http_port, node.dns_port = (first + node.node_id for first in (7300, 8080, 5300))
         node.arguments = ["--host", "127.0.0.1", "--quic-port", str(node.quic_port)]
         node.arguments += ["--http-addr", f"127.0.0.1:{node.http_port}", "--dns-port", str(node.dns_port)]
-    found(nodes)
+    bootstrap_cluster(nodes)
 
 
 def test_air_gapped_cluster_sends_nothing_outside_the_lan(lab, lan):
@@ -64,7 +73,7 @@ def test_air_gapped_cluster_sends_nothing_outside_the_lan(lab, lan):
     for node in nodes:
         node.on.set_resolver(gateway.address)
     with captured(gateway) as frames:
-        found(nodes)
+        bootstrap_cluster(nodes)
     destinations = {socket.inet_ntoa(frame[30:34]) for frame in frames if frame[12:14] == b"\x08\x00"}  # IPv4
     assert destinations <= {node.on.address for node in nodes}
 
@@ -95,7 +104,7 @@ def test_auto_cluster_forms_adds_a_learner_and_survives_a_full_restart(lab, lan)
         node.kill()
     for node in nodes:
         node.start()
-    all_is_well(nodes)
+    wait_cluster_healthy(nodes)
     assert identities() == before
 
 
@@ -106,14 +115,14 @@ def test_containers_are_recreated_with_new_addresses(lab, lan):
     nodes = on_lan(lab, lan, 3, **NO_MDNS, ASPEN_IROH_BOOTSTRAP_NODES=",".join(names))
     for node in nodes:
         node.on.set_hosts(names)
-    found(nodes, located=[])
+    bootstrap_cluster(nodes, located=[])
     moved = nodes[2]  # a pod is evicted and rescheduled with its volume
     moved.kill()
     moved.on.readdress(lan, "10.9.0.77/24")
     for node in nodes:
         node.on.set_hosts(names | {"aspen-2.aspen": "10.9.0.77"})
     moved.start()
-    all_is_well(nodes)
+    wait_cluster_healthy(nodes)
     wait_until(
         lambda: moved.connected_at(nodes[0]) == {"10.9.0.77:7300"},
         "the node is reached at its new address",
@@ -124,7 +133,7 @@ def test_containers_are_recreated_with_new_addresses(lab, lan):
 @pytest.mark.long
 def test_cluster_reconnects_after_address_changes(lab, lan):
     nodes = on_lan(lab, lan, 3, **QUIET)
-    found(nodes)
+    bootstrap_cluster(nodes)
     put(nodes[0], "before")
     for node in nodes:
         node.on.readdress(lan, f"10.9.0.{node.node_id + 100}/24")
@@ -132,7 +141,7 @@ def test_cluster_reconnects_after_address_changes(lab, lan):
             wait_until(
                 lambda n=node, o=other: f"{n.on.address}:7300" in n.connected_at(o), f"{node} is found", 60
             )
-        all_is_well(nodes)
+        wait_cluster_healthy(nodes)
 
     name = "one.cluster.test"  # kept current externally; each round enables only one mechanism
     by_dns = {"ASPEN_IROH_ENABLE_DNS_DISCOVERY": "true", "ASPEN_IROH_DNS_DISCOVERY_URL": f"dns://{name}:5300"}
@@ -152,5 +161,5 @@ def test_cluster_reconnects_after_address_changes(lab, lan):
             node.on.readdress(lan, f"10.9.{step}.{node.node_id + 100}/24")
             node.on.set_hosts({name: nodes[0].on.address})
             node.start()
-        all_is_well(nodes)
-        assert all(holds(node, "before") for node in nodes), settings
+        wait_cluster_healthy(nodes)
+        assert all(has_stored_text(node, "before") for node in nodes), settings

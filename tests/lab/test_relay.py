@@ -15,12 +15,12 @@ from tests.support.lab.relayed import (
     QUIET,
     RELAYED,
     behind_nat,
+    bootstrap_cluster,
     captured,
-    found,
-    meet,
     on_lan,
     put,
     start_relay,
+    wait_for_path,
 )
 
 pytestmark = pytest.mark.long
@@ -48,13 +48,13 @@ def test_cluster_forms_through_a_nat_relay_that_sees_no_plaintext(lab, internet,
     one, two, newcomer = nodes
     with captured(relay_host) as packets:
         relay = start_relay(relay_host, one.cookie)
-        found([one, two], located=[])
+        bootstrap_cluster([one, two], located=[])
         newcomer.settings["ASPEN_TICKET"] = one.request("GET", "/cluster-ticket").json["ticket"]
         newcomer.start()
         newcomer.wait_ready(90)
         put(one, "secret-of-the-cluster", two, newcomer)
         for pair in ((one, two), (one, newcomer), (two, newcomer)):
-            meet(*pair, "relay")
+            wait_for_path(*pair, "relay")
         shown = two.on.aspen("peers", "--addr", two.addr)
         assert shown.stdout.count(" relay ") == 2, shown
 
@@ -74,11 +74,11 @@ def test_path_switches_between_direct_and_relayed_with_the_firewall(lab, interne
     one, two = (lab.host(f"h{i}").plug(internet, f"203.0.113.{i}/24").node(i, **RELAYED) for i in (1, 2))
     start_relay(relay_host, one.cookie)
     set_drop_rule(one, "meta l4proto udp")
-    found([one, two])
-    meet(one, two, "relay")
+    bootstrap_cluster([one, two])
+    wait_for_path(one, two, "relay")
     for node, match, path in ((one, None, "direct"), (two, "meta l4proto udp", "relay")):
         set_drop_rule(node, match)
-        meet(one, two, path)
+        wait_for_path(one, two, path)
         put(one, path, two)
 
 
@@ -86,8 +86,8 @@ def test_hole_punching_through_port_preserving_nats(lab, internet, relay_host):
     """Each node learns its public address from the NAT relay and gossips it, then both dial."""
     one, two = (behind_nat(lab, i, internet, random_ports=False).node(i, **RELAYED) for i in (1, 2))
     start_relay(relay_host, one.cookie)
-    found([one, two], located=[])
-    meet(one, two, "direct")
+    bootstrap_cluster([one, two], located=[])
+    wait_for_path(one, two, "direct")
     put(two, "through-both-nats", one)
 
 
@@ -96,9 +96,9 @@ def test_public_node_is_discovered_as_nat_relay(lab, internet):
     three = lab.host("public").plug(internet, "203.0.113.3/24").node(3, ASPEN_IROH_RELAY_SERVER="true")
     three.arguments = ["--http-addr", "203.0.113.3:8080", "--admin-addr", "127.0.0.1:8080"]
     one, two = (behind_nat(lab, i, internet).node(i, **NO_MDNS) for i in (1, 2))
-    found([one, two, three], located=[three])
+    bootstrap_cluster([one, two, three], located=[three])
     for expected_path in ((one, two, "relay"), (one, three, "direct"), (two, three, "direct")):
-        meet(*expected_path)
+        wait_for_path(*expected_path)
     put(two, "by-the-built-in-relay", one, three)
 
 
@@ -122,8 +122,8 @@ def test_multi_region_discovery_through_one_public_node(lab, internet):
     two, three = (behind_nat(lab, i, internet).node(i, **settings) for i in (2, 3))
     for node in (one, two, three):
         node.on.set_hosts({"dns-node.example.com": public.address})
-    found([one, two, three], located=[])
-    meet(two, three, "relay")
+    bootstrap_cluster([one, two, three], located=[])
+    wait_for_path(two, three, "relay")
     wait_until(
         lambda: two.known_peers()[one.identity.z32]["path"] == "direct", "node 1 is reached directly", 60
     )
@@ -138,7 +138,7 @@ def test_learner_behind_a_nat_catches_up_on_a_newer_membership(lab, internet):
     learner = behind_nat(lab, 3, internet, random_ports=False).node(3, **NO_MDNS)
     home = Network("in3")
     learner.peers = [leader.as_peer, gossiping.as_peer]
-    found([leader, gossiping])
+    bootstrap_cluster([leader, gossiping])
 
     def add(node_id: int, key: str) -> None:
         peer = f"{node_id}@{key}@203.0.113.3:7300"
@@ -156,7 +156,7 @@ def test_learner_behind_a_nat_catches_up_on_a_newer_membership(lab, internet):
     learner.on.unplug(home)
     add(4, "y" * 52)
     learner.start()
-    learner.wait_answers()
+    learner.wait_responding()
     time.sleep(1.5 * NET_DIAL_MS / 1_000)  # wait for its dial to fail, which is not observable
     learner.on.replug(home)
     wait_until(lambda: members() == {1, 2, 3, 4}, "the learner has caught up", 90)
@@ -168,7 +168,7 @@ def test_writes_fall_back_to_quic_while_tcp_is_blocked(lab):
         return sum(any(each["tcp"] for each in peer["connections"]) for peer in peers)
 
     nodes = on_lan(lab, lab.network("office"), 3)
-    found(nodes)
+    bootstrap_cluster(nodes)
     wait_until(lambda: by_tcp() == 6, "all reach each other by TCP")
     term = nodes[0].status()["term"]
     for node in nodes:

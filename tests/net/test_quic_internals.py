@@ -15,7 +15,7 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from aspen import limits
 from aspen.identity import Identity
 from aspen.net import quic_internals
-from aspen.net.quic_internals import QuicPipe, ReceiveWindow, ResetTokens, configuration
+from aspen.net.quic_internals import ExtendedQuicConnection, ReceiveWindow, ResetTokens, configuration
 
 ADDRESS = ("127.0.0.1", 7300)
 
@@ -28,9 +28,9 @@ class Pair:
         self.now = 100.0
         certificate, key = quic_internals.make_certificate(self.identity)
         listening = configuration(["x/1"], 5, certificate=certificate, private_key=key)
-        self.dialler = QuicPipe(configuration(["x/1"], 5), ResetTokens(Identity.generate()))
+        self.dialler = ExtendedQuicConnection(configuration(["x/1"], 5), ResetTokens(Identity.generate()))
         ids = self.dialler.original_destination_connection_id, None
-        self.listener = QuicPipe(listening, ResetTokens(self.identity), ids)
+        self.listener = ExtendedQuicConnection(listening, ResetTokens(self.identity), ids)
         self.dialler.connect(ADDRESS, self.now)
 
     def deliver(self, side, other):

@@ -9,7 +9,7 @@ import pytest
 
 from aspen.limits import NET_STREAMS, NET_TCP_RECORD_BYTES, NET_UNAUTHENTICATED
 from aspen.net.records import OPENING_BYTES, TOKEN_BYTES, Offer, RecordEncryptor
-from tests.support.e2e.tcp_wire import TcpWire
+from tests.support.e2e.tcp_wire import TcpProxy
 from tests.support.net.peers import all_use_tcp, assert_aborted, soon, until
 
 SILENCE_MS = 20_000
@@ -19,7 +19,7 @@ SILENCE_MS = 20_000
 def wire(monkeypatch):
     """Return a TCP proxy, and direct all offers made during the test through it."""
     monkeypatch.setattr("aspen.limits.NET_TCP_RETRY_MIN_MS", 20)
-    wire = TcpWire()
+    wire = TcpProxy()
     new = Offer.new
 
     def through(port: int) -> Offer:

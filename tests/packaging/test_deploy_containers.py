@@ -169,7 +169,7 @@ def test_compose_variables_form_a_cluster(request, tmp_path):
         node.peers = [f"{each.host}:{each.quic_port}" for each in nodes]
         node.public_port = free_port()
         node.start()
-        request.addfinalizer(node.end_whatever_is_left)
+        request.addfinalizer(node.kill_all_processes)
     for node in nodes:
         node.wait_ready()
     assert [member["role"] for member in nodes[0].status()["members"]] == ["voter"] * 3

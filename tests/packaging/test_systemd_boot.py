@@ -9,7 +9,7 @@ import pytest
 from tests.support.cli.documented import blocks, blocks_for
 from tests.support.e2e.processes import wait_until
 from tests.support.lab.lab import Lab
-from tests.support.packaging.booted import REPOSITORY, Machine, booted, install, skip_without_a_boot
+from tests.support.packaging.booted import REPOSITORY, Machine, booted, install, skip_unless_systemd_boots
 
 pytestmark = pytest.mark.long
 
@@ -21,7 +21,7 @@ SHORT_WATCHDOG = "[Service]\nWatchdogSec=6\nTimeoutAbortSec=2\n"
 
 @pytest.fixture(scope="module")
 def installed(tmp_path_factory):
-    skip_without_a_boot()
+    skip_unless_systemd_boots()
     # Becomes /, so all users must be able to read it.
     installed = tmp_path_factory.mktemp("made") / "installed"
     result = install(installed)

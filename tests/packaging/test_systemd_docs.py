@@ -12,7 +12,7 @@ from tests.support.packaging.booted import (
     SYSTEM_PYTHON,
     UNCOMPILED,
     booted,
-    skip_without_a_boot,
+    skip_unless_systemd_boots,
     wheels,
 )
 
@@ -24,7 +24,7 @@ SETTINGS = "/etc/aspen/aspen.toml"
 @pytest.fixture(scope="module")
 def fresh_machine(tmp_path_factory):
     """Yield a machine without Aspen, and the environment variables for `make` on it."""
-    skip_without_a_boot()
+    skip_unless_systemd_boots()
     work = tmp_path_factory.mktemp("boot")
     try:
         pip_arguments = wheels(work / "first")

@@ -23,7 +23,7 @@ def patient(monkeypatch):
 
 async def test_a_packet_is_stored_at_the_twenty_nodes_closest_to_its_key():
     async with running(*[HOST] * 30) as (client, nodes):
-        assert (await client.put(PACKET)).nodes == DHT_CLOSEST == 20
+        assert (await client.put(PACKET)).node_count == DHT_CLOSEST == 20
         nearest = sorted(nodes, key=lambda node: int.from_bytes(node.id) ^ int.from_bytes(target(KEY)))
         assert [len(node.puts) for node in nearest] == [1] * 20 + [0] * 10
         nodes[0].refuses = True  # the client remembers nodes other than its bootstrap node
@@ -35,20 +35,20 @@ async def test_node_id_is_derived_once_enough_nodes_agree_on_our_address():
         for node in nodes:
             assert not is_valid(client.own_id, "9.8.7.6")
             for _ in range(2 * DHT_ADDRESS_REPORTERS):  # repeated reports from one node count once
-                assert await client.ask_for(node.address, TARGET) is not None
+                assert await client.query_node(node.address, TARGET) is not None
         assert is_valid(client.own_id, "9.8.7.6")
 
 
 async def test_incoming_queries_and_unsolicited_responses_are_ignored():
     """A read-only node does not respond (BEP 43)."""
     async with running(HOST) as (client, (node,)):
-        await client.ask_for(node.address, TARGET)
+        await client.query_node(node.address, TARGET)
         ping = {b"t": b"tt", b"y": b"q", b"q": b"ping", b"a": {b"id": node.id}}
         forged = [{b"t": t, b"y": b"r", b"r": {b"id": TARGET}} for t in (bytes(4), b"", b"garbage")]
         for datagram in (*map(encode, (ping, *forged)), os.urandom(60)):
             node.transport.sendto(datagram, node.asked_by)
         for _ in range(2):  # any response would arrive before the second of these
-            assert (await client.ask_for(node.address, TARGET)).node_id == node.id
+            assert (await client.query_node(node.address, TARGET)).node_id == node.id
         assert node.other_messages == []
 
 
@@ -60,14 +60,14 @@ async def test_key_is_unknown_if_the_lookup_times_out(turn_clock):
         getting = asyncio.create_task(client.get(KEY, timeout_ms=20_000))
         await is_asked.wait()
         for node in nodes[:2] * 2:  # these answers come after those to the lookup
-            await client.ask_for(node.address, TARGET)
+            await client.query_node(node.address, TARGET)
         turn_clock(20)
         result = await getting
         assert result.nodes_answered == 2
         with pytest.raises(NetworkError, match="too few DHT nodes"):
             result.result()
         is_asked.clear()
-        asking = asyncio.create_task(client.ask_for(nodes[2].address, TARGET))
+        asking = asyncio.create_task(client.query_node(nodes[2].address, TARGET))
         await is_asked.wait()
     await asyncio.wait({asking}, timeout=30)
     assert asking.cancelled(), "closing cancels pending lookups"
@@ -111,7 +111,7 @@ async def test_older_or_forged_item_is_ignored(item):
         nodes[1].item = item
         result = await client.get(KEY)
         assert (result.result(), result.invalid) == (PACKET, None)
-        assert (await client.put(PACKET)).nodes == 2
+        assert (await client.put(PACKET)).node_count == 2
 
 
 @pytest.mark.parametrize(("refusing", "is_outdated"), [(1, False), (2, True)])
@@ -120,7 +120,7 @@ async def test_too_old_error_needs_a_majority(refusing, is_outdated):
         for node in nodes[:refusing]:
             node.put_error = TOO_OLD
         stored = await client.put(PACKET)
-        assert (stored.nodes, stored.is_outdated) == (3 - refusing, is_outdated)
+        assert (stored.node_count, stored.is_outdated) == (3 - refusing, is_outdated)
 
 
 async def test_packet_that_wins_a_race_is_fetched():

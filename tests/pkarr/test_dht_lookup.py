@@ -27,9 +27,9 @@ def walk(lookup: Lookup, living: dict[Address, bytes], known_to: Callable) -> li
         for address in lookup.next_to_query(8):
             asked += 1
             if address in living:
-                lookup.answered(address, living[address], known_to(living[address]), b"token")
+                lookup.on_response(address, living[address], known_to(living[address]), b"token")
             else:
-                lookup.failed(address)
+                lookup.on_failure(address)
     assert asked <= DHT_LOOKUP_QUERIES
     return [each.address for each in lookup.closest]
 
@@ -62,7 +62,7 @@ def test_concurrency_is_limited_and_no_node_is_queried_twice():
     lookup = Lookup(TARGET, contacts(60), [])
     first = lookup.next_to_query(3)
     assert (len(first), lookup.next_to_query(3)) == (3, [])
-    lookup.failed(first[0])
+    lookup.on_failure(first[0])
     (second,) = lookup.next_to_query(3)
     assert second not in first
 
@@ -71,8 +71,8 @@ def test_unsolicited_response_is_ignored():
     nodes = contacts(30)
     lookup = Lookup(TARGET, nodes[:2], [])
     for unasked in (nodes[9], nodes[0]):
-        lookup.answered(unasked.address, unasked.node_id, nodes, b"t")
-    assert (lookup.answers, len(lookup.next_to_query(99))) == (0, 2)
+        lookup.on_response(unasked.address, unasked.node_id, nodes, b"t")
+    assert (lookup.response_count, len(lookup.next_to_query(99))) == (0, 2)
 
 
 def test_lookup_without_nodes_or_with_a_wrong_node_id_ends():
@@ -103,7 +103,7 @@ def test_lookup_terminates_despite_ever_closer_nodes():
 def led_to(referrer: str, named: str) -> bool:
     lookup = Lookup(TARGET, [DhtContact(b"\xff" * 20, (referrer, 6881))], [])
     (asked,) = lookup.next_to_query(1)
-    lookup.answered(asked, b"\xff" * 20, [DhtContact(b"\x01" * 20, (named, 80))], None)
+    lookup.on_response(asked, b"\xff" * 20, [DhtContact(b"\x01" * 20, (named, 80))], None)
     return bool(lookup.next_to_query(1))
 
 
@@ -141,7 +141,7 @@ def test_chosen_ids_near_the_target_lose_to_honest_nodes():
     liars = [DhtContact(bytes(19) + bytes((i,)), (f"8.{i}.8.8", 1)) for i in range(30)]
     lookup = Lookup(TARGET, [*liars, *honest], [])
     assert walk(lookup, ids([*liars, *honest]), lambda _: []) == [*ids(sorted(honest))][:DHT_CLOSEST]
-    assert lookup.answers == DHT_CLOSEST
+    assert lookup.response_count == DHT_CLOSEST
 
 
 @pytest.mark.parametrize(("host", "asked"), [("9.9.9.9", 1), ("10.9.9.9", 4)])

@@ -59,7 +59,7 @@ async def test_awaited_packet_goes_first(dht):
     publisher = dht.publisher()
     for each in PACKETS[:5]:
         publisher.publish(each, is_renewal=False)
-    assert (await publisher.report(PACKETS[4], 30)).nodes == 1
+    assert (await publisher.wait_for_result(PACKETS[4], 30)).nodes == 1
     assert dht.keys[0] == KEYS[4]
 
 
@@ -71,14 +71,14 @@ async def test_unreachable_node_does_not_hide_the_count(monkeypatch, turn_clock)
         publisher = started_publisher(client, 1_000)
         with turn_clock.stopped():
             publisher.publish(PACKET, is_renewal=False)
-            reporting = asyncio.create_task(publisher.report(PACKET, 6))
+            reporting = asyncio.create_task(publisher.wait_for_result(PACKET, 6))
             while not hasattr(nodes[1], "asked_by"):
-                await client.ask_for(nodes[0].address, bytes(20))
+                await client.query_node(nodes[0].address, bytes(20))
             for _ in range(2):  # advance to the store phase, then to the deadline
                 for node in nodes[:2] * 4:  # these answers follow those to the publication
-                    await client.ask_for(node.address, bytes(20))
+                    await client.query_node(node.address, bytes(20))
                 turn_clock(3)
-            assert (await reporting).nodes == 2
+            assert (await reporting).node_count == 2
         await publisher.close()
 
 
@@ -86,7 +86,7 @@ async def test_only_the_newest_queued_packet_is_published(dht):
     publisher = dht.publisher()
     for later_us in (1, 3, 2):
         publisher.publish(packet(later_us=later_us), is_renewal=False)
-    await publisher.report(packet(later_us=3), 30)
+    await publisher.wait_for_result(packet(later_us=3), 30)
     assert dht.puts == [NOW_US + 3]
 
 

@@ -194,9 +194,9 @@ def test_event_pages_never_split_a_revision(member):
         member.apply(KvSet(tuple((b"%d" % key, b"%d" % n) for key in range(10))))
     after = 0
     seen = []
-    while (events := member.changes(after, 15, but=b"3")).through != after:
+    while (events := member.changes(after, 15, but=b"3")).complete_through != after:
         seen += [(revision, len(changes)) for revision, changes in events.batches]
-        after = events.through
+        after = events.complete_through
     assert seen == [(revision, 9) for revision in range(1, 6)]
 
 

@@ -333,14 +333,14 @@ def test_journal_stays_short(store, small_journal, monkeypatch):
     for step in range(300):
         renew_all(state, 2_000_000 + step, [KEYS[step % len(KEYS)]])
         assert len(rows(store, [JOURNAL_TABLE])[JOURNAL_TABLE]) <= 1.5 * limits.RENEWAL_MERGE_MAX_ROWS
-        assert extent(store).stale_ages <= extent(store).rows
+        assert extent(store).stale_age_count <= extent(store).row_count
 
 
 def test_journal_is_bounded_if_no_merge_ever_ends(tmp_path, small_journal):
     for step in range(limits.RENEWAL_JOURNAL_ROWS + 5):
         with opened(tmp_path) as store:
             renew_all(member(store), 2_000_000 + step, KEYS[:1])
-            journal_rows = extent(store).rows
+            journal_rows = extent(store).row_count
     assert journal_rows == limits.RENEWAL_JOURNAL_ROWS + 1  # The last row cancels the pending renewal.
 
 

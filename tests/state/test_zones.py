@@ -292,7 +292,7 @@ def test_change_rebuilds_one_entry_of_the_notify_list(world):
     assert kept(read, world, c.ZoneUpdate(n("z0."), (), (add(a("www.z0.")),))) == 8
     assert kept(read, world, c.ZoneDelete(n("z0."))) == 8
     assert kept(read, world, c.ZoneConfigure(n("z1."), ZoneSettings(notify=("192.0.2.8",)))) == 7
-    assert read() == World(world.store).zones.announced()
+    assert read() == World(world.store).zones.notifying_zones()
     assert {(each.targets, each.serial) for each in read()} == {(("192.0.2.7",), 1), (("192.0.2.8",), 1)}
 
 
@@ -304,7 +304,7 @@ def test_change_rebuilds_one_entry_of_the_secondary_list(world):
     assert kept(read, world, c.ZoneSecondaryStatus(n("z0."), world.zone("z0.").zone_id, notified=True)) == 8
     assert kept(read, world, c.ZoneSetPrimaries(n("z1."), ("192.0.2.2",), None, False)) == 8
     assert kept(read, world, c.ZoneDelete(n("z2."))) == 8
-    assert read() == World(world.store).zones.followed()
+    assert read() == World(world.store).zones.secondary_zones()
     assert [each.state.notify_count for each in read()] == [1, 1] + [0] * 6
 
 
@@ -363,7 +363,7 @@ def checked(world: World, before: tuple | None) -> tuple:
     nodes = dict(zone.walk())
     assert [owner for owner, _ in zone.walk()] == sorted({APEX, *nodes}, key=canonical)
     (soa_data,) = nodes[APEX][SOA].rdatas
-    assert (zone.numbers().records, zone.serial) == (len(records) + 1, int.from_bytes(soa_data[-20:-16]))
+    assert (zone.counters().records, zone.serial) == (len(records) + 1, int.from_bytes(soa_data[-20:-16]))
     for owner in {*nodes, *(owner[1 + owner[0] :] for owner in nodes), n(NEW)}:
         exists = owner.endswith(APEX) and any(canonical(of).is_subdomain(canonical(owner)) for of in nodes)
         assert zone.node(owner) == (nodes.get(owner, {}) if exists else None)

@@ -133,7 +133,7 @@ class Secondaries(Cluster):
 
     async def remove(self, name: str, text: str) -> None: ...
 
-    async def lacking(self, name: str, text: str) -> list[str]:
+    async def servers_without_record(self, name: str, text: str) -> list[str]:
         assert not self.authority.validated, "validation was requested too early"
         self.polls -= 1
         return [] if self.polls < 0 else ["ns2.example."]

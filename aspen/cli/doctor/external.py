@@ -75,7 +75,7 @@ async def dns_error(client: DnsClient, name: str, rrtype: int) -> str | None:
     """Send a query and close the client. Return the reason for a failure, or None on success."""
     try:
         async with asyncio.timeout(DOCTOR_TIMEOUT_MS / 1000):
-            await client.ask(name_from_text(name), rrtype)
+            await client.query(name_from_text(name), rrtype)
     except (NetworkError, TimeoutError, OSError) as error:
         return _describe_error(error)
     finally:

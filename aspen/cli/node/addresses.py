@@ -63,7 +63,7 @@ def listen_hosts(config: ClusterBootstrapConfig, sockets: ActivatedSockets) -> l
     if sockets.address("https") is None:
         hosts.append(ListenHost(https_setting or "http_addr", config.https_host))
     binds_dot = https.enable_dot and sockets.address("dot") is None
-    binds_doq = https.enable_doq and not sockets.count("doq")
+    binds_doq = https.enable_doq and not sockets.udp_count("doq")
     if dns.enable and (binds_dot or binds_doq):
         hosts.append(ListenHost(https_setting or dns_setting, config.encrypted_dns_host))
     return hosts

@@ -35,7 +35,7 @@ from aspen.limits import ADDRESS_MAX_EXTENSION_MS, SERVICE_MAX_EXTENSION_MS, SHU
 if TYPE_CHECKING:
     from asyncio import AbstractEventLoop, Event, Future
 
-    from aspen.base.systemd import ActivatedSockets, Manager
+    from aspen.base.systemd import ActivatedSockets, ServiceManager
     from aspen.cluster.early_start import EarlyStart
     from aspen.config import ClusterBootstrapConfig
     from aspen.config.sources import LoadedConfig
@@ -273,20 +273,20 @@ async def _serve(
     """
     import asyncio
 
-    from aspen.base.systemd import ActivatedSockets, Manager
+    from aspen.base.systemd import ActivatedSockets, ServiceManager
     from aspen.cli.node.addresses import listen_hosts, missing_addresses, wait_for_addresses
     from aspen.cli.node.timeout_extension import extend_timeout
     from aspen.cluster.early_start import start_dns_early
 
     sockets = ActivatedSockets.from_environment(os.environ, os.getpid())
-    manager = Manager.from_environment(os.environ, os.getpid())
+    manager = ServiceManager.from_environment(os.environ, os.getpid())
     hosts = listen_hosts(config, sockets)
     stop = asyncio.Event()
     remove_handlers = stop_on_signals(stop)
     # Limit the extension, so that a mistyped address doesn't delay the boot for long. Afterwards systemd
     # restarts the node.
     with extend_timeout(manager, ADDRESS_MAX_EXTENSION_MS):
-        await wait_for_addresses(hosts, stop, manager.status)
+        await wait_for_addresses(hosts, stop, manager.set_status)
     if stop.is_set():
         return False
     remove_handlers()  # While the node's modules are imported, a signal terminates the process immediately.
@@ -308,7 +308,7 @@ async def _serve(
 async def _run_until_stopped(
     early_start: EarlyStart | None,
     sockets: ActivatedSockets,
-    manager: Manager,
+    manager: ServiceManager,
     config: ClusterBootstrapConfig,
     reread_config: Callable[[], ClusterBootstrapConfig],
     show_joining: bool,
@@ -393,7 +393,7 @@ def _install_handlers(
     stop: Event,
     reloadable: Sequence[Node],
     reread_config: Callable[[], ClusterBootstrapConfig],
-    manager: Manager,
+    manager: ServiceManager,
 ) -> Callable[[], None]:
     """Handle stop and reload requests. Return a function that removes the SIGINT and SIGTERM handlers."""
     import asyncio
@@ -406,7 +406,9 @@ def _install_handlers(
     return remove_handlers
 
 
-async def _wait_for_start(starting: Future[Node], stopping: Future[Any], manager: Manager) -> Node | None:
+async def _wait_for_start(
+    starting: Future[Node], stopping: Future[Any], manager: ServiceManager
+) -> Node | None:
     """Return the node once it has started. If a stop is requested first, cancel the start and return None."""
     import asyncio
 
@@ -442,10 +444,10 @@ def _announce_start(node: Node, config: ClusterBootstrapConfig, show_joining: bo
         _print_progress("Ctrl-C stops the node, and the same command starts it again.")
 
 
-async def _shut_down(node: Node, manager: Manager, *, transfer_leadership: bool) -> None:
+async def _shut_down(node: Node, manager: ServiceManager, *, transfer_leadership: bool) -> None:
     from aspen.cli.node.timeout_extension import extend_timeout
 
-    manager.stopping()
+    manager.notify_stopping()
     with extend_timeout(manager, SERVICE_MAX_EXTENSION_MS):
         if transfer_leadership:  # Otherwise, writes would stall until the next election.
             await node.consensus.control.resign_leadership(SHUTDOWN_LEADER_TRANSFER_MS)
@@ -488,7 +490,7 @@ def _make_sighup_handler(
     reloadable: Sequence[Node],
     reread_config: Callable[[], ClusterBootstrapConfig],
     stop: Event,
-    manager: Manager,
+    manager: ServiceManager,
 ) -> Callable[[], None]:
     """Return a SIGHUP handler that reloads the configuration, or stops the node if its terminal closed."""
     import structlog
@@ -504,7 +506,7 @@ def _make_sighup_handler(
             stop.set()
             return
         for node in reloadable:
-            manager.reloading()
+            manager.notify_reloading()
             try:
                 applied, needs_restart, warnings = reload(node, reread_config())
             except AspenError as error:
@@ -513,7 +515,7 @@ def _make_sighup_handler(
                 for text in warnings:
                     log.warning("configuration", says=text)
                 log.info("configuration_reloaded", taken_over=applied, waits_for_restart=needs_restart)
-            manager.ready()
+            manager.notify_ready()
 
     return handle_sighup
 

@@ -12,7 +12,7 @@ from typing import Final
 import structlog
 
 from aspen import limits
-from aspen.base.systemd import Manager
+from aspen.base.systemd import ServiceManager
 from aspen.cli.node.timeout_extension import extend_timeout
 from aspen.cli.node.watchdog import StallDetector
 from aspen.node import Node
@@ -49,34 +49,34 @@ async def wait_until_removed(node: Node) -> None:
         await asyncio.sleep(limits.SERVICE_STATUS_MS / 1000)
 
 
-async def report_to_manager(manager: Manager, node: Node) -> None:
+async def report_to_manager(manager: ServiceManager, node: Node) -> None:
     """Report readiness, then send status updates and watchdog keep-alives until cancelled."""
     if not manager.is_connected:
         return
     detector = StallDetector(node)
     with extend_timeout(manager, limits.SERVICE_MAX_EXTENSION_MS):
         while (stall := await detector.check()) is not None:
-            manager.status(f"starting: {stall}")
+            manager.set_status(f"starting: {stall}")
             await asyncio.sleep(limits.SERVICE_PROBE_RETRY_MS / 1000)
-    manager.status(status_line(node))
-    manager.ready()
+    manager.set_status(status_line(node))
+    manager.notify_ready()
     log.info("service_ready", watchdog_ms=manager.watchdog_ms)
     async with asyncio.TaskGroup() as tasks:
         if manager.watchdog_ms is not None:
             tasks.create_task(_feed_watchdog(manager, manager.watchdog_ms, detector))
         while True:
-            manager.status(status_line(node))
+            manager.set_status(status_line(node))
             await asyncio.sleep(limits.SERVICE_STATUS_MS / 1000)
 
 
-async def _feed_watchdog(manager: Manager, watchdog_ms: int, detector: StallDetector) -> None:
+async def _feed_watchdog(manager: ServiceManager, watchdog_ms: int, detector: StallDetector) -> None:
     """Send keep-alives. A failed check is retried quickly, so only a lasting stall causes a restart."""
     interval_ms = watchdog_ms / _KEEPALIVES_PER_TIMEOUT
     previous_stall = None
     while True:
         stall = await detector.check()
         if stall is None:
-            manager.alive()
+            manager.notify_alive()
         elif stall != previous_stall:
             log.error("watchdog_keepalive_withheld", reason=stall)
         previous_stall = stall

@@ -7,11 +7,11 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 
 from aspen import limits
-from aspen.base.systemd import Manager
+from aspen.base.systemd import ServiceManager
 
 
 @contextmanager
-def extend_timeout(manager: Manager, limit_ms: int) -> Iterator[None]:
+def extend_timeout(manager: ServiceManager, limit_ms: int) -> Iterator[None]:
     """Keep extending the timeout while the block runs, for at most `limit_ms`.
 
     The extensions are sent from the event loop, so a node whose loop is blocked still times out.
@@ -22,7 +22,9 @@ def extend_timeout(manager: Manager, limit_ms: int) -> Iterator[None]:
 
     async def keep_extending() -> None:
         for _ in range(limit_ms // limits.SERVICE_EXTEND_MS):
-            manager.extend(2 * limits.SERVICE_EXTEND_MS)  # Two intervals, in case the next one is late.
+            manager.extend_timeout(
+                2 * limits.SERVICE_EXTEND_MS
+            )  # Two intervals, in case the next one is late.
             await asyncio.sleep(limits.SERVICE_EXTEND_MS / 1000)
 
     task = asyncio.create_task(keep_extending(), name="timeout extension")

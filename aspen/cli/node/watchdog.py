@@ -35,7 +35,7 @@ class StallDetector:
         """Return the reason why the node is stalled, or None if it has made progress since the last call."""
         node = self._node
         if not node.health.alive:
-            return "; ".join(check.reason for check in node.health.vital() if check.reason)
+            return "; ".join(check.reason for check in node.health.liveness_checks() if check.reason)
         dns = node.dns
         if dns is None:
             return None

@@ -276,7 +276,7 @@ class GossipPorts:
     cheap."""
     sign: Sign
     verify: Verify
-    bound_to: Callable[[int], EndpointId | None]
+    member_key: Callable[[int], EndpointId | None]
     """Returns the key of the member with a given node ID, or None if there is no such member."""
     contacts: Callable[[], Iterable[EndpointId]]
     """Returns the nodes that may be reachable: the members, and all other nodes with a known address."""
@@ -388,7 +388,7 @@ class GossipCore:
                     if identifier in recent:
                         self._send(sender, Gossip(identifier, recent[identifier]))
 
-    def unreachable(self, endpoint_id: EndpointId) -> None:
+    def on_unreachable(self, endpoint_id: EndpointId) -> None:
         """Drop a peer whose connection was lost or could not be established."""
         self.peers.pop(endpoint_id, None)
 
@@ -546,7 +546,7 @@ class GossipCore:
         is_latest_plausible = latest_us <= now_us + limits.GOSSIP_MAX_SKEW_MS * 1_000
         if is_latest_plausible and claim.timestamp_us <= latest_us:
             raise GossipError("replayed", "the announcement is not newer than the author's previous one")
-        if claim.node_id and self._ports.bound_to(claim.node_id) not in (None, endpoint_id):
+        if claim.node_id and self._ports.member_key(claim.node_id) not in (None, endpoint_id):
             raise GossipError("node_id", f"node ID {claim.node_id} belongs to another key")
         self._verify(unverified)
         keep_latest(self._latest_timestamps_us, endpoint_id, claim.timestamp_us, limits.GOSSIP_KNOWN_PEERS)

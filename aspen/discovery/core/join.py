@@ -256,7 +256,7 @@ class Admitted(msgspec.Struct, frozen=True, array_like=True, tag="admitted"):
 
     cluster_id: bytes
     node_id: int
-    cookie: str
+    cluster_secret: str
     """The cluster secret, or empty if the node already authenticated with it."""
     members: tuple[JoinMember, ...]
 
@@ -268,11 +268,11 @@ class Declined(msgspec.Struct, frozen=True, array_like=True, tag="declined"):
     reason: str
 
 
-Answer = Admitted | Declined
-_ANSWER_DECODER: Final[msgspec.msgpack.Decoder[Answer]] = msgspec.msgpack.Decoder(Answer)
+JoinResponse = Admitted | Declined
+_ANSWER_DECODER: Final[msgspec.msgpack.Decoder[JoinResponse]] = msgspec.msgpack.Decoder(JoinResponse)
 
 
-def encode(message: JoinRequest | Answer) -> bytes:
+def encode(message: JoinRequest | JoinResponse) -> bytes:
     return msgspec.msgpack.encode(message)
 
 
@@ -291,7 +291,7 @@ def decode_request(frame_untrusted: bytes) -> JoinRequest:
     return request
 
 
-def decode_answer(frame_untrusted: bytes) -> Answer:
+def decode_answer(frame_untrusted: bytes) -> JoinResponse:
     """Parse the response to a join request. Raises `InputError` if it is invalid."""
     try:
         return _ANSWER_DECODER.decode(frame_untrusted)

@@ -84,7 +84,7 @@ _STRICTNESS: Final[dict[Consistency, int]] = {"stale": 0, "consistent": 1, "lead
 class View(NamedTuple):
     """All data and settings needed to answer queries. Copies of a view share its mutable fields."""
 
-    records: PacketSource
+    packets: PacketSource
     zones: Zones
     configured_origins: Origins
     """The pkarr origins as configured, ignoring any stored zones with the same names."""
@@ -131,7 +131,7 @@ class View(NamedTuple):
         """Reload the origins' SOA records in this view and its copies. Return True if any has changed."""
         changed = False
         for name, origin in with_stored_soas(self.configured_origins, self.zones).items():
-            if origin.negative_soa != self.origins[name].negative_soa:
+            if origin.negative_soa_wire != self.origins[name].negative_soa_wire:
                 self.origins[name] = origin
                 changed = True
         return changed
@@ -229,7 +229,7 @@ def get_answer_block(view: View, public_key: bytes) -> bytes | None:
 
     Raises `NetworkError` if it can't currently be determined whether the key has a packet.
     """
-    block = view.records.packet_answers(public_key)
+    block = view.packets.packet_answers(public_key)
     return view.members.blocks.get(public_key) if block is None else block
 
 
@@ -430,7 +430,7 @@ class Resolution:
         self.rcode = Rcode.NOERROR
         self.authoritative = True
         """The AA flag, which is set if this server is authoritative for the queried name."""
-        self.compact = False
+        self.uses_compact_denial = False
         """True if the answer uses online signing with compact denial of existence (RFC 9824)."""
         self.signature_expired = False
         """True if a signature in the answer has expired."""
@@ -438,7 +438,7 @@ class Resolution:
         """True if the ACL of the queried name's zone denies this client."""
         self.consistency: Consistency = "stale"
         """The strictest read consistency mode among the zones that were read."""
-        self.shared = True
+        self.is_cacheable = True
         """True if the answer is the same for all clients."""
         self.zone_expired = False
         """True if the queried name is in a secondary zone that has expired."""
@@ -516,13 +516,13 @@ class _Resolver:
         if _STRICTNESS[settings.consistency] > _STRICTNESS[resolution.consistency]:
             resolution.consistency = settings.consistency
         if zone.rotates_answers:
-            resolution.shared = False
+            resolution.is_cacheable = False
         if zone.base.expired:
             resolution.zone_expired = is_queried_name
             return False
         if not settings.query_acl:
             return True
-        resolution.shared = False
+        resolution.is_cacheable = False
         if self._client in networks(settings.query_acl):
             return True
         if is_queried_name:
@@ -589,7 +589,7 @@ class _Resolver:
 
     def _use_compact_denial(self) -> None:
         """Switch to compact denial, which reports NXDOMAIN only to clients that opt in (RFC 9824 §5.1)."""
-        self.resolution.compact = True
+        self.resolution.uses_compact_denial = True
         if not self._compact_ok and self.resolution.rcode is Rcode.NXDOMAIN:
             self.resolution.rcode = Rcode.NOERROR
 
@@ -620,7 +620,7 @@ class _Resolver:
             self._answered.add(rrset_key)
             resolution.answer.append(to_records(owner, result.rrtype, rrset))
         if result.verdict is Verdict.DATA:
-            if origin is None and not self._view.policy.minimal:
+            if origin is None and not self._view.policy.minimal_responses:
                 resolution.additional = find_addresses(zone, owner, result.rrtype, rrset)
             return None
         self._alias_count += 1
@@ -641,7 +641,7 @@ class _Resolver:
             resolution.authoritative = False
         resolution.authority.append(to_records(owner, result.rrtype, result.rrset))
         resolution.glue, optional = find_glue(zone, owner.lower(), result.rrset)
-        if not self._view.policy.minimal:
+        if not self._view.policy.minimal_responses:
             resolution.additional = optional
 
     def _add_negative_soa(self, apex: bytes, soa: RRset, name: bytes) -> None:

@@ -16,7 +16,7 @@ from aspen.dns.answer.packet_answers import ANSWER_BLOCK_VERSION, find_answer
 from aspen.dns.answer.respond import DnsTransport, answer
 from aspen.dns.wire.message import ID_BYTES
 from aspen.dns.wire.name import HEADER_BYTES
-from aspen.dns.wire.networks import UNKNOWN
+from aspen.dns.wire.networks import UNKNOWN_ADDRESS
 from aspen.errors import IdentityError
 from aspen.limits import DNSSEC_ONLINE_REPLIES, DNSSEC_ONLINE_STEP_S
 
@@ -101,17 +101,17 @@ class SignedReplyCache:
             first_type = stored.records[_TYPE_START:_TYPE_END]
             if stored.record_count and first_type != fields.qtype.to_bytes(2, "big"):
                 return None  # The name is an alias.
-        reply = answer(query, view, DnsTransport.UDP, UNKNOWN)
+        reply = answer(query, view, DnsTransport.UDP, UNKNOWN_ADDRESS)
         if reply is None:
             return None
         self.last_public_key = public_key
         message = reply.message
-        if reply.shared:  # False if the reply couldn't be signed.
+        if reply.is_cacheable:  # False if the reply couldn't be signed.
             if len(self._replies) >= DNSSEC_ONLINE_REPLIES:
                 self._replies.clear()
             header = message[ID_BYTES:HEADER_BYTES]
             sections = message[len(query) - fields.trailer_bytes :]
             self._replies[shape, key_label] = _CachedReply(
-                public_key, block, view.online.until_s, header, sections
+                public_key, block, view.online.renewal_due_s, header, sections
             )
         return message[ID_BYTES:]

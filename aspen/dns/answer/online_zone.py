@@ -57,19 +57,19 @@ class OnlineSigningStep:
         online = self._online
         name = self._name
         answer, authority = self._pop_new_records()
-        sections.answer += online.answer(sections.answer, answer)
+        sections.answer += online.sign_answer(sections.answer, answer)
         for records in authority:
             soa = (zone.node(zone.apex) or {})[SOA]
             if records.rrtype == SOA:
                 # A negative answer.
                 if _is_cut(zone, name.lower()):
-                    proof = online.no_ds(name, records.ttl)
+                    proof = online.prove_no_ds(name, records.ttl)
                 else:
-                    proof = online.denial(name, _types_in_zone(zone, name.lower()), records.ttl)
+                    proof = online.prove_denial(name, _types_in_zone(zone, name.lower()), records.ttl)
                 self._add_denial(records, soa.ttl, proof)
             elif (ds := (zone.node(records.owner.lower()) or {}).get(DS)) is None:
                 # A referral to an unsigned zone.
-                sections.authority += (records, *online.no_ds(records.owner, negative_ttl(soa)))
+                sections.authority += (records, *online.prove_no_ds(records.owner, negative_ttl(soa)))
             else:
                 # A referral to a signed zone.
                 ds_records = to_records(records.owner, DS, ds)
@@ -97,11 +97,11 @@ class OnlineSigningStep:
             answer.pop()
             soa_owner = name[len(name) - len(origin.name) :]
             authority = [to_records(soa_owner, SOA, origin.soa)]
-        sections.answer += online.answer(sections.answer, answer)
+        sections.answer += online.sign_answer(sections.answer, answer)
         for soa in authority:
             # After a CNAME chain, the negative answer is about the chain's last target.
             denied_name = answer[-1].rdatas[0] if answer else name
-            proof = online.denial(
+            proof = online.prove_denial(
                 denied_name, _types_in_packet(block, key_name, denied_name.lower()), soa.ttl
             )
             self._add_denial(soa, origin.apex_soa.ttl, proof)

@@ -28,7 +28,7 @@ _POINTER_FLAGS: Final = 0xC000
 class Origin:
     """A pkarr origin, with the zone built from its settings and its SOA for negative answers."""
 
-    __slots__ = ("apex_soa", "name", "negative_soa", "soa", "zone")
+    __slots__ = ("apex_soa", "name", "negative_soa_wire", "soa", "zone")
 
     def __init__(self, name: bytes, zone: ZoneReader, soa: RRset | None = None) -> None:
         """`name` must be lower-cased. `soa` is the SOA of the stored zone with that name, if there is one."""
@@ -41,14 +41,14 @@ class Origin:
         """The SOA for negative pkarr answers. Its TTL is short because a packet may be published at any
         time."""
         rdata = self.soa.rdatas[0]
-        self.negative_soa = _RR_FIXED.pack(SOA, CLASS_IN, ttl, len(rdata)) + rdata
+        self.negative_soa_wire = _RR_FIXED.pack(SOA, CLASS_IN, ttl, len(rdata)) + rdata
         """The same record in wire format, without its owner name."""
 
-    def authority(self, origin_offset: int) -> bytes:
+    def negative_authority(self, origin_offset: int) -> bytes:
         """Return the SOA record for a negative answer whose question has the origin at `origin_offset`."""
         is_root = len(self.name) == 1
         owner = b"\x00" if is_root else (_POINTER_FLAGS | origin_offset).to_bytes(2, "big")
-        return owner + self.negative_soa
+        return owner + self.negative_soa_wire
 
 
 Origins = Mapping[bytes, Origin]

@@ -67,7 +67,7 @@ INDEX_OFFSET: Final = 3
 DEFAULT_MARKER: Final = b"\xff\xfe"
 ENTRY: Final = struct.Struct(">HBHH")  # The end of an index entry: count, outcome, start, end.
 _DEFAULT_RRTYPE: Final = 0  # Marks a default entry. Type 0 is reserved (RFC 6895 §3.1), so no record has it.
-DEFAULT_TYPE: Final = b"\x00\x00"  # The same type in wire format.
+DEFAULT_TYPE_WIRE: Final = b"\x00\x00"  # The same type in wire format.
 
 _TYPE_BYTES: Final = 2
 _RR_FIXED: Final = struct.Struct(">HHI")  # Type, class, TTL.
@@ -266,7 +266,7 @@ def find_answer(block: bytes, owner: bytes, rrtype: int) -> PrecomputedAnswer:
     entry_prefix = block[MARKER_OFFSET:INDEX_OFFSET] + bytes((len(owner),)) + owner
     offset = block.find(entry_prefix + rrtype.to_bytes(2, "big"), INDEX_OFFSET)
     if offset < 0:
-        offset = block.find(entry_prefix + DEFAULT_TYPE, INDEX_OFFSET)
+        offset = block.find(entry_prefix + DEFAULT_TYPE_WIRE, INDEX_OFFSET)
         if offset < 0:
             return NO_SUCH_NAME
     count, outcome, start, end = ENTRY.unpack_from(block, offset + len(entry_prefix) + _TYPE_BYTES)
@@ -290,7 +290,7 @@ def list_types(block: bytes, owner: bytes) -> list[int] | None:
     while offset >= 0:
         end = offset + len(entry_prefix)
         rrtype = block[end : end + _TYPE_BYTES]
-        if rrtype == DEFAULT_TYPE:
+        if rrtype == DEFAULT_TYPE_WIRE:
             break
         types.append(int.from_bytes(rrtype, "big"))
         offset = block.find(entry_prefix, end)

@@ -68,7 +68,7 @@ from aspen.dns.wire.message import (
     reply_header,
 )
 from aspen.dns.wire.name import HEADER_BYTES
-from aspen.dns.wire.networks import UNKNOWN
+from aspen.dns.wire.networks import UNKNOWN_ADDRESS
 from aspen.dns.wire.writer import Records, ReplyWriter
 from aspen.dns.zones.zone import Consistency
 from aspen.errors import CannotSign, DnsWireError, NetworkError
@@ -90,7 +90,7 @@ class Reply(NamedTuple):
     message: bytes
     consistency: Consistency = "stale"
     """The zone's read mode. For any mode but `stale`, wait for a read barrier and answer again."""
-    shared: bool = True
+    is_cacheable: bool = True
     """True if the reply is valid for all clients and may be cached."""
 
 
@@ -114,7 +114,7 @@ _EDE_INVALID_TYPE: Final = extended_error(EDE_INVALID_QUERY_TYPE)
 
 
 def answer(
-    query_untrusted: bytes, view: View, transport: DnsTransport, client: bytes = UNKNOWN
+    query_untrusted: bytes, view: View, transport: DnsTransport, client: bytes = UNKNOWN_ADDRESS
 ) -> Reply | None:
     """Answer a query from `client`, a packed IP address.
 
@@ -124,34 +124,36 @@ def answer(
     if not _is_answerable(message):
         return None
     if message[FLAGS_OFFSET] & OPCODE_MASK:  # The opcode is not QUERY.
-        return Reply(error_reply(message, Rcode.NOTIMP), shared=False)
+        return Reply(error_reply(message, Rcode.NOTIMP), is_cacheable=False)
     try:
         query = parse_query(message)
     except DnsWireError as error:
         return Reply(error_reply(message, error.rcode))
     if query.edns is not None and query.edns.version != 0:
         # Don't cache this reply. Cache hits are counted by their header, which can't express BADVERS.
-        return Reply(_empty_reply(message, query, Rcode.BADVERS), shared=False)
-    is_shared = view.policy.clients is None  # With an ACL, the reply depends on the client.
-    if view.policy.clients is not None and client not in view.policy.clients:
-        return Reply(_empty_reply(message, query, Rcode.REFUSED, _EDE_PROHIBITED), shared=False)
+        return Reply(_empty_reply(message, query, Rcode.BADVERS), is_cacheable=False)
+    is_shared = view.policy.allowed_clients is None  # With an ACL, the reply depends on the client.
+    if view.policy.allowed_clients is not None and client not in view.policy.allowed_clients:
+        return Reply(_empty_reply(message, query, Rcode.REFUSED, _EDE_PROHIBITED), is_cacheable=False)
     if query.qclass == CLASS_CHAOS:
-        return Reply(_answer_chaos(message, query, view), shared=is_shared)
+        return Reply(_answer_chaos(message, query, view), is_cacheable=is_shared)
     if query.qclass not in (CLASS_IN, CLASS_ANY) or query.qtype in (AXFR, IXFR):
-        return Reply(_empty_reply(message, query, Rcode.REFUSED), shared=is_shared)
+        return Reply(_empty_reply(message, query, Rcode.REFUSED), is_cacheable=is_shared)
     if query.qtype == NXNAME:  # RFC 9824 §3.5
-        return Reply(_empty_reply(message, query, Rcode.FORMERR, _EDE_INVALID_TYPE), shared=is_shared)
+        return Reply(_empty_reply(message, query, Rcode.FORMERR, _EDE_INVALID_TYPE), is_cacheable=is_shared)
     if query.qtype in META_QTYPES:
-        return Reply(_empty_reply(message, query, Rcode.NOTIMP), shared=is_shared)
+        return Reply(_empty_reply(message, query, Rcode.NOTIMP), is_cacheable=is_shared)
     source = locate(view, query.name, query.qtype)
     if view.status.staleness is not Staleness.FRESH:
         # Until the first sync completes, we can't tell whether we are authoritative for any name.
         if view.status.staleness is Staleness.NO_DATA:
-            return Reply(_empty_reply(message, query, Rcode.SERVFAIL, _EDE_NOT_READY), shared=False)
-        if view.status.staleness is Staleness.SILENT and source is not None:
-            return Reply(_empty_reply(message, query, Rcode.SERVFAIL, _EDE_ISOLATED), shared=is_shared)
+            return Reply(_empty_reply(message, query, Rcode.SERVFAIL, _EDE_NOT_READY), is_cacheable=False)
+        if view.status.staleness is Staleness.STALE_FAILING and source is not None:
+            return Reply(_empty_reply(message, query, Rcode.SERVFAIL, _EDE_ISOLATED), is_cacheable=is_shared)
     if source is None:
-        return Reply(_empty_reply(message, query, Rcode.REFUSED, _EDE_NOT_AUTHORITATIVE), shared=is_shared)
+        return Reply(
+            _empty_reply(message, query, Rcode.REFUSED, _EDE_NOT_AUTHORITATIVE), is_cacheable=is_shared
+        )
 
     limit = size_limit(query.edns, transport)
     name = message[HEADER_BYTES : query.question_end - QUESTION_FIXED_BYTES]
@@ -166,29 +168,29 @@ def answer(
             )
             if stored is not None and stored.outcome is not Outcome.CNAME:
                 return Reply(
-                    _write_packet_reply(message, query, view, source, stored, limit), shared=is_shared
+                    _write_packet_reply(message, query, view, source, stored, limit), is_cacheable=is_shared
                 )
-        view.online.begin(view.status.now_s, is_limited=transport is DnsTransport.UDP)
+        view.online.begin_answer(view.status.now_s, is_limited=transport is DnsTransport.UDP)
         resolution = resolve(view, name, query.qtype, client, dnssec_ok=dnssec_ok, compact_ok=compact_ok)
     except CannotSign:
         if transport is DnsTransport.TCP:
-            return Reply(_empty_reply(message, query, Rcode.SERVFAIL, _EDE_CANNOT_SIGN), shared=False)
+            return Reply(_empty_reply(message, query, Rcode.SERVFAIL, _EDE_CANNOT_SIGN), is_cacheable=False)
         reply = bare_reply(message, query.question_end, query.edns, Rcode.NOERROR, flags=FLAG_TC)
-        return Reply(reply, shared=False)  # TC makes the client retry over TCP.
+        return Reply(reply, is_cacheable=False)  # TC makes the client retry over TCP.
     except NetworkError:  # The DHT lookup failed. The key may have a packet, so NXDOMAIN would be wrong.
-        return Reply(_empty_reply(message, query, Rcode.SERVFAIL, _EDE_DHT_FAILED), shared=False)
+        return Reply(_empty_reply(message, query, Rcode.SERVFAIL, _EDE_DHT_FAILED), is_cacheable=False)
 
     if resolution.forbidden:
-        return Reply(_empty_reply(message, query, Rcode.REFUSED, _EDE_PROHIBITED), shared=False)
+        return Reply(_empty_reply(message, query, Rcode.REFUSED, _EDE_PROHIBITED), is_cacheable=False)
     if resolution.signature_expired:  # This node has been isolated for long, so let the client try another.
         reply = _empty_reply(message, query, Rcode.SERVFAIL, _EDE_EXPIRED)
-        return Reply(reply, shared=is_shared and resolution.shared)
+        return Reply(reply, is_cacheable=is_shared and resolution.is_cacheable)
     if resolution.zone_expired:
         reply = _empty_reply(message, query, Rcode.SERVFAIL, _EDE_INVALID_DATA)
         return Reply(reply, resolution.consistency, is_shared)
     options = _reply_options(query, view, resolution.rcode)
     reply = _write_reply(message, query, resolution, options, limit)
-    return Reply(reply, resolution.consistency, is_shared and resolution.shared)
+    return Reply(reply, resolution.consistency, is_shared and resolution.is_cacheable)
 
 
 def servfail(query_untrusted: bytes) -> bytes | None:
@@ -258,7 +260,7 @@ def _reply_options(query: Query, view: View, rcode: Rcode) -> bytes:
     options = b""
     if edns.options and view.policy.nsid and edns.option(NSID_OPTION) is not None:
         options = option(NSID_OPTION, view.policy.nsid)
-    if view.status.staleness is Staleness.MARKED:
+    if view.status.staleness is Staleness.STALE_SERVING:
         options += _EDE_STALE_NXDOMAIN if rcode is Rcode.NXDOMAIN else _EDE_STALE
     return options
 
@@ -288,7 +290,7 @@ def _write_packet_reply(
     )
     authority = b""
     if stored.outcome in (Outcome.NODATA, Outcome.NXDOMAIN):
-        authority = source.origin.authority(HEADER_BYTES + source.origin_offset)
+        authority = source.origin.negative_authority(HEADER_BYTES + source.origin_offset)
     counts = (1, stored.record_count, 1 if authority else 0, 1 if additional else 0)
     size = HEADER_BYTES + len(question) + len(stored.records) + len(authority) + len(additional)
     if size > limit:
@@ -309,7 +311,7 @@ def _write_reply(
     question = query_bytes[HEADER_BYTES : query.question_end]
     opt = b""
     if query.edns is not None:
-        compact = COMPACT_OK if resolution.compact and query.edns.compact_ok else 0
+        compact = COMPACT_OK if resolution.uses_compact_denial and query.edns.compact_ok else 0
         opt = opt_record(query.edns, resolution.rcode, options, compact)
     writer = ReplyWriter(question, limit - len(opt))
     flags = _aa_flag(query, authoritative=resolution.authoritative)

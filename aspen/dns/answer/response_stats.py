@@ -58,7 +58,7 @@ class ResponseTally:
                 *self.buckets[rcode], self.sums_ns[rcode] = words[row * ROW_WORDS : (row + 1) * ROW_WORDS]
 
     @property
-    def rcodes(self) -> list[int]:
+    def counts_by_rcode(self) -> list[int]:
         """The number of answers by response code."""
         return [sum(buckets) for buckets in self.buckets]
 

@@ -49,8 +49,8 @@ class RateDecision(Enum):
 class ResponseRateLimiter:
     """The rate limiter of one process.
 
-    Call `sample` for the replies that `sampled` selects, `decide` for replies to watched networks, and `tick`
-    once per second. Clients are packed IP addresses, and IPv4 addresses must not be mapped into IPv6.
+    Call `sample` for the replies that `select_samples` selects, `decide` for replies to watched networks, and
+    `tick` once per second. Clients are packed IP addresses, and IPv4 addresses must not be mapped into IPv6.
     """
 
     def __init__(self, settings: RrlSettings, processes: int = 1) -> None:
@@ -69,7 +69,7 @@ class ResponseRateLimiter:
         self._refilled_at_s = [0.0] * DNS_RRL_BUCKETS
         self._limited_count = 0
 
-    def sampled(self, count: int) -> range:
+    def select_samples(self, count: int) -> range:
         """Return the indexes of the replies to sample in a batch of `count` replies."""
         first = self._next_sample
         self._next_sample = (first - count) % self.stride
@@ -133,7 +133,7 @@ def _network_prefix(client: bytes) -> bytes:
     return client[:_V4_PREFIX_BYTES] if len(client) == 4 else client[:_V6_PREFIX_BYTES]
 
 
-def truncated(reply: bytes) -> bytes:
+def truncate_reply(reply: bytes) -> bytes:
     """Reduce a reply without ID to its header and question, and set TC."""
     flags = bytes((reply[NO_ID_FLAGS_OFFSET] | FLAG_TC, reply[NO_ID_RCODE_OFFSET]))
     counts = reply[NO_ID_QDCOUNT_OFFSET:NO_ID_ANCOUNT_OFFSET] + _ZERO_COUNT * 3  # Keep only QDCOUNT.

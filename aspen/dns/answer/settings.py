@@ -42,7 +42,7 @@ class DnsSettings(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fiel
     """The DNS settings as configured. `compile_origins` and `compile_policy` validate them."""
 
     origins: tuple[str, ...] = ("aspen.local",)
-    ask_elsewhere: bool = False
+    use_dht_fallback: bool = False
     """Look up unknown public keys in the DHT (see `aspen.dns.server.dht_fallback`)."""
     nameservers: tuple[str, ...] = ()
     """The NS names of every origin. The first is also the SOA's MNAME. Defaults to `ns1.<origin>`."""
@@ -82,9 +82,9 @@ class Staleness(Enum):
     """How a node answers when its data may be out of date."""
 
     FRESH = 0
-    MARKED = 1
+    STALE_SERVING = 1
     """The node has lost contact with the cluster, and marks answers as stale (RFC 8914 §4.4, §4.20)."""
-    SILENT = 2
+    STALE_FAILING = 2
     """The node has lost contact with the cluster, and returns SERVFAIL (RFC 8914 §4.23)."""
     NO_DATA = 3
     """The node hasn't received any data yet, and returns SERVFAIL (RFC 8914 §4.15)."""
@@ -108,9 +108,9 @@ class Policy(NamedTuple):
     """The identifier sent to clients that request it (RFC 5001 §2.1). If empty, none is sent."""
     chaos: Mapping[bytes, bytes] = {}
     """The TXT RDATA for each lower-cased name in class CHAOS (RFC 4892)."""
-    minimal: bool = False
+    minimal_responses: bool = False
     """Omit additional records that aren't required."""
-    clients: Networks | None = None
+    allowed_clients: Networks | None = None
     """The clients that may send queries, or None to allow all."""
 
 

@@ -71,7 +71,7 @@ from aspen.dns.answer.online_templates import SignedReplyCache
 from aspen.dns.answer.packet_answers import (
     ANSWER_BLOCK_VERSION,
     DEFAULT_MARKER,
-    DEFAULT_TYPE,
+    DEFAULT_TYPE_WIRE,
     ENTRY,
     INDEX_OFFSET,
     Outcome,
@@ -215,7 +215,7 @@ class _PacketTemplate:
         # The strings that locate the queried RRset, and the name's default entry, in an answer block.
         entry_prefix = DEFAULT_MARKER + bytes((len(relative_name),)) + relative_name
         self.rrset_entry = entry_prefix + base.qtype.to_bytes(2, "big")
-        self.default_entry = entry_prefix + DEFAULT_TYPE
+        self.default_entry = entry_prefix + DEFAULT_TYPE_WIRE
 
         # The result of the last successful search. Packets published by the same program usually have the
         # same layout. If the next block starts with `matched_prefix`, which ends with the entry that was
@@ -302,7 +302,7 @@ class Templates:
         """The apexes of the zones that are built from settings."""
 
         # `_answer_from_packet` inlines the two steps of `get_answer_block` to save a call.
-        self._packet_answers = view.records.packet_answers
+        self._packet_answers = view.packets.packet_answers
         self._member_blocks = view.members.blocks
         self._get_zone = view.zones.get
         self._has_zone = view.zones.has
@@ -372,7 +372,7 @@ class Templates:
         optionally followed by an OPT record without options.
         """
         view = self._view
-        if view.policy.clients is not None or view.status.staleness is not Staleness.FRESH:
+        if view.policy.allowed_clients is not None or view.status.staleness is not Staleness.FRESH:
             return None
         if query[FLAGS_OFFSET] & (FLAG_QR | OPCODE_MASK):
             return None
@@ -487,7 +487,7 @@ class Templates:
             if base.is_plain_type:
                 self._signed_packets.add_shape(shape, relative_name, base.qtype, trailer_bytes)
             return None
-        soa = source.origin.authority(HEADER_BYTES + source.origin_offset)
+        soa = source.origin.negative_authority(HEADER_BYTES + source.origin_offset)
         return _PacketTemplate(base, relative_name, soa, trailer_bytes)
 
     def _answer_from_signed_origin(self, shape: bytes, query: bytes, key_offset: int) -> bytes | None:

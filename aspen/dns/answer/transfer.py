@@ -40,7 +40,7 @@ _SERIAL_MASK: Final = (1 << 32) - 1
 _SERIAL_HALF: Final = 1 << 31
 
 
-class Difference(Protocol):
+class IxfrDiff(Protocol):
     """The diff between two versions of a zone. Both lists include the respective SOA record."""
 
     @property
@@ -56,7 +56,7 @@ class TransferZone(ZoneReader, Protocol):
         """Like `walk`, but include signatures and other DNSSEC records."""
         ...
 
-    def differences(self, serial: int) -> Iterable[Difference] | None:
+    def differences(self, serial: int) -> Iterable[IxfrDiff] | None:
         """Return the diffs since `serial`, oldest first, or None if they are no longer stored."""
         ...
 
@@ -141,7 +141,7 @@ def _axfr_records(zone: TransferZone, soa: ZoneRecord) -> Iterator[ZoneRecord]:
     yield soa
 
 
-def _ixfr_records(soa: ZoneRecord, diffs: Iterable[Difference]) -> Iterator[ZoneRecord]:
+def _ixfr_records(soa: ZoneRecord, diffs: Iterable[IxfrDiff]) -> Iterator[ZoneRecord]:
     """Yield the records of an incremental transfer (RFC 1995 §4)."""
     yield soa
     for diff in diffs:

@@ -16,13 +16,13 @@ import msgspec
 from aspen.dns.answer.lookup import Verdict, search
 from aspen.dns.dnssec.records import RRSIG
 from aspen.dns.dnssec.signer import check_soa_expire
-from aspen.dns.dnssec.verify import VerifiedZone, ZoneVerifier
+from aspen.dns.dnssec.verify import VerifiableZone, ZoneVerifier
 from aspen.dns.text.lint import lint_record, lint_txt_rrset
 from aspen.dns.text.presentation import FULLY_PARSED_TYPES, RDATA, format_rdata, type_name
 from aspen.dns.wire.message import AAAA, ANY, CNAME, DNAME, HTTPS, MX, NS, SOA, SRV, SVCB, TXT, A
 from aspen.dns.wire.name import ROOT, ancestor_offsets, label_offsets, name_to_text, relative_to
 from aspen.dns.wire.rrset import RRset
-from aspen.dns.zones.entry_checks import PTR, SIGNED_TYPES, ZONEMD, check_entry, check_placement
+from aspen.dns.zones.entry_checks import DNSSEC_TYPES, PTR, ZONEMD, check_entry, check_placement
 from aspen.dns.zones.rules import ZoneRecord, check_delegation, check_node, check_target
 from aspen.dns.zones.zone import Node, ZoneReader
 from aspen.errors import ZoneRuleError
@@ -86,7 +86,7 @@ def check_zone(zone: ZoneReader, single_name: bytes | None = None) -> Iterator[Z
             # A zone with DNSSEC records has them at every name, so report each such type only once.
             if rrtype not in reported_dnssec_types:
                 yield from _check_rules(owner, rrtype, rrset, apex)
-                if rrtype in SIGNED_TYPES:
+                if rrtype in DNSSEC_TYPES:
                     reported_dnssec_types.add(rrtype)
             for rdata in rrset.rdatas:
                 if reason := lint_record(owner, rrtype, rdata):
@@ -185,7 +185,7 @@ def _check_host_record(
 
 
 def check_signatures(
-    zone: VerifiedZone, now_s: int, *, is_renewed_by_aspen: bool
+    zone: VerifiableZone, now_s: int, *, is_renewed_by_aspen: bool
 ) -> Iterator[ZoneFinding | None]:
     """Like `check_zone`, but for DNSSEC records.
 

@@ -58,11 +58,11 @@ class OnlineSigning:
         """`cache` is the number of cached signatures. `per_s` limits new signatures per second for UDP."""
         self.zones: dict[bytes, OnlineZone] = {}
         """The signed origins, by lower-cased name."""
-        self.signed = 0
+        self.signed_count = 0
         """The number of RRsets signed so far."""
-        self.delayed = 0
+        self.rate_limited_count = 0
         """The number of UDP answers that were truncated because of the signing rate limit."""
-        self.until_s = 0
+        self.renewal_due_s = 0
         """The earliest time at which a signature in the last answer is due for renewal."""
         self._cache_size = cache
         self._per_s = per_s
@@ -84,7 +84,7 @@ class OnlineSigning:
         """Return the signed origins for which this process has no keys."""
         return [apex for apex, zone in self.zones.items() if zone.keys is None]
 
-    def begin(self, now_s: int, *, is_limited: bool) -> None:
+    def begin_answer(self, now_s: int, *, is_limited: bool) -> None:
         """Start a new answer at the Unix time `now_s`.
 
         Set `is_limited` for UDP, where the signing rate must be limited because addresses can be spoofed.
@@ -93,7 +93,7 @@ class OnlineSigning:
             self._now_s = now_s
             self._remaining_budget = self._per_s
         self._is_rate_limited = is_limited
-        self.until_s = now_s + DNSSEC_ONLINE_STEP_S
+        self.renewal_due_s = now_s + DNSSEC_ONLINE_STEP_S
 
     def rrsigs(
         self, apex: bytes, keys: ZoneKeys | None, owner: bytes, rrtype: int, rrset: RRset
@@ -111,7 +111,7 @@ class OnlineSigning:
         if signatures is None or not signatures.since_s <= self._now_s < signatures.until_s:
             signatures = self._sign(apex, keys, owner, rrtype, rrset)
             self._store(key, signatures)
-        self.until_s = min(self.until_s, signatures.until_s)
+        self.renewal_due_s = min(self.renewal_due_s, signatures.until_s)
         return signatures.rdatas
 
     def _store(self, key: _CacheKey, signatures: _Signatures) -> None:
@@ -128,10 +128,10 @@ class OnlineSigning:
             raise CannotSign("this process doesn't have the origin's signing key")
         if self._is_rate_limited:
             if self._remaining_budget <= 0:
-                self.delayed += 1
+                self.rate_limited_count += 1
                 raise CannotSign("the rate limit for new signatures was exceeded")
             self._remaining_budget -= 1
-        self.signed += 1
+        self.signed_count += 1
         # Hashing the name spreads renewals evenly over the day.
         since_s = now_s - (now_s + crc32(owner)) % DNSSEC_ONLINE_STEP_S
         validity_s = since_s - DNSSEC_INCEPTION_S, since_s + DNSSEC_ONLINE_S
@@ -161,7 +161,7 @@ class OnlineZone:
         rdatas = self._signing.rrsigs(self.apex, self.keys, records.owner.lower(), records.rrtype, rrset)
         return Records(records.owner, RRSIG, records.ttl, rdatas)
 
-    def answer(self, preceding: Sequence[Records], rrsets: Iterable[Records]) -> Iterator[Records]:
+    def sign_answer(self, preceding: Sequence[Records], rrsets: Iterable[Records]) -> Iterator[Records]:
         """Yield `rrsets` with their signatures. `preceding` is the part of the answer section before them.
 
         A CNAME synthesized from a DNAME is not signed (RFC 6672 §5.3.1).
@@ -177,7 +177,7 @@ class OnlineZone:
                     continue
             yield self.signatures(records)
 
-    def denial(self, name: bytes, types: Iterable[int] | None, ttl: int) -> Iterator[Records]:
+    def prove_denial(self, name: bytes, types: Iterable[int] | None, ttl: int) -> Iterator[Records]:
         """Yield the signed NSEC for a name with the given `types` (RFC 9824 §3.1, §3.2).
 
         Pass None if the name doesn't exist.
@@ -185,7 +185,7 @@ class OnlineZone:
         bitmap_types = (RRSIG, NSEC, NXNAME) if types is None else (RRSIG, NSEC, *types)
         yield from self._nsec(name, next_name(name.lower(), self.apex), bitmap_types, ttl)
 
-    def no_ds(self, cut: bytes, ttl: int) -> Iterator[Records]:
+    def prove_no_ds(self, cut: bytes, ttl: int) -> Iterator[Records]:
         """Yield the signed NSEC that proves that a delegation has no DS (RFC 9824 §3.4).
 
         Its next name skips all names below the delegation.

@@ -95,7 +95,7 @@ def seconds_left(rrsig: bytes, now_s: int) -> int:
     return remaining if remaining < _SERIAL_HALF else remaining - _SERIAL_MASK - 1
 
 
-def seconds_valid(rrsig: bytes, now_s: int) -> int:
+def seconds_since_inception(rrsig: bytes, now_s: int) -> int:
     """Return the seconds since an RRSIG's inception. The result is negative if it isn't valid yet."""
     elapsed = (now_s - int.from_bytes(rrsig[_INCEPTION_OFFSET:_KEY_TAG_OFFSET], "big")) & _SERIAL_MASK
     return elapsed if elapsed < _SERIAL_HALF else elapsed - _SERIAL_MASK - 1

@@ -62,7 +62,7 @@ class Stage(IntEnum):
     LEAVE = 8
 
 
-AT_PARENT: Final = frozenset({Stage.SUBMIT, Stage.JOIN, Stage.LEAVE})
+PARENT_STAGES: Final = frozenset({Stage.SUBMIT, Stage.JOIN, Stage.LEAVE})
 """Stages that end once the parent zone has the right DS records and the TTL of the old ones has passed."""
 
 # The uses of a key, as a bit mask.
@@ -88,37 +88,37 @@ class Rollover(msgspec.Struct, frozen=True, array_like=True):
     """The stored state of a rollover in progress."""
 
     stage: Stage
-    new: tuple[StoredKey, ...] = ()
+    new_keys: tuple[StoredKey, ...] = ()
     changes_algorithm: bool = False
     until_s: int = 0
     """The Unix time at which the stage ends, or 0 if that isn't known yet."""
     waits_for: str = ""
     """A human-readable description of the server that the rollover is waiting for."""
-    others_ttl_s: int = 0
+    remote_ttl_s: int = 0
     """The longest TTL seen so far on other servers, for the parent's DS or for the zone's DNSKEY records."""
     zsk: StoredKey | None = None
     """The extra ZSK that signs at every stage of a rollover that involves a CSK."""
-    spread_s: int = 0
+    propagated_by_s: int = 0
     """The time by which the secondaries should have the change that started this stage, or 0 if they do."""
     expires_s: int = 0
     """The time at which the zone expires on any secondary that still lacks that change."""
     serial: int = 0
     """The serial of the zone version that contains that change."""
-    seen: bool = False
+    is_confirmed: bool = False
     """True if an operator has confirmed that the other servers are ready for the next stage."""
 
     @property
     def roles(self) -> int:
         """The roles of the keys being replaced, as a bit mask."""
         roles = 0
-        for key in self.new:
+        for key in self.new_keys:
             roles |= key.role
         return roles
 
     @property
     def stages(self) -> list[Stage]:
         """All stages of this rollover, in order."""
-        if not self.new:
+        if not self.new_keys:
             return [Stage.LEAVE] if self.stage is Stage.LEAVE else [Stage.SETTLE, Stage.JOIN]
         stages = [Stage.PRESIGN, Stage.PUBLISH]
         if self.roles & Role.KSK:
@@ -156,7 +156,7 @@ class PolicyChange(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     parents: Annotated[tuple[str, ...], msgspec.Meta(max_length=limits.DNSSEC_PARENT_SERVERS)] | None = None
     """The parent zone's servers to query for the DS, as `host:port`. If empty, they are looked up in DNS."""
 
-    def policy(self, before: KeyPolicy) -> KeyPolicy:
+    def apply_to(self, before: KeyPolicy) -> KeyPolicy:
         """Return the policy `before` with this change applied. Raises `ZoneError.RuleBroken`."""
         values = {name: getattr(self, name) for name in KeyPolicy.__struct_fields__}
         changes = {name: value for name, value in values.items() if value is not None}
@@ -168,7 +168,7 @@ class PolicyChange(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
             )
         return msgspec.structs.replace(before, **changes)
 
-    def kinds(self, keys: Collection[StoredKey]) -> set[tuple[Role, int]]:
+    def target_key_types(self, keys: Collection[StoredKey]) -> set[tuple[Role, int]]:
         """Return the role and algorithm of each key that the zone should have, given its current `keys`."""
         algorithm: int = self.algorithm or max([key.algorithm for key in keys], default=ECDSAP256SHA256)
         single = self.single_type_signing
@@ -210,20 +210,20 @@ class KeyRing(msgspec.Struct, frozen=True, array_like=True):
         """
         # A nonzero TTL means that a DS record has been seen in the parent zone.
         settle = self.rollover_at(Stage.SETTLE)
-        return self.has_imported_keys or (settle is not None and settle.others_ttl_s > 0)
+        return self.has_imported_keys or (settle is not None and settle.remote_ttl_s > 0)
 
     def rollover(self, roles: int) -> Rollover | None:
         """Return the rollover that replaces a key with any of these roles, or None."""
         return next((rollover for rollover in self.rollovers if rollover.roles & roles), None)
 
     @property
-    def planned(self) -> tuple[StoredKey, ...]:
+    def final_keys(self) -> tuple[StoredKey, ...]:
         """The keys that the zone will have once all rollovers have finished."""
         unchanged = [key for key in self.keys if self.rollover(key.role) is None]
-        new = [key for rollover in self.rollovers for key in rollover.new]
+        new = [key for rollover in self.rollovers for key in rollover.new_keys]
         return (*unchanged, *new)
 
-    def expired(self, now_s: int) -> StoredKey | None:
+    def find_expired_key(self, now_s: int) -> StoredKey | None:
         """Return a key that has reached the end of its lifetime and can be rolled over now, or None."""
         for key in self.keys:
             blocking_stages = [Stage.SETTLE, Stage.LEAVE]
@@ -243,7 +243,8 @@ class KeyRing(msgspec.Struct, frozen=True, array_like=True):
 
 
 def with_rollover(ring: KeyRing, new: tuple[StoredKey, ...], now_s: int, *, online: bool) -> KeyRing:
-    """Return the ring with a rollover started, in which the `new` keys replace those with the same roles.
+    """Return the ring with a rollover started, in which the `new_keys` keys replace those with the same
+    roles.
 
     Set `online` for an origin that uses online signing, which has no secondaries and so needs no extra ZSK.
     Raises `ZoneError.RuleBroken`.
@@ -262,7 +263,8 @@ def with_rollover(ring: KeyRing, new: tuple[StoredKey, ...], now_s: int, *, onli
 
 
 def replace_rollover(ring: KeyRing, old: Rollover, *new: Rollover) -> KeyRing:
-    """Return the ring with the rollover `old` replaced by `new`, or removed if `new` isn't given."""
+    """Return the ring with the rollover `old` replaced by `new_keys`, or removed if `new_keys` isn't
+    given."""
     rollovers: list[Rollover] = []
     for rollover in ring.rollovers:
         if rollover == old:
@@ -278,7 +280,7 @@ def with_parent_stage(ring: KeyRing, stage: Stage) -> KeyRing:
     `SETTLE` is for a zone that is being signed, and `LEAVE` for one that is about to become unsigned. No
     automatic rollover starts during either.
     """
-    key_rollovers = tuple(rollover for rollover in ring.rollovers if rollover.new)
+    key_rollovers = tuple(rollover for rollover in ring.rollovers if rollover.new_keys)
     return msgspec.structs.replace(ring, rollovers=(Rollover(stage), *key_rollovers))
 
 
@@ -289,10 +291,10 @@ def with_next_stage(ring: KeyRing, rollover: Rollover, now_s: int) -> KeyRing:
     """
     later_stages = [stage for stage in rollover.stages if stage > rollover.stage]
     if later_stages:
-        advanced = Rollover(later_stages[0], rollover.new, rollover.changes_algorithm, zsk=rollover.zsk)
+        advanced = Rollover(later_stages[0], rollover.new_keys, rollover.changes_algorithm, zsk=rollover.zsk)
         return replace_rollover(ring, rollover, advanced)
     unchanged = [key for key in ring.keys if not key.role & rollover.roles]
-    activated = [msgspec.structs.replace(key, since_s=now_s) for key in rollover.new]
+    activated = [msgspec.structs.replace(key, since_s=now_s) for key in rollover.new_keys]
     foreign_ttl_s = 0 if activated else ring.foreign_ttl_s
     return msgspec.structs.replace(
         replace_rollover(ring, rollover), keys=(*unchanged, *activated), foreign_ttl_s=foreign_ttl_s
@@ -319,7 +321,7 @@ def describe_ds_problem(keys: ZoneKeys, apex: bytes, server: str, ds_records: Co
     ring = keys.ring
     obsolete = list(ds_records)  # If the zone is becoming unsigned, every DS must be removed.
     if ring.rollover_at(Stage.LEAVE) is None:
-        for key in keys.submitted:
+        for key in keys.ds_keys:
             if not any(ds_matches_key(ds, apex, key.dnskey) for ds in ds_records):
                 our_dnskeys = [published.dnskey for published in keys.published]
                 has_our_ds = any(
@@ -331,7 +333,7 @@ def describe_ds_problem(keys: ZoneKeys, apex: bytes, server: str, ds_records: Co
         # Only a DS for one of our outgoing keys is obsolete. Any other may belong to another signer.
         outgoing = []
         if ring.rollover_at(Stage.SUBMIT):
-            outgoing = [key for key in keys.published if key not in keys.submitted]
+            outgoing = [key for key in keys.published if key not in keys.ds_keys]
         obsolete = [ds for ds in ds_records if any(ds_matches_key(ds, apex, key.dnskey) for key in outgoing)]
     tags = sorted(int.from_bytes(ds[:2], "big") for ds in obsolete)  # DS RDATA starts with the key tag.
     return f"{server} still has the DS of key {tags[0]}" if tags else ""
@@ -347,10 +349,10 @@ def _key_uses(ring: KeyRing) -> dict[StoredKey, int]:
         else:
             uses[key], _ = _USES_BY_STAGE[rollover.stage]
     for rollover in ring.rollovers:
-        if not rollover.new and rollover.zsk is None:
+        if not rollover.new_keys and rollover.zsk is None:
             continue  # SETTLE, JOIN and LEAVE involve no keys.
         _, new_key_uses = _USES_BY_STAGE[rollover.stage]
-        for key in rollover.new:
+        for key in rollover.new_keys:
             uses[key] = (new_key_uses | _SIGNS) if rollover.changes_algorithm else new_key_uses
         if rollover.zsk is not None:  # This may be one of the new keys.
             uses[rollover.zsk] = new_key_uses | _SIGNS
@@ -360,7 +362,7 @@ def _key_uses(ring: KeyRing) -> dict[StoredKey, int]:
 class ZoneKeys:
     """The loaded keys of a zone, grouped by their current use."""
 
-    __slots__ = ("_apex_records", "key_signers", "online", "published", "ring", "submitted", "zone_signers")
+    __slots__ = ("_apex_records", "ds_keys", "key_signers", "online", "published", "ring", "zone_signers")
 
     def __init__(self, ring: KeyRing, *, online: bool = False) -> None:
         """Set `online` for an origin that uses online signing and therefore has no secondaries."""
@@ -377,7 +379,7 @@ class ZoneKeys:
         """The keys that sign the DNSKEY, CDS and CDNSKEY RRsets."""
         self.zone_signers = select(_SIGNS, Role.ZSK)
         """The keys that sign all other RRsets."""
-        self.submitted = select(_HAS_DS, Role.KSK)
+        self.ds_keys = select(_HAS_DS, Role.KSK)
         """The keys that should have a DS record in the parent zone."""
         self._apex_records: dict[int, RRset] = {}
 
@@ -401,8 +403,8 @@ class ZoneKeys:
             if self.ring.rollover_at(Stage.LEAVE) is not None:
                 records |= {CDS: [_DELETE_CDS], CDNSKEY: [_DELETE_CDNSKEY]}
             elif self.ring.rollover_at(Stage.SETTLE) is None:
-                records[CDS] = [build_ds(apex, key.dnskey) for key in self.submitted]
-                records[CDNSKEY] = [key.dnskey for key in self.submitted]
+                records[CDS] = [build_ds(apex, key.dnskey) for key in self.ds_keys]
+                records[CDNSKEY] = [key.dnskey for key in self.ds_keys]
             self._apex_records = {
                 rrtype: make_rrset(rrtype, limits.DNSSEC_DNSKEY_TTL_S, rdatas)
                 for rrtype, rdatas in records.items()

@@ -97,7 +97,7 @@ class ZoneSigner:
         dnssec[NSEC] = RRset(nsec_ttl, (nsec_rdata(next_owner, {RRSIG, *bitmap_types, NSEC, *dnssec}),))
 
         old_rrsigs = old_dnssec[RRSIG].rdatas if old_dnssec else ()
-        fresh_rrsigs = (rrsig for rrsig in old_rrsigs if not is_due(rrsig, self._now_s))
+        fresh_rrsigs = (rrsig for rrsig in old_rrsigs if not needs_renewal(rrsig, self._now_s))
         reusable = {(type_covered(rrsig), rrsig_key_tag(rrsig)): rrsig for rrsig in fresh_rrsigs}
         rrsigs = []
         for rrtype, rrset in (*rrsets.items(), *dnssec.items()):
@@ -123,10 +123,10 @@ class ZoneSigner:
         return fields + key.sign(records.signed_data(fields, owner, rrtype, rrset))
 
 
-def is_due(rrsig: bytes, now_s: int) -> bool:
+def needs_renewal(rrsig: bytes, now_s: int) -> bool:
     """Return True if a signature expires soon, or isn't valid yet because the signer's clock was ahead."""
     expires_soon = records.seconds_left(rrsig, now_s) < limits.DNSSEC_REFRESH_S + limits.DNSSEC_RENEW_AHEAD_S
-    return expires_soon or records.seconds_valid(rrsig, now_s) < 0
+    return expires_soon or records.seconds_since_inception(rrsig, now_s) < 0
 
 
 def sign_zone(

@@ -120,7 +120,7 @@ def _load_verifier(dnskey: bytes) -> Verify | None:
     return None
 
 
-class VerifiedZone(SignedZone, Protocol):
+class VerifiableZone(SignedZone, Protocol):
     """The interface of a stored zone that the verifier needs."""
 
     def walk(self) -> Iterator[tuple[bytes, Node]]: ...
@@ -146,7 +146,7 @@ class Fault(NamedTuple):
 class ZoneVerifier:
     """Verifies one zone as of the Unix time `now_s`."""
 
-    def __init__(self, zone: VerifiedZone, now_s: int) -> None:
+    def __init__(self, zone: VerifiableZone, now_s: int) -> None:
         self._zone = zone
         self._now_s = now_s
         self._keys: dict[tuple[int, int], list[Verify]] = {}
@@ -273,7 +273,7 @@ class ZoneVerifier:
                 continue  # This algorithm already has a valid signature that lasts at least as long.
             if expires_s <= self._now_s:
                 reason = "its signature has expired"
-            elif records.seconds_valid(rrsig, self._now_s) < 0:
+            elif records.seconds_since_inception(rrsig, self._now_s) < 0:
                 reason = "its signature isn't valid yet"
             elif original_ttl(rrsig) != rrset.ttl:
                 reason = f"its TTL is {rrset.ttl}, but it was signed with the TTL {original_ttl(rrsig)}"

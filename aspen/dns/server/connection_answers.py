@@ -18,7 +18,7 @@ from aspen.dns.answer.respond import DnsTransport, View, answer, error_reply, se
 from aspen.dns.answer.response_stats import ResponseTally
 from aspen.dns.server.dht_fallback import UnknownKey
 from aspen.dns.wire.cookies import CookieMaker, add_cookie, extract_cookie
-from aspen.dns.wire.networks import UNKNOWN, unmapped
+from aspen.dns.wire.networks import UNKNOWN_ADDRESS, unmapped
 from aspen.dns.wire.padding import PADDING, option_codes, padded
 from aspen.errors import DnsWireError
 from aspen.limits import DNS_FAILURE_LOG_MS, DNS_TCP_MESSAGE_BYTES
@@ -36,9 +36,9 @@ class Padding(Enum):
 
     NONE = 0
     """Never pad. On an unencrypted transport, padding hides nothing."""
-    ASKED = 1
+    IF_REQUESTED = 1
     """Pad the reply if the query was padded."""
-    EDNS = 2
+    ALWAYS = 2
     """Pad every reply to an EDNS query (RFC 9250 §5.4)."""
 
 
@@ -52,20 +52,20 @@ class MessageAnswers:
         self.defer = defer
         self.cookies: Callable[[], CookieMaker | None] = lambda: None
         """Returns the cluster's current cookie maker, or None if DNS cookies are disabled."""
-        self.must_wait = False
+        self.must_defer = False
         """True if the last query must be deferred, because it needs a read barrier or a DHT lookup."""
         self.tally = ResponseTally()
         """Latency histograms. A response with several messages is timed until its first one is ready."""
-        self.slow = SlowLog()
+        self.slow_log = SlowLog()
         """Logs slow answers. UDP workers have no such log, because timing every answer costs too much."""
         self.on_answer: Callable[[bytes, bytes], None] | None = None
         """A callback that receives the client's packed address and each reply."""
         self._failure_logged_at = -float("inf")
 
-    def answer(self, query_untrusted: bytes, client: bytes = UNKNOWN) -> bytes | None:
+    def answer(self, query_untrusted: bytes, client: bytes = UNKNOWN_ADDRESS) -> bytes | None:
         """Return the reply to a query from `client`, a packed IP address.
 
-        Return None if the message must be ignored or deferred. `must_wait` distinguishes the two cases.
+        Return None if the message must be ignored or deferred. `must_defer` distinguishes the two cases.
         """
         started_ns = time.perf_counter_ns()
         reply = self._answer(query_untrusted, client)
@@ -80,16 +80,16 @@ class MessageAnswers:
     def _record_latency(self, reply: bytes, started_ns: int) -> None:
         elapsed_ns = time.perf_counter_ns() - started_ns
         rcode = self.tally.record(reply, elapsed_ns)
-        self.slow.record("dns", elapsed_ns / 1e9, rcode=rcode, size=len(reply))
+        self.slow_log.record("dns", elapsed_ns / 1e9, rcode=rcode, size=len(reply))
 
     def _answer(self, query_untrusted: bytes, client: bytes) -> bytes | None:
         """Like `answer`, but without padding and metrics."""
-        self.must_wait = False
+        self.must_defer = False
         maker = self.cookies()
         cookie = None
         reply: bytes | None
         try:
-            if maker is not None and client != UNKNOWN:
+            if maker is not None and client != UNKNOWN_ADDRESS:
                 cookie = extract_cookie(query_untrusted, unmapped(client), int(time.time()), maker)
             if cookie is None:
                 reply = self._run_pipeline(query_untrusted, client)
@@ -101,7 +101,7 @@ class MessageAnswers:
             reply = error_reply(query_untrusted, error.rcode)
         except UnknownKey:
             if self.defer is not None:
-                self.must_wait = True
+                self.must_defer = True
                 return None
             reply = servfail(query_untrusted)
         except Exception as error:
@@ -120,14 +120,14 @@ class MessageAnswers:
             return None
         needs_read_barrier = result.consistency != "stale"
         if needs_read_barrier and self.defer is not None:
-            self.must_wait = True
+            self.must_defer = True
             return None
         return result.message
 
     async def answer_with_wait(self, query_untrusted: bytes, client: bytes, peer: Any) -> bytes | None:
         """Like `answer`, but run the deferred handler if necessary. `peer` is the client's socket address."""
         reply = self.answer(query_untrusted, client)
-        if reply is not None or not self.must_wait or self.defer is None:
+        if reply is not None or not self.must_defer or self.defer is None:
             return reply
 
         async def send(message: bytes) -> None:
@@ -155,6 +155,6 @@ class MessageAnswers:
         """Pad the reply if the padding policy requires it."""
         if self.padding is not Padding.NONE:
             codes = option_codes(query_untrusted)
-            if codes is not None and (self.padding is Padding.EDNS or PADDING in codes):
+            if codes is not None and (self.padding is Padding.ALWAYS or PADDING in codes):
                 return padded(reply)
         return reply

@@ -24,7 +24,7 @@ import struct
 import sys
 from typing import Any, Final
 
-from aspen.dns.server.forward import Forwarded
+from aspen.dns.server.forward import ForwardedDatagram
 from aspen.dns.server.sockets import IP_PKTINFO, Ancillary, is_wildcard
 from aspen.dns.wire.networks import unmapped
 from aspen.limits import DNS_QUERY_BYTES, DNS_UDP_BATCH, DNS_UDP_EDNS_BYTES
@@ -158,7 +158,7 @@ class Datagrams:
             return unmapped(self.area[offset + _V6_ADDRESS_START : offset + _V6_ADDRESS_END])
         return self.area[offset + _V4_ADDRESS_START : offset + _V4_ADDRESS_END]
 
-    def forwarded(self, slot: int, size: int) -> Forwarded:
+    def copy_for_forwarding(self, slot: int, size: int) -> ForwardedDatagram:
         """Copy a query and its addresses out of a slot, so that the node process can answer it."""
         offset = self._addresses_offset + slot * _SOCKADDR_BYTES
         sockaddr = self.area[offset : offset + _SOCKADDR_BYTES]
@@ -191,7 +191,7 @@ class Datagrams:
                         self.area[pktinfo_start : pktinfo_start + _V4_PKTINFO_BYTES],
                     )
                 ]
-        return Forwarded(self.area[slot * SLOT_BYTES : slot * SLOT_BYTES + size], client, source)
+        return ForwardedDatagram(self.area[slot * SLOT_BYTES : slot * SLOT_BYTES + size], client, source)
 
     def _clear_interface(self, slot: int) -> None:
         """Clear the interface in a slot's control message, so that the reply is routed normally.

@@ -14,7 +14,7 @@ from aspen.dns.answer.respond import DnsTransport, size_limit
 from aspen.dns.answer.settings import DnsSettings
 from aspen.dns.server.connection_answers import Defer, Send
 from aspen.dns.server.dht_fallback import answer_with_lookups, uses_external_data
-from aspen.dns.server.forward import Answer, needs_node
+from aspen.dns.server.forward import DatagramHandler, needs_node
 from aspen.dns.server.udp_answers import UdpAnswers
 from aspen.dns.wire.cookies import CookieMaker
 from aspen.dns.wire.message import EDE_OTHER, ID_BYTES, add_option, extended_error, parse_query
@@ -53,7 +53,7 @@ class DhtAnswers:
         view: View,
         settings: DnsSettings,
         cookies: Callable[[], CookieMaker | None],
-        other_handler: Answer,
+        other_handler: DatagramHandler,
     ) -> None:
         """`view` must read from a `FallbackPacketSource`. `other_handler` gets updates and the like."""
         self.answers = UdpAnswers(view, policy=settings.cookies, caching=False, raises_unknown_key=True)

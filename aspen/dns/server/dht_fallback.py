@@ -46,7 +46,7 @@ class ExternalSource(Protocol):
         """Return whether a recent lookup is cached, and the packet's precomputed answers if it found one."""
         ...
 
-    def served(self, public_key: bytes) -> None:
+    def on_packet_served(self, public_key: bytes) -> None:
         """Report that a key was answered from the replica. The source may then check for a newer packet."""
         ...
 
@@ -89,7 +89,7 @@ class FallbackPacketSource:
         """Raises `UnknownKey` if the key must be looked up first, and `NetworkError` if the lookup failed."""
         block = self._records.packet_answers(public_key)
         if block is not None:
-            self._source.served(public_key)
+            self._source.on_packet_served(public_key)
             return block
         is_cached, block = self._source.cached_result(public_key)
         state = _lookup_state.get()

@@ -42,7 +42,7 @@ _FORWARDED_OPCODES: Final = frozenset({4 << 3, 5 << 3})
 """The opcodes NOTIFY and UPDATE, shifted to their position in the first flags byte."""
 
 
-class Forwarded(NamedTuple):
+class ForwardedDatagram(NamedTuple):
     """A datagram forwarded by a worker."""
 
     query: bytes
@@ -52,10 +52,10 @@ class Forwarded(NamedTuple):
     """The ancillary data that sets the reply's source address (see `reply_source`)."""
 
 
-Answer = Callable[[bytes, Any], Awaitable[bytes | None]]
+DatagramHandler = Callable[[bytes, Any], Awaitable[bytes | None]]
 """A handler that returns the reply to a client's datagram, or None if it must be ignored."""
 
-_DECODER: Final = msgspec.msgpack.Decoder(Forwarded)
+_DECODER: Final = msgspec.msgpack.Decoder(ForwardedDatagram)
 
 
 def needs_node(query_untrusted: bytes) -> bool:
@@ -105,7 +105,7 @@ def create_forward_sockets() -> tuple[socket.socket, socket.socket]:
     return node, worker
 
 
-def forward_to_node(pair: socket.socket, datagram: Forwarded) -> bool:
+def forward_to_node(pair: socket.socket, datagram: ForwardedDatagram) -> bool:
     """Send a datagram from a worker to the node process. Return False if it was dropped."""
     try:
         pair.send(msgspec.msgpack.encode(datagram), socket.MSG_DONTWAIT)
@@ -117,7 +117,9 @@ def forward_to_node(pair: socket.socket, datagram: Forwarded) -> bool:
 class ForwardedQueries:
     """Receives forwarded queries in the node process, answers them, and sends the replies."""
 
-    def __init__(self, answer: Answer, sockets: Sequence[tuple[socket.socket, socket.socket]] = ()) -> None:
+    def __init__(
+        self, answer: DatagramHandler, sockets: Sequence[tuple[socket.socket, socket.socket]] = ()
+    ) -> None:
         """`sockets` has one tuple per worker: the node's end of the socket pair, and the worker's UDP socket.
 
         The sockets are read until `close` is called, but the caller remains responsible for closing them.
@@ -145,7 +147,7 @@ class ForwardedQueries:
             task.cancel()
         await asyncio.gather(*self._tasks, return_exceptions=True)
 
-    def submit(self, udp: socket.socket, forwarded: Forwarded) -> None:
+    def submit(self, udp: socket.socket, forwarded: ForwardedDatagram) -> None:
         """Answer a datagram in a background task, and reply through `udp`, the socket it arrived on."""
         loop = asyncio.get_running_loop()
         client = rate_limit_key(forwarded.client[0])
@@ -167,7 +169,7 @@ class ForwardedQueries:
                 return
             self.submit(udp, _DECODER.decode(data))
 
-    async def _reply(self, udp: socket.socket, forwarded: Forwarded) -> None:
+    async def _reply(self, udp: socket.socket, forwarded: ForwardedDatagram) -> None:
         started_ns = time.perf_counter_ns()
         try:
             reply = await self._answer(forwarded.query, forwarded.client)

@@ -75,7 +75,7 @@ class QueryLog:
             self._timer.cancel()
             self._flush()
 
-    def answered(self, transport: str, client: bytes, reply: bytes) -> None:
+    def on_answer(self, transport: str, client: bytes, reply: bytes) -> None:
         """Count a query that was answered over a connection, and log it if it is sampled."""
         self._queries_until_sample -= 1
         if self._queries_until_sample <= 0:

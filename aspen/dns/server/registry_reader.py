@@ -13,7 +13,7 @@ from typing import NamedTuple
 from aspen.dns.answer.service_names import Instance, Instances, encode_instance
 from aspen.limits import SERVICE_CACHE_INSTANCES, SERVICE_CACHE_MS, SERVICE_CACHE_NAMES, SERVICE_KEYS
 from aspen.operations.registry import DRAINED, PREFIX, read_instances
-from aspen.state.kv.reader import LmdbTexts
+from aspen.state.kv.reader import LmdbKvSource
 
 
 class _CacheEntry(NamedTuple):
@@ -26,7 +26,7 @@ class _CacheEntry(NamedTuple):
 class RegistryReader:
     """A caching implementation of `service_names.Registry`."""
 
-    def __init__(self, store: LmdbTexts, monotonic_s: Callable[[], float] | None = None) -> None:
+    def __init__(self, store: LmdbKvSource, monotonic_s: Callable[[], float] | None = None) -> None:
         self._store = store
         self._monotonic_s = monotonic_s or time.monotonic
         self._cache: dict[bytes, _CacheEntry] = {}

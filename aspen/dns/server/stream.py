@@ -24,7 +24,7 @@ from aspen.base.ratelimit import client_key
 from aspen.dns.answer.respond import View
 from aspen.dns.server.connection_answers import Defer, MessageAnswers, Padding
 from aspen.dns.server.forward import needs_deferring
-from aspen.dns.wire.networks import UNKNOWN, packed_address
+from aspen.dns.wire.networks import UNKNOWN_ADDRESS, packed_address
 from aspen.tcp.acceptor import Acceptor
 from aspen.tcp.pool import ConnectionPool
 
@@ -43,7 +43,7 @@ class TcpServer(MessageAnswers):
 
         Set `encrypted` if the connections use TLS. This enables padding, and makes EOF close the connection.
         """
-        super().__init__(view, Padding.ASKED if encrypted else Padding.NONE, defer=defer)
+        super().__init__(view, Padding.IF_REQUESTED if encrypted else Padding.NONE, defer=defer)
         self.encrypted = encrypted
         self.connections: ConnectionPool[_Connection] = ConnectionPool(
             limits.DNS_TCP_CONNECTIONS, limits.DNS_TCP_CONNECTIONS_PER_CLIENT
@@ -88,7 +88,7 @@ class _Connection(asyncio.Protocol):
         self._writable = asyncio.Event()
         self._writable.set()
         self._peer: Any = None
-        self._address = UNKNOWN
+        self._address = UNKNOWN_ADDRESS
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self.transport = cast(asyncio.Transport, transport)
@@ -190,7 +190,7 @@ class _Connection(asyncio.Protocol):
             defer = self._server.defer
             must_defer = defer is not None and needs_deferring(message)
             reply = None if must_defer else self._server.answer(message, self._address)
-            if defer is not None and (must_defer or self._server.must_wait):
+            if defer is not None and (must_defer or self._server.must_defer):
                 if len(self._deferred_tasks) >= limits.DNS_TCP_DEFERRED:
                     break
                 offset = end

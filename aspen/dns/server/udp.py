@@ -24,7 +24,7 @@ from aspen.base.tasks import Tasks
 from aspen.config import LogFormat, LogLevel
 from aspen.dns.answer.lookup import DnsSettings, View
 from aspen.dns.server.datagrams import Datagrams
-from aspen.dns.server.forward import Answer, ForwardedQueries, create_forward_sockets
+from aspen.dns.server.forward import DatagramHandler, ForwardedQueries, create_forward_sockets
 from aspen.dns.server.query_samples import QuerySampler
 from aspen.dns.server.udp_answers import UdpAnswers
 from aspen.dns.server.worker import WorkerOptions
@@ -59,13 +59,13 @@ class UdpWorkers:
         *,
         log_format: LogFormat = LogFormat.AUTO,
         log_level: LogLevel = LogLevel.INFO,
-        on_end: Callable[[], None] = lambda: None,
+        on_crash: Callable[[], None] = lambda: None,
     ) -> None:
-        """`on_end` is called after a worker has crashed, because it may have left a read transaction open.
+        """`on_crash` is called after a worker has crashed, because it may have left a read transaction open.
 
         Queries that the workers forward are queued until `serve_forwarded` is called.
         """
-        self._on_crash = on_end
+        self._on_crash = on_crash
         self._sockets = list(sockets)
         self._forward_pairs = [create_forward_sockets() for _ in self._sockets]
         """One socket pair per worker: the node's end and the worker's end."""
@@ -112,7 +112,7 @@ class UdpWorkers:
         for options in self._options:
             self._supervisors.start(self._supervise(options))
 
-    def serve_forwarded(self, answer: Answer) -> None:
+    def serve_forwarded(self, answer: DatagramHandler) -> None:
         """Start answering forwarded queries with `answer`."""
         ends = [
             (node_end, sock) for (node_end, _), sock in zip(self._forward_pairs, self._sockets, strict=True)
@@ -213,7 +213,7 @@ class WorkerHeartbeats:
         ]
 
     @property
-    def workers(self) -> int:
+    def worker_count(self) -> int:
         return len(self._last_heartbeats)
 
     def stuck_workers(self, now_ms: int) -> list[int]:
@@ -229,7 +229,7 @@ class InProcessUdp:
         self,
         sockets: Sequence[socket.socket],
         view: View,
-        answer: Answer,
+        answer: DatagramHandler,
         *,
         cookies: Callable[[], CookieMaker | None],
         settings: DnsSettings,
@@ -274,6 +274,6 @@ class InProcessUdp:
         self.answers.use_cookies(self._cookies())
         sizes = datagrams.receive()
         for slot in self.answers.serve(datagrams, sizes):
-            self.forwarded.submit(sock, datagrams.forwarded(slot, sizes[slot]))
+            self.forwarded.submit(sock, datagrams.copy_for_forwarding(slot, sizes[slot]))
         if self._sampler is not None:
             self._sampler.sample_batch(datagrams, len(sizes))

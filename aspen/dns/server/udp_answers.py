@@ -31,7 +31,7 @@ from aspen.dns.answer.cluster_records import PacketSource
 from aspen.dns.answer.lookup import View
 from aspen.dns.answer.respond import DnsTransport, answer, error_reply, servfail
 from aspen.dns.answer.response_stats import EXTENDED_RCODES, RESPONSE_WORDS, ResponseTally, response_code
-from aspen.dns.answer.rrl import RateDecision, ResponseRateLimiter, truncated
+from aspen.dns.answer.rrl import RateDecision, ResponseRateLimiter, truncate_reply
 from aspen.dns.answer.settings import CookiePolicy, RrlSettings
 from aspen.dns.answer.templates import Templates
 from aspen.dns.server.datagrams import SLOT_BYTES, Datagrams
@@ -143,17 +143,17 @@ class WorkerMetric(IntEnum):
     """Replies dropped by the rate limiter."""
     SLIPPED = 11
     """Replies that the rate limiter replaced with an empty, truncated reply."""
-    FORGOTTEN = 12
+    PACKET_INVALIDATIONS = 12
     """Packet changes, each of which invalidates only the cached replies for that packet."""
     FLUSHED = 13
     """Other changes, each of which clears the whole reply cache."""
     SIGNATURES = 14
     """Signatures created by online signing."""
-    UNSIGNED = 15
+    SIGNING_LIMITED = 15
     """Replies truncated because online signing exceeded its rate limit."""
 
 
-COUNTERS: Final = len(WorkerMetric) + RESPONSE_WORDS
+COUNTER_COUNT: Final = len(WorkerMetric) + RESPONSE_WORDS
 
 
 class _TrackingPacketSource:
@@ -209,7 +209,7 @@ class UdpAnswers:
         wall_s: Callable[[], float] | None = None,
         monotonic_s: Callable[[], float] | None = None,
     ) -> None:
-        self.tally = [0] * len(WorkerMetric)
+        self.event_counts = [0] * len(WorkerMetric)
         """Counters of infrequent events, indexed by `WorkerMetric`. Use `totals` to get all counters."""
         self.cache = ReplyCache()
         self.limiter = ResponseRateLimiter(rrl, processes)
@@ -248,7 +248,7 @@ class UdpAnswers:
     def replace_view(self, view: View) -> None:
         self.cache.clear()
         self._templates = Templates(view)
-        self._view = view._replace(records=_TrackingPacketSource(view.records, self._keys_read))
+        self._view = view._replace(packets=_TrackingPacketSource(view.packets, self._keys_read))
 
     def invalidate_zones(self, *, origins_changed: bool) -> None:
         """Invalidate all that depends on zones. Set `origins_changed` if an origin has a new SOA."""
@@ -301,13 +301,13 @@ class UdpAnswers:
         self._responses.record_batch(self._pending_rcodes, time.perf_counter_ns() - started_ns)
         self._send(datagrams, first_unsent, slot)
         if limiter.rate:
-            for slot in limiter.sampled(len(sizes)):
+            for slot in limiter.select_samples(len(sizes)):
                 limiter.sample(datagrams.client(slot))
         return forwarded_slots
 
     def _send(self, datagrams: Datagrams, first: int, end: int) -> None:
         if first < end:
-            self.tally[WorkerMetric.SEND_ERRORS] += datagrams.send(first, end)
+            self.event_counts[WorkerMetric.SEND_ERRORS] += datagrams.send(first, end)
 
     # --- single queries -----------------------------------------------------------------------
 
@@ -346,7 +346,7 @@ class UdpAnswers:
             reply = self._apply_rate_limit(query, reply, client, cookie)
         if reply is not None:
             if reply[NO_ID_FLAGS_OFFSET] & FLAG_TC:
-                self.tally[WorkerMetric.TRUNCATED] += 1
+                self.event_counts[WorkerMetric.TRUNCATED] += 1
             self._pending_rcodes[response_code(reply)] += 1
         return reply
 
@@ -358,7 +358,7 @@ class UdpAnswers:
         required = self._cookie_required
         cookie = extract_cookie(query, client, int(self._wall_s()), self._cookie_maker, required=required)
         if cookie is not None:
-            self._cookie_counts[cookie.standing] += 1
+            self._cookie_counts[cookie.status] += 1
         return cookie
 
     def _try_fast_path(self, query: bytes) -> bytes | None:
@@ -416,14 +416,14 @@ class UdpAnswers:
             return None
         result = answer(query, self._view, DnsTransport.UDP, client)
         if result is None:
-            self.tally[WorkerMetric.IGNORED] += 1
+            self.event_counts[WorkerMetric.IGNORED] += 1
             return None
         needs_read_barrier = result.consistency != "stale"
         if needs_read_barrier and self._can_forward:
             self.must_forward = True
             return None
         reply = result.message[ID_BYTES:]
-        if self._is_cache_enabled and result.shared and not needs_read_barrier:
+        if self._is_cache_enabled and result.is_cacheable and not needs_read_barrier:
             if not reply[NO_ID_FLAGS_OFFSET] & FLAG_TC:
                 self.cache.put(key, reply, self._keys_read)
             elif not self._keys_read:  # The reply came from a zone, not from a packet.
@@ -435,7 +435,7 @@ class UdpAnswers:
 
         No query can make the pipeline raise, so the error means that the replica is currently unreadable.
         """
-        self.tally[WorkerMetric.FAILURES] += 1
+        self.event_counts[WorkerMetric.FAILURES] += 1
         now_s = self._monotonic_s()
         if now_s - self._failure_logged_at_s >= limits.DNS_FAILURE_LOG_MS / 1_000:
             self._failure_logged_at_s = now_s
@@ -450,19 +450,19 @@ class UdpAnswers:
 
         A valid cookie proves that the source address isn't spoofed, so such clients are never limited.
         """
-        if cookie is not None and cookie.standing is CookieStatus.GOOD:
+        if cookie is not None and cookie.status is CookieStatus.GOOD:
             return reply
         decision = self.limiter.decide(client, reply, self._monotonic_s())
         if decision is RateDecision.SEND:
             return reply
         if decision is RateDecision.DROP:
-            self.tally[WorkerMetric.LIMITED] += 1
+            self.event_counts[WorkerMetric.LIMITED] += 1
             return None
-        self.tally[WorkerMetric.SLIPPED] += 1
+        self.event_counts[WorkerMetric.SLIPPED] += 1
         if cookie is not None:
             # Send a server cookie, which exempts the client from the limit when it retries.
             return cookie_only_reply(query, cookie.value)[ID_BYTES:]
-        return truncated(reply)
+        return truncate_reply(reply)
 
     # --- periodic work ------------------------------------------------------------------------
 
@@ -489,11 +489,11 @@ class UdpAnswers:
     def totals(self) -> list[int]:
         """Return all counters: first those of `WorkerMetric`, then those of `ResponseTally`."""
         self._responses.record_batch(self._pending_rcodes, 0)
-        totals = [*self.tally, *self._responses.to_words()]
+        totals = [*self.event_counts, *self._responses.to_words()]
         totals[WorkerMetric.HITS] = self._hits
         totals[WorkerMetric.MISSES] = self._misses
         online = self._view.online
-        totals[WorkerMetric.SIGNATURES] = online.signed
-        totals[WorkerMetric.UNSIGNED] = online.delayed
+        totals[WorkerMetric.SIGNATURES] = online.signed_count
+        totals[WorkerMetric.SIGNING_LIMITED] = online.rate_limited_count
         totals[WorkerMetric.COOKIES_NEW : WorkerMetric.COOKIES_BAD + 1] = self._cookie_counts
         return totals

@@ -49,10 +49,10 @@ from aspen.dns.server.members_file import read_nodes
 from aspen.dns.server.origin_keys import ReceivedKeys, signed_origins
 from aspen.dns.server.query_samples import QuerySampler
 from aspen.dns.server.registry_reader import RegistryReader
-from aspen.dns.server.udp_answers import COUNTERS, UdpAnswers, WorkerMetric
+from aspen.dns.server.udp_answers import COUNTER_COUNT, UdpAnswers, WorkerMetric
 from aspen.errors import AspenError, StorageError, invariant
 from aspen.limits import DNS_CACHE_LIFE_MS, DNS_TICK_MS
-from aspen.state.kv.reader import LmdbTexts
+from aspen.state.kv.reader import LmdbKvSource
 from aspen.state.packets.overdue import OverduePackets
 from aspen.state.packets.table import LmdbPackets, LmdbRecords, PacketClock, SnapshotRecords
 from aspen.state.settings import LmdbSettings
@@ -68,7 +68,7 @@ _TIMEVAL: Final = struct.Struct("@ll")  # Seconds and microseconds.
 _NEVER_READ: Final = -1
 """The initial value of a version number. It matches no real version, which forces the first load."""
 # The counters occupy the indexes 0 to COUNTERS - 1, and the heartbeat must come after them.
-invariant(COUNTERS - 1 < HEARTBEAT_COUNTER, "a worker's counters fit in its block of the status page")
+invariant(COUNTER_COUNT - 1 < HEARTBEAT_COUNTER, "a worker's counters fit in its block of the status page")
 
 
 class WorkerOptions(msgspec.Struct, frozen=True, kw_only=True):
@@ -96,7 +96,7 @@ class Worker:
         self._options = options
         self._status_page = StatusPage.open(Path(options.status_page))
         self._counters = self._status_page.worker(options.index)
-        self._published_totals = [0] * COUNTERS
+        self._published_totals = [0] * COUNTER_COUNT
         self._epoch = _NEVER_READ
         """The version of the open store, which changes when the node process replaces the store."""
         self._seen_changes = 0
@@ -143,8 +143,8 @@ class Worker:
                 if shared_counters[CHANGES] != self._seen_changes:
                     self._refresh()
                 for slot in answers.serve(datagrams, sizes):
-                    if forward_to_node(self._node_socket, datagrams.forwarded(slot, sizes[slot])):
-                        answers.tally[WorkerMetric.FORWARDED] += 1
+                    if forward_to_node(self._node_socket, datagrams.copy_for_forwarding(slot, sizes[slot])):
+                        answers.event_counts[WorkerMetric.FORWARDED] += 1
                 if sampler is not None:
                     sampler.sample_batch(datagrams, len(sizes))
                 now_s = time.monotonic()
@@ -170,12 +170,12 @@ class Worker:
             self._epoch = epoch
         # `changes_since` returns None if the change wasn't limited to a few known packets.
         elif key_prefixes is None:
-            self._answers.tally[WorkerMetric.FLUSHED] += 1
+            self._answers.event_counts[WorkerMetric.FLUSHED] += 1
             self._answers.invalidate_zones(origins_changed=self._view.reload_origins())
             self._answers.use_cookies(read_cookie_maker(self._cluster_settings))
             self._update_signing_keys()
         else:
-            self._answers.tally[WorkerMetric.FORGOTTEN] += len(key_prefixes)
+            self._answers.event_counts[WorkerMetric.PACKET_INVALIDATIONS] += len(key_prefixes)
             self._answers.cache.invalidate(key_prefixes)
 
     def _release_readers(self) -> None:
@@ -207,11 +207,11 @@ class Worker:
         else:
             records = SnapshotRecords(store, clock)
             self._readers = (zones, records)
-        if settings.ask_elsewhere:
+        if settings.use_dht_fallback:
             records = ForwardingPacketSource(
-                records, OverduePackets(LmdbPackets(store), clock.wall_ms).is_due
+                records, OverduePackets(LmdbPackets(store), clock.wall_ms).claim_refresh
             )
-        kv_store = LmdbTexts(store)
+        kv_store = LmdbKvSource(store)
         registry = RegistryReader(kv_store)
         self._view = View.build(records, settings, zones, self._members, kv_store, self._online, registry)
         self._view.status.staleness = Staleness(self._status_page.dns_staleness)
@@ -256,7 +256,7 @@ class Worker:
 
     def _reload_members(self) -> None:
         """Reload the list of cluster members if the node process has changed it."""
-        version = self._status_page.members
+        version = self._status_page.members_version
         if version != self._members_version:
             self._members_version = version
             if self._members.replace(read_nodes(Path(self._options.data_dir))):

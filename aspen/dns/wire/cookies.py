@@ -107,7 +107,7 @@ class Cookie:
         stripped_query: bytes,
         reply: bytes | None = None,
     ) -> None:
-        self.standing = status
+        self.status = status
         self.value = value
         """The client and server cookie to send in the reply."""
         self.udp_bytes = udp_bytes

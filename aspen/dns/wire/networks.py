@@ -14,7 +14,7 @@ from typing import Any, Final
 from aspen.errors import ConfigError
 
 _IPV4_MAPPED_PREFIX: Final = bytes(10) + b"\xff\xff"
-UNKNOWN: Final = b""
+UNKNOWN_ADDRESS: Final = b""
 """The address of a client that has no IP address, such as a program that embeds Aspen."""
 
 
@@ -41,7 +41,7 @@ class Networks:
         )
 
     def __contains__(self, address: bytes) -> bool:
-        """Return True if a packed address is in one of the networks. `UNKNOWN` never matches."""
+        """Return True if a packed address is in one of the networks. `UNKNOWN_ADDRESS` never matches."""
         address = unmapped(address)
         number = int.from_bytes(address, "big")
         return any(
@@ -56,11 +56,11 @@ def unmapped(address: bytes) -> bytes:
 
 
 def packed_address(address: Any) -> bytes:
-    """Return the packed IP address of a socket address, or `UNKNOWN` if it has none."""
+    """Return the packed IP address of a socket address, or `UNKNOWN_ADDRESS` if it has none."""
     try:
         return ipaddress.ip_address(str(address[0]).partition("%")[0]).packed
     except (ValueError, TypeError, IndexError):
-        return UNKNOWN
+        return UNKNOWN_ADDRESS
 
 
 @lru_cache(maxsize=1_024)

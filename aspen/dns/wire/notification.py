@@ -28,7 +28,7 @@ class NotifyTarget(NamedTuple):
     key: str | None
     """The name of the TSIG key to sign with."""
 
-    def source(self, host: str | None) -> tuple[str, int] | None:
+    def source_address(self, host: str | None) -> tuple[str, int] | None:
         """Return the socket address to send from, or None if `host` is unset or has the wrong IP version."""
         if host is None:
             return None

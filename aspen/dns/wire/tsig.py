@@ -90,7 +90,7 @@ class TsigKey(NamedTuple):
     """The key's name in lower-cased wire format."""
     algorithm: Algorithm
     secret: bytes
-    only: tuple[str, ...] = ()
+    update_rules: tuple[str, ...] = ()
     """Rules that restrict the key's dynamic updates (see `update_rules`). If empty, all are allowed."""
 
     def __repr__(self) -> str:
@@ -215,7 +215,7 @@ class TsigSigner:
         self._is_first = True
 
     @property
-    def room(self) -> int:
+    def overhead_bytes(self) -> int:
         """The maximum number of bytes that signing adds to a message."""
         algorithm = self.key.algorithm
         fixed = _RR_FIXED.size + _TIMERS.size + _MAC_SIZE.size + _TAIL.size + _TIME_BYTES

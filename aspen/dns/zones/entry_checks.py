@@ -17,7 +17,7 @@ from aspen.errors import ZoneRuleError
 
 SIGNED: Final = "signed"
 """The name of the rule that forbids adding DNSSEC records."""
-SIGNED_TYPES: Final = frozenset({46, 47, 48, 50, 51})
+DNSSEC_TYPES: Final = frozenset({46, 47, 48, 50, 51})
 """RRSIG, NSEC, DNSKEY, NSEC3, NSEC3PARAM."""
 _SIGNED_ZONE_HINT: Final = (
     "Import the zone with --presigned to keep its signatures, or with --drop-dnssec to sign it here with "
@@ -46,7 +46,7 @@ def check_placement(record: ZoneRecord, apex: bytes, *, is_edit: bool = False) -
     """
     owner, rrtype, _, _ = record
     is_provider_key = is_edit and rrtype == _DNSKEY and owner == apex
-    if rrtype in SIGNED_TYPES and not is_provider_key:
+    if rrtype in DNSSEC_TYPES and not is_provider_key:
         raise ZoneRuleError(
             SIGNED,
             f"{type_name(rrtype)} is a DNSSEC record, which Aspen generates itself. {_SIGNED_ZONE_HINT}",

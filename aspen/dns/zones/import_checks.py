@@ -13,7 +13,7 @@ import msgspec
 from aspen.dns.text.lint import lint_record
 from aspen.dns.wire.message import DNAME, NS, SOA
 from aspen.dns.wire.name import ROOT, label_offsets, name_to_text, relative_to, split_labels
-from aspen.dns.zones.entry_checks import PTR, REVERSE_SUFFIX, SIGNED, SIGNED_TYPES, ZONEMD, check_placement
+from aspen.dns.zones.entry_checks import DNSSEC_TYPES, PTR, REVERSE_SUFFIX, SIGNED, ZONEMD, check_placement
 from aspen.dns.zones.rules import ZoneRecord, check_target
 from aspen.dns.zones.zone import SOA_NUMBERS_BYTES
 from aspen.dns.zones.zone_file import ZoneFileRecord, record_text
@@ -144,7 +144,7 @@ class ImportValidator:
         """Check a record, noting any errors and warnings. Return True if it should be imported."""
         record = entry.record
         owner, rrtype, ttl, rdata = record
-        if self._drop_dnssec and (rrtype in SIGNED_TYPES or rrtype in _CDS_TYPES):
+        if self._drop_dnssec and (rrtype in DNSSEC_TYPES or rrtype in _CDS_TYPES):
             self._dnssec_count += 1
             return False
         if not owner.endswith(self._apex) or relative_to(owner, self._apex) is None:
@@ -158,7 +158,7 @@ class ImportValidator:
             self._soa = entry
         if rrtype == NS and owner == self._apex:
             self._has_ns = True
-        if self.presigned and rrtype in SIGNED_TYPES:
+        if self.presigned and rrtype in DNSSEC_TYPES:
             return True
         if rrtype == ZONEMD and owner == self._apex and not self.presigned:
             self._warn(

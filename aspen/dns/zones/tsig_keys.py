@@ -78,8 +78,8 @@ def setting_name(key_name: str) -> str:
 
 
 def encode_key(key: TsigKey) -> bytes:
-    algorithm = (_RESTRICTED_PREFIX if key.only else "") + key.algorithm.text
-    return msgspec.msgpack.encode(_StoredKey(algorithm, key.secret, key.only))
+    algorithm = (_RESTRICTED_PREFIX if key.update_rules else "") + key.algorithm.text
+    return msgspec.msgpack.encode(_StoredKey(algorithm, key.secret, key.update_rules))
 
 
 def decode_key(name: bytes, value: bytes) -> TsigKey | None:

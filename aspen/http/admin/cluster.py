@@ -201,7 +201,7 @@ class ClusterControl(Protocol):
 class LocalNode(Protocol):
     """Operations on the node that received the request."""
 
-    def founder(self) -> InitialMember:
+    def initial_member(self) -> InitialMember:
         """Describe this node as an initial member of a new cluster."""
         ...
 
@@ -270,7 +270,7 @@ def add_control(
     async def init(call: Call, body: _InitRequest) -> ClusterStatus:
         """Bootstrap a cluster that consists of this node and the listed `members`."""
         listed = [member.parse() for member in body.members]
-        this_node = node.founder()
+        this_node = node.initial_member()
         # The request may list this node too. It is recognized by its node ID and endpoint ID.
         other_members = [member for member in listed if member[:2] != this_node[:2]]
         try:

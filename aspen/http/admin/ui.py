@@ -18,7 +18,7 @@ from aiohttp import web
 from aspen.errors import HttpError
 from aspen.http.server.listeners import DASHBOARD_PATH
 from aspen.http.server.routing import Call, Router
-from aspen.operations import Operation, PathParameter, Right
+from aspen.operations import Operation, PathParameter, Permission
 
 INDEX: Final = "index.html"
 _MEDIA_TYPES: Final = {
@@ -71,7 +71,7 @@ def add_dashboard(router: Router) -> None:
             return web.Response(status=304, headers=headers)
         return web.Response(body=body, headers={**headers, "Content-Type": media_type})
 
-    page_operation = partial(Operation, right=Right.PAGE, tag="ui")
+    page_operation = partial(Operation, right=Permission.PAGE, tag="ui")
     redirect_operation = page_operation(
         f"GET {DASHBOARD_PATH}",
         "Open the dashboard",

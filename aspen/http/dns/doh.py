@@ -25,12 +25,12 @@ from aspen.dns.wire.name import HEADER_BYTES, name_from_text, name_to_text, read
 from aspen.dns.wire.networks import packed_address
 from aspen.errors import DnsWireError, HttpError, InputError
 from aspen.http.server.errors import json_response
-from aspen.http.server.forwarded import ClientAddress
+from aspen.http.server.forwarded import ClientAddressResolver
 from aspen.http.server.request import Query, bad_query, freshness_headers, read_body
 from aspen.http.server.routing import Call, Router
 from aspen.http.server.service import Request
 from aspen.limits import DNS_TCP_MESSAGE_BYTES, DOH_MAX_AGE_S
-from aspen.operations import BINARY, JSON, READ_BY_HANDLER, Body, Operation, Parameter, Right
+from aspen.operations import BINARY, JSON, READ_BY_HANDLER, Body, Operation, Parameter, Permission
 from aspen.state.ports import Proposer
 
 DNS_MESSAGE: Final = "application/dns-message"
@@ -58,7 +58,7 @@ _doh_operation: Final = partial(
     response_description="The DNS response, including DNS errors.",
     answer={DNS_MESSAGE: BINARY, DNS_JSON: {"type": "object"}, JSON: {"type": "object"}},
     headers={"Cache-Control": "`max-age` is the lowest TTL in the response."},
-    right=Right.PUBLIC,
+    right=Permission.PUBLIC,
     tag="dns",
 )
 _NOT_ACCEPTABLE: Final = {406: "`Accept` allows none of the supported response types."}
@@ -97,7 +97,7 @@ _RESOLVE: Final = _doh_operation(
 
 
 class DohRoutes:
-    def __init__(self, answers: MessageAnswers, proposer: Proposer, client: ClientAddress) -> None:
+    def __init__(self, answers: MessageAnswers, proposer: Proposer, client: ClientAddressResolver) -> None:
         """`client` determines the client's address, taking trusted proxies into account."""
         self._answers = answers
         self._client = client

@@ -29,7 +29,7 @@ from aspen.http.server.request import split_request_target
 from aspen.http.server.routing import Caller
 from aspen.http.server.service import Request
 from aspen.limits import ADMIN_DENIALS_LOGGED, TOKEN_CHECK_S
-from aspen.operations import API_KEY, Operation, Right
+from aspen.operations import API_KEY, Operation, Permission
 
 log = structlog.get_logger("aspen.http")
 
@@ -78,19 +78,21 @@ class AdminGuard:
 
     def check(self, request: Request, operation: Operation) -> Caller:
         """Identify the caller. The permissions of a scoped token are checked later, by `Caller.check`."""
-        if operation.right is Right.PUBLIC:
+        if operation.right is Permission.PUBLIC:
             return _ANYONE
         if not self.is_host_allowed(request):
             reason = "admin routes require the host name localhost or a loopback address"
             raise HttpError(403, "forbidden_host", reason)
-        if operation.right is Right.PAGE:  # Static pages contain no data, and other sites may link to them.
+        if (
+            operation.right is Permission.PAGE
+        ):  # Static pages contain no data, and other sites may link to them.
             return _ANYONE
         origin = request.headers.get("Origin")
         fetch_site = request.headers.get("Sec-Fetch-Site", "none")
         is_cross_origin = origin is not None and not _is_same_origin(origin, request_host(request))
         if is_cross_origin or fetch_site not in _ALLOWED_FETCH_SITES:
             raise HttpError(403, "cross_origin", "admin routes reject cross-origin requests")
-        if operation.right is Right.POWERDNS and (key := request.headers.get(API_KEY)):
+        if operation.right is Permission.POWERDNS and (key := request.headers.get(API_KEY)):
             caller = self._check_token(key.encode("utf-8", "surrogateescape"))
             # Reject a wrong key even from a local administrator, who expects only that key's permissions.
             if caller is None:
@@ -110,7 +112,7 @@ class AdminGuard:
         if self._tokens:
             if authorization:
                 reason = "the bearer token is not valid on this node"
-            elif operation.right is Right.POWERDNS:
+            elif operation.right is Permission.POWERDNS:
                 reason = f"a bearer token or {API_KEY} is required"
             else:
                 reason = "a bearer token is required"
@@ -165,7 +167,7 @@ class AdminGuard:
         if self._timer is None:
             self._timer = asyncio.get_running_loop().call_later(TOKEN_CHECK_S, self._revalidate_tokens)
         try:
-            if not caller.is_limited:
+            if not caller.is_scoped:
                 return await response
             with bound_contextvars(access=caller.name):  # A field named `token` would be redacted.
                 return await response

@@ -24,7 +24,7 @@ Address = IPv4Address | IPv6Address
 _FOR: Final = re.compile(r'(?:^|;)\s*for\s*=\s*("(?:[^"\\]|\\.)*"|[^;,\s"]*)\s*(?=;|$)', re.IGNORECASE)
 
 
-class ClientAddress:
+class ClientAddressResolver:
     """Determines the IP address of a request's client. `trusted` lists the networks of trusted proxies."""
 
     def __init__(self, trusted: Sequence[Network] = ()) -> None:

@@ -45,7 +45,7 @@ from aspen.http.server.service import (
     create_pool,
 )
 from aspen.limits import HTTP_CONNECTIONS, TRACES_BURST, TRACES_PER_S
-from aspen.operations import JSON, Operation, Right
+from aspen.operations import JSON, Operation, Permission
 from aspen.operations.pkarr import INVALID_ITEM_SEQUENCE, STORED_NODES
 from aspen.tcp.acceptor import Acceptor
 from aspen.tcp.pool import ConnectionPool
@@ -84,7 +84,7 @@ _DOCUMENT_OPERATION: Final = Operation(
     "This document",
     "An OpenAPI 3.1 description of the routes that this listener serves.",
     {JSON: {"type": "object"}},
-    right=Right.PUBLIC,
+    right=Permission.PUBLIC,
     tag="about",
 )
 _READ_METHODS: Final = frozenset({"GET", "HEAD", "OPTIONS"})
@@ -105,7 +105,7 @@ class Https(NamedTuple):
 
     address: Address
     context: Callable[..., ssl.SSLContext]
-    choose: SelectChallenge | None = None
+    select_challenge: SelectChallenge | None = None
     """Selects the TLS context for a CA's ACME validation connection, which only inspects the certificate."""
 
 
@@ -414,12 +414,12 @@ class HttpServer:
             # A loopback address isn't enough here: HTTPS listeners are meant for other machines.
             admin = self._admin_listen is None and self.guard.requires_token
             https_listener = new_listener(
-                https.context, select_challenge=https.choose, admin=admin, pool=self.pool
+                https.context, select_challenge=https.select_challenge, admin=admin, pool=self.pool
             )
             listeners.append(("https", https.address, https_listener))
         try:
             for name, address, listener in listeners:
-                await listener.start(address, self._sockets.stream(name))
+                await listener.start(address, self._sockets.take_tcp(name))
                 self._listeners.append(listener)
         except ConfigError:
             await self.close()

@@ -14,7 +14,7 @@ import msgspec
 from msgspec.structs import fields
 
 from aspen.http.server.routing import resolve_declared
-from aspen.operations import API_KEY, JSON, NUMBER_MAX, TEXT, Operation, Parameter, Right
+from aspen.operations import API_KEY, JSON, NUMBER_MAX, TEXT, Operation, Parameter, Permission
 
 _COMPONENTS: Final = "#/components/schemas/{name}"
 _FLAG_SCHEMA: Final = {"anyOf": [{"type": "boolean"}, {"type": "string", "enum": ["true", "false"]}]}
@@ -84,7 +84,7 @@ def _path_item(operation: Operation) -> dict[str, Any]:
     item: dict[str, Any] = {operation.method.lower(): _operation_spec(operation)}
     if operation.method == "GET":
         item["head"] = _head_spec(item["get"])
-    if operation.right is Right.PUBLIC:
+    if operation.right is Permission.PUBLIC:
         description = "See the `Allow` and `Access-Control-Allow-*` headers."
         responses = {"204": {"description": description}, **_error_specs(_COMMON_ERRORS)}
         item["options"] = {"summary": "List the allowed methods (CORS preflight)", "responses": responses}
@@ -102,7 +102,7 @@ def _operation_spec(operation: Operation) -> dict[str, Any]:
     errors = dict(_COMMON_ERRORS)
     if operation.body is not None:
         errors |= _BODY_ERRORS
-    if operation.right is not Right.PUBLIC:
+    if operation.right is not Permission.PUBLIC:
         errors |= _AUTH_ERRORS
     responses = {
         str(operation.status): _response_spec(
@@ -112,9 +112,11 @@ def _operation_spec(operation: Operation) -> dict[str, Any]:
     errors |= operation.errors
     if 304 in errors:  # This isn't an error: it has the normal response headers and no body.
         responses["304"] = _response_spec(errors.pop(304), None, operation.headers)
-    if operation.right is Right.PUBLIC and 401 in errors:  # The route has its own authentication protocol.
+    if (
+        operation.right is Permission.PUBLIC and 401 in errors
+    ):  # The route has its own authentication protocol.
         responses["401"] = _response_spec(errors.pop(401), operation.answer, {})
-    is_powerdns = operation.right is Right.POWERDNS
+    is_powerdns = operation.right is Permission.POWERDNS
     responses |= _error_specs(errors, PowerDnsProblem if is_powerdns else Problem)
     spec: dict[str, Any] = {"summary": operation.summary, "responses": responses}
     if operation.description:
@@ -129,7 +131,7 @@ def _operation_spec(operation: Operation) -> dict[str, Any]:
         if required is None:
             required = isinstance(kind, Mapping) or any(field.required for field in fields(kind))
         spec["requestBody"] = {"required": required, "content": _content_spec(body.kind)}
-    if operation.right is not Right.PUBLIC:
+    if operation.right is not Permission.PUBLIC:
         # The empty requirement means that no token is needed on loopback.
         spec["security"] = [{}, {"token": []}]
         if is_powerdns:

@@ -28,7 +28,7 @@ from aspen.http.server.request import (
     read_body,
 )
 from aspen.http.server.service import Request
-from aspen.operations import READ_BY_HANDLER, Body, Operation, Right
+from aspen.operations import READ_BY_HANDLER, Body, Operation, Permission
 from aspen.state.ports import Consistency, Proposer, require_data
 from aspen.telemetry.tracing import Trace
 
@@ -37,7 +37,7 @@ _CONSISTENCY: Final = {level.value: level for level in Consistency}
 Handler = Callable[..., Awaitable[object]]
 """A route handler. It is called with the `Call`, the path parameters and the request body, and returns a
 response object, a value to encode as JSON, or None for an empty response."""
-Answer = Callable[[Exception | None], None]
+FastPutCallback = Callable[[Exception | None], None]
 """Completes a fast-path PUT: with 204 if given None, otherwise with the error."""
 
 
@@ -48,7 +48,7 @@ class Caller:
     checks raise `HttpError` 403.
     """
 
-    is_limited = False
+    is_scoped = False
 
     def __init__(self, name: str, is_valid: Callable[[], bool] | None = None) -> None:
         self.name = name
@@ -57,27 +57,27 @@ class Caller:
         """Returns whether the caller's token is still valid. None if no token was used."""
 
     @property
-    def who(self) -> str:
+    def author_name(self) -> str:
         """The caller as recorded in zone history."""
-        return f"token {self.name}" if self.is_limited else self.name.replace("_", " ")
+        return f"token {self.name}" if self.is_scoped else self.name.replace("_", " ")
 
     def check(self, route: Route, request: Request, path_parameters: Sequence[str]) -> None:
         """Require the permission that the operation declares."""
 
-    def need(self, resource: str, *, write: bool) -> None:
+    def require_access(self, resource: str, *, write: bool) -> None:
         """Require access to a resource that the handler has determined."""
 
     def may_read(self, resource: str) -> bool:
         try:
-            self.need(resource, write=False)
+            self.require_access(resource, write=False)
         except HttpError:
             return False
         return True
 
-    def need_keys(self, keys: Iterable[bytes], *, write: bool) -> None:
+    def require_key_access(self, keys: Iterable[bytes], *, write: bool) -> None:
         """Require access to keys that the handler has determined."""
 
-    def need_records(self, apex: bytes, changed: Iterable[tuple[bytes, str | None]]) -> None:
+    def require_record_access(self, apex: bytes, changed: Iterable[tuple[bytes, str | None]]) -> None:
         """Require permission to change records, given as (owner, type name) pairs.
 
         The type name may be ALIAS, or None for all types.
@@ -178,7 +178,7 @@ class Resource:
     def __init__(self, first_route: Route) -> None:
         self.first_route = first_route
         """The first route added. Its permission also applies to methods that the path doesn't support."""
-        self.public = first_route.operation.right is Right.PUBLIC
+        self.public = first_route.operation.right is Permission.PUBLIC
         self.routes: dict[str, Route] = {}
 
     @property
@@ -195,7 +195,7 @@ class Router:
 
     def __init__(self) -> None:
         self.handlers: dict[Operation, Handler] = {}
-        self.try_fast_put: Callable[[FastPut, str, Trace, Answer], bool] | None = None
+        self.try_fast_put: Callable[[FastPut, str, Trace, FastPutCallback], bool] | None = None
         """The PUT fast path. It is given the request and the peer address, and returns True to accept it."""
         self._exact: dict[str, Resource] = {}
         self._templates: dict[str, dict[re.Pattern[str], Resource]] = {}
@@ -233,7 +233,7 @@ class Router:
         """Return a new router with only the public routes, only the admin routes, or both."""
         router = Router()
         for operation, handler in self.handlers.items():
-            is_included = public if operation.right is Right.PUBLIC else admin
+            is_included = public if operation.right is Permission.PUBLIC else admin
             if is_included:
                 router.add({operation: handler})
         return router

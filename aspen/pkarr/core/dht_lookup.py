@@ -50,7 +50,7 @@ class Lookup:
     """The state machine of one lookup.
 
     Until `done` is true, query the nodes that `next_to_query` returns, and report each outcome by calling
-    `answered` or `failed`.
+    `on_response` or `on_failure`.
     """
 
     def __init__(self, target: bytes, seeds: Iterable[DhtContact], bootstrap: Iterable[Address]) -> None:
@@ -59,8 +59,8 @@ class Lookup:
         self._candidates: dict[Address, Candidate] = {}
         self._address_by_host: dict[str, Address] = {}
         """Maps each IP address to the node that is used at that address."""
-        self.asked = 0
-        self.answers = 0
+        self.query_count = 0
+        self.response_count = 0
         for contact in seeds:
             self._add(contact)
         for address in bootstrap:
@@ -70,22 +70,22 @@ class Lookup:
     def next_to_query(self, max_in_flight: int) -> list[Address]:
         """Return the nodes to query next, and mark them as queried."""
         in_flight = sum(node.state is _State.QUERIED for node in self._candidates.values())
-        budget = max(0, min(max_in_flight - in_flight, DHT_LOOKUP_QUERIES - self.asked))
+        budget = max(0, min(max_in_flight - in_flight, DHT_LOOKUP_QUERIES - self.query_count))
         unqueried = [node for node in self._closest_alive() if node.state is _State.NEW]
         chosen = unqueried[:budget]
         for candidate in chosen:
             candidate.state = _State.QUERIED
-        self.asked += len(chosen)
+        self.query_count += len(chosen)
         return [candidate.address for candidate in chosen]
 
-    def answered(
+    def on_response(
         self, address: Address, node_id: bytes, contacts: Iterable[DhtContact], token: bytes | None
     ) -> None:
         """Record the response of a queried node."""
         candidate = self._finish_query(address, _State.ANSWERED)
         if candidate is None:
             return
-        self.answers += 1
+        self.response_count += 1
         if candidate.node_id is not None and candidate.node_id != node_id:
             candidate.state = _State.FAILED  # The node's ID differs from the one that was advertised.
             return
@@ -96,7 +96,7 @@ class Lookup:
             if contact.address not in self._candidates and _is_valid_referral(address, contact.address):
                 self._add(contact)
 
-    def failed(self, address: Address) -> None:
+    def on_failure(self, address: Address) -> None:
         """Record that a query has timed out or returned an error."""
         self._finish_query(address, _State.FAILED)
 
@@ -106,7 +106,7 @@ class Lookup:
         states = {node.state for node in self._closest_alive()}
         if _State.QUERIED in states:
             return False
-        return _State.NEW not in states or self.asked >= DHT_LOOKUP_QUERIES
+        return _State.NEW not in states or self.query_count >= DHT_LOOKUP_QUERIES
 
     @property
     def closest(self) -> list[Candidate]:

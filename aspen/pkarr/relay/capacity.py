@@ -74,7 +74,7 @@ class Capacity:
         """Return True if the table exceeds `max_bytes` by more than normal fragmentation can explain."""
         return 0 < self.max_bytes * limits.PKARR_OVERSIZE_FACTOR < usage.disk_bytes
 
-    def reached(self, usage: PacketUsage, extra_packets: int = 0, extra_bytes: int = 0) -> str | None:
+    def limit_reached(self, usage: PacketUsage, extra_packets: int = 0, extra_bytes: int = 0) -> str | None:
         """Return a description of the limit that `usage` has reached, or None if it is below both.
 
         The optional arguments are added to the limits before the comparison.
@@ -85,9 +85,9 @@ class Capacity:
             return f"{self.max_bytes // 1_048_576} MiB of packets"
         return None
 
-    def is_far(self, usage: PacketUsage) -> bool:
+    def is_far_from_limits(self, usage: PacketUsage) -> bool:
         """Return True if the store can't reach a limit within `PKARR_CAPACITY_FAR_MS`."""
-        return self.reached(usage, -limits.PKARR_FAR_PACKETS, -limits.PKARR_FAR_BYTES) is None
+        return self.limit_reached(usage, -limits.PKARR_FAR_PACKETS, -limits.PKARR_FAR_BYTES) is None
 
 
 class KeyAdmission:
@@ -117,13 +117,15 @@ class KeyAdmission:
             return
         capacity = self._capacity
         usage = self._packets.usage()
-        if capacity.is_far(usage):
+        if capacity.is_far_from_limits(usage):
             self._has_room_until_s = now_s + limits.PKARR_CAPACITY_FAR_MS / 1_000
-        limit = capacity.reached(usage)
+        limit = capacity.limit_reached(usage)
         if limit is None:
             return
         reason = f"this pkarr relay is full: it stores at most {limit}"
-        has_headroom = capacity.reached(usage, capacity.headroom_packets, capacity.headroom_bytes) is None
+        has_headroom = (
+            capacity.limit_reached(usage, capacity.headroom_packets, capacity.headroom_bytes) is None
+        )
         if address is None or not has_headroom or not self._can_evict():
             raise HttpError(507, "full", reason)
         source = self._source(address)

@@ -34,7 +34,7 @@ class Conditions(NamedTuple):
 
     match: frozenset[str] | None
     none_match: frozenset[str] | None
-    unless_after_us: int | None
+    unmodified_since_us: int | None
     """The last microsecond of the `If-Unmodified-Since` date, or None if the date is invalid."""
 
     @classmethod
@@ -63,13 +63,13 @@ class Conditions(NamedTuple):
             return "" if self.match & stored_tags else "the stored packet doesn't match If-Match"
         if self.none_match is not None and self.none_match & stored_tags:
             return "the stored packet matches If-None-Match"
-        unless_after_us = self.unless_after_us
+        unless_after_us = self.unmodified_since_us
         if unless_after_us is not None and stored is not None and stored.timestamp_us > unless_after_us:
             return "the stored packet is newer than If-Unmodified-Since"
         return ""
 
 
-NO_CONDITIONS: Final = Conditions(match=None, none_match=None, unless_after_us=None)
+NO_CONDITIONS: Final = Conditions(match=None, none_match=None, unmodified_since_us=None)
 
 
 def _parse_tags(request: Request, name: str, *, allow_weak: bool = False) -> frozenset[str] | None:

@@ -55,7 +55,7 @@ class PacketNetwork(Protocol):
     """The interface that the pkarr relay needs from the DHT."""
 
     @property
-    def asks(self) -> bool:
+    def performs_lookups(self) -> bool:
         """True if keys are looked up in the DHT."""
         ...
 
@@ -74,7 +74,7 @@ class PacketNetwork(Protocol):
         """
         ...
 
-    def served(self, public_key: bytes) -> None:
+    def on_packet_served(self, public_key: bytes) -> None:
         """Report that the stored packet was served. If its TTL has passed, this starts a DHT lookup."""
         ...
 
@@ -85,7 +85,7 @@ class PacketNetwork(Protocol):
         """
         ...
 
-    async def report(self, packet: SignedPacket, wait_s: float) -> DhtPutResult:
+    async def wait_for_result(self, packet: SignedPacket, wait_s: float) -> DhtPutResult:
         """Wait up to `wait_s`, and return the publication result of a packet that was just queued."""
         ...
 
@@ -139,7 +139,7 @@ class Intake:
         self._packets = packets
         self.policy = policy
         self.network = network
-        self.life = life
+        self.retention = life
         self._clock = clock
         self._future_ms = future_ms
         self._renewal_delay = RenewalDelay()
@@ -345,10 +345,13 @@ class Intake:
 
     def _compare(self, packet: SignedPacket, stored: PacketRecord, now_ms: int) -> PacketAge:
         new_order = order(packet.payload)
-        stored_order = stored.order
+        stored_order = stored.recency_key
         if new_order < stored_order:
             return PacketAge.OLDER
-        if new_order == stored_order and now_ms - stored.received_at_ms < self.life.renew_ms(stored):
+        if (
+            new_order == stored_order
+            and now_ms - stored.received_at_ms < self.retention.min_renewal_interval_ms(stored)
+        ):
             return PacketAge.DUPLICATE
         has_same_records = not stored.tombstone and stored.payload[MESSAGE_START:] == packet.message
         return PacketAge.SAME_RECORDS if has_same_records else PacketAge.NEWER
@@ -358,7 +361,7 @@ class Intake:
         key = packet.public_key
         payload = packet.payload
         if not conditions.has_entity_tags:
-            result = await self._propose(PacketPut(key, payload, conditions.unless_after_us), address)
+            result = await self._propose(PacketPut(key, payload, conditions.unmodified_since_us), address)
             if result.outcome is PacketOutcome.MODIFIED:
                 reason = "the stored packet is newer than If-Unmodified-Since"
                 raise _modified_error(reason, result.timestamp_us)
@@ -370,8 +373,8 @@ class Intake:
             stored = self._packets.get(key)
             stored_us = 0 if stored is None else stored.timestamp_us
             # If the same packet is already stored, this is a retry of a PUT whose conditions were satisfied.
-            if stored is None or order(payload) != stored.order:
-                reason = conditions.failure_reason(stored, self.live(stored) is not None)
+            if stored is None or order(payload) != stored.recency_key:
+                reason = conditions.failure_reason(stored, self.if_live(stored) is not None)
                 if reason and not is_replica_current:
                     # The replica may lag, so catch up before rejecting the PUT.
                     await self._proposer.barrier(Consistency.CONSISTENT)
@@ -379,7 +382,7 @@ class Intake:
                     continue
                 if reason:
                     raise _modified_error(reason, stored_us)
-                if stored is not None and order(payload) < stored.order:
+                if stored is not None and order(payload) < stored.recency_key:
                     raise _older_error(stored_us)
             expected_signature = b"" if stored is None else stored.payload[:SIGNATURE_BYTES]
             try:
@@ -398,9 +401,9 @@ class Intake:
             raise failure
         return cast(PacketResult, result)
 
-    def live(self, stored: PacketRecord | None) -> PacketRecord | None:
+    def if_live(self, stored: PacketRecord | None) -> PacketRecord | None:
         """Return `stored`, or None if it is a tombstone or has expired."""
-        if stored is None or stored.tombstone or self.life.is_expired(stored, self._clock):
+        if stored is None or stored.tombstone or self.retention.is_expired(stored, self._clock):
             return None
         return stored
 
@@ -414,7 +417,7 @@ class Intake:
         self._check_future(packet, self.wall_us())
         stored = self._packets.get(packet.public_key)
         self.policy.check(packet.public_key, adds_key=stored is None)
-        if stored is None or order(packet.payload) > stored.order:
+        if stored is None or order(packet.payload) > stored.recency_key:
             put = PacketPut(packet.public_key, packet.payload)
             await self._proposer.propose(self.policy.admission.with_sources(put, []))
 

@@ -20,7 +20,7 @@ from typing import Final
 from aspen.base.ratelimit import ConcurrencyLimiter, Rate, RateLimiter, rate_limit_key, retry_after
 from aspen.base.z32 import decode_key, encode_key
 from aspen.errors import HttpError
-from aspen.http.server.forwarded import ClientAddress, Network
+from aspen.http.server.forwarded import ClientAddressResolver, Network
 from aspen.http.server.service import Request
 from aspen.limits import PKARR_WATCHES_PER_CLIENT, RATE_LIMIT_PEERS
 from aspen.pkarr.relay.capacity import KeyAdmission
@@ -57,7 +57,7 @@ class PublishPolicy:
         self._rules = rules
         self._settings = settings
         self.admission = admission
-        self.addresses = ClientAddress(rules.trusted_proxies)
+        self.addresses = ClientAddressResolver(rules.trusted_proxies)
         self._address_put_limiter = RateLimiter(rules.put_per_address)
         self._key_put_limiter = RateLimiter(rules.put_per_key)
         self._global_put_limiter = RateLimiter(rules.put_in_all, peers=1)

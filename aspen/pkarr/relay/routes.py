@@ -26,7 +26,7 @@ from aspen.base.z32 import KEY_CHARS
 from aspen.http.server.errors import problem
 from aspen.http.server.put_fast_path import FastPut
 from aspen.http.server.request import freshness_headers, read_body
-from aspen.http.server.routing import Answer, Call, Handler, Router
+from aspen.http.server.routing import Call, FastPutCallback, Handler, Router
 from aspen.http.server.service import Request
 from aspen.operations import pkarr
 from aspen.operations.pkarr import RELAY_PAYLOAD, SIGNED_PACKET
@@ -60,7 +60,7 @@ class Relay:
         self._intake = intake
         self._policy = intake.policy
         self._network = intake.network
-        self._retention = intake.life
+        self._retention = intake.retention
 
     def add_routes(self, router: Router) -> None:
         router.try_fast_put = self.try_fast_put
@@ -101,7 +101,7 @@ class Relay:
             raise failure
         return SignedPacket.verified(key, payload_untrusted)
 
-    def try_fast_put(self, put: FastPut, host: str, trace: Trace, respond: Answer) -> bool:
+    def try_fast_put(self, put: FastPut, host: str, trace: Trace, respond: FastPutCallback) -> bool:
         """Handle a PUT on the fast path. Return False if the request needs the regular handler."""
         path, _, key_untrusted = put.path.rpartition("/")
         waits_for_dht = self._network is not None and self._network.publishes
@@ -133,10 +133,10 @@ class Relay:
         packet = await self._accept(call, key_untrusted)
         nodes = 0
         if self._network is not None and self._network.publishes:
-            dht_result = await self._network.report(packet, max(0.0, deadline_s - time.monotonic()))
+            dht_result = await self._network.wait_for_result(packet, max(0.0, deadline_s - time.monotonic()))
             if dht_result.is_outdated:
                 raise _outdated_error(dht_result)
-            nodes = dht_result.nodes
+            nodes = dht_result.node_count
         return web.Response(status=204, headers={pkarr.STORED_NODES: str(nodes)})
 
     # --- GET ----------------------------------------------------------------------------------
@@ -154,18 +154,20 @@ class Relay:
         require_data(self._proposer)
         headers = freshness_headers(self._proposer)
         stored = self._packets.get(public_key)
-        live = self._intake.live(stored)
-        if policy == GetPolicy.CACHE_FIRST and self._network is not None and self._network.asks:
+        live = self._intake.if_live(stored)
+        if policy == GetPolicy.CACHE_FIRST and self._network is not None and self._network.performs_lookups:
             if live is None:
                 dht_item = await self._network.resolve(public_key, client)
             else:
-                self._network.served(public_key)
+                self._network.on_packet_served(public_key)
         # The DHT's item must be newer than a tombstone too, or it would resurrect an unpublished packet.
         local = stored if stored is not None and stored.tombstone else live
         if isinstance(dht_item, InvalidItem) and (local is None or dht_item.sequence > local.timestamp_us):
             headers[pkarr.INVALID_ITEM_SEQUENCE] = str(dht_item.sequence)
             return problem(404, "not_found", "the DHT's most recent item is not a valid packet", headers)
-        if isinstance(dht_item, SignedPacket) and (local is None or order(dht_item.payload) > local.order):
+        if isinstance(dht_item, SignedPacket) and (
+            local is None or order(dht_item.payload) > local.recency_key
+        ):
             headers[_SOURCE_HEADER] = "network"
             return self._serve(call.request, dht_item, media_type, headers)
         if live is not None:
@@ -188,7 +190,7 @@ class Relay:
             await self._proposer.barrier(Consistency.CONSISTENT)
         except errors.ProposalError as error:
             failure = error
-        if self._network is None or not self._network.asks:
+        if self._network is None or not self._network.performs_lookups:
             if failure is not None:
                 raise failure
             return None, None

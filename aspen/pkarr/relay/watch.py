@@ -31,7 +31,8 @@ from aspen.state.ports import Proposer, require_data
 
 
 class PacketWatch:
-    """The watch handlers. Call `progressed` on the event loop whenever the replica has applied entries."""
+    """The watch handlers. Call `on_entries_applied` on the event loop whenever the replica has applied
+    entries."""
 
     def __init__(
         self,
@@ -53,7 +54,7 @@ class PacketWatch:
     def add_routes(self, router: Router) -> None:
         router.add({pkarr.WATCH_KEY: self.watch_key, pkarr.WATCH_ALL: self.stream})
 
-    def progressed(self) -> None:
+    def on_entries_applied(self) -> None:
         """Wake the watchers of keys that have changed."""
         applied = self._applied_index()
         if applied == self._notified_index:

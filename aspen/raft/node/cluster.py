@@ -164,7 +164,9 @@ class Consensus(ClusterMember):
                 may_have_more = await result
         return self.first_index
 
-    def admit(self, peer_node_id: int, peer_endpoint_id: bytes, peer_cluster_id: bytes) -> str | None:
+    def check_admission(
+        self, peer_node_id: int, peer_endpoint_id: bytes, peer_cluster_id: bytes
+    ) -> str | None:
         """Decide whether an authenticated peer may connect. Return None if so, or else a rejection code.
 
         A member's node ID may be used only with that member's key, because two nodes with the same ID could
@@ -203,13 +205,13 @@ class Consensus(ClusterMember):
             self._unlisted_peers[peer_node_id] = peer_endpoint_id  # The key is needed to send responses.
         return None
 
-    def connected(self, peer_node_id: int, peer_endpoint_id: bytes) -> None:
+    def on_connected(self, peer_node_id: int, peer_endpoint_id: bytes) -> None:
         """Record that a member has connected with the given key."""
         if self.driver.roster.member(peer_node_id) is not None:
             self._last_key[peer_node_id] = peer_endpoint_id
         self._recovery.on_connections_changed(self.driver, self.connected_keys())
 
-    def refused_by(self, peer_endpoint_id: bytes, reason: str) -> None:
+    def on_refused(self, peer_endpoint_id: bytes, reason: str) -> None:
         """Handle the rejection of this node's connection by an authenticated peer."""
         if not self._is_known_peer(peer_endpoint_id):
             return

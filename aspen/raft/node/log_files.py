@@ -45,7 +45,7 @@ from aspen import limits
 from aspen.base.files import sync_directory
 from aspen.errors import StorageError, StorageFull, invariant
 from aspen.raft.core.messages import Entry, EntryKind, HardState
-from aspen.state.store.environment import FULL, allocate, private_opener
+from aspen.state.store.environment import DISK_FULL_ERRNOS, allocate, private_opener
 
 _MAGIC: Final = b"ASPENLOG"
 _VERSION: Final = 1
@@ -311,7 +311,7 @@ def _write(descriptor: int, data: bytes, offset: int) -> None:
 
 
 def _write_error(path: Path, error: OSError) -> StorageError:
-    error_type = StorageFull if error.errno in FULL else StorageError
+    error_type = StorageFull if error.errno in DISK_FULL_ERRNOS else StorageError
     return error_type(f"can't write the log to {path}: {error.strerror}")
 
 

@@ -26,9 +26,9 @@ from aspen.raft.core.ports import AppendJob, Clock, Transport, WriteJob
 from aspen.raft.core.rawnode import RawNode
 from aspen.raft.node.commit_notices import CommitNotices
 from aspen.raft.node.disk_faults import DiskFaults, StallDetector, is_disk_report
-from aspen.raft.node.snapshots import Incoming, OpenStream, SnapshotOffers, SnapshotReceiver
+from aspen.raft.node.snapshots import IncomingSnapshot, OpenStream, SnapshotOffers, SnapshotReceiver
 from aspen.raft.node.storage import LocalRaftState, RaftStorage
-from aspen.raft.node.writer import Install, Retention, StateMachine, StoreWriter
+from aspen.raft.node.writer import Retention, SnapshotInstall, StateMachine, StoreWriter
 from aspen.telemetry.slow_log import SlowLog
 
 
@@ -79,7 +79,7 @@ class NodeShell:
         self._listeners = listeners
         self._wake_scheduled = False
         self._tick_timer: asyncio.TimerHandle | None = None
-        self.heard_ms: dict[int, int] = {}
+        self.last_message_ms: dict[int, int] = {}
         """The time of each peer's last message on the driver's clock, by node ID."""
         # These attributes implement methods of the `Shell` protocol.
         self.now_s = time.monotonic  # uvloop's clock has only millisecond resolution.
@@ -114,8 +114,8 @@ class NodeShell:
             is_membership_changing=lambda: raw.raft.pending_conf_index > raw.raft.log.applied,
         )
         self.offers = SnapshotOffers(log_storage, self.driver.node_id, self.driver.snapshot_lost)
-        self.intake = SnapshotReceiver(log_storage.store, open_stream, self._on_snapshot_fetched)
-        self.disk_faults = DiskFaults(self.driver, self.intake, transport.send)
+        self.snapshot_receiver = SnapshotReceiver(log_storage.store, open_stream, self._on_snapshot_fetched)
+        self.disk_faults = DiskFaults(self.driver, self.snapshot_receiver, transport.send)
         log_storage.offer_snapshot = self.offers.offer
 
     # --- lifecycle ----------------------------------------------------------------------------
@@ -128,7 +128,7 @@ class NodeShell:
     async def stop(self) -> None:
         """Stop ticking, flush the queued jobs to disk, and fail the pending requests."""
         self._stop_traffic()
-        await self.intake.close()
+        await self.snapshot_receiver.close()
         if self.failure is None:
             await asyncio.to_thread(self.writer.stop)
         self.offers.close()
@@ -173,7 +173,7 @@ class NodeShell:
 
     def receive(self, message: Message) -> None:
         """Process a message from another member. The connection has authenticated `message.sender`."""
-        self.heard_ms[message.sender] = self.driver.now_ms()
+        self.last_message_ms[message.sender] = self.driver.now_ms()
         if is_disk_report(message):
             self._call_or_halt(self._handle_disk_report, message)
             return
@@ -187,7 +187,7 @@ class NodeShell:
         if report.sender in self.disk_faults.by_member:
             self.offers.on_disk_fault(report.sender)
 
-    def unreachable(self, node_id: int) -> None:
+    def on_unreachable(self, node_id: int) -> None:
         """Report that messages to a member were lost."""
         if not self.driver.stopped:
             self._call_or_halt(self.driver.unreachable, node_id)
@@ -200,13 +200,13 @@ class NodeShell:
         self._commit_notices.send_or_delay(messages)
 
     def fetch(self, message: Message) -> None:
-        self.intake.begin(message)
+        self.snapshot_receiver.begin(message)
 
-    def _on_snapshot_fetched(self, incoming: Incoming) -> None:
+    def _on_snapshot_fetched(self, incoming: IncomingSnapshot) -> None:
         is_needed = self.driver.fetched(incoming.message)
         if not is_needed:
             self.log.info("snapshot_obsolete")
-            self.intake.discard()
+            self.snapshot_receiver.discard()
 
     # --- event loop ---------------------------------------------------------------------------
 
@@ -223,14 +223,14 @@ class NodeShell:
 
     def store(self, job: WriteJob) -> None:
         if isinstance(job, AppendJob) and job.snapshot is not None:
-            incoming = self.intake.incoming
+            incoming = self.snapshot_receiver.incoming
             metadata = job.snapshot.metadata
             if incoming is None:
                 raise InvariantViolation("the core accepted a snapshot that was not received")
             local_state = LocalRaftState(
                 metadata.index, metadata.term, job.hard_state or HardState(), incoming.reference.roster
             )
-            job.install = Install(incoming.environment, incoming.tables, incoming.folder, local_state)
+            job.install = SnapshotInstall(incoming.environment, incoming.tables, incoming.folder, local_state)
         self.writer.submit(job)
 
     def _call_on_loop(self, function: Callable[..., None], *arguments: Any) -> None:
@@ -256,14 +256,14 @@ class NodeShell:
         if compacted_to is not None:
             self._log_storage.on_compacted(*compacted_to)
 
-    def _switch_store(self, install: Install, switched: threading.Event) -> None:
+    def _switch_store(self, install: SnapshotInstall, switched: threading.Event) -> None:
         """Switch the store to the environment of an installed snapshot, while the writer thread waits."""
         local_state = install.local_state
         try:
             self.offers.close()  # No transaction may remain open on the old environment.
             self._log_storage.store.switch(install.folder)
             self._log_storage.open_log(local_state.index)
-            self.intake.incoming = None
+            self.snapshot_receiver.incoming = None
             members = [member.node_id for member in local_state.roster.members]
             self.log.info("snapshot_installed", index=local_state.index, members=members)
             self._listeners.on_state_replaced()

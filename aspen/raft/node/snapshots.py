@@ -66,7 +66,7 @@ OpenStream = Callable[[int], Awaitable[SnapshotStream]]
 """A function that opens a stream to the member with a given node ID, or raises `ConnectionError`."""
 
 
-class Reference(msgspec.Struct, frozen=True, array_like=True):
+class SnapshotReference(msgspec.Struct, frozen=True, array_like=True):
     """The snapshot data in a SNAP message, which identifies an offer."""
 
     offer_id: bytes
@@ -75,7 +75,7 @@ class Reference(msgspec.Struct, frozen=True, array_like=True):
     roster: Roster
 
 
-class Fetch(msgspec.Struct, frozen=True, array_like=True):
+class FetchRequest(msgspec.Struct, frozen=True, array_like=True):
     """A request for the chunks from `position` on."""
 
     offer_id: bytes
@@ -91,14 +91,14 @@ class Manifest(msgspec.Struct, frozen=True, array_like=True):
 
 
 _ENCODER: Final = msgspec.msgpack.Encoder()
-_REFERENCE_DECODER: Final = msgspec.msgpack.Decoder(Reference)
-_FETCH_DECODER: Final = msgspec.msgpack.Decoder(Fetch)
+_REFERENCE_DECODER: Final = msgspec.msgpack.Decoder(SnapshotReference)
+_FETCH_DECODER: Final = msgspec.msgpack.Decoder(FetchRequest)
 _MANIFEST_DECODER: Final = msgspec.msgpack.Decoder(Manifest)
 _END_FRAME: Final = b""
 """The frame after the last chunk. A stream that ends without it was interrupted."""
 
 
-def decode_reference(message: Message) -> Reference:
+def decode_reference(message: Message) -> SnapshotReference:
     """Decode the reference in a SNAP message. Raises `RaftWireError`."""
     try:
         return _REFERENCE_DECODER.decode(message.snapshot.data if message.snapshot is not None else b"")
@@ -157,7 +157,7 @@ class SnapshotOffers:
             txn.abort()
             raise LogUnavailable(index=0)
         offer_id = secrets.token_bytes(16)
-        reference = _ENCODER.encode(Reference(offer_id, self._node_id, roster))
+        reference = _ENCODER.encode(SnapshotReference(offer_id, self._node_id, roster))
         snapshot = Snapshot(reference, SnapshotMetadata(roster.conf_state, index, term))
         self._offers[offer_id] = _Offer(txn, self._store.tables, snapshot, self._clock())
         return snapshot
@@ -271,11 +271,11 @@ class SnapshotOffers:
 
 
 @dataclass(slots=True)
-class Incoming:
+class IncomingSnapshot:
     """A snapshot that is being received, or that has been received and awaits installation."""
 
     message: Message
-    reference: Reference
+    reference: SnapshotReference
     folder: str
     environment: Any
     tables: dict[str, Any]
@@ -291,7 +291,7 @@ class SnapshotReceiver:
     """Fetches offered snapshots, one at a time, and calls `on_complete` for each complete one."""
 
     def __init__(
-        self, store: Store, open_stream: OpenStream, on_complete: Callable[[Incoming], None]
+        self, store: Store, open_stream: OpenStream, on_complete: Callable[[IncomingSnapshot], None]
     ) -> None:
         self._store = store
         self._open_stream = open_stream
@@ -299,7 +299,7 @@ class SnapshotReceiver:
         self._task: asyncio.Task[None] | None = None
         self._next_offer: Message | None = None
         """The latest SNAP message that arrived during the current transfer."""
-        self.incoming: Incoming | None = None
+        self.incoming: IncomingSnapshot | None = None
         self._out_of_space_until_s = 0.0
 
     @property
@@ -327,7 +327,7 @@ class SnapshotReceiver:
             path = self._store.data_dir / folder
             shutil.rmtree(path, ignore_errors=True)
             environment = open_environment(path, read_only=False, map_bytes=self._store.map_bytes)
-            self.incoming = Incoming(
+            self.incoming = IncomingSnapshot(
                 message, reference, folder, environment, open_tables(environment, create=True)
             )
             self._task = asyncio.ensure_future(self._transfer(self.incoming))
@@ -350,7 +350,7 @@ class SnapshotReceiver:
             await asyncio.gather(self._task, return_exceptions=True)
         self.discard()
 
-    async def _transfer(self, incoming: Incoming) -> None:
+    async def _transfer(self, incoming: IncomingSnapshot) -> None:
         metadata = incoming.message.snapshot.metadata if incoming.message.snapshot else SnapshotMetadata()
         log.info("snapshot_fetch_started", source=incoming.reference.node_id, index=metadata.index)
         started = time.monotonic()
@@ -363,7 +363,7 @@ class SnapshotReceiver:
         if self._next_offer is not None:
             self.begin(self._next_offer)
 
-    async def _fetch_unless_superseded(self, incoming: Incoming) -> bool:
+    async def _fetch_unless_superseded(self, incoming: IncomingSnapshot) -> bool:
         """Like `_fetch`, but give up if the transfer stalls while a newer offer is waiting."""
         fetching = asyncio.ensure_future(self._fetch(incoming))
         try:
@@ -381,7 +381,7 @@ class SnapshotReceiver:
             fetching.cancel()
             await asyncio.gather(fetching, return_exceptions=True)
 
-    async def _fetch(self, incoming: Incoming) -> bool:
+    async def _fetch(self, incoming: IncomingSnapshot) -> bool:
         """Fetch all chunks, resuming after interruptions. Return True if the snapshot is complete."""
         tries_without_progress = 0
         while tries_without_progress < limits.SNAPSHOT_TRIES:
@@ -400,7 +400,7 @@ class SnapshotReceiver:
             await asyncio.sleep(limits.SNAPSHOT_RETRY_MS / 1000)
         return False
 
-    async def _fetch_remaining(self, incoming: Incoming) -> bool:
+    async def _fetch_remaining(self, incoming: IncomingSnapshot) -> bool:
         """Fetch the remaining chunks over one stream. Return False if the offer has expired.
 
         Raises `ConnectionError` if the stream is interrupted, and `StorageError` if a chunk is invalid or
@@ -408,7 +408,7 @@ class SnapshotReceiver:
         """
         stream = await self._open_stream(incoming.reference.node_id)
         try:
-            await stream.send(_ENCODER.encode(Fetch(incoming.reference.offer_id, incoming.position)))
+            await stream.send(_ENCODER.encode(FetchRequest(incoming.reference.offer_id, incoming.position)))
             first_frame = await stream.receive()
             if first_frame is None:
                 raise ConnectionError("the stream ended before the manifest arrived")
@@ -425,7 +425,7 @@ class SnapshotReceiver:
             stream.close()
         return True
 
-    async def _receive_chunks(self, incoming: Incoming, stream: SnapshotStream) -> None:
+    async def _receive_chunks(self, incoming: IncomingSnapshot, stream: SnapshotStream) -> None:
         logged_at = time.monotonic()
         while (frame := await stream.receive()) != _END_FRAME:
             if frame is None:
@@ -447,7 +447,7 @@ async def _run_to_completion(work: Coroutine[Any, Any, None]) -> None:
         raise
 
 
-def _store_chunk(incoming: Incoming, frame_untrusted: bytes) -> None:
+def _store_chunk(incoming: IncomingSnapshot, frame_untrusted: bytes) -> None:
     chunk = decode_chunk(frame_untrusted)
     with incoming.write_lock, write_to(incoming.environment) as txn:
         incoming.position = write_chunk(txn, incoming.tables, chunk, incoming.position)

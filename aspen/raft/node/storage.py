@@ -78,7 +78,7 @@ class RaftStorage:
             node = txn.get(_META_IDENTITY, db=self.store.tables["meta"])
             self.node = None if node is None else msgspec.msgpack.decode(node, type=NodeRecord)
         move_log(store.environment, store.tables, store.path)
-        store.use_schema()
+        store.reopen_after_upgrade()
         self.open_log(self.applied_index)
         store.before_close.append(lambda: self._files.close())
 
@@ -337,7 +337,7 @@ def move_log(environment: Any, tables: dict[str, Any], folder: Path) -> None:
         txn.delete(_META_HARD_STATE, db=meta)
         txn.delete(_META_LOG_START, db=meta)
         txn.drop(table, delete=False)
-        has_renewals = read_extent(txn, tables).rows > 0
+        has_renewals = read_extent(txn, tables).row_count > 0
         put_schema(txn, meta, SCHEMA_WITH_RENEWALS if has_renewals else SCHEMA)
 
 

@@ -90,7 +90,7 @@ class StateMachine(Protocol):
 
 
 @dataclass(frozen=True, slots=True)
-class Install:
+class SnapshotInstall:
     """A received snapshot in a separate LMDB environment, and the local Raft state to store with it."""
 
     environment: Any
@@ -156,7 +156,7 @@ class StoreWriter:
         retention: Retention,
         *,
         on_durable: Callable[[Sequence[WriteJob], bool, tuple[int, int] | None], None],
-        on_installed: Callable[[Install, threading.Event], None],
+        on_installed: Callable[[SnapshotInstall, threading.Event], None],
         on_no_room: Callable[[StorageFull], None],
         on_failure: Callable[[Exception], None],
         slow: SlowLog,
@@ -287,7 +287,7 @@ class StoreWriter:
         with self.disk_wait:
             self._store.sync()
 
-    def _make_current(self, install: Install) -> None:
+    def _make_current(self, install: SnapshotInstall) -> None:
         """Make a received snapshot durable, then atomically make its environment the current one."""
         with write_to(install.environment) as txn:
             self._storage.put_installed(txn, install.tables, install.local_state)

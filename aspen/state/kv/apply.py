@@ -99,14 +99,16 @@ def apply_kv_set(context: ApplyContext, command: kv.KvSet) -> kv.KvResult | kv.K
         lease = implicit_lease
     for key, value in dict(command.pairs).items():
         keys.put(key, value, lease)
-    return kv.KvResult(keys.writer.end(), keys.writer.changed, lease=lease if command.ttl_ms else 0)
+    return kv.KvResult(
+        keys.writer.finish_revision(), keys.writer.changed, lease=lease if command.ttl_ms else 0
+    )
 
 
 def apply_kv_delete(context: ApplyContext, command: kv.KvDelete) -> kv.KvResult:
     keys = _KeyChanges(context)
     for key in command.keys:
         keys.delete(key)
-    return kv.KvResult(keys.writer.end(), keys.writer.changed)
+    return kv.KvResult(keys.writer.finish_revision(), keys.writer.changed)
 
 
 def apply_kv_delete_range(context: ApplyContext, command: kv.KvDeleteRange) -> kv.KvResult:
@@ -119,10 +121,10 @@ def apply_kv_delete_range(context: ApplyContext, command: kv.KvDeleteRange) -> k
         if end is not None and key >= end:
             break
         if keys.writer.is_delete_limit_reached:
-            return kv.KvResult(keys.writer.end(), keys.writer.changed, more=True)
+            return kv.KvResult(keys.writer.finish_revision(), keys.writer.changed, more=True)
         keys.delete(key)
         start = key
-    return kv.KvResult(keys.writer.end(), keys.writer.changed)
+    return kv.KvResult(keys.writer.finish_revision(), keys.writer.changed)
 
 
 def apply_kv_increment(context: ApplyContext, command: kv.KvIncrement) -> kv.KvIncrementResult | kv.KvRefused:
@@ -137,7 +139,7 @@ def apply_kv_increment(context: ApplyContext, command: kv.KvIncrement) -> kv.KvI
     if value not in _INT64:
         return refused(context, "not_a_number", "the sum is beyond a signed 64-bit integer")
     keys.put(command.key, b"%d" % value, _stored_lease(stored))
-    return kv.KvIncrementResult(keys.writer.end(), value)
+    return kv.KvIncrementResult(keys.writer.finish_revision(), value)
 
 
 # --- transactions -------------------------------------------------------------------------------
@@ -153,7 +155,7 @@ def apply_kv_txn(context: ApplyContext, command: kv.KvTxn) -> kv.KvTxnResult | k
     if _result_bytes(keys, branch) > format.KV_SCAN_BYTES:
         return refused(context, "result_too_large", _READS_TOO_LARGE)
     outcomes = tuple(_execute(keys, op) for op in branch)
-    return kv.KvTxnResult(keys.writer.end(), succeeded, outcomes, keys.writer.changed)
+    return kv.KvTxnResult(keys.writer.finish_revision(), succeeded, outcomes, keys.writer.changed)
 
 
 def _result_bytes(keys: _KeyChanges, branch: tuple[kv.TxnOp, ...]) -> int:

@@ -239,7 +239,7 @@ KvCommandResult = KvPlainResult | KvReplayed
 # --- common transactions ------------------------------------------------------------------------
 
 
-def is_as_expected(key: bytes, *, value: bytes | None = None, mod_revision: int | None = None) -> Compare:
+def build_precondition(key: bytes, *, value: bytes | None = None, mod_revision: int | None = None) -> Compare:
     """Build a comparison that requires the key to have this value or this mod revision.
 
     If neither is given, or `mod_revision` is 0, it requires that the key doesn't exist.

@@ -45,7 +45,7 @@ class KvLease(NamedTuple):
     flags: int
 
     @property
-    def ending(self) -> bool:
+    def is_ending(self) -> bool:
         return bool(self.flags & _ENDING)
 
 
@@ -94,7 +94,7 @@ def grant(context: ApplyContext, ttl_ms: int, flags: int = 0) -> int | None:
 def is_active(context: ApplyContext, lease: int) -> bool:
     """Return True if the lease exists and isn't ending, so that keys can be attached to it."""
     record = read_lease(context.store, context.txn, lease)
-    return record is not None and not record.ending
+    return record is not None and not record.is_ending
 
 
 def move_to_lease(context: ApplyContext, key: bytes, old: int, new: int) -> None:
@@ -130,7 +130,7 @@ def apply_lease_keep_alive(
     ttl_ms = 0
     for lease_id in command.leases:
         lease = read_lease(context.store, context.txn, lease_id)
-        if lease is not None and not lease.ending:
+        if lease is not None and not lease.is_ending:
             _renew(context, lease, lease.flags)
             renewed.append(lease_id)
             ttl_ms = lease.ttl_ms
@@ -147,7 +147,7 @@ def apply_lease_revoke(context: ApplyContext, command: kv.LeaseRevoke) -> kv.Lea
         return _no_lease(context, command.lease)
     writer = KvWriter(context.store, context.txn)
     _delete_lease_and_keys(context, writer, lease)
-    return kv.LeaseResult(command.lease, ttl_ms=0, revision=writer.end(), changed=writer.changed)
+    return kv.LeaseResult(command.lease, ttl_ms=0, revision=writer.finish_revision(), changed=writer.changed)
 
 
 def apply_lease_expire(context: ApplyContext, command: kv.LeaseExpire) -> kv.LeaseResult:
@@ -157,7 +157,7 @@ def apply_lease_expire(context: ApplyContext, command: kv.LeaseExpire) -> kv.Lea
         lease = read_lease(context.store, context.txn, lease_id)
         if lease is not None and lease.renewed_index == renewed_index and not writer.is_delete_limit_reached:
             _delete_lease_and_keys(context, writer, lease)
-    return kv.LeaseResult(lease=0, ttl_ms=0, revision=writer.end(), changed=writer.changed)
+    return kv.LeaseResult(lease=0, ttl_ms=0, revision=writer.finish_revision(), changed=writer.changed)
 
 
 def _delete_lease_and_keys(context: ApplyContext, writer: KvWriter, lease: KvLease) -> None:

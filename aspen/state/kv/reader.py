@@ -98,7 +98,7 @@ class KvRange(NamedTuple):
     def has(self, key: bytes) -> bool:
         return key >= self.start and (self.end is None or key < self.end)
 
-    def rest(self, key: bytes) -> KvRange:
+    def remainder_from(self, key: bytes) -> KvRange:
         """Return the remainder of the range, starting at `key` in reading order."""
         return self._replace(end=key + b"\0") if self.descending else self._replace(start=key)
 
@@ -123,7 +123,7 @@ class KvPage(NamedTuple):
 
 class KvSlice(NamedTuple):
     entries: list[KvEntry]
-    rest: KvRange | None
+    remainder: KvRange | None
     """The remainder of the range, or None if this is the last slice."""
     revision: int
 
@@ -132,7 +132,7 @@ class KvEvents(NamedTuple):
     """Changes, grouped by revision. The batches are in revision order, and each batch is in key order."""
 
     batches: list[tuple[int, list[KvEvent]]]
-    through: int
+    complete_through: int
     """The batches are complete up to this revision."""
 
 
@@ -177,7 +177,7 @@ class LmdbKv(StoreReader):
         rest: KvRange | None = range_
         while rest is not None and limit > 0 and max_bytes > 0:
             key_slice = self._slice(rest, revision, limit, max_bytes, keys_only)
-            rest = key_slice.rest
+            rest = key_slice.remainder
             revision = key_slice.revision
             limit -= len(key_slice.entries)
             max_bytes -= sum(len(entry.key) + len(entry.value) for entry in key_slice.entries)
@@ -208,7 +208,9 @@ class LmdbKv(StoreReader):
                 if remaining_bytes <= 0 or len(entries) == limit:
                     break
             next_pair = next(pairs, None)
-        return KvSlice(entries, None if next_pair is None else range_.rest(next_pair[0]), read_revision)
+        return KvSlice(
+            entries, None if next_pair is None else range_.remainder_from(next_pair[0]), read_revision
+        )
 
     def has_at_least(self, range_: KvRange, count: int) -> bool:
         """Return True if a range has at least `count` keys.
@@ -235,7 +237,7 @@ class LmdbKv(StoreReader):
         """Return one page of a scan. Raises the same errors as `slices`."""
         key_slices = list(self.slices(range_, limit, max_bytes, revision, keys_only=keys_only))
         entries = tuple(entry for key_slice in key_slices for entry in key_slice.entries)
-        return KvPage(entries, key_slices[-1].rest is not None, key_slices[-1].revision)
+        return KvPage(entries, key_slices[-1].remainder is not None, key_slices[-1].revision)
 
     def _pairs(
         self, txn: Txn, range_: KvRange, *, with_deleted: bool
@@ -327,7 +329,7 @@ def _walk(cursor: Any, range_: KvRange) -> Iterator[tuple[bytes, bytes]]:
         has_entry = cursor.next()
 
 
-class LmdbTexts(StoreReader):
+class LmdbKvSource(StoreReader):
     """Reads keys for the DNS view of the key-value store (implements `aspen.dns.answer.kv_zone.KvSource`)."""
 
     def value(self, key: bytes) -> bytes | None:

@@ -154,7 +154,7 @@ class KvWriter:
         self._event_bytes += format.KV_HISTORY_EVENT_BYTES + len(key) + kept_bytes
         self.changed += 1
 
-    def end(self) -> int:
+    def finish_revision(self) -> int:
         """Finish the command, and return the store's revision after it."""
         if not self.changed:
             return self._before.revision

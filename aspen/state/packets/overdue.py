@@ -25,7 +25,7 @@ class OverduePackets:
         self._next_ms: dict[bytes, int] = {}
         """The earliest time at which each key is due for a refresh."""
 
-    def is_due(self, public_key: bytes) -> bool:
+    def claim_refresh(self, public_key: bytes) -> bool:
         """Return True if the key should be refreshed now. If so, it won't be due again for one TTL."""
         now_ms = self._wall_ms()
         # A wait beyond the maximum TTL means that the clock has gone backwards, so such a wait is ignored.

@@ -87,7 +87,7 @@ class PacketRecord(NamedTuple):
     """The key's number in the admission list."""
 
     @property
-    def order(self) -> bytes:
+    def recency_key(self) -> bytes:
         """The sort key for recency, timestamp ‖ message. A more recent packet has a greater key."""
         if self.payload:
             return self.payload[_SIGNATURE_BYTES:]
@@ -171,7 +171,7 @@ def _put(context: ApplyContext, command: PacketPut) -> tuple[PacketResult, Seque
     if stored is not None:
         old = decode_record(key, stored)
         new_order = payload[_SIGNATURE_BYTES:]
-        old_order = old.order
+        old_order = old.recency_key
         limit_us = command.unless_after_us
         # If this very packet is stored, the request is a retry, and its precondition held the first time.
         if limit_us is not None and old.timestamp_us > limit_us and new_order != old_order:
@@ -321,7 +321,7 @@ class PacketRetention(NamedTuple):
         longest_ttl_s = max(answer_ttls(record.payload[_MESSAGE_START:]), default=0)
         return clock.wall_ms() - record.received_at_ms > 1_000 * longest_ttl_s
 
-    def renew_ms(self, record: PacketRecord) -> int:
+    def min_renewal_interval_ms(self, record: PacketRecord) -> int:
         """Return the minimum interval between renewals. An identical packet that arrives sooner isn't
         written."""
         lifetime_ms = self.retention_ms
@@ -366,7 +366,7 @@ class LmdbPackets:
             for key, value in pairs_under(view.txn, self._store.packets_table, start=start):
                 if len(payloads) == limit:
                     break
-                record = decode_record(key, view.renewed(key, value))
+                record = decode_record(key, view.logical_value(key, value))
                 if not record.tombstone:
                     payloads.append((key, record.payload))
         return payloads

@@ -96,7 +96,7 @@ class DurableRoot:
         """The error that prevented a save, if any. After an error, nothing more may be written."""
         self.save()
 
-    def written(self) -> None:
+    def schedule_save(self) -> None:
         """Schedule a save. The writer calls this after each commit."""
         if self._thread is None:
             self._thread = threading.Thread(target=self._run, name="aspen-sync", daemon=True)

@@ -48,7 +48,7 @@ from aspen.state.store.schema import (
 Txn = Any
 """An `lmdb.Transaction`. py-lmdb ships no type information."""
 
-FULL: Final = frozenset({errno.ENOSPC, errno.EDQUOT})
+DISK_FULL_ERRNOS: Final = frozenset({errno.ENOSPC, errno.EDQUOT})
 """The `errno` values for a full disk or an exhausted quota."""
 
 
@@ -196,14 +196,14 @@ class Store:
         if schema is None and not self._read_only:
             with self.write() as txn:
                 put_schema(txn, self.tables["meta"], SCHEMA)
-            self.use_schema()
+            self.reopen_after_upgrade()
         elif schema is not None and schema not in (SCHEMA_WITH_LOG, SCHEMA, SCHEMA_WITH_RENEWALS):
             raise StorageError(
                 f"the store in {self.data_dir} has schema {schema}; "
                 f"this version supports schemas up to {SCHEMA_WITH_RENEWALS}"
             )
 
-    def use_schema(self) -> None:
+    def reopen_after_upgrade(self) -> None:
         """Reopen the environment after its upgrade to `SCHEMA`, so that transactions can skip the fsync."""
         if self.syncs_each_write:
             self._prepare_to_close()
@@ -265,7 +265,7 @@ class Store:
         with write_to(self.environment) as txn:
             yield txn
         if root is not None:
-            root.written()
+            root.schedule_save()
 
     def sync(self) -> None:
         """Make all committed transactions durable. Raises `StorageError`."""
@@ -292,7 +292,9 @@ def _storage_errors(context: str) -> Iterator[None]:
     try:
         yield
     except (OSError, lmdb.Error) as error:
-        is_full = isinstance(error, lmdb.DiskError) or (isinstance(error, OSError) and error.errno in FULL)
+        is_full = isinstance(error, lmdb.DiskError) or (
+            isinstance(error, OSError) and error.errno in DISK_FULL_ERRNOS
+        )
         error_type = StorageFull if is_full else StorageError
         raise error_type(f"{context}: {error}") from error
 
@@ -368,7 +370,7 @@ def _has_free_space(path: Path) -> bool:
         with open(probe, "wb") as file:
             allocate(file.fileno(), limits.STORE_MIN_FREE_BYTES)
     except OSError as error:
-        return error.errno not in FULL
+        return error.errno not in DISK_FULL_ERRNOS
     finally:
         probe.unlink(missing_ok=True)
     return True

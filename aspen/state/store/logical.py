@@ -19,7 +19,7 @@ Pair = tuple[bytes, bytes]
 
 def count_entries(txn: Txn, tables: dict[str, Any], name: str) -> int:
     """Return the number of pairs in a logical table."""
-    stale_count = read_extent(txn, tables).stale_ages if name == "packets_by_age" else 0
+    stale_count = read_extent(txn, tables).stale_age_count if name == "packets_by_age" else 0
     return int(txn.stat(tables[name])["entries"]) - stale_count
 
 
@@ -38,16 +38,16 @@ class LogicalState:
         view = self._view
         cursor = view.txn.cursor(db=view.tables[name])
         stored: Iterator[Pair] = iter(cursor) if cursor.set_range(start) else iter(())
-        if view.extent.rows and name == "packets":
+        if view.extent.row_count and name == "packets":
             return self._with_renewals_applied(stored)
-        if view.extent.stale_ages and name == "packets_by_age":
+        if view.extent.stale_age_count and name == "packets_by_age":
             return self._without_stale_ages(stored)
         return stored
 
     def _with_renewals_applied(self, stored: Iterator[Pair]) -> Iterator[Pair | None]:
         yield from self._build_index()
         for public_key, value in stored:
-            yield public_key, self._view.renewed(public_key, value)
+            yield public_key, self._view.logical_value(public_key, value)
 
     def _without_stale_ages(self, stored: Iterator[Pair]) -> Iterator[Pair | None]:
         yield from self._build_index()

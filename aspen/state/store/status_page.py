@@ -40,7 +40,7 @@ CHANGES: Final = 4
 """The total number of marks written to the ring buffer. It is updated just before `GENERATION`."""
 DNS_STALENESS: Final = 5
 """A `dns.answer.settings.Staleness` value, which says whether the node is in contact with its cluster."""
-MEMBERS: Final = 6
+MEMBERS_VERSION: Final = 6
 """Incremented when the file that lists the cluster's nodes changes (`dns.server.members_file`)."""
 CLOCK_OFFSET: Final = 7
 """The cluster time minus the monotonic clock, in milliseconds. It is 0 until the node first writes it."""
@@ -88,7 +88,7 @@ class StatusPage:
     generation = _word_property(GENERATION)
     epoch = _word_property(EPOCH)
     dns_staleness = _word_property(DNS_STALENESS)
-    members = _word_property(MEMBERS)
+    members_version = _word_property(MEMBERS_VERSION)
     clock_offset_ms = _word_property(CLOCK_OFFSET)
     packet_cutoff_ms = _word_property(PACKET_CUTOFF)
 

@@ -45,7 +45,7 @@ _REFUSED: Final = 5
 _NOTAUTH: Final = 9
 _NO_INDEX: Final = -1
 """The value of `ZoneResult.at` for an error that isn't caused by a particular record."""
-SIGNING_KEY: Final = "dnssec/key/{}"
+SIGNING_KEY_SETTING: Final = "dnssec/key/{}"
 """The name of the setting that holds a zone's encrypted private keys. Format it with the zone ID."""
 
 
@@ -68,7 +68,9 @@ Handler = Callable[[ApplyContext, ZoneTables, Any], ZoneResult]
 """Applies one type of command. It may raise `Refused` or `ZoneRuleError`, but only before it writes."""
 
 
-def handlers(by_command: Mapping[type, Handler]) -> dict[type, Callable[[ApplyContext, Any], ZoneResult]]:
+def wrap_handlers(
+    by_command: Mapping[type, Handler],
+) -> dict[type, Callable[[ApplyContext, Any], ZoneResult]]:
     """Wrap each handler so that it returns rejections as results instead of raising them."""
     return {command_type: partial(_run_handler, handler) for command_type, handler in by_command.items()}
 
@@ -84,8 +86,10 @@ def _run_handler(handler: Handler, context: ApplyContext, command: Any) -> ZoneR
 
 NO_ZONE: Final = ZoneResult(ZoneStatus.NO_ZONE, reason="the zone does not exist", rcode=_NOTAUTH)
 EXISTS: Final = ZoneResult(ZoneStatus.EXISTS, reason="the zone already exists")
-TOO_MANY: Final = ZoneResult(ZoneStatus.LIMIT, reason=f"the cluster has reached the limit of {ZONES} zones")
-LOST: Final = ZoneResult(
+TOO_MANY_ZONES: Final = ZoneResult(
+    ZoneStatus.LIMIT, reason=f"the cluster has reached the limit of {ZONES} zones"
+)
+IMPORT_LOST: Final = ZoneResult(
     ZoneStatus.NO_STAGE, reason="the import was aborted, or one of its chunks is missing; start it again"
 )
 
@@ -107,7 +111,7 @@ def read_only_secondary(primaries: Sequence[str]) -> ZoneResult:
     return ZoneResult(ZoneStatus.REFUSED, rule="copy", reason=reason, rcode=_REFUSED)
 
 
-def existing(tables: ZoneTables, apex: bytes) -> ZoneInfo:
+def require_zone(tables: ZoneTables, apex: bytes) -> ZoneInfo:
     """Return a zone's metadata. Raises `Refused` if there is no such zone."""
     info = tables.info(apex)
     if info is None:
@@ -115,26 +119,26 @@ def existing(tables: ZoneTables, apex: bytes) -> ZoneInfo:
     return info
 
 
-def editable(tables: ZoneTables, apex: bytes) -> ZoneInfo:
+def require_primary_zone(tables: ZoneTables, apex: bytes) -> ZoneInfo:
     """Return a zone's metadata. Raises `Refused` if there is no such zone, or it is a secondary zone."""
-    info = existing(tables, apex)
+    info = require_zone(tables, apex)
     if info.primaries:
         raise Refused(read_only_secondary(info.primaries))
     return info
 
 
-def replaceable(tables: ZoneTables, apex: bytes, replace: bool) -> ZoneInfo | None:
+def check_can_create(tables: ZoneTables, apex: bytes, replace: bool) -> ZoneInfo | None:
     """Check that a zone may be created at `apex`, and return the existing zone that it would replace, if any.
 
     Raises `Refused` if there are too many zones, or if the existing zone may not be replaced.
     """
     if tables.info(apex) is None:
         if tables.count() >= ZONES:
-            raise Refused(TOO_MANY)
+            raise Refused(TOO_MANY_ZONES)
         return None
     if not replace:
         raise Refused(EXISTS)
-    return editable(tables, apex)
+    return require_primary_zone(tables, apex)
 
 
 def find_stages(
@@ -149,24 +153,24 @@ def find_stages(
     for content in filter(None, staged):
         stage = tables.stage(content.stage_id)
         if stage is None or (stage.apex, stage.next_sequence) != (apex, content.chunks):
-            raise Refused(LOST)
+            raise Refused(IMPORT_LOST)
         stage_ids.append(content.stage_id)
         stages.append(stage)
     return stage_ids, stages
 
 
 def apply_zone_create(context: ApplyContext, tables: ZoneTables, command: ZoneCreate) -> ZoneResult:
-    replaceable(tables, command.apex, replace=False)
-    content = tables.content(tables.next_id(), command.apex)
+    check_can_create(tables, command.apex, replace=False)
+    content = tables.content(tables.peek_next_id(), command.apex)
     check_apex(command.apex)
     records = _add_records(content, command.records, complete=True)
-    zone_id = tables.new_id()
+    zone_id = tables.allocate_id()
     new = ZoneInfo(zone_id, content_id=zone_id, settings=command.settings)
     return serve_contents(context, tables, command.apex, new, content.serial(), records, changed=[content])
 
 
 def apply_zone_configure(context: ApplyContext, tables: ZoneTables, command: ZoneConfigure) -> ZoneResult:
-    info = existing(tables, command.apex)
+    info = require_zone(tables, command.apex)
     if info.settings != command.settings:
         tables.put_info(command.apex, msgspec.structs.replace(info, settings=command.settings))
         context.dns_changed = True
@@ -174,10 +178,10 @@ def apply_zone_configure(context: ApplyContext, tables: ZoneTables, command: Zon
 
 
 def apply_zone_delete(context: ApplyContext, tables: ZoneTables, command: ZoneDelete) -> ZoneResult:
-    info = existing(tables, command.apex)
-    counters = tables.numbers(info.zone_id)
+    info = require_zone(tables, command.apex)
+    counters = tables.counters(info.zone_id)
     tables.delete_zone(command.apex, info)
-    context.txn.delete(SIGNING_KEY.format(info.zone_id).encode(), db=context.store.tables["settings"])
+    context.txn.delete(SIGNING_KEY_SETTING.format(info.zone_id).encode(), db=context.store.tables["settings"])
     context.dns_changed = True
     return ZoneResult(ZoneStatus.DONE, counters.serial, counters.records)
 
@@ -188,13 +192,15 @@ def apply_zone_stage(context: ApplyContext, tables: ZoneTables, command: ZoneSta
     is_first_chunk = command.sequence == 0
     if stage is None:
         if not is_first_chunk:
-            return LOST
+            return IMPORT_LOST
         if len(tables.stages()) >= ZONE_STAGES:
             reason = f"{ZONE_STAGES} imports are already in progress; try again later"
             return ZoneResult(ZoneStatus.LIMIT, reason=reason)
-        stage = StageInfo(command.apex, tables.next_id(), next_sequence=0, records=0, at_ms=context.time_ms)
+        stage = StageInfo(
+            command.apex, tables.peek_next_id(), next_sequence=0, records=0, at_ms=context.time_ms
+        )
     if command.sequence > stage.next_sequence or command.apex != stage.apex:
-        return LOST
+        return IMPORT_LOST
     if command.sequence < stage.next_sequence:
         return ZoneResult(ZoneStatus.DONE, changed=stage.records)
     if stage.records + len(command.records) > ZONE_RECORDS:
@@ -206,7 +212,7 @@ def apply_zone_stage(context: ApplyContext, tables: ZoneTables, command: ZoneSta
     added = _add_records(content, command.records, complete=False, other_ttls=other_ttls)
     content.flush()
     if is_first_chunk:
-        tables.new_id()  # Allocate the content ID only now that the first chunk has been accepted.
+        tables.allocate_id()  # Allocate the content ID only now that the first chunk has been accepted.
     records = stage.records + added
     stage = StageInfo(stage.apex, stage.content_id, stage.next_sequence + 1, records, context.time_ms)
     tables.put_stage(command.stage_id, stage)
@@ -216,14 +222,14 @@ def apply_zone_stage(context: ApplyContext, tables: ZoneTables, command: ZoneSta
 def apply_zone_activate(context: ApplyContext, tables: ZoneTables, command: ZoneActivate) -> ZoneResult:
     stage = tables.stage(command.stage_id)
     if stage is None or stage.next_sequence != command.chunks:
-        return LOST
-    old = replaceable(tables, stage.apex, command.replace)
+        return IMPORT_LOST
+    old = check_can_create(tables, stage.apex, command.replace)
     content = tables.content(stage.content_id, stage.apex)
     content.check(stage.apex)
     if old is None:
-        new = ZoneInfo(tables.new_id(), stage.content_id, command.settings or ZoneSettings())
+        new = ZoneInfo(tables.allocate_id(), stage.content_id, command.settings or ZoneSettings())
     else:
-        before = tables.numbers(old.zone_id)
+        before = tables.counters(old.zone_id)
         if old.signatures_id:
             return serial_conflict(
                 before
@@ -246,7 +252,7 @@ def apply_zone_activate(context: ApplyContext, tables: ZoneTables, command: Zone
 def apply_zone_abandon(context: ApplyContext, tables: ZoneTables, command: ZoneAbandon) -> ZoneResult:
     stage = tables.stage(command.stage_id)
     if stage is None:
-        return LOST
+        return IMPORT_LOST
     tables.abandon_stage(command.stage_id, stage)
     return ZoneResult(ZoneStatus.DONE, changed=stage.records)
 
@@ -330,7 +336,7 @@ def check_names(content: Content, last_index: Mapping[bytes, int], *, complete: 
             raise RecordRefused(index, error) from None
 
 
-HANDLERS: Final = handlers(
+HANDLERS: Final = wrap_handlers(
     {
         ZoneCreate: apply_zone_create,
         ZoneConfigure: apply_zone_configure,

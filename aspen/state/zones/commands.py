@@ -294,11 +294,11 @@ class ZoneTrimHistory(msgspec.Struct, frozen=True, tag=82, array_like=True, forb
     apex: bytes
     entries_before: int
     """Entries with a lower number are removed."""
-    kept_before: int
+    copies_before: int
     """Entries with a lower number lose their copy of the earlier zone, even if the entry itself remains."""
 
 
-class Way(StrEnum):
+class ChangeChannel(StrEnum):
     """The interface through which a change was made."""
 
     HTTP = "http"
@@ -313,7 +313,7 @@ class Author(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields
     who: str
     """A description such as "token NAME", "admin token", "this machine", "key NAME" or "this process", or an
     IP address."""
-    way: Way
+    way: ChangeChannel
 
 
 _RecordCommand = ZoneUpdate | ZoneEdit | ZoneSignedDiff | ZoneRefresh
@@ -424,7 +424,7 @@ def validate_zone_command(command: ZoneCommand) -> None:
         case ZoneRestore(apex=apex, number=number):
             _check_history_numbers(apex, number)
         case ZoneTrimHistory(apex=apex):
-            _check_history_numbers(apex, command.entries_before, command.kept_before)
+            _check_history_numbers(apex, command.entries_before, command.copies_before)
         case ZoneCollect(names=names) if not 1 <= names <= format.ZONE_COLLECT_NAMES:
             raise CommandError(f"a garbage collection batch must be 1 to {format.ZONE_COLLECT_NAMES} names")
     stage_id = getattr(command, "stage_id", None)

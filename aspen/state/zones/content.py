@@ -119,7 +119,7 @@ def find_rrsig(value: bytes, rrtype: int) -> bytes:
     return b""
 
 
-def ready_records(value: bytes, rrtype: int) -> EncodedRRset | None:
+def encode_answer_rrset(value: bytes, rrtype: int) -> EncodedRRset | None:
     """Convert one RRset of an encoded node directly to wire format, for the fast path of UDP queries.
 
     Returns the record count and the records, or `NO_DATA` if the node lacks the type. Returns None if the
@@ -246,7 +246,7 @@ class Content:
         self._changed[owner] = node
         self._changed_by_key.clear()
 
-    def changed(self) -> list[bytes]:
+    def changed_owners(self) -> list[bytes]:
         """Return the owners whose records differ from the stored ones, in canonical order."""
         different = [owner for owner, node in self._changed.items() if node != self.stored(owner)]
         return sorted(different, key=self._key)

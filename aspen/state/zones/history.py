@@ -117,7 +117,7 @@ class HistoryTable:
         for key, value in pairs_under(self._txn, self._table, _SPAN):
             yield key[len(_SPAN) :], decode(value, type=Span)
 
-    def head(self, apex: bytes, number: int) -> EntryHeader:
+    def entry_header(self, apex: bytes, number: int) -> EntryHeader:
         return decode(self._txn.get(_key(_ENTRY, apex, number), db=self._table), type=EntryHeader)
 
     def entry(self, apex: bytes, number: int) -> Entry:
@@ -147,7 +147,7 @@ class HistoryTable:
         else:
             self._txn.put(_SPAN + apex, encode(Span(first, span.end, size)), db=self._table)
 
-    def kept(self, apex: bytes, number: int) -> RetainedCopy | None:
+    def retained_copy(self, apex: bytes, number: int) -> RetainedCopy | None:
         value = self._txn.get(_key(_RETAINED_COPY, apex, number), db=self._table)
         return None if value is None else decode(value, type=RetainedCopy)
 
@@ -198,11 +198,11 @@ class ZoneHistory(AbstractContextManager["ZoneHistory"]):
                 entry = msgspec.structs.replace(entry, removed=removed, added=added)
             yield entry
 
-    def kept(self, entry: Entry) -> RetainedCopy | None:
+    def retained_copy(self, entry: Entry) -> RetainedCopy | None:
         """Return the copy of the zone that the entry replaced or deleted, if it is still retained."""
-        return self._table.kept(self.apex, entry.number)
+        return self._table.retained_copy(self.apex, entry.number)
 
     def before(self, entry: Entry) -> LmdbZone | None:
         """Return a reader for the entry's retained copy, if any. It supports only `node` and `walk`."""
-        kept = self.kept(entry)
+        kept = self.retained_copy(entry)
         return None if kept is None else LmdbZone(self._store, self._txn, self.apex, kept.info)

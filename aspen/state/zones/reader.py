@@ -30,18 +30,18 @@ from aspen.state.zones.content import (
     Content,
     content_prefix,
     decode_node,
+    encode_answer_rrset,
     find_rrsig,
     has_descendants,
     key_to_name,
     name_key,
     read_node,
-    ready_records,
     walk_content,
 )
 from aspen.state.zones.tables import (
-    FOLLOWS,
-    SERIALS,
-    VERSION,
+    SECONDARY_STATE_VERSION,
+    SERIALS_VERSION,
+    ZONES_VERSION,
     Presigned,
     SecondaryState,
     StageInfo,
@@ -86,15 +86,15 @@ class LmdbZone:
 
     @property
     def serial(self) -> int:
-        return self.numbers().serial
+        return self.counters().serial
 
-    def numbers(self) -> ZoneCounters:
-        return ZoneTables(self._store, self._txn).numbers(self.zone_id)
+    def counters(self) -> ZoneCounters:
+        return ZoneTables(self._store, self._txn).counters(self.zone_id)
 
     @property
     def edition(self) -> object:
         # Every record change increments the serial, so this value identifies one version of the zone.
-        counters = self.numbers()
+        counters = self.counters()
         return self._info, counters.serial, counters.changed_at_ms
 
     def node(self, owner: bytes) -> Node | None:
@@ -108,7 +108,7 @@ class LmdbZone:
         key = self._prefix + name_key(owner[: len(owner) - len(self.apex)])
         value = self._txn.get(key, None, self._rrsets)
         if value is not None:
-            return ready_records(value, rrtype)
+            return encode_answer_rrset(value, rrtype)
         return NO_DATA if has_descendants(self._txn, self._rrsets, key) else NO_NAME
 
     def draft(self) -> Content:
@@ -217,7 +217,7 @@ class LmdbZone:
         yield from self.walk_nsec3()
 
     @property
-    def followed(self) -> SecondaryZone | None:
+    def secondary_status(self) -> SecondaryZone | None:
         """The zone's status as a secondary zone, or None if it is a primary zone."""
         state = ZoneTables(self._store, self._txn).get_secondary_state(self.zone_id)
         return None if state is None else _secondary_zone(self.apex, self._info, state)
@@ -254,7 +254,7 @@ class ZoneSummary(NamedTuple):
     serial: int
     records: int
     changed_at_ms: int
-    followed: SecondaryZone | None = None
+    secondary_status: SecondaryZone | None = None
     """None for a primary zone."""
 
 
@@ -324,7 +324,7 @@ class LmdbZones:
         with self.store.read() as txn:
             tables = ZoneTables(self.store, txn)
             for apex, info in islice(tables.infos(after), limit):
-                counters = tables.numbers(info.zone_id)
+                counters = tables.counters(info.zone_id)
                 state = tables.get_secondary_state(info.zone_id) if info.primaries else None
                 followed = None if state is None else _secondary_zone(apex, info, state)
                 summary = ZoneSummary(
@@ -349,7 +349,7 @@ class LmdbZones:
         ]
 
     def presigned(self, *, followed: bool = True) -> dict[bytes, Presigned]:
-        """Return the presigned zones by apex. Secondary zones are included if `followed` is set."""
+        """Return the presigned zones by apex. Secondary zones are included if `secondary_status` is set."""
         self._begin_and_reload()
         return {
             apex: info.presigned
@@ -357,11 +357,11 @@ class LmdbZones:
             if info.presigned is not None and (followed or not info.primaries)
         }
 
-    def changes(self) -> int:
+    def change_counter(self) -> int:
         """Return a counter that changes whenever any zone's serial or settings change."""
-        return self._sum_counters(VERSION, SERIALS)
+        return self._sum_counters(ZONES_VERSION, SERIALS_VERSION)
 
-    def announced(self) -> list[NotifyingZone]:
+    def notifying_zones(self) -> list[NotifyingZone]:
         """Return the enabled zones that have secondaries to notify.
 
         A zone without its own `notify` setting inherits the catalog zone's.
@@ -382,7 +382,7 @@ class LmdbZones:
                 current[apex] = zone
         return list(current.values())
 
-    def secondaries(self, apex: bytes) -> tuple[str, ...]:
+    def notify_targets(self, apex: bytes) -> tuple[str, ...]:
         """Return a zone's NOTIFY targets, which it may inherit from the catalog zone."""
         self._begin_and_reload()
         catalog = self._zones_by_apex.get(self.catalog() or b"")
@@ -421,19 +421,19 @@ class LmdbZones:
 
     def version(self) -> int:
         """Return a counter that changes whenever a zone is created, deleted or configured."""
-        return self._sum_counters(VERSION)
+        return self._sum_counters(ZONES_VERSION)
 
     def _sum_counters(self, *names: bytes) -> int:
         with self.store.read() as txn:
-            return sum(map(ZoneTables(self.store, txn).word, names))
+            return sum(map(ZoneTables(self.store, txn).read_counter, names))
 
     # --- secondary zones ----------------------------------------------------------------------
 
     def secondary_version(self) -> int:
         """Return a counter that changes whenever the list of secondary zones or their status changes."""
-        return self._sum_counters(VERSION, FOLLOWS)
+        return self._sum_counters(ZONES_VERSION, SECONDARY_STATE_VERSION)
 
-    def followed(self) -> list[SecondaryZone]:
+    def secondary_zones(self) -> list[SecondaryZone]:
         """Return all secondary zones with their refresh status."""
         tables = ZoneTables(self.store, self._begin_and_reload())
         previous = self._secondary_cache
@@ -474,7 +474,7 @@ class LmdbZones:
         """Start a read transaction, and refresh the cached list of zones if it has changed."""
         txn = self.store.read()
         tables = ZoneTables(self.store, txn)
-        version = tables.word(VERSION)
+        version = tables.read_counter(ZONES_VERSION)
         if version != self._version:
             self._reload_zones(tables)
             self._version = version

@@ -18,7 +18,13 @@ from aspen.dns.zones.zone import SOA_NUMBERS_BYTES
 from aspen.state.apply import ApplyContext
 from aspen.state.settings import apply_setting
 from aspen.state.zones import apply, secondary, signed, update
-from aspen.state.zones.apply import LOST, SIGNING_KEY, existing, handlers, replaceable
+from aspen.state.zones.apply import (
+    IMPORT_LOST,
+    SIGNING_KEY_SETTING,
+    check_can_create,
+    require_zone,
+    wrap_handlers,
+)
 from aspen.state.zones.commands import (
     AttributableCommand,
     ZoneActivate,
@@ -57,16 +63,16 @@ def apply_attributed_command(
     # A `ZoneActivate` names only its import, which in turn names the zone.
     subject = tables.stage(command.stage_id) if isinstance(command, ZoneActivate) else command
     if subject is None:
-        return LOST
+        return IMPORT_LOST
     apex = subject.apex
     old = tables.info(apex)
     old_zone_id = 0 if old is None else old.zone_id
-    before = tables.numbers(old_zone_id)
-    if wrapper.serial is not None and tables.serial(existing(tables, apex).zone_id) != wrapper.serial:
+    before = tables.counters(old_zone_id)
+    if wrapper.serial is not None and tables.serial(require_zone(tables, apex).zone_id) != wrapper.serial:
         return serial_mismatch(wrapper.serial, before.serial)
     # Read the signing keys and the refresh status now, because deleting a zone removes them.
     settings = context.store.tables["settings"]
-    keys_setting = SIGNING_KEY.format(old_zone_id).encode()
+    keys_setting = SIGNING_KEY_SETTING.format(old_zone_id).encode()
     signing_keys = context.txn.get(keys_setting, db=settings)
     secondary_state = tables.get_secondary_state(old.zone_id) if old is not None and old.primaries else None
     result = HANDLERS[type(wrapper.command)](context, wrapper.command)
@@ -120,7 +126,7 @@ def apply_attributed_command(
             return result
     history = HistoryTable(context.store, context.txn)
     span = history.span(apex)
-    after = before if new is None else tables.numbers(new.zone_id)
+    after = before if new is None else tables.counters(new.zone_id)
     entry = Entry(
         number=span.end,
         serial=after.serial,
@@ -136,7 +142,7 @@ def apply_attributed_command(
     history.append(apex, span, entry)
     if kept is not None:
         history.put_retained_copy(apex, span.end, kept)
-        for content_id in kept.info.contents:
+        for content_id in kept.info.content_ids:
             tables.delete_garbage(content_id)  # Cancel the pending deletion of the retained records.
     return result
 
@@ -157,7 +163,7 @@ def _change_aliases(context: ApplyContext, wrapper: ZoneAttributed) -> tuple[tup
 def _bump_serial(context: ApplyContext, tables: ZoneTables, apex: bytes, info: ZoneInfo) -> int:
     """Increment the serial for a change that only affects aliases, so that users can refer to the change."""
     content = tables.content(info.content_id, apex)
-    counters = tables.numbers(info.zone_id)
+    counters = tables.counters(info.zone_id)
     serial = advance_serial(content, counters.serial)
     removed, added = diff_nodes(apex, {b"": content.stored(apex)}, {b"": content.get(apex)})
     difference = ZoneDifference(counters.serial, serial, removed, added)
@@ -206,8 +212,8 @@ def _user_records(apex: bytes, records: _Records, *, with_keys: bool = False) ->
 def apply_zone_restore(context: ApplyContext, tables: ZoneTables, command: ZoneRestore) -> ZoneResult:
     history = HistoryTable(context.store, context.txn)
     apex = command.apex
-    replaceable(tables, apex, replace=False)
-    kept = history.kept(apex, command.number)
+    check_can_create(tables, apex, replace=False)
+    kept = history.retained_copy(apex, command.number)
     if kept is None or not kept.deleted:
         return ZoneResult(ZoneStatus.NO_ZONE, reason="the deleted zone is no longer retained")
     history.put_retained_copy(apex, command.number, None)
@@ -220,17 +226,17 @@ def apply_trim_history(context: ApplyContext, tables: ZoneTables, command: ZoneT
     history = HistoryTable(context.store, context.txn)
     apex = command.apex
     for _, number, kept in list(history.retained_copies(apex)):
-        if number < max(command.entries_before, command.kept_before):
+        if number < max(command.entries_before, command.copies_before):
             history.put_retained_copy(apex, number, None)
-            tables.put_garbage(*kept.info.contents)
+            tables.put_garbage(*kept.info.content_ids)
             if kept.deleted:
-                name = SIGNING_KEY.format(kept.info.zone_id).encode()
+                name = SIGNING_KEY_SETTING.format(kept.info.zone_id).encode()
                 context.txn.delete(name, db=context.store.tables["settings"])
     history.remove_before(apex, command.entries_before)
     return ZoneResult(ZoneStatus.DONE)
 
 
-_HISTORY_HANDLERS: Final = handlers(
+_HISTORY_HANDLERS: Final = wrap_handlers(
     {
         ZoneAttributed: apply_attributed_command,
         ZoneRestore: apply_zone_restore,

@@ -42,7 +42,7 @@ def apply_set_primaries(context: ApplyContext, tables: ZoneTables, command: Zone
         return _update_existing_zone(context, tables, command)
     old = tables.info(apex)
     if old is None and tables.count() >= ZONES:
-        return apply.TOO_MANY
+        return apply.TOO_MANY_ZONES
     if old is not None and not old.primaries:
         if not command.replace:
             return apply.EXISTS
@@ -55,7 +55,7 @@ def apply_set_primaries(context: ApplyContext, tables: ZoneTables, command: Zone
 
 def _update_existing_zone(context: ApplyContext, tables: ZoneTables, command: ZoneSetPrimaries) -> ZoneResult:
     """Change the primaries of a secondary zone. An empty list promotes it to a primary zone."""
-    info = apply.existing(tables, command.apex)
+    info = apply.require_zone(tables, command.apex)
     state = tables.get_secondary_state(info.zone_id)
     if state is None:
         raise ZoneRuleError("not-followed", _NOT_A_SECONDARY_ZONE)
@@ -67,13 +67,13 @@ def _update_existing_zone(context: ApplyContext, tables: ZoneTables, command: Zo
     expired = info.expired and bool(command.primaries)
     tables.put_info(command.apex, msgspec.structs.replace(info, primaries=command.primaries, expired=expired))
     context.dns_changed = True
-    return ZoneResult(ZoneStatus.DONE, tables.numbers(info.zone_id).serial)
+    return ZoneResult(ZoneStatus.DONE, tables.counters(info.zone_id).serial)
 
 
 def apply_zone_refresh(context: ApplyContext, tables: ZoneTables, command: ZoneRefresh) -> ZoneResult:
     apex = command.apex
-    info = apply.existing(tables, apex)
-    counters = tables.numbers(info.zone_id)
+    info = apply.require_zone(tables, apex)
+    counters = tables.counters(info.zone_id)
     if not info.primaries or (info.zone_id, counters.serial) != (command.zone_id, command.serial):
         return apply.serial_conflict(counters)
     result = ZoneResult(ZoneStatus.DONE, counters.serial)
@@ -103,14 +103,14 @@ def apply_secondary_status(
         tables.put_info(command.apex, msgspec.structs.replace(info, expired=True))
         context.dns_changed = True
     tables.put_secondary_state(info.zone_id, state)
-    return ZoneResult(ZoneStatus.DONE, tables.numbers(info.zone_id).serial)
+    return ZoneResult(ZoneStatus.DONE, tables.counters(info.zone_id).serial)
 
 
 def _record_refresh(
     context: ApplyContext, tables: ZoneTables, apex: bytes, handled_notify_count: int
 ) -> None:
     """Record a successful refresh, which covers the first `handled_notify_count` NOTIFY messages."""
-    info = apply.existing(tables, apex)
+    info = apply.require_zone(tables, apex)
     soa = tables.content(info.content_id, apex).get(apex)[SOA]
     before = tables.get_secondary_state(info.zone_id)
     notify_count = 0 if before is None else before.notify_count
@@ -132,7 +132,7 @@ def _apply_full_transfer(
     record_stage, *dnssec_stages = stages
     content = tables.content(record_stage.content_id, apex)
     content.check(apex)
-    zone_id = tables.new_id() if old is None else old.zone_id
+    zone_id = tables.allocate_id() if old is None else old.zone_id
     settings = ZoneSettings() if old is None else old.settings
     # An unsigned zone has no DNSSEC stages. A signed zone has one for signatures, and possibly one for NSEC3.
     signatures_id = dnssec_stages[0].content_id if dnssec_stages else 0
@@ -166,16 +166,16 @@ def _apply_diff(
     if not info.signatures_id and any(zone_part(record, apex) is not ZonePart.RECORDS for record in records):
         raise ZoneRuleError("signed", _NEWLY_SIGNED)
     zone = ChangedZone(context, tables, apex, info)
-    after = zone.change(command, counters)
+    after = zone.apply_diff(command, counters)
     if info.presigned is not None:
         dnssec_at_apex = zone.signatures.get(apex)
         if not _is_fully_signed(dnssec_at_apex, info.presigned.nsec3_id):
             raise ZoneRuleError("signed", _NO_LONGER_SIGNED)
-    zone.serve(command, after)
+    zone.write(command, after)
     return ZoneResult(ZoneStatus.DONE, after.serial, len(records))
 
 
-HANDLERS: Final = apply.handlers(
+HANDLERS: Final = apply.wrap_handlers(
     {
         ZoneSetPrimaries: apply_set_primaries,
         ZoneRefresh: apply_zone_refresh,

@@ -49,7 +49,7 @@ def serve_contents(
     size of the diff differently, and treats an RRSIG like any other record.
     """
     old = tables.info(apex)
-    before = tables.numbers(new.zone_id)
+    before = tables.counters(new.zone_id)
     max_diff_records = before.records + records if plain_import else 2 * max(before.records, records)
     old_nodes = None  # This stays None if no diff is to be computed.
     # A primary may send an equal or older serial, for which there can be no diff.
@@ -66,13 +66,15 @@ def serve_contents(
             removed = tuple(map(with_served_ttl, removed))
             added = tuple(map(with_served_ttl, added))
         context.zone_difference = ZoneDifference(before.serial, serial, removed, added)
-        counters = tables.add_difference(new, counters, context.zone_difference)
+        counters = tables.append_to_journal(new, counters, context.zone_difference)
     for stage_id in stage_ids:
         tables.delete_stage(stage_id)
     if old is not None:
-        tables.put_garbage(*(content_id for content_id in old.contents if content_id not in new.contents))
+        tables.put_garbage(
+            *(content_id for content_id in old.content_ids if content_id not in new.content_ids)
+        )
     tables.put_info(apex, new)
-    tables.put_numbers(new.zone_id, counters)
+    tables.put_counters(new.zone_id, counters)
     context.dns_changed = True
     return ZoneResult(ZoneStatus.DONE, serial, records)
 
@@ -89,7 +91,7 @@ def serve_changes(
     for content in changed:
         content.flush()
     counters = counters._replace(serial=difference.to_serial, changed_at_ms=context.time_ms)
-    tables.put_numbers(info.zone_id, tables.add_difference(info, counters, difference))
+    tables.put_counters(info.zone_id, tables.append_to_journal(info, counters, difference))
     context.zone_difference = difference
     context.dns_changed = True
 
@@ -97,7 +99,7 @@ def serve_changes(
 def _load_nodes(context: ApplyContext, tables: ZoneTables, info: ZoneInfo) -> dict[bytes, Node]:
     """Load all records of a zone, including DNSSEC records, keyed by relative name."""
     nodes = dict(walk_content(context.txn, tables.rrsets, info.content_id))
-    _, *dnssec_content_ids = info.contents
+    _, *dnssec_content_ids = info.content_ids
     for content_id in dnssec_content_ids:
         for relative, node in walk_content(context.txn, tables.rrsets, content_id):
             nodes[relative] = {**nodes.get(relative, {}), **node}

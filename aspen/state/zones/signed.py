@@ -21,7 +21,7 @@ from aspen.dns.dnssec.records import (
     ZonePart,
     original_ttl,
     seconds_left,
-    seconds_valid,
+    seconds_since_inception,
     signer_name,
     type_covered,
     zone_part,
@@ -33,7 +33,14 @@ from aspen.errors import ZoneRuleError
 from aspen.limits.format import DNSSEC_MIN_VALIDITY_S, ZONE_RECORDS
 from aspen.state.apply import ApplyContext
 from aspen.state.zones import apply
-from aspen.state.zones.apply import editable, existing, find_stages, handlers, replaceable, serial_conflict
+from aspen.state.zones.apply import (
+    check_can_create,
+    find_stages,
+    require_primary_zone,
+    require_zone,
+    serial_conflict,
+    wrap_handlers,
+)
 from aspen.state.zones.commands import (
     ZonePresigned,
     ZoneRefresh,
@@ -60,25 +67,25 @@ _SIGNATURE_RULE: Final = "signature"
 
 
 def apply_signed_diff(context: ApplyContext, tables: ZoneTables, command: ZoneSignedDiff) -> ZoneResult:
-    info = existing(tables, command.apex)
-    counters = tables.numbers(info.zone_id)
+    info = require_zone(tables, command.apex)
+    counters = tables.counters(info.zone_id)
     if not info.signatures_id or (info.zone_id, counters.serial) != (command.zone_id, command.serial):
         return serial_conflict(counters)
     zone = ChangedZone(context, tables, command.apex, info)
-    after = zone.change(command, counters)
+    after = zone.apply_diff(command, counters)
     result = ZoneResult(ZoneStatus.DONE, after.serial, len(command.removed) + len(command.added))
     if command.child is not None:
         result = apply.HANDLERS[type(command.child)](context, command.child)
         if result.status is not ZoneStatus.DONE:
             return result
     _put_keys(context, info.zone_id, command.keys)
-    zone.serve(command, after)
+    zone.write(command, after)
     return result
 
 
 def apply_zone_sign(context: ApplyContext, tables: ZoneTables, command: ZoneSign) -> ZoneResult:
-    old = editable(tables, command.apex)
-    counters = tables.numbers(old.zone_id)
+    old = require_primary_zone(tables, command.apex)
+    counters = tables.counters(old.zone_id)
     if (old.zone_id, counters.serial) != (command.zone_id, command.serial):
         return serial_conflict(counters)
     stage_ids, stages = find_stages(tables, command.apex, command.signatures, command.content)
@@ -91,7 +98,7 @@ def apply_zone_sign(context: ApplyContext, tables: ZoneTables, command: ZoneSign
         before = counters._replace(records=imported.records)
     new = ZoneInfo(old.zone_id, content_id, command.settings or old.settings, signatures_id)
     zone = ChangedZone(context, tables, command.apex, new)
-    after = zone.change(command, before)
+    after = zone.apply_diff(command, before)
     _put_keys(context, new.zone_id, command.keys)
     changed = zone.contents.values()
     return serve_contents(
@@ -101,7 +108,7 @@ def apply_zone_sign(context: ApplyContext, tables: ZoneTables, command: ZoneSign
 
 def apply_zone_presigned(context: ApplyContext, tables: ZoneTables, command: ZonePresigned) -> ZoneResult:
     apex = command.apex
-    old = replaceable(tables, apex, command.replace)
+    old = check_can_create(tables, apex, command.replace)
     stage_ids, stages = find_stages(tables, apex, command.content, command.signatures, command.nsec3)
     record_stage, signature_stage, *nsec3_stages = stages
     content = tables.content(record_stage.content_id, apex)
@@ -119,7 +126,7 @@ def apply_zone_presigned(context: ApplyContext, tables: ZoneTables, command: Zon
         return ZoneResult(ZoneStatus.REFUSED, old_serial, rule=error.rule, reason=error.reason)
     nsec3_id = nsec3_stages[0].content_id if nsec3_stages else 0
     new = ZoneInfo(
-        zone_id=tables.new_id() if old is None else old.zone_id,
+        zone_id=tables.allocate_id() if old is None else old.zone_id,
         content_id=record_stage.content_id,
         settings=command.settings or (ZoneSettings() if old is None else old.settings),
         signatures_id=signature_stage.content_id,
@@ -129,8 +136,8 @@ def apply_zone_presigned(context: ApplyContext, tables: ZoneTables, command: Zon
 
 
 def apply_zone_unsign(context: ApplyContext, tables: ZoneTables, command: ZoneUnsign) -> ZoneResult:
-    old = editable(tables, command.apex)
-    counters = tables.numbers(old.zone_id)
+    old = require_primary_zone(tables, command.apex)
+    counters = tables.counters(old.zone_id)
     if not old.signatures_id:
         return ZoneResult(ZoneStatus.DONE, counters.serial)
     if command.serial != 0 and command.serial != counters.serial:
@@ -144,7 +151,7 @@ def apply_zone_unsign(context: ApplyContext, tables: ZoneTables, command: ZoneUn
 
 def _put_keys(context: ApplyContext, zone_id: int, encrypted_keys: bytes) -> None:
     if encrypted_keys:
-        name = apply.SIGNING_KEY.format(zone_id).encode()
+        name = apply.SIGNING_KEY_SETTING.format(zone_id).encode()
         context.txn.put(name, encrypted_keys, db=context.store.tables["settings"])
 
 
@@ -164,20 +171,22 @@ class ChangedZone:
         if info.nsec3_id:
             self.contents[ZonePart.NSEC3] = tables.content(info.nsec3_id, apex)
 
-    def change(self, command: ZoneSignedDiff | ZoneSign | ZoneRefresh, before: ZoneCounters) -> ZoneCounters:
+    def apply_diff(
+        self, command: ZoneSignedDiff | ZoneSign | ZoneRefresh, before: ZoneCounters
+    ) -> ZoneCounters:
         """Apply the diff in memory, and return the zone's new counters. Raises `ZoneRuleError`."""
         self._edit(command.removed, command.added)
         self._records.check(self._apex)  # For an import, this is the first complete check of the apex.
         if not is_newer(self._records.serial(), before.serial):
             raise ZoneRuleError("serial", "the change doesn't increase the serial")
-        changed = self._records.changed()
+        changed = self._records.changed_owners()
         records = before.records + count_records(map(self._records.get, changed))
         records -= count_records(map(self._records.stored, changed))
         if records > ZONE_RECORDS:
             raise ZoneRuleError("records", f"a zone can have at most {ZONE_RECORDS} records")
         return before._replace(serial=self._records.serial(), records=records)
 
-    def serve(self, command: ZoneSignedDiff | ZoneRefresh, after: ZoneCounters) -> None:
+    def write(self, command: ZoneSignedDiff | ZoneRefresh, after: ZoneCounters) -> None:
         """Write the changes to the store."""
         difference = ZoneDifference(command.serial, after.serial, command.removed, command.added)
         serve_changes(self._context, self._tables, self._info, after, difference, self.contents.values())
@@ -224,7 +233,7 @@ class ChangedZone:
         if signer_name(rrsig) != self._apex:
             raise ZoneRuleError(_SIGNATURE_RULE, "the signer name of an RRSIG is not the zone's apex")
         now_s = self._context.time_ms // 1_000
-        if seconds_valid(rrsig, now_s) < 0 or seconds_left(rrsig, now_s) < DNSSEC_MIN_VALIDITY_S:
+        if seconds_since_inception(rrsig, now_s) < 0 or seconds_left(rrsig, now_s) < DNSSEC_MIN_VALIDITY_S:
             raise ZoneRuleError(
                 _SIGNATURE_RULE,
                 "a new signature isn't valid yet, or expires within a day: check the clocks of the leader "
@@ -255,7 +264,7 @@ class ChangedZone:
             )
 
 
-HANDLERS: Final = handlers(
+HANDLERS: Final = wrap_handlers(
     {
         ZoneSignedDiff: apply_signed_diff,
         ZoneSign: apply_zone_sign,

@@ -43,12 +43,12 @@ from aspen.state.zones.content import Content, key_to_name, name_key
 _U64: Final = struct.Struct(">Q")
 _CHANGE_KEY: Final = struct.Struct(">QQ")
 _COUNTERS_FORMAT: Final = struct.Struct(">IQQQQQ")
-VERSION: Final = b"zones_version"
-SERIALS: Final = b"zones_serials"
-FOLLOWS: Final = b"zones_follows"
+ZONES_VERSION: Final = b"zones_version"
+SERIALS_VERSION: Final = b"zones_serials"
+SECONDARY_STATE_VERSION: Final = b"zones_follows"
 _LAST_ID: Final = b"zones_last_id"
 _ZONE_COUNT: Final = b"zones_count"
-ZONE: Final = b"z"
+ZONE_KEY_PREFIX: Final = b"z"
 _COUNTERS: Final = b"n"
 _SECONDARY_STATE: Final = b"f"
 _STAGE: Final = b"s"
@@ -89,7 +89,7 @@ class ZoneInfo(msgspec.Struct, frozen=True, array_like=True):
         return 0 if self.presigned is None else self.presigned.nsec3_id
 
     @property
-    def contents(self) -> tuple[int, ...]:
+    def content_ids(self) -> tuple[int, ...]:
         """The IDs of all contents that the zone uses."""
         return tuple(filter(None, (self.content_id, self.signatures_id, self.nsec3_id)))
 
@@ -185,26 +185,26 @@ class ZoneTables:
         self.changes = tables["zone_changes"]
         self.machine = tables["machine"]
 
-    def word(self, name: bytes) -> int:
+    def read_counter(self, name: bytes) -> int:
         """Return the value of a counter in the `machine` table."""
         value = self._txn.get(name, db=self.machine)
         return 0 if value is None else int(_U64.unpack(value)[0])
 
     def _add_to_counter(self, name: bytes, amount: int) -> int:
-        value = self.word(name) + amount
+        value = self.read_counter(name) + amount
         self._txn.put(name, _U64.pack(value), db=self.machine)
         return value
 
-    def next_id(self) -> int:
-        """Return the ID that `new_id` would return, without allocating it."""
-        return self.word(_LAST_ID) + 1
+    def peek_next_id(self) -> int:
+        """Return the ID that `allocate_id` would return, without allocating it."""
+        return self.read_counter(_LAST_ID) + 1
 
-    def new_id(self) -> int:
+    def allocate_id(self) -> int:
         """Allocate a new ID for a zone or a content. IDs are never reused."""
         return self._add_to_counter(_LAST_ID, 1)
 
     def count(self) -> int:
-        return self.word(_ZONE_COUNT)
+        return self.read_counter(_ZONE_COUNT)
 
     # --- zones --------------------------------------------------------------------------------
 
@@ -220,16 +220,16 @@ class ZoneTables:
 
     def delete_zone(self, apex: bytes, info: ZoneInfo) -> None:
         """Delete a zone with its counters and journal. `ZoneCollect` deletes its contents later."""
-        self.clear_journal(info.zone_id, self.numbers(info.zone_id))
+        self.clear_journal(info.zone_id, self.counters(info.zone_id))
         self._txn.delete(zone_key(apex), db=self.zones)
         self._txn.delete(_COUNTERS + _U64.pack(info.zone_id), db=self.zones)
         self._txn.delete(_SECONDARY_STATE + _U64.pack(info.zone_id), db=self.zones)
         self._add_to_counter(_ZONE_COUNT, -1)
         self._bump_version(apex)
-        self.put_garbage(*info.contents)
+        self.put_garbage(*info.content_ids)
 
     def _bump_version(self, apex: bytes) -> None:
-        version = self._add_to_counter(VERSION, 1)
+        version = self._add_to_counter(ZONES_VERSION, 1)
         self._txn.put(_VERSION_LOG + _U64.pack(version), apex, db=self.zones)
         if version > ZONE_CHANGES:
             self._txn.delete(_VERSION_LOG + _U64.pack(version - ZONE_CHANGES), db=self.zones)
@@ -240,22 +240,22 @@ class ZoneTables:
     def zones_changed_since(self, version: int) -> set[bytes] | None:
         """Return the zones whose `ZoneInfo` has changed since `version`, or None if that is no longer
         known."""
-        current_version = self.word(VERSION)
+        current_version = self.read_counter(ZONES_VERSION)
         if not 0 <= current_version - version <= ZONE_CHANGES:
             return None
         keys = (_VERSION_LOG + _U64.pack(number) for number in range(version + 1, current_version + 1))
         return {self._txn.get(key, db=self.zones) for key in keys}
 
-    def numbers(self, zone_id: int) -> ZoneCounters:
+    def counters(self, zone_id: int) -> ZoneCounters:
         """Return a zone's counters. They are all 0 for a zone that doesn't exist yet."""
         value = self._txn.get(_COUNTERS + _U64.pack(zone_id), db=self.zones)
         if value is None:
             return _ZERO_COUNTERS
         return ZoneCounters(*_COUNTERS_FORMAT.unpack(value))
 
-    def put_numbers(self, zone_id: int, counters: ZoneCounters) -> None:
+    def put_counters(self, zone_id: int, counters: ZoneCounters) -> None:
         self._txn.put(_COUNTERS + _U64.pack(zone_id), _COUNTERS_FORMAT.pack(*counters), db=self.zones)
-        self._add_to_counter(SERIALS, 1)
+        self._add_to_counter(SERIALS_VERSION, 1)
 
     def serial(self, zone_id: int) -> int:
         """Return a zone's serial. This is three times as fast as decoding all of its counters."""
@@ -286,25 +286,25 @@ class ZoneTables:
             self._txn.delete(key, db=self.zones)
         else:
             self._txn.put(key, _ENCODER.encode(state), db=self.zones)
-        self._add_to_counter(FOLLOWS, 1)
+        self._add_to_counter(SECONDARY_STATE_VERSION, 1)
 
     def infos(self, after: bytes | None = None) -> Iterator[tuple[bytes, ZoneInfo]]:
         """Yield (apex, metadata) for all zones in canonical order, optionally starting after `after`."""
         start = b"" if after is None else zone_key(after) + b"\0"
-        for key, value in pairs_under(self._txn, self.zones, ZONE, start):
+        for key, value in pairs_under(self._txn, self.zones, ZONE_KEY_PREFIX, start):
             yield key_to_apex(key), _INFO_DECODER.decode(value)
 
     def below(self, apex: bytes) -> Iterator[bytes]:
         """Yield the apexes of the zones below a name, in canonical order."""
         is_root = len(apex) == 1
-        prefix = ZONE if is_root else zone_key(apex) + b"\0"
+        prefix = ZONE_KEY_PREFIX if is_root else zone_key(apex) + b"\0"
         for key, _ in pairs_under(self._txn, self.zones, prefix):
-            if key != ZONE:  # Skip the root zone itself.
+            if key != ZONE_KEY_PREFIX:  # Skip the root zone itself.
                 yield key_to_apex(key)
 
     # --- the IXFR journal ---------------------------------------------------------------------
 
-    def add_difference(
+    def append_to_journal(
         self, info: ZoneInfo, counters: ZoneCounters, difference: ZoneDifference
     ) -> ZoneCounters:
         """Append a diff to the journal, evict the oldest diffs if necessary, and return the new counters.
@@ -338,7 +338,7 @@ class ZoneTables:
 
     def differences(self, zone_id: int, serial: int) -> Iterator[ZoneDifference] | None:
         """Return the diffs from `serial` to the current serial, or None if they are no longer stored."""
-        counters = self.numbers(zone_id)
+        counters = self.counters(zone_id)
         oldest_serial = counters.serial
         number = counters.next_change
         while oldest_serial != serial:
@@ -350,7 +350,7 @@ class ZoneTables:
 
     def journal_diffs(self, zone_id: int, first: int | None = None) -> Iterator[ZoneDifference]:
         """Yield the diffs in the journal, oldest first, optionally starting at number `first`."""
-        counters = self.numbers(zone_id)
+        counters = self.counters(zone_id)
         diff_numbers = range(counters.first_change if first is None else first, counters.next_change)
         # Decode lazily, because a large zone's journal is too big to load into memory.
         return (_DIFFERENCE_DECODER.decode(self._read_diff(zone_id, number)) for number in diff_numbers)
@@ -397,11 +397,13 @@ class ZoneTables:
 
 
 def zone_key(apex: bytes) -> bytes:
-    return ZONE + name_key(apex[:-1])  # Without its final zero octet, the name is relative to the root.
+    return ZONE_KEY_PREFIX + name_key(
+        apex[:-1]
+    )  # Without its final zero octet, the name is relative to the root.
 
 
 def key_to_apex(key: bytes) -> bytes:
-    return key_to_name(key[len(ZONE) :]) + b"\0"
+    return key_to_name(key[len(ZONE_KEY_PREFIX) :]) + b"\0"
 
 
 def _encode_info(info: ZoneInfo) -> bytes:

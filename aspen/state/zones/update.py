@@ -20,7 +20,13 @@ from aspen.dns.zones.zone import canonical_rdata, soa_serial
 from aspen.errors import DnsWireError, ZoneRuleError
 from aspen.limits.format import ZONE_RECORDS, ZONE_TTL_MAX_S, ZONE_TTL_MIN_S
 from aspen.state.apply import ApplyContext
-from aspen.state.zones.apply import RecordRefused, check_names, editable, handlers, serial_conflict
+from aspen.state.zones.apply import (
+    RecordRefused,
+    check_names,
+    require_primary_zone,
+    serial_conflict,
+    wrap_handlers,
+)
 from aspen.state.zones.commands import (
     UNSPECIFIED_TTL,
     ChangeKind,
@@ -65,8 +71,8 @@ class Update(NamedTuple):
 def apply_zone_update(
     context: ApplyContext, tables: ZoneTables, command: ZoneUpdate | ZoneEdit
 ) -> ZoneResult:
-    info = editable(tables, command.apex)
-    counters = tables.numbers(info.zone_id)
+    info = require_primary_zone(tables, command.apex)
+    counters = tables.counters(info.zone_id)
     if info.signatures_id:
         # The zone was signed after this command was built, so the command must be rebuilt with signatures.
         return serial_conflict(counters)
@@ -106,7 +112,7 @@ def compute_update(
     except RecordRefused as refused:
         rcode = int(_RCODES.get(refused.result.rule, Rcode.REFUSED))
         return msgspec.structs.replace(refused.result, serial=counters.serial, rcode=rcode)
-    changed = content.changed()
+    changed = content.changed_owners()
     if not changed:
         return ZoneResult(ZoneStatus.DONE, counters.serial)
     apex = command.apex
@@ -250,4 +256,4 @@ def _delete(content: Content, change: RecordUpdate, edit: NodeEdit, *, strict: b
     edit.delete_record(rrtype, canonical)
 
 
-HANDLERS: Final = handlers({ZoneUpdate: apply_zone_update, ZoneEdit: apply_zone_update})
+HANDLERS: Final = wrap_handlers({ZoneUpdate: apply_zone_update, ZoneEdit: apply_zone_update})

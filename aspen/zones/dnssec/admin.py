@@ -16,7 +16,7 @@ from aspen.dns.dnssec.key_files import check_key, with_roles
 from aspen.dns.dnssec.keys import Role, StoredKey, ZoneKey, build_ds
 from aspen.dns.dnssec.records import DNSKEY
 from aspen.dns.dnssec.rollover import (
-    AT_PARENT,
+    PARENT_STAGES,
     UNCHANGED,
     KeyRing,
     PolicyChange,
@@ -62,19 +62,19 @@ class DnssecAdmin:
     """The entry point to DNSSEC on a node.
 
     The node makes all zone changes through `changes`. While it is the leader, it runs the periodic tasks
-    `renewal`, `rollovers` and `sealing`. Every method can raise `ZoneError` or `ProposalError`.
+    `renewal`, `rollovers` and `reencryption`. Every method can raise `ZoneError` or `ProposalError`.
     """
 
     def __init__(
         self, changes: ZoneChanges, origins: Mapping[bytes, ZoneReader], server_checker: ServerChecker
     ) -> None:
         self.changes = changes
-        self.others = server_checker
+        self.server_checker = server_checker
         self._zones = changes.zones
         self._signers = Signers(changes, origins)
         self.renewal = SignatureRenewal(changes)
         self.rollovers = KeyRollovers(self._signers, server_checker)
-        self.sealing = KeyReencryption(changes)
+        self.reencryption = KeyReencryption(changes)
 
     async def status(self, apex: bytes) -> SigningStatus:
         return await signing_status(self._signers, apex)
@@ -137,7 +137,7 @@ class DnssecAdmin:
             waiting = [
                 rollover
                 for rollover in ring.rollovers
-                if rollover.stage in AT_PARENT and not rollover.until_s
+                if rollover.stage in PARENT_STAGES and not rollover.until_s
             ]
             if not waiting:
                 earlier_stage = ring.rollover_at(Stage.SETTLE, Stage.PRESIGN, Stage.PUBLISH)
@@ -149,11 +149,11 @@ class DnssecAdmin:
                 raise ZoneError.RuleBroken(f"caches aren't ready for a new DS{until}", rule="too-early")
             parent = local_parent(self._zones, apex)
             if parent is not None:
-                new_ds = build_ds(apex, keys.submitted[0].dnskey)
+                new_ds = build_ds(apex, keys.ds_keys[0].dnskey)
                 if new_ds not in child_ds_records(parent, apex):
                     raise ZoneError.RuleBroken("the parent zone doesn't have the new DS", rule="no-ds")
             for rollover in waiting:
-                ring = replace_rollover(ring, rollover, msgspec.structs.replace(rollover, seen=True))
+                ring = replace_rollover(ring, rollover, msgspec.structs.replace(rollover, is_confirmed=True))
             return ring
 
         return await self._change_keys(apex, change)
@@ -171,9 +171,9 @@ class DnssecAdmin:
             if not waiting:
                 raise ZoneError.RuleBroken("no key is waiting for other providers", rule="rollover")
             for rollover in waiting:
-                ttl_s = rollover.others_ttl_s or DNSSEC_DS_TTL_S
+                ttl_s = rollover.remote_ttl_s or DNSSEC_DS_TTL_S
                 ring = replace_rollover(
-                    ring, rollover, msgspec.structs.replace(rollover, seen=True, others_ttl_s=ttl_s)
+                    ring, rollover, msgspec.structs.replace(rollover, is_confirmed=True, remote_ttl_s=ttl_s)
                 )
             return ring
 
@@ -211,7 +211,7 @@ class DnssecAdmin:
         """Return a zone's keys, including the new keys of rollovers in progress."""
         keys = self._signers.get(apex).stored_keys()
         ring = KeyRing(()) if keys is None else keys.ring
-        stored = (*ring.keys, *(new for rollover in ring.rollovers for new in rollover.new))
+        stored = (*ring.keys, *(new for rollover in ring.rollovers for new in rollover.new_keys))
         return tuple(_key_view(apex, ZoneKey(key), private) for key in stored)
 
     def keys_of(self, apex: bytes) -> ZoneKeys | None:
@@ -248,10 +248,10 @@ def _policy_update(requested: PolicyChange, now_s: int) -> KeyRingUpdate:
         ring = keys.ring
         leaving = ring.rollover_at(Stage.LEAVE)
         if leaving is not None:  # Cancel the pending `unsecure`.
-            ring = replace_rollover(ring, leaving, Rollover(Stage.SETTLE, others_ttl_s=leaving.others_ttl_s))
-        ring = msgspec.structs.replace(ring, policy=requested.policy(ring.policy))
-        kinds = requested.kinds(ring.planned)
-        if kinds != {(key.role, key.algorithm) for key in ring.planned}:
+            ring = replace_rollover(ring, leaving, Rollover(Stage.SETTLE, remote_ttl_s=leaving.remote_ttl_s))
+        ring = msgspec.structs.replace(ring, policy=requested.apply_to(ring.policy))
+        kinds = requested.target_key_types(ring.final_keys)
+        if kinds != {(key.role, key.algorithm) for key in ring.final_keys}:
             ring = with_rollover(ring, new_keys(kinds, now_s, keys), now_s, online=keys.online)
         return None if ring == keys.ring else ring
 

@@ -20,9 +20,9 @@ import structlog
 from aspen import limits
 from aspen.base.tasks import Pace
 from aspen.dns.dnssec.keys import Role, ZoneKey, build_ds, ds_matches_key
-from aspen.dns.dnssec.records import DNSKEY, NSEC, RRSIG, seconds_left, seconds_valid, type_covered
+from aspen.dns.dnssec.records import DNSKEY, NSEC, RRSIG, seconds_left, seconds_since_inception, type_covered
 from aspen.dns.dnssec.rollover import (
-    AT_PARENT,
+    PARENT_STAGES,
     KeyRing,
     Rollover,
     Stage,
@@ -33,7 +33,7 @@ from aspen.dns.dnssec.rollover import (
     with_next_stage,
     with_rollover,
 )
-from aspen.dns.dnssec.signer import is_due
+from aspen.dns.dnssec.signer import needs_renewal
 from aspen.dns.wire.message import DS, NS, SOA
 from aspen.dns.wire.name import name_to_text
 from aspen.dns.wire.notification import parse_target
@@ -46,7 +46,7 @@ from aspen.errors import (
     SigningKeyUnusable,
     ZoneError,
 )
-from aspen.state.zones.apply import SIGNING_KEY
+from aspen.state.zones.apply import SIGNING_KEY_SETTING
 from aspen.state.zones.reader import LmdbZone
 from aspen.state.zones.tables import ZoneDifference
 from aspen.zones.dnssec.parent_checks import ServerAnswer, ServerChecker
@@ -81,7 +81,7 @@ class KeyReencryption:
             return False
         for apex in self._zones.signed():
             zone = self._zones.info(apex)
-            if zone is None or commands.pop(SIGNING_KEY.format(zone.zone_id), None) is None:
+            if zone is None or commands.pop(SIGNING_KEY_SETTING.format(zone.zone_id), None) is None:
                 continue
             try:
                 # Store the keys with a zone change. It is conditional on the serial, so it can't overwrite a
@@ -171,7 +171,7 @@ class SignatureRenewal:
                 rrsigs = node[RRSIG].rdatas
                 due_in_s = [seconds_left(rrsig, now_s) - limits.DNSSEC_REFRESH_S for rrsig in rrsigs]
                 is_outdated = node[NSEC].ttl != nsec_ttl or not keys.have_signed(node)
-                if is_outdated or any(is_due(rrsig, now_s) for rrsig in rrsigs):
+                if is_outdated or any(needs_renewal(rrsig, now_s) for rrsig in rrsigs):
                     due.append(owner)
                 # Signatures that aren't renewed now determine when the next scan is needed.
                 remaining_s = [seconds for seconds in due_in_s if seconds >= limits.DNSSEC_RENEW_AHEAD_S]
@@ -300,7 +300,7 @@ class KeyRollovers:
         elif problems and apex in self._zones_with_ds:
             self._zones_with_ds.remove(apex)
             log.warning("ds_lost", zone=name_to_text(apex), reason=problems[0])
-            lost = Rollover(Stage.JOIN, others_ttl_s=limits.DNSSEC_DS_TTL_S, waits_for=problems[0])
+            lost = Rollover(Stage.JOIN, remote_ttl_s=limits.DNSSEC_DS_TTL_S, waits_for=problems[0])
             await _compare_and_swap(signer, keys.ring, msgspec.structs.replace(keys.ring, rollovers=(lost,)))
 
     def _editable_parent(self, apex: bytes) -> LmdbZone | None:
@@ -344,7 +344,7 @@ class KeyRollovers:
         This is only checked at an operator's request, because resolvers can reach a private zone without
         going through its parent.
         """
-        has_secondaries = self._zones.has(apex) and self._zones.secondaries(apex)
+        has_secondaries = self._zones.has(apex) and self._zones.notify_targets(apex)
         with local_parent(self._zones, apex) or nullcontext() as parent:
             if parent is not None or ring.may_have_ds or has_secondaries:
                 return False
@@ -372,7 +372,7 @@ class KeyRollovers:
             else:
                 # No rollover can advance. Start a new one if a key has reached the end of its lifetime.
                 # With several providers, the operators have to coordinate a ZSK rollover and start it.
-                old = keys.ring.expired(now_s)
+                old = keys.ring.find_expired_key(now_s)
                 if old is None or (old.role & Role.ZSK and signer.is_shared()):
                     return
                 new = new_keys([(old.role, old.algorithm)], now_s, keys)
@@ -395,15 +395,15 @@ class KeyRollovers:
         if rollover.until_s > now_s + limits.DNSSEC_LONGEST_WAIT_S + limits.DNSSEC_CLOCK_SKEW_S:
             # This deadline was set by a clock that was ahead. Restart the wait.
             return replace_rollover(
-                ring, rollover, msgspec.structs.replace(rollover, until_s=0, spread_s=0, expires_s=0)
+                ring, rollover, msgspec.structs.replace(rollover, until_s=0, propagated_by_s=0, expires_s=0)
             )
         # `spread_s` is when the secondaries should have the change. `until_s` is when the stage may end, or 0
         # if that hasn't been computed yet.
-        if rollover.spread_s and now_s >= rollover.spread_s:
+        if rollover.propagated_by_s and now_s >= rollover.propagated_by_s:
             return replace_rollover(ring, rollover, await self._check_secondaries(apex, rollover, now_s))
         if now_s < rollover.until_s:
             return ring
-        if stage in AT_PARENT:
+        if stage in PARENT_STAGES:
             parent = self._editable_parent(apex)
             if parent is not None:
                 return await self._change_parent(parent, signer, keys, rollover, now_s)
@@ -415,7 +415,7 @@ class KeyRollovers:
             checked = await self._check_other_signers(signer, keys, rollover, now_s)
             if checked.waits_for:
                 return replace_rollover(ring, rollover, checked)
-            ttl_s = max(limits.DNSSEC_DNSKEY_TTL_S, checked.others_ttl_s, ring.foreign_ttl_s)
+            ttl_s = max(limits.DNSSEC_DNSKEY_TTL_S, checked.remote_ttl_s, ring.foreign_ttl_s)
         elif stage is Stage.WITHDRAW:
             ttl_s = limits.DNSSEC_DNSKEY_TTL_S
         else:
@@ -424,7 +424,7 @@ class KeyRollovers:
                 return ring
             if stage is Stage.PRESIGN and not rollover.changes_algorithm:
                 return with_next_stage(ring, rollover, now_s)  # Caches don't need the new ZSK's signatures.
-            ttl_s = max(longest_s, rollover.others_ttl_s)
+            ttl_s = max(longest_s, rollover.remote_ttl_s)
         return replace_rollover(ring, rollover, await self._with_deadlines(apex, rollover, ttl_s, now_s))
 
     async def _with_deadlines(
@@ -446,7 +446,7 @@ class KeyRollovers:
                 timers = soa_timers((zone.node(changed_apex) or {})[SOA].rdatas[0])
                 versions.append(_ZoneVersion(now_s, timers, ttl_s))
                 serial = zone.serial
-                has_secondaries = bool(self._zones.secondaries(changed_apex))
+                has_secondaries = bool(self._zones.notify_targets(changed_apex))
         # Model replication within the cluster as one more version, with only a RETRY timer.
         replication_timers = (0, limits.DNSSEC_PROPAGATION_S, 0)  # REFRESH, RETRY, EXPIRE
         versions.append(_ZoneVersion(now_s, replication_timers, ttl_s))
@@ -471,7 +471,7 @@ class KeyRollovers:
         return msgspec.structs.replace(
             rollover,
             until_s=until_s + limits.DNSSEC_CLOCK_SKEW_S,
-            spread_s=spread_s if has_secondaries else 0,
+            propagated_by_s=spread_s if has_secondaries else 0,
             expires_s=expires_s,
             serial=serial,
             waits_for="",
@@ -483,11 +483,11 @@ class KeyRollovers:
         A secondary that lacks the change holds up the rollover until its copy of the zone expires.
         """
         changed_apex = apex if self._zones.has(apex) else None
-        if rollover.stage in AT_PARENT:
+        if rollover.stage in PARENT_STAGES:
             with local_parent(self._zones, apex) or nullcontext() as parent:
                 changed_apex = None if parent is None else parent.apex
         if changed_apex is not None and now_s < rollover.expires_s:
-            targets = [parse_target(text) for text in self._zones.secondaries(changed_apex)]
+            targets = [parse_target(text) for text in self._zones.notify_targets(changed_apex)]
             checks = [
                 self._checker.has_serial(changed_apex, rollover.serial, (target.host, target.port))
                 for target in targets
@@ -499,9 +499,9 @@ class KeyRollovers:
                         f"may serve the old version until {format_utc_time(rollover.expires_s)}"
                     )
                     return msgspec.structs.replace(rollover, waits_for=problem)
-        cache_wait_s = rollover.until_s - rollover.spread_s  # The wait for caches starts now.
+        cache_wait_s = rollover.until_s - rollover.propagated_by_s  # The wait for caches starts now.
         until_s = now_s + cache_wait_s
-        return msgspec.structs.replace(rollover, until_s=until_s, spread_s=0, waits_for="")
+        return msgspec.structs.replace(rollover, until_s=until_s, propagated_by_s=0, waits_for="")
 
     def _try_reserve_query(self, apex: bytes, ring: KeyRing, stage: Stage, now_s: int) -> bool:
         """Return True if the backoff allows another query to other servers, and if so, extend the backoff."""
@@ -524,16 +524,16 @@ class KeyRollovers:
         """
         apex = signer.apex
         is_shared = signer.is_shared()
-        required_keys = [ZoneKey(key) for key in rollover.new if not is_shared or key.role & Role.ZSK]
+        required_keys = [ZoneKey(key) for key in rollover.new_keys if not is_shared or key.role & Role.ZSK]
         with self._zones.reading(apex) as zone:
             has_other_signers = is_shared or keys.ring.has_imported_keys
-            is_confirmed_by_operator = rollover.seen
+            is_confirmed_by_operator = rollover.is_confirmed
             if zone is None or not required_keys or is_confirmed_by_operator or not has_other_signers:
                 return msgspec.structs.replace(rollover, waits_for="")
             names = (zone.node(apex) or {})[NS].rdatas
         if rollover.waits_for and not self._try_reserve_query(apex, keys.ring, rollover.stage, now_s):
             return rollover
-        ttl_s = rollover.others_ttl_s
+        ttl_s = rollover.remote_ttl_s
         problem = ""
         for server, dnskeys, failure, _ in await self._checker.query_dnskeys(apex, names):
             if dnskeys is not None:
@@ -543,7 +543,7 @@ class KeyRollovers:
                     problem = f"{server} doesn't publish key {missing[0]}"
             elif is_shared and not problem:
                 problem = f"{server} {failure or 'has no DNSKEY records'}"
-        return msgspec.structs.replace(rollover, waits_for=problem, others_ttl_s=ttl_s)
+        return msgspec.structs.replace(rollover, waits_for=problem, remote_ttl_s=ttl_s)
 
     async def _check_parent_ds(self, apex: bytes, keys: ZoneKeys, rollover: Rollover, now_s: int) -> KeyRing:
         """Query an external parent zone for the DS records, and return the updated key ring."""
@@ -551,13 +551,17 @@ class KeyRollovers:
         if not self._try_reserve_query(apex, ring, rollover.stage, now_s):
             return ring
         try:
-            answers = [] if rollover.seen else await self._checker.query_parent_ds(apex, ring.policy.parents)
+            answers = (
+                []
+                if rollover.is_confirmed
+                else await self._checker.query_parent_ds(apex, ring.policy.parents)
+            )
         except NetworkError as error:
             answers = [ServerAnswer("its servers", failure=f"can't be found: {error}")]
         if rollover.until_s:  # The wait is over. Only a DS that was changed back can extend it.
             answers = [answer for answer in answers if not answer.failure]
         ds_ttls_s = [answer.found.ttl for answer in answers if answer.found is not None]
-        ttl_s = max([rollover.others_ttl_s, *ds_ttls_s])
+        ttl_s = max([rollover.remote_ttl_s, *ds_ttls_s])
         problem = ""
         for answer in answers:
             if answer.failure:
@@ -572,7 +576,7 @@ class KeyRollovers:
             min(ttl_s or limits.DNSSEC_DS_TTL_S, limits.DNSSEC_MAX_CACHE_TTL_S) + limits.DNSSEC_CLOCK_SKEW_S
         )
         until_s = 0 if problem else now_s + cached_s
-        updated = msgspec.structs.replace(rollover, waits_for=problem, others_ttl_s=ttl_s, until_s=until_s)
+        updated = msgspec.structs.replace(rollover, waits_for=problem, remote_ttl_s=ttl_s, until_s=until_s)
         return replace_rollover(ring, rollover, updated)
 
     async def _change_parent(
@@ -587,10 +591,10 @@ class KeyRollovers:
                 parent, signer.apex, _desired_ds(signer, keys, child_ds_records(parent, signer.apex))
             )
         old_ds = node.get(DS)
-        if old_ds is not None and old_ds.ttl > rollover.others_ttl_s:
+        if old_ds is not None and old_ds.ttl > rollover.remote_ttl_s:
             # Record the TTL before replacing the DS, so that the next leader knows how long to wait.
             return replace_rollover(
-                ring, rollover, msgspec.structs.replace(rollover, others_ttl_s=old_ds.ttl)
+                ring, rollover, msgspec.structs.replace(rollover, remote_ttl_s=old_ds.ttl)
             )
         if NS not in node:
             # The zone isn't delegated, so the parent is unsigned: a signed parent delegates its children
@@ -601,7 +605,7 @@ class KeyRollovers:
         if rollover.stage is Stage.JOIN or (rollover.until_s and edit is None):
             return with_next_stage(ring, rollover, now_s)
         return replace_rollover(
-            ring, rollover, await self._with_deadlines(parent_apex, rollover, rollover.others_ttl_s, now_s)
+            ring, rollover, await self._with_deadlines(parent_apex, rollover, rollover.remote_ttl_s, now_s)
         )
 
 
@@ -611,7 +615,7 @@ def _needs_rollover_work(signer: Signer, now_s: int) -> bool:
         keys = signer.keys()
     except SigningKeyUnusable:  # `SignatureRenewal` reports this error.
         return False
-    return keys is not None and bool(keys.ring.rollovers or keys.ring.expired(now_s))
+    return keys is not None and bool(keys.ring.rollovers or keys.ring.find_expired_key(now_s))
 
 
 def _waits_for_parent(signer: Signer) -> bool:
@@ -621,7 +625,7 @@ def _waits_for_parent(signer: Signer) -> bool:
     for rollover in keys.ring.rollovers:
         if rollover.until_s:
             continue  # The stage only waits for its deadline.
-        has_lost_ds = rollover.stage is Stage.JOIN and rollover.others_ttl_s != 0
+        has_lost_ds = rollover.stage is Stage.JOIN and rollover.remote_ttl_s != 0
         if has_lost_ds or rollover.stage in (Stage.SUBMIT, Stage.LEAVE):
             return True
     return False
@@ -640,7 +644,7 @@ def _desired_ds(signer: Signer, keys: ZoneKeys, current: Collection[bytes]) -> l
     others = [
         ds for ds in current if ours and not any(ds_matches_key(ds, signer.apex, dnskey) for dnskey in ours)
     ]
-    return [*others, *(build_ds(signer.apex, key.dnskey) for key in keys.submitted)]
+    return [*others, *(build_ds(signer.apex, key.dnskey) for key in keys.ds_keys)]
 
 
 class _ZoneVersion(NamedTuple):
@@ -656,7 +660,7 @@ class _ZoneVersion(NamedTuple):
 
 def _replaced_version(difference: ZoneDifference, stage: Stage, now_s: int) -> _ZoneVersion:
     """Describe the version of a zone that a diff replaced."""
-    if stage in AT_PARENT:
+    if stage in PARENT_STAGES:
         rrtype = DS
     elif stage in (Stage.PUBLISH, Stage.WITHDRAW):
         rrtype = DNSKEY
@@ -670,5 +674,5 @@ def _replaced_version(difference: ZoneDifference, stage: Stage, now_s: int) -> _
         for record in difference.added
         if record.rrtype == RRSIG and type_covered(record.rdata) == SOA
     ]
-    signed_s = [now_s - seconds_valid(rrsig, now_s) + limits.DNSSEC_INCEPTION_S for rrsig in rrsigs]
+    signed_s = [now_s - seconds_since_inception(rrsig, now_s) + limits.DNSSEC_INCEPTION_S for rrsig in rrsigs]
     return _ZoneVersion(max(signed_s, default=0), soa_timers(soa), max(ttls_s, default=0))

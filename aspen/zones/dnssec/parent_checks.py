@@ -78,7 +78,7 @@ class ServerChecker:
     async def has_serial(self, apex: bytes, serial: int, server: Server) -> bool:
         """Return True if a secondary has at least this serial, or responds that it doesn't serve the zone."""
         try:
-            reply = await PlainDns([server]).ask(apex, SOA)
+            reply = await PlainDns([server]).query(apex, SOA)
         except NetworkError as error:
             return error.code == REFUSED
         return not any(
@@ -87,7 +87,7 @@ class ServerChecker:
             if record.owner.lower() == apex
         )
 
-    async def texts(self, apex: bytes, name: bytes) -> list[ServerAnswer]:
+    async def query_txt(self, apex: bytes, name: bytes) -> list[ServerAnswer]:
         """Query all nameservers of the zone `apex` for the TXT records at `name`. Raises `NetworkError`."""
         return await self._query_all(await self._nameservers(apex), name, TXT)
 
@@ -103,7 +103,7 @@ class ServerChecker:
         return await asyncio.gather(*queries)
 
     async def _nameservers(self, apex: bytes) -> set[bytes]:
-        reply = await self._resolver.ask(apex, NS)
+        reply = await self._resolver.query(apex, NS)
         records = (record for record in _records(reply, NS) if record.owner.lower() == apex)
         return {read_name(reply, record.rdata_start)[0].lower() for record in records}
 
@@ -113,7 +113,7 @@ class ServerChecker:
 
     async def _resolve(self, name: bytes, rrtype: int) -> list[str]:
         try:
-            reply = await self._resolver.ask(name, rrtype)
+            reply = await self._resolver.query(name, rrtype)
         except NetworkError:
             return []
         return [
@@ -128,7 +128,7 @@ async def _query_server(
     if not addresses:
         return ServerAnswer(server_name, failure="has no address")
     try:
-        reply = await PlainDns(addresses).ask(qname, rrtype)
+        reply = await PlainDns(addresses).query(qname, rrtype)
     except NetworkError:
         return ServerAnswer(server_name, failure="doesn't answer")
     records = [record for record in _records(reply, rrtype) if record.owner.lower() == qname]

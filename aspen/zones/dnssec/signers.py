@@ -37,7 +37,7 @@ from aspen.dns.zones.zone import ZoneReader, soa_timers
 from aspen.errors import Overloaded, SigningKeyUnusable, ZoneError
 from aspen.state.ports import propose_setting
 from aspen.state.settings import SettingDelete, SettingPut
-from aspen.state.zones.apply import SIGNING_KEY
+from aspen.state.zones.apply import SIGNING_KEY_SETTING
 from aspen.state.zones.commands import (
     UNSPECIFIED_TTL,
     ChangeKind,
@@ -193,7 +193,7 @@ class OfflineSigner(Signer):
 
     def stored_keys(self) -> ZoneKeys | None:
         zone_id = self._zones.existing(self.apex).zone_id
-        sealed = self._keys.settings.get(SIGNING_KEY.format(zone_id))
+        sealed = self._keys.settings.get(SIGNING_KEY_SETTING.format(zone_id))
         return None if sealed is None else self._keys.of(zone_id)
 
     async def store(self, ring: KeyRing) -> None:
@@ -351,7 +351,7 @@ class OriginSigner(Signer):
 
     def _last_number(self) -> int:
         """Return the sequence number of the latest key ring, or 0 if there is none."""
-        names = self._keys.settings.under(SIGNING_KEY.format(self.name + "/"))
+        names = self._keys.settings.under(SIGNING_KEY_SETTING.format(self.name + "/"))
         return max([int(name.rpartition("/")[2]) for name in names], default=0)
 
     async def _store_next_ring(self, last_number: int, ring: KeyRing) -> bool:
@@ -361,5 +361,5 @@ class OriginSigner(Signer):
         if not await propose_setting(self._proposer, self._keys.put(name, ring, if_absent=True)):
             return False
         if last_number:
-            await self._proposer.propose(SettingDelete(SIGNING_KEY.format(previous_name)))
+            await self._proposer.propose(SettingDelete(SIGNING_KEY_SETTING.format(previous_name)))
         return True

@@ -99,7 +99,7 @@ async def signing_status(signers: Signers, apex: bytes) -> SigningStatus:
     if keys is None:
         return SigningStatus(name, zone.serial, signed=False, next=_NOT_SIGNED.format(name=name))
     next_step = _describe_next_step(signers, apex, keys) or "Answers are signed online; no action is needed."
-    return await _signed_status(signers, zone, next_step, keys.submitted[0].dnskey, keys)
+    return await _signed_status(signers, zone, next_step, keys.ds_keys[0].dnskey, keys)
 
 
 async def _zone_status(signers: Signers, zone: LmdbZone) -> SigningStatus:
@@ -137,9 +137,11 @@ async def _zone_status(signers: Signers, zone: LmdbZone) -> SigningStatus:
         except SigningKeyUnusable:
             next_step = _CANT_DECRYPT
         else:
-            dnskey = keys.submitted[0].dnskey
+            dnskey = keys.ds_keys[0].dnskey
             next_step = _describe_next_step(signers, apex, keys)
-            if keys.ring.expired(now_s) is not None and DNSKEY in foreign_key_records(apex, dnssec, keys):
+            if keys.ring.find_expired_key(now_s) is not None and DNSKEY in foreign_key_records(
+                apex, dnssec, keys
+            ):
                 next_step = (
                     f"A key has reached the end of its lifetime. Another provider also signs the zone, so "
                     f"run `aspen zone rollover {name}`, then give that provider the new key."
@@ -232,7 +234,7 @@ def _describe_rollover(name: str, rollover: Rollover, may_have_ds: bool) -> str:
     on_date = f"On {format_utc_time(rollover.until_s)}" if rollover.until_s else ""
     detail = f" ({rollover.waits_for})" if rollover.waits_for else ""
     ds_hint = f"the DS record from `aspen zone ds {name}`"
-    if rollover.spread_s and detail:
+    if rollover.propagated_by_s and detail:
         return f"The next step is delayed: {rollover.waits_for}."
     match rollover.stage:
         case Stage.SETTLE if may_have_ds:

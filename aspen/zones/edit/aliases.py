@@ -20,7 +20,7 @@ from aspen.dns.answer.zone_check import ZoneFinding
 from aspen.dns.server.dht_fallback import UnknownKey
 from aspen.dns.wire.message import AAAA, CNAME, A, Rcode
 from aspen.dns.wire.name import name_from_text, name_to_text
-from aspen.dns.wire.networks import UNKNOWN
+from aspen.dns.wire.networks import UNKNOWN_ADDRESS
 from aspen.dns.wire.rrset import RRset
 from aspen.dns.zones.zone import make_rrset
 from aspen.errors import InputError, ZoneError
@@ -185,7 +185,7 @@ def _leads_into_loop(view: View, alias: Alias, targets: Mapping[tuple[bytes, byt
         name = targets[current]
         if locate(view, name, A) is None:
             return False
-        for records in resolve(view, name, A, UNKNOWN).answer:
+        for records in resolve(view, name, A, UNKNOWN_ADDRESS).answer:
             if records.rrtype == CNAME:
                 name = records.rdatas[0].lower()
         current = _answering_owner(view, name)
@@ -209,7 +209,7 @@ def _target_addresses(view: View, alias: Alias, rrtype: int) -> RRset | None:
     target = name_from_text(alias.target)
     if locate(view, target.lower(), rrtype) is None:
         return None
-    resolution = resolve(view, target, rrtype, UNKNOWN)
+    resolution = resolve(view, target, rrtype, UNKNOWN_ADDRESS)
     if resolution.rcode not in (Rcode.NOERROR, Rcode.NXDOMAIN):
         return None
     rrsets = [records for records in resolution.answer if records.rrtype == rrtype]

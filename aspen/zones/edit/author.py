@@ -71,8 +71,8 @@ log = structlog.get_logger("aspen.dns.updates")
 
 _FIRST_SERIAL: Final = 1
 PermissionCheck = Callable[[bytes, Iterable[tuple[bytes, str]]], None]
-"""A permission check such as `Caller.need_records`. It receives a zone's apex and (name, type) pairs, and
-raises an error unless the author may change all of them."""
+"""A permission check such as `Caller.require_record_access`. It receives a zone's apex and (name, type)
+pairs, and raises an error unless the author may change all of them."""
 
 
 class ZoneAuthor:
@@ -142,7 +142,7 @@ class ZoneAuthor:
         for record in deletion.removed:
             aliases.set(record.owner, record.rdata, record.ttl)
         with ZoneHistory(self._zones.store, apex) as history:
-            retained = history.kept(deletion)
+            retained = history.retained_copy(deletion)
         result = await self._propose(ZoneRestore(apex, deletion.number), aliases.attach_to(self._metadata))
         if retained is not None:
             edit = self._delegation_edit(apex, retained.delegation)
@@ -235,7 +235,7 @@ class ZoneAuthor:
             await self._proposer.barrier(Consistency.CONSISTENT)
             with self._zones.existing(command.apex) as zone:
                 check_editable(zone)
-                numbers = zone.numbers()
+                numbers = zone.counters()
                 content = zone.draft()
                 if numbers.records > limits.ZONE_REWRITE_RECORDS:
                     raise ZoneError.Limit(
@@ -248,7 +248,7 @@ class ZoneAuthor:
                 if isinstance(update, ZoneResult):  # The edit is invalid or changes no records.
                     check_result(update, record_texts)
                     return await self._propose(ZoneEdit(command.apex, ()), metadata)
-                changed = {owner: content.get(owner) for owner in content.changed()}
+                changed = {owner: content.get(owner) for owner in content.changed_owners()}
                 unchanged = ((owner, node) for owner, node in zone.walk() if owner not in changed)
                 nodes = chain(changed.items(), unchanged)
                 conditional = metadata

@@ -29,7 +29,7 @@ from aspen.dns.dnssec.signer import PreviousRecords, sign_zone
 from aspen.dns.dnssec.verify import Fault, ZoneVerifier
 from aspen.dns.wire.message import Rcode
 from aspen.dns.wire.rrset import RRset
-from aspen.dns.zones.entry_checks import SIGNED, SIGNED_TYPES, ZONEMD
+from aspen.dns.zones.entry_checks import DNSSEC_TYPES, SIGNED, ZONEMD
 from aspen.dns.zones.import_checks import ImportRemark
 from aspen.dns.zones.zone import Node, ZoneSettings
 from aspen.errors import CommandTooLarge, Overloaded, ZoneError
@@ -58,7 +58,7 @@ from aspen.zones.edit.staging import Stage
 
 # Chunks are small because concurrent writes have to wait while a chunk is applied.
 _CHUNK_RECORDS: Final = limits.ZONE_STAGE_RECORDS // 8
-_FORBIDDEN_AT_APEX: Final = SIGNED_TYPES | GENERATED_TYPES
+_FORBIDDEN_AT_APEX: Final = DNSSEC_TYPES | GENERATED_TYPES
 _T = TypeVar("_T")
 PRESIGNED: Final = "presigned"
 """The rule reported for a change to a presigned zone, and for invalid signatures in a presigned import."""
@@ -110,7 +110,7 @@ class FullZoneSigner:
                 snapshot = transactions.enter_context(self._store.read())
                 current = self._zone_info(snapshot, apex, zone.zone_id)
                 if current.signatures_id and current.presigned is None:  # Aspen has already signed it.
-                    numbers = ZoneTables(self._store, snapshot).numbers(current.zone_id)
+                    numbers = ZoneTables(self._store, snapshot).counters(current.zone_id)
                     return ZoneResult(ZoneStatus.DONE, numbers.serial)
                 job = _SigningJob(apex, current, snapshot, keys, sealed_keys)
                 stage = await self._sign_and_stage(job, current.content_id, previous)
@@ -222,7 +222,7 @@ class FullZoneSigner:
 
     def _unsigned_nodes(self, apex: bytes, txn: Txn, content_id: int) -> Iterator[tuple[bytes, Node]]:
         for relative, node in walk_content(txn, self._store.tables["rrsets"], content_id):
-            forbidden_types = SIGNED_TYPES if relative else _FORBIDDEN_AT_APEX
+            forbidden_types = DNSSEC_TYPES if relative else _FORBIDDEN_AT_APEX
             if not forbidden_types.isdisjoint(node):
                 raise ZoneError.RuleBroken(
                     "the zone has records from another signer (RRSIG, DNSKEY, CDS, …): import it again with "
@@ -264,7 +264,7 @@ class FullZoneSigner:
                 return None  # An import has replaced the records.
             if activate is not None and self._change_signer.keys.of(zone.zone_id) is not job.keys:
                 return None  # A key rollover has changed the keys.
-            numbers = tables.numbers(zone.zone_id)
+            numbers = tables.counters(zone.zone_id)
             dnssec_content = tables.content(self._staged_content_id(txn, staged), apex)
             changed: Iterable[bytes] = ()
             if activate is None:
@@ -296,7 +296,7 @@ class FullZoneSigner:
         apex = job.apex
         zone = job.zone
         snapshot = job.snapshot
-        serial = ZoneTables(self._store, snapshot).numbers(zone.zone_id).serial
+        serial = ZoneTables(self._store, snapshot).counters(zone.zone_id).serial
         differences = ZoneTables(self._store, current_txn).differences(zone.zone_id, serial)
         if differences is None:  # The journal doesn't go back far enough, so compare all records.
             table = self._store.tables["rrsets"]

@@ -9,7 +9,7 @@ from typing import ClassVar, Final, NamedTuple
 from aspen import limits
 from aspen.state.ports import Cutoff, Proposer
 from aspen.state.store.environment import TableStore
-from aspen.state.zones.commands import Way, ZoneTrimHistory
+from aspen.state.zones.commands import ChangeChannel, ZoneTrimHistory
 from aspen.state.zones.history import HistoryTable, Kind, RetainedCopy, Span
 
 
@@ -56,7 +56,7 @@ class HistoryExpiry:
                 # Each command removes a limited number of entries, oldest first.
                 boundaries = range(span.first, table.span(apex).first, -limits.HISTORY_TRIM_ENTRIES)
                 commands += [
-                    ZoneTrimHistory(apex, entries_before=number, kept_before=0)
+                    ZoneTrimHistory(apex, entries_before=number, copies_before=0)
                     for number in reversed(boundaries)
                 ]
             return [*commands, *_evict_copies(table, cutoffs)]
@@ -65,12 +65,14 @@ class HistoryExpiry:
 def _trim_to_zone_limits(table: HistoryTable, apex: bytes, span: Span, cutoffs: _Cutoffs) -> Span:
     """Return the range of a zone's entries that remains after applying the age and per-zone size limits."""
     while span.first < span.end:
-        oldest = table.head(apex, span.first)
+        oldest = table.entry_header(apex, span.first)
         count = span.end - span.first
         is_full = count > limits.HISTORY_ZONE_ENTRIES or (count > 1 and span.size > limits.HISTORY_ZONE_BYTES)
         # A recent import or deletion is exempt from the size limits, because undoing it requires its entry
         # and all later ones. Transfers from a primary don't count as imports.
-        replaced_zone = oldest.kind in (Kind.IMPORTED, Kind.DELETED) and oldest.author.way is not Way.TRANSFER
+        replaced_zone = (
+            oldest.kind in (Kind.IMPORTED, Kind.DELETED) and oldest.author.way is not ChangeChannel.TRANSFER
+        )
         is_protected = replaced_zone and cutoffs.copies_ms <= oldest.at_ms <= cutoffs.latest_ms
         is_expired = oldest.at_ms < cutoffs.entries_ms
         must_remove = is_expired or (is_full and not is_protected)
@@ -115,7 +117,7 @@ def _evict_copies(table: HistoryTable, cutoffs: _Cutoffs) -> Iterator[ZoneTrimHi
         if record_count <= limits.HISTORY_COPY_RECORDS:
             retained.add((apex, number))
     return (
-        ZoneTrimHistory(apex, entries_before=0, kept_before=number + 1)
+        ZoneTrimHistory(apex, entries_before=0, copies_before=number + 1)
         for apex, number, _ in copies
         if (apex, number) not in retained
     )

@@ -32,7 +32,7 @@ from aspen.dns.zones.zone import Node
 from aspen.errors import CertificateError, SigningKeyUnusable
 from aspen.state.settings import LmdbSettings, SettingPut
 from aspen.state.store.environment import TableStore, Txn
-from aspen.state.zones.apply import SIGNING_KEY
+from aspen.state.zones.apply import SIGNING_KEY_SETTING
 from aspen.state.zones.commands import ZoneEdit, ZoneResult, ZoneSignedDiff, ZoneStatus, ZoneUpdate
 from aspen.state.zones.content import Content
 from aspen.state.zones.serving import diff_nodes, put_serial, with_served_ttl
@@ -64,7 +64,7 @@ class KeyStore:
 
     def of(self, zone_id: int | str) -> ZoneKeys:
         """Return the decrypted keys of a zone or origin. Raises `SigningKeyUnusable`."""
-        name = SIGNING_KEY.format(zone_id)
+        name = SIGNING_KEY_SETTING.format(zone_id)
         sealed = self.settings.get(name)
         if sealed is None:
             raise SigningKeyUnusable("the key that signs this zone is missing")
@@ -99,24 +99,24 @@ class KeyStore:
             earlier = self.of(zone_id).ring
         except SigningKeyUnusable:
             earlier = KeyRing(())
-        policy = requested.policy(earlier.policy)
-        kinds = requested.kinds(earlier.planned)
-        if kinds != {(key.role, key.algorithm) for key in earlier.planned}:
+        policy = requested.apply_to(earlier.policy)
+        kinds = requested.target_key_types(earlier.final_keys)
+        if kinds != {(key.role, key.algorithm) for key in earlier.final_keys}:
             earlier = KeyRing(new_keys(kinds, now_s))
         ring = msgspec.structs.replace(with_parent_stage(earlier, Stage.SETTLE), policy=policy)
         return ZoneKeys(msgspec.structs.replace(ring, foreign_ttl_s=ttl_s if ring.has_imported_keys else 0))
 
     def sealed(self, zone_id: int | str, ring: KeyRing) -> bytes:
         """Encrypt a key ring for storage in its setting."""
-        return self._encryptor.seal(SIGNING_KEY.format(zone_id), msgspec.msgpack.encode(ring))
+        return self._encryptor.seal(SIGNING_KEY_SETTING.format(zone_id), msgspec.msgpack.encode(ring))
 
     def put(self, zone_id: int | str, ring: KeyRing, *, if_absent: bool = False) -> SettingPut:
         """Return the command that stores a key ring."""
-        return SettingPut(SIGNING_KEY.format(zone_id), self.sealed(zone_id, ring), if_absent)
+        return SettingPut(SIGNING_KEY_SETTING.format(zone_id), self.sealed(zone_id, ring), if_absent)
 
     def reencrypt_old_keys(self) -> Iterator[SettingPut]:
         """Yield commands that re-encrypt all keys that are still encrypted with an old cluster secret."""
-        for name, sealed in self.settings.under(SIGNING_KEY.format("")).items():
+        for name, sealed in self.settings.under(SIGNING_KEY_SETTING.format("")).items():
             if self._encryptor.needs_reencryption(name, sealed):
                 yield SettingPut(name, self._encryptor.seal(name, self._encryptor.open(name, sealed)))
 
@@ -198,7 +198,7 @@ class ChangeSigner:
             }
             _check_keys(dnssec_content, keys)
             dnssec_removed, dnssec_added = dnssec_difference(
-                content, dnssec_content, content.changed(), self.signer(apex, keys, foreign_keys)
+                content, dnssec_content, content.changed_owners(), self.signer(apex, keys, foreign_keys)
             )
         removed = tuple([record for record in update.removed if zone_part(record, apex) is ZonePart.RECORDS])
         added = tuple([record for record in update.added if zone_part(record, apex) is ZonePart.RECORDS])
@@ -242,7 +242,7 @@ class ChangeSigner:
         content = tables.content(info.content_id, apex)
         dnssec_content = tables.content(info.signatures_id, apex)
         return _SignedZone(
-            info, tables.numbers(info.zone_id), content, dnssec_content, self.keys.of(info.zone_id)
+            info, tables.counters(info.zone_id), content, dnssec_content, self.keys.of(info.zone_id)
         )
 
 

@@ -75,7 +75,11 @@ def _current_zone_entries(history: ZoneHistory) -> Iterator[Entry]:
             if entry.kind is Kind.CREATED:
                 return
             restored = entry if entry.kind is Kind.RESTORED else None
-        elif entry.kind is Kind.DELETED and entry.serial == restored.serial and not history.kept(entry):
+        elif (
+            entry.kind is Kind.DELETED
+            and entry.serial == restored.serial
+            and not history.retained_copy(entry)
+        ):
             restored = None
 
 
@@ -97,7 +101,7 @@ async def _try_undo(
     if entry.kind is Kind.DELETED:
         if zone is not None:
             raise ZoneError.Exists(f"a zone named {name_to_text(apex)} exists again: delete it first")
-        if history.kept(entry) is None:
+        if history.retained_copy(entry) is None:
             raise ZoneError.NotKept("the deleted zone is no longer retained")
         return await author.restore(apex, entry)
     if zone is None:

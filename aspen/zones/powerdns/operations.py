@@ -6,7 +6,7 @@ from functools import partial
 from typing import Final
 
 from aspen import limits
-from aspen.operations import JSON, TEXT, Body, Operation, Parameter, PathParameter, Right
+from aspen.operations import JSON, TEXT, Body, Operation, Parameter, PathParameter, Permission
 from aspen.zones.powerdns.representations import SERVER_PATH
 from aspen.zones.powerdns.requests import PowerDnsChanges, PowerDnsKey, PowerDnsZone
 
@@ -24,7 +24,7 @@ _ZONE_BODY: Final = Body({JSON: PowerDnsZone}, limits.POWERDNS_BODY_BYTES)
 _KEY_BODY: Final = Body({JSON: PowerDnsKey}, limits.HTTP_CONTROL_BYTES)
 
 _operation: Final = partial(
-    Operation, errors=_INVALID_REQUEST, right=Right.POWERDNS, tag="powerdns", ignores_unknown=True
+    Operation, errors=_INVALID_REQUEST, right=Permission.POWERDNS, tag="powerdns", ignores_unknown=True
 )
 _zone_operation: Final = partial(
     _operation, errors={404: "There is no such zone or key.", **_INVALID_REQUEST}, in_path=(_ZONE_ID,)

@@ -56,7 +56,7 @@ def parse_zone_id(raw_untrusted: str) -> bytes:
 
 def zone_fields(zone: LmdbZone | ZoneSummary, *, signed: bool, catalog: bytes | None) -> dict[str, object]:
     name = name_to_text(zone.apex)
-    secondary = zone.followed
+    secondary = zone.secondary_status
     if secondary:
         kind = "Slave"
     elif zone.apex == catalog:

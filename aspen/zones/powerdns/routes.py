@@ -20,7 +20,7 @@ from aspen.errors import HttpError, InputError, ZoneError
 from aspen.http.permissions import ALL_ZONES, zone_resource
 from aspen.http.server.routing import Call, Handler, Router
 from aspen.operations import JSON, Operation
-from aspen.state.zones.commands import Author, Way
+from aspen.state.zones.commands import Author, ChangeChannel
 from aspen.zones.dnssec.admin import DnssecAdmin
 from aspen.zones.edit.aliases import Aliases
 from aspen.zones.edit.author import ZoneAuthor
@@ -95,11 +95,11 @@ class PowerDnsRoutes:
         if call.route.operation.method != "GET":
             # Clients send NOTIFY and RECTIFY after changing records, so these need no broader permission.
             if call.route.operation in (operations.CHANGE, operations.NOTIFY, operations.RECTIFY):
-                call.caller.need_records(apex, ())
+                call.caller.require_record_access(apex, ())
             else:
-                call.caller.need(zone_resource(apex), write=True)
+                call.caller.require_access(zone_resource(apex), write=True)
             if apex == self._zones.catalog():  # The catalog affects all zones and their secondaries.
-                call.caller.need(ALL_ZONES, write=True)
+                call.caller.require_access(ALL_ZONES, write=True)
         return await handler(call, apex, *args)
 
     async def statistics(self, _call: Call) -> object:
@@ -163,7 +163,7 @@ class PowerDnsRoutes:
             return await send_zone(call, apex, JSON if as_json else "text/plain; charset=us-ascii", lines)
 
     async def create(self, call: Call, body: bytes) -> object:
-        call.caller.need(ALL_ZONES, write=True)
+        call.caller.require_access(ALL_ZONES, write=True)
         new = decode_body(body, PowerDnsZone)
         if not (new.name and new.kind):
             raise InputError("a new zone needs `name` and `kind`")
@@ -188,7 +188,9 @@ class PowerDnsRoutes:
         is_secondary = was_secondary if requested.is_secondary is None else requested.is_secondary
         primaries = (requested.masters or old_primaries) if is_secondary else ()
         if primaries != old_primaries or is_secondary != was_secondary:
-            call.caller.need(ALL_ZONES, write=True)  # Setting primaries lets the node connect to any address.
+            call.caller.require_access(
+                ALL_ZONES, write=True
+            )  # Setting primaries lets the node connect to any address.
             if is_secondary:
                 await self._secondary_zones.make_secondary(
                     apex, primaries, _request_author(call), replace=True
@@ -224,9 +226,11 @@ class PowerDnsRoutes:
         aliased = {name_to_text(alias.owner) for alias in self._aliases.in_zone(apex)}
         changes = await requests.to_record_changes(decode_body(body, PowerDnsChanges).rrsets, apex, aliased)
         self._check_targets(apex, changes)
-        call.caller.need_records(apex, ((parse_name(change.name, ROOT), change.type) for change in changes))
+        call.caller.require_record_access(
+            apex, ((parse_name(change.name, ROOT), change.type) for change in changes)
+        )
         if changes:
-            await self._author.on_behalf_of(_request_author(call), call.caller.need_records).change(
+            await self._author.on_behalf_of(_request_author(call), call.caller.require_record_access).change(
                 apex, changes, large=True
             )
 
@@ -300,4 +304,4 @@ async def _constant_response(response: object, *_: object) -> object:
 
 
 def _request_author(call: Call) -> Author:
-    return Author(call.caller.who, Way.POWERDNS)
+    return Author(call.caller.author_name, ChangeChannel.POWERDNS)

@@ -142,7 +142,7 @@ class PrimaryHandler:
     def _sign_reply(self, request: DnsRequest, reply: bytes) -> bytes:
         if request.signer is None:
             return reply
-        reply = self._truncate_to_fit(request, reply, tsig_bytes=request.signer.room)
+        reply = self._truncate_to_fit(request, reply, tsig_bytes=request.signer.overhead_bytes)
         return request.signer.sign(reply, int(self._now_s()))
 
     def _reject_tsig(self, request: DnsRequest, refusal: TsigRejection) -> bytes:
@@ -271,7 +271,7 @@ class PrimaryHandler:
         self, request: DnsRequest, query: Query, zone: TransferZone, serial: int | None, send: Send
     ) -> None:
         form, records = transfer.plan_transfer(zone, serial, request.transport)
-        tsig_bytes = 0 if request.signer is None else request.signer.room
+        tsig_bytes = 0 if request.signer is None else request.signer.overhead_bytes
         messages = transfer.transfer_messages(request.message, query, records, tsig_bytes)
         pace = Pace()
         while True:

@@ -79,7 +79,7 @@ class Notifier:
 
     def notify_now(self, apex: bytes) -> None:
         """Send NOTIFY for a zone now, even if the zone hasn't changed or this node isn't the leader."""
-        for target in self._zones.secondaries(apex):
+        for target in self._zones.notify_targets(apex):
             self._start_notify(apex, target)
 
     async def _watch(self) -> None:
@@ -112,7 +112,7 @@ class Notifier:
             return
         self._seen_version = version
         before = self._notified_zones
-        self._notified_zones = {zone.apex: zone for zone in self._zones.announced()}
+        self._notified_zones = {zone.apex: zone for zone in self._zones.notifying_zones()}
         for apex in before.keys() - self._notified_zones.keys():
             self._cancel(apex, before[apex].targets)
         for apex, zone in self._notified_zones.items():
@@ -182,7 +182,7 @@ class Notifier:
             message = signer.sign(message, int(self._now_s()))
             verifier = AnswerVerifier(key, signer.mac)
         exchange = _Exchange(message, verifier, self._now_s)
-        source_address = target.source(self._local_host)
+        source_address = target.source_address(self._local_host)
         try:
             transport, _ = await asyncio.get_running_loop().create_datagram_endpoint(
                 lambda: exchange, remote_addr=(target.host, target.port), local_addr=source_address

@@ -53,11 +53,11 @@ from aspen.dns.zones.zone_file import record_text
 from aspen.errors import CommandError, DnsWireError, OutcomeUnknown, ProposalError, ZoneError, ZoneRuleError
 from aspen.state.zones.commands import (
     Author,
+    ChangeChannel,
     ChangeKind,
     Prerequisite,
     PrerequisiteKind,
     RecordUpdate,
-    Way,
     ZoneUpdate,
 )
 from aspen.zones.edit.alias_edit import AliasEdit, deletes_alias
@@ -273,8 +273,8 @@ class Updates:
         command = parse_update(request.message, sections)
         apex = name_to_text(sections.apex)
         client = request.client_text
-        if request.signer is not None and request.signer.key.only:
-            rules = request.signer.key.only  # The names and types to which this key is restricted.
+        if request.signer is not None and request.signer.key.update_rules:
+            rules = request.signer.key.update_rules  # The names and types to which this key is restricted.
             touched = [(change.owner, change.rrtype) for change in command.changes]
             # Deleting an ALIAS implicitly needs permission for the name's addresses.
             deleted_aliases = {change.owner for change in command.changes if deletes_alias(change)}
@@ -296,7 +296,9 @@ class Updates:
         else:
             author_name = client.rsplit(":", 1)[0]  # The address without the port.
         try:
-            result = await self._changes.submit(command, ChangeMetadata(Author(author_name, Way.UPDATE)))
+            result = await self._changes.submit(
+                command, ChangeMetadata(Author(author_name, ChangeChannel.UPDATE))
+            )
         except OutcomeUnknown:
             log.warning("update_outcome_unknown", zone=apex)
             return Outcome(Rcode.SERVFAIL, EDE_OTHER, "it is not known whether the update was applied")

@@ -96,7 +96,7 @@ async def _run(
     `args` are the handler's arguments: the apex, if the path has one, and then the request body.
     """
     apex = apex_from_text(args[0].name) if operation is operations.CREATE else args[0]
-    call.caller.need(zone_resource(apex), write=False)  # The response reveals records.
+    call.caller.require_access(zone_resource(apex), write=False)  # The response reveals records.
     proposer, routes = begin()
     try:
         await proposer.barrier(Consistency.CONSISTENT)
@@ -111,7 +111,7 @@ async def _run(
                     await _report_warnings(report, before, zone, names)
             # Reuse the handler of the zone check. For a large zone, check only the apex.
             call.query = {"signatures": False}
-            if len(names) == 1 or zone.numbers().records > limits.ZONE_AUTO_CHECK_RECORDS:
+            if len(names) == 1 or zone.counters().records > limits.ZONE_AUTO_CHECK_RECORDS:
                 call.query["name"] = name_to_text(names[0] if len(names) == 1 else apex)
             report.check = await routes.handlers[operations.CHECK](call, apex)
         return report
@@ -142,7 +142,7 @@ async def _report_differences(
         nodes = (zone.node(owner) or {} for owner in old_aliases)
         addresses = (node[rrtype] for node in nodes for rrtype in (A, AAAA) if rrtype in node)
         address_count = sum(len(rrset.rdatas) for rrset in addresses)
-        report.records = zone.numbers().records + len(old_aliases) - address_count
+        report.records = zone.counters().records + len(old_aliases) - address_count
     for owner in sorted({*old_aliases, *new_aliases}, key=canonical_order):
         _add_difference(report, _alias_view(old_aliases.get(owner)), _alias_view(new_aliases.get(owner)))
     changes = compare(
@@ -161,7 +161,7 @@ async def _report_warnings(report: DryRun, before: LmdbZone, zone: LmdbZone, nam
     If the change removes records, the whole zone is checked unless it is too large, because any other name
     may refer to them.
     """
-    whole_zone = report.lost and zone.numbers().records <= limits.ZONE_AUTO_CHECK_RECORDS
+    whole_zone = report.lost and zone.counters().records <= limits.ZONE_AUTO_CHECK_RECORDS
     names_to_check = [None] if whole_zone else {*names}  # None stands for the whole zone.
     findings = chain.from_iterable(check_zone(zone, name) for name in names_to_check)
     async for batch in Pace().batches(findings, limits.ZONE_CHECK_NAMES):

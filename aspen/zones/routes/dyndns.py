@@ -24,12 +24,12 @@ from aspen.dns.wire.name import ROOT, label_offsets, name_to_text
 from aspen.dns.zones.record_input import RecordChange
 from aspen.errors import HttpError, InputError, ZoneError
 from aspen.http.permissions import ALL_ZONES
-from aspen.http.server.forwarded import Address, ClientAddress
+from aspen.http.server.forwarded import Address, ClientAddressResolver
 from aspen.http.server.request import Query, bad_query
 from aspen.http.server.routing import Call, Caller
-from aspen.operations import TEXT, Operation, Parameter, Right
+from aspen.operations import TEXT, Operation, Parameter, Permission
 from aspen.state.ports import Consistency
-from aspen.state.zones.commands import Author, Way
+from aspen.state.zones.commands import Author, ChangeChannel
 from aspen.zones.edit.aliases import Aliases
 from aspen.zones.edit.author import ZoneAuthor
 from aspen.zones.edit.proposing import UnsignedChanges, check_editable
@@ -59,7 +59,7 @@ UPDATE: Final = Operation(
         Parameter("ip", "An alias of `myip`."),
         Parameter("ipv6", "An alias of `myipv6`."),
     ),
-    right=Right.PUBLIC,
+    right=Permission.PUBLIC,
     description="Requires `Authorization: Basic` with a limited token as the password. HEAD is rejected.",
     tag="zones",
     ignores_unknown=True,
@@ -77,7 +77,7 @@ class DynDns:
         changes: UnsignedChanges,
         aliases: Aliases,
         find_token: Callable[[bytes], Caller | None],
-        clients: ClientAddress,
+        clients: ClientAddressResolver,
     ) -> None:
         self._changes = changes
         self._zones = changes.zones
@@ -128,7 +128,7 @@ class DynDns:
             else:
                 if changes:
                     changes_by_zone.setdefault(apex, {})[index] = changes
-        author = ZoneAuthor(self._changes, Author(caller.who, Way.DYNDNS))
+        author = ZoneAuthor(self._changes, Author(caller.author_name, ChangeChannel.DYNDNS))
         for apex, changes_by_index in changes_by_zone.items():
             try:
                 await author.change(
@@ -152,9 +152,9 @@ class DynDns:
         apex = next(filter(self._zones.has, enclosing_names), None)
         if apex is None:  # Keep the name out of the log: it may be a token entered in the wrong field.
             raise ZoneError.NotFound("no zone contains the name")
-        caller.need_records(apex, [(owner, type_name(rrtype)) for rrtype in requested])
+        caller.require_record_access(apex, [(owner, type_name(rrtype)) for rrtype in requested])
         if apex == self._zones.catalog():
-            caller.need(ALL_ZONES, write=True)
+            caller.require_access(ALL_ZONES, write=True)
         with self._zones.existing(apex) as zone:
             check_editable(zone)
             node = zone.node(owner) or {}

@@ -21,7 +21,7 @@ from aspen.http.server.routing import Call
 from aspen.state.level import LEVELS, cluster_level
 from aspen.state.ports import Consistency, Proposer
 from aspen.state.settings import LmdbSettings
-from aspen.state.zones.commands import Author, Way, ZoneAttributed
+from aspen.state.zones.commands import Author, ChangeChannel, ZoneAttributed
 from aspen.state.zones.history import Entry, Kind, ZoneHistory
 from aspen.state.zones.reader import LmdbZones
 from aspen.zones.edit.author import ZoneAuthor
@@ -35,7 +35,7 @@ class ChangeView(msgspec.Struct, frozen=True):
     serial: int
     at_ms: int
     by: str
-    source: Way
+    source: ChangeChannel
     kind: Kind
     records: int
     """The number of records in the zone after the change, or at the time of its deletion."""
@@ -43,7 +43,7 @@ class ChangeView(msgspec.Struct, frozen=True):
     added: tuple[RecordSetView, ...]
     complete: bool
     """True if `removed` and `added` list all records of the change."""
-    way: Annotated[Way, DEPRECATED] = Way.HTTP
+    way: Annotated[ChangeChannel, DEPRECATED] = ChangeChannel.HTTP
 
     def __post_init__(self) -> None:
         fill_old_fields(self, way="source")
@@ -98,13 +98,13 @@ class HistoryRoutes:
         with ZoneHistory(self._zones.store, apex) as history:
             self._check_available(history)
             entry = find_entry(history, body.serial, body.number)
-            retained = history.kept(entry)
+            retained = history.retained_copy(entry)
         if retained is not None and retained.deleted:
             # Restoring primaries or NOTIFY targets needs the same permission as setting them.
             contacts_other_servers = retained.info.primaries or retained.info.settings.notify
             if contacts_other_servers:
-                call.caller.need(ALL_ZONES, write=True)
-        author = self._author.on_behalf_of(Author(call.caller.who, Way.HTTP))
+                call.caller.require_access(ALL_ZONES, write=True)
+        author = self._author.on_behalf_of(Author(call.caller.author_name, ChangeChannel.HTTP))
         result = await undo(author, self._zones, apex, entry, since=body.since)
         view = await _change_view(entry, limits.HISTORY_SHOWN_RECORDS)
         return Undone(name_to_text(apex), result.serial, result.changed, view)

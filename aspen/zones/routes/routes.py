@@ -30,10 +30,10 @@ from aspen.http.permissions import ALL_ZONES, zone_resource
 from aspen.http.server.connection import get_exchange
 from aspen.http.server.request import bad_query, freshness_headers, iter_body
 from aspen.http.server.routing import Call, Handler, Router
-from aspen.operations import Operation, Right
+from aspen.operations import Operation, Permission
 from aspen.operations import zones as operations
 from aspen.state.ports import Consistency, Proposer
-from aspen.state.zones.commands import Author, Way, ZoneResult
+from aspen.state.zones.commands import Author, ChangeChannel, ZoneResult
 from aspen.state.zones.reader import LmdbZone, LmdbZones, SecondaryZone, ZoneSummary
 from aspen.state.zones.tables import ZoneCounters
 from aspen.zones.dnssec.admin import DnssecAdmin
@@ -109,14 +109,16 @@ class ZoneRoutes:
             operations.IMPORT_KEYS: self.import_keys,
         }
         for operation, handler in handlers.items():
-            changes_zone = operation.right in (Right.ZONE, Right.RECORDS) and operation.method != "GET"
+            changes_zone = (
+                operation.right in (Permission.ZONE, Permission.RECORDS) and operation.method != "GET"
+            )
             router.add({operation: partial(self._guard_catalog, handler) if changes_zone else handler})
 
     async def _guard_catalog(self, handler: Handler, call: Call, apex: bytes, *body: object) -> object:
         """Call `handler`, but require write permission for all zones if `apex` is the catalog zone."""
         if apex == self._zones.catalog(existing=False):  # The name counts even if the zone was deleted.
             # The catalog's settings and records affect all zones and their secondaries.
-            call.caller.need(ALL_ZONES, write=True)
+            call.caller.require_access(ALL_ZONES, write=True)
         return await handler(call, apex, *body)
 
     # --- zones --------------------------------------------------------------------------------
@@ -131,7 +133,7 @@ class ZoneRoutes:
             for offset in label_offsets(name):
                 with self._zones.reading(name[offset:]) as zone:  # This includes disabled zones.
                     if zone is not None:
-                        call.caller.need(zone_resource(zone.apex), write=False)
+                        call.caller.require_access(zone_resource(zone.apex), write=False)
                         return ZoneList((self._view_zone(zone),), more=False)
             return ZoneList((), more=False)
         presigned = self._zones.presigned()
@@ -170,7 +172,7 @@ class ZoneRoutes:
     async def configure(self, call: Call, apex: bytes, change: types.SettingsChange) -> ZoneView:
         if "notify" in change.settings:
             # Whoever sets `notify` can make the node send messages to any address and use any TSIG key.
-            call.caller.need(ALL_ZONES, write=True)
+            call.caller.require_access(ALL_ZONES, write=True)
         await self._author.configure(apex, change.settings)
         return self._zone_response(call, apex)
 
@@ -225,7 +227,7 @@ class ZoneRoutes:
             return RecordList(name_to_text(apex), zone.serial, tuple(rrsets), more)
 
     async def change(self, call: Call, apex: bytes, body: types.RecordChanges) -> ZoneChanged:
-        call.caller.need_records(
+        call.caller.require_record_access(
             apex, ((_parse_owner(change.name, apex), change.type) for change in body.changes)
         )
         large = sum(max(1, len(change.data)) for change in body.changes) > limits.ZONE_BATCH_RECORDS
@@ -235,7 +237,7 @@ class ZoneRoutes:
             if any(change.expected for change in body.changes):
                 await self._proposer.barrier(Consistency.CONSISTENT)
                 serial = await check_expected(self._zones, self._aliases, apex, body.changes)
-            author = self._author.on_behalf_of(_request_author(call), call.caller.need_records)
+            author = self._author.on_behalf_of(_request_author(call), call.caller.require_record_access)
             return await author.change(apex, body.changes, serial=serial, large=large)
 
         result = await retry_on_conflict(attempt)
@@ -347,7 +349,7 @@ class ZoneRoutes:
 
     async def signing_keys(self, call: Call, apex: bytes) -> types.KeyList:
         private = call.query["private"]
-        if private and call.caller.is_limited:
+        if private and call.caller.is_scoped:
             raise HttpError(403, "no_right", "a token with limited permissions may not read private keys")
         await call.wait_for_consistency(self._proposer)
         return types.KeyList(self._dnssec_admin.list_keys(apex, private=private))
@@ -366,7 +368,7 @@ class ZoneRoutes:
     def _view_zone(self, zone: LmdbZone) -> ZoneView:
         signed = zone.signed is not None
         presigned = zone.presigned is not None
-        return self._view(zone, zone.numbers(), self._zones.catalog(), signed=signed, presigned=presigned)
+        return self._view(zone, zone.counters(), self._zones.catalog(), signed=signed, presigned=presigned)
 
     def _view(
         self,
@@ -385,7 +387,7 @@ class ZoneRoutes:
             zone.settings,
             self._keys.missing(zone.settings),
             signed,
-            _secondary_view(zone.followed),
+            _secondary_view(zone.secondary_status),
             presigned,
             zone.apex == catalog,
             acl_warnings(zone.settings),
@@ -426,7 +428,7 @@ async def send_zone(call: Call, apex: bytes, media_type: str, chunks: Iterable[s
 
 
 def _request_author(call: Call) -> Author:
-    return Author(call.caller.who, Way.HTTP)
+    return Author(call.caller.author_name, ChangeChannel.HTTP)
 
 
 def _import_response(apex: bytes, result: ImportResult) -> types.ZoneImported:

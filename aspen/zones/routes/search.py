@@ -39,7 +39,7 @@ class ZoneSearch:
     def __init__(self, zones: LmdbZones, aliases: Aliases) -> None:
         self._zones = zones
         self._aliases = aliases
-        self.one_at_a_time = asyncio.Lock()
+        self.lock = asyncio.Lock()
         """Serializes searches, because a search may use up to half of the node's CPU time."""
 
     async def find(
@@ -64,7 +64,7 @@ class ZoneSearch:
         hits: list[SearchHit] = []
         pace = Pace()
         try:
-            async with asyncio.timeout(limits.ZONE_SEARCH_MS / 1_000), self.one_at_a_time:
+            async with asyncio.timeout(limits.ZONE_SEARCH_MS / 1_000), self.lock:
                 for summary in await readable_zones(self._zones, caller):
                     name = name_to_text(summary.apex)
                     with pace:

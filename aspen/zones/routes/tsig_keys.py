@@ -56,7 +56,7 @@ def add_tsig_keys(router: Router, proposer: Proposer, keys: TsigKeys) -> None:
     async def get_all(_call: Call) -> TsigKeyList:
         await proposer.barrier(Consistency.CONSISTENT)
         return TsigKeyList(
-            [TsigKeyView(name_to_text(key.name), key.algorithm.text, key.only) for key in keys.all()]
+            [TsigKeyView(name_to_text(key.name), key.algorithm.text, key.update_rules) for key in keys.all()]
         )
 
     async def put(call: Call, name: str, body: TsigKeyInput) -> KeyAdded:
@@ -67,7 +67,7 @@ def add_tsig_keys(router: Router, proposer: Proposer, keys: TsigKeys) -> None:
         name = name_to_text(key.name)
         command = SettingPut(setting_name(name), encode_key(key), only_if_absent=not call.query["replace"])
         if not await propose_setting(proposer, command):
-            raise HttpError(409, "key_exists", "there is a key of this name already")
+            raise HttpError(409, "key_exists", "a key with this name already exists")
         return KeyAdded(name, key.algorithm.text, secret if body.secret is None else None)
 
     async def delete(_call: Call, name: str) -> KeyRemoved:

@@ -41,12 +41,12 @@ from aspen.dns.answer.transfer import TransferKind, get_soa_record, may_be_newer
 from aspen.dns.text.presentation import check_rdata
 from aspen.dns.wire.name import name_to_text
 from aspen.dns.wire.notification import NotifyTarget
-from aspen.dns.zones.entry_checks import SIGNED_TYPES, check_placement
+from aspen.dns.zones.entry_checks import DNSSEC_TYPES, check_placement
 from aspen.dns.zones.rules import ZoneRecord
 from aspen.dns.zones.zone import soa_serial
 from aspen.errors import CommandTooLarge, Overloaded, ProposalError, ZoneError, ZoneRuleError
 from aspen.state.ports import Proposer
-from aspen.state.zones.commands import Author, Way, ZoneRefresh, ZoneSecondaryStatus, ZoneStatus
+from aspen.state.zones.commands import Author, ChangeChannel, ZoneRefresh, ZoneSecondaryStatus, ZoneStatus
 from aspen.state.zones.reader import LmdbZones, SecondaryZone
 from aspen.zones.edit.proposing import AUTOMATIC, ChangeMetadata, propose_zone
 from aspen.zones.secondary.admin import stage_transfer
@@ -170,7 +170,7 @@ class ZoneRefresher:
             return
         if version != self._seen_version:
             self._seen_version = version
-            self._secondary_zones = self._zones.followed()
+            self._secondary_zones = self._zones.secondary_zones()
         self._next_due_ms = _NEVER
         for zone in self._secondary_zones:
             if zone.apex in self._refreshes:
@@ -315,7 +315,7 @@ class ZoneRefresher:
             raise ZoneError.TransferFailed(f"{primary} has serial {primary_serial}, older than {serial} here")
         await transfer.finish()
         new_serial: int | None
-        metadata = ChangeMetadata(Author(str(primary), Way.TRANSFER))
+        metadata = ChangeMetadata(Author(str(primary), ChangeChannel.TRANSFER))
         if form is TransferKind.IXFR:
             new_serial = await self._apply_diffs(zone, serial, transfer.reader.differences, metadata)
         else:
@@ -348,7 +348,7 @@ class ZoneRefresher:
                 async for batch in pace.batches(added, limits.ZONE_FILE_BATCH_RECORDS):
                     for record in batch:
                         check_rdata(record.rrtype, record.rdata)
-                        if record.rrtype not in SIGNED_TYPES:
+                        if record.rrtype not in DNSSEC_TYPES:
                             check_placement(record, zone.apex)
                 serial = await self._propose(command, metadata)
             except (CommandTooLarge, ZoneRuleError, ZoneError.RuleBroken) as error:

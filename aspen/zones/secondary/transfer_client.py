@@ -116,7 +116,7 @@ class IncomingTransfer:
         """How long to wait for the next message. Waiting uses up this budget and received bytes refill it,
         so a primary that only sends a trickle eventually times out."""
         self._primary = primary
-        self._source_address = primary.source(client.local_host())
+        self._source_address = primary.source_address(client.local_host())
         self._query = _build_query(apex, soa)
         self._verifier: AnswerVerifier | None = None
         self._spool = tempfile.SpooledTemporaryFile(  # noqa: SIM115  `__aexit__` closes it.

@@ -63,7 +63,7 @@ def blocks_for(request: pytest.FixtureRequest) -> dict[str, list[str]]:
     return found
 
 
-def filled_in(script: str, **values: str | list[str]) -> str:
+def fill_placeholders(script: str, **values: str | list[str]) -> str:
     """Replace the script's <placeholders>. A list supplies one value for each occurrence."""
     remaining = {name: [text] if isinstance(text, str) else list(text) for name, text in values.items()}
     script = _TO_FILL_IN.sub(lambda found: remaining[found[1].replace(" ", "_")].pop(0), script)
@@ -71,7 +71,7 @@ def filled_in(script: str, **values: str | list[str]) -> str:
     return script
 
 
-def own_ports() -> dict[str, int]:
+def allocate_port_ranges() -> dict[str, int]:
     """Return the first of four consecutive free ports for each of DNS, HTTP and QUIC."""
     return {use: free_ports_in_a_row(4) for use in DOCUMENTED}
 

@@ -13,7 +13,7 @@ from random import Random
 from types import SimpleNamespace
 
 from aspen.discovery.core import gossip
-from tests.support.e2e.releases import tree_of
+from tests.support.e2e.releases import extract_source_tree
 
 RELEASED = "2ed70e5"
 RELEASED_MODULES = (
@@ -29,7 +29,7 @@ CURRENT = SimpleNamespace(gossip=gossip, messages=gossip)
 def released(folder: Path) -> SimpleNamespace:
     """Import the gossip modules of version 0.1.0 under a separate package name."""
     package = f"aspen_{RELEASED}"
-    _, tree = tree_of(folder / "tree", lambda: RELEASED)
+    _, tree = extract_source_tree(folder / "tree", lambda: RELEASED)
     for name in RELEASED_MODULES:
         file = folder / package / f"{name}.py"
         file.parent.mkdir(parents=True, exist_ok=True)

@@ -96,7 +96,7 @@ class OriginAnswerer(Answerer):
 
     def signatures(self) -> tuple[int, int]:
         """Return the number of signatures created and the number delayed."""
-        return self._online.signed, self._online.delayed
+        return self._online.signed_count, self._online.rate_limited_count
 
 
 def unsigned(apex: bytes, records: Iterable[Any]) -> Answerer:

@@ -62,5 +62,5 @@ class Member(OneMember):
         """Return the number of store reads needed to answer a query for `name`."""
         before = CountingTxn.reads
         assert self.answers.reply_to(query_for(name), CLIENT) is not None
-        assert not self.answers.tally[WorkerMetric.FAILURES]
+        assert not self.answers.event_counts[WorkerMetric.FAILURES]
         return CountingTxn.reads - before

@@ -30,9 +30,9 @@ from aspen.dns.server.sockets import bind_udp
 from aspen.dns.server.udp import UdpWorkers
 from aspen.dns.server.udp_answers import UdpAnswers, WorkerMetric
 from aspen.dns.server.worker import WorkerOptions
-from aspen.dns.wire.networks import UNKNOWN
+from aspen.dns.wire.networks import UNKNOWN_ADDRESS
 from aspen.state.apply import ApplyContext
-from aspen.state.kv.reader import LmdbTexts
+from aspen.state.kv.reader import LmdbKvSource
 from aspen.state.packets.commands import PacketPut
 from aspen.state.packets.table import LmdbRecords, PacketClock, apply_packet_put
 from aspen.state.store.environment import Store
@@ -95,7 +95,7 @@ def publication(records: str, key: bytes = KEY, timestamp_us: int = 1) -> Packet
     return PacketPut(key, bytes(64) + timestamp_us.to_bytes(8, "big") + make_packet(records, encode_key(key)))
 
 
-class Pairs(LmdbTexts):
+class Pairs(LmdbKvSource):
     """An in-memory key-value store without change notifications, and its service registry at time `now_s`."""
 
     def __init__(self, pairs=()) -> None:
@@ -188,13 +188,13 @@ class Worker:
         self.tick = self.answers.tick
         self.cached = self.answers.cache.replies
 
-    def ask_wire(self, query: bytes, client: bytes = UNKNOWN) -> bytes | None:
+    def ask_wire(self, query: bytes, client: bytes = UNKNOWN_ADDRESS) -> bytes | None:
         reply = self.answers.reply_to(query, client)
         if self.limiter.rate:
             self.limiter.sample(client)
         return None if reply is None else query[:2] + reply
 
-    def ask(self, query: bytes, client: bytes = UNKNOWN) -> dns.message.Message | None:
+    def ask(self, query: bytes, client: bytes = UNKNOWN_ADDRESS) -> dns.message.Message | None:
         reply = self.ask_wire(query, client)
         return None if reply is None else dns.message.from_wire(reply)
 
@@ -218,7 +218,7 @@ class Worker:
         return self.answers.totals()[WorkerMetric[metric.upper()]]
 
     def rcodes(self) -> dict[int, int]:
-        counted = ResponseTally(self.answers.totals()[len(WorkerMetric) :]).rcodes
+        counted = ResponseTally(self.answers.totals()[len(WorkerMetric) :]).counts_by_rcode
         return {rcode: count for rcode, count in enumerate(counted) if count}
 
 

@@ -30,7 +30,7 @@ class FakePacketSource:
         self.records = source.FallbackPacketSource(self.ours, self)
         self.view = View.build(self.records, DnsSettings(), MemoryZones())
 
-    def served(self, public_key):
+    def on_packet_served(self, public_key):
         self.served_keys.append(public_key)
 
     def cached_result(self, public_key):
@@ -59,7 +59,7 @@ class FakePacketSource:
     async def ask(self, query, transport):
         if transport == "datagram":
             return await DhtAnswers(self.view, DnsSettings(), lambda: None, None).datagram(query, CLIENT)
-        answers = MessageAnswers(self.view, Padding.ASKED, defer=self.deferred())
+        answers = MessageAnswers(self.view, Padding.IF_REQUESTED, defer=self.deferred())
         return await answers.answer_with_wait(query, b"", CLIENT)
 
     def read_without_waiting(self, key, due=None):

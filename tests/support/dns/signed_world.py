@@ -136,7 +136,7 @@ class SignedWorld(OneMember):
         self._lead(self._node())
 
     def _lead(self, security: DnssecAdmin) -> None:
-        self._duties = security.renewal, security.rollovers, security.sealing
+        self._duties = security.renewal, security.rollovers, security.reencryption
 
     def apply(self, *commands: Command) -> Any:
         self.commands += commands
@@ -349,7 +349,7 @@ class ServerProbe:
         self._apex = name_from_text(zone)
         self.has = partial(self._servers.has_serial, self._apex)
         self.keys = partial(self._servers.query_dnskeys, self._apex)
-        self.lacking_challenge = AcmeRecords(world._nodes[0], self._servers).lacking
+        self.lacking_challenge = AcmeRecords(world._nodes[0], self._servers).servers_without_record
 
     async def ds(self, *servers: str) -> list[tuple[str, RRset | None, str]]:
         """Return each server's name, DS RRset and error message."""

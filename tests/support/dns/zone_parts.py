@@ -17,7 +17,7 @@ from aspen.dns.wire.message import parse_query
 from aspen.dns.zones.zone import MemoryZone
 from aspen.errors import NoLeader
 from aspen.node.zones import check_secondary_zones
-from aspen.state.zones.commands import Author, Way
+from aspen.state.zones.commands import Author, ChangeChannel
 from aspen.zones.primary.notify import Notifier, NotifyRecorder
 from aspen.zones.secondary.admin import SecondaryZoneAdmin
 from aspen.zones.secondary.refresh import ZoneRefresher
@@ -97,7 +97,7 @@ class RefreshingLeader(Leader):
         self.refuses: list[type] = []  # command types that fail once with NoLeader
         transfers = Mock(wraps=TransferClient({}, time.time))
         secondaries = SecondaryZoneAdmin(self, self.zones, transfers)
-        self.follow = partial(secondaries.make_secondary, author=Author("a test", Way.PYTHON))
+        self.follow = partial(secondaries.make_secondary, author=Author("a test", ChangeChannel.PYTHON))
         self.unfollow = secondaries.promote
         self.asked = transfers.transfer
         self.notified = NotifyRecorder(self, self.zones).record
@@ -119,7 +119,7 @@ class RefreshingLeader(Leader):
         return await super().propose(command)
 
     def copy(self) -> Any:
-        return next(zone for zone in self.zones.followed() if zone.apex == APEX)
+        return next(zone for zone in self.zones.secondary_zones() if zone.apex == APEX)
 
     def health_reason(self, later_ms: int = 0) -> str | None:
         """Return the reason why the health check is degraded, if it is."""

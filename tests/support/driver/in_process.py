@@ -16,8 +16,8 @@ import msgspec
 
 from aspen.base.tasks import start_task
 from aspen.cluster.duties import LeaderTaskRunner
-from aspen.cluster.hash_check import ClusterCheck, Hashes
-from aspen.cluster.level import DASHBOARD_SETTING, PROCESS_SETTING, ClusterLevel, member_process
+from aspen.cluster.hash_check import HashCheckRunner, LocalHashes
+from aspen.cluster.level import DASHBOARD_SETTING, PROCESS_SETTING, MemberSettingsUpdater, member_process
 from aspen.cluster.proposer import ClusterProposer
 from aspen.cluster.replacement import VoterReplacement
 from aspen.config import ClusterBootstrapConfig
@@ -110,9 +110,9 @@ class Network:
     def _admits(member: Member, peer: Member) -> bool:
         own = member.consensus
         other = peer.consensus
-        reason = own.admit(peer.node_id, other.endpoint_id, other.cluster_id)
+        reason = own.check_admission(peer.node_id, other.endpoint_id, other.cluster_id)
         if reason is not None:
-            other.refused_by(own.endpoint_id, reason)
+            other.on_refused(own.endpoint_id, reason)
         return reason is None
 
 
@@ -141,12 +141,12 @@ class Member:
         self.kv = LmdbKv(store)
         self.packets = LmdbPackets(store)
         self.settings = LmdbSettings(store)
-        hashes = Hashes(store)
+        hashes = LocalHashes(store)
         self.consensus = Consensus(
             node_id=node_id,
             endpoint_id=self.identity.endpoint_id,
             store=store,
-            machine=Machine(store, hashes.checkpoints),
+            machine=Machine(store, hashes.checks),
             timing=timing,
             clock=CLOCK,
             known_peers={other: identity_of(other).endpoint_id for other in knows},
@@ -156,7 +156,7 @@ class Member:
         self.consensus.start(network, listeners, open_stream=network.opener(node_id))
         self.control, self.driver = self.consensus.control, self.consensus.driver
         self.proposer = ClusterProposer(self.consensus)
-        check = ClusterCheck(hashes, self.proposer, self._reaches)
+        check = HashCheckRunner(hashes, self.proposer, self._reaches)
         self.compare_states = check.check
         self._stop_reports = start_task(check.keep_reporting(), "reports")
         network.members[node_id] = self
@@ -187,7 +187,7 @@ class Member:
     async def announce(self, level: int, dashboard: bytes = b"", **process: str) -> None:
         """Announce this member once with the given feature level. A leader also acts on the announcements."""
         announced = {DASHBOARD_SETTING: dashboard, PROCESS_SETTING: msgspec.json.encode(process)}
-        await ClusterLevel(self.proposer, level, process and announced).update()
+        await MemberSettingsUpdater(self.proposer, level, process and announced).update()
 
     def knows_of(self, node_id: int) -> tuple[str, str]:
         """Return the name and version that this member has recorded for another."""

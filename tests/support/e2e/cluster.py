@@ -41,7 +41,7 @@ ORIGINS = ("aspen.local", "example.test")
 LOG_TAIL_BYTES = 12_000
 
 
-def without_settings() -> dict[str, str]:
+def environment_without_aspen() -> dict[str, str]:
     """Return this process's environment without the `ASPEN_*` variables."""
     return {name: text for name, text in os.environ.items() if not name.startswith("ASPEN_")}
 
@@ -85,7 +85,7 @@ class NodeProcess:
         return self
 
     def __exit__(self, *_: object) -> None:
-        self.end_whatever_is_left()
+        self.kill_all_processes()
 
     def __repr__(self) -> str:
         return f"node {self.node_id}"
@@ -111,7 +111,7 @@ class NodeProcess:
         return [*ASPEN, *arguments, "--log-format", "json", *(["--init"] if self.init else [])]
 
     def environment(self) -> dict[str, str]:
-        return without_settings() | {
+        return environment_without_aspen() | {
             "ASPEN_COOKIE": self.cookie,
             "ASPEN_PROFILE": self.profile,
             "ASPEN_PEERS": ",".join(self.peers),
@@ -169,7 +169,7 @@ class NodeProcess:
         finally:
             os.kill(pid or self.pid, signal.SIGCONT)
 
-    def end_whatever_is_left(self) -> None:
+    def kill_all_processes(self) -> None:
         if self.process is None:
             return
         if self.alive:
@@ -252,7 +252,7 @@ class NodeProcess:
     def ready(self) -> bool:
         return self.probe("/readyz").status == 200
 
-    def wait_answers(self, timeout_s: float = 60.0) -> None:
+    def wait_responding(self, timeout_s: float = 60.0) -> None:
         """Wait until the node responds to HTTP, whether or not it is ready."""
         wait_until(lambda: self.probe("/healthz").status, f"{self} answers", timeout_s)
 
@@ -369,7 +369,7 @@ class Cluster:
             if node.process is not None:
                 with suppress(subprocess.TimeoutExpired):
                     node.process.wait(5)
-            node.end_whatever_is_left()
+            node.kill_all_processes()
 
 
 RUNNING: list[Cluster] = []

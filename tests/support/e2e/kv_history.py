@@ -19,14 +19,14 @@ KEYS = [b"h/%d" % n for n in range(4)]
 ABSENT = b""
 """Represents a missing key. No write uses this value."""
 PRESENT = b"*"
-"""In `Told.before`, matches any existing value. No write uses this value."""
+"""In `KvOperation.before`, matches any existing value. No write uses this value."""
 KINDS = ("read", "read", "leader", "stale", "stale", "monotonic", "put", "put", "put", "cas", "txn", "delete")
 READS = {"read": "consistent", "leader": "leader", "stale": "stale", "monotonic": "stale"}
 """The consistency level of each kind of read. `monotonic` also sends the client's newest revision."""
 
 
 @dataclass
-class Told:
+class KvOperation:
     """One operation and its result."""
 
     client: int
@@ -49,7 +49,7 @@ class Told:
     """The minimum revision that a monotonic read requested."""
 
 
-class HistoryOfKeys:
+class KvHistoryRecorder:
     """Clients that read and write a few shared keys through all nodes and record the results."""
 
     def __init__(self, addrs: list[str], seed: int, *, token=None, reads="consistent", pause_s=0.0) -> None:
@@ -65,7 +65,7 @@ class HistoryOfKeys:
         self._values = itertools.count(1)
         self._newest: dict[int, int] = {}
         """The newest revision that each client has seen."""
-        self.told: list[Told] = []
+        self.told: list[KvOperation] = []
 
     async def client(self, number: int, until: asyncio.Event) -> None:
         """Run operations sequentially until `until` is set, each on a random node and without retries."""
@@ -81,7 +81,7 @@ class HistoryOfKeys:
     async def _operate(self, number: int, at: int, node: NodeClient) -> bool:
         rng = self._rng
         kind = rng.choice(KINDS)
-        operation = Told(number, at, kind, rng.choice(KEYS), asyncio.get_running_loop().time())
+        operation = KvOperation(number, at, kind, rng.choice(KEYS), asyncio.get_running_loop().time())
         if kind == "monotonic":
             operation.floor = self._newest.get(number, 0)
         self.told.append(operation)
@@ -96,7 +96,7 @@ class HistoryOfKeys:
         operation.ended = asyncio.get_running_loop().time()
         return operation.outcome == "ok"
 
-    async def _write(self, operation: Told, node: NodeClient) -> None:
+    async def _write(self, operation: KvOperation, node: NodeClient) -> None:
         key = operation.key
         operation.wrote = b"%d" % next(self._values)
         if operation.kind == "put":
@@ -120,7 +120,7 @@ class HistoryOfKeys:
                 operation.wrote = None
                 operation.found = ABSENT
 
-    async def _read(self, operation: Told, node: NodeClient) -> None:
+    async def _read(self, operation: KvOperation, node: NodeClient) -> None:
         """Read with a scan, which returns the revision even if the key is absent."""
         operation.stale = READS[operation.kind] == "stale"
         query: dict[str, str | bytes] = {"consistency": self._asked[operation.kind], "prefix": operation.key}
@@ -134,7 +134,7 @@ class HistoryOfKeys:
         entries = answer.read(KvScan).entries
         operation.found = entries[0].value if entries else ABSENT
 
-    async def _compare_and_swap(self, operation: Told, node: NodeClient) -> None:
+    async def _compare_and_swap(self, operation: KvOperation, node: NodeClient) -> None:
         guess = [other.wrote for other in self.told[-30:] if other.key == operation.key and other.wrote]
         expected = self._rng.choice(guess) if guess else b"none"
         operation.before = expected
@@ -146,7 +146,7 @@ class HistoryOfKeys:
             operation.wrote = None
 
 
-def judge(operations: list[Told], changes: list[Changes], first: int) -> list[str]:
+def check_kv_history(operations: list[KvOperation], changes: list[Changes], first: int) -> list[str]:
     """Return the anomalies in the history, given all changes after revision `first` in order."""
     problems: list[str] = []
     revisions = [batch.revision for batch in changes]
@@ -169,7 +169,7 @@ def judge(operations: list[Told], changes: list[Changes], first: int) -> list[st
 
 
 def _check_result(
-    operation: Told, states: dict[int, dict[bytes, bytes]], written: dict[bytes, int]
+    operation: KvOperation, states: dict[int, dict[bytes, bytes]], written: dict[bytes, int]
 ) -> list[str]:
     if operation.outcome == "refused" and operation.wrote and operation.wrote in written:
         return [f"{operation}: rejected but applied"]
@@ -190,7 +190,7 @@ def _check_result(
     return []
 
 
-def _check_real_time_order(operations: list[Told]) -> list[str]:
+def _check_real_time_order(operations: list[KvOperation]) -> list[str]:
     """Check that no operation is ordered before one that finished before it started."""
     done = [
         operation
@@ -210,7 +210,7 @@ def _check_real_time_order(operations: list[Told]) -> list[str]:
     return problems
 
 
-def _check_monotonic_reads(operations: list[Told]) -> list[str]:
+def _check_monotonic_reads(operations: list[KvOperation]) -> list[str]:
     """Check that a client's stale reads never go back in time on one node, nor below a requested revision."""
     newest: dict[tuple[int, int], int] = {}
     problems: list[str] = []

@@ -63,7 +63,7 @@ async def missing_at(node: NodeProcess, packets: Sequence[Published]) -> list[Pu
 
 
 @contextmanager
-def meanwhile(*jobs: Callable[[], object], pause_s: float = 0.0) -> Iterator[None]:
+def in_background(*jobs: Callable[[], object], pause_s: float = 0.0) -> Iterator[None]:
     """Call each job repeatedly in its own thread, ignoring connection errors."""
 
     def call(job: Callable[[], object], _number: int) -> None:

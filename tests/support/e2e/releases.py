@@ -33,7 +33,7 @@ def released(commit: str = RELEASED) -> str:
     return git("rev-parse", commit).decode().strip()
 
 
-def earlier(commit: str = FROM) -> str:
+def previous_commit(commit: str = FROM) -> str:
     """Return the commit to upgrade from, deepening a shallow clone (as in CI) if necessary."""
     last = git("rev-list", "-1", "HEAD", "--", "aspen").decode().strip()
     commit = commit or f"{last}~1"
@@ -46,7 +46,9 @@ def earlier(commit: str = FROM) -> str:
     return git("rev-parse", commit).decode().strip()
 
 
-def tree_of(into: Path, find: Callable[[], str] = earlier, folder: str = "aspen") -> tuple[str, Path]:
+def extract_source_tree(
+    into: Path, find: Callable[[], str] = previous_commit, folder: str = "aspen"
+) -> tuple[str, Path]:
     """Extract `folder` at the commit that `find` returns. Return the commit and the destination."""
     try:
         commit = find()

@@ -6,7 +6,7 @@ from functools import partial
 from aspen.pkarr.core.packet import MESSAGE_START, SIGNATURE_BYTES, SignedPacket
 from tests.support.e2e.clients import Published, now_us, sign
 from tests.support.e2e.cluster import NodeProcess
-from tests.support.e2e.load import meanwhile
+from tests.support.e2e.load import in_background
 from tests.support.e2e.processes import wait_until
 
 SMALL_JOURNAL = {
@@ -47,7 +47,7 @@ class Renewer:
         assert all(node.put(packet).status == 204 for packet in self.acknowledged)
 
     def running(self) -> AbstractContextManager[None]:
-        return meanwhile(*[partial(self._renew, number) for number in range(ENDPOINTS)])
+        return in_background(*[partial(self._renew, number) for number in range(ENDPOINTS)])
 
     def wait_for(self, renewals: int) -> None:
         target = self._count + renewals

@@ -10,13 +10,13 @@ from aspen.net.records import Offer
 HOST = "127.0.0.1"
 
 
-def offers_lead_to(port: int) -> None:
+def redirect_tcp_offers(port: int) -> None:
     """Patch a node's process so that its peers dial this port instead of the node's own."""
     new = Offer.new
     Offer.new = lambda _: new(port)
 
 
-class TcpWire(threading.Thread):
+class TcpProxy(threading.Thread):
     """Forwards TCP connections to one port while `is_open` is true, and records the data in `carried`."""
 
     def __init__(self, to: int = 0) -> None:

@@ -80,7 +80,7 @@ def records(count: int) -> list[ZoneRecord]:
     return assorted + hosts
 
 
-async def bring_in(node: Node, zone: list[ZoneRecord], settings: ZoneSettings) -> int:
+async def import_records(node: Node, zone: list[ZoneRecord], settings: ZoneSettings) -> int:
     """Import a zone in chunks and return its serial."""
     stage_id = b"0123456789abcdef"
     chunks = [zone[at : at + STAGE_RECORDS] for at in range(0, len(zone), STAGE_RECORDS)]
@@ -109,7 +109,7 @@ async def main(data_dir: str, dns_port: int, count: int, http_port: int, quic_po
         if node.zones.get(APEX) is None:
             key = make_key(KEY_NAME, "hmac-sha256", SECRET)
             await node.proposer.propose(SettingPut(setting_name(KEY_NAME), encode_key(key)))
-            await bring_in(node, records(count), settings)
+            await import_records(node, records(count), settings)
         else:
             await propose(node, ZoneConfigure(APEX, settings))
         print("ready", flush=True)

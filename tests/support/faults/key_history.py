@@ -11,7 +11,7 @@ from contextlib import asynccontextmanager
 
 from aspen.client import Changes, Client, NodeClient
 from tests.support.e2e.cluster import NodeProcess
-from tests.support.e2e.kv_history import HistoryOfKeys, judge
+from tests.support.e2e.kv_history import KvHistoryRecorder, check_kv_history
 from tests.support.faults.checker import Verdicts
 from tests.support.faults.testbed import TOKEN
 
@@ -25,7 +25,7 @@ class KeyHistory:
     def __init__(self, nodes: Iterable[NodeProcess], seed: int, clients: int, **options: str | float) -> None:
         self._addrs = [node.addr for node in nodes]
         self._clients = clients
-        self._history = HistoryOfKeys(self._addrs, seed, token=TOKEN, **options)
+        self._history = KvHistoryRecorder(self._addrs, seed, token=TOKEN, **options)
         self._until = asyncio.Event()
         self.told = self._history.told
         """All operations so far, those under way included."""
@@ -74,7 +74,7 @@ class KeyHistory:
                         await self._watch(node, story, end)
         except TimeoutError:
             return {"watches end": f"a watch has not come to revision {end} in {WATCH_S:g} s"}
-        problems = judge(self.told, self.watched, self._first)
+        problems = check_kv_history(self.told, self.watched, self._first)
         alike = all(story == self.watched for story in stories.values())
         return {
             "one history of all keys": "; ".join(problems[:PROBLEMS_SHOWN]) or None,

@@ -198,7 +198,7 @@ class Testbed(Cluster):
             if (joiner := self.joiner) is None:
                 return
             members = cycle(self.nodes)
-            joiner.end_whatever_is_left()
+            joiner.kill_all_processes()
             wait_until(is_removed, f"{joiner} is removed", REMOVE_S)
             self.joiner = None
             shutil.rmtree(joiner.data_dir)
@@ -231,7 +231,7 @@ class Testbed(Cluster):
             node.pause(False)
             node.delay_syncs(0)
         if self.joiner:
-            self.joiner.end_whatever_is_left()
+            self.joiner.kill_all_processes()
         super().end()
         for node in self:
             if node.disk:

@@ -12,7 +12,7 @@ multicast works. Addresses, links and names can all change while nodes are runni
     node.request("GET", "/readyz")  # uses a socket inside that host
 
 Only this process's file descriptors keep the namespaces alive, and nodes die with this process, so even an
-aborted test run leaves nothing behind. If the machine lacks a required privilege or tool, `NotGranted` is
+aborted test run leaves nothing behind. If the machine lacks a required privilege or tool, `LabUnavailable` is
 raised.
 """
 
@@ -56,7 +56,7 @@ DNS_PORT = 5300
 """The same on every host, since each has its own network namespace."""
 
 
-class NotGranted(pytest.skip.Exception):
+class LabUnavailable(pytest.skip.Exception):
     """Skips the test because this machine lacks a privilege or a tool."""
 
 
@@ -82,7 +82,9 @@ def _new_namespace() -> int:
     try:
         return _in_a_thread(partial(_libc.unshare, _CLONE_NEWNET), opens)
     except OSError as error:
-        raise NotGranted(f"no network namespaces: {error} (root may, or `unshare -Urmn pytest …`)") from None
+        raise LabUnavailable(
+            f"no network namespaces: {error} (root may, or `unshare -Urmn pytest …`)"
+        ) from None
 
 
 @dataclass(frozen=True)
@@ -164,10 +166,10 @@ class Host:
         """Act as a NAT that masquerades outbound traffic and admits only replies.
 
         With `random_ports`, each destination sees a different port (symmetric NAT), which defeats hole
-        punching. Raise `NotGranted` if nftables is unavailable.
+        punching. Raise `LabUnavailable` if nftables is unavailable.
         """
         if shutil.which("nft") is None:
-            raise NotGranted("nft (nftables) is not installed")
+            raise LabUnavailable("nft (nftables) is not installed")
         self.forward()
         rules = f"""
             table ip nat {{
@@ -190,7 +192,7 @@ class Host:
         try:
             self.run("nft", "-f", "-", given=rules)
         except AssertionError as error:
-            raise NotGranted(f"no NAT by nftables: {error}") from None
+            raise LabUnavailable(f"no NAT by nftables: {error}") from None
         return self
 
     # --- names ------------------------------------------------------------------------------------
@@ -357,21 +359,21 @@ class HostNode(NodeProcess):
         return all(peers.get(o.identity.z32, {}).get("announced_ms_ago", -1) >= 0 for o in others)
 
 
-def agreed(nodes: Sequence[HostNode]) -> bool:
+def agree_on_leader(nodes: Sequence[HostNode]) -> bool:
     """Return True if all nodes agree on a leader."""
     leaders = {(node.status() or {}).get("leader_id") for node in nodes}
     return len(leaders) == 1 and not leaders & {None, 0}
 
 
 class Lab:
-    """The hosts and networks of one test. Creating a lab raises `NotGranted` if namespaces are
+    """The hosts and networks of one test. Creating a lab raises `LabUnavailable` if namespaces are
     unavailable.
     """
 
     def __init__(self, base: Path) -> None:
         for tool in ("ip", "nsenter", "unshare", "mount"):
             if shutil.which(tool) is None:
-                raise NotGranted(f"{tool} is not installed")
+                raise LabUnavailable(f"{tool} is not installed")
         self.base = base
         self.hosts: list[Host] = []
         self.nodes: list[HostNode] = []
@@ -382,7 +384,7 @@ class Lab:
             self.host("probe").run("true")  # check that mount namespaces are allowed too
         except AssertionError as error:
             self.close()
-            raise NotGranted(f"no mount namespaces: {error}") from None
+            raise LabUnavailable(f"no mount namespaces: {error}") from None
         self.hosts.pop().close()
 
     def network(self, name: str) -> Network:
@@ -390,7 +392,7 @@ class Lab:
         try:
             self.ip(self._path, [f"link add {name} type bridge mcast_snooping 0", f"link set {name} up"])
         except AssertionError as error:
-            raise NotGranted(f"no bridges: {error}") from None
+            raise LabUnavailable(f"no bridges: {error}") from None
         return Network(name)
 
     def host(self, name: str) -> Host:
@@ -411,7 +413,7 @@ class Lab:
         try:
             self.ip(self._path, [pair, f"link set {port} master {network.name} up"])
         except AssertionError as error:
-            raise NotGranted(f"no wires (veth): {error}") from None
+            raise LabUnavailable(f"no wires (veth): {error}") from None
 
     def ip(self, namespace: str, commands: list[str] | tuple[str, ...]) -> None:
         batch = ["nsenter", f"--net={namespace}", "ip", "-batch", "-"]
@@ -428,7 +430,7 @@ class Lab:
             if node.process is not None:
                 with suppress(subprocess.TimeoutExpired):
                     node.process.wait(5)
-            node.end_whatever_is_left()
+            node.kill_all_processes()
         for host in self.hosts:
             host.close()
         self.hosts.clear()

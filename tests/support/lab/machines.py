@@ -14,7 +14,7 @@ from contextlib import ExitStack, closing, contextmanager, suppress
 from pathlib import Path
 
 from tests.support.e2e.processes import end_with_parent, session_members, wait_until
-from tests.support.lab.lab import Host, Lab, NotGranted
+from tests.support.lab.lab import Host, Lab, LabUnavailable
 
 BIN = Path(sys.executable).parent
 _MOUNT_SCRIPT = """
@@ -85,7 +85,7 @@ class Machine:
         if self._holder.stdout.readline() != b"up\n":
             stderr = self._holder.stderr.read().decode(errors="replace").strip()
             self.close()
-            raise NotGranted(f"no machine with an /etc and /var of its own: {stderr}")
+            raise LabUnavailable(f"no machine with an /etc and /var of its own: {stderr}")
 
     def _there(self, script: str, more: dict[str, str]) -> dict:
         """Return the `subprocess` arguments that run the script on this machine."""

@@ -7,7 +7,7 @@ from contextlib import contextmanager, suppress
 from tests.support.e2e.forked import ASPEN
 from tests.support.e2e.load import repeated
 from tests.support.e2e.processes import wait_until
-from tests.support.lab.lab import Host, HostNode, Lab, Network, agreed
+from tests.support.lab.lab import Host, HostNode, Lab, Network, agree_on_leader
 
 NO_MDNS = {"ASPEN_IROH_ENABLE_MDNS": "false"}
 QUIET = NO_MDNS | {"ASPEN_IROH_ENABLE_GOSSIP": "false"}
@@ -28,7 +28,7 @@ def behind_nat(lab: Lab, number: int, internet: Network, *, random_ports: bool =
     return lab.host(f"host{number}").plug(inside, "10.0.0.2/24", gateway="10.0.0.1")
 
 
-def found(nodes: list[HostNode], *, located: list[HostNode] | None = None) -> None:
+def bootstrap_cluster(nodes: list[HostNode], *, located: list[HostNode] | None = None) -> None:
     """Start the nodes as each other's peers, and bootstrap the cluster on the first one.
 
     If `located` is given, only the addresses of those nodes are configured. The rest are known by key alone.
@@ -40,13 +40,13 @@ def found(nodes: list[HostNode], *, located: list[HostNode] | None = None) -> No
         node.peers = [peer_specs[other] for other in nodes if other is not node]
         node.init = node is nodes[0]
         node.start()
-    all_is_well(nodes)
+    wait_cluster_healthy(nodes)
 
 
-def all_is_well(nodes: list[HostNode]) -> None:
+def wait_cluster_healthy(nodes: list[HostNode]) -> None:
     for node in nodes:
         node.wait_ready(60)
-    wait_until(lambda: agreed(nodes), "all nodes agree on a leader", 60)
+    wait_until(lambda: agree_on_leader(nodes), "all nodes agree on a leader", 60)
     put(nodes[-1], "greeting", nodes[0])
 
 
@@ -59,15 +59,15 @@ def put(node: HostNode, text: str, *others: HostNode) -> None:
         return False
 
     wait_until(is_stored, f"{node} stores {text}", 60)
-    wait_until(lambda: all(holds(other, text) for other in others), f"{others} hold {text}", 60)
+    wait_until(lambda: all(has_stored_text(other, text) for other in others), f"{others} hold {text}", 60)
 
 
-def holds(node: HostNode, text: str) -> bool:
+def has_stored_text(node: HostNode, text: str) -> bool:
     answer = node.request("GET", f"/v1/kv/{text}?consistency=stale")
     return answer.status == 200 and base64.b64decode(answer.json["value"]) == text.encode()
 
 
-def meet(one: HostNode, other: HostNode, path: str) -> None:
+def wait_for_path(one: HostNode, other: HostNode, path: str) -> None:
     def paths() -> set:
         return {a.known_peers().get(b.identity.z32, {}).get("path") for a, b in ((one, other), (other, one))}
 

@@ -51,7 +51,9 @@ async def relays_of(config, announced) -> tuple[list[str], list[str | None]]:
     relays.pool.use = use = Mock()
     await relays.start()
     await relays.close()
-    return [url.name for url in use.call_args_list[0].args[0]], [*map(relays.pool.announced, [*known, b"?"])]
+    return [url.name for url in use.call_args_list[0].args[0]], [
+        *map(relays.pool.get_announced_relay, [*known, b"?"])
+    ]
 
 
 class RelayPeer:

@@ -27,7 +27,7 @@ UNCOMPILED = {"HATCH_BUILD_NO_HOOKS": "true"}
 NAMESPACES = ("--mount", "--pid", "--fork", "--cgroup", "--uts", "--ipc", "--kill-child")
 
 
-def skip_without_a_boot() -> None:
+def skip_unless_systemd_boots() -> None:
     if reason := _missing_requirement():
         pytest.skip(f"no boot of systemd here: {reason}")
 

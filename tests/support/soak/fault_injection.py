@@ -158,7 +158,7 @@ class FaultInjector:
         node.start()
         with ExitStack() as at_last:
             at_last.callback(shutil.rmtree, node.data_dir)
-            at_last.callback(node.end_whatever_is_left)
+            at_last.callback(node.kill_all_processes)
             at_last.callback(self._remove, node)
             wait_until(node.status, f"{node} runs", CATCH_UP_S)
             key = node.identity.endpoint_id.hex()

@@ -22,7 +22,7 @@ class State(OneMember):
         super().__init__(store)
         self.now_ms = self.reads = 0
         self.packets = LmdbPackets(self.store)
-        self.is_overdue = OverduePackets(SimpleNamespace(get=self._alices), lambda: self.now_ms).is_due
+        self.is_overdue = OverduePackets(SimpleNamespace(get=self._alices), lambda: self.now_ms).claim_refresh
         """Takes Alice's packet for that of any key, and counts its `reads`."""
 
     def _alices(self, _key: bytes) -> Any:
@@ -64,7 +64,7 @@ class State(OneMember):
         return SnapshotRecords(self.store, self._clock(**life))
 
     def renewed_after_ms(self, **life: Any) -> int:
-        return PacketRetention(**life).renew_ms(self.packets.get(KEY))
+        return PacketRetention(**life).min_renewal_interval_ms(self.packets.get(KEY))
 
     def expiry(self, packets_ms: int, tombstones_ms: int) -> Any:
         """Set up the periodic leader task that expires packets."""

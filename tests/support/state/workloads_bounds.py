@@ -24,7 +24,7 @@ APEX_POINTER = b"\xc0\x0c"
 """A compressed name in a packet: the owner of its first record."""
 APEX = n(ZONE)
 SETTINGS = zones.ZoneSettings()
-AUTHOR = zones.Author("admin token", zones.Way.HTTP)
+AUTHOR = zones.Author("admin token", zones.ChangeChannel.HTTP)
 
 
 def around(bound: int) -> tuple[int, int]:
@@ -339,7 +339,7 @@ def history_sizes(log: Log) -> None:
     create(log)
     for size in around(2_048):
         edit = zones.ZoneEdit(APEX, additions([a(f"www.{ZONE}", ttl=size)]))
-        log.apply(zones.ZoneAttributed(edit, zones.Author("a" * size, zones.Way.UPDATE)))
+        log.apply(zones.ZoneAttributed(edit, zones.Author("a" * size, zones.ChangeChannel.UPDATE)))
     for size in reversed(around(3 * MIB)):
         log.apply(zones.ZoneAttributed(zones.ZoneEdit(APEX, additions(filler(size))), AUTHOR))
     for count in (2_600, 2_601):  # too large for a diff, so the history keeps the replaced content

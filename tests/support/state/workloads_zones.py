@@ -29,7 +29,7 @@ NSEC3 = 50
 NSEC3PARAM = 51
 NSEC3_PARAMETERS = bytes((1, 0, 0, 0, 0))
 DAY_S = DAY_MS // 1_000
-WAYS = [zones.Way(name) for name in ("http", "powerdns", "dyndns", "update", "transfer", "python")]
+WAYS = [zones.ChangeChannel(name) for name in ("http", "powerdns", "dyndns", "update", "transfer", "python")]
 Records = Sequence[ZoneRecord]
 
 
@@ -58,7 +58,7 @@ def read_zone(log: Log, apex: str) -> Zone:
                 for rrtype, rrset in sorted(node.items())
                 for rdata in rrset.rdatas
             ]
-            for content_id in info.contents
+            for content_id in info.content_ids
         ]
         dnssec = [each for content in contents[1:] for each in content]
         serial = tables.serial(info.zone_id)

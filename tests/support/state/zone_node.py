@@ -20,7 +20,7 @@ from aspen.errors import LevelTooLow
 from aspen.node import Node
 from aspen.state.level import LEVEL, LEVELS
 from aspen.state.settings import LmdbSettings
-from aspen.state.zones.commands import Author, Way, ZoneAttributed
+from aspen.state.zones.commands import Author, ChangeChannel, ZoneAttributed
 from aspen.state.zones.history import ZoneHistory
 from aspen.zones.edit.aliases import Aliases, AliasTask
 from aspen.zones.edit.author import ZoneAuthor
@@ -54,7 +54,7 @@ class ZoneNode:
         node.proposer.propose = self._watched
         node.proposer.barrier = self.barrier = AsyncMock(wraps=node.proposer.barrier)
         aliases = Aliases(LmdbSettings(node.consensus.store), node.proposer, lambda: node.dns.view)
-        self.author = ZoneAuthor(node.zone_changes, Author("a test", Way.PYTHON))
+        self.author = ZoneAuthor(node.zone_changes, Author("a test", ChangeChannel.PYTHON))
         self.aliases = AliasTask(aliases, ZoneAuthor(node.zone_changes))
 
     async def _watched(self, command: Any) -> Any:
@@ -161,7 +161,7 @@ def op(operation: str, name: str, rrtype: str | None = None, *data: str, **more:
     return {"op": operation, "name": name, **({"type": rrtype} if rrtype else {}), "data": data, **more}
 
 
-def rests_of_transfers(monkeypatch: Any) -> AsyncMock:
+def hook_transfer_yields(monkeypatch: Any) -> AsyncMock:
     """Install a hook that is awaited whenever an outgoing transfer would yield to the event loop."""
     rest = AsyncMock()
     monkeypatch.setattr("aspen.zones.primary.handler.Pace", lambda: Pace(itertools.count().__next__, rest))

@@ -5,7 +5,7 @@ from collections import Counter
 from collections.abc import Iterable
 from typing import Any
 
-from aspen.cluster.duties import ZoneCollection
+from aspen.cluster.duties import ZoneGarbageCollection
 from aspen.dns.wire.name import name_from_text
 from aspen.dns.zones.rules import ZoneRecord
 from aspen.dns.zones.zone import canonical_rdata
@@ -111,7 +111,7 @@ class World(OneMember):
 
     async def tidy_up(self) -> bool:
         """Run the leader's once-a-second cleanup, and return True if more work remains."""
-        return await ZoneCollection(self, self.zones).run(self.time_ms, 0)
+        return await ZoneGarbageCollection(self, self.zones).run(self.time_ms, 0)
 
     def moment(self) -> SharedSnapshotZones:
         """Provide the zones as a DNS worker reads them."""

@@ -42,7 +42,7 @@ class RenewalJournal:
             stored = txn.get(public_key, db=self._tables["packets"])
             if stored is None:
                 return None
-            return PacketView(txn, self._tables, self._index).renewed(public_key, stored)
+            return PacketView(txn, self._tables, self._index).logical_value(public_key, stored)
 
     @contextmanager
     def read(self) -> Iterator[PacketView]:

@@ -81,7 +81,7 @@ class Merge:
         stored = view.txn.get(public_key, db=view.tables["packets"])
         if stored is None:
             return
-        value = view.renewed(public_key, stored)
+        value = view.logical_value(public_key, stored)
         if value != stored:
             view.txn.put(public_key, value, db=view.tables["packets"])
 
@@ -95,7 +95,7 @@ class Merge:
 def delete_stale_age(view: PacketView, age_key: bytes) -> None:
     """Delete a stale age entry if it still exists."""
     if view.txn.delete(age_key, db=view.tables["packets_by_age"]):
-        view.extent.stale_ages -= 1
+        view.extent.stale_age_count -= 1
 
 
 class _Sorter:

@@ -55,13 +55,13 @@ class Extent(msgspec.Struct):
     floor: bytes = NO_FLOOR
     """A lower bound on the receive times that rows have replaced. Older values and age entries can't have a
     pending renewal, so they need no lookup."""
-    stale_ages: int = 0
+    stale_age_count: int = 0
     """The number of stale entries in `packets_by_age`."""
     version: int = 0
     """Incremented whenever the extent is stored, so that the next transaction can detect an abort."""
 
     @property
-    def rows(self) -> int:
+    def row_count(self) -> int:
         return self.end - self.first
 
     def encode(self) -> bytes:

@@ -104,9 +104,9 @@ class PacketView:
     def get(self, public_key: bytes) -> bytes | None:
         """Return the logical value of a key in `packets`."""
         stored = self.txn.get(public_key, db=self.tables["packets"])
-        return None if stored is None else self.renewed(public_key, stored)
+        return None if stored is None else self.logical_value(public_key, stored)
 
-    def renewed(self, public_key: bytes, stored: bytes) -> bytes:
+    def logical_value(self, public_key: bytes, stored: bytes) -> bytes:
         """Return the logical value of a key whose stored value in `packets` is `stored`."""
         if received_at(stored) < self.extent.floor:
             return stored  # The value is older than any that the journal has replaced.

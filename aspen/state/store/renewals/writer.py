@@ -66,13 +66,13 @@ class PacketWriter(PacketView):
         self._renewal_count += 1
         replaced_time = received_at(old)
         age_ms = int.from_bytes(received_at(new)) - int.from_bytes(replaced_time)
-        if age_ms > limits.RENEWAL_DEFER_AGE_MS or self.extent.rows >= limits.RENEWAL_JOURNAL_ROWS:
+        if age_ms > limits.RENEWAL_DEFER_AGE_MS or self.extent.row_count >= limits.RENEWAL_JOURNAL_ROWS:
             return False
         self.extent.floor = min(self.extent.floor, replaced_time)
         if self._merge is not None:
             self._merge.floor_after_merge = min(self._merge.floor_after_merge, replaced_time)
         self._append(public_key, row)
-        self.extent.stale_ages += 1
+        self.extent.stale_age_count += 1
         self._put_age(age_key)
         return True
 
@@ -115,7 +115,7 @@ class PacketWriter(PacketView):
             steps += limits.RENEWAL_MERGE_MIN_STEPS
         if self._merge is None:
             packet_count = self.txn.stat(self.tables["packets"])["entries"]
-            if self.extent.rows < merge_threshold(packet_count):
+            if self.extent.row_count < merge_threshold(packet_count):
                 return
             self._merge = Merge(self)
         if self._merge.advance(self, steps):
@@ -127,12 +127,12 @@ class PacketWriter(PacketView):
             put_schema(self.txn, meta, SCHEMA_WITH_RENEWALS)
 
     def _cancel_renewal(self, public_key: bytes) -> None:
-        if self.extent.rows and self._pending_row(public_key) is not None:
+        if self.extent.row_count and self._pending_row(public_key) is not None:
             self._append(public_key, row=public_key)  # A cancellation row consists of just the key.
 
     def _put_age(self, age_key: bytes) -> None:
         if not self.txn.put(age_key, b"", overwrite=False, db=self.tables["packets_by_age"]):
-            self.extent.stale_ages -= 1  # A stale entry with the same time has become live again.
+            self.extent.stale_age_count -= 1  # A stale entry with the same time has become live again.
 
     def _append(self, public_key: bytes, row: bytes) -> None:
         number = self.extent.end
