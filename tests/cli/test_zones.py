@@ -155,7 +155,7 @@ def test_catalog_lists_enabled_zones_and_supplies_default_settings(server, sh):
     acls = {name: may_transfer(name) for name in after.values()}
     shared = ("127.0.0.8",)
     assert acls == {"example.com.": shared, "own.example.": ("127.0.0.7",), "off.example.": shared}
-    notified = {name_to_text(zone.apex): zone.targets for zone in server.node.zones.announced()}
+    notified = {name_to_text(zone.apex): zone.targets for zone in server.node.zones.notifying_zones()}
     assert notified == {**acls, "catalog.example.": shared}
     sh("zone delete catalog.example")
     server.run(server.update_catalog())

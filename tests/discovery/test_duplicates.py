@@ -47,7 +47,7 @@ async def test_a_member_that_died_may_return_at_another_address(nodes, monkeypat
 
 async def crash(node) -> None:
     """Stop a node without notifying its peers."""
-    for part in node.parts.listed:
+    for part in node.parts.all:
         if hasattr(part, "endpoint"):
             part.endpoint._send = lambda *_: None
     await node.shutdown()

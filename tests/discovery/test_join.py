@@ -181,8 +181,8 @@ async def test_new_node_admits_only_the_cluster_it_joined(nodes, tmp_path):
     (tmp_path / "new").mkdir()
     write_joined(tmp_path / "new", Joined(node_id=2, cookie=COOKIE, cluster_id="c0" * 16))
     new = await nodes.start("new")
-    assert new.consensus.admit(1, STRANGER.endpoint_id, b"another cluster!") == "foreign_cluster"
-    assert new.consensus.admit(1, STRANGER.endpoint_id, b"\xc0" * 16) is None
+    assert new.consensus.check_admission(1, STRANGER.endpoint_id, b"another cluster!") == "foreign_cluster"
+    assert new.consensus.check_admission(1, STRANGER.endpoint_id, b"\xc0" * 16) is None
 
 
 def test_configuration_takes_precedence_over_the_joined_file(tmp_path):
@@ -329,7 +329,7 @@ async def test_ticket_clients_are_limited_and_time_out_independently(member, str
     monkeypatch.setattr(limits, "JOIN_REQUEST_TIMEOUT_MS", 500)
     silent = await stranger()
     await silent.wait_for_refusal("timeout")  # A client that sends no request is disconnected.
-    assert all(client.endpoint.reaches(client.member_key) for client in waiting)
+    assert all(client.endpoint.is_connected_to(client.member_key) for client in waiting)
     idle_stream = await waiting[0].channel.open_stream(silent.member_key)
     assert "could not handle the request in time" in decode_answer(await soon(idle_stream.receive())).reason
     assert (await request_join(waiting[0])).code == "malformed"

@@ -45,7 +45,7 @@ def test_each_query_gets_its_own_reply(ends):
             client.send(bytes((round_, number)) + b"?" * number)
         sizes = datagrams.receive()
         assert sizes == [2, 3, 4, 5, 6]
-        assert all(datagrams.forwarded(slot, 2).query == bytes((round_, slot)) for slot in range(5))
+        assert all(datagrams.copy_for_forwarding(slot, 2).query == bytes((round_, slot)) for slot in range(5))
         for slot in (0, 1, 3, 4):  # slot 2 gets no reply
             reply(datagrams, slot, b"!" * 100 * (slot + 1))
         assert datagrams.send(0, 2) == datagrams.send(3, 5) == 0
@@ -57,7 +57,7 @@ def test_client_address_matches_the_socket_module(ends):
     server, client, datagrams = ends
     client.send(b"to be forwarded")
     (size,) = datagrams.receive()
-    forwarded = datagrams.forwarded(0, size)
+    forwarded = datagrams.copy_for_forwarding(0, size)
     address = ip_address(client.getsockname()[0])
     assert datagrams.client(0) == address.packed
     assert forwarded.query == b"to be forwarded"

@@ -164,14 +164,14 @@ async def test_admission_binds_node_ids_to_keys(members):
     own = consensus.cluster_id
     assert members[2].consensus.cluster_id == own
     two = identity_of(2).endpoint_id
-    assert consensus.admit(2, two, own) is None
-    assert consensus.admit(2, two, bytes(16)) is None  # not initialised yet: still the same key
-    assert consensus.admit(2, stranger, own) == "node_id_claimed"
-    assert consensus.admit(3, two, own) == "node_id_claimed"
-    assert consensus.admit(1, stranger, own) == "node_id_claimed"
-    assert consensus.admit(9, stranger, bytes(16)) == "not_admitted"  # it was never added
-    assert consensus.admit(9, stranger, own) is None  # it may have joined without our knowledge
-    assert consensus.admit(2, two, b"another cluster!") == "foreign_cluster"
+    assert consensus.check_admission(2, two, own) is None
+    assert consensus.check_admission(2, two, bytes(16)) is None  # not initialised yet: still the same key
+    assert consensus.check_admission(2, stranger, own) == "node_id_claimed"
+    assert consensus.check_admission(3, two, own) == "node_id_claimed"
+    assert consensus.check_admission(1, stranger, own) == "node_id_claimed"
+    assert consensus.check_admission(9, stranger, bytes(16)) == "not_admitted"  # it was never added
+    assert consensus.check_admission(9, stranger, own) is None  # it may have joined without our knowledge
+    assert consensus.check_admission(2, two, b"another cluster!") == "foreign_cluster"
 
 
 async def fall_behind(members: dict[int, Member], tmp_path, *stream_breaks_after: int) -> Member:

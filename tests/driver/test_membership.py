@@ -283,7 +283,7 @@ async def test_removed_node_detects_removal_and_goes_quiet(node_id, members):
         await put(gone, b"k", b"v")
     for member in members.values():
         await put(member, b"still", b"here")
-        assert member.consensus.admit(*whois(gone)) == "removed"
+        assert member.consensus.check_admission(*whois(gone)) == "removed"
     await add(members[3], gone)  # same key; the earlier removal no longer applies
     await members[3].control.promote(node_id)
     await gone.until(lambda: not gone.consensus.removed and gone.consensus.leader_id != 0)
@@ -303,7 +303,7 @@ async def test_removed_node_rejoins_with_a_new_key(tmp_path, members):
     await new.until(lambda: 3 in voters(new))
     await put(new, b"k", b"v")
     assert not new.consensus.removed
-    assert through.consensus.admit(*whois(old, through.consensus.cluster_id)) == "removed"
+    assert through.consensus.check_admission(*whois(old, through.consensus.cluster_id)) == "removed"
 
 
 async def test_stale_removal_report_is_ignored_by_connected_member(tmp_path):

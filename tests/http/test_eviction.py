@@ -29,7 +29,7 @@ class Relay:
     def __init__(self, client: RelayNode) -> None:
         self.client = client
         self._numbers = count(1)
-        tasks = (task for part in client.node.parts.listed for task in part.leader_tasks())
+        tasks = (task for part in client.node.parts.all for task in part.leader_tasks())
         self._eviction_task = next(task for task in tasks if task.name == "packet eviction")
 
     def new_owner(self) -> Identity:

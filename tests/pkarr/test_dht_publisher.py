@@ -96,7 +96,7 @@ async def test_queue_is_bounded(dht):
         other = copy.copy(PACKET)  # signing this many packets would be slow
         other.public_key = number.to_bytes(32)
         publisher.publish(other, is_renewal=True)
-    assert (publisher.waiting, publisher.dropped) == (limits.DHT_PUBLISH_LANE_SIZE, 1)
+    assert (publisher.queue_length, publisher.dropped) == (limits.DHT_PUBLISH_LANE_SIZE, 1)
     publisher.publish(PACKET, is_renewal=False)
     assert publisher.dropped == 1, "renewals leave room for new records"
     await publisher.close()
@@ -111,7 +111,7 @@ async def test_rate_holds_while_nodes_are_unreachable(dht, turn_clock):
         for started in range(1, 20):
             for _ in range(5):
                 await asyncio.sleep(0)
-            assert publisher.waiting == len(PACKETS) - started
+            assert publisher.queue_length == len(PACKETS) - started
             turn_clock(1 / 8 + 1e-6)
 
 

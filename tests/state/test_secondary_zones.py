@@ -52,7 +52,7 @@ def test_secondary_keeps_the_primarys_serial(world):
     assert (zone.serial, zone.primaries, zone.settings.default_ttl_s) == (7, (PRIMARY,), 5)
     assert zone.differences(100) is None, "secondaries of the old zone can't go back by IXFR"
     assert zone.node(n("old.example.com.")) is None
-    followed = zone.followed
+    followed = zone.secondary_status
     timers = followed.state.refresh_s, followed.state.retry_s, followed.state.expire_s
     assert (timers, followed.state.refreshed_at_ms) == ((7_200, 900, 1_209_600), world.time_ms)
 
@@ -104,7 +104,7 @@ def test_only_transfers_change_a_secondary_zone(world):
     assert world.do(ZoneSetPrimaries(APEX, ())).status is ZoneStatus.DONE
     assert world.do(ZoneSetPrimaries(APEX, ())).rule == "not-followed"
     assert world.update(ZONE, add(WWW), remove(WWW), add(WWW)).serial == 8
-    assert world.zone(ZONE).followed is None
+    assert world.zone(ZONE).secondary_status is None
     assert refresh(world, 8).status is ZoneStatus.CONFLICT, "a transfer in progress is invalidated"
 
 
@@ -120,7 +120,7 @@ def test_refresh_revives_an_expired_zone(world):
         assert not world.dns_changed, "caches remain valid"
     world.do(ZoneSecondaryStatus(APEX, zone_id, expired=True))
     assert world.dns_changed
-    followed = world.zone(ZONE).followed
+    followed = world.zone(ZONE).secondary_status
     assert (followed.expired, followed.state.notify_count, followed.state.handled_notify_count) == (
         True,
         1,
@@ -131,13 +131,13 @@ def test_refresh_revives_an_expired_zone(world):
     assert refresh(world, 7, notices=1).status is ZoneStatus.DONE
     assert world.dns_changed
     assert world.zone(ZONE).edition != before
-    followed = world.zone(ZONE).followed
+    followed = world.zone(ZONE).secondary_status
     assert (followed.expired, followed.state.error, followed.state.handled_notify_count) == (False, "", 1)
     refresh(world, 7)
     assert not world.dns_changed
     world.do(c.ZoneDelete(APEX))
     world.create(ZONE)
-    assert world.zone(ZONE).followed is None
+    assert world.zone(ZONE).secondary_status is None
 
 
 def test_a_zone_is_signed_once_its_chain_is_complete(world):

@@ -57,7 +57,7 @@ def test_a_zone_is_created_with_its_records_and_found_by_the_longest_apex(world)
         assert world.zones.find(n(name)).apex == n(apex)
     assert [world.zones.find(n(name)) for name in (f"not{ZONE}", "com.", ".")] == [None] * 3
     assert world.create(ZONE).status is ZoneStatus.EXISTS
-    assert (world.zone(ZONE).numbers().records, world.zone(ZONE).serial) == (5, 7)
+    assert (world.zone(ZONE).counters().records, world.zone(ZONE).serial) == (5, 7)
     assert world.node(f"a.b.{ZONE}") == {A: (300, (bytes((192, 0, 2, 1)),))}
     assert world.node(f"b.{ZONE}") == {}, "an empty non-terminal"
     assert set(world.node(ZONE)) == {SOA, NS}
@@ -288,7 +288,7 @@ def kept(read: Callable[[], Sequence[object]], world: World, command: object) ->
 def test_change_rebuilds_one_entry_of_the_notify_list(world):
     for number in range(9):
         world.create(f"z{number}.", settings=ZoneSettings(notify=("192.0.2.7",)))
-    read = world.zones.announced
+    read = world.zones.notifying_zones
     assert kept(read, world, c.ZoneUpdate(n("z0."), (), (add(a("www.z0.")),))) == 8
     assert kept(read, world, c.ZoneDelete(n("z0."))) == 8
     assert kept(read, world, c.ZoneConfigure(n("z1."), ZoneSettings(notify=("192.0.2.8",)))) == 7
@@ -300,7 +300,7 @@ def test_change_rebuilds_one_entry_of_the_secondary_list(world):
     for apex in (f"z{number}." for number in range(9)):
         world.stage(STAGE, apex, [basics(apex)])
         world.do(c.ZoneSetPrimaries(n(apex), ("192.0.2.1",), c.StagedZone(c.StagedContent(STAGE, 1)), False))
-    read = world.zones.followed
+    read = world.zones.secondary_zones
     assert kept(read, world, c.ZoneSecondaryStatus(n("z0."), world.zone("z0.").zone_id, notified=True)) == 8
     assert kept(read, world, c.ZoneSetPrimaries(n("z1."), ("192.0.2.2",), None, False)) == 8
     assert kept(read, world, c.ZoneDelete(n("z2."))) == 8

@@ -240,7 +240,7 @@ class ZoneAuthor:
                 if numbers.records > limits.ZONE_REWRITE_RECORDS:
                     raise ZoneError.Limit(
                         f"this change is too large to apply atomically to a zone of more than "
-                        f"{limits.ZONE_REWRITE_RECORDS} records: change fewer at a time"
+                        f"{limits.ZONE_REWRITE_RECORDS} records: split it into smaller changes"
                     )
                 edit = with_zonemd_removed(self._zones.store, command)
                 ttl = zone.settings.default_ttl_s

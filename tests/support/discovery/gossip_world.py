@@ -139,7 +139,7 @@ class World:
             if not node.alive:
                 if sender and self.nodes[sender].alive:
                     # The transport gives up on a node that doesn't answer.
-                    self.nodes[sender].core.unreachable(to)
+                    self.nodes[sender].core.on_unreachable(to)
                 continue
             if sender:
                 node.core.receive(sender, node.version.messages.decode_message(frame), self.now_ms)
@@ -154,7 +154,7 @@ class World:
         for to, message in node.core.drain():
             node.sent[type(message).__name__] += 1
             if (node.endpoint_id, to) in self.cut:
-                node.core.unreachable(to)
+                node.core.on_unreachable(to)
             elif self.rng.random() >= self.loss:
                 frame = node.version.messages.encode_message(message)
                 self._push(self.rng.randint(5, 80), to, node.endpoint_id, frame)

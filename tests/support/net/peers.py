@@ -282,7 +282,7 @@ class InMemoryRelay:
             assert relay == self.URL
             self.carried.append(datagram)
             if self.works and to in self.peers:
-                deliver = self.peers[to].endpoint.relayed
+                deliver = self.peers[to].endpoint.receive_relayed_datagram
                 asyncio.get_running_loop().call_soon(deliver, relay, sender, datagram)
 
         return SimpleNamespace(send=send, candidate_relays=self.candidate_relays)
