@@ -37,8 +37,10 @@ class SyncClient:
         timeout_ms: int = 10000,
         monotonic: bool = False,
     ) -> None:
-        """`timeout_ms` applies to a call including its retries. Raises `ConfigError` for an invalid
-        address."""
+        """Create a client. `timeout_ms` applies to a call including its retries.
+
+        Raises `ConfigError` for an invalid address.
+        """
     def __enter__(self) -> Self: ...
     def __exit__(self, *_: object) -> None: ...
     def call(
@@ -272,12 +274,16 @@ class Lock:
     def holder(self) -> KvEntry | None:
         """Return the key-value entry of the current holder, or None if the lock is free."""
     def release(self) -> None:
-        """Release the lock. If no node responds, the session retries in the background until its lease
-        ends."""
+        """Release the lock.
+
+        If no node responds, the session retries in the background until its lease ends.
+        """
 
 class Election:
-    """Elects one leader at a time among several candidates. The leader publishes a value that all can
-    read."""
+    """Elects one leader at a time among several candidates.
+
+    The leader publishes a value that every client can read.
+    """
     def __init__(self, session: Session, name: bytes) -> None: ...
     def campaign(self, value: bytes) -> int:
         """Wait to be elected, and return the term: a number that increases with every new leader."""
@@ -302,6 +308,8 @@ class Barrier:
     """Blocks its waiters until there are `parties` of them. A waiter whose session ends no longer counts.
 
     The barrier is reusable: after it has opened, it waits for another `parties` waiters.
+
+    Waiters queue under `NAME/at/`. A write to the key `NAME/open` releases the waiters that preceded it.
     """
     def __init__(self, session: Session, name: bytes, parties: int) -> None: ...
     def wait(self) -> None:

@@ -199,7 +199,7 @@ TXN: Final = _write(
     "POST /v1/txn",
     "Run a transaction: the `success` operations if all comparisons hold, otherwise the `failure` operations",
     "The outcome of the comparisons, and the result of each operation.",
-    answer=_RESPONSES + "TXN_ANSWER",
+    answer=_RESPONSES + "TXN_RESPONSE",
     errors=_CONFLICTS,
     body=Body(kv_types.TxnBody),
 )
@@ -251,7 +251,7 @@ LEASE: Final = _read(
     "GET /v1/leases/{lease}",
     "Read a lease",
     "The lease, with the first of its attached keys.",
-    answer=_RESPONSES + "LEASE_SHOWN",
+    answer=_RESPONSES + "LEASE_DETAILS",
     errors=_NO_LEASE | _NOT_REACHED,
     parameters=_READ_PARAMETERS,
     in_path=(_LEASE,),

@@ -161,7 +161,7 @@ def test_upgrade_from_f23540b_keeps_the_history(upgrade_from):
     before = history(node, SIGNED)
     upgrade.roll()
     entries = history(node, SIGNED)
-    assert entries[9:] == before
+    assert entries[9:] == [{**entry, "source": entry["way"]} for entry in before]
     assert [entry["by"] for entry in entries[:9]] == ["token editor"] * 9
     call(node, "POST", f"zones/{DELETED}/undo", {})
     upgrade.wait_served(DELETED, "first")

@@ -37,7 +37,7 @@ def options(secret_key: bytes | None = None) -> iroh.EndpointOptions:
 
 async def serve(key_file: str) -> None:
     endpoint = await iroh.Endpoint.bind(options(read_key(key_file)))
-    bound = next(address for address in endpoint.bind_dns_sockets() if address.startswith("127."))
+    bound = next(address for address in endpoint.bound_sockets() if address.startswith("127."))
     report(id=str(endpoint.id()), bound=bound)
     incoming = await endpoint.accept_next()
     connection = await (await incoming.accept()).connect()
