@@ -74,8 +74,9 @@ class ClusterBootstrapConfig(msgspec.Struct, kw_only=True):
     """The configuration of a node, as passed to `bootstrap_node`."""
 
     node_id: NodeId = 0
-    """ID of this node: a positive integer that is unique within the cluster. With `auto_cluster`, a new node
-    whose ID is already in use is assigned a free one."""
+    """ID of this node: a positive integer that is unique within the cluster. 0 means unset, in which case a
+    node that joins a cluster is assigned an ID. With `auto_cluster`, a new node whose ID is already in use is
+    assigned a free one. The maximum is 2^53 - 1, because JSON parsers may round larger numbers."""
     node_name: str = ""
     """Name of this node. It appears in status output and logs, and commands accept it in place of the node
     ID. Defaults to the host name."""
@@ -84,7 +85,7 @@ class ClusterBootstrapConfig(msgspec.Struct, kw_only=True):
     `aspen-node` if the node is assigned its ID when it joins."""
     host: str = NOT_GIVEN
     """Address to listen on for DNS and QUIC. By default, DNS listens on 127.0.0.1, and QUIC listens on all
-    addresses, where peers must authenticate with the cluster secret."""
+    addresses. QUIC is safe to expose, because peers must authenticate with the cluster secret."""
     cluster_secret: str = ""
     """The shared secret with which nodes authenticate each other. It must be the same on every node and has
     no default."""
@@ -112,11 +113,11 @@ class ClusterBootstrapConfig(msgspec.Struct, kw_only=True):
     proxy runs on the same machine, also set `admin_addr`."""
     http_idle_secs: Annotated[int, msgspec.Meta(ge=1, le=86_400)] = limits.HTTP_KEEPALIVE_MS // 1_000
     """Close HTTP connections that have been idle for this long. A load balancer in front of the node must use
-    a shorter idle timeout, or clients will occasionally get 502 errors from it."""
+    a shorter idle timeout. Otherwise it may reuse a connection that the node is closing, and return 502."""
     http_max_connections: Annotated[int, msgspec.Meta(ge=0)] = 0
     """Maximum number of open connections, for the public HTTP and HTTPS listeners combined. At the limit, the
-    connection that has been idle longest is closed. 0 means two thirds of the open file limit, or less if
-    memory is low."""
+    connection that has been idle longest is closed. With 0, the limit is chosen automatically: two thirds of
+    the open file limit, or less if memory is low."""
     quic_host: str = NOT_GIVEN
     """Address to listen on for QUIC, if different from `host`."""
     quic_port: sections.Port = DEFAULT_QUIC_PORT
@@ -125,7 +126,8 @@ class ClusterBootstrapConfig(msgspec.Struct, kw_only=True):
     """Replicate over TCP where possible, which uses less CPU time than QUIC. The node listens for TCP
     connections from members on the same port number as `quic_port`, if that port is free."""
     ractor_port: sections.Port | None = None
-    """Ignored, and only accepted for compatibility. Nodes communicate on `quic_port`."""
+    """Has no effect. This obsolete port setting is accepted so that old configuration files still load. Nodes
+    communicate on `quic_port`."""
     peers: list[str] = []
     """The other members, each as `<node id>@<endpoint id>` or `<node id>@<endpoint id>@host:port`."""
     ticket: str | None = None
@@ -134,11 +136,12 @@ class ClusterBootstrapConfig(msgspec.Struct, kw_only=True):
     """Join as a learner: a non-voting read replica."""
     auto_cluster: Annotated[int, msgspec.Meta(ge=0, le=limits.RAFT_MEMBERS)] = 0
     """Bootstrap a cluster automatically once this many nodes have discovered each other. Set the same value
-    on all of them."""
+    on all of them. 0 disables automatic bootstrap."""
     replace_after_secs: Annotated[int, msgspec.Meta(ge=0, le=limits.REPLACE_AFTER_MAX_S)] = 0
-    """Replace a voter that has been unreachable or unable to write to disk for this long. Its replacement is
-    a spare: a learner waiting to be promoted. A spare that fails for this long is removed. Requires
-    `auto_cluster`. The minimum is 30, and 0 disables automatic replacement."""
+    """Time after which a failed voter is replaced automatically. A voter has failed if it is unreachable or
+    can't write to disk. It is replaced by a spare, which is a learner that is waiting to be promoted. A spare
+    that fails for this long is removed. Requires `auto_cluster`. The minimum is 30 seconds, and 0 disables
+    automatic replacement."""
     init: bool = False
     """Bootstrap a cluster of this node and its `peers`, unless the node is already a member. If neither
     `peers` nor `node_id` is set, the node ID is 1."""
@@ -152,14 +155,15 @@ class ClusterBootstrapConfig(msgspec.Struct, kw_only=True):
     log_keep_entries: Annotated[int, msgspec.Meta(ge=1)] = limits.RAFT_LOG_KEEP_ENTRIES
     """Number of applied Raft log entries to keep. A member that needs older entries receives a snapshot."""
     log_keep_mib: Annotated[int, msgspec.Meta(ge=1)] = limits.RAFT_LOG_KEEP_BYTES // 1_048_576
-    """Maximum disk space for the entries kept by `log_keep_entries`."""
+    """Maximum disk space for the applied Raft log entries that are kept (see `log_keep_entries`)."""
     lock_store: bool = False
     """Lock the store in memory, so that the kernel never evicts it from the page cache. The locked memory
     limit (`LimitMEMLOCK=`, `ulimit -l`) must be larger than the store."""
     profile: Profile = Profile.DEFAULT
     """Preset for the Raft timings: `default`, or `lan` for low-latency networks."""
     control_backend: ControlBackend = ControlBackend.RAFT
-    """`raft`, or `deterministic` for an in-memory cluster in tests."""
+    """How the cluster's state is replicated. A real node requires `raft`. `deterministic` stands for the
+    in-memory cluster that tests use."""
     log_format: LogFormat = LogFormat.AUTO
     """Log format. `auto` writes text to a terminal and JSON lines otherwise."""
     log_level: LogLevel = LogLevel.INFO
@@ -170,13 +174,14 @@ class ClusterBootstrapConfig(msgspec.Struct, kw_only=True):
     """Interval at which the leader compares the state hashes of all members. 0 disables the check. With a
     large store, the interval is extended so that hashing takes at most 2 % of the time."""
     slow_operation_ms: Annotated[int, msgspec.Meta(ge=0)] = limits.SLOW_OPERATION_MS
-    """Log requests, commits and DNS queries that take longer than this. Only queries that arrive over a
-    connection are timed. 0 disables the slow operation log."""
+    """Log requests, commits and DNS queries that take longer than this. DNS queries over plain UDP are not
+    logged. 0 disables the slow operation log."""
     iroh: sections.IrohConfig = msgspec.field(default_factory=sections.IrohConfig)
     dns_server: sections.DnsServerConfig = msgspec.field(default_factory=sections.DnsServerConfig)
     pkarr: sections.PkarrConfig = msgspec.field(default_factory=sections.PkarrConfig)
 
-    # The old names in `RENAMED_SETTINGS`. They are fields so that the constructor accepts them.
+    # The old names of renamed settings (see `RENAMED_SETTINGS`). They are declared as fields so that the
+    # constructor still accepts them.
     cookie: str = ""
     cookie_file: str | None = None
     cookie_accepted: list[str] = []
@@ -194,6 +199,7 @@ class ClusterBootstrapConfig(msgspec.Struct, kw_only=True):
             if getattr(self, name) == FROM_PROFILE:
                 setattr(self, name, from_profile)
         dns = self.dns_server
+        # These two settings can also be given in `[dns_server]`.
         self.dns_port = _merge_aliases("dns_port", self.dns_port, DEFAULT_DNS_PORT, dns.dns_port, dns.port)
         self.http_addr = _merge_aliases("http_addr", self.http_addr, DEFAULT_HTTP_ADDR, dns.http_addr)
         if self.ticket is None:
@@ -294,6 +300,7 @@ class ClusterBootstrapConfig(msgspec.Struct, kw_only=True):
             elif old in changes:
                 changes[new] = changes[old]
             if new in changes:
+                # Change both names, because `__post_init__` rejects them if their values differ.
                 changes[old] = changes[new]
         return msgspec.structs.replace(self, **changes)
 
@@ -326,6 +333,7 @@ def _merge_aliases(setting: str, value: Any, default: Any, *alias_values: Any) -
 
     Raises `ConfigError` if the setting and its aliases have different values.
     """
+    # A top-level value that equals the default counts as unset, so an alias can override it.
     values = [] if value in (default, None) else [value]
     values += [alias_value for alias_value in alias_values if alias_value is not None]
     if any(other != values[0] for other in values):
@@ -660,6 +668,7 @@ def _secret_warnings(config: ClusterBootstrapConfig) -> Iterator[str]:
         command = permission_fix_command(Path(file), config.data_path)
         if command:
             yield f"{setting}: other users on this machine can read {file}: {command}"
+        # The secret was already read from the file, into the setting of the same name without "_file".
         secret = getattr(config, setting.removesuffix("_file")) or ""
         if secret.startswith("\ufeff"):
             yield f"{setting}: {file} begins with a byte-order mark, which becomes part of the secret"
@@ -725,6 +734,8 @@ def permission_fix_command(file: Path, data_dir: Path) -> str | None:
         # When root runs the check, assume that the node runs as the owner of its data directory.
         user = data_dir.stat().st_uid
         groups = [data_dir.stat().st_gid]
+    # Group access is safe if the file belongs to someone else and the node reads it through its group. If the
+    # node's user is root or unknown, the group gets the benefit of the doubt.
     allows_group = user == 0 or (status.st_uid != user and status.st_gid in groups)
     unsafe_bits = stat.S_IRWXO if allows_group else stat.S_IRWXG | stat.S_IRWXO
     if not status.st_mode & unsafe_bits:
@@ -737,6 +748,7 @@ def permission_fix_command(file: Path, data_dir: Path) -> str | None:
 
 
 def _disk_used_percent(path: Path) -> float:
+    """Return how full the disk for `path` is. If `path` doesn't exist yet, use its closest ancestor."""
     existing = next(parent for parent in (path.absolute(), *path.absolute().parents) if parent.exists())
     usage = shutil.disk_usage(existing)
     return 100 * usage.used / usage.total

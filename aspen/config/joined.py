@@ -1,8 +1,9 @@
 """Reads and writes `<data_dir>/joined.toml`, the settings that a node received when it joined its cluster.
 
-The file contains the node ID, the cluster secret and the other members, so only its owner can read it (mode
-0600). It is written once, after the node has joined or bootstrapped a cluster, and is read at every start.
-The configuration takes precedence over the file, so to change the cluster secret, edit the configuration.
+The file contains the node ID, the cluster secret and the other members. Because of the secret, only the
+file's owner can read it (mode 0600). It is written once, after the node has joined or bootstrapped a cluster,
+and is read at every start. The node's configuration takes precedence over this file. To change the cluster
+secret, set it in the configuration instead of editing this file.
 """
 
 from __future__ import annotations
@@ -89,7 +90,8 @@ def with_joined(config: ClusterBootstrapConfig) -> ClusterBootstrapConfig:
         peers=[*configured_peers, *other_peers],
         learner=config.learner or joined.learner,
         # The configured `init` is ignored, because a node that has joined must not bootstrap a new cluster.
-        # Validation rejects `init` together with `ticket` or `auto_cluster`.
+        # The file's `init` is dropped if `ticket` or `auto_cluster` is set, because validation would reject
+        # that combination.
         init=joined.init and not (config.ticket or config.auto_cluster),
     )
 
@@ -98,8 +100,10 @@ def _is_usable_peer(text: str, joined: Joined, uses_auto_cluster: bool) -> bool:
     """Return False for an entry of `peers` that contradicts the outcome of an automatic bootstrap.
 
     During an automatic bootstrap, the nodes use `peers` only to find each other, and then agree on their node
-    IDs. Those IDs take precedence over the ones in `peers`. The node that bootstraps the cluster also ignores
-    any peer that did not take part, so that it does not become an initial member.
+    IDs. The agreed IDs are stored in `joined.toml`, and take precedence over the IDs in `peers`.
+
+    The node that bootstraps the cluster is stricter, because all of its peers become initial members. It
+    ignores every peer that did not take part in the agreement.
     """
     peer = parse_peer(text)
     agreed_ids = {other.node_id: other.endpoint_id for other in map(parse_peer, joined.peers)}

@@ -158,9 +158,9 @@ class DnsServerConfig(msgspec.Struct, kw_only=True):
     """Publish accepted packets to the BitTorrent DHT. Defaults to true if both `iroh.enable_pkarr` and
     `iroh.enable_pkarr_dht` are true."""
     dht_publish_per_sec: Annotated[int, msgspec.Meta(ge=1, le=DHT_PUBLISH_MAX_PER_S)] = DHT_PUBLISH_PER_S
-    """Maximum number of packets per second that this node publishes to the DHT. The leader republishes stored
-    packets every hour, using at least half of this rate. So each unit of the rate keeps 3,600 to 7,200 keys
-    alive in the DHT."""
+    """Maximum number of packets per second that this node publishes to the DHT. This also limits how many
+    keys stay in the DHT, because the leader must republish each packet before it expires there after two
+    hours. The default rate is enough for at least 216,000 keys."""
     dht_bootstrap_nodes: list[str] = []
     """DHT bootstrap nodes, as `host:port`. Defaults to well-known public nodes."""
     dht_port: Port = 0
@@ -168,17 +168,18 @@ class DnsServerConfig(msgspec.Struct, kw_only=True):
     store_dht_results: bool = False
     """Store packets found in the DHT as if they had been published to this cluster."""
     workers: Annotated[int, msgspec.Meta(ge=0, le=DNS_WORKERS)] = 0
-    """Number of UDP worker processes. With 0, the node starts no child processes at all: the main process
-    answers UDP queries, and it verifies pkarr signatures even under heavy load. The default is 0 for a node
-    embedded in a Python program."""
+    """Number of worker processes that answer DNS queries over UDP. With 0, the node starts no child processes
+    at all. The main process then answers UDP queries itself, and never hands the verification of pkarr
+    signatures to a separate process. For a node embedded in a Python program, the default is 0."""
     cookies: Literal["off", "on", "required"] = "on"
-    """DNS cookies (RFC 7873). With `required`, a UDP client that sends a cookie must include a valid server
-    cookie."""
+    """Support for DNS cookies (RFC 7873). With `required`, a UDP query that has a cookie is answered only if
+    it includes a valid server cookie. Queries without any cookie are always answered."""
     rrl_rate: Annotated[int, msgspec.Meta(ge=0, le=1_000_000)] = 0
-    """Response rate limiting (RRL): the maximum number of identical responses per second to one network (/24
-    or /56). 0 disables RRL."""
+    """Response rate limiting (RRL): the maximum number of similar responses per second to one network (an
+    IPv4 /24 or an IPv6 /56). 0 disables RRL."""
     rrl_slip: Annotated[int, msgspec.Meta(ge=0, le=100)] = 2
-    """Send every Nth rate-limited response truncated instead of dropping it. 0 drops all of them."""
+    """Instead of dropping every response that exceeds `rrl_rate`, send one in this many as an empty truncated
+    response, so that the client retries over TCP. 0 drops all of them."""
     rrl_exempt: list[str] = msgspec.field(default_factory=lambda: ["127.0.0.0/8", "::1"])
     """Networks that are exempt from response rate limiting."""
     nsid: str | None = None
@@ -206,8 +207,8 @@ class DnsServerConfig(msgspec.Struct, kw_only=True):
     """Expose keys with this prefix over DNS: the TXT record of `b.a.kv.<origin>` is the value of the key
     `<kv_prefix>a/b`. Off by default."""
     max_stale_ms: Annotated[int, msgspec.Meta(ge=0)] = DNS_MAX_STALE_MS
-    """Answers count as stale once the node has had no contact with the cluster for this long. With 0, they
-    never do."""
+    """Answers count as stale once the node has had no contact with the cluster for this long. With 0, answers
+    never count as stale."""
     stale_answers: Literal["mark", "refuse"] = "mark"
     """How to handle stale answers: `mark` adds extended DNS error 3 (RFC 8914), and `refuse` responds with
     SERVFAIL and extended DNS error 22."""
@@ -230,7 +231,7 @@ class DnsUrl(NamedTuple):
 
     host: str
     port: int
-    """May be 0 if `doh_url` is set."""
+    """The server's port. It is 0 if `doh_url` is set and doesn't specify a port."""
     doh_url: str | None
 
     @classmethod
@@ -313,7 +314,7 @@ class IrohConfig(msgspec.Struct, kw_only=True):
     pkarr_relay_urls: list[str] = []
     """Additional pkarr relays. The node publishes to all of them."""
     enable_raft_auth: bool = True
-    """Nodes always authenticate each other. Setting this to false has no effect other than a warning."""
+    """Has no effect, because nodes always authenticate each other. Setting it to false logs a warning."""
     bootstrap_nodes: list[str] = []
     """Nodes of the cluster to contact, as `host` or `host:port` (default port 7300). Unlike with `peers`, you
     don't need to know their endpoint IDs."""
@@ -343,14 +344,16 @@ class PkarrConfig(msgspec.Struct, kw_only=True):
     retention_secs: Annotated[int, msgspec.Meta(ge=1)] = PKARR_RETENTION_MS // 1_000
     """How long a packet is kept after it was last published."""
     strict_ttl: bool = False
-    """Stop serving a record once its TTL has elapsed since its packet was last published."""
+    """Treat a record's TTL as its lifetime: stop serving the record if its packet has not been published
+    again within the TTL."""
     tombstone_secs: Annotated[int, msgspec.Meta(ge=1)] = PKARR_RETENTION_MS // 1_000
-    """After a key's packet is unpublished or deleted, reject older packets for that key for this long."""
+    """How long a deleted or unpublished packet is remembered. During this time, older packets for the same
+    key are rejected."""
     future_secs: Annotated[int, msgspec.Meta(ge=0)] = PKARR_FUTURE_MS // 1_000
     """How far a packet's timestamp may be ahead of this node's clock."""
     max_packets: Annotated[int, msgspec.Meta(ge=0)] = PKARR_MAX_PACKETS
-    """Maximum number of stored packets. Above it, packets are evicted, starting with the networks that add
-    the most keys. 0 means no limit."""
+    """Maximum number of stored packets. Above this limit, packets are evicted, starting with those from the
+    client networks that have added the most keys. 0 means no limit."""
     max_mib: Annotated[int, msgspec.Meta(ge=0)] = PKARR_MAX_MIB
     """Maximum disk space for packets, with the same eviction policy as `max_packets`. 0 means no limit."""
     denied_keys: list[str] = []
@@ -366,7 +369,7 @@ class PkarrConfig(msgspec.Struct, kw_only=True):
     puts_per_key_burst: Annotated[int, msgspec.Meta(ge=1)] = 10
     """Burst size for `puts_per_key`."""
     puts_in_all: Annotated[float, msgspec.Meta(ge=0)] = 2_000.0
-    """Packets per second that this node accepts from all clients combined."""
+    """Total rate limit: packets per second that this node accepts from all clients combined."""
     puts_in_all_burst: Annotated[int, msgspec.Meta(ge=1)] = 4_000
     """Burst size for `puts_in_all`."""
     gets_per_address: Annotated[float, msgspec.Meta(ge=0)] = 100.0

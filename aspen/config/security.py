@@ -56,11 +56,12 @@ def _describe_cluster_secret(config: ClusterBootstrapConfig, describe_source: De
     if config.cluster_secret_file is not None:
         source = f"in the file {config.cluster_secret_file}"
     elif "flag" in describe_source("cluster_secret"):
+        # The description of a flag has the form "flag --name".
         flag = describe_source("cluster_secret").removeprefix("flag ")
         source = f"given by {flag}, which every process on this machine can see"
     else:
         source = f"from {describe_source('cluster_secret')}"
-    accepted_count = len(config.all_cluster_secrets) - 1
+    accepted_count = len(config.all_cluster_secrets) - 1  # not counting the current secret
     if accepted_count:
         return f"cluster secret {source}; {accepted_count} more accepted from other nodes"
     return f"cluster secret {source}"

@@ -45,8 +45,9 @@ _ALIASES: Final = (
 _ALIAS_GROUPS: Final = tuple(map(frozenset, _ALIASES))
 SETTING_ALIASES: Final = frozenset(alias for _preferred, *aliases in _ALIASES for alias in aliases)
 
-# Maps each secret to the settings for its file and for its additionally accepted values. A source may set
-# either the secret or its file. Doing so overrides all three settings from earlier sources.
+# Maps each secret to two related settings: the file that contains the secret, and the list of additional
+# values to accept. A source may set either the secret or its file, but not both. A source that sets one of
+# them discards the values that earlier sources gave to any of the three settings.
 _SECRET_FILES: Final = {
     "cluster_secret": ("cluster_secret_file", "cluster_secret_accepted"),
     "admin_token": ("admin_token_file", "admin_token_accepted"),
@@ -67,7 +68,7 @@ FOREIGN_SETTING_HINTS: Final = {
     "pkarr_put_rate_limit": "write [pkarr] with puts_per_address, puts_per_key and puts_in_all",
     "zone_store": "write [pkarr] with retention_secs, max_packets and max_mib",
 }
-"""Maps setting names from related programs to a hint about Aspen's equivalent."""
+"""Maps setting names from iroh-dns-server and Cargo.toml to a hint about Aspen's equivalent."""
 
 NODE_DEFAULTS: Final = {"dns_server.workers": 1}
 """The defaults of `aspen node run`, where they differ from those of an embedded node."""
@@ -108,9 +109,10 @@ class LoadedConfig:
         if path in self.sources:
             return self.sources[path]
         for aliases in _ALIAS_GROUPS:
-            if path in aliases:
-                for other in sorted(aliases & self.sources.keys()):
-                    return f"{self.sources[other]}, as {other}"
+            set_aliases = aliases & self.sources.keys()
+            if path in aliases and set_aliases:
+                alias = min(set_aliases)
+                return f"{self.sources[alias]}, as {alias}"
         for secret, (file, accepted) in _SECRET_FILES.items():
             if path in (secret, accepted) and getattr(self.config, file) is not None:
                 return f"{file} {getattr(self.config, file)}"
@@ -119,8 +121,10 @@ class LoadedConfig:
         return "default"
 
     def validate(self) -> list[str]:
-        """Like `ClusterBootstrapConfig.validate`, but also warn about ignored settings that were explicitly
-        set to their default."""
+        """Check the configuration and return warnings, like `ClusterBootstrapConfig.validate`.
+
+        In addition, warn if the user set an obsolete setting that has no effect, even to its default value.
+        """
         return check(self.config, frozenset(self.sources))
 
 
@@ -136,8 +140,9 @@ def load_config(
 
     `flags` and `defaults` map dotted setting names to values. Flags whose value is None are skipped.
 
-    Raises `ConfigError` if a source has errors. If `problems` is a list, errors in individual settings are
-    appended to it instead, and those settings are ignored. An unreadable file raises in either case.
+    By default, any error in a source raises `ConfigError`. To collect errors instead, pass a list as
+    `problems`. Each invalid setting is then reported in that list and skipped. An unreadable file raises
+    `ConfigError` in either case.
     """
     errors: Problems = [] if problems is None else problems
     if config_file is None and environment.get(CONFIG_VARIABLE):
@@ -152,6 +157,7 @@ def load_config(
     ):
         old_names |= RENAMED_SETTINGS.keys() & layer.keys()
         _rename_old_settings(layer, errors)
+        # If this layer sets a secret or its file, discard the related settings from earlier layers.
         for secret, (file, accepted) in _SECRET_FILES.items():
             if secret in layer and file in layer:
                 errors.append((secret, f"{layer[file].source}: give {secret} or {file}, not both"))
@@ -159,6 +165,7 @@ def load_config(
             if secret in layer or file in layer:
                 for other in {secret, file, accepted} - layer.keys():
                     merged.pop(other, None)
+        # If this layer uses one name of a setting, discard the values that earlier layers gave its aliases.
         for aliases in _ALIAS_GROUPS:
             if aliases & layer.keys():
                 errors += _alias_conflicts(layer, aliases)
@@ -180,8 +187,8 @@ def load_config(
 def _rename_old_settings(layer: Layer, errors: Problems) -> None:
     """Move values from old setting names to the current ones, and report names that disagree.
 
-    An empty value doesn't conflict with the other name, because the packaged environment file sets the
-    cluster secret to an empty string.
+    If one of the two names has an empty value, the other one wins. This is needed because the environment
+    file that ships with Aspen sets the cluster secret to an empty string.
     """
     for old, new in RENAMED_SETTINGS.items():
         if old not in layer:
@@ -202,7 +209,8 @@ def with_secret_files(config: ClusterBootstrapConfig) -> ClusterBootstrapConfig:
     for secret, (file_setting, accepted) in _SECRET_FILES.items():
         file = getattr(config, file_setting)
         if file is not None:
-            changes[secret], *others = read_secrets(file_setting, Path(file))
+            current, *others = read_secrets(file_setting, Path(file))
+            changes[secret] = current
             changes[accepted] = list(dict.fromkeys([*getattr(config, accepted), *others]))
     return config.replace(**changes) if changes else config
 
@@ -298,7 +306,8 @@ def _flatten(
 class _UnknownNames:
     """Reports the unknown setting names in one source.
 
-    The first few get a suggestion for a similar name. Finding one is slow, so the rest are only counted.
+    The first few names are reported individually, each with a suggestion of a similar valid name. Finding a
+    suggestion is slow, so any further names are only counted.
     """
 
     def __init__(self, errors: Problems) -> None:
@@ -326,6 +335,7 @@ def option_settings() -> dict[str, str]:
     If several settings have the same last component, such as `host` and `dns_server.host`, the top-level one
     wins.
     """
+    # Top-level settings are listed first. Iterating in reverse makes them overwrite the nested ones.
     names = {path.rpartition(".")[2]: path for path in reversed(setting_types())}
     return names | {option: path for path, option in _OPTION_NAMES.items()}
 

@@ -112,6 +112,7 @@ def struct_setting_types(struct: type[msgspec.Struct], prefix: str = "") -> dict
     types: dict[str, Any] = {}
     for name, annotation in get_type_hints(struct, include_extras=True).items():
         path = prefix + name
+        # An optional section has the type `Section | None`, so look for a struct inside unions too.
         union_members = get_args(annotation) if get_origin(annotation) is not Annotated else ()
         sections = [candidate for candidate in (annotation, *union_members) if _is_struct(candidate)]
         if sections:
@@ -195,7 +196,9 @@ def parse_address(setting: str, text_untrusted: str) -> tuple[str, int]:
 def parse_host_and_optional_port(setting: str, text_untrusted: str, default_port: int) -> tuple[str, int]:
     """Parse `host` or `host:port`. Raises `ConfigError`, naming `setting`, if invalid."""
     text = text_untrusted.strip()
-    has_port = text.rpartition("]")[2].count(":") == 1  # An IPv6 address without brackets has more colons.
+    # Skip any bracketed IPv6 address. A single colon then separates the port, whereas an IPv6 address without
+    # brackets has at least two colons.
+    has_port = text.rpartition("]")[2].count(":") == 1
     if not has_port:
         is_bare_ipv6 = ":" in text and not text.startswith("[")
         text = f"[{text}]:{default_port}" if is_bare_ipv6 else f"{text}:{default_port}"
@@ -247,9 +250,11 @@ def parse_peer(text_untrusted: str, setting: str = "peers") -> ManualPeer:
     return ManualPeer(node_id, endpoint_id, address)
 
 
-# Matches a dotted TOML key with too many parts. The lookbehind and the possessive quantifiers prevent
-# backtracking, so a long word is scanned only once.
+# Matches one part of a dotted TOML key (a bare word, or a string in double or single quotes) and the dot that
+# follows it.
 _KEY_PART: Final = r"""(?:[\w-]++|"[^"\n]*+"|'[^'\n]*+')[ \t]*+\.[ \t]*+"""
+# Matches a dotted key with too many parts. The lookbehind and the possessive quantifiers (`++`, `*+`) prevent
+# backtracking, so a long word is scanned only once.
 _OVERLONG_KEY: Final = re.compile(rf"(?<![\w-])(?:{_KEY_PART}){{{limits.CONFIG_KEY_PARTS}}}", re.ASCII)
 
 

@@ -24,24 +24,30 @@ JSON: Final = "application/json"
 OCTETS: Final = "application/octet-stream"
 EVENT_STREAM: Final = "text/event-stream"
 API_KEY: Final = "X-API-Key"
+"""The name of the header in which PowerDNS clients send their token."""
+
+# JSON Schemas for bodies that aren't JSON.
 BINARY: Final = {"type": "string", "format": "binary"}
 TEXT: Final = {"type": "string"}
+
 NUMBER_MAX: Final = 10**19 - 1
+"""The default maximum of an integer parameter: the largest number with 19 digits."""
 READ_BY_HANDLER: Final = 0
-"""A value for `Body.max_bytes`: the server doesn't read the body, because the handler does."""
+"""A special value for `Body.max_bytes`. It means that the handler reads the body and enforces any limit."""
 
 
 class Permission(Enum):
     """The permission that a request needs.
 
-    `ANY_TOKEN` and the values after it can be granted to a scoped token (see `http/permissions.py`). GET
-    requests need read access, and other methods need write access.
+    A limited token can satisfy `ANY_TOKEN` and every permission that is listed below it (see
+    `http/permissions.py`). GET requests need read access, and other methods need write access.
     """
 
     PUBLIC = auto()
     """No permission. Anyone may send the request, including web pages of any origin (CORS `*`)."""
     PAGE = auto()
-    """A dashboard page. It is an admin route, but needs no token because the page itself prompts for one."""
+    """A dashboard page. It is served alongside the admin routes, but loading it needs no token. The page then
+    prompts the user for one."""
     ADMIN = auto()
     """The node's admin token or, if none is configured, a local administrator account."""
     ANY_TOKEN = auto()
@@ -64,7 +70,8 @@ class Permission(Enum):
     ALL_ZONES = auto()
     """Access to all zones."""
     POWERDNS = auto()
-    """Read access to at least one zone; the handler checks the rest. The token may be sent in `X-API-Key`."""
+    """A PowerDNS API request. It needs read access to at least one zone, and the handler checks access to the
+    specific zone. The token may be sent in `X-API-Key`."""
     PACKETS = auto()
     """Access to the pkarr relay's packets and key lists."""
     CLUSTER = auto()
@@ -72,7 +79,11 @@ class Permission(Enum):
 
 
 class Parameter(msgspec.Struct, frozen=True):
-    """A query parameter, which the server parses, or a request header, which the handler reads itself."""
+    """A query parameter or a request header.
+
+    The server parses query parameters for the handler. A header is declared only for documentation, and the
+    handler reads it from the request.
+    """
 
     name: str
     description: str
@@ -112,13 +123,14 @@ class Body(msgspec.Struct, frozen=True):
     max_bytes: int = HTTP_BODY_BYTES
     """The size limit in bytes, or `READ_BY_HANDLER`."""
     required: bool | None = None
-    """Whether the request must have a body. By default, a JSON body is optional if all its fields are."""
+    """Whether the request must have a body. By default, a JSON body is optional if all of its fields
+    are optional."""
     empty: bytes = b"{}"
     """The JSON to use in place of an empty body."""
     too_large: str = "too_large"
     """The error code for a body that exceeds the size limit."""
     invalid: str = ""
-    """A fixed error message for invalid JSON, for bodies where the decoder's message could leak a secret."""
+    """If set, this message replaces the JSON decoder's error message, which could quote a secret."""
 
 
 class Operation(msgspec.Struct, frozen=True, eq=False):
@@ -136,8 +148,11 @@ class Operation(msgspec.Struct, frozen=True, eq=False):
     parameters: tuple[Parameter, ...] = ()
     body: Body | None = None
     in_path: tuple[PathParameter, ...] = ()
+    """The placeholders in the path."""
     right: Permission = Permission.ADMIN
+    """The permission that a request needs."""
     status: int = 200
+    """The HTTP status of a successful response."""
     headers: Mapping[str, str] = {}
     """Maps the names of response headers to their descriptions."""
     description: str = ""
@@ -160,10 +175,11 @@ class Operation(msgspec.Struct, frozen=True, eq=False):
 
 CONSISTENCY: Final = Parameter(
     "consistency",
-    "`consistent` is a linearizable read on any node. `leader` is the same, but only the leader serves it. "
-    "`stale` reads the node's local replica, which may lag.",
+    "`consistent` is a linearizable read on any node. `leader` is also linearizable, but only the leader "
+    "serves it. `stale` reads the node's local replica, which may lag.",
     ("stale", "consistent", "leader"),
 )
+# The response headers that show how current the node's replica is.
 FRESHNESS: Final = {
     "Aspen-Applied-Index": "The last log index that the responding node has applied.",
     "Aspen-Last-Contact-Ms": "Milliseconds since the node's last contact with a leader.",

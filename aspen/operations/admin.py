@@ -8,7 +8,7 @@ from typing import Final
 from aspen import limits
 from aspen.operations import BINARY, OCTETS, TEXT, Body, Operation, Parameter, PathParameter, Permission
 
-_TYPES: Final = "aspen.http.admin.cluster:"
+_TYPES: Final = "aspen.http.admin.cluster:"  # The prefix of `module:name` references to server-side types.
 _REJECTED: Final = {409: "The cluster rejected the request; `reason` explains why."}
 _NO_MEMBER: Final = {404: "A node named in the request is not a member."}
 _NO_CLUSTER: Final = {409: "This node is not yet a member of a cluster."}
@@ -19,7 +19,11 @@ CLUSTER_PATH: Final = "/v1/cluster"
 def _action(
     name: str, summary: str, body: str, response: str = "ClusterStatus", *, has_node_ids: bool = False
 ) -> Operation:
-    """Declare `POST /v1/cluster/<name>`. `body` and `response` name types in `aspen.http.admin.cluster`."""
+    """Declare `POST /v1/cluster/<name>`.
+
+    `body` and `response` are the names of types in `aspen.http.admin.cluster`. Set `has_node_ids` if the
+    request refers to existing members, and can therefore fail with 404.
+    """
     errors = (_REJECTED | _NO_MEMBER) if has_node_ids else _REJECTED
     return _cluster(
         f"POST {CLUSTER_PATH}/{name}",
@@ -103,8 +107,8 @@ PROFILE: Final = _cluster(
     answer=_TYPES + "Profile",
     errors=_NO_MEMBER,
     body=Body(_TYPES + "ProfileRequest", max_bytes=limits.HTTP_CONTROL_BYTES),
-    description="The request fails with 503 `overloaded` if that node is already being profiled, and with "
-    "503 `unavailable` if it is another member and doesn't respond.",
+    description="The request can name another member to profile. It fails with 503 `unavailable` if that "
+    "member doesn't respond, and with 503 `overloaded` if the node is already being profiled.",
 )
 BACKUP: Final = _cluster(
     "GET /v1/cluster/backup",
@@ -158,7 +162,8 @@ _token: Final = partial(
 TOKENS: Final = Operation(
     "GET /v1/tokens", "List tokens", "All scoped tokens.", answer=_ACCESS_TYPES + "TokenList", tag="tokens"
 )
-# A separate route for `/v1/tokens/self` would shadow PUT and DELETE for a token that is named `self`.
+# This operation serves only `/v1/tokens/self`, but is declared with a placeholder. A literal route for that
+# path would take precedence over PUT and DELETE, so a token named `self` could not be created or revoked.
 OWN_TOKEN: Final = _token(
     "GET /v1/tokens/{name}",
     "Get the caller's identity and permissions. The name must be `self`",
@@ -186,7 +191,7 @@ REVOKE_TOKEN: Final = _token(
 SEARCH: Final = Operation(
     "GET /v1/search",
     "Search all zones, services, keys and packets that the caller may read",
-    "The matches in this node's replica. If the search ended early, `stopped` shows where.",
+    "The matches in this node's replica. `stopped` lists the sources that were not searched completely.",
     answer="aspen.node.search:SearchAnswer",
     parameters=(
         Parameter(

@@ -73,11 +73,11 @@ _REQUEST_REUSED: Final = "`request_reused`: the idempotency key was already used
 _RESERVED: Final = {403: "The key is under the reserved prefix `_system:`, or the request is cross-origin."}
 _REUSED: Final = {409: _REQUEST_REUSED}
 _CONFLICTS: Final = _RESERVED | {
-    409: f"`compare_failed`: a precondition failed; see `current`. {_REQUEST_REUSED}",
+    409: f"`compare_failed`: a precondition failed, and `current` shows the key's state. {_REQUEST_REUSED}",
     404: "`lease_not_found`: the lease doesn't exist.",
 }
 _COMPACTED: Final = {
-    410: "`compacted`: the requested revision has been compacted; `revision` is the oldest one available.",
+    410: "`compacted`: the requested revision has been compacted. `revision` is the oldest one available.",
     409: "`future_revision`: the requested revision doesn't exist yet.",
 }
 _NOT_REACHED: Final = {409: "`future_revision`: this node has not reached `min_revision`."}
@@ -142,7 +142,10 @@ DELETE: Final = _write_key(
 
 
 class Cursor(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
-    """The position at which a scan resumes, with the `SCAN` parameters that apply to all of its pages."""
+    """The position at which a scan resumes.
+
+    The cursor also stores the options of the first `SCAN` request, so that they apply to all later pages.
+    """
 
     revision: int
     start: bytes
@@ -250,7 +253,7 @@ GRANT: Final = _write(
 LEASE: Final = _read(
     "GET /v1/leases/{lease}",
     "Read a lease",
-    "The lease, with the first of its attached keys.",
+    "The lease and its attached keys. If there are many keys, the list is truncated.",
     answer=_RESPONSES + "LEASE_DETAILS",
     errors=_NO_LEASE | _NOT_REACHED,
     parameters=_READ_PARAMETERS,

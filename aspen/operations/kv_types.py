@@ -16,7 +16,8 @@ import msgspec
 class KvEntry(msgspec.Struct, frozen=True, eq=False):
     """A key with its value and metadata.
 
-    For compatibility with 0.1.0, where entries were tuples, an entry can be unpacked and compared to a tuple.
+    In version 0.1.0, entries were tuples. For compatibility, an entry can still be unpacked, and compared to
+    a tuple.
     """
 
     key: bytes
@@ -103,7 +104,10 @@ class Change(msgspec.Struct, frozen=True):
 
 
 class Changes(msgspec.Struct, frozen=True):
-    """The changes made by one write. If `changes` is empty, the watch has merely advanced to `revision`."""
+    """The changes made by one write.
+
+    If `changes` is empty, this is a progress report: the watch has sent all changes up to `revision`.
+    """
 
     revision: int
     changes: tuple[Change, ...] = ()
@@ -166,7 +170,8 @@ class LeasesBody(msgspec.Struct, forbid_unknown_fields=True):
 
 
 class CompareBody(msgspec.Struct, forbid_unknown_fields=True):
-    """A transaction's condition. It compares the key's value or a metadata field, using the operator `is`."""
+    """A condition of a transaction. It compares the key's value, or one of its metadata fields, with the
+    given value. The field `is` contains the comparison operator."""
 
     key: bytes
     is_: Literal["=", "!=", "<", ">"] = msgspec.field(default="=", name="is")
@@ -197,6 +202,7 @@ class TxnBody(msgspec.Struct, forbid_unknown_fields=True):
 
 def prefix_end(prefix: bytes) -> bytes | None:
     """Return the exclusive end of the range of keys that start with `prefix`, or None if it is unbounded."""
+    # Increment the last byte. A 0xff byte can't be incremented, so drop any trailing ones first.
     stem = prefix.rstrip(b"\xff")
     if not stem:
         return None

@@ -56,7 +56,8 @@ PUT: Final = _public(
     errors={
         400: "The key, size, signature, timestamp or DNS message is invalid; `error` identifies which.",
         403: "The pkarr relay's allow list or deny list excludes this key.",
-        409: "A newer packet for this key is stored or was deleted. For `/{key}`, it may also be in the DHT.",
+        409: "A newer packet for this key is stored, or was stored and then deleted. `PUT /{key}` also "
+        "returns this status if the DHT has a newer packet.",
         412: "A precondition failed.",
         429: "The per-address, per-key or total rate limit was exceeded.",
         507: "The pkarr relay is full, and currently accepts no new keys from this client.",
@@ -75,7 +76,8 @@ PUT: Final = _public(
         ),
         Parameter(
             "If-Unmodified-Since",
-            "Publish only if no later packet is stored. An HTTP date includes the whole of its second.",
+            "Publish only if the stored packet is not newer than this date. The comparison ignores fractions "
+            "of a second.",
             where="header",
         ),
     ),
@@ -116,9 +118,10 @@ BARE_GET: Final = replace(GET, route="GET /{key}")
 
 _EVENTS: Final = (
     "A stream of server-sent events. The events `stored`, `unpublished`, `deleted`, `expired` and `evicted` "
-    "contain JSON with `index` and `keys`. The first three also have `timestamp_us`, which is the highest of "
-    "`timestamps_us` if the event covers several packets. `progress` reports the index up to which all "
-    "changes have been sent. `end` is the last event, and contains an error object."
+    "contain JSON with `index` and `keys`. The first three also contain the packet's timestamp, in "
+    "`timestamp_us`. If an event covers several packets, `timestamps_us` lists all their timestamps, and "
+    "`timestamp_us` is the highest. A `progress` event reports the index up to which all changes have been "
+    "sent. The last event is `end`, which contains an error object."
 )
 _GONE: Final = {
     410: "Changes since `from` may no longer be available. Read the current packets, then start a new watch."

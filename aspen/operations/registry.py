@@ -8,8 +8,8 @@ An instance can record its owner, which is the process that renews it. Another o
 over only after the current owner has missed a renewal.
 
 An instance is drained while the key `aspen/services/<service>/<id>/drained` exists. A drained instance is
-left out of DNS, even if it is registered again. The key's value is not interpreted. A node stores who drained
-the instance and when, as `{"by": …, "at_ms": …}`.
+left out of DNS, even if it is registered again. Only the existence of this marker key matters. For the
+information of operators, its value records who drained the instance and when, as `{"by": …, "at_ms": …}`.
 """
 
 from __future__ import annotations
@@ -29,10 +29,20 @@ from aspen.operations.kv_types import KvEntry
 T = TypeVar("T", bound="ServiceInstance")
 
 PREFIX: Final = b"aspen/services/"
+"""The prefix of all keys in the registry."""
 DRAINED: Final = b"/drained"
+"""The suffix that turns the key of an instance into the key of its drain marker."""
+_DRAINED_SEGMENT: Final = DRAINED.decode().removeprefix("/")
+
 OWNER: Final = "Aspen-Owner"
+"""The name of the HTTP header with which a request identifies the owner of an instance."""
+
 INSTANCES_LABEL: Final = "id"
-"""Reserved as a tag name, because `<id>.id.<service>` is the DNS name of a single instance."""
+"""The fixed DNS label under which individual instances are found, as in `web-1.id.<service>`.
+
+Tags appear at the same position, as `<tag>.<service>`, so no tag may be named `id`.
+"""
+# A host name label: letters, digits and hyphens, with no hyphen at either end.
 _LABEL: Final = re.compile(r"[a-z0-9]([a-z0-9-]*[a-z0-9])?", re.ASCII)
 
 
@@ -163,7 +173,10 @@ class ServiceRemoved(msgspec.Struct, frozen=True):
 
 
 class ListedInstance(OwnedInstance, frozen=True, kw_only=True, omit_defaults=False):
-    """An instance in a listing. If it is drained, `passing` is false but `output` is left unchanged."""
+    """An instance in a listing.
+
+    For a drained instance, `passing` is always false, but `output` still shows its health check's output.
+    """
 
     id: str
     lease: int = 0
@@ -178,11 +191,13 @@ def collect_instances(services: dict[str, dict[str, ListedInstance]], entries: I
     for entry in entries:
         service, _, rest = entry.key[len(PREFIX) :].decode("latin-1").partition("/")
         instance_id, _, suffix = rest.partition("/")
-        if suffix == DRAINED[1:].decode():
+        if suffix == _DRAINED_SEGMENT:
             target = services.get(service, {}).get(instance_id)
             if target is not None:
                 services[service][instance_id] = msgspec.structs.replace(target, passing=False, drained=True)
-        for _, instance in read_instances([(entry.key, entry.value)]):
+        decoded = read_instances([(entry.key, entry.value)])
+        if decoded:  # It is empty if the entry is a drain marker or an invalid instance.
+            _, instance = decoded[0]
             listed = ListedInstance(**msgspec.structs.asdict(instance), id=instance_id, lease=entry.lease)
             services.setdefault(service, {})[instance_id] = listed
 

@@ -83,9 +83,9 @@ REGISTER: Final = _service(
         ),
         Parameter(
             OWNER,
-            "A DNS label that identifies the process that renews the instance. Other owners are rejected "
-            "until three fifths of `ttl_ms` have passed without a renewal. Without an owner, the last "
-            "request wins.",
+            "A DNS label that identifies the process that renews the instance. Another owner can take the "
+            "instance over only if it has not been renewed for three fifths of `ttl_ms`. An instance without "
+            "an owner can be overwritten by any request.",
             where="header",
         ),
     ),

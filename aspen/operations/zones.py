@@ -47,8 +47,9 @@ _zone: Final = partial(_zones, in_path=(_ZONE,), right=Permission.ZONE)
 _cluster_wide_zone: Final = partial(_zones, in_path=(_ZONE,))
 """Declares an operation on one zone that needs permission for all zones, because its effects reach further.
 
-Setting a zone's primaries, like importing `from` a server, makes the node connect to any address and sign
-with any of the cluster's TSIG keys. A catalog zone lists all zones, and controls who may transfer them.
+Whoever sets a zone's primaries can make the node connect to any address, and sign the request with any of the
+cluster's TSIG keys. The same is true of the `from` parameter of an import. Whoever creates a catalog zone can
+list all zones, and controls who may transfer them.
 """
 
 LIST: Final = _zones(
@@ -130,14 +131,14 @@ CHANGE: Final = _zone(
     answer=_TYPES + "ZoneChanged",
     errors={
         **_NO_ZONE,
-        409: "An RRset differs from its `expected` value. `conflicts` lists each such RRset, with the fields "
-        "`name`, `type`, `now`, `by` and `at_ms`.",
+        409: "An RRset differs from its `expected` value. `conflicts` lists the `name` and `type` of each "
+        "such RRset. `now` is its current content, and `by` and `at_ms` say who last changed it and when.",
         **_RULES,
     },
     body=Body(_TYPES + "RecordChanges"),
     right=Permission.RECORDS,
     description="Record data uses zone file syntax, except that TXT, SPF and CAA text needs no quotes. If "
-    "`ttl` is omitted, `add` keeps the TTL of an existing RRset. Otherwise the zone's default TTL applies.",
+    "`ttl` is omitted, the zone's default TTL applies, except that `add` keeps the TTL of an existing RRset.",
 )
 IMPORTS: Final = _zone(
     "GET /v1/zones/{zone}/import",
@@ -172,7 +173,7 @@ IMPORT: Final = _zone(
 MAKE_SECONDARY: Final = _cluster_wide_zone(
     "POST /v1/zones/{zone}/primaries",
     "Create a secondary zone, or change its primaries",
-    "The zone. It has been transferred, unless it was already a secondary zone.",
+    "The zone. The request performs the first transfer, unless the zone was already a secondary zone.",
     answer=_TYPES + "ZoneView",
     errors={
         409: "A primary zone with this name exists, and `replace` is false.",
@@ -244,8 +245,8 @@ UNDO: Final = _zone(
     answer=_HISTORY + "Undone",
     errors={
         **_NO_CHANGE,
-        409: "A later change modified the same RRset, the history no longer has the records, or the zone's "
-        "name is in use again.",
+        409: "The change can't be undone. A later change modified the same RRset, or the history no longer "
+        "has the records, or the change deleted a zone that has since been created again.",
         422: "The zone is read-only, or the restored records would violate a zone rule.",
     },
     body=Body(_HISTORY + "Undo"),
@@ -265,11 +266,12 @@ SECURE: Final = _zone(
     answer=_ROUTES + "SigningStatus",
     errors={**_NO_ZONE, 422: "The step is not possible yet; `reason` explains what to do first."},
     body=Body(_TYPES + "SigningStep"),
-    description="`secure` signs the zone and returns when it is fully signed. The zone is served and can be "
-    "edited in the meantime. `rollover` publishes a new key. `check-parent` queries the parent zone "
-    "immediately; if the parent doesn't have the domain yet, the DS record is ready without further delay. "
-    "`ds-seen` confirms that the parent zone publishes the DS record. `key-seen` confirms that the zone's "
-    "other providers publish the new key.",
+    description="The body names one of these steps. `secure` signs the zone and returns when it is fully "
+    "signed. The zone is served and can be edited in the meantime. `rollover` publishes a new key. "
+    "`check-parent` queries the parent zone immediately. If the domain is not delegated yet, no resolver can "
+    "have cached its records, so the DS record can be submitted without the usual wait. `ds-seen` confirms "
+    "that the parent zone publishes the DS record. `key-seen` confirms that the zone's other DNS providers "
+    "publish the new key.",
 )
 UNSECURE: Final = _zone(
     "DELETE /v1/zones/{zone}/dnssec",
@@ -335,7 +337,7 @@ DRY_RUNS: Final = {
 """Maps an operation to its dry run.
 
 Dry runs have separate paths instead of a query parameter. Older versions ignore unknown parameters on some
-routes, and would apply the change.
+routes, so they would treat a dry run as a real request and apply the change.
 """
 
 _tsig: Final = partial(Operation, tag="zones")
