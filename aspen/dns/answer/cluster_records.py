@@ -40,7 +40,7 @@ class PublishedNode(msgspec.Struct, frozen=True, array_like=True):
     node_id: int
     public_key: bytes
     addresses: tuple[tuple[str, int], ...]
-    """The host and port of each of its QUIC endpoint's addresses."""
+    """The host and port of each address of the member's QUIC endpoint."""
 
     @property
     def socket_addresses(self) -> Iterator[tuple[ipaddress.IPv4Address | ipaddress.IPv6Address, int]]:
@@ -101,7 +101,10 @@ class MemberRecords:
 
 @dataclass(slots=True)
 class PacketsWithMembers:
-    """A `PacketSource` that also answers for cluster members, so their keys aren't looked up in the DHT."""
+    """A `PacketSource` that also answers for cluster members.
+
+    A member's key then counts as found, which prevents a needless lookup in the DHT.
+    """
 
     records: PacketSource
     members: MemberRecords

@@ -48,9 +48,11 @@ class KvSubtree:
         self._store = store
         self._prefix = prefix
 
-    # In the result, None means NXDOMAIN, and an empty node means that the name exists but has no records.
     def apply_layer(self, zone: ZoneReader, owner: bytes, node: Node | None) -> Node | None:
-        """Add the keys as a `Layer`. They replace any other records below `kv.<origin>`."""
+        """Add the keys as a `Layer`. They replace any other records below `kv.<origin>`.
+
+        Return None if the name doesn't exist, and an empty node if it exists but has no records.
+        """
         relative = relative_to(owner, self.apex)
         if relative is None:
             return node

@@ -33,7 +33,10 @@ class ServedZone:
         """The stored or configured zone, which also provides the settings and signatures."""
         self.layers: list[Layer] = []
         self.reads_kv_store = False
-        """True if a layer reads the key-value store, whose changes are not reported to UDP workers."""
+        """True if a layer reads the key-value store.
+
+        UDP workers aren't notified when that store changes, so they must not cache answers from it.
+        """
         self.rotates_answers = False
         """True if the same query can get different answers, which must therefore not be cached."""
 

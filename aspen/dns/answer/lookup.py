@@ -1,9 +1,9 @@
 """Finds the records that answer a query (RFC 1034 §4.3.2).
 
-- `locate` selects the source of a name. A pkarr origin is a domain under which public keys are served. If the
-  label directly below an origin is a public key, the name belongs to that key's packet, regardless of any
-  zones, so the most common query costs a single read. Any other name belongs to the closest enclosing zone or
-  origin, possibly with synthesized records (see `layers`).
+- `locate` selects the source of a name: a pkarr packet or a zone. A pkarr origin is a domain under which
+  public keys are served. If the label directly below an origin is a public key, the name belongs to that
+  key's packet. Zones are not consulted in that case, so the most common query costs a single read. Any other
+  name belongs to the closest enclosing zone or origin, possibly with synthesized records (see `layers`).
 - `search` looks up a name in one zone, including wildcards (RFC 4592).
 - `resolve` follows aliases across zones and packets, and collects the sections of the reply.
 - `find_glue` and `find_addresses` collect the additional section.
@@ -194,11 +194,13 @@ def _with_layers(view: View, name: bytes, origin: Origin, stored: ZoneReader | N
     """
     if stored is not None and len(stored.apex) < len(origin.name):
         stored = None
-    # A stored zone at or below `kv.<origin>` takes precedence over the key-value store.
+    # A stored zone at or below `kv.<origin>` takes precedence over the key-value store. So if there is a
+    # stored zone, a subtree applies only if its apex is deeper, and therefore longer, than the zone's.
     min_apex_bytes = len(origin.name) if stored is None else len(stored.apex) + 1
     kv_subtree = _find_kv_subtree(view, name, min_apex_bytes)
     if kv_subtree is not None and origin.name not in view.online.zones:
-        # `kv.<origin>` is normally a zone of its own. In a signed origin, that would require a delegation.
+        # Serve `kv.<origin>` as a separate zone, unless the origin is signed. Validators would reject a
+        # separate zone there, because the origin has no delegation for it.
         stored = kv_subtree.zone
     zone = ServedZone(origin.zone if stored is None else stored)
     if kv_subtree is not None:
@@ -247,7 +249,8 @@ def find_in_packet(
     relative = name[: source.key_offset]
     if qtype == ANY:
         return find_any(block, relative)
-    # NS records in packets are never served (see `PacketZone`). Type 0 selects the answer for absent types.
+    # NS records in packets are never served (see `PacketZone`). So look up type 0 instead, under which the
+    # block stores the answer for any type that the name doesn't have.
     return find_answer(block, relative, 0 if qtype == NS else qtype)
 
 
@@ -299,7 +302,8 @@ def search(zone: SearchableZone, name: bytes, qtype: int) -> SearchResult:
     - A zone cut results in a referral (RFC 1034 §4.3.2, step 3b).
     - A DNAME above the name redirects it (RFC 6672 §3.2).
     - A name that doesn't exist matches the wildcard of its closest encloser, or else results in NXDOMAIN
-      (RFC 4592 §3.3). Empty non-terminals exist, so they block wildcards above them (RFC 4592 §2.2).
+      (RFC 4592 §3.3). An empty non-terminal counts as an existing name, so a wildcard further up doesn't
+      apply to it or to the names below it (RFC 4592 §2.2).
     """
     apex_offset = len(name) - len(zone.apex)
     node: Node = {}
@@ -435,7 +439,7 @@ class Resolution:
         self.signature_expired = False
         """True if a signature in the answer has expired."""
         self.forbidden = False
-        """True if the ACL of the queried name's zone denies this client."""
+        """True if the client is denied by the ACL of the zone that contains the queried name."""
         self.consistency: Consistency = "stale"
         """The strictest read consistency mode among the zones that were read."""
         self.is_cacheable = True
@@ -447,7 +451,9 @@ class Resolution:
 def resolve(
     view: View, qname: bytes, qtype: int, client: bytes, *, dnssec_ok: bool = False, compact_ok: bool = False
 ) -> Resolution:
-    """Resolve `qname`, given in the client's letter case, for which `locate` must have found a source.
+    """Resolve `qname`, which is in the client's letter case.
+
+    The caller must already have checked that `locate` finds a source for the name.
 
     Raises `CannotSign` if online signing fails.
     """
@@ -534,7 +540,7 @@ class _Resolver:
     def _resolve_in_signed_zone(
         self, zone: ServedZone, signed: SignedZone, name: bytes, canonical: bytes
     ) -> bytes | None:
-        """Perform one step in a signed zone, adding signatures and proofs (RFC 4035 §3.1)."""
+        """Like `_resolve_in_zone`, but also add stored signatures and proofs (RFC 4035 §3.1)."""
         resolution = self.resolution
         answer_start = len(resolution.answer)
         authority_start = len(resolution.authority)
@@ -564,7 +570,7 @@ class _Resolver:
     def _resolve_in_online_zone(
         self, zone: ServedZone, online: OnlineZone, name: bytes, canonical: bytes
     ) -> bytes | None:
-        """Perform one step in the zone of a pkarr origin that uses online signing."""
+        """Like `_resolve_in_zone`, but for the zone of a pkarr origin that uses online signing."""
         step = OnlineSigningStep(self.resolution, online, name, self._qtype)
         zone.layers.append(online.apply_layer)
         next_name = self._resolve_in_zone(zone, name, canonical)
@@ -654,7 +660,7 @@ class _Resolver:
     ) -> bytes | None:
         """Perform one step in a packet, and return the next name if an alias points outside the packet.
 
-        `key_name` is `<key>.<origin>`, in the letter case to use in RDATA that can't be compressed.
+        `key_name` is `<key>.<origin>`. Its letter case is used for names in RDATA that can't be compressed.
         """
         resolution = self.resolution
         stored = find_in_packet(block, source, canonical, self._qtype)

@@ -72,8 +72,8 @@ class SignedReplyCache:
         key_label = query[key_offset + 1 : key_offset + 1 + KEY_CHARS].lower()
         cached = self._replies.get((shape, key_label))
         view = self._view
-        # If a reply expires more than one signing interval from now, the clock has been set back since it was
-        # signed, and its signatures may not be valid yet.
+        # A cached reply normally expires within one signing interval. A later expiry means that the clock was
+        # set back after the reply was signed. Its signatures may not be valid yet, so it isn't used.
         if cached is not None and 0 < cached.expires_s - view.status.now_s <= DNSSEC_ONLINE_STEP_S:
             block = get_answer_block(view, cached.public_key)
             if block == cached.block:

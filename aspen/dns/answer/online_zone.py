@@ -23,8 +23,8 @@ from aspen.dns.zones.zone import WILDCARD, SearchableZone, negative_ttl
 _HIDDEN_PACKET_TYPES: Final = frozenset({NS, SOA, DS, RRSIG, NSEC, *KEY_TYPES, 24, 30, 50, 51})
 """Types that a signed origin treats as absent from packets. The numbers are SIG, NXT, NSEC3 and NSEC3PARAM.
 
-If we signed an NSEC record from a packet, the owner of one key could deny the existence of all others. NS
-records would make validators expect a separate zone.
+Signing an NSEC record from a packet would let the owner of one key deny the existence of all other keys.
+Serving NS records would make validators expect a separate zone.
 """
 
 
@@ -117,7 +117,8 @@ class OnlineSigningStep:
     def _add_denial(self, soa: Records, soa_ttl: int, proof: Iterable[Records]) -> None:
         """Add the signed SOA and the NSEC proof of a negative answer. `soa_ttl` is the SOA's original TTL."""
         if self._qtype in (NSEC, RRSIG):
-            # With compact denial, every name has these two types, so the proof itself is the answer.
+            # With compact denial, every name has an NSEC and an RRSIG record. A query for either type
+            # therefore gets a positive answer, which consists of the records of the proof.
             self._sections.answer += [records for records in proof if records.rrtype in (self._qtype, RRSIG)]
         else:
             self._sections.authority += (soa, self._online.signatures(soa, soa_ttl), *proof)

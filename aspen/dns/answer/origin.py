@@ -38,8 +38,10 @@ class Origin:
         """The SOA with its original TTL."""
         ttl = min(negative_ttl(self.apex_soa), DNS_NEGATIVE_TTL_S)
         self.soa = RRset(ttl, self.apex_soa.rdatas)
-        """The SOA for negative pkarr answers. Its TTL is short because a packet may be published at any
-        time."""
+        """The SOA for negative pkarr answers.
+
+        Its TTL is short, so that resolvers soon notice a packet that is published after a failed lookup.
+        """
         rdata = self.soa.rdatas[0]
         self.negative_soa_wire = _RR_FIXED.pack(SOA, CLASS_IN, ttl, len(rdata)) + rdata
         """The same record in wire format, without its owner name."""

@@ -73,8 +73,8 @@ _TYPE_BYTES: Final = 2
 _RR_FIXED: Final = struct.Struct(">HHI")  # Type, class, TTL.
 _QNAME_POINTER: Final = b"\xc0\x0c"
 _POINTER_FLAGS: Final = 0xC000
-# A relative name longer than this could exceed 255 bytes under the longest origin. Such a name is not
-# rewritten for the origin, but served as it was published.
+# When a name in RDATA is rewritten to end in `<key>.<origin>`, it must stay within 255 bytes even under the
+# longest origin. A name whose relative part exceeds this limit is therefore served as it was published.
 _MAX_RELATIVE_BYTES: Final = DNS_NAME_BYTES - (1 + DNS_LABEL_BYTES) - DNS_ORIGIN_BYTES
 
 
@@ -90,7 +90,10 @@ class Outcome(IntEnum):
 
 
 Rdata = tuple[bytes, ...]
-"""RDATA with the key's label removed from its names. Joining the fragments with that label restores it."""
+"""RDATA, split into fragments wherever the suffix `<key>.` was cut out of a name.
+
+To serve it, the fragments are joined with `<key>.<origin>`, or with a compression pointer to that name.
+"""
 
 
 class SplitRRset(NamedTuple):

@@ -48,8 +48,8 @@ def build_answer_block(message: bytes, zone_label: bytes, *, expired_ms: int = 0
     """Convert a packet's DNS message into an answer block, or into a zone block if necessary.
 
     `zone_label` is the public key in lower-case z-base-32. Only class IN records in the answer section whose
-    names end in that label are included. `expired_ms` is the age of the packet for the purpose of TTL expiry:
-    records with a shorter TTL are omitted.
+    names end in that label are included. To omit records whose TTL has run out, pass the age of the packet as
+    `expired_ms`.
 
     The state machine calls this function, so it must be deterministic, and it must not fail for any message
     that passed `validate_message`.

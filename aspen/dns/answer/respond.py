@@ -4,9 +4,9 @@
 address, class and type, in that order. It then finds the source of the data, looks up the name, and writes as
 much of the result as fits. No input makes it raise an exception or exceed the client's size limit.
 
-The resulting `Reply` tells the caller whether the message may be cached for other clients. If the zone
-requires consistent reads, the caller must wait for a read barrier, which ensures that the replica has all
-committed changes, and then call `answer` again.
+The resulting `Reply` tells the caller whether the message may be cached for other clients. It also says
+whether the zone requires consistent reads. In that case, the caller must wait for a read barrier and then
+call `answer` again. A read barrier ensures that the replica has applied all committed changes.
 """
 
 from __future__ import annotations
@@ -130,7 +130,8 @@ def answer(
     except DnsWireError as error:
         return Reply(error_reply(message, error.rcode))
     if query.edns is not None and query.edns.version != 0:
-        # Don't cache this reply. Cache hits are counted by their header, which can't express BADVERS.
+        # Don't cache this reply. The metrics take the response code of a cached reply from its header, but
+        # BADVERS is an extended code that doesn't fit there.
         return Reply(_empty_reply(message, query, Rcode.BADVERS), is_cacheable=False)
     is_shared = view.policy.allowed_clients is None  # With an ACL, the reply depends on the client.
     if view.policy.allowed_clients is not None and client not in view.policy.allowed_clients:
@@ -182,7 +183,9 @@ def answer(
 
     if resolution.forbidden:
         return Reply(_empty_reply(message, query, Rcode.REFUSED, _EDE_PROHIBITED), is_cacheable=False)
-    if resolution.signature_expired:  # This node has been isolated for long, so let the client try another.
+    if resolution.signature_expired:
+        # This node has been isolated for too long to receive new signatures. SERVFAIL makes the client try
+        # another server.
         reply = _empty_reply(message, query, Rcode.SERVFAIL, _EDE_EXPIRED)
         return Reply(reply, is_cacheable=is_shared and resolution.is_cacheable)
     if resolution.zone_expired:
@@ -214,8 +217,8 @@ def size_limit(edns: Edns | None, transport: DnsTransport) -> int:
 def error_reply(message_untrusted: bytes, rcode: int) -> bytes:
     """Build an error reply to a message that couldn't be parsed.
 
-    The reply has no question. If the message has an OPT record, even one with malformed options, so does the
-    reply (RFC 6891 §7). An unknown EDNS version overrides `rcode` with BADVERS.
+    The reply has no question. It includes an OPT record if the message has one, even if the options are
+    malformed (RFC 6891 §7). An unknown EDNS version overrides `rcode` with BADVERS.
     """
     message = message_untrusted
     opt_start, _, _ = find_opt(message)
@@ -305,8 +308,8 @@ def _write_reply(
 ) -> bytes:
     """Build a reply with as many complete RRsets as fit into `limit` bytes.
 
-    TC is set if a required RRset doesn't fit. Only additional records other than required glue are optional
-    (RFC 2181 §9, RFC 9471 §3).
+    TC is set if a required RRset doesn't fit. The answer section, the authority section and the glue of a
+    referral are required. All other additional records are optional (RFC 2181 §9, RFC 9471 §3).
     """
     question = query_bytes[HEADER_BYTES : query.question_end]
     opt = b""

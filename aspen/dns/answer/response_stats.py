@@ -27,7 +27,10 @@ from aspen.dns.wire.message import (
 )
 
 EXTENDED_RCODES: Final = 24
-"""The number of response codes up to BADCOOKIE, the highest extended code (RFC 6891 §6.1.3) that we send."""
+"""The size of an array that is indexed by response code.
+
+The highest code that we send is BADCOOKIE (23), an extended code (RFC 6891 §6.1.3).
+"""
 _OPT_PREFIX: Final = b"\0\0\x29"  # The root name and the type OPT.
 _OPT_PREFIX_BYTES: Final = 3
 _TWO_ZERO_COUNTS: Final = bytes(4)
@@ -70,7 +73,7 @@ class ResponseTally:
         return rcode
 
     def record_batch(self, counts: list[int], elapsed_ns: int) -> None:
-        """Count a batch of replies, given by response code, and reset `counts` to zero.
+        """Count a batch of replies. `counts` has the number of replies by response code, and is reset to 0.
 
         Each reply is attributed an equal share of `elapsed_ns`.
         """
@@ -101,8 +104,8 @@ def response_code(reply: bytes) -> int:
 
     Extended codes that aren't counted separately are reduced to their header bits.
 
-    Our replies with an extended code contain only an OPT record and at most a question, so the header alone
-    rules out nearly all other replies.
+    When we send an extended code, the reply has no answer or authority records. The section counts therefore
+    show that nearly all replies have no extended code, without a search for the OPT record.
     """
     code = reply[NO_ID_RCODE_OFFSET] & RCODE_MASK
     if code not in _AMBIGUOUS_RCODES:

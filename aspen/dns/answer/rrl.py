@@ -8,8 +8,8 @@ can't be spoofed. Clients with a valid DNS cookie (RFC 7873) are never limited.
 
 To keep normal traffic cheap, the limiter works in two stages. It samples one in `stride` replies to estimate
 the rate of each network. A network whose estimate exceeds the limit is *watched*, and only replies to watched
-networks go through token buckets. The buckets are a fixed-size array indexed by a keyed hash, so an attacker
-can neither exhaust memory by using many addresses nor choose which bucket to share.
+networks go through token buckets. The buckets are a fixed-size array, so an attacker can't exhaust memory by
+using many addresses. The array is indexed by a keyed hash, so an attacker can't target a particular bucket.
 """
 
 from __future__ import annotations
@@ -33,7 +33,7 @@ from aspen.dns.wire.networks import Networks
 from aspen.limits import DNS_RRL_BUCKETS, DNS_RRL_PREFIXES, DNS_RRL_WINDOW_S
 
 RRL_STRIDE: Final = 16
-_MIN_SAMPLES: Final = 8  # At low rates, the stride shrinks so that the estimate has this many samples.
+_MIN_SAMPLES: Final = 8  # For a low limit, the stride shrinks so that reaching it takes this many samples.
 _V4_PREFIX_BYTES: Final = 3
 _V6_PREFIX_BYTES: Final = 7
 _ZERO_COUNT: Final = b"\x00\x00"
@@ -60,7 +60,8 @@ class ResponseRateLimiter:
         self._exempt = Networks(settings.exempt)
         self.stride = max(1, min(RRL_STRIDE, self.rate // _MIN_SAMPLES))
         self._next_sample = 0
-        # Sample counts start at 1, so a threshold of 0 disables the limiter.
+        # The number of samples per second at which a network is watched. A threshold of 0 disables the
+        # limiter, because `sample` compares it with a count that is always at least 1.
         self._watch_threshold = max(1, self.rate // self.stride) if self.rate else 0
         self._samples: dict[bytes, int] = {}
         self.watched: set[bytes] = set()

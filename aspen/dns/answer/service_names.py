@@ -44,6 +44,7 @@ class Instance(NamedTuple):
     """A service instance with its RDATA, which is encoded once rather than for every answer."""
 
     name: str
+    """The instance ID."""
     tags: tuple[str, ...]
     passing: bool
     """True if the instance is healthy."""
@@ -130,7 +131,9 @@ class ServiceNames:
         if node or not is_service_name(owner, zone.apex):
             return node
         if node is None and not self._registry.any() and zone.node(WILDCARD + zone.apex) is not None:
-            return None  # While the registry is empty, the zone's wildcard applies to these names.
+            # With no services registered, treat `service.<origin>` as nonexistent, so that the zone's
+            # wildcard still matches the names below it.
+            return None
         service_node = self.node(owner, zone.apex)
         return node if service_node is None else service_node
 
@@ -188,8 +191,8 @@ class ServiceNames:
     def _choose_subset(self, passing: Sequence[Instance]) -> Sequence[Instance]:
         """Choose a pseudorandom subset of at most `SERVICE_ANSWERS` instances, in rotated order.
 
-        A plain counter wouldn't work. Clients alternate between A and AAAA queries, so each type could always
-        get the same subset.
+        A plain counter wouldn't work, because clients alternate between A and AAAA queries. With two subsets,
+        for example, every A query would get the first subset and every AAAA query the second.
         """
         self._random_state = (self._random_state * _LCG_MULTIPLIER + _LCG_INCREMENT) & _LCG_MASK
         choice = self._random_state >> _LCG_DISCARDED_BITS

@@ -24,7 +24,7 @@ class CookiePolicy(StrEnum):
     OFF = "off"
     ON = "on"
     REQUIRED = "required"
-    """A UDP query with a cookie that isn't valid gets BADCOOKIE and a fresh cookie."""
+    """A UDP query with a client cookie but no valid server cookie gets BADCOOKIE and a fresh cookie."""
 
 
 class RrlSettings(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
@@ -73,7 +73,7 @@ class DnsSettings(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fiel
     cookies: CookiePolicy = CookiePolicy.ON
     rrl: RrlSettings = RrlSettings()
     log_every: int = 0
-    """Log one in this many queries and count it for its zone. 0 disables the query log."""
+    """Log one in this many queries, and count the logged queries by zone. 0 disables the query log."""
     packet_ttl_strict: bool = False
     """Stop serving each record of a packet once its TTL has elapsed since the packet was published."""
 

@@ -122,7 +122,7 @@ _SAMPLE_KEY: Final = bytes((KEY_CHARS,)) + ALPHABET[:1].encode() * KEY_CHARS
 
 # The fast path reads only answer blocks that start with this version and entry marker. Nearly all do.
 _BLOCK_PREFIX: Final = bytes((ANSWER_BLOCK_VERSION,)) + DEFAULT_MARKER
-# No block starts with these bytes, because the prefix is never followed by zeros.
+# The initial value of `matched_prefix`. It matches no block, because no index starts with this many zeros.
 _IMPOSSIBLE_PREFIX: Final = _BLOCK_PREFIX + bytes(64)
 _UNPACK_ENTRY: Final = ENTRY.unpack_from
 
@@ -242,7 +242,7 @@ class _ZoneLookup:
 
     def __init__(self, edition: object, generation: int) -> None:
         self.edition = edition
-        """The zone's version at the time of the lookup. The entry is valid until the version changes."""
+        """An opaque value that changes whenever the zone does. The lookup is valid until then."""
         self.generation = generation
         """The value of `Templates._generation` when `edition` was last checked."""
         self.allows_fast_path = False
@@ -251,18 +251,25 @@ class _ZoneLookup:
         self.is_signed = False
         self.apex = b""
         self.zone: ZoneReader | None = None
-        """The zone, if it is built from settings. Readers of the replica must not outlive a query."""
+        """The zone, if it is built from settings.
+
+        This is None for a stored zone, because a reader of the replica must not outlive a query.
+        """
         self.member_names = _NO_NAMES
         """Names synthesized for cluster members under this origin."""
         self.soa: Records = _NO_SOA
         self.soa_names = b""
-        """The SOA's MNAME and RNAME, lower-cased.
+        """The SOA's MNAME and RNAME, lower-cased and concatenated.
 
         If the queried name occurs in them, the pipeline compresses the SOA differently, so the cached record
-        can't be used. This is a byte string because a set of names for each of 10,000 zones would take 8 MB.
+        can't be used. A substring search detects this case. A set of the names and their suffixes would also
+        work, but would take 8 MB for 10,000 zones.
         """
         self.soa_by_label_length: dict[int, bytes] = {}
-        """The SOA in wire format, by the length of the query's first label, which shifts its pointers."""
+        """The SOA in wire format, by the length of the query's first label.
+
+        That length determines the offsets that the SOA's compression pointers refer to.
+        """
 
     def build_soa(self, label_length: int, parent: bytes) -> bytes:
         """Serialize and cache the SOA for negative answers to names whose first label has this length."""
@@ -279,7 +286,8 @@ def _negative_soa(zone: SignedZone | ZoneReader) -> Records:
 def _placeholder_name(label_length: int, parent: bytes) -> bytes:
     """Return a name that represents all children of `parent` whose first label has the given length.
 
-    The label consists of 0xFF bytes, so that no compression pointer will refer to it.
+    The label consists of 0xFF bytes. Other names won't contain such a label, so the writer only emits
+    compression pointers to `parent`, which are valid for every child.
     """
     return bytes((label_length,)) + b"\xff" * label_length + parent
 
@@ -315,12 +323,15 @@ class Templates:
         self._zone_lookups: dict[bytes, _ZoneLookup] = {}
         """Cached zone lookups by parent name."""
         self._proofs: dict[tuple[_ZoneLookup, bytes, int], tuple[tuple[int, bytes], int]] = {}
-        """Authority sections of negative answers from signed zones, each with its expiry time."""
+        """Authority sections of negative answers from signed zones (see `_get_denial_proof`).
+
+        Each value is `((record count, records in wire format), expiry time)`.
+        """
         self._generation = 0
         """Incremented whenever a zone may have changed."""
 
         self.last_public_keys: tuple[bytes, ...] = ()
-        """The key of the packet that the last reply came from. Empty if the reply came from a zone."""
+        """The key of the packet that the last reply came from, as a 1-tuple. Empty for a zone's reply."""
 
     def invalidate_zones(self, *, origins_changed: bool) -> None:
         """Revalidate each cached zone lookup before its next use, because zones may have changed.
@@ -390,7 +401,8 @@ class Templates:
         if parsed.qclass != CLASS_IN or parsed.qtype in _SPECIAL_QTYPES:
             return None
         if edns is not None:
-            # The meaning of a compression pointer would depend on the name, which is not part of the shape.
+            # Reject an OPT record whose owner is a compression pointer. Its meaning would depend on the
+            # queried name, which is not part of the shape.
             owner_is_pointer = query[parsed.question_end] != 0
             if edns.version or edns.options or owner_is_pointer:
                 return None
@@ -478,7 +490,7 @@ class Templates:
 
         base = self._get_template(query, name_end)
         source = locate(self._view, sample_name, A)
-        # The label may also be part of a longer origin, which takes precedence.
+        # `locate` may find that the label is part of a longer origin. The label then isn't a key.
         if base is None or not isinstance(source, PacketLocation) or source.key_offset != len(relative_name):
             return None
 
@@ -542,8 +554,8 @@ class Templates:
                 return None  # The pipeline may synthesize an answer.
             if owner in lookup.soa_names:
                 return None  # The pipeline might compress the SOA with a pointer to the first label.
-            # The cached authority sections assume a lower-case name. Without DNSSEC, only the case of the
-            # parent matters.
+            # The cached authority sections were built for a lower-case name, so they don't suit a query in
+            # mixed case. An unsigned SOA only points to the parent name, so there the first label may differ.
             if qname != owner and (signed_zone is not None or get_parent_name(qname) != parent):
                 return None
 
@@ -618,7 +630,8 @@ class Templates:
         if not 0 < len(parent) <= _MAX_PARENT_BYTES:
             return lookup
         source = locate(self._view, parent, qtype=0)
-        # Packets and the key-value store change without a new edition, so their names can't be cached here.
+        # Packets and the key-value store can change without the zone's edition changing. A cached lookup
+        # wouldn't notice, so leave the fast path disabled for their names.
         if source is None or isinstance(source, PacketLocation) or source.reads_kv_store:
             return lookup
 

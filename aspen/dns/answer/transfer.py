@@ -79,6 +79,7 @@ def find_soa_serial(message: bytes, query: Query, *, in_answer: bool) -> int | N
     the new SOA in its answer section (RFC 1996 §3.7). Raises `DnsWireError`.
     """
     answer_count = int.from_bytes(message[ANCOUNT_OFFSET:NSCOUNT_OFFSET], "big")
+    # The first two sections of records are the answer and the authority section.
     for index, record in enumerate(read_records(message, sections=2)):
         is_answer_record = index < answer_count
         is_in_section = is_answer_record if in_answer else not is_answer_record

@@ -38,7 +38,7 @@ _STALE_DIGEST: Final = (
     "the digest is for another serial, so servers will reject the zone: delete it (RFC 8976 §4)"
 )
 
-# The rule IDs appear in the API. "doubt" covers all warnings from `aspen.dns.text.lint`.
+# The rule IDs are part of the API. Every warning from `aspen.dns.text.lint` has the ID "doubt".
 _LINT_RULE: Final = "doubt"
 _HOST_NAME_RULE: Final = "host-name"
 _HOST_LABEL: Final = re.compile(rb"[a-z0-9](?:[a-z0-9-]*[a-z0-9])?", re.IGNORECASE)
@@ -269,8 +269,8 @@ def _is_missing(zone: ZoneReader, rdata: bytes) -> bool:
 def _looks_external(zone: ZoneReader, target: bytes) -> bool:
     """Return True if `target` looks like an external name to which the apex was appended by mistake.
 
-    For `mail.example.net.<apex>`, this tests whether `net.<apex>` is missing. A normal lookup wouldn't reveal
-    the mistake if a wildcard at the apex matches the name.
+    For example, `mail.example.net.<apex>` looks external if `net.<apex>` doesn't exist. Looking up the whole
+    name wouldn't reveal the mistake, because a wildcard at the apex could match it.
     """
     offsets = label_offsets(target)
     labels_below_apex = len(offsets) - len(label_offsets(zone.apex))

@@ -81,7 +81,7 @@ class _NsecDenial:
     def _predecessor(self, name: bytes) -> Link:
         """Return the closest preceding name that has an NSEC.
 
-        Names without an NSEC can occur in a secondary zone whose primary signed it incorrectly.
+        Names without an NSEC are skipped. They can occur in a secondary zone that was signed incorrectly.
         """
         owner, dnssec = self._zone.previous_in_chain(name)
         while NSEC not in dnssec and owner != self._zone.apex:
@@ -143,9 +143,9 @@ class _Nsec3Denial:
     def prove_no_data(self, name: bytes) -> Iterator[Link]:
         """Prove that a name lacks the queried type.
 
-        The proof is normally the name's own NSEC3 (§7.2.3). With opt-out, it may instead show that the name
-        can be an unsigned delegation (§7.2.4, §7.2.7). For a wildcard match, it includes the wildcard's NSEC3
-        (§7.2.5).
+        The proof is normally the name's own NSEC3 (§7.2.3). With opt-out, an unsigned delegation may have no
+        NSEC3, and the proof then shows that an opt-out range covers the name (§7.2.4, §7.2.7). For a wildcard
+        match, the proof includes the wildcard's NSEC3 (§7.2.5).
         """
         link, is_match = self._find(name)
         if is_match:

@@ -168,6 +168,7 @@ def private_file(key: StoredKey) -> str:
     else:
         fields = {"PrivateKey": key.secret}
     lines = [f"{field}: {base64.b64encode(value).decode()}\n" for field, value in fields.items()]
+    # An imported key has `since_s == 0`. It is written with a timestamp of one second after the epoch.
     timestamp = datetime.fromtimestamp(max(key.since_s, 1), UTC).strftime("%Y%m%d%H%M%S")
     lines += [f"{event}: {timestamp}\n" for event in ("Created", "Publish", "Activate")]
     header = f"Private-key-format: v1.3\nAlgorithm: {key.algorithm} ({ALGORITHMS[key.algorithm]})\n"

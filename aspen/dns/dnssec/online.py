@@ -4,7 +4,8 @@ The names under an origin (public keys, cluster members and the key-value store)
 time, so they can't be signed in advance. Their signatures are created on demand and cached.
 
 Negative answers use compact denial of existence (RFC 9824), which is a single NSEC record for the queried
-name. It covers no other names, so a resolver can't use it to deny a key that is published a moment later.
+name. Resolvers may reuse a cached NSEC to deny every name that it covers. This NSEC covers no other names, so
+it can't hide a different key that is published a moment later.
 
 Signatures are valid for two days and are renewed daily, at a time of day that depends on the name. A
 signature depends only on the name, its data and the day, so all nodes produce the same one.
@@ -75,7 +76,7 @@ class OnlineSigning:
         self._older: dict[_CacheKey, _Signatures] = {}
 
     def replace(self, keys: Mapping[bytes, ZoneKeys | None]) -> None:
-        """Set the signed origins and their keys. None means that this process hasn't received them yet."""
+        """Set the signed origins and their keys. An origin maps to None until its keys have been received."""
         self.zones = {apex: OnlineZone(apex, zone_keys, self) for apex, zone_keys in keys.items()}
         self._recent = {}
         self._older = {}

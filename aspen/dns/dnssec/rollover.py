@@ -17,13 +17,13 @@ DNSKEY RRset, may sign the zone, and may have a DS record in the parent zone:
 
 - A ZSK rollover uses `PUBLISH` and `RESIGN` (the pre-publication method). A KSK rollover uses `PUBLISH` and
   `SUBMIT` (the double-KSK method). A CSK rollover uses all three of these stages.
-- An algorithm rollover replaces all keys together and uses every stage except `RESIGN`, because a validator
-  may require signatures for every algorithm that it has seen (RFC 6781 §4.1.4). The new keys sign throughout,
-  and `PRESIGN` lasts until caches have both signatures for every RRset.
+- An algorithm rollover replaces all keys together, and uses every stage except `RESIGN`. A validator may
+  require signatures for every algorithm that it has seen (RFC 6781 §4.1.4). The new keys therefore sign from
+  the start, and `PRESIGN` lasts until caches have both the old and the new signature of every RRset.
 - If any old or new key is a CSK, an extra ZSK signs from `PRESIGN` onwards. It is either the new ZSK, or the
-  new CSK without the secure entry point (SEP) flag. This works around Knot 3.2 as a validating secondary,
-  which ignores zone data signed by a SEP key while several keys are published. Resolvers don't need the extra
-  signatures, so there is no need to wait for caches.
+  new CSK without the secure entry point (SEP) flag. This works around a quirk of Knot 3.2: as a validating
+  secondary, it ignores a SEP key's signatures of zone data while several keys are published. Resolvers don't
+  need the extra signatures, so this use of `PRESIGN` doesn't wait for caches.
 
 Three further stages involve no new keys and only concern the chain of trust from the parent zone:
 
@@ -99,7 +99,10 @@ class Rollover(msgspec.Struct, frozen=True, array_like=True):
     zsk: StoredKey | None = None
     """The extra ZSK that signs at every stage of a rollover that involves a CSK."""
     propagated_by_s: int = 0
-    """The time by which the secondaries should have the change that started this stage, or 0 if they do."""
+    """The time by which the secondaries should have the change that started this stage.
+
+    It is 0 once they have received the change.
+    """
     expires_s: int = 0
     """The time at which the zone expires on any secondary that still lacks that change."""
     serial: int = 0
@@ -195,7 +198,10 @@ class KeyRing(msgspec.Struct, frozen=True, array_like=True):
     """The rollovers in progress. There is at most one per role."""
     policy: KeyPolicy = _DEFAULT_POLICY
     foreign_ttl_s: int = 0
-    """The TTL of the DNSKEY records on the zone's previous server, for as long as caches may hold them."""
+    """The TTL of the DNSKEY records on the server that hosted the zone before Aspen.
+
+    Caches may still hold those records. The value is reset to 0 when a key rollover finishes.
+    """
 
     @property
     def has_imported_keys(self) -> bool:
@@ -243,8 +249,7 @@ class KeyRing(msgspec.Struct, frozen=True, array_like=True):
 
 
 def with_rollover(ring: KeyRing, new: tuple[StoredKey, ...], now_s: int, *, online: bool) -> KeyRing:
-    """Return the ring with a rollover started, in which the `new_keys` keys replace those with the same
-    roles.
+    """Return the ring with a rollover started, in which the `new` keys replace the keys with the same roles.
 
     Set `online` for an origin that uses online signing, which has no secondaries and so needs no extra ZSK.
     Raises `ZoneError.RuleBroken`.
@@ -263,8 +268,7 @@ def with_rollover(ring: KeyRing, new: tuple[StoredKey, ...], now_s: int, *, onli
 
 
 def replace_rollover(ring: KeyRing, old: Rollover, *new: Rollover) -> KeyRing:
-    """Return the ring with the rollover `old` replaced by `new_keys`, or removed if `new_keys` isn't
-    given."""
+    """Return the ring with the rollover `old` replaced by `new`, or removed if `new` is omitted."""
     rollovers: list[Rollover] = []
     for rollover in ring.rollovers:
         if rollover == old:

@@ -213,8 +213,8 @@ def _is_below_cut(zone: ChangedZone, owner: bytes) -> bool:
 def with_safe_expire(rdata: bytes) -> bytes:
     """Return SOA RDATA with EXPIRE set to a time that signatures are sure to outlast (RFC 6781 §4.4.1).
 
-    An isolated secondary must stop serving the zone before its signatures expire. Resolvers reject expired
-    signatures, whereas they try another server if they get no answer.
+    An isolated secondary must stop serving the zone before its signatures expire. If it served expired
+    signatures, resolvers would treat the zone as bogus. If it stops, they just try another server.
     """
     # The RDATA ends with EXPIRE and MINIMUM, which have four bytes each.
     return rdata[:-8] + limits.DNSSEC_EXPIRE_S.to_bytes(4, "big") + rdata[-4:]

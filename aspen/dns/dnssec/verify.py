@@ -156,7 +156,7 @@ class ZoneVerifier:
         self._nsec3_name_count = 0
         """The number of names found so far that have an NSEC3 record."""
         self._opted_out: list[bytes] = []
-        """Names without an NSEC3 record. Opt-out permits this unless a signed name is found below them."""
+        """Names without an NSEC3 record. Opt-out permits this only if no signed name is below them."""
         self.expires_s = now_s + _MAX_VALIDITY_S
         """The earliest time at which some RRset will no longer be validly signed."""
 

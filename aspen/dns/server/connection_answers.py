@@ -105,7 +105,8 @@ class MessageAnswers:
                 return None
             reply = servfail(query_untrusted)
         except Exception as error:
-            # No query can make the pipeline raise, so the replica must be unreadable at the moment.
+            # The pipeline never raises because of a bad query. An exception therefore means that the replica
+            # is unreadable at the moment.
             now = asyncio.get_running_loop().time()
             if now - self._failure_logged_at >= DNS_FAILURE_LOG_MS / 1_000:
                 self._failure_logged_at = now

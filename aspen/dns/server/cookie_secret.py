@@ -41,6 +41,7 @@ def read_cookie_maker(settings: LmdbSettings) -> CookieMaker | None:
 
 def cluster_cookies(stored: LmdbSettings, generation: Callable[[], int]) -> Callable[[], CookieMaker | None]:
     """Return a function that gives the current cookie maker, reloading it whenever `generation()` changes."""
+    # The generation is only the cache key: a new value misses the cache and reloads the secrets.
     read = lru_cache(1)(lambda _generation: read_cookie_maker(stored))
     return lambda: read(generation())
 

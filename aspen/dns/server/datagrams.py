@@ -105,7 +105,8 @@ class Datagrams:
         self._live_headers = view[headers_offset:end]
         self._initial_headers = area[headers_offset:end]
 
-        # Strided views that select one field from every struct: mmsghdr.msg_len and iovec.iov_len.
+        # Strided views that select one field from every struct: mmsghdr.msg_len and iovec.iov_len. An iovec
+        # consists of two machine words, and iov_len is the second one.
         header_words = view[headers_offset:iovecs_offset].cast("I")
         msg_len_index = struct.calcsize(_MSGHDR_FORMAT) // _UINT_BYTES
         self._sizes = header_words[msg_len_index :: _MMSGHDR.size // _UINT_BYTES]

@@ -55,7 +55,10 @@ class DhtAnswers:
         cookies: Callable[[], CookieMaker | None],
         other_handler: DatagramHandler,
     ) -> None:
-        """`view` must read from a `FallbackPacketSource`. `other_handler` gets updates and the like."""
+        """`view` must read from a `FallbackPacketSource`.
+
+        `other_handler` answers the datagrams that workers forward for other reasons, such as dynamic updates.
+        """
         self.answers = UdpAnswers(view, policy=settings.cookies, caching=False, raises_unknown_key=True)
         self._cookies = cookies
         self._other_handler = other_handler

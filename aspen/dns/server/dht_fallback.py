@@ -26,7 +26,7 @@ from aspen.limits import DNS_CNAME_CHAIN, DNS_DHT_WAIT_MS
 T = TypeVar("T")
 
 _MAX_ATTEMPTS: Final = DNS_CNAME_CHAIN + 2
-"""Every alias in a CNAME chain can lead to another unknown key."""
+"""The limit on attempts to answer one query. Every alias in a chain can lead to another unknown key."""
 
 
 class UnknownKey(Exception):
@@ -43,7 +43,10 @@ class ExternalSource(Protocol):
     """Looks up keys that aren't in the replica."""
 
     def cached_result(self, public_key: bytes) -> tuple[bool, bytes | None]:
-        """Return whether a recent lookup is cached, and the packet's precomputed answers if it found one."""
+        """Return `(is_cached, block)` for the most recent lookup of a key.
+
+        `block` is the packet's precomputed answers, or None if no packet was found or nothing is cached.
+        """
         ...
 
     def on_packet_served(self, public_key: bytes) -> None:
@@ -63,9 +66,8 @@ class ExternalSource(Protocol):
 class ForwardingPacketSource:
     """The packet source of a UDP worker. It raises `UnknownKey` to have the query forwarded.
 
-    That happens for keys that aren't in the replica, and for stored packets that are due for a refresh. In
-    the second case, the node process answers from the replica and checks for a newer packet in the
-    background.
+    A query is forwarded if its key isn't in the replica, or if the stored packet is due for a refresh. In the
+    second case, the node process answers from the replica and checks for a newer packet in the background.
     """
 
     _records: PacketSource

@@ -6,7 +6,8 @@ address over a socket pair. The node process replies through its own copy of the
 client sees a single server.
 
 If a queue is full, the datagram is dropped and the client will retry. At most `DNS_FORWARDED` requests are
-handled concurrently. For fairness, one client may use only as many of these slots as remain free for others.
+handled concurrently. For fairness, a request is also dropped if its client already occupies at least as many
+of these slots as are still free. A single client can therefore use at most half of them.
 """
 
 from __future__ import annotations
@@ -61,8 +62,9 @@ _DECODER: Final = msgspec.msgpack.Decoder(ForwardedDatagram)
 def needs_node(query_untrusted: bytes) -> bool:
     """Return True if the node process must handle a datagram: NOTIFY, UPDATE, IXFR, or any signed message.
 
-    A substring search rules out nearly all queries. If it matches, the message is parsed to confirm, because
-    an attacker could otherwise embed the pattern in an ordinary query to bypass cookies and rate limits.
+    A substring search rules out nearly all queries. If it matches, the message is parsed to confirm the
+    match. Forwarded messages bypass cookies and rate limits, so an attacker must not be able to get an
+    ordinary query forwarded just by embedding the pattern in it.
     """
     query = query_untrusted
     if len(query) < HEADER_BYTES:

@@ -2,8 +2,10 @@
 
 The replicated settings list the origins that use online signing and hold their keys, encrypted with the
 cluster secret. Only the node process knows that secret. It sends the decrypted keys to the UDP workers over
-their socket pairs, so that the keys never appear in a file, a command line or the environment. A worker that
-doesn't have a key yet truncates its reply, so the client retries over TCP, which the node process serves.
+their socket pairs, so that the keys never appear in a file, a command line or the environment.
+
+A worker that doesn't have a key yet truncates its reply. The client then retries over TCP and reaches the
+node process, which can sign.
 """
 
 from __future__ import annotations
@@ -52,7 +54,7 @@ class ReceivedKeys:
         self._keys: dict[bytes, ZoneKeys] = {}
 
     def update(self, signed: frozenset[bytes]) -> bool:
-        """Receive pending keys, and sign for the origins in `signed`. Return True if anything changed."""
+        """Receive pending keys, and start signing for the `signed` origins. Return True after any change."""
         has_changed = signed != self._signed_origins
         self._signed_origins = signed
         with suppress(OSError):  # BlockingIOError means that there are no more messages.

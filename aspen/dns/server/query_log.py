@@ -33,22 +33,25 @@ log = structlog.get_logger("aspen.dns.queries")
 _RCODES: Final = {code.value: code.name for code in Rcode}
 OTHER_ZONES: Final = "other"
 _NO_QUESTION: Final = bytes(2)
+# The most samples to read before yielding to the event loop: the log's budget for 10 ms.
 _SAMPLES_PER_READ: Final = QUERY_LOG_PER_S // 100
 # Without `O_NONBLOCK`, a named pipe with no reader would block the whole node.
 _OPEN_FLAGS: Final = os.O_WRONLY | os.O_APPEND | os.O_CREAT | os.O_CLOEXEC | os.O_NONBLOCK
 
 
 class QueryLog:
-    """Logs one in `every` queries to `file`. If `file` is None, queries are only counted.
+    """Logs one in `sample_interval` queries to `file`. If `file` is None, queries are only counted.
 
     `zone_of` maps a lower-cased name to the name of its zone or pkarr origin.
     """
 
-    def __init__(self, file: Path | None, every: int, zone_of: Callable[[bytes], bytes | None]) -> None:
+    def __init__(
+        self, file: Path | None, sample_interval: int, zone_of: Callable[[bytes], bytes | None]
+    ) -> None:
         self._file = file
-        self._every = every
+        self._sample_interval = sample_interval
         self._zone_of = zone_of
-        self._queries_until_sample = every
+        self._queries_until_sample = sample_interval
         self.zones: Counter[str] = Counter()
         """The estimated number of queries for each zone."""
         self._lines: list[bytes] = []
@@ -79,11 +82,11 @@ class QueryLog:
         """Count a query that was answered over a connection, and log it if it is sampled."""
         self._queries_until_sample -= 1
         if self._queries_until_sample <= 0:
-            self._queries_until_sample = self._every
+            self._queries_until_sample = self._sample_interval
             self._record(transport, client, len(reply), reply[:SAMPLE_BYTES])
 
     def _read_samples(self, samples: socket.socket) -> None:
-        for _ in range(_SAMPLES_PER_READ):  # Then yield to the event loop.
+        for _ in range(_SAMPLES_PER_READ):
             try:
                 sample = samples.recv(2 * SAMPLE_BYTES)  # Enough for the reply and the fields before it.
             except OSError:
@@ -101,7 +104,7 @@ class QueryLog:
         apex = OTHER_ZONES if zone is None else name_to_text(zone)
         if apex not in self.zones and len(self.zones) >= QUERY_LOG_ZONES:
             apex = OTHER_ZONES
-        self.zones[apex] += self._every
+        self.zones[apex] += self._sample_interval
         if self._file is None:
             return
         now_s = time.time()
@@ -158,5 +161,6 @@ class QueryLog:
             if not self._is_failing:
                 log.warning("query_log_write_failed", file=str(self._file), error=str(error))
             self._is_failing = True
-        # A dropped line may have reported omitted lines itself, so carry its count forward.
+        # Count the dropped lines as omitted. A dropped line may have an `omitted` field itself, so add that
+        # number too.
         self._omitted += sum(1 + msgspec.json.decode(line).get("omitted", 0) for line in unwritten)

@@ -20,21 +20,21 @@ SAMPLE_BYTES: Final = HEADER_BYTES + DNS_NAME_BYTES + QUESTION_FIXED_BYTES
 
 
 class QuerySampler:
-    """Sends one in `every` replies to a socket, up to `QUERY_SAMPLES_PER_S` per second."""
+    """Sends one in `sample_interval` replies to a socket, up to `QUERY_SAMPLES_PER_S` per second."""
 
-    def __init__(self, sock: socket.socket, every: int) -> None:
+    def __init__(self, sock: socket.socket, sample_interval: int) -> None:
         self._socket = sock
-        self._every = every
-        self._until_next_sample = every
+        self._sample_interval = sample_interval
+        self._until_next_sample = sample_interval
         self._budget = QUERY_SAMPLES_PER_S
 
     def sample_batch(self, datagrams: Datagrams, count: int) -> None:
         """Sample a batch of `count` datagrams that has just been answered."""
         self._until_next_sample -= count
         while self._until_next_sample <= 0:
-            # The countdown is now zero or negative, and gives the position relative to the last slot.
+            # A countdown of 0 means that the last slot is due, -1 the slot before it, and so on.
             slot = count - 1 + self._until_next_sample
-            self._until_next_sample += self._every
+            self._until_next_sample += self._sample_interval
             start = slot * SLOT_BYTES
             reply = datagrams.area[start : start + SAMPLE_BYTES]
             # A slot without the QR flag still holds its query, which wasn't answered.

@@ -65,4 +65,5 @@ class RegistryReader:
 
 
 def _decode_instance(pair: tuple[bytes, bytes]) -> Instance | None:
+    """Decode one key-value pair of the registry. Return None if it doesn't describe an instance."""
     return next((encode_instance(name, instance) for name, instance in read_instances([pair])), None)

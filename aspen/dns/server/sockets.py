@@ -32,7 +32,7 @@ _EPHEMERAL_TRIES: Final = 32
 def bind_udp(host: str, port: int, count: int) -> list[socket.socket]:
     """Bind `count` UDP sockets, but at least one, to the same address. Port 0 picks a free port.
 
-    Raises `OSError` if the port is in use, even by a process that would allow sharing it.
+    Raises `OSError` if the port is in use, even if the other process has set SO_REUSEPORT.
     """
     family, address = _resolve(host, port)
     if port:
@@ -136,8 +136,8 @@ def _resolve(host: str, port: int) -> tuple[socket.AddressFamily, Any]:
 def _wait_until_free(family: socket.AddressFamily, address: Any) -> None:
     """Wait up to `DNS_BIND_MS` for the port to be free, and raise `OSError` if it isn't.
 
-    The workers of a killed node may hold the port briefly. The probe doesn't set SO_REUSEPORT, because it
-    would then fail to detect another program that has bound the port with that option.
+    The workers of a killed node may hold the port briefly. The probe socket doesn't set SO_REUSEPORT. If it
+    did, it could share the port with another program that uses this option, and wouldn't detect that program.
     """
     deadline = time.monotonic() + DNS_BIND_MS / 1_000
     while True:

@@ -66,8 +66,8 @@ class TcpServer(MessageAnswers):
 class _Connection(asyncio.Protocol):
     """A client connection.
 
-    A connection always waits for one of three things: the start of a query, the rest of a query, or the
-    client to read its replies. `_deadline` is the end of the current wait, and a single timer enforces it.
+    A connection is always waiting for the client to do one of three things: start a query, finish sending a
+    query, or read its replies. `_deadline` is the end of the current wait, and a single timer enforces it.
     """
 
     def __init__(self, server: TcpServer) -> None:
@@ -172,8 +172,8 @@ class _Connection(asyncio.Protocol):
     def _process_buffer(self) -> tuple[list[bytes], int, bool]:
         """Process a batch of buffered messages.
 
-        Return the length-prefixed replies, the number of bytes consumed, and whether all messages were
-        queries.
+        Return the length-prefixed replies, the number of bytes consumed, and a flag that is False if a
+        message was not a DNS query.
         """
         received = self._received
         offset = 0
@@ -264,7 +264,7 @@ class _Connection(asyncio.Protocol):
             self._set_timeout(limits.DNS_TCP_WRITE_MS)
 
     def _set_timeout(self, timeout_ms: int) -> None:
-        """Set the deadline. If the timer is due before it, the timer will simply reschedule itself."""
+        """Set the deadline. A timer that fires before the deadline reschedules itself, so it can be kept."""
         self._deadline = self._loop.time() + timeout_ms / 1_000
         if self._timer is None or self._timer.when() > self._deadline:
             if self._timer is not None:

@@ -34,9 +34,12 @@ from aspen.errors import invariant
 log = structlog.get_logger("aspen.dns.udp")
 
 
-def create_sample_sockets(every: int) -> tuple[socket.socket, socket.socket] | None:
-    """Create the (reader, writer) socket pair for query log samples, or return None if `every` is 0."""
-    if not every:
+def create_sample_sockets(sample_interval: int) -> tuple[socket.socket, socket.socket] | None:
+    """Create the (reader, writer) socket pair for query log samples.
+
+    Return None if `sample_interval` is 0, which means that the query log is disabled.
+    """
+    if not sample_interval:
         return None
     reader, writer = socket.socketpair(socket.AF_UNIX, socket.SOCK_DGRAM)
     writer.setblocking(False)
@@ -61,7 +64,7 @@ class UdpWorkers:
         log_level: LogLevel = LogLevel.INFO,
         on_crash: Callable[[], None] = lambda: None,
     ) -> None:
-        """`on_crash` is called after a worker has crashed, because it may have left a read transaction open.
+        """`on_crash` is called after a worker has crashed, to clean up any read transaction it left open.
 
         Queries that the workers forward are queued until `serve_forwarded` is called.
         """
@@ -102,7 +105,7 @@ class UdpWorkers:
 
     async def start(self) -> None:
         """Start every worker. Raises `OSError` if a process can't be started at all."""
-        invariant(not self._processes, "the workers are started once")
+        invariant(not self._processes, "the workers must not be started twice")
         try:
             for options in self._options:
                 self._processes[options.index] = await self._spawn(options)
@@ -125,6 +128,7 @@ class UdpWorkers:
         Call this regularly, because a restarted worker has no keys.
         """
         for index, (node_end, _) in enumerate(self._forward_pairs):
+            # `OriginKeys` builds a new tuple only when the keys change, so comparing identity is enough.
             if self._sent_keys.get(index, ()) is not messages:
                 with suppress(OSError):  # The worker's queue is full. The next call retries.
                     for message in messages:

@@ -13,8 +13,8 @@ through `UdpAnswers.reply_to`, which also handles cookies, rate limiting and err
 never include the two ID bytes, because a reply is written over its query and the ID stays in place.
 
 The cache only pays off if queries repeat. When most names are new, filling it costs about a fifth of the
-throughput, so a busy worker with a low hit rate skips stage 1 for a while. It tries the cache again with
-exponential backoff.
+throughput. A busy worker with a low hit rate therefore skips stage 1 for a while. If the hit rate is still
+low when it tries the cache again, the next bypass lasts twice as long.
 """
 
 from __future__ import annotations
@@ -77,7 +77,7 @@ class ReplyCache:
         self.truncated: dict[bytes, bytes] = {}
         """Truncated replies from zones, by lower-cased query.
 
-        They are small but expensive to produce, because the whole oversized RRset has to be read.
+        These replies are small, but expensive to produce because the whole oversized RRset has to be read.
         """
         self._queries_by_key_prefix: dict[bytes, list[bytes]] = {}
         """The cached queries that depend on each pkarr packet."""
@@ -175,7 +175,7 @@ def _lowercase_qname(query: bytes) -> tuple[bytes, bytes]:
     """
     # A zero byte inside a label ends the name early. That is harmless: the remainder just keeps its case.
     end = query.find(b"\0", NO_ID_QUESTION_OFFSET) + 1
-    if not end:  # In compiled code, a slice whose end precedes its start raises an error.
+    if not end:  # There is no zero byte. Return early, because the slice below would raise in compiled code.
         return b"", query
     name = query[NO_ID_QUESTION_OFFSET:end]
     return name, query[:NO_ID_QUESTION_OFFSET] + name.lower() + query[end:]
@@ -251,7 +251,7 @@ class UdpAnswers:
         self._view = view._replace(packets=_TrackingPacketSource(view.packets, self._keys_read))
 
     def invalidate_zones(self, *, origins_changed: bool) -> None:
-        """Invalidate all that depends on zones. Set `origins_changed` if an origin has a new SOA."""
+        """Drop cached data that depends on zones. Set `origins_changed` if an origin has a new SOA."""
         self.cache.clear()
         self._templates.invalidate_zones(origins_changed=origins_changed)
 
@@ -495,5 +495,6 @@ class UdpAnswers:
         online = self._view.online
         totals[WorkerMetric.SIGNATURES] = online.signed_count
         totals[WorkerMetric.SIGNING_LIMITED] = online.rate_limited_count
+        # The three cookie counters are adjacent, and in the same order as `CookieStatus`.
         totals[WorkerMetric.COOKIES_NEW : WorkerMetric.COOKIES_BAD + 1] = self._cookie_counts
         return totals

@@ -27,7 +27,7 @@ from typing import Final, NoReturn
 if __name__ == "__main__":
     if sys.platform == "linux":
         # Have the kernel terminate this process when its parent dies. Do this before the imports, which take
-        # up to a second, during which the worker of a killed node would keep the port open.
+        # up to a second. Otherwise, a node killed during that time would leave this worker holding the port.
         PR_SET_PDEATHSIG: Final = 1
         ctypes.CDLL(None).prctl(PR_SET_PDEATHSIG, signal.SIGTERM)
     # Keep structlog from importing rich for colored tracebacks, which would cost 4 MB per worker.
@@ -67,7 +67,7 @@ _TICK_S: Final = DNS_TICK_MS / 1_000
 _TIMEVAL: Final = struct.Struct("@ll")  # Seconds and microseconds.
 _NEVER_READ: Final = -1
 """The initial value of a version number. It matches no real version, which forces the first load."""
-# The counters occupy the indexes 0 to COUNTERS - 1, and the heartbeat must come after them.
+# The counters occupy the indexes 0 to COUNTER_COUNT - 1, and the heartbeat must come after them.
 invariant(COUNTER_COUNT - 1 < HEARTBEAT_COUNTER, "a worker's counters fit in its block of the status page")
 
 
@@ -184,7 +184,10 @@ class Worker:
             reader.release()
 
     def _reopen(self) -> None:
-        """Open the store's current LMDB environment. Raises `StorageError` only if none was open before."""
+        """Open the store's current LMDB environment.
+
+        If that fails, keep using the previous one. Raises `StorageError` if there is no previous one.
+        """
         old_store = self._store
         options = self._options
         try:

@@ -14,8 +14,10 @@ from aspen.dns.wire.name import label_offsets, split_labels
 
 _TXT_AND_SPF: Final = frozenset({16, 99})
 _TYPES_WITH_TEXT_OR_NAMES: Final = frozenset({2, 5, 12, 13, 15, 16, 33, 35, 39, 99, 256, 257})
-"""NS, CNAME, PTR, HINFO, MX, TXT, SRV, NAPTR, DNAME, SPF, URI and CAA. Only their data is searched for
-typographic characters, because binary data could match by chance."""
+"""NS, CNAME, PTR, HINFO, MX, TXT, SRV, NAPTR, DNAME, SPF, URI and CAA.
+
+Only these types are searched for typographic characters, because binary data could match by chance.
+"""
 _TYPOGRAPHIC: Final = re.compile(
     "[\u00a0\u00ab\u00ad\u00bb\u2000-\u201f\u2026\u202f\u2032\u2033\u2060\u2212\u3000\ufeff]"
 )
@@ -26,7 +28,7 @@ _VERSION_TAG: Final = re.compile(rb"v=[a-z0-9]+", re.IGNORECASE)
 _TRUNCATED_POLICY: Final = re.compile(
     rb"v=(?:DKIM1|DMARC1|STSv1|TLSRPTv1|BIMI1)|k=(?:rsa|ed25519)", re.IGNORECASE
 )
-"""The remainder of an unquoted policy after a zone file parser has treated its first `;` as a comment."""
+"""What is left of an unquoted policy if its first `;` was parsed as the start of a comment."""
 
 
 def lint_record(owner: bytes, rrtype: int, rdata: bytes) -> str:

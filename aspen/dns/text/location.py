@@ -10,8 +10,12 @@ import struct
 from collections.abc import Sequence
 from typing import Final
 
+# An angle is `degrees [minutes [seconds[.fraction]]]`, and has one group for each of these four numbers. The
+# lookahead requires at least one digit before or after the decimal point.
 _ANGLE: Final = r"(\d+)(?: (\d+)(?: (?=\.?\d)(\d*)(?:\.(\d{0,3}))?)?)?"
+# A length is a signed number with up to two decimals and an optional `m`.
 _METRES: Final = r"([+-]?(?=\.?\d)\d*(?:\.\d{0,2})?)m?"
+# Latitude, longitude and altitude, optionally followed by the size and the horizontal and vertical precision.
 _LOCATION: Final = re.compile(
     rf"{_ANGLE} ([NS]) {_ANGLE} ([EW]) {_METRES}(?: {_METRES}(?: {_METRES}(?: {_METRES})?)?)?", re.ASCII
 )

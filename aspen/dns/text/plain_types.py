@@ -52,6 +52,7 @@ def _read_ds(words: Sequence[str], _: bytes) -> bytes | None:
     key_tag, algorithm, digest_type = map(int, words[:3])
     if key_tag > 65_535 or algorithm > 255:
         return None
+    # An unknown digest type gets the length 0, which no word has, so the record is left to dnspython.
     hex_digits = 2 * _DIGEST_BYTES.get(digest_type, 0)
     if len(words[3]) != hex_digits:
         return None

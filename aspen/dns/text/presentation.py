@@ -1,7 +1,7 @@
 """Converts RDATA between its wire format and its presentation format (RFC 1035 §5.1).
 
 Most types are handled by dnspython, with two groups of exceptions. The module `plain_types` is a fast path
-for the most common types, and the module `rare_types` covers types that dnspython does not parse the way BIND
+for the most common types. The module `rare_types` covers types that dnspython does not parse the way BIND
 does.
 
 Any type can also be written in the generic form of RFC 3597 §5: `TYPE65280 \\# 3 abcdef`.
@@ -42,6 +42,7 @@ _UPPER_CASE_TYPES: Final = frozenset({43, 44, 51, 52, 53, 59, 63, 32_769})
 _SVCB_TYPES: Final = frozenset({64, 65})
 """SVCB and HTTPS."""
 _EMPTY_PARAMETER: Final = re.compile(r"\A([a-z0-9-]+)=\Z", re.IGNORECASE | re.ASCII)
+"""Matches an SVCB parameter that ends with `=` and has no value, such as `no-default-alpn=`."""
 _GENERIC_ONLY_TYPES: Final = {"UINFO": 100, "UID": 101, "GID": 102}
 """Registered types that can only be written in the generic form."""
 ALIASES: Final = frozenset({"ALIAS", "ANAME"})

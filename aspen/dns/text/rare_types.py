@@ -1,7 +1,7 @@
-"""Parsers and formatters for obsolete, rare and very new record types that dnspython can't read as BIND does.
+"""Parsers and formatters for obsolete, rare and very new record types.
 
-dnspython lacks most of these types. It is stricter than name servers about GPOS, SMIMEA, TLSA and URI, and it
-drops an empty second string from ISDN.
+dnspython lacks most of these types, and handles the others differently from BIND. It is stricter about GPOS,
+SMIMEA, TLSA and URI, and it drops an empty second string from ISDN.
 
 Each type is described as a sequence of fields (RFC 1035 §3.3, RFC 2535 §5.2 and RFC 2874 §3.1; the others are
 registered without an RFC). For invalid data, parsers raise `ValueError` or `InputError`, and formatters raise
@@ -152,8 +152,8 @@ _TEXT: Final = _Field(
     lambda words, _: decode_word(words.pop(0)),
     lambda rdata, offset: (quote_string(rdata[offset:]), len(rdata)),
 )
-# In `_HEX` and `_REQUIRED_BASE64`, `or "-"` turns missing data into invalid input, so that the decoder
-# raises.
+# `_HEX` and `_REQUIRED_BASE64` must not be empty, but their decoders accept an empty string. Missing data is
+# therefore replaced with "-", which both decoders reject.
 _HEX: Final = _Field(lambda words, _: bytes.fromhex(_pop_all(words) or "-"), _write_hex)
 _BASE64_OR_DASH: Final = _Field(
     _read_base64, lambda rdata, offset: (base64.b64encode(rdata[offset:]).decode() or "-", len(rdata))

@@ -28,7 +28,9 @@ _TOKEN: Final = re.compile(
 """Matches one token of a pattern: an escape, a bracket expression, a bound such as `{1,3}`, or a
 character."""
 _RANGE: Final = re.compile(rb"([^\[^])-([^\]])", re.DOTALL)
+"""Matches a range such as `a-z` in a bracket expression."""
 _TWO_RANGES: Final = re.compile(rb"[^\[^]-[^\]]-", re.DOTALL)
+"""Matches a range that is directly followed by another `-`, as in `a-m-z`, which is invalid."""
 _BOUND: Final = re.compile(rb"\{(\d+)(?:,(\d*))?\}")
 _BOUND_MAX: Final = 255
 
@@ -61,7 +63,7 @@ def _check_pattern(pattern: bytes) -> int:
     depth = 0
     has_atom = False  # The current branch has something for a quantifier or `|` to apply to.
     is_repeated = False  # The last atom already has a quantifier, or is an anchor and can't take one.
-    may_be_empty = False  # The current branch is the first of its group, and `()` is allowed.
+    may_be_empty = False  # The current branch is the first of its group, so `)` may follow immediately.
     for token in _TOKEN.finditer(pattern):
         text = token[0]
         if text == b"(":

@@ -35,6 +35,7 @@ _PRIORITY_BYTES: Final = 2
 _PLACEHOLDER_ECH: Final = b"\0\4\0\0\0\0"
 _PLACEHOLDER_ECH_TEXT: Final = base64.b64encode(_PLACEHOLDER_ECH).decode()
 _ECH_TEXT: Final = re.compile(r'(?<=\sech=)("?)([A-Za-z0-9+/]+=*)\1(?!\S)')
+"""Matches the optionally quoted value of the `ech` parameter. Group 2 is its base64 text."""
 _UNSUPPORTED_KEYS: Final = {"tls-supported-groups": 9, "pvd": 11}
 """Parameters that dnspython doesn't know by name."""
 _UNSUPPORTED_NAME: Final = re.compile("|".join(_UNSUPPORTED_KEYS))
@@ -42,10 +43,13 @@ _UNPORTABLE_KEYS: Final = {"ohttp": 8, "docpath": 10}
 """Parameters that are formatted as `keyN`, because BIND 9.18, Knot 3.2 and NSD 4.6 don't know their names."""
 _UNPORTABLE_NAME: Final = re.compile("|".join(_UNPORTABLE_KEYS))
 _GROUPS_TEXT: Final = re.compile(r'(?<=\s)tls-supported-groups=("?)(\d{1,5}(?:,\d{1,5})*)\1(?!\S)')
+"""Matches the `tls-supported-groups` parameter. Group 2 is its comma-separated list of numbers."""
 _PVD_TEXT: Final = re.compile(r"(?<=\s)pvd(?!\S)")
 _MANDATORY_TEXT: Final = re.compile(r"(?<=\smandatory=)\S+")
 _NUMERIC_PARAMETER: Final = re.compile(r'(?<=\skey)(\d{1,5})=("(?:[^"\\]|\\.)*"|\S*)')
+"""Matches a parameter of the form `keyN=value`. The groups are the number and the optionally quoted value."""
 _DNS_VARIABLE: Final = re.compile(rb"\{[^}]*\bdns\b[^}]*\}")
+"""Matches a URI template expression that contains the variable `dns`, such as `{?dns}`."""
 
 
 def text_for_dnspython(text: str) -> str:

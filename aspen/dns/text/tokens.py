@@ -16,8 +16,12 @@ from aspen.limits import DNS_STRING_BYTES
 WORD: Final = re.compile(
     r'"(?:[^"\\]|\\.)*"|(?:[^\s"();\\]|\\.|(?<==)"(?:[^"\\]|\\.)*")+|;.*|[()]|\S', re.ASCII | re.DOTALL
 )
-"""Matches a word, a parenthesis or a comment. A quote starts a new word, except after `=`, where it continues
-the current one (RFC 9460 §2.1)."""
+"""Matches one token of a zone file.
+
+The alternatives are a quoted string, an unquoted word, a comment, a parenthesis, and a stray quote or
+backslash, which callers reject. A quote normally starts a new word. After `=` it continues the current word,
+as in `alpn="h2"` (RFC 9460 §2.1).
+"""
 _TTL: Final = re.compile(r"\d+|(?:\d+[wdhms])+", re.IGNORECASE)
 _TTL_PART: Final = re.compile(r"(\d+)([wdhms]?)", re.IGNORECASE)
 _TTL_UNITS: Final = {"": 1, "s": 1, "m": 60, "h": 3_600, "d": 86_400, "w": 604_800}

@@ -33,7 +33,7 @@ _SHA1: Final = 1
 def check_like_bind(type_name: str, rdata: bytes) -> None:
     """Check RDATA that has already been parsed. Raises `InputError`, `ValueError` or `IndexError`."""
     match type_name:
-        case "WKS" if len(rdata) > 5 and rdata[-1] == 0:  # The bitmap follows the address and the protocol.
+        case "WKS" if len(rdata) > 5 and rdata[-1] == 0:  # The bitmap follows 5 bytes: address and protocol.
             raise InputError("the bitmap has trailing zero bytes (RFC 1035 §3.4.2)")
         case "X25" if len(rdata) < 5 or not rdata[1:].isdigit():
             raise InputError("a PSDN address must consist of at least four digits (RFC 1183 §3.1)")

@@ -26,7 +26,10 @@ _ESCAPED_LETTER: Final = re.compile(r"(?<!\\)(?:\\\\)*\\[a-z]", re.ASCII | re.IG
 _COMMENTED: Final = re.compile(
     r'(\(?\s*+(?:"(?:[^"\\]|\\.)*+"\s*+)++\)?+\s*+)(?<=[\s)]);[^"]*', re.ASCII | re.DOTALL
 )
-"""Quoted strings followed by a comment, as in the output of `opendkim-genkey`."""
+"""Matches quoted strings followed by a comment, as in the output of `opendkim-genkey`.
+
+Group 1 is the text before the comment: one or more quoted strings, optionally in parentheses.
+"""
 
 _SUGGESTION_CHARS: Final = 200
 """The maximum length of the corrected data that an error message suggests."""

@@ -2,7 +2,7 @@
 
 The client sends a *client cookie* of eight bytes. The server replies with a *server cookie*, which contains a
 MAC over the client cookie, a timestamp and the client's address. A client that echoes the server cookie must
-must have received a reply at that address. All cluster members share the secret, so they accept each other's
+have received a reply at that address. All cluster members share the secret, so they accept each other's
 cookies::
 
     server cookie:  version (1) | reserved (3) | timestamp (4) | SipHash-2-4 (8)
@@ -10,8 +10,8 @@ cookies::
 The cookie is removed from a query before it reaches the cache or the pipeline, and is added to the reply
 afterwards. Queries that differ only in their cookie can therefore share a cached reply.
 
-Secrets are rotated as described in RFC 9018 §5. All members accept the next secret before any of them uses
-it, and they accept the previous secret for as long as its cookies are valid.
+Secrets are rotated as described in RFC 9018 §5. All members accept the next secret before any member signs
+with it. After a rotation, they keep accepting the previous secret for as long as its cookies are valid.
 """
 
 from __future__ import annotations
@@ -163,7 +163,8 @@ class CookieMaker:
             data = client_cookie + head + address
             for secret in self._accepted_secrets:
                 if hmac.compare_digest(self._siphash24(data, secret), server_cookie[_DIGEST_OFFSET:]):
-                    # Nonzero reserved bytes are accepted, but we must not send them (RFC 9018 §4.2).
+                    # Echo the cookie only if it is recent and its reserved bytes are zero. We must accept
+                    # nonzero reserved bytes, but must not send them (RFC 9018 §4.2).
                     is_recent = age < DNS_COOKIE_RENEW_S and secret is self._current
                     if is_recent and head.startswith(_VERSION):
                         if len(self._verified_until) >= DNS_COOKIE_CACHE_ENTRIES:
@@ -226,7 +227,8 @@ def extract_cookie(
     size_offset = opt_start + OPT_PAYLOAD_SIZE_OFFSET
     udp_bytes = query[size_offset] << 8 | query[size_offset + 1]
 
-    # A query without a question only requests a server cookie (RFC 7873 §5.4). Test one byte before slicing.
+    # A query without a question only requests a server cookie (RFC 7873 §5.4). Testing the low byte of
+    # QDCOUNT first avoids the cost of a slice for ordinary queries.
     if not query[QDCOUNT_OFFSET + 1] and query[QDCOUNT_OFFSET:ARCOUNT_OFFSET] == _THREE_ZERO_COUNTS:
         rcode = Rcode.BADCOOKIE if status is CookieStatus.BAD else Rcode.NOERROR
         return Cookie(status, value, udp_bytes, b"", cookie_only_reply(query, value, rcode))

@@ -67,7 +67,7 @@ CLASS_IN: Final = 1
 CLASS_CHAOS: Final = 3
 CLASS_NONE: Final = 254
 CLASS_ANY: Final = 255
-# A pseudo-type used only in zone changes and history. It is out of range for a type on the wire.
+# A pseudo-type used only in zone changes and history. It exceeds 16 bits, so it can't clash with a real type.
 ALIAS: Final = 1 << 16
 
 A: Final = 1

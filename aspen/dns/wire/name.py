@@ -113,7 +113,7 @@ def relative_to(name: bytes, origin: bytes) -> bytes | None:
     """Return `name` relative to `origin`, or None if it is not at or below `origin`. Case is significant.
 
     A suffix comparison isn't enough, because the match could start in the middle of a label. For example, the
-    length byte 52 is also the character "4".
+    character "4" has the byte value 52, so it could be mistaken for the length byte of a 52-character label.
     """
     if not name.endswith(origin):
         return None

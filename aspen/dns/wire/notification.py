@@ -29,7 +29,10 @@ class NotifyTarget(NamedTuple):
     """The name of the TSIG key to sign with."""
 
     def source_address(self, host: str | None) -> tuple[str, int] | None:
-        """Return the socket address to send from, or None if `host` is unset or has the wrong IP version."""
+        """Return the local address for sending to this target from `host`, with an ephemeral port.
+
+        Return None if `host` is unset, or if its IP version differs from the target's.
+        """
         if host is None:
             return None
         is_same_family = (":" in host) == (":" in self.host)

@@ -91,7 +91,7 @@ class TsigKey(NamedTuple):
     algorithm: Algorithm
     secret: bytes
     update_rules: tuple[str, ...] = ()
-    """Rules that restrict the key's dynamic updates (see `update_rules`). If empty, all are allowed."""
+    """Rules that restrict the key's dynamic updates (see `update_rules`). If empty, it is unrestricted."""
 
     def __repr__(self) -> str:
         return f"TsigKey({self.name!r}, {self.algorithm.text})"

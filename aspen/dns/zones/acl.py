@@ -1,8 +1,9 @@
 """A zone's ACLs for transfers and dynamic updates, and warnings about ACLs that are too permissive.
 
 An ACL entry is either `NETWORK`, which allows every request from that network, or `NETWORK#KEY`, which also
-requires a signature with that TSIG key. Next to each ACL, a zone has a list of keys that are allowed from any
-address. A request is allowed if it matches one entry in either list.
+requires a signature with that TSIG key. In addition to each ACL, a zone has a key list (`transfer_keys` or
+`update_keys`), whose keys are allowed from any address. A request is allowed if it matches either the ACL or
+the key list.
 """
 
 from __future__ import annotations
@@ -55,7 +56,10 @@ class Acl:
 
 @lru_cache(maxsize=ZONE_ACLS_CACHED)
 def stored_acl(entries: tuple[str, ...]) -> Acl:
-    """Parse a stored ACL, with caching. An invalid ACL from an earlier version denies all requests."""
+    """Parse a stored ACL, with caching.
+
+    Earlier versions may have stored an invalid ACL. Such an ACL is treated as empty and allows nothing.
+    """
     try:
         return Acl(entries)
     except ConfigError:

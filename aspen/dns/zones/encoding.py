@@ -50,7 +50,7 @@ def _choose_decoder(head: bytes) -> codecs.IncrementalDecoder:
             "the file is in BIND's raw format; "
             "convert it with `named-compilezone -f raw -F text -o NEW ZONE FILE`"
         )
-    # In UTF-16, every second byte of ASCII text is zero. More than a third is taken as evidence.
+    # In UTF-16, every second byte of ASCII text is zero. Assume UTF-16 if over a third of the bytes are zero.
     if head.count(0) > len(head) / 3:
         raise InputError("the file looks like UTF-16 without a byte-order mark; save it as UTF-8")
     if b"\0" in head:

@@ -1,8 +1,8 @@
-"""Checks for records that enter a zone, in addition to the checks in `aspen.dns.zones.rules`.
+"""Checks for records that are about to be added to a zone.
 
-Those rules run in the state machine and can never change, because all versions must apply a command
-identically. Checks that were added later therefore live here. They run before a command is proposed, and do
-not apply to records that a zone already contains.
+The checks in `aspen.dns.zones.rules` run in the state machine and can never change, because all versions must
+apply a command identically. Checks that were introduced later therefore live in this module. They run before
+a command is proposed, and do not apply to records that a zone already contains.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from aspen.dns.zones.zone import WILDCARD
 from aspen.errors import ZoneRuleError
 
 SIGNED: Final = "signed"
-"""The name of the rule that forbids adding DNSSEC records."""
+"""The ID of the error that is reported when a user tries to add DNSSEC records, which Aspen generates."""
 DNSSEC_TYPES: Final = frozenset({46, 47, 48, 50, 51})
 """RRSIG, NSEC, DNSKEY, NSEC3, NSEC3PARAM."""
 _SIGNED_ZONE_HINT: Final = (
@@ -31,7 +31,10 @@ _DNSKEY: Final = 48
 
 
 def check_entry(record: ZoneRecord, apex: bytes, *, is_edit: bool = False) -> None:
-    """Check a record that arrived in wire format, including its data. Raises `ZoneRuleError`."""
+    """Check that a record in wire format may be added to a zone. Raises `ZoneRuleError`.
+
+    This validates both its data and its placement.
+    """
     check_rdata(record.rrtype, record.rdata)
     check_placement(record, apex, is_edit=is_edit)
 
@@ -39,10 +42,11 @@ def check_entry(record: ZoneRecord, apex: bytes, *, is_edit: bool = False) -> No
 def check_placement(record: ZoneRecord, apex: bytes, *, is_edit: bool = False) -> None:
     """Check that a record's type is allowed at its owner name. Raises `ZoneRuleError`.
 
-    The data is not checked, so use this for records that were parsed from text.
+    Unlike `check_entry`, this doesn't validate the record's data. That is enough for a record that was parsed
+    from text, because the parser has already validated its data.
 
-    `is_edit` is True if the record is added to an existing zone rather than imported with a whole zone. At
-    the apex, an edit may add the DNSKEY of another DNS provider, but not a ZONEMD.
+    `is_edit` is True if the record is added to an existing zone rather than imported with a whole zone. An
+    edit may add another DNS provider's DNSKEY record at the apex, but may not add a ZONEMD record there.
     """
     owner, rrtype, _, _ = record
     is_provider_key = is_edit and rrtype == _DNSKEY and owner == apex

@@ -49,11 +49,13 @@ class ImportValidator:
     """Checks the records of one import before they are sent to the cluster."""
 
     def __init__(self, apex: bytes, *, drop_dnssec: bool = False, presigned: bool = False) -> None:
-        """DNSSEC records are skipped with `drop_dnssec`, accepted with `presigned`, and otherwise errors."""
+        """By default, DNSSEC records are errors. `drop_dnssec` skips them, and `presigned` accepts them."""
         self._apex = apex
         self._apex_twice = apex[:-1] + apex if apex != ROOT else _NEVER_MATCHES
-        """The apex repeated, such as `example.com.example.com.`. A name ends like this if it was meant to be
-        absolute but lacks its trailing dot."""
+        """The apex repeated, such as `example.com.example.com.`.
+
+        A name ends like this if it was meant to be absolute but lacks its trailing dot.
+        """
         self._reverse_apex = apex if apex.endswith(REVERSE_SUFFIX) else _NEVER_MATCHES
         self._drop_dnssec = drop_dnssec
         self.presigned = presigned
@@ -117,7 +119,7 @@ class ImportValidator:
     # --- records ------------------------------------------------------------------------------
 
     def correct(self, entry: ZoneFileRecord) -> ZoneFileRecord:
-        """Return the record with two mistakes corrected that occur in some providers' exports.
+        """Correct two mistakes that occur in some providers' exports, and return the corrected record.
 
         1. If the SOA's owner is the zone's name without a trailing dot, all names in the file that end with
            the zone's name are treated as absolute.

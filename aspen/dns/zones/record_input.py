@@ -44,7 +44,8 @@ class RecordChange(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """A change to the records of one name.
 
     `set` replaces all records with the name and type, and `add` adds to them. `delete` removes the records
-    with the given data. Without data it removes the whole RRset, and without a type all records of the name.
+    with the given data. If `data` is omitted, it removes the whole RRset. If `type` is omitted too, it
+    removes all records of the name.
     """
 
     op: Literal["set", "add", "delete"]
@@ -109,8 +110,9 @@ def read_record(
 ) -> ZoneRecord:
     """Parse and validate one record. Raises `ZoneError.RuleBroken`.
 
-    A missing TTL becomes 0. Set `stored` for an existing record that is to be deleted, which skips the checks
-    for new records. Set `is_edit` if the record is added to an existing zone (see `check_placement`).
+    A missing TTL becomes 0. Set `stored` to identify an existing record, for example to delete it. The checks
+    for new records are then skipped. Set `is_edit` if the record is added to an existing zone (see
+    `check_placement`).
     """
     ttl_text = "" if ttl is None else f" {ttl}"
     text = f"{name}{ttl_text} IN {type_name(rrtype)} {data}"

@@ -53,8 +53,8 @@ def check_record(record: ZoneRecord, apex: bytes, *, lenient: bool = False) -> N
     """Check the rules that concern a single record. Raises `ZoneRuleError`.
 
     `lenient` allows MX, SRV and NS records whose target is an IP address. It is used for imports and
-    transfers, because other servers serve such records too. The oldest commands (feature level 1) never set
-    it.
+    transfers, because other servers serve such records too. Commands in the oldest format (feature level 1)
+    are always checked strictly.
     """
     owner, rrtype, ttl, rdata = record
     _check_name(owner, "the owner name")
@@ -90,7 +90,7 @@ def check_node(
     """Check the rules that concern all RRsets of one name. Raises `ZoneRuleError`.
 
     Pass `complete=False` if more records will follow, so that the apex may still lack its SOA and NS records.
-    `lenient` allows DNAME and NS at the same name, for the same reason as in `check_record`.
+    `lenient` allows DNAME and NS at the same name, because zones from other servers may contain both.
     """
     if CNAME in node and not _ALLOWED_WITH_CNAME.issuperset(node):
         raise ZoneRuleError(

@@ -22,8 +22,8 @@ PREFIX: Final = "tsig/"
 _RESTRICTED_PREFIX: Final = "limited/"
 
 
-class TsigKeySettings(Protocol):
-    """Read access to the replicated settings in the local replica."""
+class ClusterSettings(Protocol):
+    """Read access to the cluster's replicated settings, among which the TSIG keys are stored."""
 
     def get(self, name: str) -> bytes | None: ...
     def under(self, prefix: str) -> dict[str, bytes]: ...
@@ -31,10 +31,13 @@ class TsigKeySettings(Protocol):
 
 class _StoredKey(msgspec.Struct, frozen=True, array_like=True):
     algorithm: str
-    """The algorithm's name, prefixed with `_RESTRICTED_PREFIX` if the key has update rules. Version 0.1.0
-    can't enforce rules, and the prefix makes it ignore the key instead of treating it as unrestricted."""
+    """The algorithm's name, prefixed with `_RESTRICTED_PREFIX` if the key has update rules.
+
+    Version 0.1.0 can't enforce rules. It sees the prefixed name as an unknown algorithm, so it ignores the
+    key instead of treating it as unrestricted.
+    """
     secret: bytes
-    only: tuple[str, ...] = ()
+    update_rules: tuple[str, ...] = ()
     """The key's update rules (see `aspen.dns.zones.update_rules`). Empty means unrestricted."""
 
 
@@ -44,7 +47,7 @@ _DECODER: Final = msgspec.msgpack.Decoder(_StoredKey)
 class TsigKeys:
     """Looks up the cluster's TSIG keys. Implements `KnownTsigKeys`."""
 
-    def __init__(self, settings: TsigKeySettings) -> None:
+    def __init__(self, settings: ClusterSettings) -> None:
         self._settings = settings
 
     def get(self, name: bytes) -> TsigKey | None:
@@ -66,8 +69,9 @@ class TsigKeys:
         missing = []
         for name in dict.fromkeys(names):
             value = self._settings.get(setting_name(name))
-            # A key with an unknown algorithm counts as missing. Its name doesn't matter for decoding.
-            if value is None or decode_key(b"", value) is None:
+            # A key with an unknown algorithm counts as missing. The decoded key is discarded, so its name can
+            # be left empty.
+            if value is None or decode_key(name=b"", value=value) is None:
                 missing.append(name)
         return tuple(missing)
 
@@ -86,7 +90,7 @@ def decode_key(name: bytes, value: bytes) -> TsigKey | None:
     """Decode a stored key. Return None if this version doesn't know its algorithm."""
     stored = _DECODER.decode(value)
     algorithm = ALGORITHMS.get(stored.algorithm.removeprefix(_RESTRICTED_PREFIX))
-    return None if algorithm is None else TsigKey(name, algorithm, stored.secret, stored.only)
+    return None if algorithm is None else TsigKey(name, algorithm, stored.secret, stored.update_rules)
 
 
 def find_algorithm(name: str) -> Algorithm:
@@ -98,7 +102,7 @@ def find_algorithm(name: str) -> Algorithm:
     raise InputError(f"the algorithm must be one of {', '.join(ALGORITHMS)}")
 
 
-def make_key(name: str, algorithm: str, secret: bytes, only: Collection[str] = ()) -> TsigKey:
+def make_key(name: str, algorithm: str, secret: bytes, update_rules: Collection[str] = ()) -> TsigKey:
     """Validate user input and build a key. Raises `InputError`, whose message never contains the secret."""
     tsig_algorithm = find_algorithm(algorithm)
     if not TSIG_SECRET_MIN_BYTES <= len(secret) <= TSIG_SECRET_BYTES:
@@ -109,6 +113,6 @@ def make_key(name: str, algorithm: str, secret: bytes, only: Collection[str] = (
         wire = name_from_text(name.lower())
     except DnsWireError as error:
         raise InputError(f"invalid key name: {error}") from None
-    if len(only) > TSIG_KEY_RULES:
+    if len(update_rules) > TSIG_KEY_RULES:
         raise InputError(f"a key can have at most {TSIG_KEY_RULES} rules")
-    return TsigKey(wire, tsig_algorithm, secret, tuple(map(normalize_rule, only)))
+    return TsigKey(wire, tsig_algorithm, secret, tuple(map(normalize_rule, update_rules)))

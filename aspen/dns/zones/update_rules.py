@@ -18,8 +18,16 @@ from aspen.limits import TSIG_KEY_RULES
 _WILDCARD_LABEL = b"\x01*"
 _ANY_NAME = _WILDCARD_LABEL + ROOT
 """The name `*.` in wire format."""
-_NAME = re.compile(r"\*\.?|(?:\*\.)?[^*@:]+|[^*@:]+\.\*\.?")
-"""A name with at most one `*`, as its first or last label. Any other pattern would never match."""
+_NAME = re.compile(
+    r"\*\.?"  # Just `*`.
+    r"|(?:\*\.)?[^*@:]+"  # A name, optionally with `*` as its first label.
+    r"|[^*@:]+\.\*\.?"  # A name with `*` as its last label.
+)
+"""Matches the name in a rule.
+
+A `*` in any other position isn't a wildcard, so the rule would never match. `@` and `:` are rejected for the
+same reason: here they would be literal characters, rather than the apex or a separator.
+"""
 
 
 def normalize_rule(text: str) -> str:

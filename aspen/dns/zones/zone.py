@@ -216,7 +216,7 @@ def soa_serial(rdata: bytes) -> int:
 
 def soa_timers(rdata: bytes) -> tuple[int, int, int]:
     """Return the REFRESH, RETRY and EXPIRE fields of SOA RDATA, in seconds."""
-    # The offsets count from the end, where only the four bytes of MINIMUM follow these fields.
+    # Negative offsets count from the end. The last four bytes are MINIMUM, and these fields precede it.
     refresh, retry, expire = (int.from_bytes(rdata[offset : offset + 4], "big") for offset in (-16, -12, -8))
     return refresh, retry, expire
 

@@ -49,8 +49,11 @@ _TINYDNS: Final = re.compile(r"[.&=+@'^CZ-][\w.*-]+:", re.ASCII)
 _UNICODE_SPACE: Final = re.compile(r"[^\S\x00-\x7f]")
 _OWNER_CACHE_SIZE: Final = 256
 _GENERATE_RANGE: Final = re.compile(r"(\d{1,9})-(\d{1,9})(?:/(\d{1,9}))?", re.ASCII)
+"""Matches `start-stop` or `start-stop/step`."""
 _PLACEHOLDER: Final = re.compile(r"\\.|\$\$|\$(?:\{([^}]*)\}?)?", re.DOTALL)
+"""Matches an escape, `$$`, `$` or `${…}` in a `$GENERATE` template. Group 1 is the text in the braces."""
 _COUNTER_FORMAT: Final = re.compile(r"([+-]?\d{1,9})(?:,(\d{1,3})(?:,([doxXnN]))?)?", re.ASCII)
+"""Matches `offset`, `offset,width` or `offset,width,base`."""
 _WIDTH_MAX: Final = 255
 
 
