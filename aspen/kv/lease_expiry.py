@@ -1,8 +1,9 @@
 """Lease expiry: the leader detects expired leases and proposes a command that deletes them.
 
-The leader times leases with its monotonic clock, so changes of the wall clock have no effect. A lease's TTL
-starts when the leader sees the renewal applied. That is always after the client sent it, so a lease never
-expires earlier than its client expects. For the same reason, a new leader restarts the TTL of every lease.
+The leader times leases with its monotonic clock, so changes of the wall clock have no effect. A lease must
+never expire earlier than its client expects. Its TTL therefore starts when the leader applies the renewal,
+which is always after the client sent it. A new leader doesn't know when the TTLs started, so it restarts
+them all.
 
 The expiry command includes the log index of the lease's last renewal. If another renewal is applied first,
 the command leaves the lease alone.
@@ -44,7 +45,7 @@ class LeaseClock:
         self._now_ms = now_ms
         renewed = self._leases.renewed_after(self._last_renewal_index, LEASE_READ_BATCH)
         for lease in renewed:
-            # A lease that is already ending still has keys to delete, so it is due immediately.
+            # A lease is "ending" while its keys are being deleted. It is due now, to delete the rest.
             deadline_ms = now_ms + (0 if lease.is_ending else lease.ttl_ms)
             previous = self._renewals.get(lease.lease)
             self._renewals[lease.lease] = deadline_ms, lease.renewed_index
@@ -90,6 +91,7 @@ class LeaseExpiry:
         self._proposer = proposer
 
     async def run(self, now_ms: int, led_for_ms: int) -> bool:
+        """Propose the expiry of leases that are due. Return True to be run again immediately."""
         command, has_more = self._clock.collect_expired(led_for_ms)
         if command is not None:
             await self._proposer.propose(command)

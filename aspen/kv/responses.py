@@ -64,6 +64,7 @@ class Renewed(msgspec.Struct):
 def select_fields(result: object, response_type: type[msgspec.Struct]) -> dict[str, Any]:
     """Return the fields of `result` that `response_type` declares, omitting empty optional fields."""
     names = response_type.__struct_fields__
+    # In a struct, the required fields precede the fields that have defaults.
     required_count = len(names) - len(response_type.__struct_defaults__)
     response = {name: getattr(result, name) for name in names[:required_count]}
     for name in names[required_count:]:

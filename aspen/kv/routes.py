@@ -177,6 +177,7 @@ class KvRoutes:
             if chunk.remainder is not None and count < limit:
                 await asyncio.sleep(0)
 
+        # `chunk` is now the last slice. Its remainder is the part of the range that is left for later pages.
         remaining = chunk.remainder
         headers[REVISION_HEADER] = str(chunk.revision)
         headers["Content-Type"] = "application/json"
@@ -202,14 +203,14 @@ class KvRoutes:
     # --- Watches ------------------------------------------------------------------------------
 
     async def watch(self, call: Call) -> web.StreamResponse:
-        """Stream the changes in a key range, starting at revision `from` (inclusive) or at the present."""
+        """Stream the changes in a key range from revision `from` (inclusive), or only future changes."""
         query = call.query
         range_ = parse_range(query)
         keys_only = query.get("keys_only", False)
         if "key" in query:
             commands.validate_key(query["key"])
         start = resume_point(call.request, query.get("from"))
-        # Without a start revision, "the present" must be current, so the replica has to catch up first.
+        # Without a start revision, the watch starts at the replica's revision, which must be up to date.
         if start is None or "consistency" in query or "min_revision" in query:
             await self._wait_until_fresh(call)
         elif start - 1 > self.reader.revision():
@@ -271,7 +272,10 @@ class KvRoutes:
         return {"leases": list(map(self._describe_lease, leases[:limit])), "more": len(leases) > limit}
 
     async def _authorize_lease(self, call: Call, lease_id: int, *, write: bool) -> None:
-        """Check that the caller may access the keys attached to a lease. Revoking the lease deletes them."""
+        """Check that the caller may access the keys attached to a lease.
+
+        Revoking a lease requires write access, because it deletes those keys.
+        """
         if call.caller.is_scoped:
             await self.proposer.barrier(Consistency.CONSISTENT)
             call.caller.require_key_access(self.leases.keys(lease_id, limits.KV_COUNT_MAX), write=write)
@@ -309,9 +313,9 @@ class KvRoutes:
     async def _wait_until_fresh(self, call: Call, revision: int = 0) -> dict[str, str]:
         """Wait until the replica is as fresh as the request requires, and return the freshness headers.
 
-        The replica must also have reached both the request's `min_revision` and `revision`, which is the
-        revision that a scan or watch continues from. A consistent read has already caught up with the leader,
-        so it fails immediately if that revision is missing. A stale read waits briefly for the revision.
+        The replica must also have reached two revisions: the request's `min_revision`, and the `revision`
+        from which a scan or watch continues. A stale read waits briefly for them. A consistent read fails
+        immediately if one is missing, because the replica has already caught up with the leader.
 
         Raises `ProposalError` or `KeyValueStoreError.FutureRevision`.
         """

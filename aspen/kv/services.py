@@ -57,9 +57,11 @@ class ServiceRoutes:
         """The revision and cached responses of recently requested services, by key prefix. The cache matters
         because a single change may wake a thousand waiting clients."""
         self._observed_renewals: dict[bytes, tuple[int, int]] = {}
-        """Tracks the instances that another owner tries to take over. Each value is the log index of the last
-        renewal and the local time at which it was first seen. The renewal's own timestamp can't be used,
-        because it comes from another node's clock."""
+        """Tracks the instances that another owner tries to take over.
+
+        Each value is the log index of the lease's last renewal, and the local time at which this node first
+        saw that renewal. The renewal's own timestamp can't be used, because it is from another node's clock.
+        """
 
     def add_routes(self, router: Router) -> None:
         router.add(
@@ -97,6 +99,7 @@ class ServiceRoutes:
         """Return the current revision and all instances, by service name and instance ID."""
         services: dict[str, dict[str, ListedInstance]] = {}
         revision = 0
+        # Every instance has a lease, so the limit on leases also limits the number of instances.
         max_bytes = limits.LEASES * limits.KV_COMMAND_BYTES
         chunks = self._reader.slices(prefix_range(registry.PREFIX), limits.LEASES, max_bytes)
         async for [chunk] in Pace().batches(chunks, 1):
@@ -193,9 +196,10 @@ class ServiceRoutes:
                 return granted.lease, written.revision
 
     def _is_owner_alive(self, key: bytes, lease: KvLease) -> bool:
-        """Return True unless the owner has failed to renew the lease for three fifths of its TTL.
+        """Return True if the instance's owner seems to be still renewing its lease.
 
-        A live owner renews after a third of the TTL, plus the time that its health check takes.
+        A live owner renews after a third of the TTL, plus the time that its health check takes. To leave a
+        margin, an owner counts as dead only after three fifths of the TTL without a renewal.
         """
         now_ms = self._monotonic_ms()
         index, since_ms = self._observed_renewals.pop(key, (0, 0))
@@ -219,8 +223,10 @@ class ServiceRoutes:
     async def drain(
         self, call: Call, instance: tuple[str, str, bytes], body: registry.DrainBody
     ) -> registry.ServiceDrained:
-        """Mark an instance as drained, or remove that mark. The mark is a separate key next to the
-        instance's."""
+        """Mark an instance as drained, or remove that mark.
+
+        The mark is stored under a separate key: the instance's key with the suffix `DRAINED`.
+        """
         service, instance_id, key = instance
         command: commands.KvPlainCommand = commands.KvDelete((key + registry.DRAINED,))
         if body.drained:
@@ -258,8 +264,8 @@ class ServiceRoutes:
             changed = asyncio.ensure_future(watch.next())
             signal = StreamSignal()
             try:
-                # Long polls count against the limit for streams, so thousands can wait without blocking
-                # others.
+                # Count this long poll as a stream instead of as an ordinary request. Thousands of clients can
+                # then wait without using up the limit on concurrent requests.
                 with streaming(request, signal):
                     await signal.wait(changed, wait_ms)
             finally:

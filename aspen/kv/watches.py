@@ -4,8 +4,8 @@ The only state of a watch is its *position*: the revision up to which its client
 slow client therefore needs no queue, and a position is valid on any node.
 
 `WatchHub` reads new changes from the replica's history once on behalf of all watches, and caches the most
-recent ones. A watch that falls behind this cache reads the history directly. A watch that falls behind the
-history fails with `KeyValueStoreError.Compacted`.
+recent ones. A watch that needs older changes than the cache has reads them from the history itself. If they
+are no longer in the history either, the watch fails with `KeyValueStoreError.Compacted`.
 
 Changes are sent as server-sent events of two types. Both have a revision as their `id`, so a client can
 resume on any node with `Last-Event-ID`.
@@ -52,6 +52,7 @@ class RevisionChanges:
         return sum(len(change.entry.key) + len(change.entry.value) for change in self.changes)
 
     def within(self, range_: KvRange) -> RevisionChanges | None:
+        """Return only the changes to keys in `range_`, or None if there are none."""
         changes = [change for change in self.changes if range_.has(change.entry.key)]
         if not changes:
             return None
@@ -218,8 +219,8 @@ class WatchHub:
                 self.latest_revision, lambda _key: True, limits.KV_WATCH_EVENTS, limits.KV_WATCH_BYTES
             )
         except KeyValueStoreError:
-            # Installing a snapshot discards the earlier history. Wake the watches, so that each one gets the
-            # error from its own read.
+            # Installing a snapshot has discarded the earlier history. Wake the watches, so that each of them
+            # tries to read the history and reports the error to its client.
             self._reset_cache()
             self._wake_watches(list(self._idle_watches))
             return

@@ -89,7 +89,7 @@ class PkarrRelayClient:
         )
         self._session: aiohttp.ClientSession | None = None
         self._confirmed_signature = b""
-        """The signature of the last packet that the relay accepted and that we confirmed to be its newest."""
+        """The signature of the last packet that the relay accepted and a subsequent GET didn't contradict."""
 
     async def __aenter__(self) -> Self:
         self._session = aiohttp.ClientSession(timeout=self._timeout)
@@ -114,7 +114,8 @@ class PkarrRelayClient:
             return None
         if not is_accepted and status not in _CONFLICT_STATUSES:
             raise self._error(status, body)
-        # iroh's server responds with 204 even if it drops the packet as outdated, so check what it has.
+        # iroh's server responds with 204 even if it drops the packet as outdated. Fetch the stored packet to
+        # find out whether it is newer than ours.
         try:
             stored = await self._find(packet.public_key, {"Cache-Control": "no-cache"})
         except NetworkError:
@@ -393,10 +394,11 @@ class Publisher:
         return True
 
     def _drop_postdated_packet(self) -> None:
-        """Discard a packet that was signed while the clock was ahead, unless a target's packet is as recent.
+        """Discard the current packet if it was signed while the clock was ahead.
 
         Relays reject timestamps in the future. If we kept the packet, all its successors would get even
-        higher timestamps, and be rejected too.
+        higher timestamps, and be rejected too. However, the packet is kept if a target already stores one
+        with a similar timestamp, because the next packet has to be newer than the stored one.
         """
         accepted_us = [status.published.timestamp_us for status in self.progress.values() if status.published]
         latest_us = (

@@ -58,15 +58,15 @@ def parse_bootstrap(texts: Sequence[str] | None) -> list[Address]:
 
 
 class DhtLookup(NamedTuple):
-    """The result of `DhtClient.get`."""
+    """The result of `DhtClient.get`. (The algorithm that produces it is `core.dht_lookup.Lookup`.)"""
 
     packet: SignedPacket | None
-    """The newest packet. It is None if no packet was found, or if `invalid` supersedes it."""
+    """The newest packet. It is None if no packet was found, or if the key has a newer, invalid item."""
     nodes_answered: int
     """The number of nodes that responded. Zero means that the DHT is unreachable."""
     timed_out: bool = False
     invalid: krpc.InvalidItem | None = None
-    """The key's newest item, if that item isn't a valid packet."""
+    """The key's newest item if that item is correctly signed but isn't a valid packet, and otherwise None."""
 
     def result(self) -> SignedPacket | None:
         """Return the packet, or None if there is none. Raises `NetworkError` if the lookup failed."""
@@ -91,7 +91,10 @@ class DhtPutResult(NamedTuple):
 
 
 class DhtClient(asyncio.DatagramProtocol):
-    """A read-only DHT node. The caller is responsible for limiting concurrent calls to `get` and `put`."""
+    """A DHT client that gets and puts packets, but doesn't answer the queries of other nodes (BEP 43).
+
+    The caller is responsible for limiting concurrent calls to `get` and `put`.
+    """
 
     def __init__(
         self,
@@ -175,6 +178,7 @@ class DhtClient(asyncio.DatagramProtocol):
         is_confirmed = len(reporters) >= limits.DHT_ADDRESS_REPORTERS
         if is_confirmed:
             self.own_id = krpc.make_id(host, secrets.token_bytes(krpc.ID_BYTES))
+        # False reports must not grow the table without limit. Any small cap will do, so reuse the threshold.
         has_too_many_addresses = len(self._own_host_reports) > limits.DHT_ADDRESS_REPORTERS
         if is_confirmed or has_too_many_addresses:
             self._own_host_reports.clear()
@@ -182,8 +186,8 @@ class DhtClient(asyncio.DatagramProtocol):
     def _send(self, address: Address, encode_query: Callable[[bytes], bytes]) -> asyncio.Future[_Reply]:
         """Send a query, and return a future for the reply. Closing the client cancels the future.
 
-        `encode_query` is called with the transaction ID. Publishing a packet takes at least forty queries, so
-        they use callbacks instead of a task each.
+        `encode_query` is called with the transaction ID. Publishing one packet takes dozens of queries, so
+        this method uses callbacks to avoid the cost of creating a task for every query.
         """
         loop = asyncio.get_running_loop()
         reply: asyncio.Future[_Reply] = loop.create_future()
@@ -267,11 +271,11 @@ class _Search:
 
     @property
     def invalid(self) -> krpc.InvalidItem | None:
-        """The newest item, if it isn't a valid packet."""
-        invalid = self._invalid
-        if invalid is not None and self.packet is not None and self.packet.timestamp_us >= invalid.sequence:
+        """The newest item if that item isn't a valid packet, and otherwise None."""
+        item = self._invalid
+        if item is not None and self.packet is not None and self.packet.timestamp_us >= item.sequence:
             return None
-        return invalid
+        return item
 
     def has_item(self) -> bool:
         return self.packet is not None or self._invalid is not None
@@ -318,9 +322,11 @@ class _Search:
             packet = krpc.read_item(self._public_key, fields_untrusted)
         except PacketError as error:
             log.debug("dht_item_rejected", node=address, check=error.code, reason=str(error))
-            invalid = krpc.read_invalid_item(self._public_key, fields_untrusted)
-            if invalid is not None and (self._invalid is None or invalid.sequence > self._invalid.sequence):
-                self._invalid = invalid
+            invalid_item = krpc.read_invalid_item(self._public_key, fields_untrusted)
+            if invalid_item is not None and (
+                self._invalid is None or invalid_item.sequence > self._invalid.sequence
+            ):
+                self._invalid = invalid_item
             return
         if packet is not None and (self.packet is None or packet.more_recent_than(self.packet)):
             self.packet = packet
@@ -352,7 +358,7 @@ class DhtPut:
         nodes = sum(isinstance(reply, krpc.DhtResponse) for reply in replies)
         errors = [reply for reply in replies if isinstance(reply, krpc.DhtError)]
         refusals = tuple(map(_describe_error, errors))
-        # Unlike an item, an error isn't signed, so we believe it only if a majority of the nodes sends it.
+        # Error responses aren't signed, so we believe "too old" only if a majority of the nodes reports it.
         too_old_count = sum(reply.code == krpc.TOO_OLD for reply in errors)
         is_outdated = self._has_found_newer() or 2 * too_old_count > len(self._replies)
         return DhtPutResult(nodes, self._newer_packet(), refusals, is_outdated)
@@ -387,8 +393,8 @@ class DhtPut:
         return packet if packet is not None and packet.more_recent_than(self.packet) else None
 
     def _has_found_newer(self) -> bool:
-        invalid = self._search.invalid
-        is_superseded = invalid is not None and invalid.sequence > self.packet.timestamp_us
+        invalid_item = self._search.invalid
+        is_superseded = invalid_item is not None and invalid_item.sequence > self.packet.timestamp_us
         return is_superseded or self._newer_packet() is not None
 
 

@@ -4,8 +4,8 @@ Packets are cached for their TTL, and negative results for a short time. Concurr
 share one lookup. A popular key therefore costs a single lookup, and a flood of random keys causes at most
 `DHT_LOOKUPS` concurrent lookups.
 
-Each running lookup occupies one of these `DHT_LOOKUPS` slots. A client may start a lookup only while it
-occupies fewer slots than are free, so no client can take more than half of them.
+Each running lookup occupies one of `DHT_LOOKUPS` slots. A client may start a lookup only if there are more
+free slots than slots that it already occupies. As a result, no client can take more than half of all slots.
 
 See `dht_publisher.py` and `dht_republish.py` for publishing to the DHT.
 """
@@ -84,7 +84,8 @@ class DhtNetwork:
         """
         if bypass_cache:
             if (task := self._running_lookups.get(public_key)) is not None:
-                await asyncio.wait({task})  # That lookup may have started before the latest publication.
+                # Don't reuse its result: the running lookup may have started before the latest publication.
+                await asyncio.wait({task})
         elif (entry := self._get_cached(public_key)) is not None:
             return entry.item
         if (task := self._running_lookups.get(public_key)) is None:

@@ -10,13 +10,14 @@ The queue holds only the newest packet of each key. It has four priority *lanes*
 order in which `Lane` lists them. A key may wait in several lanes, and leaves all of them when its publication
 starts. Two rules modify this order:
 
-- In every second slot, the `ROUND` lane comes first. Otherwise, a busy pkarr relay would let the packets of
-  offline owners expire from the DHT.
-- The `AWAITED` lane is last-in, first-out, and may borrow slots from the next second. Under overload, some
-  clients then get their result in time, instead of all clients getting it too late.
+- In every second slot, the `ROUND` lane comes first. Otherwise, a busy pkarr relay would never get to
+  republishing, and the packets of offline owners would expire from the DHT.
+- The `AWAITED` lane, for packets whose clients wait for the result, is last-in, first-out. It may also borrow
+  slots from the next second. Under overload, some clients then get their result in time, instead of all
+  clients getting it too late.
 
-Anyone can replay a packet, and a publication costs at least forty datagrams. Repeated publications of the
-same packet are therefore rate-limited per key. A PUT over that limit gets the previous publication's result.
+Anyone can replay a packet, and a publication costs dozens of datagrams. Repeated publications of the same
+packet are therefore rate-limited per key. A PUT over that limit gets the previous publication's result.
 """
 
 from __future__ import annotations
@@ -123,7 +124,10 @@ class DhtPublisher:
         return len(self._lanes[Lane.ROUND])
 
     def publish(self, packet: SignedPacket, *, is_renewal: bool) -> None:
-        """Queue the packet of an accepted PUT. If its lane is full, leave it to the leader's next round."""
+        """Queue the packet of an accepted PUT.
+
+        If the lane is full, the packet is dropped from the queue. The leader's next round will publish it.
+        """
         key = packet.public_key
         last = self._last_started.get(key)
         is_repeat = last is not None and last.packet == packet and key not in self._queued
@@ -136,8 +140,7 @@ class DhtPublisher:
             self._enqueue(packet, lane)
         else:
             self.dropped += 1
-            # Keep `wait_for_result` from mistaking the previous publication's result for the result of this
-            # PUT.
+            # Forget the previous publication, or `wait_for_result` would return its result for this PUT.
             self._last_started.pop(key, None)
 
     def republish(self, packet: SignedPacket) -> Publication:
@@ -219,6 +222,7 @@ class DhtPublisher:
                 next_slot_s = max(next_slot_s, now())
                 continue
             borrow_s = limits.DHT_PUBLISH_BORROW_MS / 1_000 if self._lanes[Lane.AWAITED] else 0.0
+            # Cap the number of concurrent publications at the number started in `DHT_PUBLISH_OVERLAP_S`.
             is_saturated = self._in_progress >= self.per_s * limits.DHT_PUBLISH_OVERLAP_S
             if now() + borrow_s < next_slot_s or is_saturated:
                 await asyncio.sleep(interval_s)

@@ -1,7 +1,7 @@
 """Republishes all stored packets to the DHT, because DHT nodes drop an item after two hours (BEP 44).
 
-The leader does this in *rounds*. A round visits all keys in order, as fast as `DhtPublisher` allows. The next
-round starts an hour after the previous one started, or immediately if that one took longer than an hour.
+The leader does this in *rounds*. A round visits all keys in order, as fast as `DhtPublisher` allows. Rounds
+start an hour apart. If a round takes longer than an hour, the next round starts as soon as it ends.
 
 A round's *position* is the last key up to which all publications have finished. It is stored as a replicated
 setting, so a new or restarted leader resumes there. A failover thus repeats a few seconds of work, but skips
@@ -34,7 +34,8 @@ log = structlog.get_logger("aspen.pkarr.republish")
 _SETTING: Final = "dht/republish"
 _BEFORE_FIRST_KEY: Final = b""
 _QUEUED_RUNS: Final = 2
-"""Queue packets for this many runs of the task, so that a late run doesn't leave the publisher idle."""
+"""The queue is filled with enough packets to last this many runs of `DhtRepublish`. The reserve keeps the
+publisher busy if a run is late."""
 
 
 class Round(msgspec.Struct, frozen=True):
@@ -84,7 +85,10 @@ class DhtRepublish:
         return max(durations_ms) / 1_000
 
     async def run(self, now_ms: int, led_for_ms: int) -> bool:
-        """Advance the round. `led_for_ms` is the time since this node became the leader."""
+        """Advance the round. `led_for_ms` is the time since this node became the leader.
+
+        Always return False, which means that the next run can wait for the regular interval.
+        """
         current = self._round
         if current is None or led_for_ms <= self._led_for_ms:
             # This is a new term, so another leader may have advanced the position.

@@ -8,15 +8,16 @@ from oldest to newest, scores each key, and evicts as many of the highest-scorin
 - A key's *score* is the total weight of its network's keys up to and including itself, plus the same total
   for its address.
 
-The first victims are thus the newest keys of the network that has recently added the most, and within that
-network, the keys of the busiest address. A key's score doesn't include later keys, so a key survives a later
-flood even from the same address.
+The first victims are thus the newest keys of the network that has recently added the most keys. Within that
+network, the keys of the busiest address go first. Keys that are added later don't raise a key's score, so an
+existing key survives a flood even if the flood comes from the same address.
 
 If a flood uses a different network for each key, only the weights matter, and the newest keys are evicted.
-That would hit every new user immediately. A key in the newest tenth of the list is therefore spared if it is
-the first key of its network.
+Eviction would then hit every new user immediately. To prevent that, a key in the newest tenth of the list is
+spared if it is the first key of its network.
 
-Renewals don't affect the score, because an attacker can renew keys, while an honest user may publish rarely.
+Renewals don't affect the score, because an attacker can easily renew keys, while an honest user may rarely do
+so.
 All inputs are replicated, so a new leader makes the same choices.
 
 The `max_bytes` limit applies to the packet table's LMDB pages, which include unused space, or *gaps*. A large
@@ -62,7 +63,7 @@ class Ranking:
     def __init__(self, rows: int, newcomers: int, max_victims: int, exempt: frozenset[bytes]) -> None:
         """Select up to `max_victims` keys from a list of `rows` rows. Keys in `exempt` are never selected.
 
-        Among the last `newcomers` rows, the first key of each network is spared too.
+        A key in the last `newcomers` rows isn't selected either if it is the first key of its network.
         """
         self._max_victims = max_victims
         self._exempt = exempt
@@ -164,7 +165,10 @@ class PacketEviction:
         """The number of packets and tombstones that this node has evicted as the leader."""
 
     async def run(self, now_ms: int, led_for_ms: int) -> bool:
-        """Evict packets if necessary. `led_for_ms` is the time since this node became the leader."""
+        """Evict packets if necessary. `led_for_ms` is the time since this node became the leader.
+
+        Always return False, which means that the next run can wait for the regular interval.
+        """
         if led_for_ms < self._led_for_ms:  # This is a new term.
             self._steady_count = None
         self._led_for_ms = led_for_ms
@@ -179,6 +183,7 @@ class PacketEviction:
         started_s = time.monotonic()
         if started_s < self._next_scan_s:
             return False
+        # The live bytes aren't known before the scan, so this check considers only the other limits.
         if self._excess(usage, live_bytes=0) == 0 and not self._needs_sample(usage):
             return False
         self._usage_at_last_sample = usage
@@ -210,7 +215,8 @@ class PacketEviction:
 
         Shrinking the table back to `max_bytes` could require evicting more than half of all packets. It is
         usually enough to keep the packet count steady, and let new keys fill the gaps. If the table becomes
-        oversized anyway, either the packets or the gaps have grown. The live bytes distinguish the two cases.
+        oversized anyway, either the packets or the gaps have grown. `live_bytes` shows how much of the size
+        is due to the packets.
         """
         capacity = self._capacity
         excess = 0

@@ -25,7 +25,7 @@ from aspen.limits import DHT_CLOSEST, DHT_CONTACTS_PER_ANSWER, DHT_LOOKUP_CANDID
 from aspen.pkarr.core.krpc import DhtContact, is_public, is_valid
 
 _INVALID_ID_PENALTY = 1 << 160
-"""This exceeds any XOR distance between two 160-bit IDs."""
+"""Added to the distance of a node with an invalid ID. It exceeds any XOR distance between 160-bit IDs."""
 
 
 class _State(Enum):

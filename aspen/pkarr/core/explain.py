@@ -67,7 +67,7 @@ def explain(payload_untrusted: bytes, public_key: bytes | None = None) -> list[F
 
 
 def _infer_key(names: list[str]) -> bytes | None:
-    """Return the key that is the top-level label of all `names`, or None if there is no such key."""
+    """Return the public key that all `names` have as their last label, or None if there is no such key."""
     labels = {name.rstrip(".").rpartition(".")[2] for name in names}
     try:
         return decode_key(labels.pop()) if len(labels) == 1 else None
@@ -76,7 +76,10 @@ def _infer_key(names: list[str]) -> bytes | None:
 
 
 def _explain_message(message: bytes) -> tuple[list[Field], list[str]]:
-    """Return the fields of a DNS message, up to the first unreadable one, and the answers' owner names."""
+    """Return the fields of a DNS message and the owner names of its answers.
+
+    The list ends at the first field that can't be read.
+    """
     if len(message) < HEADER_BYTES:
         reason = f"the message is truncated at octet {len(message)}, inside the {HEADER_BYTES}-octet header"
         return [Field(MESSAGE_START, len(message), "header", message.hex(), reason)], []

@@ -1,7 +1,7 @@
 """Wire formats of the BitTorrent DHT: KRPC messages (BEP 5), node IDs, and packets stored as items.
 
-Aspen is a read-only node (BEP 43, `ro`). It sends queries, but ignores those of other nodes. It therefore
-works behind any firewall, and stores nothing for others.
+Aspen is a read-only node in the sense of BEP 43: it sends `get` and `put` queries, but doesn't answer the
+queries of other nodes. It therefore works behind any firewall, and stores nothing for others.
 
 Each datagram contains one bencoded message (BEP 3). Bencoding supports integers, byte strings, lists, and
 dictionaries with byte strings as keys. The encoder sorts the keys. The decoder accepts them in any order,
@@ -16,7 +16,7 @@ The first 21 bits of a node's ID are derived from its IP address and three rando
 rule, an attacker could pick IDs close to a key's target and hide the packet that is published there.
 
 Nodes accept values of up to 1000 bytes. libtorrent applies this limit to the bencoded value, which leaves 996
-bytes for the DNS message. The `mainline` library, which pkarr uses, applies it to the message itself.
+bytes for the DNS message. The `mainline` library, which pkarr uses, accepts a DNS message of 1000 bytes.
 """
 
 from __future__ import annotations
@@ -165,6 +165,7 @@ DEPTH: Final = 8
 _MAX_INTEGER_CHARS: Final = 20
 """The maximum length of an integer. A signed 64-bit integer has up to 19 digits and a sign."""
 _LENGTH_PREFIX: Final = re.compile(rb"(0|[1-9][0-9]{0,19}):")
+"""Matches the start of a string: its decimal length, without leading zeros, and a colon."""
 
 
 def encode(value: Value) -> bytes:
@@ -258,7 +259,7 @@ def is_valid(node_id: bytes, host: str) -> bool:
 
 def make_id(host: str, random_bytes: bytes) -> bytes:
     """Derive a valid ID for a node at `host` from 20 random bytes (BEP 42)."""
-    # The lowest three bits of the ID replace the highest three bits of the masked address.
+    # The three lowest bits of the last random byte become the three highest bits of the masked address.
     random_bits = random_bytes[-1] & 0b111
     seed = (int(IPv4Address(host)) & _ADDRESS_MASK) | (random_bits << 29)
     prefix = _crc32c(seed) >> (32 - _PREFIX_BITS)

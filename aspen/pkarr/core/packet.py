@@ -32,7 +32,7 @@ SIGNATURE_BYTES: Final = 64
 MESSAGE_START: Final = 72
 """The offset of the DNS message in a payload."""
 TIMESTAMP_MAX_US: Final = 2**63 - 1
-"""BEP 44's sequence number is a signed 64-bit integer."""
+"""The highest timestamp. In the DHT, it becomes a sequence number, which is a signed 64-bit integer."""
 
 
 @final

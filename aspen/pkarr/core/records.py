@@ -178,7 +178,7 @@ def _parse_owner(text: str, zone: bytes) -> bytes:
 
 def _write_message(records: list[PkarrRecord]) -> bytes:
     """Encode records as a DNS message. Names are compressed (RFC 1035 §4.1.4) to fit into 1000 bytes."""
-    # The mask only keeps `pack` from failing. With that many records, the caller rejects the message anyway.
+    # The mask keeps `pack` from failing on over 65,535 records. The caller rejects such a message as too big.
     answer_count = len(records) & _UINT16_MAX
     # The header has ID 0, and all sections but the answer section are empty.
     message = bytearray(_HEADER.pack(0, _RESPONSE_AUTHORITATIVE, 0, answer_count, 0, 0))

@@ -52,12 +52,14 @@ class Capacity:
     @property
     def headroom_packets(self) -> int:
         if self.max_packets < limits.PKARR_NEWCOMER_DIVISOR:
-            return 0  # The store is too small for eviction to spare new keys, so they would not survive.
+            # Eviction spares only a fraction of the newest keys. In a store this small, that is less than one
+            # key, so a key admitted into the headroom would be evicted right away.
+            return 0
         return max(self.max_packets // limits.PKARR_HEADROOM_DIVISOR, limits.PKARR_HEADROOM_MIN_PACKETS)
 
     @property
     def headroom_bytes(self) -> int:
-        """The headroom for bytes is larger than for packets, because eviction leaves pages partly empty."""
+        """The headroom above `max_bytes`. It is generous, because eviction leaves pages partly empty."""
         return max(self.max_bytes * limits.PKARR_HEADROOM_BYTES_FACTOR, limits.PKARR_HEADROOM_MIN_BYTES)
 
     @property
@@ -87,6 +89,7 @@ class Capacity:
 
     def is_far_from_limits(self, usage: PacketUsage) -> bool:
         """Return True if the store can't reach a limit within `PKARR_CAPACITY_FAR_MS`."""
+        # Lower both limits by a safety margin, and check that the usage is still below them.
         return self.limit_reached(usage, -limits.PKARR_FAR_PACKETS, -limits.PKARR_FAR_BYTES) is None
 
 

@@ -17,6 +17,7 @@ from aspen.pkarr.core.packet import SignedPacket
 from aspen.state.packets.table import PacketRecord
 
 _TAG: Final = re.compile(r'(?:W/)?"[^"]*"|[^\s,]+')
+"""Matches one entity tag in a list: either quoted, with an optional weak prefix `W/`, or a bare word."""
 _ANY: Final = "*"
 
 
@@ -35,7 +36,7 @@ class Conditions(NamedTuple):
     match: frozenset[str] | None
     none_match: frozenset[str] | None
     unmodified_since_us: int | None
-    """The last microsecond of the `If-Unmodified-Since` date, or None if the date is invalid."""
+    """The `If-Unmodified-Since` date, extended to the last microsecond of its second. None if invalid."""
 
     @classmethod
     def from_request(cls, request: Request) -> Conditions:

@@ -79,7 +79,7 @@ class PacketNetwork(Protocol):
         ...
 
     def publish(self, packet: SignedPacket, *, is_renewal: bool) -> None:
-        """Queue a packet for publication. It is dropped if the queue is full or a newer packet follows.
+        """Queue a packet for publication. It is dropped if the queue is full or a newer packet arrives.
 
         `is_renewal` indicates that the records are unchanged, which gives the packet a lower priority.
         """
@@ -134,7 +134,10 @@ class Intake:
         clock: PacketClock,
         future_ms: int,
     ) -> None:
-        """`future_ms` is how far a packet's timestamp may be ahead of this node's clock."""
+        """`life` determines how long packets are kept.
+
+        `future_ms` is how far a packet's timestamp may be ahead of this node's clock.
+        """
         self._proposer = proposer
         self._packets = packets
         self.policy = policy
@@ -221,7 +224,8 @@ class Intake:
                 self._tasks.start(self._publish_alone(put, packet, age))
         if self._renewals and not has_renewal_task:
             self._tasks.start(self._publish_renewals(delay_ms))
-        # While an entry is in flight, new packets wait briefly for it, so that they form a larger batch.
+        # While a log entry is in flight, new packets wait briefly for it, so that they form a larger batch.
+        # The batch counts as full if the next group of verified packets might not fit into it.
         is_batch_full = len(self._new_packets) + limits.PKARR_VERIFY_BATCH > limits.PKARR_PUT_BATCH
         if not self._has_entry_in_flight or is_batch_full:
             self._publish_new()
@@ -265,7 +269,8 @@ class Intake:
         self._check_future(packet, now_us)
         stored = self._packets.get(put.public_key)
         age = PacketAge.NEWER if stored is None else self._compare(packet, stored, now_us // 1_000)
-        # With entity tags, the outcome depends on the cluster's current state, so the replica can't decide.
+        # Conditions with entity tags must be checked against the cluster's current state. The replica may
+        # lag, so such a PUT is never rejected here.
         is_rejected = age is PacketAge.OLDER and not put.conditions.has_entity_tags
         # A PUT that causes no write doesn't count against the rate limits for writes.
         writer = None if is_rejected or age is PacketAge.DUPLICATE else put.client
@@ -279,7 +284,7 @@ class Intake:
     def _publish(self, group: Sequence[_Verified], age: PacketAge) -> None:
         """Propose a group of packets as one command.
 
-        This uses a callback, because a task would add a tenth to the cost of a single PUT.
+        The result arrives through a callback, because a task would make a single PUT about 10% more costly.
         """
         pairs = tuple([(put.public_key, put.payload_untrusted) for put, _ in group])
         # While a command waits for a leader, it can be dropped if its only client disconnects.
@@ -422,7 +427,7 @@ class Intake:
             await self._proposer.propose(self.policy.admission.with_sources(put, []))
 
     def is_allowed(self, public_key: bytes) -> bool:
-        """Return True if a key may publish. Other keys aren't looked up in the DHT either."""
+        """Return True if a key may publish. Keys that may not publish aren't looked up in the DHT either."""
         try:
             self.policy.check(public_key)
         except errors.HttpError:
@@ -433,10 +438,12 @@ class Intake:
 class RenewalDelay:
     """Delays re-signed packets with unchanged records, so that several of them can share one write.
 
-    iroh endpoints re-sign their packet every five minutes, even if nothing has changed. Each of these packets
-    must be written to the log. Otherwise, an older packet with different records could arrive late and win,
-    the client's next `If-Match` would refer to a timestamp that isn't stored, and other nodes would keep the
-    previous packet. However, the write doesn't change the records that are served, so it can wait.
+    iroh endpoints re-sign their packet every five minutes, even if nothing has changed. Such a packet doesn't
+    change the records that are served, so its write can wait. The write can't be skipped, for three reasons:
+
+    - An older packet with different records could arrive late and replace the stored packet.
+    - The client's next `If-Match` would refer to a timestamp that isn't stored.
+    - Other nodes would keep the previous packet.
     """
 
     def __init__(self) -> None:
@@ -445,8 +452,9 @@ class RenewalDelay:
     def next_ms(self, now_ms: int) -> int:
         """Return the delay for a packet that has just arrived.
 
-        There is no delay unless another packet arrived shortly before. Otherwise, the packet waits until the
-        next multiple of `PKARR_RENEWAL_BATCH_MS`, which is the same moment on all nodes.
+        If the previous packet arrived less than `PKARR_RENEWAL_BATCH_MS` ago, this packet waits until the
+        wall clock reaches a multiple of that interval, which is the same moment on all nodes. Otherwise,
+        there is no delay.
         """
         is_isolated = now_ms - self._last_ms >= limits.PKARR_RENEWAL_BATCH_MS
         self._last_ms = now_ms
@@ -459,7 +467,7 @@ def _is_batchable(put: Put, packet: SignedPacket) -> bool:
     return (
         put.conditions == NO_CONDITIONS
         and not unpublishes(packet.payload)  # Watchers get only one event type per entry.
-        and not put.trace.carried  # An entry has only one request ID.
+        and not put.trace.carried  # The request brought its own ID, and a log entry can record only one ID.
         and not (client is not None and client.has_closed())  # A write is cancellable only if it is alone.
     )
 

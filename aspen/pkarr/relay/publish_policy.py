@@ -29,7 +29,8 @@ from aspen.state.settings import LmdbSettings
 _LISTS_PREFIX: Final = "pkarr/"
 DENIED: Final = _LISTS_PREFIX + "denied/"
 ALLOWED: Final = _LISTS_PREFIX + "allowed/"
-"""Each list entry is a replicated setting that maps the prefix plus a z-base-32 key to a reason."""
+"""The name prefixes of the replicated settings that store the lists. Each listed key has one setting, whose
+name is the prefix plus the key in z-base-32, and whose value is the reason for the listing."""
 LIMITS: Final = ("put_per_address", "put_per_key", "put_in_all", "get_per_address", "watches")
 _DENIED_MESSAGE: Final = "this key is on the pkarr relay's deny list"
 
@@ -41,6 +42,7 @@ class PublishRules:
     put_per_address: Rate
     put_per_key: Rate
     put_in_all: Rate
+    """The limit on the total rate of PUTs from all clients."""
     get_per_address: Rate
     limit_loopback: bool
     """If True, the rate limits also apply to clients on this machine."""

@@ -127,7 +127,8 @@ class Relay:
         """Handle `PUT /{key}`, and report how many DHT nodes stored the packet, as pkarr's own relay does.
 
         The count is sent in a header even if it is 0, because pkarr's clients treat a missing header as 1.
-        Unlike in pkarr's relay, 0 isn't an error: the packet is durable, and the cluster serves it.
+        pkarr's relay treats a count of 0 as an error. Aspen doesn't, because the cluster has stored the
+        packet and serves it.
         """
         deadline_s = time.monotonic() + limits.DHT_REPORT_MS / 1_000
         packet = await self._accept(call, key_untrusted)
@@ -219,7 +220,7 @@ class Relay:
         """Return the `max-age` of a response.
 
         This is the packet's lowest TTL. With the `strict_ttl` setting, it is only the remainder of that TTL.
-        Without that setting, `/{key}` enforces a minimum, as pkarr's own relay does.
+        Without `strict_ttl`, the path `/{key}` enforces a minimum `max-age`, as pkarr's own relay does.
         """
         message = packet.payload[MESSAGE_START:]
         is_strict = self._retention.strict_ttl
@@ -262,8 +263,8 @@ def _at_root_path(handler: Handler) -> Handler:
 def _is_unmodified(request: Request, tag: str, modified_us: int) -> bool:
     """Return True if the client already has this packet. An entity tag overrides a date (RFC 9110 §13.2.2).
 
-    HTTP dates have a resolution of one second, in which several packets may be published. A date therefore
-    matches only a packet whose timestamp is no later than the very start of that second.
+    HTTP dates have a resolution of one second, and several packets may be published within that second. To be
+    safe, a packet counts as unmodified only if its timestamp is no later than the start of the given second.
     """
     if "If-None-Match" in request.headers:
         client_tags = request.if_none_match or ()

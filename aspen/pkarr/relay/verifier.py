@@ -7,7 +7,7 @@ The subprocess's standard input is a socket. It reads keys and payloads from tha
 byte per packet, the *verdict*, which indicates whether the packet is valid.
 
 The subprocess is only an optimization. If it rejects a packet, the packet is verified again inline to get the
-error. If it fails, all pending packets are verified inline.
+error message. If the subprocess exits or hangs, all pending packets are verified inline.
 """
 
 from __future__ import annotations

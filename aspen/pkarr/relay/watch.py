@@ -31,8 +31,10 @@ from aspen.state.ports import Proposer, require_data
 
 
 class PacketWatch:
-    """The watch handlers. Call `on_entries_applied` on the event loop whenever the replica has applied
-    entries."""
+    """The HTTP handlers of packet watches.
+
+    Call `on_entries_applied` on the event loop whenever the replica has applied log entries.
+    """
 
     def __init__(
         self,
@@ -64,7 +66,8 @@ class PacketWatch:
         if not self._idle_watchers:
             return
         page = self._events.page(first_index, PKARR_WATCH_BATCH)
-        # When in doubt, wake everyone. A spurious wake-up only makes a watcher read the replica again.
+        # If the changes were deleted or don't fit into one page, wake all watchers. A spurious wake-up only
+        # makes a watcher read the replica again.
         if page is None or page.more:
             affected = list(self._idle_watchers)
         else:
@@ -109,6 +112,7 @@ class PacketWatch:
             yield event
         finally:
             events.discard(event)
+            # `on_entries_applied` may have removed this set, and another watcher may have added a new one.
             if not events and self._idle_watchers.get(key) is events:
                 del self._idle_watchers[key]
 

@@ -171,6 +171,7 @@ class DnssecAdmin:
             if not waiting:
                 raise ZoneError.RuleBroken("no key is waiting for other providers", rule="rollover")
             for rollover in waiting:
+                # If the TTL of the other providers' DNSKEY records is unknown, use the default for a DS.
                 ttl_s = rollover.remote_ttl_s or DNSSEC_DS_TTL_S
                 ring = replace_rollover(
                     ring, rollover, msgspec.structs.replace(rollover, is_confirmed=True, remote_ttl_s=ttl_s)

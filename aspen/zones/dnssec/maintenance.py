@@ -65,7 +65,7 @@ class KeyReencryption:
     """Periodic leader task that re-encrypts private keys while the old cluster secret is still accepted.
 
     It runs often, because an operator may remove the old secret soon after a rotation. Any key that is still
-    encrypted with it would then be lost.
+    encrypted with the old secret would then be lost.
     """
 
     name: Final = "encryption of zone keys"
@@ -84,8 +84,8 @@ class KeyReencryption:
             if zone is None or commands.pop(SIGNING_KEY_SETTING.format(zone.zone_id), None) is None:
                 continue
             try:
-                # Store the keys with a zone change. It is conditional on the serial, so it can't overwrite a
-                # concurrent rollover.
+                # Store the keys through a zone change that leaves the key ring as it is. Such a change is
+                # conditional on the serial, so it can't overwrite the keys of a concurrent rollover.
                 await self._changes.renew_signatures(apex, change=lambda keys: keys.ring)
             except (SigningKeyUnusable, Overloaded, ZoneError) as error:
                 log.error("zone_key_not_encrypted", zone=name_to_text(apex), reason=str(error))
@@ -123,7 +123,10 @@ class SignatureRenewal:
 
     @property
     def interval_ms(self) -> int:
-        """The first run happens early, because signatures may have expired while the cluster was down."""
+        """The delay until the next run.
+
+        The first delay is short, because signatures may have expired while the cluster was down.
+        """
         return limits.DNSSEC_RENEW_MS if self._has_run else limits.DNSSEC_FIRST_SCAN_MS
 
     def rescan(self) -> None:
@@ -214,8 +217,7 @@ class KeyRollovers:
         query, the time of the next query, and the current interval."""
         self._has_run = False
         self.waiting = 0
-        """The number of signers that are waiting for their parent zone to change the DS, in order to finish a
-        rollover, become unsigned, or be trusted again."""
+        """The number of signers that are waiting for their parent zone to add, replace or remove a DS."""
         self._next_ds_check_ms = 0
         self._zones_with_ds: set[bytes] = set()
         """The zones without a rollover whose parent had the correct DS at this node's last check."""
@@ -223,7 +225,10 @@ class KeyRollovers:
 
     @property
     def interval_ms(self) -> int:
-        """The first run happens early, but after the first signature renewal, which some stages wait for."""
+        """The delay until the next run.
+
+        The first run follows shortly after the first signature renewal, which some stages have to wait for.
+        """
         return limits.DNSSEC_ROLLOVER_MS if self._has_run else 2 * limits.DNSSEC_FIRST_SCAN_MS
 
     async def run(self, now_ms: int, led_for_ms: int) -> bool:
@@ -271,8 +276,9 @@ class KeyRollovers:
     async def _check_ds(self, signer: Signer) -> None:
         """Check that the parent zone still has the DS. If not, return to the `JOIN` stage.
 
-        That stage restores the DS if the parent is in this cluster, and otherwise waits for it to reappear.
-        A zone whose external parent never had a DS is left alone, because resolvers may use a trust anchor.
+        The `JOIN` stage restores the DS if the parent is in this cluster, and otherwise waits for the DS to
+        reappear. If an external parent never had a DS, nothing happens: resolvers may have been configured
+        with a trust anchor for the zone instead.
         """
         apex = signer.apex
         keys = signer.keys()
@@ -339,10 +345,11 @@ class KeyRollovers:
             await self.advance(signer, now_s)
 
     async def _is_unregistered(self, apex: bytes, ring: KeyRing) -> bool:
-        """Return True if the parent zone answers NXDOMAIN, so no resolver can have cached unsigned answers.
+        """Return True if the parent zone answers NXDOMAIN for the zone.
 
-        This is only checked at an operator's request, because resolvers can reach a private zone without
-        going through its parent.
+        In that case, no resolver can have reached the zone and cached unsigned answers. This doesn't hold for
+        a private zone, which resolvers reach without going through its parent. The check therefore runs only
+        at an operator's request.
         """
         has_secondaries = self._zones.has(apex) and self._zones.notify_targets(apex)
         with local_parent(self._zones, apex) or nullcontext() as parent:
@@ -397,8 +404,8 @@ class KeyRollovers:
             return replace_rollover(
                 ring, rollover, msgspec.structs.replace(rollover, until_s=0, propagated_by_s=0, expires_s=0)
             )
-        # `spread_s` is when the secondaries should have the change. `until_s` is when the stage may end, or 0
-        # if that hasn't been computed yet.
+        # `propagated_by_s` is when the secondaries should have the change. `until_s` is when the stage may
+        # end, or 0 if that hasn't been computed yet.
         if rollover.propagated_by_s and now_s >= rollover.propagated_by_s:
             return replace_rollover(ring, rollover, await self._check_secondaries(apex, rollover, now_s))
         if now_s < rollover.until_s:
@@ -434,7 +441,8 @@ class KeyRollovers:
 
         The stage can end once caches have dropped the replaced records, which is one TTL after every server
         has the change (RFC 7583 §3.2.1). A secondary that missed the NOTIFY polls after REFRESH, and once
-        more after RETRY. It uses the timers of the version it has, so all versions in the journal count.
+        more after RETRY. A secondary takes these timers from its own, possibly outdated, copy of the zone.
+        The deadlines must therefore allow for the timers of every version in the journal.
         """
         serial = 0
         has_secondaries = False
@@ -450,15 +458,16 @@ class KeyRollovers:
         # Model replication within the cluster as one more version, with only a RETRY timer.
         replication_timers = (0, limits.DNSSEC_PROPAGATION_S, 0)  # REFRESH, RETRY, EXPIRE
         versions.append(_ZoneVersion(now_s, replication_timers, ttl_s))
-        spread_s = 0
+        propagated_by_s = 0
         expires_s = 0
         until_s = 0
         changed_at_s = now_s
         for replaced_at_s, (refresh_s, retry_s, expire_s), removed_ttl_s in reversed(versions):
-            # If the time is unknown (0), use that of the next version.
+            # If it is unknown (0) when this version was replaced, keep the time from the next newer version.
             changed_at_s = min(replaced_at_s, now_s) or changed_at_s
-            ttl_s = max(ttl_s, removed_ttl_s)  # An older version also had the records removed later.
-            spread_s = max(spread_s, changed_at_s + refresh_s + retry_s)
+            # Records that a later change removed were in this older version too, so their TTL counts here.
+            ttl_s = max(ttl_s, removed_ttl_s)
+            propagated_by_s = max(propagated_by_s, changed_at_s + refresh_s + retry_s)
             expires_s = max(expires_s, changed_at_s + expire_s)
             # A lagging secondary may still be serving this version.
             served_until_s = now_s if has_secondaries and changed_at_s + expire_s > now_s else changed_at_s
@@ -467,11 +476,11 @@ class KeyRollovers:
             )
         # A secondary stops answering after EXPIRE, so there is no need to wait for a longer REFRESH.
         until_s = min(until_s, now_s + limits.DNSSEC_LONGEST_WAIT_S - limits.DNSSEC_CLOCK_SKEW_S)
-        spread_s = min(spread_s, now_s + limits.DNSSEC_EXPIRE_S)
+        propagated_by_s = min(propagated_by_s, now_s + limits.DNSSEC_EXPIRE_S)
         return msgspec.structs.replace(
             rollover,
             until_s=until_s + limits.DNSSEC_CLOCK_SKEW_S,
-            propagated_by_s=spread_s if has_secondaries else 0,
+            propagated_by_s=propagated_by_s if has_secondaries else 0,
             expires_s=expires_s,
             serial=serial,
             waits_for="",
@@ -480,7 +489,7 @@ class KeyRollovers:
     async def _check_secondaries(self, apex: bytes, rollover: Rollover, now_s: int) -> Rollover:
         """Check whether all secondaries have the change, and return the updated rollover.
 
-        A secondary that lacks the change holds up the rollover until its copy of the zone expires.
+        A secondary that lacks the change delays the rollover, at most until its copy of the zone expires.
         """
         changed_apex = apex if self._zones.has(apex) else None
         if rollover.stage in PARENT_STAGES:
@@ -558,7 +567,9 @@ class KeyRollovers:
             )
         except NetworkError as error:
             answers = [ServerAnswer("its servers", failure=f"can't be found: {error}")]
-        if rollover.until_s:  # The wait is over. Only a DS that was changed back can extend it.
+        # If the wait for caches has just ended, ignore servers that fail. The wait restarts only if a server
+        # shows that the DS was changed back.
+        if rollover.until_s:
             answers = [answer for answer in answers if not answer.failure]
         ds_ttls_s = [answer.found.ttl for answer in answers if answer.found is not None]
         ttl_s = max([rollover.remote_ttl_s, *ds_ttls_s])
@@ -597,8 +608,8 @@ class KeyRollovers:
                 ring, rollover, msgspec.structs.replace(rollover, remote_ttl_s=old_ds.ttl)
             )
         if NS not in node:
-            # The zone isn't delegated, so the parent is unsigned: a signed parent delegates its children
-            # automatically. The DS is added once the delegation exists.
+            # A signed parent delegates its children automatically, so this parent must be unsigned. The DS
+            # will be added once the delegation exists.
             return ring if rollover.stage is Stage.JOIN else with_next_stage(ring, rollover, now_s)
         if edit is not None:
             require_success(await self._changes.submit(edit))
@@ -625,6 +636,7 @@ def _waits_for_parent(signer: Signer) -> bool:
     for rollover in keys.ring.rollovers:
         if rollover.until_s:
             continue  # The stage only waits for its deadline.
+        # When `_check_ds` finds that the DS has disappeared, it starts the `JOIN` stage with a non-zero TTL.
         has_lost_ds = rollover.stage is Stage.JOIN and rollover.remote_ttl_s != 0
         if has_lost_ds or rollover.stage in (Stage.SUBMIT, Stage.LEAVE):
             return True

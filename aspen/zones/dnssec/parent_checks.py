@@ -70,7 +70,7 @@ class ServerChecker:
         raise NetworkError("dns_unreachable", "the resolver can't find the parent zone")
 
     async def query_dnskeys(self, apex: bytes, names: Collection[bytes]) -> list[ServerAnswer]:
-        """Query a zone's nameservers for its DNSKEY records: `names`, plus any that the resolver returns."""
+        """Query a zone's DNSKEY records from the servers in `names` and any others in its NS records."""
         with suppress(NetworkError):  # The parent zone may still delegate to other nameservers.
             names = {*map(bytes.lower, names), *await self._nameservers(apex)}
         return await self._query_all(names, apex, DNSKEY)
@@ -137,8 +137,8 @@ async def _query_server(
         return ServerAnswer(server_name, make_rrset(rrtype, max(record.ttl for record in records), rdatas))
     if rrtype == DNSKEY:  # The zone's own server was queried, so its negative response is reliable.
         return ServerAnswer(server_name)
-    # Only trust a negative response from the parent zone. A server of the child zone would deny the DS no
-    # matter what the parent has.
+        # Trust a negative response only if its SOA is that of an ancestor zone. The DS is stored in the
+        # parent, so a server that has only the child zone would always respond that there is no DS.
     soa_owners = [record.owner.lower() for record in _records(reply, SOA)]
     if any(zone != qname and relative_to(qname, zone) is not None for zone in soa_owners):
         return ServerAnswer(server_name, is_nxdomain=reply[_RCODE_OFFSET] & _RCODE_MASK == Rcode.NXDOMAIN)

@@ -69,7 +69,7 @@ class Signers:
     """Creates the `Signer` for a zone or origin."""
 
     def __init__(self, changes: ZoneChanges, origins: Mapping[bytes, ZoneReader]) -> None:
-        """`origins` maps each pkarr origin to the built-in zone that serves it if no zone has its name."""
+        """`origins` maps each pkarr origin to its built-in zone, which is used if no such zone is stored."""
         self.changes = changes
         self.origins = origins
 
@@ -79,8 +79,8 @@ class Signers:
     def get_active(self, apex: bytes) -> Signer:
         """Return the signer that is currently responsible for `apex`.
 
-        This differs from `get` for an origin that isn't signed online. It may have been signed as a zone
-        before it became an origin, so the zone signer is returned.
+        This differs from `get` only for an origin that isn't signed online. Such a name may have been signed
+        as an ordinary zone before it became an origin, so this method returns its `OfflineSigner`.
         """
         signer = self.get(apex)
         return signer if signer.is_signed() else OfflineSigner(self, apex)
@@ -129,7 +129,7 @@ class Signer(ABC):
 
     @abstractmethod
     async def unsign(self, serial: int = 0) -> None:
-        """Disable signing but keep the keys. For a zone, a non-zero `serial` makes this conditional."""
+        """Disable signing, but keep the keys. If `serial` isn't 0, a zone must still have that serial."""
 
     @abstractmethod
     async def longest_ttl(self, keys: ZoneKeys) -> int | None:

@@ -126,7 +126,9 @@ async def _zone_status(signers: Signers, zone: LmdbZone) -> SigningStatus:
     expires_s = now_s + min_remaining_s
     renews_s = expires_s - DNSSEC_REFRESH_S
     keys: ZoneKeys | None = None
-    dnskey = max(dnssec[DNSKEY].rdatas)  # The flags come first, so this prefers a key with the SEP flag.
+    # Pick the key that the DS should refer to. The RDATA starts with the flags, so `max` prefers a key with
+    # the Secure Entry Point flag.
+    dnskey = max(dnssec[DNSKEY].rdatas)
     if zone.primaries:
         next_step = f"{name} is a secondary zone, signed by its primary."
     elif zone.presigned is not None:
@@ -197,7 +199,10 @@ def _describe_next_step(signers: Signers, apex: bytes, keys: ZoneKeys) -> str:
 
 
 def _most_urgent(ring: KeyRing) -> Rollover:
-    """Choose the rollover to report, preferring one without a deadline, which may need the operator."""
+    """Choose the rollover to report.
+
+    A rollover without a deadline (`until_s` is 0) sorts first, because it may be waiting for the operator.
+    """
     return ring.rollover_at(Stage.LEAVE, Stage.SETTLE) or min(
         ring.rollovers, key=lambda rollover: rollover.until_s
     )

@@ -46,7 +46,7 @@ class AliasEdit:
         aliases = (*self._other_aliases, *self.after.values())
         targets = {name_to_text(alias.owner): alias.target for alias in aliases}
         name = name_to_text(owner)
-        # Follow the chain of aliases from the target. Popping each link ensures that the loop ends.
+        # Follow the chain of aliases from the target. Each link is removed once used, so this terminates.
         next_name = name_to_text(target.lower())
         while next_name != name and next_name in targets:
             next_name = targets.pop(next_name).lower()
@@ -74,7 +74,7 @@ class AliasEdit:
         `InputError`.
         """
         check_editable(zone)
-        # For each name whose CNAME the updates affect, whether it has a CNAME after the last of them.
+        # Maps each name whose CNAME is added or deleted to whether it has a CNAME after all updates.
         has_cname = {
             update.owner: update.kind is ChangeKind.ADD for update in updates if _affects_cname(update)
         }

@@ -201,6 +201,7 @@ def _answering_owner(view: View, name: bytes) -> tuple[bytes, bytes]:
         return zone.apex, name
     while zone.node(name) is None:
         name = get_parent_name(name)
+    # `name` is now the closest existing ancestor. Prepend the label `*`, in wire format.
     return zone.apex, b"\x01*" + name
 
 

@@ -131,6 +131,7 @@ class ZoneAuthor:
     async def delete(self, apex: bytes, *, serial: int | None = None) -> ZoneResult:
         await self._proposer.barrier(Consistency.CONSISTENT)
         aliases = AliasEdit(self._zones, apex)
+        # Deleting the zone deletes all of its ALIAS records too.
         aliases.after.clear()
         return await self._propose(
             ZoneDelete(apex), aliases.attach_to(self._metadata._replace(serial=serial))
@@ -299,8 +300,9 @@ class ZoneAuthor:
 
         ALIAS records in the file are errors unless `allow_aliases` is set.
 
-        If `check_aliases` is given, it is called with the file's ALIAS records and may reject them. The zone
-        then gets exactly these aliases: an invalid alias fails the import, and no existing alias is kept.
+        If `check_aliases` is given, it is called with the file's ALIAS records and may reject them. Passing
+        it also makes the import strict: an invalid alias fails the import instead of being skipped, and the
+        zone keeps none of its existing aliases.
         """
         aliases: list[RecordChange] | None = [] if allow_aliases else None  # The parser fills this list.
         validator = ImportValidator(apex, drop_dnssec=drop_dnssec, presigned=presigned)
@@ -421,8 +423,8 @@ def _describe_record(record: ZoneRecord, ttl: int | None) -> str:
 def to_strict_update(edit: ZoneEdit, zone: ZoneReader) -> ZoneUpdate | None:
     """Convert an edit to the older `ZoneUpdate` command, for a cluster at feature level 1.
 
-    Missing TTLs are filled in from this replica. Returns None if a TTL is outside the range that a strict
-    `ZoneUpdate` allows.
+    The result has the `strict` flag, which allows only a limited range of TTLs. Returns None if a TTL is
+    outside that range. Missing TTLs are filled in from this replica.
     """
     # The TTL of each RRset, keyed by owner and type, after the changes processed so far.
     ttls: dict[bytes, dict[int, int]] = {}

@@ -3,9 +3,9 @@
 The HTTP API, the Python API, dynamic updates, imports and periodic leader tasks all go through this module.
 
 Signing uses optimistic concurrency. A signed change is only valid for the serial it was computed from, so it
-has to be signed again if another change is committed first. To avoid conflicting with itself, a node keeps a
-queue for each signed zone and proposes one command at a time. Queued changes by the same author are batched
-into the next command.
+has to be signed again if another change is committed first. To keep its own changes from conflicting with
+each other, a node queues them for each signed zone and proposes one command at a time. Queued changes by the
+same author are batched into the next command.
 """
 
 from __future__ import annotations
@@ -136,7 +136,8 @@ class ZoneChanges(UnsignedChanges):
         result = await propose_zone(self.proposer, command, metadata)
         if not isinstance(command, ZoneActivate) or result.status is not ZoneStatus.CONFLICT:
             return result
-        # For an import, CONFLICT means that it is valid but replaces a signed zone, so it needs signatures.
+        # For an import, CONFLICT means that the records are valid, but replace a signed zone. They have to be
+        # signed before they can be activated.
         apex = self._staged_apex(command)
         info = None if apex is None else self.zones.info(apex)
         if info is not None and info.presigned is not None:
@@ -258,7 +259,7 @@ class ZoneChanges(UnsignedChanges):
                 return serial_mismatch(metadata.serial, signed.serial)
             if signed.status is not ZoneStatus.DONE or not metadata.aliases:
                 return signed
-            # Only aliases and the serial change.
+            # No record changes, but some ALIAS does. Attach the aliases to a diff that only bumps the serial.
             diff = self._change_signer.renewal(command.apex, due=(), change=None)
             result = await propose_zone(self.proposer, diff or command, metadata)
             return msgspec.structs.replace(result, changed=0)
@@ -296,7 +297,7 @@ def _pop_batch(queue: deque[_QueuedChange]) -> list[_QueuedChange]:
     batch = [first]
     owners = _batchable_owners(first.command)
     size = len(first.command.changes)
-    # Metadata with anything besides an author has a precondition or ALIAS changes.
+    # Metadata that contains more than an author has a precondition or ALIAS changes, and can't be shared.
     has_only_author = first.metadata == ChangeMetadata(first.metadata.author)
     while queue and owners and has_only_author and queue[0].metadata == first.metadata:
         next_owners = _batchable_owners(queue[0].command)

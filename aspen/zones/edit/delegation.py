@@ -45,7 +45,7 @@ def local_parent(zones: LmdbZones, apex: bytes) -> LmdbZone | None:
 
 
 def signed_parent(zones: LmdbZones, origins: Collection[bytes], apex: bytes) -> LmdbZone | None:
-    """Return the parent zone if this cluster serves it and it is signed or is one of the pkarr `origins`."""
+    """Return the parent zone if it is in this cluster and is either signed or a pkarr origin."""
     parent = local_parent(zones, apex)
     return parent if parent is not None and (parent.signatures_id or parent.apex in origins) else None
 
@@ -64,7 +64,7 @@ def child_ds_records(parent: LmdbZone, apex: bytes) -> tuple[bytes, ...]:
 
 
 async def find_undelegated(zones: LmdbZones, origins: Collection[bytes], zone: ZoneReader) -> list[str]:
-    """Return the names of this cluster's zones and pkarr origins below `zone` that it doesn't delegate."""
+    """Return the names of the cluster's zones and origins that are below `zone`, but not delegated by it."""
     apex = zone.apex
     names: list[str] = []
     below = {origin for origin in origins if origin != apex and relative_to(origin, apex) is not None}
@@ -95,7 +95,10 @@ async def delegate(changes: UnsignedChanges, parents: Iterable[bytes]) -> _Rejec
 
 
 def _missing_delegation(zones: LmdbZones, apex: bytes, parent_apex: bytes) -> _Updates:
-    """Return the updates that delegate a zone from `parent_apex`, or none if that isn't its direct parent."""
+    """Return the updates that delegate the zone `apex` from `parent_apex`.
+
+    The list is empty if the delegation exists, or if `parent_apex` isn't the zone's direct parent.
+    """
     child = zones.get(apex)
     parent = local_parent(zones, apex)
     if child is None or not child.settings.enabled or parent is None or parent.apex != parent_apex:
@@ -151,7 +154,7 @@ def parent_edit(
 
 
 def _delegation_updates(parent: NodeLookup, apex: bytes, child: NodeLookup) -> _Updates:
-    """Return the updates that add a child's NS records and glue to its parent, unless it has a delegation."""
+    """Return the updates that copy a child's NS records and glue to its parent, unless it is delegated."""
     servers = (child(apex) or {}).get(NS)
     if servers is None or NS in (parent(apex) or {}):
         return []
@@ -179,6 +182,7 @@ def _removal_updates(parent: NodeLookup, apex: bytes, child: NodeLookup) -> _Upd
 
 
 def _in_bailiwick(apex: bytes, servers: Iterable[bytes]) -> list[bytes]:
+    """Return the nameservers whose names are inside the zone `apex`, and which therefore need glue."""
     return [name.lower() for name in servers if relative_to(name.lower(), apex) is not None]
 
 

@@ -155,7 +155,10 @@ class FullZoneSigner:
         return result or command
 
     def _published_dnskeys(self, apex: bytes, txn: Txn, zone: ZoneInfo, keys: ZoneKeys) -> RRset:
-        """Return the DNSKEY RRset of a presigned zone. Raises `ZoneError.RuleBroken` unless it has `keys`."""
+        """Return the DNSKEY RRset of a presigned zone.
+
+        Raises `ZoneError.RuleBroken` if any of `keys` is missing from that RRset.
+        """
         dnskeys = Content(txn, self._store.tables["rrsets"], zone.signatures_id, apex).get(apex)[DNSKEY]
         if not {key.dnskey for key in keys.published} <= set(dnskeys.rdatas):
             raise ZoneError.RuleBroken(
@@ -201,7 +204,10 @@ class FullZoneSigner:
     async def _sign_and_stage(
         self, job: _SigningJob, content_id: int, before: PreviousRecords | None, *keep_alive: Stage
     ) -> Stage:
-        """Sign the records of `content_id` and stage the DNSSEC records, keeping other stages alive."""
+        """Sign the records of `content_id`, and stage the resulting DNSSEC records.
+
+        The stages in `keep_alive` are prevented from expiring in the meantime.
+        """
         apex = job.apex
         foreign_keys = self._foreign_keys(job, job.snapshot, job.zone)
         signer = self._change_signer.signer(apex, job.keys, foreign_keys)

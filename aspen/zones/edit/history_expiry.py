@@ -19,7 +19,7 @@ class _Cutoffs(NamedTuple):
     copies_ms: int
     """Retained copies of replaced or deleted zones that are older than this have expired."""
     latest_ms: int
-    """A timestamp later than this is so far in the future that the clock must have been wrong."""
+    """A timestamp later than this can only have come from a wrong clock."""
 
 
 class HistoryExpiry:
@@ -29,14 +29,18 @@ class HistoryExpiry:
     interval_ms: ClassVar[int] = limits.HISTORY_CHECK_MS
 
     def __init__(self, proposer: Proposer, store: TableStore, cutoff_ms: Cutoff) -> None:
+        """`cutoff_ms(age_ms)` returns the timestamp before which an event is older than `age_ms`."""
         self._proposer = proposer
         self._store = store
-        self._cutoff_ms = cutoff_ms
+        self._compute_cutoff_ms = cutoff_ms
 
     async def run(self, now_ms: int, led_for_ms: int) -> bool:
+        """Trim the histories. Always return False, because no work is left for an immediate second run."""
         cutoffs = _Cutoffs(
-            entries_ms=self._cutoff_ms(limits.HISTORY_MS),
-            copies_ms=self._cutoff_ms(limits.HISTORY_COPY_RETENTION_MS),
+            entries_ms=self._compute_cutoff_ms(limits.HISTORY_MS),
+            copies_ms=self._compute_cutoff_ms(limits.HISTORY_COPY_RETENTION_MS),
+            # A timestamp may be ahead by up to one retention period. This bounds how long a wrong clock can
+            # exempt an entry from the size limits.
             latest_ms=now_ms + limits.HISTORY_COPY_RETENTION_MS,
         )
         for command in await asyncio.to_thread(self._expiry_commands, cutoffs):
@@ -53,8 +57,11 @@ class HistoryExpiry:
             for apex, span in spans.items():
                 while span.size > max_size:
                     span = _without_oldest(table, apex, span)
-                # Each command removes a limited number of entries, oldest first.
-                boundaries = range(span.first, table.span(apex).first, -limits.HISTORY_TRIM_ENTRIES)
+                # `span` is what should remain, and `stored_span` is what exists now. One command can remove
+                # only a limited number of entries, so split the difference into steps. Counting backwards
+                # makes the last step end exactly at `span.first`.
+                stored_span = table.span(apex)
+                boundaries = range(span.first, stored_span.first, -limits.HISTORY_TRIM_ENTRIES)
                 commands += [
                     ZoneTrimHistory(apex, entries_before=number, copies_before=0)
                     for number in reversed(boundaries)
@@ -70,10 +77,11 @@ def _trim_to_zone_limits(table: HistoryTable, apex: bytes, span: Span, cutoffs: 
         is_full = count > limits.HISTORY_ZONE_ENTRIES or (count > 1 and span.size > limits.HISTORY_ZONE_BYTES)
         # A recent import or deletion is exempt from the size limits, because undoing it requires its entry
         # and all later ones. Transfers from a primary don't count as imports.
-        replaced_zone = (
-            oldest.kind in (Kind.IMPORTED, Kind.DELETED) and oldest.author.way is not ChangeChannel.TRANSFER
+        channel = oldest.author.way
+        is_import_or_deletion = (
+            oldest.kind in (Kind.IMPORTED, Kind.DELETED) and channel is not ChangeChannel.TRANSFER
         )
-        is_protected = replaced_zone and cutoffs.copies_ms <= oldest.at_ms <= cutoffs.latest_ms
+        is_protected = is_import_or_deletion and cutoffs.copies_ms <= oldest.at_ms <= cutoffs.latest_ms
         is_expired = oldest.at_ms < cutoffs.entries_ms
         must_remove = is_expired or (is_full and not is_protected)
         if not must_remove:
@@ -100,7 +108,8 @@ def _evict_copies(table: HistoryTable, cutoffs: _Cutoffs) -> Iterator[ZoneTrimHi
     """Return the commands that evict retained copies of replaced and deleted zones.
 
     Copies older than `HISTORY_COPY_RETENTION_MS` are always evicted. If the remaining ones have too many
-    records in total, copies are evicted oldest first, starting with those whose zone has a newer copy.
+    records in total, more are evicted: first the copies that a newer copy of the same zone supersedes, and
+    then the rest, oldest first.
     """
     copies = list(table.retained_copies())
     newest = {apex: number for apex, number, _ in copies}

@@ -93,7 +93,9 @@ class ZoneImport(AbstractAsyncContextManager["ZoneImport"]):
                 self._nsec3param = b""
             elif self._nsec3param:
                 await self._stages[ZonePart.NSEC3].flush()
-            elif not may_be_unsigned:  # A secondary zone's primary may still be building the NSEC3 chain.
+            # NSEC3 records without an NSEC3PARAM are tolerated in a secondary zone (`may_be_unsigned`),
+            # because its primary may still be building the NSEC3 chain.
+            elif not may_be_unsigned:
                 self._validator.add_parse_error(
                     MasterFileError(0, "the zone has NSEC3 records but no NSEC3PARAM")
                 )
@@ -159,8 +161,8 @@ class ZoneImport(AbstractAsyncContextManager["ZoneImport"]):
                 if record.rrtype == RRSIG:
                     self._expires_s = min(self._expires_s, expiration(record.rdata))
                 if record.rrtype == RRSIG or record.ttl > limits.TTL_MAX_S:
-                    # An RRSIG is served with the TTL of the RRset it covers. A TTL that is too large is
-                    # treated as zero (RFC 2181 §8).
+                    # An RRSIG needs no TTL, because it is served with the TTL of the RRset that it covers.
+                    # For other records, a TTL that is too large is treated as zero (RFC 2181 §8).
                     entry = entry._replace(record=record._replace(ttl=0))
                 if record.rrtype == NSEC3PARAM and record.owner == self._apex:
                     flags = record.rdata[_NSEC3PARAM_FLAGS_OFFSET]

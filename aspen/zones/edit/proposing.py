@@ -53,8 +53,8 @@ class ChangeMetadata(NamedTuple):
     displaced: tuple[ZoneRecord, ...] = ()
     """The address records that new ALIAS records overwrite, which the history keeps for undo."""
     must_be_atomic: bool = False
-    """What to do while the cluster's feature level is too low for `ZoneAttributed`. If True, the change is
-    rejected. If False, the bare command is proposed first and the alias changes follow separately."""
+    """Matters only while the cluster's feature level is too low for `ZoneAttributed`. If True, the change is
+    then rejected. If False, the bare command is proposed first, and the alias changes follow separately."""
 
     def wrap(self, command: ZoneCommand) -> ZoneCommand:
         """Wrap the command in a `ZoneAttributed`, or return it unchanged if it needs no history entry."""

@@ -53,7 +53,7 @@ class Encryptor(Protocol):
 class KeyStore:
     """The DNSSEC private keys of zones and pkarr origins, stored encrypted in the replicated settings.
 
-    A `zone_id` is an integer for a zone, and the name of the key ring for an origin.
+    The `zone_id` parameters accept either a zone's integer ID or, for an origin, the name of its key ring.
     """
 
     def __init__(self, settings: LmdbSettings, encryptor: Encryptor) -> None:
@@ -133,6 +133,7 @@ def new_keys(
         while True:
             secret = new_rsa_secret() if algorithm == RSASHA256 else new_secret(os.urandom(RANDOM_BYTES))
             key = StoredKey(secret, algorithm, role, now_s)
+            # The tag depends on the key's flags, so check the tag that the key would have as a ZSK too.
             tags = {ZoneKey(key).tag, ZoneKey(as_zsk(key)).tag}
             if used_tags.isdisjoint(tags):  # Signatures identify their key by its tag.
                 break

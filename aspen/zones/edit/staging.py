@@ -1,4 +1,4 @@
-"""Uploads imported records or signatures to the cluster in chunks, which are staged until activation.
+"""Uploads imported records or signatures to the cluster in chunks. Such an upload is called a *stage*.
 
 Proposing a chunk is idempotent. A chunk with an unknown outcome is simply proposed again, so a stage survives
 a leader change. Staged records aren't served until a separate command activates them.
@@ -104,7 +104,8 @@ class Stage(AbstractAsyncContextManager["Stage"]):
                 with self._pace:  # Concurrent reads and writes wait while a chunk is applied.
                     result = await self._propose_with_retries(chunk)
             except CommandTooLarge:
-                # The chunk's names already have many records. Split it to touch fewer names per command.
+                # The command's cost includes the records already staged at its names. Split the chunk, so
+                # that each command touches fewer names.
                 middle = len(records) // 2
                 await self._send(records[:middle])
                 await self._send(records[middle:])

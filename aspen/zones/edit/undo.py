@@ -67,7 +67,8 @@ def _current_zone_entries(history: ZoneHistory) -> Iterator[Entry]:
     """Yield the current zone's entries, newest first, skipping those of deleted zones with the same name."""
     if history.zone is None:
         return
-    # While `restored` is set, entries are skipped until the deletion that this restoration undid.
+    # Between a deletion and its restoration, other zones of this name may have existed. After a `RESTORED`
+    # entry, which `restored` remembers, skip all entries up to and including the matching deletion.
     restored = None
     for entry in history.entries():
         if restored is None:
@@ -249,19 +250,20 @@ class PastChange:
         """
         version = _Version(self._now.stored, dict(self._now.nodes))
         async for [entry] in Pace().batches(_current_zone_entries(self._history), 1):
-            is_later = entry.number != target.number and not since  # True if the entry is to be preserved.
+            must_preserve = entry.number != target.number and not since  # A later entry that isn't undone.
             if entry.number < target.number:
                 break
             if entry.kind is Kind.RESTORED:
-                continue  # It only restores the aliases removed by the deletion, which is skipped too.
+                # A restoration only reverses a deletion, and `_current_zone_entries` skips that deletion.
+                continue
             if entry.number == target.number and not since:
                 self._after = _Version(version.stored, dict(version.nodes))
             if entry.kind is Kind.IMPORTED and not entry.listed:
-                version = self._before_import(entry, version, is_later)
-            if not is_later:
+                version = self._before_import(entry, version, must_preserve)
+            if not must_preserve:
                 _check_still_present(entry, version)
             for owner, rrtype, _, _ in (*entry.removed, *entry.added):
-                if is_later:
+                if must_preserve:
                     for touched in _ALIAS_RELATED_TYPES if rrtype == ALIAS else (rrtype,):
                         self._later_changes[owner, touched] = entry
                 elif self._affected_owners is not None:
@@ -272,11 +274,11 @@ class PastChange:
                 return
         raise _other_zone_error()
 
-    def _before_import(self, entry: Entry, after: _Version, is_later: bool) -> _Version:
+    def _before_import(self, entry: Entry, after: _Version, must_preserve: bool) -> _Version:
         retained = self._history.before(entry)
         if retained is None:
             raise ZoneError.NotKept(f"the records that serial {entry.serial} replaced are no longer retained")
-        if is_later:
+        if must_preserve:
             self._later_imports.append((entry, retained, after))
         else:
             self._affected_owners = None
@@ -288,7 +290,10 @@ class PastChange:
         return before
 
     def rrsets(self) -> Iterator[ChangedRRset | None]:
-        """Yield the RRsets that the change modified, and now and then None so that the caller can pause."""
+        """Yield the RRsets that the change modified.
+
+        None is yielded in between now and then, which gives the caller a chance to yield to the event loop.
+        """
         if self._affected_owners is None:
             changes = compare(self._before.walk(), self._after.walk())
         else:
@@ -339,7 +344,8 @@ class PastChange:
         """Yield the current zone's nodes with the change undone."""
         for owner, node in self._now.walk():
             yield owner, self._revert_node(owner, node)
-        # Add the names that no longer exist. The empty nodes let the caller yield to the event loop.
+        # Add the names that no longer exist. For all other names, yield an empty node, which adds no records
+        # but gives the caller a chance to yield to the event loop.
         for owner, _ in self._before.walk():
             yield owner, {} if self._now.node(owner) else self._revert_node(owner, {})
 

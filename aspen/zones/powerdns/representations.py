@@ -36,6 +36,7 @@ ZONE_DETAILS: Final = {
 """The fields that are returned for a single zone, but not in a list of zones."""
 _TYPES_WITH_HEX_DATA: Final = frozenset({"DS", "CDS", "DLV", "SSHFP", "TLSA", "SMIMEA", "ZONEMD"})
 _NEEDLESS_QUOTES: Final = re.compile(r'( (?:mandatory|alpn|port|ipv[46]hint)=)"([^"\\ ;()]+)"')
+"""Matches an SVCB parameter such as ` alpn="h2"`, whose value PowerDNS would print without the quotes."""
 _DS_DIGESTS: Final = (2, 4)  # SHA-256 and SHA-384.
 _LOC_SPACES_WITHOUT_SIZES: Final = 8
 """The number of spaces in LOC data that has only latitude, longitude and altitude."""
@@ -99,7 +100,8 @@ def zone_json(fields: dict[str, object], rrsets: Iterable[RecordSetView], type_t
             yield ""  # An empty piece lets the caller yield to the event loop.
             continue
         records = [{"content": record_content(rrset.type, data), "disabled": False} for data in rrset.data]
-        # The field order matters: acme.sh takes everything from the name to the next `]` as the records.
+        # The field order matters. The acme.sh client doesn't parse the JSON, but takes the text from the name
+        # to the next `]` as the records.
         entry = {"comments": (), "name": rrset.name, "records": records, "ttl": rrset.ttl, "type": rrset.type}
         yield separator + _json(entry)
         separator = ","

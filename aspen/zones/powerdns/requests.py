@@ -125,7 +125,7 @@ async def to_record_changes(
 ) -> list[RecordChange]:
     """Translate RRsets into record changes. Deletions come first, so the order of the RRsets doesn't matter.
 
-    `aliased` contains the names that have an ALIAS. A non-empty `changetype` overrides each RRset's own.
+    `aliased` contains the names that have an ALIAS. If `changetype` is given, it applies to all RRsets.
     """
     seen: set[tuple[str, str, str]] = set()
     deletions: list[RecordChange] = []
@@ -194,7 +194,8 @@ async def to_zone_file(
 ) -> AsyncIterator[bytes]:
     """Yield a zone file for the zone in a request, whose RRsets have been translated to `changes`.
 
-    For a new zone, `defaults` are the default nameservers, and missing SOA and NS records are added.
+    For a new zone, `defaults` contains the default nameservers, and missing SOA and NS records are added. For
+    an existing zone, `defaults` is None.
     """
     if zone.zone:
         yield zone.zone.encode()

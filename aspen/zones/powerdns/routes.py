@@ -93,7 +93,8 @@ class PowerDnsRoutes:
         if not (call.caller.may_read(zone_resource(apex)) and self._zones.has(apex)):
             raise ZoneError.NotFound(f"there is no zone {name_to_text(apex)}")
         if call.route.operation.method != "GET":
-            # Clients send NOTIFY and RECTIFY after changing records, so these need no broader permission.
+            # PowerDNS clients send NOTIFY and RECTIFY after changing records. These two operations therefore
+            # require only the permission to change some records, like the change itself.
             if call.route.operation in (operations.CHANGE, operations.NOTIFY, operations.RECTIFY):
                 call.caller.require_record_access(apex, ())
             else:
@@ -152,8 +153,8 @@ class PowerDnsRoutes:
             fields |= representations.ZONE_DETAILS
             if not call.query.get("rrsets", True):
                 return fields
-            only = parse_name(name, ROOT).lower() if name else None
-            rrsets = user_rrsets(zone, self._aliases.in_zone(apex), only)
+            only_owner = parse_name(name, ROOT).lower() if name else None
+            rrsets = user_rrsets(zone, self._aliases.in_zone(apex), only_owner)
             return await send_zone(call, apex, JSON, representations.zone_json(fields, rrsets, rrset_type))
 
     async def export(self, call: Call, apex: bytes) -> web.StreamResponse:
@@ -188,9 +189,8 @@ class PowerDnsRoutes:
         is_secondary = was_secondary if requested.is_secondary is None else requested.is_secondary
         primaries = (requested.masters or old_primaries) if is_secondary else ()
         if primaries != old_primaries or is_secondary != was_secondary:
-            call.caller.require_access(
-                ALL_ZONES, write=True
-            )  # Setting primaries lets the node connect to any address.
+            # Whoever sets the primaries can make the node connect to any address.
+            call.caller.require_access(ALL_ZONES, write=True)
             if is_secondary:
                 await self._secondary_zones.make_secondary(
                     apex, primaries, _request_author(call), replace=True
@@ -291,6 +291,7 @@ class PowerDnsRoutes:
     async def delete_key(self, call: Call, apex: bytes, tag: str) -> None:
         await self.key(call, apex, tag)
         key_types = sorted(str(key["keytype"]) for key in self._keys_by_tag(apex).values())
+        # Outside a rollover, a zone has either one CSK, or one KSK and one ZSK.
         is_rolling_over = key_types not in (["csk"], ["ksk", "zsk"])
         if is_rolling_over:
             raise InputError(

@@ -1,8 +1,8 @@
 """The catalog zone (RFC 9432, version 2), which tells secondaries which of the cluster's zones to transfer.
 
-It is an ordinary zone whose name is stored in a cluster setting. The leader adds and removes the member
-zones. Each member's label is its zone ID. IDs are never reused, so secondaries notice when a zone has been
-deleted and recreated.
+It is an ordinary zone whose name is stored in a cluster setting. The leader maintains one PTR record in it
+for each member zone, at `<zone ID>.zones.<catalog>`. A zone that is deleted and recreated gets a new ID, so
+secondaries can tell that it is a different zone.
 """
 
 from __future__ import annotations

@@ -4,8 +4,8 @@ This code runs in the node process. Datagrams are forwarded by the UDP workers, 
 TCP, TLS and QUIC connections. A message with a TSIG record is verified first, and its response is signed.
 AXFR and IXFR are answered from the replica, while an UPDATE is proposed to the Raft log.
 
-Responses are passed to a `send` callback one message at a time. It blocks while the client isn't reading,
-which provides backpressure for transfers.
+Responses are passed to a `send` callback one message at a time. The callback blocks while the client isn't
+reading, which provides backpressure for transfers.
 """
 
 from __future__ import annotations
@@ -117,7 +117,7 @@ class PrimaryHandler:
         if len(message) < HEADER_BYTES or message[FLAGS_OFFSET] & FLAG_QR:
             return
         if self._view().status.staleness is Staleness.NO_DATA:
-            # The reply is unsigned, because the TSIG keys are part of the missing data.
+            # The replica has no data yet, and so no TSIG keys either. The reply can't be signed.
             await send(_failure_reply(DnsRequest(message, client, transport, signer=None), _NO_DATA))
             return
         signer = None
@@ -204,7 +204,7 @@ class PrimaryHandler:
             await send(reply.message)
 
     async def _barrier(self, consistency: str) -> Outcome | None:
-        """Wait for the read barrier that a zone requires. Return the failure if it can't be passed."""
+        """Wait until the replica is as fresh as a zone requires. Return None, or the failure to report."""
         try:
             await self._proposer.barrier(Consistency(consistency))
         except ProposalError as error:

@@ -3,9 +3,9 @@
 `Notifier` notifies a zone's secondaries when the zone changes. Every node has the same zones, but only the
 leader sends NOTIFY, so that a secondary is notified of each change once.
 
-- **Detecting changes.** After the node has applied commands, `_notify_changed_zones` checks the serial of
-  every zone that has secondaries against the last serial sent. Changes within `NOTIFY_DELAY_MS` share one
-  NOTIFY. A new leader sends NOTIFY for all zones, because it doesn't know what the previous leader sent.
+- **Detecting changes.** After the node has applied commands, `_notify_changed_zones` compares each zone's
+  serial with the last serial sent. Changes within `NOTIFY_DELAY_MS` share one NOTIFY. A new leader sends
+  NOTIFY for all zones, because it doesn't know what the previous leader sent.
 - **Retries.** `_notify` repeats a NOTIFY with exponential backoff until it is answered, at most
   `NOTIFY_TRIES` times (RFC 1996 §3.6). If the zone changes again, it starts over with the new serial.
 
@@ -86,8 +86,8 @@ class Notifier:
         pace = Pace()
         while True:
             await self._state_changed.wait()
-            # The delay coalesces changes into one NOTIFY. It also lets the followers apply them, since a
-            # secondary may request the transfer from any node.
+            # The delay coalesces changes into one NOTIFY. It also gives the Raft followers time to apply the
+            # changes, since a secondary may request the transfer from any node.
             await asyncio.sleep(limits.NOTIFY_DELAY_MS / 1_000)
             self._state_changed.clear()
             try:
@@ -118,7 +118,7 @@ class Notifier:
         for apex, zone in self._notified_zones.items():
             # A zone that wasn't listed before has no old targets, so all of its targets are notified.
             old = before.get(apex) or NotifyingZone(apex, targets=(), serial=zone.serial)
-            if old is zone or old == zone:
+            if old is zone or old == zone:  # The identity check is only a shortcut.
                 continue  # The common case: the zone is unchanged.
             self._cancel(apex, set(old.targets) - set(zone.targets))
             for target in zone.targets:
@@ -253,7 +253,8 @@ class NotifyRecorder:
         try:
             await asyncio.sleep(max(limits.NOTIFY_RECORD_DELAY_MS, remaining_ms) / 1_000)
         finally:
-            del self._pending[apex]  # A NOTIFY that arrives from now on may be for a later change.
+            # From now on, a new NOTIFY may announce a later change, so it must cause another write.
+            del self._pending[apex]
         self._last_stored_at_s[apex] = time.monotonic()
         zone = self._zones.info(apex)
         if zone is not None:

@@ -46,7 +46,7 @@ NOT_AUTHORITATIVE: Final = Outcome(Rcode.NOTAUTH, EDE_NOT_AUTHORITATIVE)
 
 
 class RefusalLog:
-    """A rate-limited log of refused messages. Each line reports how many of its kind were suppressed."""
+    """A rate-limited log of refused messages. Each line reports how many similar lines were suppressed."""
 
     def __init__(self, now_s: Callable[[], float]) -> None:
         self._now_s = now_s

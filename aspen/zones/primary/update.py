@@ -74,7 +74,7 @@ _PREREQUISITES: Final = {
     CLASS_ANY: (PrerequisiteKind.NAME_IN_USE, PrerequisiteKind.RRSET_EXISTS),
     CLASS_NONE: (PrerequisiteKind.NAME_NOT_IN_USE, PrerequisiteKind.RRSET_ABSENT),
 }
-"""The meaning of a prerequisite by its class: first if its type is ANY, then if it is any other type."""
+"""Maps a prerequisite's class to two meanings: one for the type ANY, and one for all other types."""
 
 
 class UpdateSections(NamedTuple):
@@ -84,7 +84,7 @@ class UpdateSections(NamedTuple):
     """The zone's name in lower-cased wire format."""
     zclass: int
     end: int
-    """The end of the zone section, which is `message[HEADER_BYTES:end]` in the client's original case."""
+    """The offset at which the zone section ends. Replies echo the section, in the client's letter case."""
     edns: Edns | None
     prerequisites: list[RecordView]
     changes: list[RecordView]
@@ -243,8 +243,8 @@ class Updates:
     async def _apply_once(self, request: DnsRequest, sections: UpdateSections) -> Outcome:
         """Apply an update at most once. Retransmissions get the same result as the original.
 
-        A signed message is recognized by its MAC, regardless of its source address. So this node doesn't
-        apply a replayed message again while its signature is valid.
+        A signed message is recognized by its MAC, regardless of its source address. This also keeps the node
+        from applying a replayed message again while its signature is valid.
         """
         if request.signer is not None:
             sender = request.signer.mac
@@ -276,7 +276,8 @@ class Updates:
         if request.signer is not None and request.signer.key.update_rules:
             rules = request.signer.key.update_rules  # The names and types to which this key is restricted.
             touched = [(change.owner, change.rrtype) for change in command.changes]
-            # Deleting an ALIAS implicitly needs permission for the name's addresses.
+            # Deleting a name or adding a CNAME also deletes any ALIAS there, and with it the name's A and
+            # AAAA records. The key needs permission for those types too.
             deleted_aliases = {change.owner for change in command.changes if deletes_alias(change)}
             if deleted_aliases:
                 deleted_aliases &= AliasEdit(self._changes.zones, sections.apex).before.keys()

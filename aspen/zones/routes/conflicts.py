@@ -44,8 +44,8 @@ async def check_expected(zones: LmdbZones, aliases: Aliases, apex: bytes, change
                 conflicts[owner, type_text] = {"name": name_to_text(owner), "type": type_text, "now": current}
     if not conflicts:
         return serial
-    # Attribute each conflict to the latest history entry that changed the RRset. Entries come newest first,
-    # and the `|` below keeps the author and time that a newer entry has set.
+    # Attribute each conflict to the latest history entry that changed the RRset. Entries come newest first.
+    # The right-hand side of `|` takes precedence, so an older entry never overwrites the author and time.
     with ZoneHistory(zones.store, apex) as history:
         async for [entry] in Pace().batches(islice(history.entries(), limits.HISTORY_PAGE), 1):
             changed = {(record.owner, type_name(record.rrtype)) for record in entry.removed + entry.added}

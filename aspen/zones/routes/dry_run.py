@@ -1,7 +1,7 @@
 """Dry runs of zone operations, under `/v1/dry-run/zones`.
 
 A dry run calls the handler of the real operation, but its commands are applied to an in-memory overlay of the
-local replica. So it reports exactly the errors and warnings that the real operation would.
+local replica. It therefore reports exactly the errors and warnings that the real operation would.
 
 An import is the exception, because a zone may not fit in memory. Its records are uploaded to the cluster in
 chunks as usual (see `aspen.zones.edit.staging`), but they are discarded when the dry run ends.
@@ -73,7 +73,8 @@ class DryRunProposer:
             result = await asyncio.to_thread(
                 machine.apply, layer, index, self._now_ms(), encode_command(command)
             )
-            # Drop a layer without writes. Its snapshot would hide chunks that are staged later.
+            # Keep the layer only if it has writes. A layer reads from a fixed snapshot of the replica, so it
+            # wouldn't see the chunks that are staged later.
             self.store.layer = layer if layer.written else None
             return result
         return await self._real.propose(command)
@@ -91,7 +92,7 @@ def add_dry_runs(router: Router, begin: Callable[[], tuple[DryRunProposer, Route
 async def _run(
     begin: Callable[[], tuple[DryRunProposer, Router]], operation: Operation, call: Call, *args: Any
 ) -> DryRun:
-    """Run the handler of the operation `operation` against an overlay, and report what it changed.
+    """Run the handler of `operation` against an overlay, and report what it changed.
 
     `args` are the handler's arguments: the apex, if the path has one, and then the request body.
     """
@@ -124,7 +125,7 @@ async def _run(
 async def _report_differences(
     report: DryRun, proposer: DryRunProposer, apex: bytes, names: list[bytes]
 ) -> None:
-    """Add the differences at `names` to the report, or those in the whole zone if `names` is empty."""
+    """Add the changed RRsets to the report. If `names` isn't empty, compare only those names."""
     layer = proposer.store.layer or Layer(proposer.store.read())
     proposer.store.layer = layer
     old_store = Overlay(proposer.store.real, Layer(layer.base))
@@ -158,8 +159,8 @@ async def _report_differences(
 async def _report_warnings(report: DryRun, before: LmdbZone, zone: LmdbZone, names: list[bytes]) -> None:
     """Add the lint warnings that the change would introduce to the report.
 
-    If the change removes records, the whole zone is checked unless it is too large, because any other name
-    may refer to them.
+    If the change removes records, the whole zone is checked, because any other name may refer to the removed
+    records. In all other cases, and in a large zone, only `names` are checked.
     """
     whole_zone = report.lost and zone.counters().records <= limits.ZONE_AUTO_CHECK_RECORDS
     names_to_check = [None] if whole_zone else {*names}  # None stands for the whole zone.

@@ -1,7 +1,7 @@
 """The dyndns2 protocol at `/nic/update`, which routers and dynamic DNS clients use to update addresses.
 
 The route is on the public listener and accepts only tokens with limited permissions. The admin token is too
-powerful to store in a home router, and the public listener must not let anyone test guesses of it.
+powerful to store in a home router. Accepting it would also let anyone on the internet try to guess it.
 """
 
 from __future__ import annotations
@@ -99,7 +99,8 @@ class DynDns:
             reason = f"too many updates from your address: the limit is {limits.DYNDNS_PER_S} per second"
             raise HttpError(429, "rate_limited", reason, headers={"Retry-After": retry_after(wait_s)})
         user, password = _parse_credentials(headers.get("Authorization", ""))
-        if password:  # Clients give up after `badauth`, so make sure that the replica has the latest tokens.
+        # Clients give up after `badauth`, so make sure that the replica has the latest tokens.
+        if password:
             await self._changes.proposer.barrier(Consistency.CONSISTENT)
         caller = self._find_token(password)
         if caller is None:
@@ -177,7 +178,8 @@ class DynDns:
 def _reject(caller: Caller, error: HttpError | ZoneError) -> str:
     """Log a rejected update and return its response line.
 
-    The line omits the reason, because some clients treat any response that contains `good` as a success.
+    The line omits the reason, because some clients treat any response that contains the word `good` as a
+    success, and the reason could contain that word.
     """
     log.info("dyndns_update_rejected", access=caller.name, reason=str(error))
     return "nohost" if isinstance(error, HttpError | ZoneError.NotFound) else "dnserr"
@@ -220,7 +222,10 @@ def _requested_addresses(query: Query, client: str) -> _RequestedAddresses:
 
 
 def _parse_addresses(source: str, text: str) -> list[Address]:
-    """Parse a comma-separated list. Empty items are skipped: routers send them for a family they lack."""
+    """Parse a comma-separated list of addresses.
+
+    Empty items are skipped. A router sends one if it has, for example, no IPv6 address.
+    """
     items = [item.strip() for item in text.split(",")]
     try:
         addresses = [ip_address(item) for item in items if item not in ("", "preserve")]

@@ -43,10 +43,11 @@ class ChangeView(msgspec.Struct, frozen=True):
     added: tuple[RecordSetView, ...]
     complete: bool
     """True if `removed` and `added` list all records of the change."""
+    # `way` is the deprecated name of `source`. It is still sent for older clients.
     way: Annotated[ChangeChannel, DEPRECATED] = ChangeChannel.HTTP
 
     def __post_init__(self) -> None:
-        fill_old_fields(self, way="source")
+        fill_old_fields(self, way="source")  # Copy the field `source` to the field `way`.
 
 
 class ChangeList(msgspec.Struct, frozen=True):
@@ -62,7 +63,7 @@ class Undo(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     serial: Annotated[int, msgspec.Meta(ge=0)] | None = None
     number: Annotated[int, msgspec.Meta(ge=1)] | None = None
     since: bool = False
-    """Also undo all later changes."""
+    """If true, undo all later changes as well as the selected change."""
 
 
 class Undone(ZoneChanged, frozen=True):
@@ -87,6 +88,7 @@ class HistoryRoutes:
                 view = await _change_view(entry, limits.ZONE_PAGE_RECORDS)
                 return ChangeList(name_to_text(apex), (view,), more=False)
             entries = history.entries(query.get("before"))
+            # Batches of one entry let the event loop run between entries.
             async for [entry] in Pace().batches(islice(entries, query["limit"]), 1):
                 views.append(await _change_view(entry, limits.HISTORY_SHOWN_RECORDS))
             return ChangeList(name_to_text(apex), tuple(views), more=next(entries, None) is not None)
@@ -111,7 +113,9 @@ class HistoryRoutes:
 
     def _check_available(self, history: ZoneHistory) -> None:
         if cluster_level(LmdbSettings(self._zones.store)) < LEVELS[ZoneAttributed]:
-            raise LevelTooLow("not every member runs a version that keeps a history: upgrade all first")
+            raise LevelTooLow(
+                "not every member runs a version that supports zone history; upgrade all members first"
+            )
         if history.zone is None and next(history.entries(), None) is None:
             raise ZoneError.NotFound(f"there is no zone {name_to_text(history.apex)}")
 
@@ -134,6 +138,7 @@ class HistoryRoutes:
         else:
             return entry
         async for batch in Pace().batches(rrsets, limits.ZONE_SLICE):
+            # An item of None isn't a change. It only provides a chance to yield to the event loop.
             for old, new in map(changed_records, filter(None, batch)):
                 removed += old
                 added += new
@@ -145,6 +150,7 @@ class HistoryRoutes:
 async def _change_view(entry: Entry, max_records: int) -> ChangeView:
     removed = await _record_sets(entry.removed[:max_records])
     added = await _record_sets(entry.added[:max_records])
+    has_records = entry.listed  # An entry for a deletion or a large import doesn't list its records.
     return ChangeView(
         number=entry.number,
         serial=entry.serial,
@@ -155,14 +161,16 @@ async def _change_view(entry: Entry, max_records: int) -> ChangeView:
         records=entry.records,
         removed=removed,
         added=added,
-        complete=entry.listed and max(len(entry.removed), len(entry.added)) <= max_records,
+        complete=has_records and max(len(entry.removed), len(entry.added)) <= max_records,
     )
 
 
 async def _record_sets(records: Sequence[ZoneRecord]) -> tuple[RecordSetView, ...]:
     views: list[RecordSetView] = []
     groups = groupby(records, lambda record: (record.owner, record.rrtype, record.ttl))
-    async for [((owner, rrtype, ttl), group)] in Pace().batches(groups, 1):
+    # Batches of one RRset let the event loop run between RRsets.
+    async for [(key, group)] in Pace().batches(groups, 1):
+        owner, rrtype, ttl = key
         data = tuple(format_rdata(rrtype, record.rdata) for record in group)
         views.append(RecordSetView(name_to_text(owner), type_name(rrtype), ttl, data))
     return tuple(views)

@@ -116,7 +116,8 @@ class ZoneRoutes:
 
     async def _guard_catalog(self, handler: Handler, call: Call, apex: bytes, *body: object) -> object:
         """Call `handler`, but require write permission for all zones if `apex` is the catalog zone."""
-        if apex == self._zones.catalog(existing=False):  # The name counts even if the zone was deleted.
+        # Protect the catalog's name even if the catalog zone has been deleted.
+        if apex == self._zones.catalog(existing=False):
             # The catalog's settings and records affect all zones and their secondaries.
             call.caller.require_access(ALL_ZONES, write=True)
         return await handler(call, apex, *body)
@@ -212,7 +213,7 @@ class ZoneRoutes:
                     more = (
                         name_count == limit
                         or record_count > limits.ZONE_PAGE_RECORDS
-                        or size_bytes > limits.KV_SCAN_BYTES
+                        or size_bytes > limits.KV_SCAN_BYTES  # A page has the same size limit as a KV scan.
                     )
                     if more:
                         break
@@ -230,7 +231,7 @@ class ZoneRoutes:
         call.caller.require_record_access(
             apex, ((_parse_owner(change.name, apex), change.type) for change in body.changes)
         )
-        large = sum(max(1, len(change.data)) for change in body.changes) > limits.ZONE_BATCH_RECORDS
+        is_large = sum(max(1, len(change.data)) for change in body.changes) > limits.ZONE_BATCH_RECORDS
 
         async def attempt() -> ZoneResult:
             serial = None
@@ -238,7 +239,7 @@ class ZoneRoutes:
                 await self._proposer.barrier(Consistency.CONSISTENT)
                 serial = await check_expected(self._zones, self._aliases, apex, body.changes)
             author = self._author.on_behalf_of(_request_author(call), call.caller.require_record_access)
-            return await author.change(apex, body.changes, serial=serial, large=large)
+            return await author.change(apex, body.changes, serial=serial, large=is_large)
 
         result = await retry_on_conflict(attempt)
         # A change of a single ALIAS counts as one record, regardless of its addresses.
@@ -249,7 +250,7 @@ class ZoneRoutes:
     # --- whole zones --------------------------------------------------------------------------
 
     async def imports(self, call: Call, apex: bytes) -> types.ImportList:
-        """Report the progress of a zone's imports on any node, and of transfers to this node."""
+        """Report the progress of a zone's imports, on all nodes, and of its transfers to this node."""
         progress = [
             types.ImportProgress(stage.records, stage.next_sequence) for stage in self._zones.imports(apex)
         ]

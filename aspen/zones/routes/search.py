@@ -47,8 +47,9 @@ class ZoneSearch:
     ) -> SearchResults:
         """Return the first `limit` matches in the zones that the caller may read. Raises `InputError`.
 
-        A string is a pattern with the wildcards `*` and `?`. It must match a whole name or a record's whole
-        data, ignoring case and a final dot. A regular expression is searched for in the lower-cased text.
+        If `pattern` is a string, it may contain the wildcards `*` and `?`, and must match a whole name or a
+        record's whole data. If it is a regular expression, it may match anywhere in the lower-cased text.
+        In both cases, a final dot in the text is optional.
         """
         if isinstance(pattern, str) and not 1 <= len(pattern) <= limits.ZONE_SEARCH_CHARS:
             raise InputError(f"a search pattern must have 1 to {limits.ZONE_SEARCH_CHARS} characters")
@@ -112,7 +113,10 @@ async def readable_zones(zones: LmdbZones, caller: Caller) -> list[ZoneSummary]:
 def user_rrsets(
     zone: LmdbZone, aliases: Iterable[Alias], only_owner: bytes | None = None
 ) -> Iterator[RecordSetView]:
-    """Yield the RRsets of a zone, or only those at `only_owner`. An ALIAS replaces its addresses."""
+    """Yield the RRsets of a zone, or only those at `only_owner`.
+
+    For a name with an ALIAS, yield the ALIAS instead of the A and AAAA records that were copied for it.
+    """
     by_owner = {alias.owner: alias for alias in aliases if only_owner in (None, alias.owner)}
     nodes: Iterable[tuple[bytes, Node]] = (
         zone.walk() if only_owner is None else [(only_owner, zone.node(only_owner) or {})]

@@ -131,11 +131,11 @@ class DryRun(msgspec.Struct):
     answer: Any
     """The response that the real operation would give."""
     records: int = 0
-    """The number of records in the zone now. An ALIAS is counted instead of its addresses."""
+    """The number of records in the zone now. An ALIAS counts as one record, and its addresses don't count."""
     removed: int = 0
     added: int = 0
     lost: int = 0
-    """The total number of records by which RRsets shrink. Replacing a record's data doesn't count."""
+    """The net number of records that RRsets would lose. A replaced record doesn't count."""
     rrsets: list[RRsetDifference] = []
     more: bool = False
     """True if more RRsets would change than `rrsets` lists."""

@@ -6,19 +6,19 @@ serial.
 
 If a primary refuses, doesn't respond, or sends unusable data:
 
-1. If it refused the IXFR or its diffs don't apply, the refresh falls back to AXFR (`_refresh_from`).
+1. If the primary refused the IXFR, or its diffs don't apply, the refresh falls back to AXFR.
 2. The next primary is tried (`_try_primaries`).
 3. If all primaries fail, the zone continues to be served and is due again after RETRY. The error from
    `transfer_client` is logged and stored for operators (`_all_primaries_failed`).
-4. If no refresh succeeds for EXPIRE seconds (at least REFRESH + RETRY), queries for the zone get SERVFAIL
-   until one does.
+4. If no refresh succeeds for EXPIRE seconds, the zone expires, and queries get SERVFAIL until the next
+   successful refresh. An EXPIRE shorter than REFRESH + RETRY is raised to that sum.
 
 A slow primary must not delay other zones. Three mechanisms prevent that:
 
 - Only a few refreshes may start at once. Each holds a "start slot" until it finishes or has run for
   `ZONE_REFRESH_START_MS`, so a slow refresh soon makes room for the next one.
 - Zones whose last refresh failed queue separately from healthy zones.
-- After a refresh that took long and failed, the zone backs off.
+- If a refresh fails after running for a long time, the zone's next attempt is postponed.
 
 The time of the last refresh is part of the replicated state, so a new leader continues the same schedule.
 """
@@ -64,11 +64,11 @@ class _RetrySchedule(NamedTuple):
     notify_count: int
     """How many NOTIFY messages had been recorded for the zone at the time of the failure."""
     notify_retry_at_ms: float
-    """When to retry if another NOTIFY arrives. This is immediately, unless the failed refresh was slow."""
+    """When to retry if another NOTIFY arrives. There is a delay only if the failed refresh was slow."""
 
 
 def _semaphore_pair(slots: int) -> tuple[asyncio.Semaphore, asyncio.Semaphore]:
-    """Return two independent semaphores, to be indexed with a bool."""
+    """Return separate semaphores for two classes of zones. Index the pair with False or True."""
     return asyncio.Semaphore(slots), asyncio.Semaphore(slots)
 
 
@@ -99,7 +99,7 @@ class ZoneRefresher:
         self._transfers = transfers
         self._leading_term = leading_term
         self._wall_ms = wall_ms
-        self._cutoff_ms = cutoff_ms
+        self._compute_cutoff_ms = cutoff_ms
         self._scanned_at_ms = 0
         self._state_changed = asyncio.Event()
         # Zones whose last refresh failed get separate slots, so that they can't starve healthy zones.
@@ -230,7 +230,10 @@ class ZoneRefresher:
                 self._postpone(zone, limits.ZONE_REFRESH_RETRY_MS)
 
     async def _try_primaries(self, zone: SecondaryZone) -> None:
-        """Try the primaries in order until one succeeds. After a NOTIFY, try all: any may have sent it."""
+        """Try the primaries in order until one succeeds.
+
+        After a NOTIFY, try all primaries, because it isn't recorded which of them has the new version.
+        """
         state = zone.state
         reasons = []
         serial = None
@@ -255,7 +258,7 @@ class ZoneRefresher:
         self.results["failed"] += 1
         state = zone.state
         expire_s = max(state.expire_s, state.refresh_s + state.retry_s)  # Allow at least one retry.
-        remaining_ms = state.refreshed_at_ms - self._cutoff_ms(1_000 * expire_s)
+        remaining_ms = state.refreshed_at_ms - self._compute_cutoff_ms(1_000 * expire_s)
         has_just_expired = remaining_ms <= 0 and not zone.expired
         backoff_ms = 0.0
         if duration_ms > limits.ZONE_REFRESH_LONG_MS:

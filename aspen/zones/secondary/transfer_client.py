@@ -76,7 +76,7 @@ class TransferClient:
     parse_lock: asyncio.Lock = field(default_factory=asyncio.Lock)
     """Ensures that only one transfer parses a message at a time."""
     pace: Pace = field(default_factory=Pace)
-    """Sleeps for as long as parsing took, so that all transfers together use at most half of the CPU time."""
+    """Makes the transfers sleep as long as their parsing took, which limits them to half of the CPU time."""
     active_transfers: set[IncomingTransfer] = field(default_factory=set)
 
     def progress(self, apex: bytes) -> list[int]:
@@ -113,8 +113,8 @@ class IncomingTransfer:
         self._received_bytes = 0
         self._deadline_s = time.monotonic() + limits.DNS_TRANSFER_MS / 1_000
         self._wait_budget_s = limits.DNS_TRANSFER_IDLE_MS / 1_000
-        """How long to wait for the next message. Waiting uses up this budget and received bytes refill it,
-        so a primary that only sends a trickle eventually times out."""
+        """How long to wait for the next message. Time spent waiting is deducted from this budget, and each
+        received byte adds to it. A primary that sends only a trickle therefore eventually times out."""
         self._primary = primary
         self._source_address = primary.source_address(client.local_host())
         self._query = _build_query(apex, soa)
@@ -352,7 +352,8 @@ class TransferReader:
             elif not may_be_newer(soa_serial(record.rdata), self._serial):
                 self.form = TransferKind.SOA
                 self.is_complete = True
-            # The response to an IXFR query is a full zone unless the next record is also an SOA.
+            # For an IXFR query, the form is still open. The next record decides: an SOA starts a diff, and
+            # any other record starts a full zone.
             return self.form is not TransferKind.SOA
         if self.form is None:
             self.form = TransferKind.IXFR if is_soa else TransferKind.AXFR
