@@ -184,8 +184,8 @@ class HttpError(AspenError):
     """An HTTP request is rejected.
 
     In the JSON response, `code` becomes `error`, the message becomes `reason`, and `details` adds further
-    fields. Set `close` to close the connection after the response, when the bytes that follow on it can't be
-    trusted.
+    fields. Set `close` to close the connection after the response. This is needed if the remaining bytes on
+    the connection can't be trusted to start a new request.
     """
 
     def __init__(
@@ -272,7 +272,7 @@ class NetworkError(CodedError):
 
 
 class StatusError(AspenError):
-    """An error that maps to an HTTP response. `code` is its JSON `error` value, and `status` its status."""
+    """An error that maps to an HTTP response, with the status `status` and the JSON `error` value `code`."""
 
     code: ClassVar[str] = "failed"
     status: ClassVar[int] = 503
@@ -283,7 +283,11 @@ class StatusError(AspenError):
 
 
 class _SubclassSpec(NamedTuple):
-    """A placeholder that `_subclass` returns. Once its class exists, it replaces itself with the subclass."""
+    """The placeholder that `_subclass` returns.
+
+    Python calls `__set_name__` once the enclosing class has been created. That method creates the subclass
+    and puts it in the placeholder's place.
+    """
 
     code: str
     status: int
@@ -352,7 +356,7 @@ class NoRoom(ProposalError):
 class LevelTooLow(ProposalError):
     """The cluster's feature level is too low for the command (see `aspen.state.level`).
 
-    At least one member can't apply it yet. The write was not proposed.
+    At least one member runs a version that can't apply the command. The write was not proposed.
     """
 
     code = "level_too_low"
@@ -425,8 +429,8 @@ class ControlPlaneError(StatusError):
 
     The subclasses are attributes of this class, such as `ControlPlaneError.Timeout`.
 
-    The membership is unchanged after any of them except `OutcomeUnknown`. There is one special case: if
-    `init` raises `Timeout`, the cluster has been bootstrapped and is waiting for a quorum. Aspen's own
+    The membership is unchanged after any of these errors except `OutcomeUnknown`. There is one special case:
+    if `init` raises `Timeout`, the cluster has been bootstrapped and is waiting for a quorum. Aspen's own
     controllers never raise `NotLeader`, because every member forwards changes to the leader.
     """
 
@@ -446,8 +450,8 @@ class KeyValueStoreError(StatusError):
     the limit on leases, idempotency keys or watches has been reached. `RequestReused` means that the
     idempotency key was already used for a different request.
 
-    `revision` is the store's revision when the request was rejected or, for `Compacted`, the oldest revision
-    that can still be read. It is 0 if neither applies.
+    `revision` is the store's revision at the time the request was rejected. For `Compacted`, it is instead
+    the oldest revision that can still be read. It is 0 if the error has no associated revision.
     """
 
     NotFound: ClassVar[type[KeyValueStoreError]] = _subclass("not_found", 404)
@@ -521,7 +525,8 @@ class ClientCompareFailed(ClientError):
 class ClientOlder(ClientError):
     """A pkarr packet was rejected because it is older than the last one published for its key.
 
-    `stored_timestamp_us` is the timestamp of that newer packet, which may since have been deleted.
+    `stored_timestamp_us` is the timestamp of the newer packet. That packet itself may have been deleted
+    since.
     """
 
     def __init__(self, status: int, code: str, reason: str, *, stored_timestamp_us: int = 0) -> None:

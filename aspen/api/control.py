@@ -47,14 +47,14 @@ class ChangeMembershipRequest:
     """The argument of `ClusterController.change_membership`."""
 
     members: list[int]
-    """The node IDs of the new voters, which must already be members. Voters not listed are removed."""
+    """The node IDs of the new voters, which must already be members. Other voters leave the cluster."""
     timeout_ms: int = CONTROL_MS
     """Learners that are being promoted must catch up within this time."""
 
 
 @dataclass(frozen=True, slots=True)
 class ClusterState:
-    """The cluster's membership, as far as the local node has applied it."""
+    """The cluster's membership according to the local node, which may lag behind the leader."""
 
     node_id: int
     """The ID of the local node."""
@@ -96,7 +96,7 @@ class ClusterController(Protocol):
         """Transfer leadership to the given voter."""
 
     async def current_state(self) -> ClusterState:
-        """Return the membership, as far as the local node has applied it."""
+        """Return the membership according to the local node, which may lag behind the leader."""
 
 
 class RaftControlClient:
@@ -140,7 +140,7 @@ class RaftControlClient:
         return await self.current_state()
 
     async def current_state(self) -> ClusterState:
-        """Return the membership, as far as the local node has applied it."""
+        """Return the membership according to the local node, which may lag behind the leader."""
         local_member = self._control.member
         roster = local_member.roster
         if not roster.members:

@@ -80,13 +80,13 @@ class WriteCommand:
 
     @dataclass(frozen=True, slots=True)
     class DeletePrefix:
-        """Delete up to 1,000 keys that start with `prefix`. `more` in the result is true if any remain."""
+        """Delete up to 1,000 keys that start with `prefix`. The result's `more` is true if any remain."""
 
         prefix: Text
 
     @dataclass(frozen=True, slots=True)
     class CompareAndSwap:
-        """Set the key if its value is `expected`. Pass None to require that the key doesn't exist."""
+        """Set the key if its value is `expected`. If `expected` is None, the key must not exist."""
 
         key: Text
         expected: Text | None
@@ -210,6 +210,7 @@ class KvClient:
         `KeyValueStoreError.OutcomeUnknown` if the write may or may not have been applied.
         """
         raft_command = _to_raft_command(command)
+        # Conditional writes become transactions. Any other command returns its result directly.
         if not isinstance(raft_command, commands.KvTxn):
             return await self._propose(raft_command, KvResult, idempotency_key)
         result = await self._propose(raft_command, KvTxnResult, idempotency_key)
@@ -293,7 +294,7 @@ class KvClient:
             events = self._node.kv.events(last_revision, key_range.has, KV_WATCH_EVENTS, KV_WATCH_BYTES)
             for revision, changes in events.batches:
                 yield revision, changes
-            # `through` is the last revision that was scanned, even if it changed no matching key.
+            # Resume after the last revision that was scanned, even if it changed no matching key.
             last_revision = events.complete_through
             if last_revision >= self._node.kv.revision():
                 await self._node.kv_beyond(last_revision)
@@ -330,6 +331,7 @@ class KvClient:
         return result
 
     async def _read_barrier(self, consistency: Consistency) -> None:
+        """Wait until the local replica is recent enough for a read with this consistency."""
         try:
             await self._node.proposer.barrier(consistency)
         except ProposalError as error:

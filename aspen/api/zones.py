@@ -60,9 +60,10 @@ class ZoneClient:
 
     def __init__(self, node: Handle) -> None:
         self._node = node
-        # A real node has `zone_changes`, which also signs DNSSEC zones. Other handles may lack it.
+        # A real node has `zone_changes`, which signs each change to a DNSSEC zone. A handle without that
+        # attribute proposes its changes unsigned.
         changes = getattr(node, "zone_changes", None) or UnsignedChanges(node.proposer, node.zones)
-        # The zone history attributes this client's changes to this author.
+        # The author under which this client's changes appear in the zone history.
         author = Author("this process", ChangeChannel.PYTHON)
         self._editor = ZoneAuthor(changes, author)
 
@@ -97,6 +98,7 @@ class ZoneClient:
         except InputError as error:
             raise ZoneError.RuleBroken(str(error), rule="syntax") from None
         zone = await self._read_zone(apex, consistency)
+        # Below, a "node" is a node of the DNS tree: an owner name with its RRsets, keyed by type.
         if owner_filter is None:
             nodes: Iterable[tuple[bytes, Any]] = zone.walk()
         else:

@@ -45,8 +45,8 @@ F = TypeVar("F", bound=Callable[..., object])
 def option(usage: str = "", help: str | None = None, **settings: Any) -> Any:
     """Declare an option, written as it appears in --help.
 
-    `usage` is `--from ADDRESS`, or `--all` for a flag, or just `ADDRESS` if the option is named after its
-    parameter. `settings` are passed to `typer.Option`.
+    `usage` has one of three forms: `--from ADDRESS` for an option with a value, `--all` for a flag, or just
+    `ADDRESS` for an option that is named after its parameter. `settings` are passed to `typer.Option`.
     """
     names = [word for word in usage.split() if word.startswith("-")]
     metavar = " ".join(usage.split()[len(names) :])
@@ -73,7 +73,8 @@ class Group(typer.Typer):
     ) -> None:
         self.factories: dict[str, Callable[[], Any]] = {}
         """Maps the name of each subcommand to a function that builds it."""
-        # typer instantiates the group class itself, so the data is passed as attributes of a subclass.
+        # typer creates the group object itself and can't pass extra arguments to it. Give typer a subclass
+        # that has the factories and aliases as class attributes.
         group_class = type(
             "GroupCommand", (_GroupCommand,), {"factories": self.factories, "aliases": aliases or {}}
         )
@@ -211,8 +212,8 @@ def _flag(parameter_name: str) -> str:
 def _install_fast_conversion(parameters: list[Any], callback: Callable[..., Any] | None) -> list[Any]:
     """Make the parameters convert simple values without typer's help.
 
-    typer converts values with pydantic, and importing pydantic takes as long as a short command. With this
-    fast path, typer sees only invalid values, for which it produces the error message.
+    typer converts values with pydantic, and importing pydantic takes as long as running a short command.
+    Only values that this fast path can't convert are passed on to typer, which reports the invalid ones.
     """
     # `get_args` splits `Annotated[type, info]`, where `info` is the result of `option` or `argument`.
     declared = {} if callback is None else inspect.signature(callback, eval_str=True).parameters
@@ -293,6 +294,8 @@ class _Command(TyperCommand):
 
 
 class _GroupCommand(TyperGroup):
+    """The group class that typer runs. It builds subcommands on demand and expands aliases."""
+
     factories: Mapping[str, Callable[[], Any]]
     aliases: Mapping[str, Sequence[str]]
 

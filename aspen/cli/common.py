@@ -114,8 +114,8 @@ class Nodes(Output):
     def call(self, action: Callable[[NodeCalls], Awaitable[T]]) -> T:
         """Run `action` with a blocking client for the first available node.
 
-        If a node is unavailable, the action is retried on the next one, unless it has already sent a write.
-        The client never suspends, so `action` is run to completion without an event loop.
+        If a node is unavailable, the action is retried on the next node, unless the action has already sent
+        a write. The client blocks instead of suspending, so `action` runs without an event loop.
         """
         from aspen.client.plain import BlockingNodeClient, finish
 
@@ -217,7 +217,8 @@ def json_text(value: Any) -> str:
 
 
 def print_json(value: Any) -> None:
-    # Report a write error as plain text, to match an error during the final flush in `main`.
+    # If standard output can't be written, report that as plain text even with --json. Because output is
+    # buffered, the same failure may instead surface in `main`, which always reports it as plain text.
     with report_errors(as_json=False):
         print(json_text(value))
 
@@ -226,18 +227,19 @@ class JsonList:
     """Streams a JSON object whose first field is a long list."""
 
     def __init__(self, name: str) -> None:
-        self._prefix = f"{{{json.dumps(name)}: ["
-        """The text to print before the next item: first the opening of the object, then a comma."""
+        self._opening = f"{{{json.dumps(name)}: ["
+        self._has_items = False
 
     def add(self, items: Iterable[Any]) -> None:
         for item in items:
-            sys.stdout.write(self._prefix + json_text(item))
-            self._prefix = ", "
+            prefix = ", " if self._has_items else self._opening
+            sys.stdout.write(prefix + json_text(item))
+            self._has_items = True
 
     def end(self, **extra_fields: Any) -> None:
         """Close the list and the object. `extra_fields` become additional fields."""
         extra = "".join(f", {json.dumps(name)}: {json.dumps(value)}" for name, value in extra_fields.items())
-        opening = self._prefix.removeprefix(", ")  # Still unprinted only if the list is empty.
+        opening = "" if self._has_items else self._opening  # `add` prints the opening with the first item.
         print(f"{opening}]{extra}}}")
 
 

@@ -22,10 +22,11 @@ app = Group(
     "Later sources override earlier ones: defaults, ASPEN_* variables, TOML file, flags of `aspen node run`."
 )
 
-# Placeholder values for required settings that are often supplied only when the node is started.
+# These required settings are often supplied only when the node is started. If one is missing, a placeholder
+# takes its place, so that the rest of the configuration can still be validated.
 _PLACEHOLDERS: Final = {"node_id": 1, "cluster_secret": "stands in for the real one"}
-# A setting in `_PLACEHOLDERS` is not required if one of these is set, because the node then obtains its
-# value when it joins or bootstraps a cluster.
+# Maps each of those settings to other settings that make it optional. With any of them, the node obtains the
+# missing value when it joins or bootstraps a cluster.
 _ALTERNATIVES: Final = {"node_id": ("ticket", "auto_cluster", "init"), "cluster_secret": ("ticket",)}
 
 _INSTALLED_CONFIG: Final = Path("/etc/aspen/aspen.toml")
@@ -146,7 +147,8 @@ def validate_config(
     try:
         warnings = complete.validate()
     except ConfigError as error:
-        # Settings that failed to parse have their default values here, so errors about them would mislead.
+        # A setting that failed to parse was left at its default value. Skip validation errors that mention
+        # such a setting, because they are about the default and not about the user's value.
         unparsed = {path.rpartition(".")[2] for path, _text in problems}
         for text in error.problems:
             mentioned_settings = _SETTING_NAME.findall(text)
@@ -166,7 +168,7 @@ def validate_config(
 
 
 def _rows(loaded: LoadedConfig, *, include_defaults: bool) -> list[tuple[str, Any, str]]:
-    """Return the name, value and source of each explicit setting, and optionally of the others too."""
+    """Return the name, value and source of each explicit setting. `include_defaults` adds the unset ones."""
     from aspen.config import RENAMED_SETTINGS, SECRET_SETTINGS, settings
     from aspen.config.sources import SETTING_ALIASES
 

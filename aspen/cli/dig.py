@@ -59,7 +59,10 @@ async def _get_dns_address(client: NodeCalls) -> tuple[str, int]:
 
 
 def _resolve_server(server: str) -> tuple[str, int]:
-    """Resolve --server. Raises `ConfigError` if it is malformed, `ClientUnavailable` if it is unknown."""
+    """Return the IP address and port of --server.
+
+    Raises `ConfigError` if the value is malformed, and `ClientUnavailable` if its host doesn't resolve.
+    """
     from aspen.config import parse_host_and_optional_port
     from aspen.dns.client import DNS_PORT
 
@@ -112,6 +115,7 @@ def _query_tcp(address: tuple[str, int], query: bytes) -> FormattedResponse:
     from aspen.dns.text.inspect import decode_response
 
     try:
+        # Over TCP, each message is preceded by its length in two bytes (RFC 1035 §4.2.2).
         with socket.create_connection(address, _TIMEOUT_S) as sock, sock.makefile("rb") as stream:
             sock.sendall(len(query).to_bytes(2, "big") + query)
             size = int.from_bytes(stream.read(2), "big")

@@ -16,7 +16,11 @@ DryRun = Annotated[bool, option("--dry-run", "Show the changes without applying 
 
 
 class DryRunNodes(Nodes):
-    """Like `Nodes`, with --dry-run added. In a dry run, the client collects the changes in `diff`."""
+    """Like `Nodes`, with --dry-run added.
+
+    In a dry run, the client stores the node's response in `diff`. Besides the changes, the response contains
+    `answer`, which the real request would have returned, and `check`, the lint warnings for the changed zone.
+    """
 
     def __init__(
         self, dry_run: DryRun = False, as_json: Json = False, addr: Addrs = None, token: Token = None
@@ -32,7 +36,7 @@ class DryRunNodes(Nodes):
 
     def show(self, document: Any, text: object) -> None:
         if self.dry_run:
-            # `answer` is the simulated response and `check` the lint result. Both are reported separately.
+            # Leave out `answer` and `check`, because the command has already received them as call results.
             diff = {key: value for key, value in self.diff.items() if key not in ("answer", "check")}
             document = {**document, "dry_run": diff}
             text = "\n".join(_diff_lines(diff))
@@ -51,8 +55,8 @@ def _diff_lines(diff: dict[str, Any]) -> Iterator[str]:
     yield f"dry run, nothing was changed: {diff['removed']} to remove, {diff['added']} to add"
 
 
-def record_lines(records: Iterable[dict[str, Any]]) -> Iterator[str]:
+def record_lines(rrsets: Iterable[dict[str, Any]]) -> Iterator[str]:
     """Yield each record of the given RRsets as a line in zone file format."""
-    for record in records:
-        for data in record["data"]:
-            yield printable(f"{record['name']} {record['ttl']} IN {record['type']} {data}")
+    for rrset in rrsets:
+        for data in rrset["data"]:
+            yield printable(f"{rrset['name']} {rrset['ttl']} IN {rrset['type']} {data}")

@@ -61,7 +61,8 @@ def report_errors(*, as_json: bool) -> Iterator[None]:
         # A bad path is a usage error.
         _exit_with_error(InputError(f"{error.filename}: {error.strerror}"), as_json)
     except OSError as error:
-        # If writing to standard output failed, this flush raises too, and `main` reports the error instead.
+        # The error may have come from standard output itself. In that case this flush raises it again, and
+        # `main` reports it instead.
         sys.stdout.flush()
         _exit_with_error(
             AspenError(f"{error.filename or 'input or output'}: {error.strerror or error}"), as_json
@@ -121,7 +122,7 @@ def _hint(error: AspenError) -> str:
             return "Aspen trusts the system CAs and those in the file named by SSL_CERT_FILE."
         case ClientError(code="no_right"):  # The token lacks a permission.
             return "Pass a token with this permission, or the admin token, in --token or ASPEN_ADMIN_TOKEN."
-        # The admin token would not help with the two excluded codes.
+        # For `reserved_key` and `no_operator`, the admin token would not help.
         case ClientError(status=401 | 403) if error.code not in ("reserved_key", "no_operator"):
             return "Pass the node's admin token in --token or ASPEN_ADMIN_TOKEN."
         case ClientCompareFailed():

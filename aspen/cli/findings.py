@@ -56,7 +56,7 @@ async def lint_after_change(
     """
     try:
         findings = (await zones.check(zone, name=name, signatures=False))["findings"]
-    except ClientError:  # Older nodes cannot lint. The change itself has succeeded, so don't fail.
+    except ClientError:  # Older nodes cannot lint. Ignore the error, because the change itself succeeded.
         return []
     return [
         {

@@ -84,7 +84,8 @@ _FIELDS: Final = frozenset({"key", "key_base64", "value", "value_base64", "ttl"}
 _IGNORED_FIELDS: Final = frozenset(
     {"create_revision", "mod_revision", "version", "lease", "type", "revision"}
 )
-"""Fields that `import` ignores, so that it also accepts the --json output of `get`, `scan` and `watch`."""
+"""The --json output of `get`, `scan` and `watch` has these extra fields. They are ignored, so that such
+output can be imported."""
 
 _FORMAT_HINT: Final = (
     'expected one key per line, as in {"key": "a", "value": "1"}, or with key_base64 and value_base64, and '
@@ -116,6 +117,7 @@ def read_batches(source: IO[bytes]) -> Iterator[tuple[dict[bytes, bytes], int, i
             len(pairs) == limits.KV_BATCH_KEYS or batch_bytes + len(key) + len(value) > limits.KV_IMPORT_BYTES
         )
         if pairs and (is_full or ttl_ms != batch_ttl_ms):
+            # The current line belongs to the next batch, and so do its bytes.
             yield pairs, batch_ttl_ms, consumed_bytes - len(line)
             pairs = {}
             batch_bytes = 0
@@ -143,8 +145,9 @@ def _parse_line(line: bytes) -> tuple[bytes, bytes, int]:
         raise InputError(str(error)) from None
     if not isinstance(item, dict):
         raise InputError(f"not an object; {_FORMAT_HINT}")
-    # Reject unknown fields: they may indicate a Consul or etcd export, in which `value` is base64.
-    # Aspen's own output always has `key_base64`.
+    # An unknown field may indicate a Consul or etcd export. Their `value` is base64 and would be imported
+    # undecoded, so reject the line. The extra fields of Aspen's own output are allowed only together with
+    # `key_base64`, which that output always has.
     allowed = (_FIELDS | _IGNORED_FIELDS) if "key_base64" in item else _FIELDS
     if unknown := sorted(item.keys() - allowed):
         raise InputError(f"unknown field {truncate(unknown[0])!r}; {_FORMAT_HINT}")
@@ -523,7 +526,8 @@ def export(
 
     async def action(client: KvCalls) -> int:
         key_count = 0
-        remaining_s: dict[int, int] = {}  # by lease ID; fetched when the first key with a lease appears
+        # The seconds left on each lease, by lease ID. They are fetched at the first key that has a lease.
+        remaining_s: dict[int, int] = {}
         total = (await client.kv_scan(os.fsencode(prefix), count_only=True, limit=None)).count
         page = await client.kv_scan(os.fsencode(prefix), limit=limits.KV_SCAN_DEFAULT)
         with open_output(file) as out, progress("exported", total) as advance:
@@ -532,11 +536,10 @@ def export(
                     if entry.lease and not remaining_s:
                         async for lease in _leases(client):
                             remaining_s[lease.lease] = max(1, math.ceil(lease.remaining_ms / 1_000))
-                    item: dict[str, Any] = bytes_to_json("key", entry.key) | bytes_to_json(
-                        "value", entry.value
-                    )
+                    item: dict[str, Any] = bytes_to_json("key", entry.key)
+                    item |= bytes_to_json("value", entry.value)
                     if entry.lease:
-                        # An unlisted lease has expired since the scan began, so use the shortest TTL.
+                        # A lease that is not listed has ended since the scan began. Give its key 1 second.
                         item["ttl"] = remaining_s.get(entry.lease, 1)
                     out.write(json.dumps(item, ensure_ascii=False).encode() + b"\n")
                 key_count += len(page.entries)

@@ -19,13 +19,14 @@ import typer
 from aspen.errors import InputError
 
 ROUTE_53_STAR: Final = r"\052"
-"""Route 53 writes `*` as this octal escape. Standard DNS escapes are decimal (RFC 1035 §5.1), so elsewhere it
-means the digit 4."""
+"""Route 53 writes `*` as this escape, in octal. In a standard zone file, escapes are decimal (RFC 1035 §5.1),
+so the same escape means ASCII 52, the character `4`."""
 _IDNA_DOTS: Final = re.compile("[.\u3002\uff0e\uff61]")
 """The label separators of IDNA: the ASCII, ideographic, fullwidth and halfwidth full stops."""
 _UNESCAPED_DOT: Final = re.compile(r"(?<!\\)(?:\\\\)*\.")
 """A dot that isn't escaped."""
 _TTL: Final = re.compile(r"\d+(?:[wdhms]\d*)*", re.IGNORECASE | re.ASCII)
+"""A TTL in seconds or with units, such as `300` or `1h30m`."""
 _WORD: Final = re.compile(r'"(?:[^"\\]|\\.)*"|\S+')
 """A field of record data: a quoted string, or a run of non-space characters."""
 _NAME_FIELDS: Final[Mapping[str, tuple[int, ...]]] = {
@@ -38,8 +39,11 @@ _NAME_FIELDS: Final[Mapping[str, tuple[int, ...]]] = {
 """Maps a record type to the indexes of the RDATA fields that are domain names."""
 _TYPES_WITH_MAILBOX: Final = ("RP", "SOA")
 _URL: Final = re.compile(r"[a-z][a-z0-9+.-]*://([^/:?#]+)", re.IGNORECASE)
+"""The start of a URL. Group 1 is the host."""
 _ADDRESS: Final = re.compile(r"[\d.]+|[\da-f:.]*:[\da-f:.]*", re.IGNORECASE | re.ASCII)
+"""Text that looks like an IPv4 or IPv6 address. It is validated later."""
 _NETWORK: Final = re.compile(f"(?:{_ADDRESS.pattern})/\\d+", re.IGNORECASE | re.ASCII)
+"""Text that looks like a network in CIDR notation."""
 _INVALID_IN_NAME: Final = re.compile(r'[@:,;<>"]')
 _INVALID_IN_ZONE_NAME: Final = re.compile(r'[\s@,;:"()<>*]|(?<!\d)/|/(?!\d)|^[\d.]+$')
 """Matches a character that is invalid in a zone name, or a name of only digits and dots. A slash is allowed
@@ -88,9 +92,9 @@ def _find_names(rrtype: str, data: str) -> list[re.Match[str]]:
 class NameQualifier:
     """Qualifies names that lack a trailing dot, and reports each decision through `note`.
 
-    A single label is relative to the zone. A name with several labels is relative if the resulting name, or a
-    matching wildcard, exists in the zone. Otherwise it is absolute. URLs, lists and IP addresses raise
-    `InputError`.
+    A single label is relative to the zone. A name with several labels is ambiguous. It is taken as relative
+    if the zone has that name or a wildcard that matches it, and as absolute otherwise. `exists` reports
+    whether the zone has a name. URLs, lists and IP addresses raise `InputError`.
     """
 
     def __init__(self, zone: str, exists: Callable[[str], bool], note: Callable[[str], None]) -> None:
@@ -104,8 +108,8 @@ class NameQualifier:
         has_trailing_dot = len(name) in dot_ends
         if name == "@" or name.startswith('"') or has_trailing_dot:
             return name
-        if (invalid := _INVALID_IN_NAME.search(name)) and "\\" not in name:
-            raise InputError(f"{name!r} is not a domain name: it contains {invalid[0]!r}")
+        if (bad_character := _INVALID_IN_NAME.search(name)) and "\\" not in name:
+            raise InputError(f"{name!r} is not a domain name: it contains {bad_character[0]!r}")
         qualified = self.append_zone(name)
         if dot_ends:  # The name has several labels, so it may be absolute.
             wildcard = "*." + qualified[dot_ends[0] :]
@@ -120,7 +124,7 @@ class NameQualifier:
         return qualified
 
     def qualify_owner(self, name: str) -> str:
-        """Qualify an owner name only if it ends with the zone's name. Others stay relative to the zone."""
+        """Qualify an owner name if it ends with the zone's name. Any other name is left relative."""
         ends_with_zone = f".{name}".lower().endswith(f".{self._zone.strip('.')}".lower())
         return self.qualify(name) if ends_with_zone else name
 
@@ -146,7 +150,8 @@ def parse_new_records(
 ) -> tuple[NameQualifier, list[ParsedRecord]]:
     """Parse records in zone file syntax for a new, empty zone. Raises `InputError`.
 
-    Returns a `NameQualifier` for which these records exist, and the records with their names qualified.
+    Returns a `NameQualifier` and the records, with their names qualified. The qualifier treats the owner
+    names of these records as the names that exist in the zone.
     """
     owners = set[str]()
     names = NameQualifier(zone, lambda name: name.lower() in owners, note)
@@ -166,8 +171,10 @@ def parse_new_records(
 
 
 def parse_ttl_and_class(words: Sequence[str]) -> tuple[int, int | None]:
-    """Parse the optional TTL and class before a record's type. Return the number of words parsed, and the
-    TTL."""
+    """Parse the optional TTL and class that precede a record's type.
+
+    Returns how many words they take up, and the TTL or None.
+    """
     ttl = None
     count = 0
     for word in words:
@@ -247,8 +254,8 @@ def zone_argument(text: str) -> str:
         name = url[1]
     elif _NETWORK.fullmatch(name):
         name = _reverse_zone(name)
-    if invalid := _INVALID_IN_ZONE_NAME.search(name):
-        raise typer.BadParameter(f"{text!r} is not a domain name: it contains {invalid[0]!r}")
+    if bad_character := _INVALID_IN_ZONE_NAME.search(name):
+        raise typer.BadParameter(f"{text!r} is not a domain name: it contains {bad_character[0]!r}")
     if name != text.strip():
         print(f"{text} is read as {name}", file=sys.stderr)
         return name

@@ -1,7 +1,8 @@
 """`aspen pkarr`: create keys, and publish and resolve signed records using a node, pkarr relays or the DHT.
 
-The packet with the newest timestamp wins. If the stored packet was signed by a clock that ran ahead, the new
-packet is signed again with a timestamp one microsecond after the stored one.
+Of two packets for the same key, the one with the newer timestamp wins. The stored packet may have been signed
+on a machine whose clock was ahead, and would then win over a new packet. In that case the new packet is
+signed again, with a timestamp one microsecond after the stored one.
 """
 
 from __future__ import annotations
@@ -29,7 +30,8 @@ if TYPE_CHECKING:
     from aspen.pkarr.core.packet import SignedPacket
 
 SignPacket = Callable[[int], "SignedPacket"]
-"""Signs a packet. Its timestamp is the current time, but always later than the argument (in microseconds)."""
+"""Signs a packet. The argument is the timestamp of the stored packet, in microseconds. The new packet is
+dated now, or just after the stored packet if that is later."""
 _NO_STORED_TIMESTAMP: Final = 0
 
 
@@ -164,7 +166,7 @@ async def _publish(remotes: Sequence[Any], packet: SignedPacket) -> tuple[int, d
 
 
 _KEY_FILE_BYTES = 64
-"""A key file has 64 hexadecimal digits. Any packet is longer."""
+"""The size of a key file, which has 64 hexadecimal digits. A longer file is taken to be a packet."""
 _MAX_READ_BYTES = 65_536
 """The most that `show` reads from a file. This is larger than any packet."""
 
@@ -318,7 +320,8 @@ def delete(remotes: RemoteOptions, nodes: Nodes, key: KeyFile) -> None:
 
 
 _EMBEDDED_KEY: Final = re.compile(r"(?<![^:/@.])[a-z1-9]{52}(?![^.:/?#])", re.IGNORECASE)
-"""Finds a public key in `pk:KEY`, a URL or a domain name, the forms that pkarr clients accept."""
+"""Finds a 52-character public key in `pk:KEY`, a URL or a domain name, the forms that pkarr clients accept.
+The lookarounds require a separator, or the start or end of the text, on each side of the key."""
 
 
 @app.command()
@@ -418,7 +421,7 @@ def _show_packet(output: Output, packet: SignedPacket, source: str = "") -> None
     source_note = f" from {source}" if source else ""
     print(f"; {packet.z32}{source_note}, signed {timestamp}, signature verified")
     for line in lines:
-        print(printable(line.expandtabs(1)))
+        print(printable(line.expandtabs(1)))  # Each tab becomes one space.
 
 
 async def _dns_status(client: NodeCalls) -> dict[str, Any]:

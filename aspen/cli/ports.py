@@ -128,22 +128,22 @@ def start_command(node_id: int, data_dir: Path, addresses: Sequence[tuple[str, i
     `addresses` are the QUIC addresses that the node advertises to other nodes.
     """
     words = ["aspen", "node", "run", "--node-id", str(node_id), "--data-dir", str(data_dir)]
-    default = ClusterBootstrapConfig()
+    config = ClusterBootstrapConfig()
     quic_port: int | None
     if addresses:
         host, quic_port = addresses[0]
         is_local_address = bind_error(host, port=0, socket_type=_UDP) is None
         if is_local_address:
-            default = ClusterBootstrapConfig(host=host)
-            words += ["--host", default.host]
+            config = ClusterBootstrapConfig(host=host)
+            words += ["--host", config.host]
     else:
-        quic_port = _find_free_port(default.quic_port, default.quic_host, _UDP)
-    if quic_port not in (None, default.quic_port):
+        quic_port = _find_free_port(config.quic_port, config.quic_host, _UDP)
+    if quic_port not in (None, config.quic_port):
         words += ["--quic-port", str(quic_port)]
-    dns_port = _find_free_port(default.dns_port, default.dns_host, _UDP, _TCP)
-    if dns_port not in (None, default.dns_port):
+    dns_port = _find_free_port(config.dns_port, config.dns_host, _UDP, _TCP)
+    if dns_port not in (None, config.dns_port):
         words += ["--dns-port", str(dns_port)]
-    http_host, default_http_port = default.http_listen
+    http_host, default_http_port = config.http_listen
     http_port = _find_free_port(default_http_port, http_host, _TCP)
     if http_port is not None and http_port != default_http_port:
         words += ["--http-addr", format_address((http_host, http_port))]

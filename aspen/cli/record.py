@@ -105,7 +105,8 @@ def delete(
         zone_name, owner = await _find_zone_and_owner(nodes, zones, zone, name, rrtype)
         change = {"op": "delete", "name": owner, "type": rrtype, "data": data or ()}
         if rrtype is not None and data:
-            # Read a name in DATA as relative if the stored records contain its qualified form.
+            # A name in DATA may be relative or absolute. It is taken as relative if a stored record contains
+            # that name with the zone appended.
             stored = await zones.records(zone_name, owner, rrtype)
             stored_words: set[str] = set()
             for rrset in stored:
@@ -156,7 +157,7 @@ def list_records(
     last_name = ""
 
     async def action(zones: NodeZones) -> None:
-        nonlocal last_name  # If this node fails, the next one resumes from here.
+        nonlocal last_name  # After a failover, the listing resumes after this name.
         async for page in zones.record_pages(zone, rrtype, consistency, after=last_name):
             if nodes.as_json:
                 document.add(page)
@@ -180,7 +181,7 @@ def _parse_record_arguments(words: list[str], output: Output) -> tuple[int | Non
     as `10 mail` or `v=spf1 mx -all`, the arguments are joined.
     """
     optional_count, ttl = parse_ttl_and_class(words)
-    # If there are no other words, take the first as the type, so that it is rejected as an unknown type.
+    # If only a TTL or class was given, treat it as the type. It is then rejected as an unknown type.
     rrtype, *data = words[optional_count:] or words
     rrtype = type_argument(rrtype)
     if _is_unquoted_record(rrtype.upper(), data):
@@ -205,7 +206,10 @@ def _is_unquoted_record(rrtype: str, data: list[str]) -> bool:
 async def _find_zone_and_owner(
     output: Output, zones: NodeZones, zone: str | None, name: str, rrtype: str | None
 ) -> tuple[str, str]:
-    """Return the zone and the owner name for a request. A DS record is in the parent zone (RFC 4035 §2.4)."""
+    """Return the zone and the owner name for a request.
+
+    Without --zone, the zone is looked up by name. A DS record belongs to the parent zone (RFC 4035 §2.4).
+    """
     if zone is not None:
         return zone, _make_qualifier(output, zones, zone).qualify_owner(name)
     name = reverse_name(name)
@@ -226,6 +230,6 @@ def _print_changed(result: dict[str, Any], output: Output) -> None:
     output.show(result, changed if result["changed"] else "nothing to change")
 
 
-def _print_records(records: Iterable[dict[str, Any]]) -> None:
-    for line in record_lines(records):
+def _print_records(rrsets: Iterable[dict[str, Any]]) -> None:
+    for line in record_lines(rrsets):
         print(line)

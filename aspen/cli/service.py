@@ -93,7 +93,8 @@ def register(
         print_status(f"registered, {state}", **fields)
 
     async def action(client: KvCalls) -> None:
-        # SIGHUP leaves an instance with a fixed --id registered, so that the next process can take it over.
+        # On SIGHUP, an instance with a fixed --id stays registered, so that the next process can take it
+        # over.
         keep_for_successor = asyncio.Event()
 
         def on_signal(number: int) -> None:
@@ -121,9 +122,10 @@ def register(
                 asyncio.get_running_loop().add_signal_handler(number, on_signal, number)
         await asyncio.wait([registration])
         if not registration.cancelled():
-            registration.result()
+            registration.result()  # Raises the task's exception, if any.
         if instance_id is None:
-            # A generated ID is never used again, so delete the marker that `drain` may have stored for it.
+            # `drain` stores a marker that outlives the instance. A generated ID is never used again, so
+            # delete its marker if there is one.
             with suppress(ClientNotFound):
                 await _services(client).undrain(service, name)
 

@@ -52,7 +52,7 @@ _NOT_FOUND_CODES: Final = frozenset(
 
 # A host name or IPv4 address, or an IPv6 address with an optional scope.
 _HOST: Final = re.compile(r"[\w.-]+|[0-9a-f:.]+(%\w+)?")
-_SHOWN_CHARS: Final = 300  # An error message quotes this much of an invalid address.
+_SHOWN_CHARS: Final = 300  # The maximum length of an invalid address when it is quoted in an error message.
 
 
 class NodeUrl(NamedTuple):
@@ -115,7 +115,8 @@ def response_error(status: int, body: bytes, is_write: bool, path: str = "") -> 
     except DECODE_ERRORS:
         details = _ErrorBody(f"http_{status}", f"HTTP status {status}, not a response from an Aspen node")
         if status == 404 and path.startswith("/v1/"):
-            # The 404 came from some other server, so it says nothing about whether the key or zone exists.
+            # An Aspen node would have sent JSON. Another server's 404 doesn't mean that the key or zone is
+            # missing, so treat the node as unavailable.
             return errors.ClientUnavailable(status, details.error, details.reason)
     code = details.error
     reason = details.reason or details.error
@@ -150,7 +151,7 @@ def check_header_value(description: str, text: str) -> str:
 
 
 def build_path(operation: Operation, *names: str | bytes | int) -> str:
-    """Return the path of an operation. The names are joined with slashes to fill in its path parameter."""
+    """Return the path of an operation, with its path parameter replaced by `names`, joined with slashes."""
     segments = []
     for name in names:
         segment = quote(str(name) if isinstance(name, int) else name, safe="")
@@ -165,7 +166,8 @@ def build_query(operation: Operation, **arguments: object) -> dict[str, str | by
     """Return the query parameters of an operation.
 
     A trailing underscore is dropped from each keyword, so `from_` becomes `from`. A value of None is omitted.
-    False is sent only if the parameter defaults to True. Raises `TypeError` for an undeclared parameter.
+    False is omitted too, unless the parameter defaults to True. Raises `TypeError` for an undeclared
+    parameter.
     """
     defaults = {
         parameter.name: parameter.default for parameter in operation.parameters if parameter.where == "query"
@@ -288,10 +290,10 @@ class KvCalls:
     ) -> T:
         """Send one of the operations declared in `aspen.operations`, and decode the response as `kind`.
 
-        `names` fill in the path, and any other keyword arguments become query parameters. The body is encoded
-        as JSON unless the operation takes raw bytes.
+        `names` fill in the path parameter, such as a key or a zone name. Any other keyword arguments become
+        query parameters. The body is encoded as JSON unless the operation takes raw bytes.
         """
-        # An operation with a raw body declares a mapping of media types instead of a JSON type.
+        # `body.kind` is the JSON type of the body. For a raw body, it is a mapping of media types instead.
         if operation.body is not None and not isinstance(operation.body.kind, Mapping):
             body = msgspec.json.encode(body)
         if idempotency_key is not None:
@@ -405,10 +407,11 @@ class KvCalls:
     ) -> kv_types.KvScan:
         """Return one page of the keys that have the given prefix and lie in the range [`start`, `end`).
 
-        To get the next page, pass the `cursor` of the previous one. All pages are read at the same revision,
-        so this raises `ClientCompacted` if that revision has been compacted in the meantime. Other keyword
-        arguments are sent as additional parameters of `GET /v1/kv`.
+        To get the next page, pass the `cursor` of the previous page. All pages are read at the revision of
+        the first page. If that revision has been compacted in the meantime, this raises `ClientCompacted`.
+        Other keyword arguments are sent as additional parameters of `GET /v1/kv`.
         """
+        # A cursor already encodes the range and the options of the scan.
         if cursor is None:
             if start is None and end is None:
                 query["prefix"] = prefix
@@ -580,8 +583,8 @@ class NodeCalls(KvCalls):
     async def ticket(self, *, signed: bool = False, ttl_s: int | None = None) -> dict[str, Any]:
         """Return a join ticket for a new node, in the `ticket` field.
 
-        A plain ticket only contains the cluster's addresses. A signed ticket also authorizes the node to join
-        until `expires_at_s`.
+        A plain ticket only contains the cluster's addresses. A signed ticket also authorizes the node to
+        join, until the time in the response's `expires_at_s` field.
         """
         return await self.perform(admin.TICKET, Json, signed=signed, ttl=ttl_s)
 
@@ -595,7 +598,8 @@ class NodeCalls(KvCalls):
         """Send `POST /v1/cluster/<action>`. The cluster has `timeout_ms` to complete the action."""
         if action != "init":  # `init` has no timeout field.
             request = {**request, "timeout_ms": timeout_ms}
-        timeout_ms += CLIENT_REQUEST_MS  # Wait longer than the node does, to receive its response.
+        # Wait longer than the node does, so that its response arrives even if the action times out.
+        timeout_ms += CLIENT_REQUEST_MS
         return await self.json("POST", f"{admin.CLUSTER_PATH}/{action}", value=request, timeout_ms=timeout_ms)
 
     async def profile(self, seconds: float, node_id: int | None = None) -> dict[str, Any]:
@@ -656,7 +660,9 @@ class NodeCalls(KvCalls):
         return list((await self.perform(admin.TOKENS, Json))["tokens"])
 
     async def token_put(self, name: str, new: Mapping[str, Any]) -> dict[str, Any]:
-        """Create an API token. The fields `read` and `write` of `new` list the resources that it may access.
+        """Create an API token.
+
+        `new` is the request body. Its fields `read` and `write` list the resources that the token may access.
 
         The token's secret appears only in this response. Raises `ClientError` with status 409 if a token with
         this name already exists.

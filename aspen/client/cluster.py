@@ -62,9 +62,10 @@ class Client(ClusterCalls):
 
         The watch starts at revision `start`, or now if that is None. If a node fails or stops responding, the
         watch resumes on another node. Raises `ClientCompacted` if the nodes don't have the revision to resume
-        from, and `ClientUnavailable` if no node responds for the client's `timeout_ms`.
+        from. Raises `ClientUnavailable` if no node responds within the client's `timeout_ms`.
         """
         loop = asyncio.get_running_loop()
+        # With several nodes, give up on a silent node sooner, because another one can take over.
         idle_timeout_ms = limits.CLIENT_WATCH_IDLE_TIMEOUT_MS if len(self._nodes) > 1 else None
         backoff_ms = limits.CLIENT_RETRY_MIN_MS
         failed_attempts = 0
@@ -91,9 +92,10 @@ class Client(ClusterCalls):
                 failing_since = loop.time()
             failed_attempts += 1
             if failed_attempts >= len(self._nodes) and last_error.code == "future_revision":
-                # As many attempts as there are nodes have failed, and this node lacks the start revision.
+                # The nodes have had a full round of attempts, and the last one hasn't reached the start
+                # revision. Assume that the cluster has lost that revision, for example in a restore.
                 raise ClientCompacted(last_error.status, last_error.code, str(last_error))
-            # Try every node at least once, even if the first one used up the timeout.
+            # Give up only after every node has been tried, even if the first one used up the timeout.
             if failed_attempts > len(self._nodes) and loop.time() - failing_since > self._timeout_s:
                 raise last_error
             await asyncio.sleep(random.uniform(0.5, 1.0) * backoff_ms / 1_000)  # noqa: S311  jitter

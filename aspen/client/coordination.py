@@ -59,7 +59,7 @@ class Place:
         """The lock, election or barrier that created the place, or None once it is being deleted."""
         self.value = value
         self.revision = 0
-        """The key's create revision, or 0 while it is unknown whether the key exists."""
+        """The key's create revision. It is 0 until the key is known to have been created."""
         self.held = False
         """Whether the place has reached the front of its queue."""
         self.deleted = asyncio.Event()
@@ -74,8 +74,8 @@ class Session:
             async with Lock(session, b"locks/a") as fencing_token:
                 ...
 
-    The event `lost` is set as soon as the lease may have expired: one TTL after the start of the last
-    successful renewal. The program must then stop using anything that it acquired through the session.
+    The event `lost` is set as soon as the lease may have expired, which is one TTL after the last successful
+    renewal was sent. The program must then stop using anything that it acquired through the session.
     """
 
     def __init__(self, client: KvCalls, ttl_ms: int) -> None:
@@ -90,14 +90,15 @@ class Session:
         self._expires_at = 0.0
         self._tasks = Tasks()
         self._timeouts: set[asyncio.Timeout] = set()
-        """One timeout per running `while_alive` block. Making it expire cancels the block."""
+        """One timeout per running `while_alive` block. Expiring a timeout cancels its block."""
 
     async def __aenter__(self) -> Self:
         loop = asyncio.get_running_loop()
         started_at = loop.time()
         self.lease = (await self.calls.lease_grant(self._ttl_ms)).lease
         if loop.time() - started_at > self._ttl_ms / 1_000 / _RENEWALS_PER_TTL:
-            # The grant was slow, probably because of a failover, so much of the TTL may already be used up.
+            # The grant was slow, probably because of a failover. Much of the TTL may already be used up, so
+            # renew the lease right away.
             started_at = loop.time()
             await self.client.lease_keep_alive(self.lease)
         self._expires_at = started_at + self._ttl_ms / 1_000
@@ -191,7 +192,7 @@ class Session:
     async def scan(self, queue: bytes, *, keys_only: bool = True) -> tuple[list[KvEntry], int]:
         """Return the places of all sessions in a queue, in queue order, and the revision of the read.
 
-        Unrelated keys under the prefix are skipped: a key is a place only if it is named after its own lease.
+        The key of a place is the prefix followed by its lease ID. Other keys under the prefix are skipped.
         """
         # The range covers all keys in which a hexadecimal digit (0 to f) follows the prefix.
         page = await self.client.kv_scan(start=queue + b"0", end=queue + b"g", keys_only=keys_only)
@@ -249,11 +250,12 @@ class Session:
         return True
 
     async def _delete_key(self, place: Place) -> None:
-        # If the place holds the lock, try once even after the session is lost. The lease may still exist,
-        # because a new Raft leader may have extended it.
+        # Normally, stop once the session is lost, because the key expires with the lease. If the place holds
+        # the lock, still try once: a new Raft leader may have extended the lease, which would block waiters.
         while place.held or not self.lost.is_set():
             try:
-                # The original put may still be in flight. Repeat it to learn the key's create revision.
+                # If the create revision is unknown, the request that creates the key may still be in flight.
+                # Repeat that request to settle its outcome and learn the revision.
                 if not place.revision and not await self._create_key(place):
                     break  # The key belongs to another program.
                 is_same_key = compare(place.key, create_revision=place.revision)
@@ -263,7 +265,7 @@ class Session:
                     break
                 await self._wait_before_retry()
             except errors.ClientError:
-                break  # The node rejects this request, so it must have rejected the put too.
+                break  # The error is permanent. The put must have failed the same way, so there is no key.
             else:
                 break
         self.places.pop(place.key, None)
@@ -345,7 +347,8 @@ class _Queue:
 
     async def _release(self) -> None:
         """Give up the held place or, if there is none, all places that are still waiting."""
-        # An object that has never queued acts on behalf of all objects in its session.
+        # If this lock or election object has never joined the queue, release the places that any other
+        # object of the same session has in it.
         any_owner = not self._has_queued
         places = [
             place
@@ -457,7 +460,8 @@ class Barrier:
 
     The barrier is reusable: after it has opened, it waits for another `parties` waiters.
 
-    Waiters queue under `NAME/at/`. A write to the key `NAME/open` releases the waiters that preceded it.
+    Waiters queue under `NAME/at/`. The barrier opens when a waiter writes the key `NAME/open`, which releases
+    all waiters that joined the queue before that write.
     """
 
     def __init__(self, session: Session, name: bytes, parties: int) -> None:
@@ -479,7 +483,8 @@ class Barrier:
     async def _try_pass(self, place: Place) -> int | None:
         """Return None if the barrier has opened for `place`, or else a revision at which it was still closed.
 
-        If enough parties are waiting, this also opens the barrier. The next call will observe that.
+        If enough parties are waiting, this also opens the barrier. It still returns a revision in that case,
+        and the next call returns None.
         """
         session = self._session
         open_key = self._prefix + b"open"

@@ -43,7 +43,8 @@ class ClusterCalls(KvCalls):
         self._failures = [0] * len(nodes)
         """The number of failures of each node since its last successful response."""
         self.revision = 0
-        """The highest revision seen in any response. It is reset if the cluster has lost that revision."""
+        """The highest revision seen in any response. It is reset to 0 if the cluster turns out not to have
+        that revision, for example after a restore from a backup."""
 
     async def pause(self, seconds: float) -> None:
         """Sleep between two attempts."""
@@ -107,19 +108,20 @@ class ClusterCalls(KvCalls):
             if attempts % len(self._nodes) == 0:  # back off after each round of attempts
                 pause_s = random.uniform(0.5, 1.0) * backoff_ms / 1_000  # noqa: S311  jitter
                 backoff_ms = min(2 * backoff_ms, limits.CLIENT_RETRY_MAX_MS)
-                # If the caller asked for a specific revision, that one may be the missing revision.
+                # Decide how to continue if a node lacked a revision in this round. If the caller asked for a
+                # specific `revision`, the error may be about that one and not `min_revision`, so do nothing.
                 if not is_revision_missing or "revision" in parameters:
                     consistency_override = {}
                 elif parameters.get("consistency") == "stale":
                     # The replicas may just be lagging, so try a linearizable read in the next round.
                     consistency_override = {"consistency": "consistent"}
                 elif self.revision >= min_revision:
-                    # Even a linearizable read didn't reach the revision, so it belongs to a different
-                    # history. For example, the cluster may have been restored from a backup.
+                    # Even a linearizable read didn't reach `min_revision`, so the cluster has lost it, for
+                    # example in a restore from a backup. Stop requiring that revision.
                     self.revision = 0
                 is_revision_missing = False
             if time.monotonic() + pause_s >= deadline:
-                # An attempt with an unknown outcome may still take effect, so its error has precedence.
+                # If an earlier attempt had an unknown outcome, report that. The write may still take effect.
                 raise unknown_outcome_error or last_error
             await self.pause(pause_s)
 
@@ -127,10 +129,11 @@ class ClusterCalls(KvCalls):
         """Record a node's failure and switch to another node, unless a concurrent request already has."""
         node_count = len(self._nodes)
         if is_unreachable and node_count > 1:
-            self._nodes[index].end_streams()  # Otherwise its watches would wait for their longer timeout.
+            # End this node's watches now. Otherwise they would fail over only after their longer timeout.
+            self._nodes[index].end_streams()
         self._failures[index] = min(self._failures[index] + 1, _MAX_COUNTED_FAILURES)
         if self._current == index and node_count > 1:
             other_indexes = [(index + offset) % node_count for offset in range(1, node_count)]
-            # Prefer the node with the fewest failures. With plain rotation, every timeout of a slow node
-            # could send the next request to a node that is down.
+            # Prefer the node with the fewest failures. Simply taking the next node could mean switching to a
+            # dead node every time a slow node times out.
             self._current = min(other_indexes, key=lambda other: self._failures[other])

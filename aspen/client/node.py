@@ -63,7 +63,8 @@ class NodeClient(NodeCalls):
         # By default, aiohttp silently resends a PUT or DELETE if the connection closes before the response.
         # That would repeat a write whose outcome is unknown. There is no public option to turn this off.
         self._session._retry_connection = False
-        # A stream occupies its connection until it ends. A separate pool keeps it from starving requests.
+        # A stream occupies its connection until it ends. Streams get their own connection pool, so that they
+        # can't use up the connections for ordinary requests.
         unlimited = aiohttp.TCPConnector(limit=0)
         self._stream_session = aiohttp.ClientSession(connector=unlimited, headers=self._headers)
         return self
@@ -166,6 +167,7 @@ class NodeClient(NodeCalls):
         compacted.
         """
         query = build_query(kv.WATCH, prefix=prefix if key is None else None, key=key, from_=start)
+        # The response is a stream of server-sent events.
         event_type = "message"  # the default type of a server-sent event
         data = b""
         async with aclosing(self.stream(kv.WATCH.path, query, silence_ms=silence_ms)) as lines:
@@ -180,7 +182,7 @@ class NodeClient(NodeCalls):
                     data = b""
 
     def backup(self) -> AsyncGenerator[bytes, None]:
-        """Yield a backup of the node's state in chunks. The backup's trailer shows whether it is complete."""
+        """Yield a backup of the node's state in chunks. Only a complete backup ends with a trailer."""
         return self.parts(admin.BACKUP.path)
 
     @asynccontextmanager

@@ -5,9 +5,9 @@ these clients avoid both. They return the same results and raise the same errors
 but don't support streams.
 
 The methods are still coroutines, so that all clients share one implementation of the API (`calls.py`) and of
-failover (`failover.py`). A coroutine needs an event loop only if it suspends. Here, the only two methods that
-would suspend, `exchange` and `pause`, block instead. A call therefore runs to completion in a single step,
-which the function `finish` performs::
+failover (`failover.py`). A coroutine needs an event loop only if it suspends. In the asyncio clients, only
+`exchange` and `pause` suspend. Here, those two methods block instead. A call therefore runs to completion in
+a single step, which the function `finish` performs::
 
     entry = finish(BlockingNodeClient("127.0.0.1:8080").kv_get(b"key"))
 """
@@ -146,7 +146,7 @@ def _read_bounded(response: HTTPResponse) -> bytes:
     too_large = ClientError(response.status, "answer_too_large", "the node's response is too large")
     if (response.length or 0) > CLIENT_RESPONSE_BYTES:
         raise too_large
-    # `read` detects a body that is shorter than its Content-Length only if it is called without a size.
+    # If the length is known, call `read` without a size. Only then does it raise for a truncated body.
     body = response.read(CLIENT_RESPONSE_BYTES + 1) if response.length is None else response.read()
     if not body and response.length is None and not response.chunked:
         # If the connection closes in the middle of the headers, `http.client` reports an empty body.

@@ -72,6 +72,7 @@ class Services:
         """
         query: dict[str, Any] = {"consistency": consistency, "passing": passing, "tag": tag}
         if after is not None:
+            # The request must outlast the wait. `SERVICE_TTL_MS` serves as the safety margin.
             query |= {"after": after, "wait_ms": wait_ms, "timeout_ms": wait_ms + SERVICE_TTL_MS}
         return await self._client.perform(services.SHOW, ServiceInstances, service, **query)
 
@@ -149,8 +150,8 @@ class Services:
         If another process owns an instance with this ID, `on_wait` is called with the reason, and this method
         waits until that process stops or misses a renewal.
 
-        If `hands_over()` returns True on cancellation, the instance stays registered without an owner, so
-        that a successor process can take it over immediately.
+        `hands_over` is called when the task is cancelled. If it returns True, the instance is not removed. It
+        stays registered without an owner, so that a successor process can take it over immediately.
         """
         import asyncio  # This import is slow, and the other methods don't need it.
 
@@ -183,7 +184,8 @@ class Services:
                         service, instance_id, current, ttl_ms=ttl_ms, owner=owner, timeout_ms=timeout_ms
                     )
                 except (ClientUnavailable, ClientOutcomeUnknown):
-                    # Later failures are retried, because the TTL is long enough to outlast an election.
+                    # If the first attempt fails, report that. After that, keep retrying: the registration's
+                    # TTL is long enough to outlast a leader election.
                     if is_first_attempt:
                         raise
                 except ClientError as error:
@@ -202,9 +204,10 @@ class Services:
                     is_waiting_for_owner = False
                     registered = listed
                     wait_s = max(next_check_at - loop.time(), 0)
-                    next_check_at = 0.0  # Run the check right after the sleep, even if that ends early.
+                    next_check_at = 0.0  # Force a check after the sleep, even if the timer fires a bit early.
                 is_first_attempt = False
-                timeout_ms = round(interval_s * 1_000)  # This leaves time to fail over if a node hangs.
+                # Limit later requests to one interval, which leaves time to fail over if a node hangs.
+                timeout_ms = round(interval_s * 1_000)
                 await asyncio.sleep(wait_s)
         finally:
             if registered is not None:
@@ -288,7 +291,8 @@ async def _check_http(url: str) -> str | None:
 async def _check_command(command: str) -> str | None:
     import asyncio
 
-    # A pipe created by asyncio would stay open while any descendant of the shell has it, so create it here.
+    # Create the output pipe manually, so that it can be closed here. asyncio would keep its own pipe open for
+    # as long as any descendant of the shell holds the other end.
     loop = asyncio.get_running_loop()
     reader = asyncio.StreamReader()
     output = b""

@@ -3,8 +3,8 @@
 Each class wraps the asyncio class of the same name and has the same methods, without `await`, `async for` or
 `async with`. A `SyncClient` runs an event loop in a background thread, and every call is submitted to it.
 
-The wrappers are created at import time, so editors and type checkers can't see their methods. They read the
-stub file `sync.pyi` instead, which `make pages` generates.
+The wrappers' methods are created at import time, so editors and type checkers can't see them. Those tools
+read the stub file `sync.pyi` instead, which `make pages` generates.
 """
 
 from __future__ import annotations
@@ -39,8 +39,8 @@ def _blocking(method: Callable[..., Any]) -> Callable[..., Any]:
 class _Sync:
     """The base class of the wrappers.
 
-    A subclass names the asyncio class that it wraps as `kind`, and gets a blocking version of each of that
-    class's public methods.
+    A subclass passes the asyncio class to wrap as `kind`, as in `class SyncClient(_Sync, kind=Client)`. It
+    then gets a blocking version of each public method of that class.
     """
 
     calls: Any = None
@@ -63,7 +63,8 @@ class _Sync:
 
     def __enter__(self) -> Any:
         result = self.run(self.calls.__aenter__())
-        # A session returns itself, so return its wrapper. A lock returns its fencing token.
+        # `Session.__aenter__` returns the session itself, in which case the caller gets this wrapper instead.
+        # Other results, such as a lock's fencing token, are passed through.
         return self if result is self.calls else result
 
     def __exit__(self, *exc_info: object) -> None:

@@ -51,9 +51,9 @@ class NodeZones:
         return await self._call(zones.CREATE, body=new)
 
     async def default_nameservers(self, wanted: Iterable[str] | None = None) -> dict[str, Any]:
-        """Return the default name servers. If `wanted` is given, replace them with it first.
+        """Return the default name servers. If `wanted` is given, first make it the new list of defaults.
 
-        They apply to zones that are created through the PowerDNS API without name servers.
+        The defaults apply to zones that are created through the PowerDNS API without name servers.
         """
         if wanted is None:
             return await self._call(zones.DEFAULTS)
@@ -111,9 +111,9 @@ class NodeZones:
     ) -> dict[str, Any]:
         """Import a zone file, which `pieces` yields in chunks.
 
-        There is no overall timeout. Instead, this raises `ClientOutcomeUnknown` if neither the upload nor the
-        number of imported records advances. If `pieces` raises an exception, the import is aborted without
-        changing the zone, and the exception propagates.
+        There is no overall timeout. Instead, this raises `ClientOutcomeUnknown` if the import stalls, meaning
+        that no more bytes are uploaded and no more records are stored. If `pieces` raises an exception, the
+        import is aborted without changing the zone, and the exception propagates.
         """
         bytes_sent = 0
         read_error: Exception | None = None
@@ -314,22 +314,23 @@ class NodeZones:
 
 
 def _nothing_uploaded() -> int:
-    """The upload progress of an import that sends no zone file."""
+    """Return the number of bytes uploaded by an import that sends no zone file."""
     return 0
 
 
 def _with_old_field_name(change: Mapping[str, Any]) -> Mapping[str, Any]:
     """Rename the field `expected` to its original name `was`, which all versions accept."""
     if "expected" not in change or "was" in change:
-        return change  # If both fields are present, the node checks that they agree.
+        return change  # There is nothing to rename, or both names are present and the node compares them.
     return {"was" if name == "expected" else name: value for name, value in change.items()}
 
 
 class DryRunZones(NodeZones):
     """A `NodeZones` that performs dry runs: it returns what the real calls would, but changes nothing.
 
-    The caller passes the dict `found`, which receives the node's full response to the last change. Its field
-    `answer` is the result of the real call, and `check` is the result of checking the changed zone.
+    The caller passes the dict `found`, which receives the node's full response to the last change. In it,
+    `answer` is what the real call would have returned, and `check` has the lint findings for the changed
+    zone.
 
     Raises `ClientError` with code `no_dry_run` if the node is too old to support dry runs.
     """
@@ -339,8 +340,8 @@ class DryRunZones(NodeZones):
         self.found = found
 
     async def _get_dry_run_variant(self, operation: Operation) -> Operation:
-        # Check for support first. An older node rejects the request without a useful reason, and may close
-        # the connection in the middle of an upload.
+        # Look for the route in the node's OpenAPI document first. An older node would reject the request
+        # without a useful reason, and might close the connection in the middle of an upload.
         dry_run = zones.DRY_RUNS[operation]
         with suppress(ClientNotFound):
             if dry_run.path.encode() in (await self._client.call("GET", "/openapi.json")).body:

@@ -239,7 +239,8 @@ def _parse_member(text: str) -> dict[str, Any]:
 def _show_status(nodes: Nodes, status: dict[str, Any]) -> None:
     """Print a cluster status response.
 
-    This reads the old JSON field names, because nodes of every version send them.
+    Some JSON fields have both an old and a current name. This function reads the old names, because nodes of
+    every version send them.
     """
     if nodes.as_json:
         print_json(status)
@@ -253,7 +254,7 @@ def _show_status(nodes: Nodes, status: dict[str, Any]) -> None:
     members = []
     for member in status.get("members", []):
         if member.get("node_id") == node_id:
-            # Older nodes report only their own version, and only at the top level.
+            # An older node doesn't list member versions. It reports just its own, in a top-level field.
             members.append({"version": status.get("version"), **member})
         else:
             members.append(member)
@@ -382,7 +383,7 @@ def restore(
         "pairs": restored.header.pairs_total,
         "start": start_command(node_id, data_dir, addresses),
     }
-    # The last two are the old names of the first two.
+    # `cookie` and `cookie_file` are the old names of `cluster_secret` and `cluster_secret_file`.
     secret_settings = ("cluster_secret", "cluster_secret_file", "cookie", "cookie_file")
     has_secret = any(variable_of(setting) in os.environ for setting in secret_settings)
     hint = ""
@@ -472,6 +473,7 @@ def _show_backup(output: Output, file: str, decoder: Decoder) -> None:
     if output.as_json:
         print_json(document)
         return
+    # A "pair" is a key and its value in one of the store's tables.
     ids = ", ".join(str(member["node_id"]) for member in members)
     print(f"{file}: complete; {decoder.pairs} pairs in {decoder.chunks} chunks, {decoder.offset} bytes")
     print(f"cluster {document['cluster_id']} (members {ids}), taken from node {header.node_id}")
@@ -546,7 +548,8 @@ def _backup_progress(verb: str) -> Iterator[Callable[[Decoder], None]]:
             return
         if advance is None:
             advance = stack.enter_context(progress(f"pairs {verb}:", decoder.header.pairs_total))
-        advance(decoder.pairs - reported_pairs, decoder.pairs)
+        increment = decoder.pairs - reported_pairs
+        advance(increment, decoder.pairs)
         reported_pairs = decoder.pairs
 
     with ExitStack() as stack:
@@ -609,6 +612,7 @@ async def _poll_hash_check(
         pending = [member for member in report.get("members", ()) if member.get("state") == "silent"]
         waited_ms = round((time.monotonic() - started) * 1000)
         max_wait_ms = timeout_ms
+        # `reached` is false for an unreachable member. If only such members are left, give up sooner.
         only_unreachable_pending = not any(member.get("reached", True) for member in pending)
         if only_unreachable_pending:
             max_wait_ms = min(timeout_ms, limits.HASH_CHECK_UNREACHABLE_TIMEOUT_MS)
@@ -683,6 +687,7 @@ def _print_profile(result: dict[str, Any], title: str, top: int) -> None:
     print(f"{title}; CPU (of one core): {', '.join(cpu_usage)}")
     component_rows = [(component, share(count)) for component, count in result["parts"].items()]
     print_table(None, ("part", "share"), component_rows)
+    # `own` counts the samples in the function itself, and `total` includes its callees.
     function_rows = [
         (share(function["own"]), share(function["total"]), function["name"], function["place"])
         for function in result["functions"][:top]

@@ -22,6 +22,7 @@ _MIN_LABEL_CHARS: Final = 3
 _MIN_BAR_WIDTH: Final = 0.5
 """Bars narrower than this are not drawn."""
 _HUES: Final = {"aspen": 25, "uvloop": 200, "asyncio": 200, "aioquic": 285, "aiohttp": 110}
+"""The hue of each package's bars, in degrees on the HSL colour wheel."""
 _OTHER_HUE: Final = 50
 
 
@@ -87,6 +88,7 @@ def _colour(name: str) -> str:
     """Return a colour whose hue identifies the package and whose shade varies by function."""
     package = name.partition(".")[0].partition(":")[0]
     hue = _HUES.get(package, _OTHER_HUE)
+    # Derive the shade from a hash of the name, so that a function has the same colour in every graph.
     shade = hashlib.blake2b(name.encode(), digest_size=1).digest()[0]
     saturation = 65 + shade % 20
     lightness = 66 + shade % 13

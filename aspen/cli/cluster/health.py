@@ -45,7 +45,8 @@ def peers(nodes: Nodes) -> None:
     no_wrap = {"addresses"}
     if not all(peer["member"] for peer in response["peers"]):
         no_wrap.add("endpoint id")  # A non-member's endpoint ID is shown in full, so that it can be copied.
-    print_table(f"{len(rows)} peers; gossip with {response['neighbours']}", _COLUMNS, rows, no_wrap=no_wrap)
+    title = f"{len(rows)} peers, {response['neighbours']} gossip neighbours"
+    print_table(title, _COLUMNS, rows, no_wrap=no_wrap)
     if response["refused"]:
         rejected = ", ".join(f"{reason} {count}" for reason, count in response["refused"].items())
         print(f"announcements rejected: {rejected}")

@@ -93,8 +93,8 @@ class Members:
     def change(self, action: str, request: dict[str, Any], timeout: float | None) -> dict[str, Any]:
         """Request a membership change and return the resulting cluster status.
 
-        The first attempt has a short timeout. If it fails, the command prints what the change is waiting for
-        and retries for the rest of the time.
+        The first attempt has a short timeout, so that the user gets feedback early. If that attempt fails,
+        the command prints what the change is waiting for, and retries with the remaining time.
         """
         timeout_ms = timeout_to_ms(timeout)
         first_attempt_ms = min(timeout_ms, limits.CONTROL_PROGRESS_MS)
@@ -134,7 +134,8 @@ class Members:
 
 
 def _is_reachable(member: Member) -> bool:
-    return bool(member.get("heard", True))  # `heard` is the old name of `reachable`, which all nodes send.
+    # All versions send `heard`, which is the old name of the field `reachable`.
+    return bool(member.get("heard", True))
 
 
 def _is_healthy(member: Member) -> bool:

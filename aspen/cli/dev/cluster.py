@@ -53,7 +53,8 @@ _PORT_STEP: Final = 10
 _PORT_SEARCH_STEPS: Final = 50
 _MAX_PORT: Final = 65_535
 _DEFAULT_HTTP_PORT: Final = 8080
-_SECRET_FILE: Final = "cookie"  # noqa: S105  the file's name, from when the secret was called a cookie
+# The file's name dates from when the cluster secret was called a cookie.
+_SECRET_FILE: Final = "cookie"  # noqa: S105  a file name, not a secret
 
 
 @dataclass(frozen=True, slots=True)
@@ -204,7 +205,7 @@ def _check_overlaps(nodes: list[DevNode]) -> None:
 def _check_ports(nodes: list[DevNode]) -> None:
     """Raise `AspenError` if a port is in use, after waiting briefly for nodes of a previous run to exit.
 
-    The nodes cannot be relied on to detect this, because a second UDP listener may share a port silently.
+    A node might not notice the conflict itself, because two UDP sockets can share a port without an error.
     """
     deadline = time.monotonic() + DEV_PORTS_MS / 1_000
     while (problem := _first_port_error(nodes)) is not None:
@@ -271,7 +272,7 @@ class DevCluster:
             "ASPEN_CLUSTER_SECRET": cluster_secret,
             PARENT_VARIABLE: str(os.getpid()),
         }
-        # The old name of the variable would conflict with the new one.
+        # If the user's environment has the secret's old variable, it would conflict with the one set above.
         self._environment.pop("ASPEN_COOKIE", None)
         self._label_lines = label_lines
         self._processes: list[Process] = []
@@ -300,7 +301,8 @@ class DevCluster:
     async def _start(self, node: DevNode) -> Process:
         process = await asyncio.create_subprocess_exec(
             *node.command,
-            stdin=asyncio.subprocess.PIPE,  # A node stops at EOF, so it exits even if this process is killed.
+            # A node stops when this pipe closes, so it exits even if `aspen dev` is killed.
+            stdin=asyncio.subprocess.PIPE,
             stdout=asyncio.subprocess.PIPE,
             stderr=asyncio.subprocess.STDOUT,
             env=self._environment,
@@ -341,7 +343,7 @@ class DevCluster:
 
         async def wait_ready(node: DevNode) -> None:
             async with NodeClient(node.http_url, timeout_ms=1_000) as client:
-                while not await client.ready():  # noqa: ASYNC110 (the event is in another process)
+                while not await client.ready():  # noqa: ASYNC110  another process can only be polled
                     await asyncio.sleep(_READY_POLL_MS / 1_000)
 
         waits = [asyncio.create_task(wait_ready(node)) for node in self._nodes]

@@ -36,6 +36,7 @@ if TYPE_CHECKING:
     from aspen.config.sources import LoadedConfig
 
 _IDENTIFYING_SETTINGS: Final = frozenset({"data_dir", "node_id"})
+"""If one of these is set, the configuration describes a specific node."""
 
 
 def doctor(file: ConfigFile, nodes: Nodes) -> None:
@@ -97,7 +98,7 @@ async def _run_checks(file: Path | None, addrs: list[str], token: str | None) ->
     if addrs and not _is_node_specific(file, loaded):
         return findings + running_findings  # The node may be on another machine, so skip the local checks.
 
-    # Without --addr, we contacted the configured address, where a different node might be listening.
+    # Without --addr, the status came from the configured address. A different node may be listening there.
     running = status is not None
     if status is not None and not addrs:
         mismatch = check_same_node(status, loaded.config)
@@ -156,7 +157,7 @@ def check_same_node(status: dict[str, Any], config: ClusterBootstrapConfig) -> D
         expected_id = Identity.load(config.data_path / "identity.key").z32
     except IdentityError:
         expected_id = ""
-    # There is nothing to compare if the status was unreadable or the key does not come from the file.
+    # The comparison needs the node's status, and works only if the node's key comes from `identity.key`.
     can_compare = bool(status) and config.iroh.secret_key is None
     if not can_compare or status.get("endpoint_id") == expected_id:
         return None
@@ -172,7 +173,7 @@ async def _check_node(
     """Check the first node that responds, and return its status and the findings.
 
     The status is None if no node responds, and empty if access to it is denied. `is_explicit` means that the
-    user passed --addr, in which case an unreachable node is a problem.
+    user passed --addr. An unreachable node is then reported as a problem, rather than as a skipped check.
     """
     from aspen.client import NodeClient
 
@@ -236,7 +237,11 @@ async def _check_zones(client: Any) -> list[DoctorFinding]:
 
 
 async def _check_dns(host: str, dns: dict[str, Any]) -> DoctorFinding:
-    """Query the node for the SOA record of its first pkarr origin. `host` is the node's HTTP host."""
+    """Query the node for the SOA record of its first pkarr origin.
+
+    The query goes to the node's DNS address. If that is a wildcard or loopback address, it goes to `host`,
+    the host at which the node's HTTP API was reached.
+    """
     from ipaddress import ip_address
 
     from aspen.cli.doctor.external import dns_error
@@ -312,8 +317,8 @@ _CONNECTION_ADVICE: Final[_Advice] = {
     ),
 }
 _SEVERE_CODES: Final = ("wrong_cookie", "node_id_claimed")
-"""Reason codes that are problems rather than warnings. `wrong_key` is not listed, because it also occurs
-briefly after a node has rotated its key."""
+"""Reason codes that are reported as problems rather than warnings. `wrong_key` is only a warning, because it
+also occurs briefly after a node has rotated its key."""
 _GOSSIP_ADVICE: Final[_Advice] = {
     "stale": ("announcements were too old: a clock is behind", "enable NTP on all nodes"),
     "future": ("announcements were dated in the future: a clock is ahead", "enable NTP on all nodes"),

@@ -1,7 +1,8 @@
 """The `aspen doctor` checks of external services: DNS discovery, pkarr relays, NAT relays and the DHT.
 
-Each service is probed with harmless requests. The Date header of an HTTP response is also used to check the
-local clock, because packets and announcements with a wrong timestamp are rejected.
+Each service is probed with harmless requests. The Date header of each HTTP response is also compared with the
+local clock. A wrong clock matters because it gets this node's pkarr packets and gossip announcements
+rejected.
 """
 
 from __future__ import annotations
@@ -23,7 +24,7 @@ from aspen.errors import ConfigError, NetworkError, RelayError
 from aspen.limits import DOCTOR_TIMEOUT_MS, GOSSIP_MAX_SKEW_MS
 
 _DEFAULT_PKARR_RELAY: Final = "https://dns.iroh.link/pkarr"
-# A public key that has no packet. A 404 for it shows that the service works.
+# The all-zero public key, in z-base-32. Nobody publishes under it, so a working service answers "not found".
 _UNUSED_KEY: Final = "y" * 52
 _PUT_UNSUPPORTED_STATUSES: Final = frozenset({401, 403, 404, 405, 501})
 _TIMEOUT: Final = aiohttp.ClientTimeout(total=DOCTOR_TIMEOUT_MS / 1000)
@@ -113,7 +114,7 @@ async def check_nat_relay(url: str, config: ClusterBootstrapConfig) -> DoctorFin
 
 
 async def check_pkarr_relay(url: str) -> DoctorFinding:
-    """Check that the pkarr relay responds and supports PUT. The test body is invalid, so it is not stored."""
+    """Check that the pkarr relay responds and supports PUT. The test PUT is invalid and stores nothing."""
     topic = "pkarr relay"
     setting = "iroh.enable_pkarr_relay"
     finding = await check_http(topic, url, setting)
@@ -155,6 +156,7 @@ async def check_http(topic: str, url: str, setting: str) -> DoctorFinding:
         skew_ms = int((time.time() - email.utils.parsedate_to_datetime(date).timestamp()) * 1000)
     except (ValueError, TypeError, IndexError):
         skew_ms = 0  # The Date header is missing or malformed.
+    # Use gossip's tolerance: with a larger skew, other nodes would reject this node's announcements.
     if abs(skew_ms) > GOSSIP_MAX_SKEW_MS:
         direction = "ahead of" if skew_ms > 0 else "behind"
         message = f"this machine's clock is {abs(skew_ms) // 1000} s {direction} the clock of {url}"

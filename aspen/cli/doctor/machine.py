@@ -120,7 +120,7 @@ def check_multicast(host: str) -> DoctorFinding:
         return warning(
             topic,
             f"multicast does not work on {interface}: {error.strerror or error}",
-            "allow UDP 5353 to 224.0.0.251 and add a route for it; or set a ticket, peers or "
-            "bootstrap_nodes (and set iroh.enable_mdns = false)",
+            "allow UDP port 5353 to 224.0.0.251 and add a route for that address. To do without multicast, "
+            "set iroh.enable_mdns = false and use a join ticket, `peers` or `iroh.bootstrap_nodes`",
         )
     return ok(topic, f"joined {_MDNS_GROUP[0]} on {interface}")

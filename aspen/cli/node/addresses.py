@@ -2,7 +2,7 @@
 
 At boot, a service may start before DHCP or a VPN has assigned its address, while an IPv6 address is still
 tentative (RFC 4862 §5.4), or before its host name resolves. The wait has no deadline. A mistyped address
-can't be distinguished from a late one, so each warning names the setting and the machine's actual addresses.
+looks the same as a late one. To help spot a typo, each warning names the setting and the machine's addresses.
 
 Binding with IP_FREEBIND instead would hide a typo behind a node that looks healthy, and doesn't help with
 host names.
@@ -29,7 +29,7 @@ from aspen.config import ClusterBootstrapConfig, is_address, is_loopback
 log = structlog.get_logger("aspen.cli")
 
 _HOST_NAME: Final = re.compile(r"([\w-]{1,63}\.)*(?!\d+\.?$)[\w-]{1,63}\.?", re.ASCII)
-"""The last label isn't numeric (RFC 1123 §2.1), so `192.0.2.444` is not a host name."""
+"""Matches a host name. Its last label must not be numeric (RFC 1123 §2.1), which excludes `192.0.2.444`."""
 
 
 class ListenHost(NamedTuple):
@@ -71,6 +71,7 @@ def listen_hosts(config: ClusterBootstrapConfig, sockets: ActivatedSockets) -> l
 
 def missing_addresses(hosts: Sequence[ListenHost]) -> str:
     """Describe the hosts that can't be bound yet, or return "". Blocks while it resolves host names."""
+    # `dict.fromkeys` removes duplicates and keeps the order.
     problems = [problem for host in dict.fromkeys(hosts) for problem in _problems(host)]
     return "; ".join(dict.fromkeys(problems))
 
@@ -89,7 +90,8 @@ def _problems(listen: ListenHost) -> Iterator[str]:
         first, *others = (str(address[0]) for *_, address in results)
         addresses = [first]
         if binds_all:
-            # Skip further loopback addresses: `localhost` may list ::1 on a machine without IPv6.
+            # Don't wait for additional loopback addresses. `localhost` may resolve to ::1 even on a machine
+            # without IPv6, where that address never appears.
             addresses += [other for other in others if not is_loopback(other)]
     else:
         return

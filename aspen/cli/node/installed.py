@@ -108,15 +108,17 @@ def _read_unit_files(unit: str) -> dict[str, list[str]]:
     instance = unit.partition("@")[2].removesuffix(".service")
     template = re.sub("@.*[.]", "@.", unit)  # `aspen@a.service` is defined by `aspen@.service`.
     candidates = [Path(directory, template) for directory in _UNIT_DIRECTORIES]
-    files = [file for file in candidates if file.is_file()][:1]  # Only the first unit file applies.
-    # Drop-ins apply in the order of their names. For equal names, the earlier directory wins.
+    files = [file for file in candidates if file.is_file()][:1]  # systemd uses the first file that it finds.
+    # Drop-in files apply in the order of their names. If two directories have a file of the same name, the
+    # directory that comes first in `_UNIT_DIRECTORIES` wins.
     drop_ins = {}
     for directory in reversed(_UNIT_DIRECTORIES):
         for file in Path(directory).glob(f"{template}.d/*.conf"):
             drop_ins[file.name] = file
     files += [drop_ins[name] for name in sorted(drop_ins)]
     text = "\n".join(file.read_text("utf-8") for file in files)
-    return _parse_properties(text.replace("\\\n", " ").replace("%i", instance))
+    text = text.replace("\\\n", " ")  # Join continuation lines.
+    return _parse_properties(text.replace("%i", instance))
 
 
 def _parse_properties(text: str) -> dict[str, list[str]]:
@@ -136,7 +138,8 @@ def _environment(unit: str, properties: dict[str, list[str]]) -> dict[str, str]:
         name, _, value = assignment.partition("=")
         environment[name] = value
     for value in (*properties.get("EnvironmentFiles", []), *properties.get("EnvironmentFile", [])):
-        # systemctl prints `/etc/aspen/aspen.env (ignore_errors=yes)`. A unit has `-/etc/aspen/aspen.env`.
+        # An optional file appears as `/etc/aspen/aspen.env (ignore_errors=yes)` in the output of systemctl,
+        # and as `-/etc/aspen/aspen.env` in a unit file.
         file = value.partition(" (")[0].removeprefix("-")
         try:
             environment |= _parse_environment_file(Path(file).read_text("utf-8"))

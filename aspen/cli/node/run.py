@@ -49,7 +49,8 @@ PARENT_VARIABLE: Final = "ASPEN_DEV_PARENT"
 exited."""
 
 
-# The options have no `envvar`, because a variable would then override the TOML file, like a flag.
+# The options don't use typer's `envvar`. typer would pass a variable like a flag, which overrides the TOML
+# file, whereas the file must override the environment.
 # Types and defaults are not taken from `aspen.config`, because importing it would slow down `aspen --help`.
 @app.command(epilog=f"{EXIT_CODES.removesuffix('.')}, 7 this node can no longer be a member.")
 def run(
@@ -149,7 +150,7 @@ def run(
     Settings can also come from the TOML file and from ASPEN_* environment variables. Flags override the file,
     and the file overrides the environment.
     """
-    run_node(config, settings_from_options(locals()), show_joining=show_joining)
+    run_node(config, settings_from_options(locals()), show_joining=show_joining)  # `locals()` is the options.
 
 
 def settings_from_options(options: Mapping[str, Any]) -> dict[str, Any]:
@@ -257,7 +258,7 @@ def _was_not_added(error: Exception, data_dir: Path) -> bool:
     """Return True if the error proves that the cluster has not added this node."""
     from aspen.config.joined import JOINED_FILE
 
-    # After "unanswered", a member may have added the node without our having seen the response.
+    # The code "unanswered" proves nothing: a member may have added the node and its response was lost.
     was_rejected = isinstance(error, ConfigError) or (
         isinstance(error, JoinError) and error.code != "unanswered"
     )
@@ -283,8 +284,9 @@ async def _serve(
     hosts = listen_hosts(config, sockets)
     stop = asyncio.Event()
     remove_handlers = stop_on_signals(stop)
-    # Limit the extension, so that a mistyped address doesn't delay the boot for long. Afterwards systemd
-    # restarts the node.
+    # Keep systemd's start timeout from expiring during the wait, but only for a limited time, so that a
+    # mistyped address doesn't delay the boot for long. When the timeout does expire, systemd restarts the
+    # node.
     with extend_timeout(manager, ADDRESS_MAX_EXTENSION_MS):
         await wait_for_addresses(hosts, stop, manager.set_status)
     if stop.is_set():
@@ -321,7 +323,7 @@ async def _run_until_stopped(
 
     import structlog
 
-    # Import the rest of the node before `_tune_garbage_collector`, so that its objects are frozen too.
+    # Import the rest of the node first, because `_tune_garbage_collector` freezes only existing objects.
     from aspen.cli.node.service import report_to_manager, wait_until_removed
     from aspen.cluster.rejoin import archive_data
     from aspen.node import bootstrap_node
@@ -330,7 +332,7 @@ async def _run_until_stopped(
     log = structlog.get_logger("aspen.cli")
     _tune_garbage_collector()
     stop = asyncio.Event()
-    # Empty during startup and shutdown, when SIGHUP must not reload the configuration.
+    # Holds the node while SIGHUP may reload its configuration. It is empty during startup and shutdown.
     reloadable: list[Node] = []
     remove_handlers = _install_handlers(stop, reloadable, reread_config, manager)
 
@@ -364,7 +366,8 @@ async def _run_until_stopped(
     remove_pid(pid_file, os.getpid())
     log.info("node_stopped")
 
-    # Under a service manager, exit and let it restart the node, so that it passes the sockets again.
+    # Under a service manager, the node exits instead of re-executing itself. The manager then restarts it
+    # and passes it the listening sockets again.
     can_restart_itself = not manager.is_connected
     if stopped_itself and node.rotation.wants_restart:
         return can_restart_itself
@@ -382,10 +385,10 @@ def _tune_garbage_collector() -> None:
     import gc
 
     # Objects created by imports are never freed. Scanning them takes 50 ms per collection, which could delay
-    # heartbeats, so exclude them.
+    # heartbeats. `gc.freeze` excludes all existing objects from future collections.
     gc.collect()
     gc.freeze()
-    # The default threshold is 700 allocations, which a few requests already reach.
+    # Collect less often. The default threshold of 700 allocations is reached after only a few requests.
     gc.set_threshold(10_000)
 
 
@@ -505,7 +508,7 @@ def _make_sighup_handler(
         if terminal_closed:
             stop.set()
             return
-        for node in reloadable:
+        for node in reloadable:  # The list has the running node, or is empty during startup and shutdown.
             manager.notify_reloading()
             try:
                 applied, needs_restart, warnings = reload(node, reread_config())

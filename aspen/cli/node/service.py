@@ -39,13 +39,17 @@ def status_line(node: Node) -> str:
 
 
 async def wait_until_removed(node: Node) -> None:
-    """Return once this node has been removed from the cluster for `NODE_REMOVED_MS`.
+    """Return once `NODE_REMOVED_MS` have passed since this node learned that it was removed.
 
-    A removal does not count if it was reported only by a node on which `aspen cluster recover` was run.
+    A provisional removal is ignored. After `aspen cluster recover`, the recovered node tells all other
+    members that they were removed. The recovery may have been a mistake, so those members keep running.
     """
     consensus = node.consensus
     removal = consensus.driver.removal
-    while consensus.is_removal_provisional or removal.removed_ms < limits.NODE_REMOVED_MS:  # noqa: ASYNC110 (time has no event)
+    while True:
+        time_since_removal_ms = removal.removed_ms
+        if not consensus.is_removal_provisional and time_since_removal_ms >= limits.NODE_REMOVED_MS:
+            return
         await asyncio.sleep(limits.SERVICE_STATUS_MS / 1000)
 
 

@@ -22,9 +22,8 @@ def extend_timeout(manager: ServiceManager, limit_ms: int) -> Iterator[None]:
 
     async def keep_extending() -> None:
         for _ in range(limit_ms // limits.SERVICE_EXTEND_MS):
-            manager.extend_timeout(
-                2 * limits.SERVICE_EXTEND_MS
-            )  # Two intervals, in case the next one is late.
+            # Ask for two intervals, in case the next extension is sent late.
+            manager.extend_timeout(2 * limits.SERVICE_EXTEND_MS)
             await asyncio.sleep(limits.SERVICE_EXTEND_MS / 1000)
 
     task = asyncio.create_task(keep_extending(), name="timeout extension")

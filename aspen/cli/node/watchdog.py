@@ -3,8 +3,9 @@
 A node is stalled if one of its vital health checks fails, if a UDP worker's heartbeat has stopped, or if it
 handles no DNS queries. These checks run on the event loop, so a blocked loop also trips the watchdog.
 
-Under overload the kernel drops queries, including the node's own, and a restart would only make things worse.
-So any handled query counts as progress. The node queries itself only if its query counter has not increased.
+Under overload the kernel drops queries, including the node's own probes, and a restart would only make things
+worse. Any handled query therefore counts as progress. The node sends itself a probe query only if its query
+counter has not increased since the last check.
 """
 
 from __future__ import annotations
@@ -22,7 +23,8 @@ from aspen.node import Node
 
 _ROOT: Final = b"\0"
 _WILDCARD_PROBE_HOSTS: Final = {"0.0.0.0": ("127.0.0.1",), "::": ("::1", "127.0.0.1")}  # noqa: S104 -- not bound here
-"""The addresses at which to probe a wildcard listener. A listener on `::` serves IPv4 even without IPv6."""
+"""The addresses at which to probe a wildcard listener. A listener on `::` also accepts IPv4, so it can be
+probed at 127.0.0.1 on a machine that lacks ::1."""
 
 
 class StallDetector:
@@ -39,7 +41,7 @@ class StallDetector:
         dns = node.dns
         if dns is None:
             return None
-        # The kernel keeps sending a share of the queries to a stuck worker, even if the others are healthy.
+        # One stuck worker is a stall, because the kernel keeps sending it a share of the queries.
         if stuck := dns.heartbeats.stuck_workers(node.clock.monotonic_ms()):
             return f"UDP workers that don't respond: {', '.join(map(str, stuck))}"
         previous_count = self._query_count

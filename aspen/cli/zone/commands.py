@@ -111,7 +111,7 @@ def list_zones(nodes: Nodes, consistency: Consistency = "consistent") -> None:
     last_name = ""
 
     async def action(zones: NodeZones) -> None:
-        nonlocal last_name  # If this node fails, the next one resumes from here.
+        nonlocal last_name  # After a failover, the listing resumes after this name.
         async for page in zones.pages(consistency, after=last_name):
             if nodes.as_json:
                 document.add(page)
@@ -134,7 +134,7 @@ def show(nodes: Nodes, name: Name, consistency: Consistency = "consistent") -> N
         zone = await zones.show(name, consistency)
         if nodes.as_json:
             return zone, []
-        # Fetch one name too many, to find out whether there are more records.
+        # Fetch one more name than is shown, to find out whether there are more records.
         pages = zones.record_pages(name, consistency=consistency, names=ZONE_SHOWN_RECORDS + 1)
         return zone, await anext(pages)
 

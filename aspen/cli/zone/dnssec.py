@@ -109,7 +109,7 @@ def ds(nodes: Nodes, name: Name) -> None:
     elif status["ds"]:
         print(f"{status['zone']} IN DS {status['ds']}")
         print(f"; for a registrar that wants the key: {status['zone']} IN DNSKEY {status['dnskey']}")
-    nodes.note(status["next"])  # The description of the next step warns if it is too early to submit the DS.
+    nodes.note(status["next"])  # This describes the next step, and warns if it is too early to submit the DS.
     if not status["ds"]:
         raise SystemExit(Exit.FAILED)
 
@@ -175,7 +175,10 @@ def import_keys(
 
 
 def _read_key_file(file: Path, role: Literal["ksk", "zsk"]) -> dict[str, Any]:
-    """Read a signing key. For a BIND key pair, `file` may be either the .private or the .key file."""
+    """Read a signing key. For a BIND key pair, `file` may be either the .private or the .key file.
+
+    `role` is used if there is no .key file that identifies the role.
+    """
     from aspen.dns.dnssec.key_files import read_key
     from aspen.dns.dnssec.keys import Role
 

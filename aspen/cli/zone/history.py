@@ -1,8 +1,12 @@
 """`aspen zone log` and `aspen zone undo`.
 
-Each change in a zone's history has the zone's SOA `serial` and a sequence `number`. The field `by` is its
-author, and `way` is its source, such as the API or a dynamic update. If `complete` is false, the diff is
-truncated.
+The node returns each change in a zone's history as a JSON object with these fields, among others:
+
+- `serial`: the zone's SOA serial.
+- `number`: the position of the change in the history.
+- `by`: who made the change.
+- `way`: how the change was made, such as through the API or by a dynamic update.
+- `complete`: false if the diff is truncated.
 """
 
 from __future__ import annotations
@@ -38,7 +42,8 @@ def log(
     while page["more"] and len(changes) < limit:
         query = {"serial": serial, "limit": min(limit - len(changes), HISTORY_PAGE)}
         query["before"] = changes[-1]["number"] if changes else None
-        page = nodes.call_zones(lambda zones: zones.history(name, consistency, **query))  # noqa: B023  runs now
+        # The lambda is called before the next iteration, so it is safe for it to use `query`.
+        page = nodes.call_zones(lambda zones: zones.history(name, consistency, **query))  # noqa: B023
         changes += page["changes"]
     if serial is not None:
         nodes.show(page, _describe_change(changes[0]))

@@ -30,6 +30,9 @@ from aspen.limits import CLIENT_PROGRESS_MS, ZONE_AUTO_CHECK_RECORDS
 if TYPE_CHECKING:
     from aspen.client.zones import NodeZones
 
+_LINT_RULE = "doubt"
+"""The `rule` that the API reports for input that is valid but probably not what the user meant."""
+
 
 def import_zone(
     nodes: DryRunNodes,
@@ -56,7 +59,9 @@ def import_zone(
     drop_dnssec: Annotated[
         bool,
         option(
-            "--drop-dnssec", "Drop DNSSEC keys and signatures, to re-sign the zone here with the same key."
+            "--drop-dnssec",
+            "Discard the DNSSEC records, so that Aspen can sign the zone itself. To keep the same signing "
+            "keys, import them with `aspen zone dnssec-key import`.",
         ),
     ] = False,
     presigned: Annotated[
@@ -90,16 +95,19 @@ def import_zone(
         result = _import_with_confirmation(
             nodes, name, replace, lambda zones: zones.import_zone(name, read_chunks(), **options), line_count
         )
-    # The node numbers the lines of the combined text. Map them back to the original files.
+    # The node's line numbers refer to the uploaded text, in which includes are inlined. Map them back to the
+    # original files.
     for diagnostic in (*result.get("mistakes", ()), *result.get("warnings", ())):
         if diagnostic["line"]:
             diagnostic["reason"] = expander.include_errors.get(diagnostic["line"], diagnostic["reason"])
             path, diagnostic["line"] = expander.locate(diagnostic["line"])
             diagnostic["file"] = str(path)
     if expander.has_octal_star:
-        reason = r"`\052` is the digit 4 in a zone file: write `*` for a Route 53 wildcard"
-        # "doubt" is the rule name for input that is valid but probably not what the user meant.
-        result.setdefault("warnings", []).append({"line": 0, "reason": reason, "rule": "doubt"})
+        reason = (
+            r"Route 53 exports `*` as the octal escape `\052`, but escapes in a zone file are decimal, so it "
+            "was read as `4`: write `*` for a Route 53 wildcard"
+        )
+        result.setdefault("warnings", []).append({"line": 0, "reason": reason, "rule": _LINT_RULE})
     if "mistakes" in result:
         result["reason"] = format_diagnostic(result["mistakes"][0])
     _show_import(nodes, result)
@@ -114,7 +122,8 @@ def _import_with_confirmation(
 ) -> dict[str, Any]:
     """Run the import by calling `send`.
 
-    If `replace` is None, first do a dry run, and ask for confirmation if many records would be lost.
+    `replace` is None if the user passed neither --replace nor --no-replace. In that case, first do a dry run,
+    and ask for confirmation if many records would be lost.
     """
 
     def run(target: Nodes) -> dict[str, Any]:
@@ -133,13 +142,14 @@ def _import_with_confirmation(
             return run(nodes)
         if error.code != "no_dry_run":
             raise
-        # The cluster does not support dry runs, so save a copy of the zone instead.
+        # Without a dry run, there is no telling what would be lost. Save a copy of the zone instead.
         with tempfile.NamedTemporaryFile(prefix="aspen-", suffix=".zone", delete=False) as backup:
             backup.write(nodes.call_zones_async(lambda zones: zones.export(name)))
-        reason = (
-            f"{error}, so records may be lost without confirmation: the old zone is saved in {backup.name}"
+        print(
+            f"warning: {error}. The import may remove records without asking. "
+            f"A copy of the old zone is saved in {backup.name}",
+            file=sys.stderr,
         )
-        print(f"warning: {reason}", file=sys.stderr)
         return run(nodes)
     lost = trial.diff["lost"]
     records = trial.diff["records"]
@@ -152,9 +162,10 @@ def _import_with_confirmation(
 def _show_import(nodes: Nodes, result: dict[str, Any]) -> None:
     """Print the result of an import, together with lint warnings."""
     _exit_if_rejected(result, nodes.as_json)
-    # Linting a large zone takes long, so check only its apex.
+    # Linting a large zone takes too long, so only its apex (`@`) is checked. None means the whole zone.
     lint_name = None if result["changed"] <= ZONE_AUTO_CHECK_RECORDS else "@"
     warnings = result.get("warnings", [])
+    # Skip lint findings about a name or RRset that the import has already warned about.
     already_warned: set[str] = set()
     for warning in warnings:
         if fields := warning.get("record", "").split():
@@ -216,7 +227,8 @@ async def _with_progress(
                     records = await zones.imported_so_far(name)
                 except ClientError:
                     continue  # The import itself reports any real failure.
-                advance(records - shown_records, records)
+                increment = records - shown_records
+                advance(increment, records)
                 shown_records = records
     try:
         return await import_task

@@ -27,6 +27,7 @@ _INCLUDE: Final = re.compile(r"^\$INCLUDE\b(.*)", re.IGNORECASE | re.MULTILINE)
 _ARGUMENTS: Final = re.compile(
     r'[ \t]+(?:"(?P<quoted>[^"]+)"|(?P<bare>[^\s;"]+))(?:[ \t]+(?P<origin>[^\s;]+))?[ \t]*(?:;.*)?'
 )
+"""The rest of an `$INCLUDE` line: a quoted or bare file name, an optional origin and an optional comment."""
 
 
 class IncludeExpander:

@@ -59,6 +59,7 @@ class ZoneSettings(Options):
         self.values: dict[str, Any] = {}
         for name, value in values.items():
             if isinstance(value, list):
-                self.values[name] = [entry for entry in value if entry]  # This lets '' clear the list.
+                # Drop empty strings, so that passing '' results in an empty list.
+                self.values[name] = [entry for entry in value if entry]
             elif value is not None:
                 self.values[name] = value

@@ -103,11 +103,16 @@ _SECRET: Final = re.compile(
     r"""\s*["']?([\w+/]+=*)(?=["';\s]|$)""",
     re.IGNORECASE | re.MULTILINE,
 )
-"""Finds the secret in the key formats of BIND, Knot, NSD, dnssec-keygen, kdig and `pdnsutil`."""
+"""Finds the secret in the key formats of BIND, Knot, NSD, dnssec-keygen, kdig and `pdnsutil`.
+
+The first line of the pattern matches the text before the secret: `secret`, `Key:`, `ALGORITHM:NAME:`, or an
+algorithm name if the secret is the last word of the line. The second line captures the base64 secret.
+"""
 _ALGORITHM: Final = re.compile(
     r"(?:\balgorithm\b.*?|^|[ ](?=\S+ \S+$))hmac[-_](md5|sha\d+)", re.IGNORECASE | re.MULTILINE
 )
-"""Finds the algorithm in the same formats."""
+"""Finds the HMAC algorithm in the same formats: after the word `algorithm`, at the start of a line, or as the
+second-to-last word of a line."""
 
 
 def _read_secret() -> tuple[str, str]:
