@@ -1,2 +1,1 @@
-"""The replicated state: the LMDB store, the commands that change it, and the state machine that applies
-them."""
+"""The replicated state: the LMDB store, the commands, and the state machine that applies them."""

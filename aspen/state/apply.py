@@ -40,8 +40,11 @@ class ApplyContext:
         self.may_defer_renewals = False
         """True if republished packets may be buffered instead of written (`aspen.state.store.renewals`)."""
         self.packet_sources: dict[bytes, bytes] | None = None
-        """An opaque tag for the sender of each public key, while a `PacketsFrom` command is being applied."""
+        """Maps each public key to an opaque tag for its sender. None outside a `PacketsFrom` command."""
         self.last_admission = 0
-        """The number of the last row that this command appended to `aspen.state.packets.admissions`, or 0."""
+        """The last row number that this command added to the admission list, or 0 if it added no row.
+
+        The list records the order in which pkarr keys were added (`aspen.state.packets.admissions`).
+        """
         self.zone_difference: Any = None
         """The `ZoneDifference` of the most recently changed zone, or None if it wasn't computed."""

@@ -60,7 +60,7 @@ class CheckpointResult(msgspec.Struct, frozen=True):
 
 class ClockRewindResult(msgspec.Struct, frozen=True):
     more: bool
-    """True if another `ClockRewind` is needed to clamp the remaining timestamps."""
+    """True if some stored timestamps may still be in the future, so another `ClockRewind` is needed."""
 
 
 class Rejected(msgspec.Struct, frozen=True):
@@ -97,9 +97,9 @@ def decode_command(data_untrusted: bytes) -> Command:
     try:
         return _DECODER.decode(data_untrusted)
     except DECODE_ERRORS as error:
-        # For a string that isn't valid UTF-8, msgspec raises `UnicodeDecodeError`, or a plain `DecodeError`
-        # since version 0.23. In that case decoding got past the tag, so the command type is known, and every
-        # member will find the command invalid.
+        # A string that isn't valid UTF-8 doesn't indicate a newer version. The decoder has already accepted
+        # the tag, so the command type is known, and every member will reject the command alike. msgspec
+        # reports such a string as `UnicodeDecodeError`, or since version 0.23 as a plain `DecodeError`.
         is_bad_string = isinstance(error, UnicodeDecodeError) or type(error) is msgspec.DecodeError
         if not is_bad_string and (tag := _read_tag(data_untrusted)) is not None:
             raise StorageError(
@@ -132,7 +132,8 @@ _VALIDATORS: Final[dict[type, Callable[[Any], None]]] = {
         (CheckpointCommand, _validate_checkpoint_command),
         (ClockRewind, lambda _command: None),  # The command has no fields to validate.
     )
-    for command_type in get_args(command_types) or (command_types,)  # Each is a union or a single class.
+    # `get_args` returns the members of a union, or an empty tuple for a single class.
+    for command_type in get_args(command_types) or (command_types,)
 }
 
 

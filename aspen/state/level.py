@@ -2,12 +2,13 @@
 
 Each command type has a *feature level*. The types of the first release have level 1, and each release that
 adds types increments the level. (Adding a field to a command makes it a new type.) A member applies commands
-up to its own level, `LEVEL`. It halts on any other command, because skipping it would make its state diverge.
+up to its own level, `LEVEL`. It halts on a command of a higher level, because skipping the command would make
+its state diverge from that of the other members.
 
 A command type must therefore not be proposed until all members can apply it. Each member publishes its level
-in a cluster setting, and the leader raises the *cluster's feature level* to the lowest of them
-(`aspen.cluster.level`). The cluster's level never decreases. Once it has been raised, older versions can't
-read the log or the state, and refuse to start.
+in a cluster setting, and the leader raises the *cluster's feature level* to the lowest published level
+(`aspen.cluster.level`). The cluster's level never decreases. A version that supports only a lower level can't
+read the log or the state, and refuses to start.
 """
 
 from __future__ import annotations
@@ -45,8 +46,8 @@ LEVELS: Final[dict[type[Command], int]] = {
 }
 """The feature level of each command type above the first level."""
 KEYED_ACL_LEVEL: Final = 6
-"""From this level on, a zone's ACLs may contain `NETWORK#KEY` entries. Older members would store them
-unchanged, but then reject every client of that ACL."""
+"""From this level on, a zone's ACLs may contain `NETWORK#KEY` entries, which require both an address and a
+TSIG key. An older member can't parse such an entry, and would deny access to every client in that ACL."""
 CLOCK_PROBE_LEVEL: Final = 6
 """From this level on, members respond to clock probes. Older members would log them as malformed frames."""
 RENEWAL_JOURNAL_LEVEL: Final = 6
@@ -61,6 +62,7 @@ def required_level(command: Command) -> int:
     match command:
         case zones.ZoneAttributed(command=inner) | zones.ZoneSignedDiff(child=inner) if inner is not None:
             return max(level, required_level(inner))
+    # Commands that carry zone settings need a higher level if they use the newer ACL syntax.
     settings = getattr(command, "settings", None)
     if settings is None:
         return level

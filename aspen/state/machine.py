@@ -81,7 +81,8 @@ class Machine:
     def refuses(data: bytes) -> str | None:
         """Return the reason why a command must not be proposed, or None if it may be.
 
-        This detects commands that the members would reject or halt on, regardless of their state.
+        This detects the commands that would fail whatever the state is: invalid commands, which members
+        reject, and unknown commands, which make them halt.
         """
         try:
             validate_command(decode_command(data))
@@ -136,9 +137,10 @@ class Machine:
         return self._txn_changed_dns
 
     def take_dns_changes(self) -> set[bytes] | None:
-        """Return the public keys whose packets have changed since the last call, and reset them.
+        """Return the public keys whose packets have changed since the last call, and start a new set.
 
-        Return None if any other data that DNS answers depend on has changed.
+        Return None if anything may have changed. That is the case if DNS data other than packets has changed,
+        or if there were too many packets to track.
         """
         changes = None if self._dns_changed else self._changed_packets
         self._dns_changed = False

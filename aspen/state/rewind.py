@@ -1,12 +1,14 @@
 """Rewinds the state machine's time after a wrong clock has moved it into the future.
 
-The state machine's time is the highest timestamp in the log, so a single write from a leader whose clock is a
-month ahead would freeze it for a month. New signatures would appear expired, secondary zones wouldn't be
-refreshed, and neither packets nor idempotency keys would age. `ClockRewind` is the only command that lowers
-the time. It also clamps the stored timestamps that determine when something expires or becomes due.
+The state machine's time is the highest timestamp in the log. After a single write from a leader whose clock
+is a month ahead, that time would stand still for a month. New signatures would appear expired, secondary
+zones wouldn't be refreshed, and neither packets nor idempotency keys would age.
 
-Timestamps that are only displayed, such as those in a zone's history, are left unchanged. So are the
-timestamps of tombstones, because keeping a tombstone for longer is harmless.
+`ClockRewind` is the only command that lowers the time. It also *clamps* the stored timestamps that determine
+when something expires or becomes due: any that are in the future are set to the new time.
+
+Timestamps that are only displayed, such as those in a zone's history, are left unchanged. The timestamps of
+tombstones are also left unchanged, because keeping a tombstone for longer is harmless.
 """
 
 from __future__ import annotations

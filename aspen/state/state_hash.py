@@ -44,8 +44,7 @@ class StateHashChecks:
         """`on_hash` receives a log index and this node's hash at that index. `on_report` receives the index
         for which a member has reported a hash. Both are called on other threads."""
         self.last_active_s = time.monotonic()
-        """The time at which hashing last started or finished. Initially, the time at which the node
-        started."""
+        """When hashing last started or finished. Before the first hash, this is the node's start time."""
         self.hash_duration_s = 0.0
         """How long the last hash took."""
         self._on_report = on_report
@@ -54,6 +53,7 @@ class StateHashChecks:
         self._thread: threading.Thread | None = None
         self._aborted = threading.Event()
         self._reports: dict[int, dict[int, bytes]] = {}
+        """The reported hashes, by the log index of the check and then by node ID."""
         store.before_close.append(self.abort)
 
     @property
@@ -71,7 +71,7 @@ class StateHashChecks:
         arguments = (index, txn, self._store.tables, self._aborted)
         thread = threading.Thread(target=self._hash, args=arguments, name="aspen-hash", daemon=True)
         thread.start()
-        self._thread = thread  # Publish it only once started, because another thread may join it in `abort`.
+        self._thread = thread  # Assign this after `start`, because `abort` can't join an unstarted thread.
 
     def abort(self) -> None:
         """Abort hashing, and wait until its read transaction is closed."""
@@ -111,8 +111,7 @@ class StateHashChecks:
 
 
 def hash_state(txn: Txn, tables: dict[str, Any], aborted: threading.Event | None = None) -> bytes | None:
-    """Return the BLAKE3 hash of all pairs in all state tables, or None if `aborted` is set in the
-    meantime."""
+    """Return the BLAKE3 hash of all state tables, or None if `aborted` is set before it is complete."""
     hasher = blake3.blake3()
     state = LogicalState(txn, tables)
     for name in STATE_TABLES:

@@ -3,8 +3,8 @@
 All records of a name are stored in one value (see `aspen.state.zones.content`), which is always read and
 written as a whole. So a few changes to each of many large names add up to a lot of work.
 
-The limit is checked when a command is proposed, never when it is applied: every member must apply the
-commands in the log identically.
+The limit is checked only when a command is proposed. Once a command is in the log, every member must apply
+it, even a member whose version has a different limit.
 """
 
 from __future__ import annotations

@@ -13,8 +13,9 @@ instead. Two tables support this:
 Results are retained for ten minutes, measured by the timestamps in the log. When the table is full, new
 requests are rejected, because evicting a result early could let a write be applied twice.
 
-If the wrapped command fails, the reason in its `KvRefused` result is stored too, so the wording of those
-reasons must never change. The two errors that reject the idempotency key itself are not stored.
+When a command with an idempotency key fails, its error message (`KvRefused.reason`) is stored as part of the
+result. All members must store the same bytes, so these messages must never be reworded. The exceptions are
+the two messages that reject the idempotency key itself, which are never stored.
 """
 
 from __future__ import annotations
@@ -43,6 +44,7 @@ _HEADER_FIELDS: Final = (
     kv.CompareTarget.VERSION,
     kv.CompareTarget.LEASE,
 )
+"""The fields of a stored value's `HEADER`, in order."""
 _MISSING_KEY_HEADER: Final = (0,) * len(_HEADER_FIELDS)
 _COMPARISONS: Final[dict[kv.Comparison, Callable[[Any, Any], bool]]] = {
     kv.Comparison.EQUAL: eq,
@@ -81,6 +83,7 @@ class _KeyChanges:
 
 
 def _stored_lease(stored: bytes | None) -> int:
+    """Return the lease ID in a stored value, or 0 if the key is missing or has no lease."""
     if stored is None:
         return 0
     _, _, _, lease = HEADER.unpack_from(stored)
@@ -159,7 +162,10 @@ def apply_kv_txn(context: ApplyContext, command: kv.KvTxn) -> kv.KvTxnResult | k
 
 
 def _result_bytes(keys: _KeyChanges, branch: tuple[kv.TxnOp, ...]) -> int:
-    """Return an upper bound on the bytes that a branch reads: the stored values plus all values it writes."""
+    """Return an upper bound on the bytes that a branch reads.
+
+    A get may read a value that the branch has just written, so the written values count too.
+    """
     gets = [op.key for op in branch if isinstance(op, kv.TxnGet)]
     put_bytes = sum(len(op.value) for op in branch if isinstance(op, kv.TxnPut)) if gets else 0
     return put_bytes + sum(len(keys.writer.stored(key) or b"") for key in gets)
@@ -215,7 +221,8 @@ def apply_once(context: ApplyContext, once: kv.KvOnce) -> kv.KvPlainResult | kv.
     result: kv.KvPlainResult = HANDLERS[type(once.command)](context, once.command)
     encoded = _ENCODER.encode(result)
     if len(encoded) > format.KV_REQUEST_RESULT_BYTES:
-        # This caller gets the real result, but a retry will get this stored error. Don't reword it.
+        # The result is too large to store. This caller still gets it, but a retry will get the error below.
+        # The message becomes part of the replicated state, so don't reword it.
         reason = "the request was carried out before, but its answer was too long to be remembered"
         encoded = _ENCODER.encode(refused(context, "result_too_large", reason))
     txn.put(once.request_id, _TIME_AND_DIGEST.pack(context.time_ms, digest) + encoded, db=table)
@@ -236,7 +243,7 @@ def _collect_expired_requests(context: ApplyContext) -> None:
 
 
 def clamp_request_times(context: ApplyContext, limit: int) -> int:
-    """Clamp up to `limit` future timestamps of idempotency keys to the current time, and return how many."""
+    """Move up to `limit` idempotency keys from a future time to the current time. Return the number moved."""
     txn = context.txn
     requests = context.store.tables["requests"]
     by_time = context.store.tables["requests_by_time"]

@@ -76,7 +76,9 @@ class Compare(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_field
     target: CompareTarget
     comparison: Comparison
     number: int = 0
+    """The operand for every target except `CompareTarget.VALUE`."""
     value: bytes = b""
+    """The operand for `CompareTarget.VALUE`."""
 
 
 class TxnGet(msgspec.Struct, frozen=True, tag=1, array_like=True, forbid_unknown_fields=True):
@@ -143,7 +145,10 @@ class LeaseRevoke(msgspec.Struct, frozen=True, tag=25, array_like=True, forbid_u
 
 
 class LeaseExpire(msgspec.Struct, frozen=True, tag=26, array_like=True, forbid_unknown_fields=True):
-    """Expire leases, given as (lease, log index of its last renewal), unless they were renewed again."""
+    """Expire leases. Each is given as (lease ID, log index of its last renewal).
+
+    A lease is skipped if it has been renewed again since that index.
+    """
 
     leases: tuple[tuple[int, int], ...]
 
@@ -216,8 +221,8 @@ class LeaseResult(msgspec.Struct, frozen=True, tag=4, array_like=True):
 class KvRefused(msgspec.Struct, frozen=True, tag=5, array_like=True):
     """The result of a command that failed and changed nothing. `code` is a `KeyValueStoreError` code.
 
-    Never reword a reason that a command wrapped in `KvOnce` can return. It is stored with the idempotency
-    key, so it is part of the replicated state and must be identical on all members.
+    If the command had an idempotency key (`KvOnce`), `reason` is stored in the replicated state and must be
+    identical on all members. Never reword a reason that such a command can return.
     """
 
     code: str

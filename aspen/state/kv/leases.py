@@ -6,8 +6,8 @@ Three tables store them. `‖` means concatenation::
     lease_keys         lease ID ‖ key → (empty)
     leases_by_renewal  log index of the last renewal ‖ lease ID → (empty)
 
-The state doesn't record when a lease expires, only the log index of its last renewal. The leader measures the
-time since that renewal (`aspen.kv.lease_expiry`).
+The state doesn't record when a lease expires. The leader notes each renewal by its log index, and measures
+the time that has passed since then (`aspen.kv.lease_expiry`).
 
 A lease's ID is the log index of its grant. IDs increase and are never reused, so they can serve as fencing
 tokens.
@@ -30,8 +30,9 @@ from aspen.state.store.environment import StoreReader, TableStore, Txn, pairs_un
 
 _LEASE: Final = struct.Struct(">QQQQB")
 IMPLICIT: Final = 1
-"""The flag of a lease that was created for the `ttl_ms` of a write. It is removed with its last key."""
+"""Flags a lease that was created for the `ttl_ms` of a write. It is removed when it has no keys left."""
 _ENDING: Final = 2
+"""Flags a lease that has expired or was revoked, but still has keys to delete."""
 
 
 class KvLease(NamedTuple):
@@ -169,7 +170,8 @@ def _delete_lease_and_keys(context: ApplyContext, writer: KvWriter, lease: KvLea
     remaining_keys = lease.keys
     while cursor.set_range(prefix) and cursor.key().startswith(prefix):
         if writer.is_delete_limit_reached:
-            # Record a renewal, so that the leader notices the ending lease and proposes deleting the rest.
+            # Keys remain. The leader tracks leases by their renewals, so record a renewal with the ending
+            # flag. The leader then proposes another command to delete the remaining keys.
             _renew(context, lease._replace(keys=remaining_keys), lease.flags | _ENDING)
             return
         lease_key = cursor.key()

@@ -1,7 +1,7 @@
 """Reads keys and their changes from the local replica, at the current or an earlier revision.
 
-Long ranges are read in slices, each in its own short transaction. All slices are read at the revision of the
-first, so together they form a consistent snapshot. See `aspen.state.kv.revisions` for the tables.
+Long ranges are read in slices, each in its own short transaction. Every slice is read at the same revision as
+the first slice, so together they form a consistent snapshot. See `aspen.state.kv.revisions` for the tables.
 """
 
 from __future__ import annotations
@@ -100,6 +100,7 @@ class KvRange(NamedTuple):
 
     def remainder_from(self, key: bytes) -> KvRange:
         """Return the remainder of the range, starting at `key` in reading order."""
+        # `end` is exclusive, and `key + b"\0"` is the smallest key after `key`.
         return self._replace(end=key + b"\0") if self.descending else self._replace(start=key)
 
 
@@ -122,6 +123,8 @@ class KvPage(NamedTuple):
 
 
 class KvSlice(NamedTuple):
+    """The part of a range that was read in one transaction."""
+
     entries: list[KvEntry]
     remainder: KvRange | None
     """The remainder of the range, or None if this is the last slice."""
@@ -251,15 +254,15 @@ class LmdbKv(StoreReader):
         return heapq.merge(live, deleted, key=itemgetter(0), reverse=range_.descending)
 
     def events(self, after: int, key_filter: Callable[[bytes], bool], limit: int, max_bytes: int) -> KvEvents:
-        """Return the changes after the revision `after`, oldest first, filtered by a predicate on their keys.
+        """Return the changes after the revision `after` whose keys pass `key_filter`, oldest first.
 
-        This scans about `limit` changes and returns about `max_bytes`. Both limits can be exceeded, because
-        the changes of one revision are never split up. Raises `KeyValueStoreError.Compacted`.
+        The scan stops after `limit` changes, or once the result has `max_bytes`. It always finishes the
+        current revision, so both limits can be exceeded. Raises `KeyValueStoreError.Compacted`.
         """
         store = self._store
         batches: list[tuple[int, list[KvEvent]]] = []
         scanned = size = 0
-        through = after
+        last_revision = after
         with store.read() as txn:
             state = read_state(store, txn)
             if after < state.compacted:
@@ -267,9 +270,9 @@ class LmdbKv(StoreReader):
             self._check_not_lost(txn, after)
             for event_key, event in pairs_under(txn, store.tables["kv_events"], start=U64.pack(after + 1)):
                 revision = U64.unpack_from(event_key)[0]
-                if revision != through and (scanned >= limit or size >= max_bytes):
-                    return KvEvents(batches, through)
-                through = revision
+                if revision != last_revision and (scanned >= limit or size >= max_bytes):
+                    return KvEvents(batches, last_revision)
+                last_revision = revision
                 scanned += 1
                 if key_filter(event_key[U64.size :]):
                     change = event_at(store, txn, event_key, event)

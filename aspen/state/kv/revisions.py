@@ -9,18 +9,18 @@ In this layout, `→` separates a table's key from its value, and `‖` means co
     machine        "kv" → revision, compacted revision, number and total size of the retained changes
 
 A value is first written only to `kv`. When the key changes again, the value moves to `kv_history`, under the
-revision that wrote it. Each change links to the revision that it replaced, or to 0 if it created the key, so
-following the links backwards finds a key's state at an earlier revision.
+revision that wrote it. Each change records the revision that it replaced, or 0 if it created the key. These
+revisions form a chain, which a reader follows backwards to find a key's state at an earlier revision.
 
-The number and total size of the retained changes are limited, and each command removes a few of the oldest.
-The *compacted* revision is the newest revision whose changes have been removed. Reads can go back as far as
-that revision, and watches can start after it.
+The number and total size of the retained changes are limited. Once a limit is exceeded, each command removes
+a few of the oldest changes. The *compacted* revision is the newest revision whose changes have been removed.
+Reads can go back as far as that revision, and watches can start after it.
 
 A cluster that was restored from a backup or recovered after losing its quorum may lack changes that clients
-have already seen. If it reused their revisions and log indexes, a watch could miss changes, a comparison
-could succeed for the wrong value, and two clients could hold the same fencing token. After such a rollback,
-the revision and the log index therefore skip far beyond anything that could have been lost. The store records
-each `Gap` in the table `machine`.
+have already seen. Reusing the revisions and log indexes of those changes would be unsafe: a watch could miss
+changes, a comparison could succeed for the wrong value, and two clients could hold the same fencing token.
+After such a rollback, the revision and the log index therefore skip far beyond anything that could have been
+lost. The store records each skipped range as a `Gap` in the table `machine`.
 """
 
 from __future__ import annotations
@@ -40,7 +40,7 @@ from aspen.state.store.environment import TableStore, Txn
 HEADER: Final = struct.Struct(">QQQQ")
 """The header that precedes a stored value: create revision, mod revision, version and lease."""
 EVENT: Final = struct.Struct(">BQI")
-"""A row of `kv_events`: the kind of change, the revision it replaced, and the size kept in `kv_history`."""
+"""A row of `kv_events`: the kind of change, the revision it replaced, and the size of the replaced value."""
 U64: Final = struct.Struct(">Q")
 MOD_REVISION_OFFSET: Final = U64.size
 """The offset of the mod revision in `HEADER`."""
@@ -96,6 +96,7 @@ class KvWriter:
         """The revision of this command's changes."""
         self._packed_revision = U64.pack(self.revision)
         self.changed = 0
+        """The number of keys that this command has changed so far."""
         self._deleted_bytes = 0
         self._event_count = self._before.events
         self._event_bytes = self._before.event_bytes
@@ -108,6 +109,7 @@ class KvWriter:
         )
 
     def stored(self, key: bytes) -> bytes | None:
+        """Return a key's current row in `kv`, which is `HEADER` followed by the value, or None."""
         stored: bytes | None = self._txn.get(key, db=self._store.tables["kv"])
         return stored
 
@@ -193,6 +195,7 @@ class KvWriter:
 
 
 _GAPS_KEY: Final = b"set_back"
+"""The key of the list of gaps in the table `machine`."""
 _GAP: Final = struct.Struct(">QQQQ")
 
 
@@ -230,4 +233,5 @@ def revision_after_loss(store: TableStore, txn: Txn, revision: int) -> int:
 
 
 def index_was_lost(store: TableStore, txn: Txn, index: int) -> bool:
+    """Return True if the log index falls into a gap, which means that its entry was lost in a rollback."""
     return any(gap.log_index < index < gap.next_log_index for gap in gaps(store, txn))

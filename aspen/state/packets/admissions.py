@@ -5,9 +5,11 @@ is an opaque tag for its sender. The rows are stored at the end of the table `pa
 
     0xff ‖ admission number u64 → source (6) ‖ public key (32)
 
-Each new key appends one row, so the keys of one transaction share a page. The key's record contains the
-admission number, so the row can be removed along with the record. Later packets for the same key don't update
-the row. Otherwise an attacker could replay another user's packet and get that key counted as part of a flood.
+Each new key appends one row, so a transaction's rows are adjacent and dirty few pages. The key's record
+contains the admission number, so the row can be removed along with the record.
+
+Later packets for the same key don't update the row. If they did, an attacker could flood the store and also
+replay a victim's packet. The victim's key would then be attributed to the attacker, and be evicted.
 
 A key without a row is never evicted. This applies to keys that were added below feature level 6, and to keys
 that an operator has deleted.
@@ -41,7 +43,7 @@ def admit(context: ApplyContext, public_key: bytes) -> int:
     txn = context.txn
     table = context.store.tables[_TABLE]
     number = context.last_admission + 1
-    if context.last_admission == NOT_EVICTABLE:
+    if context.last_admission == 0:
         # This is the command's first new key, so continue from the number of the last stored row.
         cursor = txn.cursor(db=table)
         if cursor.last() and cursor.key().startswith(_PREFIX):

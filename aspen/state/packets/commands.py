@@ -65,12 +65,18 @@ PutCommand = PacketPut | PacketReplace | PacketsPut
 
 
 class PacketsFrom(msgspec.Struct, frozen=True, tag=67, array_like=True, forbid_unknown_fields=True):
-    """Apply `put`, record who sent its new keys, and thereby allow them to be evicted. Feature level 6."""
+    """Apply `put`, and record who sent each new key. Feature level 6.
+
+    Only keys that were added by this command can later be evicted (`aspen.state.packets.admissions`).
+    """
 
     put: PutCommand
     sources: tuple[bytes, ...] = ()
-    """An opaque tag for the sender of each packet. It is empty if the packets only renew existing keys. If
-    such a key was removed in the meantime, it is added again with `admissions.UNKNOWN_SOURCE`."""
+    """An opaque tag for the sender of each packet, or an empty tuple if all keys were already stored.
+
+    A key may still be removed before the command is applied. It is then added with
+    `admissions.UNKNOWN_SOURCE`.
+    """
 
 
 class PacketsEvict(msgspec.Struct, frozen=True, tag=68, array_like=True, forbid_unknown_fields=True):

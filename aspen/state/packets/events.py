@@ -2,8 +2,8 @@
 
     log index u64 → kind u8 ‖ signer's timestamp µs u64 ‖ public keys (32 each)
 
-If a log entry made several changes, the value starts with a zero byte. The changes follow, in the format
-above and with exactly one key each.
+The value above describes one change. If a log entry made several changes, its value is a zero byte followed
+by each change in that format. Each of those changes has exactly one public key.
 
 The table is part of the replicated state, so a watcher can resume at the same index on another member. It
 retains the latest `PKARR_EVENTS` rows. Once it is full, each new row evicts the oldest.
@@ -74,7 +74,9 @@ def append_events(context: ApplyContext, rows: Sequence[bytes]) -> None:
 
 class LmdbPacketEvents(StoreReader):
     def page(self, from_index: int, limit: int) -> EventPage | None:
-        """Return up to `limit` events from `from_index` on, plus any remaining events of the last entry.
+        """Return about `limit` events, starting at the log index `from_index`.
+
+        The events of one log entry are never split up, so the result may exceed `limit`.
 
         Return None if some of the requested events may no longer be in the table.
         """

@@ -28,7 +28,8 @@ class OverduePackets:
     def claim_refresh(self, public_key: bytes) -> bool:
         """Return True if the key should be refreshed now. If so, it won't be due again for one TTL."""
         now_ms = self._wall_ms()
-        # A wait beyond the maximum TTL means that the clock has gone backwards, so such a wait is ignored.
+        # A wait can exceed the maximum TTL only if the clock has gone backwards. Ignore the wait in that
+        # case.
         wait_ms = self._next_ms.get(public_key, 0) - now_ms
         if 0 < wait_ms <= PKARR_CACHE_MAX_MS:
             return False

@@ -5,7 +5,8 @@ read and no parsing::
 
     timestamp µs u64 ‖ received_at ms u64 ‖ flags u8 ‖ length of answers u16 ‖ answers ‖ payload
 
-The value of a key that may be evicted ends with its row number (u64) in `aspen.state.packets.admissions`.
+If the key may be evicted, the value ends with the key's admission number (u64, see
+`aspen.state.packets.admissions`).
 The table `packets_by_age` indexes the keys by the time of their last publication, for expiry.
 
 The most recent packet wins: the one with the higher timestamp, or on a tie, the bytewise greater message.
@@ -54,6 +55,7 @@ _LENGTH_AT: Final = 17
 _ANSWERS_AT: Final = 19
 assert _HEADER.size == _ANSWERS_AT
 _AGE_KEY: Final = struct.Struct(">BQ32s")
+"""A key in `packets_by_age`: live or tombstone, time in ms, and public key."""
 # The first byte of a key in `packets_by_age`.
 _AGE_LIVE: Final = 0
 _AGE_TOMBSTONE: Final = 1
@@ -146,19 +148,19 @@ def _replace_record(context: ApplyContext, old: PacketRecord, new: PacketRecord)
 
 def apply_packet_put(context: ApplyContext, command: PacketPut) -> PacketResult:
     """Store a packet unless a more recent one is stored. An identical packet only renews its receive time."""
-    result, event = _put(context, command)
-    append_events(context, event)
+    result, event_rows = _put(context, command)
+    append_events(context, event_rows)
     return result
 
 
 def apply_packets_put(context: ApplyContext, command: PacketsPut) -> PacketsResult:
     puts = [_put(context, PacketPut(public_key, payload)) for public_key, payload in command.packets]
-    append_events(context, [row for _, event in puts for row in event])
+    append_events(context, [row for _, event_rows in puts for row in event_rows])
     return PacketsResult(tuple([result for result, _ in puts]))
 
 
 def _put(context: ApplyContext, command: PacketPut) -> tuple[PacketResult, Sequence[bytes]]:
-    """Store one packet. Return the result, and the event row if the packet changed."""
+    """Store one packet. Return the result and the event rows: one row if the packet changed, else none."""
     writer = _writer(context)
     key = command.public_key
     payload = command.payload
@@ -170,15 +172,15 @@ def _put(context: ApplyContext, command: PacketPut) -> tuple[PacketResult, Seque
     stored = writer.get(key)
     if stored is not None:
         old = decode_record(key, stored)
-        new_order = payload[_SIGNATURE_BYTES:]
-        old_order = old.recency_key
+        new_recency_key = payload[_SIGNATURE_BYTES:]
+        old_recency_key = old.recency_key
         limit_us = command.unless_after_us
-        # If this very packet is stored, the request is a retry, and its precondition held the first time.
-        if limit_us is not None and old.timestamp_us > limit_us and new_order != old_order:
+        # If the same packet is already stored, this request is a retry and must not fail its precondition.
+        if limit_us is not None and old.timestamp_us > limit_us and new_recency_key != old_recency_key:
             return PacketResult(PacketOutcome.MODIFIED, old.timestamp_us), ()
-        if new_order < old_order:
+        if new_recency_key < old_recency_key:
             return PacketResult(PacketOutcome.OLDER, old.timestamp_us), ()
-        if new_order == old_order:
+        if new_recency_key == old_recency_key:
             outcome = PacketOutcome.IDENTICAL
             answers = old.answers
             payload = old.payload
@@ -212,7 +214,7 @@ def apply_packet_replace(context: ApplyContext, command: PacketReplace) -> Packe
     payload = command.payload
     stored = read_record(context, key)
     if stored is not None:
-        # If this very packet is stored, the request is a retry, and its precondition held the first time.
+        # If the same packet is already stored, this request is a retry and must not fail its precondition.
         is_already_stored = stored.payload[_SIGNATURE_BYTES:] == payload[_SIGNATURE_BYTES:]
         if stored.payload[:_SIGNATURE_BYTES] != command.replaced and not is_already_stored:
             return PacketResult(PacketOutcome.MODIFIED, stored.timestamp_us)
@@ -261,7 +263,7 @@ def apply_packets_expire(context: ApplyContext, command: PacketsExpire) -> Expir
 
 
 def clamp_packet_times(context: ApplyContext, limit: int) -> int:
-    """Clamp up to `limit` future publication times to the current time, and return how many."""
+    """Move up to `limit` packets from a future publication time to the current time. Return how many."""
     start = _first_age_key(_AGE_LIVE, context.time_ms + 1)
     end = _first_age_key(_AGE_TOMBSTONE, time_ms=0)
     future_records = _records_by_age(context, start, end, limit)
@@ -288,8 +290,8 @@ def _first_age_key(kind: int, time_ms: int) -> bytes:
 def _age_key(record: PacketRecord) -> bytes:
     """Return a record's key in `packets_by_age`.
 
-    A tombstone's age counts from its packet's timestamp if that is later than its receive time, because the
-    tombstone must outlive the period in which older packets could be published.
+    A tombstone is normally dated by its receive time. If the signer's timestamp is later, that is used
+    instead, because the tombstone must keep blocking older packets for as long as they could be published.
     """
     if not record.tombstone:
         return _AGE_KEY.pack(_AGE_LIVE, record.received_at_ms, record.public_key)
@@ -322,8 +324,10 @@ class PacketRetention(NamedTuple):
         return clock.wall_ms() - record.received_at_ms > 1_000 * longest_ttl_s
 
     def min_renewal_interval_ms(self, record: PacketRecord) -> int:
-        """Return the minimum interval between renewals. An identical packet that arrives sooner isn't
-        written."""
+        """Return the minimum interval between renewals.
+
+        An identical packet that arrives within this interval is not written to the store.
+        """
         lifetime_ms = self.retention_ms
         if self.strict_ttl:
             lifetime_ms = min(
@@ -385,8 +389,9 @@ class LmdbPackets:
     def has_expired(self, packets_before_ms: int, tombstones_before_ms: int) -> bool:
         """Return True if a `PacketsExpire` with these cutoffs would remove anything.
 
-        Index entries that a renewal has superseded count too. Skipping them could be slow, and would be
-        repeated at every check until a `PacketsExpire` removes them.
+        The result can be a false positive, because index entries that a renewal has superseded count too.
+        That is deliberate: `PacketsExpire` deletes those entries, whereas skipping them here would repeat a
+        possibly slow scan at every check.
         """
         with self._store.read() as txn:
             cursor = txn.cursor(db=self._store.tables["packets_by_age"])
@@ -411,7 +416,10 @@ def _unexpired_record(store: TableStore, public_key: bytes, cutoff_ms: int) -> P
 
 
 def _answers_if_renewed(store: TableStore, public_key: bytes, cutoff_ms: int) -> bytes | None:
-    """Check the renewal journal for a packet whose stored time has expired. This is the DNS slow path."""
+    """Return the answers of a packet that looks expired, if the renewal journal has a later time for it.
+
+    This is the slow path of a DNS lookup.
+    """
     record = _unexpired_record(store, public_key, cutoff_ms)
     return None if record is None else record.answers
 
@@ -462,22 +470,22 @@ class LmdbRecords:
 class SnapshotRecords:
     """A faster `LmdbRecords` for high query rates, in which many reads share one transaction and one cutoff.
 
-    Both are acquired on the first read after a `release`. The transaction prevents LMDB from reusing pages,
-    so the caller must call `release` whenever the data has changed, and at least once per second. Strict TTLs
-    need the current time, so they require `LmdbRecords`.
+    The first read after a `release` opens the transaction and computes the expiry cutoff. The transaction
+    prevents LMDB from reusing pages, so the caller must call `release` whenever the data has changed, and at
+    least once per second. This class doesn't support `strict_ttl`, which needs the current time for each
+    read.
     """
 
     def __init__(self, store: TableStore, clock: PacketClock) -> None:
         self._store = store
         self._clock = clock
         self._cutoff = b""
-        """The expiry cutoff in big-endian bytes, which can be compared with a stored time without
-        decoding."""
+        """The expiry cutoff as big-endian bytes, so that stored times can be compared without decoding."""
         self._get: Callable[[bytes], bytes | None] = self._begin_and_get
         """The open transaction's `get` method, or a function that opens the transaction first."""
 
     def release(self) -> None:
-        """End the transaction."""
+        """End the transaction, by dropping the only reference to it."""
         self._get = self._begin_and_get
 
     def packet_answers(self, public_key: bytes) -> bytes | None:
@@ -486,7 +494,7 @@ class SnapshotRecords:
             return None
         if value[_RECEIVED_AT:_FLAGS_AT] < self._cutoff:
             return _answers_if_renewed(self._store, public_key, int.from_bytes(self._cutoff, "big"))
-        # A tombstone has no answers.
+        # A tombstone needs no separate check: its answers are empty, so the result is None.
         end = _ANSWERS_AT + (value[_LENGTH_AT] << 8 | value[_LENGTH_AT + 1])
         return value[_ANSWERS_AT:end] or None
 

@@ -16,7 +16,8 @@ _CGROUP_LIMIT_FILES: Final = ("memory.max", "memory.high", "memory.limit_in_byte
 def available_bytes(locked_bytes: int = 0, root: Path = Path("/")) -> int:
     """Return the memory that is free or holds page cache.
 
-    `locked_bytes` is the size of the file pages that the caller has locked. They count as available to it.
+    `locked_bytes` is the amount of page cache that the caller has locked in memory. The kernel doesn't report
+    locked pages as available, but they already hold the caller's data, so they are added back.
     """
     return min([_machine_bytes(root, locked_bytes), *_cgroup_bytes(root)])
 
@@ -24,7 +25,7 @@ def available_bytes(locked_bytes: int = 0, root: Path = Path("/")) -> int:
 def _machine_bytes(root: Path, locked_bytes: int) -> int:
     available_kib = _read_fields(root / "proc/meminfo").get("MemAvailable:")
     if available_kib is None:
-        # systemd's ProcSubset=pid hides the file. Assume that other programs need half of the memory.
+        # systemd's ProcSubset=pid hides /proc/meminfo. Assume that other programs need half of the memory.
         return os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE") // 2
     return available_kib * 1_024 + locked_bytes
 
@@ -44,7 +45,7 @@ def _cgroups(root: Path) -> Iterator[Path]:
     """Yield the directories of this process's memory cgroup and its ancestors, whose limits apply too."""
     for line in _read(root / "proc/self/cgroup").splitlines():
         _, controllers, path = line.split(":", 2)
-        if not controllers:
+        if not controllers:  # The line for cgroup v2 lists no controllers.
             mount = root / "sys/fs/cgroup"
         elif "memory" in controllers.split(","):
             mount = root / "sys/fs/cgroup/memory"

@@ -52,8 +52,7 @@ T = TypeVar("T")
 
 
 class BackupMember(msgspec.Struct, frozen=True):
-    """A member of the backed-up cluster. It is informational only, because a restore creates a new
-    cluster."""
+    """A member of the backed-up cluster. A restore ignores the members, because it creates a new cluster."""
 
     node_id: int
     endpoint_id: bytes
@@ -94,6 +93,8 @@ class Trailer(msgspec.Struct, frozen=True):
 
 
 class ReadChunk(NamedTuple):
+    """A decoded chunk and its location."""
+
     chunk: Chunk
     offset: int
     """The chunk's offset in the file."""
@@ -160,8 +161,10 @@ class Decoder:
             raise BackupError("there is unexpected data after the trailer", self.offset)
 
     def finish(self) -> Trailer:
-        """Report the end of the file and return the trailer. Raises `BackupError` if the file is
-        truncated."""
+        """Signal the end of the input, and return the trailer.
+
+        Raises `BackupError` if the file is truncated.
+        """
         if self.trailer is None:
             end = self.offset + len(self._buffer)
             if not self.offset:
@@ -252,10 +255,8 @@ class Decoder:
         expected_counts = {name: count for name, count in pair_counts.items() if count}
         if trailer.digest != digest:
             raise BackupError("the checksum of the whole file does not match", start)
-        if (trailer.chunks, trailer.pairs) != (
-            self.chunks,
-            self.pairs,
-        ) or expected_counts != self._table_pairs:
+        totals_match = trailer.chunks == self.chunks and trailer.pairs == self.pairs
+        if not totals_match or expected_counts != self._table_pairs:
             raise BackupError("chunks are missing: there are fewer pairs than the header says", start)
         self.trailer = trailer
 

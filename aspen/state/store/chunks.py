@@ -73,7 +73,8 @@ def count_pairs(txn: Txn, tables: dict[str, Any]) -> int:
 def read_chunks(txn: Txn, tables: dict[str, Any], position: Position) -> Iterator[Chunk | None]:
     """Yield the chunks from `position` on.
 
-    During long work between two chunks it produces None, so that the caller can let the event loop run.
+    If finding the next chunk takes long, None is yielded in between, so that the caller can let the event
+    loop run.
     """
     state = LogicalState(txn, tables)
     sequence = position.sequence

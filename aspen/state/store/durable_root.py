@@ -14,10 +14,10 @@ Before an environment is opened for writing, `restore_root` copies the saved met
 file. That rolls the environment back to the saved version, whichever parts of later versions reached the
 disk. The later commands are then replayed from the Raft log.
 
-Aspen 0.1.0 doesn't know about the file `root`, so it would overwrite the pages of a saved version. However,
-it refuses to open a store whose schema version is `SCHEMA` or later. **A saved version is therefore trusted
-only if it has such a schema.** Until a store is upgraded to that schema, LMDB syncs every transaction itself,
-as in 0.1.0, and nothing is rolled back.
+Aspen 0.1.0 doesn't know about the file `root`. If it opened the store, it would overwrite the pages of the
+saved version. It can't open a store whose schema version is `SCHEMA` or later, so **a saved version is
+trusted only if it has such a schema.** Until a store is upgraded to that schema, LMDB syncs every transaction
+itself, as in 0.1.0, and nothing is rolled back.
 
 The meta pages are parsed in the file format of LMDB 0.9. py-lmdb 3 also bundles LMDB 1.0, which has a
 different format, so new environments request 0.9. An existing environment in another format keeps it, and
@@ -49,11 +49,11 @@ from aspen.state.store.schema import META_SCHEMA, SCHEMA
 
 ROOT_FILE: Final = "root"
 _SLOT_HEAD: Final = struct.Struct(">IIQ")
-"""The head of a slot: CRC-32 of the rest of the slot, page size, and version number."""
+"""The header of a slot, which stores one saved version: CRC-32 of the rest, page size, and save counter."""
 _CHECKSUM_BYTES: Final = 4
 _SLOT_BYTES: Final = 4_096 + 2 * 32_768
-"""The size of a slot, which fits two pages of any size. The file has two slots, which are written
-alternately, so that one of them is always intact."""
+"""The size of a slot: room for the header and for two meta pages of LMDB's largest page size. The file has
+two slots, which are written alternately, so that one of them is always intact."""
 
 # --- the file format of LMDB 0.9 ---------------------------------------------------------------
 
@@ -105,7 +105,8 @@ class DurableRoot:
             self._has_unsaved_writes.set()
 
     def _run(self) -> None:
-        # Check `_closing` on every iteration, because `clear` may have discarded the wake-up from `close`.
+        # Check `_closing` on every iteration. `close` wakes this thread by setting `_has_unsaved_writes`, but
+        # the `clear` below may have erased that signal.
         while not self._closing.is_set():
             self._has_unsaved_writes.wait()
             if self._closing.wait(limits.STORE_SYNC_MS / 1000):
@@ -176,7 +177,8 @@ def restore_root(folder: Path) -> tuple[bool, bool]:
         if saved is None and _FORMAT.unpack_from(data) != _FORMAT_OF_0_9:
             return False, False
         if saved is None or not _has_current_schema(data, meta_pages=saved[1]):
-            # There is no valid saved version, so LMDB has synced every transaction and the newest one counts.
+            # Without a trusted saved version, LMDB has been syncing every transaction itself. The newest
+            # version in the data file is therefore complete, and no rollback is needed.
             (folder / ROOT_FILE).unlink(missing_ok=True)
             page_bytes = _META.unpack_from(data)[0]
             return _has_current_schema(data, data[: 2 * page_bytes]), False
@@ -200,7 +202,8 @@ def data_file_size(folder: Path) -> int:
 def _has_current_schema(data: mmap, meta_pages: bytes) -> bool:
     """Return True if the version that `meta_pages` describe has the schema `SCHEMA` or a later one.
 
-    This parses the pages itself, because they may have been reused and LMDB doesn't validate what it reads.
+    This function parses the pages without LMDB. They may have been overwritten since the version was saved,
+    and LMDB doesn't validate the pages that it reads.
     """
     page_bytes = len(meta_pages) // 2
 
@@ -208,7 +211,8 @@ def _has_current_schema(data: mmap, meta_pages: bytes) -> bool:
         """Return the value of `key` in a table that fits into one page, or b"" if the key is missing."""
         page = data[page_number * page_bytes : (page_number + 1) * page_bytes]
         nodes = page[int.from_bytes(page[_PAGE_NODES_START], sys.byteorder) :]
-        # A node consists of the data size, the flags, the key size, the key and the data.
+        # A node consists of the data size, the flags, the key size, the key and the data. Search for the
+        # middle three fields. The data size then precedes the match, and the data follows it.
         before, _, after = nodes.partition(struct.pack("=HH", flags, len(key)) + key)
         return after[: int.from_bytes(before[-_NODE_DATA_SIZE_BYTES:], sys.byteorder)]
 

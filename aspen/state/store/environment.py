@@ -1,7 +1,7 @@
 """The store: an LMDB environment whose named tables contain the replicated state.
 
 - **Transactions.** Readers never block, and each sees a consistent version of the data. Keep read
-  transactions short, because LMDB can't reuse the pages that they can see, and the file grows.
+  transactions short: LMDB can't reuse pages that an open transaction can see, so the file grows instead.
 - **Durability.** Transactions commit without fsync. After a power cut or `kill -9`, the store is rolled back
   to its last sync (see `durable_root`), and the Raft log is replayed from there. Code that writes data that
   isn't in the log must call `sync`.
@@ -300,7 +300,7 @@ def _storage_errors(context: str) -> Iterator[None]:
 
 
 def open_environment(path: Path, *, read_only: bool, map_bytes: int, sync: bool = False) -> Any:
-    """Open an LMDB environment. Without `sync`, nothing is durable until `sync(True)` is called.
+    """Open an LMDB environment. If `sync` is false, commits aren't durable until the caller syncs the file.
 
     The environment can grow to `map_bytes` or to twice its current size, whichever is larger. A store that
     has filled its map can therefore grow again after a restart. Raises `StorageFull` if there is no disk

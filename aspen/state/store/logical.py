@@ -32,8 +32,8 @@ class LogicalState:
     def pairs(self, name: str, start: bytes = b"") -> Iterator[Pair | None]:
         """Iterate over the pairs of a table, starting at the key `start`.
 
-        During long work between two pairs the iterator yields None, so that the caller regularly regains
-        control and can yield to the event loop or abort.
+        If finding the next pair takes long, the iterator yields None in between. That gives the caller a
+        chance to let the event loop run, or to abort.
         """
         view = self._view
         cursor = view.txn.cursor(db=view.tables[name])

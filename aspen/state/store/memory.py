@@ -70,7 +70,7 @@ class MemoryTxn(AbstractContextManager["MemoryTxn"]):
     """A transaction that reads and writes the tables directly."""
 
     def abort(self, *_: object) -> None:
-        pass
+        """Do nothing, because writes take effect immediately and there is nothing to release."""
 
     __exit__ = abort
 

@@ -30,7 +30,8 @@ class Overlay:
 class Layer(AbstractContextManager["Layer"]):
     """A transaction that buffers its writes. It implements the subset of LMDB's interface that zones use.
 
-    All readers share one layer, so a reader's `abort` must not end it, and does nothing.
+    All readers share one layer. `abort` therefore does nothing, so that one reader can't end the transaction
+    for the others.
     """
 
     def __init__(self, base: Txn) -> None:

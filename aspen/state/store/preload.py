@@ -16,7 +16,8 @@ kernel, because sweeps would evict the pages that queries actually use.
 
 The thread issues large reads instead of using readahead or huge pages. Both of those fill the page cache with
 large folios (groups of pages), which multiply the CPU cost of LMDB's 4 KiB writes without speeding up
-lookups. The file is mapped through ctypes, which releases the GIL during a call, unlike the `mmap` module.
+lookups. The file is mapped through ctypes rather than the `mmap` module, because ctypes releases the GIL
+during each call.
 """
 
 from __future__ import annotations
@@ -94,8 +95,8 @@ class _MappedFile:
             error = _last_error()
             if error.errno != errno.EINVAL:
                 raise error
-            # Linux before 5.14 lacks MADV_POPULATE_READ. On those kernels only locked pages get mapped, by
-            # mlock.
+            # Linux before 5.14 lacks MADV_POPULATE_READ. As a fallback, mlock also maps the pages, but it may
+            # be used only for segments that are meant to be locked.
             if offset < self.locked_bytes and _libc.mlock(self._address(offset), length) != 0:
                 raise _last_error()
 
@@ -183,8 +184,8 @@ class Preloader:
         """Load new data, or the whole file if a sweep is due. Return the new value of `problem`."""
         self._reopen_if_replaced()
         size = self._file.size()
-        began_s = time.monotonic()
-        is_sweep = self._is_new_file or began_s >= self._next_sweep_s
+        started_s = time.monotonic()
+        is_sweep = self._is_new_file or started_s >= self._next_sweep_s
         if not is_sweep and size == self.loaded_bytes:
             return self.problem
 
@@ -194,15 +195,15 @@ class Preloader:
             return f"the store has {size // _MIB} MiB, but only {budget // _MIB} MiB of memory are available"
 
         problem = self._try_lock(size) if self._should_lock else ""
-        began_cpu_s = time.thread_time()
+        started_cpu_s = time.thread_time()
         start = 0 if is_sweep else self.loaded_bytes
         self._load(start, size)
         if is_sweep:
-            backoff_s = (time.thread_time() - began_cpu_s) * limits.STORE_SWEEP_IDLE_FACTOR
+            backoff_s = (time.thread_time() - started_cpu_s) * limits.STORE_SWEEP_IDLE_FACTOR
             self._next_sweep_s = time.monotonic() + max(limits.STORE_SWEEP_MS / 1_000, backoff_s)
         if self._is_new_file and self.loaded_bytes == size:
             self._is_new_file = False
-            log.info("store_preloaded", bytes=size, duration_ms=round((time.monotonic() - began_s) * 1_000))
+            log.info("store_preloaded", bytes=size, duration_ms=round((time.monotonic() - started_s) * 1_000))
         return problem
 
     def _reopen_if_replaced(self) -> None:

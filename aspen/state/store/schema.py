@@ -6,12 +6,11 @@ from typing import Any, Final
 
 META_SCHEMA: Final = b"schema"
 SCHEMA_WITH_LOG: Final = 2
-"""The schema of version 0.1.0, with the Raft log in LMDB. `aspen.raft.node.storage` moves the log to
-files."""
+"""The schema of version 0.1.0, which kept the Raft log in LMDB. `aspen.raft.node.storage` upgrades it."""
 SCHEMA: Final = 3
 """The schema of a store whose Raft log is in segment files."""
 SCHEMA_WITH_RENEWALS: Final = 4
-"""The schema of such a store once the renewal journal has been used (`aspen.state.store.renewals`)."""
+"""The same as `SCHEMA`, but the renewal journal has been used (`aspen.state.store.renewals`)."""
 
 
 def put_schema(txn: Any, meta: Any, schema: int) -> None:

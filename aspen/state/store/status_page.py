@@ -2,7 +2,8 @@
 
 The page is a memory-mapped file of 64-bit words. The node publishes what a worker must check before each
 response: whether the data has changed, which LMDB environment is current, and whether the data may be stale.
-Querying LMDB for this would cost a microsecond per query. Each worker publishes its counters in return.
+Querying LMDB for this would cost a microsecond per query. Each worker also publishes its counters on the
+page.
 
 No lock is needed, because every word has a single writer, and aligned 64-bit writes are atomic on the
 platforms that Python's mmap supports.
@@ -157,6 +158,7 @@ class StatusPage:
         """
         words = self.words
         marks = [_EVERYTHING]
+        # `changes_since` relies on each call writing at most a quarter of the ring.
         if public_keys is not None and len(public_keys) <= DNS_CHANGE_RING_SIZE // 4:
             marks = [int.from_bytes(key[:CHANGE_MARK_BYTES], "big") for key in public_keys]
         for position, mark in enumerate(marks, words[CHANGES]):
@@ -176,8 +178,9 @@ class StatusPage:
         marks = [
             int(words[_RING_START + position % DNS_CHANGE_RING_SIZE]) for position in range(seen_count, count)
         ]
-        # The node may have overwritten these marks while they were being read, so check the count again. It
-        # writes at most a quarter of the ring before it updates the count, so half a ring is a safe distance.
+        # The node may have overwritten these marks while they were being read, so check the count again. The
+        # node can be up to a quarter of the ring ahead of the count that it has published. The marks are
+        # therefore intact if the published count has advanced by no more than half of the ring.
         if _EVERYTHING in marks or words[CHANGES] - seen_count > DNS_CHANGE_RING_SIZE // 2:
             return count, None
         return count, [mark.to_bytes(CHANGE_MARK_BYTES, "big") for mark in marks]

@@ -24,6 +24,8 @@ class _StoredAlias(msgspec.Struct, frozen=True):
 
 
 class Alias(msgspec.Struct, frozen=True):
+    """An ALIAS record: a name that is served with the addresses of its target."""
+
     apex: bytes
     """The zone that the alias belongs to. A child zone may contain the same owner name."""
     owner: bytes
@@ -60,6 +62,6 @@ def read_aliases(settings: Iterable[tuple[str, bytes]]) -> Iterator[Alias]:
         try:
             stored = msgspec.json.decode(value, type=_StoredAlias)
         except DECODE_ERRORS:
-            continue  # A newer version has stored it in a different format.
+            continue  # Skip an alias that a newer version has stored in a different format.
         apex, _, owner = name[len(PREFIX) :].partition(" ")
         yield Alias(name_from_text(apex), name_from_text(owner), stored.target, stored.ttl)

@@ -231,9 +231,8 @@ def apply_zone_activate(context: ApplyContext, tables: ZoneTables, command: Zone
     else:
         before = tables.counters(old.zone_id)
         if old.signatures_id:
-            return serial_conflict(
-                before
-            )  # The zone was signed meanwhile, and this import has no signatures.
+            # The zone was signed while the import was in progress, and the import has no signatures.
+            return serial_conflict(before)
         advance_serial(content, before.serial)
         new = ZoneInfo(old.zone_id, stage.content_id, command.settings or old.settings)
     return serve_contents(
@@ -278,11 +277,13 @@ def apply_zone_collect(context: ApplyContext, tables: ZoneTables, command: ZoneC
 def _add_records(
     content: Content, records: Iterable[ZoneRecord], *, complete: bool, other_ttls: list[int] | None = None
 ) -> int:
-    """Add records to a new content, and return how many weren't there already. Raises `RecordRefused`.
+    """Add records to a new content, and return the number added, without duplicates. Raises `RecordRefused`.
 
-    If `other_ttls` is None, an RRset with mixed TTLs is rejected. If it is a list, the RRset gets the lowest
-    TTL, and the indexes of the mismatched records are appended to the list. A list also selects the
-    `lenient` mode of `check_record`.
+    Pass `complete=False` if more records will follow, so that the apex may still lack SOA and NS records.
+
+    `other_ttls` controls what happens if the records of an RRset have different TTLs. If it is None, they are
+    rejected. If it is a list, the RRset gets the lowest TTL, and the indexes of the mismatched records are
+    appended to the list. Passing a list also selects the `lenient` mode of `check_record`.
     """
     lenient = other_ttls is not None
     # The index of each owner's last record. Errors about the name as a whole are attributed to it.
@@ -327,7 +328,7 @@ def _add_records(
 def check_names(content: Content, last_index: Mapping[bytes, int], *, complete: bool, lenient: bool) -> None:
     """Check the zone rules for each changed name. Raises `RecordRefused`.
 
-    `last_index` maps each name to the index of its last record in the command. That record gets the blame.
+    `last_index` maps each name to the index of its last record in the command. An error reports that index.
     """
     for owner, index in last_index.items():
         try:

@@ -7,8 +7,8 @@
   records. `ZoneCollect` later deletes the old content in batches.
 - **Secondary zones** are created and promoted by `ZoneSetPrimaries`. Only `ZoneRefresh` changes their
   records.
-- **Signed zones** are changed by `ZoneSignedDiff` and `ZoneSign`, which include the signatures. Other
-  commands that change records fail with `CONFLICT`.
+- **Signed zones** are changed by `ZoneSignedDiff` and `ZoneSign`, which include the signatures. Any other
+  command that would change a signed zone's records fails with `CONFLICT`.
 - **Presigned zones** are signed by another server. `ZonePresigned` replaces such a zone as a whole, and
   `ZoneSignedDiff` applies that server's incremental changes.
 - **The history** gets an entry for each command that is wrapped in a `ZoneAttributed`. `ZoneRestore` restores
@@ -104,9 +104,11 @@ class ZoneUpdate(msgspec.Struct, frozen=True, tag=43, array_like=True, forbid_un
     prerequisites: tuple[Prerequisite, ...] = ()
     changes: tuple[RecordUpdate, ...] = ()
     strict: bool = False
-    """RFC 2136 §3.4.2 requires that some invalid changes are silently ignored, such as adding data next to a
-    CNAME or deleting the last NS record. Strict mode rejects them instead, and has narrower limits for TTLs.
-    It is used for operators' edits at feature level 1."""
+    """If true, invalid changes are rejected, and TTLs have narrower limits.
+
+    By default, some invalid changes are silently ignored, as RFC 2136 §3.4.2 requires. Examples are adding
+    data next to a CNAME and deleting the last NS record. Operators' edits use strict mode at feature level 1.
+    """
 
 
 class ZoneStage(msgspec.Struct, frozen=True, tag=44, array_like=True, forbid_unknown_fields=True):
@@ -131,6 +133,8 @@ class ZoneActivate(msgspec.Struct, frozen=True, tag=45, array_like=True, forbid_
 
 
 class ZoneAbandon(msgspec.Struct, frozen=True, tag=46, array_like=True, forbid_unknown_fields=True):
+    """Cancel an import, and discard the records that it has staged."""
+
     stage_id: bytes
 
 
@@ -171,7 +175,10 @@ class ZoneSignedDiff(msgspec.Struct, frozen=True, tag=50, array_like=True, forbi
     keys: bytes = b""
     """The encrypted private keys that sign the zone from now on, or empty to keep the current keys."""
     child: ZoneCreate | ZoneActivate | ZoneDelete | None = None
-    """A command for a child zone that is applied atomically with this diff. Its result is returned."""
+    """A command for a child zone, which is applied atomically with this diff to its parent.
+
+    If it is set, the result of the whole command is the child command's result.
+    """
 
 
 class StagedContent(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
@@ -295,7 +302,7 @@ class ZoneTrimHistory(msgspec.Struct, frozen=True, tag=82, array_like=True, forb
     entries_before: int
     """Entries with a lower number are removed."""
     copies_before: int
-    """Entries with a lower number lose their copy of the earlier zone, even if the entry itself remains."""
+    """Entries with a lower number lose their `RetainedCopy`, the snapshot of the zone before that entry."""
 
 
 class ChangeChannel(StrEnum):
@@ -311,9 +318,10 @@ class ChangeChannel(StrEnum):
 
 class Author(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
     who: str
-    """A description such as "token NAME", "admin token", "this machine", "key NAME" or "this process", or an
-    IP address."""
+    """Who made the change: an IP address, or a description such as "token NAME", "admin token",
+    "this machine", "key NAME" or "this process"."""
     way: ChangeChannel
+    """The interface through which the change was made."""
 
 
 _RecordCommand = ZoneUpdate | ZoneEdit | ZoneSignedDiff | ZoneRefresh
@@ -326,7 +334,7 @@ AttributableCommand = _RecordCommand | _WholeZoneCommand
 class ZoneAttributed(msgspec.Struct, frozen=True, tag=80, array_like=True, forbid_unknown_fields=True):
     """Apply a command and its ALIAS changes atomically, and record them in the zone's history.
 
-    Wrapping a `ZoneEdit` also raises its size limit to that of a `ZoneSignedDiff`.
+    A wrapped `ZoneEdit` may be larger than a bare one: it has the same size limit as a `ZoneSignedDiff`.
     """
 
     command: AttributableCommand
@@ -370,8 +378,11 @@ class ZoneResult(msgspec.Struct, frozen=True):
     serial: int = 0
     """The zone's serial after the command."""
     changed: int = 0
-    """The number of records added and removed. For a chunk, it is the number of records staged so far. For
-    `ZoneCollect`, it is the number of names deleted."""
+    """The number of records that were added or removed.
+
+    For a chunk, this is the number of records staged so far. For `ZoneCollect`, it is the number of names
+    deleted.
+    """
     at: int = -1
     """The index of the prerequisite, change or record that was rejected, or -1."""
     rule: str = ""
@@ -382,7 +393,10 @@ class ZoneResult(msgspec.Struct, frozen=True):
     more: bool = False
     """True if `ZoneCollect` has more to delete."""
     other_ttls: tuple[int, ...] = ()
-    """The indexes of a chunk's records whose TTL differed from their RRset's. Empty for a duplicate chunk."""
+    """The indexes of the records in a chunk whose TTL differed from the TTL of their RRset.
+
+    This is empty if the chunk had already been staged.
+    """
 
 
 def validate_zone_command(command: ZoneCommand) -> None:
@@ -445,7 +459,7 @@ def _check_attributed(wrapper: ZoneAttributed) -> None:
     else:
         validate_zone_command(command)
     if isinstance(command, ZoneSignedDiff) and size:
-        # `_check_diff` has checked the diff alone. It must also fit together with the ALIAS changes.
+        # The diff was checked on its own above. Now check its size together with the ALIAS changes.
         size += sum(map(_record_bytes, (*command.removed, *command.added)))
     if size > format.ZONE_STEP_BYTES:
         raise CommandTooLarge(f"this change has more than {format.ZONE_STEP_BYTES} bytes of records")

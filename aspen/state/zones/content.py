@@ -7,8 +7,8 @@ A *content* is one complete set of a zone's records. An import writes a new cont
 A *node* is all RRsets of one name.
 
 `owner` is relative to the apex. Its labels are stored in reverse order, separated by a zero octet, so keys
-sort in canonical order (RFC 4034 §6.1) and a name is followed directly by its descendants. The octets 0 and 1
-inside a label are escaped as 1 1 and 1 2, which preserves that order.
+sort in canonical order (RFC 4034 §6.1) and a name is followed directly by its descendants. Inside a label,
+the octet 0x00 is escaped as 0x01 0x01, and the octet 0x01 as 0x01 0x02. This escaping preserves the order.
 
 `Content` buffers the changes of one command in memory, so that they can be validated before they are written.
 """
@@ -60,7 +60,8 @@ def name_key(relative: bytes) -> bytes:
         labels.append(relative[offset + 1 : end])
         offset = end
     labels.reverse()
-    if b"\0" in relative or b"\1" in relative:  # This also matches length octets, which is harmless.
+    # The test for 0x01 also matches the length octet of a one-character label. Escaping then changes nothing.
+    if b"\0" in relative or b"\1" in relative:
         labels = [label.replace(b"\1", b"\1\2").replace(b"\0", b"\1\1") for label in labels]
     return _SEPARATOR.join(labels)
 
@@ -239,7 +240,7 @@ class Content:
         return soa_serial(self.get(self.apex)[SOA].rdatas[0])
 
     def add_overlay(self, owner: bytes, node: Node) -> None:
-        """Treat these RRsets as if they were stored too. Use this only on a view that is never flushed."""
+        """Add RRsets to the cached copy of a stored node. Use this only on a view that is never flushed."""
         self._stored[owner] = {**self.stored(owner), **node}
 
     def put(self, owner: bytes, node: Node) -> None:
@@ -320,7 +321,7 @@ class Content:
         self._without_dname.clear()
 
     def _is_cut(self, owner: bytes) -> bool:
-        """Return True if the name is a zone cut, so that the records below it are glue."""
+        """Return True if the name is a zone cut (a delegation), so that the records below it are glue."""
         return owner != self.apex and NS in self.get(owner)
 
     def _dname_above(self, owner: bytes) -> bytes | None:
@@ -346,8 +347,8 @@ class Content:
     def _any_below(self, owner: bytes) -> bytes | None:
         """Return any descendant that has records, or None."""
         prefix = self._key(owner) + (_SEPARATOR if self._relative(owner) else b"")
-        # Descendants directly follow a name in key order. For the apex, the first key with the prefix may be
-        # the apex itself, so check the first two.
+        # Search the buffered changes first, then the stored names. Descendants directly follow a name in key
+        # order. The apex also matches its own prefix, so the first descendant may be the second match.
         index = bisect_left(self._keys_with_records, prefix)
         for key in self._keys_with_records[index : index + 2]:
             if key.startswith(prefix) and (name := self._name(key)) != owner:

@@ -1,8 +1,8 @@
 """The zone history, which records who changed which records, when, and through which interface.
 
 The history is keyed by the zone's name, so it outlives the zone. It shares the `zone_changes` table with the
-IXFR diffs, and its keys sort after theirs. (Adding a table would change the state hash, on which members
-that run different versions must agree.) The keys are::
+IXFR diffs, and its keys sort after the keys of the diffs. A separate table would have changed the state hash,
+which must be the same on members that run different versions. The keys are::
 
     0xFF "h" ‖ apex               → Span: the range of existing entries
     0xFF "e" ‖ apex ‖ number u64  → Entry
@@ -52,8 +52,11 @@ class EntryHeader(msgspec.Struct, frozen=True, array_like=True):
     number: int
     """The entry's position in the history of this zone name, starting at 1."""
     serial: int
-    """The zone's serial after the change. It isn't unique: `DELETED` and `RESTORED` repeat the zone's last
-    serial, and a new zone with the same name starts over."""
+    """The zone's serial after the change.
+
+    Serials aren't unique. `DELETED` and `RESTORED` entries repeat the zone's last serial, and the serials
+    start over if a new zone is created with the same name.
+    """
     at_ms: int
     author: Author
     kind: Kind
@@ -63,12 +66,18 @@ class Entry(EntryHeader, frozen=True, array_like=True):
     records: int
     """The number of records in the zone after the change, or at the time of its deletion."""
     listed: bool
-    """True if `removed` and `added` are complete. Otherwise they contain only ALIAS records, and
-    `ZoneHistory.before` may have the earlier records."""
+    """True if `removed` and `added` list all changed records.
+
+    If false, they contain only ALIAS records. `ZoneHistory.before` may then provide the zone as it was before
+    the change.
+    """
     removed: tuple[ZoneRecord, ...]
     added: tuple[ZoneRecord, ...]
-    """As in an IXFR, a TTL change removes and re-adds all records of the RRset. The SOA is included only if
-    more than its serial changed. `ZoneHistory` adds `ALIAS` records when it reads the entry."""
+    """The records that the change added.
+
+    As in an IXFR, a TTL change removes and re-adds all records of the RRset. The SOA is included only if more
+    than its serial changed. `ALIAS` records are stored in `aliases`, and `ZoneHistory.entries` appends them.
+    """
     aliases: tuple[tuple[str, bytes, bytes], ...] = ()
     """The changed alias settings as (name, old value, new value). An empty value means that there is none."""
 
@@ -169,7 +178,7 @@ class ZoneHistory(AbstractContextManager["ZoneHistory"]):
     """A consistent snapshot of a zone and its history in the local replica.
 
     It holds a read transaction, so use it in a `with` block. The zone readers that it returns share that
-    transaction, and must not be used in `with` blocks themselves.
+    transaction. Don't use them in `with` blocks of their own, because that would end the transaction early.
     """
 
     def __init__(self, store: TableStore, apex: bytes) -> None:

@@ -3,8 +3,8 @@
 The list of zones is cached. It is reloaded only when a zone has been created, deleted or reconfigured.
 
 A zone reader holds a read transaction, so it sees a consistent snapshot. LMDB can't reuse the snapshot's
-pages until the transaction ends. A coroutine that awaits after reading must therefore use a `with` block,
-which ends the transaction on exit::
+pages until the transaction ends. A coroutine must therefore not keep a reader alive while it awaits. Use a
+`with` block, which ends the transaction on exit::
 
     with zones.existing(apex) as zone: ...  # Raises if there is no such zone.
     with zones.reading(apex) as zone: ...  # Gives None if there is no such zone.
@@ -93,7 +93,7 @@ class LmdbZone:
 
     @property
     def edition(self) -> object:
-        # Every record change increments the serial, so this value identifies one version of the zone.
+        """An opaque value that identifies this version of the zone, including its settings and records."""
         counters = self.counters()
         return self._info, counters.serial, counters.changed_at_ms
 
@@ -152,7 +152,7 @@ class LmdbZone:
     def previous_in_chain(self, name: bytes) -> tuple[bytes, Node]:
         """Return the preceding name in the NSEC chain of a signed zone, with its DNSSEC records.
 
-        Its NSEC record proves that no name exists between it and the next name in the chain.
+        The NSEC record of that name proves that nothing exists between it and the next name in the chain.
         """
         key, value = self._cursor_before(name).item()
         return key_to_name(key[_ID_BYTES:]) + self.apex, decode_node(value)
@@ -326,7 +326,7 @@ class LmdbZones:
             for apex, info in islice(tables.infos(after), limit):
                 counters = tables.counters(info.zone_id)
                 state = tables.get_secondary_state(info.zone_id) if info.primaries else None
-                followed = None if state is None else _secondary_zone(apex, info, state)
+                secondary_status = None if state is None else _secondary_zone(apex, info, state)
                 summary = ZoneSummary(
                     apex,
                     info.zone_id,
@@ -334,7 +334,7 @@ class LmdbZones:
                     counters.serial,
                     counters.records,
                     counters.changed_at_ms,
-                    followed,
+                    secondary_status,
                 )
                 summaries.append(summary)
         return summaries
@@ -349,7 +349,7 @@ class LmdbZones:
         ]
 
     def presigned(self, *, followed: bool = True) -> dict[bytes, Presigned]:
-        """Return the presigned zones by apex. Secondary zones are included if `secondary_status` is set."""
+        """Return the presigned zones by apex. Pass `followed=False` to leave out secondary zones."""
         self._begin_and_reload()
         return {
             apex: info.presigned
@@ -377,6 +377,7 @@ class LmdbZones:
             if info.settings.enabled and targets:
                 zone = previous.get(apex)
                 serial = tables.serial(info.zone_id)
+                # Settings are cached, so unchanged targets are the same object and need no deep comparison.
                 if zone is None or zone.serial != serial or zone.targets is not targets:
                     zone = NotifyingZone(apex, targets, serial)
                 current[apex] = zone
@@ -386,9 +387,8 @@ class LmdbZones:
         """Return a zone's NOTIFY targets, which it may inherit from the catalog zone."""
         self._begin_and_reload()
         catalog = self._zones_by_apex.get(self.catalog() or b"")
-        return self._zones_by_apex[apex].settings.notify or (
-            () if catalog is None else catalog.settings.notify
-        )
+        default_targets = () if catalog is None else catalog.settings.notify
+        return self._zones_by_apex[apex].settings.notify or default_targets
 
     # --- the catalog zone ---------------------------------------------------------------------
 
@@ -405,7 +405,7 @@ class LmdbZones:
     def transfer_settings(self, apex: bytes) -> ZoneSettings:
         """Return the settings that control who may transfer a zone.
 
-        A zone whose own settings allow nobody inherits the catalog zone's.
+        A zone that has neither a transfer ACL nor transfer keys inherits the settings of the catalog zone.
         """
         self._begin_and_reload()
         settings = self._zones_by_apex[apex].settings
@@ -442,6 +442,7 @@ class LmdbZones:
         for apex, info in self._zones_by_apex.items():
             if info.primaries and (value := tables.encoded_secondary_state(info.zone_id)) is not None:
                 cached = previous.get(apex)
+                # Decode the state only if the zone is new, or its encoded state or metadata has changed.
                 if cached is None or cached[0] != value or cached[1] is not info:
                     cached = value, info, _secondary_zone(apex, info, decode_secondary_state(value))
                 current[apex] = cached
@@ -498,8 +499,8 @@ class SharedSnapshotZones(LmdbZones):
     """A variant of `LmdbZones` for UDP workers, which shares one read transaction among many queries.
 
     The transaction starts with the first query after a `release`. LMDB can't reuse pages while it is open, so
-    call `release` after every change to the data, and at least once a second. The zone readers share the
-    transaction, so they must not be used in `with` blocks.
+    call `release` after every change to the data, and at least once a second. Don't use the zone readers in
+    `with` blocks, because that would end the shared transaction.
     """
 
     def __init__(self, store: TableStore) -> None:
@@ -509,7 +510,7 @@ class SharedSnapshotZones(LmdbZones):
         """The zone readers for the current transaction, keyed by apex."""
 
     def release(self) -> None:
-        """End the transaction."""
+        """End the transaction, by dropping all references to it."""
         self._txn = None
         self._readers.clear()
 

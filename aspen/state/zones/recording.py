@@ -55,12 +55,13 @@ def apply_attributed_command(
     context: ApplyContext, tables: ZoneTables, wrapper: ZoneAttributed
 ) -> ZoneResult:
     """Apply the wrapped command and its alias changes, and append a history entry if anything changed."""
-    # If a signed parent's diff wraps a command for a child zone, the entry belongs to the child. The parent's
-    # change is automatic.
+    # Creating or deleting a child of a signed zone also changes the parent, so the child's command arrives
+    # inside a diff for the parent. Only the child gets a history entry, because the parent's change is
+    # automatic.
     command: AttributableCommand = wrapper.command
     if isinstance(command, ZoneSignedDiff) and command.child is not None:
         command = command.child
-    # A `ZoneActivate` names only its import, which in turn names the zone.
+    # A `ZoneActivate` has no apex field, so take the apex from its stage.
     subject = tables.stage(command.stage_id) if isinstance(command, ZoneActivate) else command
     if subject is None:
         return IMPORT_LOST
@@ -85,7 +86,7 @@ def apply_attributed_command(
     if only_aliases_changed and new is not None:
         result = ZoneResult(ZoneStatus.DONE, _bump_serial(context, tables, apex, new))
     kind = Kind.CHANGED
-    kept = None
+    retained_copy = None
     # For a child zone's command, the context holds the parent's diff, which doesn't belong in this entry.
     difference = context.zone_difference if command is wrapper.command else None
     if old is None:
@@ -95,7 +96,7 @@ def apply_attributed_command(
         delegation: _Records = ()
         if isinstance(wrapper.command, ZoneSignedDiff):
             delegation = _user_records(wrapper.command.apex, wrapper.command.removed)
-        kept = RetainedCopy(
+        retained_copy = RetainedCopy(
             context.time_ms,
             old,
             before.serial,
@@ -104,19 +105,21 @@ def apply_attributed_command(
             secondary_state=secondary_state,
             delegation=_without_soa(delegation),
         )
-        # Put the deleted keys back under their usual name, so that a cluster secret rotation re-encrypts
-        # them.
+        # Deleting the zone has removed its signing keys, but a restore will need them. Store them under their
+        # usual setting again, where they are also re-encrypted if the cluster secret is rotated.
         if signing_keys is not None:
             context.txn.put(keys_setting, signing_keys, db=settings)
     elif new.content_id != old.content_id:
         kind = Kind.IMPORTED
-        # Without a diff, retain the old records instead. A secondary zone's belong to its primary, so they
-        # aren't retained.
+        # If there is no diff, retain a copy of the old records instead. Skip this for a secondary zone, whose
+        # records are managed on its primary.
         if difference is None and not isinstance(command, ZoneRefresh):
             unsigned = ZoneInfo(old.zone_id, old.content_id, old.settings)
-            kept = RetainedCopy(context.time_ms, unsigned, before.serial, before.records, deleted=False)
+            retained_copy = RetainedCopy(
+                context.time_ms, unsigned, before.serial, before.records, deleted=False
+            )
     elif difference is None:
-        return result
+        return result  # No records changed, so there is nothing to record.
 
     removed: _Records = ()
     added: _Records = ()
@@ -140,9 +143,9 @@ def apply_attributed_command(
         aliases=aliases,
     )
     history.append(apex, span, entry)
-    if kept is not None:
-        history.put_retained_copy(apex, span.end, kept)
-        for content_id in kept.info.content_ids:
+    if retained_copy is not None:
+        history.put_retained_copy(apex, span.end, retained_copy)
+        for content_id in retained_copy.info.content_ids:
             tables.delete_garbage(content_id)  # Cancel the pending deletion of the retained records.
     return result
 
@@ -176,8 +179,8 @@ def _entry_records(
 ) -> tuple[_Records, _Records]:
     """Return `Entry.removed` and `Entry.added` for a diff, omitting automatically maintained records.
 
-    With `is_signed_diff`, key records such as DNSKEY are kept. If a user changes such records in a signed
-    zone, they are the keys of another DNS provider that also signs the zone.
+    With `is_signed_diff`, key records such as DNSKEY are included. Users add those to a signed zone when
+    another DNS provider also signs it, so they count as the user's own records.
     """
     removed = _user_records(apex, difference.removed, with_keys=is_signed_diff)
     added = _user_records(apex, difference.added, with_keys=is_signed_diff)
@@ -199,6 +202,7 @@ def _without_soa(records: _Records) -> _Records:
 
 
 def _user_records(apex: bytes, records: _Records, *, with_keys: bool = False) -> _Records:
+    """Return the records that aren't DNSSEC records. With `with_keys`, also return key records."""
     extra_types = KEY_TYPES if with_keys else frozenset()
     return tuple(
         [
@@ -213,24 +217,26 @@ def apply_zone_restore(context: ApplyContext, tables: ZoneTables, command: ZoneR
     history = HistoryTable(context.store, context.txn)
     apex = command.apex
     check_can_create(tables, apex, replace=False)
-    kept = history.retained_copy(apex, command.number)
-    if kept is None or not kept.deleted:
+    retained_copy = history.retained_copy(apex, command.number)
+    if retained_copy is None or not retained_copy.deleted:
         return ZoneResult(ZoneStatus.NO_ZONE, reason="the deleted zone is no longer retained")
     history.put_retained_copy(apex, command.number, None)
-    if kept.secondary_state is not None:
-        tables.put_secondary_state(kept.info.zone_id, kept.secondary_state)
-    return serve_contents(context, tables, apex, kept.info, kept.serial, kept.records)
+    if retained_copy.secondary_state is not None:
+        tables.put_secondary_state(retained_copy.info.zone_id, retained_copy.secondary_state)
+    return serve_contents(
+        context, tables, apex, retained_copy.info, retained_copy.serial, retained_copy.records
+    )
 
 
 def apply_trim_history(context: ApplyContext, tables: ZoneTables, command: ZoneTrimHistory) -> ZoneResult:
     history = HistoryTable(context.store, context.txn)
     apex = command.apex
-    for _, number, kept in list(history.retained_copies(apex)):
+    for _, number, retained_copy in list(history.retained_copies(apex)):
         if number < max(command.entries_before, command.copies_before):
             history.put_retained_copy(apex, number, None)
-            tables.put_garbage(*kept.info.content_ids)
-            if kept.deleted:
-                name = SIGNING_KEY_SETTING.format(kept.info.zone_id).encode()
+            tables.put_garbage(*retained_copy.info.content_ids)
+            if retained_copy.deleted:
+                name = SIGNING_KEY_SETTING.format(retained_copy.info.zone_id).encode()
                 context.txn.delete(name, db=context.store.tables["settings"])
     history.remove_before(apex, command.entries_before)
     return ZoneResult(ZoneStatus.DONE)

@@ -1,7 +1,7 @@
 """Applies the commands for secondary zones: `ZoneSetPrimaries`, `ZoneRefresh` and `ZoneSecondaryStatus`.
 
 The leader transfers the zone (see `aspen.zones.secondary.refresh`) and proposes what it received. A secondary
-zone keeps its primary's serial. Any other command that would change its records is rejected.
+zone keeps its primary's serial. Only these commands may change its records.
 """
 
 from __future__ import annotations

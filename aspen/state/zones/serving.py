@@ -45,8 +45,8 @@ def serve_contents(
     `records` is the new number of records. The buffered changes of the `changed` contents are written, and
     the imports in `stage_ids` are marked as finished. Unused contents are left for `ZoneCollect` to delete.
 
-    `plain_import` is set for `ZoneActivate`, which predates signed zones. For compatibility, it estimates the
-    size of the diff differently, and treats an RRSIG like any other record.
+    `plain_import` is set for `ZoneActivate`, which is older than DNSSEC support and must behave as it always
+    has. That command uses a different estimate for the size of the diff, and doesn't adjust RRSIG TTLs.
     """
     old = tables.info(apex)
     before = tables.counters(new.zone_id)
@@ -107,13 +107,15 @@ def _load_nodes(context: ApplyContext, tables: ZoneTables, info: ZoneInfo) -> di
 
 
 def with_served_ttl(record: ZoneRecord) -> ZoneRecord:
-    """Return a record with the TTL to send. An RRSIG is stored without one and uses its RRset's (RFC 4034
-    §3)."""
+    """Return a record with the TTL that it is served with.
+
+    An RRSIG is stored without a TTL, and is served with the TTL of the RRset that it covers (RFC 4034 §3).
+    """
     return record._replace(ttl=original_ttl(record.rdata)) if record.rrtype == RRSIG else record
 
 
 def advance_serial(content: Content, before: int) -> int:
-    """Set the serial to the one after `before`, unless the change has set a newer one. Return the serial."""
+    """Increment the serial from `before`, unless `content` already has a newer serial. Return the result."""
     serial = content.serial()
     if not is_newer(serial, before):
         serial = next_serial(before)

@@ -1,9 +1,10 @@
 """Applies the commands for signed zones: `ZoneSignedDiff`, `ZoneSign`, `ZonePresigned` and `ZoneUnsign`.
 
 The node that proposes a change to a signed zone also computes the signatures, and one command carries both.
-The command is valid for only one serial, which guarantees that the records served are the records signed.
-Members only check structural properties that the output of any signer must have. They don't recompute
-anything that a later version of the signer might do differently.
+The command is valid for only one serial, so the zone can't change between signing and applying the command.
+
+Members don't recompute the signatures, because a later version of the signer might produce different output.
+They check only structural properties that the output of every signer must have.
 
 A zone's records are stored in *contents*, which are sets of records with a numeric ID. A signed zone has one
 content for the user's records and one for the DNSSEC records. A presigned zone, which another server has
@@ -214,7 +215,8 @@ class ChangedZone:
             if not edit.delete_record(record.rrtype, canonical_rdata(record.rrtype, record.rdata)):
                 raise ZoneRuleError("not-exact", "the diff removes a record that doesn't exist")
         for record in added:
-            ttl = 0 if record.rrtype == RRSIG else record.ttl  # An RRSIG has its TTL in its RDATA.
+            # An RRSIG is stored with TTL 0. It is served with the original TTL from its RDATA.
+            ttl = 0 if record.rrtype == RRSIG else record.ttl
             is_new = get_edit(record).add(record.rrtype, ttl, record.rdata)
             if not is_new:
                 raise ZoneRuleError("not-exact", "the diff adds a record that already exists")
@@ -244,10 +246,11 @@ class ChangedZone:
         """Check that every RRset of a name that needs a signature has one, and that none is stale."""
         dnssec_node = self.signatures.get(owner)
         if not dnssec_node or not self._is_signed_locally:
-            return  # The name is below a delegation, or has been deleted.
+            return  # The name is below a delegation or was deleted, or another server signs the zone.
         node = self._records.get(owner)
         at_cut = NS in node and owner != self._apex
-        # Both dicts map a type to its TTL. At a zone cut, DS is the only user RRset that is signed.
+        # `ttls_to_sign` and `signed_ttls` map record types to TTLs, and must end up equal. At a zone cut, DS
+        # is the only one of the user's RRsets that is signed.
         ttls_to_sign = {rrtype: rrset.ttl for rrtype, rrset in node.items() if not at_cut or rrtype == DS}
         ttls_to_sign |= {rrtype: rrset.ttl for rrtype, rrset in dnssec_node.items() if rrtype != RRSIG}
         signed_ttls: dict[int, int] = {}

@@ -5,7 +5,7 @@
                   "f" ‖ zone id u64        → SecondaryState: the refresh status of a secondary zone
                   "s" ‖ stage id           → StageInfo: an import in progress
                   "g" ‖ content id u64     → (empty): an unused content that awaits deletion
-                  "v" ‖ version u64        → apex: the zone that changed in this version; recent versions only
+                  "v" ‖ version u64        → apex: the zone that changed at this recent `zones_version`
     zone_changes  zone id u64 ‖ number u64 → ZoneDifference: the most recent diffs of each zone
                   0xFF ‖ …                 → see `aspen.state.zones.history`
 
@@ -231,6 +231,7 @@ class ZoneTables:
     def _bump_version(self, apex: bytes) -> None:
         version = self._add_to_counter(ZONES_VERSION, 1)
         self._txn.put(_VERSION_LOG + _U64.pack(version), apex, db=self.zones)
+        # Keep only recent versions. This log has the same length limit as a zone's IXFR journal.
         if version > ZONE_CHANGES:
             self._txn.delete(_VERSION_LOG + _U64.pack(version - ZONE_CHANGES), db=self.zones)
 
@@ -238,8 +239,10 @@ class ZoneTables:
         return Content(self._txn, self.rrsets, content_id, apex)
 
     def zones_changed_since(self, version: int) -> set[bytes] | None:
-        """Return the zones whose `ZoneInfo` has changed since `version`, or None if that is no longer
-        known."""
+        """Return the apexes whose `ZoneInfo` has changed since `version`.
+
+        Return None if the log of versions doesn't go back that far.
+        """
         current_version = self.read_counter(ZONES_VERSION)
         if not 0 <= current_version - version <= ZONE_CHANGES:
             return None
@@ -315,6 +318,8 @@ class ZoneTables:
         value = _ENCODER.encode(difference)
         max_diffs = ZONE_CHANGES
         max_bytes = ZONE_CHANGES_BYTES
+        # For a signed zone, allow one more diff per `ZONE_SIGNED_CHANGES` records, and
+        # `ZONE_SIGNED_CHANGES_BYTES` bytes per record.
         if info.signatures_id:
             max_diffs += counters.records // ZONE_SIGNED_CHANGES
             max_bytes = max(max_bytes, counters.records * ZONE_SIGNED_CHANGES_BYTES)
@@ -397,9 +402,8 @@ class ZoneTables:
 
 
 def zone_key(apex: bytes) -> bytes:
-    return ZONE_KEY_PREFIX + name_key(
-        apex[:-1]
-    )  # Without its final zero octet, the name is relative to the root.
+    relative_to_root = apex[:-1]  # Drop the root label, which is the final zero octet.
+    return ZONE_KEY_PREFIX + name_key(relative_to_root)
 
 
 def key_to_apex(key: bytes) -> bytes:
@@ -409,7 +413,8 @@ def key_to_apex(key: bytes) -> bytes:
 def _encode_info(info: ZoneInfo) -> bytes:
     """Encode a `ZoneInfo`, omitting trailing empty fields.
 
-    The first release had only three fields. A zone that uses none of the later ones must keep that encoding.
+    The first release had only three fields. Members of all versions must store identical bytes, so a zone
+    that uses none of the newer fields keeps the three-field encoding.
     """
     fields = list(msgspec.structs.astuple(info))
     while not fields[-1]:

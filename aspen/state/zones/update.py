@@ -45,7 +45,7 @@ from aspen.state.zones.tables import ZoneCounters, ZoneDifference, ZoneTables, i
 
 _TYPE_KEY: Final = 25  # The KEY record type.
 _SINGLETON_TYPES: Final = frozenset({CNAME, DNAME, SOA})
-"""The types of which a name can have only one record. Adding another replaces it."""
+"""The types that allow only one record per name. Adding a second record replaces the first."""
 _ALLOWED_WITH_CNAME: Final = frozenset({CNAME, _TYPE_KEY, RRSIG, NSEC})
 _RCODES: Final = {"out-of-zone": Rcode.NOTZONE, "rdata": Rcode.FORMERR, "type": Rcode.FORMERR}
 """The RCODE for each broken rule. Any other rule gives REFUSED. A `ZoneResult` must hold the RCODE as a plain
@@ -180,7 +180,8 @@ def _apply_changes(
 ) -> None:
     """Apply the changes in memory and validate the result. Raises `RecordRefused`.
 
-    If `default_ttl_s` is given, changes may omit their TTL, and the TTL limits of strict mode don't apply.
+    `default_ttl_s` is set for a `ZoneEdit` and None for a `ZoneUpdate`. The changes of a `ZoneEdit` may omit
+    their TTL, and aren't subject to the narrower TTL limits of a strict `ZoneUpdate`.
     """
     edits: dict[bytes, NodeEdit] = {}
     last_index: dict[bytes, int] = {}
@@ -237,6 +238,7 @@ def _delete(content: Content, change: RecordUpdate, edit: NodeEdit, *, strict: b
     rrsets = edit.rrsets
     at_apex = change.owner == content.apex
     if change.kind is ChangeKind.DELETE_NAME:
+        # Delete all RRsets, except for NS and SOA at the apex.
         edit.rrsets = {kind: rrsets[kind] for kind in (NS, SOA) if at_apex and kind in rrsets}
         return
     if rrtype not in rrsets:

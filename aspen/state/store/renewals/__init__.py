@@ -19,19 +19,21 @@ logical state. The journal is local to each node, so members can merge at differ
   renewal.
 - An age entry is *stale* if its time differs from that of the logical value. Stale entries aren't part of the
   logical state.
-- A renewal is deferred only if it doesn't move the receive time backwards. A packet that is unexpired
-  according to its stored time is therefore certainly unexpired, and DNS can serve it without the journal.
+- A renewal is journaled only if it doesn't move the receive time backwards. The stored time is thus never
+  later than the logical time. If a packet is unexpired by its stored time, DNS can therefore serve it without
+  reading the journal.
 
 **Crashes.** The journal is in the same LMDB environment as the tables and changes in the same transactions,
 so every committed version is a complete state. Only derived data is kept in memory: an index of the rows, and
 the progress of a merge.
 
-**Older versions** can't read the journal. It is used only at a feature level that they reject anyway, and its
-first use raises the store's schema version, which locks out their offline commands too.
+**Older versions** can't read the journal. It is used only from feature level 6 on, at which an older node
+refuses to start. The first use also raises the store's schema version, so that the offline commands of older
+versions reject the store too.
 
 | module | purpose |
 |---|---|
-| `rows` | the formats of the rows and of the journal's extent |
+| `rows` | the formats of the rows and of the journal's metadata |
 | `view` | the index, and reads of the logical state within one transaction |
 | `writer`, `merge` | writes to the logical state, and merging |
 | `journal` | the state that all users of one environment share |

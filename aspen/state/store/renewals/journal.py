@@ -18,9 +18,11 @@ from aspen.state.store.renewals.writer import PacketWriter
 class RenewalJournal:
     """Owns the in-memory index of the journal's rows, which the writer and short reads share.
 
-    Long reads build their own index (see `aspen.state.store.logical`). A reader begins its transaction while
-    it holds the lock, so the index is never ahead of that transaction. The writer holds the lock only while
-    it brings the index up to date. After that, no reader can change the index until the writer commits.
+    Long reads build their own index (see `aspen.state.store.logical`).
+
+    The index must never contain rows that a transaction can't see. A reader therefore holds the lock for its
+    whole transaction. The writer needs the lock only while it brings the index up to date. No new rows are
+    committed until the writer itself commits, so readers have nothing to add to the index in the meantime.
     """
 
     def __init__(self, tables: dict[str, Any], begin: Callable[[], Any]) -> None:

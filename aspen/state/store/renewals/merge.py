@@ -40,8 +40,11 @@ class Merge:
         self._view = view
         self._phases = self._run(view.extent.first, view.extent.end)
         self.floor_after_merge = NO_FLOOR
-        """The earliest receive time replaced by a row that was appended after the merge started. The writer
-        keeps it up to date, and it becomes the journal's `Extent.floor` when the merge is complete."""
+        """The value that `Extent.floor` gets when this merge is complete.
+
+        The floor is the earliest receive time that any row in the journal has replaced. Only the rows that
+        are appended during the merge will remain, so the writer lowers this value as it appends them.
+        """
 
     def advance(self, view: PacketView, steps: int) -> bool:
         """Run about `steps` steps in the view's write transaction. Return True if the merge is complete."""
@@ -57,6 +60,7 @@ class Merge:
         """Run the phases, yielding step counts. After each `yield`, `_view` may have a new transaction."""
         public_keys = _Sorter(KEY_BYTES)
         age_keys = _Sorter(AGE_KEY_BYTES)
+        # One step is one row, so a batch of this size fits the smallest step budget of a transaction.
         for start in range(first, end, limits.RENEWAL_MERGE_MIN_STEPS):
             stop = min(end, start + limits.RENEWAL_MERGE_MIN_STEPS)
             for row in filter(is_renewal, read_rows(self._view.txn, self._view.tables, start, stop)):
@@ -67,7 +71,8 @@ class Merge:
             self._write_value(public_key)
             yield 1
         for age_key in age_keys.distinct():
-            # The entry is live again if its key was rewritten with exactly the same receive time.
+            # Check again that the entry is stale. The packet may since have been rewritten with the same
+            # receive time, which makes its old age entry valid again.
             if self._view.is_stale(age_key):
                 delete_stale_age(self._view, age_key)
             yield 1

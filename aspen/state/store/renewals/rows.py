@@ -24,7 +24,10 @@ META_EXTENT: Final = b"renewals"
 KEY_BYTES: Final = 32
 AGE_KEY_BYTES: Final = 41
 NO_FLOOR: Final = b"\xff" * 8
-"""A time later than any other. Times stay encoded here, since big-endian bytes sort like their numbers."""
+"""The `Extent.floor` of an empty journal: a time later than any other.
+
+This package compares times as big-endian bytes, which sort in the same order as the numbers.
+"""
 ROW_NUMBER: Final = struct.Struct(">Q")
 _EXTENT: Final = struct.Struct(">QQ8sQQ")
 
@@ -53,12 +56,17 @@ class Extent(msgspec.Struct):
     first: int = 0
     end: int = 0
     floor: bytes = NO_FLOOR
-    """A lower bound on the receive times that rows have replaced. Older values and age entries can't have a
-    pending renewal, so they need no lookup."""
+    """A lower bound on the receive times that the journal's rows have replaced.
+
+    A packet with an earlier receive time can't have a pending renewal, so readers needn't look for one.
+    """
     stale_age_count: int = 0
     """The number of stale entries in `packets_by_age`."""
     version: int = 0
-    """Incremented whenever the extent is stored, so that the next transaction can detect an abort."""
+    """Incremented whenever the extent is stored.
+
+    If the stored version differs from the previous writer's, that writer's transaction was aborted.
+    """
 
     @property
     def row_count(self) -> int:
@@ -87,6 +95,7 @@ def renewal_row(public_key: bytes, old: bytes, new: bytes) -> bytes | None:
     payload_at = _payload_at(new)
     signature = new[payload_at : payload_at + _SIGNATURE_BYTES]
     row = public_key + received_at(old) + new[:_FLAGS_AT] + signature
+    # If the row doesn't reproduce `new`, more than the times and the signature has changed.
     return row if apply_row(row, old) == new else None
 
 
@@ -100,6 +109,7 @@ def apply_row(row: bytes, value: bytes) -> bytes:
 
 
 def is_renewal(row: bytes) -> bool:
+    """Return True for a renewal, and False for a cancellation, which consists of only the key."""
     return len(row) > KEY_BYTES
 
 

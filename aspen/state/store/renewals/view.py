@@ -91,7 +91,7 @@ class PacketView:
     def index_some(self) -> bool:
         """Index one batch of rows, and return True if the index is complete.
 
-        Without this, the first lookup builds the whole index in one go.
+        Calling this is optional. Otherwise the first lookup builds the whole index, which may take long.
         """
         if not self._is_indexed:
             self._is_indexed = self._index.advance(self.txn, self.tables, self.extent)
@@ -120,7 +120,8 @@ class PacketView:
         public_key = age_key[-KEY_BYTES:]
         number = self._latest_number(public_key)
         if number < self.extent.first:
-            return False  # A merge deletes stale entries before their rows.
+            # The key's rows have all been merged, and a merge deletes the stale entries before the rows.
+            return False
         row = self._row(number)
         if is_renewal(row):
             return not is_age_of_row(age_key, row)

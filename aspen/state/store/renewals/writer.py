@@ -24,10 +24,13 @@ class PacketWriter(PacketView):
     def __init__(
         self, txn: Any, tables: dict[str, Any], index: RenewalIndex, previous: PacketWriter | None
     ) -> None:
-        """`previous` is the previous transaction's writer. Its merge continues if that transaction
-        committed."""
+        """Create the writer for `txn`.
+
+        `previous` is the writer of the previous transaction. If that transaction committed, the new writer
+        takes over its merge.
+        """
         super().__init__(txn, tables, index)
-        self.index_all()  # Index now, before this transaction adds rows that would be mistaken for committed.
+        self.index_all()  # Only committed rows may be indexed, so do this before appending any.
         self._merge: Merge | None = None
         if previous is not None and previous.extent == self.extent:
             self._merge = previous._merge
@@ -99,7 +102,8 @@ class PacketWriter(PacketView):
         """Store the extent. If the command renewed packets, also run some steps of the merge."""
         if not self._renewal_count and self.extent == self._stored_extent:
             return
-        # Increment first, so that the next writer also detects a transaction that failed during the merge.
+        # Increment the version before merging. If the merge raises, this extent then differs from the stored
+        # extent, and the next writer abandons the merge.
         self.extent.version += 1
         if self._renewal_count:
             self._merge_some()
