@@ -147,6 +147,8 @@ def _encode_next(
     _txn: Txn, _tables: dict[str, Any], encoder: Encoder, chunks: Iterator[Chunk | None]
 ) -> bytes | None:
     """Encode the next chunk. Return b"" if the chunk isn't complete yet, and None after the last chunk."""
-    for chunk in chunks:
-        return b"" if chunk is None else encoder.chunk(chunk)
-    return None
+    try:
+        chunk = next(chunks)
+    except StopIteration:
+        return None
+    return b"" if chunk is None else encoder.chunk(chunk)

@@ -1,8 +1,10 @@
 """The cluster's wall-clock time, which tolerates a wrong system clock on one member. This module does no I/O.
 
 **Choosing the time.** Members probe each other's system clocks (see `aspen.node.clock`). Each clock is stored
-as an *offset* from this node's monotonic clock, so a step of the local system clock is detected immediately,
-before it can timestamp a write. The node uses the first of these that applies:
+as an *offset* from this node's monotonic clock. When the local system clock *steps* (is suddenly set forward
+or back), its offset changes. The node therefore notices the step before it timestamps another write.
+
+The node uses the first of these that applies:
 
 1. Its system clock, if that agrees with a majority of the known clocks or is the only clock.
 2. The time on which a majority of the clocks agrees.
@@ -12,11 +14,12 @@ before it can timestamp a write. The node uses the first of these that applies:
 
 In the last two cases the time is *disputed*: any of the known clocks may be the correct one.
 
-**Forward jumps don't age data.** A node without peers can't distinguish a clock going wrong from a clock
-being corrected, so it follows both. However, it records the interval that each forward jump skipped, and
-`cutoff_ms` excludes those intervals, so data expires only after its lifetime has really elapsed. A long gap
-before startup also counts as a jump, unless a majority confirms the time. The leader replicates the jumps
-(`clock_duties.JumpReplication`), so that new members and restored backups know about them too.
+**Forward jumps don't age data.** A *jump* is the interval that a forward step skips. A node without peers
+can't distinguish a clock going wrong from a clock being corrected, so it follows both. However, it records
+each jump, and `cutoff_ms` doesn't count jumps towards the age of data. Data therefore expires only after its
+lifetime has really elapsed. A long gap between the last saved time and startup also counts as a jump, unless
+a majority confirms the time. The leader replicates the jumps (`clock_duties.JumpReplication`), so that new
+members and restored backups know about them too.
 """
 
 from __future__ import annotations
@@ -91,6 +94,7 @@ class ClusterClock:
     def cutoff_ms(self, lifetime_ms: int) -> int:
         """Return the timestamp before which data is certainly older than `lifetime_ms`."""
         cutoff_ms = self.wall_ms() - self.maybe_earlier_ms - lifetime_ms
+        # No real time passed during a jump, so move the cutoff back by each jump that ends after it.
         for jump in reversed(self.jumps):
             if jump.to_ms <= cutoff_ms:
                 break
@@ -103,9 +107,10 @@ class ClusterClock:
         return 0 if self.skew_ms else cutoff_ms
 
     def has_settled(self, tolerated_ms: int) -> bool:
-        """Return True if neither the uncertainty nor any recent jump exceeds `tolerated_ms`.
+        """Return True if neither the uncertainty nor the length of any recent jump exceeds `tolerated_ms`.
 
-        A jump counts as recent for the length of the interval it skipped, up to `CLOCK_SETTLE_MS`.
+        A jump of ten minutes counts as recent for the next ten minutes, and likewise for other lengths. No
+        jump counts as recent for longer than `CLOCK_SETTLE_MS`.
         """
         now_ms = self.wall_ms()
         for jump in self.jumps:
@@ -194,7 +199,8 @@ class ClusterClock:
             self.maybe_later_ms = max(possible_ms) - chosen_ms
             self.offset_ms = chosen_ms
             self.skew_ms = own_offset_ms - chosen_ms
-            self._system_offset_ms = own_offset_ms  # Set this last: it lets other threads skip `update`.
+            # Set this last. Once it matches the system clock, `wall_ms` in other threads skips `update`.
+            self._system_offset_ms = own_offset_ms
 
     def _choose_without_majority(self, own_offset_ms: int, peer_offsets_ms: Sequence[int]) -> int:
         """Return the offset to use while the time is disputed (rules 3 and 4 in the module docstring)."""
@@ -225,14 +231,17 @@ class ClusterClock:
         self.jumps = _merge_jumps([*self.jumps, jump])
 
     def _forget_jumps_after(self, now_ms: int) -> None:
-        """Drop or truncate jumps after `now_ms`. The clock went back, so that time will elapse after all."""
+        """Drop or truncate the jumps after `now_ms`.
+
+        The clock has been set back to before their end, so it will pass through the skipped time after all.
+        """
         self.jumps = tuple(
             Jump(jump.from_ms, min(jump.to_ms, now_ms)) for jump in self.jumps if jump.from_ms < now_ms
         )
 
 
 def _merge_jumps(jumps: Sequence[Jump]) -> tuple[Jump, ...]:
-    """Sort jumps and merge overlapping ones. If there are too many, merge the oldest as well."""
+    """Sort jumps and merge overlapping ones. While more than `CLOCK_JUMPS` remain, merge the oldest two."""
     merged: list[Jump] = []
     for jump in sorted(jumps):
         if merged and jump.from_ms < merged[-1].to_ms:

@@ -37,7 +37,8 @@ class ClockHandover:
         self._consensus = consensus
         self._clock = clock
         self._next_attempt_ms = 0
-        """The earliest monotonic time for the next transfer. Transfers block writes, so they are rare."""
+        """The earliest monotonic time for the next transfer. A transfer blocks writes, so we space them
+        out."""
 
     async def run(self, now_ms: int, led_for_ms: int) -> bool:
         monotonic_ms = self._clock.system.monotonic_ms()
@@ -54,7 +55,10 @@ class ClockHandover:
 
 
 def stored_time_ahead_ms(store: TableStore, clock: ClusterClock) -> int:
-    """Return how far in the future the state machine's time is, or 0 if that is within the tolerance."""
+    """Return how far the timestamp of the last write is ahead of the current time.
+
+    Return 0 if it is ahead by no more than `CLOCK_REWIND_MS`.
+    """
     stored_ms = stored_time_ms(store)
     ahead_ms = stored_ms - clock.wall_ms() - clock.maybe_later_ms
     return ahead_ms if ahead_ms > limits.CLOCK_REWIND_MS else 0
@@ -83,7 +87,7 @@ class StoredTimeRepair:
         if not ahead_ms and not is_rewind_unfinished(store):
             return False
         if now_ms < limits.CLOCK_EARLIEST_MS:
-            return False  # Our own clock was never set.
+            return False  # This time is implausibly early, so our own clock was probably never set.
         if not _has_compared_clocks(self._proposer, self._clock, led_for_ms):
             return False
         result = await self._proposer.propose(ClockRewind())
@@ -100,8 +104,8 @@ def stored_jumps(settings: LmdbSettings) -> tuple[Jump, ...]:
 class JumpReplication:
     """A periodic leader task that stores the clock jumps in a replicated setting.
 
-    Timestamps from before a jump look older than they are. A member that joins later, or a cluster that is
-    restored from a backup, would otherwise expire that data immediately.
+    Timestamps from before a jump look older than they are. Without the list of jumps, a member that joins
+    later would expire the data with those timestamps too early. So would a cluster restored from a backup.
     """
 
     name: Final = "sharing of clock jumps"

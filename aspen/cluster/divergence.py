@@ -1,7 +1,8 @@
 """Detects replicas that have diverged, for example through a flipped bit, like etcd's corruption check.
 
 The leader periodically proposes a state hash check (`PeriodicHashCheck`). All hashes are reported through the
-Raft log, so every member compares them independently (`Divergence`), and manual checks count as well.
+Raft log, so every member can compare them independently (`Divergence`). Checks that an operator starts are
+evaluated in the same way.
 
 A member has diverged if its hash differs from a hash reported by more than half of all members. That verdict
 holds until a later check shows that the member agrees again, or until it leaves the cluster. If no hash has a
@@ -161,6 +162,6 @@ class PeriodicHashCheck:
             wait_ms = min(wait_ms, limits.HASH_RECHECK_MS)
         elif len(self._proposer.consensus.roster.members) == 1:
             return False  # There is no other replica to compare with.
-        # Hashing a large store is expensive, so wait longer the longer the last check took.
+        # Hashing a large store is expensive, so wait for at least a multiple of the last check's duration.
         idle_s = max(wait_ms / 1000, limits.HASH_CHECK_IDLE_FACTOR * checks.hash_duration_s)
         return time.monotonic() - checks.last_active_s >= idle_s

@@ -136,20 +136,21 @@ class PacketExpiry:
     ) -> None:
         """`packets_ms` and `tombstones_ms` are lifetimes, measured from the last publication.
 
-        `cutoff_ms` converts a lifetime into a timestamp: anything published before then has expired.
+        `cutoff_ms` is a function that converts a lifetime into a timestamp. Anything published before that
+        timestamp has expired.
         """
         self._proposer = proposer
         self._packets = packets
-        self._cutoff_ms = cutoff_ms
+        self._compute_cutoff_ms = cutoff_ms
         self._packet_lifetime_ms = packets_ms
         self._tombstone_lifetime_ms = tombstones_ms
-        # Run several times per lifetime, within fixed limits.
+        # Run as often as a packet can be renewed, which is several times per lifetime, within fixed limits.
         interval_ms = min(packets_ms, tombstones_ms) // limits.PKARR_RENEW_DIVISOR
         self.interval_ms = min(max(interval_ms, limits.PKARR_EXPIRE_MIN_MS), limits.PKARR_EXPIRE_MAX_MS)
 
     async def run(self, now_ms: int, led_for_ms: int) -> bool:
-        packet_cutoff_ms = self._cutoff_ms(self._packet_lifetime_ms)
-        tombstone_cutoff_ms = self._cutoff_ms(self._tombstone_lifetime_ms)
+        packet_cutoff_ms = self._compute_cutoff_ms(self._packet_lifetime_ms)
+        tombstone_cutoff_ms = self._compute_cutoff_ms(self._tombstone_lifetime_ms)
         if not self._packets.has_expired(packet_cutoff_ms, tombstone_cutoff_ms):
             return False
         result = await self._proposer.propose(PacketsExpire(packet_cutoff_ms, tombstone_cutoff_ms))

@@ -118,7 +118,7 @@ async def start_dns_early(config: ClusterBootstrapConfig, sockets: ActivatedSock
 
 
 def _worker_count(dns: DnsServerConfig, sockets: ActivatedSockets) -> int:
-    """Return the number of UDP workers. Unless they are disabled, each socket from systemd gets one."""
+    """Return the number of UDP workers: 0 if they are disabled, else at least one per socket from systemd."""
     if not dns.enable or not dns.workers:
         return 0
     return max(dns.workers, sockets.udp_count("dns"))

@@ -99,16 +99,17 @@ class HashCheckRunner:
     async def check(self, timeout_ms: int, index: int = 0) -> CheckReport:
         """Have all members hash their state at one log index, and wait for their reports.
 
-        Pass an `index` to keep waiting for an earlier check. The result may be for a later index. Unreachable
-        members are awaited only briefly, and members that don't report in time are listed as `silent`.
+        Pass the `index` of an earlier check to keep waiting for it instead of starting a new one. If the
+        check has to be repeated, the result may be for a later index. Unreachable members are awaited only
+        briefly. Members that don't report in time are listed with the state `silent`.
 
         Raises `ControlPlaneError.NotInitialized`, `.Timeout` or `.OutcomeUnknown` if the check can't start.
         """
         if not self._consensus.roster.members:
             raise ControlPlaneError.NotInitialized("this node is not part of a cluster yet")
         index = index or await self._start_check()
-        now_s = asyncio.get_running_loop().time
-        started_s = now_s()
+        loop_time = asyncio.get_running_loop().time
+        started_s = loop_time()
         while True:
             members = self._consensus.roster.members
             best_index = self._most_reported(index, members)
@@ -118,7 +119,7 @@ class HashCheckRunner:
             wait_ms = timeout_ms
             if not is_reachable_member_missing:
                 wait_ms = min(timeout_ms, HASH_CHECK_UNREACHABLE_TIMEOUT_MS)
-            remaining_s = started_s + wait_ms / 1000 - now_s()
+            remaining_s = started_s + wait_ms / 1000 - loop_time()
             if not missing or remaining_s <= 0:
                 return self._compare(best_index, members, reports)
             if is_reachable_member_missing and self._may_repeat():
@@ -126,7 +127,10 @@ class HashCheckRunner:
             await asyncio.sleep(_POLL_MS / 1000)
 
     def _most_reported(self, index: int, members: Sequence[Member]) -> int:
-        """Return the log index of the earliest check with the most reports, from `index` onwards."""
+        """Return the log index of the check with the most reports, among the checks from `index` onwards.
+
+        If several have equally many reports, return the earliest.
+        """
         checks = self._hashes.checks
         node_ids = {member.node_id for member in members}
         candidates = [index, *checks.indexes_after(index)]
@@ -164,7 +168,7 @@ class HashCheckRunner:
         return member.node_id == self._consensus.node_id or self._is_connected_to(member.endpoint_id)
 
     def _compare(self, index: int, members: Sequence[Member], reports: Mapping[int, bytes]) -> CheckReport:
-        """Compare each hash with the most common one. Ties go to the leader's hash."""
+        """Compare each hash with the most common one. If several are equally common, prefer the leader's."""
         counts = Counter(reports[member.node_id] for member in members if member.node_id in reports)
         leader_digest = reports.get(self._consensus.leader_id)
         common_digest = max(

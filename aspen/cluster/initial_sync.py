@@ -5,8 +5,8 @@ SERVFAIL, and reads that bypass the leader raise `NotReady`. The sync is complet
 returns, because the replica then contains every acknowledged write, from a snapshot or from log replay.
 
 A marker file in the data directory records a pending sync across restarts. It is created before the first
-entry is applied to an empty store. A store with data but no marker, including one written by an older
-version, is complete. A restarted member can therefore answer immediately, with or without a leader.
+entry is applied to an empty store. A store with data but no marker counts as synced, even if an older version
+wrote it. A restarted member can therefore answer immediately, with or without a leader.
 """
 
 from __future__ import annotations

@@ -35,11 +35,11 @@ class Process(msgspec.Struct, frozen=True):
     name: str = ""
     version: str = ""
     incarnation: str = ""
-    """The random ID of this run of the process, in hex. It changes on restart, when `version` may too."""
+    """The random ID of this run of the process, in hex. It shows whether `version` predates a restart."""
     wants_vote: bool = False
     """Whether the member may be promoted automatically when the cluster needs another voter."""
     certificate: CertificateRequest | None = None
-    """The certificate that its ACME settings request."""
+    """The TLS certificate that the member is configured to obtain through ACME."""
 
 
 def member_process(settings: LmdbSettings, node_id: int) -> Process:

@@ -1,7 +1,7 @@
 """Operations on the data of a stopped node: verifying and restoring backups, recovery, and compaction.
 
 *Restoring* a backup creates a data directory that contains the backup's state and an empty Raft log. The
-restored node is the only voter of a new cluster, so it and the nodes of the old cluster reject each other.
+restored node is the only voter of a new cluster, so it can't connect to the nodes of the old cluster.
 Other nodes then join as learners and receive the data.
 
 *Recovery* turns one surviving node into a new cluster after quorum has been lost permanently. It is the only
@@ -94,7 +94,7 @@ def restore(
             raise ConfigError(
                 f"{data_dir} is not empty (it contains {examples}): restore into a new directory"
             )
-    with _lock_data_dir(data_dir, is_node=False):
+    with _lock_data_dir(data_dir, must_have_store=False):
         existing_identity = Identity.load(identity_file) if identity_file.exists() else None
         decoder = Decoder()
         cluster_id = secrets.token_bytes(CLUSTER_ID_BYTES)
@@ -119,13 +119,14 @@ def restore(
 
 
 @contextmanager
-def _lock_data_dir(data_dir: Path, *, is_node: bool = True) -> Iterator[None]:
-    """Lock the data directory of a stopped node or, if `is_node` is false, a directory to restore into.
+def _lock_data_dir(data_dir: Path, *, must_have_store: bool = True) -> Iterator[None]:
+    """Lock the data directory of a stopped node. To lock a directory to restore into, clear
+    `must_have_store`.
 
     If the directory is new and the block fails, it is removed. When run as root, the block runs as the
     directory's owner, because a node running as that user couldn't read files created by root.
     """
-    if is_node and (not data_dir.is_dir() or current_folder(data_dir) is None):
+    if must_have_store and (not data_dir.is_dir() or current_folder(data_dir) is None):
         raise ConfigError(f"{data_dir} is not the data directory of a node")
     path = data_dir.absolute()
     user = os.geteuid()
@@ -203,7 +204,7 @@ class Survivor(NamedTuple):
     newest_write_ms: int
     """The leader's timestamp on the last applied write."""
     disk_written_ms: int
-    """When this node last wrote to its disk, which is about when it lost contact."""
+    """The Unix time of this node's last write to its disk, which is about when it lost contact."""
 
 
 @contextmanager
@@ -296,7 +297,7 @@ def replay_committed(store: Store) -> None:
 
 
 def _apply_command(machine: Machine, txn: Any, entry: Entry) -> None:
-    """Apply a log entry, unless it is empty or a marker, which has no command for the state machine."""
+    """Apply a log entry to the state machine. Empty entries and markers have no command, and are skipped."""
     if entry.data:
         _, proposed_at_ms, command = open_envelope(entry.data)
         if not command.startswith(MARKER):
@@ -339,6 +340,7 @@ def _copy_store(store: Store, environment: Any) -> None:
     tables = open_tables(environment, create=True)
     position = Position()
     with store.read() as source:
+        # `read_chunks` yields None while a chunk is still incomplete.
         chunks = filter(None, read_chunks(source, store.tables, position))
         # Each transaction writes `first` and the following chunks, up to `BACKUP_COMMIT_CHUNKS` in total.
         for first in chunks:

@@ -83,6 +83,7 @@ class _CallbackWaiter:
     def done(self) -> bool:
         return False
 
+    # `then` receives errors in the same way as results. A callback is never done or cancelled.
     set_exception = set_result
     cancelled = done
 

@@ -22,7 +22,8 @@ from aspen.raft.node.recovery import has_majority
 
 
 async def require_lost_majority(data_dir: Path, node_id: int, roster: Roster) -> None:
-    """Raise `AspenError` if the running members form a quorum, alone or with the stopped node `node_id`."""
+    """Raise `AspenError` if the running members form a quorum, or would if the node `node_id` were
+    started."""
     cached_addresses = AddressCache(data_dir).read()
     others = [member for member in roster.members if member.node_id != node_id]
     probes = [_is_running(roster, member, cached_addresses.get(member.endpoint_id, ())) for member in others]

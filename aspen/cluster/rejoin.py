@@ -4,8 +4,8 @@ The data is moved to `removed-<time>` inside the data directory. The directory h
 move is complete, and an interrupted move resumes at the next start. `joined.toml` is moved first, because
 without it the node is no longer a member. Files that a new member can reuse stay in place.
 
-Only the latest archive is kept. A node that is removed a second time has a complete, newer copy of the data,
-so the older archive can be deleted.
+Only the latest archive is kept. If a node is removed a second time, the data that it archives then is a
+complete, newer copy, so the older archive can be deleted.
 """
 
 from __future__ import annotations

@@ -3,10 +3,13 @@
 A member is *lost* while it is unreachable or can't write to its disk. A *spare* is a learner that is waiting
 to be promoted.
 
-The leader measures the time on its monotonic clock. A new leader starts counting from zero, as does a leader
-whose process was stalled, since it could not have heard from any member during the stall. A single joint
-consensus change swaps the spare for the lost voter, so the number of voters never drops. The change is
-rejected unless the spare has caught up and the new voters have a quorum (see `aspen.raft.core.admission`).
+The leader measures how long a member has been lost on its monotonic clock. A new leader starts counting from
+zero. So does a leader whose process was stalled, since it could not have heard from any member during the
+stall.
+
+A single joint consensus change swaps the spare for the lost voter, so the number of voters never drops. The
+change is rejected unless the spare has caught up and the new voters have a quorum (see
+`aspen.raft.core.admission`).
 """
 
 from __future__ import annotations
@@ -96,18 +99,19 @@ class _OutageTracker:
         members = [member for member in self._consensus.roster.members if member.node_id in followers]
         keys = [member.endpoint_id for member in members]
         self._records = {key: self._records.get(key) or _MemberHealth(now_ms) for key in keys}
-        lost_ms = {}
+        outage_ms = {}
         for member in members:
             record = self._records[member.endpoint_id]
             self._update(record, member.node_id, followers[member.node_id].match)
-            lost_ms[member.node_id] = now_ms - record.last_healthy_ms
-        return lost_ms
+            outage_ms[member.node_id] = now_ms - record.last_healthy_ms
+        return outage_ms
 
     def _update(self, record: _MemberHealth, node_id: int, match: int) -> None:
         """Update a member's record.
 
-        A disk fault ends only when the member has persisted something. Heartbeats are not enough: a member
-        that is repeatedly restarted by its watchdog answers them until it notices the fault again.
+        A disk fault ends only when the member has persisted something. Heartbeat responses are not enough. If
+        a watchdog keeps restarting the member, the member answers heartbeats after each restart, until it
+        notices the fault again.
         """
         raft_io = self._consensus.shell
         if node_id in raft_io.disk_faults.by_member:
@@ -147,23 +151,23 @@ class VoterReplacement:
         self._last_run_ms = monotonic_ms
         watched_ms = min(monotonic_ms - self._watching_since_ms, led_for_ms)
         measured = self._outages.measure(monotonic_ms) if self._after_ms else {}
-        lost_ms = {node_id: min(duration_ms, watched_ms) for node_id, duration_ms in measured.items()}
-        return await self._replace_voter(lost_ms, wall_ms=now_ms) or await self._remove_spare(lost_ms)
+        outage_ms = {node_id: min(duration_ms, watched_ms) for node_id, duration_ms in measured.items()}
+        return await self._replace_voter(outage_ms, wall_ms=now_ms) or await self._remove_spare(outage_ms)
 
-    async def _replace_voter(self, lost_ms: Mapping[int, int], wall_ms: int) -> bool:
+    async def _replace_voter(self, outage_ms: Mapping[int, int], wall_ms: int) -> bool:
         """Plan or perform the replacement of the longest-lost voter. Return True if it was replaced."""
         voters = self._consensus.roster.conf_state.voters
-        lost_voter = max(voters, key=lambda voter: lost_ms.get(voter, 0))
-        voter_lost_ms = lost_ms.get(lost_voter, 0)
-        if voter_lost_ms < limits.REPLACE_ANNOUNCE_MS:
+        lost_voter = max(voters, key=lambda voter: outage_ms.get(voter, 0))
+        voter_outage_ms = outage_ms.get(lost_voter, 0)
+        if voter_outage_ms < limits.REPLACE_ANNOUNCE_MS:
             if self._settings.get(REPLACEMENT_SETTING) is not None:
                 await self._proposer.propose(SettingDelete(REPLACEMENT_SETTING))
             return False
         spare = self._best_spare()
-        lost_since_ms = wall_ms - voter_lost_ms
+        lost_since_ms = wall_ms - voter_outage_ms
         due_at_s = (lost_since_ms + self._after_ms) // 1000
         await self._publish_plan(Replacement(node_id=lost_voter, by=spare, at_s=due_at_s))
-        if not spare or voter_lost_ms < self._after_ms:
+        if not spare or voter_outage_ms < self._after_ms:
             return False
         try:
             await self._consensus.control.promote_into_vacancy(
@@ -172,7 +176,7 @@ class VoterReplacement:
         except ControlPlaneError as error:
             log.info("voter_replacement_postponed", node_id=lost_voter, by=spare, reason=str(error))
             return False
-        log.warning("voter_replaced", node_id=lost_voter, by=spare, silent_s=voter_lost_ms // 1000)
+        log.warning("voter_replaced", node_id=lost_voter, by=spare, silent_s=voter_outage_ms // 1000)
         return True
 
     def _best_spare(self) -> int:
@@ -186,10 +190,10 @@ class VoterReplacement:
         ]
         return max(candidates, key=lambda node_id: (followers[node_id].match, node_id), default=0)
 
-    async def _remove_spare(self, lost_ms: Mapping[int, int]) -> bool:
+    async def _remove_spare(self, outage_ms: Mapping[int, int]) -> bool:
         """Remove one lost spare and return True on success. Other learners are left to the operator."""
         learners = self._consensus.roster.conf_state.learners
-        for node_id, duration_ms in lost_ms.items():
+        for node_id, duration_ms in outage_ms.items():
             is_spare = node_id in learners and member_process(self._settings, node_id).wants_vote
             if not is_spare or duration_ms < self._after_ms:
                 continue
@@ -206,8 +210,8 @@ class VoterReplacement:
         """Store the plan if it has changed, ignoring small differences in its time caused by clock drift."""
         stored = _stored_plan(self._settings) or Replacement(node_id=0, by=0, at_s=0)
         is_rescheduled = abs(stored.at_s - plan.at_s) * 1000 >= limits.REPLACE_ANNOUNCE_MS
-        has_other_nodes = stored.node_id != plan.node_id or stored.by != plan.by
-        if is_rescheduled or has_other_nodes:
+        have_nodes_changed = stored.node_id != plan.node_id or stored.by != plan.by
+        if is_rescheduled or have_nodes_changed:
             log.warning(
                 "voter_unreachable", node_id=plan.node_id, replaced_by=plan.by or None, at_s=plan.at_s
             )

@@ -141,7 +141,7 @@ class Disk:
         return limit_bytes(self._log[low - 1 : high - 1], max_bytes)
 
     def snapshot(self) -> Snapshot:
-        raise LogUnavailable(0)
+        raise LogUnavailable(index=0)  # There is never a snapshot, so there is no real index to report.
 
     def append(self, entries: Sequence[Entry]) -> None:
         """Append entries, discarding any existing entries from the first new index onwards."""
@@ -177,7 +177,7 @@ class DeterministicMember(ClusterMember):
         self._incarnation = 0
         self._disk = Disk()
         self._pending_writes: list[WriteJob] = []
-        """The writes that are still pending."""
+        """The jobs that the driver has handed to `store`, and that haven't reached the disk yet."""
         self._is_run_scheduled = False
         self.replica = MemoryStore()
         self._machine = Machine(self.replica)
@@ -189,15 +189,17 @@ class DeterministicMember(ClusterMember):
         self._leading_term: int | None = None
         """The term in which this member is the leader, or None if it is not."""
         self._leader_since_ms = 0
-        self._leases_due_ms = 0
+        self._next_lease_check_ms = 0
         self.packets = LmdbPackets(self.replica)
         self.zones = LmdbZones(self.replica)
         self.control = MembershipControl(self)
         self.proposer = DeterministicProposer(self)
         self.zone_changes = UnsignedChanges(self.proposer, self.zones)
-        self.now_s = time.time
-        self.boot_s = time.time
+        # Three methods of the `Shell` protocol. Both of its clocks read the simulated time.
+        self.now_s = self.time.time
+        self.boot_s = self.time.time
         self.refuses = self._machine.refuses
+        """A function that returns the reason why a command must not be proposed, or None if it may be."""
         self.start()
 
     @property
@@ -269,9 +271,9 @@ class DeterministicMember(ClusterMember):
         if self._leading_term != self.term:
             self._leading_term = self.term
             self._leader_since_ms = now_ms
-            self._leases_due_ms = now_ms
-        if now_ms >= self._leases_due_ms:
-            self._leases_due_ms = now_ms + LEASE_CHECK_MS
+            self._next_lease_check_ms = now_ms
+        if now_ms >= self._next_lease_check_ms:
+            self._next_lease_check_ms = now_ms + LEASE_CHECK_MS
             command, _ = self._lease_clock.collect_expired(now_ms - self._leader_since_ms)
             if command is not None:
                 outcome = self.time.create_future()
@@ -319,7 +321,8 @@ class DeterministicMember(ClusterMember):
                 if entry.kind is EntryKind.NORMAL and entry.data:
                     request_id, proposed_at_ms, command = open_envelope(entry.data)
                     result: Any = command
-                    if not command.startswith(MARKER):  # A marker has no command, and is its own result.
+                    # A marker isn't for the state machine. The proposer gets the marker itself as the result.
+                    if not command.startswith(MARKER):
                         result = self._machine.apply(txn, entry.index, proposed_at_ms, command)
                     job.results.append((request_id, result))
             self._machine.end(txn)
@@ -421,6 +424,7 @@ class DeterministicCluster:
 
     def add(self, node_id: int) -> DeterministicMember:
         """Create a node that is not a member yet, with a new key. It replaces any node with the same ID."""
+        # Leave room for nodes that aren't members, in addition to a cluster of the maximum size.
         is_over_limit = node_id not in self._members and len(self._members) >= 2 * RAFT_MEMBERS
         if node_id <= 0 or is_over_limit:
             raise ControlPlaneError.InvalidRequest(f"can't add node {node_id}: invalid ID, or too many nodes")

@@ -87,7 +87,8 @@ class AutoCluster:
         self._is_rejoining = archive is not None
         """Whether this node was removed from a cluster, which it must now rejoin."""
         joined = None if archive is None else read_joined(archive)
-        # A rejoining node must never bootstrap a new cluster, so it uses a size that no proposal has.
+        # A rejoining node must never bootstrap a new cluster. Nodes only bootstrap together if they expect
+        # the same cluster size, so it claims the maximum size, which the others aren't expected to use.
         self._cluster_size = limits.RAFT_MEMBERS if self._is_rejoining else config.auto_cluster
         self._core = BootstrapCore(identity.endpoint_id, self._cluster_size, config.node_id, self._record)
         self._book = AddressBook()
@@ -166,7 +167,7 @@ class AutoCluster:
                 promised_at_ms = now_ms
             if proposer_id is not None and now_ms - promised_at_ms > _STUCK_AFTER_MS:
                 self._report_if_changed(
-                    f"waiting for {encode_key(proposer_id)}, whose proposal this node has accepted; if that "
+                    f"waiting for {encode_key(proposer_id)}, whose proposal this node has accepted. If that "
                     "node is permanently lost and no cluster was created, stop all nodes and delete "
                     f"{self._file}"
                 )
@@ -289,7 +290,8 @@ async def join_or_bootstrap(
     (config.data_path / RECORD_FILE).unlink(missing_ok=True)
     if "node" in structlog.contextvars.get_contextvars():
         structlog.contextvars.bind_contextvars(node=joined.node_id)
-    # Keep the port that the other nodes already know. We released it only a moment ago.
+    # Keep the QUIC port that was bound for joining, because the other nodes already know it. It was released
+    # only a moment ago, so it should still be free.
     return with_joined(config).replace(quic_port=port)
 
 
@@ -308,7 +310,8 @@ def should_rejoin(config: ClusterBootstrapConfig, consensus: Consensus) -> bool:
     joined = read_joined(config.data_path)
     if not config.replace_after_secs or joined is None:
         return False
-    # Rejoining takes a new identity key, and a cluster secret that is configured rather than from a ticket.
+    # To rejoin, the node must generate a new identity key, so its key can't be fixed in the settings. It also
+    # needs a configured cluster secret. `joined.cookie` is a secret that was received for a ticket instead.
     if config.iroh.secret_key or config.ticket or joined.cookie:
         return False
     roster = consensus.roster

@@ -7,6 +7,9 @@ sent, so the round-trip time bounds the error of the reading::
     reply: CLOCK_FRAME, 0x01, the time from the probe, the responder's system time
 
 Times are big-endian 64-bit integers, in milliseconds.
+
+A *step* is a sudden change of the time in either direction. A *jump* is the interval that a forward step has
+skipped (see `aspen.cluster.clock`).
 """
 
 from __future__ import annotations
@@ -58,8 +61,8 @@ class NodeClock(Part):
         self._channel = network.endpoint.channel(ALPN_RAFT)
         network.on_clock_frame = self._on_frame
         self._probed_at_ms: dict[int, int] = {}
-        self._seen_steps = 0
-        self._seen_jumps: tuple[Jump, ...] = node.cluster_clock.jumps
+        self._seen_step_count = 0
+        self._seen_jump_intervals: tuple[Jump, ...] = node.cluster_clock.jumps
         self._adopted_jumps: tuple[Jump, ...] = ()
         self._must_save = asyncio.Event()
 
@@ -90,6 +93,7 @@ class NodeClock(Part):
             if member.node_id != node.node_id
         }
         self._clock.prune_readings(other_members)
+        # Forget the probes that are older than the probe interval, which makes their members due again.
         since_ms = now_ms - limits.CLOCK_PROBE_MS
         self._probed_at_ms = {
             node_id: at_ms for node_id, at_ms in self._probed_at_ms.items() if at_ms > since_ms
@@ -127,7 +131,7 @@ class NodeClock(Part):
         jumps that seemed to be in the future.
         """
         stored = stored_jumps(self.node.settings)
-        if stored != self._adopted_jumps or self._clock.steps != self._seen_steps:
+        if stored != self._adopted_jumps or self._clock.steps != self._seen_step_count:
             self._adopted_jumps = stored
             self._clock.adopt(stored)
 
@@ -135,17 +139,17 @@ class NodeClock(Part):
         """Pass the time on to the DNS workers, and react to any step or new jump."""
         node = self.node
         clock = self._clock
-        node.status_page.clock_offset_ms = max(
-            1, clock.offset_ms
-        )  # The field is unsigned, and 0 means unknown.
+        # The workers add this offset to the monotonic clock to get the time. The field is unsigned, and 0
+        # means "unknown", so the smallest offset that it can represent is 1.
+        node.status_page.clock_offset_ms = max(1, clock.offset_ms)
         node.status_page.packet_cutoff_ms = node.packet_clock.cutoff_ms()
-        if clock.steps != self._seen_steps:
-            self._seen_steps = clock.steps
+        if clock.steps != self._seen_step_count:
+            self._seen_step_count = clock.steps
             log.warning("clock_stepped", now_ms=clock.wall_ms(), skew_ms=clock.skew_ms)
             self._must_save.set()
             node.leader_task_runner.wake()
-        if clock.jumps != self._seen_jumps:
-            self._seen_jumps = clock.jumps
+        if clock.jumps != self._seen_jump_intervals:
+            self._seen_jump_intervals = clock.jumps
             self._must_save.set()
 
     async def _keep_saving(self) -> None:
@@ -180,7 +184,7 @@ class NodeClock(Part):
         yield gauge("aspen_clock_skew_seconds", help_text, clock.skew_ms / 1_000)
         help_text = "Spread of the members' clocks while no majority agrees on the time; otherwise 0."
         yield gauge("aspen_clock_uncertainty_seconds", help_text, clock.uncertainty_ms / 1_000)
-        help_text = "How far in the future the last write's timestamp is; 0 unless over 30 seconds."
+        help_text = "How far the last write's timestamp is in the future. Up to 30 seconds is reported as 0."
         stored_ahead_ms = stored_time_ahead_ms(self.node.store, clock)
         yield gauge("aspen_clock_stored_ahead_seconds", help_text, stored_ahead_ms / 1_000)
 
@@ -194,8 +198,9 @@ def check_clock(skew_ms: int, uncertainty_ms: int = 0, stored_ahead_ms: int = 0)
         reason = f"the members' clocks are {uncertainty_ms / 1_000:.1f} s apart, and no majority agrees"
     elif stored_ahead_ms:
         reason = (
-            f"the last write's timestamp is {stored_ahead_ms / 1_000:.0f} s in the future: if this clock is "
-            "correct, the leader will rewind the stored time once all members support feature level 6"
+            f"the last write's timestamp is {stored_ahead_ms / 1_000:.0f} s in the future. If this node's "
+            "clock is correct, the leader will rewind the stored time. That requires feature level 6, so "
+            "upgrade any members that run an older version"
         )
     else:
         return Check("clock")

@@ -91,6 +91,7 @@ class Discovery(Part):
 
     def topics(self) -> tuple[bytes, ...]:
         """Return the gossip topics derived from the current cluster secret and any other accepted ones."""
+        # Changing the secrets replaces the tuple, so an identity check detects a change.
         if self._topic_secrets is not self.node.cluster_secrets.all:
             self._topic_secrets = self.node.cluster_secrets.all
             self._topics = tuple(secret.derive(gossip.TOPIC_CONTEXT) for secret in self._topic_secrets)
@@ -99,8 +100,8 @@ class Discovery(Part):
     def _build_ticket(self) -> Ticket:
         """Build a ticket that lists this node and all members with known addresses.
 
-        If a NAT relay is connected, members without an address are listed too, since it may reach them.
-        Raises `TicketError` if this node is not part of a cluster.
+        If a NAT relay is connected, members without an address are listed too, since the relay may reach
+        them. Raises `TicketError` if this node is not part of a cluster.
         """
         roster = self._consensus.roster
         if not roster.members:
@@ -228,7 +229,8 @@ class Discovery(Part):
         """Dial a node that has announced a newer membership than ours, and then every member.
 
         This node is behind, perhaps because the leader doesn't know its address. Dialling every member
-        reaches the leader. Waiting would not help a learner, because it never starts an election.
+        ensures that the leader gets a connection to this node. A voter would eventually contact the others
+        by starting an election, but a learner never does.
         """
         now = time.monotonic()
         is_member = self._consensus.roster.members and not self._consensus.removed
@@ -265,7 +267,7 @@ class Discovery(Part):
     def topology(self) -> gossip.Topology:
         """Return the version and hash of this node's membership. The result is cached until it changes."""
         roster = self._consensus.roster
-        if roster is not self._roster:
+        if roster is not self._roster:  # A membership change replaces the roster object.
             self._roster = roster
             self._topology = gossip.Topology(roster.version, gossip.topology_hash(encode_roster(roster)))
             self.gossip.announce_soon()
@@ -384,7 +386,7 @@ class NodeLookups(Part):
 
     def _build_sources(self) -> dict[str, PollSource]:
         iroh = self.node.config.iroh
-        # A node without gossip still serves the Raft protocol. Either TLS handshake reveals its key.
+        # A TLS handshake on any protocol reveals a host's key. Use Raft's protocol if gossip is disabled.
         alpn = ALPN_GOSSIP if iroh.enable_gossip else ALPN_RAFT
         bootstrap = BootstrapHosts(
             self.node.config.bootstrap_addresses,

@@ -190,7 +190,8 @@ class NodeDns(Part):
         if generation != self._seen_generation:
             self._seen_generation = generation
             self._seen_changes, changed_packets = self._page.changes_since(self._seen_changes)
-            if not changed_packets:  # Something other than packets changed, so cached zone data may be stale.
+            # `changed_packets` is None if anything may have changed, such as a zone.
+            if not changed_packets:
                 self.view.reload_origins()
                 self._origin_keys.reload()
                 self._reload_in_process_view()
@@ -213,12 +214,12 @@ class NodeDns(Part):
         """
         self._refresh_members()
         self._refresh_workers()
-        since_ms = self.node.consensus.since_contact_ms()
+        since_contact_ms = self.node.consensus.since_contact_ms()
         now_ms = self.node.clock.monotonic_ms()
-        has_had_contact = since_ms >= 0
+        has_had_contact = since_contact_ms >= 0
         if has_had_contact and not self._is_faulty_follower:
             # Keep the later time, because a former leader was up to date until it stepped down.
-            self._last_contact_at_ms = max(self._last_contact_at_ms, now_ms - since_ms)
+            self._last_contact_at_ms = max(self._last_contact_at_ms, now_ms - since_contact_ms)
         self.view.status.now_s = int(self.node.now_s())
         dns = self.node.config.dns_server
         staleness = Staleness.FRESH
@@ -233,7 +234,10 @@ class NodeDns(Part):
 
     @property
     def _is_faulty_follower(self) -> bool:
-        """Whether this node is a follower with a disk fault, whose data ages although it hears the leader."""
+        """Whether this node is a follower with a disk fault.
+
+        Such a node still hears from the leader, but its data gets stale because it can't persist new writes.
+        """
         consensus = self.node.consensus
         return consensus.node_id in consensus.shell.disk_faults.by_member and not consensus.is_leader
 

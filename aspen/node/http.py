@@ -24,8 +24,8 @@ from aspen.telemetry.slow_log import SlowLog
 def max_connections(configured: int) -> int:
     """Return the limit on public connections: `configured`, or if that is 0, a default for this machine.
 
-    The limit must leave file descriptors for handshakes, DNS, Raft and the store. Raises `ConfigError` if the
-    configured value doesn't.
+    The limit must leave enough file descriptors for handshakes, DNS, Raft and the store. Raises `ConfigError`
+    if the configured value is too high for that.
     """
     files = file_limit()
     if configured > files * limits.HTTP_CONNECTIONS_FILE_SHARE_MAX:

@@ -77,8 +77,9 @@ class IdentityRotation(Part):
         if member is None:
             raise ControlPlaneError.NotInitialized("this node is not a member of a cluster")
         if member.endpoint_id != consensus.endpoint_id:
-            # The node is running with its next key, but the membership still lists the old key as current.
-            # Announcing a third key would replace the next key, and the other members would reject the node.
+            # The node already runs with the new key from the last rotation, which the membership still lists
+            # as its next key. Announcing a third key would overwrite that entry, and the other members would
+            # then reject the node.
             reason = "the previous key rotation isn't finished: try again soon"
             raise ControlPlaneError.Failed(reason)
         next_file = self.node.config.data_path / NEXT_FILE

@@ -63,7 +63,7 @@ async def serve_single_protocol(
         stack.push_async_callback(relays.stop)
         if config.iroh.relay_mode is not RelayMode.DISABLED:
             relays.use(configured_relays(config))  # No relays have been learned through gossip yet.
-        # Members dial this node for Raft as soon as they have added it, before it serves that protocol.
+        # Members dial this node for Raft as soon as they have added it, but it doesn't serve Raft yet.
         # With `is_starting`, the endpoint ignores those connections instead of rejecting them.
         endpoint = Endpoint(
             identity=identity,
@@ -158,7 +158,7 @@ class JoinClient:
         joined = Joined(
             cluster_id=admitted.cluster_id.hex(),
             node_id=admitted.node_id,
-            # the cluster secret, which is sent only in exchange for a signed ticket
+            # `cookie` is the cluster secret, which is sent only in exchange for a signed ticket.
             cookie=admitted.cluster_secret,
             peers=tuple(
                 format_peer(member.node_id, member.endpoint_id, member.addresses) for member in other_members

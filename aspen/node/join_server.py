@@ -117,7 +117,8 @@ class JoinServer(Part):
         )
 
     def _extend_deadline(self, endpoint_id: bytes) -> None:
-        """Give a client time to read the response and to retry, up to `requests_until`."""
+        """Give a client time to read the response and to retry. Retries are allowed until
+        `requests_until`."""
         loop = asyncio.get_running_loop()
         if (client := self._ticket_clients.get(endpoint_id)) is not None:
             client.deadline.cancel()
@@ -184,6 +185,7 @@ class JoinServer(Part):
         if isinstance(answer, join.Admitted):
             log.info("join_admitted", node_id=answer.node_id, **fields)
             return
+        # `take` returns the time to wait, which is 0 while the rate is within the limit.
         is_rate_limited = self._log_limiter.take(_ALL_CLIENTS, time.monotonic()) > 0
         if not is_rate_limited:
             log.warning("join_rejected", code=code, reason=answer.reason, **fields)
@@ -282,7 +284,8 @@ def _choose_node_id(roster: Roster, endpoint_id: bytes, requested_id: int) -> in
     member = roster.by_endpoint(endpoint_id)
     if member is not None:
         if member.node_id in roster.conf_state.voters:
-            # Nodes only join before their first start, so this one has lost its log and its record of votes.
+            # A node only joins when its data directory is empty. This voter must therefore have lost its log
+            # and its record of votes, and could vote twice in one term if it were admitted again.
             return join.Declined(
                 "node_id_taken",
                 f"this key already belongs to voter {member.node_id}, whose data is missing: remove that "

@@ -38,7 +38,7 @@ class Membership(Part):
         self._target_voters = 0
         """The node requests promotion while the cluster has fewer voters than this. 0 means never."""
         if not config.learner and self._joined is not None:
-            # With `auto_cluster`, nodes beyond that number remain learners until a voter is needed.
+            # With `auto_cluster = N`, the cluster has N voters. Further nodes are learners until one is lost.
             self._target_voters = config.auto_cluster or RAFT_MEMBERS
         name = config.node_name or "-".join(socket.gethostname().split())
         certificate = requested_certificate(config.dns_server.https_config)

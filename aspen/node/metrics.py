@@ -43,7 +43,8 @@ class NodeMetrics(Part, MetricsPage):
         yield from self._process_collector.collect()
         yield from _raft_metrics(self.node.consensus)
         for part in self.node.parts.all:
-            # Skip a part if the store has failed, which /healthz reports, or is being replaced by a snapshot.
+            # Skip a part if the store is being replaced by a snapshot, or has failed. /healthz reports
+            # failures.
             with suppress(StorageError, lmdb.Error, OSError):
                 yield from part.metrics()
 

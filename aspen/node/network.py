@@ -23,7 +23,10 @@ from aspen.telemetry.metrics import counters, gauge, gauges
 log = structlog.get_logger("aspen.node")
 
 CLOCK_FRAME: Final = b"\xc1clock"
-"""The prefix of clock probes (`aspen.node.clock`). Raft messages are MessagePack, which never uses 0xc1."""
+"""The prefix of clock probes (`aspen.node.clock`).
+
+No Raft message starts with it, because Raft messages are MessagePack, in which 0xc1 is not a valid type byte.
+"""
 
 
 class Network(Part):

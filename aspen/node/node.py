@@ -130,7 +130,8 @@ class Node(NodeBase):
             NodeMetrics(self),
             self.rotation,
             http,
-            TcpPort(self, network),  # This binds last, because another listener may need the same port.
+            # This binds late, so that a listener that is configured with the same TCP port gets it first.
+            TcpPort(self, network),
             pkarr_discovery,
             NodeLookups(self, network, pkarr_discovery.resolver),
             self.health,

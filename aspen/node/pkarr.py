@@ -203,15 +203,18 @@ class Dht(Part):
         self, public_key: bytes, client: str | None = None, *, bypass_cache: bool = False
     ) -> DhtItem:
         """Look up a key in the DHT. Return None without a lookup if the key isn't allowed."""
-        is_admitted = self._pkarr.intake.is_allowed(public_key)
-        return await self._dht.resolve(public_key, client, bypass_cache=bypass_cache) if is_admitted else None
+        is_allowed = self._pkarr.intake.is_allowed(public_key)
+        return await self._dht.resolve(public_key, client, bypass_cache=bypass_cache) if is_allowed else None
 
     def publish(self, packet: SignedPacket, *, is_renewal: bool) -> None:
         if self.publishes:
             self._publisher.publish(packet, is_renewal=is_renewal)
 
     def cached_result(self, public_key: bytes) -> tuple[bool, bytes | None]:
-        """Return whether the lookup result for a key is known, and the DNS answers if it has a packet."""
+        """Return `(is_known, answers)` for a key, without starting a DHT lookup.
+
+        `answers` contains the DNS answers of the key's packet, or is None if no packet is known.
+        """
         stored = self.node.packets.get(public_key)
         is_deleted = stored is not None and stored.tombstone
         if is_deleted or not self._pkarr.intake.is_allowed(public_key):
@@ -231,7 +234,10 @@ class Dht(Part):
             await self._pkarr.intake.store_from_dht(packet)
 
     async def _store_newer(self, newer: SignedPacket) -> None:
-        """Replace a stored packet, even an empty one, with a newer one that was found while publishing it."""
+        """Store a newer packet that was found in the DHT while we were publishing our own version.
+
+        It replaces the stored packet even if that packet is empty.
+        """
         self._dht.remember(newer.public_key, newer)
         try:
             await self._pkarr.intake.store_from_dht(newer)

@@ -132,6 +132,7 @@ class NodeProfiles(Part):
             data = b""
             header = _ResponseHeader(refusal=str(error))
         await stream.send(msgpack.encode(header))
+        # A profile can be many megabytes, so send it in chunks. The chunk size of snapshots suits it too.
         for start in range(0, header.size, SNAPSHOT_CHUNK_BYTES):
             await stream.send(data[start : start + SNAPSHOT_CHUNK_BYTES])
 

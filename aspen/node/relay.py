@@ -3,7 +3,8 @@
 `iroh.relay_mode` selects which relays are used:
 
 - `custom`: only those configured in `relay_url` and `relay_urls`.
-- `default`: also those announced by other nodes, so one public node with `relay_server` serves the cluster.
+- `default`: also the relays that other nodes announce. One public node with `relay_server` is then enough for
+  the whole cluster.
 - `disabled`: none.
 """
 
@@ -129,7 +130,10 @@ class NodeRelays(Part):
                 self._network.endpoint.send_raw(datagram, address)
 
     def _select_relays(self) -> list[RelayUrl]:
-        """Return the configured relays, then the announced ones, sorted so that all nodes choose alike."""
+        """Return the configured relays, followed by the announced relays.
+
+        The announced relays are sorted, so that all nodes prefer the same ones.
+        """
         if not self._uses_relays:
             return []
         selected = {url.websocket: url for url in self._configured_relays}

@@ -90,6 +90,7 @@ class Search:
             hit_limit = len(hits) + max_hits
             with suppress(TimeoutError):
                 async with asyncio.timeout(limits.SEARCH_SCAN_MS / 1_000), self._zone_search.lock:
+                    # `Pace` lets the event loop run between batches. Each item is a batch of its own.
                     async for batch in Pace().batches(items, size=1):
                         kind, candidates = batch[0]
                         searched[kind] = searched.get(kind, 0) + 1
@@ -104,7 +105,7 @@ class Search:
     def _scan_keys(self, caller: Caller) -> Iterator[tuple[str, list[Hit]]]:
         """Yield the kind and the candidate hit of each key that the caller may read."""
         for prefix in _readable_prefixes(caller):
-            # No limits apply here, because `get` stops the scan.
+            # Don't limit the number or size of the entries. `get` stops iterating when it has enough.
             for batch in self._kv.slices(prefix_range(prefix), sys.maxsize, sys.maxsize):
                 for entry in batch.entries:
                     hit = self._describe_key(entry.key, entry.value)
@@ -141,8 +142,8 @@ class Search:
             for field in explain(payload, key):
                 if "answer" in field.name:
                     # A record is formatted as "owner TTL class type data".
-                    owner, *columns = field.value.split(" ", 4)
-                    type_and_data = columns[2:]
+                    owner, *columns = field.value.split(" ", maxsplit=4)
+                    type_and_data = columns[2:]  # Skip the TTL and the class.
                     hits.append(Hit("packet", encode_key(key), owner, *type_and_data))
             yield "packet", hits
 
@@ -170,6 +171,7 @@ def _compile_query(text: str) -> re.Pattern[str]:
         address = ipaddress.ip_address(text)
         spellings = [text, str(address), address.reverse_pointer]
         digit = r"\d" if "." in text else r"[\da-f]"
+        # Match any of the spellings, unless a digit comes directly before or after it.
         return re.compile(rf"(?<!{digit})({'|'.join(map(re.escape, spellings))})(?!{digit})")
     return re.compile(re.escape(text))
 

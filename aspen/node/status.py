@@ -78,7 +78,7 @@ class NodeStatus(Part):
 
     def _member_metrics(self) -> Iterator[Metric]:
         reachability = self.reachability()
-        help_text = "Voters that may still fail before writes stop; negative if that many are missing."
+        help_text = "How many more voters can fail before writes stop. -N means that a quorum lacks N voters."
         yield gauge("aspen_raft_failure_tolerance", help_text, reachability.failure_tolerance)
         members = self._consensus.roster.members
         faults = {
@@ -170,8 +170,8 @@ class NodeStatus(Part):
     ) -> MemberStatus:
         process = self._get_process(member)
         is_unreachable = member.node_id in reachability.unreachable
-        # A member that has restarted may not have published its new version yet. For an unreachable member,
-        # show the last version that it published.
+        # A member that has restarted may not have published its new version yet, so show its version only if
+        # the running incarnation published it. For an unreachable member, show the last published version.
         is_version_current = is_unreachable or (member.endpoint_id, process.incarnation) in reachable_nodes
         conf_state = self._consensus.roster.conf_state
         is_voter = member.node_id in conf_state.voters or member.node_id in conf_state.voters_outgoing
@@ -193,8 +193,9 @@ class NodeStatus(Part):
 def check_members(reachability: Reachability) -> Check:
     """Check that all members are reachable and can write to disk.
 
-    If a majority is unreachable there is no leader either, which `check_leader` reports. Voters with disk
-    faults still answer heartbeats, however, so there can be a leader even though nothing can be written.
+    If a majority is unreachable, there is no leader either, and `check_leader` reports that as unhealthy.
+    Voters with disk faults still answer heartbeats, so there can be a leader even though nothing can be
+    written. This check therefore reports that case as unhealthy itself.
     """
     if reachability.disk_faults and reachability.failure_tolerance < 0:
         return Check("members", HealthState.UNHEALTHY, str(reachability))
@@ -211,7 +212,7 @@ def dashboard_url(listener: bytes | None, hosts: Sequence[str]) -> str:
     if not listener or not hosts:
         return ""
     host, port = parse_address("dashboard", listener.decode())
-    if host in ("0.0.0.0", "::"):  # noqa: S104  compared, not bound
+    if host in ("0.0.0.0", "::"):  # noqa: S104  nothing is bound here
         host = hosts[0]
     elif is_loopback(host) and not is_loopback(hosts[0]):
         return ""  # Only browsers on that machine can reach it.

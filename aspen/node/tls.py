@@ -257,7 +257,7 @@ class EncryptedDns(Part):
         dot = TcpServer(dns.view, defer=dns.defer, encrypted=True)
         dns.add_transport("tls", dot)
         self.resources.push_async_callback(dot.close)
-        # RFC 7858 doesn't require clients to send ALPN, and this port serves nothing but DNS, so ignore it.
+        # Ignore the client's ALPN. RFC 7858 doesn't require one, and this port serves nothing but DNS.
         listener = TlsListener(
             lambda: certificates.context(_DOT_ALPN),
             lambda _alpn: dot.new_connection(),

@@ -159,9 +159,9 @@ def check_signatures(
 ) -> Check:
     """Check for DNSSEC signatures that can't be created or are about to expire.
 
-    `without_keys` lists the pkarr origins whose keys this node can't decrypt, and `not_renewed` counts the
-    zones that it failed to re-sign. Presigned zones, which were imported with their signatures, are checked
-    for expiry because Aspen can't re-sign them.
+    `without_keys` lists the pkarr origins whose keys this node can't decrypt. `not_renewed` is the number of
+    zones that this node failed to re-sign. Presigned zones, which were imported with their signatures, are
+    checked for expiry because Aspen can't re-sign them.
     """
     name = "signatures"
     if without_keys:
@@ -193,7 +193,8 @@ def check_signatures(
 def check_secondary_zones(zones: LmdbZones, wall_ms: int) -> Check:
     """Check for secondary zones whose last refresh failed or is overdue.
 
-    Even an expired zone only makes the node degraded: it isn't this node's fault, and other zones are served.
+    Even an expired zone makes the node only degraded, not unhealthy. The node isn't at fault, and it still
+    serves its other zones.
     """
     name = "followed"  # the API's name for secondary zones
     try:

@@ -13,8 +13,8 @@ The Raft core accepts a change if it is valid and no other change is pending. Th
 - The new voters include a quorum that is reachable and has no disk faults.
 
 A *plan* describes a goal rather than a step. Given the current membership (the *roster*), it returns the
-change that is still needed, or None. A plan is therefore safe to retry after a rejection. After an unknown
-outcome, it shows whether the goal was reached.
+change that is still needed, or None. A plan is therefore safe to retry after a rejection. If the outcome of
+an attempt is unknown, evaluating the plan again shows whether the goal was reached.
 
 Adding or removing a single voter is a simple change (thesis §4.1). Other changes use a joint configuration,
 which the leader leaves automatically (Raft §6, thesis §4.3). Voters are never demoted to learners: a voter
@@ -195,8 +195,11 @@ def _change(
     members: tuple[Member, ...] = (),
     next_keys: tuple[NextKey, ...] = (),
 ) -> ConfChangeV2:
-    """Build a change from (type, node ID) pairs. Its context lists the voters that are expected
-    afterwards."""
+    """Build a change from (type, node ID) pairs.
+
+    The change's context lists the voters that are expected afterwards, so that the leader can detect a
+    concurrent change.
+    """
     change = ConfChangeV2(tuple(ConfChangeSingle(kind, node_id) for kind, node_id in singles))
     voters = tuple(sorted(voters_after(roster, change)))
     context = ChangeContext(members, voters=voters, next_keys=next_keys)

@@ -11,7 +11,8 @@ production:
   acknowledgements must be durable first. They are attached to a storage job as its `responses`, and are sent
   when the storage reports the job as complete (`stored`).
 - **Ticks.** Ticks that were missed during a delay are not replayed, so that queued messages are processed
-  before the election timeout can fire. Only the leader lease counts missed ticks, using a clock.
+  before the election timeout can fire. The exception is the leader lease, which must expire in real time. It
+  reads a clock to count the missed ticks.
 - **Membership.** A change takes effect when its entry is handed to the state machine. By then the entry is
   committed and can't be undone. After a crash it is applied again.
 - **Disk faults, removal and the lease** are handled by `DiskGuard`, `RemovalStatus` and `Lease`.
@@ -23,7 +24,8 @@ messages had been lost (Raft paper §5.5). It still responds to heartbeats, whic
 keeps track of the leader and the commit index.
 
 A stalled disk may merely be slow. A leader with a stalled disk therefore withdraws only once a quorum of the
-other voters has proved to be faster. A single node, or a cluster whose disks are all slow, keeps its leader.
+other voters has proved to be faster. If the leader is the only node, or if all disks are slow, it stays the
+leader.
 """
 
 from __future__ import annotations
@@ -100,6 +102,7 @@ class DiskGuard:
         self._raw = raw
         self._election_seconds = election_seconds
         self._lead_until = 0.0
+        """The time at which a withdrawn leader steps down if its leadership transfer hasn't completed."""
         self._last_index_at_stall = 0
         self._is_handing_over = False
 
@@ -196,6 +199,7 @@ class LeaderTimes:
         self._now_s = now_s
         self._leader_id = 0
         self._lost_s: float | None = None
+        """The time at which this node last lost its leader, or None if it never has."""
         self._started_s = now_s()
         self.changes = 0
         self.without_seconds = Histogram(_LEADERLESS_BUCKETS_S)
@@ -298,6 +302,7 @@ class Driver:
     node must stop.
     """
 
+    # The number of log appends that may wait for the disk before the next `Ready` is delayed.
     appends_in_flight_max = RAFT_BATCHES_IN_FLIGHT
 
     def __init__(
@@ -332,6 +337,7 @@ class Driver:
         self._leader_id = 0
         self._appends_in_flight = 0
         self._campaign_from: int | None = None
+        """If set, this node starts an election as soon as it has applied this log index."""
         self._logged_refusal: VoteRefusal | None = None
         self.lease = Lease(raw, shell.boot_s, tick_s)
         self.disk = DiskGuard(raw, raw.raft.config.election_ticks * tick_s)
@@ -366,7 +372,8 @@ class Driver:
     def tick(self, due_s: float) -> float:
         """Process the tick that was due at `due_s`, and return the time at which the next tick is due."""
         now_s = self._shell.now_s()
-        # `removal` comes first, so that a member with a disk fault still notices that it was replaced.
+        # Call `removal.may_tick` first. `disk.may_tick` returns False during a disk fault, and a member in
+        # that state must still notice that it was removed.
         if self.removal.may_tick(leads=self.role is Role.LEADER) and self.disk.may_tick(now_s):
             self.raw.tick(self.lease.ticks_passed())
         self.proposals.expire(now_s)
@@ -424,8 +431,8 @@ class Driver:
     def _needs_snapshot(self, message: Message) -> bool:
         """Return True if the core needs the snapshot that a SNAP message offers.
 
-        If it doesn't, the core gets the message right away and responds with its position. The leader may not
-        know that position, for instance after a restart.
+        If the core doesn't need the snapshot, nothing is fetched. The core gets the message right away and
+        responds with its log position, which the leader may not know, for instance after a restart.
         """
         if message.term < self.raw.term or message.snapshot is None:
             return False
@@ -748,6 +755,7 @@ class Driver:
     def _applied(self, job: ApplyJob) -> None:
         now_s = self._shell.now_s()
         for _, request_id in job.changes:
+            # The result of an applied membership change is True.
             self.proposals.applied(request_id, True, now_s)
         for request_id, result in job.results:
             self.proposals.applied(request_id, result, now_s, job)

@@ -14,8 +14,8 @@ term and the per-term state.
 
 **Debugging a denied vote.** The functions `ignores_vote_request` and `_refusal` contain all the reasons. The
 latest one is stored in `RaftState.vote_refusal`, and the driver logs it as `vote_refused`. Some requests
-never reach this module: `Driver._is_ignored` drops those from non-members, and all of them while the disk is
-full.
+never reach this module. `Driver._is_ignored` drops requests from non-members, and it drops all requests while
+the disk is full.
 
 Raft paper §5.2, §5.4.1; thesis §9.6 (PreVote), §3.10 (transfer), §6.2 (leader stickiness).
 """
@@ -96,7 +96,7 @@ def become_leader(raft: RaftState) -> None:
     own_progress.recent_active = True
     # The uncommitted entries may contain a membership change, so accept no new change until they are applied.
     raft.pending_conf_index = raft.log.last_index
-    # The call does the append. An empty entry is never rejected.
+    # The append is a side effect of this check. It always succeeds, because an empty entry has no size.
     invariant(append_entries(raft, (Entry(),)), "the first entry of a term was rejected")
 
 
@@ -259,8 +259,8 @@ def handle_vote_request(raft: RaftState, message: Message) -> None:
 
 def _refusal(raft: RaftState, message: Message) -> str | None:
     """Return the reason for denying the vote, or None if it is granted."""
-    # A pre-vote for a higher term skips these checks, because this node's vote and leader are of an older
-    # term.
+    # A pre-vote for a higher term skips the next two checks. They concern this node's vote and leader in its
+    # current term, which don't restrict its vote in a later term.
     if not (message.type is MessageType.PRE_VOTE and message.term > raft.term):
         if raft.vote not in (NO_NODE, message.sender):
             return f"this node voted for node {raft.vote} in term {raft.term}"
@@ -277,8 +277,9 @@ def _refuse_vote(raft: RaftState, response: MessageType, to: int) -> None:
     """Deny the vote. A node that is no longer a member includes its commit index in the response.
 
     A removed leader may be the only node that knows that its removal is committed. The other nodes then still
-    need its vote, which it denies if its log is longer than theirs. It can't campaign itself either. The
-    commit index ends this deadlock, because it lets the other nodes apply the removal.
+    need its vote, but it denies the vote if its log is longer than theirs. It can't campaign either, because
+    it is no longer a member. The commit index ends this deadlock, because it lets the other nodes apply the
+    removal.
     """
     commit = raft.log.committed if raft.node_id not in raft.progress else 0
     raft.emit(

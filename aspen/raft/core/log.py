@@ -368,7 +368,7 @@ class RaftLog:
     def accept_applying(self, index: int, size: int, allow_unstable: bool) -> None:
         """Record that the entries up to `index`, `size` bytes in total, were handed to the state machine.
 
-        Applying is paused if these entries reach the size limit, or if the limit left out further entries.
+        Applying is paused if these entries reach the size limit, or if more committed entries didn't fit.
         """
         invariant(index <= self.committed, "an uncommitted entry would be applied")
         self.applying = index

@@ -2,8 +2,8 @@
 
 A *simple* change adds or removes one voter, so every majority of the old voters overlaps every majority of
 the new voters. All other changes go through a *joint* configuration, which requires a majority of both sets:
-`voters` is the new set and `voters_outgoing` is the old set. A voter that is being demoted stays in the old
-set, and is listed in `learners_next`, until the joint configuration is left.
+`voters` is the new set and `voters_outgoing` is the old set. A voter that is being demoted to learner stays
+in the old set until the joint configuration is left. Until then, it is also listed in `learners_next`.
 
 Changes operate on copies. They either return a new configuration and progress map that satisfy all
 invariants, or raise `ConfigurationRefused` and leave the originals untouched.

@@ -288,4 +288,5 @@ def _check(message: Message) -> None:
 
 
 def _is_node(node_id: int) -> bool:
+    """Return True if `node_id` is neither `NO_NODE` nor one of the IDs reserved for the local storage."""
     return NO_NODE < node_id < LOCAL_APPLY_THREAD

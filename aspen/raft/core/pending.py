@@ -48,8 +48,7 @@ class PendingProposals:
     """This node's proposals by request ID. Each waits first for a leader, and then to be applied."""
 
     def __init__(self, incarnation: bytes) -> None:
-        """`incarnation` identifies this process and prefixes all request IDs. It must change with each
-        start."""
+        """`incarnation` is the prefix of all request IDs. It must be different each time the node starts."""
         self._incarnation = incarnation
         self._counter = 0
         self._pending: dict[bytes, _Proposal] = {}
@@ -57,7 +56,7 @@ class PendingProposals:
         self.waiting: dict[bytes, bytes] = {}
         """The commands that have not been proposed yet, by request ID."""
         self.changes: dict[bytes, ConfChangeV2] = {}
-        """Membership changes that are not proposed yet; each goes into the log before its marker."""
+        """The membership changes that have not been proposed yet, by the request ID of their marker."""
         self._newest_term = 0
         """The term of the last applied entry."""
         self.seconds = Histogram()
@@ -78,7 +77,7 @@ class PendingProposals:
     ) -> None:
         """Queue a proposal. Raises `Overloaded` if the queue is full.
 
-        For a membership change, pass the `change`, and its marker as `command`.
+        For a membership change, pass the change as `change` and its marker as `command`.
         """
         if len(self._pending) >= limits.RAFT_PENDING_PROPOSALS:
             self.failures[Overloaded.code] += 1
@@ -86,13 +85,13 @@ class PendingProposals:
         request_id = self._next_id()
         proposal = self._pending[request_id] = _Proposal(waiter, now_s)
         if trace is not None:
-            # Only the first write of an HTTP request is dropped if its client disconnects, so move the client
-            # from the trace to this proposal.
+            # If a client disconnects, only the first write of its HTTP request may be dropped. Move the
+            # client from the trace to this proposal, so that later writes of the request don't see it.
             proposal.client = trace.client
             trace.client = None
             if change is None:
                 proposal.trace = trace
-                if trace.carried:  # The request's ID should reach the other members' logs.
+                if trace.carried:  # The HTTP request's ID should appear in the other members' log output too.
                     proposal.trace_marker_id = self._next_id()
                     self.waiting[proposal.trace_marker_id] = encode_trace_marker(request_id, trace.request_id)
         self.waiting[request_id] = command
@@ -116,8 +115,11 @@ class PendingProposals:
         return [pair for pair in batch if pair[0] not in left_out]
 
     def _is_abandoned(self, request_id: bytes, cutoff_s: float) -> bool:
-        """Return True if the caller was cancelled, or queued the write before `cutoff_s` and has
-        disconnected."""
+        """Return True if nobody is waiting for the proposal any more.
+
+        That is the case if the caller was cancelled or its client has disconnected. The client is checked
+        only for proposals that were queued before `cutoff_s`.
+        """
         proposal = self._pending.get(request_id)
         if proposal is None:
             return False  # The ID belongs to a trace marker.
@@ -129,6 +131,7 @@ class PendingProposals:
         """Dequeue the oldest commands, up to the batch size."""
         if len(self.waiting) <= limits.RAFT_PROPOSAL_BATCH:
             return self.take_all()
+        # Zipping with a range takes only the first `RAFT_PROPOSAL_BATCH` items.
         pairs = zip(self.waiting.items(), range(limits.RAFT_PROPOSAL_BATCH), strict=False)
         batch = [pair for pair, _ in pairs]
         for request_id, _ in batch:

@@ -121,7 +121,8 @@ class ApplyJob:
     changes: list[tuple[int, bytes]] = field(default_factory=list)
     """(index, request ID) for each membership change in `committed`."""
     results: list[tuple[bytes, Any]] = field(default_factory=list)
-    """(request ID, result) for each command, filled in by the storage. A marker is its own result."""
+    """(request ID, result) for each command, filled in by the storage. For a marker, the result is the marker
+    itself."""
     handed_s: float = 0.0
     """The monotonic time at which the job was queued. The following times use the same clock."""
     begun_s: float = 0.0
@@ -180,7 +181,7 @@ class Shell(Protocol):
         ...
 
     def boot_s(self) -> float:
-        """Return a monotonic time that keeps running while the machine is suspended, for the lease."""
+        """Return a monotonic time for the leader lease. It keeps running while the machine is suspended."""
         ...
 
     def wall_ms(self) -> int:

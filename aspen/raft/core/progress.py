@@ -7,8 +7,8 @@
 | SNAPSHOT | the follower needs compacted entries | a snapshot, then nothing until it has arrived |
 
 A majority of n voters is n // 2 + 1. A joint configuration requires a majority of both sets of voters (§6).
-An empty set agrees to everything, so a simple configuration is treated as a joint configuration whose second
-set is empty.
+An empty set of voters counts as agreeing to every decision. A simple configuration can therefore be treated
+as a joint configuration whose second set is empty.
 
 Raft paper §5.2 (votes), §5.3 (nextIndex, matchIndex, commitment), §6 (joint consensus); thesis §10.2.1
 (pipelining).
@@ -90,8 +90,11 @@ class Progress:
         """The highest index that the member has acknowledged. Within a term it never decreases, except for a
         learner that has lost its log."""
         self.next = next_index
-        """The index of the next entry to send. In PROBE it is a guess that each rejection lowers, in
-        REPLICATE it follows the last entry sent, and in SNAPSHOT it is `pending_snapshot + 1`."""
+        """The index of the next entry to send.
+
+        In PROBE it is a guess that each rejection lowers. In REPLICATE it follows the last entry sent. In
+        SNAPSHOT it is `pending_snapshot + 1`.
+        """
         self.state = ReplicationState.PROBE
         self.pending_snapshot = 0
         """The index of the snapshot that was sent, or 0 outside the SNAPSHOT state."""
@@ -197,8 +200,9 @@ class Progress:
 
         `hint` is the highest index at which the member's log may match the leader's.
 
-        Return False if the rejection is stale. Messages can be reordered, so `next` never drops to `match` or
-        below, and in PROBE only the response to the latest probe counts.
+        Return False if the rejection is stale, which can happen because messages are reordered. In REPLICATE,
+        a rejection at or below `match` is stale. In PROBE, only the response to the latest probe counts.
+        Normally, `next` never drops to `match` or below.
 
         The exception is a learner that rejects entries that it had acknowledged. It has lost its log, so
         replication starts over. That is safe because no commit depends on a learner. A voter must never lose

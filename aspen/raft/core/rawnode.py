@@ -357,10 +357,11 @@ class RawNode:
     def _append_response(self, snapshot: Snapshot | None) -> Message:
         """Build the response with which the storage will confirm that the current log is on disk.
 
-        The core ignores such a response once the term has changed. This avoids an ABA problem: in between,
-        the entry may have been overwritten and then restored with the same index and term. Each response
-        therefore covers the whole unstable log, including entries that an ignored response would have
-        covered.
+        The core ignores such a response if the term has changed since. This avoids an ABA problem: in the
+        meantime, the entry may have been overwritten and then restored with the same index and term.
+
+        Because an earlier response may be ignored, each response covers the whole unstable log rather than
+        only the newest entries.
         """
         log = self.raft.log
         has_entries = bool(log.unstable.entries)

@@ -56,7 +56,10 @@ def append_entries(raft: RaftState, proposed: Sequence[Entry]) -> bool:
 
 
 def reduce_uncommitted(raft: RaftState, applied: Sequence[Entry]) -> None:
-    """Subtract applied entries from the uncommitted size. Entries of earlier terms were never added to it."""
+    """Subtract applied entries from the uncommitted size.
+
+    The result is clamped at 0, because entries of earlier terms were never counted.
+    """
     raft.uncommitted_bytes = max(0, raft.uncommitted_bytes - data_bytes(applied))
 
 

@@ -11,11 +11,12 @@ receives that entry, so the roster remembers the keys of removed members for a w
 such a node's connections, and give the removal as the reason.
 
 The node believes such a report only if no leader contacts it within an election timeout, and discards the
-report as soon as one does. The reporting member may be lagging, and not know that the node was added again.
+report as soon as a leader does. The reason is that the reporting member may be lagging, and may not know that
+the node was added again.
 
-A removed node doesn't campaign or accept proposals, but it keeps voting for a while. A candidate that has the
-removal entry but doesn't know that it is committed still counts the removed node in its quorum, and may need
-its vote (thesis §4.2.2, §4.2.3).
+A removed node doesn't campaign or accept proposals, but it keeps voting for a while. A candidate may have the
+removal entry without knowing that it is committed. Such a candidate still counts the removed node in its
+quorum, and may need its vote (thesis §4.2.2, §4.2.3).
 """
 
 from __future__ import annotations
@@ -80,8 +81,7 @@ class Roster(msgspec.Struct, frozen=True, array_like=True):
     removed: tuple[FormerMember, ...] = ()
     """The most recently removed members, oldest first, except those that have been added again."""
     version: int = 0
-    """The number of membership changes so far. Of two rosters of the same cluster, the higher one is
-    newer."""
+    """The number of membership changes so far. Within a cluster, a higher version means a newer roster."""
     former_clusters: tuple[bytes, ...] = ()
     """The IDs that this cluster had before it was recovered from a loss of quorum. See `recovered`."""
     next_keys: tuple[NextKey, ...] = ()
@@ -168,6 +168,7 @@ class Roster(msgspec.Struct, frozen=True, array_like=True):
             for member in self.members
             if member.node_id == node_id
         )
+        # The limit on remembered members also limits the number of remembered cluster IDs.
         former = (*self.former_clusters, self.cluster_id)[-RAFT_REMOVED_MEMBERS:]
         removed = self._removed_after(remaining)
         version = self.version + 1
@@ -224,8 +225,8 @@ _VOTE_REQUESTS: Final = frozenset({MessageType.VOTE, MessageType.PRE_VOTE})
 def has_valid_sender(message: Message, roster: Roster, leader_id: int) -> bool:
     """Return True if the message's sender is a member, or could be a member that this node doesn't know yet.
 
-    An unknown sender may have been added recently, and may now be a candidate or the leader. If this node has
-    a different leader, the sender is ignored, because that leader would have replicated the addition.
+    An unknown sender may have been added recently, and may now be a candidate or the leader. The sender is
+    ignored if this node has a different leader, which would have told this node about any new member.
     Proposals from unknown senders are always ignored. `leader_id` is 0 if there is no leader.
     """
     if not roster.members or roster.member(message.sender) is not None:
@@ -266,7 +267,7 @@ class RemovalStatus:
 
     @property
     def removed_ms(self) -> int:
-        """The time since this node learned of its removal, or 0 if it is a member."""
+        """How long ago this node learned of its removal, or 0 if it is a member."""
         return int((self._now_s() - self._since_s) * 1000) if self.removed else 0
 
     def accepts(self, message: Message) -> bool:

@@ -10,8 +10,9 @@ Linearizable reads use ReadIndex and need no log entries (thesis §6.4). When a 
 records its commit index. The read can be served once a quorum has acknowledged a heartbeat that was sent
 *after* the read arrived, which proves that no newer leader had committed anything by then.
 
-Each broadcast of heartbeats is a numbered *round*, and a quorum for a round confirms all reads that arrived
-before it. A read carries a *context*, an opaque label that the caller uses to match the response.
+Each broadcast of heartbeats is a numbered *round*. When a quorum has acknowledged a round, all reads that
+arrived before that round are confirmed. A read carries a *context*, an opaque label that the caller uses to
+match the response.
 
 The same acknowledgements renew the leader lease (thesis §6.4.1). A follower that has acknowledged a round
 grants no vote for one election timeout. No other node can become leader during that time.
@@ -65,7 +66,7 @@ class ReadQueue:
         self._answered: dict[int, int] = {}
         """The latest round that each member has acknowledged, by node ID."""
         self._sent_at: deque[tuple[int, int]] = deque(maxlen=_ROUNDS_REMEMBERED)
-        """(round, tick) for the first round of each tick."""
+        """(round number, tick) for recent rounds. If several start in one tick, only the first is listed."""
         self.confirmed_at: int | None = None
         """The tick at which the newest quorum-acknowledged round started."""
         self.postponed: list[tuple[int, bytes]] = []

@@ -5,7 +5,8 @@ on the order of processing: first the message's term is compared with the local 
 requests are handled in any role, and finally all other messages are dispatched by role.
 
 - **Followers** accept an append if their log contains the entry that precedes it (§5.3). Otherwise they
-  reject it with a hint, the last index at which the logs could match, which lets the leader skip whole terms.
+  reject it with a hint: the last index at which the logs could match. The hint lets the leader skip whole
+  terms.
   A snapshot replaces the log, the commit index and the membership in one step (§7).
 - **Leaders** dispatch through two tables of handlers. The handlers in `_MEMBER_HANDLERS` also receive the
   progress of the member concerned. If there is no such member, the message is ignored.
@@ -608,7 +609,8 @@ def _is_change_allowed(raft: RaftState, entry: Entry) -> bool:
         return True
     if raft.pending_conf_index > raft.log.applied:
         return False
-    # In a joint configuration, only the empty change that leaves it is allowed. Outside one, that is invalid.
+    # In a joint configuration, the only allowed change is the empty one, which leaves it. Outside a joint
+    # configuration, only non-empty changes are allowed.
     if raft.configuration.joint == bool(change.changes):
         return False
     # Every member would have to apply the change, so an invalid one must never be committed.

@@ -189,8 +189,8 @@ class Consensus(ClusterMember):
         if owner is not None:
             return None if owner.node_id == peer_node_id else "node_id_claimed"
         bound_key = self._bound_key(peer_node_id)
-        # The roster of a node without a leader may be outdated, and the removed peer may have been added
-        # again. Such a node therefore rejects the peer only if the peer's node ID is taken.
+        # A node without a leader may have an outdated roster, in which case the peer may have been added
+        # again since its removal. Such a node rejects the peer only if another key now has its node ID.
         if roster.has_removed(peer_endpoint_id) and (bound_key is not None or self.leader_id):
             return "removed"
         is_bound_to_other_key = bound_key is not None and bound_key != peer_endpoint_id
@@ -200,6 +200,7 @@ class Consensus(ClusterMember):
             return "not_admitted"  # The peer has no cluster and hasn't been added to this one.
         if not roster.members and peer_cluster_id != NO_CLUSTER:
             self._joining_cluster_id = peer_cluster_id
+        # The address book's limit on peers also bounds this map.
         has_space = peer_node_id in self._unlisted_peers or len(self._unlisted_peers) < ADDRESS_BOOK_PEERS
         if bound_key is None and has_space:
             self._unlisted_peers[peer_node_id] = peer_endpoint_id  # The key is needed to send responses.
@@ -221,8 +222,8 @@ class Consensus(ClusterMember):
         elif reason == "recovered":
             self._recovery.receive(self.driver, peer_endpoint_id, self.connected_keys())
         elif reason == "duplicate" and self.driver.last_contact_ms is None:
-            # The peer has seen two processes with this node's key. A process that has had contact with a
-            # leader is the original and keeps running. This process has had none.
+            # The peer has seen two processes with this node's key. The one that has had contact with a leader
+            # is taken to be the original. This process has had no contact, so it is the duplicate and stops.
             self.shell.halt(DuplicateNodeError())
 
     @property

@@ -1,8 +1,9 @@
 """Delays commit notices: empty appends whose only purpose is to send a follower the commit index.
 
 The next regular append carries the commit index too, and a client that writes sequentially sends its next
-write within milliseconds. A short delay therefore lets each follower handle one message per write instead of
-two. It also keeps the nodes from being busy with a notice when the client's next write arrives.
+write within milliseconds. If the notice is delayed briefly, that append usually replaces it. Each follower
+then handles one message per write instead of two, and the nodes aren't busy with a notice when the client's
+next write arrives.
 
 There are two exceptions. A follower that has recently forwarded a request is notified immediately, because
 its client is waiting for that follower to apply the entry. During a membership change, all followers are

@@ -50,16 +50,19 @@ _TRANSFER_REQUESTS_PER_TIMEOUT: Final = 4
 
 
 class _FillVacancy(NamedTuple):
-    """A plan to promote a learner within a limit on voters. Several learners may compete for a vacancy."""
+    """A plan to promote a learner, unless the cluster would then have more than `max_voters` voters.
+
+    Several learners may compete for one vacancy, and the limit ensures that only one of them is promoted.
+    """
 
     node_id: int
     max_voters: int
-    instead_of: int
-    """A voter to remove in the same change if it is still a voter, or 0."""
+    replaced_voter_id: int
+    """The ID of a voter to remove in the same change, or 0 to remove none."""
 
     def change(self, roster: Roster) -> ConfChangeV2 | None:
         old_voters = frozenset(roster.conf_state.voters)
-        new_voters = (old_voters - {self.instead_of}) | {self.node_id}
+        new_voters = (old_voters - {self.replaced_voter_id}) | {self.node_id}
         if self.node_id in old_voters:
             return None
         if len(new_voters) > self.max_voters:
@@ -106,13 +109,14 @@ class MembershipControl:
         await self._execute(Promote(node_id), timeout_ms)
 
     async def promote_into_vacancy(
-        self, node_id: int, voters: int, instead_of: int = 0, timeout_ms: int = CONTROL_MS
+        self, node_id: int, max_voters: int, instead_of: int = 0, timeout_ms: int = CONTROL_MS
     ) -> None:
-        """Promote a learner once it has caught up, either into a vacancy or to replace `instead_of`.
+        """Promote a learner once it has caught up, unless there would then be more than `max_voters` voters.
 
-        `voters` is the maximum number of voters after the change.
+        To replace a voter, pass its node ID as `instead_of`. That voter is removed in the same change. With
+        the default of 0, no voter is removed.
         """
-        await self._execute(_FillVacancy(node_id, voters, instead_of), timeout_ms)
+        await self._execute(_FillVacancy(node_id, max_voters, replaced_voter_id=instead_of), timeout_ms)
 
     async def remove(self, node_id: int, timeout_ms: int = CONTROL_MS) -> None:
         """Remove a member from the cluster."""
@@ -175,7 +179,8 @@ class MembershipControl:
             if member.driver.now_ms() + backoff_ms >= deadline:
                 is_behind = refusal.code is RefusalCode.BEHIND
                 error_type = ControlPlaneError.Timeout if is_behind else ControlPlaneError.Failed
-                # The CLI extracts the reason by splitting at "changed: ".
+                # Keep the word "unchanged" and its colon. The CLI takes the text after "changed: " as the
+                # reason.
                 raise error_type(f"the membership is unchanged: {refusal.reason}")
             await member.sleep_ms(backoff_ms)
             backoff_ms = min(2 * backoff_ms, CONTROL_BACKOFF_MAX_MS)

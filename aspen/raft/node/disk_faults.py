@@ -98,6 +98,7 @@ class DiskFaults:
             self._set_fault(own_id, fault)
             self._send_report(fault)
         for node_id, reported_ms in list(self._reported_ms.items()):
+            # A report expires after the same time after which a member counts as unreachable.
             if now_ms - reported_ms > limits.NET_MEMBER_TIMEOUT_MS:
                 self._set_fault(node_id, None)
 

@@ -10,7 +10,8 @@ any file system metadata. In this layout, `‖` means concatenation::
     record:  record head ‖ length u32 of each entry ‖ entries ‖ zeros ‖ end mark
     entry:   term u64 ‖ kind u8 ‖ CRC-32 u32 ‖ data
 
-A record fills a whole number of sectors. An entry's index isn't stored with it, but its checksum covers it.
+A record fills a whole number of sectors. An entry's index isn't stored in the entry, but it is included in
+the entry's checksum.
 
 An entry replaces the existing entry with the same index and all later entries (Raft §5.3). If the replaced
 entry is in an earlier segment, a new segment is started, and its header records where the previous segment
@@ -199,12 +200,13 @@ class _Segment:
         """
         if _is_zero_from(data, offset):
             return False
-        # A later record is written only after this one is durable.
+        # A later record is written only after this one is durable. If there is one, this record isn't torn.
         for later_offset in range(offset + _SECTOR_BYTES, len(data), _SECTOR_BYTES):
             head = self.parse_head(data, later_offset)
             if head is not None and head.number > number:
                 self.raise_damaged(offset)
-        # The record is complete if its end mark comes before the first sector that looks unwritten.
+        # If the record's end mark comes before the first sector that looks unwritten, then the whole record
+        # was written. It is therefore damaged, not torn.
         for sector_end in range(offset + _SECTOR_BYTES, len(data) + 1, _SECTOR_BYTES):
             mark = data[sector_end - _END_MARK.size : sector_end]
             if mark == self.end_mark(number):
@@ -218,7 +220,8 @@ class _Segment:
         records = list(self.records)  # The writer thread may change the original.
         position = bisect_right(records, first, key=itemgetter(0)) - 1
         records = records[position:]
-        # A record's entries are valid up to the first index of the next record, which replaces the others.
+        # A record's entries are valid only below the first index of the next record. From that index on, the
+        # next record has replaced them.
         stop_indexes = [start_index for start_index, _ in records[1:]] + [end]
         with open(self.path, "rb") as file:
             for (start_index, offset), stop_index in zip(records, stop_indexes, strict=True):
@@ -400,7 +403,7 @@ class LogFiles:
         """
         self.sync()
         number = self._segments[-1].number + 1 if self._segments else 1
-        # An odd salt is never zero, so an end mark can't look like unwritten space.
+        # Setting the lowest bit makes the salt nonzero, so that an end mark can't look like unwritten space.
         salt = int.from_bytes(os.urandom(4), "big") | 1
         path = self._folder / f"{_SEGMENT_PREFIX}{number:010}"
         segment = _Segment(

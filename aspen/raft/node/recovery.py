@@ -3,8 +3,8 @@
 A recovered node claims that all other former members were removed. No quorum has decided that, and the
 recovery may have been a mistake, so the claim carries less weight than a real removal:
 
-- A member ignores the claim if it has had contact with a leader since it started. Its cluster had a quorum,
-  and may just be electing a new leader.
+- A member ignores the claim if it has had contact with a leader since it started. That contact shows that its
+  cluster had a quorum, so the cluster may just be electing a new leader.
 - Any other member counts as removed only while it isn't connected to a majority of the voters. It keeps
   running and keeps its data, so the original cluster resumes if a majority returns.
 """

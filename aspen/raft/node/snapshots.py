@@ -138,7 +138,7 @@ class SnapshotOffers:
     """
 
     def __init__(self, log_storage: RaftStorage, node_id: int, on_withdrawn: Callable[[int], None]) -> None:
-        """`on_withdrawn` is called with the ID of a member whose offer has ended, so it can get a new one."""
+        """When an offer ends, `on_withdrawn` is called with its member's ID, so that Raft can offer again."""
         self._on_withdrawn = on_withdrawn
         self._store = log_storage.store
         self._log_storage = log_storage
@@ -184,13 +184,16 @@ class SnapshotOffers:
                 self._withdraw(offer_id, "the member has caught up")
 
     def restarted(self, node_id: int) -> None:
-        """Withdraw the offer of a member that restarted, and thereby lost the offer's ID and its progress."""
+        """Withdraw the offer of a member that has restarted. It has lost the offer's ID and its progress."""
         for offer_id, offer in list(self._offers.items()):
             if offer.node_id == node_id:
                 self._withdraw(offer_id, "the member restarted")
 
     def on_unreachable(self, node_id: int) -> None:
-        """Withdraw an unreachable member's offer if it wasn't requested, since the SNAP may be lost."""
+        """Withdraw an unreachable member's offer, unless the member has already requested it.
+
+        If there was no request, the SNAP message may have been lost.
+        """
         for offer_id, offer in list(self._offers.items()):
             if offer.node_id == node_id and not offer.is_requested:
                 self._withdraw(offer_id, "the member can't be reached")

@@ -11,9 +11,9 @@ Two threads use this module. All writes come from the writer thread. The thread 
 the `LogStorage` methods, which return only entries that have been reported through `on_durable`. The newest
 entries are cached in memory, because the core reads them most often.
 
-The log can also be stored in LMDB. That is the case for version 0.1.0, and for an environment that was just
-created from a snapshot or backup (`put_local_state`). Such a log is moved to files when the storage is
-opened.
+The log can also be stored in LMDB. That is the case in a data directory from Aspen 0.1.0, and in an LMDB
+environment that was just created from a snapshot or backup (`put_local_state`). Such a log is moved to files
+when the storage is opened.
 """
 
 from __future__ import annotations
@@ -271,7 +271,8 @@ class RaftStorage:
 def put_local_state(txn: Txn, tables: dict[str, Any], node: NodeRecord, local_state: LocalRaftState) -> None:
     """Write a node's local state, with an empty log, to an environment created from a snapshot or backup.
 
-    Everything must be written in one transaction, so the empty log stays in LMDB until the storage is opened.
+    Everything must be written in one transaction, so the log is written to LMDB rather than to segment files.
+    It is moved to files when the storage is opened.
     """
     meta = tables["meta"]
     position = _POSITION.pack(local_state.index, local_state.term)
@@ -297,6 +298,7 @@ def copy_local_state(storage: RaftStorage, txn: Txn, tables: dict[str, Any]) -> 
         _META_HARD_STATE, _HARD_STATE.pack(*msgspec.structs.astuple(storage.hard_state)), db=tables["meta"]
     )
     for index in range(storage.applied_index + 1, storage.last_index() + 1):
+        # Read exactly one entry. The size limit doesn't matter, because at least one is always returned.
         (entry,) = storage.entries(index, index + 1, max_bytes=0)
         txn.put(_U64.pack(index), encode_entry(entry), db=tables["log"], append=True)
 

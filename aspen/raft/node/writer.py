@@ -13,8 +13,8 @@ After a failed fsync the node stops, because it can't know which data the kernel
 different: nothing was written, so the thread retries, and reports no jobs until there is space again.
 
 A hung disk returns no error. The thread therefore sets a flag while it waits for the disk (`DiskWait`), and
-the event loop monitors that flag. When idle, the thread probes the disk, to detect faults before a write
-does.
+the event loop monitors that flag. When idle, the thread probes the disk, so that a fault is detected before a
+write runs into it.
 """
 
 from __future__ import annotations
@@ -235,7 +235,8 @@ class StoreWriter:
                     self._write_and_apply()
                 else:
                     self._retry_while_full(self._probe)
-                    # Report no jobs. After a full disk, this signals that there is space again.
+                    # Report an empty list of jobs. If the disk was full, this signals that it has space
+                    # again.
                     self._on_durable([], False, None)
         except _StoppedWhileFull:
             pass
@@ -301,8 +302,9 @@ class StoreWriter:
         compactions: list[AppendJob] = []
         unreported: list[AppendJob] = []
         if self._appends:
-            # In a single-member cluster, no response depends on most appends. Their fsync is deferred to
-            # `_apply_and_commit`, so that the disk writes them while their commands are being applied.
+            # In a single-member cluster, most appends have no response that must wait for them to be durable.
+            # Their fsync is deferred to `_apply_and_commit`, so that the disk writes them while their
+            # commands are being applied.
             sync_now = not self._applies or any(map(_needs_immediate_sync, self._appends))
             self._retry_while_full(partial(self._write_appends, sync=sync_now))
             compactions = [job for job in self._appends if job.compaction is not None]
@@ -370,7 +372,8 @@ class StoreWriter:
         machine = self._machine
         self._traces.begin()
         began_s = time.monotonic()
-        # The commit happens when the inner context exits, so `until_committed` extends `disk_wait` over it.
+        # The transaction commits when `self._store.write()` exits. `until_committed` exits after it, so the
+        # `disk_wait` that is entered below covers the commit too.
         with ExitStack() as until_committed, self._store.write() as txn:
             machine.begin(txn)
             parts, hash_check_index = self._apply(txn, began_s + WRITER_APPLY_MS / 1000)
@@ -414,7 +417,7 @@ class StoreWriter:
 
     def _apply_entry(self, txn: Txn, entry: Entry) -> tuple[bytes, Any]:
         request_id, proposed_at_ms, command = open_envelope(entry.data)
-        if command.startswith(MARKER):  # A marker bypasses the state machine, and is its own result.
+        if command.startswith(MARKER):  # A marker isn't applied. Its proposer gets the marker as the result.
             self._traces.record_marker(command)
             return request_id, command
         result = self._machine.apply(txn, entry.index, proposed_at_ms, command)
@@ -442,7 +445,8 @@ class StoreWriter:
 
 def _needs_immediate_sync(job: AppendJob) -> bool:
     """Return True if a vote or an acknowledgement of entries depends on this append."""
-    # Two responses don't count: the notification of the local core, and the acknowledgement of no entries.
+    # Two kinds of response needn't wait for the fsync. STORAGE_APPEND_RESP only notifies the local core, and
+    # the APP_RESP of a job without entries acknowledges nothing new.
     exempt_types = (MessageType.STORAGE_APPEND_RESP, None if job.entries else MessageType.APP_RESP)
     return any(message.type not in exempt_types for message in job.responses)
 
