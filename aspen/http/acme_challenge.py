@@ -1,8 +1,8 @@
 """Serves ACME HTTP-01 challenges (RFC 8555 §8.3) on every node of the cluster.
 
-The leader orders certificates and stores each key authorization in the replicated settings. The CA may reach
-another node before that node has applied the write, so a node that doesn't find a token catches up with the
-leader and checks again.
+The leader orders certificates and stores each key authorization in the replicated settings. The CA may
+contact any node, including a node that hasn't applied that write yet. If a node doesn't find a token, it
+therefore catches up with the leader and checks again.
 """
 
 from __future__ import annotations

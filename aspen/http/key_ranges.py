@@ -19,6 +19,7 @@ from aspen.operations.kv import Cursor
 from aspen.state.kv.reader import KvRange, prefix_range
 
 RANGE: Final = frozenset(parameter.name for parameter in kv.RANGE)
+"""The names of the query parameters that select a range."""
 
 
 def single_key_range(key: bytes) -> KvRange:

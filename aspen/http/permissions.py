@@ -42,8 +42,8 @@ class TokenPermissions(msgspec.Struct, frozen=True):
     edit: tuple[str, ...] = ()
     """Zones in which the token may change only the records that the rules in `only` allow.
 
-    These zones are kept out of `write` because older versions ignore `edit` and `only`. On such a version the
-    token has no access to them, rather than unrestricted access.
+    These zones are kept out of `write` because older versions ignore `edit` and `only`. An older version thus
+    denies access to these zones, instead of granting unrestricted access.
     """
     only: tuple[str, ...] = ()
     """Update rules (`NAME TYPE,TYPE`) that select the records which the token may change."""
@@ -101,7 +101,7 @@ class ScopedCaller(Caller):
 
     def check(self, route: Route, request: Request, path_parameters: Sequence[str]) -> None:
         write = request.method not in _READ_METHODS
-        # A query parameter can require a different permission than its operation does.
+        # Some query parameters declare their own permission, which replaces that of the operation.
         overrides = {param.name: param.right for param in route.operation.parameters if param.right}
         present = parse_query_string(request, dict.fromkeys(overrides, bytes), ignore_unknown=True)
         required = next((overrides[name] for name in present), route.operation.right)
@@ -123,6 +123,7 @@ class ScopedCaller(Caller):
             case Permission.ZONE:
                 self.require_access(zone_resource(route.path_values(path_parameters)[0]), write=write)
             case Permission.RECORDS:
+                # Check only the zone here. The handler checks the individual records once it has parsed them.
                 self.require_record_access(route.path_values(path_parameters)[0], changed=())
             case Permission.ANY_ZONE:
                 self._require_any("zone", write=write)
@@ -179,7 +180,10 @@ def _includes(allowed: Collection[str], resource: str) -> bool:
 
 
 def _affected_types(type_name: str | None) -> tuple[int, ...]:
-    """Return the record types that a change affects. ANY is permitted only by a rule that lists no types."""
+    """Return the record types that a change affects.
+
+    None means all types of a name. It maps to ANY, which only a rule without a list of types permits.
+    """
     if type_name is None:
         return (ANY,)
     return (A, AAAA) if type_name.upper() == "ALIAS" else (read_type(type_name),)

@@ -117,6 +117,7 @@ class Tokens:
         return TokenList(tuple(tokens))
 
     async def get_own(self, call: Call, name: str) -> TokenInfo:
+        """Describe the caller's own token. `name` comes from the path, and must be `self`."""
         if name == "self" and not call.caller.is_scoped:
             return TokenInfo(call.caller.name, read=(), write=(), created_s=0, admin=True)
         stored = None

@@ -1,8 +1,8 @@
 """Admin routes that inspect and change the cluster: `/v1/cluster/…`, `/v1/peers` and `/cluster-ticket`.
 
 Request bodies are JSON objects. Any member accepts changes, not only the leader, and responds with its view
-of the cluster's status after the change. After an `outcome_unknown` error the change may have been applied;
-after any other error it has not.
+of the cluster's status after the change. An `outcome_unknown` error means that the change may have been
+applied. Any other error means that it was not applied.
 """
 
 from __future__ import annotations
@@ -50,7 +50,7 @@ class MemberStatus(msgspec.Struct, frozen=True):
     dashboard: str = ""
     """The URL of the member's dashboard, or empty if it is reachable only locally."""
     name: str = ""
-    """The member's `node_name` or host name. Empty if it has never run a version later than 0.1.0."""
+    """The member's `node_name` or host name. Empty if the member has only ever run version 0.1.0."""
     version: str = ""
     """The version that the member runs, or ran when last reachable. Empty for 0.1.0 or if not yet known."""
     disk_fault: str = ""
@@ -80,10 +80,10 @@ class Replacement(msgspec.Struct, frozen=True):
     at_s: int
     """The Unix time at which the replacement is due."""
     says: Annotated[str, DEPRECATED] = ""
-    # This struct is also stored in a replicated setting. The stored format has no `message` field, so it is
-    # left UNSET there, which msgspec omits.
+    # This struct is also stored in a replicated setting, whose format has no `message` field. `message` is
+    # therefore left UNSET when the struct is stored, so that msgspec omits it.
     message: str | msgspec.UnsetType = msgspec.UNSET
-    """The plan as a sentence."""
+    """A human-readable description of the planned replacement."""
 
 
 class ClusterStatus(msgspec.Struct, frozen=True):
@@ -111,13 +111,15 @@ class ClusterStatus(msgspec.Struct, frozen=True):
     voters_reachable: int = 0
     """The number of voters that are reachable from this node, including itself."""
     failure_tolerance: int = 0
-    """How many more voters can fail before writes stop. If it is negative, that many must recover before
-    writes resume. Voters with a disk fault count as failed."""
+    """How many more voters can fail before writes stop. Voters with a disk fault count as failed.
+
+    A negative value means that the quorum is lost. For example, at -1, one voter must recover.
+    """
     quorum_summary: str = ""
-    """The failure tolerance as a sentence."""
+    """A human-readable description of the failure tolerance."""
     replacement: Replacement | None = None
     old_data_dir: str = ""
-    """The directory with this node's data from before it was removed and rejoined, or empty."""
+    """If this node was removed and has rejoined, the directory with its earlier data. Otherwise empty."""
     voters_heard: Annotated[int, DEPRECATED] = 0
     losses_borne: Annotated[int, DEPRECATED] = 0
     outlook: Annotated[str, DEPRECATED] = ""
@@ -134,6 +136,8 @@ class ClusterStatus(msgspec.Struct, frozen=True):
 
 
 def add_status(router: Router, status: Callable[[], ClusterStatus]) -> None:
+    """Add the routes for the cluster's status and for Prometheus service discovery."""
+
     async def get(call: Call) -> ClusterStatus:
         return status()
 
@@ -271,7 +275,8 @@ def add_control(
         """Bootstrap a cluster that consists of this node and the listed `members`."""
         listed = [member.parse() for member in body.members]
         this_node = node.initial_member()
-        # The request may list this node too. It is recognized by its node ID and endpoint ID.
+        # The request may list this node too. Skip it, by comparing the first two fields: node and endpoint
+        # ID.
         other_members = [member for member in listed if member[:2] != this_node[:2]]
         try:
             await control.bootstrap([this_node, *other_members])
@@ -459,6 +464,7 @@ def add_profile(router: Router, profile: Callable[[int | None, float], Awaitable
     """
 
     async def post(call: Call, body: ProfileRequest) -> Profile:
+        # Profiling takes long by design. Count it as a stream, so that it isn't logged as a slow request.
         with streaming(call.request, StreamSignal()):
             result = await profile(body.node_id, body.seconds)
         # `looks` is the deprecated name of `sampling_rounds`. The response includes both.

@@ -3,7 +3,7 @@
 - `/healthz` is the liveness probe. A 503 means that the process should be restarted.
 - `/readyz` is the readiness probe. A 503 means that requests should go to another node. With `?for=dns` it
   considers only DNS, which a node keeps answering even when it is cut off from the cluster.
-- `/health` lists all checks. `unhealthy` (503) needs attention now, and `degraded` needs it soon.
+- `/health` lists all checks. An `unhealthy` node (503) needs attention now, and a `degraded` node soon.
 - `/metrics` serves the Prometheus text format.
 
 Only `/metrics` is an admin route. The others are public and reveal no details about stored data.

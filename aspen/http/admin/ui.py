@@ -1,9 +1,10 @@
 """Serves the dashboard's static files under `/ui`.
 
 The files are read once at startup, so no request path can reach any other file. They contain no secrets and
-are served without authentication; the page prompts for a token to fetch its data. The content security policy
-restricts the page to its own origin and forbids inline scripts and styles, and Trusted Types prevent record
-and key contents from being interpreted as markup.
+are served without authentication. The page itself prompts for a token before it fetches any data.
+
+The content security policy restricts the page to its own origin, and forbids inline scripts and styles. It
+also requires Trusted Types, so that the contents of records and keys can't be interpreted as markup.
 """
 
 from __future__ import annotations

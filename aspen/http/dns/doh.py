@@ -1,10 +1,12 @@
 """DNS over HTTPS (RFC 8484) and the JSON DNS API. Both give the same answers as DNS over TCP.
 
 `/dns-query` accepts a wire-format query (GET with `?dns=` in base64url, or POST with
-`application/dns-message`). Like the large public resolvers, it also accepts `?name=&type=`, which is the only
-syntax of `/resolve`. The `Accept` header selects a wire-format or JSON response; by default the response
-matches the style of the request. Every DNS response has HTTP status 200, including NXDOMAIN, REFUSED and
-SERVFAIL.
+`application/dns-message`). Like the large public resolvers, it also accepts `?name=&type=`. `/resolve`
+accepts only `?name=&type=`.
+
+The `Accept` header selects a wire-format or JSON response. By default, a wire-format query gets a wire-format
+response, and a query by name gets JSON. Every DNS response has HTTP status 200, including NXDOMAIN, REFUSED
+and SERVFAIL.
 """
 
 from __future__ import annotations
@@ -161,7 +163,7 @@ class DohRoutes:
 def _from_base64url(text_untrusted: bytes) -> bytes:
     """Decode the `dns` parameter (RFC 8484 §6). Padding is unusual there, but is accepted."""
     text = text_untrusted.rstrip(b"=")
-    # No base64 text leaves a single character in its last group of four.
+    # A final group of only one character is invalid, because a single byte already needs two characters.
     if not text or not _BASE64URL.fullmatch(text) or len(text) % 4 == 1:
         raise bad_query("dns is not valid base64url")
     return base64.urlsafe_b64decode(text + b"=" * (-len(text) % 4))

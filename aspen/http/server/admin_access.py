@@ -38,8 +38,9 @@ _PORT: Final = re.compile(r":[0-9]*$")
 _ALLOWED_FETCH_SITES: Final = frozenset({"same-origin", "none"})
 _CHALLENGE: Final = {"WWW-Authenticate": 'Bearer realm="aspen"'}
 _PROXY_HEADER: Final = re.compile(r"(forwarded$|via$|x-real-ip$|x-forwarded-)[a-z]{0,8}", re.IGNORECASE)
+"""Matches the start of a header name that a proxy adds. The length limit keeps the logged name short."""
 _SCOPED_TOKEN: Final = re.compile(rb"[a-z0-9][a-z0-9_-]{0,62}\.[A-Za-z0-9_-]{43}")
-"""The format of a scoped token."""
+"""The format of a scoped token: a name, a dot, and a 32-byte secret in base64url."""
 
 _DEFAULT_PORTS: Final = {"http": ":80", "https": ":443"}
 _ANYONE: Final = Caller("anyone")
@@ -54,7 +55,7 @@ class AdminGuard:
         self._tokens = [token.encode() for token in tokens]
         self._operators = Operators()
         self.find_scoped_token: Callable[[bytes], Caller | None] = lambda _: None
-        """Looks up a scoped token. Only cluster members set this."""
+        """Looks up a scoped token. The default finds none, and is replaced on nodes that are members."""
         self._running_requests: dict[Exchange, Caller] = {}
         """Running requests that were authenticated with a token."""
         self._timer: asyncio.TimerHandle | None = None
@@ -83,9 +84,8 @@ class AdminGuard:
         if not self.is_host_allowed(request):
             reason = "admin routes require the host name localhost or a loopback address"
             raise HttpError(403, "forbidden_host", reason)
-        if (
-            operation.right is Permission.PAGE
-        ):  # Static pages contain no data, and other sites may link to them.
+        # Static pages contain no data, and other sites may link to them.
+        if operation.right is Permission.PAGE:
             return _ANYONE
         origin = request.headers.get("Origin")
         fetch_site = request.headers.get("Sec-Fetch-Site", "none")
@@ -94,7 +94,7 @@ class AdminGuard:
             raise HttpError(403, "cross_origin", "admin routes reject cross-origin requests")
         if operation.right is Permission.POWERDNS and (key := request.headers.get(API_KEY)):
             caller = self._check_token(key.encode("utf-8", "surrogateescape"))
-            # Reject a wrong key even from a local administrator, who expects only that key's permissions.
+            # Don't fall back to local admin access. A caller who sends a key expects to be limited by it.
             if caller is None:
                 raise HttpError(401, "unauthorized", f"{API_KEY} is not a valid token", headers=_CHALLENGE)
             return caller

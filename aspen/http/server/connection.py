@@ -4,7 +4,9 @@
 
 aiohttp is fed one request head (the request line and headers) at a time, and the body only as fast as the
 handler reads it. The connection therefore always knows what it is waiting for, and can apply a deadline and a
-size limit. It also acts as aiohttp's transport, which lets it replace the parser's error pages with JSON.
+size limit.
+
+The connection also acts as aiohttp's transport. That lets it replace aiohttp's error pages with JSON.
 
 Only the PUT fast path (`put_fast_path.py`) bypasses aiohttp. Handlers see an `HttpConnection` through its
 base class, `Exchange`. Each HTTP/2 stream is served by a separate `HttpConnection` (see `http2.py`).
@@ -102,7 +104,7 @@ class Exchange(asyncio.Transport, ABC):
         """Created when the first request needs it: most connections carry only a fast-path PUT."""
         self._received = bytearray()
         self._head_bytes = 0
-        """How many bytes of the next request head, at the start of `_received`, were fed to aiohttp."""
+        """How many bytes at the start of `_received` have been fed to aiohttp as the next request head."""
         self.received_eof = False
         self._data_waiter: asyncio.Future[None] | None = None
         """A handler waits on this future until the client sends more data or closes the connection."""
@@ -154,8 +156,8 @@ class Exchange(asyncio.Transport, ABC):
             response = await service.answer(request, self)
             if "Transfer-Encoding" in request.headers and request.version < (1, 1):
                 response.force_close()  # A proxy may disagree on where the request ends (RFC 9112 §6.1).
-            # aiohttp passes every response through a dozen coroutines. Most responses are complete and keep
-            # the connection open, and writing those directly saves a seventh of the time of a GET.
+            # aiohttp passes every response through a dozen coroutines. The common case is a complete response
+            # on a keep-alive connection, so write that directly. This saves a seventh of the time of a GET.
             if (
                 type(response) is web.Response
                 and response.keep_alive is None
@@ -287,7 +289,7 @@ class HttpConnection(Exchange, asyncio.Protocol):
         self._unread_bytes = 0
         """Unread bytes of the body, or of the current chunk."""
         self._next_line: re.Pattern[bytes] | None = None
-        """In a chunked body, the pattern of the line expected after those bytes."""
+        """In a chunked body, the pattern of the next framing line. Otherwise None."""
         self._waited_for_body = False
         """Whether we have had to wait for any part of the current body."""
         self._reading_paused = False
@@ -389,15 +391,15 @@ class HttpConnection(Exchange, asyncio.Protocol):
         if end > limits.head_bytes:
             self._reject_long_head()
             return
-        # An HTTP/2 preface (RFC 9113 §3.4) continues after its blank line, and the parser reports an error
-        # only once it has seen the remainder.
+        # The HTTP/2 preface ("PRI * …", RFC 9113 §3.4) continues after its blank line, and aiohttp rejects it
+        # only after seeing all of it. Treat it as an incomplete head, so that aiohttp is fed the rest.
         if is_complete and received[:4] != b"PRI ":
             self._awaits_head = False
             self._head_bytes = end
             self._feed(bytes(received[fed_bytes:end]))
             return
         if received and not fed_bytes and not self._is_first_request:
-            # A further request has begun, so the keep-alive deadline gives way to the deadline for its head.
+            # The next request has begun, so replace the keep-alive deadline with the deadline for the head.
             self._deadline = self._deadline_after(limits.head_ms)
         self._head_bytes = len(received)
         if received:
@@ -452,7 +454,8 @@ class HttpConnection(Exchange, asyncio.Protocol):
         headers = request.headers
         if "Transfer-Encoding" in headers:
             self._next_line = _CHUNK_SIZE
-            # The parser has checked that the last coding is `chunked`, but it ignores an empty header.
+            # aiohttp has checked that the last coding is `chunked`, except when the header is empty. Require
+            # that no such header is empty, and that aiohttp expects a body.
             return all(headers.getall("Transfer-Encoding")) and not request.content.is_eof()
         try:
             length = int(headers.get("Content-Length", 0))
@@ -460,7 +463,8 @@ class HttpConnection(Exchange, asyncio.Protocol):
             return False
         if not length:
             self.body = b""
-        elif request.content.is_eof():  # E.g. CONNECT: the parser would read the body as the next request.
+        elif request.content.is_eof():
+            # aiohttp expects no body, for example after CONNECT, and would parse it as the next request.
             return False
         elif length <= len(self._received) and length <= defaults.HTTP_READ_BUFFER_BYTES:
             self.body = self._take_received(length)
@@ -520,11 +524,14 @@ class HttpConnection(Exchange, asyncio.Protocol):
         self._unread_bytes -= len(chunk)
         if chunk and self._request is not None and not self._next_line:
             self._feed(chunk)  # The parser counts body bytes to find the end of the request.
-            self._request.content.read_nowait()
+            self._request.content.read_nowait()  # Discard aiohttp's copy of the chunk.
         return chunk
 
     async def _read_line(self, pattern: re.Pattern[bytes]) -> None:
-        """Parse one framing line of a chunked body. aiohttp wouldn't report malformed chunks to a handler."""
+        """Parse one framing line of a chunked body.
+
+        Chunks are parsed here because aiohttp wouldn't report malformed ones to a handler.
+        """
         await asyncio.sleep(0)  # Thousands of small chunks must not starve other connections.
         while b"\n" not in self._received and len(self._received) < self._max_line_bytes:
             await self._wait_for_data()
@@ -625,7 +632,7 @@ def get_exchange(request: Request) -> Exchange:
 def streaming(request: Request, signal: StreamSignal) -> Iterator[None]:
     """Count the request as a stream for the duration of the block.
 
-    A stream lasts as long as the client wants, so it counts neither as in flight nor as slow. Raises
+    A stream lasts as long as the client wants, so it isn't counted as in flight or logged as slow. Raises
     `HttpError` 503 if too many streams are open.
     """
     exchange = get_exchange(request)

@@ -45,7 +45,7 @@ class Http2Connection(asyncio.Protocol):
         self._idle_since = self.loop.time()
         """When the last stream ended."""
         self._awaiting_head_since: float | None = self._idle_since
-        """When we started waiting for the rest of the preface or of a header block."""
+        """When we started waiting for the rest of the preface or a header block, or None if we aren't."""
         self._blocked_since: float | None = None
         """When the client stopped reading, or None if it is keeping up."""
         self._reset_credit: float = defaults.HTTP2_RESETS
@@ -199,9 +199,9 @@ class Http2Connection(asyncio.Protocol):
     def _cancel(self, stream: Http2Stream) -> None:
         """Drop a stream that the client has reset, or has provoked the server into resetting.
 
-        Its handler may still be running, so resets could evade the limit of concurrent streams ("rapid
-        reset", RFC 9113 §10.5). Resets are therefore rate-limited by a token bucket, which refills over time
-        and with each completed response.
+        The stream's handler may keep running. By resetting streams, a client could therefore run more
+        handlers than the limit on concurrent streams allows ("rapid reset", RFC 9113 §10.5). To prevent this,
+        resets are rate-limited by a token bucket, which refills over time and with each completed response.
         """
         self._drop_stream(stream)
         now = self.loop.time()
@@ -291,7 +291,10 @@ class Http2Connection(asyncio.Protocol):
 
 
 class _StreamProtocol(HttpConnection):
-    """The HTTP/1.1 server behind one stream. Only the HTTP/2 connection is admitted to the pool."""
+    """The HTTP/1.1 server behind one stream.
+
+    It doesn't join the connection pool, because its HTTP/2 connection is already counted there.
+    """
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self.transport = cast(asyncio.Transport, transport)
@@ -308,7 +311,7 @@ class Http2Stream(asyncio.Transport):
         self.stalled_since: float | None = None
         """When the response last made progress, or None if nothing is waiting to be sent."""
         self.is_discarding_request = False
-        """Whether the whole response has been sent before the end of the request."""
+        """Whether the rest of the request is being discarded, because the response is already complete."""
         self._connection = connection
         self._protocol: HttpConnection | None = None
         self._timer: asyncio.TimerHandle | None = None

@@ -8,7 +8,7 @@ of a refused stream is still decoded, which keeps the HPACK table in sync, and i
 to the connection's window. Only broken framing is a *connection error*.
 
 Open streams survive a GOAWAY in either direction. The `h2` library supports neither this nor the error
-handling above, so we use only its HPACK decoder, `hpack`.
+handling above, which is why this module exists. Only header decoding is left to a library, `hpack`.
 
 An idle connection keeps little more than the client's HPACK table. Responses don't use a dynamic table, and
 closed streams leave no state behind.
@@ -405,7 +405,7 @@ class Framer:
         """Send a DATA frame. `data` must not be longer than `sendable_bytes` allows."""
         self._send_window -= len(data)
         self._streams[stream_id].send_window -= len(data)
-        self._unproductive_frames = 0  # the client will send WINDOW_UPDATE for this
+        self._unproductive_frames = 0  # Sending data entitles the client to reply with WINDOW_UPDATE frames.
         self._send_frame(_DATA, _END_STREAM if end_stream else 0, stream_id, data)
         if end_stream:
             self._end_sending(stream_id)

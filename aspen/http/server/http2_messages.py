@@ -1,8 +1,8 @@
 """Translates HTTP/2 requests into HTTP/1.1, and HTTP/1.1 responses back (RFC 9113 §8). It does no I/O.
 
-Only what RFC 9113 calls malformed is rejected here. That includes everything that could change the meaning of
-the translated request, such as a line break in a value. All other checks and limits are left to the HTTP/1.1
-server, so that both protocols give the same response.
+This module rejects only requests that RFC 9113 calls malformed. That covers everything that could change the
+meaning of the translated request, such as a line break in a header value. All other checks and limits are
+left to the HTTP/1.1 server, so that both protocols give the same response.
 """
 
 from __future__ import annotations
@@ -67,7 +67,7 @@ class RequestTranslator:
         self._received_bytes += len(data)
         if self.content_length is not None and self._received_bytes > self.content_length:
             raise MalformedRequest("the body is longer than content-length")
-        if self.method != b"CONNECT":  # §8.5: its data is for the tunnel, and no tunnel is ever opened
+        if self.method != b"CONNECT":  # Drop tunnel data (§8.5), because the server never opens a tunnel.
             self._body += data
 
     def add_trailers(self, fields_untrusted: list[Field], *, end_stream: bool) -> None:

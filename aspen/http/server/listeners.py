@@ -1,8 +1,10 @@
 """The HTTP listeners of a node. `Listener._answer` is the entry point for each request.
 
-The public listener serves the unauthenticated routes: the pkarr relay, DoH and health checks. Unless there is
-a separate admin listener, it also serves the admin routes, provided that it is bound to loopback or an admin
-token is set. The HTTPS listener works the same way, except that its admin routes always require a token.
+The public listener serves the unauthenticated routes: the pkarr relay, DoH and health checks.
+
+If there is a separate admin listener, only that listener serves the admin routes. Otherwise the public
+listener serves them too, provided that it is bound to loopback or an admin token is set. The HTTPS listener
+is like the public listener, but serves the admin routes only if an admin token is set.
 """
 
 from __future__ import annotations
@@ -89,7 +91,8 @@ _DOCUMENT_OPERATION: Final = Operation(
 )
 _READ_METHODS: Final = frozenset({"GET", "HEAD", "OPTIONS"})
 _HEALTH_PROBE_PATHS: Final = frozenset({"/healthz", "/healthcheck", "/readyz"})
-"""Health probes are answered even under overload, or a load balancer would overload the other nodes too."""
+"""These paths are answered even under overload. If a probe failed, a load balancer would shift the load to
+the other nodes and overload them too."""
 _HEADERS: Final = {"Server": SERVER_NAME}
 _PUBLIC_HEADERS: Final = {
     **_HEADERS,
@@ -115,7 +118,7 @@ class Tracing:
     The response carries the client's `X-Request-Id` if that is valid, and otherwise a generated ID.
 
     A request with a client-supplied ID is logged, and the ID is propagated to all members through the Raft
-    log (see `telemetry/tracing.py`). Any client can send IDs, so this is rate-limited.
+    log (see `telemetry/tracing.py`). Any client can send an ID, so logging and propagation are rate-limited.
     """
 
     def __init__(self, slow: SlowLog) -> None:
@@ -137,6 +140,7 @@ class Tracing:
         now_s = time.monotonic()
         elapsed_s = now_s - trace.began_s
         is_slow = elapsed_s - trace.streamed_s >= self.slow.threshold_s
+        # `trace.carried` is true if the client supplied the ID and the ID was propagated.
         if not (is_slow or trace.carried):
             return
         details = {
@@ -235,7 +239,7 @@ class Listener:
         if error is None:
             status = 204
             template = _fast_put_response(time.time() // 1, path.startswith("/pkarr/"))
-            octets = template % trace.request_id.encode()
+            serialized = template % trace.request_id.encode()
         else:
             if isinstance(error, AspenError) and not isinstance(error, InvariantViolation):
                 response = error_response(error)
@@ -243,9 +247,9 @@ class Listener:
                 response = _internal_error_response("PUT", connection, error, path, trace.request_id)
             headers = {**_PUBLIC_HEADERS, HEADER: trace.request_id}
             status = response.status
-            octets = serialize_response(response, "HTTP/1.1", headers)
+            serialized = serialize_response(response, "HTTP/1.1", headers)
         self._tracing.log_if_notable(trace, "PUT", path, status)
-        connection.answer_put(octets)
+        connection.answer_put(serialized)
 
     async def _answer(self, request: Request, exchange: Exchange) -> web.StreamResponse:
         path, _, _ = split_request_target(request)
@@ -301,6 +305,7 @@ class Listener:
         service.in_flight += 1
         try:
             method = request.method
+            # For an unsupported method, authenticate as for the path's first route before answering 405.
             route = resource.routes.get(method, resource.first_route)
             caller = self._guard.check(request, route.operation)
             caller.check(route, request, path_parameters)
@@ -340,7 +345,9 @@ def _fast_put_response(_second: float, is_iroh_path: bool) -> bytes:
 
     `_second` is the current time. It only serves as a cache key, which keeps the `Date` header current.
 
-    `PUT /{key}` takes the fast path only if the relay doesn't publish to the DHT, so it reports 0 DHT nodes.
+    `is_iroh_path` is true for `PUT /pkarr/{key}`. The response to the other path, `PUT /{key}`, also reports
+    how many DHT nodes stored the packet. That number is always 0 here, because such a PUT takes the fast path
+    only if the relay doesn't publish to the DHT.
     """
     dht_header = {} if is_iroh_path else {STORED_NODES: "0"}
     return serialize_response(

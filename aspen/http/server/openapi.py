@@ -112,9 +112,8 @@ def _operation_spec(operation: Operation) -> dict[str, Any]:
     errors |= operation.errors
     if 304 in errors:  # This isn't an error: it has the normal response headers and no body.
         responses["304"] = _response_spec(errors.pop(304), None, operation.headers)
-    if (
-        operation.right is Permission.PUBLIC and 401 in errors
-    ):  # The route has its own authentication protocol.
+    # A public route that can return 401 has its own authentication protocol, with its own response format.
+    if operation.right is Permission.PUBLIC and 401 in errors:
         responses["401"] = _response_spec(errors.pop(401), operation.answer, {})
     is_powerdns = operation.right is Permission.POWERDNS
     responses |= _error_specs(errors, PowerDnsProblem if is_powerdns else Problem)

@@ -1,8 +1,8 @@
 """Identifies local administrators, who may use the admin routes without a token.
 
-A request forwarded by a local proxy can look exactly like one from a local client, so we ask the kernel which
-user owns the client's socket. We use sock_diag(7) to look up that one socket, and fall back to scanning
-`/proc/net/tcp` (proc(5)) on kernels that don't support it.
+A connection to loopback can come from any local user, or from a local proxy on behalf of a remote client. We
+therefore ask the kernel which user owns the client's socket. We use sock_diag(7) to look up that one socket,
+and fall back to scanning `/proc/net/tcp` (proc(5)) on kernels that don't support sock_diag.
 """
 
 from __future__ import annotations
@@ -85,7 +85,9 @@ def client_uid(transport: BaseTransport | None) -> int:
     server_socket = transport.get_extra_info("socket")
     tcp_state = server_socket.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, 1)[0]  # the first byte
     if tcp_state == _TCP_CLOSE:
-        return UNKNOWN_UID  # The lookup may have found a new connection from the same port.
+        # The client has reset the connection, so the lookup may have found another socket that reuses its
+        # port.
+        return UNKNOWN_UID
     # A socket that its process has closed has no inode, and can appear to belong to root.
     return uid if inode else UNKNOWN_UID
 
@@ -124,6 +126,7 @@ def _query_sock_diag(client: _Endpoint, server: _Endpoint) -> tuple[int, int]:
 
 def _scan_proc(client: _Endpoint, server: _Endpoint) -> tuple[int, int]:
     """Return the UID and inode of the client's socket by scanning /proc."""
+    # An IPv4 client may be using an IPv6 socket, which tcp6 lists under an IPv4-mapped address.
     tables = [("tcp6", b"")] if client[0].version == 6 else [("tcp", b""), ("tcp6", _IPV4_MAPPED_PREFIX)]
     for table, prefix in tables:
         endpoints = [_proc_address(prefix + address.packed, port) for address, port in (client, server)]

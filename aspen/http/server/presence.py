@@ -1,10 +1,12 @@
 """Checks that a client is still connected before its write is executed.
 
 A client that has timed out closes its connection, and the kernel knows this before our process reads the EOF.
-However, a client that has only closed its sending side looks the same, and it is still waiting for a response
-(RFC 9112 §9.6). The two differ in how they react to data: a closed socket replies with a reset, while a
-half-closed one acknowledges it. So we probe by sending the first byte of the response early, which is
-possible because every response starts with the same byte.
+However, a client that has closed only its sending side (a half-close) looks the same, although it is still
+waiting for a response (RFC 9112 §9.6).
+
+The two cases differ in how the client reacts to data: a closed socket replies with a reset, while a
+half-closed socket acknowledges the data. So we probe the client by sending the first byte of the response
+early. That is possible because every response starts with the same byte.
 """
 
 from __future__ import annotations

@@ -25,10 +25,12 @@ _FIELD: Final = re.compile(r"([A-Za-z0-9-]+):[ \t]*+([ -~]*)")
 _HOST: Final = re.compile(r"(\[[\w.:%~-]+\]|[\w.~%!$&'()*+,;=-]*)(:[0-9]*)?", re.ASCII)  # RFC 9110 §7.2
 _MAX_LENGTH_DIGITS: Final = 4
 _CHECKED_HEADERS: Final = frozenset({"host", "content-length", "connection"})
+"""The headers whose values `_read_headers` validates."""
 _HARMLESS_HEADERS: Final = re.compile(
     r"accept(-encoding|-language)?|authorization|cache-control|content-type|cookie|origin|pragma|priority"
     r"|referer|sec-fetch-(dest|mode|site)|user-agent|via|x-real-ip|forwarded|x-forwarded-(for|host|port|proto)"
 )
+"""The headers that the fast path accepts with any value. Any other header sends the request to aiohttp."""
 
 
 class FastPut(NamedTuple):

@@ -1,8 +1,10 @@
 """Parses a request's target, query string and body, enforcing size and time limits.
 
 The target is read in raw form (RFC 9112 §3.2) rather than as aiohttp's normalized URL, so that paths and
-queries can contain arbitrary percent-encoded bytes. An oversized body is rejected from its `Content-Length`
-before anything is read or, if it is chunked, as soon as it exceeds the limit.
+queries can contain arbitrary percent-encoded bytes.
+
+If `Content-Length` is too large, the request is rejected before any of its body is read. A chunked body is
+rejected as soon as it exceeds the limit.
 """
 
 from __future__ import annotations
@@ -183,6 +185,7 @@ async def _receive_body(exchange: Exchange, max_bytes: int, code: str) -> bytes:
         async with asyncio.timeout(limit_s) as timeout:
             while chunk := await exchange.read():
                 body += chunk
+                # Extend the deadline as data arrives, so that a large body only needs a minimum rate.
                 timeout.reschedule(started + limit_s + len(body) / HTTP_BODY_BYTES_PER_S)
                 if len(body) > max_bytes:
                     raise _too_large(max_bytes, code)

@@ -44,8 +44,8 @@ FastPutCallback = Callable[[Exception | None], None]
 class Caller:
     """The authenticated sender of a request.
 
-    This base class permits everything. The subclass `permissions.Access` represents a scoped token, and its
-    checks raise `HttpError` 403.
+    This base class permits everything. The subclass `permissions.ScopedCaller` represents a scoped token, and
+    its checks raise `HttpError` 403.
     """
 
     is_scoped = False
@@ -157,7 +157,7 @@ class Route:
             body_untrusted = await read_body(request, body.max_bytes, code=body.too_large)
             arguments.append(self._decode_body(body, body_untrusted))
         result = await self._handler(call, *arguments)
-        # `isinstance` is slow here, so try the exact type first.
+        # `isinstance` is slow for aiohttp's response classes, so test for the most common type first.
         if type(result) is web.Response or isinstance(result, web.StreamResponse):
             return result
         if result is None:

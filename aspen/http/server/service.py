@@ -65,8 +65,8 @@ class StreamSignal:
     def half_close(self) -> None:
         """Signal an EOF from the client.
 
-        The client may still be reading, or it may be gone. Only writing reveals which, and the first write
-        succeeds either way.
+        The client may have closed only its sending side and still be reading, or it may be gone. Only writing
+        to it reveals which. Even then, the first write succeeds in both cases, and a later write fails.
         """
         self.half_closed = True
         self._notify()
@@ -122,6 +122,7 @@ class SendBudget:
         self._total -= self._charges.pop(stream, 0)
         if not unsent_bytes:
             return
+        # Cap the charge, so that a single large response, such as an export, can't exceed the budget alone.
         charge = min(unsent_bytes, int(defaults.HTTP2_UNSENT_BYTES * defaults.HTTP2_UNSENT_STREAM_SHARE))
         self._charges[stream] = charge
         self._total += charge

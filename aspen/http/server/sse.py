@@ -148,7 +148,7 @@ async def _send_events_and_heartbeats(
                 if not should_continue or sender.done():
                     break
             elif write_lock.locked():
-                sent_at = now()  # an event is being sent
+                sent_at = now()  # An event is being sent right now, so no heartbeat is needed.
             else:
                 async with write_lock:
                     event = progress()
