@@ -22,7 +22,10 @@ DEPRECATED: Final = msgspec.Meta(extra_json_schema={"deprecated": True})
 
 
 def fill_old_fields(response: msgspec.Struct, **old_to_new: str) -> None:
-    """Copy each renamed field of a response to its old name. Call this from `__post_init__`."""
+    """Copy each renamed field of a response to its old name. Call this from `__post_init__`.
+
+    For example, `fill_old_fields(self, old_name="new_name")` copies `self.new_name` to `self.old_name`.
+    """
     for old, new in old_to_new.items():
         force_setattr(response, old, getattr(response, new))
 

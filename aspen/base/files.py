@@ -20,7 +20,7 @@ DECODE_ERRORS: Final = (msgspec.DecodeError, UnicodeDecodeError, RecursionError)
 def read_bounded(file: Path, limit: int) -> bytes:
     """Return a file's contents. Raises `OSError` if it cannot be read or is longer than `limit` bytes."""
     with file.open("rb") as stream:
-        data = stream.read(limit + 1)
+        data = stream.read(limit + 1)  # The extra byte reveals a file that is too long.
     if len(data) > limit:
         raise OSError(errno.EFBIG, f"it is longer than {limit} bytes", str(file))
     return data

@@ -1,7 +1,7 @@
 """Happy Eyeballs (RFC 8305): connect to whichever of a host's addresses responds first.
 
-This module implements it for blocking TCP sockets. `aspen.net.link` does the same for QUIC, and asyncio and
-aiohttp have it built in.
+This module implements the algorithm for blocking TCP sockets. `aspen.net.link` implements it for QUIC.
+asyncio and aiohttp have their own implementations.
 """
 
 from __future__ import annotations
@@ -33,7 +33,10 @@ def interleave_families(addresses: Sequence[Any]) -> list[Any]:
 
 
 def connect(host: str, port: int, timeout_s: float) -> socket.socket:
-    """Open a TCP connection without an event loop. The socket keeps the timeout. Raises `OSError`."""
+    """Open a TCP connection without an event loop. Raises `OSError`.
+
+    `timeout_s` limits the time to connect, and also becomes the timeout of the returned socket.
+    """
     deadline = time.monotonic() + timeout_s
     results = socket.getaddrinfo(host, port, type=socket.SOCK_STREAM)
     families = {address: family for family, _, _, _, address in results}
@@ -56,7 +59,8 @@ def connect(host: str, port: int, timeout_s: float) -> socket.socket:
                     raise TimeoutError
                 for sock, address in [key.data for key, _ in ready]:
                     selector.unregister(sock)
-                    error = sock.connect_ex(address)  # A second call returns the result of the first.
+                    # Calling `connect_ex` again reports whether the non-blocking connect succeeded.
+                    error = sock.connect_ex(address)
                     if error in (0, errno.EISCONN):
                         sock.settimeout(timeout_s)
                         return sock

@@ -1,11 +1,12 @@
 """Limits on the resources that clients can use.
 
-`ConcurrencyLimiter` limits open connections, `keep_latest` table sizes, and `RateLimiter` request rates.
+`ConcurrencyLimiter` limits the number of open connections, and `RateLimiter` limits request rates.
+`keep_latest` limits the size of a dictionary.
 
 Rates are limited with token buckets. A bucket holds up to `burst` tokens and gains `per_s` tokens per second,
 and each request takes one. Instead of a token count, the limiter stores the time at which the bucket will be
-full again (the "theoretical arrival time" of the generic cell rate algorithm, ITU-T I.371). That takes a
-single number, and a full bucket does not need to be stored at all.
+full again (the "theoretical arrival time" of the generic cell rate algorithm, ITU-T I.371). Each bucket
+therefore needs only one number, and a full bucket does not need to be stored at all.
 
 Callers pass in the current time, in seconds on any monotonic clock.
 """
@@ -37,7 +38,8 @@ class ConcurrencyLimiter(Generic[T]):
         """Create a limiter.
 
         If `on_evict` is given, a full limiter evicts its oldest item and passes it to that callback, instead
-        of rejecting the new item. This suits handshakes, because a legitimate one finishes quickly.
+        of rejecting the new item. This suits handshakes: a legitimate handshake finishes quickly, so the
+        oldest one has probably stalled.
         """
         self._total = total
         self._per_client = per_client
@@ -149,7 +151,8 @@ def retry_after(wait_s: float) -> str:
 def rate_limit_key(address: str) -> str:
     """Return the key under which an IP address is rate-limited.
 
-    For IPv4 this is the address itself. For IPv6 it is the /64 prefix, because one host can use all of it.
+    For IPv4 this is the address itself. For IPv6 it is the /64 prefix, because a single host can send from
+    any address in its /64.
 
     An IPv4-mapped IPv6 address (RFC 4291 §2.5.5.2) counts as the IPv4 address. Raises `ValueError`.
     """

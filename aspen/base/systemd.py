@@ -57,7 +57,9 @@ class ActivatedSockets:
     def __init__(self, sockets: Iterable[tuple[str, socket.socket]] = ()) -> None:
         """Index the sockets by name. Raises `ConfigError` for a socket that no listener can use."""
         self._streams: dict[str, socket.socket] = {}
+        """The TCP socket of each listener."""
         self._datagrams: defaultdict[str, list[socket.socket]] = defaultdict(list)
+        """The UDP sockets of each listener."""
         self._taken: set[str] = set()
         for name, sock in sockets:
             is_stream = sock.type == socket.SOCK_STREAM
@@ -73,6 +75,7 @@ class ActivatedSockets:
                 )
             if not is_stream:
                 self._datagrams[name].append(sock)
+            # `setdefault` stores the socket, unless the name already has one, which it then returns.
             elif self._streams.setdefault(name, sock) is not sock:
                 raise ConfigError(
                     f"systemd passed two {_describe_socket_type(is_stream)} sockets for {name!r}; "
@@ -139,8 +142,10 @@ def _describe_socket_type(is_stream: bool) -> str:
 
 
 def watchdog_ms(environment: Mapping[str, str], pid: int) -> int | None:
-    """Return the maximum time allowed between calls to `ServiceManager.alive`, or None if there is no
-    watchdog."""
+    """Return the watchdog timeout, or None if there is no watchdog.
+
+    This is the maximum time allowed between two calls to `ServiceManager.notify_alive`.
+    """
     text = environment.get("WATCHDOG_USEC", "")
     is_enabled = text.isdecimal() and int(text) > 0
     is_for_this_process = environment.get("WATCHDOG_PID", str(pid)) == str(pid)

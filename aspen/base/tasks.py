@@ -16,7 +16,10 @@ _T = TypeVar("_T")
 
 
 class Tasks:
-    """A group of background tasks. It holds strong references to them, which the event loop does not."""
+    """A group of background tasks.
+
+    The event loop keeps only weak references to tasks, so the group keeps them from being garbage-collected.
+    """
 
     def __init__(self) -> None:
         self._tasks: set[asyncio.Task[Any]] = set()
@@ -73,8 +76,8 @@ class Pace:
     Run each step of the task inside `with pace:`, and then call `await pace.throttle()`.
 
     `await asyncio.sleep(0)` is not enough, because it yields for only one loop iteration. Handling a request
-    takes several iterations, and a step of the long task would run between every two of them. `throttle`
-    sleeps for as long as the task has worked instead, which leaves half of the time free for requests.
+    takes several iterations, and a step of the long task would run between every two of them. Instead,
+    `throttle` sleeps for as long as the task has just worked. That leaves half of the time free for requests.
     """
 
     __slots__ = ("_clock", "_sleep", "_started_at", "_worked_s")
@@ -97,7 +100,7 @@ class Pace:
         self._worked_s += self._clock() - self._started_at
 
     async def throttle(self, times: int = 1) -> None:
-        """Sleep for `times` × the time worked since the last sleep, up to `PACE_MAX_SLEEP_MS`.
+        """Sleep for the time worked since the last sleep, multiplied by `times`, up to `PACE_MAX_SLEEP_MS`.
 
         Return immediately if the task has worked for less than `PACE_SLICE_MS`.
         """

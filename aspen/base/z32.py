@@ -16,21 +16,20 @@ _KEY_BYTES: Final = 32
 _PAD_BITS: Final = KEY_CHARS * 5 - _KEY_BYTES * 8
 
 # Encoding spreads the key out so that each 5-bit digit occupies one byte, which is twice as fast as looping
-# over the digits. It starts with one group of 64 digits (512 bits once spread). Each step splits every group
-# in half and shifts the upper half left, by 3 spare bits for each digit in the lower half.
+# over the digits. The key starts as one group of 64 digits, which will occupy 512 bits. Each step splits
+# every group in half and shifts the upper half left. The shift is 3 bits for each digit in the lower half,
+# because each of those digits will grow from 5 bits to 8.
+#
+# A step is a pair: the shift, and a mask that selects the lower half of every group. `digits` is the number
+# of digits in each half.
 _SPREAD_STEPS: Final = [
-    (
-        3 * digits,  # the shift
-        sum(
-            (32**digits - 1) << offset for offset in range(0, 512, 16 * digits)
-        ),  # a mask of the lower halves
-    )
-    for digits in (32, 16, 8, 4, 2, 1)  # the number of digits in each half
+    (3 * digits, sum((32**digits - 1) << offset for offset in range(0, 512, 16 * digits)))
+    for digits in (32, 16, 8, 4, 2, 1)
 ]
 _FROM_DIGITS: Final = ALPHABET.encode().ljust(256)  # `bytes.translate` needs a table of 256 entries.
 
 # Decoding uses int(text, 32), which is far faster than a loop. The table translates the alphabet to Python's
-# base-32 digits, and all other bytes to one that int() rejects.
+# base-32 digits. Every other byte becomes 0xFF, which int() rejects.
 _PYTHON_DIGITS: Final = "0123456789abcdefghijklmnopqrstuv"
 TO_DIGITS: Final = bytes(
     ord(_PYTHON_DIGITS[ALPHABET.index(chr(c))]) if chr(c) in ALPHABET else 0xFF for c in range(256)

@@ -1,8 +1,9 @@
 """The sources that a node polls for its peers' addresses (DNS and bootstrap hosts), and the address cache.
 
 `poll_sources` polls each source in a separate task, so an unresponsive source does not delay the others.
-While this node is not connected to all the nodes it expects, it polls after 1, 2, 4 … seconds, up to
-`LOOKUP_MAX_MS`. Otherwise it polls every `LOOKUP_REFRESH_MS`. The results are added to the address book.
+While this node is not connected to all the nodes it expects, the polling interval starts at one second and
+doubles up to `LOOKUP_MAX_MS`. Once all are connected, the interval is `LOOKUP_REFRESH_MS`. The results are
+added to the address book.
 """
 
 from __future__ import annotations
@@ -78,6 +79,7 @@ log = structlog.get_logger("aspen.discovery")
 
 FILE: Final = "addresses.json"
 SOURCE: Final = "remembered"
+"""The source name under which cached addresses appear in the address book."""
 
 AddressesByNode = dict[bytes, tuple[Address, ...]]
 
@@ -123,6 +125,7 @@ class AddressCache:
 
 
 _MISSING_CHECK_S: Final = 0.5
+"""How often to check for missing nodes during the long wait between two polls."""
 
 PollSource = Callable[[], Awaitable[bool]]
 """Polls a source once, and returns True if it found a new address. Raises `NetworkError`."""
@@ -174,7 +177,7 @@ async def _poll_source(
 
 @dataclass(eq=False)
 class BootstrapHosts:
-    """An address source for the bootstrap hosts, which the operator configures without keys.
+    """An address source for the bootstrap hosts, which the operator lists by address, without identity keys.
 
     Host names are resolved on every poll and all their addresses are used, so one name can represent many
     nodes, as with a headless service in Kubernetes. Each address is probed for its key, and the node is then
@@ -212,7 +215,7 @@ class BootstrapHosts:
     async def _probe_address(self, address: Address, source: str) -> bool:
         async with self._probe_slots:
             endpoint_id = await self._probe_key(address)
-        if endpoint_id is None or endpoint_id == self._own_id:  # The list may well include this node.
+        if endpoint_id is None or endpoint_id == self._own_id:  # The bootstrap hosts may include this node.
             return False
         return self._add_address(endpoint_id, address, source)
 

@@ -6,8 +6,8 @@ clusters on the same network apart. The tag is a hash of the gossip topic, which
 cluster secret. It reveals nothing about the secret unless the secret is guessable.
 
 A network link may drop all traffic at first, for example while a switch boots or a firewall is still closed.
-A node therefore keeps querying (§5.2), on the schedule of `aspen.discovery.lookups`. It also announces itself
-and queries again whenever a link comes up (§8).
+A node therefore keeps querying (RFC 6762 §5.2), on the schedule of `aspen.discovery.lookups`. Whenever a link
+comes up, the node also announces itself and queries again (RFC 6762 §8).
 """
 
 from __future__ import annotations
@@ -125,8 +125,10 @@ class Mdns:
                     await stop_querying()
 
     async def _keep_querying(self, zeroconf: Zeroconf) -> None:
-        """Query periodically, because zeroconf's browser stops after four queries except to refresh
-        records."""
+        """Query periodically.
+
+        zeroconf's browser sends only four initial queries. After that, it only refreshes cached records.
+        """
         await asyncio.sleep(MDNS_STARTUP_MS / 1000)
         sources = {SOURCE: partial(self._query, zeroconf)}
         await poll_sources(sources, self._has_missing_nodes, on_new_address=lambda: None)
@@ -164,8 +166,8 @@ class Mdns:
                     server=f"{encode_key(self._endpoint_id)}.local.",
                 )
                 if announced is None:
-                    # Skip conflict detection. The name is a key, so it can only collide with another of this
-                    # node's interfaces on the same link.
+                    # Skip conflict detection. The service name is this node's public key, so the only
+                    # possible conflict is with this node itself, if it has two interfaces on one link.
                     await zeroconf.async_register_service(info, cooperating_responders=True)
                 else:
                     await zeroconf.async_update_service(info)
@@ -218,9 +220,10 @@ def _has_carrier(interface: str) -> bool:
 def _bind_to_interface(zeroconf: Zeroconf, interface: str) -> None:
     """Restrict zeroconf's multicast socket to one interface.
 
-    Linux delivers multicast from every link on which any program has joined the group. Responses to queries
-    from other links would contain addresses that are not valid there. This function discards all datagrams
-    received so far, so call it before registering a service.
+    Linux delivers multicast from every link on which any program has joined the group. Without the
+    restriction, this node would answer queries from other links with addresses that are not valid there.
+
+    This function discards all datagrams received so far, so call it before registering a service.
     """
     if sys.platform != "linux" or not interface:
         return

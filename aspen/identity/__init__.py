@@ -211,7 +211,10 @@ class ClusterSecrets:
 
 
 class Authenticators(Sequence[Authenticator]):
-    """A sequence with one authenticator per cluster secret, the current one first. It follows rotations."""
+    """A sequence with one authenticator per cluster secret, starting with the current secret.
+
+    The sequence updates itself when the secrets are rotated.
+    """
 
     def __init__(self, secrets: ClusterSecrets, context: str) -> None:
         self._secrets = secrets
@@ -226,6 +229,7 @@ class Authenticators(Sequence[Authenticator]):
         return self._up_to_date()[index]
 
     def _up_to_date(self) -> tuple[Authenticator, ...]:
+        # A rotation replaces the tuple `all`, so comparing identities is enough to detect one.
         if self._cached_for is not self._secrets.all:
             self._cached_for = self._secrets.all
             self._cached = tuple(secret.authenticator(self._context) for secret in self._cached_for)

@@ -34,7 +34,7 @@ class KeyEncryptor:
         raise CertificateError(f"the setting {name} was encrypted with another cluster secret")
 
     def needs_reencryption(self, name: str, sealed: bytes) -> bool:
-        """Return True if the value is encrypted with an accepted secret instead of the current one."""
+        """Return True if the value is encrypted with a secret that is still accepted but is not current."""
         other_secrets = self._secrets.all[1:]
         uses_other_secret = any(_decrypt(secret, name, sealed) is not None for secret in other_secrets)
         return uses_other_secret and _decrypt(self._secrets.current, name, sealed) is None

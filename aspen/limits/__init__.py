@@ -4,7 +4,7 @@ The suffix of a name is its unit, and a name without a suffix is a count. A limi
 one module uses it, so that this package gives a complete picture of sizes and timeouts. Import limits from
 this package rather than from its modules.
 
-The values in `format.py` are the exception: they are part of the replicated format and must never change.
+The values in `format.py` are not tunable. They are part of the replicated format and must never change.
 """
 
 # ruff: noqa: F403, F405
@@ -29,7 +29,7 @@ from aspen.limits.zones import *
 assert (
     CERTIFICATE_WARN_FRACTION < ACME_RENEW_LATEST_FRACTION < ACME_RENEW_FRACTION < ACME_RENEW_SHORT_FRACTION
 )
-# The HTTP and HTTPS listeners share one pool of connections.
+# The HTTP and HTTPS listeners share one pool of connections, which must have room for both of them.
 assert 2 * (HTTP_IN_FLIGHT + HTTP_STREAMS) < TCP_ACTIVE_CONNECTIONS
 assert KV_VALUE_BYTES < HTTP_BODY_BYTES < RAFT_ENTRY_BYTES < RAFT_FRAME_BYTES
 # A client must see its zone import make progress before it times out.
@@ -38,7 +38,8 @@ assert 2 * ZONE_STAGE_KEEPALIVE_MS < CLIENT_IDLE_TIMEOUT_MS
 assert HISTORY_COPY_RETENTION_MS < 1_000 * (DNSSEC_REFRESH_S - DNSSEC_MIN_VALIDITY_S)
 assert RAFT_MESSAGE_BYTES <= RAFT_INFLIGHT_BYTES <= NET_SEND_BACKLOG_BYTES
 assert RAFT_FRAME_BYTES < NET_RECEIVE_WINDOW_BYTES
-# The flow control window advances a quarter at a time, so a frame must fit into the other three quarters.
+# The flow control window advances only in steps of a quarter, so up to a quarter of it can be unavailable.
+# A frame must fit into the other three quarters.
 assert SNAPSHOT_FRAME_BYTES < NET_STREAM_WINDOW_BYTES * 3 // 4
 assert RELAY_CLIENTS + HTTP_CONNECTIONS_PER_CLIENT < HTTP_CONNECTIONS
 assert NET_DIAL_MS < JOIN_SERVE_MS < JOIN_TIMEOUT_MS
@@ -48,9 +49,9 @@ assert RAFT_MEMBERS < GOSSIP_PEERS < GOSSIP_IDS
 # During bootstrap, the contacts that have responded must leave room for those that haven't yet.
 assert 4 * RAFT_MEMBERS <= BOOTSTRAP_CONTACTS
 assert HTTP_HEARTBEAT_MS < CLIENT_WATCH_IDLE_TIMEOUT_MS < CLIENT_IDLE_TIMEOUT_MS
-# A disk fault report expires after the member timeout, so it must be repeated well before that.
+# A member's report of a disk fault expires after the member timeout, so it must be repeated more often.
 assert 2 * DISK_REPORT_MS < NET_MEMBER_TIMEOUT_MS
-# A member that had no space for a snapshot must report that for long enough for the leader's poll to see it.
+# A member without space for a snapshot must keep reporting a full disk until the leader's next poll.
 assert REPLACE_POLL_MS < SNAPSHOT_DISK_FULL_MS
 assert NET_DIAL_MS + SNAPSHOT_SUPERSEDE_MS < SNAPSHOT_REQUEST_TIMEOUT_MS
 # A client must receive the node's timeout error before its own timeout expires.

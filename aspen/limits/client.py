@@ -11,7 +11,7 @@ CLIENT_REQUEST_MS: Final = 10_000
 # A stream is considered broken after this long without data.
 CLIENT_IDLE_TIMEOUT_MS: Final = 30_000
 
-# A watch gives up sooner if it can fail over to another node.
+# A watch uses this shorter idle timeout if it can fail over to another node.
 CLIENT_WATCH_IDLE_TIMEOUT_MS: Final = 20_000
 
 # The backoff between retries starts at the minimum and doubles up to the maximum.

@@ -12,7 +12,7 @@ CLOCK_TOLERANCE_MS: Final = 5_000
 CLOCK_TICK_MS: Final = 100
 # Each member's clock is probed at this interval.
 CLOCK_PROBE_MS: Final = 1_000
-# A probe whose round trip takes longer than this gives an imprecise clock reading, which is discarded.
+# A probe whose round trip takes longer than this is discarded, because its clock reading is imprecise.
 CLOCK_ROUND_TRIP_MS: Final = 2_000
 # The last reading from an unreachable member stays valid for this long.
 CLOCK_READING_TTL_MS: Final = 3_600_000
@@ -22,15 +22,15 @@ CLOCK_OUTLIER_TTL_MS: Final = 10_000
 CLOCK_HANDOVER_MS: Final = 5_000
 # The leader checks at this interval whether the time stored in the replicated state lies in the future.
 CLOCK_REPAIR_MS: Final = 250
-# That stored time is rewound if it is further in the future than this.
+# If the stored time is more than this far in the future, the leader rewinds it.
 CLOCK_REWIND_MS: Final = 30_000
-# A clock that shows a date before 2026-01-01 has never been set.
+# This is 2026-01-01 in Unix time. A clock that shows an earlier date is assumed never to have been set.
 CLOCK_EARLIEST_MS: Final = 1_767_225_600_000
 # The current time is saved to the data directory at this interval.
 CLOCK_SAVE_MS: Final = 600_000
 # If the clock at startup is more than this ahead of the saved time, it is treated as having jumped.
 CLOCK_DOWNTIME_MS: Final = 2 * CLOCK_SAVE_MS
-# Maximum number of recorded forward jumps. Beyond that, the oldest two are merged.
+# Maximum number of forward clock jumps that are recorded. To stay within it, the oldest two are merged.
 CLOCK_JUMPS: Final = 64
 # Key rollovers pause for at most this long after a forward jump.
 CLOCK_SETTLE_MS: Final = 86_400_000
@@ -44,7 +44,8 @@ REPLACE_AFTER_MAX_S: Final = 30 * 86_400
 REPLACE_ANNOUNCE_MS: Final = 10_000
 # The leader checks for unreachable voters at this interval.
 REPLACE_POLL_MS: Final = 5_000
-# A node without data waits this long before retrying a failed read barrier.
+# A node that has no data yet catches up by waiting for a read barrier. It retries a failed one after this
+# delay.
 INITIAL_SYNC_RETRY_MS: Final = 20
 
 # --- Backups -----------------------------------------------------------------------------------
@@ -66,9 +67,10 @@ BACKUP_COMMIT_CHUNKS: Final = 32
 
 # Members check at this interval whether the cluster's feature level can be raised.
 CLUSTER_LEVEL_CHECK_MS: Final = 5_000
-# They check more often while the cluster's level is below their own, as it is in a new cluster.
+# A member checks at this shorter interval while it supports a higher level than the cluster uses. That is
+# the case in a new cluster, for example.
 CLUSTER_LEVEL_FAST_CHECK_MS: Final = 200
-# A zone change that needs a higher feature level waits this long for it before failing.
+# If a zone change needs a higher feature level, it waits this long for the level to be raised, then fails.
 CLUSTER_LEVEL_WAIT_MS: Final = 5_000
 
 # --- State hash checks -------------------------------------------------------------------------
@@ -77,8 +79,7 @@ CLUSTER_LEVEL_WAIT_MS: Final = 5_000
 
 # Default time for every member to report its hash.
 HASH_CHECK_TIMEOUT_MS: Final = 30_000
-# This shorter timeout applies if the node that runs the check is disconnected from all members that have yet
-# to report.
+# This shorter timeout applies if all the members that have not reported yet are unreachable.
 HASH_CHECK_UNREACHABLE_TIMEOUT_MS: Final = 3_000
 # The CLI polls for the progress of a check at this interval.
 HASH_CHECK_PROGRESS_MS: Final = 1_000
@@ -96,7 +97,7 @@ HASH_CHECK_INTERVAL_S: Final = 300
 HASH_CHECK_INTERVAL_MAX_S: Final = 30 * 86_400
 # Checks run at this shorter interval while the hashes differ.
 HASH_RECHECK_MS: Final = 10_000
-# After computing a hash, the leader waits at least 50 times as long as that took.
+# After computing a hash, the leader waits for at least this multiple of the computation time.
 HASH_CHECK_IDLE_FACTOR: Final = 50
 # The leader tests at this interval whether the next check is due.
 HASH_CHECK_POLL_MS: Final = 500

@@ -27,7 +27,8 @@ GOSSIP_MAX_SKEW_MS: Final = 60_000
 GOSSIP_NODE_TTL_MS: Final = 45_000
 # Announcements from at most this many nodes are remembered.
 GOSSIP_KNOWN_PEERS: Final = 4_096
-# In each interval, a node invites up to this many of the nodes that it has discovered to become its peers.
+# Once per interval, a node invites a few discovered nodes to become its peers. These are the interval and the
+# maximum number of invitations each time.
 GOSSIP_INVITE_INTERVAL_MS: Final = 1_000
 GOSSIP_INVITES_PER_ROUND: Final = 4
 # A node that already has peers waits this long before it invites the same contact again.
@@ -59,16 +60,18 @@ MDNS_LOOKUPS: Final = 64
 MDNS_LOOKUP_MS: Final = 3_000
 # A node checks its own addresses for changes at this interval.
 MDNS_REFRESH_MS: Final = 5_000
-# The zeroconf library sends the first four queries itself, within this time. Aspen's queries start after it.
+# The zeroconf library sends four queries by itself during this startup period. Aspen's own queries start
+# when the period ends.
 MDNS_STARTUP_MS: Final = 15_000
-# The library gets this long to send one query, because it delays each query by up to 120 ms.
+# Aspen waits this long for zeroconf to send a query, because zeroconf delays each query by up to 120 ms.
 MDNS_QUERY_MS: Final = 500
 # After multicast DNS fails on a link, it is retried after this delay.
 MDNS_RETRY_MS: Final = 30_000
 
 # --- Address lookups ------------------------------------------------------------------------------
 
-# Address sources are polled for the addresses of other nodes, especially of *missing* (unconnected) ones.
+# A node polls address sources, such as DNS, for the addresses of other nodes. A node is *missing* if this
+# node expects it but is not connected to it.
 
 # One poll of an address source must finish within this time.
 LOOKUP_MS: Final = 30_000
@@ -131,8 +134,8 @@ JOIN_REPORT_MS: Final = 1_000
 
 # --- Bootstrapping a cluster ----------------------------------------------------------------------
 
-# Nodes that are waiting for a cluster agree on its initial members in a Paxos-like exchange: one node
-# proposes a list of members under a ballot number, and each listed node promises to accept it.
+# Nodes that are waiting for a cluster agree on its initial members with a two-phase commit. One node
+# proposes a list of members, and each listed node promises to accept it. Proposals are numbered by *ballot*.
 
 # A waiting node repeats its messages at this interval.
 BOOTSTRAP_TICK_MS: Final = 500

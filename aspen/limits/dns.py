@@ -60,12 +60,13 @@ DNS_TCP_DEFERRED: Final = 16
 
 # The capacity of the reply cache. A full cache typically uses 20 MB, and never more than 45 MB.
 DNS_CACHE_ENTRIES: Final = 65_536
-# A reply is not cached if it and its query together are larger than this.
+# A reply is not cached if the combined size of the query and the reply exceeds this.
 DNS_CACHE_ENTRY_BYTES: Final = 512
 # The capacity of the separate cache for truncated replies.
 DNS_CACHE_TRUNCATED: Final = 1_024
-# A worker bypasses a cache with a low hit rate for a number of ticks (`DNS_TICK_MS`), counting only busy
-# ones. That number starts at the minimum, and doubles each time the hit rate is still low.
+# When the reply cache has a low hit rate, a worker bypasses it for a number of ticks (`DNS_TICK_MS`). Only
+# ticks with heavy traffic count. The number starts at the minimum, and doubles up to the maximum each time
+# that the worker tries the cache again and the hit rate is still low.
 DNS_CACHE_BYPASS_MIN_TICKS: Final = 10
 DNS_CACHE_BYPASS_MAX_TICKS: Final = 60
 # The maximum age of a cached reply, even if its data hasn't changed.
@@ -97,7 +98,8 @@ DNS_COOKIE_CHECK_MS: Final = 1_000
 
 # --- Response rate limiting ---
 
-# The number of token buckets in each worker. Each pair of client network and response class hashes to one.
+# The number of token buckets in each worker. A reply's bucket is chosen by hashing the client's network and
+# the class of the response.
 DNS_RRL_BUCKETS: Final = 16_384
 # The maximum number of client networks that each worker tracks.
 DNS_RRL_PREFIXES: Final = 4_096
@@ -120,7 +122,7 @@ DNS_WORKER_DEGRADED_MS: Final = 300_000
 # A worker that hasn't exited this long after being asked to stop is killed.
 DNS_WORKER_STOP_MS: Final = 2_000
 # If the previous node process was killed, its workers may still hold the port. A starting node waits this
-# long for them, because a worker that is itself still starting takes about a second to exit.
+# long for them to exit. That can take about a second if a worker was killed in the middle of its startup.
 DNS_BIND_MS: Final = 2_000
 # The kernel buffer size requested for each UDP socket.
 DNS_UDP_BUFFER_BYTES: Final = 4 * 1_048_576
@@ -151,7 +153,7 @@ DNS_MAX_STALE_MS: Final = 60_000
 # The timeout and number of attempts for a query to another DNS server.
 DNS_QUERY_TIMEOUT_MS: Final = 3_000
 DNS_QUERY_ATTEMPTS: Final = 2
-# A query for an unknown public key waits this long for the DHT lookup.
+# A DNS query for a pkarr key that isn't stored here waits this long for the key to be looked up in the DHT.
 DNS_DHT_WAIT_MS: Final = 2_500
 
 # --- DNS over QUIC ---
@@ -182,7 +184,7 @@ DOQ_QUERY_IDLE_MS: Final = 30_000
 QUERY_LOG_FLUSH_MS: Final = 200
 # The maximum number of lines per second. Further queries are only counted.
 QUERY_LOG_PER_S: Final = 10_000
-# Queries are counted separately for this many zones. All other zones share one counter.
+# Queries are counted per zone for up to this many zones. All further zones share one counter.
 QUERY_LOG_ZONES: Final = 1_000
 # The maximum number of sampled replies per second from each UDP worker.
 QUERY_SAMPLES_PER_S: Final = 5_000
@@ -190,7 +192,7 @@ QUERY_SAMPLES_PER_S: Final = 5_000
 # These relations must hold however the values above are tuned.
 assert DNS_UDP_PLAIN_BYTES <= DNS_UDP_EDNS_BYTES <= DNS_QUERY_BYTES <= DNS_TCP_MESSAGE_BYTES
 assert DNS_QUERY_BYTES + 1_024 < DNS_FORWARD_BYTES
-assert DNS_CHANGE_RING_SIZE % 4 == 0
+assert DNS_CHANGE_RING_SIZE % 4 == 0  # The status page works with halves and quarters of the ring.
 assert DNS_ZONE_LOOKUPS > ZONES  # The cache has room for every zone.
 assert DNS_COOKIE_RENEW_S < DNS_COOKIE_LIFE_S
 assert PKARR_PAYLOAD_BYTES == 1_072 < DNS_TCP_MESSAGE_BYTES

@@ -14,16 +14,17 @@ DNSSEC_SPREAD_S: Final = 10 * 86_400
 # A signature is renewed when its remaining validity drops below this.
 DNSSEC_REFRESH_S: Final = 10 * 86_400
 
-# Signatures that will be due within this time are renewed in the same batch.
+# When signatures are renewed, those that would become due within this time are renewed along with them.
 DNSSEC_RENEW_AHEAD_S: Final = 21_600
 
-# The longest safe SOA EXPIRE for a signed zone. A secondary's copy then expires before its signatures do.
+# The longest safe SOA EXPIRE for a signed zone. Up to this value, a secondary that cannot refresh the zone
+# stops serving it before the signatures expire.
 DNSSEC_EXPIRE_S: Final = DNSSEC_REFRESH_S - 86_400
 
 # Signatures are backdated by this much, because a validator's clock may be slow.
 DNSSEC_INCEPTION_S: Final = 3_600
 
-# Warnings begin this long before the signatures expire in a zone that was signed elsewhere (presigned).
+# For a presigned zone (one that was signed elsewhere), warnings start this long before its signatures expire.
 DNSSEC_WARN_S: Final = 3 * 86_400
 
 # --- Key rollovers --------------------------------------------------------------------------------
@@ -53,7 +54,8 @@ DNSSEC_DS_CHECK_MS: Final = 21_600_000
 DNSSEC_LIFETIME_MIN_S: Final = 14 * 86_400
 DNSSEC_LIFETIME_MAX_S: Final = 100 * 366 * 86_400
 
-# The interval between queries to a parent zone's servers starts at the minimum and doubles each time.
+# While a rollover waits for the parent zone, the parent's servers are polled. The interval starts at the
+# minimum and doubles up to the maximum.
 DNSSEC_PARENT_MIN_S: Final = 600
 DNSSEC_PARENT_MAX_S: Final = 3_600
 
@@ -100,7 +102,7 @@ DNSSEC_ONLINE_STEP_S: Final = 86_400
 # Each process caches this many online signatures, which use at most 25 MB.
 DNSSEC_ONLINE_CACHE: Final = 32_768
 
-# Answers from a pkarr origin (a domain that serves pkarr packets) are cached by resolvers at most this long.
+# The TTL of answers from a pkarr origin (a domain that serves pkarr packets) is capped at this value.
 DNSSEC_ONLINE_MAX_TTL_S: Final = 86_400
 
 # Each UDP worker caches this many signed replies with their pkarr packets, which use at most 15 MB.

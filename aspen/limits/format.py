@@ -25,8 +25,8 @@ DNS_NAME_POINTERS: Final = 127
 # At most this many CNAME records are followed in one answer.
 DNS_CNAME_CHAIN: Final = 8
 
-# Maximum length in wire format of a pkarr origin, the domain under which pkarr keys are served. The limit
-# leaves room for a key and for labels below the key.
+# Maximum length in wire format of a pkarr origin, the domain under which pkarr keys are served. Names have
+# the form `<labels>.<key>.<origin>`, so the limit leaves room for the key and the labels before it.
 DNS_ORIGIN_BYTES: Final = 101
 
 # Maximum size of the precomputed DNS answers that are stored with one pkarr packet.
@@ -71,8 +71,8 @@ KV_COMMAND_BYTES: Final = 2 * 1_048_576
 # Maximum total size of the keys and values in one page of a scan, or in a transaction's result.
 KV_SCAN_BYTES: Final = 8 * 1_048_576
 
-# One range deletion removes at most this many keys and this many bytes of values, but always at least one
-# key.
+# One range deletion stops once it has removed this many keys or this many bytes of values. The next command
+# removes the remaining keys.
 KV_DELETE_RANGE_KEYS: Final = 1_000
 KV_DELETE_RANGE_BYTES: Final = 8 * 1_048_576
 
@@ -84,7 +84,8 @@ KV_HISTORY_BYTES: Final = 128 * 1_048_576
 # Each change counts this many additional bytes towards the size of the history.
 KV_HISTORY_EVENT_BYTES: Final = 64
 
-# Each command removes up to this many old changes from the history, plus two for each change that it adds.
+# Each command may remove this many old changes from the history. It may remove two more for each change that
+# it adds, so that removal keeps up with growth.
 KV_HISTORY_COLLECT: Final = 64
 
 # Maximum length of an idempotency key.
@@ -171,8 +172,9 @@ ZONE_COLLECT_NAMES: Final = 2_000
 ZONE_CHANGES: Final = 1_000
 ZONE_CHANGES_BYTES: Final = 4 * 1_048_576
 
-# A large signed zone retains more diffs, to cover several days of re-signing. It gets one additional diff for
-# every 100 records, and its size limit is raised to 256 bytes per record.
+# A large signed zone retains more diffs, to cover several days of re-signing. Despite their names, these two
+# values are ratios. The first is the number of records in the zone for each additional diff. The second is
+# the size limit in bytes per record, which applies if the result exceeds `ZONE_CHANGES_BYTES`.
 ZONE_SIGNED_CHANGES: Final = 100
 ZONE_SIGNED_CHANGES_BYTES: Final = 256
 
@@ -182,7 +184,8 @@ ZONE_DIFFERENCE_RECORDS: Final = 5_000
 # Maximum length of the stored reason why the refresh of a secondary zone failed.
 ZONE_REFRESH_ERROR_CHARS: Final = 400
 
-# Maximum length of an author in the zone history. A TSIG key name fits even if every octet is escaped.
+# Maximum length of an author in the zone history. The author can be the name of a TSIG key, which fits even
+# if every octet is escaped.
 HISTORY_AUTHOR_CHARS: Final = 2_048
 
 # A new signature that expires sooner than this is rejected, because the signer's clock must have been wrong.

@@ -12,7 +12,8 @@ TOKEN_RESOURCES: Final = 64
 TOKEN_MAX_LIFETIME_S: Final = 10 * 366 * 86_400
 # The tokens of running requests are revalidated at this interval.
 TOKEN_CHECK_S: Final = 1
-# A denied admin request is logged once for each local user or proxy header. At most this many are logged.
+# Denied admin requests are logged once for each sender, which is identified by its local user ID or by a
+# proxy header. After this many senders, further denials are not logged.
 ADMIN_DENIALS_LOGGED: Final = 100
 
 # --- Connections -------------------------------------------------------------------------------
@@ -41,7 +42,8 @@ HTTP_BODY_MS: Final = 10_000
 HTTP_BODY_BYTES_PER_S: Final = 10_000
 # A client that reads none of its response for this long is disconnected.
 HTTP_SEND_MS: Final = 60_000
-# Idle timeout between requests. It exceeds the 600 seconds for which load balancers keep connections open.
+# Idle timeout between requests. Load balancers keep idle connections for up to 600 seconds, and this timeout
+# is longer so that the load balancer is the side that closes them.
 HTTP_KEEPALIVE_MS: Final = 620_000
 # If a client half-closes after incomplete headers, the parser gets this long to report an error.
 HTTP_PARSER_GRACE_MS: Final = 10
@@ -79,13 +81,14 @@ HTTP_FAST_PUT_CACHE_SIZE: Final = 1_024
 
 # Maximum number of concurrent streams per connection (RFC 9113 §6.5.2).
 HTTP2_STREAMS: Final = 100
-# Burst size and sustained rate of stream resets per connection. Each completed response allows one more.
+# Burst size and sustained rate of stream resets per connection. Each completed response entitles the client
+# to one additional reset.
 HTTP2_RESETS: Final = 200
 HTTP2_RESETS_PER_S: Final = 50
-# Header blocks up to this size are decoded, so that oversized headers fail only their own stream. A larger
-# block fails the whole connection.
+# Header blocks up to this size are decoded even if they exceed the limits for a request, so that only their
+# own stream fails. A larger block fails the whole connection.
 HTTP2_HEADER_BLOCK_BYTES: Final = 262_144
-# The same limit after decompression, counting 32 bytes of overhead per field.
+# Maximum size of a header block after decompression, counting 32 bytes of overhead per field.
 HTTP2_HEADER_LIST_BYTES: Final = 524_288
 # A request waits this long for a small body before its handler starts.
 HTTP2_BODY_WAIT_MS: Final = 50
@@ -93,7 +96,8 @@ HTTP2_BODY_WAIT_MS: Final = 50
 HTTP2_SEND_BUFFER_BYTES: Final = 65_536
 # Maximum unsent data across all streams of a listener. Above it, the longest-stalled stream is reset.
 HTTP2_UNSENT_BYTES: Final = 128 * 1_048_576
-# A single stream counts for at most this share of HTTP2_UNSENT_BYTES, so that a large export isn't reset.
+# A single stream counts for at most this share of HTTP2_UNSENT_BYTES. Otherwise one large response, such as
+# an export, could exceed the limit by itself and be reset.
 HTTP2_UNSENT_STREAM_SHARE: Final = 1 / 8
 # Maximum number of PING, SETTINGS, WINDOW_UPDATE and empty DATA frames between two requests.
 HTTP2_IDLE_FRAMES: Final = 1_000

@@ -36,7 +36,7 @@ KV_SCAN_DEFAULT: Final = 1_000
 KV_SCAN_MAX: Final = 10_000
 # One request counts at most this many keys.
 KV_COUNT_MAX: Final = 100_000
-# A scan yields to the event loop after this many keys or bytes. A value above the size limit is read alone.
+# A scan yields to the event loop after this many keys or bytes. A larger value gets a slice of its own.
 KV_SLICE_KEYS: Final = 200
 KV_SLICE_BYTES: Final = 262_144
 # A stale read with `min_revision` waits at most this long for the replica to catch up.
@@ -44,8 +44,8 @@ KV_MIN_REVISION_MS: Final = 4_000
 
 # --- Restore and import -----------------------------------------------------------------------
 
-# Restoring a backup advances the revision and the log index by this much. That is more than the restore can
-# have lost, so no number is used twice.
+# Restoring a backup advances the revision and the log index by this much. The gap exceeds the number of
+# writes that can have happened since the backup, so no revision or index is ever used twice.
 ROLLBACK_GAP: Final = 10_000_000_000
 # The store remembers this many such gaps.
 ROLLBACKS_KEPT: Final = 64

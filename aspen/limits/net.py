@@ -30,11 +30,12 @@ RELAY_HEARTBEAT_MS: Final = 4_000
 
 # --- NAT relay: client ----------------------------------------------------------------------------
 
-# The backoff for reconnecting to a NAT relay stays in this range. The maximum is low enough for a client to
-# reconnect before the QUIC connections that pass through the relay time out.
+# The backoff for reconnecting to a NAT relay stays in this range. The maximum is kept low, so that a client
+# reconnects before its relayed QUIC connections time out.
 RELAY_RECONNECT_MIN_MS: Final = 100
 RELAY_RECONNECT_MAX_MS: Final = 3_000
-# If a NAT relay reports that a peer isn't connected, the other relays are preferred for that peer this long.
+# After a NAT relay reports that a peer isn't connected to it, dials to that peer prefer other relays for this
+# long.
 RELAY_PEER_ABSENT_MS: Final = 10_000
 # A client remembers such reports for at most this many peers.
 RELAY_ABSENT_PEERS: Final = 1_024
@@ -68,7 +69,7 @@ NET_REFUSAL_LOG_MS: Final = 60_000
 
 # --- Two processes with the same identity key (see `aspen.net.duplicates`) ------------------------
 
-# The first process counts as alive if it still sends something this long after the second one appeared.
+# If the first process still sends something this long after the second one appeared, it counts as alive.
 NET_DUPLICATE_ALIVE_MS: Final = 500
 # If the first process does not respond within this time, the second one replaces it.
 NET_DUPLICATE_WAIT_MS: Final = 2_000
@@ -87,7 +88,8 @@ DIAL_NEXT_MS: Final = 250
 # If there is no direct connection after this long, the peer is also dialled through a NAT relay.
 NET_RELAY_AFTER_MS: Final = 300
 # While a peer is reached through a NAT relay, direct dials are retried at an interval that doubles from the
-# minimum to the maximum. Many NATs keep a mapping for only 30 s, although RFC 4787 §4.3 requires more.
+# minimum to the maximum. The maximum is below 30 s because many NATs forget a mapping after that time, even
+# though RFC 4787 §4.3 requires them to keep it longer.
 NET_PROBE_MIN_MS: Final = 1_000
 NET_PROBE_MAX_MS: Final = 25_000
 # The timer that starts those retries fires at this interval.
@@ -121,8 +123,8 @@ NET_STREAM_BATCH_BYTES: Final = 65_536
 
 # Datagrams of this size fit on every network path that supports QUIC (RFC 9000 §14.1).
 NET_DATAGRAM_BYTES: Final = 1_200
-# Datagrams on loopback can be larger. They are limited because aioquic encodes stream data lengths in 14
-# bits.
+# Datagrams on loopback can be larger. This is the most that aioquic supports, because it encodes the length
+# of stream data in 14 bits.
 NET_LOOPBACK_DATAGRAM_BYTES: Final = 16_384
 # Stateless resets are limited to this rate.
 NET_RESETS_PER_S: Final = 100

@@ -11,7 +11,8 @@ REQUEST_ID_CHARS: Final = 64
 # Sustained rate and burst size of the requests that one node traces through the cluster.
 TRACES_PER_S: Final = 20
 TRACES_BURST: Final = 100
-# A trace's request ID can arrive before the log entry that it belongs to. At most this many IDs are buffered.
+# The ID of a traced request can arrive before the Raft log entry that it belongs to. At most this many IDs
+# are buffered until their entries arrive.
 TRACES_WAITING: Final = 1_024
 # By default, operations that take longer than this are logged as slow.
 SLOW_OPERATION_MS: Final = 1_000
@@ -32,14 +33,15 @@ PROFILE_FRAMES: Final = 64
 PROFILE_FETCH_TIMEOUT_MS: Final = 15_000
 # Maximum size of a profile sent between members.
 PROFILE_BYTES: Final = 32 * 1_048_576
-# Maximum number of distinct stacks. Further ones are counted without their frames.
+# Maximum number of distinct stacks in a profile. For further stacks, only the innermost frame is kept.
 PROFILE_STACKS: Final = 20_000
 
 # --- Health checks -----------------------------------------------------------------------------
 
 # The writer is considered stuck if one transaction takes longer than this.
 WRITER_STUCK_MS: Final = 60_000
-# Above these percentages of the disk or the LMDB map, the node is degraded and unhealthy, respectively.
+# The node is degraded when the disk or the LMDB map is fuller than the first percentage, and unhealthy when
+# it is fuller than the second.
 DISK_WARN_PERCENT: Final = 80
 DISK_UNHEALTHY_PERCENT: Final = 95
 # The node is degraded when its certificate expires within 14 days or within a quarter of its lifetime,
@@ -48,7 +50,8 @@ CERTIFICATE_WARN_S: Final = 14 * 86_400
 CERTIFICATE_WARN_FRACTION: Final = 1 / 4
 # The node is unhealthy after this long without a leader. An election takes less time.
 LEADERLESS_MS: Final = 15_000
-# Above these percentages of the file descriptor limit, the node is degraded and unhealthy, respectively.
+# The node is degraded when it uses more than the first percentage of its file descriptor limit, and unhealthy
+# when it uses more than the second.
 FILES_WARN_PERCENT: Final = 80
 FILES_UNHEALTHY_PERCENT: Final = 95
 # A health check names at most this many zones, and counts the rest.
@@ -63,7 +66,8 @@ SERVICE_PROBE_MS: Final = 1_000
 SERVICE_PROBE_RETRY_MS: Final = 100
 # The status line is updated at this interval.
 SERVICE_STATUS_MS: Final = 1_000
-# During a slow start or stop, the node asks systemd at this interval to extend its timeout by two intervals.
+# During a slow start or stop, the node asks systemd for more time at this interval. Each request extends the
+# timeout by twice the interval.
 SERVICE_EXTEND_MS: Final = 5_000
 # Maximum total extension for a start or a stop.
 SERVICE_MAX_EXTENSION_MS: Final = 1_800_000
@@ -75,7 +79,7 @@ ADDRESS_LOG_MS: Final = 60_000
 
 # --- Configuration and state files -------------------------------------------------------------
 
-# Maximum size of a TOML configuration file or of joined.toml.
+# Maximum size of a TOML configuration file. This includes joined.toml, which a node writes when it joins.
 CONFIG_FILE_BYTES: Final = 1_048_576
 # Maximum length of a string in a configuration file, an environment variable or a flag.
 CONFIG_TEXT_CHARS: Final = 8_192

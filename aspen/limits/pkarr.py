@@ -10,7 +10,8 @@ from aspen.limits.format import PKARR_PUT_BATCH
 PKARR_FUTURE_MS: Final = 300_000
 # By default, a packet expires this long after it was last published.
 PKARR_RETENTION_MS: Final = 7 * 86_400_000
-# If an identical packet is republished within the first tenth of its lifetime, nothing is written.
+# If an identical packet is republished within the first tenth of its lifetime, nothing is written. The leader
+# also checks for expired packets this many times per lifetime.
 PKARR_RENEW_DIVISOR: Final = 10
 # The interval between the leader's checks for expired packets is clamped to this range.
 PKARR_EXPIRE_MIN_MS: Final = 100
@@ -35,17 +36,21 @@ PKARR_VERIFIER_BACKOFF_MS: Final = 10_000
 
 # The default of the setting `max_packets`.
 PKARR_MAX_PACKETS: Final = 10_000_000
-# The default of the setting `max_mib`. Even with its headroom, it is less than half of `LMDB_MAP_BYTES`.
+# The default of the setting `max_mib`. This size plus the headroom (see below) is less than half of
+# `LMDB_MAP_BYTES`.
 PKARR_MAX_MIB: Final = 8_192
-# The *headroom* is the amount by which the store may exceed those settings while the leader evicts packets.
-# It is a tenth of `max_packets` and twice `max_mib`, but at least the minimum. The headroom in bytes is large
-# because LMDB pages that were two thirds full can split until they are only a quarter full. Unused space
-# alone can therefore make the table 2.7 times as large.
+# The *headroom* is the amount by which the store may exceed those two settings while the leader evicts
+# packets. The headroom in packets is a tenth of `max_packets`, and the headroom in bytes is twice `max_mib`.
+# Neither is less than its minimum below.
+#
+# The headroom in bytes is large because the table can grow without gaining any data. LMDB pages that were two
+# thirds full can split until they are only a quarter full, which makes the table 2.7 times as large.
 PKARR_HEADROOM_DIVISOR: Final = 10
 PKARR_HEADROOM_BYTES_FACTOR: Final = 2
 PKARR_HEADROOM_MIN_PACKETS: Final = 4_096
 PKARR_HEADROOM_MIN_BYTES: Final = 2 * 1024**2
-# Unused space in pages may take up this share of the headroom in bytes before packets are evicted.
+# Once the table has used this share of its headroom in bytes, packets are evicted even if the table's pages
+# are mostly empty.
 PKARR_HEADROOM_GAP_SHARE: Final = 7 / 8
 # While the store is full, new keys are rate-limited per client address and per network. Each value is a pair
 # of the rate per second and the burst size.
@@ -54,7 +59,8 @@ PKARR_HEADROOM_NETWORK_RATE: Final = (40, 400)
 # The store counts as far from its limits while it has room for this many more packets and bytes.
 PKARR_FAR_PACKETS: Final = 100_000
 PKARR_FAR_BYTES: Final = 1024**3
-# The leader checks the size of the store at these intervals, depending on whether it is far from its limits.
+# The leader checks the size of the store at the first interval while the store is far from its limits, and at
+# the second interval otherwise.
 PKARR_CAPACITY_FAR_MS: Final = 1_000
 PKARR_CAPACITY_NEAR_MS: Final = 50
 
@@ -62,15 +68,18 @@ PKARR_CAPACITY_NEAR_MS: Final = 50
 
 # When the table exceeds this multiple of `max_mib`, the leader samples packets to estimate their total size.
 PKARR_OVERSIZE_FACTOR: Final = 1.25
-# It then evicts packets until that size is at most this share of `max_mib`.
+# The leader then evicts packets until their total size is at most this share of `max_mib`. The share is how
+# full LMDB's pages normally are.
 PKARR_PAGE_FILL: Final = 2 / 3
 # The sample contains this many packets, or up to twice as many.
 PKARR_SAMPLED_PACKETS: Final = 4_096
-# A new sample is taken when the table has changed by 1%.
+# A new sample is taken when the table has changed by its size divided by this value (1%).
 PKARR_RESAMPLE_DIVISOR: Final = 100
-# The first key from a client network is not evicted while it is among the newest 10% of all keys.
+# The first key from each client network is protected from eviction while it is among the newest keys. Their
+# number is the number of all keys divided by this value (10%).
 PKARR_NEWCOMER_DIVISOR: Final = 10
-# In the eviction ranking, the newest key weighs this many times as much as the oldest.
+# Keys are weighted by age when they are ranked for eviction. This is the ratio of the newest key's weight to
+# the oldest key's.
 PKARR_NEWEST_WEIGHT: Final = 64
 # An eviction scan reads this many keys per transaction from the list of evictable keys.
 PKARR_EVICTION_PAGE: Final = 512
@@ -78,7 +87,7 @@ PKARR_EVICTION_PAGE: Final = 512
 PKARR_EVICTED_PER_SCAN: Final = 1_000_000
 # After a scan, the leader waits for this multiple of the scan's duration.
 PKARR_EVICTION_IDLE_FACTOR: Final = 1
-# While the table exceeds `max_mib`, one command evicts at most 1% of the packets.
+# While the table exceeds `max_mib`, one command evicts at most the packet count divided by this value (1%).
 PKARR_EVICTION_STEP_DIVISOR: Final = 100
 # Evictions are logged at most once per this interval.
 PKARR_EVICTION_LOG_MS: Final = 60_000
@@ -127,7 +136,8 @@ DHT_LOOKUP_QUERIES: Final = 128
 DHT_LOOKUP_CANDIDATES: Final = 256
 # At most this many contacts are used from one response.
 DHT_CONTACTS_PER_ANSWER: Final = 20
-# The client trusts a report of its public address once this many nodes agree on it.
+# The client trusts a report of its public address once this many nodes agree on it. The same number limits
+# how many different reported addresses are tracked.
 DHT_ADDRESS_REPORTERS: Final = 5
 # At most this many lookups run concurrently. Further ones are rejected.
 DHT_LOOKUPS: Final = 64
@@ -154,7 +164,7 @@ DHT_NEGATIVE_MS: Final = 30_000
 # The default and the maximum of the setting `dht_publish_per_sec`.
 DHT_PUBLISH_PER_S: Final = 60
 DHT_PUBLISH_MAX_PER_S: Final = 1_000
-# At most this many seconds' worth of publications may be in progress concurrently.
+# The number of concurrent publications is limited to the publication rate multiplied by this time.
 DHT_PUBLISH_OVERLAP_S: Final = 8
 # The publication queue has one *lane* for each priority. Each lane holds at most this many packets.
 DHT_PUBLISH_LANE_SIZE: Final = 8_192
@@ -162,12 +172,13 @@ DHT_PUBLISH_LANE_SIZE: Final = 8_192
 DHT_PUBLISH_BORROW_MS: Final = 1_000
 # If a busy event loop delays publications, the publisher makes up for at most this much lost time.
 DHT_PUBLISH_CATCH_UP_MS: Final = 250
-# Repeated PUTs of an identical packet are published in a burst of this size, and then once per interval.
+# If a client keeps sending an identical packet, the first `DHT_REPEAT_BURST` copies are published. After
+# that, one copy is published every `DHT_REPEAT_MS`.
 DHT_REPEAT_BURST: Final = 5
 DHT_REPEAT_MS: Final = 10_000
 # `PUT /{key}` responds within this time, because pkarr's clients time out after two seconds.
 DHT_REPORT_MS: Final = 1_500
-# This much of that time is reserved for storing the packet on the nodes that the lookup has found so far.
+# The last part of `DHT_REPORT_MS` is reserved for storing the packet on the DHT nodes found so far.
 DHT_REPORT_STORE_MS: Final = 400
 
 # --- Republishing to the DHT ------------------------------------------------------------------
@@ -178,11 +189,11 @@ DHT_ITEM_LIFE_MS: Final = 7_200_000
 DHT_REPUBLISH_MS: Final = DHT_ITEM_LIFE_MS // 2
 # A round skips packets that this node has published within this time.
 DHT_REPUBLISH_SKIP_MS: Final = 300_000
-# A round may have this many seconds' worth of publications unfinished at a time.
+# A round's unfinished publications are limited to the publication rate multiplied by this time.
 DHT_REPUBLISH_PENDING_S: Final = 20
 # The leader saves the round's progress to the Raft log at this interval.
 DHT_REPUBLISH_SAVE_MS: Final = 10_000
-# A new leader saves more often: the interval is at most a quarter of the time since it became the leader.
+# A new leader saves more often. Its interval is at most its time as the leader divided by this value.
 DHT_REPUBLISH_SAVE_DIVISOR: Final = 4
 # The leader queues more packets for the round at this interval.
 DHT_REPUBLISH_TICK_MS: Final = 1_000

@@ -32,15 +32,17 @@ RAFT_UNCOMMITTED_BYTES: Final = 64 * 1_048_576
 # Maximum size of the committed entries that are handed to the state machine at a time.
 RAFT_COMMITTED_BYTES_PER_READY: Final = 4 * 1_048_576
 
-# The leader delays a message that only carries the commit index this long, in case an append can carry it.
+# The leader delays a message that only announces a new commit index by this long. If an append follows in the
+# meantime, the append carries the commit index and the message is saved.
 RAFT_COMMIT_NOTICE_MS: Final = 5
 
-# That delay doesn't apply to a follower that has forwarded a request within this time.
+# That delay doesn't apply to a follower that has forwarded a request within this time, because the follower's
+# client is probably waiting for the commit.
 RAFT_COMMIT_NOTICE_BYPASS_MS: Final = 1_000
 
 # At most this many appends may be queued for the disk. A full queue also delays heartbeats, so the limit must
-# exceed what a busy node produces during one slow fsync. The size of the queue in bytes is bounded by the
-# limits on uncommitted and in-flight bytes.
+# exceed what a busy node produces during one slow fsync. The queue needs no limit in bytes, because
+# `RAFT_UNCOMMITTED_BYTES` and `RAFT_INFLIGHT_BYTES` already bound its size.
 RAFT_BATCHES_IN_FLIGHT: Final = 8_192
 
 # --- Proposals and reads -------------------------------------------------------------------------
@@ -52,7 +54,7 @@ RAFT_PENDING_READS: Final = 8_192
 # At most this many proposals are batched into one message.
 RAFT_PROPOSAL_BATCH: Final = 512
 
-# A write times out after this long. If it had been proposed, its outcome is unknown.
+# A write times out after this long. If it was already proposed by then, it may or may not be committed.
 RAFT_PROPOSE_MS: Final = 4_000
 
 # A write that has waited this long for a leader is proposed only if its client is still connected.
@@ -69,8 +71,8 @@ RAFT_READ_RETRY_MS: Final = 500
 
 # --- The disk and the writer thread --------------------------------------------------------------
 
-# The disk counts as stalled when a write or fsync takes this multiple of the minimum election timeout, and at
-# least `DISK_STALL_MIN_MS`.
+# The disk counts as stalled when a write or fsync takes `DISK_STALL_ELECTIONS` times the minimum election
+# timeout, or `DISK_STALL_MIN_MS` if that is longer.
 DISK_STALL_ELECTIONS: Final = 3
 DISK_STALL_MIN_MS: Final = 2_000
 
@@ -141,8 +143,8 @@ CONTROL_POLL_MS: Final = 5
 RAFT_LOG_KEEP_ENTRIES: Final = 20_000
 RAFT_LOG_KEEP_BYTES: Final = 256 * 1_048_576
 
-# The log is compacted by deleting whole segment files. A segment may always grow to half this many entries,
-# even if few entries are retained.
+# The log is compacted by deleting whole segment files, so a segment holds only a fraction of the retained
+# entries. To avoid tiny files, the entry limit of a segment is never lower than half of this value.
 RAFT_COMPACT_ENTRIES: Final = 512
 
 # A new segment file is started when the current one reaches this size.

@@ -16,7 +16,7 @@ LMDB_MAP_BYTES: Final = 64 * 1024**3
 # Maximum number of concurrent read transactions.
 LMDB_READERS: Final = 512
 
-# Size of LMDB's lock file: a header of 192 bytes that includes the first reader, and 64 for each further one.
+# Size of LMDB's lock file. Its 192-byte header includes the first reader's slot. Further slots take 64 bytes.
 LMDB_READERS_BYTES: Final = (LMDB_READERS - 1) * 64 + 192
 
 # Maximum number of tables (named databases).
@@ -66,13 +66,15 @@ RENEWAL_MERGE_MAX_ROWS: Final = 250_000
 # When the journal has this many rows, further renewals are written directly to the packet table.
 RENEWAL_JOURNAL_ROWS: Final = 400_000
 
-# The renewal of a packet older than this also bypasses the journal, so that DNS and expiry rarely need it.
+# If the stored packet is older than this, its renewal also bypasses the journal. A packet with a renewal in
+# the journal is therefore rarely about to expire, so DNS lookups and expiry rarely have to read the journal.
 RENEWAL_DEFER_AGE_MS: Final = PKARR_RETENTION_MS - 86_400_000
 
 # Each renewal advances a running merge by this many steps. Merging a row takes up to four steps.
 RENEWAL_MERGE_STEPS: Final = 8
 
-# Each transaction that contains renewals advances the merge by this many additional steps.
+# Each transaction that contains renewals advances the merge by this many additional steps. The merge also
+# uses this value as its batch size when it reads or deletes journal rows, which take one step each.
 RENEWAL_MERGE_MIN_STEPS: Final = 128
 
 # At most this many rows are indexed, sorted or skipped without yielding.

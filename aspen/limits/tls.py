@@ -11,7 +11,7 @@ TCP_ACCEPT_BATCH: Final = 128
 # At most this many connections of one listener are served in one event loop iteration.
 TCP_POLL_BATCH: Final = 256
 # TCP keepalive: the idle time before the first probe, the interval between probes, and the number of
-# unanswered probes that close the connection. The idle time is longer than iroh keeps an idle connection.
+# unanswered probes that close the connection. iroh closes its idle connections before the first probe is due.
 TCP_KEEPALIVE_IDLE_S: Final = 120
 TCP_KEEPALIVE_INTERVAL_S: Final = 10
 TCP_KEEPALIVE_PROBES: Final = 3
@@ -65,7 +65,7 @@ ACME_RENEW_FRACTION: Final = 1 / 3
 # A certificate whose lifetime is shorter than this is instead renewed when half of its lifetime remains.
 ACME_SHORT_LIFETIME_S: Final = 10 * 86_400
 ACME_RENEW_SHORT_FRACTION: Final = 1 / 2
-# Even if the CA suggests a later time, renewal starts when this fraction of the lifetime remains.
+# If the CA suggests a renewal time, renewal starts at the latest when this fraction of the lifetime remains.
 ACME_RENEW_LATEST_FRACTION: Final = 0.3
 # The CA's renewal information (ARI, RFC 9773) is polled at this interval, unless the CA requests another
 # interval. A requested interval is clamped to the minimum and maximum.

@@ -6,8 +6,8 @@ from aspen.limits.format import SETTING_NAME_BYTES, ZONE_RECORDS, ZONE_STAGES
 
 # --- Outgoing zone transfers ----------------------------------------------------------------------
 
-# A node serves this many transfers concurrently. A further request waits this long for a free slot. If there
-# is none, it gets SERVFAIL, so that the secondary retries.
+# A node serves at most `DNS_TRANSFERS` transfers concurrently. A further request waits for a free slot for up
+# to `DNS_TRANSFER_WAIT_MS`. It then gets SERVFAIL, which makes the secondary retry.
 DNS_TRANSFERS: Final = 16
 DNS_TRANSFER_WAIT_MS: Final = 5_000
 
@@ -46,7 +46,8 @@ DNS_REFUSED_RECORD_CHARS: Final = 120
 # A node remembers this many updates, so that it doesn't apply a retransmission again.
 DNS_UPDATES_REMEMBERED: Final = 4_096
 
-# An unsigned update is remembered only briefly, because it can be identified only by its sender and content.
+# An unsigned update is remembered only briefly. It is identified only by its sender and content, so a
+# deliberate repetition would look like a retransmission.
 DNS_UPDATES_UNSIGNED_MS: Final = 15_000
 
 # A signed update is remembered for as long as its signature can be valid, which is twice `TSIG_FUDGE_S`.
@@ -139,8 +140,9 @@ ZONE_DIFF_COMMAND_RECORDS: Final = 40_000
 # Maximum total size of the stored records of all names that one command changes.
 ZONE_REWRITTEN_BYTES: Final = 8 * 1_048_576
 
-# A change that doesn't fit in one command is applied by rewriting the whole zone. These are the maximum size
-# of such a zone, and the number of attempts if concurrent changes interfere.
+# A change that doesn't fit in one command is applied by rewriting the whole zone. Only zones of up to
+# `ZONE_REWRITE_RECORDS` records can be rewritten. If concurrent changes interfere, the rewrite is attempted
+# up to `ZONE_REWRITE_TRIES` times.
 ZONE_REWRITE_RECORDS: Final = 100_000
 ZONE_REWRITE_TRIES: Final = 3
 
@@ -163,10 +165,11 @@ ZONE_IMPORT_BYTES: Final = 512 * 1_048_576
 # An upload fails if the client sends no data for this long.
 ZONE_IMPORT_IDLE_MS: Final = 60_000
 
-# While an import is being signed, empty chunks at this interval keep it from expiring.
+# While an import is being signed, empty chunks are sent at this interval so that its stage doesn't expire.
 ZONE_STAGE_KEEPALIVE_MS: Final = 10_000
 
-# A chunk is retried this many times, after this delay, if its outcome is unknown or there is no leader.
+# If a chunk's outcome is unknown or there is no leader, the chunk is retried this many times, with this
+# delay.
 ZONE_STAGE_RETRIES: Final = 20
 ZONE_STAGE_RETRY_MS: Final = 250
 
@@ -197,7 +200,7 @@ ZONE_FILE_WARNINGS: Final = 50
 # One response lists at most this many zones, or names of a zone.
 ZONE_PAGE: Final = 1_000
 
-# A page of records ends after the name that brings it to this many records.
+# A page of records ends once it has this many records. The records of one name are never split across pages.
 ZONE_PAGE_RECORDS: Final = 20_000
 
 # Long loops over zones, names or RRsets yield to the event loop after this many items.
@@ -271,7 +274,8 @@ ZONE_REFRESH_BACKOFF_MAX_MS: Final = 300_000
 # The minimum interval between scheduled refreshes, regardless of the SOA timers.
 ZONE_REFRESH_MIN_S: Final = 2
 
-# After a state change, the scan for zones that are due waits this long, so that it covers later changes too.
+# After the replicated state changes, the scan for zones that are due for a refresh is delayed by this long.
+# One scan then covers several changes.
 ZONE_REFRESH_DELAY_MS: Final = 50
 
 # After scanning all zones, sleep for this multiple of the scan's duration.
@@ -280,7 +284,7 @@ ZONE_SCAN_IDLE_FACTOR: Final = 10
 # The delay before retrying a refresh that failed because of this cluster rather than the primary.
 ZONE_REFRESH_RETRY_MS: Final = 1_000
 
-# The metrics report the age of this many secondary zones, choosing the least recently refreshed.
+# The metrics report the age of at most this many secondary zones: those that were refreshed least recently.
 METRICS_SECONDARY_ZONES: Final = 100
 
 # --- The catalog zone -----------------------------------------------------------------------------
@@ -296,16 +300,16 @@ CATALOG_CHANGES: Final = 1_000
 # History entries are retained for this long.
 HISTORY_MS: Final = 90 * 86_400_000
 
-# The size limits of one zone's history. They leave room for several changes of the maximum size, and may be
-# exceeded to retain an import or a deletion from the last week.
+# The size limits of one zone's history. They leave room for several changes of the maximum size. A history
+# may exceed them in order to retain a zone import or zone deletion from the last week.
 HISTORY_ZONE_ENTRIES: Final = 10_000
 HISTORY_ZONE_BYTES: Final = 16 * 1_048_576
 
 # The size limit of all zones' histories together.
 HISTORY_BYTES: Final = 512 * 1_048_576
 
-# Copies of replaced and deleted zones are retained for this long, up to this many records in total. A zone of
-# the maximum size fits.
+# Copies of replaced and deleted zones are retained for this long, up to this many records in total. The total
+# is enough for one zone of the maximum size.
 HISTORY_COPY_RETENTION_MS: Final = 7 * 86_400_000
 HISTORY_COPY_RECORDS: Final = ZONE_RECORDS
 
@@ -322,11 +326,12 @@ HISTORY_SHOWN_RECORDS: Final = 100
 # `aspen zone log` truncates a change's records to this width.
 HISTORY_ROW_CHARS: Final = 80
 
-# An undo, or a change with `expected` records, is retried for this long if concurrent changes interfere.
+# If concurrent changes interfere with an undo, it is retried for this long. The same applies to a change that
+# has `expected` records as a precondition.
 UNDO_RETRY_MS: Final = 30_000
 
 # These relations must hold however the values above are tuned.
-assert DNS_UPDATES_REMEMBERED_MS >= 2_000 * TSIG_FUDGE_S
+assert DNS_UPDATES_REMEMBERED_MS >= 2_000 * TSIG_FUDGE_S  # Twice the fudge, in milliseconds.
 assert TSIG_KEY_NAME_CHARS + 8 < SETTING_NAME_BYTES
 # Each transfer in the two AXFR pools uses up to three stages (records, signatures and NSEC3). Some stages
 # must remain for imports.

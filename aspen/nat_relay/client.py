@@ -2,7 +2,7 @@
 
 A NAT relay forwards QUIC datagrams, over WebSocket, between nodes that cannot reach each other directly. A
 node stays connected to all its relays, so that peers can reach it through any of them. Each dial chooses one
-relay. A relay that recently reported the peer as not connected is tried last.
+relay. A relay is tried last if it recently reported that the peer is not connected to it.
 """
 
 from __future__ import annotations
@@ -231,6 +231,7 @@ class RelayPool(Relays):
 
     def use(self, urls: Sequence[core.RelayUrl]) -> None:
         """Connect to the first `RELAY_URLS` relays in `urls`, and disconnect from all others."""
+        # `_local` has at most one entry, the relay in this process, which needs no client.
         selected = {url.websocket: url for url in urls if url.websocket not in self._local}
         selected = dict(list(selected.items())[: limits.RELAY_URLS])
         for relay in self._clients.keys() - selected.keys():
@@ -290,6 +291,7 @@ class RelayPool(Relays):
         announced = self.get_announced_relay(endpoint_id)
         now = time.monotonic()
 
+        # False sorts first: prefer relays where the peer isn't absent, then the relay that it announced.
         def rank(relay: str) -> tuple[bool, bool]:
             is_absent = now < self._absent_until.get((relay, endpoint_id), 0.0)
             return is_absent, relay != announced

@@ -15,15 +15,16 @@ client sends a *UDP probe* with the token from WELCOME to the relay's UDP port.
 
 **Authentication.** A client signs the relay's random nonce and the relay's name with its identity key, so the
 proof cannot be replayed later or at another relay. For this to work, the relay must know its own names
-without trusting the client. They are either configured, or taken from its certificate and from the local
-address of the connection.
+without trusting the client. If no names are configured, the relay takes them from its certificate and from
+the local address of the connection.
 
 **Access control.** An `open` relay accepts every client. Otherwise the client's endpoint ID must be on an
 allowlist, or the client must prove that it knows a cluster secret. That proof is a MAC over the signed data
 and the signature, with a key that is derived from the secret using a dedicated context string.
 
 Clients send the MAC only to relays that request it. A malicious relay could use the MAC to guess the secret
-offline, so the secret must be long and random. Anyone with a join ticket could mount the same attack.
+offline, so the secret must be long and random. A join ticket allows the same attack, because it also contains
+a value that is derived from the secret.
 
 **Routing.** Like any network, a relay drops datagrams when a limit is exceeded, and QUIC's congestion control
 at both ends adapts. Three limits protect clients from each other:
@@ -60,8 +61,8 @@ NO_MAC: Final = bytes(MAC_BYTES)
 
 TOKEN_BYTES: Final = 16
 PROBE_MAGIC: Final = b"\x00aspen relay probe\x00"
-"""The prefix of the token in a client's UDP probe. It cannot be confused with QUIC, whose first byte is never
-zero because the fixed bit is set (RFC 9000 §17)."""
+"""The prefix of the token in a client's UDP probe. A probe cannot be confused with a QUIC packet, whose first
+byte is never zero because it contains QUIC's "fixed bit" (RFC 9000 §17)."""
 
 _CHALLENGE: Final = 1
 _PROOF: Final = 2
@@ -317,8 +318,9 @@ def parse_relay_url(setting: str, text: str) -> RelayUrl:
 def matches_relay_name(name_untrusted: str, names: Collection[str]) -> bool:
     """Return True if `name_untrusted` matches one of the relay's names.
 
-    A relay name without a port matches every port, and clients omit the default port of their scheme. A
-    wildcard such as `*.example.com` matches nothing, because other hosts may share it.
+    A relay name without a port matches every port. A client's name without a port stands for port 80 or 443,
+    because clients omit the default port. A wildcard such as `*.example.com` matches nothing, because it may
+    also cover hosts other than this relay.
     """
     host, port = _split_name(name_untrusted)
     if not host:
@@ -333,7 +335,7 @@ def _split_name(name: str) -> tuple[str, str]:
     """Split a name into its normalised host and its port, which is empty if absent."""
     host = name
     port = ""
-    may_have_port = name.startswith("[") or name.count(":") == 1
+    may_have_port = name.startswith("[") or name.count(":") == 1  # A bare IPv6 address has several colons.
     if may_have_port and (match := _PORT_SUFFIX.search(name)):
         host = name[: match.start()]
         port = match.group().removeprefix(":")

@@ -1,8 +1,8 @@
 """The NAT relay server, which is a WebSocket route (`GET /relay`, RFC 6455) on a node or in `aspen relay`.
 
-Each client has two tasks. One reads its frames and passes them to the router (`core.Hub`), and the other
-writes the frames that are queued for it, so a slow client does not delay the others. An idle client is
-pinged, and disconnected if it does not respond. A client that stops reading is disconnected after
+Each client has two tasks. One reads the client's frames and passes them to the router (`core.Hub`). The other
+writes the frames that are queued for the client, so a slow client does not delay the others. An idle client
+is pinged, and disconnected if it does not respond. A client that stops reading is disconnected after
 `HttpLimits.send_ms`.
 """
 
@@ -60,8 +60,9 @@ _OPERATION: Final = Operation(
 class ProbeListener(asyncio.DatagramProtocol):
     """Receives UDP probes and reports each one's source address to the client that owns its token.
 
-    A client behind a NAT can be reached at that address by any peer that it has sent datagrams to. The relay
-    replies only over the WebSocket, so it cannot be used to reflect traffic to a spoofed address.
+    A client behind a NAT can be reached at that address by any peer that the client has sent datagrams to.
+    The relay replies only over the WebSocket, never over UDP. A probe with a spoofed source address therefore
+    cannot make the relay send traffic to a victim.
     """
 
     def __init__(self, hub: core.Hub, sessions_by_token: Mapping[bytes, core.RelaySession]) -> None:
@@ -214,7 +215,10 @@ class RelayServer:
 
 
 def _local_names(request: Request) -> tuple[str, ...]:
-    """Return the local address that the client connected to, ignoring the untrusted Host header."""
+    """Return the relay's names based on the local address that the client connected to.
+
+    The Host header is not used, because the client controls it.
+    """
     local_address = None if request.transport is None else request.transport.get_extra_info("sockname")
     if not isinstance(local_address, tuple):
         return ()
@@ -301,8 +305,8 @@ _HEALTH: Final = Operation(
 class StandaloneRelay(MetricsPage):
     """A NAT relay that runs without a node, with routes for health checks and metrics.
 
-    As on a node, metrics are served only on a loopback address or with a token. They can have a separate
-    listener or share the relay's.
+    As on a node, metrics are served only if their listener is on a loopback address or requires a token.
+    Metrics can have a separate listener, or share the relay's listener.
     """
 
     def __init__(

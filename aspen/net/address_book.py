@@ -16,8 +16,8 @@ from aspen.identity import Address, EndpointId
 from aspen.limits import ADDRESS_BOOK_PEERS, ADDRESSES_PER_PEER
 
 AUTHENTICATED_SOURCES: Final = ("connected", "inbound")
-"""The sources that report the address of an authenticated connection. They are the most trusted, and rank
-equally, so the newer address comes first."""
+"""The sources that report the address of an authenticated connection. They are the most trusted. The two rank
+equally, so among their addresses the most recent one is dialled first."""
 _UNVERIFIED_SOURCES: Final = (
     "manual",
     "ticket",
@@ -66,7 +66,8 @@ class AddressBook:
     def add(self, endpoint_id: EndpointId, address: Address, source: str) -> None:
         """Add an address, or add the source to an existing entry and refresh its timestamp.
 
-        A full address book evicts its least trusted peer, unless `source` is trusted even less.
+        If the address book is full, adding a new peer evicts the least trusted peer. The new peer is ignored
+        instead if `source` is trusted even less than that peer's best source.
         """
         if endpoint_id not in self._peers and len(self._peers) >= ADDRESS_BOOK_PEERS:
             least_trusted = max(self._peers, key=lambda peer: _sort_key(self._peers[peer][0]))
@@ -93,7 +94,10 @@ class AddressBook:
             self.add(endpoint_id, address, source)
 
     def remove(self, endpoint_id: EndpointId, source: str | None = None) -> None:
-        """Remove all of a peer's addresses or, if `source` is given, those that have no other source."""
+        """Remove a peer's addresses.
+
+        If `source` is given, remove only that source. An address stays if another source also reported it.
+        """
         remaining = []
         if source is not None:
             for entry in self._peers.get(endpoint_id, ()):

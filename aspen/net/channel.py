@@ -1,8 +1,9 @@
 """A channel manages the connections of one application protocol on the node's endpoint.
 
-Each node sends frames only on a connection that it dialled itself (`aspen.net.link`). Two nodes therefore
-have two connections between them, and never need to agree on which one to keep. For long transfers, a node
-opens a stream on its outbound connection (`open_stream`).
+Each node sends frames (length-prefixed messages) only on a connection that it dialled itself
+(`aspen.net.link`). Two nodes therefore have two connections between them, one in each direction, and never
+need to agree on which one to keep. For long transfers, a node opens a stream on its outbound connection
+(`open_stream`).
 
 Until a connection times out, a killed peer is indistinguishable from a slow one. A peer that restarts is
 detected sooner. It either dials this node with a new *incarnation* (a random ID for each run of the process),
@@ -71,8 +72,8 @@ class Service:
     on_refused: Callable[[EndpointId, str], None] = _ignore
     """Called with the peer and the refusal code when an authenticated peer refuses this node.
 
-    After a disaster recovery, the peer has a new cluster ID. Its code `removed` is then reported as
-    `recovered`.
+    A peer that has been through disaster recovery has a new cluster ID. If such a peer refuses this node with
+    `removed`, the callback receives the code `recovered` instead.
     """
 
 
@@ -129,7 +130,7 @@ class Channel:
         return True
 
     def dial(self, endpoint_id: EndpointId) -> bool:
-        """Dial a peer, unless it is already connected or being dialled.
+        """Dial a peer, unless it is already connected or being dialled. Return False if it can't be dialled.
 
         On startup a node dials all the peers it knows, so that they learn its new incarnation.
         """
@@ -156,7 +157,7 @@ class Channel:
             finally:
                 link.connection_waiters.remove(waiter)
         if self._tcp is not None:
-            # Try TCP even if frames are not using it yet, because a stream cannot switch transports later.
+            # Try TCP even if the Raft frames still use QUIC, because a stream cannot switch transports later.
             try:
                 return await self._tcp.open_stream(connection)
             except (HandshakeError, OSError) as error:
@@ -227,14 +228,14 @@ class Channel:
             self._service.on_connected(peer)
 
     def _learn_address(self, connection: NodeConnection, peer: AuthenticatedPeer, source: str) -> None:
-        # Ignore inbound clients that lack the cluster secret, or anyone could fill the address book.
+        # Ignore inbound clients that lack the cluster secret. Otherwise anyone could fill the address book.
         if connection.dialled or self._service.needs_secret:
             self._dialler.address_book.add(peer.endpoint_id, host_and_port(connection.address), source)
 
     def on_moved(self, connection: NodeConnection) -> None:
-        """Handle an address change on an inbound connection.
+        """Handle a change of the peer's address on an inbound connection.
 
-        A direct link to the peer still uses the old address, so it is redialled.
+        This node's own direct link to the peer still uses the old address, so the link is redialled.
         """
         peer = connection.authenticated_peer
         self._learn_address(connection, peer, "inbound")
@@ -271,8 +272,8 @@ class Channel:
     def _register_inbound(self, connection: NodeConnection, peer: AuthenticatedPeer) -> None:
         """Record an inbound connection, and drop the peer's obsolete ones.
 
-        One older connection from the same process is retained. The peer is then switching from a NAT relay
-        to a direct path, and closes the old connection itself once all its data has been delivered.
+        One older connection from the same process is retained, because the peer may be switching from a NAT
+        relay to a direct path. The peer closes the old connection itself once its data has been delivered.
         """
         inbound = self._inbound.setdefault(peer.endpoint_id, [])
         for older in list(inbound):

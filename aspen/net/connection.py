@@ -4,9 +4,11 @@ The node that opens a connection is the *dialler*, and the other is the *listene
 they authenticate each other (`Handshake`) on the dialler's first bidirectional stream, within a time limit.
 
 Once the connection is open, the dialler sends frames on its first unidirectional stream. It may also open
-more bidirectional streams, which carry frames in both directions (`Streams`). Any other data closes the
-connection. A peer that authenticates without the cluster secret may use only bidirectional streams, and its
-receive window stays small.
+more bidirectional streams, which carry frames in both directions (`Streams`). Data on any other stream closes
+the connection.
+
+Some protocols admit peers that don't know the cluster secret. Such a peer may use only bidirectional streams,
+and its receive window stays small.
 """
 
 from __future__ import annotations
@@ -91,7 +93,7 @@ class NodeConnection(Connection):
         self._handshake_deadline = now + timeout_ms / 1000
         self._unauthenticated_bytes = 0
         self.authenticated_peer: AuthenticatedPeer
-        """The same as `peer`, but never None. It is set when the connection opens."""
+        """The same as `peer`, but never None. The attribute does not exist until the connection opens."""
         self._handshake: Handshake | None = None
         self._reader = FrameReader(limits.RAFT_FRAME_BYTES)
 
@@ -244,7 +246,8 @@ class NodeConnection(Connection):
         if closing.error_code == _NO_COMMON_ALPN:
             self.refusal = ("version", "no application protocol in common")
         elif self.quic.is_closing_locally:
-            # Our own `close` calls never lead here, so aioquic must have closed it on a protocol error.
+            # This class's own `close` calls never reach this method. So aioquic itself must have closed the
+            # connection, which it does on a protocol error.
             self.refusal = ("malformed", "the peer violated the QUIC protocol")
         elif closing.frame_type is None and closing.reason_phrase in handshake.REFUSAL_CODES:
             # A close without a frame type comes from the peer's application, not from its QUIC layer.

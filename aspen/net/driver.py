@@ -11,8 +11,8 @@ datagrams as possible.
 Datagrams are routed by connection ID (RFC 9000 §5.2). A datagram with an unknown ID is one of the following:
 
 - An Initial packet of a supported version, which starts a connection. A handshake costs milliseconds of CPU
-  time and some memory, so while many are in progress, new clients must first validate their address with a
-  Retry (§8.1.2). The driver keeps no state for a Retry.
+  time and some memory. While many handshakes are in progress, the driver therefore answers with a Retry
+  packet, which makes the client prove its address first (§8.1.2). A Retry needs no state on this side.
 - A short-header packet from a peer that has not noticed that this node restarted. The driver answers it with
   a stateless reset (§10.3).
 - A stateless reset from a peer, which closes the corresponding connection.
@@ -136,7 +136,7 @@ class Connection(ABC):
         except Exception as error:  # aioquic can fail on malformed packets
             self._on_error(f"QUIC: {type(error).__name__}")
             return
-        if self._has_only_garbage:
+        if self._has_only_invalid_packets:
             self._on_error("the first datagram contains no valid packet")
             return
         self.last_received_at = now
@@ -149,7 +149,7 @@ class Connection(ABC):
                 self.has_moved = True
 
     @property
-    def _has_only_garbage(self) -> bool:
+    def _has_only_invalid_packets(self) -> bool:
         """Whether this is a server connection that has not received a single valid packet."""
         return not self.quic.has_received_packet and not self.quic.configuration.is_client
 
@@ -174,7 +174,7 @@ class Connection(ABC):
 
     def datagrams(self, now: float) -> list[tuple[bytes, SocketAddress]]:
         """Return the datagrams to send now."""
-        if self.was_reset or self.is_muted or self._has_only_garbage:
+        if self.was_reset or self.is_muted or self._has_only_invalid_packets:
             return []
         try:
             datagrams = self.quic.datagrams_to_send(now)
@@ -212,9 +212,10 @@ class Driver(ABC, Generic[C]):
     ) -> None:
         """Create a driver. Stateless reset tokens are derived from `identity`.
 
-        `max_connections` limits the number of connections in total, and `per_client` for each client. Once
-        `handshakes` handshakes are in progress, a new one evicts the oldest. Once `retry_above` handshakes
-        are in progress, new clients receive a Retry.
+        - `max_connections` limits the total number of connections.
+        - `per_client` limits the number of connections from one client.
+        - `handshakes` limits the number of concurrent handshakes. At the limit, a new one evicts the oldest.
+        - `retry_above` is the number of concurrent handshakes at which new clients start to receive a Retry.
         """
         self.tracked: ConcurrencyLimiter[C] = ConcurrencyLimiter(max_connections, per_client)
         """All the connections, including those that are still in the handshake."""
@@ -227,7 +228,7 @@ class Driver(ABC, Generic[C]):
         self._by_id: dict[bytes, C] = {}
         self._by_reset_digest: dict[bytes, C] = {}
         self._reset_tokens = ResetTokens(identity)
-        # Outgoing stateless resets are rate-limited per second of the clock.
+        # Outgoing stateless resets have a budget, which is refilled whenever a new second starts.
         self._reset_budget_second = 0
         self._reset_budget = 0
         self._dirty: dict[C, None] = {}
@@ -341,7 +342,7 @@ class Driver(ABC, Generic[C]):
         """Deliver a batch of datagrams, and then update each affected connection once."""
         now = self.now()
         touched: dict[C, None] = {}
-        self._flush_scheduled = True  # The `finally` clause flushes.
+        self._flush_scheduled = True  # Don't schedule another flush, because the `finally` clause flushes.
         try:
             for datagram in datagrams:
                 if (connection := self._find_connection(datagram, now)) is not None:
@@ -441,7 +442,8 @@ class Driver(ABC, Generic[C]):
         if int(now) != self._reset_budget_second:
             self._reset_budget_second = int(now)
             self._reset_budget = limits.NET_RESETS_PER_S
-        # A reset must be shorter than the packet that triggered it, or two nodes could loop forever.
+        # A reset must be shorter than the packet that triggered it. Otherwise two nodes could keep answering
+        # each other's resets forever.
         size = min(len(data_untrusted) - 1, _RESET_MAX_BYTES)
         if self._reset_budget and size >= _RESET_MIN_BYTES and data_untrusted[0] & _FIXED_BIT:
             self._reset_budget -= 1
@@ -533,7 +535,7 @@ class Driver(ABC, Generic[C]):
 
     def _on_timer(self, connection: C, armed_for: float) -> None:
         connection.timer = None
-        now = max(self.now(), armed_for)
+        now = max(self.now(), armed_for)  # The event loop's coarser clock can fire the timer slightly early.
         if connection.deadline() > now:
             self._arm_timer(connection)
             return

@@ -4,8 +4,8 @@ Each run of a process has a random ID, its *incarnation*. A peer that connects w
 usually restarted, but it could also be a clone of a running machine.
 
 If the peer connects from the address of the previous process, it has restarted, because two processes cannot
-bind the same port. Otherwise this node pings the previous process and refuses the new one with the code
-`probing`, which makes it retry. There are two outcomes:
+bind the same port. Otherwise this node pings the previous process. In the meantime it refuses the new process
+with the code `probing`, which tells that process to retry. There are two outcomes:
 
 - If the previous process answers, the new one is refused with `duplicate`.
 - If it does not answer within `NET_DUPLICATE_WAIT_MS`, the new process replaces it.

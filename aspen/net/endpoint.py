@@ -36,8 +36,8 @@ ALPN_JOIN: Final = "aspen-join/1"
 ALPN_PROFILE: Final = "aspen-profile/1"
 ALPN_TICKET: Final = "aspen-ticket/1"
 """The protocol for joining with a signed ticket instead of the cluster secret. Peers prove only their key."""
-# An idle connection is pinged after a sixth of `NET_IDLE_MS` and closed after two thirds of it, so that a
-# dead peer is always detected within `NET_IDLE_MS`.
+# An idle connection is pinged after a sixth of `NET_IDLE_MS`. QUIC's idle timeout is set to two thirds of
+# `NET_IDLE_MS`, which leaves a margin so that a dead peer is always detected within `NET_IDLE_MS`.
 _PING_FRACTION: Final = 1 / 6
 _TIMEOUT_FRACTION: Final = 2 / 3
 
@@ -79,7 +79,7 @@ class Endpoint(Driver[NodeConnection]):
     ) -> None:
         """Create an endpoint.
 
-        `cluster_secrets` contains the cluster secrets, which only services with `needs_secret` require.
+        `cluster_secrets` may be None if no service on this endpoint sets `needs_secret`.
 
         A TCP connection counts as broken once data has been unacknowledged for `tcp_timeout_ms`. A value of 0
         disables TCP.
@@ -255,7 +255,8 @@ class Endpoint(Driver[NodeConnection]):
     def _on_removed(self, connection: NodeConnection) -> None:
         connection.streams.on_connection_lost("the connection was lost")
         self._tcp.on_quic_removed(connection)
-        # A node that is still starting must not refuse a protocol that it will serve later.
+        # If no protocol was negotiated while this node is starting, the peer may have requested one that is
+        # not served yet. Stay silent, because the peer would take a close for a refusal.
         connection.is_muted = self._is_starting and not connection.alpn
 
     def _on_closed(self, connection: NodeConnection) -> None:
@@ -281,7 +282,8 @@ class Endpoint(Driver[NodeConnection]):
         now = self.now()
         ping_s = self._idle_s * _PING_FRACTION
         for connection in self.tracked:
-            # The margin catches connections that have been idle since the reply to the previous ping.
+            # The reply to the previous ping arrived slightly less than one interval ago. The factor 0.9 makes
+            # such a connection count as idle too.
             is_idle = now - connection.last_received_at >= ping_s * 0.9
             if connection.dialled and connection.state is State.OPEN and is_idle:
                 connection.quic.send_ping(uid=0)

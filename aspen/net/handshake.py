@@ -1,7 +1,8 @@
 """Mutual authentication of two nodes over a new QUIC connection. This module is sans-IO.
 
 TLS proves only the listener's identity key, which the dialler already knows. Four messages on the
-connection's first stream prove the rest, using a challenge and response that covers both nonces::
+connection's first stream prove the dialler's key and both sides' knowledge of the cluster secret. They form a
+challenge and response that covers a nonce from each side::
 
     dialler                                            listener
     HELLO(hello, endpoint id, nonce)        ──►
@@ -15,11 +16,11 @@ is keyed from the secret and bound to the sender's role. As a result:
 
 - A captured handshake cannot be replayed, because the other side's nonce is new each time.
 - A proof is valid for only one listener, one protocol and one role.
-- The dialler proves the secret first, to a listener whose key it has verified. Neither an unknown dialler nor
-  an impostor at a peer's address receives anything from which it could guess the secret.
+- The dialler proves the secret first, and only to a listener whose key it has verified. An attacker therefore
+  never receives a MAC from which to guess the secret, whether it dials a node or impersonates one.
 
 A protocol may be open to peers that do not know the secret (`Credentials` without `cluster_secrets`). Its
-MACs are then unkeyed, so the handshake proves only the identity keys, bound to this connection.
+MACs are then computed without a key, so the handshake proves only that each side holds its identity key.
 
 In every version of the protocol, the first field of HELLO and CHALLENGE is the version number. A node accepts
 only its own version. It refuses a peer by closing the connection with one of `REFUSAL_CODES` as the reason.
@@ -40,7 +41,7 @@ from aspen.identity import Authenticator, ClusterSecrets, EndpointId, Identity, 
 from aspen.limits import NET_HELLO_BYTES
 
 MAC_CONTEXT: Final = "aspen 2026 quic handshake v1"
-# `wrong_cookie` means that the cluster secrets differ.
+# `wrong_cookie` means that the cluster secrets differ. "Cookie" is the former name of the cluster secret.
 _HANDSHAKE_FAILED: Final = ("wrong_cookie", "wrong_key", "version", "malformed", "timeout", "too_many")
 _NOT_ADMITTED: Final = ("node_id_claimed", "foreign_cluster", "not_admitted", "removed")
 _SECOND_PROCESS: Final = ("probing", "duplicate")
@@ -260,8 +261,10 @@ class ListenerHandshake(Handshake):
 def _unpack(
     layout: struct.Struct, body_untrusted: bytes, name: str, message_type: int | None = None
 ) -> Sequence[Any]:
-    """Unpack a message. If `message_type` is given, check the leading type byte and omit it from the
-    result."""
+    """Unpack a message.
+
+    If `message_type` is given, check the leading type byte and omit it from the result.
+    """
     if len(body_untrusted) != layout.size or (message_type is not None and body_untrusted[0] != message_type):
         raise HandshakeError("malformed", f"invalid {name} message")
     fields = layout.unpack(body_untrusted)

@@ -6,14 +6,14 @@ Direct connections are preferred:
 - The peer's addresses are dialled `DIAL_NEXT_MS` apart, alternating between IPv6 and IPv4, and the first
   connection to authenticate wins (Happy Eyeballs, RFC 8305). If none has succeeded after
   `NET_RELAY_AFTER_MS`, the peer is also dialled through a NAT relay.
-- A relayed link keeps trying the peer's addresses, with exponential backoff, and immediately when a new
-  address appears. If a direct dial succeeds, it replaces the relayed connection, which stays open until all
-  its data has been delivered.
+- A relayed link keeps dialling the peer's addresses directly, with exponential backoff. A newly discovered
+  address is dialled immediately. If a direct dial succeeds, it replaces the relayed connection. The relayed
+  connection stays open until all its data has been delivered.
 - After a failure the link backs off exponentially with full jitter, so that the nodes of a restarting cluster
   do not dial in lockstep.
 
-When two nodes behind NATs do this at about the same time, the effect is UDP hole punching. Each outgoing
-datagram opens the sender's NAT for replies, and each node sends from the port at which its peers see it.
+When two nodes behind NATs dial each other at about the same time, the effect is UDP hole punching. Each node
+sends from the same port that its peer is dialling, and its outgoing datagrams open that port in its own NAT.
 """
 
 from __future__ import annotations
@@ -201,7 +201,7 @@ class Link:
         if connection is not None:
             is_full = self.queued_bytes + size + connection.backlog_bytes() > limits.NET_SEND_BACKLOG_BYTES
         else:
-            # An empty queue accepts any size. Otherwise a large frame could never be the first one sent.
+            # An empty queue accepts any size. Otherwise a frame above the limit could never be queued.
             is_full = self.queued_bytes > 0 and self.queued_bytes + size > limits.NET_DIAL_BACKLOG_BYTES
         if is_full:
             return False
@@ -323,6 +323,7 @@ class Dialler:
         return True
 
     def _replace_relayed(self, link: Link) -> None:
+        """Stop using the NAT relay, because a direct connection has been established."""
         relayed = link.relayed
         link.relayed = None
         self._relayed_links.pop(link, None)
@@ -369,6 +370,7 @@ class Dialler:
         return not is_dialling_relay
 
     def _drop_direct(self, link: Link, keep: Sequence[NodeConnection] = ()) -> None:
+        """Cancel the direct dials and lookups, and close every direct connection that is not in `keep`."""
         link.untried_addresses = []
         self._dial_next(link)  # With no addresses left, this only cancels the timer.
         while link.lookups:

@@ -13,15 +13,16 @@ from aspen.identity import Address
 from aspen.limits import ADDRESSES_PER_PEER
 
 _ROUTE_PROBES: Final = {socket.AF_INET: "192.0.2.1", socket.AF_INET6: "2001:db8::1"}
-"""Documentation addresses (RFC 5737, RFC 3849), which belong to no host and so select the default route."""
+"""Addresses reserved for documentation (RFC 5737, RFC 3849). No real host has them, so the kernel reaches
+them through the default route."""
 _DISCARD_PORT: Final = 9
 
 
 def reachable_addresses(bound: Address) -> tuple[Address, ...]:
     """Return the addresses at which other hosts may reach a socket that is bound to `bound`.
 
-    For a wildcard address, these are the source addresses of the default route, or the addresses of all
-    interfaces if there is no such route.
+    If `bound` is a wildcard address, the result is the source addresses of the default route. If there is no
+    default route, it is the addresses of all interfaces.
     """
     host, port = bound
     if not host:
@@ -69,7 +70,7 @@ def _interfaces(*, ipv6: bool) -> dict[str, list[str]]:
     by_interface: dict[str, list[str]] = {}
     for adapter in ifaddr.get_adapters():
         for ip in adapter.ips:
-            text = ip.ip if isinstance(ip.ip, str) else ip.ip[0]
+            text = ip.ip if isinstance(ip.ip, str) else ip.ip[0]  # ifaddr returns IPv6 addresses as tuples.
             address = ipaddress.ip_address(text)
             is_special = address.is_loopback or address.is_link_local or address.is_unspecified
             if not is_special and (address.version == 4 or ipv6):

@@ -32,7 +32,8 @@ from aspen.net.udp import SocketAddress
 
 VERSION: Final = QuicProtocolVersion.VERSION_1
 CONNECTION_ID_BYTES: Final = 8
-# Allow for the handshake stream, and for closed streams whose final acknowledgement is still in flight.
+# A peer may open `NET_STREAMS` streams. The QUIC limit adds one for the handshake stream, and doubles the
+# rest to allow for closed streams whose final acknowledgement is still in flight.
 _ACCEPTED_STREAMS: Final = 1 + 2 * limits.NET_STREAMS
 _ACCEPTED_UNIDIRECTIONAL_STREAMS: Final = 128
 _RESET_CONTEXT: Final = "aspen 2026 quic stateless reset v1"
@@ -49,7 +50,8 @@ def make_certificate(identity: Identity) -> tuple[x509.Certificate, Ed25519Priva
 
     QUIC requires a certificate, but this one is only a container for the node's identity key. It is
     self-signed, never expires and is identical on every start, and its names are ignored. TLS proves that the
-    server has the key, and the dialler compares it with the key that it expected. No CA is involved.
+    server holds the private key. The dialler then checks that the public key is the one that it expected. No
+    CA is involved.
     """
     private_key = Ed25519PrivateKey.from_private_bytes(identity.seed)
     name = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, identity.z32)])
@@ -193,13 +195,15 @@ class ExtendedQuicConnection(QuicConnection):
     def next_event(self) -> QuicEvent | None:
         """Return the next event, and advance the connection's receive window past the event's data.
 
-        The data may not have been read yet, but each stream's own window limits how much is buffered.
+        This is safe even if the application has not read the data yet, because each stream's own window
+        limits how much is buffered.
         """
         event = super().next_event()
         if isinstance(event, StreamDataReceived):
             self._receive_window.advance(len(event.data))
         elif isinstance(event, StreamReset) and (stream := self._streams.get(event.stream_id)):
-            # Data that was sent but never delivered also counts. The event does not report the amount.
+            # A reset stream's undelivered data also counts against the window. The event does not report the
+            # amount, so compute it from the stream.
             self._receive_window.advance(stream.receiver.highest_offset - stream.receiver.starting_offset())
         return event
 
@@ -221,7 +225,7 @@ class ExtendedQuicConnection(QuicConnection):
     def close_event(self) -> ConnectionTerminated | None:
         """The close event, available as soon as either side or a timeout closes the connection.
 
-        aioquic itself emits the event only three probe timeouts later.
+        aioquic itself emits the event only after a draining period of three probe timeouts (PTO).
         """
         return self._close_event
 
@@ -263,7 +267,10 @@ class ExtendedQuicConnection(QuicConnection):
             self.stop_stream(stream_id, error_code=0)
 
     def advance_stream_window(self, stream_id: int, total_bytes: int) -> bool:
-        """Advance a bidirectional stream's window after a read. Return True if an update must be sent."""
+        """Advance a bidirectional stream's window after a read. Return True if an update must be sent.
+
+        `total_bytes` is the number of bytes that have been read from the stream so far.
+        """
         stream = self._streams.get(stream_id)
         if stream is None or stream.receiver.is_finished:
             return False
@@ -298,8 +305,8 @@ class ExtendedQuicConnection(QuicConnection):
     def mark_authenticated(self) -> None:
         """Enlarge the receive window and delay acknowledgements, now that the peer is authenticated.
 
-        A packet costs about 150 µs of CPU time, so it pays to piggyback acknowledgements on data. aioquic has
-        no setting for the delay.
+        A packet costs about 150 µs of CPU time. Delaying an acknowledgement often saves a packet, because it
+        can then be piggybacked on data. aioquic has no setting for the delay.
         """
         self._receive_window.widen(limits.NET_RECEIVE_WINDOW_BYTES)
         self._ack_delay = limits.NET_ACK_DELAY_MS / 1000
@@ -338,7 +345,7 @@ class ExtendedQuicConnection(QuicConnection):
         """Return the datagrams to send, adding an occasional PING if this side sends only acknowledgements.
 
         The peer does not acknowledge ACK-only packets (RFC 9000 §13.2.4), but aioquic keeps every sent packet
-        in memory until it is acknowledged.
+        in memory until it is acknowledged. The PING forces an acknowledgement, which frees those packets.
         """
         space = self._spaces.get(Epoch.ONE_RTT)
         ack_only_packets = 0 if space is None or space.ack_eliciting_in_flight else len(space.sent_packets)

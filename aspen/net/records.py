@@ -108,7 +108,7 @@ class RecordDecryptor:
     def check_empty(self, record_untrusted: bytes) -> None:
         """Verify the initial empty record, which authenticates the peer. Raises `HandshakeError`."""
         self.decrypt(record_untrusted)
-        if self._sequence != 1:
+        if self._sequence != 1:  # Exactly one record must have been decrypted.
             raise HandshakeError("malformed", "the first record is incomplete")
 
     def _decrypt_record(self, record_untrusted: bytes) -> bytes:

@@ -32,4 +32,5 @@ class Refusals:
         logged_at, logged_count = self._last_line.get(code, (float("-inf"), 0))
         if self._logging_enabled and now - logged_at >= NET_REFUSAL_LOG_MS / 1000:
             self._last_line[code] = now, count
-            log.warning("peer_refused", code=code, reason=reason, unlogged=count - logged_count - 1, **fields)
+            suppressed = count - logged_count - 1  # Exclude the current refusal, which is being logged.
+            log.warning("peer_refused", code=code, reason=reason, unlogged=suppressed, **fields)

@@ -9,8 +9,8 @@ one byte that identifies its type, followed by frames in both directions. Flow c
 - A stream's window advances as frames are read, so a slow reader slows the sender down. The connection's
   window advances as data arrives, so a slow stream never blocks Raft frames.
 
-Either side may end or reset its direction. A side that closes before the other has finished sends
-STOP_SENDING.
+Either side may end or reset its sending direction. If one side closes the stream while the other is still
+sending, it sends QUIC's STOP_SENDING frame.
 """
 
 from __future__ import annotations
@@ -76,6 +76,7 @@ class FrameReader:
                 break
             frames.append(bytes(source[start : start + length]))
             offset = start + length
+        # Keep the incomplete remainder for the next call.
         if source is self._buffer:
             del self._buffer[:offset]
         else:
@@ -232,7 +233,7 @@ class QuicStream:
         return len(self._outgoing) + self._unacknowledged_bytes <= limits.NET_STREAM_SEND_BYTES
 
     def _has_frame(self) -> bool:
-        """Return True if the buffer starts with a complete frame or with an oversized length."""
+        """Return True if `_pop_frame` can proceed: a frame is complete, or its length exceeds the limit."""
         if len(self._unread) < LENGTH_BYTES:
             return False
         length = int.from_bytes(self._unread[:LENGTH_BYTES], "big")

@@ -1,16 +1,16 @@
 """TCP connections that carry frames and streams between members, alongside their QUIC connections.
 
 Sending a frame over TCP takes a fraction of the CPU time of QUIC, which is implemented in Python. QUIC still
-authenticates the peers and delivers the keys (`aspen.net.records`). It also carries the frames whenever TCP
-is unavailable: the peer is behind a NAT relay, does not support this protocol, or is unreachable over TCP.
+authenticates the peers and delivers the keys (`aspen.net.records`). QUIC also carries the frames whenever TCP
+is unavailable, because the peer is behind a NAT relay, runs an older version or is unreachable over TCP.
 
 The node that dialled the QUIC connection first uses it to request an *offer*: the peer's TCP port, a one-time
 token and the encryption keys. It then connects over TCP to the same host and presents the token. As on the
 QUIC connection, only the dialler sends frames. The TCP connection is closed along with the QUIC connection.
 
-If TCP fails earlier, the dialler falls back to QUIC immediately. It first resends the unacknowledged frames
-that are safe to deliver twice (`Service.may_repeat`). Frames can be reordered or lost in the process, which
-Raft tolerates. TCP is then retried with exponential backoff.
+If the TCP connection fails while the QUIC connection is still open, the dialler falls back to QUIC at once.
+It first resends the unacknowledged frames that are safe to deliver twice (`Service.may_repeat`). Frames can
+be reordered or lost in the process, which Raft tolerates. TCP is then retried with exponential backoff.
 """
 
 from __future__ import annotations
@@ -59,7 +59,10 @@ class ChannelCallbacks(Protocol):
     def on_stream_accepted(self, connection: NodeConnection, stream: streams.FrameStream) -> None: ...
 
     def on_tcp_lost(self, connection: NodeConnection, unacknowledged: bytes) -> None:
-        """Handle a TCP failure. The `unacknowledged` frames may have arrived. Never called during a send."""
+        """Handle a TCP failure. The peer may or may not have received the `unacknowledged` frames.
+
+        This is never called from within a send.
+        """
 
 
 class TcpSender:
@@ -80,7 +83,7 @@ class TcpSender:
         """Data that did not fit in the kernel's send buffer. `Link.try_enqueue` limits its size."""
         self._written_bytes = 0
         self._unacknowledged: deque[tuple[int, bytes]] = deque()
-        """The end offset in the TCP stream and the plaintext of each unacknowledged write."""
+        """For each unacknowledged write, the offset in the TCP stream at which it ends, and its plaintext."""
         self._loop.add_reader(sock.fileno(), self._on_readable)
 
     @property
@@ -117,7 +120,7 @@ class TcpSender:
 
     def close(self) -> None:
         """Close the socket. Idempotent."""
-        if self._socket.fileno() >= 0:
+        if self._socket.fileno() >= 0:  # A closed socket's descriptor is -1.
             self._loop.remove_reader(self._socket.fileno())
             self._loop.remove_writer(self._socket.fileno())
             self._socket.close()
@@ -201,8 +204,8 @@ class TcpReceiver:
 class TcpStream:
     """A `FrameStream` on a dedicated TCP connection.
 
-    An on-path attacker can close a TCP connection, so EOF never counts as the end of the stream. A sender
-    must signal completion with a frame.
+    An on-path attacker can close a TCP connection, so EOF is always treated as an error. A sender must
+    therefore signal completion with a final frame.
     """
 
     kind = streams.KIND_FRAMES
@@ -349,7 +352,7 @@ class TcpConnections:
             backoff_s = min(2 * backoff_s, limits.NET_TCP_RETRY_MAX_MS / 1000)
 
     async def _use_tcp(self, connection: NodeConnection) -> float:
-        """Send frames over TCP until it fails. Return the connection's lifetime in seconds, or 0 if none."""
+        """Send frames over TCP until it fails. Return how many seconds it lasted, or 0 if the dial failed."""
         loop = asyncio.get_running_loop()
         try:
             sock, encryptor, _ = await self._dial(connection, streams.KIND_TCP)
@@ -407,8 +410,9 @@ class TcpConnections:
     def _detect_broken_path(self, connection: NodeConnection) -> None:
         """Check for a broken TCP path when a peer requests a replacement for its TCP connection.
 
-        If the old connection still looks open on this side, the network has stopped carrying TCP between the
-        two nodes. Our own TCP connection to the peer is then abandoned without waiting for its timeout.
+        The peer makes this request because its old connection has failed. If that connection still looks open
+        on this side, the peer's close never arrived, so the network has stopped carrying TCP between the two
+        nodes. This node then abandons its own TCP connection to the peer without waiting for a timeout.
         """
         receiver = self._receivers.pop(connection, None)
         peer = connection.authenticated_peer

@@ -1,8 +1,8 @@
 """Accepts TCP connections in batches.
 
-uvloop's `create_server` accepts one connection per iteration of the event loop, so on a busy node new clients
-wait behind all existing ones. This matters because iroh endpoints open a new connection whenever they
-publish.
+uvloop's `create_server` accepts only one connection per iteration of the event loop. On a busy node, each new
+client would therefore wait until all existing clients have been served. This matters because iroh endpoints
+open a new connection whenever they publish a pkarr packet.
 """
 
 from __future__ import annotations
@@ -68,7 +68,8 @@ class Acceptor:
             except ConnectionError:
                 continue  # The client disconnected before it was accepted.
             except OSError as error:
-                # Out of file descriptors or memory. The socket stays readable, so back off.
+                # The process is out of file descriptors or memory. The socket stays readable, so retrying
+                # right away would be a busy loop.
                 log.warning("accept_failed", reason=str(error))
                 poller.loop.remove_reader(server_socket.fileno())
                 self._retry_timer = poller.loop.call_later(

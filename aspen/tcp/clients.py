@@ -43,7 +43,8 @@ class Clients:
         """Return True if a new connection should be served first, because it may be a health check.
 
         This applies to localhost, trusted proxies, and addresses that have made a health check before. Any
-        client can make a health check, so priority for those addresses is rate-limited.
+        client can get onto that list by making a health check, so priority for those addresses is
+        rate-limited.
         """
         if host in self._health_checkers:
             wait_s = self._priority_limiter.take(host, time.monotonic())

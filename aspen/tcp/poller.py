@@ -1,8 +1,8 @@
 """Polls the connections of one listener with a dedicated epoll instance.
 
-The event loop watches only the epoll descriptor. Registering and unregistering a socket with uvloop takes
-seven system calls and a handle, whereas here it takes two system calls. Each event loop callback serves a
-limited batch of sockets, so thousands of clients that send at the same moment cannot delay Raft.
+The event loop watches only the epoll descriptor. This has two benefits. Registering and unregistering a
+socket takes two system calls, whereas uvloop needs seven and a handle object. And each event loop callback
+serves a limited batch of sockets, so thousands of clients that send at the same moment cannot delay Raft.
 """
 
 from __future__ import annotations

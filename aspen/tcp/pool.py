@@ -7,8 +7,8 @@ connection at any time (RFC 9112 §9.5, RFC 7766 §6.2.3), so the pool instead e
 2. The oldest stalled connection, which is one that is waiting for its client to send a first request, to
    finish a request, or to read a response.
 
-A new connection is rejected only if all the others are being served. Active connections use buffer memory, so
-their number has a second, smaller limit.
+A new connection is rejected only if the server is busy serving all the others. Active connections use buffer
+memory, so there is a separate limit on their number (`TCP_ACTIVE_CONNECTIONS`).
 """
 
 from __future__ import annotations
@@ -125,7 +125,8 @@ class ConnectionPool(Generic[C]):
             return True
         if self._idle:
             return self._evict(next(iter(self._idle)))
-        # Allow a grace period, because every connection waits for its client for a round trip or two.
+        # Even a healthy connection waits for its client for a round trip or two. It counts as stalled only
+        # after a grace period.
         before_s = time.monotonic() - limits.TCP_EVICTION_GRACE_MS / 1_000
         oldest_new = next(iter(self._new), None)
         if oldest_new is not None and self._new[oldest_new] < before_s:

@@ -1,7 +1,7 @@
 """An asyncio transport for an accepted socket.
 
-The event loop can create its own transport for such a socket only through a coroutine. Running that coroutine
-costs more than handling a whole pkarr PUT request, because it needs a task and several loop iterations.
+The event loop can create its own transport for such a socket only through a coroutine, which needs a task and
+several loop iterations. That costs more than handling a whole pkarr PUT request.
 
 This module is compiled with mypyc, so the class cannot inherit from `asyncio.Transport`. Like uvloop's
 transports, it only implements the same interface.
@@ -22,10 +22,12 @@ from aspen.tcp.poller import READ, WRITE, Poller
 log = structlog.get_logger("aspen.tcp")
 
 _READ_BYTES: Final = 65_536
-_DONT_WAIT: Final = int(socket.MSG_DONTWAIT)  # Saves the system call that makes a socket non-blocking.
+# Passing this flag to each `recv` and `send` saves the system call that would make the socket non-blocking.
+_DONT_WAIT: Final = int(socket.MSG_DONTWAIT)
 _HIGH_WATER_BYTES: Final = 65_536
 _DETACHED: Final[asyncio.Protocol] = asyncio.Protocol()
-"""Replaces a closed transport's protocol. This breaks the reference cycle, so both are freed promptly."""
+"""Replaces a closed transport's protocol. This breaks the reference cycle between the transport and the
+protocol, so both are freed promptly."""
 
 
 class TcpTransport:

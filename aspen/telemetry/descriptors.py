@@ -1,7 +1,7 @@
 """Counts this process's open file descriptors and raises their limit.
 
-Counting them means listing a directory, which itself needs a descriptor. A spare descriptor is therefore kept
-open, and closed just before counting, so that counting works even when the process has reached its limit.
+Counting them means listing a directory, which itself needs a descriptor. A *reserve* descriptor is therefore
+kept open, and is closed just before counting. Counting then works even if the process has reached its limit.
 """
 
 from __future__ import annotations
@@ -24,7 +24,10 @@ def file_limit() -> int:
 
 
 def raise_file_limit() -> None:
-    """Raise the soft limit to the hard limit. The default of 1,024 exists only for the sake of select(2)."""
+    """Raise the soft limit to the hard limit.
+
+    The usual soft limit of 1,024 exists only because select(2) cannot handle higher descriptors.
+    """
     _, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     target = _HIGHEST_LIMIT if hard == resource.RLIM_INFINITY else min(hard, _HIGHEST_LIMIT)
     if target > file_limit():

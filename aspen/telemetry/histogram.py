@@ -1,8 +1,8 @@
 """A lightweight Prometheus-style histogram, with a count for each bucket and the sum of all values.
 
 Recording a value costs a binary search and two additions. The counts are made cumulative only on export. Only
-one thread may record values. Other threads may read, but may see a value in the counts before it is in the
-sum.
+one thread may record values. Other threads may read at any time, but the counts may then briefly include a
+value that the sum does not.
 """
 
 from __future__ import annotations
@@ -17,7 +17,10 @@ SECONDS: Final[Sequence[float]] = tuple(bound / 1_000 for bound in _BOUNDS_MS)
 
 
 class Histogram:
-    """Counts each value in the first bucket whose upper bound it doesn't exceed. The last has no bound."""
+    """Counts each value in the first bucket whose upper bound is at least that value.
+
+    One extra bucket at the end counts the values that exceed all bounds.
+    """
 
     def __init__(self, bounds: Sequence[float] = SECONDS) -> None:
         self.bounds = bounds

@@ -23,7 +23,8 @@ from aspen.limits import LOG_SECRET_CHARS
 if "structlog" in sys.modules or "rich" in sys.modules:
     import structlog
 else:
-    # Stop structlog from importing rich to render exceptions. `configure` formats them as plain text anyway.
+    # structlog imports the `rich` library, if it can, in order to render exceptions. `configure` formats them
+    # as plain text, so that import is wasted. A None entry in `sys.modules` makes it fail.
     sys.modules["rich"] = None  # type: ignore[assignment]
     import structlog
 
@@ -50,9 +51,13 @@ _SECRET_WORDS: Final = frozenset(
         "tsig",
     }
 )
+# Splits a name in snake_case, kebab-case or camelCase into its words.
 _WORD: Final = re.compile(r"[A-Z]?[a-z0-9]+|[A-Z]+(?![a-z])")
-# Matches `Bearer …`, `cookie=…` and `token: …` in free text, such as an exception message. It does not match
-# when a sentence follows the colon, as in "token: No such file" or "cookie: it is empty".
+# Matches `Bearer …`, `cookie=…` and `token: …` in free text, such as an exception message. Group 1 is the
+# label, which is kept. Group 2 is the quoted or bare value, which is redacted.
+#
+# The lookarounds exclude ordinary prose: "bearer token", "without a token: …", and a colon that is followed
+# by a sentence, as in "token: No such file" or "cookie: it is empty".
 _SECRET_IN_TEXT: Final = re.compile(
     r"""(?ix)
     \b( bearer\s+ (?!token\b)
@@ -67,7 +72,7 @@ _secrets: set[str] = set()
 _member_names: dict[int, str] = {}
 _MAX_DEPTH: Final = 6  # Values that are nested more deeply are redacted without being inspected.
 
-# These libraries log only their internals below the warning level.
+# Below the warning level, these libraries log only internal details, so those levels are suppressed.
 _QUIET_LIBRARIES: Final = ("aiohttp.access", "asyncio", "quic")
 
 
@@ -127,7 +132,7 @@ def set_member_names(names: Mapping[int, str]) -> None:
 
 
 def _add_member_name(_logger: Any, _method: str, event: MutableMapping[str, Any]) -> MutableMapping[str, Any]:
-    node_id = event.get("node_id") or event.get("leader") or 0
+    node_id = event.get("node_id") or event.get("leader") or 0  # No member has the ID 0.
     if name := _member_names.get(node_id):
         event.setdefault("name", name)
     return event

@@ -1,9 +1,9 @@
 """A sampling profiler that records the stacks of a node's threads for a few seconds.
 
 Each sampling round records the stack of every busy thread. Threads that are waiting for events, tasks or a
-lock are skipped, but threads in a system call such as fsync are included. The GIL delays sampling, so the
-proportions of the samples are reliable but their absolute number is not. The profiler has no overhead unless
-a profile is requested.
+lock are skipped, but threads in a system call such as fsync are included. The sampler has to wait for the
+GIL, so it takes fewer samples than the interval suggests. Rely on the proportions of the samples, not on
+their number. The profiler has no overhead unless a profile is requested.
 """
 
 from __future__ import annotations
@@ -23,7 +23,8 @@ from aspen.limits import PROFILE_FRAMES, PROFILE_INTERVAL_MS, PROFILE_STACKS
 
 _ZONE_LOGIC: Final = tuple(f"/aspen/zones/{name}/" for name in ("edit", "dnssec", "primary", "secondary"))
 _ROUTES: Final = ("/aspen/pkarr/", "/aspen/kv/", "/aspen/zones/routes/", "/aspen/zones/powerdns/")
-# A sample is attributed to the first component that matches the file name of a frame, innermost frame first.
+# The components of a node, each with the path fragments that identify its source files. A stack is searched
+# from its innermost frame outwards, and the sample is attributed to the first component that matches.
 PARTS: Final = (
     ("verify", ("/aspen/pkarr/core/packet.py", "/nacl/", "/aspen/dns/wire/message.py")),
     ("dns", ("/aspen/dns/", *_ZONE_LOGIC)),
@@ -66,7 +67,7 @@ class Profile(msgspec.Struct, frozen=True):
     """The number of samples for each stack, written outermost function first and separated by semicolons."""
     cpu: dict[str, float]
     """The CPU seconds that each process used during the profile."""
-    # Between nodes only `looks` is sent: this field stays UNSET, which is not encoded.
+    # Nodes send each other only the old field `looks`. They leave this field UNSET, so it is not encoded.
     sampling_rounds: int | msgspec.UnsetType = msgspec.UNSET
     """How many times the threads were sampled."""
 
@@ -102,8 +103,8 @@ def _busy_frames(idle_thread: int | None) -> list[FrameType]:
 def profile(seconds: float, stop: threading.Event, pids: dict[str, int]) -> Profile:
     """Sample for `seconds` or until `stop` is set, and report the CPU time of the processes in `pids`."""
     interval_s = PROFILE_INTERVAL_MS / 1000
-    # While the main thread is in C code, its stack ends at the Python caller whether it is busy or not. Its
-    # CPU time shows whether the event loop is working or waiting.
+    # uvloop is written in C, so the main thread's Python stack looks the same whether the event loop is
+    # working or waiting. The thread's CPU time tells the two cases apart.
     main_thread_id = threading.main_thread().ident or 0
     clock = time.pthread_getcpuclockid(main_thread_id)
     main_cpu_s = time.clock_gettime(clock)

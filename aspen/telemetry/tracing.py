@@ -4,8 +4,8 @@ Every HTTP request has a `Trace` while it is being handled. The trace is availab
 `CURRENT`, so it does not need to be passed around.
 
 If the client supplied the request ID, the ID can also be *carried* in the Raft log along with the request's
-command. Every member then logs it when applying the command, so the write can be followed across the cluster.
-Only a few IDs are carried each second.
+command. Every member then logs the ID when it applies the command, so the write can be followed across the
+cluster. The number of carried IDs is rate-limited (`TRACES_PER_S`).
 """
 
 from __future__ import annotations
@@ -73,8 +73,8 @@ class Trace(msgspec.Struct, eq=False):
     streamed_s: float = 0.0
     """How long the response was deliberately held open, as in a long poll."""
     client: RequestClient | None = None
-    """The client, so that its write can be skipped if it has disconnected. This is None after the request's
-    first write, or if no check is needed."""
+    """The client's connection, so that a write can be skipped if the client has disconnected. This is None
+    after the request's first write, or if no check is needed."""
 
     def stages_ms(self, ended_s: float) -> dict[str, float]:
         """Return the duration of each stage that the request has completed."""

@@ -58,7 +58,8 @@ _ALPN_CHALLENGE: Final = CHALLENGE + "alpn/"
 """The prefix for TLS-ALPN-01 responses, keyed by the server name that the CA requests (RFC 6066 §3)."""
 
 DNS_CHALLENGE: Final = CHALLENGE + "dns/"
-"""The prefix of the settings that track DNS-01 records as `<name>/<text>`, so any leader can remove them."""
+"""The prefix of the settings that list the published DNS-01 records, as `<name>/<text>`. They allow a new
+leader to remove records that the previous leader added."""
 
 ALPN: Final = "acme-tls/1"
 _ALPN_WIRE: Final = bytes((len(ALPN),)) + ALPN.encode()  # as encoded in a ClientHello (RFC 7301 §3.1)
@@ -95,7 +96,8 @@ class AlpnResponder:
 
     async def _challenge_context(self) -> ssl.SSLContext:
         with suppress(ProposalError):
-            await self._proposer.barrier(Consistency.CONSISTENT)  # The response may have just been written.
+            # The leader may have stored the challenge response a moment ago, so catch up before reading it.
+            await self._proposer.barrier(Consistency.CONSISTENT)
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
         # The callback runs in the TLS thread, so read the settings now.
         context.sni_callback = partial(self._select_certificate, self._settings.under(_ALPN_CHALLENGE))
@@ -150,8 +152,7 @@ async def complete_order(
     proposer: Proposer,
     records: ChallengeRecords,
 ) -> bytes:
-    """Complete an order, using challenges of type `challenge_type`, and return the certificate chain in PEM
-    format.
+    """Complete an order using the given type of challenge, and return the certificate chain in PEM format.
 
     The caller must apply a timeout. Each blocking request runs in a thread of its own, so that the timeout
     can cancel the order between two requests. Raises `CertificateError` and `ProposalError`.
@@ -276,11 +277,12 @@ def renew_at_s(bundle: Bundle, suggested_s: float | None) -> float:
 
 @dataclass(slots=True)
 class _Stopwatch:
-    """Measures the time since a wall-clock timestamp, for timing a wait that a wrong clock must not extend.
+    """Measures the time since a wall-clock timestamp, in a way that a wrong clock cannot prolong a wait.
 
-    The timestamp may come from another leader, so only the wall clock can determine its age. The difference
-    counts in both directions, so a large clock step ends the wait. The result is also never less than the
-    monotonic time since the timestamp was first seen.
+    The timestamp may come from another leader, so only the wall clock can determine its age. Two rules guard
+    against a wrong clock. First, a timestamp in the future counts as if it were equally far in the past, so a
+    large clock step in either direction ends the wait. Second, the result is never less than the monotonic
+    time since this stopwatch first saw the timestamp.
     """
 
     _since_ms: int | None = None
@@ -335,7 +337,7 @@ class AcmeRenewalTask:
         self._suggestion = _RenewalSuggestion(serial=-1)  # A placeholder that matches no certificate.
         self._order_stopwatch = _Stopwatch()
         self._attempts = 0
-        """The number of orders since there was last a usable certificate."""
+        """The number of orders attempted since the certificate became due. It determines the backoff."""
         self.orders = 0
         """The number of orders that this node has attempted."""
         self.failures = 0
@@ -355,7 +357,7 @@ class AcmeRenewalTask:
         self._request = self._merge_requests()
         await self._reencrypt()
         if await self._should_order(now_ms):
-            # A previous leader may already have obtained it, so catch up and check again.
+            # A previous leader may already have obtained the certificate, so catch up and check again.
             await self._proposer.barrier(Consistency.CONSISTENT)
             self._request = self._merge_requests()
             if await self._should_order(now_ms):
@@ -479,7 +481,8 @@ class AcmeRenewalTask:
 
     async def _order(self, now_ms: int) -> None:
         stored = self._resumable_order or StoredOrder(self._request, now_ms)
-        # Write first, to avoid ordering a certificate that could not be stored.
+        # Save the order before contacting the CA. If the cluster cannot write, this fails early, instead of
+        # obtaining a certificate that could not be stored.
         stored = await self._save_order(stored, at_ms=now_ms, pause_ms=0)
         started_at = time.monotonic()
         self._attempts += 1
@@ -489,6 +492,7 @@ class AcmeRenewalTask:
             async with asyncio.timeout(limits.ACME_ORDER_MS / 1_000):
                 await self._obtain(stored)
         except RateLimited as error:
+            # The pause is measured from the start of the order, so add the time that has passed since then.
             pause_ms = int((time.monotonic() - started_at + error.retry_after_s) * 1_000)
             await self._record_failure(stored, str(error), pause_ms)
         except (CertificateError, ProposalError) as error:
@@ -593,7 +597,8 @@ def _create_client(directory_url: str, account_key: bytes, ca_file: str | None) 
 async def _can_resume(client: AcmeClient, stored: StoredOrder) -> bool:
     """Return True if the CA still has this order and it is not invalid.
 
-    The CA has just answered other requests, so an error is taken to mean that the order no longer exists.
+    The CA has just answered other requests, so it is known to be reachable. An error is therefore taken to
+    mean that the order no longer exists.
     """
     if not stored.url:
         return False

@@ -1,7 +1,7 @@
 """A blocking ACME client (RFC 8555, RFC 9773), which the leader uses to talk to the CA.
 
-Requests are signed by the optional `acme` library. It blocks and is slow to import, so import this module
-only when it is needed, and from a thread.
+Requests are signed by the optional `acme` library, which blocks and is slow to import. Import this module
+only when it is needed, and do so in a worker thread.
 """
 
 from __future__ import annotations
@@ -170,8 +170,8 @@ class AcmeClient:
             try:
                 return self._create(self._directory.new_order, fields | {"replaces": replaces})
             except CertificateError as error:
-                # The certificate may already have been replaced, or may belong to another account
-                # (RFC 9773 §5). In that case, place an ordinary order.
+                # The CA rejects `replaces` if the certificate has already been replaced or belongs to another
+                # account (RFC 9773 §5). After an error from the CA, fall through to an ordinary order.
                 if not isinstance(error.__cause__, acme.errors.Error):
                     raise
         return self._create(self._directory.new_order, fields)
@@ -188,7 +188,8 @@ class AcmeClient:
 
     def request_validation(self, challenge: AcmeChallenge) -> None:
         """Tell the CA that the response to `challenge` is ready to be validated (§7.5.1)."""
-        self._post(challenge.url, fields={})  # An empty object, as opposed to no body, starts the validation.
+        # The body must be an empty JSON object. A request without a body would only fetch the challenge.
+        self._post(challenge.url, fields={})
 
     def finalize(self, order: Order, key_pem: bytes, names: Sequence[str]) -> None:
         """Send the certificate signing request (§7.4)."""
@@ -205,7 +206,10 @@ class AcmeClient:
         return self._post(order.certificate).content
 
     def renewal(self, certificate: x509.Certificate) -> tuple[Renewal | None, int]:
-        """Return a certificate's renewal information, if any, and its Retry-After in seconds (RFC 9773)."""
+        """Return a certificate's renewal information (RFC 9773) and the seconds to wait before polling again.
+
+        The information is None if the CA offers none. The delay is 0 if the CA doesn't specify one.
+        """
         identifier = certificate_id(certificate)
         if self._directory.renewal_info is None or identifier is None:
             return None, 0

@@ -128,7 +128,7 @@ class Certificates:
         self._source = source
         self._tasks = Tasks()
         self._last_error: str | None = None
-        self._expiry_logged_s = -float("inf")
+        self._expiry_logged_at_s = -float("inf")
         self.loads = 0
         """The number of certificates loaded since startup."""
         self.failures = 0
@@ -164,8 +164,8 @@ class Certificates:
         self._last_error = None
         if new_bundle is not None:
             self._install(new_bundle)
-        if now_s > self.bundle.not_after_s and time.monotonic() - self._expiry_logged_s > _DAY_S:
-            self._expiry_logged_s = time.monotonic()
+        if now_s > self.bundle.not_after_s and time.monotonic() - self._expiry_logged_at_s > _DAY_S:
+            self._expiry_logged_at_s = time.monotonic()
             log.error("certificate_expired", names=list(self.bundle.names))
         return new_bundle is not None
 
@@ -199,12 +199,13 @@ def server_context(bundle: Bundle, alpn: Sequence[str]) -> ssl.SSLContext:
     context.options |= ssl.OP_NO_COMPRESSION | ssl.OP_NO_RENEGOTIATION
     # All enabled ciphers are strong, so the client may choose the one that is fastest for it.
     context.options &= ~ssl.OP_CIPHER_SERVER_PREFERENCE
-    # Issuing a session ticket costs a tenth of a handshake. One is enough, because resuming issues a new one.
+    # Each session ticket adds a tenth to the cost of a handshake. One ticket is enough, because the client
+    # receives a new one whenever it resumes a session.
     context.num_tickets = 1
     if alpn:
         context.set_alpn_protocols(list(alpn))
-    # OpenSSL needs a file, but the key must not be written to disk, so use an in-memory file. Python builds
-    # that target older systems, such as conda's, lack `os.memfd_create`.
+    # OpenSSL needs a file, but the key must not be written to disk, so use an in-memory file. It is created
+    # through ctypes, because some Python builds, such as conda's, lack `os.memfd_create`.
     descriptor = ctypes.CDLL(None, use_errno=True).memfd_create(b"certificate", _MFD_CLOEXEC)
     if descriptor < 0:
         raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()))
@@ -353,12 +354,13 @@ class FileSource:
     def __init__(self, certificate_file: Path, key_file: Path) -> None:
         self._files = (certificate_file, key_file)
         self._loaded_versions: object = None
+        """The inode, modification time and size of each file at the last successful load."""
 
     def load(self, now_s: float) -> Bundle | None:
         """Reload the files if either has changed.
 
-        The two files cannot be replaced atomically. While only one is new, the key does not match and this
-        raises `CertificateError`.
+        The two files cannot be replaced in one atomic step. If only one has been replaced so far, the key
+        does not match the certificate, and this method raises `CertificateError`.
         """
         try:
             stats = [file.stat() for file in self._files]
@@ -403,7 +405,7 @@ class SharedCertificate(msgspec.Struct, frozen=True, array_like=True):
 
 
 class ClusterSource:
-    """A `CertificateSource` for the cluster's certificate. It uses `fallback` until there is one."""
+    """A `CertificateSource` for the cluster's certificate. It uses `fallback` until that has been issued."""
 
     def __init__(self, settings: LmdbSettings, encryptor: KeyEncryptor, fallback: CertificateSource) -> None:
         self._settings = settings

@@ -1,10 +1,10 @@
 """The DNS over QUIC server (RFC 9250).
 
-Clients are not authenticated, so the server limits the total number of connections, the number per client and
-the number in the handshake. 0-RTT is disabled, because no session tickets are issued.
+Clients are not authenticated, so the server limits the number of connections in total and per client, and the
+number of concurrent handshakes. The server issues no session tickets, so clients cannot use 0-RTT.
 
-Each query uses a separate bidirectional stream. It consists of a two-byte length and a DNS message with ID 0,
-followed by the end of the stream. The response has the same format. Any other data closes the connection with
+Each query uses a separate bidirectional stream. The client sends a two-byte length and a DNS message with
+ID 0, and then ends the stream. The response has the same format. Any other data closes the connection with
 `DOQ_PROTOCOL_ERROR` (§4.3.3).
 
 Timeouts apply to the handshake, to receiving each query, and to the idle time between queries. QUIC
@@ -68,7 +68,7 @@ class DoqConnection(Connection):
         self._partial_queries: dict[int, tuple[float, bytearray]] = {}
         """The incomplete query on each stream and the arrival time of its first byte, oldest first."""
         self._responding_streams: set[int] = set()
-        """The streams whose query is complete, until the client has acknowledged the whole response."""
+        """The streams with a complete query whose response the client has not yet fully acknowledged."""
 
     def receive(self, datagram_untrusted: bytes, address: SocketAddress, now: float) -> None:
         # Forget finished streams only between datagrams. During event processing, a stream can be finished
@@ -146,7 +146,7 @@ class DoqConnection(Connection):
         self._responding_streams.add(stream_id)
         is_deferred = answers.defer is not None and needs_deferring(query_untrusted)
         reply = None if is_deferred else answers.answer(query_untrusted, self._client)
-        # `answer` sets `must_wait` if it could not answer the query right away.
+        # `answer` sets `must_defer` if it could not answer the query right away.
         if is_deferred or answers.must_defer:
             task = asyncio.get_running_loop().create_task(self._answer_later(stream_id, query_untrusted))
             self.deferred_tasks.add(task)
@@ -192,7 +192,8 @@ class DoqConnection(Connection):
     async def _wait_for_send_space(self) -> None:
         """Wait until the client has acknowledged enough of the earlier data. Raises `ConnectionError`."""
         try:
-            # One timeout covers the whole loop, because a datagram does not necessarily acknowledge anything.
+            # One timeout covers the whole loop. A timeout per datagram would not do, because a client could
+            # keep sending datagrams that acknowledge nothing.
             async with asyncio.timeout(limits.DNS_TCP_WRITE_MS / 1_000):
                 while self._unacknowledged_bytes > limits.DOQ_SEND_BYTES // 4:
                     self.datagram_arrived.clear()
@@ -228,7 +229,8 @@ class DoqServer(Driver[DoqConnection]):
             certificate_chain=list(bundle.chain[1:]),
             private_key=bundle.private_key,
         )
-        # DoQ forbids unidirectional streams. Let QUIC accept one, so that we can close with a DoQ error code.
+        # DoQ forbids unidirectional streams, but a limit of 0 would make QUIC close the connection with its
+        # own error code. Allowing one stream lets this server close it with the DoQ error code instead.
         max_unidirectional = 1
         quic = ExtendedQuicConnection(
             settings, self._reset_tokens, ids, streams=(limits.DOQ_STREAMS, max_unidirectional)

@@ -5,16 +5,18 @@ Connections are therefore accepted promptly, but each handshake step is queued f
 releases the GIL, so Raft, DNS and established connections keep running. The thread only does computation, on
 buffers that nothing else touches until it has finished. All I/O stays on the event loop.
 
-There are three queues:
+Handshakes wait in one of three queues, from which the thread takes them in batches:
 
-- Handshakes that have already started. Batches alternate between this queue and the other two. Started
-  handshakes thus complete in groups, and the writes that follow them can be committed in one Raft entry.
+- Handshakes that have already started.
 - New handshakes from priority clients, so that health checks pass during a reconnection storm.
 - All other new handshakes.
 
-Handshakes are subject to a deadline, a total limit and a per-client limit. Under overload, the oldest one
-that has not started is dropped, which wastes no work. After the handshake, the connection is handed to the
-application protocol that was negotiated with ALPN (RFC 7301).
+Batches alternate between started handshakes and new ones. Started handshakes therefore complete in groups.
+Their clients then send their writes at about the same time, and one Raft entry can commit them all.
+
+Handshakes are subject to a deadline, a total limit and a per-client limit. Under overload, the listener drops
+the oldest handshake that has not started, because no work has been spent on it yet. After the handshake, the
+connection is handed to the application protocol that was negotiated with ALPN (RFC 7301).
 """
 
 from __future__ import annotations
@@ -80,6 +82,7 @@ class TlsListener:
         self._batch: asyncio.Future[list[_Outcome]] | None = None
         """The batch that the thread is working on."""
         self._started_are_next = False
+        """Whether the next batch comes from the queue of started handshakes."""
         self._dispatch_handle: asyncio.Handle | None = None
         self._acceptor = Acceptor(lambda: _Handshake(self))
 
@@ -98,8 +101,9 @@ class TlsListener:
 
     def admit(self, handshake: _Handshake) -> bool:
         client = self._clients.limit_key(handshake.host)
-        # When full, drop the oldest handshake that has not started. If few are queued, the listener must be
-        # full of stalled handshakes instead, and `self.handshakes` evicts the oldest of those.
+        # If the listener is full and most handshakes are still queued, drop the oldest queued one. If few are
+        # queued, the listener must be full of started handshakes that have stalled. In that case,
+        # `self.handshakes.admit` evicts the oldest handshake.
         is_full = len(self.handshakes) >= self._capacity
         if is_full and len(self._normal_queue) > self._capacity // 2:
             self.handshakes.refused += 1
@@ -125,7 +129,7 @@ class TlsListener:
             self._dispatch_handle = asyncio.get_running_loop().call_soon(self._dispatch)
 
     def _dispatch(self) -> None:
-        """Pass a batch of steps to the thread if it is idle. Passing them one by one would cost too much."""
+        """If the thread is idle, give it a batch of handshake steps. Batching amortizes the thread switch."""
         self._dispatch_handle = None
         if self._batch is not None or not (handshakes := self._next_batch()):
             return
@@ -240,7 +244,10 @@ class _Handshake(asyncio.Protocol):
             self._listener.enqueue(self)
 
     def eof_received(self) -> bool:
-        """Handle EOF. Data that is still unprocessed may complete the handshake and contain a request."""
+        """Handle EOF. Keep the connection if unprocessed data may complete the handshake and hold a request.
+
+        Always return True, which tells the transport not to close the connection itself.
+        """
         self._eof_received = True
         may_still_complete = self._is_in_thread or (self.has_started and len(self._received) > 0)
         if not may_still_complete:

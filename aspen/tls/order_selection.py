@@ -1,6 +1,6 @@
 """Decides which certificate a cluster orders when its members have different ACME settings.
 
-All members serve the same certificate, so the order must not depend on which member is the leader. Each
+All members serve the same certificate, so its contents must not depend on which member is the leader. Each
 member publishes the certificate that its settings call for, and `reconcile` merges these requests.
 """
 
@@ -49,8 +49,9 @@ def requested_certificate(https: HttpsConfig | None) -> CertificateRequest | Non
 def reconcile(requests: Sequence[CertificateRequest], current: Issuer | None) -> CertificateRequest:
     """Merge the members' requests, sorted by node ID, into one certificate that covers all their names.
 
-    If they disagree on the CA or profile, any CA is preferred over Let's Encrypt's staging CA, which clients
-    do not trust. After that, the issuer of the current certificate is preferred while any member requests it.
+    The members may disagree on the CA or the profile. Let's Encrypt's staging CA is then the last choice,
+    because clients do not trust it. Among the other requests, one for the current certificate's issuer wins.
+    Any remaining tie goes to the member with the lowest node ID.
     """
     chosen = max(requests, key=lambda request: (request.authority != _STAGING_URL, request.issuer == current))
     names = dict.fromkeys(name for request in requests for name in request.names)

@@ -3,8 +3,10 @@
     TcpTransport ◄──► TlsTransport ◄──► application protocol
 
 This layer does no buffering. Incoming data is decrypted and delivered immediately, and outgoing data is
-encrypted and written immediately, so flow control is left to the TCP transport. OpenSSL's memory buffers
-never shrink, so data passes through them one record at a time to keep idle connections small.
+encrypted and written immediately, so flow control is left to the TCP transport.
+
+OpenSSL's memory buffers grow but never shrink. Data is therefore passed through them one record at a time,
+which keeps them small while a connection is idle.
 """
 
 from __future__ import annotations
@@ -20,7 +22,8 @@ RECORD_BYTES: Final = 16_384
 """The maximum size of the plaintext in one record (RFC 8446 §5.1)."""
 
 _DETACHED: Final[asyncio.Protocol] = asyncio.Protocol()
-"""Replaces a closed transport's protocol. This breaks the reference cycle, so both are freed promptly."""
+"""Replaces a closed transport's protocol. This breaks the reference cycle between the transport and the
+protocol, so both are freed promptly."""
 
 _Data = bytes | bytearray | memoryview
 
@@ -157,7 +160,7 @@ class TlsTransport:
         if self._is_closing:
             return
         self._is_closing = True
-        with suppress(ssl.SSLError):  # `unwrap` raises because it wants the client's close_notify.
+        with suppress(ssl.SSLError):  # `unwrap` raises because the client's close_notify hasn't arrived yet.
             self._session.ssl.unwrap()
         self._send_ciphertext()
 

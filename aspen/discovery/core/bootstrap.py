@@ -2,14 +2,14 @@
 
 Every node periodically sends `Presence` to all the nodes it knows. Once enough nodes are present, the one
 with the lowest endpoint ID proposes a cluster of the configured size. Each other node in the proposal
-promises to take part, provided that it is also in contact with all of them. When the proposer has every
-promise, it commits and creates the cluster. The others keep repeating their promise until a member, initially
-the proposer, replies with `InCluster`.
+promises to take part, provided that it is in contact with all the other proposed members. When the proposer
+has every promise, it commits and creates the cluster. The others keep repeating their promise until a member
+of the new cluster replies with `InCluster`. At first, the proposer is the only such member.
 
-A promise applies to one proposal and is written to disk before it is sent. Only the proposer can release it,
-by withdrawing a proposal that it has not committed and never will. Therefore no node ends up in two clusters.
-If the total number of nodes is less than twice the cluster size, any two clusters would have to share a node,
-so there can be only one.
+A promise applies to one proposal and is written to disk before it is sent. Only the proposer can release a
+promise, by withdrawing the proposal. A withdrawn proposal is never committed, so no node ends up in two
+clusters. Two clusters would therefore need twice as many nodes as the cluster size. With fewer nodes than
+that, only one cluster can form.
 
 This is two-phase commit (Gray, "Notes on Data Base Operating Systems", 1978, §5.8.3.3), and it has the usual
 drawback of blocking. A node that has promised waits for its proposer. If the proposer is permanently lost, an
@@ -72,6 +72,7 @@ class Propose(msgspec.Struct, frozen=True, array_like=True, tag="propose"):
 class Promise(msgspec.Struct, frozen=True, array_like=True, tag="promise"):
     """Commits the sender to the receiver's proposal with this ballot, and to no other, until withdrawn."""
 
+    """Binds the sender to the receiver's proposal with this ballot, until the receiver withdraws it."""
     ballot: Ballot
 
 
@@ -103,7 +104,7 @@ class BootstrapRecord(msgspec.Struct, frozen=True):
 
 @dataclass(frozen=True, slots=True)
 class Decided:
-    """The outcome for an initial member. The member with the lowest endpoint ID creates the cluster."""
+    """The outcome when this node is an initial member. The member that proposed the cluster creates it."""
 
     seats: tuple[MemberEntry, ...]
     """The initial members."""
@@ -157,7 +158,10 @@ class BootstrapCore:
     def __init__(
         self, own_id: EndpointId, size: int, node_id: int = 0, record: BootstrapRecord | None = None
     ) -> None:
-        """Start the protocol, or resume it from `record`. A `node_id` of 0 accepts any node ID."""
+        """Start the protocol, or resume it from `record`.
+
+        `size` is the number of initial members. If `node_id` is 0, the proposer assigns this node an ID.
+        """
         self.outcome: Decided | ClusterExists | None = None
         self.record = record or BootstrapRecord()
         self.learned_contacts: dict[EndpointId, Peer] = {}
@@ -263,7 +267,8 @@ class BootstrapCore:
         candidates = self._live_candidates()
         if sender not in candidates:
             if len(candidates) >= limits.BOOTSTRAP_CONTACTS:
-                # There are more nodes than a cluster can have. Everyone keeps the lowest IDs, so all agree.
+                # The table is full. Every node keeps the candidates with the lowest endpoint IDs, so that all
+                # nodes agree on the candidates.
                 highest = max(candidates)
                 if sender > highest:
                     return
@@ -291,7 +296,7 @@ class BootstrapCore:
             return
         if self._now_ms < self._propose_after_ms:
             return  # Another node, possibly with a lower ID, may be about to appear.
-        # Prefer the nodes that did not let the previous proposal time out.
+        # Nodes that failed to promise in time for the previous proposal sort last.
         others = sorted(candidates, key=lambda endpoint_id: (endpoint_id in self._unresponsive, endpoint_id))
         configured_ids = {key: candidates[key].node_id for key in others[: self._size - 1]}
         configured_ids[self._own_id] = self._node_id
@@ -352,9 +357,10 @@ class BootstrapCore:
         self._send(sender, Promise(proposal.ballot))
 
     def _is_acceptable(self, sender: EndpointId, seats: tuple[MemberEntry, ...]) -> bool:
-        """Return True if a proposal includes this node, has the right size and comes from its lowest ID.
+        """Return True if a proposal includes this node, has the right size and has the right proposer.
 
-        This node must also be in contact with all the other proposed members.
+        The proposer must be the member with the lowest endpoint ID. This node must also be in contact with
+        all the other proposed members.
         """
         members = {member.endpoint_id for member in seats}
         own_entries = [member for member in seats if member.endpoint_id == self._own_id]
@@ -373,13 +379,15 @@ class BootstrapCore:
             return
         members = {member.endpoint_id for member in message.seats}
         if self._own_id in members and self.record.promised_to in members:
-            # The proposal that this node promised to was committed. The promise is checked as well as the
-            # membership, because a member without a matching promise must have lost its data. Such a node
-            # must not restart as a voter, and any newer promise of its own might still lead to a cluster.
+            # The proposal that this node promised to was committed. Being listed as a member is not enough
+            # to conclude that, because a member without a matching promise must have lost its data. Such a
+            # node must not restart as a voter. It may also have made a newer promise, which could still
+            # lead to another cluster.
             self.outcome = Decided(message.seats, is_proposer=False, cluster_id=message.cluster_id)
             return
         self._withdraw()
-        # A proposer that already belongs to a cluster without this node will never commit its proposal.
+        # Join the existing cluster, unless this node has promised to another proposer. A promise to the
+        # sender is void: the sender already has a cluster, so it will never commit its proposal.
         if self.record.promised_to in (b"", sender):
             self.outcome = ClusterExists(
                 message.cluster_id, tuple(member.endpoint_id for member in message.seats)

@@ -13,8 +13,8 @@ previous one, is signed by its author, and does not claim another key's node ID.
 therefore has no effect, and even a node with the cluster secret cannot impersonate another. Nodes forward
 only the announcements that they have accepted.
 
-Two rate limits protect against floods: a per-author limit, which is charged first, and a global limit. A peer
-that keeps sending invalid announcements is disconnected.
+Two rate limits protect against floods. Each announcement is charged to its author's limit first, and then to
+a global limit. A peer that keeps sending invalid announcements is disconnected.
 
 Messages are encoded as MessagePack and tagged with their type. An announcement has this format::
 
@@ -135,6 +135,7 @@ class Prune(msgspec.Struct, frozen=True, array_like=True, tag=19):
 
 _Ignored = ForwardJoin | Shuffle | ShuffleReply | Prune
 GossipMessage = Join | Neighbour | NeighbourReply | Disconnect | Gossip | IHave | Graft | _Ignored
+# The regular expression inserts an underscore before every capital letter except the first.
 KINDS: Final[dict[type[GossipMessage], str]] = {
     kind: re.sub("(?<!^)([A-Z])", r"_\1", kind.__name__).lower() for kind in get_args(GossipMessage)
 }
@@ -272,8 +273,7 @@ class GossipPorts:
     """
     describe: Callable[[], SelfDescription]
     topology: Callable[[], Topology]
-    """Returns this node's view of the membership. Called for every incoming announcement, so keep it
-    cheap."""
+    """Returns this node's view of the membership. It must be cheap, because every announcement needs it."""
     sign: Sign
     verify: Verify
     member_key: Callable[[int], EndpointId | None]
@@ -281,7 +281,7 @@ class GossipPorts:
     contacts: Callable[[], Iterable[EndpointId]]
     """Returns the nodes that may be reachable: the members, and all other nodes with a known address."""
     wall_ahead_ms: Callable[[], int] = lambda: 0
-    """Returns the wall-clock time minus `now_ms`."""
+    """Returns the offset that converts the monotonic `now_ms` to wall-clock time when added to it."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -293,7 +293,10 @@ class AnnouncementReceived:
 
 @dataclass(frozen=True, slots=True)
 class MembershipOutdated:
-    """The event for a node whose membership is newer than ours, or has the same version but differs."""
+    """The event for an announcement that shows that this node's view of the membership may be outdated.
+
+    The author's membership either has a higher version, or has the same version but a different hash.
+    """
 
     endpoint_id: EndpointId
     version: int
@@ -353,7 +356,7 @@ class GossipCore:
         self._next_invite_ms = 0
         self._next_ihave_ms = 0
         self._next_announcement_ms = 0
-        self._announced_at_ms = -_MIN_INTERVAL_MS
+        self._announced_at_ms = -_MIN_INTERVAL_MS  # This allows the first announcement immediately.
         self._own_timestamp_us = 0
 
     # --- public interface -------------------------------------------------------------------------
@@ -475,8 +478,8 @@ class GossipCore:
         description = self._ports.describe()
         topology = self._ports.topology()
         now_us = self._wall_ms * 1_000
-        # Timestamps must increase even if the clock moves backwards. The exception is a clock that was so far
-        # ahead that no node accepted our announcements.
+        # Timestamps must increase even if the clock moves backwards. There is one exception. If the previous
+        # timestamp is too far in the future, the other nodes rejected it, so the new one may be lower.
         was_accepted = self._own_timestamp_us - now_us <= limits.GOSSIP_MAX_SKEW_MS * 1_000
         self._own_timestamp_us = max(now_us, self._own_timestamp_us + 1) if was_accepted else now_us
         announcement = Announcement(
@@ -542,7 +545,8 @@ class GossipCore:
         now_us = self._wall_ms * 1_000
         unverified.check_time(now_us)
         latest_us = self._latest_timestamps_us.get(endpoint_id, -1)  # Any timestamp is newer than -1.
-        # A stored timestamp that is far in the future was accepted before our clock moved back, so ignore it.
+        # If the author's previous timestamp is far in the future, our clock has moved back since we accepted
+        # it. Comparing with that timestamp would reject every new announcement, so skip the replay check.
         is_latest_plausible = latest_us <= now_us + limits.GOSSIP_MAX_SKEW_MS * 1_000
         if is_latest_plausible and claim.timestamp_us <= latest_us:
             raise GossipError("replayed", "the announcement is not newer than the author's previous one")
@@ -563,6 +567,6 @@ class GossipCore:
         author_wait_s = self._author_limiter.take(claim.endpoint_id, now_s)
         if author_wait_s > 0:
             raise GossipError("peer_rate", "the author has exceeded its rate limit for announcements")
-        global_wait_s = self._global_limiter.take(None, now_s)
+        global_wait_s = self._global_limiter.take(None, now_s)  # All authors share the bucket `None`.
         if global_wait_s > 0:
             raise GossipError("rate", "the global rate limit for announcements was exceeded")

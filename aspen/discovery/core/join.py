@@ -19,8 +19,9 @@ To join, the new node opens a stream on a connection on which both identity keys
 one `JoinRequest` and receives either `Admitted` or `Declined`. It may join if it proved the cluster secret in
 the handshake (`ALPN_JOIN`) or if it presents a signed ticket (`ALPN_TICKET`).
 
-The member responds only after the new node has been added as a learner, so the node ID is bound to the node's
-key before it is used. The request is idempotent: a retry after a crash on either side gets the same response.
+The member responds only after it has added the new node as a learner. The node ID is thus bound to the new
+node's key before the node starts using the ID. The request is idempotent: a retry after a crash on either
+side gets the same response.
 """
 
 from __future__ import annotations
@@ -214,6 +215,7 @@ def _decode_base32(text: str) -> bytes:
         octets = base64.b32decode(padded)
     except ValueError:
         raise _malformed("the ticket is not valid base32; make sure that you copied all of it") from None
+    # The last character can contain unused bits. Re-encoding reveals whether any of them were set.
     if _encode_base32(octets) != text.lower():
         raise _malformed("the ticket's last character is invalid; make sure that you copied all of it")
     return octets
@@ -222,7 +224,7 @@ def _decode_base32(text: str) -> bytes:
 FINAL_CODES: Final = frozenset(
     {"malformed", "forged", "expired", "not_yet", "foreign", "node_id_taken", "removed", "full"}
 )
-"""The `Declined` codes that every member would return, so retrying is pointless.
+"""The `Declined` codes that are permanent. Every member would return the same code, so retrying is pointless.
 
 In contrast, the code `unavailable` means that the member could not handle the request for now.
 """
@@ -317,8 +319,8 @@ def check_ticket_members(
 ) -> None:
     """Check that a ticket's issuer is a member and that none of its nodes has been removed.
 
-    A ticket's holder presents it to the nodes that it lists. A removed node could therefore have received the
-    ticket, and could use it to rejoin. Raises `TicketError`.
+    A joining node presents its ticket to the nodes that the ticket lists. If one of those nodes has been
+    removed, it may have received the ticket that way, and could use it to rejoin. Raises `TicketError`.
     """
     if ticket.issuer not in members:
         reason = f"the ticket's issuer {encode_key(ticket.issuer)} is not a member of this cluster"
