@@ -149,9 +149,9 @@ class SyncClient:
     ) -> KvScan:
         """Return one page of the keys that have the given prefix and lie in the range [`start`, `end`).
 
-        To get the next page, pass the `cursor` of the previous one. All pages are read at the same revision,
-        so this raises `ClientCompacted` if that revision has been compacted in the meantime. Other keyword
-        arguments are sent as additional parameters of `GET /v1/kv`.
+        To get the next page, pass the `cursor` of the previous page. All pages are read at the revision of
+        the first page. If that revision has been compacted in the meantime, this raises `ClientCompacted`.
+        Other keyword arguments are sent as additional parameters of `GET /v1/kv`.
         """
     def kv_txn(
         self,
@@ -172,7 +172,7 @@ class SyncClient:
 
         The watch starts at revision `start`, or now if that is None. If a node fails or stops responding, the
         watch resumes on another node. Raises `ClientCompacted` if the nodes don't have the revision to resume
-        from, and `ClientUnavailable` if no node responds for the client's `timeout_ms`.
+        from. Raises `ClientUnavailable` if no node responds within the client's `timeout_ms`.
         """
     def lease_get(self, lease: int, consistency: str = "consistent") -> LeaseInfo:
         """Return information about a lease. Raises `ClientNotFound` if it doesn't exist."""
@@ -220,9 +220,9 @@ class SyncClient:
     ) -> KvScan:
         """Return one page of the keys that have the given prefix and lie in the range [`start`, `end`).
 
-        To get the next page, pass the `cursor` of the previous one. All pages are read at the same revision,
-        so this raises `ClientCompacted` if that revision has been compacted in the meantime. Other keyword
-        arguments are sent as additional parameters of `GET /v1/kv`.
+        To get the next page, pass the `cursor` of the previous page. All pages are read at the revision of
+        the first page. If that revision has been compacted in the meantime, this raises `ClientCompacted`.
+        Other keyword arguments are sent as additional parameters of `GET /v1/kv`.
         """
     def watch(self, prefix: bytes = b"", *, start: int | None = None) -> Iterator[Changes]:
         """Yield every change under the prefix, until the iterator or the client is closed."""
@@ -236,8 +236,8 @@ class Session:
             with Lock(session, b"locks/a") as fencing_token:
                 ...
 
-    The event `lost` is set as soon as the lease may have expired: one TTL after the start of the last
-    successful renewal. The program must then stop using anything that it acquired through the session.
+    The event `lost` is set as soon as the lease may have expired, which is one TTL after the last successful
+    renewal was sent. The program must then stop using anything that it acquired through the session.
     """
 
     lease: int
@@ -309,7 +309,8 @@ class Barrier:
 
     The barrier is reusable: after it has opened, it waits for another `parties` waiters.
 
-    Waiters queue under `NAME/at/`. A write to the key `NAME/open` releases the waiters that preceded it.
+    Waiters queue under `NAME/at/`. The barrier opens when a waiter writes the key `NAME/open`, which releases
+    all waiters that joined the queue before that write.
     """
     def __init__(self, session: Session, name: bytes, parties: int) -> None: ...
     def wait(self) -> None:

@@ -233,7 +233,7 @@ class _ClientStream(StreamSignal):
         super().__init__()
         self._request = request
 
-    def _tell(self) -> None:
+    def _notify(self) -> None:
         if self._request.transport is not None:
             self._request.transport.close()
 
