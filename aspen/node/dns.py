@@ -198,7 +198,7 @@ class NodeDns(Part):
         was_syncing = self.view.status.staleness is Staleness.NO_DATA
         if was_syncing and not self.node.early_start.initial_sync.is_pending:
             self._refresh()  # Start answering now rather than at the next periodic refresh.
-        self.notifier.progressed()
+        self.notifier.on_progress()
 
     # --- staleness ----------------------------------------------------------------------------
 

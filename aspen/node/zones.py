@@ -67,7 +67,7 @@ class Zones(Part):
         self.resources.push_async_callback(self._refresher.close)
 
     def on_progress(self) -> None:
-        self._refresher.progressed()
+        self._refresher.on_progress()
 
     def routes(self, http: HttpServer) -> None:
         node = self.node

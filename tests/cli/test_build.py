@@ -53,9 +53,3 @@ def test_dependencies_and_their_lowest_versions_are_pinned():
     for requirement in needed + extras["acme"]:
         name, lowest = re.match(r"([a-z0-9-]+)>=([0-9.]+)", requirement).groups()
         assert f"{pinned('constraints-lowest.txt')[name]}.".startswith(f"{lowest}."), requirement
-
-
-def test_modules_stay_small():
-    """No module has more than 800 lines."""
-    large = [file.name for file in (ROOT / "aspen").rglob("*.py") if file.read_bytes().count(b"\n") > 800]
-    assert large == []

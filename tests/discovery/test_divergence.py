@@ -129,7 +129,7 @@ async def test_check_repeats_for_a_member_that_missed_it(nodes, monkeypatch):
     monkeypatch.setitem(SETTINGS, "hash_check_interval_secs", 0)
     one, two = await start_cluster(nodes, 2)
     with monkeypatch.context() as patched:
-        patched.setattr(two.hashes.checks, "take", lambda index: None)
+        patched.setattr(two.hashes.checks, "start_hashing", lambda index: None)
         missed = await one.check(0)
         await two.consensus.read_barrier()
     report = await one.check(30_000, missed.index)

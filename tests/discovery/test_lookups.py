@@ -39,7 +39,7 @@ def server_with(rrtype: str, *records: str):
             message.answer += [dns.rrset.from_text(name, 30, "IN", rrtype, data) for data in records]
         return message.to_wire()
 
-    return Mock(ask=AsyncMock(side_effect=answer))
+    return Mock(query=AsyncMock(side_effect=answer))
 
 
 # --- Records ----------------------------------------------------------------------------------------
@@ -58,7 +58,7 @@ async def test_txt_records_list_nodes_and_invalid_ones_are_skipped():
     assert list(found) == [(KEYS[0].endpoint_id, (host, 7300)) for host in ("192.0.2.1", "2001:db8::1")]
     server = server_with("TXT", f'"id={KEYS[1].z32}"')  # A record without an address is ignored.
     assert not await found.by_dns(server, ORIGIN)
-    assert server.ask.await_count == 2
+    assert server.query.await_count == 2
 
 
 async def test_srv_targets_other_than_the_root_are_probed_for_keys():
@@ -66,7 +66,7 @@ async def test_srv_targets_other_than_the_root_are_probed_for_keys():
     found = Discovered()
     assert await found.by_dns(server, ORIGIN)
     assert found.probed == [[("one.example", 7300), ("two.example", 7301)]]
-    server.ask.side_effect = UNREACHABLE
+    server.query.side_effect = UNREACHABLE
     with pytest.raises(NetworkError):
         await found.by_dns(server, ORIGIN)
 
@@ -192,7 +192,7 @@ async def test_node_is_discoverable_by_dns_and_key_probe(nodes, host_name):
 async def test_rfc8305_dns_server_is_queried_at_the_address_that_responds(two_addresses):
     with NameServer({}, "") as server, socket.socket(socket.AF_INET6, socket.SOCK_DGRAM) as silent:
         silent.bind(("::1", port := server.server_address[1]))
-        assert await dns_server((two_addresses, port)).ask(b"\0", TXT)
+        assert await dns_server((two_addresses, port)).query(b"\0", TXT)
 
 
 async def test_mdns_finds_only_nodes_that_share_a_secret(stack):

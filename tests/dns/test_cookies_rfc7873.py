@@ -224,13 +224,13 @@ def test_extended_rcodes_are_counted(served):
         *((query_with(None), NOERROR), (query_with(None, name="example.com"), REFUSED)),
     ):
         assert ask(worker, query).rcode() == rcode
-    assert worker.counts_by_rcode() == {NOERROR: 1, REFUSED: 1, BADVERS: 3, BADCOOKIE: 2}
+    assert worker.rcodes() == {NOERROR: 1, REFUSED: 1, BADVERS: 3, BADCOOKIE: 2}
     assert len(worker.cached) == 2
     worker = worker_of(served)
     for _ in range(2):
         reply = ask(worker, query_with(CLIENT, version=1))
         assert (reply.rcode(), cookie_of(reply)) == (BADVERS, CLIENT + SERVER)
-    assert (worker.counts_by_rcode(), standings_of(worker)) == ({BADVERS: 2}, {CookieStatus.NEW: 2})
+    assert (worker.rcodes(), standings_of(worker)) == ({BADVERS: 2}, {CookieStatus.NEW: 2})
 
 
 def test_cookies_work_over_tcp(served):

@@ -232,8 +232,8 @@ def test_rfc8914_4_19_listener_acl_refuses_every_query():
 
 PADS = {"options": [GenericOption(PADDING, b"")]}
 PADDED = {
-    "ASKED": [(PADS, True), ({"use_edns": 0}, False), ({}, False)],  # RFC 7830 §4
-    "EDNS": [({"use_edns": 0}, True), ({}, False)],  # RFC 9250 §5.4
+    "IF_REQUESTED": [(PADS, True), ({"use_edns": 0}, False), ({}, False)],  # RFC 7830 §4
+    "ALWAYS": [({"use_edns": 0}, True), ({}, False)],  # RFC 9250 §5.4
     None: [(PADS, False)],  # unencrypted
 }
 

@@ -78,11 +78,11 @@ def test_stale_view_marks_or_fails_answers():
     served = Served("@ 30 A 192.0.2.1", [zone_from_text("example.", "a A 192.0.2.1")])
     positive = dict.fromkeys((f"{KEY_NAME} A", "a.example. A", "a.example. AAAA"), ("NOERROR", [3]))
     denied = dict.fromkeys((f"x.{KEY_NAME} TXT", "b.example. A"), ("NXDOMAIN", [19]))
-    for staleness in ("fresh", "marked", "silent", "fresh"):
+    for staleness in ("fresh", "stale_serving", "stale_failing", "fresh"):
         served.become(staleness)
         worker = Worker(served, caching=False)
         for question, marked in (positive | denied).items():
-            others = {"fresh": (marked[0], []), "silent": ("SERVFAIL", [22])}
+            others = {"fresh": (marked[0], []), "stale_failing": ("SERVFAIL", [22])}
             rcode, errors = others.get(staleness, marked)
             for options in ({"use_edns": 0}, {}):
                 query = query_for(*question.split(), **options)

@@ -82,7 +82,7 @@ async def test_node_process_returns_servfail_for_unreadable_replica():
 
 async def test_workers_count_queries_track_the_store_and_stop(replica):
     (replica.data_dir / "dns-nodes").write_bytes(b"\x93nonsense")  # corrupt the member list
-    replica.page.members += 1
+    replica.page.members_version += 1
     async with replica.workers(count=2) as (udp, port):
         pids = udp.pids
         with client_of(port) as client:

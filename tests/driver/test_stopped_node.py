@@ -170,7 +170,7 @@ def test_rolled_back_store_replays_the_log_before_use(survivor):
     """Replay stops at the logged commit index, or at a membership change, which the node applies itself."""
     for commit, applied in ((6, 6), (10, 7)):
         with opened(survivor) as store:
-            RaftStorage(store).applied(commit)
+            RaftStorage(store).on_applied(commit)
         assert keys_at_start(survivor) == [1, 2, 3, 4, 5, 6]
         with opened(survivor) as store:
             log = RaftStorage(store)

@@ -31,15 +31,15 @@ async def test_libtorrent_reads_our_put_and_older_packet_is_rejected(nodes, dht,
     owner = Identity.generate()
     old = packet(by=owner)
     new = packet(later_us=1, by=owner)
-    assert (await dht.put(new)).nodes >= 8
+    assert (await dht.put(new)).node_count >= 8
     for node in nodes[::3]:
         read = await asyncio.to_thread(node.get, owner.endpoint_id)
         assert read == (new.timestamp_us, new.signature, new.message)
     stored = await dht.put(old)
-    assert (stored.nodes, stored.newer, (await dht.get(owner.endpoint_id)).packet) == (0, new, new)
+    assert (stored.node_count, stored.newer, (await dht.get(owner.endpoint_id)).packet) == (0, new, new)
     monkeypatch.setattr(SignedPacket, "more_recent_than", lambda self, other: False)
     stored = await dht.put(old)  # bypass our own check, so that the nodes reject it
-    assert (stored.nodes, stored.newer, set(stored.refusals)) == (
+    assert (stored.node_count, stored.newer, set(stored.refusals)) == (
         0,
         None,
         {"the node has a more recent packet"},

@@ -59,7 +59,7 @@ async def test_awaited_packet_goes_first(dht):
     publisher = dht.publisher()
     for each in PACKETS[:5]:
         publisher.publish(each, is_renewal=False)
-    assert (await publisher.wait_for_result(PACKETS[4], 30)).nodes == 1
+    assert (await publisher.wait_for_result(PACKETS[4], 30)).node_count == 1
     assert dht.keys[0] == KEYS[4]
 
 

@@ -33,7 +33,7 @@ def finish(raw: RawNode, append: Message) -> None:
     """Persist the requested work, and report it to the node."""
     state = HardState(append.term, append.vote, append.commit)
     storage(raw).write(state if state.term else None, append.entries, None)
-    raft_cluster.wait_for_result(raw, append)
+    raft_cluster.report(raw, append)
 
 
 # --- asynchronous storage ---------------------------------------------------------------------

@@ -7,6 +7,7 @@ from pathlib import Path
 
 TESTS = Path(__file__).parents[1]
 ALLOWED = {
+    "a progress display that only a terminal shows": "cli.zone.importing",
     "public": """api api.* client client.* config config.* deterministic errors identity identity.*
         operations.kv_types limits limits.format base.z32
         cli.main node pkarr.client""",
@@ -21,7 +22,7 @@ ALLOWED = {
     "replicated commands, and what they contain": """state.commands state.*.commands state.level
         state.state_hash state.settings dns.zones.rules dns.dnssec.rollover""",
     "formats on disk and between processes": """raft.node.log_files raft.node.storage state.store.*
-        dns.answer.packet_answers dns.answer.packet_zone dns.server.members_file""",
+        dns.answer.packet_answers dns.answer.packet_zone dns.server.members_file dns.server.udp_answers""",
     "what Aspen expects of the system and of aioquic": """base.systemd dns.server.datagrams dns.server.sockets
         net.quic_internals""",
 }

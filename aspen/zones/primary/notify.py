@@ -60,7 +60,7 @@ class Notifier:
         self._task_group = Tasks()
         self.close = self._task_group.stop
         self._term: int | None = None
-        self._seen_version: int | None = None
+        self._seen_change_counter: int | None = None
         """The store's change counter at the last comparison. None forces a new comparison."""
         self._notified_zones: dict[bytes, NotifyingZone] = {}
         """The zones as of the last NOTIFY that was sent or started, keyed by apex."""
@@ -73,7 +73,7 @@ class Notifier:
     def start(self) -> None:
         self._task_group.start(self._watch(), "notify")
 
-    def progressed(self) -> None:
+    def on_progress(self) -> None:
         """Signal that the state may have changed. This only wakes the task that compares the zones."""
         self._state_changed.set()
 
@@ -101,16 +101,16 @@ class Notifier:
         term = self._leading_term()
         if term != self._term:
             self._term = term
-            self._seen_version = None
+            self._seen_change_counter = None
             self._notified_zones.clear()
             for task in self._tasks.values():
                 task.cancel()
         if term is None:
             return
-        version = self._zones.version()
-        if version == self._seen_version:
+        change_counter = self._zones.change_counter()
+        if change_counter == self._seen_change_counter:
             return
-        self._seen_version = version
+        self._seen_change_counter = change_counter
         before = self._notified_zones
         self._notified_zones = {zone.apex: zone for zone in self._zones.notifying_zones()}
         for apex in before.keys() - self._notified_zones.keys():

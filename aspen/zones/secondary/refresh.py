@@ -123,7 +123,7 @@ class ZoneRefresher:
     def start(self) -> None:
         self._task_group.start(self._watch(), "refresh of zones")
 
-    def progressed(self) -> None:
+    def on_progress(self) -> None:
         """Signal that the state may have changed."""
         self._state_changed.set()
 

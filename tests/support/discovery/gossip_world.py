@@ -70,10 +70,16 @@ class SimNode:
             topology=lambda: version.gossip.Topology(1, b"h" * 32),
             sign=lambda message: sign_as(self.endpoint_id, message),
             verify=verify,
-            bound_to=endpoint_id_of,
             contacts=self._contacts,
+            **{"member_key" if version is CURRENT else "bound_to": endpoint_id_of},
         )
         self.core = version.gossip.GossipCore(ports, Random(world.rng.random()))
+
+    def on_unreachable(self, peer: bytes) -> None:
+        if self.version is CURRENT:
+            self.core.on_unreachable(peer)
+        else:
+            self.core.unreachable(peer)
 
     def _contacts(self) -> list:
         if self.version is CURRENT:
@@ -139,7 +145,7 @@ class World:
             if not node.alive:
                 if sender and self.nodes[sender].alive:
                     # The transport gives up on a node that doesn't answer.
-                    self.nodes[sender].core.on_unreachable(to)
+                    self.nodes[sender].on_unreachable(to)
                 continue
             if sender:
                 node.core.receive(sender, node.version.messages.decode_message(frame), self.now_ms)
@@ -154,7 +160,7 @@ class World:
         for to, message in node.core.drain():
             node.sent[type(message).__name__] += 1
             if (node.endpoint_id, to) in self.cut:
-                node.core.on_unreachable(to)
+                node.on_unreachable(to)
             elif self.rng.random() >= self.loss:
                 frame = node.version.messages.encode_message(message)
                 self._push(self.rng.randint(5, 80), to, node.endpoint_id, frame)

@@ -55,7 +55,7 @@ class Leader(World):
         self.looked = asyncio.Event()
 
     def start(self, part: Any) -> None:
-        self.wake = part.on_entries_applied
+        self.wake = part.on_progress
         self.close = part.close
         part.start()
 
