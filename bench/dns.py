@@ -106,13 +106,13 @@ class Bench:
             figures = load.rounds_of(both, workload, self.seconds, self.rounds)
             load.report_both(name, figures["aspen"], figures[peer], peer)
             if len(data.keys) == MILLION:
-                load.wait_for_result(f"{name}_start_ms", ours.start_ms, theirs.start_ms, peer, 0)
-                load.wait_for_result(
+                load.report(f"{name}_start_ms", ours.start_ms, theirs.start_ms, peer, 0)
+                load.report(
                     f"{name}_memory_mib", *map(own_memory_mib, (ours.pids, theirs.pids)), peer, 1
                 )
                 our_faults = major_faults(ours.pids) - faults_before[0]
                 their_faults = major_faults(theirs.pids) - faults_before[1]
-                load.wait_for_result(f"{name}_major_faults", our_faults, their_faults, peer, 0)
+                load.report(f"{name}_major_faults", our_faults, their_faults, peer, 0)
 
 
 def pin_to_server_core(servers: tuple[Server, ...]) -> None:
@@ -135,17 +135,17 @@ def million(bench: Bench) -> None:
     with aspen(bench.make("small"), Data(make_keys(HOT))) as small, ExitStack() as stack:
         store = Store.open(bench.folder / "dns_million-aspen")
         restarted = stack.enter_context(aspen_over(store, bench.folder / "dns_million-aspen"))
-        load.wait_for_result(
+        load.report(
             "dns_million_start_of_10000_ms", restarted.start_ms, small.start_ms, "10,000 packets", 0
         )
     ours = cold_start(bench, workload, preload=True)
     without_preload = cold_start(bench, workload, preload=False)
     peer = "without preloading"
-    load.wait_for_result("dns_million_cold_qps", ours.qps, without_preload.qps, peer, 0)
-    load.wait_for_result(
+    load.report("dns_million_cold_qps", ours.qps, without_preload.qps, peer, 0)
+    load.report(
         "dns_million_cold_major_faults", ours.major_faults, without_preload.major_faults, peer, 0
     )
-    load.wait_for_result("dns_million_cold_start_ms", ours.start_ms, without_preload.start_ms, peer, 0)
+    load.report("dns_million_cold_start_ms", ours.start_ms, without_preload.start_ms, peer, 0)
 
 
 class ColdStart(NamedTuple):
@@ -183,8 +183,8 @@ def writes(bench: Bench) -> None:
     idle = load.medians(runs["idle"])
     busy = load.medians(runs["busy"])
     load.report_both("dns_writes", busy, idle, "without writes")
-    load.wait_for_result("dns_writes_p99_ms", paced.p99_ms, 2, "target", 2)
-    load.wait_for_result("dns_writes_lost", max(run.lost for run in (*runs["busy"], paced)), 0, "none", 4)
+    load.report("dns_writes_p99_ms", paced.p99_ms, 2, "target", 2)
+    load.report("dns_writes_lost", max(run.lost for run in (*runs["busy"], paced)), 0, "none", 4)
 
 
 @contextmanager
@@ -230,8 +230,8 @@ def flood(bench: Bench) -> None:
             figures = load.dnsperf(server, workload, bench.seconds, qps=1_000, latencies=True)
         finally:
             flooder.wait()
-    load.wait_for_result("dns_flood_others_p99_ms", figures.p99_ms, 2, "target", 2)
-    load.wait_for_result("dns_flood_others_lost", figures.lost, 0, "none", 4)
+    load.report("dns_flood_others_p99_ms", figures.p99_ms, 2, "target", 2)
+    load.report("dns_flood_others_lost", figures.lost, 0, "none", 4)
 
 
 def cookies(bench: Bench) -> None:
@@ -255,7 +255,7 @@ def workers(bench: Bench) -> None:
     single = load.medians(runs["one"])
     double = load.medians(runs["two"])
     load.report_both("dns_workers", double, single, "one worker")
-    load.wait_for_result("dns_workers_scale", 2 * single.cpu_us / double.cpu_us, 2, "workers", 2)
+    load.report("dns_workers_scale", 2 * single.cpu_us / double.cpu_us, 2, "workers", 2)
 
 
 def zone(bench: Bench) -> None:
@@ -279,7 +279,7 @@ def signed(bench: Bench) -> None:
         new = [
             load.dnsperf(server, missing, bench.seconds, qps=NEW_PER_S).cpu_us for server in (ours, theirs)
         ]
-        load.wait_for_result("dns_signed_new_cpu_us", *new, "knot", 1)
+        load.report("dns_signed_new_cpu_us", *new, "knot", 1)
 
 
 def signed_zone(bench: Bench) -> None:

@@ -200,7 +200,7 @@ def report(times_ms: dict[str, list[float]]) -> None:
     theirs = times_ms.get("etcd")
     for label, figure in (("median", median), ("p99", lambda values: percentile(values, 0.99))):
         if theirs:
-            load.wait_for_result(f"failover_{label}_ms", figure(ours), figure(theirs), "etcd")
+            load.report(f"failover_{label}_ms", figure(ours), figure(theirs), "etcd")
         else:
             print(f"bench: failover_{label}_ms aspen={figure(ours):.2f}", flush=True)
 

@@ -75,8 +75,8 @@ def bench(folder: Path, *, seconds: int, rounds: int) -> None:
             aspen_result, etcd_result = load.compare(
                 sides, folder, connections=CONNECTIONS, seconds=seconds, rounds=rounds
             )
-            load.wait_for_result(f"kv_{name}_rps", aspen_result.rps, etcd_result.rps, "etcd")
-            load.wait_for_result(f"kv_{name}_cpu_us", aspen_result.cpu_us, etcd_result.cpu_us, "etcd")
+            load.report(f"kv_{name}_rps", aspen_result.rps, etcd_result.rps, "etcd")
+            load.report(f"kv_{name}_cpu_us", aspen_result.cpu_us, etcd_result.cpu_us, "etcd")
 
         for name, consistency, serializable in (
             ("get_stale", "stale", True),

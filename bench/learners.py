@@ -63,9 +63,9 @@ def measure(
     loaded = cpu_percent(leader, lambda: asyncio.run(publish(leader.addr, requests, rate)))
     if leader.status_field("term") != term:
         raise RuntimeError("there was an election during the measurement")
-    load.wait_for_result(f"{name}_leader_idle_cpu_percent", idle)
-    load.wait_for_result(f"{name}_leader_loaded_cpu_percent", loaded)
-    load.wait_for_result(f"{name}_leader_cpu_ms_per_write", 10 * (loaded - idle) / rate)
+    load.report(f"{name}_leader_idle_cpu_percent", idle)
+    load.report(f"{name}_leader_loaded_cpu_percent", loaded)
+    load.report(f"{name}_leader_cpu_ms_per_write", 10 * (loaded - idle) / rate)
 
 
 def main() -> int:

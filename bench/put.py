@@ -90,7 +90,7 @@ def bench(size: int, folder: Path, *, seconds: int, rounds: int) -> None:
                     sides, folder, connections=connections, seconds=seconds, rounds=rounds
                 )
                 for figure in figures:
-                    load.wait_for_result(
+                    load.report(
                         f"{label}_{figure}", getattr(aspen, figure), getattr(etcd, figure), "etcd"
                     )
 

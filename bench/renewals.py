@@ -336,10 +336,10 @@ def main() -> int:
     for rate in options.rates:
         name = f"renewal_{rate:g}_per_s"
         merge = merge_bytes(endpoints, rate) if merge_pending else 0.0
-        load.wait_for_result(f"{name}_disk_bytes", live[rate] + merge, peer.get(rate), "iroh-dns-server")
+        load.report(f"{name}_disk_bytes", live[rate] + merge, peer.get(rate), "iroh-dns-server")
         if merge_pending:
-            load.wait_for_result(f"{name}_live_bytes", round(live[rate]))
-            load.wait_for_result(f"{name}_merge_bytes", round(merge))
+            load.report(f"{name}_live_bytes", round(live[rate]))
+            load.report(f"{name}_merge_bytes", round(merge))
     return 0
 
 
