@@ -187,8 +187,8 @@ def parse_address(setting: str, text_untrusted: str) -> tuple[str, int]:
         host = host[1:-1]
     elif ":" in host:
         host = ""  # an IPv6 address without brackets is ambiguous: its last group could be the port
-    is_valid_port = port.isascii() and port.isdigit() and int(port) <= 65_535
-    if not (colon and host and is_valid_port):
+    is_well_formed = colon and host and port.isascii() and port.isdigit()
+    if not is_well_formed or int(port) > 65_535:
         raise ConfigError(f"{setting}: {short_repr(text_untrusted)} is not host:port (or [v6]:port)")
     return host, int(port)
 

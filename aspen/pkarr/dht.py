@@ -48,8 +48,8 @@ def parse_bootstrap(texts: Sequence[str] | None) -> list[Address]:
     addresses: list[Address] = []
     for text in texts or DEFAULT_BOOTSTRAP:
         host, colon, port = text.strip().rpartition(":")
-        is_valid_port = port.isascii() and port.isdigit() and 0 < int(port) < 65_536
-        if not colon or not host or not is_valid_port:
+        is_well_formed = colon and host and port.isascii() and port.isdigit()
+        if not is_well_formed or not 0 < int(port) < 65_536:
             raise ConfigError(
                 f"invalid DHT node {text!r}: expected host:port, such as {DEFAULT_BOOTSTRAP[0]}"
             )
