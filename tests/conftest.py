@@ -29,8 +29,11 @@ CLIENT_PROGRAMS = REPOSITORY / "build/clients/programs"
 """Where scripts/test-clients.sh puts certbot, octoDNS, Ansible and dnsviz."""
 COSTS = Path(__file__).with_name("costs.txt")
 LOOPS = {"uvloop": uvloop.new_event_loop, "asyncio": asyncio.new_event_loop}
-INSTALLED = ("cli", "e2e", "dns", "raft", "state", "http", "net")
-"""The tests of commands, complete nodes, compiled modules, and code that depends on the event loop."""
+INSTALLED = ("cli", "dns", "raft", "state", "http", "net")
+"""The tests of commands, compiled modules, and code that depends on the event loop.
+
+Complete nodes run from the wheel in the `long` tests, which are most of `e2e`.
+"""
 ONLY_ONCE = ("dns/test_dnssec_rollovers.py", "dns/test_dnssec_zones.py", "dns/test_undo.py")
 """Slow files in those folders that test no compiled code. End-to-end tests cover that code in the wheel."""
 MIN_LISTED_COST_S = 3.0
