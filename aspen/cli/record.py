@@ -1,4 +1,8 @@
-"""`aspen record`: show and change the records in a zone."""
+"""`aspen record`: show and change the records in a zone.
+
+Each command receives a `Nodes` object, which holds the common options and sends the requests. `Nodes` extends
+`Output`, so the same object is passed to helpers that only print.
+"""
 
 from __future__ import annotations
 
@@ -115,6 +119,7 @@ def delete(
             change["data"] = [qualifier.qualify_data(rrtype, text) for text in data]
         result = await zones.change(zone_name, [change])
         if not result["changed"]:
+            # The request itself succeeded, hence the HTTP status 200. The exception selects exit code 3.
             raise ClientNotFound(200, "not_found", "no matching records")
         return result
 
@@ -222,6 +227,7 @@ async def _find_zone_and_owner(
 def _make_qualifier(output: Output, zones: NodeZones, zone: str) -> NameQualifier:
     from aspen.client.plain import finish
 
+    # The callback is synchronous. `finish` runs the blocking client's coroutine and returns its result.
     return NameQualifier(zone, lambda name: bool(finish(zones.records(zone, name))), output.note)
 
 

@@ -61,6 +61,7 @@ class ClusterCalls(KvCalls):
         repeat: bool = False,
         timeout_ms: int | None = None,
     ) -> HttpResponse:
+        # `repeat` means that the caller considers it safe to execute the request twice.
         may_repeat = repeat or method == "GET" or kv.IDEMPOTENCY_KEY.name in (headers or {})
         is_monotonic_read = self._monotonic and method == "GET" and path.startswith(_PATHS_WITH_MIN_REVISION)
         deadline = time.monotonic() + (self._timeout_s if timeout_ms is None else timeout_ms / 1_000)
@@ -108,16 +109,18 @@ class ClusterCalls(KvCalls):
             if attempts % len(self._nodes) == 0:  # back off after each round of attempts
                 pause_s = random.uniform(0.5, 1.0) * backoff_ms / 1_000  # noqa: S311  jitter
                 backoff_ms = min(2 * backoff_ms, limits.CLIENT_RETRY_MAX_MS)
-                # Decide how to continue if a node lacked a revision in this round. If the caller asked for a
-                # specific `revision`, the error may be about that one and not `min_revision`, so do nothing.
+                # Decide how to continue if a node lacked a revision in this round.
                 if not is_revision_missing or "revision" in parameters:
+                    # Use the caller's consistency level. If the caller requested a specific `revision`, that
+                    # revision may be the missing one, so the error says nothing about `min_revision`.
                     consistency_override = {}
                 elif parameters.get("consistency") == "stale":
                     # The replicas may just be lagging, so try a linearizable read in the next round.
                     consistency_override = {"consistency": "consistent"}
                 elif self.revision >= min_revision:
                     # Even a linearizable read didn't reach `min_revision`, so the cluster has lost it, for
-                    # example in a restore from a backup. Stop requiring that revision.
+                    # example in a restore from a backup. Stop requiring that revision. The condition above
+                    # is false only if a concurrent request has already reset `self.revision`.
                     self.revision = 0
                 is_revision_missing = False
             if time.monotonic() + pause_s >= deadline:

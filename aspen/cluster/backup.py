@@ -61,18 +61,20 @@ class Backups:
         Raises `NotReady` before the initial sync is complete, and `StorageError` if the backup is
         interrupted.
         """
+        # A node without a cluster skips this check, and gets a more specific error from `_build_header`.
         if self._consensus.initialised:
             require_data(self._proposer)
         # A backup of diverged data would pass verification, and might then replace good backups.
         if self._divergence.is_self_diverged:
             reason = "this node's data has diverged from the majority: back up another member"
             raise HttpError(503, NotReady.code, reason)
-        if len(self._transactions) >= BACKUPS:
+        if len(self._transactions) >= BACKUPS:  # The maximum number of concurrent backups.
             raise HttpError(503, "overloaded", "a backup of this node is already in progress")
         transaction = _ReadTransaction(self._store)
         self._transactions.add(transaction)
         try:
             header = await asyncio.to_thread(transaction.call, self._build_header)
+            # `pairs_total` is the number of key-value pairs in all tables together.
             log.info("backup_started", index=header.index, pairs=header.pairs_total)
             encoder = Encoder()
             yield encoder.begin(header)
@@ -117,6 +119,7 @@ class Backups:
             aspen_version=__version__,
             members=members,
             tables=STATE_TABLES,
+            # The number of key-value pairs in each table.
             pairs={name: count_entries(txn, tables, name) for name in STATE_TABLES},
         )
 

@@ -2,11 +2,11 @@
 
 A token grants access to resources: `zone:example.com`, `zone:*`, `keys:<prefix>`, `packets` or `cluster`.
 Write access implies read access. Each operation declares the permission it requires as an
-`aspen.operations.Permission`.
+`aspen.operations.Permission`. In the names of fields, *right* is a synonym of permission.
 
-A token can be further restricted to certain records by update rules (see `update_rules`). Such a token has no
-write access to any zone as a whole. Instead, `require_record_access` checks each of its changes against the
-rules.
+A token can be further restricted to certain records by update rules (see `update_rules`), which are stored in
+its field `only`. Such a token has no write access to any zone as a whole. Its zones are listed under `edit`
+instead of `write`, and `require_record_access` checks each of its changes against the rules.
 """
 
 from __future__ import annotations
@@ -103,6 +103,7 @@ class ScopedCaller(Caller):
         write = request.method not in _READ_METHODS
         # Some query parameters declare their own permission, which replaces that of the operation.
         overrides = {param.name: param.right for param in route.operation.parameters if param.right}
+        # Find out which of those parameters the request contains. Their values are not used.
         present = parse_query_string(request, dict.fromkeys(overrides, bytes), ignore_unknown=True)
         required = next((overrides[name] for name in present), route.operation.right)
         match required:

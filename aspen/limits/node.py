@@ -4,7 +4,7 @@ from typing import Final
 
 # --- Logging and tracing -----------------------------------------------------------------------
 
-# Secrets shorter than this are not redacted from the log, because they could be ordinary words.
+# Minimum length of a secret that is redacted from the log. Shorter secrets could be ordinary words.
 LOG_SECRET_CHARS: Final = 8
 # A client's request ID is ignored if it is longer than this.
 REQUEST_ID_CHARS: Final = 64
@@ -54,7 +54,7 @@ LEADERLESS_MS: Final = 15_000
 # when it uses more than the second.
 FILES_WARN_PERCENT: Final = 80
 FILES_UNHEALTHY_PERCENT: Final = 95
-# A health check names at most this many zones, and counts the rest.
+# Maximum number of zones that a health check names in its message. It only counts the rest.
 HEALTH_ZONES: Final = 10
 # The checks run at this interval, so that status changes get logged.
 HEALTH_POLL_MS: Final = 5_000
@@ -89,7 +89,7 @@ CONFIG_KEY_PARTS: Final = 64
 CONFIG_PROBLEMS_LISTED: Final = 10
 # Values are truncated to this length in messages.
 CONFIG_SHOWN_CHARS: Final = 400
-# During a rotation, this many cluster secrets or admin tokens can be accepted besides the current one.
+# Maximum number of extra cluster secrets, and of extra admin tokens, that a node accepts during a rotation.
 SECRETS_ACCEPTED: Final = 4
 # Maximum size of a file that contains a secret.
 SECRET_FILE_BYTES: Final = 4_096

@@ -20,6 +20,7 @@ from aspen.net.udp import SocketAddress, open_udp, to_socket_address
 async def probe_key(address: Address, alpn: str) -> EndpointId | None:
     """Return the key of the node at an IP address and port, or None if no node responds in time."""
     # A driver needs its identity only to derive stateless reset tokens, which don't matter for a probe.
+    # The other arguments limit connections and handshakes (see `Driver`). A probe needs only one of each.
     prober = _ProbeDriver(Identity.generate(), max_connections=1, per_client=1, handshakes=1, retry_above=1)
     try:
         any_address = "::" if ":" in address[0] else "0.0.0.0"  # noqa: S104  any source address

@@ -226,6 +226,7 @@ def check(nodes: Nodes, name: Name, consistency: Consistency = "consistent") -> 
             for finding in report["findings"]
         ]
         if rows:
+            # The first column marks the severity, and the column "found" describes what the check found.
             print_table(None, ("", "name", "type", "found", "rule"), rows)
         if report["more"]:
             print(f"… and {report['more']} more")
@@ -248,7 +249,8 @@ def _row(zone: dict[str, Any]) -> tuple[str, str, str, str]:
         notes.append("signed")
     if accepts_unsigned_updates(zone):
         notes.append("open to unsigned updates")
-    if secondary_status := zone.get("follows"):  # `follows` is the old JSON name of `secondary`.
+    # The API returns the status of a secondary zone in the field `follows`.
+    if secondary_status := zone.get("follows"):
         notes += [f"{name} {text}" for name, text in secondary_rows(secondary_status).items()]
     return zone["name"], str(zone["serial"]), str(zone["records"]), ", ".join(notes)
 
@@ -259,6 +261,7 @@ def _print_zone(zone: dict[str, Any], output: Output, heading: str = "") -> None
         return
     if heading:
         print(heading)
+    # Only `signed` may be missing and needs `lower`, which prints it as `true` or `false`.
     rows = [(name, str(zone.get(name, False)).lower()) for name in ("serial", "records", "signed")]
     if secondary_status := zone.get("follows"):
         rows += secondary_rows(secondary_status).items()

@@ -15,6 +15,8 @@ This is two-phase commit (Gray, "Notes on Data Base Operating Systems", 1978, §
 drawback of blocking. A node that has promised waits for its proposer. If the proposer is permanently lost, an
 operator must delete the promise.
 
+In messages and outcomes, `seats` is the list of members, each with its node ID and endpoint ID.
+
 The caller supplies the time and the *contacts*, which are the nodes whose addresses it knows. It must write
 `BootstrapCore.record` to disk before it sends the messages that `BootstrapCore.drain` returns.
 """
@@ -70,9 +72,8 @@ class Propose(msgspec.Struct, frozen=True, array_like=True, tag="propose"):
 
 
 class Promise(msgspec.Struct, frozen=True, array_like=True, tag="promise"):
-    """Commits the sender to the receiver's proposal with this ballot, and to no other, until withdrawn."""
+    """Commits the sender exclusively to the receiver's proposal with this ballot, until it is withdrawn."""
 
-    """Binds the sender to the receiver's proposal with this ballot, until the receiver withdraws it."""
     ballot: Ballot
 
 
@@ -304,7 +305,8 @@ class BootstrapCore:
         if len(set(taken_ids)) != len(taken_ids):
             self.conflict = _DUPLICATE_NODE_ID_MESSAGE
             return
-        # Assign the lowest free node IDs to the nodes that have none configured.
+        # Assign the lowest free node IDs to the nodes that have none configured. With n members, at most n
+        # IDs are taken, so the range from 1 to 2n always contains enough free IDs.
         free_ids = (node_id for node_id in range(1, 2 * len(configured_ids) + 1) if node_id not in taken_ids)
         seats = tuple(
             sorted(MemberEntry(configured_ids[key] or next(free_ids), key) for key in sorted(configured_ids))

@@ -69,6 +69,7 @@ class OnlineSigning:
         self._per_s = per_s
         self._now_s = 0
         self._is_rate_limited = False
+        """True if the signing rate limit applies to the current answer."""
         self._remaining_budget = 0
         # Two generations approximate an LRU cache. A hit in the older one is copied to the recent one. When
         # the recent generation is full, it replaces the older one.
@@ -88,7 +89,8 @@ class OnlineSigning:
     def begin_answer(self, now_s: int, *, is_limited: bool) -> None:
         """Start a new answer at the Unix time `now_s`.
 
-        Set `is_limited` for UDP, where the signing rate must be limited because addresses can be spoofed.
+        `is_limited` selects whether the signing rate limit applies to this answer. Set it for UDP, where
+        source addresses can be spoofed.
         """
         if now_s != self._now_s:
             self._now_s = now_s
@@ -133,8 +135,9 @@ class OnlineSigning:
                 raise CannotSign("the rate limit for new signatures was exceeded")
             self._remaining_budget -= 1
         self.signed_count += 1
-        # Hashing the name spreads renewals evenly over the day.
+        # A signature is renewed every DNSSEC_ONLINE_STEP_S. Hashing the name spreads renewals over the day.
         since_s = now_s - (now_s + crc32(owner)) % DNSSEC_ONLINE_STEP_S
+        # The signature is backdated by DNSSEC_INCEPTION_S, and expires DNSSEC_ONLINE_S after `since_s`.
         validity_s = since_s - DNSSEC_INCEPTION_S, since_s + DNSSEC_ONLINE_S
         rdatas = []
         for key in keys.signers(rrtype):
@@ -153,7 +156,10 @@ class OnlineZone:
         self._key_records: Node = {} if keys is None else keys.apex_records(apex)
 
     def apply_layer(self, zone: ZoneReader, owner: bytes, node: Node | None) -> Node | None:
-        """Add the DNSKEY, CDS and CDNSKEY records at the apex, as a `Layer`."""
+        """Return `node`, with the DNSKEY, CDS and CDNSKEY records added if `owner` is the apex.
+
+        This method is used as an `aspen.dns.answer.layers.Layer`.
+        """
         return node if owner != self.apex else {**(node or {}), **self._key_records}
 
     def signatures(self, records: Records, ttl: int | None = None) -> Records:

@@ -1,7 +1,7 @@
 """Fast parsers and formatters for the most common record types, which bypass dnspython.
 
-A function returns None for unusual or invalid data. The caller, `aspen.dns.text.presentation`, then falls
-back to dnspython.
+A function returns None for data that it doesn't handle. The caller, `aspen.dns.text.presentation`, then falls
+back to dnspython. A function may also raise an exception if the data is malformed.
 """
 
 from __future__ import annotations
@@ -89,7 +89,9 @@ def _write_ds(rdata: bytes) -> str | None:
 def _write_texts(rdata: bytes) -> str:
     texts: list[str] = []
     offset = 0
-    while offset < len(rdata) or not texts:  # Empty RDATA is invalid, and raises IndexError below.
+    # TXT data must contain at least one string, so the loop runs at least once. Reading the first length
+    # byte then raises IndexError if the RDATA is empty.
+    while offset < len(rdata) or not texts:
         end = offset + 1 + rdata[offset]
         texts.append(quote_string(rdata[offset + 1 : end]))
         offset = end

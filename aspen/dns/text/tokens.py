@@ -18,9 +18,14 @@ WORD: Final = re.compile(
 )
 """Matches one token of a zone file.
 
-The alternatives are a quoted string, an unquoted word, a comment, a parenthesis, and a stray quote or
-backslash, which callers reject. A quote normally starts a new word. After `=` it continues the current word,
-as in `alpn="h2"` (RFC 9460 §2.1).
+The pattern has five alternatives, in this order:
+
+1. A quoted string, which may contain backslash escapes.
+2. An unquoted word, which consists of ordinary characters and escapes. A quote normally starts a new word.
+   Directly after `=`, a quoted string continues the current word, as in `alpn="h2"` (RFC 9460 §2.1).
+3. A comment, from `;` to the end of the text.
+4. A parenthesis.
+5. A stray quote or backslash, which callers reject.
 """
 _TTL: Final = re.compile(r"\d+|(?:\d+[wdhms])+", re.IGNORECASE)
 _TTL_PART: Final = re.compile(r"(\d+)([wdhms]?)", re.IGNORECASE)
@@ -31,6 +36,7 @@ _FINAL_DOT: Final = re.compile(r"(?<!\\)(?:\\\\)*\.\Z")
 """Matches a dot at the end of a name, unless the dot is escaped."""
 _ESCAPE: Final = re.compile(rb"\\(\d{3}|.)", re.DOTALL)
 _QUOTED_ESCAPES: Final = escapes('"\\') | {ord(" "): " "}
+"""The escapes for a quoted string. `escapes` would escape spaces too, which is unnecessary inside quotes."""
 
 
 def split_words(text: str) -> list[str]:

@@ -4,11 +4,9 @@ An *entry* is one line, or several lines that are joined by parentheses. It is e
 of the form `[owner] [TTL] [class] type RDATA`, where the TTL and the class may be swapped. A line that starts
 with whitespace reuses the previous owner. `;` starts a comment, and `\\X` and `\\DDD` are escapes.
 
-A record without a TTL gets the first of these values that is available, as in BIND:
-
-1. The value of `$TTL` (RFC 2308 §4).
-2. The SOA's MINIMUM, if the SOA had no TTL either. Windows DNS writes such files.
-3. The last explicit TTL (RFC 1035 §5.1).
+As in BIND, a record without a TTL gets the value of `$TTL` (RFC 2308 §4), or else the last explicit TTL
+(RFC 1035 §5.1). If neither is available for the SOA record, the SOA's MINIMUM field is used as if it had been
+set with `$TTL`. Windows DNS writes such files.
 
 `$GENERATE` also works as in BIND. `$GENERATE 1-3/2 host$ A 192.0.2.${10}` produces `host1 A 192.0.2.11` and
 `host3 A 192.0.2.13`. `$` is the counter, `${offset,width,base}` shifts and formats it, and `$$` or `\\$` is a
@@ -210,6 +208,8 @@ class ZoneFileReader:
                 self._origin = parse_name(origin, self._origin)
             case "$TTL", [ttl]:
                 self._file_ttl = parse_ttl(ttl)
+            # After the range and the owner come `[TTL] [class] type data`. The type must not be one of
+            # `ALIASES`, the two names of the ALIAS type (ALIAS and ANAME).
             case "$GENERATE", [_, _, *rest] if ALIASES.isdisjoint(word.upper() for word in rest[:-1]):
                 self._generated = _expand_generate(arguments)
             case "$INCLUDED", []:

@@ -189,8 +189,8 @@ class Consensus(ClusterMember):
         if owner is not None:
             return None if owner.node_id == peer_node_id else "node_id_claimed"
         bound_key = self._bound_key(peer_node_id)
-        # A node without a leader may have an outdated roster, in which case the peer may have been added
-        # again since its removal. Such a node rejects the peer only if another key now has its node ID.
+        # Reject a removed peer if its node ID is now bound to another key, or if this node has a leader.
+        # Without a leader, this node's roster may be outdated, and the peer may have been added again.
         if roster.has_removed(peer_endpoint_id) and (bound_key is not None or self.leader_id):
             return "removed"
         is_bound_to_other_key = bound_key is not None and bound_key != peer_endpoint_id
@@ -217,8 +217,10 @@ class Consensus(ClusterMember):
         if not self._is_known_peer(peer_endpoint_id):
             return
         if reason == "removed" and not self.is_leader:
+            # This is a real removal. It supersedes any provisional removal that this node has accepted
+            # from a force-recovered node (see `is_removal_provisional`).
             self._recovery.is_accepted = False
-            self.driver.removal.reported()
+            self.driver.removal.reported()  # Record that a peer has reported this node's removal.
         elif reason == "recovered":
             self._recovery.receive(self.driver, peer_endpoint_id, self.connected_keys())
         elif reason == "duplicate" and self.driver.last_contact_ms is None:

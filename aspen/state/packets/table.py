@@ -5,8 +5,10 @@ read and no parsing::
 
     timestamp µs u64 ‖ received_at ms u64 ‖ flags u8 ‖ length of answers u16 ‖ answers ‖ payload
 
-If the key may be evicted, the value ends with the key's admission number (u64, see
+If the key may be evicted, the value ends with the key's *admission number* (u64). Keys are numbered in the
+order in which they were added, which helps the leader to choose the keys to evict when the store is full (see
 `aspen.state.packets.admissions`).
+
 The table `packets_by_age` indexes the keys by the time of their last publication, for expiry.
 
 The most recent packet wins: the one with the higher timestamp, or on a tie, the bytewise greater message.
@@ -48,7 +50,7 @@ from aspen.state.store.environment import TableStore, pairs_under
 from aspen.state.store.renewals.writer import PacketWriter
 
 _HEADER: Final = struct.Struct(">QQBH")
-# The offsets of the header's fields, for the reader on the DNS fast path.
+# The byte offsets (`_AT`) of the header's fields, for the reader on the DNS fast path.
 _RECEIVED_AT: Final = 8
 _FLAGS_AT: Final = 16
 _LENGTH_AT: Final = 17
@@ -86,7 +88,7 @@ class PacketRecord(NamedTuple):
     answers: bytes
     payload: bytes
     admission: int = NOT_EVICTABLE
-    """The key's number in the admission list."""
+    """The key's admission number (see the module docstring)."""
 
     @property
     def recency_key(self) -> bytes:
@@ -103,6 +105,7 @@ def unpublishes(payload: bytes) -> bool:
 
 
 def decode_record(public_key: bytes, value: bytes) -> PacketRecord:
+    # `answers_bytes` is the length of the answers.
     timestamp_us, received_at_ms, flags, answers_bytes = _HEADER.unpack_from(value)
     end = _HEADER.size + answers_bytes
     answers = value[_HEADER.size : end]
@@ -174,7 +177,7 @@ def _put(context: ApplyContext, command: PacketPut) -> tuple[PacketResult, Seque
         old = decode_record(key, stored)
         new_recency_key = payload[_SIGNATURE_BYTES:]
         old_recency_key = old.recency_key
-        limit_us = command.unless_after_us
+        limit_us = command.unless_after_us  # A precondition: the stored timestamp must not exceed this.
         # If the same packet is already stored, this request is a retry and must not fail its precondition.
         if limit_us is not None and old.timestamp_us > limit_us and new_recency_key != old_recency_key:
             return PacketResult(PacketOutcome.MODIFIED, old.timestamp_us), ()
@@ -209,7 +212,7 @@ def _put(context: ApplyContext, command: PacketPut) -> tuple[PacketResult, Seque
 
 
 def apply_packet_replace(context: ApplyContext, command: PacketReplace) -> PacketResult:
-    """Store the packet only if the currently stored packet is the expected one."""
+    """Store the packet only if the current packet has the expected signature, `command.replaced`."""
     key = command.public_key
     payload = command.payload
     stored = read_record(context, key)

@@ -1,6 +1,11 @@
 """Reports the DNSSEC status of a zone: its keys, the DS record for the parent zone, and the next step.
 
-The next step is reported both as structured data and as a sentence for the operator.
+The next step is reported both as structured data and as a sentence for the operator. The stages that the
+status refers to, such as `settle`, `join` and `resign` (re-sign), are explained in
+`aspen.dns.dnssec.rollover`.
+
+In this module, an *origin* is a pkarr origin: a domain under which pkarr packets are served. Its answers are
+signed online.
 """
 
 from __future__ import annotations
@@ -225,9 +230,12 @@ def _step_statuses(ring: KeyRing) -> tuple[StepStatus, ...]:
 def _key_statuses(keys: ZoneKeys) -> tuple[KeyStatus, ...]:
     def status(key: ZoneKey) -> KeyStatus:
         role = Role(key.role).name.lower()
+        # Every published KSK or CSK signs the DNSKEY RRset. That is all a pure KSK does, whereas a CSK is
+        # reported as signing only while it also signs the zone's data.
         signs = key in keys.zone_signers or (key in keys.key_signers and key.role is Role.KSK)
         policy = keys.ring.policy
         since_ms = key.stored.since_s * 1_000
+        # `&` matches a CSK too, so a CSK has the lifetime of a KSK.
         lifetime_s = policy.ksk_lifetime_s if key.role & Role.KSK else policy.zsk_lifetime_s
         return KeyStatus(key.tag, key.algorithm, role, key in keys.published, signs, since_ms, lifetime_s)
 
@@ -236,9 +244,12 @@ def _key_statuses(keys: ZoneKeys) -> tuple[KeyStatus, ...]:
 
 def _describe_rollover(name: str, rollover: Rollover, may_have_ds: bool) -> str:
     """Describe a rollover's next step. A stage without a deadline is waiting for an event instead."""
+    # `on_date` is empty if the stage has no deadline, and `detail` is empty if it isn't waiting for a server.
     on_date = f"On {format_utc_time(rollover.until_s)}" if rollover.until_s else ""
     detail = f" ({rollover.waits_for})" if rollover.waits_for else ""
     ds_hint = f"the DS record from `aspen zone ds {name}`"
+    # `propagated_by_s` stays set until the secondaries have the change that started this stage. If the
+    # rollover is waiting for a server during that time, a secondary is holding it up.
     if rollover.propagated_by_s and detail:
         return f"The next step is delayed: {rollover.waits_for}."
     match rollover.stage:

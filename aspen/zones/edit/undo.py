@@ -69,6 +69,7 @@ def _current_zone_entries(history: ZoneHistory) -> Iterator[Entry]:
         return
     # Between a deletion and its restoration, other zones of this name may have existed. After a `RESTORED`
     # entry, which `restored` remembers, skip all entries up to and including the matching deletion.
+    # That deletion has the same serial and no retained copy, because restoring a zone consumes the copy.
     restored = None
     for entry in history.entries():
         if restored is None:
@@ -85,7 +86,10 @@ def _current_zone_entries(history: ZoneHistory) -> Iterator[Entry]:
 
 
 async def undo(author: ZoneAuthor, zones: LmdbZones, apex: bytes, entry: Entry, *, since: bool) -> ZoneResult:
-    """Undo a change and, if `since` is set, all later changes. Raises `ZoneError` or `ProposalError`."""
+    """Undo the change `entry`. If the flag `since` is true, also undo all later changes.
+
+    Raises `ZoneError` or `ProposalError`.
+    """
 
     async def attempt() -> ZoneResult:
         with ZoneHistory(zones.store, apex) as history:
@@ -116,7 +120,7 @@ async def _try_undo(
         return await author.delete(apex, serial=zone.serial)
     check_editable(zone)
     if zone.presigned is not None:
-        check_result(PRESIGNED_READ_ONLY)
+        check_result(PRESIGNED_READ_ONLY)  # Always raises the `ZoneError` for this failed result.
     change = PastChange(zones, history, zone)
     await change.read(entry, since=since)
     updates: list[RecordUpdate] = []
@@ -192,8 +196,10 @@ class _Version:
             _, added = rrsets.setdefault((record.owner, record.rrtype), ([], []))
             added.append(record)
         for (owner, rrtype), (removed, _) in rrsets.items():
+            # `entry.listed` is true if the entry lists all changed records, and not just ALIAS records.
             if rrtype == ALIAS and not removed and entry.listed:
-                # Drop the addresses copied for a new ALIAS. The entry lists the addresses they replaced.
+                # The entry created an ALIAS, so the name's addresses are copies of the target's addresses.
+                # Drop the copies. The next loop restores any addresses that the name had before.
                 self.nodes[owner] = _without(self.node(owner), _ADDRESS_TYPES)
         for (owner, rrtype), (removed, added) in rrsets.items():
             ttl, rdatas = self.node(owner).get(rrtype, _EMPTY_RRSET)
@@ -249,6 +255,7 @@ class PastChange:
         Raises `ZoneError`.
         """
         version = _Version(self._now.stored, dict(self._now.nodes))
+        # Batches of one entry let `Pace` yield to the event loop after any entry.
         async for [entry] in Pace().batches(_current_zone_entries(self._history), 1):
             must_preserve = entry.number != target.number and not since  # A later entry that isn't undone.
             if entry.number < target.number:
@@ -292,7 +299,7 @@ class PastChange:
     def rrsets(self) -> Iterator[ChangedRRset | None]:
         """Yield the RRsets that the change modified.
 
-        None is yielded in between now and then, which gives the caller a chance to yield to the event loop.
+        The iterator also produces None at intervals, so that the caller can let other tasks run.
         """
         if self._affected_owners is None:
             changes = compare(self._before.walk(), self._after.walk())

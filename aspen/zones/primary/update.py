@@ -217,6 +217,7 @@ class Updates:
         """Process an update and return the reply. Raises `DnsWireError` if the zone section is invalid."""
         message = request.message
         sections = parse_update_zone(message)
+        # A reply echoes the request up to `sections.end`, which is the end of the zone section.
         if sections.edns is not None and sections.edns.version != 0:
             return bare_reply(message, sections.end, sections.edns, Rcode.BADVERS)
         try:
@@ -248,15 +249,16 @@ class Updates:
         """
         if request.signer is not None:
             sender = request.signer.mac
-            lifetime_ms = limits.DNS_UPDATES_REMEMBERED_MS
+            lifetime_ms = limits.DNS_UPDATES_REMEMBERED_MS  # For as long as the signature can be valid.
         elif request.transport is DnsTransport.UDP:
             sender = repr(request.client).encode()
-            lifetime_ms = limits.DNS_UPDATES_UNSIGNED_MS
+            lifetime_ms = limits.DNS_UPDATES_UNSIGNED_MS  # Short, because a client may repeat it on purpose.
         else:
             return await self._propose(request, sections)
         digest = hashlib.sha256(sender + b"\0" + request.message).digest()
         now_s = self._now_s()
-        while self._recent:  # Evict the oldest entries while they are expired or the table is full.
+        # Evict the oldest entries while they are expired or the table is at its maximum size.
+        while self._recent:
             oldest, (until_s, _) = next(iter(self._recent.items()))
             if until_s > now_s and len(self._recent) < limits.DNS_UPDATES_REMEMBERED:
                 break
@@ -280,6 +282,7 @@ class Updates:
             # AAAA records. The key needs permission for those types too.
             deleted_aliases = {change.owner for change in command.changes if deletes_alias(change)}
             if deleted_aliases:
+                # Keep only the names that have an ALIAS now. `before` contains the zone's current aliases.
                 deleted_aliases &= AliasEdit(self._changes.zones, sections.apex).before.keys()
                 touched += [(owner, rrtype) for owner in deleted_aliases for rrtype in (A, AAAA)]
             forbidden = [owner for owner, rrtype in touched if not permits(rules, owner, rrtype)]

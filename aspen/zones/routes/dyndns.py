@@ -59,7 +59,7 @@ UPDATE: Final = Operation(
         Parameter("ip", "An alias of `myip`."),
         Parameter("ipv6", "An alias of `myipv6`."),
     ),
-    right=Permission.PUBLIC,
+    right=Permission.PUBLIC,  # The required permission. The handler checks the token itself.
     description="Requires `Authorization: Basic` with a limited token as the password. HEAD is rejected.",
     tag="zones",
     ignores_unknown=True,
@@ -72,6 +72,12 @@ _RequestedAddresses = dict[int, list[Address]]
 
 
 class DynDns:
+    """Handles dyndns2 requests.
+
+    `changes` proposes the zone changes. On a real node it is a subclass of `UnsignedChanges` that adds DNSSEC
+    signatures.
+    """
+
     def __init__(
         self,
         changes: UnsignedChanges,
@@ -155,6 +161,7 @@ class DynDns:
             raise ZoneError.NotFound("no zone contains the name")
         caller.require_record_access(apex, [(owner, type_name(rrtype)) for rrtype in requested])
         if apex == self._zones.catalog():
+            # The catalog's records affect all zones and their secondaries.
             caller.require_access(ALL_ZONES, write=True)
         with self._zones.existing(apex) as zone:
             check_editable(zone)
@@ -212,7 +219,9 @@ def _requested_addresses(query: Query, client: str) -> _RequestedAddresses:
             requested[rrtype] = _parse_addresses(name, query[name])
             if any(_RRTYPE_BY_VERSION[address.version] != rrtype for address in requested[rrtype]):
                 raise bad_query(f"{name} contains an address of the wrong family")
-    if not any(requested.values()):  # The query has no address, so use the client's.
+    # If the query contains no address, use the client's own address. Don't use it if the query says to
+    # preserve that address family, or to delete it, in which case `requested` already has an empty list.
+    if not any(requested.values()):
         [client_address] = _parse_addresses("the connection", client)
         if _RRTYPE_BY_VERSION[client_address.version] not in preserved:
             requested.setdefault(_RRTYPE_BY_VERSION[client_address.version], [client_address])
