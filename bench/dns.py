@@ -107,9 +107,7 @@ class Bench:
             load.report_both(name, figures["aspen"], figures[peer], peer)
             if len(data.keys) == MILLION:
                 load.report(f"{name}_start_ms", ours.start_ms, theirs.start_ms, peer, 0)
-                load.report(
-                    f"{name}_memory_mib", *map(own_memory_mib, (ours.pids, theirs.pids)), peer, 1
-                )
+                load.report(f"{name}_memory_mib", *map(own_memory_mib, (ours.pids, theirs.pids)), peer, 1)
                 our_faults = major_faults(ours.pids) - faults_before[0]
                 their_faults = major_faults(theirs.pids) - faults_before[1]
                 load.report(f"{name}_major_faults", our_faults, their_faults, peer, 0)
@@ -135,16 +133,12 @@ def million(bench: Bench) -> None:
     with aspen(bench.make("small"), Data(make_keys(HOT))) as small, ExitStack() as stack:
         store = Store.open(bench.folder / "dns_million-aspen")
         restarted = stack.enter_context(aspen_over(store, bench.folder / "dns_million-aspen"))
-        load.report(
-            "dns_million_start_of_10000_ms", restarted.start_ms, small.start_ms, "10,000 packets", 0
-        )
+        load.report("dns_million_start_of_10000_ms", restarted.start_ms, small.start_ms, "10,000 packets", 0)
     ours = cold_start(bench, workload, preload=True)
     without_preload = cold_start(bench, workload, preload=False)
     peer = "without preloading"
     load.report("dns_million_cold_qps", ours.qps, without_preload.qps, peer, 0)
-    load.report(
-        "dns_million_cold_major_faults", ours.major_faults, without_preload.major_faults, peer, 0
-    )
+    load.report("dns_million_cold_major_faults", ours.major_faults, without_preload.major_faults, peer, 0)
     load.report("dns_million_cold_start_ms", ours.start_ms, without_preload.start_ms, peer, 0)
 
 

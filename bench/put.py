@@ -90,9 +90,7 @@ def bench(size: int, folder: Path, *, seconds: int, rounds: int) -> None:
                     sides, folder, connections=connections, seconds=seconds, rounds=rounds
                 )
                 for figure in figures:
-                    load.report(
-                        f"{label}_{figure}", getattr(aspen, figure), getattr(etcd, figure), "etcd"
-                    )
+                    load.report(f"{label}_{figure}", getattr(aspen, figure), getattr(etcd, figure), "etcd")
 
 
 def main() -> int:
