@@ -137,8 +137,12 @@ CHANGE: Final = _zone(
     },
     body=Body(_TYPES + "RecordChanges"),
     right=Permission.RECORDS,
-    description="Record data uses zone file syntax, except that TXT, SPF and CAA text needs no quotes. If "
-    "`ttl` is omitted, the zone's default TTL applies, except that `add` keeps the TTL of an existing RRset.",
+    description="The `op` of a change is `set`, `add` or `delete`, as in "
+    '`{"op": "set", "name": "www", "type": "A", "data": ["192.0.2.1"]}`. '
+    "Record data uses zone file syntax, except that TXT, SPF and CAA text needs no quotes. If "
+    "`ttl` is omitted, the zone's default TTL applies, except that `add` keeps the TTL of an existing RRset. "
+    'To make the request conditional, pass the current RRset as `expected`: `{"ttl": 300, "data": […]}`. '
+    "Empty `data` there means that the RRset must not exist.",
 )
 IMPORTS: Final = _zone(
     "GET /v1/zones/{zone}/import",

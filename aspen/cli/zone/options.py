@@ -24,7 +24,9 @@ class ZoneSettings(Options):
             Literal["stale", "consistent", "leader"] | None,
             option(help="Read consistency of DNS answers from this zone."),
         ] = None,
-        query_acl: Annotated[Networks, option("NET", "Networks allowed to query the zone. [all]")] = None,
+        query_acl: Annotated[
+            Networks, option("NET", "Networks allowed to query the zone. By default, all are.")
+        ] = None,
         transfer_acl: Annotated[
             Networks,
             option("NET", "Networks allowed to transfer the zone; NET#KEY also requires that TSIG key."),

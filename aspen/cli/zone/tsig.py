@@ -16,7 +16,7 @@ from aspen.cli.names import rule_argument
 from aspen.errors import InputError
 from aspen.limits import TSIG_FILE_BYTES
 
-app = Group("Manage TSIG keys for zone transfers, dynamic updates and NOTIFY.")
+app = Group("Manage TSIG keys for transfers, updates and NOTIFY.")
 
 Algorithm = Literal[
     "hmac-sha256",

@@ -31,7 +31,8 @@ from aspen.zones.edit.delegation import child_ds_records, find_undelegated, loca
 
 _NOT_SIGNED: Final = "{name} is not signed. To sign it, run `aspen zone secure {name}`."
 _CANT_DECRYPT: Final = (
-    "This node can't decrypt the zone's key, so it can't change the zone: it has another cluster secret."
+    "This node can't decrypt the zone's key, so it can't change the zone. "
+    "The key was encrypted with a different cluster secret."
 )
 _ALGORITHM_OFFSET: Final = 3
 """The position of the algorithm in DNSKEY RDATA (RFC 4034 §2.1)."""
