@@ -21,7 +21,7 @@ from tests.support.state.golden_log import WORKLOADS, Digests, Log
 FOLDER = Path(__file__).parent
 DIGESTS = FOLDER / "golden_digests.txt"
 HEADING = "# Made by golden.py: log, release, digests of commands, states and results, command tags.\n"
-RELEASES = {"2ed70e5": 1, "0a5793d": 4, "f23540b": 5}
+RELEASES = {"2ed70e5": 1, "0a5793d": 4, "f23540b": 5, "e57ab89": 6}
 """Each released commit and its feature level, oldest first. After a release, add it and run this script."""
 UNRELEASED = "unreleased"
 
