@@ -9,7 +9,7 @@
 #   PIP_ARGS  extra arguments for pip, such as --no-index --find-links=… for an offline installation
 #   UNITDIR, SYSUSERSDIR, TMPFILESDIR: systemd's directories, if they are not under PREFIX
 #
-# Existing files in /etc/aspen and /var/lib/aspen are never overwritten or deleted.
+# Existing files in /etc/aspen, /var/lib/aspen and /var/backups/aspen are never overwritten or deleted.
 set -euo pipefail
 
 source_dir="$(cd "$(dirname "$0")/.." && pwd)"
@@ -22,7 +22,7 @@ doc="$prefix/share/doc/aspen"
 unitdir="${UNITDIR:-$prefix/lib/systemd/system}"
 sysusersdir="${SYSUSERSDIR:-$prefix/lib/sysusers.d}"
 tmpfilesdir="${TMPFILESDIR:-$prefix/lib/tmpfiles.d}"
-units=("$source_dir"/deploy/systemd/*.service "$source_dir"/deploy/systemd/*.socket)
+units=("$source_dir"/deploy/systemd/*.{service,socket,timer})
 
 install_program() {
   "$python" -c 'import sys; sys.exit(sys.version_info < (3, 11))' || {
@@ -105,7 +105,7 @@ case "${1:-}" in
     ;;
   uninstall)
     if [[ -z "$destdir" && -d /run/systemd/system ]]; then
-      systemctl disable --now aspen.service aspen-{dns,https,dot,doq}.socket 2>/dev/null || true
+      systemctl disable --now aspen.service aspen-backup.timer aspen-{dns,https,dot,doq}.socket 2>/dev/null || true
     fi
     for unit in "${units[@]}"; do rm -f "$destdir$unitdir/$(basename "$unit")"; done
     rm -f "$destdir$sysusersdir/aspen.conf" "$destdir$tmpfilesdir/aspen.conf"
