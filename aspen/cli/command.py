@@ -1,11 +1,13 @@
 """Turns functions into typer commands.
 
-This module adds four things to typer:
+This module adds five things to typer:
 
 - Shared options. A parameter annotated with a subclass of `Options` expands to the options that the class's
   constructor declares, and the function receives an instance.
 - Error reporting. Every command runs inside `report_errors`, which turns an exception into a message and an
   exit code.
+- The habits of other tools: `-h`, `help COMMAND`, connection options before the command, and Go's `-name` for
+  `--name`. An unknown command or option gets a hint (`hints.py`).
 - Fast startup. A command is built only when it is used, and simple values are converted without pydantic.
 - Commands defined with `async def`. These run without an event loop, so they may only await methods of the
   blocking key-value client (`Nodes.kv` in `common.py`), which never suspend.
@@ -17,6 +19,7 @@ import inspect
 import math
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from functools import partial
+from itertools import islice
 from pathlib import Path
 from typing import Annotated, Any, Final, Literal, TypeVar, get_args, get_origin
 
@@ -38,6 +41,11 @@ RENAMED_OPTIONS: Final = {
 }
 """Maps the old name of an option to its current name. Old names are still accepted, but hidden from
 --help."""
+
+_LEADING_OPTIONS: Final = {"--addr": True, "--token": True, "--json": False}
+"""Maps each option that may come before the command to whether it takes a value."""
+_LEADING_KEY: Final = "aspen.leading_options"
+"""The key in `Context.meta` under which groups collect those options for the command."""
 
 F = TypeVar("F", bound=Callable[..., object])
 
@@ -273,8 +281,49 @@ def _convert(value_type: Any, info: Any, raw: Any) -> Any:
     return value
 
 
+# --- reading the command line ----------------------------------------------------------------------
+
+
+def _declared_options(command: Any) -> dict[str, bool]:
+    """Map each name of the command's options to whether the option takes a value."""
+    options = {"--help": False}
+    for parameter in command.params:
+        if parameter.param_type_name == "option":
+            options |= dict.fromkeys([*parameter.opts, *parameter.secondary_opts], not parameter.is_flag)
+    return options
+
+
+def _is_option(word: str) -> bool:
+    return word.startswith("-") and word not in ("-", "--")
+
+
+def _read_option(word: str, rest: Iterator[str], options: Mapping[str, bool]) -> list[str] | None:
+    """Return an option in its declared spelling, with its value. Returns None if the option is unknown.
+
+    A value that is not attached to the option is taken from `rest`. `-h` is translated here instead of being
+    declared, because typer would then also find it inside record data such as `-hello`.
+    """
+    if word == "-h":
+        return ["--help"]
+    name, equals, value = word.partition("=")
+    if name not in options and f"-{name}" in options:
+        name = f"-{name}"
+    if name in options:
+        needs_next_word = options[name] and not equals
+        return [name, *islice(rest, 1)] if needs_next_word else [name + equals + value]
+    has_attached_value = options.get(word[:2], False)  # as in `-p5300`
+    return [word] if has_attached_value else None
+
+
+def _reject_option(ctx: Any, word: str) -> None:
+    if not ctx.resilient_parsing:  # Shell completion must not fail.
+        from aspen.cli.hints import unknown_option
+
+        ctx.fail(unknown_option(ctx, word.partition("=")[0]))
+
+
 class _Command(TyperCommand):
-    """A command with fast value conversion and a stricter `ignore_unknown_options`.
+    """A command with fast value conversion, hints, and a stricter `ignore_unknown_options`.
 
     Here, `ignore_unknown_options` only allows arguments that start with one dash, such as `-5`. An unknown
     `--option` is still an error, unless `allow_extra_args` is also set.
@@ -284,17 +333,40 @@ class _Command(TyperCommand):
         return _install_fast_conversion(super().get_params(ctx), self.callback)
 
     def parse_args(self, ctx: Any, args: list[str]) -> list[str]:
-        if ctx.ignore_unknown_options and not ctx.allow_extra_args:
-            known: set[str] = set()
-            for parameter in self.get_params(ctx):
-                known.update(parameter.opts, parameter.secondary_opts)
-            used = {word.partition("=")[0] for word in args if word.startswith("--")}
-            ctx.ignore_unknown_options = used.issubset(known)
-        return super().parse_args(ctx, args)
+        options = _declared_options(self)
+        rest = iter([*ctx.meta.get(_LEADING_KEY, ()), *args])
+        words: list[str] = []
+        arguments: list[str] = []
+        for word in rest:
+            is_data = ctx.ignore_unknown_options and not word.startswith("--") and word != "-h"
+            if word == "--":
+                words += [word, *rest]
+            elif is_data or not _is_option(word):
+                arguments.append(word)
+                words += [word] if ctx.allow_interspersed_args else [word, *rest]
+            elif known_option := _read_option(word, rest, options):
+                words += known_option
+            elif ctx.ignore_unknown_options and ctx.allow_extra_args:
+                words.append(word)
+            else:
+                _reject_option(ctx, word)
+        if arguments and "--help" not in words:
+            self._reject_subcommand(ctx, arguments)
+        return super().parse_args(ctx, words)
+
+    def _reject_subcommand(self, ctx: Any, arguments: list[str]) -> None:
+        """Fail with a hint if the arguments are another tool's subcommand, as in `cluster snapshot save`."""
+        takes_arguments = any(parameter.param_type_name == "argument" for parameter in self.params)
+        if takes_arguments or ctx.resilient_parsing:
+            return
+        from aspen.cli.hints import command_hint
+
+        if hint := command_hint(ctx, arguments):
+            ctx.fail(f"No such command {arguments[0]!r}. {hint}")
 
 
 class _GroupCommand(TyperGroup):
-    """The group class that typer runs. It builds subcommands on demand and expands aliases."""
+    """The group class that typer runs. It builds subcommands on demand, expands aliases and gives hints."""
 
     factories: Mapping[str, Callable[[], Any]]
     aliases: Mapping[str, Sequence[str]]
@@ -306,7 +378,30 @@ class _GroupCommand(TyperGroup):
     def get_params(self, ctx: Any) -> list[Any]:
         return _install_fast_conversion(super().get_params(ctx), self.callback)
 
+    def parse_args(self, ctx: Any, args: list[str]) -> list[str]:
+        """Read the words before the subcommand. Connection options among them are kept for the command."""
+        options = _declared_options(self)
+        rest = iter(args)
+        words: list[str] = []
+        help_option: list[str] = []
+        for word in rest:
+            if word == "help":
+                help_option = ["--help"]
+            elif not _is_option(word):
+                words += [word, *rest]
+            elif own_option := _read_option(word, rest, options):
+                words += own_option
+            elif leading_option := _read_option(word, rest, _LEADING_OPTIONS):
+                ctx.meta.setdefault(_LEADING_KEY, []).extend(leading_option)
+            else:
+                _reject_option(ctx, word)
+        return super().parse_args(ctx, [*words, *help_option])
+
     def resolve_command(self, ctx: Any, args: list[str]) -> Any:
         name, *arguments = args
+        if name not in self.factories and name not in self.aliases and not ctx.resilient_parsing:
+            from aspen.cli.hints import unknown_command
+
+            ctx.fail(unknown_command(ctx, args))
         expansion = self.aliases.get(name, [name])
         return super().resolve_command(ctx, [*expansion, *arguments])

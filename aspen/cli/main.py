@@ -34,7 +34,12 @@ COMMANDS: Final = {
 """Maps each top-level command to `module:attribute` in this package. Modules are imported on demand."""
 
 
-app = Group("Aspen: a Raft-replicated DNS and pkarr server.", completion=True)
+app = Group(
+    "Aspen: a Raft-replicated DNS and pkarr server.\n\n"
+    "For help on a command, run `aspen help COMMAND` or add -h. The options --addr, --token and --json may "
+    "come before or after the command. Durations take a unit, as in 500ms, 10s, 5m, 1h30m or 2d.",
+    completion=True,
+)
 
 
 def _load_command(name: str) -> Any:

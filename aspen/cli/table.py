@@ -1,11 +1,10 @@
 """Prints tables, and escapes stored data so that it is safe to print.
 
-Tables look like rich's `SIMPLE_HEAD` tables, but rich itself is slow: importing it accounts for a quarter of
-a short command's run time, and rendering takes about a millisecond per row. So there are two paths:
+In a pipe or a file, a table is plain text for `cut` and `awk`: one line per row, with tabs between the cells.
 
-- If the output is piped and the table needs no wrapping, `_print_plain` prints it without importing rich.
-- Otherwise, `_print_wrapped` lets rich choose the column widths and render the header, using a table with one
-  placeholder row. It then formats the real rows itself.
+On a terminal, tables look like rich's `SIMPLE_HEAD` tables. But rich takes about a millisecond to render a
+row, so `_print_wrapped` only lets it choose the column widths and render the header, using a table with one
+placeholder row. It then formats the real rows itself.
 """
 
 from __future__ import annotations
@@ -24,8 +23,6 @@ if TYPE_CHECKING:
 
 _GAP_CHARS = 3
 """The space between two columns."""
-_PIPED_CHARS = 200
-"""The line width when standard output is not a terminal."""
 
 _Row = Sequence[str]
 _Edges = tuple[str, str, str]
@@ -33,40 +30,38 @@ _Edges = tuple[str, str, str]
 
 
 def print_table(
-    title: str | None, columns: Sequence[str], rows: Sequence[_Row], *, no_wrap: Collection[str] = ()
+    title: str | None,
+    columns: Sequence[str],
+    rows: Sequence[_Row],
+    *,
+    no_wrap: Collection[str] = (),
+    header: bool = True,
 ) -> None:
     """Print a table, escaping control characters in its cells.
 
     Columns named in `no_wrap` are never wrapped, so that their values can be copied. If the terminal is too
     narrow for that, they are printed below the table.
+
+    Pass `header=False` to continue an earlier table. On a terminal, the header is repeated nevertheless,
+    because the columns may have different widths.
     """
     rows = [[printable(cell) for cell in row] for row in rows]
+    if not sys.stdout.isatty():
+        _print_plain(title, [columns, *rows] if header else rows)
+        return
+
+    from rich.console import Console
+
     if rows:
         content_widths = [max(map(_display_width, column)) for column in zip(*rows, strict=True)]
     else:
         content_widths = [0] * len(columns)
     widths = [max(len(name), width) for name, width in zip(columns, content_widths, strict=True)]
-
-    is_terminal = sys.stdout.isatty()
-    is_utf8 = (sys.stdout.encoding or "").lower() == "utf-8"
-    has_empty_column = 0 in widths
-    fits = _display_width(title or "") <= _table_width(widths) <= _PIPED_CHARS
-    if fits and not has_empty_column and is_utf8 and not is_terminal:
-        _print_plain(title, columns, rows, widths)
-        return
-
-    from rich.console import Console
-
     console = Console()
-    # Piped output must not depend on the width of a terminal.
-    console.width = console.width if is_terminal else _PIPED_CHARS
-    required_width = _table_width(widths) + 1
-    if no_wrap and required_width > console.width:
-        if is_terminal:
-            _print_split(title, columns, rows, no_wrap, label_width=widths[0])
-            return
-        console.width = required_width
-    _print_wrapped(console, title, columns, rows, no_wrap, content_widths)
+    if no_wrap and _table_width(widths) >= console.width:
+        _print_split(title, columns, rows, no_wrap, label_width=widths[0])
+    else:
+        _print_wrapped(console, title, columns, rows, no_wrap, content_widths)
 
 
 def _table_width(widths: Sequence[int]) -> int:
@@ -74,18 +69,12 @@ def _table_width(widths: Sequence[int]) -> int:
     return sum(widths) + _GAP_CHARS * (len(widths) - 1) + 2
 
 
-def _print_plain(title: str | None, columns: _Row, rows: Sequence[_Row], widths: Sequence[int]) -> None:
-    """Print a table that needs no wrapping. The output is identical to rich's."""
-    table_width = _table_width(widths)
-    edges = (" ", " " * _GAP_CHARS, " ")
-    blank_line = " " * table_width
-    rule = " " + "─" * (table_width - 2) + " "
-
-    lines = [_pad(title, table_width)] if title else []
-    lines += [blank_line, _format_line(columns, widths, edges), rule]
-    lines += [_format_line(row, widths, edges) for row in rows]
-    lines.append(blank_line)
-    print("\n".join(lines))
+def _print_plain(title: str | None, rows: Sequence[_Row]) -> None:
+    """Print tab-separated lines. A cell can't contain a tab, because `printable` has escaped it."""
+    if title:
+        print(title)
+    lines = ("\t".join(row).rstrip("\t") for row in rows)
+    sys.stdout.writelines(f"{line}\n" for line in lines if line)
 
 
 def _print_split(
@@ -217,6 +206,11 @@ def printable(text: str) -> str:
 
 def truncate(text: str, chars: int = 120) -> str:
     return text if len(text) <= chars else text[: chars - 1] + "…"
+
+
+def truncate_on_terminal(text: str, chars: int = 120) -> str:
+    """Shorten a result for a reader. A program that reads a pipe gets all of it."""
+    return truncate(text, chars) if sys.stdout.isatty() else text
 
 
 def text_or_escaped(data: bytes) -> str:
