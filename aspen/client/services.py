@@ -21,6 +21,7 @@ from aspen.limits import DNS_LABEL_BYTES, SERVICE_OUTPUT_CHARS, SERVICE_TTL_MS
 from aspen.operations import services
 from aspen.operations.registry import (
     OWNER,
+    STANDBY,
     DrainBody,
     ListedInstance,
     ServiceDrained,
@@ -84,21 +85,26 @@ class Services:
         *,
         ttl_ms: int = SERVICE_TTL_MS,
         owner: str = "",
+        standby: bool = False,
         timeout_ms: int | None = None,
     ) -> ServiceRegistered:
         """Register or renew an instance. It expires after `ttl_ms` unless it is registered again.
 
         If you pass an `owner`, this raises `ClientError` with code `taken` while a different owner is
-        renewing the instance.
+        renewing the instance. With `standby`, the rejected registration is then kept for `ttl_ms` as the
+        instance's successor, and takes effect as soon as that owner removes the instance.
         """
         service_key(service, instance_id)  # validates both names
+        headers = _owner_header(owner)
+        if standby:
+            headers[STANDBY] = "true"
         return await self._client.perform(
             services.REGISTER,
             ServiceRegistered,
             service,
             instance_id,
             body=validate_instance(instance),
-            headers=_owner_header(owner),
+            headers=headers,
             timeout_ms=timeout_ms,
             ttl_ms=ttl_ms,
         )
@@ -148,7 +154,7 @@ class Services:
         `on_change` is called after the first registration and whenever the instance's state changes.
 
         If another process owns an instance with this ID, `on_wait` is called with the reason, and this method
-        waits until that process stops or misses a renewal.
+        waits until that process stops or misses a renewal. The instance stays in DNS during the handover.
 
         `hands_over` is called when the task is cancelled. If it returns True, the instance is not removed. It
         stays registered without an owner, so that a successor process can take it over immediately.
@@ -181,7 +187,13 @@ class Services:
                 wait_s = interval_s / _RETRIES_PER_RENEWAL
                 try:
                     result = await self.register(
-                        service, instance_id, current, ttl_ms=ttl_ms, owner=owner, timeout_ms=timeout_ms
+                        service,
+                        instance_id,
+                        current,
+                        ttl_ms=ttl_ms,
+                        owner=owner,
+                        standby=True,
+                        timeout_ms=timeout_ms,
                     )
                 except (ClientUnavailable, ClientOutcomeUnknown):
                     # If the first attempt fails, report that. After that, keep retrying: the registration's
@@ -210,15 +222,14 @@ class Services:
                 timeout_ms = round(interval_s * 1_000)
                 await asyncio.sleep(wait_s)
         finally:
-            if registered is not None:
-                if hands_over():
-                    # Register once more, without an owner.
-                    await self.register(
-                        service, instance_id, current, ttl_ms=ttl_ms, timeout_ms=round(interval_s * 1_000)
-                    )
-                else:
-                    with suppress(ClientNotFound):  # it has already been removed
-                        await self.remove(service, instance_id, owner=owner)
+            if registered is not None and hands_over():
+                # Register once more, without an owner.
+                await self.register(
+                    service, instance_id, current, ttl_ms=ttl_ms, timeout_ms=round(interval_s * 1_000)
+                )
+            elif registered is not None or is_waiting_for_owner:
+                with suppress(ClientNotFound):  # It has already been removed, or wasn't the successor.
+                    await self.remove(service, instance_id, owner=owner)
 
 
 def process_label() -> str:

@@ -5,7 +5,8 @@ PUT. If the instance hasn't changed, the PUT only renews the lease.
 
 A request with an `Aspen-Owner` header can't replace or remove an instance that belongs to another owner. The
 owner is sent in a header because older versions ignore unknown headers, but reject unknown query parameters
-and JSON fields.
+and JSON fields. The same goes for `Aspen-Standby`, with which a waiting owner becomes the instance's
+successor (see `aspen.operations.registry`).
 """
 
 from __future__ import annotations
@@ -13,13 +14,14 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable
 from contextlib import suppress
+from typing import NamedTuple
 
 import msgspec
 
 from aspen import limits
 from aspen.base.ratelimit import keep_latest
 from aspen.base.tasks import Pace
-from aspen.errors import HttpError, KeyValueStoreError
+from aspen.errors import HttpError, InputError, KeyValueStoreError
 from aspen.http.server.connection import streaming
 from aspen.http.server.request import bad_query
 from aspen.http.server.routing import Call, Router
@@ -31,10 +33,23 @@ from aspen.operations import services as operations
 from aspen.operations.kv_types import KvEntry
 from aspen.operations.registry import ListedInstance, TargetGroup, service_key
 from aspen.state.kv import commands
-from aspen.state.kv.commands import build_precondition, compare_and_delete, compare_and_swap
+from aspen.state.kv.commands import build_precondition
 from aspen.state.kv.leases import KvLease, LmdbLeases
 from aspen.state.kv.reader import LmdbKv, prefix_range
 from aspen.state.ports import Consistency, Proposer, propose_kv
+
+
+class _Registration(NamedTuple):
+    """The state of the key of an instance, or of the key of its successor."""
+
+    key: bytes
+    entry: KvEntry | None
+    owner: str
+    """The owner, or "" if the key doesn't exist or has no owner."""
+
+    def unchanged(self) -> commands.Compare:
+        """Build the precondition that the key still has this state."""
+        return build_precondition(self.key, mod_revision=0 if self.entry is None else self.entry.mod_revision)
 
 
 class ServiceRoutes:
@@ -142,17 +157,16 @@ class ServiceRoutes:
         service, instance_id, key = instance
         ttl_ms = call.query["ttl_ms"]
         owner = _parse_owner(call.request)
+        standby = _parse_standby(call.request, owner)
         fields = msgspec.structs.asdict(registry.validate_instance(body))
         value = msgspec.json.encode(registry.OwnedInstance(**fields, owner=owner))
         lease, revision = await self._renew(key, value, ttl_ms)
         if not lease:  # There was no identical registration to renew.
-            is_new = self._reader.get(key) is None
-            service_range = prefix_range(service_key(service))
-            if is_new and self._reader.has_at_least(service_range, limits.SERVICE_INSTANCES):
+            if self._reader.get(key) is None and self._is_full(service):
                 reason = f"{service} already has the maximum of {limits.SERVICE_INSTANCES} instances"
                 raise KeyValueStoreError.TooMany(reason)
             if owner:
-                lease, revision = await self._register_for_owner(key, value, ttl_ms, owner)
+                lease, revision = await self._register_for_owner(key, value, ttl_ms, owner, standby=standby)
             else:
                 command = commands.KvSet(((key, value),), ttl_ms=ttl_ms)
                 written, _ = await propose_kv(self._proposer, command)
@@ -160,6 +174,16 @@ class ServiceRoutes:
                 revision = written.revision
         drained = self._reader.get(key + registry.DRAINED) is not None
         return registry.ServiceRegistered(service, instance_id, lease, ttl_ms, revision, drained)
+
+    def _is_full(self, service: str) -> bool:
+        """Return True if a service has the maximum number of instances."""
+        prefix = service_key(service)
+        if not self._reader.has_at_least(prefix_range(prefix), limits.SERVICE_INSTANCES):
+            return False
+        _, cached = self._read_service(prefix)
+        # Drain markers and successors have a further segment in their keys, and don't count.
+        instance_count = sum(b"/" not in entry.key.removeprefix(prefix) for entry in cached.entries)
+        return instance_count >= limits.SERVICE_INSTANCES
 
     async def _renew(self, key: bytes, value: bytes, ttl_ms: int) -> tuple[int, int]:
         """Renew an instance that is already registered with the same value and TTL.
@@ -176,24 +200,50 @@ class ServiceRoutes:
             return 0, 0  # The lease has just expired, which deleted the key.
         return lease.lease, renewed.revision
 
-    async def _register_for_owner(self, key: bytes, value: bytes, ttl_ms: int, owner: str) -> tuple[int, int]:
+    async def _register_for_owner(
+        self, key: bytes, value: bytes, ttl_ms: int, owner: str, *, standby: bool
+    ) -> tuple[int, int]:
         """Register an instance for `owner`, and return its lease ID and the revision.
 
-        Raises `HttpError` 409 if another owner is still renewing the instance.
+        Raises `HttpError` 409 if another owner is still renewing the instance. With `standby`, `owner` is
+        first made the instance's successor, unless it already has one.
         """
         while True:
-            entry, current_owner = await self._read_instance(key)
-            has_other_owner = current_owner not in ("", owner)
-            lease = self._leases.get(entry.lease) if entry is not None and has_other_owner else None
-            if lease is not None and self._is_owner_alive(key, lease):
+            current, successor = await self._read_registrations(key)
+            unchanged = (current.unchanged(), successor.unchanged())
+            if self._is_taken(current, owner):
+                may_succeed = standby and not self._is_taken(successor, owner)
+                if may_succeed and not await self._put_successor(successor.key, value, ttl_ms, unchanged):
+                    continue
                 raise HttpError(
-                    409, "taken", f"the instance is registered by {current_owner}, which is still renewing it"
+                    409, "taken", f"the instance is registered by {current.owner}, which is still renewing it"
                 )
             granted, _ = await propose_kv(self._proposer, commands.LeaseGrant(ttl_ms))
-            unchanged = build_precondition(key, mod_revision=0 if entry is None else entry.mod_revision)
-            written, _ = await propose_kv(self._proposer, compare_and_swap(unchanged, value, granted.lease))
+            changes: list[commands.TxnOp] = [commands.TxnPut(key, value, granted.lease)]
+            if successor.owner == owner:
+                changes.append(commands.TxnDelete(successor.key))
+            written, _ = await propose_kv(self._proposer, commands.KvTxn(unchanged, tuple(changes)))
             if written.succeeded:
                 return granted.lease, written.revision
+
+    async def _put_successor(
+        self, key: bytes, value: bytes, ttl_ms: int, unchanged: tuple[commands.Compare, ...]
+    ) -> bool:
+        """Store or renew a successor's registration. Return False if a precondition has failed."""
+        lease, _ = await self._renew(key, value, ttl_ms)
+        if lease:
+            return True
+        granted, _ = await propose_kv(self._proposer, commands.LeaseGrant(ttl_ms))
+        put = commands.TxnPut(key, value, granted.lease)
+        written, _ = await propose_kv(self._proposer, commands.KvTxn(unchanged, (put,)))
+        return written.succeeded
+
+    def _is_taken(self, registration: _Registration, owner: str) -> bool:
+        """Return True if a registration belongs to somebody other than `owner`, who is still renewing it."""
+        if registration.entry is None or registration.owner in ("", owner):
+            return False
+        lease = self._leases.get(registration.entry.lease)
+        return lease is not None and self._is_owner_alive(registration.key, lease)
 
     def _is_owner_alive(self, key: bytes, lease: KvLease) -> bool:
         """Return True if the instance's owner seems to be still renewing its lease.
@@ -208,17 +258,17 @@ class ServiceRoutes:
         keep_latest(self._observed_renewals, key, (lease.renewed_index, since_ms), limits.SERVICE_INSTANCES)
         return now_ms < since_ms + lease.ttl_ms * 3 // 5
 
-    async def _read_instance(self, key: bytes) -> tuple[KvEntry | None, str]:
-        """Return an instance's entry and owner, using a linearizable read."""
+    async def _read_registrations(self, key: bytes) -> tuple[_Registration, _Registration]:
+        """Return the registrations of an instance and of its successor, using a linearizable read."""
         await self._proposer.barrier(Consistency.CONSISTENT)
+        # Read the successor first, so that it isn't missed if it takes over between the two reads.
+        successor = self._read_registration(key + registry.SUCCESSOR)
+        return self._read_registration(key), successor
+
+    def _read_registration(self, key: bytes) -> _Registration:
         entry = self._reader.get(key)
-        if entry is None:
-            return None, ""
-        instances = registry.read_instances([(key, entry.value)])
-        if not instances:
-            return entry, ""
-        _, instance = instances[0]
-        return entry, instance.owner
+        instance = None if entry is None else registry.decode_instance(entry.value)
+        return _Registration(key, entry, "" if instance is None else instance.owner)
 
     async def drain(
         self, call: Call, instance: tuple[str, str, bytes], body: registry.DrainBody
@@ -244,16 +294,37 @@ class ServiceRoutes:
 
     async def remove(self, call: Call, instance: tuple[str, str, bytes]) -> registry.ServiceRemoved:
         service, instance_id, key = instance
-        command: commands.KvPlainCommand = commands.KvDelete((key,))
         if owner := _parse_owner(call.request):
-            entry, current_owner = await self._read_instance(key)
-            if entry is None or current_owner != owner:
+            revision = await self._remove_for_owner(key, owner)
+            if revision is None:
                 raise HttpError(404, "not_found", f"{owner} hasn't registered {service} {instance_id}")
-            command = compare_and_delete(build_precondition(key, mod_revision=entry.mod_revision))
-        written, _ = await propose_kv(self._proposer, command)
+            return registry.ServiceRemoved(service, instance_id, revision)
+        written, _ = await propose_kv(self._proposer, commands.KvDelete((key,)))
         if not written.changed:
             raise HttpError(404, "not_found", f"{service} has no instance {instance_id}")
         return registry.ServiceRemoved(service, instance_id, written.revision)
+
+    async def _remove_for_owner(self, key: bytes, owner: str) -> int | None:
+        """Remove the registration of `owner` and return the revision, or None if it has no registration.
+
+        If `owner` has the instance and a successor is waiting, the successor takes its place atomically.
+        """
+        while True:
+            current, successor = await self._read_registrations(key)
+            changes: tuple[commands.TxnOp, ...]
+            if current.owner == owner and successor.entry is not None and successor.owner not in ("", owner):
+                promotion = commands.TxnPut(key, successor.entry.value, successor.entry.lease)
+                changes = (promotion, commands.TxnDelete(successor.key))
+            else:
+                changes = tuple(
+                    commands.TxnDelete(own.key) for own in (current, successor) if own.owner == owner
+                )
+            if not changes:
+                return None
+            unchanged = (current.unchanged(), successor.unchanged())
+            written, _ = await propose_kv(self._proposer, commands.KvTxn(unchanged, changes))
+            if written.succeeded:
+                return written.revision
 
     async def _wait_for_change(self, request: Request, prefix: bytes, after: int, wait_ms: int) -> None:
         """Wait until a key under `prefix` has changed after revision `after`.
@@ -305,6 +376,16 @@ def _prometheus_target(service: str, instance: ListedInstance) -> TargetGroup:
     }
     target = f"{host}:{port}" if instance.port else host
     return TargetGroup((target,), {f"__meta_aspen_{name}": value for name, value in labels.items()})
+
+
+def _parse_standby(request: Request, owner: str) -> bool:
+    """Return the value of the `Aspen-Standby` header. Raises `InputError` if it is invalid."""
+    text = request.headers.get(registry.STANDBY, "false")
+    if text not in ("true", "false"):
+        raise InputError(f"the header {registry.STANDBY} must be true or false")
+    if text == "true" and not owner:
+        raise InputError(f"the header {registry.STANDBY} requires the header {registry.OWNER}")
+    return text == "true"
 
 
 def _parse_owner(request: Request) -> str:

@@ -13,10 +13,10 @@ SERVICE_ADDRESSES: Final = 16
 SERVICE_TAGS: Final = 32
 # The output of a health check is truncated to this length.
 SERVICE_OUTPUT_CHARS: Final = 1_000
-# A service may have at most this many instances. Each instance uses one key in the key-value store, and a
-# second one while it is drained.
+# A service may have at most this many instances. Each instance uses one key in the key-value store, another
+# while it is drained, and another while a successor is waiting.
 SERVICE_INSTANCES: Final = 1_000
-SERVICE_KEYS: Final = 2 * SERVICE_INSTANCES
+SERVICE_KEYS: Final = 3 * SERVICE_INSTANCES
 # A DNS response includes at most this many instances.
 SERVICE_ANSWERS: Final = 20
 # The HTTP API caches encoded responses for this many services, and for this many filters per service.

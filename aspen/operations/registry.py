@@ -5,7 +5,10 @@ instance's machine fails, the lease expires and the instance disappears. Because
 watches, backups and prefix permissions work for services too.
 
 An instance can record its owner, which is the process that renews it. Another owner can take the instance
-over only after the current owner has missed a renewal.
+over only after the current owner has missed a renewal. While it waits, it can be the instance's successor:
+its registration is then stored under `aspen/services/<service>/<id>/successor`, with a lease of its own. When
+the owner removes the instance, one transaction moves that registration and its lease to the instance's key,
+so the instance never leaves DNS.
 
 An instance is drained while the key `aspen/services/<service>/<id>/drained` exists. A drained instance is
 left out of DNS, even if it is registered again. Only the existence of this marker key matters. For the
@@ -33,9 +36,13 @@ PREFIX: Final = b"aspen/services/"
 DRAINED: Final = b"/drained"
 """The suffix that turns the key of an instance into the key of its drain marker."""
 _DRAINED_SEGMENT: Final = DRAINED.decode().removeprefix("/")
+SUCCESSOR: Final = b"/successor"
+"""The suffix that turns the key of an instance into the key of its successor's registration."""
 
 OWNER: Final = "Aspen-Owner"
 """The name of the HTTP header with which a request identifies the owner of an instance."""
+STANDBY: Final = "Aspen-Standby"
+"""The name of the HTTP header with which an owner asks to become the successor of a taken instance."""
 
 INSTANCES_LABEL: Final = "id"
 """The fixed DNS label under which individual instances are found, as in `web-1.id.<service>`.
@@ -116,17 +123,27 @@ def validate_instance(instance: T) -> T:
 _decoder: Final = msgspec.json.Decoder(OwnedInstance)
 
 
+def decode_instance(value_untrusted: bytes) -> OwnedInstance | None:
+    """Decode the value of an instance's key. Return None if it is not a valid instance."""
+    try:
+        return validate_instance(_decoder.decode(value_untrusted))
+    except (InputError, *DECODE_ERRORS):
+        return None
+
+
 def read_instances(pairs: Iterable[tuple[bytes, bytes]]) -> list[tuple[str, OwnedInstance]]:
     """Decode key-value pairs into (ID, instance) pairs. Skip any pair that is not a valid instance."""
     instances = []
     for key, value in pairs:
+        service, _, instance_id = key[len(PREFIX) :].decode("latin-1").partition("/")
         try:
-            service, _, instance_id = key[len(PREFIX) :].decode("ascii").partition("/")
             check_label("service", service)
             check_label("id", instance_id)
-            instances.append((instance_id, validate_instance(_decoder.decode(value))))
-        except (InputError, *DECODE_ERRORS):
+        except InputError:
             continue
+        instance = decode_instance(value)
+        if instance is not None:
+            instances.append((instance_id, instance))
     return instances
 
 
@@ -196,7 +213,7 @@ def collect_instances(services: dict[str, dict[str, ListedInstance]], entries: I
             if target is not None:
                 services[service][instance_id] = msgspec.structs.replace(target, passing=False, drained=True)
         decoded = read_instances([(entry.key, entry.value)])
-        if decoded:  # It is empty if the entry is a drain marker or an invalid instance.
+        if decoded:  # It is empty for a drain marker, a successor or an invalid instance.
             _, instance = decoded[0]
             listed = ListedInstance(**msgspec.structs.asdict(instance), id=instance_id, lease=entry.lease)
             services.setdefault(service, {})[instance_id] = listed

@@ -9,6 +9,7 @@ from aspen import limits
 from aspen.operations import CONSISTENCY, Body, Operation, Parameter, PathParameter, Permission
 from aspen.operations.registry import (
     OWNER,
+    STANDBY,
     DrainBody,
     ServiceBody,
     ServiceDrained,
@@ -88,6 +89,13 @@ REGISTER: Final = _service(
             "an owner can be overwritten by any request.",
             where="header",
         ),
+        Parameter(
+            STANDBY,
+            "If this is `true` and the response is `taken`, the registration is kept for `ttl_ms` as the "
+            "instance's successor. It replaces the instance as soon as the current owner removes that. An "
+            f"instance has at most one successor. This header requires `{OWNER}`.",
+            where="header",
+        ),
     ),
     body=Body(ServiceBody),
     in_path=(_INSTANCE,),
@@ -108,7 +116,14 @@ REMOVE: Final = _service(
     "The instance was removed.",
     answer=ServiceRemoved,
     errors={404: "The instance doesn't exist."},
-    parameters=(Parameter(OWNER, "Remove the instance only if this owner registered it.", where="header"),),
+    parameters=(
+        Parameter(
+            OWNER,
+            "Remove only the registration of this owner, which may be the instance or its successor. If the "
+            "instance has a successor, the successor replaces it.",
+            where="header",
+        ),
+    ),
     in_path=(_INSTANCE,),
     repeatable=True,
 )

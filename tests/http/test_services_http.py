@@ -127,6 +127,64 @@ async def test_owner_keeps_its_instance_while_renewing(nodes, node, ahead_ms, mo
     assert (await node.put(path, INSTANCE, Aspen_Owner="not a label")).error == (400, "bad_request")
 
 
+async def wait_as_successor(node, owner: str, address: str) -> None:
+    body = json.dumps({"addresses": [address]}).encode()
+    refused = await node.put("/v1/services/web/a", body, Aspen_Owner=owner, Aspen_Standby="true")
+    assert refused.error == (409, "taken")
+
+
+async def remove_as(node, owner: str) -> None:
+    assert (await node.request("DELETE", "/v1/services/web/a", Aspen_Owner=owner)).status == 200
+
+
+@pytest.fixture
+async def taken(node):
+    """A node on which the owner `one` has the instance `a` of `web`."""
+    await node.put("/v1/services/web/a", INSTANCE, Aspen_Owner="one")
+    return node
+
+
+async def test_successor_replaces_a_removed_instance_atomically(taken):
+    await wait_as_successor(taken, "two", "192.0.2.8")
+    assert await list_instances(taken, "", "owner") == [("a", "one")]
+    await remove_as(taken, "one")
+    assert await list_instances(taken, "", "owner", "addresses") == [("a", "two", ["192.0.2.8"])]
+    await remove_as(taken, "two")
+    assert await list_instances(taken) == []
+
+
+async def test_first_waiting_owner_is_the_successor(taken):
+    await wait_as_successor(taken, "two", "192.0.2.8")
+    await wait_as_successor(taken, "three", "192.0.2.9")
+    await remove_as(taken, "one")
+    assert await list_instances(taken, "", "owner") == [("a", "two")]
+
+
+async def test_rejected_owner_is_no_successor_without_standby(taken):
+    assert (await taken.put("/v1/services/web/a", INSTANCE, Aspen_Owner="two")).status == 409
+    await remove_as(taken, "one")
+    assert await list_instances(taken) == []
+
+
+async def test_successor_can_withdraw(taken):
+    await wait_as_successor(taken, "two", "192.0.2.8")
+    await remove_as(taken, "two")
+    await remove_as(taken, "one")
+    assert await list_instances(taken) == []
+
+
+@pytest.mark.parametrize("headers", [{"Aspen_Standby": "true"}, {"Aspen_Standby": "1", "Aspen_Owner": "one"}])
+async def test_invalid_standby_header_is_rejected(node, headers):
+    assert (await node.put("/v1/services/web/a", INSTANCE, **headers)).error == (400, "bad_request")
+
+
+async def test_only_instances_count_toward_the_limit(node):
+    suffixes = ("", "/drained", "/successor")
+    numbers = range(SERVICE_INSTANCES // 2)
+    await store(node, {f"web/i{number}{suffix}": INSTANCE for number in numbers for suffix in suffixes})
+    assert (await node.put("/v1/services/web/more", INSTANCE)).status == 200
+
+
 async def test_a_drained_instance_stays_drained_while_it_is_renewed(node):
     for name in ("a", "a-b", "drained"):
         assert (await node.put(f"/v1/services/web/{name}", INSTANCE)).json["drained"] is False
