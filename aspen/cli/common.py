@@ -105,11 +105,19 @@ class Nodes(Output):
 
     def __init__(self, as_json: Json = False, addr: Addrs = None, token: Token = None) -> None:
         super().__init__(as_json)
-        self.token = token
+        self.explicit_token = token
+        """The token from --token or ASPEN_ADMIN_TOKEN."""
         entries = [entry.strip() for text in addr or () for entry in text.split(",")]
         self.explicit_addrs = [entry for entry in entries if entry]
         """The addresses from --addr or ASPEN_ADDR. Empty if the default is used."""
         self.addrs = self.explicit_addrs or [DEFAULT_ADDR]
+
+    @cached_property
+    def token(self) -> str | None:
+        """The token to send. It defaults to the admin token of the installed node, if that is the target."""
+        from aspen.cli.installed_token import find_installed_token
+
+        return self.explicit_token or find_installed_token(self.addrs)
 
     def call(self, action: Callable[[NodeCalls], Awaitable[T]]) -> T:
         """Run `action` with a blocking client for the first available node.

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import os
 from collections import Counter
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
@@ -27,6 +27,7 @@ from aspen.cli.findings import (
     skipped,
     warning,
 )
+from aspen.cli.installed_token import find_installed_token
 from aspen.errors import AspenError, ClientError, ClientUnavailable, ConfigError, IdentityError
 from aspen.limits import CONFIG_TEXT_CHARS
 from aspen.operations.member_names import add_member_names
@@ -50,7 +51,7 @@ def doctor(file: ConfigFile, nodes: Nodes) -> None:
     """
     import asyncio
 
-    findings = asyncio.run(_run_checks(file.path, nodes.explicit_addrs, nodes.token))
+    findings = asyncio.run(_run_checks(file.path, nodes.explicit_addrs, nodes.explicit_token))
     problems = sum(finding.level == "problem" for finding in findings)
     documents = [
         {
@@ -92,6 +93,7 @@ async def _run_checks(file: Path | None, addrs: list[str], token: str | None) ->
         host = "127.0.0.1" if host in ("0.0.0.0", "::") else host  # noqa: S104  compared, not bound
         urls = [f"http://{format_address((host, port))}"]
         token = token or settings.admin_token
+    token = token or find_installed_token(urls)
     status, running_findings = await _check_node(urls, token, is_explicit=bool(addrs))
     if loaded is None:
         return findings + running_findings
@@ -373,6 +375,7 @@ def peer_findings(status: Mapping[str, Any], peers: Mapping[str, Any]) -> Iterat
             rtts = [connection["rtt_ms"] for connection in peer["connections"]]
             rtt = f", {min(rtts):.1f} ms" if rtts else ""
             yield ok("peers", f"{name} is reachable: {peer['path']}, {peer_transport(peer)}{rtt}")
+            yield from _outdated_address_findings(member, peer)
             continue
         addresses = [entry["address"] for entry in peer["addresses"]] if peer else member["addresses"]
         if addresses:
@@ -385,6 +388,30 @@ def peer_findings(status: Mapping[str, Any], peers: Mapping[str, Any]) -> Iterat
         yield warning("gossip", "this node has no gossip neighbours", hint)
     elif other_members:
         yield ok("gossip", f"{peers['neighbours']} neighbours")
+
+
+def _outdated_address_findings(member: Mapping[str, Any], peer: Mapping[str, Any]) -> Iterator[DoctorFinding]:
+    """Warn if a connected member uses none of the IP addresses that the membership lists for it."""
+    from aspen.config import is_address, parse_address
+
+    def hosts(addresses: Iterable[str]) -> set[str]:
+        return {parse_address("address", address)[0] for address in addresses}
+
+    listed = hosts(member["addresses"])
+    # A relayed connection has a URL in place of an address.
+    connected = [each["address"] for each in peer["connections"] if "://" not in each["address"]]
+    announced = [each["address"] for each in peer["addresses"] if "gossip" in each.get("sources", ())]
+    if not listed or not connected or not all(map(is_address, listed)):
+        return
+    if listed.isdisjoint(hosts([*connected, *announced])):
+        node_id = member["node_id"]
+        current = connected[0]
+        yield warning(
+            "peers",
+            f"node {node_id} is connected from {current}, but is listed at {', '.join(member['addresses'])}",
+            f"if it has moved, run `aspen cluster add-learner {node_id}@{member['endpoint_id']}@{current}`, "
+            "which changes only its address",
+        )
 
 
 def rejection_findings(topic: str, counts: Mapping[str, int], advice: _Advice) -> Iterator[DoctorFinding]:

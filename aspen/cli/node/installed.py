@@ -20,7 +20,7 @@ from aspen.cli.command import build_command
 from aspen.errors import AspenError
 
 _SYSTEMCTL_TIMEOUT_S: Final = 10
-_PROPERTIES: Final = "ExecStart,Environment,EnvironmentFiles,User,WorkingDirectory"
+_PROPERTIES: Final = "ExecStart,Environment,EnvironmentFiles,User,WorkingDirectory,ActiveState"
 _UNIT_DIRECTORIES: Final = (
     "/etc/systemd/system",
     "/run/systemd/system",
@@ -37,6 +37,8 @@ class Unit(NamedTuple):
     flags: dict[str, Any]
     user: str = ""
     working_dir: str = ""
+    active_state: str = ""
+    """The unit's state, such as `active` or `failed`. It is empty if systemd isn't running."""
 
 
 def find_unit(config_file: Path | None) -> Unit | None:
@@ -56,7 +58,8 @@ def find_unit(config_file: Path | None) -> Unit | None:
             if file is not None and file.resolve() == config_file.resolve():
                 user = "".join(properties.get("User", []))
                 working_dir = "".join(properties.get("WorkingDirectory", []))
-                return Unit(name, _environment(name, properties), flags, user, working_dir)
+                active_state = "".join(properties.get("ActiveState", []))
+                return Unit(name, _environment(name, properties), flags, user, working_dir, active_state)
     return None
 
 
