@@ -1,13 +1,13 @@
 #!/usr/bin/env bash
 # Boots systemd as PID 1 of an isolated machine:
 #
-#   unshare -mpfCui --kill-child boot.sh WORK INSTALLED PACKAGES SOURCES
+#   unshare -mpfCui --kill-child boot.sh WORK INSTALLED PACKAGES SOURCES BASE
 #
-# The root file system is an in-memory overlay of the host's. INSTALLED (possibly empty) is layered on top,
-# PACKAGES holds the program's dependencies, and SOURCES is the checkout to install from. The network
-# namespace is the caller's.
+# The root file system is an in-memory overlay of BASE, which is usually the host's. INSTALLED (possibly
+# empty) is layered on top, PACKAGES holds the program's dependencies, and SOURCES is the checkout to install
+# from. The network namespace is the caller's.
 set -euo pipefail
-work="$1" installed="$2" packages="$3" sources="$4"
+work="$1" installed="$2" packages="$3" sources="$4" base="$5"
 root="$work/root"
 
 mount --make-rprivate /
@@ -15,7 +15,7 @@ mkdir -p "$root" "$work/memory"
 mount -t tmpfs tmpfs "$work/memory"
 mkdir -p "$work/memory/upper" "$work/memory/work"
 cp -a "$installed/." "$work/memory/upper/"
-mount -t overlay overlay -o "lowerdir=/,upperdir=$work/memory/upper,workdir=$work/memory/work" "$root"
+mount -t overlay overlay -o "lowerdir=$base,upperdir=$work/memory/upper,workdir=$work/memory/work" "$root"
 mkdir -p "$root/opt/packages" "$root/usr/src/aspen"
 mount --bind -o ro "$packages" "$root/opt/packages"
 mount --bind -o ro "$sources" "$root/usr/src/aspen"

@@ -146,14 +146,15 @@ def write_dependency_wheel(folder: Path) -> Path:
 
 
 @contextmanager
-def booted(work: Path, installed: Path, network: str = "") -> Iterator[Machine]:
+def booted(work: Path, installed: Path, network: str = "", base: Path = Path("/")) -> Iterator[Machine]:
     """Boot a machine into `test.target` for the duration of the block.
 
     `network` is the path of a network namespace. Without one, the machine has only loopback.
+    `base` is the root file system, which the machine doesn't modify.
     """
     group = _cgroup2() / f"aspen-test-{os.getpid()}-{work.name}"
     group.mkdir()
-    given = [work, installed, sysconfig.get_path("purelib"), REPOSITORY]
+    given = [work, installed, sysconfig.get_path("purelib"), REPOSITORY, base]
     net = ["nsenter", f"--net={network}"] if network else ["unshare", "--net"]
     command = [*net, "unshare", *NAMESPACES, str(HERE / "boot.sh"), *map(str, given)]
 
