@@ -7,7 +7,7 @@ A few exceptions that are only used within one package are defined there instead
     AspenError
     ├── InvariantViolation      a bug in Aspen; the node must stop
     ├── ConfigError             invalid settings
-    │   └── CertificateError
+    │   └── CertificateError, BindError
     ├── InputError              invalid input, answered with HTTP status 400 or an RCODE
     │   ├── IdentityError, DnsWireError, RaftWireError, ZoneRuleError, MasterFileError
     │   ├── CodedInputError     PacketError, GossipError, TicketError, RelayError, HandshakeError
@@ -26,12 +26,25 @@ A few exceptions that are only used within one package are defined there instead
 
 from __future__ import annotations
 
+import errno
 from collections.abc import Mapping, Sequence
 from typing import Any, ClassVar, NamedTuple
 
 _REJOIN_HINT = (
     "To use this machine again: run `aspen cluster remove` if the node is still a member, delete its data "
     "directory with identity.key, and join as a new node"
+)
+
+
+_TRANSIENT_BIND_ERRNOS = (
+    errno.EADDRINUSE,  # Another process has the port, perhaps one that is about to exit.
+    errno.EADDRNOTAVAIL,
+    errno.ENODEV,
+    errno.ENETDOWN,
+    errno.ENOBUFS,
+    errno.ENOMEM,
+    errno.EMFILE,
+    errno.ENFILE,
 )
 
 
@@ -63,6 +76,14 @@ class ConfigError(AspenError):
     def __init__(self, *problems: str) -> None:
         super().__init__("; ".join(problems))
         self.problems = problems
+
+
+class BindError(ConfigError):
+    """A listener can't be bound. `is_transient` is true if a retry may succeed with the same settings."""
+
+    def __init__(self, message: str, cause: OSError) -> None:
+        super().__init__(f"{message}: {cause}")
+        self.is_transient = cause.errno in _TRANSIENT_BIND_ERRNOS
 
 
 class CertificateError(ConfigError):

@@ -12,6 +12,7 @@ from typing import Any, Final, NoReturn
 from aspen.cli.table import printable, text_or_escaped
 from aspen.errors import (
     AspenError,
+    BindError,
     ClientCompareFailed,
     ClientError,
     ClientNotFound,
@@ -105,6 +106,8 @@ def exit_code(error: AspenError) -> Exit:
             return Exit.OUTCOME_UNKNOWN
         case StorageSetBack() | RemovedError() | DuplicateNodeError():  # rolled back, removed or cloned
             return Exit.NO_MEMBER
+        case BindError(is_transient=True):  # systemd doesn't restart a node after `USAGE`.
+            return Exit.FAILED
         case ConfigError() | InputError() | JoinError(code="malformed"):
             return Exit.USAGE
         case _:

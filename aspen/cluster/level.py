@@ -40,6 +40,8 @@ class Process(msgspec.Struct, frozen=True):
     """Whether the member may be promoted automatically when the cluster needs another voter."""
     certificate: CertificateRequest | None = None
     """The TLS certificate that the member is configured to obtain through ACME."""
+    admin_https: str = ""
+    """The address of the member's HTTPS listener (`0.0.0.0:8443`), if that serves the admin routes."""
 
 
 def member_process(settings: LmdbSettings, node_id: int) -> Process:

@@ -150,6 +150,8 @@ NET_TCP_READ_BYTES: Final = 65_536
 # The backoff between TCP connection attempts doubles from the minimum to the maximum.
 NET_TCP_RETRY_MIN_MS: Final = 500
 NET_TCP_RETRY_MAX_MS: Final = 60_000
+# If the TCP port can't be bound at startup, the node tries again at this interval.
+NET_TCP_BIND_RETRY_MS: Final = 2_000
 # The listener waits this long after `accept` fails, for example because too many files are open.
 NET_TCP_ACCEPT_BACKOFF_MS: Final = 1_000
 

@@ -76,6 +76,10 @@ ADDRESS_MAX_EXTENSION_MS: Final = 120_000
 # While a listen address is missing, the node polls for it and logs a warning at these intervals.
 ADDRESS_POLL_MS: Final = 500
 ADDRESS_LOG_MS: Final = 60_000
+# A member checks at this interval whether it still has the addresses that the membership lists for it.
+OWN_ADDRESS_CHECK_MS: Final = 5_000
+# Maximum size of the file in which a member records those addresses.
+OWN_ADDRESSES_FILE_BYTES: Final = 16_384
 
 # --- Configuration and state files -------------------------------------------------------------
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import errno
 import ipaddress
 import socket
 from itertools import chain
@@ -41,6 +42,22 @@ def reachable_addresses(bound: Address) -> tuple[Address, ...]:
     if not hosts:
         hosts = list(chain(*_interfaces(ipv6=ipv6).values())) or ["127.0.0.1"]
     return tuple((local_host, port) for local_host in hosts[:ADDRESSES_PER_PEER])
+
+
+def has_default_route() -> bool:
+    return any(_source_address(family, probe) for family, probe in _ROUTE_PROBES.items())
+
+
+def is_local_address(host: str) -> bool:
+    """Return True if this machine has the IP address `host`."""
+    family = socket.AF_INET6 if ":" in host else socket.AF_INET
+    try:
+        with socket.socket(family, socket.SOCK_DGRAM) as probe:
+            probe.bind((host, 0))
+    except OSError as error:
+        # Any other error, such as a lack of file descriptors, says nothing about the address.
+        return error.errno not in (errno.EADDRNOTAVAIL, errno.EAFNOSUPPORT)
+    return True
 
 
 def _source_address(family: socket.AddressFamily, destination: str) -> str | None:

@@ -17,7 +17,6 @@ from typing import Final
 import structlog
 from prometheus_client.core import CounterMetricFamily, HistogramMetricFamily
 from prometheus_client.metrics_core import Metric
-from prometheus_client.process_collector import ProcessCollector
 
 from aspen import limits
 from aspen.cluster.duties import LeaderTask
@@ -49,7 +48,7 @@ from aspen.node.pkarr import Dht
 from aspen.state.kv.reader import LmdbKvSource
 from aspen.state.packets.table import LmdbRecords
 from aspen.state.store.status_page import HEARTBEAT_COUNTER
-from aspen.telemetry.metrics import counter, counters, cumulative, gauge, gauges
+from aspen.telemetry.metrics import ProcessCollector, counter, counters, cumulative, gauge, gauges
 from aspen.telemetry.slow_log import SlowLog
 from aspen.zones.primary.handler import PrimaryHandler
 from aspen.zones.primary.notify import Notifier

@@ -24,7 +24,7 @@ from aspen.config.joined import Joined
 from aspen.discovery.core import join as protocol
 from aspen.discovery.core.gossip import TOPIC_CONTEXT
 from aspen.discovery.core.join import Admitted, JoinRequest, SignedTicket, Ticket
-from aspen.errors import ConfigError, InputError, JoinError, TicketError
+from aspen.errors import BindError, ConfigError, InputError, JoinError, TicketError
 from aspen.identity import Address, ClusterSecret, ClusterSecrets, Identity, verify
 from aspen.limits import JOIN_RETRY_MS, JOIN_SERVE_MS, JOIN_TIMEOUT_MS, NET_DIAL_MS
 from aspen.nat_relay.client import RelayPool
@@ -83,7 +83,7 @@ async def bind_quic(endpoint: Endpoint, config: ClusterBootstrapConfig) -> Addre
     try:
         return await endpoint.start(config.quic_host, config.quic_port)
     except OSError as error:
-        raise ConfigError(f"QUIC can't bind {config.quic_host}:{config.quic_port}: {error}") from None
+        raise BindError(f"QUIC can't bind {config.quic_host}:{config.quic_port}", error) from None
 
 
 def clusterless_hello_factory() -> Callable[[], Hello]:

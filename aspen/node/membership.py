@@ -10,8 +10,10 @@ import structlog
 from aspen import __version__
 from aspen.base.tasks import start_task
 from aspen.cluster.level import Process
+from aspen.config import format_address
 from aspen.config.joined import read_joined
 from aspen.errors import ControlPlaneError
+from aspen.http.server.listeners import HttpServer
 from aspen.limits import JOIN_REPORT_MS, RAFT_MEMBERS, RAFT_REMOVED_GRACE_MS
 from aspen.net.endpoint import ALPN_RAFT
 from aspen.net.handshake import AuthenticatedPeer
@@ -19,6 +21,7 @@ from aspen.net.local_addresses import reachable_addresses
 from aspen.node.base import NodeBase, Part
 from aspen.node.join import Report, without_repeats
 from aspen.node.network import Network
+from aspen.node.own_addresses import OwnAddresses
 from aspen.raft.core.admission import InitialMember
 from aspen.tls.order_selection import requested_certificate
 
@@ -26,13 +29,14 @@ log = structlog.get_logger("aspen.join")
 
 
 class Membership(Part):
-    def __init__(self, node: NodeBase, network: Network, report: Report) -> None:
+    def __init__(self, node: NodeBase, network: Network, http: HttpServer, report: Report) -> None:
         super().__init__(node)
         self._consensus = node.consensus
         self._network = network
         self._report = without_repeats(report)
         self._requested_promotion = False
         self._caught_up = False
+        self._own_addresses = OwnAddresses(node)
         config = node.config
         self._joined = read_joined(config.data_path)
         self._target_voters = 0
@@ -48,6 +52,7 @@ class Membership(Part):
             incarnation=network.incarnation.hex(),
             wants_vote=self._target_voters > 0,
             certificate=certificate,
+            admin_https="" if http.admin_https_listen is None else format_address(http.admin_https_listen),
         )
         """The description of this process that is published to the other members."""
 
@@ -62,6 +67,7 @@ class Membership(Part):
                 members.append((peer.node_id, peer.endpoint_id, addresses))
             consensus.initialise(members)
         self._network.transport.connect_to(list(consensus.known_peers))
+        self.run_in_background(self._own_addresses.run_forever(), "own addresses")
         if self._joined is not None:
             self.run_in_background(self._seek_promotion(), "promotion")
 
@@ -70,6 +76,7 @@ class Membership(Part):
         return self.node.node_id, self.node.identity.endpoint_id, reachable_addresses(self.node.quic_address)
 
     def on_members_changed(self) -> None:
+        self._own_addresses.check_soon()
         network = self._network
         network.transport.connect_to([member.node_id for member in self.node.consensus.roster.members])
         # Close the connections that the new membership forbids. Removed nodes get a grace period.

@@ -2,14 +2,17 @@
 
 from __future__ import annotations
 
+import asyncio
 import os
 from collections import Counter
 from collections.abc import Callable, Iterator
+from contextlib import suppress
 from typing import Final
 
 import structlog
 from prometheus_client.metrics_core import Metric
 
+from aspen.limits import NET_TCP_BIND_RETRY_MS
 from aspen.nat_relay.client import RelayPool
 from aspen.nat_relay.core import MAC_CONTEXT
 from aspen.net.channel import Service
@@ -125,3 +128,13 @@ class TcpPort(Part):
             except OSError as error:
                 reason = os.strerror(error.errno or 0)
                 log.warning("raft_tcp_unavailable", reason=reason, hint="members will replicate over QUIC")
+                self.run_in_background(self._retry(), "TCP port")
+
+    async def _retry(self) -> None:
+        """Take the port as soon as it is free."""
+        while True:
+            await asyncio.sleep(NET_TCP_BIND_RETRY_MS / 1_000)
+            with suppress(OSError):  # The first failure was logged.
+                self._network.endpoint.accept_tcp()
+                log.info("raft_tcp_available")
+                return

@@ -103,7 +103,7 @@ class Node(NodeBase):
         addresses_of = self.discovery.addresses_of
         self.dns = dns = NodeDns(self, addresses_of, pkarr.dht) if config.dns_server.enable else None
         self.join_server = JoinServer(self, network)
-        self._membership = membership = Membership(self, network, on_join)
+        self._membership = membership = Membership(self, network, http.server, on_join)
         self._replication = Replication(self, network, membership.process)
         self.view = NodeStatus(self, self, network, membership.process, dns, self._replication.divergence)
         self.rotation = IdentityRotation(self)

@@ -175,14 +175,16 @@ class NodeStatus(Part):
         is_version_current = is_unreachable or (member.endpoint_id, process.incarnation) in reachable_nodes
         conf_state = self._consensus.roster.conf_state
         is_voter = member.node_id in conf_state.voters or member.node_id in conf_state.voters_outgoing
-        listener = self._settings.get(DASHBOARD_SETTING.format(member.node_id))
+        listener = self._settings.get(DASHBOARD_SETTING.format(member.node_id)) or b""
+        hosts = [host for host, _port in member.addresses]
         return MemberStatus(
             node_id=member.node_id,
             endpoint_id=encode_key(member.endpoint_id),
             role="voter" if is_voter else "learner",
             addresses=tuple(map(format_address, member.addresses)),
             reachable=not is_unreachable,
-            dashboard=dashboard_url(listener, [host for host, _port in member.addresses]),
+            dashboard=dashboard_url("http", listener.decode(), hosts),
+            dashboard_https=dashboard_url("https", process.admin_https, hosts),
             name=process.name,
             version=process.version if is_version_current else "",
             disk_fault=str(reachability.disk_faults.get(member.node_id, "")),
@@ -204,19 +206,19 @@ def check_members(reachability: Reachability) -> Check:
     return Check("members")
 
 
-def dashboard_url(listener: bytes | None, hosts: Sequence[str]) -> str:
+def dashboard_url(scheme: str, listener: str, hosts: Sequence[str]) -> str:
     """Return the URL of a member's dashboard, or "" if browsers on other machines can't reach it.
 
-    `listener` is the member's `DASHBOARD_SETTING`, and `hosts` are the hosts of its QUIC addresses.
+    `listener` is the address that the member has published, and `hosts` are those of its QUIC addresses.
     """
     if not listener or not hosts:
         return ""
-    host, port = parse_address("dashboard", listener.decode())
+    host, port = parse_address("dashboard", listener)
     if host in ("0.0.0.0", "::"):  # noqa: S104  nothing is bound here
         host = hosts[0]
     elif is_loopback(host) and not is_loopback(hosts[0]):
         return ""  # Only browsers on that machine can reach it.
-    return f"http://{format_address((host, port))}/ui/"
+    return f"{scheme}://{format_address((host, port))}/ui/"
 
 
 class Reachability(NamedTuple):

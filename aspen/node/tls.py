@@ -18,7 +18,7 @@ from aspen.dns.server.sockets import adopt_udp, bind_tcp, bind_udp
 from aspen.dns.server.stream import TcpServer
 from aspen.dns.wire.name import name_from_text
 from aspen.dns.zones.record_input import RecordChange
-from aspen.errors import CertificateError, ConfigError, NetworkError, ZoneError
+from aspen.errors import BindError, CertificateError, NetworkError, ZoneError
 from aspen.http.acme_challenge import add_acme_challenge
 from aspen.http.admin.health import Check, HealthState
 from aspen.http.server.listeners import Https, HttpServer
@@ -253,7 +253,7 @@ class EncryptedDns(Part):
         try:
             sock = self.node.sockets.take_tcp("dot") or bind_tcp(host, port)
         except OSError as error:
-            raise ConfigError(f"DoT can't bind {host}:{port}: {error}") from None
+            raise BindError(f"DoT can't bind {host}:{port}", error) from None
         dot = TcpServer(dns.view, defer=dns.defer, encrypted=True)
         dns.add_transport("tls", dot)
         self.resources.push_async_callback(dot.close)
@@ -276,7 +276,7 @@ class EncryptedDns(Part):
             else:
                 (sock,) = bind_udp(host, port, count=1)
         except OSError as error:
-            raise ConfigError(f"DoQ can't bind {host}:{port}: {error}") from None
+            raise BindError(f"DoQ can't bind {host}:{port}", error) from None
         answers = MessageAnswers(dns.view, Padding.ALWAYS, defer=dns.defer)
         dns.add_transport("quic", answers)
         # Derive a separate key. With the node's own key, this port could be used to obtain the stateless

@@ -66,7 +66,8 @@ TARGETS: Final = _cluster(
     "GET /v1/prometheus/members",
     "List the members as Prometheus targets",
     "This node, and every member whose `/metrics` is reachable from other machines. Each target has the "
-    "labels `__meta_aspen_node_id`, `__meta_aspen_name` and `__meta_aspen_role`.",
+    "labels `__meta_aspen_node_id`, `__meta_aspen_name` and `__meta_aspen_role`. Over HTTPS, a member "
+    "that serves `/metrics` over HTTPS is listed with that address and the label `__scheme__`.",
     answer=_TYPES + "Targets",
     right=Permission.CLUSTER,
     monitored=True,

@@ -23,7 +23,7 @@ import structlog
 
 from aspen import limits
 from aspen.base.ratelimit import keep_latest
-from aspen.errors import ConfigError, InputError, NetworkError, PacketError
+from aspen.errors import BindError, ConfigError, InputError, NetworkError, PacketError
 from aspen.identity import Address
 from aspen.pkarr.core import krpc
 from aspen.pkarr.core.dht_lookup import Lookup
@@ -125,9 +125,8 @@ class DhtClient(asyncio.DatagramProtocol):
                 lambda: self, local_addr=self._bind_address, family=socket.AF_INET
             )
         except OSError as error:
-            raise ConfigError(
-                f"the DHT client can't bind {self._bind_address[0]}:{self._bind_address[1]}: {error}"
-            ) from None
+            host, port = self._bind_address
+            raise BindError(f"the DHT client can't bind {host}:{port}", error) from None
         # The buffer must absorb the responses to many concurrent lookups while the event loop is busy.
         udp = self._transport.get_extra_info("socket")
         udp.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, limits.DHT_RECEIVE_BUFFER_BYTES)

@@ -5,6 +5,7 @@ Names follow Prometheus conventions. They use base units, and `_total` is append
 
 from __future__ import annotations
 
+import time
 from collections.abc import Iterable, Mapping, Sequence
 from itertools import accumulate
 from typing import Any
@@ -12,11 +13,22 @@ from typing import Any
 from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, HistogramMetricFamily
 from prometheus_client.exposition import generate_latest
 from prometheus_client.metrics_core import Metric
-from prometheus_client.process_collector import ProcessCollector
+from prometheus_client.process_collector import ProcessCollector as BaseProcessCollector
 from prometheus_client.registry import Collector
 
 from aspen.telemetry.descriptors import DESCRIPTORS
 from aspen.telemetry.histogram import Histogram
+
+
+class ProcessCollector(BaseProcessCollector):
+    """Collects the `process_…` metrics, even if /proc shows only processes (systemd's `ProcSubset=pid`).
+
+    The base class reads the boot time from /proc/stat, and collects nothing if that file is hidden.
+    """
+
+    def _boot_time(self) -> float:
+        clock = getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC)  # Only Linux has the former.
+        return round(time.time() - time.clock_gettime(clock))
 
 
 class MetricsPage(Collector):

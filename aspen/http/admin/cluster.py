@@ -9,7 +9,6 @@ from __future__ import annotations
 
 from collections.abc import AsyncGenerator, Awaitable, Callable, Sequence
 from typing import Annotated, Protocol
-from urllib.parse import urlsplit
 
 import msgspec
 import structlog
@@ -57,6 +56,8 @@ class MemberStatus(msgspec.Struct, frozen=True):
     """`full` or `stalled` while the member reports that it can't write to disk; otherwise empty."""
     diverged: bool = False
     """Whether the member's data differed from the majority's in the latest state hash check."""
+    dashboard_https: str = ""
+    """The URL of the member's dashboard on its HTTPS listener, or empty if it isn't served there."""
     heard: Annotated[bool, DEPRECATED] = True
 
     def __post_init__(self) -> None:
@@ -143,15 +144,20 @@ def add_status(router: Router, status: Callable[[], ClusterStatus]) -> None:
 
     async def targets(call: Call) -> Targets:
         current = status()
+        is_https = get_exchange(call.request).get_extra_info("sslcontext") is not None
         groups = []
         for member in current.members:
-            # `/metrics` is served by the same listener as the dashboard.
-            target = urlsplit(member.dashboard).netloc
-            if not target and member.node_id == current.node_id:
-                target = request_host(call.request)
+            # `/metrics` is served by the same listeners as the dashboard.
+            url = member.dashboard_https if is_https else member.dashboard
+            if not url and member.node_id == current.node_id:
+                url = f"{'https' if is_https else 'http'}://{request_host(call.request)}"
+            scheme, _, rest = (url or member.dashboard).partition("://")
+            target, _, _ = rest.partition("/")
             if target:
                 labels = {"node_id": str(member.node_id), "name": member.name, "role": member.role}
                 meta_labels = {f"__meta_aspen_{name}": value for name, value in labels.items()}
+                if scheme == "https":
+                    meta_labels["__scheme__"] = scheme
                 groups.append(TargetGroup((target,), meta_labels))
         return groups
 

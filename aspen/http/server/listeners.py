@@ -28,7 +28,7 @@ from aspen import __version__
 from aspen.base.ratelimit import Rate, RateLimiter
 from aspen.base.systemd import NO_SOCKETS, ActivatedSockets
 from aspen.dns.server.sockets import bind_tcp
-from aspen.errors import AspenError, ConfigError, HttpError, InvariantViolation
+from aspen.errors import AspenError, BindError, ConfigError, HttpError, InvariantViolation
 from aspen.http.server.admin_access import AdminGuard, is_loopback_host
 from aspen.http.server.connection import Exchange, HttpConnection, serialize_response
 from aspen.http.server.errors import error_response, problem, to_powerdns_error
@@ -79,7 +79,8 @@ DASHBOARD_PATH: Final = "/ui"
 _POWERDNS_PATH: Final = re.compile(r"/api(/|$)")
 _ROOT_TEXT: Final = f"This is Aspen, a DNS and pkarr server. See {DOCUMENT_PATH} for the available routes.\n"
 _ADMIN_WRONG_LISTENER: Final = (
-    "admin routes aren't served at this address: use the node's admin_addr, or set one"
+    "admin routes aren't served at this address: use the node's admin_addr, or to serve them here, "
+    "give the node an admin token and no admin_addr (see docs/how-to/production.md)"
 )
 _DOCUMENT_OPERATION: Final = Operation(
     f"GET {DOCUMENT_PATH}",
@@ -195,7 +196,7 @@ class Listener:
             self.address = (self.tls or self._acceptor).start(bound_socket or bind_tcp(host, port))
         except OSError as error:
             scheme = "HTTP" if self.tls is None else "HTTPS"
-            raise ConfigError(f"{scheme} can't listen on {host}:{port}: {error}") from None
+            raise BindError(f"{scheme} can't listen on {host}:{port}", error) from None
         self.service.sweep()
 
     async def close(self) -> None:
@@ -403,6 +404,11 @@ class HttpServer:
         self.guard = AdminGuard([admin_token] if admin_token else [])
         self._admin_on_public = admin_listen is None and (bool(admin_token) or is_loopback_host(listen[0]))
         self._https = https
+        self.admin_https_listen: Address | None = None
+        """The address of the HTTPS listener, if it serves the admin routes."""
+        # A loopback address isn't enough here: HTTPS listeners are meant for other machines.
+        if https is not None and admin_listen is None and admin_token:
+            self.admin_https_listen = sockets.address("https") or https.address
         self._limits = limits
         self.pool = create_pool(limits)
         """The connections of the public listeners. The admin listener has a separate pool."""
@@ -418,8 +424,7 @@ class HttpServer:
             admin_pool = create_pool(replace(self._limits, connections=HTTP_CONNECTIONS))
             listeners.append(("admin", self._admin_listen, new_listener(admin=True, pool=admin_pool)))
         if (https := self._https) is not None:
-            # A loopback address isn't enough here: HTTPS listeners are meant for other machines.
-            admin = self._admin_listen is None and self.guard.requires_token
+            admin = self.admin_https_listen is not None
             https_listener = new_listener(
                 https.context, select_challenge=https.select_challenge, admin=admin, pool=self.pool
             )

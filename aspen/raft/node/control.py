@@ -70,6 +70,23 @@ class _FillVacancy(NamedTuple):
         return ChangeVoters(new_voters).change(roster)
 
 
+ChooseAddresses = Callable[[tuple[Address, ...]], tuple[Address, ...]]
+"""A function that takes a member's listed addresses and returns those that should be listed."""
+
+
+class _UpdateAddresses(NamedTuple):
+    """A plan to change a member's addresses. Unlike `AddLearner`, it never adds a node that was removed."""
+
+    node_id: int
+    choose: ChooseAddresses
+
+    def change(self, roster: Roster) -> ConfChangeV2 | None:
+        member = roster.member(self.node_id)
+        if member is None:
+            raise ControlPlaneError.UnknownNode(f"node {self.node_id} is not a member")
+        return AddLearner(self.node_id, member.endpoint_id, self.choose(member.addresses)).change(roster)
+
+
 class MembershipControl:
     """Membership operations. Each returns once the requested membership has been applied on this node.
 
@@ -103,6 +120,12 @@ class MembershipControl:
     ) -> None:
         """Add a node as a learner, which receives the log but doesn't vote."""
         await self._execute(AddLearner(node_id, endpoint_id, addresses), timeout_ms)
+
+    async def update_addresses(
+        self, node_id: int, choose: ChooseAddresses, timeout_ms: int = CONTROL_MS
+    ) -> None:
+        """Change a member's addresses. Each attempt calls `choose` with the up-to-date membership's."""
+        await self._execute(_UpdateAddresses(node_id, choose), timeout_ms)
 
     async def promote(self, node_id: int, timeout_ms: int = CONTROL_MS) -> None:
         """Promote a learner to voter once it has caught up."""

@@ -140,8 +140,9 @@ function cells(member, signal) {
     !isLastVoter && ["Remove…", () => removeMember(member, signal)],
   ];
   const properties = { class: "small", "aria-label": `Actions for ${name}`, "data-key": member.node_id };
+  const dashboard = member.dashboard_https || member.dashboard;
   return [
-    !isLocal && reachable && member.dashboard ? h("a", { href: `${member.dashboard}#/cluster` }, name) : name,
+    !isLocal && reachable && dashboard ? h("a", { href: `${dashboard}#/cluster` }, name) : name,
     badge(...member.health),
     [roleLabel(member), isLocal && aside("(this node)")],
     member.addresses.join(" "),
