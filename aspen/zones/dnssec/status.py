@@ -22,9 +22,16 @@ from aspen.dns.dnssec.signer import check_soa_expire
 from aspen.dns.text.presentation import format_rdata
 from aspen.dns.wire.message import DS, SOA
 from aspen.dns.wire.name import name_to_text
-from aspen.dns.zones.zone import ZoneReader
+from aspen.dns.zones.zone import ZoneReader, soa_timers
 from aspen.errors import SigningKeyUnusable
-from aspen.limits import DNSSEC_REFRESH_S, DNSSEC_SCAN_NAMES
+from aspen.limits import (
+    DNSSEC_CLOCK_SKEW_S,
+    DNSSEC_DNSKEY_TTL_S,
+    DNSSEC_LONGEST_WAIT_S,
+    DNSSEC_MAX_CACHE_TTL_S,
+    DNSSEC_REFRESH_S,
+    DNSSEC_SCAN_NAMES,
+)
 from aspen.state.zones.reader import LmdbZone
 from aspen.zones.dnssec.signers import Signers
 from aspen.zones.edit.delegation import child_ds_records, find_undelegated, local_parent, signed_parent
@@ -69,7 +76,7 @@ class SigningStatus(msgspec.Struct, frozen=True):
     serial: int
     signed: bool
     next: str
-    """A sentence that describes the next step, when it happens, and what it is waiting for."""
+    """Sentences that describe the next steps, when they happen, and what they are waiting for."""
     key_tag: int = 0
     """The tag of the key that the parent zone's DS record should refer to."""
     algorithm: int = 0
@@ -85,7 +92,7 @@ class SigningStatus(msgspec.Struct, frozen=True):
     """Problems that make validators reject answers, each with its remedy."""
     keys: tuple[KeyStatus, ...] = ()
     steps: tuple[StepStatus, ...] = ()
-    """The stages of the process that `next` describes. Empty unless Aspen signs the zone."""
+    """The stages of the most urgent process that `next` describes. Empty unless Aspen signs the zone."""
     parent: str = ""
     """The name of the parent zone, if Aspen manages the DS record there."""
 
@@ -104,7 +111,7 @@ async def signing_status(signers: Signers, apex: bytes) -> SigningStatus:
     keys = signers.get(apex).keys()
     if keys is None:
         return SigningStatus(name, zone.serial, signed=False, next=_NOT_SIGNED.format(name=name))
-    next_step = _describe_next_step(signers, apex, keys) or "Answers are signed online; no action is needed."
+    next_step = _describe_next_step(signers, zone, keys) or "Answers are signed online; no action is needed."
     return await _signed_status(signers, zone, next_step, keys.ds_keys[0].dnskey, keys)
 
 
@@ -146,7 +153,7 @@ async def _zone_status(signers: Signers, zone: LmdbZone) -> SigningStatus:
             next_step = _CANT_DECRYPT
         else:
             dnskey = keys.ds_keys[0].dnskey
-            next_step = _describe_next_step(signers, apex, keys)
+            next_step = _describe_next_step(signers, zone, keys)
             if keys.ring.find_expired_key(now_s) is not None and DNSKEY in foreign_key_records(
                 apex, dnssec, keys
             ):
@@ -191,21 +198,61 @@ async def _signed_status(
     )
 
 
-def _describe_next_step(signers: Signers, apex: bytes, keys: ZoneKeys) -> str:
-    """Describe the next step for the keys, or return an empty string if there is none."""
+def _describe_next_step(signers: Signers, zone: ZoneReader, keys: ZoneKeys) -> str:
+    """Describe each key rollover, and then the chain of trust. Returns "" if nothing is in progress."""
+    now_s = int(signers.changes.now_s())
+    key_rollovers = [rollover for rollover in keys.ring.rollovers if rollover.new_keys]
+    sentences = [_describe_key_rollover(zone, keys.ring, rollover, now_s) for rollover in key_rollovers]
+    sentences.append(_describe_chain_of_trust(signers, zone.apex, keys.ring))
+    return " ".join(filter(None, sentences))
+
+
+def _describe_chain_of_trust(signers: Signers, apex: bytes, ring: KeyRing) -> str:
+    """Describe what the parent zone has to do apart from key rollovers, or return an empty string."""
     zones = signers.changes.zones
-    rollovers = keys.ring.rollovers
-    is_ready_for_ds = not rollovers or keys.ring.rollover_at(Stage.JOIN) is not None
+    is_ready_for_ds = not ring.rollovers or ring.rollover_at(Stage.JOIN) is not None
     parent = local_parent(zones, apex)
     if is_ready_for_ds and parent is not None and signed_parent(zones, signers.origins, apex) is None:
         return f"Validators trust the zone once you run `aspen zone secure {name_to_text(parent.apex)}`."
-    if not rollovers:
-        return ""
-    return _describe_rollover(name_to_text(apex), _most_urgent(keys.ring), keys.ring.may_have_ds)
+    rollover = ring.rollover_at(Stage.LEAVE, Stage.SETTLE, Stage.JOIN)
+    return "" if rollover is None else _describe_rollover(name_to_text(apex), rollover, ring.may_have_ds)
+
+
+def _describe_key_rollover(zone: ZoneReader, ring: KeyRing, rollover: Rollover, now_s: int) -> str:
+    """Say that a key is being replaced, and when the new one will be used."""
+    roles = " and ".join(Role(key.role).name for key in rollover.new_keys)
+    if ring.rollover_at(Stage.LEAVE) is not None:
+        return f"The {roles} rollover is suspended."
+    is_early = rollover.stage <= Stage.PUBLISH
+    sentences = [f"A {roles} rollover {'has begun' if is_early else 'is in progress'}."]
+    settle = ring.rollover_at(Stage.SETTLE)
+    if settle is None:
+        sentences.append(_describe_rollover(name_to_text(zone.apex), rollover, ring.may_have_ds))
+    else:
+        sentences.append("It waits until answers from before Aspen signed the zone have expired from caches.")
+    # An algorithm rollover signs with the new keys from the start, and a deadline needs no estimate.
+    if is_early and not rollover.changes_algorithm and (settle is not None or not rollover.until_s):
+        start_s = now_s if settle is None else max(now_s, settle.until_s)
+        date = format_utc_time(start_s + _shortest_publish_s(zone, ring))
+        if rollover.roles & Role.KSK:
+            sentences.append(f"The new key takes over after its DS is submitted, on {date} at the earliest.")
+        else:
+            sentences.append(f"The new key starts signing on {date} at the earliest.")
+    return " ".join(sentences)
+
+
+def _shortest_publish_s(zone: ZoneReader, ring: KeyRing) -> int:
+    """Estimate how long the `PUBLISH` stage lasts at least, before the leader has set its deadline.
+
+    Secondaries need REFRESH and RETRY to get the new DNSKEY RRset, and caches then need its TTL.
+    """
+    refresh_s, retry_s, _expire_s = soa_timers((zone.node(zone.apex) or {})[SOA].rdatas[0])
+    ttl_s = min(max(DNSSEC_DNSKEY_TTL_S, ring.foreign_ttl_s), DNSSEC_MAX_CACHE_TTL_S)
+    return min(refresh_s + retry_s + ttl_s, DNSSEC_LONGEST_WAIT_S - DNSSEC_CLOCK_SKEW_S)
 
 
 def _most_urgent(ring: KeyRing) -> Rollover:
-    """Choose the rollover to report.
+    """Choose the rollover whose stages are listed.
 
     A rollover without a deadline (`until_s` is 0) sorts first, because it may be waiting for the operator.
     """
