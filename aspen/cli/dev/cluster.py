@@ -280,7 +280,7 @@ class DevCluster:
 
     async def run(self) -> int:
         """Run until a signal arrives or all nodes have exited. Return the exit code."""
-        _print_line(f"Dashboard: {self._nodes[0].http_url}/ui/")
+        _print_line("starting …")
         for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
             asyncio.get_running_loop().add_signal_handler(number, self._stopping.set)
         watchers = [asyncio.create_task(self._watch(node, await self._start(node))) for node in self._nodes]
