@@ -46,6 +46,12 @@ def duration(
     return parse_duration
 
 
+def days_to_seconds(days: float) -> int:
+    """Convert a lifetime to whole seconds. A positive one never becomes 0, which means "forever"."""
+    seconds = round(days * _UNIT_MS["d"] / _UNIT_MS["s"])
+    return max(seconds, 1) if days else 0
+
+
 def _parse(text: str, unit: Unit) -> float:
     """Return the duration in the given unit. Raises `BadParameter` if the text is not a duration."""
     try:

@@ -12,11 +12,15 @@ from __future__ import annotations
 import re
 import sys
 from collections.abc import Callable, Mapping, Sequence
-from typing import Final, NamedTuple
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 import typer
 
+from aspen.cli.durations import duration
 from aspen.errors import InputError
+
+if TYPE_CHECKING:
+    from ipaddress import IPv4Network, IPv6Network
 
 ROUTE_53_STAR: Final = r"\052"
 """Route 53 writes `*` as this escape, in octal. In a standard zone file, escapes are decimal (RFC 1035 §5.1),
@@ -27,6 +31,9 @@ _UNESCAPED_DOT: Final = re.compile(r"(?<!\\)(?:\\\\)*\.")
 """A dot that isn't escaped."""
 _TTL: Final = re.compile(r"\d+(?:[wdhms]\d*)*", re.IGNORECASE | re.ASCII)
 """A TTL in seconds or with units, such as `300` or `1h30m`."""
+_TTL_MAX_S: Final = 2**32 - 1
+_LISTED_ZONES: Final = 8
+"""If a network needs more reverse zones than this, only the first and the last are named."""
 _WORD: Final = re.compile(r'"(?:[^"\\]|\\.)*"|\S+')
 """A field of record data: a quoted string, or a run of non-space characters."""
 _NAME_FIELDS: Final[Mapping[str, tuple[int, ...]]] = {
@@ -193,12 +200,8 @@ def type_argument(text: str) -> str:
 
 def ttl_argument(text: str) -> int:
     """Parse a TTL, given in seconds or with units, as in `1h30m`."""
-    from aspen.dns.text.tokens import parse_ttl
-
-    try:
-        return parse_ttl(text)
-    except InputError as error:
-        raise typer.BadParameter(str(error)) from None
+    parse = duration(maximum=_TTL_MAX_S, whole=True)
+    return int(parse(text))
 
 
 def name_argument(text: str) -> str:
@@ -284,12 +287,31 @@ def _reverse_zone(text: str) -> str:
         network = ipaddress.ip_network(text)
     except ValueError as error:
         raise typer.BadParameter(str(error)) from None
-    bits_per_label = 8 if network.version == 4 else 4
-    if network.prefixlen % bits_per_label:
+    extra_bits = -network.prefixlen % _bits_per_label(network)
+    if not extra_bits:
+        return _reverse_zone_name(network)
+    if network.version == 4 and network.prefixlen > 24:
+        whole = network.supernet(new_prefix=24)
         raise typer.BadParameter(
-            f"{text} has no standard reverse zone, because its prefix length is not a multiple of "
-            f"{bits_per_label}: use the name of the zone that your provider delegates (RFC 2317)"
+            f"{text} is smaller than a /24, so it has no reverse zone of its own. In a private network, use "
+            f"{whole}. Otherwise, use the name of the zone that your provider delegates (RFC 2317)."
         )
+    subnets = list(network.subnets(prefixlen_diff=extra_bits))
+    zones = [f"{subnet} ({_reverse_zone_name(subnet)})" for subnet in subnets]
+    listed = ", ".join(zones) if len(zones) <= _LISTED_ZONES else f"from {zones[0]} to {zones[-1]}"
+    raise typer.BadParameter(
+        f"{text} spans {len(zones)} reverse zones, one for each /{subnets[0].prefixlen}. "
+        f"Run the command for each of them: {listed}"
+    )
+
+
+def _bits_per_label(network: IPv4Network | IPv6Network) -> int:
+    """Return how much of an address one label of a reverse name covers: an octet or a nibble."""
+    return 8 if network.version == 4 else 4
+
+
+def _reverse_zone_name(network: IPv4Network | IPv6Network) -> str:
+    """Return the reverse zone of a network whose prefix ends at a label boundary."""
     labels = network.network_address.reverse_pointer.split(".")
-    host_label_count = (network.max_prefixlen - network.prefixlen) // bits_per_label
+    host_label_count = (network.max_prefixlen - network.prefixlen) // _bits_per_label(network)
     return ".".join(labels[host_label_count:])

@@ -272,7 +272,7 @@ def publish(
     ],
     key: KeyFile,
     ttl: Annotated[
-        int, option("SECONDS", "Default TTL of the records, such as 300 or 5m.", parser=ttl_argument)
+        int, option("DURATION", "Default TTL of the records, such as 300 or 5m.", parser=ttl_argument)
     ] = 30,
     out: Annotated[
         Path | None,

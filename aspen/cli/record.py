@@ -55,7 +55,7 @@ Zone = Annotated[
 Ttl = Annotated[
     int | None,
     option(
-        "SECONDS",
+        "DURATION",
         "TTL, such as 300 or 5m. Defaults to the zone's default TTL, or with --add to the existing TTL.",
         parser=ttl_argument,
     ),

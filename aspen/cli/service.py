@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Annotated
 
 from aspen.cli.command import Group, argument, option
 from aspen.cli.common import Consistency, Nodes
+from aspen.cli.durations import duration
 from aspen.errors import ClientNotFound, InputError
 from aspen.limits import SERVICE_TTL_MS, SERVICE_WAIT_MS
 
@@ -44,14 +45,15 @@ def register(
     ttl: Annotated[
         float,
         option(
-            "SECONDS",
+            "DURATION",
             "The registration expires this long after the last renewal. The check runs three times per TTL, "
             "with a timeout of one sixth of the TTL.",
-            min=1,
-            max=86_400,
+            parser=duration(minimum=1, maximum=86_400),
         ),
     ] = SERVICE_TTL_MS / 1_000,
-    dns_ttl: Annotated[int, option("SECONDS", "TTL of the DNS records.", min=0, max=86_400)] = 5,
+    dns_ttl: Annotated[
+        int, option("DURATION", "TTL of the DNS records.", parser=duration(maximum=86_400, whole=True))
+    ] = 5,
     failures: Annotated[
         int, option("N", "Remove the instance from DNS after N consecutive failed checks.", min=1)
     ] = 1,

@@ -7,6 +7,7 @@ from typing import Annotated, Any
 
 from aspen.cli.command import Group, argument, option
 from aspen.cli.common import Nodes
+from aspen.cli.durations import days_to_seconds, duration
 from aspen.cli.names import resource_argument, rule_argument
 
 app = Group("Manage API tokens with limited permissions.\n\nPass them with --token, like the admin token.")
@@ -27,7 +28,14 @@ def create(
         list[str] | None,
         option("RESOURCE", "Grant read and write access. Same values as --read.", parser=resource_argument),
     ] = None,
-    days: Annotated[int, option(help="Days until the token expires. 0 means never.", min=0, max=3_650)] = 0,
+    days: Annotated[
+        float,
+        option(
+            "DURATION",
+            "Lifetime of the token, in days or with a unit, as in 12h. 0 means forever.",
+            parser=duration("d", maximum=3_650),
+        ),
+    ] = 0,
     only: Annotated[
         list[str] | None,
         option(
@@ -39,7 +47,7 @@ def create(
     ] = None,
 ) -> None:
     """Create a token and print it. It cannot be shown again."""
-    request = {"read": read or [], "write": write or [], "expires_in_s": days * 86_400}
+    request = {"read": read or [], "write": write or [], "expires_in_s": days_to_seconds(days)}
     if only:  # Older nodes reject this field.
         request["only"] = only
     created = nodes.call(lambda client: client.token_put(name, request))

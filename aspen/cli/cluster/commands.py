@@ -17,6 +17,7 @@ from aspen.base.z32 import encode_key
 from aspen.cli.cluster.members import MEMBER_IDENTIFIERS, MemberArgument, Members, Timeout, Yes, timeout_to_ms
 from aspen.cli.command import Group, argument, option
 from aspen.cli.common import Advance, DataDir, Nodes, Output, open_output, print_json, progress, read_stdin
+from aspen.cli.durations import duration
 from aspen.cli.failures import Exit
 from aspen.cli.table import print_table
 from aspen.errors import AspenError, ClientOutcomeUnknown, ClientUnavailable, InputError
@@ -149,10 +150,11 @@ def ticket(
     ttl: Annotated[
         int | None,
         option(
-            "SECONDS",
-            f"Lifetime of the ticket. Implies --signed. [{limits.TICKET_LIFETIME_S}]",
-            min=limits.TICKET_LIFETIME_MIN_S,
-            max=limits.TICKET_LIFETIME_MAX_S,
+            "DURATION",
+            f"Lifetime of the ticket. Implies --signed. [{limits.TICKET_LIFETIME_S}s]",
+            parser=duration(
+                minimum=limits.TICKET_LIFETIME_MIN_S, maximum=limits.TICKET_LIFETIME_MAX_S, whole=True
+            ),
         ),
     ] = None,
 ) -> None:
@@ -565,10 +567,9 @@ def check(
     timeout: Annotated[
         float | None,
         option(
-            "SECONDS",
-            f"How long to wait for the members to respond. [{limits.HASH_CHECK_TIMEOUT_MS // 1000}]",
-            min=0,
-            max=limits.CONTROL_MAX_MS // 1000,
+            "DURATION",
+            f"How long to wait for the members to respond. [{limits.HASH_CHECK_TIMEOUT_MS // 1000}s]",
+            parser=duration(maximum=limits.CONTROL_MAX_MS // 1000),
         ),
     ] = None,
 ) -> None:
@@ -645,7 +646,12 @@ def _hash_row(member: dict[str, Any], names: dict[int, str]) -> tuple[str, ...]:
 def profile(
     nodes: Nodes,
     seconds: Annotated[
-        float, option(help="How long to sample.", min=0.1, max=limits.PROFILE_MAX_MS / 1000)
+        float,
+        option(
+            "DURATION",
+            "How long to sample.",
+            parser=duration(minimum=0.1, maximum=limits.PROFILE_MAX_MS / 1000),
+        ),
     ] = limits.PROFILE_DEFAULT_MS / 1000,
     node: Annotated[
         str | None, option("NODE", f"Member to profile, by {MEMBER_IDENTIFIERS}. [the node at --addr]")

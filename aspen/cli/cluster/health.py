@@ -7,6 +7,7 @@ from typing import Any
 from aspen.cli.cluster.members import Members
 from aspen.cli.common import Nodes, print_json, print_table
 from aspen.cli.failures import Exit
+from aspen.cli.table import truncate_on_terminal
 
 
 def health(nodes: Nodes) -> None:
@@ -27,7 +28,7 @@ def _print_health(response: dict[str, Any]) -> None:
 
 
 _COLUMNS = ("node", "endpoint id", "path", "RTT ms", "last announced", "addresses", "transport", "name")
-_ABBREVIATED_ID_CHARS = 12
+_ABBREVIATED_ID_CHARS = 13  # including the ellipsis
 
 
 def peers(nodes: Nodes) -> None:
@@ -69,7 +70,7 @@ def _peer_row(peer: dict[str, Any]) -> tuple[str, ...]:
     endpoint_id = peer["endpoint_id"]
     if peer["member"]:
         # The node ID identifies a member, so its endpoint ID can be abbreviated.
-        endpoint_id = endpoint_id[:_ABBREVIATED_ID_CHARS] + "…"
+        endpoint_id = truncate_on_terminal(endpoint_id, _ABBREVIATED_ID_CHARS)
     else:
         node += " (not a member)"
     return (

@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Annotated, Any
 from aspen import limits
 from aspen.cli.command import argument, option
 from aspen.cli.common import Nodes
+from aspen.cli.durations import duration
 from aspen.errors import ClientError, ClientNotFound, InputError
 from aspen.operations.member_names import add_member_names
 
@@ -25,10 +26,9 @@ Yes = Annotated[bool, option("--yes", "Remove healthy members without asking, ev
 Timeout = Annotated[
     float | None,
     option(
-        "SECONDS",
-        f"Give up after this time, leaving the membership unchanged. [{limits.CONTROL_MS // 1000}]",
-        min=0,
-        max=limits.CONTROL_MAX_MS // 1000,
+        "DURATION",
+        f"Give up after this time, leaving the membership unchanged. [{limits.CONTROL_MS // 1000}s]",
+        parser=duration(maximum=limits.CONTROL_MAX_MS // 1000),
     ),
 ]
 

@@ -20,6 +20,7 @@ from typing import TYPE_CHECKING, Annotated, Any, Final
 
 from aspen.cli.command import Group, option
 from aspen.cli.common import DataDir, Output
+from aspen.cli.durations import duration
 from aspen.cli.failures import EXIT_CODES, Exit, exit_code
 from aspen.errors import (
     AspenError,
@@ -100,7 +101,12 @@ def run(
         option("NODES", "Bootstrap a cluster once this many nodes have discovered each other."),
     ] = None,
     replace_after_secs: Annotated[
-        int | None, option("SECONDS", "Replace voters that are unreachable this long. Needs --auto-cluster.")
+        int | None,
+        option(
+            "DURATION",
+            "Replace voters that are unreachable this long. Needs --auto-cluster.",
+            parser=duration(whole=True),
+        ),
     ] = None,
     show_joining: Annotated[bool, option("--show-joining", hidden=True)] = False,
     init: Annotated[
@@ -108,13 +114,16 @@ def run(
     ] = False,
     profile: Annotated[str | None, option("default|lan", "Timing profile. lan is for fast networks.")] = None,
     heartbeat_interval_ms: Annotated[
-        int | None, option(help="Interval between Raft heartbeats. [500]")
+        int | None,
+        option("DURATION", "Interval between Raft heartbeats. [500ms]", parser=duration("ms", whole=True)),
     ] = None,
     election_timeout_min_ms: Annotated[
-        int | None, option(help="Minimum Raft election timeout. [1500]")
+        int | None,
+        option("DURATION", "Minimum Raft election timeout. [1500ms]", parser=duration("ms", whole=True)),
     ] = None,
     election_timeout_max_ms: Annotated[
-        int | None, option(help="Maximum Raft election timeout. [3000]")
+        int | None,
+        option("DURATION", "Maximum Raft election timeout. [3000ms]", parser=duration("ms", whole=True)),
     ] = None,
     origin: Annotated[
         list[str] | None,

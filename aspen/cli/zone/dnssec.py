@@ -10,11 +10,11 @@ from typing import Annotated, Any, Final, Literal
 
 from aspen.cli.command import Group, argument, option
 from aspen.cli.common import Nodes, print_json, print_table
+from aspen.cli.durations import days_to_seconds, duration
 from aspen.cli.failures import Exit
 from aspen.cli.zone.options import Name
 
 _ALGORITHM_NUMBERS: Final = {"ecdsap256sha256": 13, "ed25519": 15}
-_DAY_S: Final = 86_400
 
 
 def secure(
@@ -31,10 +31,20 @@ def secure(
         ),
     ] = None,
     ksk_lifetime: Annotated[
-        int | None, option("DAYS", "Roll over the KSK or CSK at this interval. 0 means never.")
+        float | None,
+        option(
+            "DAYS",
+            "Roll over the KSK or CSK at this interval, such as 365 or 52w. 0 means never.",
+            parser=duration("d"),
+        ),
     ] = None,
     zsk_lifetime: Annotated[
-        int | None, option("DAYS", "Roll over the ZSK at this interval. 0 means never.")
+        float | None,
+        option(
+            "DAYS",
+            "Roll over the ZSK at this interval, such as 90 or 90d. 0 means never.",
+            parser=duration("d"),
+        ),
     ] = None,
     parent: Annotated[
         list[str] | None,
@@ -51,8 +61,8 @@ def secure(
     options = {
         "algorithm": None if algorithm is None else _ALGORITHM_NUMBERS[algorithm],
         "single_type_signing": single_type_signing,
-        "ksk_lifetime_s": None if ksk_lifetime is None else ksk_lifetime * _DAY_S,
-        "zsk_lifetime_s": None if zsk_lifetime is None else zsk_lifetime * _DAY_S,
+        "ksk_lifetime_s": None if ksk_lifetime is None else days_to_seconds(ksk_lifetime),
+        "zsk_lifetime_s": None if zsk_lifetime is None else days_to_seconds(zsk_lifetime),
         "parents": parent or None,
     }
     policy = {field: value for field, value in options.items() if value is not None}

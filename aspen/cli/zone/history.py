@@ -17,7 +17,7 @@ from typing import Annotated, Any
 from aspen.cli.command import argument, option
 from aspen.cli.common import Consistency, Nodes, printable
 from aspen.cli.dry_run import DryRunNodes, record_lines
-from aspen.cli.table import truncate
+from aspen.cli.table import truncate_on_terminal
 from aspen.cli.zone.options import Name
 from aspen.errors import AspenError
 from aspen.limits import HISTORY_PAGE, HISTORY_ROW_CHARS
@@ -114,7 +114,7 @@ def _zone_event(change: dict[str, Any]) -> str:
 
 def _summary(change: dict[str, Any]) -> str:
     lines = _diff_lines(change["removed"], change["added"])
-    return _zone_event(change) or truncate(", ".join(lines), HISTORY_ROW_CHARS)
+    return _zone_event(change) or truncate_on_terminal(", ".join(lines), HISTORY_ROW_CHARS)
 
 
 def _describe_change(change: dict[str, Any]) -> str:

@@ -18,7 +18,7 @@ class ZoneSettings(Options):
     def __init__(
         self,
         default_ttl: Annotated[
-            int | None, option("SECONDS", "TTL of records that do not specify one.", parser=ttl_argument)
+            int | None, option("DURATION", "TTL of records that do not specify one.", parser=ttl_argument)
         ] = None,
         zone_consistency: Annotated[
             Literal["stale", "consistent", "leader"] | None,
