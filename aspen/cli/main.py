@@ -24,7 +24,7 @@ COMMANDS: Final = {
     "config": "config:app",
     "zone": "zone.commands:app",
     "record": "record:app",
-    "dig": "dig:dig",
+    "dig": "dig.commands:dig",
     "kv": "kv:app",
     "service": "service:app",
     "token": "token:app",

@@ -32,6 +32,14 @@ CLIENT_PROGRESS_MS: Final = 200
 # Long tables are printed in batches of this many rows.
 TABLE_BATCH_ROWS: Final = 1_000
 
+# By default, `aspen dig` waits this long for each response, and sends a query this many times.
+DIG_TIMEOUT_MS: Final = 3_000
+DIG_TRIES: Final = 2
+
+# These are the largest values of its options +timeout and +tries.
+DIG_TIMEOUT_MAX_MS: Final = 3_600_000
+DIG_TRIES_MAX: Final = 100
+
 # `aspen dev` waits this long for the ports of a previous run to become free.
 DEV_PORTS_MS: Final = 5_000
 

@@ -1,41 +1,52 @@
-"""Decodes a DNS response (RFC 1035 §4.1) and formats it like the output of dig, for `aspen dig`."""
+"""Decodes a DNS response (RFC 1035 §4.1) and formats its records as text, for `aspen dig`."""
 
 from __future__ import annotations
 
-from collections.abc import Iterator
 from typing import Any, Final, NamedTuple
 
+from dns.edns import EDECode
 from dnslib import CLASS, QTYPE, RCODE, RR, DNSBuffer, DNSError, DNSHeader, DNSQuestion
 
 from aspen.dns.text.presentation import format_rdata, type_name
-from aspen.dns.wire.message import EDE_OPTION, Rcode, read_record, uncompressed_rdata
+from aspen.dns.wire.message import EDE_OPTION, NSID_OPTION, Rcode, read_record, uncompressed_rdata
 from aspen.dns.wire.name import name_to_text
 from aspen.errors import DnsWireError
 
 _SECTIONS: Final = ("answer", "authority", "additional")
-_FLAGS: Final = ("qr", "aa", "tc", "rd", "ra", "ad")
-_EXTENDED_ERROR_NAMES: Final = {
-    3: "stale answer",
-    18: "prohibited",
-    19: "stale NXDOMAIN answer",
-    20: "not authoritative",
-    22: "no reachable authority",
+_FLAGS: Final = ("qr", "aa", "tc", "rd", "ra", "ad", "cd")
+_ACRONYMS: Final = {
+    **{word: word for word in ("DNSKEY", "DNSSEC", "DS", "NSEC", "NSEC3", "NXDOMAIN")},
+    "RRSIGS": "RRSIGs",
 }
-"""Names of common extended DNS errors (RFC 8914 §4). Other codes are printed as numbers only."""
+_EXTENDED_ERROR_NAMES: Final = {
+    int(code): " ".join(_ACRONYMS.get(word, word.lower()) for word in code.name.split("_"))
+    for code in EDECode
+}
+"""The names in the registry of extended DNS errors (RFC 8914 §5.2). Other codes are printed as numbers."""
 _QUERY_TYPES: Final = {251: "IXFR", 252: "AXFR", 255: "ANY"}
+
+
+class FormattedRecord(NamedTuple):
+    owner: str
+    ttl: int
+    rrclass: str
+    rrtype: str
+    data: str
+
+    def __str__(self) -> str:
+        return f"{self.owner} {self.ttl} {self.rrclass} {self.rrtype} {self.data}"
 
 
 class FormattedResponse(NamedTuple):
     """A decoded response, with its records formatted as text."""
 
-    message_id: int
     rcode: str
     flags: tuple[str, ...]
     question: str
-    sections: dict[str, list[str]]
+    sections: dict[str, list[FormattedRecord]]
     """The formatted records of the `answer`, `authority` and `additional` sections."""
     notes: list[str]
-    """The extended DNS errors (RFC 8914) in the response."""
+    """The extended DNS errors (RFC 8914) and the server's identifier (RFC 5001) in the response."""
 
     @property
     def truncated(self) -> bool:
@@ -46,19 +57,9 @@ class FormattedResponse(NamedTuple):
             "status": self.rcode,
             "flags": list(self.flags),
             "question": self.question,
-            **self.sections,
+            **{section: list(map(str, records)) for section, records in self.sections.items()},
             "notes": self.notes,
         }
-
-    def lines(self) -> Iterator[str]:
-        yield f";; status: {self.rcode}, flags: {' '.join(self.flags)}"
-        for note in self.notes:
-            yield f";; {note}"
-        yield f";{self.question}"
-        for section in _SECTIONS:
-            if self.sections[section]:
-                yield f";; {section.upper()}:"
-                yield from self.sections[section]
 
 
 def decode_response(reply_untrusted: bytes) -> FormattedResponse:
@@ -74,7 +75,7 @@ def _read_reply(reply_untrusted: bytes) -> FormattedResponse:
     header = DNSHeader.parse(buffer)
     questions = [DNSQuestion.parse(buffer) for _ in range(header.q)]
     rcode = header.rcode
-    sections: dict[str, list[str]] = {section: [] for section in _SECTIONS}
+    sections: dict[str, list[FormattedRecord]] = {section: [] for section in _SECTIONS}
     notes: list[str] = []
     for section, count in zip(_SECTIONS, (header.a, header.auth, header.ar), strict=True):
         for _ in range(count):
@@ -87,18 +88,20 @@ def _read_reply(reply_untrusted: bytes) -> FormattedResponse:
                 notes += [
                     _format_extended_error(option.data) for option in opt.rdata if option.code == EDE_OPTION
                 ]
+                notes += [_format_nsid(option.data) for option in opt.rdata if option.code == NSID_OPTION]
                 continue
             buffer.offset = record.rdata_end
             text = format_rdata(record.rrtype, uncompressed_rdata(reply_untrusted, record))
             owner = name_to_text(record.owner)
             rrclass = _class_name(record.rrclass)
-            sections[section].append(f"{owner} {record.ttl} {rrclass} {type_name(record.rrtype)} {text}")
+            sections[section].append(
+                FormattedRecord(owner, record.ttl, rrclass, type_name(record.rrtype), text)
+            )
     question_texts = [
         f"{question.qname} {_class_name(question.qclass)} {_query_type_name(question.qtype)}"
         for question in questions
     ]
     return FormattedResponse(
-        message_id=header.id,
         rcode="BADVERS" if rcode == Rcode.BADVERS else RCODE.forward.get(rcode, f"RCODE{rcode}"),
         flags=tuple(flag for flag in _FLAGS if getattr(header, flag)),
         question="; ".join(question_texts),
@@ -117,6 +120,10 @@ def _format_extended_error(data: bytes) -> str:
     if text:
         note += f": {text}"
     return note
+
+
+def _format_nsid(data: bytes) -> str:
+    return f'NSID: {data.hex(" ")} ("{data.decode("ascii", "backslashreplace")}")'
 
 
 def _class_name(number: int) -> str:
