@@ -141,6 +141,37 @@ DNS_FORWARD_BYTES: Final = 8_192
 # The buffer size of the channel between a worker and the node process.
 DNS_FORWARD_BUFFER_BYTES: Final = 1_048_576
 
+# --- Forwarding to resolvers ---
+
+# The maximum number of resolvers.
+DNS_UPSTREAM_RESOLVERS: Final = 8
+# The next resolver is asked if the current one has been silent for this long.
+DNS_UPSTREAM_NEXT_MS: Final = 800
+# A question fails after this time, or as soon afterwards as every resolver has had its turn.
+DNS_UPSTREAM_TIMEOUT_MS: Final = 2_500
+# A resolver that is silent or refuses queries is probed at this interval.
+DNS_UPSTREAM_PROBE_MS: Final = 2_000
+# The sustained rate and the burst size of the queries that one node forwards.
+DNS_UPSTREAM_PER_S: Final = 1_000
+DNS_UPSTREAM_BURST: Final = 600
+# This part of the burst is reserved for clients that stay within the following rate and burst size.
+DNS_UPSTREAM_RESERVE: Final = 100
+DNS_UPSTREAM_LIGHT_PER_S: Final = 50
+DNS_UPSTREAM_LIGHT_BURST: Final = 50
+# The maximum number of queries that wait for a resolver. One client can have at most half of them.
+DNS_UPSTREAM_WAITING: Final = 512
+# The maximum number of TCP connections to resolvers. This also limits how many large responses are parsed in
+# one iteration of the event loop.
+DNS_UPSTREAM_TCP_CONNECTIONS: Final = 32
+# A longer datagram from a resolver is treated as truncated.
+DNS_UPSTREAM_UDP_BYTES: Final = 4_096
+# A response with more records is rejected, because processing it would delay Raft.
+DNS_UPSTREAM_RECORDS: Final = 1_024
+# The maximum number of aliases in one response of a resolver.
+DNS_UPSTREAM_CNAME_CHAIN: Final = 32
+# A chain of aliases may leave the cluster's names this many times.
+DNS_UPSTREAM_CROSSINGS: Final = 4
+
 # --- Stale data ---
 
 # A node checks at this interval whether it is in contact with its cluster.
@@ -192,6 +223,8 @@ QUERY_SAMPLES_PER_S: Final = 5_000
 # These relations must hold however the values above are tuned.
 assert DNS_UDP_PLAIN_BYTES <= DNS_UDP_EDNS_BYTES <= DNS_QUERY_BYTES <= DNS_TCP_MESSAGE_BYTES
 assert DNS_QUERY_BYTES + 1_024 < DNS_FORWARD_BYTES
+assert DNS_UPSTREAM_LIGHT_BURST < DNS_UPSTREAM_RESERVE < DNS_UPSTREAM_BURST
+assert DNS_UPSTREAM_WAITING < DNS_FORWARDED  # A query above the limit still has room to get its SERVFAIL.
 assert DNS_CHANGE_RING_SIZE % 4 == 0  # The status page works with halves and quarters of the ring.
 assert DNS_ZONE_LOOKUPS > ZONES  # The cache has room for every zone.
 assert DNS_COOKIE_RENEW_S < DNS_COOKIE_LIFE_S
