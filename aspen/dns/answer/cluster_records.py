@@ -7,6 +7,8 @@ These names exist under every pkarr origin, unless a packet or a zone already de
 - `_aspen._udp` has an SRV and a TXT record for each member, which new nodes use to join the cluster (RFC
   2782, RFC 6763 §6). The TXT record contains `node=<ID>`, `id=<endpoint ID>` and `addr=<ip>:<port>`. The SRV
   record points to `node-<ID>._aspen._udp`.
+- `ns1`, the origin's nameserver, has the addresses of all members. A resolver with a stub zone needs them. If
+  the origin is a stored zone, that zone defines its own nameservers, and this name is not added.
 
 The records are not replicated. Each node builds them from its own list of members.
 """
@@ -14,17 +16,18 @@ The records are not replicated. Each node builds them from its own list of membe
 from __future__ import annotations
 
 import ipaddress
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Final, Protocol
 
 import msgspec
 
 from aspen.base.z32 import encode_key
+from aspen.dns.answer.origin import DEFAULT_NAMESERVER, child_name
 from aspen.dns.answer.packet_answers import SplitRRset, add_record, pack_answers
 from aspen.dns.wire.message import AAAA, SRV, TXT, A
 from aspen.dns.wire.rdata import character_strings
-from aspen.dns.zones.zone import Node, ZoneReader, make_rrset
+from aspen.dns.zones.zone import MemoryZone, Node, ZoneReader, make_rrset
 from aspen.limits import DNS_MEMBERS_TTL_S
 
 # Relative names in wire format.
@@ -96,6 +99,9 @@ class MemberRecords:
 
     def apply_layer(self, zone: ZoneReader, owner: bytes, node: Node | None) -> Node | None:
         """Add the members' names as a `Layer`. Existing records take precedence."""
+        is_stored_zone = not isinstance(zone, MemoryZone)
+        if is_stored_zone and owner == child_name(DEFAULT_NAMESERVER, zone.apex):
+            return node
         return node or self.names(zone.apex).get(owner, node)
 
 
@@ -128,10 +134,30 @@ def _iroh_block(node: PublishedNode) -> bytes:
     return pack_answers(names)
 
 
-def _member_names(nodes: Iterable[PublishedNode], origin: bytes) -> Iterator[tuple[bytes, Node]]:
+def _address_node(addresses: Iterable[ipaddress.IPv4Address | ipaddress.IPv6Address]) -> Node:
+    rdatas: dict[int, list[bytes]] = {}
+    for address in addresses:
+        rdatas.setdefault(A if address.version == 4 else AAAA, []).append(address.packed)
+    return {rrtype: make_rrset(rrtype, DNS_MEMBERS_TTL_S, packed) for rrtype, packed in rdatas.items()}
+
+
+def _nameserver_node(nodes: Iterable[PublishedNode]) -> Node:
+    """Return the address records of an origin's nameserver.
+
+    Loopback and link-local addresses would mislead a resolver on another machine. They are included only if
+    the cluster has no others.
+    """
+    addresses = [address for node in nodes for address, _ in node.socket_addresses]
+    routable = [address for address in addresses if not address.is_loopback and not address.is_link_local]
+    return _address_node(routable or addresses)
+
+
+def _member_names(nodes: Sequence[PublishedNode], origin: bytes) -> Iterator[tuple[bytes, Node]]:
     # `service_names` provides the contents of `service.<origin>`. The name is listed here so that the UDP
     # fast path doesn't answer NXDOMAIN for it.
     yield _SERVICE_REGISTRY + origin, {}
+    if nameserver := _nameserver_node(nodes):
+        yield child_name(DEFAULT_NAMESERVER, origin), nameserver
     service = _ASPEN_SERVICE + origin
     srv = []
     txt = []
@@ -145,13 +171,7 @@ def _member_names(nodes: Iterable[PublishedNode], origin: bytes) -> Iterator[tup
         txt.append(b"".join([character_strings(text.encode()) for text in identity] + _address_texts(node)))
         for port in sorted({port for _, port in socket_addresses}):
             srv.append(bytes(4) + port.to_bytes(2, "big") + host)  # Priority and weight are 0.
-        addresses: dict[int, list[bytes]] = {}
-        for address, _ in socket_addresses:
-            addresses.setdefault(A if address.version == 4 else AAAA, []).append(address.packed)
-        yield (
-            host,
-            {rrtype: make_rrset(rrtype, DNS_MEMBERS_TTL_S, rdatas) for rrtype, rdatas in addresses.items()},
-        )
+        yield host, _address_node(address for address, _ in socket_addresses)
     if srv:
         records = {SRV: srv, TXT: txt}
         yield (

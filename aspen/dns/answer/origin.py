@@ -20,6 +20,8 @@ from aspen.dns.zones.zone import MemoryZone, ZoneReader, Zones, negative_ttl
 from aspen.errors import ConfigError, DnsWireError
 from aspen.limits import DNS_NEGATIVE_TTL_S, DNS_ORIGIN_BYTES, TTL_MAX_S
 
+DEFAULT_NAMESERVER: Final = "ns1"
+"""The label of an origin's nameserver. `cluster_records` gives this name the addresses of the members."""
 _SOA_NUMBERS: Final = struct.Struct(">IIIII")  # Serial, refresh, retry, expire, minimum.
 _RR_FIXED: Final = struct.Struct(">HHIH")  # Type, class, TTL, RDLENGTH.
 _POINTER_FLAGS: Final = 0xC000
@@ -63,8 +65,10 @@ def _configured_zone(name: bytes, settings: DnsSettings, other_origins: Iterable
     The zone contains the SOA, the NS records and the addresses of in-zone nameservers. It also has empty
     non-terminals that lead to any other origins below it.
     """
-    servers = [name_from_text(text) for text in settings.nameservers] or [_child_name("ns1", name)]
-    rname = name_from_text(settings.responsible or name_to_text(_child_name("hostmaster", name)))
+    servers = [name_from_text(text) for text in settings.nameservers] or [
+        child_name(DEFAULT_NAMESERVER, name)
+    ]
+    rname = name_from_text(settings.responsible or name_to_text(child_name("hostmaster", name)))
     serial_and_timers = _SOA_NUMBERS.pack(
         settings.serial, settings.refresh_s, settings.retry_s, settings.expire_s, settings.negative_ttl_s
     )
@@ -87,7 +91,7 @@ def _configured_zone(name: bytes, settings: DnsSettings, other_origins: Iterable
     )
 
 
-def _child_name(label: str, origin: bytes) -> bytes:
+def child_name(label: str, origin: bytes) -> bytes:
     return bytes((len(label),)) + label.encode() + origin
 
 
