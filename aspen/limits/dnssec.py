@@ -101,6 +101,8 @@ DNSSEC_ONLINE_STEP_S: Final = 86_400
 
 # Each process caches this many online signatures, which use at most 25 MB.
 DNSSEC_ONLINE_CACHE: Final = 32_768
+# That cache identifies an RRset with more records than this by its hash, instead of keeping the records.
+DNSSEC_ONLINE_CACHE_RECORDS: Final = 16
 
 # The TTL of answers from a pkarr origin (a domain that serves pkarr packets) is capped at this value.
 DNSSEC_ONLINE_MAX_TTL_S: Final = 86_400

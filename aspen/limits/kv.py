@@ -2,7 +2,7 @@
 
 from typing import Final
 
-from aspen.limits.format import KV_KEY_BYTES, KV_VALUE_BYTES, LEASE_TTL_MIN_MS
+from aspen.limits.format import KV_KEY_BYTES, KV_VALUE_BYTES, LEASE_TTL_MIN_MS, ZONE_RRSET_BYTES
 
 # --- Registered services ----------------------------------------------------------------------
 
@@ -17,8 +17,11 @@ SERVICE_OUTPUT_CHARS: Final = 1_000
 # while it is drained, and another while a successor is waiting.
 SERVICE_INSTANCES: Final = 1_000
 SERVICE_KEYS: Final = 3 * SERVICE_INSTANCES
-# A DNS response includes at most this many instances.
-SERVICE_ANSWERS: Final = 20
+# The records of one type for a service take at most this much of a DNS response. The rest of a TCP message is
+# left for the question, aliases, signatures and EDNS options.
+SERVICE_RRSET_BYTES: Final = 62_000
+# A signed SRV response has at most this many additional RRsets, because each needs a signature.
+SERVICE_SIGNED_ADDITIONAL: Final = 32
 # The HTTP API caches encoded responses for this many services, and for this many filters per service.
 SERVICE_RESPONSE_CACHE_SIZE: Final = 8
 # A long poll waits at most this long for a service to change.
@@ -28,6 +31,8 @@ SERVICE_CACHE_MS: Final = 200
 # That cache is limited to this many services and total instances, which take about 10 MB per UDP worker.
 SERVICE_CACHE_NAMES: Final = 1_024
 SERVICE_CACHE_INSTANCES: Final = 10_000
+# For each service, it also holds the finished records for this many combinations of origin and tag.
+SERVICE_CACHE_NODES: Final = 8
 
 # --- Reads ------------------------------------------------------------------------------------
 
@@ -78,4 +83,5 @@ LEASE_READ_BATCH: Final = 1_000
 # An exported line may contain its key and value twice: as text, where each byte may need a six-character
 # escape, and in base64.
 assert (6 + 4 / 3) * (KV_KEY_BYTES + KV_VALUE_BYTES) < KV_JSON_BYTES
+assert SERVICE_RRSET_BYTES <= ZONE_RRSET_BYTES  # An ALIAS can copy all addresses of a service into a zone.
 assert 4 * LEASE_CHECK_MS < LEASE_TTL_MIN_MS

@@ -1,9 +1,10 @@
 """Feature levels, which keep the state identical on members that run different versions.
 
 Each command type has a *feature level*. The types of the first release have level 1, and each release that
-adds types increments the level. (Adding a field to a command makes it a new type.) A member applies commands
-up to its own level, `LEVEL`. It halts on a command of a higher level, because skipping the command would make
-its state diverge from that of the other members.
+adds types increments the level. (Adding a field to a command makes it a new type. Zone settings are the
+exception: a command needs the level of the newest setting that it uses.) A member applies commands up to its
+own level, `LEVEL`. It halts on a command of a higher level, because skipping the command would make its state
+diverge from that of the other members.
 
 A command type must therefore not be proposed until all members can apply it. Each member publishes its level
 in a cluster setting, and the leader raises the *cluster's feature level* to the lowest published level
@@ -15,6 +16,7 @@ from __future__ import annotations
 
 from typing import Final
 
+from aspen.dns.zones.zone import SETTING_LEVELS, ZoneSettings
 from aspen.errors import StorageError
 from aspen.state.commands import ClockRewind, Command
 from aspen.state.packets.commands import PacketReplace, PacketsEvict, PacketsFrom, PacketsPut
@@ -23,7 +25,7 @@ from aspen.state.store.environment import TableStore, Txn
 from aspen.state.zones import commands as zones
 
 FIRST_LEVEL: Final = 1
-LEVEL: Final = 6
+LEVEL: Final = 7
 """The feature level of this version. Raise it when adding a new level to `LEVELS`."""
 LEVELS: Final[dict[type[Command], int]] = {
     zones.ZoneEdit: 2,
@@ -62,14 +64,20 @@ def required_level(command: Command) -> int:
     match command:
         case zones.ZoneAttributed(command=inner) | zones.ZoneSignedDiff(child=inner) if inner is not None:
             return max(level, required_level(inner))
-    # Commands that carry zone settings need a higher level if they use the newer ACL syntax.
     settings = getattr(command, "settings", None)
     if settings is None:
         return level
-    acl_entries = (*settings.transfer_acl, *settings.update_acl)
-    if any("#" in entry for entry in acl_entries):  # The entry has the form NETWORK#KEY.
-        return max(level, KEYED_ACL_LEVEL)
-    return level
+    needed_level, _feature = settings_level(settings)
+    return max(level, needed_level)
+
+
+def settings_level(settings: ZoneSettings) -> tuple[int, str]:
+    """Return the feature level that a zone's settings need, and the feature that needs it, if any."""
+    needs = [(FIRST_LEVEL, "")]
+    if any("#" in entry for entry in (*settings.transfer_acl, *settings.update_acl)):
+        needs.append((KEYED_ACL_LEVEL, "NETWORK#KEY"))
+    needs += [(level, name) for name, level in SETTING_LEVELS.items() if getattr(settings, name)]
+    return max(needs)
 
 
 def cluster_level(settings: LmdbSettings) -> int:

@@ -3,21 +3,33 @@
 from collections import Counter
 from typing import Any
 
+import dns.flags
+import dns.message
 import dns.rcode
 import pytest
 
-from aspen.limits import SERVICE_ANSWERS, SERVICE_CACHE_INSTANCES
+from aspen.limits import DNS_UDP_EDNS_BYTES, SERVICE_CACHE_INSTANCES, SERVICE_INSTANCES
 from tests.support.dns.dns_servers import Pairs, Served, Worker, query_for
 from tests.support.dns.dns_zones import zone_from_text
 
 WEB = b"aspen/services/web/"
+EVERY_FORM = [
+    ("web.service.aspen.test.", "A"),
+    ("web.service.aspen.test.", "AAAA"),
+    ("web.service.aspen.test.", "SRV"),
+    ("blue.web.service.aspen.test.", "A"),
+    ("blue.web.service.aspen.test.", "SRV"),
+    ("_web._tcp.service.aspen.test.", "SRV"),
+]
 INSTANCE = b'{"addresses":["192.0.2.7"]}'
 
 
 class Replica(Pairs):
     def register(self, count: int) -> None:
         for n in range(count):
-            self.pairs[WEB + b"i%03d" % n] = b'{"addresses":["192.0.2.%d"],"port":80}' % n
+            self.pairs[WEB + b"i%03d" % n] = (
+                b'{"addresses":["192.0.2.%d","2001:db8::%d"],"port":80,"tags":["blue"]}' % (n, n)
+            )
         self.now_s += 1
 
 
@@ -54,30 +66,64 @@ def test_service_label_matches_exactly_and_bypasses_templates(served, replica):
         assert served.ask(f"{label}.aspen.test.", "A").rcode() == dns.rcode.NXDOMAIN
 
 
-def test_answers_rotate_over_instances(served, replica):
-    replica.register(count := 2 * SERVICE_ANSWERS + 1)
-    seen = Counter()
+@pytest.mark.parametrize("count", [2, 20])
+def test_each_instance_comes_first_equally_often(served, replica, count):
+    replica.register(count)
     first = Counter()
-    for _ in range(1_000):
-        answered = addresses(served, "web.service.aspen.test.")
-        assert SERVICE_ANSWERS - 7 <= len(answered) <= SERVICE_ANSWERS
-        seen.update(answered)
-        first.update(answered[:1])
-        served.ask("web.service.aspen.test.", "AAAA")  # as clients do
-    assert len(seen) == len(first) == count
-    assert max(seen.values()) < 1.3 * min(seen.values())
-    assert max(first.values()) < 4 * min(first.values())
-    reply = served.ask("web.service.aspen.test.", "SRV", use_edns=0, payload=1232)
-    for record in reply.answer[0]:
-        number = int(record.target.labels[0][1:])
-        assert addresses(served, record.target.to_text()) == [f"192.0.2.{number}"]
+    for _ in range(20 * count):
+        first.update(addresses(served, "web.service.aspen.test.")[:1])
+        served.ask_wire(query_for("web.service.aspen.test.", "AAAA"))  # as clients do
+    assert len(first) == count
+    assert max(first.values()) < 1.5 * min(first.values())
 
 
-def test_alias_lookups_do_not_rotate(replica):
-    """Otherwise an ALIAS would change its zone on every lookup."""
-    replica.register(100)
-    first = [bytes((192, 0, 2, number)) for number in range(SERVICE_ANSWERS)]
-    assert replica.resolve_as_alias("web.service.", 20) == [first] * 20
+@pytest.mark.parametrize(("name", "rrtype"), EVERY_FORM)
+def test_tcp_answer_has_every_instance(served, replica, name, rrtype):
+    replica.register(200)
+    reply = served.ask(name, rrtype, tcp=True)
+    assert len(reply.answer[0]) == 200
+    assert dns.flags.TC not in reply.flags
+
+
+def test_srv_answer_has_the_address_of_every_target(served, replica):
+    replica.register(200)
+    reply = served.ask("_web._tcp.service.aspen.test.", "SRV", tcp=True)
+    found = {rrset.name.to_text(): rrset[0].address for rrset in reply.additional if rrset.rdtype == 1}
+    assert found == {f"i{n:03}.id.web.service.aspen.test.": f"192.0.2.{n}" for n in range(200)}
+
+
+@pytest.mark.parametrize(("name", "rrtype"), EVERY_FORM)
+@pytest.mark.parametrize(("payload", "limit"), [(None, 512), (8_192, DNS_UDP_EDNS_BYTES)])
+def test_udp_answer_is_full_and_truncated(served, replica, name, rrtype, payload, limit):
+    replica.register(200)
+    wire = served.ask_wire(query_for(name, rrtype, payload=payload))
+    reply = dns.message.from_wire(wire)
+    record_bytes = 12 + len(reply.answer[0][0].to_wire())
+    assert limit - record_bytes < len(wire) <= limit
+    assert dns.flags.TC in reply.flags
+
+
+def test_udp_answer_that_fits_is_not_truncated(served, replica):
+    replica.register(70)
+    reply = served.ask("web.service.aspen.test.", "A", payload=DNS_UDP_EDNS_BYTES)
+    assert len(reply.answer[0]) == 70
+    assert dns.flags.TC not in reply.flags
+
+
+def test_truncated_answers_soon_cover_every_instance(served, replica):
+    replica.register(200)
+    replies = [served.ask("_web._tcp.service.aspen.test.", "SRV", payload=1_232) for _ in range(15)]
+    assert len({record for reply in replies for record in reply.answer[0]}) == 200
+
+
+def test_service_beyond_one_tcp_message_has_its_first_instances(served, replica):
+    ids = [b"%063d" % number for number in range(SERVICE_INSTANCES)]
+    replica.pairs = {WEB + name: b'{"addresses":["192.0.2.7"],"port":80}' for name in ids}
+    reply = served.ask("web.service.aspen.test.", "SRV", tcp=True)
+    listed = sorted(record.target.labels[0] for record in reply.answer[0])
+    assert len(listed) > 500
+    assert listed == ids[: len(listed)]
+    assert dns.flags.TC not in reply.flags
 
 
 def test_malformed_keys_are_not_instances(served, replica):

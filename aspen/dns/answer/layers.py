@@ -37,8 +37,8 @@ class ServedZone:
 
         UDP workers aren't notified when that store changes, so they must not cache answers from it.
         """
-        self.rotates_answers = False
-        """True if the same query can get different answers, which must therefore not be cached."""
+        self.lists_services = False
+        """True if a layer adds the registered services."""
 
     def node(self, owner: bytes) -> Node | None:
         node = self.base.node(owner)

@@ -26,6 +26,7 @@ from aspen.dns.answer.online_zone import OnlineSigningStep
 from aspen.dns.answer.origin import Origin, Origins, compile_origins, with_stored_soas
 from aspen.dns.answer.packet_answers import NO_SUCH_NAME, Outcome, PrecomputedAnswer, find_answer, find_any
 from aspen.dns.answer.packet_zone import ZONE_BLOCK_VERSION, PacketZone
+from aspen.dns.answer.rotation import Rotation
 from aspen.dns.answer.service_names import Registry, ServiceNames, is_service_name
 from aspen.dns.answer.settings import DnsSettings, Policy, ViewStatus, compile_policy
 from aspen.dns.dnssec.online import OnlineSigning, OnlineZone
@@ -52,7 +53,7 @@ from aspen.dns.wire.message import (
 from aspen.dns.wire.name import HEADER_BYTES, ROOT, label_offsets, relative_to, skip_name
 from aspen.dns.wire.networks import networks
 from aspen.dns.wire.rrset import RRset
-from aspen.dns.wire.writer import Records, to_records
+from aspen.dns.wire.writer import RECORD_OVERHEAD_BYTES, Records, to_records
 from aspen.dns.zones.zone import (
     WILDCARD,
     Consistency,
@@ -64,7 +65,7 @@ from aspen.dns.zones.zone import (
     negative_ttl,
 )
 from aspen.errors import IdentityError
-from aspen.limits import DNS_CNAME_CHAIN, DNS_NAME_BYTES
+from aspen.limits import DNS_CNAME_CHAIN, DNS_NAME_BYTES, DNS_TCP_MESSAGE_BYTES, SERVICE_SIGNED_ADDITIONAL
 
 __all__ = ["DnsSettings", "PacketLocation", "View", "find_in_packet", "locate", "resolve", "search"]
 
@@ -79,6 +80,8 @@ _SVCB_TYPES: Final = frozenset({SVCB, HTTPS})
 _ALIAS_MODE_PRIORITY: Final = b"\x00\x00"  # The SvcPriority of an SVCB record in AliasMode.
 _STRICTNESS: Final[dict[Consistency, int]] = {"stale": 0, "consistent": 1, "leader": 2}
 """The read consistency modes, from weakest to strongest."""
+_ADDRESS_TYPES: Final = frozenset({A, AAAA})
+_SERVICE_TYPES: Final = frozenset({A, AAAA, SRV})
 
 
 class View(NamedTuple):
@@ -97,6 +100,7 @@ class View(NamedTuple):
     kv_subtrees: list[KvSubtree]
     """The `kv.<origin>` subtrees, longest origin first. Empty unless `kv_prefix` is configured."""
     services: ServiceNames | None
+    rotation: Rotation
 
     @classmethod
     def build(
@@ -124,7 +128,17 @@ class View(NamedTuple):
         online = online or OnlineSigning()
         services = None if registry is None else ServiceNames(registry)
         return cls(
-            records, zones, origins, current, policy, ViewStatus(), members, online, kv_subtrees, services
+            records,
+            zones,
+            origins,
+            current,
+            policy,
+            ViewStatus(),
+            members,
+            online,
+            kv_subtrees,
+            services,
+            Rotation(),
         )
 
     def reload_origins(self) -> bool:
@@ -212,7 +226,7 @@ def _with_layers(view: View, name: bytes, origin: Origin, stored: ZoneReader | N
         elif view.services is not None:
             zone.layers.append(view.services.apply_layer)
             zone.reads_kv_store = True
-            zone.rotates_answers = True
+            zone.lists_services = True
     return zone
 
 
@@ -443,27 +457,39 @@ class Resolution:
         self.consistency: Consistency = "stale"
         """The strictest read consistency mode among the zones that were read."""
         self.is_cacheable = True
-        """True if the answer is the same for all clients."""
+        """True if the answer is the same for all clients, and for the next query."""
+        self.service_type = 0
+        """The type of the RRset that lists the instances of a service, or 0 if the answer has none."""
         self.zone_expired = False
         """True if the queried name is in a secondary zone that has expired."""
 
 
 def resolve(
-    view: View, qname: bytes, qtype: int, client: bytes, *, dnssec_ok: bool = False, compact_ok: bool = False
+    view: View,
+    qname: bytes,
+    qtype: int,
+    client: bytes,
+    *,
+    dnssec_ok: bool = False,
+    compact_ok: bool = False,
+    limit: int = DNS_TCP_MESSAGE_BYTES,
 ) -> Resolution:
     """Resolve `qname`, which is in the client's letter case.
 
-    The caller must already have checked that `locate` finds a source for the name.
+    The caller must already have checked that `locate` finds a source for the name. `limit` is the maximum
+    size of the reply. It only avoids work for a reply that is certain to be truncated.
 
     Raises `CannotSign` if online signing fails.
     """
-    resolver = _Resolver(view, qtype, client, dnssec_ok, compact_ok)
+    resolver = _Resolver(view, qtype, client, dnssec_ok, compact_ok, limit)
     resolver.run(qname)
     return resolver.resolution
 
 
 class _Resolver:
-    def __init__(self, view: View, qtype: int, client: bytes, dnssec_ok: bool, compact_ok: bool) -> None:
+    def __init__(
+        self, view: View, qtype: int, client: bytes, dnssec_ok: bool, compact_ok: bool, limit: int
+    ) -> None:
         self.resolution = Resolution()
         self._dnssec_ok = dnssec_ok
         self._compact_ok = compact_ok
@@ -478,6 +504,13 @@ class _Resolver:
         self._answered: set[tuple[bytes, int]] = set()
         """The owner and type of each RRset that a zone has contributed to the answer section."""
         self._alias_count = 0
+        self._limit = limit
+        self._lists_services = False
+        """True if the zone of the current step includes the registered services."""
+        self._rotates_addresses = False
+        """True if the zone of the current step has the setting `rotate_addresses`."""
+        self._is_oversized = False
+        """True if a service's records alone exceed the limit, leaving no room for addresses or signatures."""
 
     def run(self, qname: bytes) -> None:
         name: bytes | None = qname
@@ -521,7 +554,9 @@ class _Resolver:
         settings = zone.base.settings
         if _STRICTNESS[settings.consistency] > _STRICTNESS[resolution.consistency]:
             resolution.consistency = settings.consistency
-        if zone.rotates_answers:
+        self._lists_services = zone.lists_services
+        self._rotates_addresses = settings.rotate_addresses
+        if zone.lists_services:
             resolution.is_cacheable = False
         if zone.base.expired:
             resolution.zone_expired = is_queried_name
@@ -574,7 +609,9 @@ class _Resolver:
         step = OnlineSigningStep(self.resolution, online, name, self._qtype)
         zone.layers.append(online.apply_layer)
         next_name = self._resolve_in_zone(zone, name, canonical)
-        if self._dnssec_ok:
+        if self._dnssec_ok and not self._is_oversized:
+            if zone.lists_services:
+                del self.resolution.additional[SERVICE_SIGNED_ADDITIONAL:]
             step.sign_from_zone(zone)
             self._use_compact_denial()
         return next_name
@@ -621,12 +658,14 @@ class _Resolver:
             if result.verdict is Verdict.NXDOMAIN:
                 resolution.rcode = Rcode.NXDOMAIN
             return None
+        if origin is None and (self._lists_services or self._rotates_addresses):
+            rrset = self._order_records(result.rrtype, rrset)
         rrset_key = (canonical[result.owner_offset :], result.rrtype)
         if rrset_key not in self._answered:  # A chain can pass through the same DNAME twice.
             self._answered.add(rrset_key)
             resolution.answer.append(to_records(owner, result.rrtype, rrset))
         if result.verdict is Verdict.DATA:
-            if origin is None and not self._view.policy.minimal_responses:
+            if origin is None and not self._view.policy.minimal_responses and not self._is_oversized:
                 resolution.additional = find_addresses(zone, owner, result.rrtype, rrset)
             return None
         self._alias_count += 1
@@ -640,6 +679,22 @@ class _Resolver:
         resolution.answer.append(Records(name, CNAME, rrset.ttl, (target,)))
         # The synthesized CNAME is the final answer to a CNAME query.
         return target if self._qtype != CNAME else None
+
+    def _order_records(self, rrtype: int, rrset: RRset) -> RRset:
+        """Return an RRset for the answer section, rotated if it lists instances or rotating addresses."""
+        rdatas = rrset.rdatas
+        is_service = self._lists_services and rrtype in _SERVICE_TYPES
+        if len(rdatas) == 1 or not (is_service or (self._rotates_addresses and rrtype in _ADDRESS_TYPES)):
+            return rrset
+        is_oversized = len(rdatas) * RECORD_OVERHEAD_BYTES + sum(map(len, rdatas)) > self._limit
+        if is_service:
+            self.resolution.service_type = rrtype
+            self._is_oversized = is_oversized
+        elif is_oversized:
+            return rrset  # The reply will have none of the records, so it can still be cached.
+        self.resolution.is_cacheable = False
+        first = self._view.rotation.next_index(len(rdatas))
+        return RRset(rrset.ttl, rdatas[first:] + rdatas[:first])
 
     def _add_referral(self, zone: SearchableZone, owner: bytes, result: SearchResult) -> None:
         resolution = self.resolution

@@ -114,9 +114,16 @@ _EDE_INVALID_TYPE: Final = extended_error(EDE_INVALID_QUERY_TYPE)
 
 
 def answer(
-    query_untrusted: bytes, view: View, transport: DnsTransport, client: bytes = UNKNOWN_ADDRESS
+    query_untrusted: bytes,
+    view: View,
+    transport: DnsTransport,
+    client: bytes = UNKNOWN_ADDRESS,
+    cookie_bytes: int = 0,
 ) -> Reply | None:
     """Answer a query from `client`, a packed IP address.
+
+    `cookie_bytes` is the size of the cookie that the caller will add to the reply. A reply for a service may
+    fill the whole message, and leaves that much room. Other replies don't, because they may be cached.
 
     Return None if the message must be ignored because it is too short or is itself a response.
     """
@@ -172,7 +179,9 @@ def answer(
                     _write_packet_reply(message, query, view, source, stored, limit), is_cacheable=is_shared
                 )
         view.online.begin_answer(view.status.now_s, is_limited=transport is DnsTransport.UDP)
-        resolution = resolve(view, name, query.qtype, client, dnssec_ok=dnssec_ok, compact_ok=compact_ok)
+        resolution = resolve(
+            view, name, query.qtype, client, dnssec_ok=dnssec_ok, compact_ok=compact_ok, limit=limit
+        )
     except CannotSign:
         if transport is DnsTransport.TCP:
             return Reply(_empty_reply(message, query, Rcode.SERVFAIL, _EDE_CANNOT_SIGN), is_cacheable=False)
@@ -192,6 +201,8 @@ def answer(
         reply = _empty_reply(message, query, Rcode.SERVFAIL, _EDE_INVALID_DATA)
         return Reply(reply, resolution.consistency, is_shared)
     options = _reply_options(query, view, resolution.rcode)
+    if resolution.service_type:
+        limit -= cookie_bytes
     reply = _write_reply(message, query, resolution, options, limit)
     return Reply(reply, resolution.consistency, is_shared and resolution.is_cacheable)
 
@@ -310,6 +321,9 @@ def _write_reply(
 
     TC is set if a required RRset doesn't fit. The answer section, the authority section and the glue of a
     referral are required. All other additional records are optional (RFC 2181 §9, RFC 9471 §3).
+
+    A truncated reply still includes as many instances of a service as fit. Some clients, such as HAProxy, use
+    these records instead of retrying over TCP.
     """
     question = query_bytes[HEADER_BYTES : query.question_end]
     opt = b""
@@ -328,6 +342,8 @@ def _write_reply(
     for section, records in required_rrsets:
         if not writer.add(records):
             flags |= FLAG_TC
+            if section == _ANSWER and records.rrtype == resolution.service_type:
+                counts[section] += writer.add_partially(records)
             break
         counts[section] += len(records.rdatas)
     else:  # All required RRsets fit, so add as many optional ones as possible.

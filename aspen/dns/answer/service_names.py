@@ -1,20 +1,22 @@
 """Serves registered services in DNS, under `service.<origin>`.
 
-- `web.service.<origin>` has A, AAAA and SRV records for the healthy instances of `web`, in rotating order. If
-  there are more than `SERVICE_ANSWERS` instances, each answer contains a subset, so that it fits in a
-  datagram.
+- `web.service.<origin>` has A, AAAA and SRV records for all healthy instances of `web`.
 - `blue.web.service.<origin>` is the same, restricted to instances with the tag `blue`.
 - `_web._tcp.service.<origin>` and `_web._udp.service.<origin>` have only the SRV records (RFC 2782).
 - `<id>.id.web.service.<origin>` has the addresses of one instance. It is the target of that instance's SRV
   record.
 
 Records in a stored zone take precedence.
+
+An RRset must fit in a TCP message. If it would exceed `SERVICE_RRSET_BYTES`, it ends with the last instance
+that fits, in the order of their IDs. That choice is stable, so load balancers don't see instances come and
+go, and the RRset needs only one signature. `lookup` rotates the records of each answer.
 """
 
 from __future__ import annotations
 
 from bisect import bisect_left
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from ipaddress import ip_address
 from operator import attrgetter
 from struct import Struct
@@ -23,8 +25,9 @@ from typing import Final, NamedTuple, Protocol
 from aspen.dns.wire.message import AAAA, SRV, A
 from aspen.dns.wire.name import relative_to, split_labels
 from aspen.dns.wire.rrset import RRset
+from aspen.dns.wire.writer import RECORD_OVERHEAD_BYTES
 from aspen.dns.zones.zone import WILDCARD, Node, ZoneReader
-from aspen.limits import SERVICE_ANSWERS
+from aspen.limits import SERVICE_CACHE_NODES, SERVICE_RRSET_BYTES
 from aspen.operations.registry import INSTANCES_LABEL, ServiceInstance
 
 _SERVICE: Final = b"\x07service"
@@ -32,12 +35,6 @@ _PROTOCOLS: Final = frozenset({b"_tcp", b"_udp"})
 _INSTANCES_LABEL: Final = INSTANCES_LABEL.encode()
 _SRV: Final = Struct(">HHH")  # Priority, weight, port.
 _PRIORITY: Final = 1
-
-# A linear congruential generator drives the rotation. Its low bits have short periods and are discarded.
-_LCG_MULTIPLIER: Final = 1_103_515_245
-_LCG_INCREMENT: Final = 12_345
-_LCG_MASK: Final = 0x7FFF_FFFF
-_LCG_DISCARDED_BITS: Final = 8
 
 
 class Instance(NamedTuple):
@@ -70,13 +67,15 @@ def encode_instance(name: str, instance: ServiceInstance) -> Instance:
 class Instances:
     """The instances of one service."""
 
-    __slots__ = ("_all", "_tagged", "passing")
+    __slots__ = ("_all", "_tagged", "nodes", "passing")
 
     def __init__(self, instances: Sequence[Instance] = ()) -> None:
         """`instances` must be sorted by ID."""
         self._all = instances
         self.passing = [instance for instance in instances if instance.passing]
         self._tagged: dict[str, list[Instance]] | None = None
+        self.nodes: dict[tuple[bytes, bytes], Node] = {}
+        """A cache of the records for these instances, by origin and tag. The tag is empty for all of them."""
 
     def __bool__(self) -> bool:
         return bool(self._all)
@@ -115,16 +114,9 @@ def is_service_name(name: bytes, origin: bytes) -> bool:
 class ServiceNames:
     """The `service.<origin>` subtree. Every lookup reads the registry."""
 
-    def __init__(self, registry: Registry, *, rotate: bool = True) -> None:
-        """If `rotate` is false, every answer contains the first instances, in the same order."""
+    def __init__(self, registry: Registry) -> None:
         self._registry = registry
         self._instances = registry.instances
-        self._rotate = rotate
-        self._random_state = 0
-
-    def without_rotation(self) -> ServiceNames:
-        """Return a copy that doesn't rotate, for callers that compare successive answers."""
-        return ServiceNames(self._registry, rotate=False)
 
     def apply_layer(self, zone: ZoneReader, owner: bytes, node: Node | None) -> Node | None:
         """Add the services as a `Layer`. Existing records take precedence."""
@@ -155,52 +147,66 @@ class ServiceNames:
                 instances = self._instances(service[1:])
                 if not instances:
                     return None
-                node = self._build_node(instances.passing, service[1:], origin)
+                node = _service_node(instances, service[1:], origin) or {}
                 return {SRV: node[SRV]} if SRV in node else {}
             case [service]:
                 instances = self._instances(service)
-                return self._build_node(instances.passing, service, origin) if instances else None
+                return _service_node(instances, service, origin) if instances else None
             case [service, selector] if selector == _INSTANCES_LABEL:
                 return {} if self._instances(service) else None
             case [service, selector]:
-                tagged = self._instances(service).tagged(selector.decode("latin-1"))
-                return None if tagged is None else self._build_node(tagged, service, origin)
+                return _service_node(self._instances(service), service, origin, tag=selector)
             case [service, selector, name] if selector == _INSTANCES_LABEL:
                 instance = self._instances(service).find(name.decode("latin-1"))
                 if instance is None:
                     return None
-                node = self._build_node([instance] if instance.passing else (), service, origin)
-                return {rrtype: node[rrtype] for rrtype in (A, AAAA) if rrtype in node}
+                addresses = instance.addresses.items() if instance.passing else ()
+                return {rrtype: RRset(instance.ttl_s, rdatas) for rrtype, rdatas in addresses if rdatas}
             case _:
                 return None
 
-    def _build_node(self, passing: Sequence[Instance], service: bytes, origin: bytes) -> Node:
-        """Return the records for some instances. Without instances, the name exists but has no records."""
-        if not passing:
-            return {}
-        passing = self._choose_subset(passing) if self._rotate else passing[:SERVICE_ANSWERS]
-        ttl = min(instance.ttl_s for instance in passing)
-        target_suffix = _label(_INSTANCES_LABEL) + _label(service) + _SERVICE + origin
-        rdatas = {
-            rrtype: dict.fromkeys(rdata for instance in passing for rdata in instance.addresses[rrtype])
-            for rrtype in (A, AAAA)
-        }
-        rdatas[SRV] = dict.fromkeys(instance.srv + target_suffix for instance in passing if instance.srv)
-        return {rrtype: RRset(ttl, tuple(unique)) for rrtype, unique in rdatas.items() if unique}
 
-    def _choose_subset(self, passing: Sequence[Instance]) -> Sequence[Instance]:
-        """Choose a pseudorandom subset of at most `SERVICE_ANSWERS` instances, in rotated order.
+def _service_node(instances: Instances, service: bytes, origin: bytes, tag: bytes = b"") -> Node | None:
+    """Return the records of a service's healthy instances, or only of those with a tag.
 
-        A plain counter wouldn't work, because clients alternate between A and AAAA queries. With two subsets,
-        for example, every A query would get the first subset and every AAAA query the second.
-        """
-        self._random_state = (self._random_state * _LCG_MULTIPLIER + _LCG_INCREMENT) & _LCG_MASK
-        choice = self._random_state >> _LCG_DISCARDED_BITS
-        subset_count = -(-len(passing) // SERVICE_ANSWERS)  # Rounded up.
-        # Interleave the subsets, so that their sizes differ by at most one.
-        subset = passing[choice % subset_count :: subset_count]
-        first = (choice // subset_count) % len(subset)
-        return [*subset[first:], *subset[:first]]
+    Return None if no instance has the tag.
+    """
+    node = instances.nodes.get((origin, tag))
+    if node is None:
+        passing = instances.tagged(tag.decode("latin-1")) if tag else instances.passing
+        if passing is None:
+            return None
+        if len(instances.nodes) >= SERVICE_CACHE_NODES:
+            instances.nodes.clear()
+        node = _build_node(passing, service, origin)
+        instances.nodes[origin, tag] = node
+    return node
+
+
+def _build_node(passing: Sequence[Instance], service: bytes, origin: bytes) -> Node:
+    """Return the records for some instances. Without instances, the name exists but has no records."""
+    if not passing:
+        return {}
+    ttl = min(instance.ttl_s for instance in passing)
+    target_suffix = _label(_INSTANCES_LABEL) + _label(service) + _SERVICE + origin
+    rdatas = {
+        rrtype: _fit_rrset(rdata for instance in passing for rdata in instance.addresses[rrtype])
+        for rrtype in (A, AAAA)
+    }
+    rdatas[SRV] = _fit_rrset(instance.srv + target_suffix for instance in passing if instance.srv)
+    return {rrtype: RRset(ttl, fitting) for rrtype, fitting in rdatas.items() if fitting}
+
+
+def _fit_rrset(rdatas: Iterable[bytes]) -> tuple[bytes, ...]:
+    """Return the first distinct records that fit in `SERVICE_RRSET_BYTES`."""
+    fitting = []
+    size = 0
+    for rdata in dict.fromkeys(rdatas):
+        size += RECORD_OVERHEAD_BYTES + len(rdata)
+        if size > SERVICE_RRSET_BYTES:
+            break
+        fitting.append(rdata)
+    return tuple(fitting)
 
 
 def _label(text: bytes) -> bytes:

@@ -31,7 +31,7 @@ The records come from one of two sources:
   shape also includes the labels before and after it. `online_templates` handles signed pkarr origins.
 - **A zone.** Names with the same parent have the same zone, zone settings, delegations and wildcard, so
   these are looked up once per parent and cached until the zone changes (`_ZoneLookup`). Each query then reads
-  only the records of its own name.
+  only the records of its own name. If the zone rotates addresses, the records are rotated as byte strings.
 
 Example
 -------
@@ -249,6 +249,7 @@ class _ZoneLookup:
         """True if every client may query these names and each answer depends only on the name's records."""
         self.has_wildcard = False
         self.is_signed = False
+        self.rotates_addresses = False
         self.apex = b""
         self.zone: ZoneReader | None = None
         """The zone, if it is built from settings.
@@ -332,6 +333,8 @@ class Templates:
 
         self.last_public_keys: tuple[bytes, ...] = ()
         """The key of the packet that the last reply came from, as a 1-tuple. Empty for a zone's reply."""
+        self.last_was_rotated = False
+        """True if the addresses in the last reply were rotated, so that it must not be cached."""
 
     def invalidate_zones(self, *, origins_changed: bool) -> None:
         """Revalidate each cached zone lookup before its next use, because zones may have changed.
@@ -347,6 +350,7 @@ class Templates:
     def answer(self, query_untrusted: bytes) -> bytes | None:
         """Return the reply without its ID, or None if the pipeline must answer the query."""
         query = query_untrusted
+        self.last_was_rotated = False
         offset = HEADER_BYTES
         try:
             while (label_length := query[offset]) != 0:
@@ -540,6 +544,11 @@ class Templates:
                 signed_zone = zone.signed
 
         if count > 0:
+            if lookup.rotates_addresses and count > 1 and template.qtype in (A, AAAA):
+                # All address records of one type have the same size.
+                start = self._view.rotation.next_index(count) * (len(records) // count)
+                records = records[start:] + records[:start]
+                self.last_was_rotated = True
             if signed_zone is not None:
                 rrsig = signed_zone.rrsig(owner, template.qtype)
                 if not rrsig or seconds_left(rrsig, self._view.status.now_s) < 0:
@@ -643,6 +652,7 @@ class Templates:
         lookup.has_wildcard = source.node(WILDCARD + parent) is not None
         lookup.apex = zone.apex
         lookup.is_signed = zone.signed is not None
+        lookup.rotates_addresses = settings.rotate_addresses
         lookup.soa = _negative_soa(zone)
         lookup.soa_names = lookup.soa.rdatas[0][:-SOA_NUMBERS_BYTES].lower()
         origin = self._view.origins.get(source.apex)

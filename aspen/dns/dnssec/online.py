@@ -14,6 +14,7 @@ signature depends only on the name, its data and the day, so all nodes produce t
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping, Sequence
+from hashlib import sha256
 from typing import TYPE_CHECKING, Final, NamedTuple
 from zlib import crc32
 
@@ -29,6 +30,7 @@ from aspen.limits import (
     DNS_NAME_BYTES,
     DNSSEC_INCEPTION_S,
     DNSSEC_ONLINE_CACHE,
+    DNSSEC_ONLINE_CACHE_RECORDS,
     DNSSEC_ONLINE_PER_S,
     DNSSEC_ONLINE_S,
     DNSSEC_ONLINE_STEP_S,
@@ -49,7 +51,8 @@ class _Signatures(NamedTuple):
     rdatas: tuple[bytes, ...]
 
 
-_CacheKey = tuple[bytes, int, RRset]
+_CacheKey = tuple[bytes, int, RRset | bytes]
+"""The owner, the type, and the RRset or its hash."""
 
 
 class OnlineSigning:
@@ -105,7 +108,10 @@ class OnlineSigning:
         # Canonicalize the RRset, so that rotated answers share a cache entry and are signed in sorted order.
         if rrtype not in _TYPES_WITHOUT_NAMES or len(rrset.rdatas) > 1:
             rrset = make_rrset(rrtype, rrset.ttl, rrset.rdatas)
-        key = owner, rrtype, rrset
+        identity: RRset | bytes = rrset
+        if len(rrset.rdatas) > DNSSEC_ONLINE_CACHE_RECORDS:
+            identity = sha256(signed_data(b"", owner, rrtype, rrset)).digest()
+        key: _CacheKey = (owner, rrtype, identity)
         signatures = self._recent.get(key)
         if signatures is None:
             signatures = self._older.get(key)

@@ -38,6 +38,7 @@ from aspen.dns.server.datagrams import SLOT_BYTES, Datagrams
 from aspen.dns.server.dht_fallback import UnknownKey
 from aspen.dns.server.forward import needs_node
 from aspen.dns.wire.cookies import (
+    REPLY_OPTION_BYTES,
     Cookie,
     CookieMaker,
     CookieStatus,
@@ -329,7 +330,7 @@ class UdpAnswers:
             elif cookie.reply is not None:
                 reply = cookie.reply[ID_BYTES:]
             else:
-                reply = self._answer(cookie.stripped_query, client)
+                reply = self._answer(cookie.stripped_query, client, REPLY_OPTION_BYTES)
                 if reply is not None:
                     limit = min(max(cookie.udp_bytes, limits.DNS_UDP_PLAIN_BYTES), limits.DNS_UDP_EDNS_BYTES)
                     reply = add_cookie(query[:ID_BYTES] + reply, cookie.value, limit)[ID_BYTES:]
@@ -378,7 +379,7 @@ class UdpAnswers:
         reply = self._templates.answer(query)
         if reply is not None:
             self._misses += 1
-            if self._use_cache:
+            if self._use_cache and not self._templates.last_was_rotated:
                 if self.cache.is_thrashing():
                     self._bypass_cache()
                 else:
@@ -391,7 +392,7 @@ class UdpAnswers:
         self._bypass_ticks = self._next_bypass_ticks
         self._next_bypass_ticks = min(2 * self._bypass_ticks, limits.DNS_CACHE_BYPASS_MAX_TICKS)
 
-    def _answer(self, query: bytes, client: bytes) -> bytes | None:
+    def _answer(self, query: bytes, client: bytes, cookie_bytes: int = 0) -> bytes | None:
         """Answer a query whose cookie, if any, has been removed. The result is the same as for `reply_to`."""
         try:
             reply = self._try_fast_path(query)
@@ -414,7 +415,7 @@ class UdpAnswers:
         if self._can_forward and needs_node(query):
             self.must_forward = True
             return None
-        result = answer(query, self._view, DnsTransport.UDP, client)
+        result = answer(query, self._view, DnsTransport.UDP, client, cookie_bytes)
         if result is None:
             self.event_counts[WorkerMetric.IGNORED] += 1
             return None

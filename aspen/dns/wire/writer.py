@@ -2,7 +2,8 @@
 
 Names keep their letter case. A compression pointer (RFC 1035 §4.1.4) replaces the longest suffix of a name
 that already appears in the message, in the same case. Names in RDATA are compressed only for the types
-defined by RFC 1035 (RFC 3597 §4). An RRset is written either completely or not at all (RFC 2181 §9).
+defined by RFC 1035 (RFC 3597 §4). An RRset is written either completely or not at all (RFC 2181 §9), except
+by `add_partially`.
 """
 
 from __future__ import annotations
@@ -18,6 +19,8 @@ from aspen.dns.wire.rrset import RRset
 _FIXED: Final = struct.Struct(">HHI")  # Type, class, TTL.
 _POINTER_FLAGS: Final = 0xC000
 _POINTER_RANGE: Final = 0x4000  # A compression pointer has 14 bits for the offset.
+RECORD_OVERHEAD_BYTES: Final = 12
+"""The size of a record without its RDATA, if its owner is a compression pointer."""
 
 
 class Records(NamedTuple):
@@ -75,6 +78,14 @@ class ReplyWriter:
                     self._name_offsets.popitem()
                 return False
         return True
+
+    def add_partially(self, records: Records) -> int:
+        """Append as many records of an RRset as fit, and return their number. The reply must then have TC."""
+        owner, rrtype, ttl, rdatas, rrclass = records
+        count = 0
+        while count < len(rdatas) and self.add(Records(owner, rrtype, ttl, (rdatas[count],), rrclass)):
+            count += 1
+        return count
 
     def finish(self) -> bytes:
         return bytes(self._buffer)

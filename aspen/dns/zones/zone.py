@@ -13,7 +13,7 @@ from __future__ import annotations
 
 import struct
 from collections.abc import Iterable, Iterator, Mapping
-from typing import Final, Literal, NamedTuple, Protocol
+from typing import Any, Final, Literal, NamedTuple, Protocol
 
 import msgspec
 
@@ -48,27 +48,43 @@ NO_NAME: Final[EncodedRRset] = (-1, b"")
 """The name doesn't exist (NXDOMAIN). The negative count distinguishes this from `NO_DATA`."""
 
 
-class ZoneSettings(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
+def _always_encoded(default: Any) -> Any:
+    """Declare a field that is encoded despite `omit_defaults`, which doesn't apply to a factory's result."""
+    return msgspec.field(default_factory=lambda: default)
+
+
+class ZoneSettings(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True, omit_defaults=True):
     """The settings of a zone.
 
     Networks are written in CIDR notation, such as `192.0.2.0/24` or `::1/128`. TSIG keys are given by name.
     """
 
-    enabled: bool = True
+    enabled: bool = _always_encoded(True)
     """A disabled zone is not served."""
-    default_ttl_s: int = 3_600
-    consistency: Consistency = "stale"
+    default_ttl_s: int = _always_encoded(3_600)
+    consistency: Consistency = _always_encoded("stale")
     """The read consistency of DNS answers from this zone."""
-    query_acl: tuple[str, ...] = ()
+    query_acl: tuple[str, ...] = _always_encoded(())
     """The networks that may query the zone. If the list is empty, everyone may."""
-    transfer_acl: tuple[str, ...] = ()
+    transfer_acl: tuple[str, ...] = _always_encoded(())
     """The networks that may transfer the zone, as `NETWORK`, or `NETWORK#KEY` to also require a TSIG key."""
-    transfer_keys: tuple[str, ...] = ()
-    update_acl: tuple[str, ...] = ()
+    transfer_keys: tuple[str, ...] = _always_encoded(())
+    update_acl: tuple[str, ...] = _always_encoded(())
     """The networks that may update the zone, as `NETWORK`, or `NETWORK#KEY` to also require a TSIG key."""
-    update_keys: tuple[str, ...] = ()
-    notify: tuple[str, ...] = ()
+    update_keys: tuple[str, ...] = _always_encoded(())
+    notify: tuple[str, ...] = _always_encoded(())
     """The secondaries that receive NOTIFY, as `ADDRESS` or `ADDRESS:PORT`, optionally followed by `#KEY`."""
+    rotate_addresses: bool = False
+    """If true, the order of a name's A and AAAA records varies between answers."""
+
+
+SETTING_LEVELS: Final = {"rotate_addresses": 7}
+"""The zone settings that the first release didn't have, and the feature level that introduced each of them.
+
+Commands and the store contain `ZoneSettings`, so its encoding is part of the replicated format. A new setting
+needs no new command, because it isn't encoded while it has its default, and a command that does contain it is
+proposed only at this level (see `aspen.state.level`). The default must be False, 0 or empty.
+"""
 
 
 class SearchableZone(Protocol):

@@ -11,7 +11,9 @@ import { loadFormDraft, saveFormDraft } from "./kept.js";
 import { secondariesSection, updateSettings } from "./secondaries.js";
 import { callout, formatRelativeTime } from "./wording.js";
 
-const CONSISTENCY_LEVELS = ["stale", "leader", "consistent"];
+const ROTATION_HINT = "Varies the order of a name’s A and AAAA records, to spread clients over them.";
+/** The options of the settings that are drop-down lists. */
+const CHOICES = { consistency: ["stale", "leader", "consistent"], rotate_addresses: ["off", "on"] };
 const NETWORK_HINT = "192.0.2.0/24 allows a network without a key. 192.0.2.0/24#KEY also requires that key.";
 const KEY_HINT = "TSIG key names. These keys are accepted from any address.";
 const WARNINGS = {
@@ -22,6 +24,7 @@ const WARNINGS = {
 const SETTINGS = {
   default_ttl_s: ["Default TTL (seconds)"],
   consistency: ["Read consistency", "“stale” is fastest but may lag briefly. The others contact the leader."],
+  rotate_addresses: ["Rotate addresses", ROTATION_HINT],
   query_acl: ["Allow queries from", "Comma-separated networks, such as 192.0.2.0/24.", "anywhere"],
   transfer_acl: ["Allow transfers from", NETWORK_HINT, "none"],
   transfer_keys: ["TSIG keys for transfers", KEY_HINT, "none"],
@@ -29,7 +32,11 @@ const SETTINGS = {
   update_keys: ["TSIG keys for dynamic updates", KEY_HINT, "none"],
 };
 
-const toText = (value) => [value].flat().join(", ");
+function toText(value) {
+  if (typeof value === "boolean") return value ? "on" : "off";
+  return [value].flat().join(", ");
+}
+
 const differ = (names, a, b) => names.some((name) => toText(a[name]) !== toText(b[name]));
 const displayValue = (name, value) => toText(value) || SETTINGS[name][2];
 /** Replace the setting names in a message from the node with this page's labels. */
@@ -67,7 +74,8 @@ function editor(zone, reload) {
   const value = (name) => {
     const { value: text, valueAsNumber: number } = controls[name];
     if (Array.isArray(settings[name])) return splitList(text);
-    return name === "consistency" ? text : number;
+    if (typeof settings[name] === "boolean") return text === "on";
+    return name in CHOICES ? text : number;
   };
   const differs = (name) => controls[name].isTouched && toText(value(name)) !== toText(settings[name]);
   const changed = () => Object.keys(SETTINGS).filter(differs);
@@ -115,7 +123,7 @@ function editor(zone, reload) {
   });
   const fields = Object.entries(SETTINGS).map(([name, [label, hint, placeholder]]) => {
     const kind = placeholder ? { class: "mono", placeholder } : { type: "number", min: 0, required: true };
-    const control = (controls[name] = name === "consistency" ? select(CONSISTENCY_LEVELS) : input(kind));
+    const control = (controls[name] = name in CHOICES ? select(CHOICES[name]) : input(kind));
     control.value = draft[name] ?? toText(settings[name]);
     control.isTouched = name in draft;
     control.addEventListener("input", () => {

@@ -92,8 +92,6 @@ class AliasTask:
         view = self._aliases.view()
         if view is None:
             return False
-        if view.services is not None:  # Round-robin rotation would change the zone on every run.
-            view = view._replace(services=view.services.without_rotation())
         self._failed_at_ms = {
             alias: at_ms
             for alias, at_ms in self._failed_at_ms.items()

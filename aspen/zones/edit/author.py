@@ -34,7 +34,7 @@ from aspen.dns.zones.rules import ZoneRecord
 from aspen.dns.zones.zone import Node, ZoneReader, ZoneSettings
 from aspen.dns.zones.zone_file import record_text
 from aspen.errors import CommandTooLarge, InputError, LevelTooLow, Overloaded, ZoneError
-from aspen.state.level import KEYED_ACL_LEVEL, required_level
+from aspen.state.level import required_level, settings_level
 from aspen.state.ports import Consistency
 from aspen.state.settings import LmdbSettings
 from aspen.state.zones.commands import (
@@ -120,9 +120,10 @@ class ZoneAuthor:
         try:
             result = await self._propose(command, self._metadata, record_texts)
         except LevelTooLow:
-            if required_level(command) != KEYED_ACL_LEVEL:
+            level, feature = settings_level(command.settings)
+            if level != required_level(command) or not feature:
                 raise
-            await wait_for_level(LmdbSettings(self._zones.store), KEYED_ACL_LEVEL, "supports NETWORK#KEY")
+            await wait_for_level(LmdbSettings(self._zones.store), level, f"supports {feature}")
             result = await self._propose(command, self._metadata, record_texts)
         if stored_acl(command.settings.update_acl).is_open:
             log.warning("zone_accepts_unsigned_updates", zone=name_to_text(command.apex))

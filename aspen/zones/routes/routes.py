@@ -15,6 +15,7 @@ from typing import Final
 
 import structlog
 from aiohttp import web
+from msgspec.structs import asdict
 
 from aspen import limits
 from aspen.base.tasks import Pace
@@ -385,7 +386,7 @@ class ZoneRoutes:
             counters.serial,
             counters.records,
             counters.changed_at_ms,
-            zone.settings,
+            types.ZoneSettingsView(**asdict(zone.settings)),
             self._keys.missing(zone.settings),
             signed,
             _secondary_view(zone.secondary_status),

@@ -33,6 +33,10 @@ class SecondaryStatusView(msgspec.Struct, frozen=True):
     failed_at_ms: int = 0
 
 
+class ZoneSettingsView(ZoneSettings, frozen=True, omit_defaults=False):
+    """All settings of a zone, including those that have their default."""
+
+
 class ZoneView(msgspec.Struct, frozen=True):
     """A zone without its records."""
 
@@ -41,7 +45,7 @@ class ZoneView(msgspec.Struct, frozen=True):
     serial: int
     records: int
     changed_at_ms: int
-    settings: ZoneSettings
+    settings: ZoneSettingsView
     missing_keys: tuple[str, ...] = ()
     """TSIG keys that the settings refer to but that don't exist, so no client can sign with them."""
     signed: bool = False

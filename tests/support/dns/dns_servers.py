@@ -21,7 +21,6 @@ from aspen.dns.answer.cluster_records import MemberRecords, PublishedNode
 from aspen.dns.answer.lookup import DnsSettings, View
 from aspen.dns.answer.respond import DnsTransport, Reply, answer
 from aspen.dns.answer.response_stats import ResponseTally
-from aspen.dns.answer.service_names import ServiceNames
 from aspen.dns.answer.settings import CookiePolicy, RrlSettings, Staleness
 from aspen.dns.answer.templates import Templates
 from aspen.dns.server.connection_answers import MessageAnswers, Padding
@@ -111,13 +110,6 @@ class Pairs(LmdbKvSource):
 
     def any_under(self, prefix: bytes) -> bool:
         return bool(self.first_under(prefix, 1))
-
-    def resolve_as_alias(self, name: str, times: int) -> list[list[bytes]]:
-        """Resolve a service name `times` times as an ALIAS would, and return the IPv4 addresses of each
-        lookup.
-        """
-        names = ServiceNames(self.services).without_rotation()
-        return [list(names.node(wire(name), b"\0")[1].rdatas) for _ in range(times)]
 
 
 class Served:
