@@ -255,6 +255,14 @@ OPTION_HINTS: Final = {
     },
     "service remove|drain|undrain": {"id": "Pass the ID after the name of the service."},
     "service list": {"tags": "The list already shows the tags. To filter by one, use --tag."},
+    "dig": {
+        "y|k": "`aspen dig` can't sign queries with TSIG. Use dig, or `aspen zone export ZONE`.",
+        "f": "Send one query per command, for example with `xargs -L 1`.",
+        "b|m|u": "`aspen dig` doesn't support this option. Use dig.",
+        "r": "Leave it out: `aspen dig` never reads ~/.digrc.",
+        "timeout": "Use +timeout=DURATION.",
+        "dnssec|tls|https|norecurse|trace": "Query options start with a plus sign, as in +dnssec.",
+    },
     "token create": {
         "ttl|expires-ttl": "Use --days.",
         "policy-name|policy-id|role-name": "Use --read and --write.",
