@@ -24,6 +24,13 @@ class ZoneSettings(Options):
             Literal["stale", "consistent", "leader"] | None,
             option(help="Read consistency of DNS answers from this zone."),
         ] = None,
+        rotate_addresses: Annotated[
+            bool | None,
+            option(
+                "--rotate-addresses/--no-rotate-addresses",
+                "Vary the order of a name's A and AAAA records between answers. Off by default.",
+            ),
+        ] = None,
         query_acl: Annotated[
             Networks, option("NET", "Networks allowed to query the zone. By default, all are.")
         ] = None,
@@ -51,6 +58,7 @@ class ZoneSettings(Options):
         values = {
             "default_ttl_s": default_ttl,
             "consistency": zone_consistency,
+            "rotate_addresses": rotate_addresses,
             "query_acl": query_acl,
             "transfer_acl": transfer_acl,
             "transfer_keys": transfer_key,
