@@ -131,6 +131,17 @@ def test_discovery_records_list_members_unless_overridden(members):
     assert data_of(members.ask("else.authored.", "A")) == ["A 192.0.2.99"]
 
 
+def test_nameserver_has_the_addresses_of_the_members(members):
+    assert data_of(members.ask("ns1.aspen.local.", "A")) == ["A 192.0.2.1", "A 192.0.2.2"]
+    assert len(lines(members.ask("aspen.local.", "NS").additional)) == 3
+    Worker(members).assert_matches_pipeline(query_for("ns1.aspen.local.", "AAAA"))
+
+
+def test_nameserver_prefers_routable_addresses():
+    served = Served(members=[(1, ONE, (("127.0.0.1", 7300), ("192.0.2.1", 7300)))])
+    assert data_of(served.ask("ns1.aspen.local.", "A")) == ["A 192.0.2.1"]
+
+
 @pytest.fixture
 def unresponsive_port():
     """Yield the port of a socket that never answers."""

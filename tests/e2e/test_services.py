@@ -162,6 +162,27 @@ def test_restarted_process_takes_over_its_instance_and_dead_one_expires(single, 
     wait_for(single, "shop", THREE)
 
 
+def test_waiting_process_takes_over_without_a_gap(single, node, register):
+    first = register(single, f"rolling --id a --address {ONE}")
+    wait_for(single, "rolling", ONE)
+    second = register(single, f"rolling --id a --address {TWO}")
+    assert second.next_line()["registered"] is False
+    second.send_signal(signal.SIGSTOP)  # The handover must not depend on the successor's next request.
+    first.end()
+    [instance] = node.request("GET", "/v1/services/rolling").json["instances"]
+    assert instance["addresses"] == [TWO]
+
+
+def test_stopped_successor_does_not_take_over(single, node, register):
+    first = register(single, f"aborted --id a --address {ONE}")
+    wait_for(single, "aborted", ONE)
+    second = register(single, f"aborted --id a --address {TWO}")
+    assert second.next_line()["registered"] is False
+    second.end()
+    first.end()
+    assert node.request("GET", "/v1/services/aborted").json["instances"] == []
+
+
 @pytest.mark.long
 def test_instances_survive_an_unreachable_node_and_a_failover(cluster, register):
     leader = cluster.leader()

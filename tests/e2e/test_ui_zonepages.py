@@ -212,6 +212,15 @@ def test_a_zone_is_copied_by_and_from_another_server(page, node, single, name, t
     assert (now["query_acl"], now["notify"], now["transfer_keys"]) == (["127.0.0.0/8"], [], [])
 
 
+def test_settings_turn_on_address_rotation(page, node, name):
+    zone(node, name)
+    visit(page, f"zones/{name}/settings")
+    page.get_by_label("Rotate addresses").select_option("on")
+    button(page, "Save 1 change").click()
+    shows(page, "Saved 1 change")
+    assert api(node, "GET", f"/v1/zones/{name}")["settings"]["rotate_addresses"] is True
+
+
 def test_settings_warn_of_unsigned_updates(page, node, name):
     zone(node, name)
     visit(page, f"zones/{name}/settings")
