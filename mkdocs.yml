@@ -48,6 +48,7 @@ nav:
   - How-to guides:
       - Run a cluster:
           - Install: how-to/install.md
+          - Production cluster: how-to/production.md
           - Run in containers: how-to/containers.md
           - Add and remove members: how-to/membership.md
           - Configure peer discovery: how-to/discovery.md

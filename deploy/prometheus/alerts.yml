@@ -15,6 +15,25 @@ groups:
           summary: "{{ $labels.instance }} is down."
           description: Check the node's log and /healthz. The cluster needs a majority of its voters to accept writes.
 
+      - alert: AspenNoTargets
+        expr: absent(up{job="aspen"})
+        for: 2m
+        labels:
+          severity: critical
+        annotations:
+          summary: Prometheus has found no Aspen node, so no other alert can fire.
+          description: Check the discovery URLs, the token and the certificate. Prometheus logs why discovery fails.
+
+      - alert: AspenBackupMissing
+        # The metric is 0 after a restart, so look back far enough to find the previous value.
+        expr: time() - max by (job) (max_over_time(aspen_backup_last_timestamp_seconds{job="aspen"}[3d])) > 2 * 86400
+        for: 10m
+        labels:
+          severity: warning
+        annotations:
+          summary: No member has completed a backup for two days.
+          description: Enable aspen-backup.timer, and check journalctl --unit aspen-backup.service.
+
       - alert: AspenNoLeader
         expr: (sum by (job) (aspen_raft_role{job="aspen", role="leader"}) or sum by (job) (up{job="aspen"} * 0)) < 1
         for: 30s

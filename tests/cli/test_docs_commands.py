@@ -98,6 +98,7 @@ def test_documented_commands_and_options_exist():
         "how-to/troubleshoot.md",
         "how-to/upgrade.md",
         "how-to/install.md",
+        "how-to/production.md",
         "how-to/backup.md",
         "how-to/membership.md",
         "how-to/pkarr.md",

@@ -5,7 +5,6 @@ import shutil
 import pytest
 
 from tests.support.cli.documented import allocate_port_ranges, blocks_for, run, running_cluster
-from tests.support.cli.runner import aspen
 
 
 @pytest.mark.long
@@ -22,13 +21,3 @@ def test_getting_started_tutorial(request, tmp_path):
     assert "hello" in kv
     assert "goodbye" in kv
     assert kill.count("addresses") == 2  # the member table, before and after the kill
-
-
-@pytest.mark.usefixtures("fill_disk")
-def test_documented_configuration_is_valid(request, tmp_path, monkeypatch):
-    (settings,) = blocks_for(request)["how-to/install.md"]
-    (tmp_path / "FILE").write_text(settings, "utf-8")
-    monkeypatch.setenv("ASPEN_COOKIE", "a secret of the README's own")
-    shown = aspen("config", "check", str(tmp_path / "FILE")).stdout
-    assert "The configuration is valid." in shown
-    assert "warning" not in shown

@@ -68,9 +68,31 @@ tests:
               summary: "a is down."
               description: Check the node's log and /healthz. The cluster needs a majority of its voters to accept writes.
 
+  - name: Discovery finds no node
+    promql_expr_test:
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 5m
+        exp_samples:
+          - {labels: '{alertname="AspenNoTargets"}', value: 1}
+
+  - name: A backup is overdue, but a restart doesn't hide a recent one
+    interval: 1m
+    input_series:
+      - {series: 'aspen_backup_last_timestamp_seconds{job="aspen", instance="a"}', values: "-200000x20 1200x10 0x30"}
+    promql_expr_test:
+      - expr: count by (alertname) (ALERTS{alertstate="firing", alertname="AspenBackupMissing"})
+        eval_time: 15m
+        exp_samples:
+          - {labels: '{alertname="AspenBackupMissing"}', value: 1}
+      - expr: ALERTS{alertname="AspenBackupMissing"}
+        eval_time: 1h
+        exp_samples: []
+
   - name: Everything is slow, full or refused
     interval: 15s
     input_series:
+      - {series: 'up{job="aspen", instance="a"}', values: "1x240"}
+      - {series: 'aspen_raft_role{job="aspen", instance="a", role="leader"}', values: "1x240"}
       - {series: 'aspen_raft_elections_total{job="aspen", instance="a"}', values: "0+1x240"}
       - {series: 'aspen_raft_peer_lag_entries{job="aspen", instance="a", peer="2"}', values: "0+100x240"}
       - {series: 'aspen_raft_member_disk_fault{job="aspen", instance="a", peer="2"}', values: "1x240"}

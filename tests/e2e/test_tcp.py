@@ -71,3 +71,11 @@ def test_quic_is_used_when_tcp_is_unavailable(tmp_path):
         wait_until(lambda: reached_by_tcp(taken) == {one.node_id}, f"{taken} reaches {one} by TCP")
         assert reached_by_tcp(one) == reached_by_tcp(off) == set()
         assert "raft_tcp_unavailable" in taken.log()
+
+
+def test_tcp_port_is_taken_once_it_is_free(tmp_path):
+    cluster = Cluster(tmp_path, 2)
+    other, late = cluster
+    with socket.create_server((HOST, late.quic_port)) as squatter, started(cluster):
+        squatter.close()
+        wait_until(lambda: reached_by_tcp(other) == {late.node_id}, f"{other} reaches {late} by TCP", 90)

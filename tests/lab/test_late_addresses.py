@@ -117,6 +117,26 @@ def test_malformed_address_fails_immediately(node):
     assert node.process.wait(60) == 2
 
 
+@pytest.mark.parametrize(
+    ("kind", "port"),
+    [
+        pytest.param(socket.SOCK_DGRAM, 7300, id="QUIC"),
+        pytest.param(socket.SOCK_STREAM, 5300, id="DNS"),
+        pytest.param(socket.SOCK_STREAM, 8080, id="HTTP"),
+        pytest.param(socket.SOCK_STREAM, 8443, id="HTTPS"),
+        pytest.param(socket.SOCK_STREAM, 8853, id="DoT"),
+        pytest.param(socket.SOCK_DGRAM, 8854, id="DoQ"),
+    ],
+)
+def test_port_in_use_gives_an_exit_code_that_is_restarted(host, node, kind, port):
+    node.settings["ASPEN_DNS_SERVER_HTTPS_CONFIG_DOQ_PORT"] = "8854"
+    with host.open_socket(kind) as squatter:
+        squatter.bind(("127.0.0.1", port))
+        node.start()
+        assert node.process.wait(60) == 1
+    assert "Address already in use" in node.log()
+
+
 def test_relay_waits_for_a_late_address(host, tmp_path, request):
     log = tmp_path / "relay.log"
     log.touch()

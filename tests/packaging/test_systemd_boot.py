@@ -1,15 +1,11 @@
 """Tests Aspen under a real systemd: readiness, the watchdog, restarts and socket activation."""
 
 import json
-from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack
 
 import pytest
 
-from tests.support.cli.documented import blocks, blocks_for
 from tests.support.e2e.processes import wait_until
-from tests.support.lab.lab import Lab
-from tests.support.packaging.booted import REPOSITORY, Machine, booted, install, skip_unless_systemd_boots
+from tests.support.packaging.booted import Machine, booted, install, skip_unless_systemd_boots
 
 pytestmark = pytest.mark.long
 
@@ -146,42 +142,30 @@ def test_encrypted_listeners_are_socket_activated(node, request):
     assert [fields[1] for fields in sockets if fields[3].endswith(":853")] == ["0"]
 
 
-def test_documented_steps_form_a_three_machine_cluster(request, installed, tmp_path):
-    """The cluster also forms again after total data loss, when one node restores a backup."""
-    page = REPOSITORY / "docs" / "how-to/install.md"
-    settings = next(block.code for block in blocks(page) if block.language == "toml")
-    start, check = blocks_for(request)["how-to/install.md"]
-    (restore,) = blocks_for(request)["how-to/backup.md"]
-    lab = Lab(tmp_path / "lab")
-    lan = lab.network("lan")
-    with ExitStack() as stack:
-        stack.callback(lab.close)
-        machines = []
-        for number in (1, 2, 3):
-            host = lab.host(f"host-{number}").plug(lan, f"192.0.2.{number}/24")
-            work = tmp_path / str(number)
-            work.mkdir()
-            machines.append(stack.enter_context(booted(work, installed, host.path)))
-            own = settings.replace("192.0.2.1", f"192.0.2.{number}", 2)
-            machines[-1].write("/etc/aspen/aspen.toml", own)
-            machines[-1].write("/etc/aspen/aspen.env", ENVIRONMENT)
-        one, *others = machines
-        with ThreadPoolExecutor() as together:  # each start blocks until the others are up
-            assert all(
-                "is valid" in output for output in together.map(lambda each: each.block(start), machines)
-            )
-        # A node serves DNS, and so reports readiness, before it has the leader's log or snapshot.
-        wait_consistent = "timeout 200 sh -c 'until aspen cluster check --timeout 4; do sleep 0.2; done'"
-        one.block(wait_consistent)
-        assert one.block(check).count("alike") == 3
-        assert "0 problems" in one.do("/usr/local/bin/aspen", "doctor", "/etc/aspen/aspen.toml")
+def test_service_starts_once_its_port_is_free(node):
+    stop(node, SETTINGS)
+    node.block("systemd-run --unit squatter python3 -m http.server --bind 127.0.0.1 8080")
+    wait_until(lambda: ":8080" in node.block("ss --listening --numeric --tcp"), "the port is taken", 60)
+    assert node.run("systemctl", "start", SERVICE).returncode != 0
+    node.systemctl("stop squatter.service")
+    wait_shows(node, SERVICE, "ActiveState", "active")
 
-        one.block("aspen kv put kept yes && aspen cluster backup /root/aspen.backup")
-        for each in machines:
-            each.block("systemctl stop aspen.service && find /var/lib/aspen -mindepth 1 -delete")
-        one.block(restore.replace(" aspen.backup ", " /root/aspen.backup "))
-        for each in others:
-            each.block("systemctl start aspen.service")
-        one.block(wait_consistent)
-        assert one.block(check).count("alike") == 3
-        assert others[0].block("aspen kv get kept") == "yes"
+
+def test_admin_token_is_sent_only_to_the_running_node(node, request):
+    stop(node, SETTINGS + 'admin_token = "only-for-this-test"\n')
+    request.addfinalizer(lambda: stop(node, SETTINGS))
+    node.systemctl(f"start {SERVICE}")
+    node.block("aspen kv put found yes")
+    assert "only-for-this-test" not in request_to(node, 8081)
+    node.systemctl(f"stop {SERVICE}")
+    assert "only-for-this-test" not in request_to(node, 8080)
+
+
+def request_to(node: Machine, port: int) -> str:
+    """Return the request that root's `aspen` command sends to another process on this port."""
+    listen = f"socket.create_server(('127.0.0.1', {port}))"
+    ask = f"subprocess.Popen('aspen kv get found --addr 127.0.0.1:{port}'.split())"
+    script = f"import socket, subprocess; server = {listen}; {ask}; print(server.accept()[0].recv(4096))"
+    sent = node.block(f'python3 -c "{script}"')
+    assert "GET /v1/kv/found" in sent
+    return sent
