@@ -17,7 +17,6 @@ import pytest
 
 from tests.support.cli.documented import blocks_for
 from tests.support.e2e.clients import HOST, dns_query, texts
-from tests.support.e2e.ports import free_port
 from tests.support.e2e.processes import wait_until
 from tests.support.e2e.secondaries import Server, spawn
 
