@@ -6,6 +6,9 @@ from collections.abc import AsyncIterator, Awaitable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import ClassVar, Protocol, TypeVar
 
+from msgspec.structs import replace
+
+from aspen.base.text import keys_to_bytes, pairs_to_bytes, to_bytes, to_optional_bytes
 from aspen.errors import CommandError, KeyValueStoreError, NoLeader, NotLeader, OutcomeUnknown, ProposalError
 from aspen.limits import KV_SCAN_BYTES, KV_SCAN_DEFAULT, KV_SCAN_MAX, KV_WATCH_BYTES, KV_WATCH_EVENTS
 from aspen.operations.kv_types import KvEntry
@@ -124,39 +127,45 @@ AnyWrite = (
 WriteCommand.Any = AnyWrite
 
 
-def _to_bytes(text: Text) -> bytes:
-    return text.encode() if isinstance(text, str) else text
-
-
-def _encode_pairs(pairs: Pairs) -> tuple[tuple[bytes, bytes], ...]:
-    items = pairs.items() if isinstance(pairs, Mapping) else pairs
-    return tuple((_to_bytes(key), _to_bytes(value)) for key, value in items)
-
-
 def _to_raft_command(command: AnyWrite) -> KvPlainCommand:
     """Translate a public write command into the command that is proposed to Raft."""
     match command:
         case WriteCommand.Set(key, value, lease, ttl_ms):
-            return commands.KvSet(((_to_bytes(key), _to_bytes(value)),), lease, ttl_ms)
+            return commands.KvSet(((to_bytes(key, "a key"), to_bytes(value, "a value")),), lease, ttl_ms)
         case WriteCommand.SetMulti(pairs, lease, ttl_ms):
-            return commands.KvSet(_encode_pairs(pairs), lease, ttl_ms)
+            return commands.KvSet(tuple(pairs_to_bytes(pairs)), lease, ttl_ms)
         case WriteCommand.Delete(key):
-            return commands.KvDelete((_to_bytes(key),))
+            return commands.KvDelete((to_bytes(key, "a key"),))
         case WriteCommand.DeleteMulti(keys):
-            return commands.KvDelete(tuple(map(_to_bytes, keys)))
+            return commands.KvDelete(tuple(keys_to_bytes(keys)))
         case WriteCommand.DeletePrefix(prefix):
-            key_range = prefix_range(_to_bytes(prefix))
+            key_range = prefix_range(to_bytes(prefix, "a prefix"))
             return commands.KvDeleteRange(key_range.start, key_range.end)
         case WriteCommand.CompareAndSwap(key, expected, new_value, lease):
-            expected_value = None if expected is None else _to_bytes(expected)
-            condition = commands.build_precondition(_to_bytes(key), value=expected_value)
-            return commands.compare_and_swap(condition, _to_bytes(new_value), lease)
+            expected_value = to_optional_bytes(expected, "the expected value")
+            condition = commands.build_precondition(to_bytes(key, "a key"), value=expected_value)
+            return commands.compare_and_swap(condition, to_bytes(new_value, "a value"), lease)
         case WriteCommand.CompareAndDelete(key, expected):
-            return commands.compare_and_delete(
-                commands.build_precondition(_to_bytes(key), value=_to_bytes(expected))
-            )
+            expected_value = to_bytes(expected, "the expected value")
+            condition = commands.build_precondition(to_bytes(key, "a key"), value=expected_value)
+            return commands.compare_and_delete(condition)
         case WriteCommand.Batch(pairs, deletes):
-            return commands.batch(_encode_pairs(pairs), map(_to_bytes, deletes))
+            return commands.batch(tuple(pairs_to_bytes(pairs)), keys_to_bytes(deletes))
+    raise TypeError(f"expected a WriteCommand, not {type(command).__name__}")
+
+
+_TxnPart = TypeVar("_TxnPart", bound=Compare | TxnOp)
+
+
+def _encode_txn_parts(parts: Sequence[_TxnPart]) -> tuple[_TxnPart, ...]:
+    """Convert the keys and values of a transaction's comparisons or operations to bytes."""
+    encoded = []
+    for part in parts:
+        fields = {"key": to_bytes(part.key, "a key")}
+        if isinstance(part, Compare | commands.TxnPut):
+            fields["value"] = to_bytes(part.value, "a value")
+        encoded.append(replace(part, **fields))
+    return tuple(encoded)
 
 
 T = TypeVar("T")
@@ -229,9 +238,10 @@ class KvClient:
 
         Raises `KeyValueStoreError.NotFound` if the key doesn't exist.
         """
-        commands.validate_key(_to_bytes(key))
+        key_bytes = to_bytes(key, "a key")
+        commands.validate_key(key_bytes)
         await self._read_barrier(consistency)
-        entry = self._node.kv.get(_to_bytes(key), revision)
+        entry = self._node.kv.get(key_bytes, revision)
         if entry is None:
             raise KeyValueStoreError.NotFound(f"no such key: {key!r}")
         return entry
@@ -255,8 +265,8 @@ class KvClient:
         if not 1 <= limit <= KV_SCAN_MAX:
             raise KeyValueStoreError.Failed(f"a scan's limit must be from 1 to {KV_SCAN_MAX}, not {limit}")
         await self._read_barrier(consistency)
-        start = None if after is None else _to_bytes(after)
-        key_range = prefix_range(_to_bytes(prefix), after=start, descending=descending)
+        start = to_optional_bytes(after, "after")
+        key_range = prefix_range(to_bytes(prefix, "a prefix"), after=start, descending=descending)
         return self._node.kv.scan(key_range, limit, KV_SCAN_BYTES, revision=revision, keys_only=keys_only)
 
     async def txn(
@@ -268,12 +278,14 @@ class KvClient:
         idempotency_key: str | None = None,
     ) -> KvTxnResult:
         """Atomically run `success` if all comparisons are true, and `failure` otherwise."""
-        command = commands.KvTxn(tuple(compares), tuple(success), tuple(failure))
+        command = commands.KvTxn(
+            _encode_txn_parts(compares), _encode_txn_parts(success), _encode_txn_parts(failure)
+        )
         return await self._propose(command, KvTxnResult, idempotency_key)
 
     async def increment(self, key: Text, delta: int = 1, *, idempotency_key: str | None = None) -> int:
         """Atomically add `delta` to a key whose value is a decimal integer, and return the new value."""
-        command = commands.KvIncrement(_to_bytes(key), delta)
+        command = commands.KvIncrement(to_bytes(key, "a key"), delta)
         return (await self._propose(command, commands.KvIncrementResult, idempotency_key)).value
 
     async def watch(
@@ -285,10 +297,11 @@ class KvClient:
         gaps. Raises `KeyValueStoreError.Compacted` if the required history has been compacted.
         """
         if key is None:
-            key_range = prefix_range(_to_bytes(prefix))
+            key_range = prefix_range(to_bytes(prefix, "a prefix"))
         else:
             # Appending a zero byte gives the smallest later key, so the range contains only `key`.
-            key_range = KvRange(_to_bytes(key), _to_bytes(key) + b"\0")
+            key = to_bytes(key, "a key")
+            key_range = KvRange(key, key + b"\0")
         last_revision = self._node.kv.revision() if after is None else after
         while True:
             events = self._node.kv.events(last_revision, key_range.has, KV_WATCH_EVENTS, KV_WATCH_BYTES)
@@ -319,7 +332,7 @@ class KvClient:
         self, command: KvPlainCommand, result_type: type[T], idempotency_key: str | None = None
     ) -> T:
         """Propose a command and return its result. Errors are translated into `KeyValueStoreError`."""
-        request_id = None if idempotency_key is None else idempotency_key.encode()
+        request_id = to_optional_bytes(idempotency_key, "an idempotency key")
         try:
             result, _ = await propose_kv(self._node.proposer, command, request_id)
         except ProposalError as error:

@@ -18,6 +18,7 @@ import msgspec
 from aspen import errors
 from aspen.base.aliases import renamed_keyword
 from aspen.base.files import DECODE_ERRORS
+from aspen.base.text import keys_to_bytes, pairs_to_bytes, to_bytes, to_optional_bytes
 from aspen.limits import CLIENT_REQUEST_MS, CONTROL_MS, KV_SCAN_DEFAULT, PROFILE_FETCH_TIMEOUT_MS
 from aspen.operations import Operation, admin, kv, kv_types, pkarr, zones
 
@@ -225,7 +226,7 @@ def no_response_error(base: object, method: str, error: Exception) -> errors.Cli
 # --- transactions -----------------------------------------------------------------------------
 
 
-def compare(key: bytes, **condition: Any) -> dict[str, Any]:
+def compare(key: str | bytes, **condition: Any) -> dict[str, Any]:
     """Build a comparison for `kv_txn`.
 
     Pass one of `value`, `version`, `create_revision`, `mod_revision`, `lease` or `exists`. The operator is
@@ -233,29 +234,34 @@ def compare(key: bytes, **condition: Any) -> dict[str, Any]:
     `compare(b"k", version=3, is_=">")`.
     """
     relation = condition.pop("is_", "=")
-    return {"key": key, "is": relation, **condition}
+    if "value" in condition:
+        condition["value"] = to_bytes(condition["value"], "a value")
+    return {"key": to_bytes(key, "a key"), "is": relation, **condition}
 
 
-def op_get(key: bytes) -> dict[str, Any]:
+def op_get(key: str | bytes) -> dict[str, Any]:
     """Build an operation for `kv_txn` that reads a key."""
-    return {"op": "get", "key": key}
+    return {"op": "get", "key": to_bytes(key, "a key")}
 
 
-def op_put(key: bytes, value: bytes, lease: int = 0) -> dict[str, Any]:
+def op_put(key: str | bytes, value: str | bytes, lease: int = 0) -> dict[str, Any]:
     """Build an operation for `kv_txn` that sets a key, optionally attached to a lease."""
-    return {"op": "put", "key": key, "value": value, "lease": lease}
+    return {"op": "put", "key": to_bytes(key, "a key"), "value": to_bytes(value, "a value"), "lease": lease}
 
 
-def op_delete(key: bytes) -> dict[str, Any]:
+def op_delete(key: str | bytes) -> dict[str, Any]:
     """Build an operation for `kv_txn` that deletes a key."""
-    return {"op": "delete", "key": key}
+    return {"op": "delete", "key": to_bytes(key, "a key")}
 
 
 class KvCalls:
     """The operations of the key-value store, shared by all clients.
 
-    Keys and values are bytes. Every method raises a subclass of `ClientError` on failure. A write that is
-    sent more than once with the same `idempotency_key` is applied only once.
+    Keys and values are returned as bytes. They may be passed as bytes or as text, which is encoded as UTF-8.
+    Any other type raises `TypeError`.
+
+    Every method raises a subclass of `ClientError` on failure. A write that is sent more than once with the
+    same `idempotency_key` is applied only once.
     """
 
     async def call(
@@ -297,7 +303,8 @@ class KvCalls:
         if operation.body is not None and not isinstance(operation.body.kind, Mapping):
             body = msgspec.json.encode(body)
         if idempotency_key is not None:
-            headers = {**(headers or {}), kv.IDEMPOTENCY_KEY.name: idempotency_key}
+            header_value = to_bytes(idempotency_key, "an idempotency key").decode()
+            headers = {**(headers or {}), kv.IDEMPOTENCY_KEY.name: header_value}
         response = await self.call(
             operation.method,
             build_path(operation, *names),
@@ -310,7 +317,7 @@ class KvCalls:
         return response.read(kind)
 
     def kv_watch(
-        self, prefix: bytes = b"", *, key: bytes | None = None, start: int | None = None
+        self, prefix: str | bytes = b"", *, key: str | bytes | None = None, start: int | None = None
     ) -> AsyncGenerator[kv_types.Changes, None]:
         """Yield the changes to the keys under `prefix`, or to a single `key`, from revision `start`."""
         raise NotImplementedError
@@ -318,7 +325,7 @@ class KvCalls:
     # --- single keys --------------------------------------------------------------------------
 
     async def kv_get(
-        self, key: bytes, consistency: str = "consistent", *, revision: int | None = None
+        self, key: str | bytes, consistency: str = "consistent", *, revision: int | None = None
     ) -> kv_types.KvEntry:
         """Return the entry for a key, optionally as of an earlier `revision`.
 
@@ -326,17 +333,18 @@ class KvCalls:
         leader) or `"stale"` (from the node's local replica). Raises `ClientNotFound` if the key doesn't
         exist.
         """
+        key = to_bytes(key, "a key")
         return await self.perform(kv.GET, kv_types.KvEntry, key, consistency=consistency, revision=revision)
 
     @accepts_once
     async def kv_put(
         self,
-        key: bytes,
-        value: bytes,
+        key: str | bytes,
+        value: str | bytes,
         *,
         lease: int = 0,
         ttl_ms: int = 0,
-        if_value: bytes | None = None,
+        if_value: str | bytes | None = None,
         if_mod_revision: int | None = None,
         idempotency_key: str | None = None,
     ) -> kv_types.KvWritten:
@@ -345,7 +353,12 @@ class KvCalls:
         `if_value` and `if_mod_revision` make the write conditional: it raises `ClientCompareFailed` unless
         the key matches. Use `if_mod_revision=0` to require that the key doesn't exist.
         """
-        query: Json = {"if_value": if_value, "if_mod_revision": if_mod_revision}
+        key = to_bytes(key, "a key")
+        value = to_bytes(value, "a value")
+        query: Json = {
+            "if_value": to_optional_bytes(if_value, "if_value"),
+            "if_mod_revision": if_mod_revision,
+        }
         query |= {"lease": lease or None, "ttl_ms": ttl_ms or None}
         return await self.perform(
             kv.PUT, kv_types.KvWritten, key, body=value, idempotency_key=idempotency_key, **query
@@ -354,9 +367,9 @@ class KvCalls:
     @accepts_once
     async def kv_delete(
         self,
-        key: bytes,
+        key: str | bytes,
         *,
-        if_value: bytes | None = None,
+        if_value: str | bytes | None = None,
         if_mod_revision: int | None = None,
         idempotency_key: str | None = None,
     ) -> kv_types.KvWritten:
@@ -368,9 +381,9 @@ class KvCalls:
         result = await self.perform(
             kv.DELETE,
             kv_types.KvWritten,
-            key,
+            to_bytes(key, "a key"),
             idempotency_key=idempotency_key,
-            if_value=if_value,
+            if_value=to_optional_bytes(if_value, "if_value"),
             if_mod_revision=if_mod_revision,
         )
         if not result.changed:
@@ -379,9 +392,12 @@ class KvCalls:
 
     @accepts_once
     async def kv_increment(
-        self, key: bytes, delta: int = 1, *, idempotency_key: str | None = None
+        self, key: str | bytes, delta: int = 1, *, idempotency_key: str | None = None
     ) -> kv_types.KvIncremented:
         """Atomically add `delta` to a key whose value is a decimal integer."""
+        if not isinstance(delta, int):
+            raise TypeError(f"delta must be int, not {type(delta).__name__}")
+        key = to_bytes(key, "a key")
         body = kv_types.IncrementBody(delta)
         return await self.perform(
             kv.INCREMENT, kv_types.KvIncremented, key, body=body, idempotency_key=idempotency_key
@@ -391,11 +407,11 @@ class KvCalls:
 
     async def kv_scan(
         self,
-        prefix: bytes = b"",
+        prefix: str | bytes = b"",
         *,
-        start: bytes | None = None,
-        end: bytes | None = None,
-        after: bytes | None = None,
+        start: str | bytes | None = None,
+        end: str | bytes | None = None,
+        after: str | bytes | None = None,
         limit: int | None = KV_SCAN_DEFAULT,
         cursor: str | None = None,
         revision: int | None = None,
@@ -411,6 +427,10 @@ class KvCalls:
         the first page. If that revision has been compacted in the meantime, this raises `ClientCompacted`.
         Other keyword arguments are sent as additional parameters of `GET /v1/kv`.
         """
+        prefix = to_bytes(prefix, "a prefix")
+        start = to_optional_bytes(start, "start")
+        end = to_optional_bytes(end, "end")
+        after = to_optional_bytes(after, "after")
         # A cursor already encodes the range and the options of the scan.
         if cursor is None:
             if start is None and end is None:
@@ -428,24 +448,24 @@ class KvCalls:
     @accepts_once
     async def kv_batch(
         self,
-        pairs: Iterable[tuple[bytes, bytes]] = (),
-        deletes: Sequence[bytes] = (),
+        pairs: Iterable[tuple[str | bytes, str | bytes]] = (),
+        deletes: Sequence[str | bytes] = (),
         *,
         lease: int = 0,
         ttl_ms: int = 0,
         idempotency_key: str | None = None,
     ) -> kv_types.KvWritten:
         """Set the keys in `pairs` and delete the keys in `deletes`, atomically."""
-        body = kv_types.BatchBody(
-            [kv_types.PairBody(key, value) for key, value in pairs], list(deletes), lease, ttl_ms
-        )
+        puts = [kv_types.PairBody(key, value) for key, value in pairs_to_bytes(pairs)]
+        body = kv_types.BatchBody(puts, keys_to_bytes(deletes), lease, ttl_ms)
         return await self.perform(kv.BATCH, kv_types.KvWritten, body=body, idempotency_key=idempotency_key)
 
-    async def kv_delete_prefix(self, prefix: bytes) -> kv_types.KvWritten:
+    async def kv_delete_prefix(self, prefix: str | bytes) -> kv_types.KvWritten:
         """Delete all keys with the given prefix. `changed` in the result is the number of deleted keys.
 
         A large range takes several requests, so the deletion as a whole is not atomic.
         """
+        prefix = to_bytes(prefix, "a prefix")
         changed = 0
         while True:
             result = await self.perform(kv.DELETE_RANGE, kv_types.KvWritten, prefix=prefix)

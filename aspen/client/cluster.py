@@ -56,7 +56,7 @@ class Client(ClusterCalls):
         await asyncio.sleep(seconds)
 
     async def kv_watch(
-        self, prefix: bytes = b"", *, key: bytes | None = None, start: int | None = None
+        self, prefix: str | bytes = b"", *, key: str | bytes | None = None, start: int | None = None
     ) -> AsyncGenerator[Changes, None]:
         """Yield every change under `prefix`, or to a single `key`, exactly once and in order.
 

@@ -26,6 +26,7 @@ from typing import Any, Final, Self, TypeVar
 
 from aspen import errors
 from aspen.base.tasks import Tasks
+from aspen.base.text import to_bytes
 from aspen.client.calls import HttpResponse, KvCalls, accepts_once, compare, op_delete, op_get, op_put
 from aspen.limits import CLIENT_REQUEST_MS
 from aspen.operations.kv_types import KvEntry
@@ -71,7 +72,7 @@ class Session:
     Use it as an async context manager::
 
         async with Session(client, ttl_ms=10_000) as session:
-            async with Lock(session, b"locks/a") as fencing_token:
+            async with Lock(session, "locks/a") as fencing_token:
                 ...
 
     The event `lost` is set as soon as the lease may have expired, which is one TTL after the last successful
@@ -88,11 +89,22 @@ class Session:
         """This session's places, by key. A place is removed only when its key has definitely been deleted."""
         self._ttl_ms = ttl_ms
         self._expires_at = 0.0
+        self._renewed = asyncio.Event()
         self._tasks = Tasks()
         self._timeouts: set[asyncio.Timeout] = set()
         """One timeout per running `while_alive` block. Expiring a timeout cancels its block."""
 
     async def __aenter__(self) -> Self:
+        await self.start()
+        return self
+
+    async def __aexit__(self, *_: object) -> None:
+        """Revoke the lease. If no node responds, it is left to expire."""
+        with suppress(errors.ClientError):
+            await self.revoke()
+
+    async def start(self) -> None:
+        """Create the lease and start renewing it. Entering the context manager does this."""
         loop = asyncio.get_running_loop()
         started_at = loop.time()
         self.lease = (await self.calls.lease_grant(self._ttl_ms)).lease
@@ -103,13 +115,15 @@ class Session:
             await self.client.lease_keep_alive(self.lease)
         self._expires_at = started_at + self._ttl_ms / 1_000
         self._tasks.start(self._keep_alive())
-        return self
 
-    async def __aexit__(self, *_: object) -> None:
-        """Revoke the lease. If no node responds, it is left to expire."""
+    async def revoke(self) -> None:
+        """End the session and release everything that it holds. Leaving the context manager does this.
+
+        Raises `ClientError` if the lease can't be revoked, in which case it is left to expire.
+        """
         await self.abandon()
         self._interrupt_waits()
-        with suppress(errors.ClientError):
+        with suppress(errors.ClientNotFound):  # The lease has already ended.
             await self.calls.lease_revoke(self.lease)
 
     async def abandon(self) -> None:
@@ -125,6 +139,16 @@ class Session:
         resumes, before the background task has had a chance to set `lost`.
         """
         return not self.lost.is_set() and time.monotonic() < self._expires_at
+
+    @property
+    def expires_at(self) -> float:
+        """The earliest time at which the lease can expire, on the clock of `time.monotonic`."""
+        return self._expires_at
+
+    async def wait_renewed(self) -> None:
+        """Wait for the next renewal, which advances `expires_at`. Raises if the session is lost."""
+        async with self.while_alive():
+            await self._renewed.wait()
 
     # --- building blocks for locks, elections and barriers ------------------------------------
 
@@ -277,10 +301,13 @@ class Session:
         try:
             while True:
                 async with asyncio.timeout_at(self._expires_at):
-                    await asyncio.sleep(ttl_s / _RENEWALS_PER_TTL)
-                    started_at = loop.time()
-                    await self._renew()
-                self._expires_at = started_at + ttl_s
+                    # Count from when the last renewal was sent, so that a slow one doesn't delay the next.
+                    last_sent_at = self._expires_at - ttl_s
+                    await asyncio.sleep(last_sent_at + ttl_s / _RENEWALS_PER_TTL - loop.time())
+                    sent_at = await self._renew()
+                self._expires_at = sent_at + ttl_s
+                self._renewed.set()
+                self._renewed.clear()
         except TimeoutError:
             pass  # The lease has expired, or may have.
         finally:
@@ -288,9 +315,11 @@ class Session:
                 self.lost.set()
                 self._interrupt_waits()
 
-    async def _renew(self) -> None:
+    async def _renew(self) -> float:
+        """Renew the lease, retrying until that succeeds. Return the time of the successful attempt."""
         while True:
-            remaining_s = self._expires_at - asyncio.get_running_loop().time()
+            sent_at = asyncio.get_running_loop().time()
+            remaining_s = self._expires_at - sent_at
             try:
                 await self.client.lease_keep_alive(self.lease, timeout_ms=max(int(remaining_s * 1_000), 1))
             except errors.ClientError as error:
@@ -298,7 +327,7 @@ class Session:
                     raise TimeoutError from None  # `_keep_alive` treats this like a missed deadline.
                 await self._wait_before_retry()
             else:
-                return
+                return sent_at
 
     async def _wait_before_retry(self) -> None:
         await asyncio.sleep(self._ttl_ms / 1_000 / _RETRIES_PER_TTL)
@@ -314,6 +343,27 @@ def _session_lost_error() -> errors.ClientUnavailable:
     return errors.ClientUnavailable(0, "lease_not_found", "the session was lost while it waited")
 
 
+def _check_session(session: object) -> None:
+    if not isinstance(session, Session):
+        raise TypeError(f"expected a Session, not {type(session).__name__}")
+
+
+@asynccontextmanager
+async def _time_limit(timeout_ms: int | None, message: str) -> AsyncIterator[None]:
+    """Cancel the block after `timeout_ms`, and raise `TimeoutError` with the given message.
+
+    A timeout of 0 sets no timer, because even a free lock takes requests to acquire. In that case, the block
+    must raise `TimeoutError` itself instead of waiting for another client.
+    """
+    if timeout_ms is not None and timeout_ms < 0:
+        raise ValueError(f"timeout_ms must not be negative: {timeout_ms}")
+    try:
+        async with asyncio.timeout(timeout_ms / 1_000 if timeout_ms else None):
+            yield
+    except TimeoutError:
+        raise TimeoutError(f"{message} within {timeout_ms} ms") from None
+
+
 def _is_place(entry: KvEntry, prefix_length: int) -> bool:
     """Return True if the key, after its prefix, is its lease ID in hexadecimal with an optional `-NUMBER`."""
     lease_hex, _, suffix = entry.key[prefix_length:].partition(b"-")
@@ -323,20 +373,24 @@ def _is_place(entry: KvEntry, prefix_length: int) -> bool:
 class _Queue:
     """A fair queue for an exclusive resource. Tasks that share a session also exclude each other."""
 
-    def __init__(self, session: Session, name: bytes) -> None:
+    def __init__(self, session: Session, name: str | bytes) -> None:
+        _check_session(session)
         self._session = session
-        self._prefix = name + b"/"
+        self._prefix = to_bytes(name, "a name") + b"/"
         self._has_queued = False
 
-    async def _acquire(self, value: bytes) -> int:
+    async def _acquire(self, value: bytes, timeout_ms: int | None) -> int:
         """Join the queue and wait to reach its front. Return the create revision of this task's place."""
         self._has_queued = True
         session = self._session
-        async with session.while_alive():
+        async with _time_limit(timeout_ms, "not acquired"), session.while_alive():
             place = await session.take(self._prefix, self, value)
             try:
                 while (predecessor := await self._find_predecessor(place)) is not None:
-                    await session.wait_deleted(*predecessor)
+                    key, revision = predecessor
+                    if timeout_ms == 0 and not self._is_being_deleted(key):
+                        raise TimeoutError
+                    await session.wait_deleted(key, revision)
                 if not session.valid:
                     raise _session_lost_error()
             except BaseException:
@@ -344,6 +398,11 @@ class _Queue:
                 raise
             place.held = True
             return place.revision
+
+    def _is_being_deleted(self, key: bytes) -> bool:
+        """Return True if `key` is a place that this session has given up, for example after a timeout."""
+        place = self._session.places.get(key)
+        return place is not None and place.owner is None
 
     async def _release(self) -> None:
         """Give up the held place or, if there is none, all places that are still waiting."""
@@ -374,14 +433,18 @@ class _Queue:
 
 
 class Lock(_Queue):
-    """A distributed mutex. Use it as `async with Lock(session, b"locks/a") as token:`.
+    """A distributed mutex. Use it as `async with Lock(session, "locks/a") as token:`.
 
     `token` is the fencing token. The lock is not reentrant: a task that acquires it twice deadlocks.
+    `timeout_ms` is the default for `acquire`, and also applies to the context manager.
     """
 
-    def __init__(self, session: Session, name: bytes, value: bytes = b"") -> None:
+    def __init__(
+        self, session: Session, name: str | bytes, value: str | bytes = b"", *, timeout_ms: int | None = None
+    ) -> None:
         super().__init__(session, name)
-        self._value = value
+        self._value = to_bytes(value, "a value")
+        self._timeout_ms = timeout_ms
         self.token = 0
 
     async def __aenter__(self) -> int:
@@ -390,13 +453,35 @@ class Lock(_Queue):
     async def __aexit__(self, *_: object) -> None:
         await self.release()
 
-    async def acquire(self) -> int:
+    async def acquire(self, *, timeout_ms: int | None = None) -> int:
         """Wait for the lock and return the fencing token.
 
-        Raises `ClientUnavailable` with code `lease_not_found` if the session is lost while waiting.
+        Raises `TimeoutError` after `timeout_ms`. With a timeout of 0, the lock is acquired only if it is
+        free. Raises `ClientUnavailable` with code `lease_not_found` if the session is lost while waiting.
         """
-        self.token = await self._acquire(self._value)
+        self.token = await self._acquire(self._value, self._timeout_ms if timeout_ms is None else timeout_ms)
         return self.token
+
+    @property
+    def key(self) -> bytes | None:
+        """The key that represents the held lock, or None. Its `create_revision` is the fencing token."""
+        places = self._session.places.values()
+        return next((place.key for place in places if place.held and place.owner is self), None)
+
+    async def wait_lost(self) -> None:
+        """Wait until the lock is no longer held, because its key was deleted or the session was lost."""
+        session = self._session
+        key = self.key
+        token = self.token
+        if key is None:
+            return
+        with suppress(errors.ClientUnavailable):  # The session was lost. Other outages are retried.
+            async with session.while_alive():
+                while True:
+                    queue, revision = await session.retry(lambda: session.scan(self._prefix))
+                    if all(entry.create_revision != token for entry in queue):
+                        return
+                    await session.wait_changed(revision + 1, key=key)
 
     async def release(self) -> None:
         """Release the lock.
@@ -417,9 +502,12 @@ class Election(_Queue):
     The leader publishes a value that every client can read.
     """
 
-    async def campaign(self, value: bytes) -> int:
-        """Wait to be elected, and return the term: a number that increases with every new leader."""
-        return await self._acquire(value)
+    async def campaign(self, value: str | bytes, *, timeout_ms: int | None = None) -> int:
+        """Wait to be elected, and return the term: a number that increases with every new leader.
+
+        The timeout and the errors are the same as for `Lock.acquire`.
+        """
+        return await self._acquire(to_bytes(value, "a value"), timeout_ms)
 
     async def resign(self) -> None:
         """Give up leadership, or withdraw from the election if not yet elected."""
@@ -434,9 +522,9 @@ class Election(_Queue):
 class Counter:
     """An integer that many clients can increment atomically."""
 
-    def __init__(self, client: KvCalls, key: bytes) -> None:
+    def __init__(self, client: KvCalls, key: str | bytes) -> None:
         self._client = client
-        self._key = key
+        self._key = to_bytes(key, "a key")
 
     @accepts_once
     async def add(self, delta: int = 1, *, idempotency_key: str | None = None) -> int:
@@ -464,18 +552,21 @@ class Barrier:
     all waiters that joined the queue before that write.
     """
 
-    def __init__(self, session: Session, name: bytes, parties: int) -> None:
+    def __init__(self, session: Session, name: str | bytes, parties: int) -> None:
+        _check_session(session)
         self._session = session
-        self._prefix = name + b"/"
+        self._prefix = to_bytes(name, "a name") + b"/"
         self._parties = parties
 
-    async def wait(self) -> None:
-        """Wait until the barrier opens. Raises the same errors as `Lock.acquire`."""
+    async def wait(self, *, timeout_ms: int | None = None) -> None:
+        """Wait until the barrier opens. The timeout and the errors are the same as for `Lock.acquire`."""
         session = self._session
-        async with session.while_alive():
+        async with _time_limit(timeout_ms, "the barrier did not open"), session.while_alive():
             place = await session.take(self._prefix + b"at/", self)
             try:
                 while (revision := await session.retry(lambda: self._try_pass(place))) is not None:
+                    if timeout_ms == 0:
+                        raise TimeoutError
                     await session.wait_changed(revision + 1, self._prefix)
             finally:
                 session.leave(place)
@@ -483,8 +574,7 @@ class Barrier:
     async def _try_pass(self, place: Place) -> int | None:
         """Return None if the barrier has opened for `place`, or else a revision at which it was still closed.
 
-        If enough parties are waiting, this also opens the barrier. It still returns a revision in that case,
-        and the next call returns None.
+        If enough parties are waiting, this also opens the barrier.
         """
         session = self._session
         open_key = self._prefix + b"open"
@@ -496,8 +586,10 @@ class Barrier:
         if opened_revision > place.revision:
             return None
         waiter_count = sum(entry.create_revision > opened_revision for entry in arrivals)
-        if waiter_count >= self._parties:
-            # The write is conditional because another party may be opening the barrier concurrently.
-            with suppress(errors.ClientCompareFailed):
-                await session.calls.kv_put(open_key, b"", if_mod_revision=opened_revision)
-        return revision
+        if waiter_count < self._parties:
+            return revision
+        # The write is conditional because another party may be opening the barrier concurrently. Either
+        # write comes after `place` was created, and therefore releases it.
+        with suppress(errors.ClientCompareFailed):
+            await session.calls.kv_put(open_key, b"", if_mod_revision=opened_revision)
+        return None

@@ -9,6 +9,7 @@ from typing import Self
 import aiohttp
 from yarl import URL
 
+from aspen.base.text import to_bytes, to_optional_bytes
 from aspen.client.calls import (
     DEFAULT_ADDR,
     NodeCalls,
@@ -152,9 +153,9 @@ class NodeClient(NodeCalls):
 
     async def kv_watch(
         self,
-        prefix: bytes = b"",
+        prefix: str | bytes = b"",
         *,
-        key: bytes | None = None,
+        key: str | bytes | None = None,
         start: int | None = None,
         silence_ms: int | None = None,
     ) -> AsyncGenerator[Changes, None]:
@@ -166,6 +167,8 @@ class NodeClient(NodeCalls):
         Raises `ClientUnavailable` if the connection breaks, and `ClientCompacted` if `start` has been
         compacted.
         """
+        prefix = to_bytes(prefix, "a prefix")
+        key = to_optional_bytes(key, "a key")
         query = build_query(kv.WATCH, prefix=prefix if key is None else None, key=key, from_=start)
         # The response is a stream of server-sent events.
         event_type = "message"  # the default type of a server-sent event

@@ -129,11 +129,11 @@ class SyncClient(_Sync, kind=Client):
             self._thread.join()
 
     @accepts_once
-    def increment(self, key: bytes, delta: int = 1, *, idempotency_key: str | None = None) -> int:
+    def increment(self, key: str | bytes, delta: int = 1, *, idempotency_key: str | None = None) -> int:
         """Atomically add `delta` to a key whose value is a decimal integer, and return the new value."""
         return self.kv_increment(key, delta, idempotency_key=idempotency_key).value
 
-    def watch(self, prefix: bytes = b"", *, start: int | None = None) -> Iterator[Changes]:
+    def watch(self, prefix: str | bytes = b"", *, start: int | None = None) -> Iterator[Changes]:
         """Yield every change under the prefix, until the iterator or the client is closed."""
         return (event for event in self.kv_watch(prefix, start=start) if event.changes)
 

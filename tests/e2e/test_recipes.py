@@ -244,6 +244,40 @@ async def test_cancelled_waiter_leaves_the_queue(client, session):
         assert await lock.holder() is None, "the lock is released before the lease expires"
 
 
+async def test_text_and_bytes_name_the_same_lock(session):
+    async with Lock(session, "größe", "holder") as token:
+        assert (await Lock(session, "größe".encode()).holder())[1:3] == (b"holder", token)
+
+
+@pytest.mark.parametrize("timeout_ms", [0, 50])
+async def test_waits_time_out_and_leave_the_queue(client, session, timeout_ms):
+    async with Lock(session, "busy"):
+        for wait in (
+            Lock(session, "busy").acquire(timeout_ms=timeout_ms),
+            Lock(session, "busy", timeout_ms=timeout_ms).__aenter__(),
+            Election(session, "busy").campaign("me", timeout_ms=timeout_ms),
+            Barrier(session, "busy", 9).wait(timeout_ms=timeout_ms),
+        ):
+            with pytest.raises(TimeoutError, match=f"within {timeout_ms} ms"):
+                await wait
+        await wait_for_key_count(1, client, b"busy/")
+
+
+async def test_zero_timeout_succeeds_without_contention(session):
+    assert await Lock(session, "free").acquire(timeout_ms=0)
+    await Barrier(session, "alone", 1).wait(timeout_ms=0)
+
+
+async def test_holder_notices_that_its_key_was_deleted(client, session):
+    lock = Lock(session, "fragile")
+    await lock.acquire()
+    lost = asyncio.create_task(lock.wait_lost())
+    await client.kv_put(lock.key, "rewritten", lease=session.lease)
+    assert not (await asyncio.wait([lost], timeout=0.1))[0]
+    await client.kv_delete(lock.key)
+    await asyncio.wait_for(lost, 30)
+
+
 async def test_unrelated_keys_do_not_block_a_lock(client, session):
     await client.kv_put(b"jobs/config", b"x")
     await client.kv_put(b"jobs/%016x" % session.lease, b"brought back by an import", ttl_ms=60_000)

@@ -1,0 +1,40 @@
+"""Converts the keys, names and values that callers of the Python API pass as either text or bytes."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping
+
+
+def to_bytes(value: object, description: str) -> bytes:
+    """Return `value` as bytes, encoding text as UTF-8.
+
+    Raises `TypeError` for any other type. `description` names the argument in that error, as in "a key".
+    """
+    if isinstance(value, str):
+        return value.encode()
+    if isinstance(value, bytes | bytearray | memoryview):
+        return bytes(value)
+    raise TypeError(f"{description} must be str or bytes, not {type(value).__name__}")
+
+
+def to_optional_bytes(value: object, description: str) -> bytes | None:
+    return None if value is None else to_bytes(value, description)
+
+
+def keys_to_bytes(keys: Iterable[object]) -> list[bytes]:
+    """Convert a collection of keys. A single key is rejected, because iterating over it would split it."""
+    if isinstance(keys, str | bytes):
+        raise TypeError(f"expected a collection of keys, not a single {type(keys).__name__}")
+    return [to_bytes(key, "a key") for key in keys]
+
+
+def pairs_to_bytes(pairs: Iterable[object]) -> list[tuple[bytes, bytes]]:
+    """Convert a mapping, or a collection of (key, value) pairs."""
+    converted = []
+    for pair in pairs.items() if isinstance(pairs, Mapping) else pairs:
+        # A string of two characters would otherwise be unpacked into a key and a value.
+        if isinstance(pair, str | bytes) or not isinstance(pair, Iterable):
+            raise TypeError(f"expected a (key, value) pair, not {type(pair).__name__}")
+        key, value = pair
+        converted.append((to_bytes(key, "a key"), to_bytes(value, "a value")))
+    return converted
