@@ -138,12 +138,13 @@ def build_command(
     """
     first_paragraph = " ".join((function.__doc__ or "").partition("\n\n")[0].split())
     first_sentence, period, _ = first_paragraph.partition(". ")
-    defaults = {
+    defaults: dict[str, Any] = {
+        "cls": Command,
         "short_help": first_sentence + period.strip(),  # By default, typer truncates it to one line.
         "epilog": f"Example: {example}\n\n{EXIT_CODES}" if example else EXIT_CODES,
     }
     app = typer.Typer(add_completion=False, **_TYPER_SETTINGS)
-    app.command(name, cls=_Command, **{**defaults, **settings})(_with_options(function))
+    app.command(name, **{**defaults, **settings})(_with_options(function))
     return typer.main.get_command(app)
 
 
@@ -284,7 +285,7 @@ def _convert(value_type: Any, info: Any, raw: Any) -> Any:
 # --- reading the command line ----------------------------------------------------------------------
 
 
-def _declared_options(command: Any) -> dict[str, bool]:
+def declared_options(command: Any) -> dict[str, bool]:
     """Map each name of the command's options to whether the option takes a value."""
     options = {"--help": False}
     for parameter in command.params:
@@ -293,7 +294,7 @@ def _declared_options(command: Any) -> dict[str, bool]:
     return options
 
 
-def _is_option(word: str) -> bool:
+def is_option(word: str) -> bool:
     return word.startswith("-") and word not in ("-", "--")
 
 
@@ -322,7 +323,7 @@ def _reject_option(ctx: Any, word: str) -> None:
         ctx.fail(unknown_option(ctx, word.partition("=")[0]))
 
 
-class _Command(TyperCommand):
+class Command(TyperCommand):
     """A command with fast value conversion, hints, and a stricter `ignore_unknown_options`.
 
     Here, `ignore_unknown_options` only allows arguments that start with one dash, such as `-5`. An unknown
@@ -333,7 +334,7 @@ class _Command(TyperCommand):
         return _install_fast_conversion(super().get_params(ctx), self.callback)
 
     def parse_args(self, ctx: Any, args: list[str]) -> list[str]:
-        options = _declared_options(self)
+        options = declared_options(self)
         rest = iter([*ctx.meta.get(_LEADING_KEY, ()), *args])
         words: list[str] = []
         arguments: list[str] = []
@@ -341,7 +342,7 @@ class _Command(TyperCommand):
             is_data = ctx.ignore_unknown_options and not word.startswith("--") and word != "-h"
             if word == "--":
                 words += [word, *rest]
-            elif is_data or not _is_option(word):
+            elif is_data or not is_option(word):
                 arguments.append(word)
                 words += [word] if ctx.allow_interspersed_args else [word, *rest]
             elif known_option := _read_option(word, rest, options):
@@ -380,14 +381,14 @@ class _GroupCommand(TyperGroup):
 
     def parse_args(self, ctx: Any, args: list[str]) -> list[str]:
         """Read the words before the subcommand. Connection options among them are kept for the command."""
-        options = _declared_options(self)
+        options = declared_options(self)
         rest = iter(args)
         words: list[str] = []
         help_option: list[str] = []
         for word in rest:
             if word == "help":
                 help_option = ["--help"]
-            elif not _is_option(word):
+            elif not is_option(word):
                 words += [word, *rest]
             elif own_option := _read_option(word, rest, options):
                 words += own_option

@@ -199,6 +199,11 @@ class Nodes(Output):
 # --- input and output ----------------------------------------------------------------------------
 
 
+def warn(text: str) -> None:
+    """Print a warning to standard error."""
+    print(f"aspen: warning: {text}", file=sys.stderr, flush=True)
+
+
 def read_stdin(limit: int) -> str:
     """Read standard input as text. Raises `InputError` if it is not UTF-8 or exceeds `limit` bytes."""
     data = sys.stdin.buffer.read(limit + 1)

@@ -49,6 +49,15 @@ class Exit(IntEnum):
     """Only for `aspen node run`: the node can no longer be a member and must not be restarted."""
 
 
+class ExitCodeError(AspenError):
+    """A failure with a given exit code, such as that of a child process. `code` identifies it in JSON."""
+
+    def __init__(self, exit_code: int, reason: str, *, code: str = "command_failed") -> None:
+        super().__init__(reason)
+        self.exit_code = exit_code
+        self.code = code
+
+
 @contextmanager
 def report_errors(*, as_json: bool) -> Iterator[None]:
     """Exit with a message and an exit code if the block raises an expected error. Bugs propagate."""
@@ -79,7 +88,9 @@ def report_errors(*, as_json: bool) -> Iterator[None]:
 def _exit_with_error(error: AspenError, as_json: bool) -> NoReturn:
     problems = error.problems if isinstance(error, ConfigError) else ()
     if as_json:
-        code = error.code if isinstance(error, ClientError | JoinError) else type(error).__name__
+        code = (
+            error.code if isinstance(error, ClientError | JoinError | ExitCodeError) else type(error).__name__
+        )
         document: dict[str, Any] = {"error": code, "reason": str(error)}
         if isinstance(error, ClientCompareFailed):
             document["current"] = error.current
@@ -91,7 +102,7 @@ def _exit_with_error(error: AspenError, as_json: bool) -> NoReturn:
     else:
         lines = [f"aspen: {error}", _hint(error)]
     print(*filter(None, lines), sep="\n  ", file=sys.stderr)
-    raise SystemExit(exit_code(error))
+    raise SystemExit(error.exit_code if isinstance(error, ExitCodeError) else exit_code(error))
 
 
 def exit_code(error: AspenError) -> Exit:

@@ -153,7 +153,15 @@ COMMAND_HINTS: Final = {
     "lease|session": _LEASES,
     "lease timetolive": "Use `aspen kv lease show LEASE`.",
     "lock|elect": _LOCK,
+    "watch": "Use `aspen kv watch KEY -- COMMAND` for keys, or `aspen service watch NAME` for a service.",
     # Subcommands of `aspen kv`
+    "kv elect|unlock|semaphore": (
+        "Use `aspen kv lock NAME -- COMMAND`. The holder of the lock is the leader until its command ends."
+    ),
+    "kv keys|range": "Use `aspen kv scan PREFIX`, with --keys-only to omit the values.",
+    "kv session": _LEASES,
+    "kv compaction|compact": "Aspen discards old revisions by itself.",
+    "kv lease keepalive|renew": "Use `aspen kv lease keep-alive LEASE`.",
     # Zones and records
     "zones|list-all-zones": "Use `aspen zone list`.",
     "zone list-all": "Use `aspen zone list`.",
@@ -268,6 +276,62 @@ OPTION_HINTS: Final = {
         "policy-name|policy-id|role-name": "Use --read and --write.",
     },
     # Options of `aspen kv`
+    "kv": {
+        "cas|modify-index": "Use --if-revision N, or `aspen kv cas KEY EXPECTED VALUE`.",
+        "prev-kv": "To see a key's previous value, run `aspen kv get KEY --revision N`.",
+        "hex|base64": "The output of --json has each key and value in base64.",
+    },
+    "kv get": {
+        "prefix|recurse": "Use `aspen kv scan PREFIX` to read several keys.",
+        "keys|keys-only|separator": "Use `aspen kv scan PREFIX --keys-only` to list keys.",
+        "from-key": "Use `aspen kv scan --start KEY`.",
+        "count-only": "Use `aspen kv scan PREFIX --count`.",
+        "limit|order|sort-by": "Use `aspen kv scan PREFIX`, which has --limit and --desc, and sorts by key.",
+        "min-create-rev|max-create-rev|min-mod-rev|max-mod-rev": (
+            "Filter the output of `aspen kv scan PREFIX --json`, which includes the revisions."
+        ),
+    },
+    "kv scan": {
+        "recurse": "A scan always lists all keys with the prefix: use `aspen kv scan PREFIX`.",
+        "keys|separator": "Use --keys-only, which lists whole keys at any depth.",
+        "from-key": "Use --start KEY.",
+        "count-only": "Use --count.",
+        "order|sort-by": "Use --desc for descending order. A scan is always sorted by key.",
+        "print-value-only": "Use --json, or `aspen kv get KEY` for one value.",
+    },
+    "kv put": {
+        "acquire|release": _LOCK,
+        "session": "Use --lease ID, or `aspen kv lock NAME -- COMMAND` for a lock.",
+        "ignore-lease": "Use --lease ID. `aspen kv get KEY --json` shows the key's current lease.",
+        "ignore-value": "Pipe `aspen kv get KEY -o -` into `aspen kv put KEY -` to keep the value.",
+        "base64": "Decode the value first: `base64 -d | aspen kv put KEY -`.",
+        "flags": "Keys have no flags. Store them in the value, or in a second key.",
+    },
+    "kv delete": {
+        "recurse|r|recursive": "Use --prefix.",
+        "from-key|range": "Use --prefix. To delete other ranges, send `DELETE /v1/kv?start=…&end=…`.",
+    },
+    "kv import": {"prefix": "Keys are imported under the names in the file. Edit the file to move them."},
+    "kv txn": {"i|interactive": "Pass the transaction as JSON. For the format, see `aspen kv txn -h`."},
+    "kv watch": {
+        "type": "Use `aspen kv watch KEY`, or --prefix PREFIX. For a service, use `aspen service watch`.",
+        "recurse": "Use --prefix PREFIX.",
+        "shell": "The command is never run by a shell. For that, use `-- sh -c '…'`.",
+        "i|interactive": "Run one `aspen kv watch` for each key or prefix.",
+        "progress-notify": "Progress events are available from `GET /v1/watch`.",
+    },
+    "kv lock": {
+        "try|w|wait": "Use --timeout DURATION, or --no-wait.",
+        "nonblock|nb": "Use --no-wait.",
+        "n": "A lock has one holder, and there are no semaphores. To fail if it is held, use --no-wait.",
+        "shell|c": "The command is never run by a shell. For that, use `-- sh -c '…'`.",
+        "child-exit-code": "`aspen kv lock` always exits with the command's exit code.",
+        "pass-stdin": "`aspen kv lock` always passes its standard input to the command.",
+        "monitor-retry": "Use --ttl. A longer lease outlasts a longer outage.",
+        "name": "Pass the name of the lock as the first argument.",
+        "verbose": "To see the holder and the waiters, run `aspen kv scan NAME/`.",
+    },
+    "kv lease show": {"keys": "`aspen kv lease show` always lists the attached keys."},
 }
 """Maps a command or group to hints for its options, which are written without dashes. The hints of the most
 specific command win, and those under the empty name apply everywhere."""

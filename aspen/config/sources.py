@@ -31,9 +31,16 @@ from aspen.limits import CONFIG_PROBLEMS_LISTED, CONFIG_SHOWN_CHARS, CONFIG_TEXT
 
 PREFIX: Final = "ASPEN_"
 CONFIG_VARIABLE: Final = "ASPEN_CONFIG"
-# Variables that share the prefix but configure the client, the build or the tests rather than a node.
+# Variables that share the prefix but belong to the command line, the build or the tests rather than a node.
 _OTHER_VARIABLES: Final = frozenset({"ASPEN_ADDR", "ASPEN_TRACEBACK", CONFIG_VARIABLE})
-_OTHER_PREFIXES: Final = ("ASPEN_BENCH_", "ASPEN_BUILD_", "ASPEN_DEV_", "ASPEN_TEST_")
+_OTHER_PREFIXES: Final = (
+    "ASPEN_BENCH_",
+    "ASPEN_BUILD_",
+    "ASPEN_DEV_",
+    "ASPEN_LOCK_",
+    "ASPEN_TEST_",
+    "ASPEN_WATCH_",
+)
 
 # Each group lists the names of one setting, with the preferred name first.
 _ALIASES: Final = (

@@ -51,3 +51,24 @@ DEV_LINE_BYTES: Final = 1_048_576
 
 # `aspen doctor` waits this long for each external service to respond.
 DOCTOR_TIMEOUT_MS: Final = 5_000
+
+# --- commands that `aspen kv` runs ----------------------------------------------------------------
+
+# This is the default TTL of the lease of `aspen kv lock`.
+LOCK_TTL_MS: Final = 15_000
+
+# If the lease isn't renewed, the command gets SIGTERM and then SIGKILL after these fractions of the TTL. The
+# rest of the TTL is a margin for scheduling delays and for clocks that run at different rates.
+LOCK_TERMINATE_FRACTION: Final = 0.75
+LOCK_KILL_FRACTION: Final = 0.9
+
+# `aspen kv lock` tries to revoke its lease for at least this long, even if the lease may have expired.
+LOCK_RELEASE_MIN_MS: Final = 1_000
+
+# When `aspen kv watch` stops its command, SIGKILL follows SIGTERM after this long.
+WATCH_COMMAND_GRACE_MS: Final = 2_000
+
+# A command in the background that needs the terminal is resumed at most once in this time.
+JOB_RESUME_DELAY_MS: Final = 100
+
+assert LOCK_TERMINATE_FRACTION < LOCK_KILL_FRACTION < 1
