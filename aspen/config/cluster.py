@@ -100,7 +100,8 @@ class ClusterBootstrapConfig(msgspec.Struct, kw_only=True):
     """Address of the HTTP listener, which serves the pkarr relay. It also serves the admin routes if this is
     a loopback address or `admin_token` is set."""
     admin_addr: str | None = None
-    """Address of a separate listener for the admin routes (key-value store, zones and cluster)."""
+    """Address of a separate listener for the admin routes (key-value store, zones and cluster). An empty
+    string means no separate listener, which overrides the default of the container image."""
     admin_token: str | None = None
     """Bearer token for the admin routes. Without it, they are served only on loopback addresses."""
     admin_token_file: str | None = None

@@ -182,6 +182,8 @@ def load_config(
     if errors and problems is None:
         raise ConfigError(*(text for _setting, text in errors))
     values = {name: value for name, (value, _source) in merged.items()}
+    if values.get("admin_addr") == "":  # A container can override its image's variables, but not unset them.
+        values["admin_addr"] = None
     sources = {name: source for name, (_value, source) in merged.items() if source != "default"}
     config = with_secret_files(_build_config(values))
     joined_config = with_joined(config)
