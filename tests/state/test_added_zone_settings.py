@@ -1,0 +1,29 @@
+"""A zone setting that older members don't know is used only once all members have been upgraded."""
+
+import pytest
+
+from aspen.errors import LevelTooLow
+from aspen.state.level import CLUSTER_SETTING
+from aspen.state.settings import SettingPut
+from tests.support.state.real_node import set_limit
+from tests.support.state.zone_node import zone_node
+
+
+@pytest.fixture
+async def mixed(tmp_path, monkeypatch):
+    """A node with a zone, whose cluster has the feature level of version 0.2.0."""
+    set_limit(monkeypatch, "CLUSTER_LEVEL_WAIT_MS", 0)
+    async with zone_node(tmp_path) as node:
+        await node.propose(SettingPut(CLUSTER_SETTING, b"6"))
+        await node.create()
+        yield node
+
+
+async def test_rotation_needs_its_feature_level(mixed):
+    with pytest.raises(LevelTooLow, match="rotate_addresses"):
+        await mixed.zones.configure("example.com", rotate_addresses=True)
+
+
+async def test_default_needs_no_feature_level(mixed):
+    settings = await mixed.zones.configure("example.com", rotate_addresses=False, default_ttl_s=60)
+    assert settings.rotate_addresses is False

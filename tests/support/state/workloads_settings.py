@@ -1,0 +1,17 @@
+"""The golden log of the zone settings that were added after the first release."""
+
+from aspen.dns.zones.zone import ZoneSettings
+from aspen.state.zones import commands as zones
+from tests.support.state.golden_log import Log, golden
+from tests.support.state.zone_world import ZONE, basics, n
+
+
+@golden
+def address_rotation(log: Log) -> None:
+    author = zones.Author("a test", zones.ChangeChannel.PYTHON)
+    rotating = ZoneSettings(rotate_addresses=True)
+    log.apply(zones.ZoneCreate(n(ZONE), rotating, tuple(basics(ZONE))))
+    log.apply(zones.ZoneConfigure(n(ZONE), ZoneSettings()))
+    log.apply(zones.ZoneConfigure(n(ZONE), rotating))
+    log.apply(zones.ZoneAttributed(zones.ZoneDelete(n(ZONE)), author))
+    log.apply(zones.ZoneRestore(n(ZONE), 1))
