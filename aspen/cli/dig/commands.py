@@ -25,13 +25,13 @@ _STANDARD_PORTS: Final = {"dns": 53, "tls": 853, "https": 443, "http": 80}
 def dig(
     nodes: Nodes,
     name: Annotated[
-        str | None, argument("[NAME]", "The fully qualified name to look up, or an IP address.")
+        str | None, argument("NAME", "The fully qualified name to look up, or an IP address.")
     ] = None,
     rrtype: Annotated[
-        str | None, argument("[TYPE]", "Record type, such as A, TXT, ANY, AXFR or TYPE65280. [A]")
+        str | None, argument("TYPE", "Record type, such as A, TXT, ANY, AXFR or TYPE65280. [A]")
     ] = None,
     others: Annotated[
-        list[str] | None, argument("[@SERVER] [+OPTION]", "As in dig. The arguments may be in any order.")
+        list[str] | None, argument("@SERVER|+OPTION", "As in dig. The arguments may be in any order.")
     ] = None,
     server: Annotated[
         str | None, option("HOST[:PORT]", "DNS server to query, like @SERVER. [the node at --addr]")

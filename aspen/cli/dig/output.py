@@ -2,17 +2,19 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+import re
+from collections.abc import Callable, Iterator, Sequence
 from typing import Final
 
 from aspen.cli.dig.query_options import QueryOptions
 from aspen.cli.table import printable
 from aspen.dns.text.inspect import FormattedRecord, FormattedResponse
+from aspen.dns.text.tokens import split_words
 
 _BINARY_FIELD_INDEX: Final = {
-    **dict.fromkeys(("DHCID", "OPENPGPKEY"), 0),
+    **dict.fromkeys(("BRID", "DHCID", "HHIT", "OPENPGPKEY"), 0),
     "SSHFP": 2,
-    **dict.fromkeys(("CDNSKEY", "DNSKEY", "KEY", "RKEY", "CERT"), 3),
+    **dict.fromkeys(("CDNSKEY", "DNSKEY", "KEY", "RKEY", "CERT", "SINK"), 3),
     **dict.fromkeys(("CDS", "DLV", "DS", "TA", "SMIMEA", "TLSA", "ZONEMD"), 3),
     "IPSECKEY": 4,
     **dict.fromkeys(("RRSIG", "SIG"), 8),
@@ -23,6 +25,11 @@ _GENERIC_MARKER: Final = "\\#"
 _DIG_COLUMNS: Final = (24, 32, 40, 48)
 """The columns at which dig starts the fields after the owner name."""
 _TAB_CHARS: Final = 8
+_UNQUOTED_SVCB_KEYS: Final = ("mandatory", "port", "ipv4hint", "ech", "ipv6hint")
+_LOC_POSITION_FIELDS: Final = 9
+"""A LOC record starts with four fields each for latitude and longitude, and one for altitude."""
+_LOC_DEFAULT_SIZES: Final = ("1m", "10000m", "10m")
+"""The default size, horizontal precision and vertical precision (RFC 1876 §3)."""
 
 
 def format_response(response: FormattedResponse, options: QueryOptions) -> Iterator[str]:
@@ -40,6 +47,8 @@ def format_response(response: FormattedResponse, options: QueryOptions) -> Itera
 
 
 def _format_record(record: FormattedRecord, options: QueryOptions) -> str:
+    if options.has_dig_layout and record.rrtype in _DIG_NOTATIONS and not _is_generic(record):
+        record = record._replace(data=_DIG_NOTATIONS[record.rrtype](record.data))
     data = printable(_split_binary_field(record, options.split_chars))
     if "short" in options.enabled:
         return data
@@ -52,11 +61,15 @@ def _format_record(record: FormattedRecord, options: QueryOptions) -> str:
     return _align(fields) if options.has_dig_layout else " ".join(fields)
 
 
+def _is_generic(record: FormattedRecord) -> bool:
+    return record.data.startswith(_GENERIC_MARKER)
+
+
 def _split_binary_field(record: FormattedRecord, chars: int) -> str:
     """Return the record's data, with its final base64 or hexadecimal field split into chunks."""
     if not chars:
         return record.data
-    is_generic = record.data.startswith(_GENERIC_MARKER)
+    is_generic = _is_generic(record)
     index = 2 if is_generic else _BINARY_FIELD_INDEX.get(record.rrtype)
     if index is None:
         return record.data
@@ -76,3 +89,49 @@ def _align(fields: Sequence[str]) -> str:
         tab_count = max(column, width + 1) // _TAB_CHARS - width // _TAB_CHARS
         line += ("\t" * tab_count or " ") + field
     return line
+
+
+# --- types that dig writes differently from Aspen's zone files -------------------------------------
+
+
+def _aaaa_notation(data: str) -> str:
+    """Write an IPv4-mapped address with a dotted quad (RFC 5952 §5)."""
+    import ipaddress
+
+    mapped = ipaddress.IPv6Address(data).ipv4_mapped
+    return data if mapped is None else f"::ffff:{mapped}"
+
+
+def _svcb_notation(data: str) -> str:
+    """Remove the quotes from parameters whose values never need them."""
+    words = split_words(data)
+    return " ".join(
+        word.replace('"', "") if word.partition("=")[0] in _UNQUOTED_SVCB_KEYS else word for word in words
+    )
+
+
+def _loc_notation(data: str) -> str:
+    """Always include the size and the precisions, without decimals if they are whole meters."""
+    fields = data.split(" ")
+    sizes = [size.replace(".00m", "m") for size in fields[_LOC_POSITION_FIELDS:]]
+    return " ".join([*fields[:_LOC_POSITION_FIELDS], *(sizes or _LOC_DEFAULT_SIZES)])
+
+
+def _hip_notation(data: str) -> str:
+    """Write the host identity tag in upper case."""
+    algorithm, tag, rest = data.split(" ", 2)
+    return f"{algorithm} {tag.upper()} {rest}"
+
+
+def _locator_notation(data: str) -> str:
+    """Remove the leading zeros from each group of hexadecimal digits."""
+    return re.sub(r"\b0+(?=\w)", "", data)
+
+
+_DIG_NOTATIONS: Final[dict[str, Callable[[str], str]]] = {
+    "AAAA": _aaaa_notation,
+    "HIP": _hip_notation,
+    "LOC": _loc_notation,
+    **dict.fromkeys(("HTTPS", "SVCB"), _svcb_notation),
+    **dict.fromkeys(("L64", "NID"), _locator_notation),
+}
