@@ -57,6 +57,7 @@ nav:
           - Upgrade: how-to/upgrade.md
           - Troubleshoot: how-to/troubleshoot.md
           - Tune performance: how-to/tune.md
+          - Use the command line: how-to/command-line.md
           - Use the dashboard: how-to/dashboard.md
           - Migrate from another server: how-to/migrate.md
       - Secure a cluster:

@@ -86,6 +86,10 @@ def test_port_conflict_suggests_a_command(use, protocol, tmp_path, monkeypatch, 
         assert re.search(rf": run make cluster ARGS='--profile lan --{use}-port \d+'$", refused())
 
 
+def test_address_is_not_printed_before_a_node_listens(tmp_path):
+    assert "http://" not in aspen(*dev(tmp_path / "dev", 1), code=Exit.FAILED).stdout
+
+
 def test_overlapping_ports_are_reported(tmp_path):
     overlapping = dev(tmp_path, 3, dns=8081, http=8080)
     for says, command in {

@@ -1,4 +1,4 @@
-"""Tests that tables look exactly like those of rich, at a much lower cost per row."""
+"""Tests that tables are plain in a pipe, and look like rich's on a terminal at a lower cost per row."""
 
 import io
 from unittest.mock import patch
@@ -20,14 +20,14 @@ LONG = ("x" * 30, "y" * 90, "some words and more " * 4)
 CELLS = st.sampled_from(("", "a", "bb ccc", *LONG, "日本語のテキスト", "é", " b ", "[bold]x"))
 
 
-def printed(*arguments: str, width: int, encoding="utf-8", is_terminal=True, table=None) -> str:
+def printed(*arguments: str, width: int, encoding="utf-8", table=None) -> str:
     """Return the output of a command or, if `table` is given, rich's rendering of it."""
-    output = type("Output", (io.StringIO,), {"encoding": encoding, "isatty": lambda _: is_terminal})()
+    output = type("Output", (io.StringIO,), {"encoding": encoding, "isatty": lambda _: True})()
     with patch.dict("os.environ", COLUMNS=str(width), TERM="xterm"), patch("sys.stdout", output):
         if table is None:
             COMMAND.main(arguments, standalone_mode=False)
         else:
-            Console(width=width if is_terminal else 200).print(table)
+            Console(width=width).print(table)
     return output.getvalue()
 
 
@@ -37,15 +37,14 @@ def list_zones(node, rows: list[tuple[str, str, str]]) -> list[str]:
     return ["zone", "list", "--addr", node.url]
 
 
-@example(title=None, rows=[("", "", "")], width=10, encoding="utf-8", is_terminal=True)
-@example(title="a.example.", rows=[("a", "z" * 250, "")], width=10, encoding="utf-8", is_terminal=False)
+@example(title=None, rows=[("", "", "")], width=10, encoding="utf-8")
+@example(title="a.example.", rows=[("a", "z" * 250, "")], width=10, encoding="utf-8")
 @settings(max_examples=150, suppress_health_check=list(HealthCheck))
 @given(
     title=st.sampled_from((None, "a.example.")),
     rows=st.lists(st.tuples(CELLS, CELLS, CELLS), max_size=4),
     width=st.sampled_from((10, 25, 40, 80, 132)),
     encoding=st.sampled_from(("utf-8", "ascii")),
-    is_terminal=st.booleans(),
 )
 def test_output_matches_rich(node, title, rows, **output):
     if title is None:
@@ -65,6 +64,12 @@ def test_output_matches_rich(node, title, rows, **output):
     assert printed(*arguments, **output) == printed(table=table, **output)
 
 
+def test_pipe_gets_tab_separated_lines(node):
+    rows = [("a.example.", "1", "many words " * 30 + "end"), ("tab\there", "", "2")]
+    lines = aspen(*list_zones(node, rows)).stdout.splitlines()
+    assert lines == ["zone\tserial\trecords", "\t".join(rows[0]), "tab\\there\t\t2"]
+
+
 def test_column_without_room_is_empty(node):
     zone = {"name": "", "serial": "", "records": "", "settings": {"enabled": False}}
     node.documents["/v1/zones"] = {"zones": [zone], "more": False}
@@ -75,6 +80,6 @@ def test_rich_is_not_called_per_row(node, monkeypatch):
     set_limit(monkeypatch, "TABLE_BATCH_ROWS", 7)
     rows = [(f"z{n}.example.", str(n), "v" * 250) for n in range(1_000)]
     with patch.object(Text, "__init__", autospec=True, side_effect=Text.__init__) as made:
-        lines = aspen(*list_zones(node, rows)).stdout.splitlines()
+        lines = printed(*list_zones(node, rows), width=200).splitlines()
     assert [line.split()[:2] for line in lines if "example" in line] == [[zone, n] for zone, n, _ in rows]
     assert made.call_count < 100

@@ -274,6 +274,26 @@ def test_names_without_a_trailing_dot_are_inferred(sh):
         assert sh.records("x.test", rrtype) == [stored]
 
 
+@pytest.mark.parametrize(
+    ("network", "zones"),
+    [
+        ("192.168.4.0/22", [f"192.168.{octet}.0/24 ({octet}.168.192.in-addr.arpa)" for octet in range(4, 8)]),
+        ("172.16.0.0/12", ["16 reverse zones", "from 172.16.0.0/16", "to 172.31.0.0/16"]),
+        ("2001:db8::/31", ["(8.b.d.0.1.0.0.2.ip6.arpa)", "(9.b.d.0.1.0.0.2.ip6.arpa)"]),
+    ],
+)
+def test_network_with_several_reverse_zones(network, zones):
+    message = aspen("zone", "create", network, "--ns", "ns1.example.", code=2).stderr
+    assert all(zone in message for zone in zones)
+    assert "RFC 2317" not in message
+
+
+def test_record_data_may_look_like_options(server, sh):
+    sh(CREATE)
+    sh("record set example.com TXT -hello")
+    assert sh.records("example.com", "TXT") == ['example.com. "-hello"']
+
+
 def test_address_is_converted_to_its_reverse_name(server, sh):
     sh("zone create 192.0.2.0/24 --ns ns1.example.net.")
     sh("record set 192.0.2.5 PTR host.example.com", says="192.0.2.5 is read as 5.2.0.192.in-addr.arpa")
@@ -659,7 +679,7 @@ def test_key_files_are_parsed_and_invalid_input_is_not_echoed(server, sh):
 def test_a_change_is_shown_and_undone(sh):
     sh(CREATE)
     sh("record set www.example.com A 192.0.2.1 --ttl 60")
-    assert "this machine   http   +www.example.com. 60 IN A 192.0.2.1" in sh("zone log example.com").stdout
+    assert "this machine\thttp\t+www.example.com. 60 IN A 192.0.2.1" in sh("zone log example.com").stdout
     sh("zone undo example.com", 1, "add --yes")
     sh("zone undo example.com 9", 3, "has no change with serial 9")
     assert "1 to remove" in sh("zone undo example.com --dry-run").stdout

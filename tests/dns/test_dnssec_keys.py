@@ -153,3 +153,13 @@ async def test_parent_may_already_have_ds_of_imported_keys(world):
     await world.create()
     world.replace_keys("csk")
     assert "already, leave it there. If not, add it on 20" in (await world.secure()).next
+
+
+async def test_status_reports_a_rollover_right_after_a_move(world):
+    await world.create()
+    world.replace_keys("ksk", "zsk")
+    await world.secure()
+    message = (await world.roll_over("zsk")).next
+    assert message.startswith("A ZSK rollover has begun.")
+    assert "The new key starts signing on 20" in message
+    assert "If the parent zone has the DS record" in message

@@ -74,7 +74,7 @@ def test_config_check(request, machine):
     (machine.home / "aspen.toml").write_text(first_toml_block("reference/configuration.md"))
     shown = machine.run(only_block(request))
     assert "The configuration is valid." in shown
-    assert re.search(r"data_dir +/var/lib/aspen +aspen.toml", shown)
+    assert re.search(r"data_dir\t/var/lib/aspen\taspen.toml", shown)
 
 
 def test_standalone_nat_relay(request, machine):
