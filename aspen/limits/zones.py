@@ -83,6 +83,10 @@ ALIASES: Final = 1_000
 # Address updates for the aliases of a zone are batched into commands of about this many changes.
 ALIAS_CHANGES: Final = 1_000
 
+# An ALIAS copies at most this many addresses of each type from a service. By default, a BIND secondary
+# rejects a whole zone that has a larger RRset.
+ALIAS_SERVICE_ADDRESSES: Final = 100
+
 # The leader resolves all ALIAS targets at this interval.
 ALIAS_CHECK_MS: Final = 1_000
 

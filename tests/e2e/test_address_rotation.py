@@ -88,7 +88,7 @@ def test_secondary_zone_keeps_rotating_after_a_transfer(node, tmp_path):
     with Knot(tmp_path, key=False, notified=[node.dns_port]) as primary:
         primary.publish(1, RECORDS)
         primary.wait_serial(1)
-        node.cli_json("zone", "secondary", ZONE, primary.address)
+        node.cli_json("zone", "secondary", ZONE, "--primary", primary.address)
         node.cli_json("zone", "configure", ZONE, "--rotate-addresses")
         primary.publish(2, [*RECORDS, "new A 192.0.2.9"])
         wait_until(lambda: node.dig(f"new.{ZONE}", "A").answer, "the change has arrived")
@@ -98,5 +98,5 @@ def test_secondary_zone_keeps_rotating_after_a_transfer(node, tmp_path):
 def test_undoing_a_deletion_restores_the_setting(node):
     create(node, "deleted.example", "--rotate-addresses")
     node.cli_json("zone", "delete", "deleted.example")
-    node.cli_json("zone", "undo", "deleted.example")
+    node.cli_json("zone", "undo", "deleted.example", "--yes")
     assert node.cli_json("zone", "show", "deleted.example")["settings"]["rotate_addresses"] is True

@@ -215,4 +215,8 @@ def _target_addresses(view: View, alias: Alias, rrtype: int) -> RRset | None:
     if not rrsets:
         return RRset(0, ())
     ttl = min(alias.ttl, *(records.ttl for records in resolution.answer))
-    return make_rrset(rrtype, ttl, (rdata for records in rrsets for rdata in records.rdatas))
+    addresses = make_rrset(rrtype, ttl, (rdata for records in rrsets for rdata in records.rdatas))
+    if resolution.service_type:
+        # The addresses are sorted, so the choice doesn't change with the rotation.
+        return RRset(ttl, addresses.rdatas[: limits.ALIAS_SERVICE_ADDRESSES])
+    return addresses
