@@ -203,6 +203,7 @@ def test_tries_limits_the_queries():
         ("a.test +trace", "+trace: `aspen dig` doesn't support this"),
         ("a.test +nocrypto", "doesn't support this"),
         ("a.test +yaml", "use --json"),
+        ("a.test +short --json", "remove +short"),
         ("a.test +shrot", "no such query option"),
         ("a.test +t", "could mean"),
         ("a.test +short=1", "takes no value"),

@@ -58,7 +58,7 @@ def dig(
     Output:     +short +all +comments +question +answer +authority +additional
                 +stats +ttlid +class +split=N
 
-    Like dig, +tls and +https verify the certificate only with +tls-ca or +tls-hostname.
+    As in dig, a TLS certificate is verified only if one of the +tls-… options asks for it.
 
     Unlike dig, exits 3 if the name or type does not exist, and 1 if the server returns an error such as
     REFUSED.
@@ -67,6 +67,8 @@ def dig(
 
     words = [word for word in (name, rrtype, *(others or ())) if word is not None]
     options = QueryOptions(word for word in words if word.startswith("+"))
+    if nodes.as_json and options.output_words:
+        raise InputError(f"--json prints the whole response: remove {' '.join(options.output_words)}")
     if tcp:
         options.enabled.add("tcp")
     if short:

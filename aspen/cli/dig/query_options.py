@@ -22,6 +22,7 @@ _UINT16_MAX: Final = 65_535
 
 _DISPLAY_PARTS: Final = ("comments", "question", "answer", "authority", "additional", "stats")
 """The parts of the output, which `+all` and `+noall` set together."""
+_OUTPUT_OPTIONS: Final = (*_DISPLAY_PARTS, "all", "short", "split", "ttlid", "class")
 _DEFAULT_ON: Final = (
     *("comments", "question", "answer", "authority", "additional", "ttlid", "class"),
     *("recurse", "adflag", "edns"),
@@ -83,6 +84,8 @@ class QueryOptions:
         self.tls_hostname: str | None = None
         self.has_dig_layout = False
         """Whether records are laid out exactly as by dig, for scripts that use `+short` or `+noall`."""
+        self.output_words: list[str] = []
+        """The given options that affect only the text output."""
         self._split_chars: int | None = None
         for word in words:
             try:
@@ -112,6 +115,8 @@ class QueryOptions:
         value = text if equals else None
         is_on = not keyword.lower().startswith("no")
         name = _full_name(keyword.lower().removeprefix("no"))
+        if name in _OUTPUT_OPTIONS:
+            self.output_words.append(word)
         if name in _ALWAYS_ON or name in _ALWAYS_OFF:
             if is_on != (name in _ALWAYS_ON):
                 raise InputError(f"`aspen dig` doesn't support this: {_ALTERNATIVES.get(name, 'use dig')}")

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from typing import Any, Final, NamedTuple
 
-from dns.edns import EDECode
 from dnslib import CLASS, QTYPE, RCODE, RR, DNSBuffer, DNSError, DNSHeader, DNSQuestion
 
 from aspen.dns.text.presentation import format_rdata, type_name
@@ -18,11 +17,7 @@ _ACRONYMS: Final = {
     **{word: word for word in ("DNSKEY", "DNSSEC", "DS", "NSEC", "NSEC3", "NXDOMAIN")},
     "RRSIGS": "RRSIGs",
 }
-_EXTENDED_ERROR_NAMES: Final = {
-    int(code): " ".join(_ACRONYMS.get(word, word.lower()) for word in code.name.split("_"))
-    for code in EDECode
-}
-"""The names in the registry of extended DNS errors (RFC 8914 §5.2). Other codes are printed as numbers."""
+"""The words that are not lower-cased in the name of an extended error."""
 _QUERY_TYPES: Final = {251: "IXFR", 252: "AXFR", 255: "ANY"}
 
 
@@ -115,11 +110,20 @@ def _format_extended_error(data: bytes) -> str:
     text = data[2:].decode("utf-8", "replace")
     code = int.from_bytes(data[:2], "big")
     note = f"extended error {code}"
-    if code in _EXTENDED_ERROR_NAMES:
-        note += f" ({_EXTENDED_ERROR_NAMES[code]})"
+    if name := _extended_error_name(code):
+        note += f" ({name})"
     if text:
         note += f": {text}"
     return note
+
+
+def _extended_error_name(code: int) -> str:
+    """Return the name of a code in IANA's registry (RFC 8914 §5.2), or an empty string."""
+    from dns.edns import EDECode  # Rarely needed, so imported on demand.
+
+    names = {int(known): known.name for known in EDECode}
+    words = names.get(code, "").split("_")
+    return " ".join(_ACRONYMS.get(word, word.lower()) for word in words)
 
 
 def _format_nsid(data: bytes) -> str:
