@@ -86,7 +86,8 @@ def test_production_guide(request, site):
     wait_until(lambda: client.block(look_up) == CLIENT, "the service is in DNS", 60, 0.2)
     check_access_is_limited(first, client, web_token)
 
-    wait_until(lambda: client.run("sh", "-c", query_up).stdout.count("=> 1 @") == 3, "three are up", 90, 0.5)
+    query = partial(client.run, "sh", "-c", query_up)
+    wait_for(lambda: query().stdout.count("=> 1 @") == 3, lambda: f"{query()}\n{client.journal()}")
     check_monitoring(first, client)
     in_namespace(client_host.namespace, partial(check_dashboard, operator_token))
     check_restore(nodes, restore)
