@@ -25,7 +25,7 @@ COMMANDS: Final = {
     "zone": "zone.commands:app",
     "record": "record:app",
     "dig": "dig.commands:dig",
-    "kv": "kv:app",
+    "kv": "kv.commands:app",
     "service": "service:app",
     "token": "token:app",
     "pkarr": "pkarr:app",

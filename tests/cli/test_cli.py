@@ -87,7 +87,7 @@ def test_scan_pagination(node):
     ):
         result = run(f"kv {words} --json")
         assert ([entry["key"] for entry in result["entries"]], result["more"]) == (keys.split(), more), words
-    assert "There are more" in run("kv scan")
+    aspen("kv", "scan", says="There are more")
 
 
 def test_cluster_status():

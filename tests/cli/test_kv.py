@@ -111,7 +111,7 @@ def test_scan_options(kv, monkeypatch):
     assert kv("get", "a", "--revision", str(every["revision"])).stdout == "A\n"
     monkeypatch.setattr("aspen.limits.TABLE_BATCH_ROWS", 2)  # long tables are printed in slices
     rows = [line.split() for line in kv("scan", "--all", "--limit", "1").stdout.splitlines()]
-    assert [row[0] for row in rows if len(row) == 3] == ["key", "b", "c", "key", "d"]
+    assert [row[0] for row in rows if len(row) == 3] == ["key", "b", "c", "d"]
     assert "deleted 3 keys" in kv("delete", "--prefix", "--all", "").stdout
 
 
@@ -200,6 +200,86 @@ def test_watch_streams_changes(kv):
     assert plain == [f"{first}  put     'w/a'  '1'", f"{first + 2}  delete  'w/a'"]
     shown = kv("watch", "--key", "w/a", "--from", str(first), "--count", "2", "--json").stdout.splitlines()
     assert [json.loads(line)["type"] for line in shown] == ["put", "delete"]
+
+
+@pytest.mark.parametrize("words", ["--prefix p/", "p/ --prefix", "p/ --prefix --json", "--prefix --json p/"])
+def test_prefix_is_a_flag_or_takes_a_value(kv, words):
+    first = kv.json("put", "p/a", "1")["revision"]
+    assert "p/a" in kv("watch", "--count", "1", "--rev", first, *words.split()).stdout
+    assert "p/a" in kv("scan", *words.split()).stdout
+
+
+def test_watch_accepts_a_key_after_dashes(kv):
+    kv("put", "--", "-k", "1")
+    assert "'-k'" in kv("watch", "--initial", "--count", "1", "--", "-k").stdout
+
+
+def test_aliases_of_other_tools_work(kv):
+    for delete in ("del", "rm"):
+        revision = kv.json("set", "k", "v")["revision"]
+        assert kv("list", "--keys-only").stdout == "k\n"
+        kv(delete, "k")
+        assert kv("get", "k", "--print-value-only", "--rev", revision).stdout == "v\n"
+    lease = kv("lease", "grant", "1m").stdout.strip()
+    kv("lease", "keep-alive", "--once", lease)
+    assert "TTL 60 s" in kv("lease", "timetolive", lease).stdout
+    kv("lease", "revoke", lease)
+
+
+@pytest.mark.parametrize(
+    ("words", "hint"),
+    [
+        ("get --prefix app/", "aspen kv scan PREFIX"),
+        ("get -recurse app/", "aspen kv scan PREFIX"),
+        ("get -keys app/", "--keys-only"),
+        ("get a z", "scan --start KEY --end KEY"),
+        ("get k -w json", "--json"),
+        ("put k", "aspen kv put KEY -"),
+        ("put -cas -modify-index=3 k v", "--if-revision"),
+        ("put -acquire -session=1 k", "aspen kv lock"),
+        ("del -recurse app/", "Use --prefix"),
+        ("del a z", "--prefix PREFIX"),
+        ("list -recurse", "always lists all keys"),
+        ("export app/", "export --prefix"),
+        ("import @keys.json", "without @"),
+        ("elect name", "aspen kv lock"),
+        ("watch k reload", "KEY -- COMMAND"),
+        ("watch -- echo changed", "--prefix ''"),
+        ("watch -type=key -key=k", "aspen kv watch KEY"),
+        ("watch k --keep-going", "need a command"),
+        ("watch k --initial --from 1", "can't be used with --from"),
+        ("lock -- true", "Missing NAME"),
+        ("lock name --", "Missing COMMAND"),
+        ("lock -n 3 name true", "no semaphores"),
+    ],
+)
+def test_other_spellings_get_a_hint(kv, words, hint):
+    kv(*words.split(), code=Exit.USAGE, says=hint)
+
+
+def test_missing_program_is_reported_before_waiting(kv, closed):
+    kv("lock", "name", "--addr", closed, "--", "make && make install", code=127, says="sh -c")
+    kv("watch", "key", "--addr", closed, "--", __file__, code=126, says="not an executable")
+
+
+def test_released_meanings_are_kept_with_a_warning(kv, tmp_path):
+    kv("put", "app", "@app.json", says="KEY - < FILE")
+    kv("get", "app", "-o", "json", says="use --json")
+    assert (tmp_path / "json").read_text() == "@app.json"
+    kv("export", "app", says="export --prefix")
+
+
+def test_get_ends_with_one_newline(kv):
+    kv("put", "k", "line\n")
+    assert kv("get", "k").stdout == "line\n"
+
+
+def test_piped_scan_has_only_complete_data(kv):
+    revision = kv.json("put", "a", "x" * 500)["revision"]
+    kv("put", "b\nc", "")
+    assert kv("scan", "--keys-only").stdout == "a\nb\\nc\n"
+    first_page = kv("scan", "--limit", "1", says="There are more keys")
+    assert first_page.stdout == f"key\tvalue\trevision\na\t{'x' * 500}\t{revision}\n"
 
 
 def test_prefix_delete_rejects_a_precondition(kv):

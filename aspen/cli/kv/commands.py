@@ -1,174 +1,63 @@
-"""`aspen kv`: commands for the replicated key-value store. Keys and values are byte strings.
-
-`export` and `import` use JSON Lines, with one key per line: `{"key": "a", "value": "1"}`. Binary data goes in
-`key_base64` and `value_base64`. The optional `ttl` is the number of seconds until the key expires.
-"""
+"""`aspen kv`: commands for the replicated key-value store. Keys and values are byte strings."""
 
 from __future__ import annotations
 
-import base64
 import json
 import math
 import os
 import sys
 import time
-from collections.abc import AsyncIterator, Iterator
+from collections.abc import AsyncIterator, Iterator, Sequence
 from contextlib import AbstractContextManager, nullcontext
-from itertools import islice
 from typing import IO, TYPE_CHECKING, Annotated, Any, Final
 
 from aspen import limits
 from aspen.cli.command import Group, argument, option
-from aspen.cli.common import Consistency, JsonList, Nodes, json_text, open_output, print_json, progress
+from aspen.cli.common import Consistency, JsonList, Nodes, open_output, print_json, progress, warn
+from aspen.cli.durations import duration
 from aspen.cli.failures import Exit
+from aspen.cli.kv.arguments import (
+    DeleteCommand,
+    GetCommand,
+    LockCommand,
+    PutCommand,
+    ScanCommand,
+    WatchCommand,
+)
+from aspen.cli.kv.formats import bytes_to_json, entry_json, json_to_bytes, read_batches
 from aspen.cli.table import print_table, printable, text_or_escaped, truncate
 from aspen.errors import InputError
 
 if TYPE_CHECKING:
     from aspen.client.calls import KvCalls
-    from aspen.operations.kv_types import Change, Changes, KvEntry, LeaseInfo
+    from aspen.operations.kv_types import KvEntry, LeaseInfo
 
 _MAX_TTL_S: Final = 365 * 86_400
 _RENEWALS_PER_TTL: Final = 3
+_MAX_LOCK_NAME_BYTES: Final = limits.KV_KEY_BYTES - len("/0123456789abcdef")
+"""The key of a lock is its name, a slash and a lease ID in hexadecimal."""
+_OUTPUT_FORMATS: Final = frozenset(
+    {"json", "yaml", "table", "simple", "fields", "protobuf", "text", "raw", "wide"}
+)
+"""In other tools, -o takes one of these formats instead of a file."""
 
 
 def input_bytes(text: str) -> bytes:
     """Return the argument as bytes. `-` reads standard input."""
-    return sys.stdin.buffer.read(limits.KV_VALUE_BYTES + 1) if text == "-" else os.fsencode(text)
-
-
-def bytes_to_json(name: str, data: bytes) -> dict[str, str | None]:
-    """Return two JSON fields for `data`: `name` as text (null unless it is UTF-8), and `<name>_base64`."""
-    try:
-        text: str | None = data.decode()
-    except UnicodeDecodeError:
-        text = None
-    return {name: text, f"{name}_base64": base64.b64encode(data).decode()}
-
-
-def entry_json(entry: KvEntry | Change) -> dict[str, Any]:
-    from msgspec.structs import asdict
-
-    metadata = asdict(entry)
-    del metadata["key"], metadata["value"]
-    return {**bytes_to_json("key", entry.key), **bytes_to_json("value", entry.value), **metadata}
-
-
-def json_to_bytes(item: dict[str, Any], name: str) -> bytes:
-    """Read bytes from the field `name` or `<name>_base64`. Raises `InputError` if both exist and differ."""
-    text = item.get(name)
-    encoded = item.get(f"{name}_base64")
-    if encoded is None:
-        if name not in item:
-            raise InputError(f"missing field: {name} or {name}_base64")
-        return _encode_text(text, name)
-    try:
-        data = base64.b64decode(encoded, validate=True)
-    except (TypeError, ValueError):
-        raise InputError(f"{name}_base64 is not base64: {truncate(repr(encoded))}") from None
-    if text is not None and _encode_text(text, name) != data:
-        raise InputError(f"{name} and {name}_base64 differ: remove the wrong one")
-    return data
-
-
-def _encode_text(text: Any, name: str) -> bytes:
-    try:
-        return str.encode(text)
-    except (TypeError, UnicodeEncodeError):
-        raise InputError(f"{name} is not text: {truncate(repr(text))}") from None
-
-
-# --- the import and export format ---------------------------------------------------------------
-
-_FIELDS: Final = frozenset({"key", "key_base64", "value", "value_base64", "ttl"})
-_IGNORED_FIELDS: Final = frozenset(
-    {"create_revision", "mod_revision", "version", "lease", "type", "revision"}
-)
-"""The --json output of `get`, `scan` and `watch` has these extra fields. They are ignored, so that such
-output can be imported."""
-
-_FORMAT_HINT: Final = (
-    'expected one key per line, as in {"key": "a", "value": "1"}, or with key_base64 and value_base64, and '
-    "an optional ttl (to migrate from Consul or etcd, see docs/how-to/migrate.md)"
-)
-
-
-def read_batches(source: IO[bytes]) -> Iterator[tuple[dict[bytes, bytes], int, int]]:
-    """Split an import file into batches that each fit into one write and share a TTL.
-
-    Yields the pairs, their TTL in milliseconds, and the number of input bytes consumed. Raises an
-    `InputError` that includes the line number.
-    """
-    pairs: dict[bytes, bytes] = {}
-    batch_bytes = 0
-    consumed_bytes = 0
-    batch_ttl_ms = 0
-    # Limit each read, so that an overlong line is detected without loading all of it.
-    lines = iter(lambda: source.readline(limits.KV_JSON_BYTES + 1), b"")
-    for number, line in enumerate(lines, 1):
-        consumed_bytes += len(line)
-        if not line.strip():
-            continue
-        try:
-            key, value, ttl_ms = _parse_line(line)
-        except InputError as error:
-            raise InputError(f"line {number}: {error}") from None
-        is_full = (
-            len(pairs) == limits.KV_BATCH_KEYS or batch_bytes + len(key) + len(value) > limits.KV_IMPORT_BYTES
+    if text == "-":
+        return sys.stdin.buffer.read(limits.KV_VALUE_BYTES + 1)
+    if text.startswith("@") and len(text) > 1:  # Consul reads a file in this case.
+        warn(
+            f"the value is the text {truncate(text)!r}, not the contents of a file. "
+            "To store a file, pass - as the value: `aspen kv put KEY - < FILE`."
         )
-        if pairs and (is_full or ttl_ms != batch_ttl_ms):
-            # The current line belongs to the next batch, and so do its bytes.
-            yield pairs, batch_ttl_ms, consumed_bytes - len(line)
-            pairs = {}
-            batch_bytes = 0
-            consumed_bytes = len(line)
-        pairs[key] = value
-        batch_ttl_ms = ttl_ms
-        batch_bytes += len(key) + len(value)
-    if pairs:
-        yield pairs, batch_ttl_ms, consumed_bytes
+    return os.fsencode(text)
 
 
-def _parse_line(line: bytes) -> tuple[bytes, bytes, int]:
-    """Parse a line into its key, value and TTL in milliseconds. Raises `InputError`."""
-    if len(line) > limits.KV_JSON_BYTES:
-        raise InputError(f"longer than {limits.KV_JSON_BYTES} bytes")
-    try:
-        item = json.loads(line)
-    except RecursionError:
-        raise InputError("nested too deeply") from None
-    except UnicodeDecodeError:
-        raise InputError("not UTF-8 text: save it as UTF-8, or run iconv -f UTF-16 -t UTF-8") from None
-    except json.JSONDecodeError as error:
-        raise InputError(f"not JSON: {error.msg} at column {error.colno}; {_FORMAT_HINT}") from None
-    except ValueError as error:
-        raise InputError(str(error)) from None
-    if not isinstance(item, dict):
-        raise InputError(f"not an object; {_FORMAT_HINT}")
-    # An unknown field may indicate a Consul or etcd export. Their `value` is base64 and would be imported
-    # undecoded, so reject the line. The extra fields of Aspen's own output are allowed only together with
-    # `key_base64`, which that output always has.
-    allowed = (_FIELDS | _IGNORED_FIELDS) if "key_base64" in item else _FIELDS
-    if unknown := sorted(item.keys() - allowed):
-        raise InputError(f"unknown field {truncate(unknown[0])!r}; {_FORMAT_HINT}")
-    if item.get("lease"):
-        raise InputError("leases can't be imported: replace lease with ttl, in seconds")
-    return json_to_bytes(item, "key"), json_to_bytes(item, "value"), _ttl_ms(item.get("ttl", 0))
-
-
-def _ttl_ms(ttl_s: Any) -> int:
-    """Convert the `ttl` field to milliseconds. Raises `InputError` if it is invalid."""
-    if isinstance(ttl_s, int | float) and not isinstance(ttl_s, bool):
-        if ttl_s == 0:
-            return 0
-        if limits.LEASE_TTL_MIN_MS <= ttl_s * 1_000 <= limits.LEASE_TTL_MAX_MS:
-            return round(ttl_s * 1_000)
-    min_s = limits.LEASE_TTL_MIN_MS // 1_000
-    max_s = limits.LEASE_TTL_MAX_MS // 1_000
-    raise InputError(f"ttl must be {min_s} to {max_s} seconds, or 0 for no expiry")
-
-
-app = Group("Read and write the replicated key-value store.", aliases={"ls": ["scan"]})
+app = Group(
+    "Read and write the replicated key-value store.",
+    aliases={"del": ["delete"], "list": ["scan"], "ls": ["scan"], "rm": ["delete"], "set": ["put"]},
+)
 
 Key = Annotated[str, argument("KEY", "The key, up to 500 bytes.")]
 Value = Annotated[str, argument("VALUE|-", "The value, up to 1 MiB, or - for standard input.")]
@@ -186,7 +75,7 @@ IfRevision = Annotated[
 ]
 
 
-@app.command()
+@app.command(cls=GetCommand)
 async def get(
     nodes: Nodes,
     key: Key,
@@ -194,22 +83,33 @@ async def get(
         str | None,
         option("--output -o FILE", "Write the raw value to FILE, or to standard output if FILE is -."),
     ] = None,
-    revision: Annotated[int | None, option("N", "Read the value as of revision N.", min=0)] = None,
+    revision: Annotated[
+        int | None, option("--revision --rev N", "Read the value as of revision N.", min=0)
+    ] = None,
+    _value_only: Annotated[bool, option("--print-value-only", hidden=True)] = False,  # etcdctl needs this.
     consistency: Consistency = "consistent",
 ) -> None:
-    """Print the value of KEY. Exits 3 if the key does not exist."""
+    """Print the value of KEY. Exits 3 if the key does not exist.
+
+    A newline is added unless the value ends with one. For the exact bytes, use `-o -`.
+    """
     entry = await nodes.kv.kv_get(os.fsencode(key), consistency, revision=revision)
+    if output in _OUTPUT_FORMATS:
+        warn(
+            f"-o names a file, so the value is written to ./{output}. "
+            "For JSON, use --json. For the raw value, use `-o -`."
+        )
     if output is not None:
         with open_output(output) as out:
             out.write(entry.value)
     elif nodes.as_json:
         print_json(entry_json(entry))
     else:
-        sys.stdout.buffer.write(entry.value + b"\n")
+        sys.stdout.buffer.write(entry.value.removesuffix(b"\n") + b"\n")
         sys.stdout.buffer.flush()
 
 
-@app.command()
+@app.command(cls=PutCommand)
 async def put(
     nodes: Nodes,
     key: Key,
@@ -220,10 +120,9 @@ async def put(
     ttl: Annotated[
         float,
         option(
-            "SECONDS",
+            "DURATION",
             "Delete the key after this time, unless it is set again. 0 means no expiry.",
-            min=0,
-            max=_MAX_TTL_S,
+            parser=duration(maximum=_MAX_TTL_S),
         ),
     ] = 0,
     if_revision: IfRevision = None,
@@ -274,7 +173,7 @@ async def incr(
     _show_write(nodes, key, str(result.value), value=result.value, revision=result.revision)
 
 
-@app.command()
+@app.command(cls=DeleteCommand)
 async def delete(
     nodes: Nodes,
     key: Annotated[str, argument("KEY", "The key, or with --prefix the key prefix.")],
@@ -307,7 +206,7 @@ def _show_write(nodes: Nodes, key: str, text: str, **metadata: int) -> None:
     nodes.show({**bytes_to_json("key", os.fsencode(key)), **metadata}, text)
 
 
-@app.command()
+@app.command(cls=ScanCommand)
 async def scan(
     nodes: Nodes,
     prefix_argument: Annotated[str, argument("PREFIX", "List only keys with this prefix.")] = "",
@@ -322,12 +221,17 @@ async def scan(
     keys_only: Annotated[bool, option("--keys-only", "Omit the values.")] = False,
     count: Annotated[bool, option("--count", "Print only the number of keys.")] = False,
     descending: Annotated[bool, option("--desc", "Sort in descending order.")] = False,
-    revision: Annotated[int | None, option("N", "Read the keys as of revision N.", min=0)] = None,
+    revision: Annotated[
+        int | None, option("--revision --rev N", "Read the keys as of revision N.", min=0)
+    ] = None,
     consistency: Consistency = "consistent",
 ) -> None:
-    """List keys and their values, sorted by key."""
+    """List keys and their values, sorted by key.
+
+    In a pipe, each key is one line with tabs between the columns, and --keys-only prints nothing but keys.
+    """
     document = JsonList("entries")
-    rows: list[tuple[str, str, str]] = []
+    table = _KeyTable(keys_only=keys_only)
     total = 0
     page_size = None if count else limit
     page = await nodes.kv.kv_scan(
@@ -347,30 +251,53 @@ async def scan(
         if nodes.as_json and not count:
             document.add(map(entry_json, page.entries))
         else:
-            rows.extend(map(_row, page.entries))
+            table.add(page.entries)
         wants_all_pages = all_keys or count
         has_next_page = page.more and page.cursor
         if not (wants_all_pages and has_next_page):
             break
-        if len(rows) >= limits.TABLE_BATCH_ROWS:  # Start printing before the scan is complete.
-            print_table(None, _COLUMNS, rows)
-            rows.clear()
         page = await nodes.kv.kv_scan(cursor=page.cursor, limit=page_size, consistency=consistency)
     if count:
         nodes.show({"count": total, "revision": page.revision}, total)
     elif nodes.as_json:
         document.end(more=page.more, revision=page.revision)
     else:
-        print_table(None, _COLUMNS, rows)
+        table.flush()
         if page.more:
-            print("There are more keys. Use --all to list them all, or page with --limit and --after.")
+            sys.stdout.flush()
+            nodes.note("There are more keys. Use --all to list them all, or page with --limit and --after.")
 
 
 _COLUMNS: Final = ("key", "value", "revision")
 
 
-def _row(entry: KvEntry) -> tuple[str, str, str]:
-    return text_or_escaped(entry.key), truncate(text_or_escaped(entry.value)), str(entry.mod_revision)
+class _KeyTable:
+    """Prints the entries of a scan in batches, so that output starts before the scan is complete."""
+
+    def __init__(self, *, keys_only: bool) -> None:
+        self._keys_only = keys_only
+        self._is_terminal = sys.stdout.isatty()
+        self._entries: list[KvEntry] = []
+        self._has_printed = False
+
+    def add(self, entries: Sequence[KvEntry]) -> None:
+        self._entries += entries
+        buffered_bytes = sum(len(entry.value) for entry in self._entries)
+        if len(self._entries) >= limits.TABLE_BATCH_ROWS or buffered_bytes >= limits.KV_SCAN_BYTES:
+            self.flush()
+
+    def flush(self) -> None:
+        if self._keys_only:
+            sys.stdout.writelines(f"{printable(text_or_escaped(entry.key))}\n" for entry in self._entries)
+        elif self._entries or not self._has_printed:
+            print_table(None, _COLUMNS, [*map(self._row, self._entries)], header=not self._has_printed)
+        self._entries.clear()
+        self._has_printed = True
+
+    def _row(self, entry: KvEntry) -> tuple[str, str, str]:
+        value = text_or_escaped(entry.value)
+        shown_value = truncate(value) if self._is_terminal else value
+        return text_or_escaped(entry.key), shown_value, str(entry.mod_revision)
 
 
 File = Annotated[str, argument("FILE|-", "A JSON Lines file, or - for standard input or output.")]
@@ -450,40 +377,106 @@ def _parse_txn_items(field: str, items: object) -> Iterator[dict[str, Any]]:
         yield parsed
 
 
-@app.command()
+@app.command(cls=WatchCommand, example="aspen kv watch app/config --initial -- ./reload.sh")
 def watch(
     nodes: Nodes,
     key_argument: Annotated[str | None, argument("KEY", "Watch only this key.")] = None,
-    prefix: Annotated[str, option(help="Watch only keys with this prefix.")] = "",
+    command: Annotated[list[str] | None, argument("[-- COMMAND...]", "Run this for each change.")] = None,
+    prefix: Annotated[
+        str, option(help="Watch only keys with this prefix. Without a value, KEY is the prefix.")
+    ] = "",
+    key_is_prefix: Annotated[bool, option("--key-is-prefix", hidden=True)] = False,
     key: Annotated[str | None, option("KEY", "Same as the KEY argument.")] = None,
-    start: Annotated[int | None, option("--from N", "Start at revision N instead of now.", min=0)] = None,
+    start: Annotated[
+        int | None, option("--from --rev N", "Start at revision N instead of now.", min=0)
+    ] = None,
+    initial: Annotated[
+        bool, option("--initial", "Start with the current value of each key, as if it had just been set.")
+    ] = False,
     count: Annotated[int | None, option(help="Exit after this many changes.", min=1)] = None,
+    timeout: Annotated[
+        float | None,
+        option(
+            "DURATION",
+            "Stop COMMAND if it runs for longer than this. That counts as a failure, with exit code 124.",
+            parser=duration(minimum=0.001, maximum=_MAX_TTL_S),
+        ),
+    ] = None,
+    keep_going: Annotated[
+        bool, option("--keep-going", "If COMMAND fails, continue with the next change instead of exiting.")
+    ] = False,
 ) -> None:
-    """Watch keys and print each change as it happens.
+    """Watch keys, and print each change or run COMMAND for it.
 
     Each change is one line, or one JSON document with --json. If --addr lists several nodes, the watch fails
     over between them.
+
+    COMMAND runs once for each change, in order, and without a shell. It gets the value on standard input,
+    and the variables ASPEN_WATCH_KEY, ASPEN_WATCH_EVENT (put or delete) and ASPEN_WATCH_REVISION. If it
+    fails, the watch ends with its exit code.
     """
-    from aspen.client import SyncClient
+    from aspen.cli.kv.watch import ChangeHandler, Watch, print_changes
 
+    if initial and start is not None:
+        raise InputError("--initial starts at the current revision, so it can't be used with --from")
+    if not command and (timeout is not None or keep_going):
+        raise InputError("--timeout and --keep-going need a command: aspen kv watch KEY -- COMMAND")
     name = key_argument if key is None else key
+    if key_is_prefix:
+        if name is None or prefix:
+            raise InputError("--prefix needs one prefix: aspen kv watch --prefix PREFIX")
+        prefix = name
+        name = None
+    elif name is not None and prefix:
+        warn(f"watching only the key {name!r}. To watch a prefix, use `aspen kv watch --prefix PREFIX`.")
+        prefix = ""
     key_bytes = None if name is None else os.fsencode(name)
-    with SyncClient(nodes.addrs, token=nodes.token) as client:
-        watch = client.kv_watch(os.fsencode(prefix), key=key_bytes, start=start)
-        lines = (line for batch in watch for line in _change_lines(batch, nodes.as_json))
-        for line in islice(lines, count):
-            print(line, flush=True)
+    changes = Watch(nodes, os.fsencode(prefix), key_bytes, start, initial, count)
+    if command:
+        raise SystemExit(ChangeHandler(command, timeout_s=timeout, keep_going=keep_going).run(changes))
+    print_changes(changes)
 
 
-def _change_lines(batch: Changes, as_json: bool) -> Iterator[str]:
-    for change in batch.changes:
-        if as_json:
-            document = {"type": change.type, "revision": batch.revision}
-            document |= entry_json(change) if change.type == "put" else bytes_to_json("key", change.key)
-            yield json_text(document)
-        else:
-            value = f"  {truncate(text_or_escaped(change.value))!r}" if change.type == "put" else ""
-            yield f"{batch.revision}  {change.type:<6}  {text_or_escaped(change.key)!r}{value}"
+@app.command(cls=LockCommand, example="aspen kv lock backup --timeout 5m -- ./backup.sh")
+def lock(
+    nodes: Nodes,
+    name: Annotated[str, argument("NAME", "The name of the lock. Its keys are stored under NAME/.")],
+    command: Annotated[
+        list[str] | None, argument("[-- COMMAND...]", "Run this while holding the lock, without a shell.")
+    ] = None,
+    ttl: Annotated[
+        float,
+        option(
+            "DURATION",
+            "The TTL of the lock's lease. If the holder dies, the lock is released after this time.",
+            parser=duration(minimum=1, maximum=_MAX_TTL_S),
+        ),
+    ] = limits.LOCK_TTL_MS / 1_000,
+    timeout: Annotated[
+        float | None,
+        option(
+            "DURATION",
+            "Exit 6 if the lock can't be acquired within this time. [wait forever]",
+            parser=duration(maximum=_MAX_TTL_S),
+        ),
+    ] = None,
+    no_wait: Annotated[bool, option("--no-wait", "Exit 6 if the lock is held, like --timeout 0.")] = False,
+) -> None:
+    """Run COMMAND while holding a distributed lock, and exit with its exit code.
+
+    COMMAND gets the fencing token in ASPEN_LOCK_TOKEN, and signals are passed on to it. If the lock is lost
+    or its lease can't be renewed, the command's process group gets SIGTERM and then SIGKILL, and the exit
+    code is 5.
+
+    Without COMMAND, this prints the fencing token and holds the lock until it is interrupted.
+    """
+    from aspen.cli.kv.lock import LockHolder
+
+    if no_wait and timeout:
+        raise InputError("--no-wait can't be used with --timeout")
+    if not 0 < len(os.fsencode(name)) <= _MAX_LOCK_NAME_BYTES:
+        raise InputError(f"the name of a lock must be 1 to {_MAX_LOCK_NAME_BYTES} bytes long")
+    raise SystemExit(LockHolder(nodes, name, ttl, 0 if no_wait else timeout).run(command or ()))
 
 
 @app.command("import")
@@ -497,6 +490,8 @@ def import_(nodes: Nodes, file: File) -> None:
     {"key": "b", "value": "2", "ttl": 60}          expires after 60 seconds
     {"key_base64": "AA==", "value_base64": "/w=="} binary data
     """
+    if file.startswith("@") and not os.path.exists(file):
+        raise InputError(f"no such file: {file!r}. Name the file without @: `aspen kv import FILE`.")
 
     async def action(client: KvCalls) -> int:
         key_count = 0
@@ -523,8 +518,15 @@ def export(
     All keys are read at one revision. The export fails if that revision is compacted before it finishes. A
     key with a lease is exported with its remaining time in `ttl`, which `import` restores.
     """
+    # The argument of `consul kv export` is a prefix.
+    advice = "To export a prefix, use `aspen kv export --prefix PREFIX`."
+    if file.endswith("/"):
+        raise InputError(f"{file!r} is not the name of a file. {advice}")
 
     async def action(client: KvCalls) -> int:
+        may_be_prefix = file != "-" and not prefix and len(os.fsencode(file)) <= limits.KV_KEY_BYTES
+        if may_be_prefix and (await client.kv_scan(os.fsencode(file), limit=1, keys_only=True)).entries:
+            warn(f"exporting all keys to a file named {file!r}. {advice}")
         key_count = 0
         # The seconds left on each lease, by lease ID. They are fetched at the first key that has a lease.
         remaining_s: dict[int, int] = {}
@@ -557,7 +559,10 @@ def _open_input(file: str) -> AbstractContextManager[IO[bytes]]:
     return nullcontext(sys.stdin.buffer) if file == "-" else open(file, "rb")
 
 
-lease_app = Group("Manage leases. When a lease expires or is revoked, its keys are deleted.")
+lease_app = Group(
+    "Manage leases. When a lease expires or is revoked, its keys are deleted.",
+    aliases={"ls": ["list"], "timetolive": ["show"]},
+)
 app.add_group("lease", lease_app)
 
 LeaseId = Annotated[int, argument("LEASE", "The lease ID.", min=1)]
@@ -566,7 +571,9 @@ LeaseId = Annotated[int, argument("LEASE", "The lease ID.", min=1)]
 @lease_app.command()
 async def grant(
     nodes: Nodes,
-    ttl: Annotated[float, argument("SECONDS", "The TTL of the lease.", min=1, max=_MAX_TTL_S)],
+    ttl: Annotated[
+        float, argument("DURATION", "The TTL of the lease.", parser=duration(minimum=1, maximum=_MAX_TTL_S))
+    ],
     idempotency_key: IdempotencyKey = None,
 ) -> None:
     """Create a lease and print its ID."""
@@ -579,9 +586,16 @@ async def keep_alive(
     nodes: Nodes,
     lease: LeaseId,
     forever: Annotated[bool, option("--forever", "Keep renewing until interrupted.")] = False,
+    once: Annotated[bool, option("--once", "Renew the lease once and exit. This is the default.")] = False,
 ) -> None:
     """Renew a lease, resetting its TTL."""
+    if once and forever:
+        raise InputError("--once can't be used with --forever")
     renewed = await nodes.kv.lease_keep_alive(lease)
+    if not (once or forever) and sys.stderr.isatty():  # By default, etcdctl keeps renewing.
+        nodes.note(
+            "The lease is renewed only once. Add --forever to keep it alive, or --once to omit this note."
+        )
     while forever:
         interval_s = renewed.ttl_ms / (1_000 * _RENEWALS_PER_TTL)
         time.sleep(interval_s)  # noqa: ASYNC251  there is no event loop

@@ -1,0 +1,146 @@
+"""`aspen kv lock`: holds a `Lock` of the Python client, usually while a command runs.
+
+The command must have ended by the time the lease can expire. Each renewal therefore moves the job's deadline.
+As fractions of the TTL since the last successful renewal was sent, the schedule is:
+
+    0           1/3                        0.75        0.9        1
+    renewed     renew, with retries ...    SIGTERM     SIGKILL    the lease may expire
+"""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import sys
+import time
+from collections.abc import Sequence
+from contextlib import suppress
+from typing import Final
+
+from aspen import limits
+from aspen.base.tasks import Tasks
+from aspen.cli.common import Nodes, warn
+from aspen.cli.failures import Exit, ExitCodeError
+from aspen.cli.kv.job import Job, Supervisor, check_executable
+from aspen.client import Client, Lock, Session
+from aspen.client.services import process_label
+from aspen.errors import ClientError, ClientOutcomeUnknown, ClientUnavailable
+
+_MIN_LEASE_LEFT_AT_START: Final = 0.5
+"""The command starts only while this fraction of the TTL is left. Otherwise, it might be stopped at once."""
+
+
+class LockHolder:
+    """Acquires a lock, runs a command or waits for a signal, and releases the lock."""
+
+    def __init__(self, nodes: Nodes, name: str, ttl_s: float, timeout_s: float | None) -> None:
+        self._nodes = nodes
+        self._name = name
+        self._ttl_s = ttl_s
+        self._timeout_s = timeout_s
+        self._supervisor = Supervisor()
+        # Use the cluster client even for one address, because it retries during a leader election.
+        self._client = Client(nodes.addrs, token=nodes.token)
+        self._session = Session(self._client, round(ttl_s * 1_000))
+        self._lock = Lock(self._session, os.fsencode(name), process_label())
+        self._exit_code: int | None = None
+
+    def run(self, command: Sequence[str]) -> int:
+        """Return the exit code of the command. Without a command, hold the lock until interrupted."""
+        if command:
+            check_executable(command)
+        exit_code = self._supervisor.run(self._run(command))
+        # A signal that interrupts the release doesn't change the command's result.
+        return exit_code if self._exit_code is None else self._exit_code
+
+    async def _run(self, command: Sequence[str]) -> int:
+        async with self._client:
+            try:
+                await self._acquire()
+                self._exit_code = await (self._run_job(command) if command else self._hold())
+                return self._exit_code
+            finally:
+                await self._release()
+
+    async def _acquire(self) -> None:
+        session = self._session
+        try:
+            # This timeout also covers the grant. With 0, the requests have their usual timeouts.
+            async with asyncio.timeout(self._timeout_s or None):
+                await session.start()
+                await self._lock.acquire(timeout_ms=0 if self._timeout_s == 0 else None)
+            while session.expires_at - time.monotonic() < _MIN_LEASE_LEFT_AT_START * self._ttl_s:
+                await session.wait_renewed()
+        except TimeoutError:
+            if not session.lease:
+                reason = f"no node granted a lease within {self._timeout_s:g} s"
+                raise ClientUnavailable(0, "unreachable", reason) from None
+            waited = f" within {self._timeout_s:g} s" if self._timeout_s else ": another process holds it"
+            reason = f"could not acquire the lock {self._name!r}{waited}"
+            raise ExitCodeError(Exit.COMPARE_FAILED, reason, code="lock_held") from None
+        except ClientOutcomeUnknown as error:
+            # Whatever was written expires with the lease. What matters is that the command has not run.
+            raise ClientUnavailable(error.status, "unavailable", str(error)) from None
+
+    async def _hold(self) -> int:
+        lock = self._lock
+        key = os.fsdecode(lock.key or b"")
+        document = {"name": self._name, "key": key, "lease": self._session.lease, "token": lock.token}
+        self._nodes.show(document, lock.token)
+        sys.stdout.flush()
+        try:
+            await lock.wait_lost()
+        except asyncio.CancelledError:  # A signal is the normal way to release the lock.
+            return Exit.OK
+        raise self._lost_error(is_overdue=not self._session.valid)
+
+    async def _run_job(self, command: Sequence[str]) -> int:
+        variables = {
+            "ASPEN_LOCK_NAME": self._name,
+            "ASPEN_LOCK_TOKEN": str(self._lock.token),
+            "ASPEN_LOCK_KEY": os.fsdecode(self._lock.key or b""),
+            "ASPEN_LOCK_LEASE": str(self._session.lease),
+        }
+        grace_s = (limits.LOCK_KILL_FRACTION - limits.LOCK_TERMINATE_FRACTION) * self._ttl_s
+        async with Job(
+            self._supervisor, command, variables, grace_s=grace_s, deadline=self._deadline()
+        ) as job:
+            tasks = Tasks()
+            tasks.start(self._extend_deadline(job))
+            ended = tasks.start(job.wait())
+            lost = tasks.start(self._lock.wait_lost())
+            await asyncio.wait([ended, lost], return_when=asyncio.FIRST_COMPLETED)
+            is_overdue = job.is_overdue
+            await tasks.stop()
+        if is_overdue or ended.cancelled():
+            if not lost.cancelled():
+                lost.result()  # Raises the task's exception, if any.
+            raise self._lost_error(is_overdue=is_overdue, consequence=", and stopped the command")
+        return ended.result()
+
+    def _deadline(self) -> float:
+        return self._session.expires_at - (1 - limits.LOCK_TERMINATE_FRACTION) * self._ttl_s
+
+    async def _extend_deadline(self, job: Job) -> None:
+        with suppress(ClientUnavailable):  # The session was lost, which `Lock.wait_lost` reports.
+            while True:
+                job.set_deadline(self._deadline())
+                await self._session.wait_renewed()
+
+    def _lost_error(self, *, is_overdue: bool, consequence: str = "") -> ExitCodeError:
+        cause = "its lease could not be renewed in time" if is_overdue else "its key or lease was deleted"
+        reason = f"lost the lock {self._name!r}{consequence}: {cause}"
+        return ExitCodeError(Exit.OUTCOME_UNKNOWN, reason, code="lock_lost")
+
+    async def _release(self) -> None:
+        """Revoke the lease, which also deletes the lock's key."""
+        session = self._session
+        if not session.lease:
+            return
+        # There is little point in trying for longer than the lease lasts.
+        give_up_at = max(session.expires_at, time.monotonic() + limits.LOCK_RELEASE_MIN_MS / 1_000)
+        try:
+            async with asyncio.timeout_at(give_up_at):
+                await session.revoke()
+        except (ClientError, TimeoutError):
+            warn(f"could not revoke lease {session.lease}, so the lock stays queued or held until it expires")
