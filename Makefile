@@ -15,6 +15,7 @@
 #   make scripts         run Raft test scripts in etcd-raft's data-driven format (DIR=…)
 #   make docs            build the documentation site in build/docs; warnings are errors
 #   make pages           regenerate the reference pages, type stubs and Grafana dashboard
+#   make manifest        regenerate deploy/kubernetes/aspen.yaml from the Helm chart (needs helm)
 #   make fmt             format the code and apply automatic lint fixes
 #   make install         install Aspen as a systemd service, or stage it for a package (PREFIX=/usr/local DESTDIR=)
 #   make uninstall       remove what `make install` installed
@@ -30,7 +31,7 @@ PYTHON ?= $(shell for p in /usr/bin/python3 python3 python3.13 python3.12 python
 
 ARGS ?=
 
-.PHONY: run cluster test test-quick test-installed wheel lint lowest docs pages sim mutants faults soak bench scripts fmt clean venv install uninstall
+.PHONY: run cluster test test-quick test-installed wheel lint lowest docs pages manifest sim mutants faults soak bench scripts fmt clean venv install uninstall
 .DEFAULT_GOAL := run
 
 # ASPEN_DEV_MAKE tells `aspen dev` which target started it, so that its hints can suggest make commands.
@@ -88,6 +89,11 @@ docs: $(VENV)/.installed-docs
 pages: $(VENV)/.installed-test
 	$(BIN)/python scripts/pages.py
 	$(BIN)/python deploy/grafana/dashboard.py
+
+manifest:
+	@mkdir -p build
+	PATH="$$PATH:$(CURDIR)/build/clients/programs" scripts/manifest.sh >build/aspen.yaml
+	mv build/aspen.yaml deploy/kubernetes/aspen.yaml
 
 bench: export PYTHONSAFEPATH := 1
 bench: $(if $(SOURCE),$(VENV)/.installed-test,$(INSTALLED)/.installed)

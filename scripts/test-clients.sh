@@ -22,3 +22,9 @@ mkdir "$folder/programs"
 for program in ansible certbot dnsviz octodns-sync; do
   ln -s "../bin/$program" "$folder/programs/"
 done
+
+# Debian has no package for Helm. If it is missing, the chart's tests are skipped.
+if ! command -v helm >/dev/null && command -v micromamba >/dev/null; then
+  micromamba create --quiet --yes --prefix "$(realpath "$folder")/helm" --channel conda-forge kubernetes-helm
+  ln -s ../helm/bin/helm "$folder/programs/"
+fi

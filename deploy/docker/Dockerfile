@@ -22,10 +22,11 @@ COPY --from=build /usr/local/lib/aspen /usr/local/lib/aspen
 RUN ln -s /usr/local/lib/aspen/bin/aspen /usr/local/lib/aspen/bin/aspen-node /usr/local/bin/ \
     && groupadd --gid 10001 aspen \
     && useradd --uid 10001 --gid aspen --home-dir /var/lib/aspen --no-create-home --shell /usr/sbin/nologin aspen \
-    && install --directory --owner aspen --group aspen --mode 0700 /var/lib/aspen
+    && install --directory --owner aspen --group aspen --mode 0700 /var/lib/aspen /var/backups/aspen
 USER 10001:10001
 WORKDIR /var/lib/aspen
 # The admin routes are reachable only inside the container. Use `docker exec … aspen cluster status`.
+# To serve them to other machines, set ASPEN_ADMIN_TOKEN and an empty ASPEN_ADMIN_ADDR (docs/how-to/containers.md).
 ENV ASPEN_DATA_DIR=/var/lib/aspen \
     ASPEN_HOST=0.0.0.0 \
     ASPEN_HTTP_ADDR=0.0.0.0:8080 \
@@ -33,8 +34,8 @@ ENV ASPEN_DATA_DIR=/var/lib/aspen \
     ASPEN_LOG_FORMAT=json \
     ASPEN_ADDR=http://127.0.0.1:8081
 VOLUME /var/lib/aspen
-# DNS, cluster traffic and HTTP
-EXPOSE 5300/udp 5300/tcp 7300/udp 7300/tcp 8080/tcp
+# DNS, cluster traffic, HTTP and, if configured, HTTPS
+EXPOSE 5300/udp 5300/tcp 7300/udp 7300/tcp 8080/tcp 8443/tcp
 HEALTHCHECK --interval=30s --timeout=5s --start-period=60s --retries=3 \
     CMD ["python3", "-c", "import urllib.request; urllib.request.urlopen('http://127.0.0.1:8080/healthz', timeout=4)"]
 ENTRYPOINT ["aspen", "node", "run"]

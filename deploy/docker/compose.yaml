@@ -4,6 +4,7 @@
 #   docker compose exec aspen-1 aspen cluster status
 #   dig @127.0.0.1 -p 5301 version.bind CH TXT
 # Save the secret. It must stay the same when you recreate the containers.
+# Only this machine can reach the nodes. compose.production.yaml opens them to other machines.
 name: aspen
 
 x-node: &node

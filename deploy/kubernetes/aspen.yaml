@@ -1,82 +1,115 @@
-# A StatefulSet of three Aspen nodes, which discover each other through a headless Service and bootstrap a cluster.
-#   kubectl create secret generic aspen --from-literal=cookie="$(openssl rand -hex 32)"
-#   kubectl apply --filename aspen.yaml
-#   kubectl rollout status statefulset/aspen
-#   kubectl exec aspen-0 -- aspen cluster status
----
-apiVersion: v1
-kind: Service
-metadata:
-  name: aspen-peers
-  labels: {app.kubernetes.io/name: aspen}
-spec:
-  # The headless Service resolves to every pod. It includes unready pods, which must find each other to become ready.
-  clusterIP: None
-  publishNotReadyAddresses: true
-  selector: {app.kubernetes.io/name: aspen}
-  ports:
-    - {name: quic, port: 7300, targetPort: quic, protocol: UDP}
----
-apiVersion: v1
-kind: Service
-metadata:
-  name: aspen
-  labels: {app.kubernetes.io/name: aspen}
-spec:
-  selector: {app.kubernetes.io/name: aspen}
-  ports:
-    - {name: dns, port: 53, targetPort: dns, protocol: UDP}
-    - {name: dns-tcp, port: 53, targetPort: dns-tcp, protocol: TCP}
-    - {name: http, port: 80, targetPort: http, protocol: TCP}
+# Three Aspen nodes with a nightly backup, for the namespace `default`. Before you apply this file, create the Secrets
+# `aspen` and `aspen-tls` as described in docs/how-to/containers.md.
+#
+# `make manifest` generates this file from deploy/helm/aspen. To change it, change the chart.
 ---
 apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:
   name: aspen
-  labels: {app.kubernetes.io/name: aspen}
+  labels:
+    app.kubernetes.io/name: aspen
+    app.kubernetes.io/instance: "aspen"
 spec:
-  # A quorum requires two of the three members.
+  # Evict one pod at a time, so that the others keep their quorum.
   maxUnavailable: 1
   selector:
-    matchLabels: {app.kubernetes.io/name: aspen}
+    matchLabels:
+      app.kubernetes.io/name: aspen
+---
+apiVersion: v1
+kind: PersistentVolumeClaim
+metadata:
+  name: aspen-backup
+  labels:
+    app.kubernetes.io/name: aspen
+    app.kubernetes.io/instance: "aspen"
+  annotations:
+    helm.sh/resource-policy: keep
+spec:
+  accessModes: [ReadWriteOnce]
+  resources:
+    requests: {storage: 20Gi}
+---
+apiVersion: v1
+kind: Service
+metadata:
+  name: aspen-peers
+  labels:
+    app.kubernetes.io/name: aspen
+    app.kubernetes.io/instance: "aspen"
+    app.kubernetes.io/component: peers
+spec:
+  # The headless Service resolves to every pod. It includes unready pods, which must find each other to become ready.
+  clusterIP: None
+  publishNotReadyAddresses: true
+  selector:
+    app.kubernetes.io/name: aspen
+  ports:
+    - {name: quic, port: 7300, targetPort: quic, protocol: UDP}
+    - {name: https, port: 8443, targetPort: https, protocol: TCP}
+---
+apiVersion: v1
+kind: Service
+metadata:
+  name: aspen
+  labels:
+    app.kubernetes.io/name: aspen
+    app.kubernetes.io/instance: "aspen"
+spec:
+  type: ClusterIP
+  selector:
+    app.kubernetes.io/name: aspen
+  ports:
+    - {name: dns, port: 53, targetPort: dns, protocol: UDP}
+    - {name: dns-tcp, port: 53, targetPort: dns-tcp, protocol: TCP}
+    - {name: http, port: 80, targetPort: http, protocol: TCP}
+    - {name: https, port: 8443, targetPort: https, protocol: TCP}
 ---
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
   name: aspen
-  labels: {app.kubernetes.io/name: aspen}
+  labels:
+    app.kubernetes.io/name: aspen
+    app.kubernetes.io/instance: "aspen"
 spec:
   serviceName: aspen-peers
   replicas: 3
-  # Start all pods at once, because none becomes ready until the three have bootstrapped the cluster.
+  # Start all pods at once, because none becomes ready until they have bootstrapped the cluster together.
   podManagementPolicy: Parallel
   # A rolling update gives each pod time to catch up before it replaces the next one.
   minReadySeconds: 30
   updateStrategy: {type: RollingUpdate}
   selector:
-    matchLabels: {app.kubernetes.io/name: aspen}
+    matchLabels:
+      app.kubernetes.io/name: aspen
   template:
     metadata:
-      labels: {app.kubernetes.io/name: aspen}
+      labels:
+        app.kubernetes.io/instance: aspen
+        app.kubernetes.io/name: aspen
     spec:
-      # 15 seconds for the preStop hook, plus up to a minute for the node to shut down.
+      # The time for the preStop hook, plus up to a minute for the node to shut down.
       terminationGracePeriodSeconds: 75
       automountServiceAccountToken: false
       # Service links would inject variables such as ASPEN_PORT, which Aspen rejects as unknown settings.
       enableServiceLinks: false
       securityContext:
-        runAsNonRoot: true
-        runAsUser: 10001
-        runAsGroup: 10001
         fsGroup: 10001
         fsGroupChangePolicy: OnRootMismatch
-        seccompProfile: {type: RuntimeDefault}
+        runAsGroup: 10001
+        runAsNonRoot: true
+        runAsUser: 10001
+        seccompProfile:
+          type: RuntimeDefault
       affinity:
         podAntiAffinity:
           requiredDuringSchedulingIgnoredDuringExecution:
             - topologyKey: kubernetes.io/hostname
               labelSelector:
-                matchLabels: {app.kubernetes.io/name: aspen}
+                matchLabels:
+                  app.kubernetes.io/name: aspen
       containers:
         - name: aspen
           image: aspen:latest
@@ -84,7 +117,17 @@ spec:
             - name: ASPEN_CLUSTER_SECRET
               valueFrom:
                 secretKeyRef: {name: aspen, key: cookie}
+            - name: ASPEN_ADMIN_TOKEN
+              valueFrom:
+                secretKeyRef: {name: aspen, key: admin-token}
+            - {name: ASPEN_ADDR, value: "http://127.0.0.1:8080"}
+            - {name: ASPEN_ADMIN_ADDR, value: ""}
             - {name: ASPEN_AUTO_CLUSTER, value: "3"}
+            - {name: ASPEN_DNS_SERVER_HTTPS_CONFIG_CERT_FILE, value: "/etc/aspen/tls/tls.crt"}
+            - {name: ASPEN_DNS_SERVER_HTTPS_CONFIG_ENABLE_DOQ, value: "false"}
+            - {name: ASPEN_DNS_SERVER_HTTPS_CONFIG_ENABLE_DOT, value: "false"}
+            - {name: ASPEN_DNS_SERVER_HTTPS_CONFIG_KEY_FILE, value: "/etc/aspen/tls/tls.key"}
+            - {name: ASPEN_DNS_SERVER_QUERY_LOG_EVERY, value: "100"}
             - {name: ASPEN_IROH_BOOTSTRAP_NODES, value: "aspen-peers:7300"}
             - {name: ASPEN_IROH_ENABLE_MDNS, value: "false"}
           ports:
@@ -93,8 +136,8 @@ spec:
             - {name: quic, containerPort: 7300, protocol: UDP}
             - {name: raft, containerPort: 7300, protocol: TCP}
             - {name: http, containerPort: 8080, protocol: TCP}
-          # Keep serving while Kubernetes removes the terminating pod from its endpoints. Increase the delay if your
-          # load balancer checks its backends less often.
+            - {name: https, containerPort: 8443, protocol: TCP}
+          # Keep serving while Kubernetes removes the terminating pod from its endpoints.
           lifecycle:
             preStop: {exec: {command: [sleep, "15"]}}
           # A large store can take a while to open. The liveness probe starts only after this probe has passed.
@@ -113,17 +156,24 @@ spec:
             periodSeconds: 5
             timeoutSeconds: 3
           resources:
-            requests: {cpu: 250m, memory: 256Mi}
-            limits: {memory: 1Gi}
+            limits:
+              memory: 1Gi
+            requests:
+              cpu: 250m
+              memory: 256Mi
           securityContext:
             allowPrivilegeEscalation: false
+            capabilities:
+              drop:
+              - ALL
             readOnlyRootFilesystem: true
-            capabilities: {drop: [ALL]}
           volumeMounts:
             - {name: state, mountPath: /var/lib/aspen}
             - {name: tmp, mountPath: /tmp}
+            - {name: tls, mountPath: /etc/aspen/tls, readOnly: true}
       volumes:
         - {name: tmp, emptyDir: {medium: Memory, sizeLimit: 64Mi}}
+        - {name: tls, secret: {secretName: aspen-tls}}
   volumeClaimTemplates:
     - metadata:
         name: state
@@ -131,3 +181,77 @@ spec:
         accessModes: [ReadWriteOnce]
         resources:
           requests: {storage: 10Gi}
+---
+apiVersion: batch/v1
+kind: CronJob
+metadata:
+  name: aspen-backup
+  labels:
+    app.kubernetes.io/name: aspen
+    app.kubernetes.io/instance: "aspen"
+spec:
+  schedule: "0 3 * * *"
+  concurrencyPolicy: Forbid
+  jobTemplate:
+    spec:
+      backoffLimit: 3
+      activeDeadlineSeconds: 21600
+      template:
+        metadata:
+          # The name differs from the nodes', so that the Services don't select this pod.
+          labels:
+            app.kubernetes.io/name: aspen-backup
+            app.kubernetes.io/instance: "aspen"
+        spec:
+          restartPolicy: Never
+          automountServiceAccountToken: false
+          # Service links would inject variables such as ASPEN_PORT, which Aspen rejects as unknown settings.
+          enableServiceLinks: false
+          securityContext:
+            fsGroup: 10001
+            fsGroupChangePolicy: OnRootMismatch
+            runAsGroup: 10001
+            runAsNonRoot: true
+            runAsUser: 10001
+            seccompProfile:
+              type: RuntimeDefault
+          containers:
+            - name: backup
+              image: aspen:latest
+              workingDir: /var/backups/aspen
+              # Old backups are deleted only after a successful one.
+              command:
+                - sh
+                - -ec
+                - |
+                  aspen cluster backup "aspen-$(date --utc +%Y%m%dT%H%M%SZ).backup"
+                  find . -maxdepth 1 -name 'aspen-*Z.backup' -mtime "+$KEEP_DAYS" -print -delete
+              env:
+                - name: ASPEN_ADMIN_TOKEN
+                  valueFrom:
+                    secretKeyRef: {name: aspen, key: admin-token}
+                - {name: ASPEN_ADDR, value: "https://aspen.default.svc:8443"}
+                - {name: KEEP_DAYS, value: "14"}
+                - {name: SSL_CERT_FILE, value: /etc/aspen/tls/ca.crt}
+              resources:
+                limits:
+                  memory: 512Mi
+                requests:
+                  cpu: 100m
+                  memory: 128Mi
+              securityContext:
+                allowPrivilegeEscalation: false
+                capabilities:
+                  drop:
+                  - ALL
+                readOnlyRootFilesystem: true
+              volumeMounts:
+                - {name: backups, mountPath: /var/backups/aspen}
+                - {name: ca, mountPath: /etc/aspen/tls, readOnly: true}
+          volumes:
+            - name: backups
+              persistentVolumeClaim: {claimName: aspen-backup}
+            - name: ca
+              secret:
+                secretName: aspen-tls
+                items: [{key: tls.crt, path: ca.crt}]

@@ -1,13 +1,12 @@
 """Validates the Dockerfile, the Compose file and the StatefulSet against schemas and each other.
 
 No container engine is used. Instead, nodes are started as plain processes with the environment variables that
-their containers would have.
+their containers would have. tests/lab/test_docs_containers.py does this for the production setups.
 """
 
 import json
 import os
 import re
-import shlex
 import shutil
 import subprocess
 import sys
@@ -18,22 +17,19 @@ import yaml
 
 from aspen.config import DEFAULT_DNS_PORT, DEFAULT_QUIC_PORT
 from aspen.config.sources import NODE_DEFAULTS, load_config
-from tests.support import SUPPORT
 from tests.support.cli.documented import BIN, ROOT, blocks_for
 from tests.support.e2e.clients import http_request, sign
 from tests.support.e2e.cluster import NodeProcess
 from tests.support.e2e.forked import ASPEN
 from tests.support.e2e.ports import free_port
 from tests.support.e2e.processes import wait_until
+from tests.support.packaging.containers import DOCKERFILE, IMAGE, IMAGE_VARIABLES, INSTRUCTIONS, fake_engines
 
 SECRET = "0f5ac8d1e2b3a49687c5d4e3f2a1b0c9"
-DOCKERFILE = ROOT / "deploy/docker/Dockerfile"
 COMPOSE = ROOT / "deploy/docker/compose.yaml"
+COMPOSE_PRODUCTION = ROOT / "deploy/docker/compose.production.yaml"
 KUBERNETES = ROOT / "deploy/kubernetes/aspen.yaml"
 
-INSTRUCTIONS = re.findall(r"^([A-Z]+) (.*)", re.sub(r"\\\n\s*", " ", DOCKERFILE.read_text()), re.MULTILINE)
-IMAGE = dict(INSTRUCTIONS)
-IMAGE_VARIABLES = dict(part.split("=", 1) for part in shlex.split(IMAGE["ENV"]))
 SERVICES = yaml.safe_load(COMPOSE.read_text())["services"]
 COMPOSE_VARIABLES = [{**one["environment"], "ASPEN_CLUSTER_SECRET": SECRET} for one in SERVICES.values()]
 OBJECTS = list(yaml.safe_load_all(KUBERNETES.read_text()))
@@ -48,11 +44,12 @@ PORTS = {
     "quic": (DEFAULT_QUIC_PORT, "UDP"),
     "raft": (DEFAULT_QUIC_PORT, "TCP"),
     "http": (8080, "TCP"),
+    "https": (8443, "TCP"),
 }
 PROBES = {"startupProbe": "/healthz", "livenessProbe": "/healthz", "readinessProbe": "/readyz?for=dns"}
 LINTERS = {
     "hadolint": ["--failure-threshold", "info", DOCKERFILE],
-    "check-jsonschema": ["--builtin-schema", "vendor.compose-spec", COMPOSE],
+    "check-jsonschema": ["--builtin-schema", "vendor.compose-spec", COMPOSE, COMPOSE_PRODUCTION],
     "kubernetes-validate": ["--strict", KUBERNETES],  # also rejects unknown fields
 }
 
@@ -65,8 +62,10 @@ def test_lint_and_schemas(program):
     subprocess.run([BIN / program, *LINTERS[program]], check=True, timeout=120)
 
 
-@pytest.mark.parametrize("variables", [*COMPOSE_VARIABLES, POD_VARIABLES])
-def test_container_variables_form_a_valid_configuration(variables):
+@pytest.mark.parametrize(
+    ("variables", "admin_listen"), [(COMPOSE_VARIABLES[0], ("127.0.0.1", 8081)), (POD_VARIABLES, None)]
+)
+def test_container_variables_form_a_valid_configuration(variables, admin_listen):
     environment = IMAGE_VARIABLES | variables
     loaded = load_config(config_file=None, environment=environment, flags={}, defaults=NODE_DEFAULTS)
     loaded.validate()
@@ -76,7 +75,7 @@ def test_container_variables_form_a_valid_configuration(variables):
         3,
         "/var/lib/aspen",
     )
-    assert (config.http_listen, config.admin_listen) == (("0.0.0.0", 8080), ("127.0.0.1", 8081))
+    assert (config.http_listen, config.admin_listen) == (("0.0.0.0", 8080), admin_listen)
     assert config.iroh.bootstrap_nodes
 
 
@@ -93,8 +92,9 @@ def test_image_has_its_sources_and_runs_unprivileged():
 
 
 def test_kubernetes_names_and_ports_are_consistent():
-    labels = STATEFUL["template"]["metadata"]["labels"]
-    assert STATEFUL["selector"]["matchLabels"] == labels
+    labels = STATEFUL["selector"]["matchLabels"]
+    assert labels == {"app.kubernetes.io/name": "aspen"}  # It is immutable, so a change would break upgrades.
+    assert labels.items() <= STATEFUL["template"]["metadata"]["labels"].items()
     assert {port["name"]: (port["containerPort"], port["protocol"]) for port in CONTAINER["ports"]} == PORTS
     for name, path in PROBES.items():
         assert (CONTAINER[name]["httpGet"]["path"], CONTAINER[name]["httpGet"]["port"]) == (path, "http")
@@ -151,12 +151,12 @@ class ContainerNode(NodeProcess):
 
 
 def run_block(block: str, node: ContainerNode, state: Path) -> str:
-    """Run a block of docs/how-to/containers.md against the node, with fake `docker` and `kubectl`."""
+    """Run a block of docs/how-to/containers.md against the node, with a fake `docker`."""
     (published,) = (port.split(":")[1] for port in SERVICES["aspen-1"]["ports"] if "/udp" in port)
-    engines = shlex.join([sys.executable, str(SUPPORT / "packaging/engines.py")])
-    script = "".join(f'{name}() {{ {engines} {name} "$@"; }}\n' for name in ("docker", "kubectl"))
+    script = fake_engines(state)
+    (state / "exec/aspen-1").write_text('exec "$@"')
     script += block.replace(f"-p {published} ", f"-p {node.dns_port} ")
-    variables = {"PATH": f"{BIN}:{os.environ['PATH']}", "ENGINE_STATE": str(state), "ASPEN_ADDR": node.addr}
+    variables = {"PATH": f"{BIN}:{os.environ['PATH']}", "ASPEN_ADDR": node.addr}
     return subprocess.check_output(
         ["bash", "-euo", "pipefail", "-c", script], cwd=ROOT, env=variables, text=True
     )
@@ -185,7 +185,7 @@ def test_compose_variables_form_a_cluster(request, tmp_path):
     for port, code in ((nodes[0].public_port, 0), (free_port(), 1)):
         assert subprocess.call([sys.executable, "-c", check.replace(":8080", f":{port}")]) == code
     if shutil.which("dig") and shutil.which("openssl"):
-        blocks = blocks_for(request)["how-to/containers.md"]
-        shown = [run_block(block, nodes[0], tmp_path / "state") for block in blocks]
-        assert '"Aspen"' in shown[0]
-        assert [len(re.findall(r"\bvoter\b", each)) for each in shown] == [3, 3]  # docker, kubectl
+        (block,) = blocks_for(request)["how-to/containers.md"]
+        shown = run_block(block, nodes[0], tmp_path / "state")
+        assert '"Aspen"' in shown
+        assert len(re.findall(r"\bvoter\b", shown)) == 3

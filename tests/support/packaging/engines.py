@@ -1,35 +1,69 @@
-"""Fake `docker` and `kubectl` commands, run as `engines.py docker …`, for machines without the real ones.
+"""Fake `docker`, `kubectl` and `helm` commands, run as `engines.py docker …`.
 
 They accept only the commands and options used in docs/how-to/containers.md. Like the real tools, they fail on
-missing files, services, pods, images, required Compose variables and secrets. `exec` runs its command
-locally. The objects created so far are recorded in the file that `ENGINE_STATE` names.
+missing files, services, pods, images, required Compose variables and secrets. They start nothing, and only
+record what they were asked to create in the directory that `ENGINE_STATE` names:
+
+    created             a line for each image, container, pod and other object
+    objects.yaml        the Kubernetes objects; a later one replaces an earlier one of the same name
+    exec/NAME           written by the test: a script that runs its arguments in that container
+
+`helm` renders the chart with the real Helm, and then applies the result.
 """
 
+import base64
 import os
 import re
+import subprocess
 import sys
 from pathlib import Path
 
 import yaml
 
+from tests.support.packaging.containers import compose_services, kubernetes_objects
+
 STATE = Path(os.environ["ENGINE_STATE"])
 
 
 def record(what: str) -> None:
-    with STATE.open("a") as state:
-        print(what, file=state)
+    with (STATE / "created").open("a") as created:
+        print(what, file=created)
 
 
 def require(what: str) -> None:
-    assert what in STATE.read_text().splitlines(), f"there is no {what}"
+    assert what in (STATE / "created").read_text().splitlines(), f"there is no {what}"
 
 
 def services() -> dict[str, dict]:
-    """Return the services in ./compose.yaml, and check that its required variables are set."""
-    text = Path("compose.yaml").read_text()
-    for name in re.findall(r"\$\{(\w+):\?", text):
-        assert os.environ.get(name), f"required variable {name} is missing a value"
-    return yaml.safe_load(text)["services"]
+    return compose_services(Path.cwd(), os.environ)
+
+
+def execute(container: str, command: list[str]) -> None:
+    del os.environ["PYTHONPATH"]  # It would make `aspen` run the source instead of the installed wheel.
+    os.execvp("bash", ["bash", STATE / "exec" / container, *command])
+
+
+def apply(manifests: list[dict]) -> None:
+    with (STATE / "objects.yaml").open("a") as objects:
+        yaml.safe_dump_all(manifests, objects, explicit_start=True)
+    known = kubernetes_objects(STATE)
+    for manifest in manifests:
+        name = manifest["metadata"]["name"]
+        for secret in map(yaml.safe_load, re.findall(r"'secretKeyRef': (\{.*?\})", str(manifest))):
+            assert secret["key"] in known["Secret", secret["name"]]["data"], secret
+        record(f"{manifest['kind'].lower()}/{name}")
+        for number in range(manifest.get("spec", {}).get("replicas", 0)):
+            record(f"pod {name}-{number}")
+
+
+def create_secret(name: str, values: dict[str, str]) -> None:
+    data = {key: base64.b64encode(value.encode()).decode() for key, value in values.items()}
+    apply([{"kind": "Secret", "metadata": {"name": name}, "data": data}])
+
+
+def render(release: str, chart: str, options: list[str]) -> list[dict]:
+    command = ["helm", "template", release, chart, "--namespace", "default", *options]
+    return [manifest for manifest in yaml.safe_load_all(subprocess.check_output(command)) if manifest]
 
 
 match sys.argv[1:]:
@@ -40,24 +74,34 @@ match sys.argv[1:]:
     case ["docker", "compose", "up", "--wait"]:
         for name, service in services().items():
             require(f"image {service['image']}")
-            record(f"container {name}")
-    case ["docker", "compose", "exec", name, *command] if name in services():
+            if "profiles" not in service:
+                record(f"container {name}")
+    case ["docker", "compose", "exec", "-T", name, *command] | ["docker", "compose", "exec", name, *command]:
+        assert name in services(), name
         require(f"container {name}")
-        os.execvp(command[0], command)
-    case ["kubectl", "create", "secret", "generic", name, *literal]:
-        key = re.fullmatch(r"--from-literal[ =]([^=]+)=.+", " ".join(literal))[1]
-        record(f"secret {name} {key}")
+        execute(name, command)
+    case ["docker", "compose", "run", "--rm", name]:
+        execute(name, services()[name]["entrypoint"])
+    case ["kubectl", "create", "secret", "generic", name, *literals]:
+        pairs = (re.fullmatch(r"--from-literal=([^=]+)=(.+)", literal).groups() for literal in literals)
+        create_secret(name, dict(pairs))
+    case ["kubectl", "create", "secret", "tls", name, certificate, key]:
+        files = {"tls.crt": certificate.removeprefix("--cert="), "tls.key": key.removeprefix("--key=")}
+        create_secret(name, {key: Path(file).read_text() for key, file in files.items()})
+    case ["kubectl", "get", "secret", name, "--output", path]:
+        key = re.fullmatch(r"jsonpath=\{\.data\.((?:[\w-]|\\\.)+)\}", path)[1].replace("\\", "")
+        print(kubernetes_objects(STATE)["Secret", name]["data"][key], end="")
     case ["kubectl", "apply", "--filename", file]:
-        for manifest in yaml.safe_load_all(Path(file).read_text()):
-            for secret in re.findall(r"'secretKeyRef': (\{.*?\})", str(manifest)):
-                require("secret {name} {key}".format(**yaml.safe_load(secret)))
-            record(f"{manifest['kind'].lower()}/{manifest['metadata']['name']}")
-            for number in range(manifest["spec"].get("replicas", 0)):
-                record(f"pod {manifest['metadata']['name']}-{number}")
+        apply(list(yaml.safe_load_all(Path(file).read_text())))
     case ["kubectl", "rollout", "status", name]:
         require(name)
     case ["kubectl", "exec", pod, "--", *command]:
         require(f"pod {pod}")
-        os.execvp(command[0], command)
+        execute(pod, command)
+    case ["helm", "install", release, chart, *options]:
+        apply(render(release, chart, options))
+    case ["helm", "upgrade", release, chart, "--reuse-values", *options]:
+        # Without a cluster to look them up in, Helm generates new Secrets.
+        apply([manifest for manifest in render(release, chart, options) if manifest["kind"] != "Secret"])
     case typed:
         sys.exit(f"{typed}: not a command of the documentation")

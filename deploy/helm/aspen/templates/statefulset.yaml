@@ -1,0 +1,157 @@
+{{- $name := include "aspen.name" . }}
+{{- $hasToken := ne .Values.adminAccess "local" }}
+{{- $hasTls := eq .Values.adminAccess "https" }}
+
+{{- /* The chart's own settings come first, so that .Values.settings can override them. */}}
+{{- $variables := dict }}
+{{- $_ := set $variables "ASPEN_AUTO_CLUSTER" (toString .Values.replicas) }}
+{{- $_ := set $variables "ASPEN_IROH_BOOTSTRAP_NODES" (printf "%s-peers:7300" $name) }}
+{{- $_ := set $variables "ASPEN_IROH_ENABLE_MDNS" "false" }}
+{{- if $hasToken }}
+  {{- /* Turn off the image's loopback listener, which would be the only one to serve the admin routes. */}}
+  {{- $_ := set $variables "ASPEN_ADMIN_ADDR" "" }}
+  {{- $_ := set $variables "ASPEN_ADDR" "http://127.0.0.1:8080" }}
+{{- end }}
+{{- if $hasTls }}
+  {{- $_ := set $variables "ASPEN_DNS_SERVER_HTTPS_CONFIG_CERT_FILE" "/etc/aspen/tls/tls.crt" }}
+  {{- $_ := set $variables "ASPEN_DNS_SERVER_HTTPS_CONFIG_KEY_FILE" "/etc/aspen/tls/tls.key" }}
+  {{- $_ := set $variables "ASPEN_DNS_SERVER_HTTPS_CONFIG_ENABLE_DOT" "false" }}
+  {{- $_ := set $variables "ASPEN_DNS_SERVER_HTTPS_CONFIG_ENABLE_DOQ" "false" }}
+{{- end }}
+{{- include "aspen.addSettings" (dict "settings" .Values.settings "prefix" "ASPEN" "variables" $variables) }}
+{{- range list "ASPEN_CLUSTER_SECRET" "ASPEN_COOKIE" "ASPEN_ADMIN_TOKEN" }}
+  {{- if hasKey $variables . }}
+    {{- fail (printf "settings would put %s into the StatefulSet as plain text: use existingSecret instead" .) }}
+  {{- end }}
+{{- end -}}
+apiVersion: apps/v1
+kind: StatefulSet
+metadata:
+  name: {{ $name }}
+  labels:
+    {{- include "aspen.labels" . | nindent 4 }}
+spec:
+  serviceName: {{ $name }}-peers
+  replicas: {{ .Values.replicas }}
+  # Start all pods at once, because none becomes ready until they have bootstrapped the cluster together.
+  podManagementPolicy: Parallel
+  # A rolling update gives each pod time to catch up before it replaces the next one.
+  minReadySeconds: 30
+  updateStrategy: {type: RollingUpdate}
+  selector:
+    matchLabels:
+      {{- include "aspen.selector" . | nindent 6 }}
+  template:
+    metadata:
+      labels:
+        {{- merge (include "aspen.labels" . | fromYaml) .Values.podLabels | toYaml | nindent 8 }}
+      {{- with .Values.podAnnotations }}
+      annotations:
+        {{- toYaml . | nindent 8 }}
+      {{- end }}
+    spec:
+      # The time for the preStop hook, plus up to a minute for the node to shut down.
+      terminationGracePeriodSeconds: {{ add .Values.drainSeconds 60 }}
+      {{- include "aspen.podFields" . | nindent 6 }}
+      {{- with .Values.priorityClassName }}
+      priorityClassName: {{ . }}
+      {{- end }}
+      {{- with .Values.topologySpreadConstraints }}
+      topologySpreadConstraints:
+        {{- toYaml . | nindent 8 }}
+      {{- end }}
+      affinity:
+        {{- with .Values.nodeAffinity }}
+        nodeAffinity:
+          {{- toYaml . | nindent 10 }}
+        {{- end }}
+        podAntiAffinity:
+          {{- if eq .Values.podAntiAffinity "required" }}
+          requiredDuringSchedulingIgnoredDuringExecution:
+            - topologyKey: kubernetes.io/hostname
+              labelSelector:
+                matchLabels:
+                  {{- include "aspen.selector" . | nindent 18 }}
+          {{- else }}
+          preferredDuringSchedulingIgnoredDuringExecution:
+            - weight: 100
+              podAffinityTerm:
+                topologyKey: kubernetes.io/hostname
+                labelSelector:
+                  matchLabels:
+                    {{- include "aspen.selector" . | nindent 20 }}
+          {{- end }}
+      containers:
+        - name: aspen
+          {{- include "aspen.image" . | nindent 10 }}
+          env:
+            - name: ASPEN_CLUSTER_SECRET
+              valueFrom:
+                secretKeyRef: {name: {{ include "aspen.secretName" . }}, key: cookie}
+            {{- if $hasToken }}
+            {{- include "aspen.adminTokenVariable" . | nindent 12 }}
+            {{- end }}
+            {{- range $variable, $value := $variables }}
+            - {name: {{ $variable }}, value: {{ quote $value }}}
+            {{- end }}
+            {{- with .Values.extraEnv }}
+            {{- toYaml . | nindent 12 }}
+            {{- end }}
+          ports:
+            - {name: dns, containerPort: 5300, protocol: UDP}
+            - {name: dns-tcp, containerPort: 5300, protocol: TCP}
+            - {name: quic, containerPort: 7300, protocol: UDP}
+            - {name: raft, containerPort: 7300, protocol: TCP}
+            - {name: http, containerPort: 8080, protocol: TCP}
+            {{- if $hasTls }}
+            - {name: https, containerPort: 8443, protocol: TCP}
+            {{- end }}
+          # Keep serving while Kubernetes removes the terminating pod from its endpoints.
+          lifecycle:
+            preStop: {exec: {command: [sleep, {{ quote .Values.drainSeconds }}]}}
+          # A large store can take a while to open. The liveness probe starts only after this probe has passed.
+          startupProbe:
+            httpGet: {path: /healthz, port: http}
+            periodSeconds: 5
+            failureThreshold: 60
+          livenessProbe:
+            httpGet: {path: /healthz, port: http}
+            periodSeconds: 10
+            timeoutSeconds: 5
+            failureThreshold: 3
+          # A node answers DNS queries from its local replica, so it stays ready even without a leader.
+          readinessProbe:
+            httpGet: {path: "/readyz?for=dns", port: http}
+            periodSeconds: 5
+            timeoutSeconds: 3
+          resources:
+            {{- toYaml .Values.resources | nindent 12 }}
+          securityContext:
+            {{- toYaml .Values.securityContext | nindent 12 }}
+          volumeMounts:
+            - {name: state, mountPath: /var/lib/aspen}
+            - {name: tmp, mountPath: /tmp}
+            {{- if $hasTls }}
+            - {name: tls, mountPath: /etc/aspen/tls, readOnly: true}
+            {{- end }}
+            {{- with .Values.extraVolumeMounts }}
+            {{- toYaml . | nindent 12 }}
+            {{- end }}
+      volumes:
+        - {name: tmp, emptyDir: {medium: Memory, sizeLimit: 64Mi}}
+        {{- if $hasTls }}
+        - {name: tls, secret: {secretName: {{ include "aspen.tlsSecretName" . }}}}
+        {{- end }}
+        {{- with .Values.extraVolumes }}
+        {{- toYaml . | nindent 8 }}
+        {{- end }}
+  volumeClaimTemplates:
+    - metadata:
+        name: state
+      spec:
+        accessModes: [ReadWriteOnce]
+        {{- with .Values.persistence.storageClass }}
+        storageClassName: {{ . | quote }}
+        {{- end }}
+        resources:
+          requests: {storage: {{ .Values.persistence.size }}}

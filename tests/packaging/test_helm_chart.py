@@ -1,0 +1,149 @@
+"""Lints and renders the Helm chart. tests/lab/test_docs_containers.py runs nodes from its output."""
+
+import shutil
+import subprocess
+from pathlib import Path
+
+import pytest
+import yaml
+
+from aspen.config.sources import NODE_DEFAULTS, load_config
+from tests.support.cli.documented import BIN, ROOT
+from tests.support.packaging.containers import Objects, by_kind_and_name, pod_container
+
+# They are quick, but only `make test-installed` installs Helm.
+pytestmark = [pytest.mark.long, pytest.mark.skipif(shutil.which("helm") is None, reason="needs helm")]
+
+CHART = ROOT / "deploy/helm/aspen"
+ALERTS = ROOT / "deploy/prometheus/alerts.yml"
+LOAD_BALANCER = {
+    "type": "LoadBalancer",
+    "annotations": {"example.com/pool": "dns"},
+    "clusterIP": "10.96.0.53",
+    "loadBalancerSourceRanges": ["192.0.2.0/24"],
+}
+EVERYTHING = {
+    "image": {"digest": "sha256:" + "0" * 64, "pullPolicy": "IfNotPresent"},
+    "imagePullSecrets": [{"name": "registry"}],
+    "replicas": 5,
+    "extraEnv": [{"name": "TZ", "value": "UTC"}],
+    "extraVolumes": [{"name": "scratch", "emptyDir": {}}],
+    "extraVolumeMounts": [{"name": "scratch", "mountPath": "/scratch"}],
+    "persistence": {"size": "1Ti", "storageClass": "fast"},
+    "service": {"type": "NodePort", "annotations": {"example.com/team": "dns"}},
+    "dnsService": {"enabled": True, **LOAD_BALANCER},
+    "backup": {"enabled": True, "timeZone": "Etc/UTC", "storageClass": "slow"},
+    "podAntiAffinity": "preferred",
+    "nodeAffinity": {"preferredDuringSchedulingIgnoredDuringExecution": []},
+    "nodeSelector": {"disk": "ssd"},
+    "tolerations": [{"operator": "Exists"}],
+    "topologySpreadConstraints": [
+        {"maxSkew": 1, "topologyKey": "zone", "whenUnsatisfiable": "DoNotSchedule"}
+    ],
+    "priorityClassName": "high",
+    "podAnnotations": {"example.com/team": "dns"},
+    "podLabels": {"team": "dns"},
+}
+
+
+def helm(*arguments: str | Path, **values) -> subprocess.CompletedProcess[str]:
+    command = ["helm", *arguments, "--values", "-"]
+    return subprocess.run(command, input=yaml.safe_dump(values), capture_output=True, text=True)
+
+
+def render(release: str = "aspen", **values) -> Objects:
+    result = helm("template", release, CHART, **values)
+    assert result.returncode == 0, result.stderr
+    return by_kind_and_name(result.stdout)
+
+
+def node_config(**values):
+    objects = render(**values)
+    container = pod_container(objects["StatefulSet", "aspen"]["spec"]["template"]["spec"], objects)
+    loaded = load_config(config_file=None, environment=container.variables, flags={}, defaults=NODE_DEFAULTS)
+    loaded.validate()
+    return loaded.config
+
+
+@pytest.mark.parametrize("values", [{}, EVERYTHING], ids=["defaults", "everything"])
+def test_chart_passes_lint(values):
+    result = helm("lint", "--strict", CHART, **values)
+    assert result.returncode == 0, result.stdout + result.stderr
+
+
+def test_manifest_is_current():
+    generated = subprocess.check_output([ROOT / "scripts/manifest.sh"], text=True)
+    assert generated == (ROOT / "deploy/kubernetes/aspen.yaml").read_text(), "run make manifest"
+
+
+def test_all_options_yield_valid_objects(tmp_path):
+    manifest = tmp_path / "everything.yaml"
+    manifest.write_text(yaml.safe_dump_all(render(**EVERYTHING).values()))
+    subprocess.run([BIN / "kubernetes-validate", "--strict", manifest], check=True, timeout=120)
+
+
+def test_settings_reach_the_node():
+    dns_server = {"origins": ["a.example", "b.example"], "rrl_rate": 1_000_000, "version": ""}
+    config = node_config(replicas=5, settings={"dns_server": dns_server, "iroh": {"enable_mdns": True}})
+    assert config.auto_cluster == 5
+    assert list(config.dns_server.origins) == ["a.example", "b.example"]
+    assert config.dns_server.rrl_rate == 1_000_000
+    assert config.dns_server.version == ""
+    assert config.iroh.enable_mdns is True
+
+
+def test_local_access_keeps_the_admin_routes_on_loopback():
+    config = node_config(adminAccess="local")
+    assert config.admin_listen == ("127.0.0.1", 8081)
+    assert config.admin_token is None
+
+
+def test_http_access_needs_a_token_but_no_certificate():
+    config = node_config(adminAccess="http")
+    assert config.admin_listen is None
+    assert config.admin_token
+    assert config.dns_server.https_config is None
+
+
+def test_existing_secrets_replace_the_generated_ones():
+    objects = render(existingSecret="mine", tls={"existingSecret": "my-tls"})
+    assert "Secret" not in {kind for kind, _name in objects}
+    pod = objects["StatefulSet", "aspen"]["spec"]["template"]["spec"]
+    assert {"name": "tls", "secret": {"secretName": "my-tls"}} in pod["volumes"]
+    assert pod["containers"][0]["env"][0]["valueFrom"]["secretKeyRef"]["name"] == "mine"
+
+
+def test_releases_share_no_objects_or_pods():
+    first = render("aspen", **EVERYTHING)
+    second = render("staging", **EVERYTHING)
+    assert first.keys().isdisjoint(second)
+    selector = first["Service", "aspen"]["spec"]["selector"]
+    other_pods = second["StatefulSet", "staging-aspen"]["spec"]["template"]["metadata"]["labels"]
+    assert not selector.items() <= other_pods.items()
+
+
+def test_dns_service_publishes_only_dns():
+    service = render(dnsService={"enabled": True})["Service", "aspen-dns"]["spec"]
+    assert {port["port"] for port in service["ports"]} == {53}
+
+
+def test_prometheus_rule_has_the_shipped_alerts():
+    rule = render(prometheusRule={"rules": ALERTS.read_text()})["PrometheusRule", "aspen"]
+    assert rule["spec"] == yaml.safe_load(ALERTS.read_text())
+
+
+@pytest.mark.parametrize(
+    ("values", "reason"),
+    [
+        ({"replicaCount": 3}, "replicaCount"),
+        ({"replicas": 0}, "replicas"),
+        ({"persistence": {"size": "10"}}, "size"),
+        ({"settings": {"admin_token": "plain"}}, "use existingSecret"),
+        ({"adminAccess": "local", "backup": {"enabled": True}}, "needs the admin routes"),
+        ({"adminAccess": "local", "serviceMonitor": {"enabled": True}}, "needs the admin routes"),
+    ],
+)
+def test_invalid_values_are_rejected(values, reason):
+    result = helm("template", "aspen", CHART, **values)
+    assert result.returncode != 0
+    assert reason in result.stderr
