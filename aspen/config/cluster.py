@@ -29,6 +29,7 @@ import msgspec
 from aspen import limits
 from aspen.base.z32 import decode_key
 from aspen.config import sections
+from aspen.config.forwarding import forwarding_errors, forwarding_warnings
 from aspen.config.values import (
     RENAMED_SETTINGS,
     SECRET_SETTINGS,
@@ -446,6 +447,7 @@ def _value_errors(config: ClusterBootstrapConfig) -> Iterator[str]:
             yield f"dns_server.{setting}: longer than the DNS limit of {limits.DNS_STRING_BYTES} bytes"
     if config.dns_server.https_config is not None:
         yield from _https_errors(config.dns_server.https_config)
+    yield from forwarding_errors(dns, (config.dns_host, config.dns_port))
     yield from _pkarr_errors(config)
     yield from _discovery_errors(config)
     yield from _relay_errors(config)
@@ -530,9 +532,8 @@ def _discovery_errors(config: ClusterBootstrapConfig) -> Iterator[str]:
     if iroh.dns_discovery_url is not None:
         yield from _errors_from("", sections.DnsUrl.parse, iroh.dns_discovery_url)
     yield from _errors_from("", lambda: config.bootstrap_addresses)
-    for setting in ("dht_bootstrap_nodes", "resolvers"):
-        for text in getattr(config.dns_server, setting):
-            yield from _errors_from("", parse_address, f"dns_server.{setting}", text)
+    for text in config.dns_server.dht_bootstrap_nodes:
+        yield from _errors_from("", parse_address, "dns_server.dht_bootstrap_nodes", text)
 
 
 def _is_http_url(text: str, schemes: Collection[str] = ("http", "https")) -> bool:
@@ -590,6 +591,7 @@ def _warnings(config: ClusterBootstrapConfig) -> Iterator[str]:
     yield from _admin_warnings(config)
     yield from _secret_warnings(config)
     yield from _public_service_warnings(config)
+    yield from forwarding_warnings(config.dns_server)
     used_percent = _disk_used_percent(config.data_path)
     if used_percent > limits.DISK_WARN_PERCENT:
         yield f"data_dir: its disk is {used_percent:.0f} % full"

@@ -199,8 +199,12 @@ class DnsServerConfig(msgspec.Struct, kw_only=True):
     query_log_every: Annotated[int, msgspec.Meta(ge=0, le=1_000_000)] = 0
     """Sample one in this many queries for `query_log` and the per-zone metrics. 0 disables sampling."""
     resolvers: list[str] = []
-    """Recursive resolvers, as `host:port`. The node uses them to look up name servers when it checks a DS
-    record or an ACME `dns-01` challenge. Defaults to the resolvers in `/etc/resolv.conf`."""
+    """Recursive resolvers, as `host` or `host:port`. The node forwards queries to them (see `forward_for`),
+    and uses them to look up name servers when it checks a DS record or an ACME `dns-01` challenge. Forwarding
+    requires a list of IP addresses. Otherwise the default is the resolvers in `/etc/resolv.conf`."""
+    forward_for: list[str] = []
+    """Networks whose machines may use this node as their only name server. Their queries for names that the
+    cluster doesn't hold are forwarded to `resolvers`. Off by default."""
     query_acl: list[str] = []
     """Networks that may query this node. An empty list allows all. A zone can restrict access further."""
     kv_prefix: str | None = None

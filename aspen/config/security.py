@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from aspen.config.cluster import ClusterBootstrapConfig
+from aspen.config.forwarding import describe_forwarding
 from aspen.config.values import is_loopback, shortened
 from aspen.limits import CONFIG_TEXT_CHARS
 
@@ -37,6 +38,7 @@ def security_report(config: ClusterBootstrapConfig, describe_source: DescribeSou
         "admin": _describe_admin_access(config),
         "publishing": _describe_publishing(config),
         "dns": _describe_dns(config),
+        "forwarding": describe_forwarding(config.dns_server),
         "announced": _describe_announcements(config),
         "relays": "for nodes that know the cluster secret, at /relay" if config.iroh.relay_server else "off",
         "encrypted": _describe_encryption(config),

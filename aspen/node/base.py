@@ -27,8 +27,9 @@ from aspen.cluster.early_start import EarlyStart, dns_settings
 from aspen.cluster.hash_check import LocalHashes
 from aspen.cluster.proposer import ClusterProposer
 from aspen.config import ClusterBootstrapConfig
+from aspen.config.forwarding import parse_resolver
 from aspen.dns.answer.origin import compile_origins
-from aspen.dns.client import PlainDns, parse_server
+from aspen.dns.client import PlainDns
 from aspen.dns.zones.tsig_keys import TsigKeys
 from aspen.http.admin.health import Check
 from aspen.http.server.listeners import HttpServer
@@ -196,7 +197,7 @@ class NodeBase:
 
         # Zone editing and DNSSEC.
         origins = {name: origin.zone for name, origin in compile_origins(dns_settings(config)).items()}
-        resolvers = [parse_server(text) for text in config.dns_server.resolvers]
+        resolvers = [parse_resolver(text) for text in config.dns_server.resolvers]
         server_checker = ServerChecker(PlainDns(resolvers))
         changes = ZoneChanges(self.proposer, self.zones, KeyEncryptor(self.cluster_secrets), self.now_s)
         self.dnssec = DnssecAdmin(changes, origins, server_checker)

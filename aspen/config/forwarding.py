@@ -1,0 +1,123 @@
+"""Validates the settings for DNS forwarding: `dns_server.forward_for` and `dns_server.resolvers`."""
+
+from __future__ import annotations
+
+import socket
+from collections.abc import Iterator
+from ipaddress import IPv4Address, IPv4Network, IPv6Address, IPv6Network, ip_address, ip_network
+from typing import Final
+
+from aspen import limits
+from aspen.config.sections import DnsServerConfig
+from aspen.config.values import is_address, parse_host_and_optional_port, short_repr, shortened
+from aspen.errors import ConfigError
+
+_DNS_PORT: Final = 53
+_SHORTEST_PREFIX: Final = {4: 8, 6: 16}
+"""By IP version, the widest public network that could still belong to one organization."""
+_LOCAL_IPV6: Final = (IPv6Network("fc00::/7"), IPv6Network("fe80::/10"))
+_IPV4_MAPPED: Final = IPv6Network("::ffff:0:0/96")
+
+
+def parse_resolver(text_untrusted: str) -> tuple[str, int]:
+    """Parse an entry of `resolvers`. Raises `ConfigError`."""
+    return parse_host_and_optional_port("dns_server.resolvers", text_untrusted, _DNS_PORT)
+
+
+def forwarding_errors(dns: DnsServerConfig, listen: tuple[str, int]) -> Iterator[str]:
+    """Yield the errors in both settings. `listen` is the address on which the node answers DNS queries."""
+    for text in dns.forward_for:
+        if (error := _network_error(text)) is not None:
+            yield f"dns_server.forward_for: {short_repr(text)} {error}"
+    if dns.forward_for and not dns.resolvers:
+        yield "dns_server.forward_for requires dns_server.resolvers: /etc/resolv.conf may name this node"
+    if dns.forward_for and len(dns.resolvers) > limits.DNS_UPSTREAM_RESOLVERS:
+        yield f"dns_server.resolvers: forwarding allows at most {limits.DNS_UPSTREAM_RESOLVERS} resolvers"
+    for text in dns.resolvers:
+        try:
+            resolver = parse_resolver(text)
+        except ConfigError as parse_error:
+            yield str(parse_error)
+            continue
+        if dns.forward_for and (error := _resolver_error(resolver, listen)) is not None:
+            yield f"dns_server.resolvers: {short_repr(text)} {error}"
+
+
+def _network_error(text: str) -> str | None:
+    try:
+        network = ip_network(text, strict=False)
+    except ValueError:
+        return "is not an address or a network such as 10.0.0.0/8"
+    if isinstance(network, IPv6Network) and network.subnet_of(_IPV4_MAPPED):
+        return "is an IPv4-mapped network, which matches no client: write it in IPv4 notation"
+    is_local = isinstance(network, IPv6Network) and any(map(network.subnet_of, _LOCAL_IPV6))
+    if not is_local and network.prefixlen < _SHORTEST_PREFIX[network.version]:
+        return "would make this node an open resolver: list only your own networks, such as 10.0.0.0/8"
+    return None
+
+
+def _resolver_error(resolver: tuple[str, int], listen: tuple[str, int]) -> str | None:
+    host, _ = resolver
+    if not is_address(host):
+        return "must be an IP address for forwarding, because looking up a name may lead to this node"
+    address = _unmapped(host)
+    if address.is_unspecified or address.is_multicast:
+        return "is not the address of a single host"
+    if _is_own_address(resolver, listen):
+        return "is this node's own DNS address, so forwarded queries would loop: name a recursive resolver"
+    return None
+
+
+def _is_own_address(resolver: tuple[str, int], listen: tuple[str, int]) -> bool:
+    host, port = resolver
+    listen_host, listen_port = listen
+    if port != listen_port or not is_address(listen_host):
+        return False
+    address = _unmapped(host)
+    bound = _unmapped(listen_host)
+    if not bound.is_unspecified:
+        return address == bound
+    if address.version > bound.version:  # An IPv6 wildcard accepts IPv4 too, but not the other way round.
+        return False
+    return address.is_loopback or _is_on_this_machine(address)
+
+
+def _is_on_this_machine(address: IPv4Address | IPv6Address) -> bool:
+    """Return True if the kernel would reach an address from that same address. No packet is sent."""
+    family = socket.AF_INET if address.version == 4 else socket.AF_INET6
+    try:
+        with socket.socket(family, socket.SOCK_DGRAM) as probe:
+            probe.connect((str(address), _DNS_PORT))
+            source_host = probe.getsockname()[0]
+    except OSError:
+        return False
+    return ip_address(source_host).packed == address.packed
+
+
+def _unmapped(host: str) -> IPv4Address | IPv6Address:
+    address = ip_address(host)
+    if isinstance(address, IPv6Address) and address.ipv4_mapped is not None:
+        return address.ipv4_mapped
+    return address
+
+
+def forwarding_warnings(dns: DnsServerConfig) -> Iterator[str]:
+    """Yield the warnings about settings that have passed `forwarding_errors`."""
+    if dns.forward_for and not dns.enable:
+        yield "dns_server.forward_for has no effect: dns_server.enable is off"
+    allowed = _networks(dns.query_acl)
+    for network in _networks(dns.forward_for):
+        if allowed and not any(network.overlaps(other) for other in allowed):
+            yield f"dns_server.forward_for: {network} has no effect, because query_acl refuses its queries"
+
+
+def _networks(texts: list[str]) -> list[IPv4Network | IPv6Network]:
+    return [ip_network(text, strict=False) for text in texts]
+
+
+def describe_forwarding(dns: DnsServerConfig) -> str:
+    """Describe who may use forwarding, for the summary of a node's security."""
+    if not dns.forward_for or not dns.enable:
+        return "off"
+    clients = shortened(" and ".join(dns.forward_for), limits.CONFIG_TEXT_CHARS)
+    return f"other names are forwarded for {clients}, to {' and '.join(dns.resolvers)}"
