@@ -77,7 +77,7 @@ def _option_hint(ctx: Any, name: str, options: Collection[str]) -> str:
 
 def _command_path(ctx: Any) -> list[str]:
     """Return the names of the command and its groups, without the name of the program."""
-    _program, *path = ctx.command_path.split()
+    _program, *path = str(ctx.command_path).split()
     return path
 
 

@@ -296,7 +296,7 @@ def _reverse_zone(text: str) -> str:
             f"{text} is smaller than a /24, so it has no reverse zone of its own. In a private network, use "
             f"{whole}. Otherwise, use the name of the zone that your provider delegates (RFC 2317)."
         )
-    subnets = list(network.subnets(prefixlen_diff=extra_bits))
+    subnets: Sequence[IPv4Network | IPv6Network] = list(network.subnets(prefixlen_diff=extra_bits))
     zones = [f"{subnet} ({_reverse_zone_name(subnet)})" for subnet in subnets]
     listed = ", ".join(zones) if len(zones) <= _LISTED_ZONES else f"from {zones[0]} to {zones[-1]}"
     raise typer.BadParameter(
