@@ -1,13 +1,17 @@
 #!/usr/bin/env bash
-# Installs or uninstalls Aspen on a machine with systemd. `make install` and `make uninstall` run this script.
-# The `files` command installs everything except the program, for packages that provide it separately.
+# Installs or uninstalls Aspen on a machine with systemd. `make install` and `make uninstall` run this script, and
+# `make deb` uses it to stage the package. For packages that provide the program in PREFIX/lib/aspen themselves, the
+# command `files` installs the units, configuration and manual, and `help-files` the manual page and shell completion.
 #
-#   PREFIX    installation prefix                                      [/usr/local]
-#   DESTDIR   staging directory, for building a package                [none]
-#   PYTHON    Python interpreter, version 3.11 or newer                [python3]
-#   EXTRAS    optional dependencies, separated by commas               [acme]
-#   PIP_ARGS  extra arguments for pip, such as --no-index --find-links=… for an offline installation
+#   PREFIX      installation prefix                                      [/usr/local]
+#   DESTDIR     staging directory, for building a package                [none]
+#   PYTHON      Python interpreter, version 3.11 or newer                [python3]
+#   EXTRAS      optional dependencies, separated by commas               [acme]
+#   WHEEL_FILE  a wheel of Aspen to install instead of building one      [none]
+#   BYTECODE    `no` if a package compiles the bytecode on installation  [yes]
+#   PIP_ARGS    extra arguments for pip, such as --no-index --find-links=… for an offline installation
 #   UNITDIR, SYSUSERSDIR, TMPFILESDIR: systemd's directories, if they are not under PREFIX
+#   ZSHDIR: the directory of zsh's completion functions, if it is not PREFIX/share/zsh/site-functions
 #
 # Existing files in /etc/aspen, /var/lib/aspen and /var/backups/aspen are never overwritten or deleted.
 set -euo pipefail
@@ -22,6 +26,10 @@ doc="$prefix/share/doc/aspen"
 unitdir="${UNITDIR:-$prefix/lib/systemd/system}"
 sysusersdir="${SYSUSERSDIR:-$prefix/lib/sysusers.d}"
 tmpfilesdir="${TMPFILESDIR:-$prefix/lib/tmpfiles.d}"
+man="$prefix/share/man/man1"
+bash_completion="$prefix/share/bash-completion/completions/aspen"
+zsh_completion="${ZSHDIR:-$prefix/share/zsh/site-functions}/_aspen"
+fish_completion="$prefix/share/fish/vendor_completions.d/aspen.fish"
 units=("$source_dir"/deploy/systemd/*.{service,socket,timer})
 
 install_program() {
@@ -41,7 +49,7 @@ install_program() {
   "$python" -m venv "$destdir$home.new"
   PIP_CONSTRAINT="$source_dir/constraints.txt" PIP_BUILD_CONSTRAINT="$source_dir/constraints.txt" \
     "$destdir$home.new/bin/pip" install --quiet --disable-pip-version-check --no-warn-script-location \
-    --no-compile ${PIP_ARGS:-} "$source_dir${extras:+[$extras]}"
+    --no-compile ${PIP_ARGS:-} "${WHEEL_FILE:-$source_dir}${extras:+[$extras]}"
   "$destdir$home.new/bin/python" -IB -c "import aspen.build; print(aspen.build.describe())"
   # The service doesn't need pip or setuptools. Also remove the record of the source directory's path.
   "$destdir$home.new/bin/python" -m pip uninstall --quiet --yes --disable-pip-version-check setuptools pip 2>/dev/null
@@ -50,13 +58,34 @@ install_program() {
   grep -rlIF "$destdir$home.new" "$destdir$home.new/bin" "$destdir$home.new/pyvenv.cfg" |
     xargs -r sed -i "s#$destdir$home.new#$home#g"
   # Compile the bytecode now, because the service can't write to this directory.
-  "$python" -m compileall -q -j 0 -s "$destdir$home.new" -p "$home" "$destdir$home.new/lib"
+  if [[ "${BYTECODE:-yes}" != no ]]; then
+    "$python" -m compileall -q -j 0 -s "$destdir$home.new" -p "$home" "$destdir$home.new/lib"
+  fi
   rm -rf "$destdir$home.old"
   [[ ! -e "$destdir$home" ]] || mv "$destdir$home" "$destdir$home.old"
   mv "$destdir$home.new" "$destdir$home"
   rm -rf "$destdir$home.old"
   ln -sfn "$home/bin/aspen" "$destdir$prefix/bin/aspen"
   ln -sfn "$home/bin/aspen-node" "$destdir$prefix/bin/aspen-node"
+}
+
+# Generates the manual page and the shell completion from the installed program, so that they always match it.
+install_help() {
+  local installed_python=("$destdir$home/bin/python" -IB -X utf8)
+  local aspen=("${installed_python[@]}" "$destdir$home/bin/aspen")
+  "${installed_python[@]}" "$source_dir/scripts/manual_page.py" "$doc" | write_file "$man/aspen.1"
+  ln -sfn aspen.1 "$destdir$man/aspen-node.1"
+  _ASPEN_COMPLETE=source_bash "${aspen[@]}" | write_file "$bash_completion"
+  _ASPEN_COMPLETE=source_fish "${aspen[@]}" | write_file "$fish_completion"
+  # zsh looks for `#compdef` in the first line, so delete the blank lines.
+  _ASPEN_COMPLETE=source_zsh "${aspen[@]}" | sed '/^$/d' | write_file "$zsh_completion"
+  # zsh loads this file at the first Tab. The script only defines a function, so call it to complete that Tab too.
+  echo '_aspen_completion "$@"' >>"$destdir$zsh_completion"
+}
+
+write_file() {
+  install -D -m 0644 /dev/null "$destdir$1"
+  cat >"$destdir$1"
 }
 
 install_files() {
@@ -90,6 +119,7 @@ update_systemd() {
 case "${1:-}" in
   install)
     install_program
+    install_help
     install_files
     update_systemd install
     if [[ -n "$destdir" ]]; then
@@ -100,22 +130,29 @@ case "${1:-}" in
       echo "  systemctl enable --now aspen.service"
     fi
     ;;
+  help-files)
+    install_help
+    ;;
   files)
     install_files
     ;;
   uninstall)
     if [[ -z "$destdir" && -d /run/systemd/system ]]; then
-      systemctl disable --now aspen.service aspen-backup.timer aspen-{dns,https,dot,doq}.socket 2>/dev/null || true
+      names=("${units[@]##*/}")
+      systemctl stop "${names[@]/@./@*.}" 2>/dev/null || true # aspen@*.service matches the template's instances
+      systemctl disable "${names[@]}" 2>/dev/null || true
     fi
     for unit in "${units[@]}"; do rm -f "$destdir$unitdir/$(basename "$unit")"; done
     rm -f "$destdir$sysusersdir/aspen.conf" "$destdir$tmpfilesdir/aspen.conf"
     rm -f "$destdir$prefix/bin/aspen" "$destdir$prefix/bin/aspen-node"
+    rm -f "$destdir$man/aspen.1" "$destdir$man/aspen-node.1"
+    rm -f "$destdir$bash_completion" "$destdir$zsh_completion" "$destdir$fish_completion"
     rm -rf "${destdir}$home" "${destdir}$doc"
     update_systemd uninstall
     echo "Aspen has been uninstalled. Its settings in /etc/aspen and its data in /var/lib/aspen were kept."
     ;;
   *)
-    echo "usage: $0 install|files|uninstall" >&2
+    echo "usage: $0 install|files|help-files|uninstall" >&2
     exit 2
     ;;
 esac

@@ -32,7 +32,7 @@ from types import ModuleType
 from typing import Any, Final
 
 import msgspec
-import typer
+from manual_page import documented_commands
 from typer.testing import CliRunner
 
 from aspen import api, deterministic, errors
@@ -129,19 +129,12 @@ request had no effect. With `--json`, a command prints a single JSON document, e
 
 def cli_page() -> str:
     blocks = ["# Command line", CLI_INTRO, EXIT_CODES]
-    for path in _command_paths(typer.main.get_command(app), ("aspen",)):
+    for context in documented_commands():
+        path = tuple(context.command_path.split())
         level = min(len(path) + 1, 4)
         blocks.append(f"{'#' * level} {' '.join(path)}")
         blocks.append(f"```text\n{_help_text(path)}\n```")
     return "\n\n".join(blocks) + "\n"
-
-
-def _command_paths(command: Any, path: tuple[str, ...]) -> Iterator[tuple[str, ...]]:
-    """Yield the path of a command and those of all its documented subcommands, in alphabetical order."""
-    yield path
-    for name, child in sorted(getattr(command, "commands", {}).items()):
-        if not child.hidden:
-            yield from _command_paths(child, (*path, name))
 
 
 def _help_text(path: tuple[str, ...]) -> str:
