@@ -19,6 +19,8 @@
 #   make fmt             format the code and apply automatic lint fixes
 #   make install         install Aspen as a systemd service, or stage it for a package (PREFIX=/usr/local DESTDIR=)
 #   make uninstall       remove what `make install` installed
+#   make deb             build a Debian package in dist/; WHEEL_FILE=… packages a wheel that is already built
+#   make test-deb        install, upgrade and remove that package on an empty Debian, and run lintian (needs root)
 #   make clean           remove the virtual environment and caches, but keep the data of `run` and `cluster`
 
 SHELL := /bin/bash
@@ -31,7 +33,7 @@ PYTHON ?= $(shell for p in /usr/bin/python3 python3 python3.13 python3.12 python
 
 ARGS ?=
 
-.PHONY: run cluster test test-quick test-installed wheel lint lowest docs pages manifest sim mutants faults soak bench scripts fmt clean venv install uninstall
+.PHONY: run cluster test test-quick test-installed wheel lint lowest docs pages manifest sim mutants faults soak bench scripts fmt clean venv install uninstall deb test-deb
 .DEFAULT_GOAL := run
 
 # ASPEN_DEV_MAKE tells `aspen dev` which target started it, so that its hints can suggest make commands.
@@ -136,6 +138,13 @@ install:
 
 uninstall:
 	deploy/install.sh uninstall
+
+deb:
+	@deploy/debian/build.sh
+
+test-deb: deb $(VENV)/.installed-test
+	@scripts/test-programs.sh lintian mmdebstrap
+	$(BIN)/python -m pytest --exitfirst --verbose tests/packaging/deb_life_cycle.py $(ARGS)
 
 $(VENV)/bin/pip:
 	@test -n "$(PYTHON)" || { echo "Aspen needs Python 3.11 or newer with venv (on Debian: apt-get install python3-venv), or set PYTHON=…"; exit 1; }
