@@ -325,7 +325,8 @@ class HostNode(NodeProcess):
         return f"http://127.0.0.1:{self.http_port}"
 
     def command(self) -> list[str]:
-        node = [*ASPEN, "node", "run"]
+        # Another source tree can't be forked, so its command has to enter the host by itself.
+        node = [*(self.on.enter if self.tree else []), *ASPEN, "node", "run"]
         node += ["--node-id", str(self.node_id)] if self.has_explicit_id else []
         node += ["--data-dir", str(self.data_dir), "--log-format", "json", *self.arguments]
         node += ["--host", self.bind] if self.bind else []
