@@ -56,9 +56,9 @@ class SyncClient:
     ) -> HttpResponse: ...
     def delete(
         self,
-        key: bytes,
+        key: str | bytes,
         *,
-        if_value: bytes | None = None,
+        if_value: str | bytes | None = None,
         if_mod_revision: int | None = None,
         idempotency_key: str | None = None,
     ) -> KvWritten:
@@ -67,19 +67,21 @@ class SyncClient:
         Raises `ClientNotFound` if it doesn't exist, and `ClientCompareFailed` if it doesn't match `if_value`
         or `if_mod_revision`.
         """
-    def get(self, key: bytes, consistency: str = "consistent", *, revision: int | None = None) -> KvEntry:
+    def get(
+        self, key: str | bytes, consistency: str = "consistent", *, revision: int | None = None
+    ) -> KvEntry:
         """Return the entry for a key, optionally as of an earlier `revision`.
 
         `consistency` is `"consistent"` (linearizable), `"leader"` (linearizable, and served only by the
         leader) or `"stale"` (from the node's local replica). Raises `ClientNotFound` if the key doesn't
         exist.
         """
-    def increment(self, key: bytes, delta: int = 1, *, idempotency_key: str | None = None) -> int:
+    def increment(self, key: str | bytes, delta: int = 1, *, idempotency_key: str | None = None) -> int:
         """Atomically add `delta` to a key whose value is a decimal integer, and return the new value."""
     def kv_batch(
         self,
-        pairs: Iterable[tuple[bytes, bytes]] = (),
-        deletes: Sequence[bytes] = (),
+        pairs: Iterable[tuple[str | bytes, str | bytes]] = (),
+        deletes: Sequence[str | bytes] = (),
         *,
         lease: int = 0,
         ttl_ms: int = 0,
@@ -88,9 +90,9 @@ class SyncClient:
         """Set the keys in `pairs` and delete the keys in `deletes`, atomically."""
     def kv_delete(
         self,
-        key: bytes,
+        key: str | bytes,
         *,
-        if_value: bytes | None = None,
+        if_value: str | bytes | None = None,
         if_mod_revision: int | None = None,
         idempotency_key: str | None = None,
     ) -> KvWritten:
@@ -99,12 +101,14 @@ class SyncClient:
         Raises `ClientNotFound` if it doesn't exist, and `ClientCompareFailed` if it doesn't match `if_value`
         or `if_mod_revision`.
         """
-    def kv_delete_prefix(self, prefix: bytes) -> KvWritten:
+    def kv_delete_prefix(self, prefix: str | bytes) -> KvWritten:
         """Delete all keys with the given prefix. `changed` in the result is the number of deleted keys.
 
         A large range takes several requests, so the deletion as a whole is not atomic.
         """
-    def kv_get(self, key: bytes, consistency: str = "consistent", *, revision: int | None = None) -> KvEntry:
+    def kv_get(
+        self, key: str | bytes, consistency: str = "consistent", *, revision: int | None = None
+    ) -> KvEntry:
         """Return the entry for a key, optionally as of an earlier `revision`.
 
         `consistency` is `"consistent"` (linearizable), `"leader"` (linearizable, and served only by the
@@ -112,17 +116,17 @@ class SyncClient:
         exist.
         """
     def kv_increment(
-        self, key: bytes, delta: int = 1, *, idempotency_key: str | None = None
+        self, key: str | bytes, delta: int = 1, *, idempotency_key: str | None = None
     ) -> KvIncremented:
         """Atomically add `delta` to a key whose value is a decimal integer."""
     def kv_put(
         self,
-        key: bytes,
-        value: bytes,
+        key: str | bytes,
+        value: str | bytes,
         *,
         lease: int = 0,
         ttl_ms: int = 0,
-        if_value: bytes | None = None,
+        if_value: str | bytes | None = None,
         if_mod_revision: int | None = None,
         idempotency_key: str | None = None,
     ) -> KvWritten:
@@ -133,11 +137,11 @@ class SyncClient:
         """
     def kv_scan(
         self,
-        prefix: bytes = b"",
+        prefix: str | bytes = b"",
         *,
-        start: bytes | None = None,
-        end: bytes | None = None,
-        after: bytes | None = None,
+        start: str | bytes | None = None,
+        end: str | bytes | None = None,
+        after: str | bytes | None = None,
         limit: int | None = 1000,
         cursor: str | None = None,
         revision: int | None = None,
@@ -166,7 +170,7 @@ class SyncClient:
         Build the comparisons with `compare`, and the operations with `op_get`, `op_put` and `op_delete`.
         """
     def kv_watch(
-        self, prefix: bytes = b"", *, key: bytes | None = None, start: int | None = None
+        self, prefix: str | bytes = b"", *, key: str | bytes | None = None, start: int | None = None
     ) -> Generator[Changes]:
         """Yield every change under `prefix`, or to a single `key`, exactly once and in order.
 
@@ -186,12 +190,12 @@ class SyncClient:
         """Return one page of leases, starting after the lease ID `after`."""
     def put(
         self,
-        key: bytes,
-        value: bytes,
+        key: str | bytes,
+        value: str | bytes,
         *,
         lease: int = 0,
         ttl_ms: int = 0,
-        if_value: bytes | None = None,
+        if_value: str | bytes | None = None,
         if_mod_revision: int | None = None,
         idempotency_key: str | None = None,
     ) -> KvWritten:
@@ -204,11 +208,11 @@ class SyncClient:
         """Run a coroutine in the client's event loop, and return its result or raise its exception."""
     def scan(
         self,
-        prefix: bytes = b"",
+        prefix: str | bytes = b"",
         *,
-        start: bytes | None = None,
-        end: bytes | None = None,
-        after: bytes | None = None,
+        start: str | bytes | None = None,
+        end: str | bytes | None = None,
+        after: str | bytes | None = None,
         limit: int | None = 1000,
         cursor: str | None = None,
         revision: int | None = None,
@@ -224,7 +228,7 @@ class SyncClient:
         the first page. If that revision has been compacted in the meantime, this raises `ClientCompacted`.
         Other keyword arguments are sent as additional parameters of `GET /v1/kv`.
         """
-    def watch(self, prefix: bytes = b"", *, start: int | None = None) -> Iterator[Changes]:
+    def watch(self, prefix: str | bytes = b"", *, start: int | None = None) -> Iterator[Changes]:
         """Yield every change under the prefix, until the iterator or the client is closed."""
 
 class Session:
@@ -233,7 +237,7 @@ class Session:
     Use it as an context manager::
 
         with Session(client, ttl_ms=10_000) as session:
-            with Lock(session, b"locks/a") as fencing_token:
+            with Lock(session, "locks/a") as fencing_token:
                 ...
 
     The event `lost` is set as soon as the lease may have expired, which is one TTL after the last successful
@@ -242,6 +246,9 @@ class Session:
 
     lease: int
     lost: Event
+    @property
+    def expires_at(self) -> float:
+        """The earliest time at which the lease can expire, on the clock of `time.monotonic`."""
     @property
     def valid(self) -> bool:
         """Whether the lease is guaranteed to be valid right now.
@@ -255,21 +262,37 @@ class Session:
         """Revoke the lease. If no node responds, it is left to expire."""
     def abandon(self) -> None:
         """Stop renewing the lease without revoking it, as if this process had crashed."""
+    def revoke(self) -> None:
+        """End the session and release everything that it holds. Leaving the context manager does this.
+
+        Raises `ClientError` if the lease can't be revoked, in which case it is left to expire.
+        """
+    def start(self) -> None:
+        """Create the lease and start renewing it. Entering the context manager does this."""
+    def wait_renewed(self) -> None:
+        """Wait for the next renewal, which advances `expires_at`. Raises if the session is lost."""
 
 class Lock:
-    """A distributed mutex. Use it as `with Lock(session, b"locks/a") as token:`.
+    """A distributed mutex. Use it as `with Lock(session, "locks/a") as token:`.
 
     `token` is the fencing token. The lock is not reentrant: a task that acquires it twice deadlocks.
+    `timeout_ms` is the default for `acquire`, and also applies to the context manager.
     """
 
     token: int
-    def __init__(self, session: Session, name: bytes, value: bytes = b"") -> None: ...
+    @property
+    def key(self) -> bytes | None:
+        """The key that represents the held lock, or None. Its `create_revision` is the fencing token."""
+    def __init__(
+        self, session: Session, name: str | bytes, value: str | bytes = b"", *, timeout_ms: int | None = None
+    ) -> None: ...
     def __enter__(self) -> int: ...
     def __exit__(self, *_: object) -> None: ...
-    def acquire(self) -> int:
+    def acquire(self, *, timeout_ms: int | None = None) -> int:
         """Wait for the lock and return the fencing token.
 
-        Raises `ClientUnavailable` with code `lease_not_found` if the session is lost while waiting.
+        Raises `TimeoutError` after `timeout_ms`. With a timeout of 0, the lock is acquired only if it is
+        free. Raises `ClientUnavailable` with code `lease_not_found` if the session is lost while waiting.
         """
     def holder(self) -> KvEntry | None:
         """Return the key-value entry of the current holder, or None if the lock is free."""
@@ -278,15 +301,20 @@ class Lock:
 
         If no node responds, the session retries in the background until its lease ends.
         """
+    def wait_lost(self) -> None:
+        """Wait until the lock is no longer held, because its key was deleted or the session was lost."""
 
 class Election:
     """Elects one leader at a time among several candidates.
 
     The leader publishes a value that every client can read.
     """
-    def __init__(self, session: Session, name: bytes) -> None: ...
-    def campaign(self, value: bytes) -> int:
-        """Wait to be elected, and return the term: a number that increases with every new leader."""
+    def __init__(self, session: Session, name: str | bytes) -> None: ...
+    def campaign(self, value: str | bytes, *, timeout_ms: int | None = None) -> int:
+        """Wait to be elected, and return the term: a number that increases with every new leader.
+
+        The timeout and the errors are the same as for `Lock.acquire`.
+        """
     def leader(self) -> KvEntry | None:
         """Return the leader's entry, or None if there is no leader. Its `create_revision` is the term."""
     def resign(self) -> None:
@@ -294,7 +322,7 @@ class Election:
 
 class Counter:
     """An integer that many clients can increment atomically."""
-    def __init__(self, client: SyncClient, key: bytes) -> None: ...
+    def __init__(self, client: SyncClient, key: str | bytes) -> None: ...
     def add(self, delta: int = 1, *, idempotency_key: str | None = None) -> int:
         """Add `delta` and return the new value.
 
@@ -312,6 +340,6 @@ class Barrier:
     Waiters queue under `NAME/at/`. The barrier opens when a waiter writes the key `NAME/open`, which releases
     all waiters that joined the queue before that write.
     """
-    def __init__(self, session: Session, name: bytes, parties: int) -> None: ...
-    def wait(self) -> None:
-        """Wait until the barrier opens. Raises the same errors as `Lock.acquire`."""
+    def __init__(self, session: Session, name: str | bytes, parties: int) -> None: ...
+    def wait(self, *, timeout_ms: int | None = None) -> None:
+        """Wait until the barrier opens. The timeout and the errors are the same as for `Lock.acquire`."""
