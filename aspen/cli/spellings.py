@@ -280,6 +280,13 @@ OPTION_HINTS: Final = {
         "cas|modify-index": "Use --if-revision N, or `aspen kv cas KEY EXPECTED VALUE`.",
         "prev-kv": "To see a key's previous value, run `aspen kv get KEY --revision N`.",
         "hex|base64": "The output of --json has each key and value in base64.",
+        "d|discovery-srv|discovery-srv-name": "Use --addr URL, with commas between several nodes.",
+        "insecure-transport|insecure-discovery|tls-server-name": (
+            "The URL in --addr selects HTTP or HTTPS, and the name that the certificate must have."
+        ),
+        "dial-timeout|command-timeout|keepalive-time|keepalive-timeout": (
+            "The timeouts of requests are fixed. To limit a whole command, run it with timeout(1)."
+        ),
     },
     "kv get": {
         "prefix|recurse": "Use `aspen kv scan PREFIX` to read several keys.",
@@ -315,6 +322,7 @@ OPTION_HINTS: Final = {
     "kv txn": {"i|interactive": "Pass the transaction as JSON. For the format, see `aspen kv txn -h`."},
     "kv watch": {
         "type": "Use `aspen kv watch KEY`, or --prefix PREFIX. For a service, use `aspen service watch`.",
+        "service|tag|passingonly|state": "Use `aspen service watch NAME`.",
         "recurse": "Use --prefix PREFIX.",
         "shell": "The command is never run by a shell. For that, use `-- sh -c '…'`.",
         "i|interactive": "Run one `aspen kv watch` for each key or prefix.",

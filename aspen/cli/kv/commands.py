@@ -381,7 +381,7 @@ def _parse_txn_items(field: str, items: object) -> Iterator[dict[str, Any]]:
 def watch(
     nodes: Nodes,
     key_argument: Annotated[str | None, argument("KEY", "Watch only this key.")] = None,
-    command: Annotated[list[str] | None, argument("[-- COMMAND...]", "Run this for each change.")] = None,
+    command: Annotated[list[str] | None, argument("-- COMMAND", "Run this for each change.")] = None,
     prefix: Annotated[
         str, option(help="Watch only keys with this prefix. Without a value, KEY is the prefix.")
     ] = "",
@@ -442,7 +442,7 @@ def lock(
     nodes: Nodes,
     name: Annotated[str, argument("NAME", "The name of the lock. Its keys are stored under NAME/.")],
     command: Annotated[
-        list[str] | None, argument("[-- COMMAND...]", "Run this while holding the lock, without a shell.")
+        list[str] | None, argument("-- COMMAND", "Run this while holding the lock, without a shell.")
     ] = None,
     ttl: Annotated[
         float,

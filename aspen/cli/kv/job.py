@@ -68,6 +68,9 @@ class Supervisor:
         """The last request to stop that this process has received."""
         self.missed_ctrl_c = False
         """Whether a job was interrupted while it had the terminal, so that only the job got the signal."""
+        self.is_cleaning_up = False
+        """While this is set, only SIGINT cancels the main task. Programs such as timeout(1) send SIGTERM
+        twice, which must not interrupt the cleanup."""
         self._task: asyncio.Task[int] | None = None
 
     def run(self, main: Coroutine[Any, Any, int]) -> int:
@@ -107,7 +110,9 @@ class Supervisor:
         elif number == signal.SIGTSTP:
             suspend_own_group(number)
         elif number in _STOP_SIGNALS and self._task is not None:
-            self._task.cancel()
+            if number == signal.SIGINT or not self.is_cleaning_up:
+                self._task.cancel()
+            self.is_cleaning_up = True
 
 
 class Job:

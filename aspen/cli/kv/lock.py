@@ -50,7 +50,7 @@ class LockHolder:
         if command:
             check_executable(command)
         exit_code = self._supervisor.run(self._run(command))
-        # A signal that interrupts the release doesn't change the command's result.
+        # Interrupting the release doesn't change the command's result.
         return exit_code if self._exit_code is None else self._exit_code
 
     async def _run(self, command: Sequence[str]) -> int:
@@ -60,6 +60,7 @@ class LockHolder:
                 self._exit_code = await (self._run_job(command) if command else self._hold())
                 return self._exit_code
             finally:
+                self._supervisor.is_cleaning_up = True
                 await self._release()
 
     async def _acquire(self) -> None:
