@@ -24,7 +24,7 @@ def lan(lab):
 def nodes(lab, lan) -> list[HostNode]:
     settings = {**QUIET, "ASPEN_PROFILE": "lan", "ASPEN_DNS_SERVER_WORKERS": "0"}
     hosts = [lab.host(f"host-{number}").plug(lan, f"10.9.0.{number}/24") for number in (1, 2)]
-    nodes = [host.node(number, init=True, **settings) for number, host in enumerate(hosts, start=1)]
+    nodes = [host.node(number, init=number == 1, **settings) for number, host in enumerate(hosts, start=1)]
     for node in nodes:
         node.peers = [other.as_peer for other in nodes if other is not node]
         node.start()

@@ -50,7 +50,11 @@ def site(lab, tmp_path) -> Iterator[tuple[list[Machine], Machine, Host]]:
             work = tmp_path / f"boot-{host.address}"
             work.mkdir()
             machines.append(stack.enter_context(booted(work, installed, host.path)))
-        yield machines[:-1], machines[-1], hosts[-1]
+        *nodes, client = machines
+        # A test machine runs in a chroot, in which Debian's unit can't create its user namespace.
+        client.write("/etc/systemd/system/prometheus.service.d/chroot.conf", "[Service]\nPrivateUsers=no\n")
+        client.systemctl("daemon-reload")
+        yield nodes, client, hosts[-1]
 
 
 def test_production_guide(request, site):
@@ -143,7 +147,7 @@ def check_monitoring(node: Machine, client: Machine) -> None:
 
 def wait_for(condition: Callable[[], bool], explain: Callable[[], str]) -> None:
     try:
-        wait_until(condition, "Prometheus has the expected results", 60, 0.5)
+        wait_until(condition, "Prometheus has the expected results", 30, 0.5)
     except AssertionError:
         pytest.fail(explain())
 
