@@ -6,6 +6,7 @@ from collections.abc import Collection, Iterator, Mapping, Sequence
 from types import MappingProxyType
 from typing import NamedTuple
 
+import msgspec
 from prometheus_client.metrics_core import Metric
 
 from aspen import __version__
@@ -184,7 +185,7 @@ class NodeStatus(Part):
             addresses=tuple(map(format_address, member.addresses)),
             reachable=not is_unreachable,
             dashboard=dashboard_url("http", listener.decode(), hosts),
-            dashboard_https=dashboard_url("https", process.admin_https, hosts),
+            dashboard_https=dashboard_url("https", process.admin_https, hosts) or msgspec.UNSET,
             name=process.name,
             version=process.version if is_version_current else "",
             disk_fault=str(reachability.disk_faults.get(member.node_id, "")),

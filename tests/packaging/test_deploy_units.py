@@ -35,7 +35,8 @@ def install_files(root: Path, **more: str) -> None:
 
 def test_units_are_valid_and_sandboxed(tmp_path):
     install_files(tmp_path)
-    for program in (tmp_path / "usr/local/bin/aspen", tmp_path / "bin/kill"):
+    for name in ("usr/local/bin/aspen", "bin/kill", "bin/sh", "usr/bin/find"):
+        program = tmp_path / name
         program.parent.mkdir(parents=True, exist_ok=True)
         program.touch(0o755)
     (tmp_path / "usr/local/lib/systemd/system/aspen@one.service").symlink_to("aspen@.service")

@@ -142,8 +142,9 @@ def test_encrypted_listeners_are_socket_activated(node, request):
     assert [fields[1] for fields in sockets if fields[3].endswith(":853")] == ["0"]
 
 
-def test_service_starts_once_its_port_is_free(node):
+def test_service_starts_once_its_port_is_free(node, request):
     stop(node, SETTINGS)
+    request.addfinalizer(lambda: stop(node, SETTINGS))
     node.block("systemd-run --unit squatter python3 -m http.server --bind 127.0.0.1 8080")
     wait_until(lambda: ":8080" in node.block("ss --listening --numeric --tcp"), "the port is taken", 60)
     assert node.run("systemctl", "start", SERVICE).returncode != 0

@@ -56,8 +56,8 @@ class MemberStatus(msgspec.Struct, frozen=True):
     """`full` or `stalled` while the member reports that it can't write to disk; otherwise empty."""
     diverged: bool = False
     """Whether the member's data differed from the majority's in the latest state hash check."""
-    dashboard_https: str = ""
-    """The URL of the member's dashboard on its HTTPS listener, or empty if it isn't served there."""
+    dashboard_https: str | msgspec.UnsetType = msgspec.UNSET
+    """The URL of the member's dashboard on its HTTPS listener. Absent if it isn't served there."""
     heard: Annotated[bool, DEPRECATED] = True
 
     def __post_init__(self) -> None:
@@ -148,7 +148,8 @@ def add_status(router: Router, status: Callable[[], ClusterStatus]) -> None:
         groups = []
         for member in current.members:
             # `/metrics` is served by the same listeners as the dashboard.
-            url = member.dashboard_https if is_https else member.dashboard
+            https_url = "" if member.dashboard_https is msgspec.UNSET else member.dashboard_https
+            url = https_url if is_https else member.dashboard
             if not url and member.node_id == current.node_id:
                 url = f"{'https' if is_https else 'http'}://{request_host(call.request)}"
             scheme, _, rest = (url or member.dashboard).partition("://")
