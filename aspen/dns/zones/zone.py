@@ -13,7 +13,7 @@ from __future__ import annotations
 
 import struct
 from collections.abc import Iterable, Iterator, Mapping
-from typing import Any, Final, Literal, NamedTuple, Protocol
+from typing import Annotated, Any, Final, Literal, NamedTuple, Protocol
 
 import msgspec
 
@@ -53,16 +53,21 @@ def _always_encoded(default: Any) -> Any:
     return msgspec.field(default_factory=lambda: default)
 
 
+def _schema_default(default: object) -> msgspec.Meta:
+    """State the default of an `_always_encoded` field in the JSON schema, which ignores factories."""
+    return msgspec.Meta(extra_json_schema={"default": default})
+
+
 class ZoneSettings(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True, omit_defaults=True):
     """The settings of a zone.
 
     Networks are written in CIDR notation, such as `192.0.2.0/24` or `::1/128`. TSIG keys are given by name.
     """
 
-    enabled: bool = _always_encoded(True)
+    enabled: Annotated[bool, _schema_default(True)] = _always_encoded(True)
     """A disabled zone is not served."""
-    default_ttl_s: int = _always_encoded(3_600)
-    consistency: Consistency = _always_encoded("stale")
+    default_ttl_s: Annotated[int, _schema_default(3_600)] = _always_encoded(3_600)
+    consistency: Annotated[Consistency, _schema_default("stale")] = _always_encoded("stale")
     """The read consistency of DNS answers from this zone."""
     query_acl: tuple[str, ...] = _always_encoded(())
     """The networks that may query the zone. If the list is empty, everyone may."""
