@@ -1,7 +1,7 @@
 """Limits on the resources that clients can use.
 
 `ConcurrencyLimiter` limits the number of open connections, and `RateLimiter` limits request rates.
-`keep_latest` limits the size of a dictionary.
+`SharedRateLimiter` divides one rate among clients. `keep_latest` limits the size of a dictionary.
 
 Rates are limited with token buckets. A bucket holds up to `burst` tokens and gains `per_s` tokens per second,
 and each request takes one. Instead of a token count, the limiter stores the time at which the bucket will be
@@ -125,22 +125,40 @@ class RateLimiter:
         self._max_peers = peers or RATE_LIMIT_PEERS
         self._full_at: OrderedDict[Hashable, float] = OrderedDict()
 
-    def take(self, peer: Hashable, now_s: float, count: int = 1) -> float:
+    def take(self, peer: Hashable, now_s: float, count: int = 1, reserve: int = 0) -> float:
         """Try to take `count` tokens from a peer's bucket, and return how many seconds the peer must wait.
 
-        A result of 0 means that the tokens were taken. If there are too few tokens, none are taken.
+        A result of 0 means that the tokens were taken. If there are too few tokens, none are taken. The last
+        `reserve` tokens of the bucket can't be taken.
         """
         rate = self.rate
         if rate.unlimited:
             return 0.0
         seconds_per_token = 1 / rate.per_s
         full_at = max(self._full_at.get(peer, now_s), now_s) + count * seconds_per_token
-        full_refill_s = seconds_per_token * max(1, rate.burst)
+        full_refill_s = seconds_per_token * max(1, rate.burst - reserve)
         wait_s = full_at - now_s - full_refill_s
         if wait_s > 1e-9:  # Allow for floating-point rounding errors.
             return wait_s
         keep_latest(self._full_at, peer, full_at, self._max_peers)
         return 0.0
+
+
+class SharedRateLimiter:
+    """One rate limit for all clients together, which a single client can use up without starving the others.
+
+    The last `reserve` tokens of the shared bucket go only to clients that stay within the rate `light`.
+    """
+
+    def __init__(self, total: Rate, light: Rate, reserve: int) -> None:
+        self._total = RateLimiter(total, peers=1)
+        self._clients = RateLimiter(light)
+        self._reserve = reserve
+
+    def admit(self, client: Hashable, now_s: float) -> bool:
+        """Take a token for a client. Return False if none is available."""
+        is_light = self._clients.take(client, now_s) == 0
+        return self._total.take(None, now_s, reserve=0 if is_light else self._reserve) == 0
 
 
 def retry_after(wait_s: float) -> str:

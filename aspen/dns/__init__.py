@@ -7,4 +7,5 @@
 - `answer`: the sans-IO pipeline that turns a query into a reply.
 - `server`: the UDP and TCP servers that run the pipeline.
 - `client`: a small client for querying other DNS servers.
+- `resolvers`: queries recursive resolvers, with failover between them.
 """

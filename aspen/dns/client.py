@@ -20,19 +20,16 @@ from aspen import limits
 from aspen.base.files import read_bounded
 from aspen.base.happy_eyeballs import DIAL_NEXT_S, interleave_families
 from aspen.dns.wire.message import (
-    FLAG_QR,
     FLAG_RD,
     FLAG_TC,
     FLAGS_OFFSET,
-    ID_BYTES,
-    QUESTION_FIXED_BYTES,
     RCODE_MASK,
     RCODE_OFFSET,
     Rcode,
     build_query,
+    matches_query,
     validate_message,
 )
-from aspen.dns.wire.name import HEADER_BYTES
 from aspen.errors import ConfigError, DnsWireError, NetworkError
 
 RESOLV_CONF: Final = Path("/etc/resolv.conf")
@@ -154,31 +151,19 @@ async def _query_server(server: Server, name: bytes, rrtype: int) -> bytes:
     async with asyncio.timeout(limits.DNS_QUERY_TIMEOUT_MS / 1_000):
         reply = await _query_udp(server, query)
         if reply[FLAGS_OFFSET] & FLAG_TC:
-            reply = await _query_tcp(server, query)
+            reply = await query_tcp(server, query)
     return _validate_reply(query, reply)
 
 
 def _validate_reply(query: bytes, reply_untrusted: bytes) -> bytes:
     """Return the reply if it is a valid NOERROR or NXDOMAIN response, or raise `DnsWireError`."""
-    if not _matches_query(query, reply_untrusted):
+    if not matches_query(reply_untrusted, query):
         raise DnsWireError("the reply doesn't match the query")
     validate_message(reply_untrusted)
     rcode = reply_untrusted[RCODE_OFFSET] & RCODE_MASK
     if rcode not in (Rcode.NOERROR, Rcode.NXDOMAIN):
         raise _ErrorResponse(f"the server returned RCODE {rcode}")
     return reply_untrusted
-
-
-def _matches_query(query: bytes, reply: bytes) -> bool:
-    """Return True if a message is a response with the query's ID and question (RFC 5452 §9.1)."""
-    name_end = query.index(b"\0", HEADER_BYTES) + 1
-    question_end = name_end + QUESTION_FIXED_BYTES
-    return (
-        len(reply) >= question_end
-        and reply[:ID_BYTES] == query[:ID_BYTES]
-        and bool(reply[FLAGS_OFFSET] & FLAG_QR)
-        and reply[HEADER_BYTES:question_end].lower() == query[HEADER_BYTES:question_end].lower()
-    )
 
 
 async def _query_udp(server: Server, query: bytes) -> bytes:
@@ -223,12 +208,13 @@ async def _query_udp_address(server: Server, query: bytes) -> bytes:
         await loop.sock_sendall(sock, query)
         while True:
             reply = await loop.sock_recv(sock, limits.DNS_TCP_MESSAGE_BYTES)
-            if _matches_query(query, reply):
+            if matches_query(reply, query):
                 return reply
             await asyncio.sleep(0)  # Keep a flood of unrelated datagrams from blocking the event loop.
 
 
-async def _query_tcp(server: Server, query: bytes) -> bytes:
+async def query_tcp(server: Server, query: bytes) -> bytes:
+    """Send a query over a new connection, and return the raw reply. Raises `OSError` or `DnsWireError`."""
     reader, writer = await asyncio.open_connection(*server, happy_eyeballs_delay=DIAL_NEXT_S)
     try:
         writer.write(len(query).to_bytes(2, "big") + query)

@@ -3,6 +3,7 @@
 UDP queries are answered by worker processes or, if there are none, in this process. TCP and DoH are always
 handled in this process, and `aspen.node.tls` adds DoT and DoQ. Messages that need more than a lookup go to
 `PrimaryHandler`: zone transfers, dynamic updates, TSIG-signed messages, and queries that need a read barrier.
+`aspen.node.upstream` adds forwarding to resolvers.
 """
 
 from __future__ import annotations
@@ -25,10 +26,11 @@ from aspen.dns.answer.cluster_records import MemberRecords, PacketSource, Packet
 from aspen.dns.answer.lookup import PacketLocation, View, locate
 from aspen.dns.answer.response_stats import LATENCY_BOUNDS_NS, ResponseTally
 from aspen.dns.answer.settings import CookiePolicy, Staleness
-from aspen.dns.server.connection_answers import Defer, MessageAnswers, Padding
+from aspen.dns.server.connection_answers import MessageAnswers, Padding
 from aspen.dns.server.cookie_secret import CookieSecretRotation, cluster_cookies
 from aspen.dns.server.dht_answers import DhtAnswers, with_dht_lookups
 from aspen.dns.server.dht_fallback import FallbackPacketSource
+from aspen.dns.server.forward import Defer
 from aspen.dns.server.members_file import write_nodes
 from aspen.dns.server.origin_keys import OriginKeys
 from aspen.dns.server.query_log import QueryLog
@@ -37,6 +39,7 @@ from aspen.dns.server.sockets import is_wildcard
 from aspen.dns.server.stream import TcpServer
 from aspen.dns.server.udp import InProcessUdp, UdpWorkers, WorkerHeartbeats
 from aspen.dns.server.udp_answers import COUNTER_COUNT, WorkerMetric
+from aspen.dns.server.upstream import UpstreamReply
 from aspen.dns.wire.message import Rcode
 from aspen.http.admin.health import Check, HealthState
 from aspen.http.dns.doh import DohRoutes
@@ -45,6 +48,7 @@ from aspen.http.server.listeners import HttpServer
 from aspen.identity import Address
 from aspen.node.base import NodeBase, Part
 from aspen.node.pkarr import Dht
+from aspen.node.upstream import NodeUpstream
 from aspen.state.kv.reader import LmdbKvSource
 from aspen.state.packets.table import LmdbRecords
 from aspen.state.store.status_page import HEARTBEAT_COUNTER
@@ -104,6 +108,10 @@ class NodeDns(Part):
         if self.settings.use_dht_fallback:
             self._dht_answers = DhtAnswers(view, self.settings, self._cookies, primary.datagram)
             self.defer = with_dht_lookups(primary.stream)
+        self._upstream: NodeUpstream | None = None
+        """Forwards queries to resolvers. This is None unless `forward_for` is set."""
+        if self.settings.forward_for:
+            self._upstream = NodeUpstream(node.config.dns_server, view, self.settings, primary, self._cookies)
         self._doh = MessageAnswers(view, Padding.IF_REQUESTED, defer=self.defer)
         self.tcp = TcpServer(view, defer=self.defer)
         if self.settings.cookies is not CookiePolicy.OFF:
@@ -131,16 +139,25 @@ class NodeDns(Part):
         self.notifier = Notifier(node.zones, node.tsig_keys, leading_term, node.now_s, self.local_host)
         self.notifier.start()
         self.resources.push_async_callback(self.notifier.close)
+        upstream_datagrams = None
+        if self._upstream is not None:
+            self.resources.push_async_callback(self._upstream.close)
+            upstream_datagrams = self._upstream.datagrams
         self.resources.push_async_callback(self.tcp.close)
         self.address = await self.tcp.start_on(tcp_socket)
         handle_deferred = (self._dht_answers or self.primary).datagram
         if early_start.workers is not None:
             self.udp = early_start.workers
             self.resources.push_async_callback(self.udp.close)
-            self.udp.serve_forwarded(handle_deferred)
+            self.udp.serve_forwarded(handle_deferred, upstream_datagrams)
         else:
             self.udp = InProcessUdp(
-                udp_sockets, self.view, handle_deferred, cookies=self._cookies, settings=self.settings
+                udp_sockets,
+                self.view,
+                handle_deferred,
+                cookies=self._cookies,
+                settings=self.settings,
+                upstream=upstream_datagrams,
             )
             self.resources.push_async_callback(self.udp.close)
             await self.udp.start()
@@ -154,17 +171,24 @@ class NodeDns(Part):
             if self.udp.samples is not None:
                 read_end = self.udp.samples[0]
                 self._query_log.read_from(read_end)
+            if upstream_datagrams is not None:
+                upstream_datagrams.on_answer = partial(_log_upstream_reply, self._query_log, "udp")
+        if self._upstream is not None:
+            self._upstream.check_listen_address(self.address)
         self.add_transport("tcp", self.tcp)
         self.add_transport("https", self._doh)
         self._refresh()
         self.run_in_background(self._refresh_periodically(), "staleness")
 
     def add_transport(self, name: str, answers: MessageAnswers) -> None:
-        """Enable metrics, the slow log and the query log for a transport."""
+        """Enable metrics, the slow log, the query log and forwarding for a transport."""
+        if self._upstream is not None:
+            answers.upstream = self._upstream.answers
         self._tallies[name] = answers.tally
         answers.slow_log = SlowLog(self.node.config.slow_operation_ms)
         if self._query_log is not None:
             answers.on_answer = partial(self._query_log.on_answer, name)
+            answers.on_upstream_answer = partial(_log_upstream_reply, self._query_log, name)
 
     def routes(self, http: HttpServer) -> None:
         clients = ClientAddressResolver(self.node.config.proxy_networks)
@@ -172,6 +196,10 @@ class NodeDns(Part):
 
     def leader_tasks(self) -> Iterator[LeaderTask]:
         yield CookieSecretRotation(self.node.proposer, self.node.settings)
+
+    def checks(self) -> Iterator[Check]:
+        if self._upstream is not None:
+            yield self._upstream.check()
 
     def liveness_checks(self) -> Iterator[Check]:
         yield check_workers(self.heartbeats, self.started, self.node.clock.monotonic_ms())
@@ -309,6 +337,11 @@ class NodeDns(Part):
 
     def metrics(self) -> Iterator[Metric]:
         udp = self._udp_tally()
+        if self._upstream is not None:
+            yield from self._upstream.metrics(limited_in_workers=udp[WorkerMetric.UPSTREAM_LIMITED])
+            # This process truncates and rate-limits the replies that come from resolvers.
+            for metric in (WorkerMetric.TRUNCATED, WorkerMetric.LIMITED, WorkerMetric.SLIPPED):
+                udp[metric] += self._upstream.datagrams.answers.event_counts[metric]
         labels = ["transport", "rcode"]
         queries = CounterMetricFamily("aspen_dns_queries", "Queries answered.", labels=labels)
         latencies = HistogramMetricFamily(
@@ -390,6 +423,10 @@ _UDP_METRICS: Final = (
     ),
     ("aspen_dns_udp_flushes", "Response cache flushes, caused by other changes.", WorkerMetric.FLUSHED),
 )
+
+
+def _log_upstream_reply(query_log: QueryLog, transport: str, client: bytes, reply: UpstreamReply) -> None:
+    query_log.on_answer(transport, client, reply.message, is_forwarded=reply.is_forwarded)
 
 
 def _worker_metrics(pids: Sequence[int]) -> Iterator[Metric]:

@@ -165,19 +165,18 @@ class DoqConnection(Connection):
 
     async def _answer_later(self, stream_id: int, query: bytes) -> None:
         """Send the response to a query that cannot be answered immediately. It may span several messages."""
-        assert self._answers.defer is not None
 
         async def send(reply: bytes) -> None:
             await self._wait_for_send_space()
             self._last_query_at = time.monotonic()
             try:
-                self.quic.send_stream_data(stream_id, _framed(self._answers.pad(query, reply)))
+                self.quic.send_stream_data(stream_id, _framed(reply))
             except _STREAM_CLOSED_ERRORS:
                 raise ConnectionResetError("the client cancelled the query") from None
             self._mark_dirty(self)
 
         try:
-            await self._answers.defer(query, self.address, self._answers.track_first_reply(send))
+            await self._answers.answer_deferred(query, self._client, self.address, send)
         except Exception as error:
             # A ConnectionError only means that the client disconnected or cancelled the query.
             if not isinstance(error, ConnectionError):

@@ -1,4 +1,4 @@
-"""The `aspen doctor` checks of external services: DNS discovery, pkarr relays, NAT relays and the DHT.
+"""The `aspen doctor` checks of external services: resolvers, DNS discovery, relays and the DHT.
 
 Each service is probed with harmless requests. The Date header of each HTTP response is also compared with the
 local clock. A wrong clock matters because it gets this node's pkarr packets and gossip announcements
@@ -17,9 +17,11 @@ import aiohttp
 
 from aspen.cli.findings import DoctorFinding, ok, problem, skipped, warning
 from aspen.config import ClusterBootstrapConfig, parse_address
+from aspen.config.forwarding import parse_resolver
 from aspen.dns.client import DnsClient, DohDns, PlainDns
-from aspen.dns.wire.message import TXT
-from aspen.dns.wire.name import name_from_text
+from aspen.dns.resolvers import Question, Resolvers
+from aspen.dns.wire.message import NS, TXT
+from aspen.dns.wire.name import ROOT, name_from_text
 from aspen.errors import ConfigError, NetworkError, RelayError
 from aspen.limits import DOCTOR_TIMEOUT_MS, GOSSIP_MAX_SKEW_MS
 
@@ -39,6 +41,8 @@ async def external_findings(config: ClusterBootstrapConfig) -> list[DoctorFindin
     iroh = config.iroh
     probes: list[Awaitable[DoctorFinding]] = []
     skipped_checks: list[DoctorFinding] = []
+    if config.dns_server.forward_for:
+        probes += [check_resolver(text) for text in config.dns_server.resolvers]
     if iroh.enable_dns_discovery:
         probes.append(check_dns_discovery(config))
     else:
@@ -56,6 +60,23 @@ async def external_findings(config: ClusterBootstrapConfig) -> list[DoctorFindin
     dht_nodes = config.dns_server.dht_bootstrap_nodes
     probes += [check_host_name("dns_server.dht_bootstrap_nodes", text) for text in dht_nodes]
     return [*await asyncio.gather(*probes), *skipped_checks]
+
+
+async def check_resolver(text: str) -> DoctorFinding:
+    """Check that a resolver offers recursion to this machine, by asking it for the root's name servers."""
+    topic = "resolver"
+    try:
+        resolvers = Resolvers([parse_resolver(text)])
+    except ConfigError as error:
+        return skipped(topic, str(error))  # The check of the configuration reports the problem.
+    try:
+        await resolvers.query(Question(ROOT, NS))
+    except NetworkError as error:
+        hint = "make sure that it is running, allows recursion for this machine, and doesn't forward to Aspen"
+        return problem(topic, f"{text} can't resolve names: {error}", hint)
+    finally:
+        await resolvers.close()
+    return ok(topic, f"{text} resolves names")
 
 
 async def check_dns_discovery(config: ClusterBootstrapConfig) -> DoctorFinding:

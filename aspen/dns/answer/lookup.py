@@ -4,6 +4,7 @@
   public keys are served. If the label directly below an origin is a public key, the name belongs to that
   key's packet. Zones are not consulted in that case, so the most common query costs a single read. Any other
   name belongs to the closest enclosing zone or origin, possibly with synthesized records (see `layers`).
+- `belongs_upstream` decides whether a name is left to a resolver, for clients that may use forwarding.
 - `search` looks up a name in one zone, including wildcards (RFC 4592).
 - `resolve` follows aliases across zones and packets, and collects the sections of the reply.
 - `find_glue` and `find_addresses` collect the additional section.
@@ -238,6 +239,25 @@ def _find_kv_subtree(view: View, name: bytes, min_apex_bytes: int) -> KvSubtree 
     return None
 
 
+def belongs_upstream(view: View, source: PacketLocation | ServedZone, name: bytes, qtype: int) -> bool:
+    """Return True if a resolver must answer for a lower-cased name, although `locate` found a source.
+
+    Names below a delegation belong upstream too, but only a search of the zone can tell (see `_Resolver`).
+    """
+    if isinstance(source, PacketLocation):
+        return False
+    if is_root_origin(view, source):
+        # The root and empty non-terminals, such as `com.` above another origin, belong to the public DNS.
+        return name == ROOT or not source.node(name)
+    # `locate` would have returned the parent zone if we had it. Validators need the parent's DS RRset.
+    return qtype == DS and source.apex == name
+
+
+def is_root_origin(view: View, zone: ServedZone) -> bool:
+    """Return True for the pkarr origin `.`, unless a stored root zone provides its records."""
+    return zone.apex == ROOT and not view.zones.has(ROOT)
+
+
 def get_answer_block(view: View, public_key: bytes) -> bytes | None:
     """Return the precomputed answers for a public key (see `packet_answers`), or None if there are none.
 
@@ -436,6 +456,17 @@ def _host_records(
 # the response code (RFC 6604 §3).
 
 
+class Upstream(Enum):
+    """What to do at a name that a resolver could answer."""
+
+    IGNORE = 0
+    """Nothing, because no client can have this query forwarded."""
+    AVOID_CACHING = 1
+    """Answer as usual, but don't cache the reply. Another client could have the same query forwarded."""
+    STOP = 2
+    """Stop, and report the name in `Resolution.upstream_name`."""
+
+
 class Resolution:
     """The sections and status of a reply, before it is serialized."""
 
@@ -462,6 +493,8 @@ class Resolution:
         """The type of the RRset that lists the instances of a service, or 0 if the answer has none."""
         self.zone_expired = False
         """True if the queried name is in a secondary zone that has expired."""
+        self.upstream_name = b""
+        """The lower-cased name that is left for a resolver to answer, or empty if the answer is complete."""
 
 
 def resolve(
@@ -473,6 +506,7 @@ def resolve(
     dnssec_ok: bool = False,
     compact_ok: bool = False,
     limit: int = DNS_TCP_MESSAGE_BYTES,
+    upstream: Upstream = Upstream.IGNORE,
 ) -> Resolution:
     """Resolve `qname`, which is in the client's letter case.
 
@@ -481,14 +515,21 @@ def resolve(
 
     Raises `CannotSign` if online signing fails.
     """
-    resolver = _Resolver(view, qtype, client, dnssec_ok, compact_ok, limit)
+    resolver = _Resolver(view, qtype, client, dnssec_ok, compact_ok, limit, upstream)
     resolver.run(qname)
     return resolver.resolution
 
 
 class _Resolver:
     def __init__(
-        self, view: View, qtype: int, client: bytes, dnssec_ok: bool, compact_ok: bool, limit: int
+        self,
+        view: View,
+        qtype: int,
+        client: bytes,
+        dnssec_ok: bool,
+        compact_ok: bool,
+        limit: int,
+        upstream: Upstream,
     ) -> None:
         self.resolution = Resolution()
         self._dnssec_ok = dnssec_ok
@@ -499,6 +540,7 @@ class _Resolver:
         self._view = view
         self._qtype = qtype
         self._client = client
+        self._upstream = upstream
         self._seen: set[bytes] = set()
         """The lower-cased names looked up so far, for loop detection."""
         self._answered: set[tuple[bytes, int]] = set()
@@ -520,6 +562,8 @@ class _Resolver:
                 return
             self._seen.add(canonical)
             source = locate(self._view, canonical, self._qtype)
+            if self._upstream is not Upstream.IGNORE and self._stops_at(source, canonical):
+                return
             if source is None or (self._alias_count and self._is_outside(source, canonical)):
                 return
             if isinstance(source, PacketLocation):
@@ -533,13 +577,35 @@ class _Resolver:
             else:
                 name = self._resolve_in_zone(source, name, canonical)
 
+    def _stops_at(self, source: PacketLocation | ServedZone | None, canonical: bytes) -> bool:
+        """Apply the `Upstream` mode to the next name of the chain, and return True to stop there."""
+        if source is not None and self._is_held(source, canonical):
+            return False
+        self.resolution.is_cacheable = False
+        if self._upstream is not Upstream.STOP:
+            return False
+        self.resolution.upstream_name = canonical
+        if self._alias_count == 0:
+            self.resolution.authoritative = False
+        return True
+
+    def _is_held(self, source: PacketLocation | ServedZone, canonical: bytes) -> bool:
+        """Return True if our answer for a name is final, even for a client that may use forwarding."""
+        if isinstance(source, PacketLocation):
+            return True
+        if belongs_upstream(self._view, source, canonical, self._qtype):
+            return False
+        # A client that asks for recursion doesn't follow referrals. The zone's settings still apply.
+        is_delegated = search(source, canonical, self._qtype).verdict is Verdict.REFERRAL
+        return not (is_delegated and self._enter_zone(source))
+
     def _is_outside(self, source: PacketLocation | ServedZone, name: bytes) -> bool:
         """Return True if an alias target is outside this server's data, although `locate` found a source.
 
         This happens with the pkarr origin `.`, which exists only to serve public keys without a suffix. All
         other names under it belong to the public DNS.
         """
-        if isinstance(source, PacketLocation) or source.apex != ROOT or self._view.zones.has(ROOT):
+        if isinstance(source, PacketLocation) or not is_root_origin(self._view, source):
             return False
         return source.node(name) is None
 

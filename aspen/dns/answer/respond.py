@@ -7,6 +7,9 @@ much of the result as fits. No input makes it raise an exception or exceed the c
 The resulting `Reply` tells the caller whether the message may be cached for other clients. It also says
 whether the zone requires consistent reads. In that case, the caller must wait for a read barrier and then
 call `answer` again. A read barrier ensures that the replica has applied all committed changes.
+
+For a client that may use forwarding, the pipeline stops at the first name that belongs to somebody else, and
+the `Reply` names it. The pipeline never sets the RA flag, because its replies are cached for all clients.
 """
 
 from __future__ import annotations
@@ -17,7 +20,9 @@ from typing import Final, NamedTuple
 from aspen.dns.answer.lookup import (
     PacketLocation,
     Resolution,
+    Upstream,
     View,
+    belongs_upstream,
     find_in_packet,
     get_answer_block,
     locate,
@@ -66,6 +71,7 @@ from aspen.dns.wire.message import (
     option,
     parse_query,
     reply_header,
+    wants_recursion,
 )
 from aspen.dns.wire.name import HEADER_BYTES
 from aspen.dns.wire.networks import UNKNOWN_ADDRESS
@@ -92,6 +98,8 @@ class Reply(NamedTuple):
     """The zone's read mode. For any mode but `stale`, wait for a read barrier and answer again."""
     is_cacheable: bool = True
     """True if the reply is valid for all clients and may be cached."""
+    upstream_name: bytes = b""
+    """The lower-cased name, if any, that is left for a resolver. `message` has the aliases leading there."""
 
 
 # Indexes into the four section counts of a header.
@@ -119,11 +127,15 @@ def answer(
     transport: DnsTransport,
     client: bytes = UNKNOWN_ADDRESS,
     cookie_bytes: int = 0,
+    *,
+    has_upstream: bool = False,
 ) -> Reply | None:
     """Answer a query from `client`, a packed IP address.
 
     `cookie_bytes` is the size of the cookie that the caller will add to the reply. A reply for a service may
     fill the whole message, and leaves that much room. Other replies don't, because they may be cached.
+
+    Set `has_upstream` if the query may be passed to a resolver. The caller must then check `upstream_name`.
 
     Return None if the message must be ignored because it is too short or is itself a response.
     """
@@ -152,6 +164,14 @@ def answer(
     if query.qtype in META_QTYPES:
         return Reply(_empty_reply(message, query, Rcode.NOTIMP), is_cacheable=is_shared)
     source = locate(view, query.name, query.qtype)
+    upstream = Upstream.IGNORE
+    if view.policy.upstream_clients is not None and query.qclass == CLASS_IN and wants_recursion(message):
+        upstream = Upstream.STOP if has_upstream else Upstream.AVOID_CACHING
+        if source is None or belongs_upstream(view, source, query.name, query.qtype):
+            if has_upstream and view.status.staleness is not Staleness.NO_DATA:
+                reply = _empty_reply(message, query, Rcode.NOERROR, _nsid_option(query, view))
+                return Reply(reply, is_cacheable=False, upstream_name=query.name)
+            is_shared = False
     if view.status.staleness is not Staleness.FRESH:
         # Until the first sync completes, we can't tell whether we are authoritative for any name.
         if view.status.staleness is Staleness.NO_DATA:
@@ -180,7 +200,14 @@ def answer(
                 )
         view.online.begin_answer(view.status.now_s, is_limited=transport is DnsTransport.UDP)
         resolution = resolve(
-            view, name, query.qtype, client, dnssec_ok=dnssec_ok, compact_ok=compact_ok, limit=limit
+            view,
+            name,
+            query.qtype,
+            client,
+            dnssec_ok=dnssec_ok,
+            compact_ok=compact_ok,
+            limit=limit,
+            upstream=upstream,
         )
     except CannotSign:
         if transport is DnsTransport.TCP:
@@ -204,7 +231,9 @@ def answer(
     if resolution.service_type:
         limit -= cookie_bytes
     reply = _write_reply(message, query, resolution, options, limit)
-    return Reply(reply, resolution.consistency, is_shared and resolution.is_cacheable)
+    return Reply(
+        reply, resolution.consistency, is_shared and resolution.is_cacheable, resolution.upstream_name
+    )
 
 
 def servfail(query_untrusted: bytes) -> bytes | None:
@@ -268,15 +297,19 @@ def _answer_chaos(query_bytes: bytes, query: Query, view: View) -> bytes:
 
 def _reply_options(query: Query, view: View, rcode: Rcode) -> bytes:
     """Return the EDNS options for a regular answer: NSID if requested, and a marker for stale data."""
-    edns = query.edns
-    if edns is None:
+    if query.edns is None:
         return b""
-    options = b""
-    if edns.options and view.policy.nsid and edns.option(NSID_OPTION) is not None:
-        options = option(NSID_OPTION, view.policy.nsid)
+    options = _nsid_option(query, view)
     if view.status.staleness is Staleness.STALE_SERVING:
         options += _EDE_STALE_NXDOMAIN if rcode is Rcode.NXDOMAIN else _EDE_STALE
     return options
+
+
+def _nsid_option(query: Query, view: View) -> bytes:
+    edns = query.edns
+    if edns is not None and edns.options and view.policy.nsid and edns.option(NSID_OPTION) is not None:
+        return option(NSID_OPTION, view.policy.nsid)
+    return b""
 
 
 def _aa_flag(query: Query, *, authoritative: bool) -> int:

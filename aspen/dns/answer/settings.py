@@ -70,6 +70,8 @@ class DnsSettings(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fiel
     """If set, keys with this prefix are served as TXT records under `kv.<origin>` (see `kv_zone`)."""
     query_acl: tuple[str, ...] = ()
     """The networks that may send queries. If empty, all clients may."""
+    forward_for: tuple[str, ...] = ()
+    """The networks whose queries for other names go to a resolver (see `aspen.dns.server.upstream`)."""
     cookies: CookiePolicy = CookiePolicy.ON
     rrl: RrlSettings = RrlSettings()
     log_every: int = 0
@@ -112,6 +114,8 @@ class Policy(NamedTuple):
     """Omit additional records that aren't required."""
     allowed_clients: Networks | None = None
     """The clients that may send queries, or None to allow all."""
+    upstream_clients: Networks | None = None
+    """The clients whose queries for other names go to a resolver, or None if forwarding is off."""
 
 
 def compile_policy(settings: DnsSettings) -> Policy:
@@ -125,7 +129,8 @@ def compile_policy(settings: DnsSettings) -> Policy:
         if octets:
             chaos.update({name_from_text(name): bytes((len(octets),)) + octets for name in names})
     clients = Networks(settings.query_acl) if settings.query_acl else None
-    return Policy(_encode_string(settings.nsid), chaos, settings.minimal_responses, clients)
+    upstream_clients = Networks(settings.forward_for) if settings.forward_for else None
+    return Policy(_encode_string(settings.nsid), chaos, settings.minimal_responses, clients, upstream_clients)
 
 
 def _encode_string(text: str) -> bytes:

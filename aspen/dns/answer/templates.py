@@ -54,6 +54,7 @@ Queries that fall back to the pipeline
 - In zones: aliases, delegations, wildcard matches, and types whose RDATA may contain names.
 - Queries that are subject to an ACL or need a consistent read, and all queries while the node's data may be
   stale.
+- With forwarding enabled, names under the pkarr origin `.` that aren't public keys.
 - Replies that exceed the client's UDP payload size.
 
 This module is compiled by mypyc, which inlines `Final` integer literals.
@@ -66,7 +67,7 @@ from typing import Final
 
 from aspen.base.z32 import ALPHABET, KEY_CHARS, TO_DIGITS
 from aspen.dns.answer.layers import ServedZone
-from aspen.dns.answer.lookup import PacketLocation, View, get_parent_name, locate
+from aspen.dns.answer.lookup import PacketLocation, View, get_parent_name, is_root_origin, locate
 from aspen.dns.answer.online_templates import SignedReplyCache
 from aspen.dns.answer.packet_answers import (
     ANSWER_BLOCK_VERSION,
@@ -643,6 +644,8 @@ class Templates:
         # wouldn't notice, so leave the fast path disabled for their names.
         if source is None or isinstance(source, PacketLocation) or source.reads_kv_store:
             return lookup
+        if self._view.policy.upstream_clients is not None and is_root_origin(self._view, source):
+            return lookup  # Some clients get these names from a resolver.
 
         zone = source.base
         settings = zone.settings

@@ -1,14 +1,15 @@
 """Answering logic shared by the connection-based transports: TCP, TLS, QUIC and HTTPS.
 
 Most queries are answered immediately from the replica. Transfers, updates, and queries that must wait for a
-read barrier (a consistent read) or a DHT lookup go to an asynchronous handler, `defer`.
+read barrier (a consistent read) or a DHT lookup go to an asynchronous handler, `defer`. Queries that may
+need a resolver go to a second one, `upstream`.
 """
 
 from __future__ import annotations
 
 import asyncio
 import time
-from collections.abc import Awaitable, Callable
+from collections.abc import Callable
 from enum import Enum
 from typing import Any
 
@@ -17,7 +18,10 @@ import structlog
 from aspen.dns.answer.respond import DnsTransport, View, answer, error_reply, servfail
 from aspen.dns.answer.response_stats import ResponseTally
 from aspen.dns.server.dht_fallback import UnknownKey
-from aspen.dns.wire.cookies import CookieMaker, add_cookie, extract_cookie
+from aspen.dns.server.forward import Defer, Send, may_ask_upstream
+from aspen.dns.server.upstream import UpstreamAnswers, UpstreamReply
+from aspen.dns.wire.cookies import Cookie, CookieMaker, add_cookie, extract_cookie
+from aspen.dns.wire.message import with_recursion_available
 from aspen.dns.wire.networks import UNKNOWN_ADDRESS, unmapped
 from aspen.dns.wire.padding import PADDING, option_codes, padded
 from aspen.errors import DnsWireError
@@ -25,10 +29,6 @@ from aspen.limits import DNS_FAILURE_LOG_MS, DNS_TCP_MESSAGE_BYTES
 from aspen.telemetry.slow_log import SlowLog
 
 log = structlog.get_logger("aspen.dns.answers")
-
-Send = Callable[[bytes], Awaitable[None]]
-Defer = Callable[[bytes, Any, Send], Awaitable[None]]
-"""Answers a client's message with one or more messages. If it raises, the connection is closed."""
 
 
 class Padding(Enum):
@@ -50,27 +50,39 @@ class MessageAnswers:
         self.view = view
         self.padding = padding
         self.defer = defer
+        self.upstream: UpstreamAnswers | None = None
+        """Answers the deferred queries of the clients in `forward_for`, or None if forwarding is off."""
         self.cookies: Callable[[], CookieMaker | None] = lambda: None
         """Returns the cluster's current cookie maker, or None if DNS cookies are disabled."""
         self.must_defer = False
-        """True if the last query must be deferred, because it needs a read barrier or a DHT lookup."""
+        """True if the last query must be deferred, to wait for a read barrier, the DHT or a resolver."""
         self.tally = ResponseTally()
         """Latency histograms. A response with several messages is timed until its first one is ready."""
         self.slow_log = SlowLog()
         """Logs slow answers. UDP workers have no such log, because timing every answer costs too much."""
         self.on_answer: Callable[[bytes, bytes], None] | None = None
         """A callback that receives the client's packed address and each reply."""
+        self.on_upstream_answer: Callable[[bytes, UpstreamReply], None] | None = None
+        """The same for the replies of `upstream`."""
         self._failure_logged_at = -float("inf")
 
-    def answer(self, query_untrusted: bytes, client: bytes = UNKNOWN_ADDRESS) -> bytes | None:
+    def answer(
+        self, query_untrusted: bytes, client: bytes = UNKNOWN_ADDRESS, *, is_client_known: bool = True
+    ) -> bytes | None:
         """Return the reply to a query from `client`, a packed IP address.
 
         Return None if the message must be ignored or deferred. `must_defer` distinguishes the two cases.
+
+        `is_client_known` is False if `client` is a proxy that stands for an unknown client. Such a query is
+        never passed to a resolver.
         """
         started_ns = time.perf_counter_ns()
-        reply = self._answer(query_untrusted, client)
+        has_upstream = is_client_known and self._upstream_for(query_untrusted, client) is not None
+        reply = self._answer(query_untrusted, client, has_upstream)
         if reply is None:
             return None
+        if has_upstream:
+            reply = with_recursion_available(reply)
         reply = self.pad(query_untrusted, reply)
         self._record_latency(reply, started_ns)
         if self.on_answer is not None:
@@ -82,20 +94,27 @@ class MessageAnswers:
         rcode = self.tally.record(reply, elapsed_ns)
         self.slow_log.record("dns", elapsed_ns / 1e9, rcode=rcode, size=len(reply))
 
-    def _answer(self, query_untrusted: bytes, client: bytes) -> bytes | None:
+    def _upstream_for(self, query_untrusted: bytes, client: bytes) -> UpstreamAnswers | None:
+        return self.upstream if may_ask_upstream(self.view.policy, query_untrusted, client) else None
+
+    def _take_cookie(self, query_untrusted: bytes, client: bytes) -> Cookie | None:
+        """Raises `DnsWireError` if the query has a malformed cookie."""
+        maker = self.cookies()
+        if maker is None or client == UNKNOWN_ADDRESS:
+            return None
+        return extract_cookie(query_untrusted, unmapped(client), int(time.time()), maker)
+
+    def _answer(self, query_untrusted: bytes, client: bytes, has_upstream: bool) -> bytes | None:
         """Like `answer`, but without padding and metrics."""
         self.must_defer = False
-        maker = self.cookies()
-        cookie = None
         reply: bytes | None
         try:
-            if maker is not None and client != UNKNOWN_ADDRESS:
-                cookie = extract_cookie(query_untrusted, unmapped(client), int(time.time()), maker)
+            cookie = self._take_cookie(query_untrusted, client)
             if cookie is None:
-                reply = self._run_pipeline(query_untrusted, client)
+                reply = self._run_pipeline(query_untrusted, client, has_upstream)
             elif cookie.reply is not None:
                 reply = cookie.reply
-            elif (reply := self._run_pipeline(cookie.stripped_query, client)) is not None:
+            elif (reply := self._run_pipeline(cookie.stripped_query, client, has_upstream)) is not None:
                 reply = add_cookie(reply, cookie.value, DNS_TCP_MESSAGE_BYTES)
         except DnsWireError as error:
             reply = error_reply(query_untrusted, error.rcode)
@@ -114,43 +133,61 @@ class MessageAnswers:
             reply = servfail(query_untrusted)
         return reply
 
-    def _run_pipeline(self, query_untrusted: bytes, client: bytes) -> bytes | None:
+    def _run_pipeline(self, query_untrusted: bytes, client: bytes, has_upstream: bool) -> bytes | None:
         """Like `_answer`, but for a query whose cookie has been removed."""
-        result = answer(query_untrusted, self.view, DnsTransport.TCP, client)
+        result = answer(query_untrusted, self.view, DnsTransport.TCP, client, has_upstream=has_upstream)
         if result is None:
             return None
         needs_read_barrier = result.consistency != "stale"
-        if needs_read_barrier and self.defer is not None:
+        if result.upstream_name or (needs_read_barrier and self.defer is not None):
             self.must_defer = True
             return None
         return result.message
 
-    async def answer_with_wait(self, query_untrusted: bytes, client: bytes, peer: Any) -> bytes | None:
+    async def answer_with_wait(
+        self, query_untrusted: bytes, client: bytes, peer: Any, *, is_client_known: bool = True
+    ) -> bytes | None:
         """Like `answer`, but run the deferred handler if necessary. `peer` is the client's socket address."""
-        reply = self.answer(query_untrusted, client)
-        if reply is not None or not self.must_defer or self.defer is None:
+        reply = self.answer(query_untrusted, client, is_client_known=is_client_known)
+        if reply is not None or not self.must_defer:
             return reply
 
         async def send(message: bytes) -> None:
             nonlocal reply
             reply = message
 
-        await self.defer(query_untrusted, peer, self.track_first_reply(send))
-        return None if reply is None else self.pad(query_untrusted, reply)
+        await self.answer_deferred(query_untrusted, client, peer, send, is_client_known=is_client_known)
+        return reply
 
-    def track_first_reply(self, send: Send) -> Send:
-        """Wrap `send` to record the time from now until the first message of a deferred response."""
+    async def answer_deferred(
+        self, query_untrusted: bytes, client: bytes, peer: Any, send: Send, *, is_client_known: bool = True
+    ) -> None:
+        """Answer a message that has to wait, and pass each padded message of the response to `send`.
+
+        If this raises, the connection must be closed.
+        """
         started_ns = time.perf_counter_ns()
         is_recorded = False
 
-        async def record_and_send(message: bytes) -> None:
+        async def pad_and_send(message: bytes) -> None:
             nonlocal is_recorded
             if not is_recorded:
                 is_recorded = True
                 self._record_latency(message, started_ns)
-            await send(message)
+            await send(self.pad(query_untrusted, message))
 
-        return record_and_send
+        upstream = self._upstream_for(query_untrusted, client) if is_client_known else None
+        if upstream is None:
+            assert self.defer is not None  # Without a handler, nothing is deferred.
+            await self.defer(query_untrusted, peer, pad_and_send)
+            return
+        reply = await upstream.answer(query_untrusted, client, peer, DnsTransport.TCP)
+        cookie = self._take_cookie(query_untrusted, client)
+        if cookie is not None:
+            reply = reply._replace(message=add_cookie(reply.message, cookie.value, DNS_TCP_MESSAGE_BYTES))
+        if self.on_upstream_answer is not None:
+            self.on_upstream_answer(client, reply)
+        await pad_and_send(reply.message)
 
     def pad(self, query_untrusted: bytes, reply: bytes) -> bytes:
         """Pad the reply if the padding policy requires it."""

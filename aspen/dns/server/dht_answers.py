@@ -12,9 +12,8 @@ from typing import Any, Final
 from aspen.dns.answer.lookup import View
 from aspen.dns.answer.respond import DnsTransport, size_limit
 from aspen.dns.answer.settings import DnsSettings
-from aspen.dns.server.connection_answers import Defer, Send
 from aspen.dns.server.dht_fallback import answer_with_lookups, uses_external_data
-from aspen.dns.server.forward import DatagramHandler, needs_node
+from aspen.dns.server.forward import DatagramHandler, Defer, Send, needs_node
 from aspen.dns.server.udp_answers import UdpAnswers
 from aspen.dns.wire.cookies import CookieMaker
 from aspen.dns.wire.message import EDE_OTHER, ID_BYTES, add_option, extended_error, parse_query
@@ -29,7 +28,7 @@ def with_dht_lookups(defer: Defer) -> Defer:
 
     async def handler(message_untrusted: bytes, client: Any, send: Send) -> None:
         async def send_marked(reply: bytes) -> None:
-            await send(_mark_as_from_dht(reply, DNS_TCP_MESSAGE_BYTES) if uses_external_data() else reply)
+            await send(mark_as_from_dht(reply, DNS_TCP_MESSAGE_BYTES) if uses_external_data() else reply)
 
         # Retrying is safe, because `UnknownKey` is raised before anything is sent.
         await answer_with_lookups(lambda: defer(message_untrusted, client, send_marked), client)
@@ -37,7 +36,7 @@ def with_dht_lookups(defer: Defer) -> Defer:
     return handler
 
 
-def _mark_as_from_dht(reply: bytes, limit: int) -> bytes:
+def mark_as_from_dht(reply: bytes, limit: int) -> bytes:
     """Add an Extended DNS Error (RFC 8914 §4.1) stating that the data came from the DHT.
 
     The reply is returned unchanged if it has no OPT record or would exceed `limit`.
@@ -59,7 +58,9 @@ class DhtAnswers:
 
         `other_handler` answers the datagrams that workers forward for other reasons, such as dynamic updates.
         """
-        self.answers = UdpAnswers(view, policy=settings.cookies, caching=False, raises_unknown_key=True)
+        self.answers = UdpAnswers(
+            view, policy=settings.cookies, caching=False, forwards=True, raises_unknown_key=True
+        )
         self._cookies = cookies
         self._other_handler = other_handler
 
@@ -75,7 +76,7 @@ class DhtAnswers:
                     reply = query_untrusted[:ID_BYTES] + reply
                     if uses_external_data():
                         limit = size_limit(parse_query(query_untrusted).edns, DnsTransport.UDP)
-                        return _mark_as_from_dht(reply, limit)
+                        return mark_as_from_dht(reply, limit)
                     return reply
                 if not answers.must_forward:
                     return None

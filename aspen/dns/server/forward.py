@@ -8,6 +8,9 @@ client sees a single server.
 If a queue is full, the datagram is dropped and the client will retry. At most `DNS_FORWARDED` requests are
 handled concurrently. For fairness, a request is also dropped if its client already occupies at least as many
 of these slots as are still free. A single client can therefore use at most half of them.
+
+Queries from the clients in `forward_for`, which may have to wait for a resolver (see `upstream`), have a
+second set of these limits. They can therefore never crowd out updates and transfers.
 """
 
 from __future__ import annotations
@@ -17,16 +20,26 @@ import socket
 import time
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
-from typing import Any, Final, NamedTuple
+from typing import Any, Final, NamedTuple, Protocol
 
 import msgspec
 import structlog
 
 from aspen import limits
-from aspen.base.ratelimit import ConcurrencyLimiter, Rate, RateLimiter, rate_limit_key
+from aspen.base.ratelimit import ConcurrencyLimiter, Rate, RateLimiter, SharedRateLimiter, rate_limit_key
 from aspen.dns.answer.response_stats import ResponseTally
+from aspen.dns.answer.settings import Policy
 from aspen.dns.server.sockets import Ancillary
-from aspen.dns.wire.message import AXFR, FLAGS_OFFSET, IXFR, OPCODE_MASK, TSIG
+from aspen.dns.wire.message import (
+    AXFR,
+    EDE_OTHER,
+    FLAGS_OFFSET,
+    IXFR,
+    OPCODE_MASK,
+    TSIG,
+    extended_error,
+    wants_recursion,
+)
 from aspen.dns.wire.name import HEADER_BYTES, read_name
 from aspen.dns.wire.tsig import read_tsig
 from aspen.errors import DnsWireError
@@ -42,6 +55,8 @@ _IXFR_PATTERN: Final = IXFR.to_bytes(2, "big") + _CLASS_IN
 _FORWARDED_OPCODES: Final = frozenset({4 << 3, 5 << 3})
 """The opcodes NOTIFY and UPDATE, shifted to their position in the first flags byte."""
 
+EDE_UPSTREAM_BUSY: Final = extended_error(EDE_OTHER, "too many queries are being forwarded")
+
 
 class ForwardedDatagram(NamedTuple):
     """A datagram forwarded by a worker."""
@@ -55,6 +70,19 @@ class ForwardedDatagram(NamedTuple):
 
 DatagramHandler = Callable[[bytes, Any], Awaitable[bytes | None]]
 """A handler that returns the reply to a client's datagram, or None if it must be ignored."""
+
+Send = Callable[[bytes], Awaitable[None]]
+Defer = Callable[[bytes, Any, Send], Awaitable[None]]
+"""Answers a message from a connection with one or more messages. If it raises, the connection is closed."""
+
+
+class UpstreamHandler(Protocol):
+    """Answers the datagrams that may need a resolver."""
+
+    def accepts(self, query_untrusted: bytes, peer: Any) -> bool: ...
+
+    async def datagram(self, query_untrusted: bytes, peer: Any) -> bytes | None: ...
+
 
 _DECODER: Final = msgspec.msgpack.Decoder(ForwardedDatagram)
 
@@ -98,6 +126,30 @@ def needs_deferring(query_untrusted: bytes) -> bool:
     return needs_node(query) or (_AXFR_PATTERN in query and _has_qtype(query, AXFR))
 
 
+def may_ask_upstream(policy: Policy, query_untrusted: bytes, client: bytes) -> bool:
+    """Return True if recursion is available for a message from `client`, a packed IP address.
+
+    Every transport uses this one test, both to allow forwarding and to set the RA flag.
+    """
+    upstream_clients = policy.upstream_clients
+    if upstream_clients is None or not wants_recursion(query_untrusted) or client not in upstream_clients:
+        return False
+    is_allowed = policy.allowed_clients is None or client in policy.allowed_clients
+    return is_allowed and not needs_deferring(query_untrusted)
+
+
+def upstream_rate_limiter() -> SharedRateLimiter:
+    """Return a limiter for the queries that go to resolvers.
+
+    The node process enforces the limit. Each worker has a limiter too, so that a flood stops there.
+    """
+    return SharedRateLimiter(
+        total=Rate(limits.DNS_UPSTREAM_PER_S, limits.DNS_UPSTREAM_BURST),
+        light=Rate(limits.DNS_UPSTREAM_LIGHT_PER_S, limits.DNS_UPSTREAM_LIGHT_BURST),
+        reserve=limits.DNS_UPSTREAM_RESERVE,
+    )
+
+
 def create_forward_sockets() -> tuple[socket.socket, socket.socket]:
     """Return a new socket pair: the node's end and the worker's end. Raises `OSError`."""
     node, worker = socket.socketpair(socket.AF_UNIX, socket.SOCK_DGRAM)
@@ -116,27 +168,45 @@ def forward_to_node(pair: socket.socket, datagram: ForwardedDatagram) -> bool:
     return True
 
 
+class _Lane:
+    """A handler, and the limits on the datagrams that it answers."""
+
+    def __init__(self, answer: DatagramHandler) -> None:
+        self.answer = answer
+        self.tasks: ConcurrencyLimiter[asyncio.Task[None]] = ConcurrencyLimiter(
+            total=limits.DNS_FORWARDED, per_client=limits.DNS_FORWARDED
+        )
+        """The queries currently being answered."""
+        self._rate_limiter = RateLimiter(Rate(limits.DNS_FORWARDED_PER_S, limits.DNS_FORWARDED), peers=1)
+        """Keeps a flood of queries from starving Raft, which runs on the same event loop."""
+
+    def has_room(self, client: str, now_s: float) -> bool:
+        free_slots = limits.DNS_FORWARDED - len(self.tasks)
+        # All clients share one token bucket. `take` returns the time to wait, which is 0 if a token is free.
+        return self.tasks.count(client) < free_slots and self._rate_limiter.take(None, now_s) == 0
+
+
 class ForwardedQueries:
     """Receives forwarded queries in the node process, answers them, and sends the replies."""
 
     def __init__(
-        self, answer: DatagramHandler, sockets: Sequence[tuple[socket.socket, socket.socket]] = ()
+        self,
+        answer: DatagramHandler,
+        sockets: Sequence[tuple[socket.socket, socket.socket]] = (),
+        upstream: UpstreamHandler | None = None,
     ) -> None:
         """`sockets` has one tuple per worker: the node's end of the socket pair, and the worker's UDP socket.
 
         The sockets are read until `close` is called, but the caller remains responsible for closing them.
+        `answer` handles every datagram that `upstream` doesn't accept.
         """
         self._sockets = sockets
-        self._answer = answer
-        self._tasks: ConcurrencyLimiter[asyncio.Task[None]] = ConcurrencyLimiter(
-            total=limits.DNS_FORWARDED, per_client=limits.DNS_FORWARDED
-        )
-        """The queries currently being answered."""
+        self._upstream = upstream
+        self._main_lane = _Lane(answer)
+        self._upstream_lane = _Lane(answer if upstream is None else upstream.datagram)
         self.tally = ResponseTally()
         self.dropped = 0
         """The number of datagrams dropped because of the concurrency limit or the rate limit."""
-        self._rate_limiter = RateLimiter(Rate(limits.DNS_FORWARDED_PER_S, limits.DNS_FORWARDED), peers=1)
-        """Keeps a flood of queries from starving Raft, which runs on the same event loop."""
         for pair, udp in sockets:
             asyncio.get_running_loop().add_reader(pair.fileno(), self._on_readable, pair, udp)
 
@@ -145,23 +215,24 @@ class ForwardedQueries:
         for pair, _ in self._sockets:
             if pair.fileno() >= 0:
                 loop.remove_reader(pair.fileno())
-        for task in self._tasks:
+        tasks = [*self._main_lane.tasks, *self._upstream_lane.tasks]
+        for task in tasks:
             task.cancel()
-        await asyncio.gather(*self._tasks, return_exceptions=True)
+        await asyncio.gather(*tasks, return_exceptions=True)
 
     def submit(self, udp: socket.socket, forwarded: ForwardedDatagram) -> None:
         """Answer a datagram in a background task, and reply through `udp`, the socket it arrived on."""
         loop = asyncio.get_running_loop()
         client = rate_limit_key(forwarded.client[0])
-        free_slots = limits.DNS_FORWARDED - len(self._tasks)
-        is_client_at_limit = self._tasks.count(client) >= free_slots
-        # All clients share one token bucket. `take` returns the time to wait, which is 0 if a token is free.
-        if is_client_at_limit or self._rate_limiter.take(None, loop.time()) > 0:
+        lane = self._main_lane
+        if self._upstream is not None and self._upstream.accepts(forwarded.query, forwarded.client):
+            lane = self._upstream_lane
+        if not lane.has_room(client, loop.time()):
             self.dropped += 1
             return
-        task = loop.create_task(self._reply(udp, forwarded))
-        self._tasks.admit(task, client)
-        task.add_done_callback(self._tasks.release)
+        task = loop.create_task(self._reply(lane.answer, udp, forwarded))
+        lane.tasks.admit(task, client)
+        task.add_done_callback(lane.tasks.release)
 
     def _on_readable(self, pair: socket.socket, udp: socket.socket) -> None:
         for _ in range(limits.DNS_UDP_BATCH):
@@ -171,10 +242,10 @@ class ForwardedQueries:
                 return
             self.submit(udp, _DECODER.decode(data))
 
-    async def _reply(self, udp: socket.socket, forwarded: ForwardedDatagram) -> None:
+    async def _reply(self, answer: DatagramHandler, udp: socket.socket, forwarded: ForwardedDatagram) -> None:
         started_ns = time.perf_counter_ns()
         try:
-            reply = await self._answer(forwarded.query, forwarded.client)
+            reply = await answer(forwarded.query, forwarded.client)
         except Exception:
             log.exception("forwarded_query_failed")
             return

@@ -78,12 +78,12 @@ class QueryLog:
             self._timer.cancel()
             self._flush()
 
-    def on_answer(self, transport: str, client: bytes, reply: bytes) -> None:
-        """Count a query that was answered over a connection, and log it if it is sampled."""
+    def on_answer(self, transport: str, client: bytes, reply: bytes, *, is_forwarded: bool = False) -> None:
+        """Count a query that this process has answered, and log it if it is sampled."""
         self._queries_until_sample -= 1
         if self._queries_until_sample <= 0:
             self._queries_until_sample = self._sample_interval
-            self._record(transport, client, len(reply), reply[:SAMPLE_BYTES])
+            self._record(transport, client, len(reply), reply[:SAMPLE_BYTES], is_forwarded=is_forwarded)
 
     def _read_samples(self, samples: socket.socket) -> None:
         for _ in range(_SAMPLES_PER_READ):
@@ -93,7 +93,9 @@ class QueryLog:
                 return
             self._record("udp", *read_sample(sample))
 
-    def _record(self, transport: str, client: bytes, size: int, reply: bytes) -> None:
+    def _record(
+        self, transport: str, client: bytes, size: int, reply: bytes, *, is_forwarded: bool = False
+    ) -> None:
         if reply[QDCOUNT_OFFSET:ANCOUNT_OFFSET] == _NO_QUESTION:
             return
         try:
@@ -126,6 +128,8 @@ class QueryLog:
             "bytes": size,
             "zone": apex,
         }
+        if is_forwarded:
+            line["forwarded"] = True
         if self._omitted:
             line["omitted"] = self._omitted
             self._omitted = 0

@@ -22,8 +22,8 @@ import structlog
 from aspen import limits
 from aspen.base.ratelimit import client_key
 from aspen.dns.answer.respond import View
-from aspen.dns.server.connection_answers import Defer, MessageAnswers, Padding
-from aspen.dns.server.forward import needs_deferring
+from aspen.dns.server.connection_answers import MessageAnswers, Padding
+from aspen.dns.server.forward import Defer, needs_deferring
 from aspen.dns.wire.networks import UNKNOWN_ADDRESS, packed_address
 from aspen.tcp.acceptor import Acceptor
 from aspen.tcp.pool import ConnectionPool
@@ -194,7 +194,7 @@ class _Connection(asyncio.Protocol):
                 if len(self._deferred_tasks) >= limits.DNS_TCP_DEFERRED:
                     break
                 offset = end
-                task = self._loop.create_task(self._answer_deferred(defer, message))
+                task = self._loop.create_task(self._answer_deferred(message))
                 self._deferred_tasks.add(task)
                 task.add_done_callback(self._on_deferred_done)
                 continue
@@ -207,9 +207,9 @@ class _Connection(asyncio.Protocol):
 
     # --- deferred answers ---------------------------------------------------------------------
 
-    async def _answer_deferred(self, defer: Defer, message: bytes) -> None:
+    async def _answer_deferred(self, message: bytes) -> None:
         try:
-            await defer(message, self._peer, self._server.track_first_reply(self._send))
+            await self._server.answer_deferred(message, self._address, self._peer, self._send)
         except Exception as error:
             # Abort, so that the client can't mistake a partial response for a complete one.
             log.warning("answer_cut_off", client=client_key(self._peer), error=repr(error))

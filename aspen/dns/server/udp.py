@@ -24,7 +24,12 @@ from aspen.base.tasks import Tasks
 from aspen.config import LogFormat, LogLevel
 from aspen.dns.answer.lookup import DnsSettings, View
 from aspen.dns.server.datagrams import Datagrams
-from aspen.dns.server.forward import DatagramHandler, ForwardedQueries, create_forward_sockets
+from aspen.dns.server.forward import (
+    DatagramHandler,
+    ForwardedQueries,
+    UpstreamHandler,
+    create_forward_sockets,
+)
 from aspen.dns.server.query_samples import QuerySampler
 from aspen.dns.server.udp_answers import UdpAnswers
 from aspen.dns.server.worker import WorkerOptions
@@ -115,12 +120,12 @@ class UdpWorkers:
         for options in self._options:
             self._supervisors.start(self._supervise(options))
 
-    def serve_forwarded(self, answer: DatagramHandler) -> None:
-        """Start answering forwarded queries with `answer`."""
+    def serve_forwarded(self, answer: DatagramHandler, upstream: UpstreamHandler | None = None) -> None:
+        """Start answering forwarded queries with `upstream` if it accepts them, or else with `answer`."""
         ends = [
             (node_end, sock) for (node_end, _), sock in zip(self._forward_pairs, self._sockets, strict=True)
         ]
-        self.forwarded = ForwardedQueries(answer, ends)
+        self.forwarded = ForwardedQueries(answer, ends, upstream)
 
     def send_signing_keys(self, messages: Sequence[bytes]) -> None:
         """Send the signing keys of pkarr origins (see `origin_keys`) to workers that don't have them yet.
@@ -237,10 +242,11 @@ class InProcessUdp:
         *,
         cookies: Callable[[], CookieMaker | None],
         settings: DnsSettings,
+        upstream: UpstreamHandler | None = None,
     ) -> None:
-        """`answer` handles the requests that need more than the local replica."""
+        """`answer` and `upstream` handle the requests that need more than the local replica."""
         self._sockets = list(sockets)
-        self.forwarded = ForwardedQueries(answer)
+        self.forwarded = ForwardedQueries(answer, upstream=upstream)
         self.answers = UdpAnswers(
             view, policy=settings.cookies, rrl=settings.rrl, caching=False, forwards=True
         )

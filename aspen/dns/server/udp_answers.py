@@ -12,6 +12,9 @@ disabled. A query is answered by the first of these stages that can handle it:
 through `UdpAnswers.reply_to`, which also handles cookies, rate limiting and errors. Replies in this module
 never include the two ID bytes, because a reply is written over its query and the ID stays in place.
 
+All clients share the cache and the templates. For the clients in `forward_for`, `reply_to` therefore sets the
+RA flag last of all, and a reply that a resolver could complete is never cached.
+
 The cache only pays off if queries repeat. When most names are new, filling it costs about a fifth of the
 throughput. A busy worker with a low hit rate therefore skips stage 1 for a while. If the hit rate is still
 low when it tries the cache again, the next bypass lasts twice as long.
@@ -36,7 +39,7 @@ from aspen.dns.answer.settings import CookiePolicy, RrlSettings
 from aspen.dns.answer.templates import Templates
 from aspen.dns.server.datagrams import SLOT_BYTES, Datagrams
 from aspen.dns.server.dht_fallback import UnknownKey
-from aspen.dns.server.forward import needs_node
+from aspen.dns.server.forward import EDE_UPSTREAM_BUSY, may_ask_upstream, needs_node, upstream_rate_limiter
 from aspen.dns.wire.cookies import (
     REPLY_OPTION_BYTES,
     Cookie,
@@ -54,7 +57,12 @@ from aspen.dns.wire.message import (
     NO_ID_QUESTION_OFFSET,
     NO_ID_RCODE_OFFSET,
     RCODE_MASK,
+    Rcode,
+    bare_reply,
     has_options,
+    parse_query,
+    wants_recursion,
+    with_recursion_available,
 )
 from aspen.dns.wire.name import HEADER_BYTES
 from aspen.errors import DnsWireError, NetworkError
@@ -68,6 +76,7 @@ KEY_PREFIX_BYTES: Final = 8
 # Below this query rate, it doesn't matter whether the cache saves time, so its hit rate is not evaluated.
 _BUSY_QUERIES_PER_TICK: Final = 10_000
 _NO_LIMIT: Final = RrlSettings()
+_CLIENT_PREFIX_BYTES: Final = 8  # A client is identified by its IPv4 address or its IPv6 /64.
 
 
 class ReplyCache:
@@ -152,6 +161,8 @@ class WorkerMetric(IntEnum):
     """Signatures created by online signing."""
     SIGNING_LIMITED = 15
     """Replies truncated because online signing exceeded its rate limit."""
+    UPSTREAM_LIMITED = 16
+    """SERVFAIL replies because too many queries needed a resolver."""
 
 
 COUNTER_COUNT: Final = len(WorkerMetric) + RESPONSE_WORDS
@@ -180,6 +191,12 @@ def _lowercase_qname(query: bytes) -> tuple[bytes, bytes]:
         return b"", query
     name = query[NO_ID_QUESTION_OFFSET:end]
     return name, query[:NO_ID_QUESTION_OFFSET] + name.lower() + query[end:]
+
+
+def _with_cookie(query: bytes, reply: bytes, cookie: Cookie) -> bytes:
+    """Add a cookie to a reply without ID. The reply is truncated if the cookie doesn't fit."""
+    limit = min(max(cookie.udp_bytes, limits.DNS_UDP_PLAIN_BYTES), limits.DNS_UDP_EDNS_BYTES)
+    return add_cookie(query[:ID_BYTES] + reply, cookie.value, limit)[ID_BYTES:]
 
 
 class UdpAnswers:
@@ -244,11 +261,14 @@ class UdpAnswers:
         self._wall_s = wall_s or time.time
         self._monotonic_s = monotonic_s or time.monotonic
         self._keys_read: list[bytes] = []
+        self._upstream_limiter = upstream_rate_limiter()
+        self._next_deferred_tick_s = 0.0
         self.replace_view(view)
 
     def replace_view(self, view: View) -> None:
         self.cache.clear()
         self._templates = Templates(view)
+        self._has_upstream_clients = view.policy.upstream_clients is not None
         self._view = view._replace(packets=_TrackingPacketSource(view.packets, self._keys_read))
 
     def invalidate_zones(self, *, origins_changed: bool) -> None:
@@ -275,10 +295,13 @@ class UdpAnswers:
         slot = 0
         start = 0
         first_unsent = 0
+        # The fast path doesn't look at the client's address. The address matters while any network is rate
+        # limited and, if forwarding is enabled, for queries that ask for recursion.
+        is_same_for_all = not (limiter.watched or self._has_upstream_clients)
         for size in sizes:
             query = area[start : start + size]
             reply = None
-            if not limiter.watched:  # While any network is rate limited, every reply must be checked.
+            if is_same_for_all or not (limiter.watched or wants_recursion(query)):
                 try:
                     reply = self._try_fast_path(query)
                 except Exception:  # noqa: S110 -- `reply_to` will hit the same error and handle it
@@ -323,17 +346,17 @@ class UdpAnswers:
         query = query_untrusted
         self.must_forward = False
         cookie = None
+        has_upstream = self._has_upstream_clients and may_ask_upstream(self._view.policy, query, client)
         try:
             cookie = self._take_cookie(query, client)
             if cookie is None:
-                reply = self._answer(query, client)
+                reply = self._answer(query, client, has_upstream)
             elif cookie.reply is not None:
                 reply = cookie.reply[ID_BYTES:]
             else:
-                reply = self._answer(cookie.stripped_query, client, REPLY_OPTION_BYTES)
+                reply = self._answer(cookie.stripped_query, client, has_upstream, REPLY_OPTION_BYTES)
                 if reply is not None:
-                    limit = min(max(cookie.udp_bytes, limits.DNS_UDP_PLAIN_BYTES), limits.DNS_UDP_EDNS_BYTES)
-                    reply = add_cookie(query[:ID_BYTES] + reply, cookie.value, limit)[ID_BYTES:]
+                    reply = _with_cookie(query, reply, cookie)
         except DnsWireError as error:
             reply = error_reply(query, error.rcode)[ID_BYTES:]
         except UnknownKey:
@@ -349,7 +372,31 @@ class UdpAnswers:
             if reply[NO_ID_FLAGS_OFFSET] & FLAG_TC:
                 self.event_counts[WorkerMetric.TRUNCATED] += 1
             self._pending_rcodes[response_code(reply)] += 1
+            if has_upstream:
+                reply = with_recursion_available(reply, NO_ID_RCODE_OFFSET)
         return reply
+
+    def finish_deferred(self, query: bytes, reply: bytes, client: bytes) -> bytes | None:
+        """Add the cookie to a reply that the node process has built, and apply response rate limiting.
+
+        A worker has already accepted the query. The reply and the result have no ID. Use a separate object
+        for this purpose, because the method advances the rate limiter's clock itself.
+        """
+        cookie = self._take_cookie(query, client)
+        if cookie is not None:
+            reply = _with_cookie(query, reply, cookie)
+        result: bytes | None = reply
+        if self.limiter.rate:
+            now_s = self._monotonic_s()
+            if now_s >= self._next_deferred_tick_s:
+                self._next_deferred_tick_s = now_s + limits.DNS_TICK_MS / 1_000
+                self.limiter.tick()
+            if self.limiter.select_samples(1):
+                self.limiter.sample(client)
+            result = self._apply_rate_limit(query, reply, client, cookie)
+        if result is not None and result[NO_ID_FLAGS_OFFSET] & FLAG_TC:
+            self.event_counts[WorkerMetric.TRUNCATED] += 1
+        return result
 
     def _take_cookie(self, query: bytes, client: bytes) -> Cookie | None:
         """Extract and validate the query's DNS cookie, if it has one, and count the result."""
@@ -392,7 +439,7 @@ class UdpAnswers:
         self._bypass_ticks = self._next_bypass_ticks
         self._next_bypass_ticks = min(2 * self._bypass_ticks, limits.DNS_CACHE_BYPASS_MAX_TICKS)
 
-    def _answer(self, query: bytes, client: bytes, cookie_bytes: int = 0) -> bytes | None:
+    def _answer(self, query: bytes, client: bytes, has_upstream: bool, cookie_bytes: int = 0) -> bytes | None:
         """Answer a query whose cookie, if any, has been removed. The result is the same as for `reply_to`."""
         try:
             reply = self._try_fast_path(query)
@@ -415,10 +462,12 @@ class UdpAnswers:
         if self._can_forward and needs_node(query):
             self.must_forward = True
             return None
-        result = answer(query, self._view, DnsTransport.UDP, client, cookie_bytes)
+        result = answer(query, self._view, DnsTransport.UDP, client, cookie_bytes, has_upstream=has_upstream)
         if result is None:
             self.event_counts[WorkerMetric.IGNORED] += 1
             return None
+        if result.upstream_name:
+            return self._pass_upstream(query, client)
         needs_read_barrier = result.consistency != "stale"
         if needs_read_barrier and self._can_forward:
             self.must_forward = True
@@ -430,6 +479,16 @@ class UdpAnswers:
             elif not self._keys_read:  # The reply came from a zone, not from a packet.
                 self.cache.put_truncated(lowercase_query, reply)
         return reply
+
+    def _pass_upstream(self, query: bytes, client: bytes) -> bytes | None:
+        """Have the node process ask a resolver, or return SERVFAIL if there are too many such queries."""
+        if self._upstream_limiter.admit(client[:_CLIENT_PREFIX_BYTES], self._monotonic_s()):
+            self.must_forward = True
+            return None
+        self.event_counts[WorkerMetric.UPSTREAM_LIMITED] += 1
+        parsed = parse_query(query)
+        reply = bare_reply(query, parsed.question_end, parsed.edns, Rcode.SERVFAIL, EDE_UPSTREAM_BUSY)
+        return reply[ID_BYTES:]
 
     def _handle_failure(self, query_untrusted: bytes, error: Exception) -> bytes | None:
         """Log an unexpected error and return SERVFAIL.

@@ -62,6 +62,9 @@ FLAG_AA: Final = 0x04
 FLAG_TC: Final = 0x02
 FLAG_RD: Final = 0x01
 OPCODE_MASK: Final = 0x78
+# Bits of the byte at RCODE_OFFSET.
+FLAG_RA: Final = 0x80
+FLAG_CD: Final = 0x10
 
 CLASS_IN: Final = 1
 CLASS_CHAOS: Final = 3
@@ -357,11 +360,19 @@ def _read_edns(query: bytes, offset: int, before_additional: int, additional: in
     return edns
 
 
-def build_query(message_id: int, name: bytes, qtype: int, flags: int = 0) -> bytes:
-    """Build an EDNS query for a name in wire format. `flags` is a combination of the `FLAG_` constants."""
-    opt = opt_record(Edns(udp_bytes=DNS_UDP_EDNS_BYTES, version=0, dnssec_ok=False))
+def build_query(
+    message_id: int,
+    name: bytes,
+    qtype: int,
+    flags: int = 0,
+    *,
+    dnssec_ok: bool = False,
+    checking_disabled: bool = False,
+) -> bytes:
+    """Build an EDNS query for a name in wire format. `flags` is the byte at `FLAGS_OFFSET`."""
+    opt = opt_record(Edns(udp_bytes=DNS_UDP_EDNS_BYTES, version=0, dnssec_ok=dnssec_ok))
     counts = (1, 0, 0, 1)  # One question and the OPT record.
-    header = _HEADER.pack(message_id, flags, 0, *counts)
+    header = _HEADER.pack(message_id, flags, FLAG_CD if checking_disabled else 0, *counts)
     return header + name + _QUESTION.pack(qtype, CLASS_IN) + opt
 
 
@@ -371,6 +382,33 @@ def is_reply(reply_untrusted: bytes, query: bytes) -> bool:
         return False
     expected = FLAG_QR | (query[FLAGS_OFFSET] & OPCODE_MASK)
     return reply_untrusted[FLAGS_OFFSET] & (FLAG_QR | OPCODE_MASK) == expected
+
+
+def matches_query(reply_untrusted: bytes, query: bytes) -> bool:
+    """Return True if a message is a response with the ID and question of our own query (RFC 5452 §9.1)."""
+    reply = reply_untrusted
+    name_end = skip_name(query, HEADER_BYTES)
+    question_end = name_end + QUESTION_FIXED_BYTES
+    return (
+        is_reply(reply, query)
+        and len(reply) >= question_end
+        and reply[QDCOUNT_OFFSET:ANCOUNT_OFFSET] == query[QDCOUNT_OFFSET:ANCOUNT_OFFSET]
+        and reply[HEADER_BYTES:name_end].lower() == query[HEADER_BYTES:name_end].lower()
+        and reply[name_end:question_end] == query[name_end:question_end]
+    )
+
+
+def wants_recursion(message_untrusted: bytes) -> bool:
+    """Return True for a standard query with the RD flag."""
+    message = message_untrusted
+    return (
+        len(message) >= HEADER_BYTES and message[FLAGS_OFFSET] & (FLAG_QR | OPCODE_MASK | FLAG_RD) == FLAG_RD
+    )
+
+
+def with_recursion_available(reply: bytes, offset: int = RCODE_OFFSET) -> bytes:
+    """Return a reply with the RA flag set. For a reply without its ID, pass `NO_ID_RCODE_OFFSET`."""
+    return reply[:offset] + bytes((reply[offset] | FLAG_RA,)) + reply[offset + 1 :]
 
 
 def reply_header(

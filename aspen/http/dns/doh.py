@@ -151,7 +151,11 @@ class DohRoutes:
             raise HttpError(406, "not_acceptable", f"supported response types: {', '.join(media_types)}")
         headers = freshness_headers(self._proposer)
         peer = (self._client.from_request(request), 0)  # The client's port is unknown.
-        reply = await self._answers.answer_with_wait(message, packed_address(peer), peer)
+        # The headers need a closer look only if forwarding is enabled.
+        is_client_known = self._answers.upstream is not None and self._client.is_client_known(request)
+        reply = await self._answers.answer_with_wait(
+            message, packed_address(peer), peer, is_client_known=is_client_known
+        )
         if reply is None:
             raise HttpError(400, "bad_message", "the message is not a DNS query")
         headers |= {"Cache-Control": _cache_control(reply), "Vary": "Accept", "Content-Type": media_type}
@@ -213,7 +217,8 @@ def _cache_control(reply: bytes) -> str:
     """Return the `Cache-Control` value for a DNS response (RFC 8484 §5.1).
 
     A positive answer is cacheable for the lowest TTL of its records, and a negative answer for the negative
-    TTL (RFC 2308 §5). Failures are not cacheable.
+    TTL (RFC 2308 §5). Failures are not cacheable. A response with RA is meant only for the clients in
+    `forward_for`, so shared caches must not store it.
     """
     rcode = reply[3] & _RCODE_MASK
     if rcode not in (wire.Rcode.NOERROR, wire.Rcode.NXDOMAIN):
@@ -227,7 +232,10 @@ def _cache_control(reply: bytes) -> str:
             # MINIMUM is the last field of an SOA record.
             minimum = int.from_bytes(reply[record.rdata_end - 4 : record.rdata_end], "big")
             ttls.append(min(record.ttl, minimum))
-    return f"max-age={min(*ttls, DOH_MAX_AGE_S)}" if ttls else "no-store"
+    if not ttls:
+        return "no-store"
+    max_age = f"max-age={min(*ttls, DOH_MAX_AGE_S)}"
+    return f"private, {max_age}" if reply[wire.RCODE_OFFSET] & wire.FLAG_RA else max_age
 
 
 def negotiate_media_type(accept_untrusted: str | None, offers: Sequence[str]) -> str | None:
@@ -266,7 +274,7 @@ def _parse_media_range(text: str) -> tuple[str, float]:
 
 
 def response_to_json(message: bytes, *, quote_txt: bool = True) -> dict[str, Any]:
-    """Convert one of our own responses, assumed valid, to the JSON format of public resolvers.
+    """Convert a well-formed response to the JSON format of public resolvers.
 
     This is not the format of RFC 8427. For example:
 

@@ -24,6 +24,7 @@ from structlog.contextvars import bound_contextvars
 
 from aspen.errors import ConfigError, HttpError
 from aspen.http.server.connection import Exchange, get_exchange
+from aspen.http.server.forwarded import find_proxy_header
 from aspen.http.server.operators import UNKNOWN_UID, Operators, client_uid
 from aspen.http.server.request import split_request_target
 from aspen.http.server.routing import Caller
@@ -37,8 +38,6 @@ _HOST_CACHE_SIZE: Final = 64
 _PORT: Final = re.compile(r":[0-9]*$")
 _ALLOWED_FETCH_SITES: Final = frozenset({"same-origin", "none"})
 _CHALLENGE: Final = {"WWW-Authenticate": 'Bearer realm="aspen"'}
-_PROXY_HEADER: Final = re.compile(r"(forwarded$|via$|x-real-ip$|x-forwarded-)[a-z]{0,8}", re.IGNORECASE)
-"""Matches the start of a header name that a proxy adds. The length limit keeps the logged name short."""
 _SCOPED_TOKEN: Final = re.compile(rb"[a-z0-9][a-z0-9_-]{0,62}\.[A-Za-z0-9_-]{43}")
 """The format of a scoped token: a name, a dot, and a 32-byte secret in base64url."""
 
@@ -131,7 +130,7 @@ class AdminGuard:
 
     def _check_operator(self, request: Request, operation: Operation) -> None:
         """Require that a request without a token comes directly from a local administrator."""
-        proxy_header = next(filter(None, map(_PROXY_HEADER.match, request.headers)), None)
+        proxy_header = find_proxy_header(request.headers)
         if proxy_header is not None:
             self._log_denial(proxy_header[1].lower(), header=proxy_header[0])
         else:

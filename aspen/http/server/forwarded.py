@@ -22,6 +22,13 @@ Address = IPv4Address | IPv6Address
 
 # The `for` parameter of a `Forwarded` element. Its value is a token or a quoted string (RFC 7239 §4).
 _FOR: Final = re.compile(r'(?:^|;)\s*for\s*=\s*("(?:[^"\\]|\\.)*"|[^;,\s"]*)\s*(?=;|$)', re.IGNORECASE)
+_PROXY_HEADER: Final = re.compile(r"(forwarded$|via$|x-real-ip$|x-forwarded-)[a-z]{0,8}", re.IGNORECASE)
+"""Matches the start of a header name that a proxy adds. The length limit keeps the logged name short."""
+
+
+def find_proxy_header(headers: MultiMapping[str]) -> re.Match[str] | None:
+    """Return a match for the name of the first header that a proxy has added, or None if there is none."""
+    return next(filter(None, map(_PROXY_HEADER.match, headers)), None)
 
 
 class ClientAddressResolver:
@@ -51,6 +58,23 @@ class ClientAddressResolver:
                 break
         return str(address)
 
+    def is_client_known(self, request: web.BaseRequest) -> bool:
+        """Return False if the headers show that `from_request` may return a proxy instead of the client.
+
+        A proxy usually has an internal address, so its clients must not get the privileges of that address.
+        """
+        headers = request.headers
+        if find_proxy_header(headers) is None:
+            return True
+        peer = request.transport.get_extra_info("peername") if request.transport is not None else None
+        if not isinstance(peer, tuple):
+            return False
+        hops = [parse_address(hop) for hop in _hops(headers)]
+        if "X-Forwarded-For" in headers and hops != [parse_address(hop) for hop in _listed_hops(headers)]:
+            return False  # The proxy has written one header and passed on the other, which may be forged.
+        *proxies, client = [parse_address(peer[0]), *hops]
+        return client is not None and all(proxy is not None and self._trusts(proxy) for proxy in proxies)
+
     def _trusts(self, address: Address) -> bool:
         return any(address in network for network in self._trusted)
 
@@ -68,8 +92,13 @@ def _hops(headers: MultiMapping[str]) -> Iterator[str]:
             match = _FOR.search(element)
             yield match[1] if match is not None else "unknown"
     else:
-        listed = ",".join(headers.getall("X-Forwarded-For", ()))
-        yield from reversed(listed.split(","))
+        yield from _listed_hops(headers)
+
+
+def _listed_hops(headers: MultiMapping[str]) -> Iterator[str]:
+    """Return the addresses in `X-Forwarded-For`, nearest hop first."""
+    listed = ",".join(headers.getall("X-Forwarded-For", ()))
+    return reversed(listed.split(","))
 
 
 def _split_elements(text: str) -> list[str]:

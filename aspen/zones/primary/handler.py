@@ -20,7 +20,7 @@ import structlog
 from aspen import limits
 from aspen.base.tasks import Pace
 from aspen.dns.answer import transfer
-from aspen.dns.answer.respond import DnsTransport, View, answer, error_reply, size_limit
+from aspen.dns.answer.respond import DnsTransport, Reply, View, answer, error_reply, size_limit
 from aspen.dns.answer.settings import Staleness
 from aspen.dns.answer.transfer import TransferKind, TransferZone
 from aspen.dns.wire import tsig
@@ -191,17 +191,28 @@ class PrimaryHandler:
         if query.qtype in (AXFR, IXFR) and is_edns_supported:
             await self._handle_transfer(request, query, send)
             return
-        client = packed_address(request.client)
-        reply = answer(request.message, self._view(), request.transport, client)
-        if reply is not None and reply.consistency != Consistency.STALE.value:
-            # The zone doesn't allow stale reads. Let the replica catch up, then compute the answer again.
-            failure = await self._barrier(reply.consistency)
-            if failure is not None:
-                await send(failure.reply(request.message, query.question_end, query.edns))
-                return
-            reply = answer(request.message, self._view(), request.transport, client)
-        if reply is not None:
-            await send(reply.message)
+        reply = await self.answer_query(request.message, request.transport, packed_address(request.client))
+        await send(reply.message)
+
+    async def answer_query(
+        self, query_untrusted: bytes, transport: DnsTransport, client: bytes, *, has_upstream: bool = False
+    ) -> Reply:
+        """Run the pipeline, with a read barrier if a zone requires one. The message must be a request."""
+
+        def run_pipeline() -> Reply:
+            reply = answer(query_untrusted, self._view(), transport, client, has_upstream=has_upstream)
+            assert reply is not None  # The pipeline ignores only responses and incomplete headers.
+            return reply
+
+        reply = run_pipeline()
+        if reply.consistency == Consistency.STALE.value:
+            return reply
+        # The zone doesn't allow stale reads. Let the replica catch up, then compute the answer again.
+        failure = await self._barrier(reply.consistency)
+        if failure is None:
+            return run_pipeline()
+        query = parse_query(query_untrusted)
+        return Reply(failure.reply(query_untrusted, query.question_end, query.edns))
 
     async def _barrier(self, consistency: str) -> Outcome | None:
         """Wait until the replica is as fresh as a zone requires. Return None, or the failure to report."""

@@ -1,0 +1,243 @@
+"""Forwards the names that the cluster doesn't hold to a resolver, for the clients in `forward_for`.
+
+The manual calls this *forwarding*. The code says *upstream*, because `forward` already means handing a
+datagram from a UDP worker to the node process.
+
+Every transport first runs the ordinary pipeline. If the pipeline stops at a name that belongs to somebody
+else (`Reply.upstream_name`), the query comes here, to the node process, where it can wait. A chain of aliases
+may cross the boundary in both directions, so the reply is assembled in steps:
+
+1. The pipeline contributes the aliases, if any, that lead to an outside name.
+2. A resolver answers for that name.
+3. If the resolver's chain leads back to a name that the cluster holds, the rest of its response is discarded,
+   and the process starts again with that name. The cluster's answer for its own names is always final.
+
+The node process also runs Raft, so the rate and the number of waiting queries are limited. Nothing that a
+resolver returns is stored.
+"""
+
+from __future__ import annotations
+
+import time
+from collections import Counter
+from collections.abc import Awaitable, Callable, Iterator
+from contextlib import contextmanager
+from enum import StrEnum
+from typing import Any, Final, NamedTuple
+
+from aspen import limits
+from aspen.base.ratelimit import ConcurrencyLimiter, client_key
+from aspen.dns.answer.lookup import View
+from aspen.dns.answer.respond import DnsTransport, Reply, size_limit
+from aspen.dns.answer.settings import DnsSettings
+from aspen.dns.resolvers import Question, Resolvers
+from aspen.dns.server.dht_answers import mark_as_from_dht
+from aspen.dns.server.dht_fallback import answer_with_lookups, uses_external_data
+from aspen.dns.server.forward import EDE_UPSTREAM_BUSY, may_ask_upstream, upstream_rate_limiter
+from aspen.dns.server.udp_answers import UdpAnswers
+from aspen.dns.wire.cookies import CookieMaker
+from aspen.dns.wire.message import (
+    ANY,
+    CNAME,
+    EDE_NO_REACHABLE_AUTHORITY,
+    EDE_OTHER,
+    FLAG_CD,
+    FLAG_RD,
+    FLAG_TC,
+    FLAGS_OFFSET,
+    ID_BYTES,
+    RCODE_OFFSET,
+    Rcode,
+    build_query,
+    extended_error,
+    parse_query,
+    with_recursion_available,
+)
+from aspen.dns.wire.networks import packed_address, unmapped
+from aspen.dns.wire.splice import Response, alias_targets, join, only_aliases, parse_response, write_reply
+from aspen.errors import DnsWireError, NetworkError
+from aspen.telemetry.histogram import Histogram
+
+AnswerLocally = Callable[[bytes, DnsTransport, bytes], Awaitable[Reply]]
+"""Runs the pipeline for a query from a packed address in `forward_for`, after any read barrier."""
+
+_EDE_CHAIN_TOO_LONG: Final = extended_error(EDE_OTHER, "the chain of aliases is too long, or is a loop")
+
+
+class UpstreamResult(StrEnum):
+    """The result of a client's query that needed a resolver."""
+
+    ANSWERED = "answered"
+    FAILED = "failed"
+    LIMITED = "limited"
+
+
+class UpstreamReply(NamedTuple):
+    message: bytes
+    is_forwarded: bool
+    """False if the query had to wait only for a read barrier or the DHT."""
+
+
+class _Failure(Exception):
+    """The client must get SERVFAIL."""
+
+    def __init__(self, result: UpstreamResult, options: bytes) -> None:
+        """`options` contains the Extended DNS Error that explains the failure."""
+        super().__init__(result)
+        self.result = result
+        self.options = options
+
+
+class UpstreamAnswers:
+    """Answers the queries that `may_ask_upstream` accepts and that can't be answered immediately."""
+
+    def __init__(self, resolvers: Resolvers, answer_locally: AnswerLocally) -> None:
+        self.resolvers = resolvers
+        self._answer_locally = answer_locally
+        self._rate_limiter = upstream_rate_limiter()
+        self.waiting: ConcurrencyLimiter[object] = ConcurrencyLimiter(
+            total=limits.DNS_UPSTREAM_WAITING, per_client=limits.DNS_UPSTREAM_WAITING
+        )
+        """The queries that are waiting for a resolver."""
+        self.results: Counter[UpstreamResult] = Counter()
+        self.latency = Histogram()
+        """The time that answered queries have waited, in seconds."""
+
+    async def answer(
+        self, query_untrusted: bytes, client: bytes, peer: Any, transport: DnsTransport
+    ) -> UpstreamReply:
+        """Answer a query from `client`, a packed IP address. `peer` is the client's socket address."""
+        local = await self._look_up(query_untrusted, client, peer, transport)
+        if not local.upstream_name or local.message[FLAGS_OFFSET] & FLAG_TC:
+            return UpstreamReply(with_recursion_available(local.message), is_forwarded=False)
+        query = parse_query(query_untrusted)  # The pipeline has accepted it, so this doesn't raise.
+        question = Question(
+            local.upstream_name,
+            query.qtype,
+            dnssec_ok=query.edns is not None and query.edns.dnssec_ok,
+            checking_disabled=bool(query_untrusted[RCODE_OFFSET] & FLAG_CD),
+        )
+        started_s = time.monotonic()
+        try:
+            with self._admitted(client_key(peer)):
+                response = await self._follow(_parse_own(local), question, client, peer)
+        except _Failure as failure:
+            self.results[failure.result] += 1
+            response = Response(Rcode.SERVFAIL, options=failure.options)
+        else:
+            self.results[UpstreamResult.ANSWERED] += 1
+            self.latency.observe(time.monotonic() - started_s)
+        message = write_reply(query_untrusted, query, response, size_limit(query.edns, transport))
+        return UpstreamReply(message, is_forwarded=True)
+
+    @contextmanager
+    def _admitted(self, client: str) -> Iterator[None]:
+        """Occupy a slot, or raise `_Failure`. A client can't have more slots than are still free."""
+        free_slots = limits.DNS_UPSTREAM_WAITING - len(self.waiting)
+        if self.waiting.count(client) >= free_slots or not self._rate_limiter.admit(client, time.monotonic()):
+            raise _Failure(UpstreamResult.LIMITED, EDE_UPSTREAM_BUSY)
+        slot = object()
+        self.waiting.admit(slot, client)
+        try:
+            yield
+        finally:
+            self.waiting.release(slot)
+
+    async def _follow(self, response: Response, question: Question, client: bytes, peer: Any) -> Response:
+        """Complete `response`, whose aliases, if any, lead to the name in `question`. Raises `_Failure`."""
+        asked: set[bytes] = set()
+        while question.name not in asked and len(asked) < limits.DNS_UPSTREAM_CROSSINGS:
+            asked.add(question.name)
+            try:
+                outside = await self.resolvers.query(question)
+            except NetworkError as error:
+                options = extended_error(EDE_NO_REACHABLE_AUTHORITY, f"all resolvers failed: {error}")
+                raise _Failure(UpstreamResult.FAILED, options) from None
+            outside_names, local = await self._find_held_target(outside, question, client, peer)
+            if local is None:
+                return join(response, outside)
+            response = join(response, only_aliases(outside, outside_names))
+            held = _parse_own(local)
+            if held.rcode == Rcode.REFUSED:  # As in the pipeline, a zone's ACL just ends the chain.
+                return response
+            if held.rcode == Rcode.SERVFAIL:
+                raise _Failure(UpstreamResult.FAILED, held.options)
+            response = join(response, held)
+            if not local.upstream_name:
+                return response
+            question = question._replace(name=local.upstream_name)
+        raise _Failure(UpstreamResult.FAILED, _EDE_CHAIN_TOO_LONG)
+
+    async def _find_held_target(
+        self, outside: Response, question: Question, client: bytes, peer: Any
+    ) -> tuple[list[bytes], Reply | None]:
+        """Search a resolver's chain of aliases for the first name that the cluster holds.
+
+        Return the names before it, and the cluster's reply for it. The reply is None if it holds none.
+        """
+        outside_names = [question.name]
+        if question.rrtype in (CNAME, ANY):  # For these types, the alias itself is the answer.
+            return outside_names, None
+        for target in alias_targets(outside, question.name):
+            if len(outside_names) > limits.DNS_UPSTREAM_CNAME_CHAIN:
+                raise _Failure(UpstreamResult.FAILED, _EDE_CHAIN_TOO_LONG)
+            query = build_query(0, target, question.rrtype, FLAG_RD, dnssec_ok=question.dnssec_ok)
+            local = await self._look_up(query, client, peer, DnsTransport.TCP)
+            if local.upstream_name != target:
+                return outside_names, local
+            outside_names.append(target)
+        return outside_names, None
+
+    async def _look_up(self, query: bytes, client: bytes, peer: Any, transport: DnsTransport) -> Reply:
+        """Run the pipeline, and wait for any DHT lookups that it needs."""
+
+        async def attempt() -> Reply:
+            reply = await self._answer_locally(query, transport, client)
+            if not uses_external_data():
+                return reply
+            limit = size_limit(parse_query(query).edns, transport)
+            return reply._replace(message=mark_as_from_dht(reply.message, limit))
+
+        return await answer_with_lookups(attempt, peer)
+
+
+def _parse_own(reply: Reply) -> Response:
+    """Parse a reply of the pipeline. Raises `_Failure` if it has too many records."""
+    try:
+        return parse_response(reply.message)
+    except DnsWireError as error:
+        raise _Failure(UpstreamResult.FAILED, extended_error(EDE_OTHER, str(error))) from None
+
+
+class UpstreamDatagrams:
+    """Serves `UpstreamAnswers` over UDP, with DNS cookies and response rate limiting."""
+
+    def __init__(
+        self,
+        upstream: UpstreamAnswers,
+        view: View,
+        settings: DnsSettings,
+        cookies: Callable[[], CookieMaker | None],
+    ) -> None:
+        self._upstream = upstream
+        self._policy = view.policy
+        self._cookies = cookies
+        self.answers = UdpAnswers(view, policy=settings.cookies, rrl=settings.rrl, caching=False)
+        self.on_answer: Callable[[bytes, UpstreamReply], None] | None = None
+        """A callback that receives the client's packed address and each reply."""
+
+    def accepts(self, query_untrusted: bytes, peer: Any) -> bool:
+        return may_ask_upstream(self._policy, query_untrusted, packed_address(peer))
+
+    async def datagram(self, query_untrusted: bytes, peer: Any) -> bytes | None:
+        """Return the reply to a datagram that `accepts` has accepted, or None if the rate limit drops it."""
+        client = unmapped(packed_address(peer))
+        reply = await self._upstream.answer(query_untrusted, client, peer, DnsTransport.UDP)
+        self.answers.use_cookies(self._cookies())
+        without_id = self.answers.finish_deferred(query_untrusted, reply.message[ID_BYTES:], client)
+        if without_id is None:
+            return None
+        message = with_recursion_available(query_untrusted[:ID_BYTES] + without_id)
+        if self.on_answer is not None:
+            self.on_answer(client, reply._replace(message=message))
+        return message
