@@ -59,6 +59,7 @@ nav:
           - Tune performance: how-to/tune.md
           - Use the command line: how-to/command-line.md
           - Use the dashboard: how-to/dashboard.md
+          - Put a resolver in front: how-to/resolvers.md
           - Migrate from another server: how-to/migrate.md
       - Secure a cluster:
           - Control access: how-to/access-control.md

@@ -12,12 +12,15 @@ from typing import Final, NamedTuple
 
 from aspen.cli.findings import DoctorFinding, ok, problem
 from aspen.config import ClusterBootstrapConfig, format_address
+from aspen.dns.server.sockets import port_53_remedy
 
 _MIN_USER_PORT: Final = 1024
 _MAX_PORT: Final = 65_535
 _PORT_SEARCH_LIMIT: Final = 100
 _UDP: Final = socket.SOCK_DGRAM
 _TCP: Final = socket.SOCK_STREAM
+_SYSTEMD: Final = "process 1 (systemd)"
+"""How `port_holder` describes the holder of a socket unit's port."""
 
 # Columns of /proc/net/tcp and /proc/net/udp; see proc_net(5).
 _LOCAL_ADDRESS_COLUMN: Final = 1
@@ -78,8 +81,15 @@ def check_port(listener: ListenPort) -> DoctorFinding:
     reason = error.strerror or str(error)
     hint = f"choose another {listener.setting}"
     if error.errno == errno.EADDRINUSE:
-        reason = f"in use by {port_holder(listener.number, listener.socket_type) or 'another process'}"
-        hint = f"stop that process, or {hint}"
+        holder = port_holder(listener.number, listener.socket_type) or "another process"
+        reason = f"in use by {holder}"
+        if holder == _SYSTEMD:
+            hint = (
+                "`systemctl list-sockets` shows the socket unit. If it is one of Aspen's, the service gets "
+                f"the port from it; otherwise {hint}"
+            )
+        else:
+            hint = port_53_remedy(listener.host, listener.number) or f"stop that process, or {hint}"
     elif error.errno in (errno.EACCES, errno.EPERM) and listener.number < _MIN_USER_PORT:
         hint = f"ports below {_MIN_USER_PORT} need CAP_NET_BIND_SERVICE (systemd: AmbientCapabilities=)"
     elif error.errno == errno.EADDRNOTAVAIL:

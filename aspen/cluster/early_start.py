@@ -6,6 +6,7 @@ already answering DNS queries while the main process imports the rest.
 
 from __future__ import annotations
 
+import errno
 import socket
 from contextlib import ExitStack, closing
 
@@ -16,7 +17,7 @@ from aspen.config import ClusterBootstrapConfig, ControlBackend
 from aspen.config.joined import read_joined
 from aspen.config.sections import DnsServerConfig
 from aspen.dns.answer.settings import CookiePolicy, DnsSettings, RrlSettings, Staleness
-from aspen.dns.server.sockets import adopt_udp, bind_udp_and_tcp
+from aspen.dns.server.sockets import adopt_udp, bind_udp_and_tcp, port_53_remedy
 from aspen.dns.server.udp import UdpWorkers
 from aspen.errors import ConfigError
 from aspen.state.level import check_level
@@ -136,4 +137,7 @@ def bind_dns_sockets(
             return adopt_udp(sockets.take_udp("dns"), count), inherited_tcp
         return bind_udp_and_tcp(host, port, count)
     except OSError as error:
-        raise ConfigError(f"DNS can't bind {host}:{port}: {error}") from None
+        message = f"DNS can't bind {host}:{port}: {error}"
+        if error.errno == errno.EADDRINUSE and (remedy := port_53_remedy(host, port)):
+            message += f": {remedy}"
+        raise ConfigError(message) from None

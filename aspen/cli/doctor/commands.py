@@ -120,6 +120,8 @@ async def _run_checks(file: Path | None, addrs: list[str], token: str | None) ->
 
 def _check_configuration(file: Path | None) -> tuple[LoadedConfig | None, list[DoctorFinding]]:
     """Return the configuration, or None if it cannot be read, together with the findings about it."""
+    from aspen.cli.doctor.machine import socket_unit_findings
+
     topic = "configuration"
     loaded = None
     try:
@@ -133,11 +135,10 @@ def _check_configuration(file: Path | None) -> tuple[LoadedConfig | None, list[D
     findings = [
         warning(topic, text, "see docs/reference/configuration.md") for text in (*warnings, *overridden)
     ]
-    if findings:
-        return loaded, findings
-    if unit is not None:
-        return loaded, [ok(topic, f"{file}, as {unit.name} reads it")]
-    return loaded, [ok(topic, str(file or "from the environment"))]
+    if unit is None:
+        return loaded, findings or [ok(topic, str(file or "from the environment"))]
+    findings = findings or [ok(topic, f"{file}, as {unit.name} reads it")]
+    return loaded, [*findings, *socket_unit_findings(unit)]
 
 
 def _is_node_specific(file: Path | None, loaded: LoadedConfig) -> bool:

@@ -14,13 +14,17 @@ from pathlib import Path
 from typing import Final
 
 from aspen.cli.findings import DoctorFinding, ok, problem, skipped, warning
+from aspen.cli.node.installed import Unit, has_failed
 from aspen.cli.ports import check_port, listen_ports
 from aspen.config.cluster import ClusterBootstrapConfig, permission_fix_command
+from aspen.dns.server.sockets import RESOLVED_STUB_REMEDY, is_resolved_stub_listening
 from aspen.errors import IdentityError
 from aspen.identity import Identity
 from aspen.limits import DISK_UNHEALTHY_PERCENT, DISK_WARN_PERCENT
 
 _MDNS_GROUP: Final = ("224.0.0.251", 5353)  # RFC 6762 §3
+_DNS_SOCKET: Final = "aspen-dns.socket"
+_SOCKET_UNITS: Final = (_DNS_SOCKET, "aspen-https.socket", "aspen-dot.socket", "aspen-doq.socket")
 
 
 def machine_findings(config: ClusterBootstrapConfig, *, running: bool) -> Iterator[DoctorFinding]:
@@ -37,6 +41,20 @@ def machine_findings(config: ClusterBootstrapConfig, *, running: bool) -> Iterat
         yield check_multicast(config.quic_host)
     else:
         yield skipped("multicast", "iroh.enable_mdns is off")
+
+
+def socket_unit_findings(service: Unit) -> Iterator[DoctorFinding]:
+    """Report the service's failed socket units. The node starts without them, but on other ports."""
+    if service.name != "aspen.service":
+        return
+    for name in filter(has_failed, _SOCKET_UNITS):
+        hint = f"`systemctl status {name}` shows why"
+        if name == _DNS_SOCKET and is_resolved_stub_listening():
+            hint = (
+                "systemd-resolved has port 53, so either give the unit one address of this machine with "
+                f"`systemctl edit {name}`, or {RESOLVED_STUB_REMEDY}"
+            )
+        yield problem("ports", f"{name} has failed", hint)
 
 
 def check_data_directory(data_dir: Path, *, running: bool) -> DoctorFinding:

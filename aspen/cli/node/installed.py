@@ -63,6 +63,11 @@ def find_unit(config_file: Path | None) -> Unit | None:
     return None
 
 
+def has_failed(unit: str) -> bool:
+    """Return True if systemd is running and reports that the unit has failed."""
+    return _query_systemctl(unit).get("ActiveState") == ["failed"]
+
+
 @contextmanager
 def as_unit_user(unit: Unit | None) -> Iterator[None]:
     """Change to the unit's working directory and, if running as root, switch to the unit's user.

@@ -27,6 +27,14 @@ IP_PKTINFO: Final = getattr(socket, "IP_PKTINFO", 8)
 _ANY_IPV4: Final = "0.0.0.0"  # noqa: S104 -- only used for comparisons
 _BIND_RETRY_S: Final = 0.05
 _EPHEMERAL_TRIES: Final = 32
+RESOLVED_STUB_REMEDY: Final = (
+    "set DNSStubListener=no in /etc/systemd/resolved.conf, link /etc/resolv.conf to "
+    "/run/systemd/resolve/resolv.conf and restart systemd-resolved"
+)
+"""How to free port 53 without ending the machine's name resolution."""
+_STANDARD_PORT: Final = 53
+_RESOLVED_STUB: Final = "127.0.0.53"
+_NEXT_TO_RESOLVED_STUB: Final = "127.0.0.52"
 
 
 def bind_udp(host: str, port: int, count: int) -> list[socket.socket]:
@@ -89,6 +97,39 @@ def bind_tcp(host: str, port: int) -> socket.socket:
         sock.close()
         raise
     return sock
+
+
+def port_53_remedy(host: str, port: int) -> str | None:
+    """Explain how to get port 53 if another name server has it. Return None for any other port.
+
+    Stopping that server is not the remedy, because the machine probably resolves names through it.
+    """
+    if port != _STANDARD_PORT:
+        return None
+    use_one_address = "set dns_server.host to one address of this machine"
+    overlaps_stub = host in ("", _ANY_IPV4, "::", _RESOLVED_STUB)
+    if overlaps_stub and is_resolved_stub_listening():
+        return f"systemd-resolved has port 53, so either {use_one_address}, or {RESOLVED_STUB_REMEDY}"
+    return (
+        "this machine may depend on the name server that has port 53, so give each server its own address "
+        f"(for Aspen, {use_one_address}), or choose another dns_port"
+    )
+
+
+def is_resolved_stub_listening() -> bool:
+    """Return True if systemd-resolved has port 53. This needs the privilege to bind that port."""
+    # A server on the wildcard address occupies the stub's address too, but also the address next to it.
+    return _has_name_server(_RESOLVED_STUB) and not _has_name_server(_NEXT_TO_RESOLVED_STUB)
+
+
+def _has_name_server(address: str) -> bool:
+    """Return True if UDP port 53 is in use at an IPv4 address."""
+    with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as probe:
+        try:
+            probe.bind((address, _STANDARD_PORT))
+        except OSError as error:
+            return error.errno == errno.EADDRINUSE
+    return False
 
 
 def is_wildcard(sock: socket.socket) -> bool:
