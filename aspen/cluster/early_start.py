@@ -40,6 +40,7 @@ def dns_settings(config: ClusterBootstrapConfig) -> DnsSettings:
         minimal_responses=dns.minimal_responses,
         log_every=dns.query_log_every,
         query_acl=tuple(dns.query_acl),
+        forward_for=tuple(dns.forward_for),
         kv_prefix=dns.kv_prefix,
         packet_ttl_strict=config.pkarr.strict_ttl,
         use_dht_fallback=dns.enable_dht_fallback,

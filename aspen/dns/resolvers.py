@@ -24,11 +24,13 @@ from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from enum import StrEnum
+from itertools import product
 from typing import Final, NamedTuple
 
 import structlog
 
 from aspen import limits
+from aspen.base.ratelimit import keep_latest
 from aspen.base.tasks import Tasks, readable
 from aspen.dns.client import Server, query_tcp
 from aspen.dns.wire.message import (
@@ -45,6 +47,7 @@ from aspen.dns.wire.message import (
     section_counts,
 )
 from aspen.dns.wire.name import HEADER_BYTES, ROOT
+from aspen.dns.wire.networks import UNKNOWN_ADDRESS, packed_address, unmapped
 from aspen.dns.wire.splice import Response, parse_response
 from aspen.errors import ConfigError, DnsWireError, NetworkError
 from aspen.identity import format_address
@@ -53,6 +56,7 @@ log = structlog.get_logger("aspen.dns.resolvers")
 
 _FINAL_RCODES: Final = frozenset({Rcode.NOERROR, Rcode.NXDOMAIN, Rcode.YXDOMAIN})
 """The response codes that say something about the name. After any other, the next resolver is asked."""
+_TIMED_OUT: Final = "dns_timeout"
 _RCODE_NAMES: Final = {code.value: code.name for code in Rcode}
 
 
@@ -122,17 +126,55 @@ class Resolvers:
         self.shared_count = 0
         """The number of questions that joined a query that was already in progress."""
         self._queries: dict[Question, _SharedQuery] = {}
+        self._addresses = {unmapped(packed_address(server)) for server in servers}
+        self._looping_until_s: dict[tuple[bytes, int], float] = {}
+        """By name and type, the time until which a question from a resolver's address fails at once."""
         self._tcp_slots = asyncio.Semaphore(limits.DNS_UPSTREAM_TCP_CONNECTIONS)
         self._tasks = Tasks()
 
     async def close(self) -> None:
         await self._tasks.stop()
 
-    async def query(self, question: Question) -> Response:
+    async def query(self, question: Question, client: bytes = UNKNOWN_ADDRESS) -> Response:
         """Return a response with the code NOERROR, NXDOMAIN or YXDOMAIN.
+
+        `client` is the packed address of the machine that has asked the question, if any.
 
         Raises `NetworkError` if every resolver fails. Its message is the reason for the last failure.
         """
+        if unmapped(client) in self._addresses:
+            return await self._query_for_resolver(question)
+        return await self._share(question)
+
+    async def _query_for_resolver(self, question: Question) -> Response:
+        """Answer a question from a resolver's own address, which may be our question coming back.
+
+        Sharing alone ends a loop only slowly, because a resolver changes the DO and CD flags, and retries
+        after SERVFAIL. The question therefore first waits for a pending query with any flags. If that query
+        times out, the resolver's retries fail at once. An ordinary program on the resolver's machine loses
+        nothing but time.
+        """
+        key = (question.name, question.rrtype)
+        if time.monotonic() < self._looping_until_s.get(key, 0):
+            raise NetworkError(_TIMED_OUT, "timed out, possibly in a forwarding loop")
+        variants = [question, *(Question(*key, *flags) for flags in product((False, True), repeat=2))]
+        pending = next((variant for variant in variants if variant in self._queries), None)
+        if pending is not None:
+            try:
+                response = await self._share(pending)
+            except NetworkError as error:
+                if error.code == _TIMED_OUT:
+                    until_s = time.monotonic() + limits.DNS_UPSTREAM_LOOP_MS / 1_000
+                    keep_latest(self._looping_until_s, key, until_s, limits.DNS_UPSTREAM_WAITING)
+                if error.code == _TIMED_OUT or pending == question:
+                    raise
+            else:
+                if pending == question:
+                    return response
+        return await self._share(question)
+
+    async def _share(self, question: Question) -> Response:
+        """Wait for the pending query for a question, and start one if there is none."""
         shared = self._queries.get(question)
         if shared is None or shared.task.done():
             shared = _SharedQuery(self._tasks.start(self._ask_in_turn(question)))
@@ -156,7 +198,7 @@ class Resolvers:
         # The sort is stable, so the configured order holds within both groups.
         order = sorted(self.members, key=lambda resolver: resolver.fault is Outcome.SILENT)
         running: set[asyncio.Task[Response | str]] = set()
-        reason = "timed out"
+        reason = "no resolver is configured"
         try:
             for resolver in order:
                 response_count = resolver.response_count
@@ -181,6 +223,8 @@ class Resolvers:
                     # If the resolver has answered other queries meanwhile, only this name is slow.
                     if resolver.response_count == response_count:
                         self._report_fault(resolver, Outcome.SILENT)
+            if running:
+                raise NetworkError(_TIMED_OUT, "timed out")
             raise NetworkError("dns_unreachable", reason)
         finally:
             for task in running:

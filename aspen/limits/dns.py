@@ -151,6 +151,9 @@ DNS_UPSTREAM_NEXT_MS: Final = 800
 DNS_UPSTREAM_TIMEOUT_MS: Final = 2_500
 # A resolver that is silent or refuses queries is probed at this interval.
 DNS_UPSTREAM_PROBE_MS: Final = 2_000
+# After a question that came back from a resolver has timed out, that resolver's retries fail at once for this
+# long.
+DNS_UPSTREAM_LOOP_MS: Final = 1_000
 # The sustained rate and the burst size of the queries that one node forwards.
 DNS_UPSTREAM_PER_S: Final = 1_000
 DNS_UPSTREAM_BURST: Final = 600

@@ -149,7 +149,7 @@ class UpstreamAnswers:
         while question.name not in asked and len(asked) < limits.DNS_UPSTREAM_CROSSINGS:
             asked.add(question.name)
             try:
-                outside = await self.resolvers.query(question)
+                outside = await self.resolvers.query(question, client)
             except NetworkError as error:
                 options = extended_error(EDE_NO_REACHABLE_AUTHORITY, f"all resolvers failed: {error}")
                 raise _Failure(UpstreamResult.FAILED, options) from None
