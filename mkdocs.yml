@@ -75,6 +75,7 @@ nav:
           - Serve secondary zones: how-to/secondary-zones.md
           - Accept dynamic updates: how-to/dynamic-updates.md
           - Use PowerDNS clients: how-to/powerdns-clients.md
+          - Forward other names: how-to/forwarding.md
       - Build applications:
           - Publish pkarr records: how-to/pkarr.md
           - Serve iroh endpoints: how-to/iroh.md

@@ -134,16 +134,46 @@ groups:
           severity: critical
         annotations:
           summary: "{{ $labels.instance }} answers {{ $value | humanizePercentage }} of all queries with SERVFAIL."
-          description: The node's replica is unreadable or stale, or a zone requires consistent reads and there is no leader.
+          description: The node's replica is unreadable or stale, a zone requires consistent reads and there is no leader, or forwarded queries fail.
 
       - alert: AspenDnsSlow
-        expr: histogram_quantile(0.99, sum by (le, instance, transport) (rate(aspen_dns_response_seconds_bucket{job="aspen"}[5m]))) > 0.1
+        # Forwarded queries take as long as the resolver does, so nodes that forward are excluded.
+        expr: |
+          histogram_quantile(0.99, sum by (le, instance, transport) (rate(aspen_dns_response_seconds_bucket{job="aspen"}[5m]))) > 0.1
+            unless on (instance) rate(aspen_dns_upstream_queries_total{job="aspen"}[5m]) > 0
         for: 10m
         labels:
           severity: warning
         annotations:
           summary: "The 99th percentile DNS latency of {{ $labels.instance }} over {{ $labels.transport }} is {{ $value | humanizeDuration }}."
           description: DHT lookups and zones with consistent reads are expected to be slow. If you use neither, the machine is overloaded.
+
+      - alert: AspenResolverDown
+        expr: aspen_dns_resolver_up{job="aspen"} == 0
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "The resolver {{ $labels.resolver }} is silent or refuses recursion for {{ $labels.instance }}."
+          description: The node forwards to its other resolvers, if it has any. Run aspen doctor on the node, and check the resolver.
+
+      - alert: AspenAllResolversDown
+        expr: max by (instance) (aspen_dns_resolver_up{job="aspen"}) == 0
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: "{{ $labels.instance }} has no working resolver."
+          description: Its clients get SERVFAIL for all names that the cluster doesn't hold. Run aspen doctor on the node.
+
+      - alert: AspenForwardingLimited
+        expr: rate(aspen_dns_upstream_queries_total{job="aspen", result="limited"}[5m]) > 1
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }} has more queries to forward than its limits allow."
+          description: The excess queries get SERVFAIL. Find the client in the query log, or put a caching resolver in front of Aspen.
 
       - alert: AspenWorkerRestarts
         expr: increase(aspen_dns_worker_restarts_total{job="aspen"}[15m]) > 2

@@ -159,6 +159,28 @@ tests:
           - {labels: '{alertname="AspenRelayDown"}', value: 1}
           - {labels: '{alertname="AspenRelayFull"}', value: 1}
 
+  - name: Resolvers fail, and forwarded queries are slow
+    interval: 1m
+    input_series:
+      - {series: 'aspen_dns_resolver_up{job="aspen", instance="a", resolver="10.0.0.53"}', values: "0x30"}
+      - {series: 'aspen_dns_resolver_up{job="aspen", instance="a", resolver="10.0.0.54"}', values: "1x15 0x14"}
+      - {series: 'aspen_dns_upstream_queries_total{job="aspen", instance="a", result="answered"}', values: "0+60x30"}
+      - {series: 'aspen_dns_upstream_queries_total{job="aspen", instance="a", result="limited"}', values: "0x15 600+600x14"}
+      - {series: 'aspen_dns_response_seconds_bucket{job="aspen", instance="a", transport="udp", le="0.1"}', values: "0x30"}
+      - {series: 'aspen_dns_response_seconds_bucket{job="aspen", instance="a", transport="udp", le="0.25"}', values: "0+60x30"}
+      - {series: 'aspen_dns_response_seconds_bucket{job="aspen", instance="a", transport="udp", le="+Inf"}', values: "0+60x30"}
+    promql_expr_test:
+      - expr: count by (alertname) (ALERTS{alertstate="firing", instance="a"})
+        eval_time: 14m
+        exp_samples:
+          - {labels: '{alertname="AspenResolverDown"}', value: 1}
+      - expr: count by (alertname) (ALERTS{alertstate="firing", instance="a"})
+        eval_time: 29m
+        exp_samples:
+          - {labels: '{alertname="AspenResolverDown"}', value: 2}
+          - {labels: '{alertname="AspenAllResolversDown"}', value: 1}
+          - {labels: '{alertname="AspenForwardingLimited"}', value: 1}
+
   - name: A six-day certificate expires late, and ACME fails
     interval: 1m
     input_series:

@@ -126,6 +126,7 @@ async def test_queries_are_counted_per_transport(tmp_path):
     https = HttpsConfig(port=free_port(), dot_port=free_port(), doq_port=free_port())
     dht = {"enable_dht_fallback": True, "dht_bootstrap_nodes": [f"{HOST}:{free_port()}"]}
     parts = {"workers": 1, "https_config": https, "dns_port": (dns_port := free_port()), **dht}
+    parts |= {"forward_for": ["192.0.2.0/24"], "resolvers": [f"{HOST}:{free_port()}"]}
     async with real_node(tmp_path, dns=parts) as node:
         await asyncio.to_thread(check_counters, node.http.address[1], dns_port, https)
 

@@ -275,6 +275,7 @@ _HEALTH_HINTS: Final = {
     "map": "store less data, or move the data directory to a file system that allows larger files",
     "files": "raise the limit (systemd: LimitNOFILE=), or find the clients that open so many connections",
     "certificate": "check the node's log for the renewal error; see docs/how-to/encrypted-dns.md",
+    "resolvers": "check the resolver and the firewall; see docs/how-to/forwarding.md",
     "clock": "enable NTP (timedatectl set-ntp true)",
 }
 _MEMBER_CHECKS: Final = frozenset({"membership", "members", "leader", "replica"})
