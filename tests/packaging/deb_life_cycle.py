@@ -27,6 +27,7 @@ SOCKET = "aspen-dns.socket"
 SECRETS = "ASPEN_CLUSTER_SECRET=3b0c5c1f6e7d4a9980a7f2e4d6c8b1a0\n"
 SETTINGS = 'init = true\nhost = "127.0.0.1"\n'
 INSTANCE_SETTINGS = f'{SETTINGS}quic_port = 7302\nhttp_addr = "127.0.0.1:8082"\ndns_port = 5302\n'
+APT_SETTINGS = 'APT::Get::Assume-Yes "true";\nAPT::Install-Recommends "false";\n'
 OLD = "/srv/old"
 NEW = "/srv/new"
 
@@ -103,7 +104,7 @@ def machine(tmp_path_factory, package):
         make_previous_package(package, work, old)
     bootstrap_debian(work / "debian", package)
     with booted(work, files, base=work / "debian") as machine:
-        machine.write("/etc/apt/apt.conf.d/yes", 'APT::Get::Assume-Yes "true";\n')
+        machine.write("/etc/apt/apt.conf.d/test", APT_SETTINGS)
         yield machine
 
 
