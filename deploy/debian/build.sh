@@ -47,9 +47,9 @@ last_commit() {
 }
 
 stage_files() {
-  # The compiled modules are cached between builds, in the same place as for `make wheel`.
+  # The compiled modules are cached between builds. `make wheel` has its own cache, because it uses the newest mypyc.
   env -u HATCH_BUILD_NO_HOOKS -u SYSUSERSDIR -u TMPFILESDIR -u UNITDIR \
-    ASPEN_COMPILED_FOLDER="${ASPEN_COMPILED_FOLDER:-$source_dir/build/compiled}" \
+    ASPEN_COMPILED_FOLDER="${ASPEN_COMPILED_FOLDER:-$source_dir/build/compiled-pinned}" \
     DESTDIR="$stage" PREFIX=/usr ZSHDIR=/usr/share/zsh/vendor-completions PYTHON="$python" BYTECODE=no \
     "$source_dir/deploy/install.sh" install
   compgen -G "$site_packages/aspen_dns__mypyc.*.so" >/dev/null ||
