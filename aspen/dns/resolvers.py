@@ -94,7 +94,9 @@ class Resolver:
             infos = socket.getaddrinfo(*server, type=socket.SOCK_DGRAM, flags=socket.AI_NUMERICHOST)
         except OSError as error:
             raise ConfigError(f"the resolver {self.text} is not a usable IP address: {error}") from None
-        self.family, _, _, _, self.socket_address = infos[0]
+        family, _, _, _, socket_address = infos[0]
+        self.family = family
+        self.socket_address = socket_address
         self.outcomes: Counter[Outcome] = Counter()
         self.fault: Outcome | None = None
         """`SILENT` or `REFUSED` while the resolver is unusable, and None otherwise."""
