@@ -400,8 +400,8 @@ def _outdated_address_findings(member: Mapping[str, Any], peer: Mapping[str, Any
         return {parse_address("address", address)[0] for address in addresses}
 
     listed = hosts(member["addresses"])
-    # A relayed connection has a URL in place of an address.
-    connected = [each["address"] for each in peer["connections"] if "://" not in each["address"]]
+    remotes = [connection.get("address", "") for connection in peer["connections"]]
+    connected = [remote for remote in remotes if remote and "://" not in remote]  # A NAT relay has a URL.
     announced = [each["address"] for each in peer["addresses"] if "gossip" in each.get("sources", ())]
     if not listed or not connected or not all(map(is_address, listed)):
         return
