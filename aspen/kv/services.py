@@ -236,7 +236,7 @@ class ServiceRoutes:
         granted, _ = await propose_kv(self._proposer, commands.LeaseGrant(ttl_ms))
         put = commands.TxnPut(key, value, granted.lease)
         written, _ = await propose_kv(self._proposer, commands.KvTxn(unchanged, (put,)))
-        return written.succeeded
+        return bool(written.succeeded)
 
     def _is_taken(self, registration: _Registration, owner: str) -> bool:
         """Return True if a registration belongs to somebody other than `owner`, who is still renewing it."""
@@ -324,7 +324,7 @@ class ServiceRoutes:
             unchanged = (current.unchanged(), successor.unchanged())
             written, _ = await propose_kv(self._proposer, commands.KvTxn(unchanged, changes))
             if written.succeeded:
-                return written.revision
+                return int(written.revision)
 
     async def _wait_for_change(self, request: Request, prefix: bytes, after: int, wait_ms: int) -> None:
         """Wait until a key under `prefix` has changed after revision `after`.

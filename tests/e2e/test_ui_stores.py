@@ -54,6 +54,15 @@ def press(page: Page, name: str, then: str = "") -> None:
         shows(page, then)
 
 
+def test_large_service_is_listed_in_full(page, node, own):
+    for number in range(200):
+        api(node, "PUT", f"/v1/services/{own}/i{number}?ttl_ms=600000", {"addresses": [f"192.0.2.{number}"]})
+    visit(page, f"services?q={own}")
+    shows(page, "200 of 200 in DNS")
+    expect(page.get_by_role("button", name=f"Drain {own}")).to_have_count(200)
+    api(node, "DELETE", f"/v1/kv?prefix=aspen/services/{own}/")
+
+
 def test_instances_are_drained_undrained_and_removed(page, node, own):
     def register(name: str, last: int, **more: object) -> None:
         body = {"addresses": [f"192.0.2.{last}"], "port": 80, **more}
