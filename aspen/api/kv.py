@@ -10,6 +10,7 @@ from msgspec.structs import replace
 
 from aspen.base.text import keys_to_bytes, pairs_to_bytes, to_bytes, to_optional_bytes
 from aspen.errors import CommandError, KeyValueStoreError, NoLeader, NotLeader, OutcomeUnknown, ProposalError
+from aspen.kv.lease_keeper import LeaseKeeper
 from aspen.limits import KV_SCAN_BYTES, KV_SCAN_DEFAULT, KV_SCAN_MAX, KV_WATCH_BYTES, KV_WATCH_EVENTS
 from aspen.operations.kv_types import KvEntry
 from aspen.raft.node.control import MembershipControl
@@ -31,6 +32,9 @@ class Handle(Protocol):
 
     @property
     def kv(self) -> LmdbKv: ...
+
+    @property
+    def lease_keeper(self) -> LeaseKeeper: ...
 
     @property
     def zones(self) -> LmdbZones: ...
@@ -320,7 +324,10 @@ class KvClient:
 
     async def keep_alive(self, lease: int) -> LeaseResult:
         """Renew a lease. Raises `KeyValueStoreError.LeaseNotFound` if it has already ended."""
-        return await self._propose(commands.LeaseKeepAlive((lease,)), LeaseResult)
+        try:
+            return await self._node.lease_keeper.renew(lease)
+        except ProposalError as error:
+            raise _to_kv_error(error) from error
 
     async def revoke(self, lease: int) -> LeaseResult:
         """End a lease now, and delete the keys attached to it."""

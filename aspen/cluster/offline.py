@@ -37,6 +37,7 @@ from aspen.raft.core.messages import Entry, EntryKind, HardState, decode_conf_ch
 from aspen.raft.core.ports import MARKER, open_envelope
 from aspen.raft.core.roster import CLUSTER_ID_BYTES, Member, Roster, decode_context, single_member_roster
 from aspen.raft.node.storage import LocalRaftState, NodeRecord, RaftStorage, copy_local_state, put_local_state
+from aspen.state.kv.leases import clear_checkpoints
 from aspen.state.kv.revisions import skip_lost_revisions
 from aspen.state.machine import Machine
 from aspen.state.store.backup_format import Decoder, Header, ReadChunk
@@ -108,6 +109,7 @@ def restore(
             member = Member(node_id, identity.endpoint_id, addresses, cluster_id)
             with write_to(environment) as txn:
                 index = skip_lost_revisions(txn, tables, header.index)
+                clear_checkpoints(txn, tables)
                 hard_state = HardState(term=header.term, vote=0, commit=index)
                 raft_state = LocalRaftState(index, header.term, hard_state, single_member_roster(member))
                 put_local_state(txn, tables, NodeRecord(node_id, identity.endpoint_id), raft_state)
@@ -266,6 +268,7 @@ class StoppedNode:
             machine.end(txn)
             roster = roster.recovered(node.node_id, node.endpoint_id, secrets.token_bytes(CLUSTER_ID_BYTES))
             index = skip_lost_revisions(txn, self._store.tables, last)
+            clear_checkpoints(txn, self._store.tables)
             hard_state = HardState(term=log.hard_state.term + 1, vote=0, commit=index)
             raft_state = LocalRaftState(index, log.term(last), hard_state, roster)
             put_local_state(txn, self._store.tables, node, raft_state)

@@ -12,6 +12,7 @@ import heapq
 import random
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass
+from functools import partial
 from itertools import count
 from typing import Any, Final
 
@@ -19,7 +20,7 @@ import blake3
 
 from aspen.errors import ControlPlaneError, InvariantViolation, NoLeader, NotLeader, invariant
 from aspen.identity import Identity
-from aspen.kv.lease_expiry import LeaseClock
+from aspen.kv.lease_keeper import LeaseKeeper
 from aspen.limits import LEASE_CHECK_MS, RAFT_MEMBERS
 from aspen.raft.core.admission import InitialMember
 from aspen.raft.core.driver import Driver, member_config
@@ -164,6 +165,7 @@ class DeterministicMember(ClusterMember):
         time: SimulatedTime,
         rng: random.Random,
         send: Callable[[DeterministicMember, Sequence[Message]], None],
+        send_lease_frame: Callable[[DeterministicMember, int, bytes], None],
     ) -> None:
         super().__init__(node_id, identity.endpoint_id)
         self.identity = identity
@@ -174,6 +176,7 @@ class DeterministicMember(ClusterMember):
         self.is_up = False
         self._rng = rng
         self._send = send
+        self._send_lease_frame = send_lease_frame
         self._incarnation = 0
         self._disk = Disk()
         self._pending_writes: list[WriteJob] = []
@@ -185,10 +188,6 @@ class DeterministicMember(ClusterMember):
         self.leases = LmdbLeases(self.replica)
         self.clock_ahead_ms = 0
         """The offset of this member's wall clock. Change it to simulate a clock jump."""
-        self._lease_clock = LeaseClock(self.leases)
-        self._leading_term: int | None = None
-        """The term in which this member is the leader, or None if it is not."""
-        self._leader_since_ms = 0
         self._next_lease_check_ms = 0
         self.packets = LmdbPackets(self.replica)
         self.zones = LmdbZones(self.replica)
@@ -210,10 +209,6 @@ class DeterministicMember(ClusterMember):
     def role(self) -> Role:
         return self.driver.role
 
-    @property
-    def applied_index(self) -> int:
-        return self.driver.applied_index
-
     # --- lifecycle ----------------------------------------------------------------------------
 
     def start(self) -> None:
@@ -232,13 +227,24 @@ class DeterministicMember(ClusterMember):
         self._incarnation += 1
         self._pending_writes = []
         self._is_run_scheduled = False
+        incarnation = self.node_id.to_bytes(4, "big") + self._incarnation.to_bytes(4, "big")
+        self.lease_keeper = LeaseKeeper(
+            self,
+            self.replica,
+            self.proposer,
+            monotonic_ms=self.time.now_ms,
+            wall_ms=self.wall_ms,
+            incarnation=incarnation,
+            send=partial(self._send_lease_frame, self),
+            is_enabled=lambda: True,  # All simulated members run this version.
+        )
         self.driver = Driver(
             RawNode(config),
             self,
             endpoint_id=self.endpoint_id,
             roster=disk.roster,
             tick_s=TICK_MS / 1_000,
-            incarnation=self.node_id.to_bytes(4, "big") + self._incarnation.to_bytes(4, "big"),
+            incarnation=incarnation,
         )
         self.is_up = True
         self._schedule(self.now_s() + self._rng.random() * TICK_MS / 1_000, self._tick)
@@ -248,6 +254,7 @@ class DeterministicMember(ClusterMember):
         self.is_up = False
         self.driver.stopped = True
         self.driver.fail_requests()
+        self.lease_keeper.abandon_requests()
 
     def _schedule(self, due_s: float, callback: Callable[[float], None]) -> None:
         """Schedule `callback` for the time `due_s`. It is skipped if the member crashes before then."""
@@ -260,26 +267,21 @@ class DeterministicMember(ClusterMember):
     def _tick(self, due_s: float) -> None:
         next_tick_s = self.driver.tick(due_s)
         self._schedule(next_tick_s, self._tick)
-        self._expire_leases()
+        if self.time.now_ms() >= self._next_lease_check_ms:
+            self._next_lease_check_ms = self.time.now_ms() + LEASE_CHECK_MS
+            self.lease_keeper.tick()
+            self._expire_leases()
 
     def _expire_leases(self) -> None:
         """Expire leases while this member is the leader, as `LeaseExpiry` does on a real node."""
-        now_ms = self.time.now_ms()
-        if self.role is not Role.LEADER or self.removed:
-            self._leading_term = None
+        if self.removed:
             return
-        if self._leading_term != self.term:
-            self._leading_term = self.term
-            self._leader_since_ms = now_ms
-            self._next_lease_check_ms = now_ms
-        if now_ms >= self._next_lease_check_ms:
-            self._next_lease_check_ms = now_ms + LEASE_CHECK_MS
-            command, _ = self._lease_clock.collect_expired(now_ms - self._leader_since_ms)
-            if command is not None:
-                outcome = self.time.create_future()
-                # Retrieve any exception, so that asyncio doesn't log it as unhandled.
-                outcome.add_done_callback(lambda future: future.cancelled() or future.exception())
-                self.driver.propose(encode_command(command), outcome)
+        commands, _ = self.lease_keeper.collect_due()
+        for command in commands:
+            outcome = self.time.create_future()
+            # Retrieve any exception, so that asyncio doesn't log it as unhandled.
+            outcome.add_done_callback(lambda future: future.cancelled() or future.exception())
+            self.propose_in_term(encode_command(command), self.term, outcome)
 
     # --- the `Shell` protocol -----------------------------------------------------------------
 
@@ -335,7 +337,8 @@ class DeterministicMember(ClusterMember):
         raise InvariantViolation("a log that is never compacted needs no snapshot")
 
     def progressed(self) -> None:
-        """Do nothing. Waiters poll their condition as simulated time advances."""
+        """Notify the lease keeper. Other waiters poll their condition as simulated time advances."""
+        self.lease_keeper.on_progress()
 
     # --- requests -----------------------------------------------------------------------------
 
@@ -433,7 +436,9 @@ class DeterministicCluster:
             replaced.crash()
         seed = blake3.blake3(b"%d %d %d" % (self._seed, node_id, self._rng.getrandbits(64))).digest()
         rng = random.Random(self._rng.getrandbits(64))  # noqa: S311
-        member = DeterministicMember(node_id, Identity.from_seed(seed), self.time, rng, self._send)
+        member = DeterministicMember(
+            node_id, Identity.from_seed(seed), self.time, rng, self._send, self._transmit
+        )
         self._members[node_id] = member
         return member
 
@@ -466,15 +471,19 @@ class DeterministicCluster:
 
     def _send(self, sender: DeterministicMember, messages: Sequence[Message]) -> None:
         for message in messages:
-            link = (sender.node_id, message.to)
-            delay = self._rng.uniform(*_DELAY_MS) / 1_000
-            arrives_at = max(self.time.time() + delay, self._last_arrival_s.get(link, 0.0))
-            self._last_arrival_s[link] = arrives_at
-            self.time.call_later(arrives_at - self.time.time(), self._deliver, sender, message)
+            self._transmit(sender, message.to, message)
 
-    def _deliver(self, sender: DeterministicMember, message: Message) -> None:
-        receiver = self._members.get(message.to)
-        if receiver is None or not receiver.is_up or (sender.node_id, message.to) in self._blocked_links:
+    def _transmit(self, sender: DeterministicMember, to: int, message: Message | bytes) -> None:
+        """Send a Raft message, or a frame for the receiver's `LeaseKeeper`."""
+        link = (sender.node_id, to)
+        delay = self._rng.uniform(*_DELAY_MS) / 1_000
+        arrives_at = max(self.time.time() + delay, self._last_arrival_s.get(link, 0.0))
+        self._last_arrival_s[link] = arrives_at
+        self.time.call_later(arrives_at - self.time.time(), self._deliver, sender, to, message)
+
+    def _deliver(self, sender: DeterministicMember, to: int, message: Message | bytes) -> None:
+        receiver = self._members.get(to)
+        if receiver is None or not receiver.is_up or (sender.node_id, to) in self._blocked_links:
             return
         if self._members.get(sender.node_id) is not sender:
             return  # the sender has been replaced since it sent the message
@@ -484,5 +493,7 @@ class DeterministicCluster:
             return  # the sender's node ID belongs to a different key
         if roster.has_removed(sender.endpoint_id) and receiver.leader_id:
             sender.driver.removal.reported()  # as if the receiver had rejected the removed node's connection
+        elif isinstance(message, bytes):
+            receiver.lease_keeper.receive(sender.node_id, message)
         else:
             receiver.driver.receive(message)

@@ -1,98 +1,140 @@
-"""Lease expiry: the leader detects expired leases and proposes a command that deletes them.
+"""The leader's lease timers, which decide when to propose the expiry of a lease.
 
 The leader times leases with its monotonic clock, so changes of the wall clock have no effect. A lease must
-never expire earlier than its client expects. Its TTL therefore starts when the leader applies the renewal,
-which is always after the client sent it. A new leader doesn't know when the TTLs started, so it restarts
-them all.
+never expire earlier than its client expects. Its TTL therefore starts when the leader records or applies the
+renewal, which is always after the client sent it. A new leader doesn't know when the TTLs started, so it
+restarts them all.
 
-The expiry command includes the log index of the lease's last renewal. If another renewal is applied first,
-the command leaves the lease alone.
+If elections were more frequent than the TTL, an abandoned lease would never expire. A new leader therefore
+writes *checkpoints* for a lease that is overdue: one that seems to exist only because of an election. A
+checkpoint records how much of the TTL is spent, and later leaders grant only the remainder.
+
+Expiry and checkpoint commands name the log index of the lease's last logged renewal, and leave the lease
+alone if another renewal is applied first. They can't see a renewal in memory. So once the leader has issued
+either command for a lease, the next renewal of that lease must go through the log.
 """
 
 from __future__ import annotations
 
 import heapq
-from typing import Final
+from collections.abc import Callable
+from dataclasses import dataclass
 
 from aspen.limits import LEASE_BATCH, LEASE_CHECK_MS, LEASE_READ_BATCH, LEASE_RETRY_MS
-from aspen.state.kv.commands import LeaseExpire
-from aspen.state.kv.leases import LmdbLeases
-from aspen.state.ports import Proposer
+from aspen.state.kv.commands import LeaseCheckpoint, LeaseExpire
+from aspen.state.kv.leases import KvLease, LmdbLeases
+
+
+@dataclass(slots=True)
+class _Timer:
+    deadline_ms: int
+    renewed_index: int
+    """The log index of the lease's last logged renewal."""
+    needs_logged_renewal: bool = False
+    """True once an expiry or a checkpoint has been issued for `renewed_index`."""
+    is_inherited: bool = False
+    """True if the lease hasn't been renewed under this leader, so that it may get checkpoints."""
 
 
 class LeaseClock:
-    """Tracks the deadlines of all leases. Times are in milliseconds since this node became the leader."""
+    """Tracks the deadlines of all leases during one term. Times are in milliseconds since the election."""
 
-    def __init__(self, leases: LmdbLeases) -> None:
+    def __init__(self, leases: LmdbLeases, on_found: Callable[[KvLease], None] = lambda _: None) -> None:
+        """`on_found` is called for each lease whose timer has just been started by `scan`."""
         self._leases = leases
+        self._on_found = on_found
         self._last_renewal_index = 0
-        self._now_ms = 0
-        self._renewals: dict[int, tuple[int, int]] = {}
-        """Maps each lease ID to its deadline and the log index of its last renewal."""
+        self._timers: dict[int, _Timer] = {}
         self._check_heap: list[tuple[int, int]] = []
         """A min-heap of (next check time, lease ID). A check is never later than the lease's deadline."""
+        self._checkpoint_heap: list[tuple[int, int]] = []
+        """A min-heap of (next checkpoint time, lease ID)."""
 
-    def collect_expired(self, now_ms: int) -> tuple[LeaseExpire | None, bool]:
-        """Return the expiry command to propose, if any, and whether to call again immediately.
+    def renew(self, lease: KvLease, now_ms: int) -> bool:
+        """Restart a lease's TTL. Return False, and change nothing, if the renewal must go through the log."""
+        timer = self._current_timer(lease)
+        if lease.is_ending or lease.spent_ms or (timer is not None and timer.needs_logged_renewal):
+            return False
+        self._start_timer(lease, now_ms)
+        return True
 
-        If `now_ms` is lower than in the previous call, this node has been re-elected, and all TTLs restart.
-        """
-        is_new_leadership = now_ms < self._now_ms or now_ms == 0
-        if is_new_leadership:
-            self._last_renewal_index = 0
-            self._renewals.clear()
-            self._check_heap.clear()
-        self._now_ms = now_ms
+    def scan(self, now_ms: int) -> bool:
+        """Start the timers for a batch of logged grants and renewals. Return True if there may be more."""
         renewed = self._leases.renewed_after(self._last_renewal_index, LEASE_READ_BATCH)
         for lease in renewed:
-            # A lease is "ending" while its keys are being deleted. It is due now, to delete the rest.
-            deadline_ms = now_ms + (0 if lease.is_ending else lease.ttl_ms)
-            previous = self._renewals.get(lease.lease)
-            self._renewals[lease.lease] = deadline_ms, lease.renewed_index
-            # If the deadline has moved later, the existing heap entry is rescheduled when it is popped.
-            if previous is None or deadline_ms < previous[0]:
-                heapq.heappush(self._check_heap, (deadline_ms, lease.lease))
             self._last_renewal_index = lease.renewed_index
+            if self._current_timer(lease) is None:  # Otherwise, `renew` has already started the timer.
+                self._start_timer(lease, now_ms)
+                self._on_found(lease)
+        return len(renewed) >= LEASE_READ_BATCH
+
+    def _current_timer(self, lease: KvLease) -> _Timer | None:
+        """Return the lease's timer, unless the lease has been renewed through the log since it started."""
+        timer = self._timers.get(lease.lease)
+        return timer if timer is not None and timer.renewed_index == lease.renewed_index else None
+
+    def _start_timer(self, lease: KvLease, now_ms: int) -> None:
+        deadline_ms = now_ms + lease.unspent_ms
+        previous = self._timers.get(lease.lease)
+        self._timers[lease.lease] = _Timer(deadline_ms, lease.renewed_index)
+        # If the deadline has moved later, the existing heap entry is rescheduled when it is popped.
+        if previous is None or deadline_ms < previous.deadline_ms:
+            heapq.heappush(self._check_heap, (deadline_ms, lease.lease))
+
+    # --- expiry -------------------------------------------------------------------------------
+
+    def collect_expired(self, now_ms: int) -> tuple[LeaseExpire | None, bool]:
+        """Return the expiry command to propose, if any, and whether to call again immediately."""
+        has_unscanned = self.scan(now_ms)
         expired = self._pop_expired(now_ms)
-        has_more = len(renewed) >= LEASE_READ_BATCH or len(expired) == LEASE_BATCH
+        has_more = has_unscanned or len(expired) == LEASE_BATCH
         return (LeaseExpire(tuple(expired)) if expired else None), has_more
 
     def _pop_expired(self, now_ms: int) -> list[tuple[int, int]]:
         expired: list[tuple[int, int]] = []
         while self._check_heap and self._check_heap[0][0] <= now_ms and len(expired) < LEASE_BATCH:
             _, lease_id = heapq.heappop(self._check_heap)
-            renewal = self._renewals.get(lease_id)
-            if renewal is None:
+            timer = self._timers.get(lease_id)
+            if timer is None:
                 continue
-            deadline_ms, index = renewal
-            if deadline_ms > now_ms:
-                heapq.heappush(self._check_heap, (deadline_ms, lease_id))
+            if timer.deadline_ms > now_ms:
+                heapq.heappush(self._check_heap, (timer.deadline_ms, lease_id))
                 continue
             lease = self._leases.get(lease_id)
-            if lease is None or lease.renewed_index != index:
+            if lease is None or lease.renewed_index != timer.renewed_index:
                 # The lease was revoked or renewed. A renewed lease is picked up again by the next scan.
-                del self._renewals[lease_id]
-            else:
-                expired.append((lease_id, index))
-                # Keep the lease in the queue, so that the expiry is retried if the proposal fails.
-                self._renewals[lease_id] = now_ms + LEASE_RETRY_MS, index
-                heapq.heappush(self._check_heap, (now_ms + LEASE_RETRY_MS, lease_id))
+                del self._timers[lease_id]
+                continue
+            expired.append((lease_id, timer.renewed_index))
+            # Keep the lease in the queue, so that the expiry is retried if the proposal fails.
+            retry_ms = now_ms + LEASE_RETRY_MS
+            self._timers[lease_id] = _Timer(retry_ms, timer.renewed_index, needs_logged_renewal=True)
+            heapq.heappush(self._check_heap, (retry_ms, lease_id))
         return expired
 
+    # --- checkpoints --------------------------------------------------------------------------
 
-class LeaseExpiry:
-    """The periodic leader task that expires leases."""
+    def schedule_checkpoints(self, lease_id: int, overdue_ms: int) -> None:
+        """Write checkpoints for an inherited lease from the time `overdue_ms` on, until it is renewed."""
+        self._timers[lease_id].is_inherited = True
+        heapq.heappush(self._checkpoint_heap, (overdue_ms, lease_id))
 
-    name: Final = "lease expiry"
-    interval_ms: Final = LEASE_CHECK_MS
-
-    def __init__(self, leases: LmdbLeases, proposer: Proposer) -> None:
-        self._clock = LeaseClock(leases)
-        self._proposer = proposer
-
-    async def run(self, now_ms: int, led_for_ms: int) -> bool:
-        """Propose the expiry of leases that are due. Return True to be run again immediately."""
-        command, has_more = self._clock.collect_expired(led_for_ms)
-        if command is not None:
-            await self._proposer.propose(command)
-        return has_more
+    def collect_checkpoints(self, now_ms: int) -> tuple[LeaseCheckpoint | None, bool]:
+        """Return the checkpoint command to propose, if any, and whether to call again immediately."""
+        heap = self._checkpoint_heap
+        checkpoints: list[tuple[int, int, int]] = []
+        while heap and heap[0][0] <= now_ms and len(checkpoints) < LEASE_BATCH:
+            _, lease_id = heapq.heappop(heap)
+            timer = self._timers.get(lease_id)
+            if timer is None or not timer.is_inherited or timer.deadline_ms <= now_ms:
+                continue
+            lease = self._leases.get(lease_id)
+            if lease is None or lease.renewed_index != timer.renewed_index:
+                continue
+            timer.needs_logged_renewal = True
+            spent_ms = lease.ttl_ms - (timer.deadline_ms - now_ms)
+            checkpoints.append((lease_id, timer.renewed_index, spent_ms))
+            # The intervals double. That takes few writes, and still records half of a term of any length.
+            heapq.heappush(heap, (max(2 * now_ms, now_ms + LEASE_CHECK_MS), lease_id))
+        command = LeaseCheckpoint(tuple(checkpoints)) if checkpoints else None
+        return command, len(checkpoints) == LEASE_BATCH

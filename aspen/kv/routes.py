@@ -9,7 +9,7 @@ A read first waits for the requested consistency (linearizable by default), and 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncGenerator, Callable, Sequence
+from collections.abc import AsyncGenerator, Sequence
 from dataclasses import dataclass
 from typing import Any, Final
 
@@ -24,6 +24,7 @@ from aspen.http.server.request import Query, bad_query, freshness_headers, read_
 from aspen.http.server.routing import Call, Router
 from aspen.http.server.sse import ServerSentEvent, event_stream, resume_point
 from aspen.kv import responses
+from aspen.kv.lease_keeper import LeaseKeeper
 from aspen.kv.requests import build_txn
 from aspen.kv.watches import RevisionChanges, Watch, WatchHub
 from aspen.operations import OCTETS, kv, kv_types
@@ -42,9 +43,8 @@ class KvRoutes:
     proposer: Proposer
     reader: LmdbKv
     leases: LmdbLeases
+    lease_keeper: LeaseKeeper
     hub: WatchHub
-    wall_ms: Callable[[], int]
-    """This node's wall clock. It is only used to estimate the remaining time of leases."""
 
     def add_routes(self, router: Router) -> None:
         router.add({kv.GET: self.get, kv.PUT: self.put, kv.INCREMENT: self.increment, kv.DELETE: self.delete})
@@ -247,17 +247,24 @@ class KvRoutes:
 
     async def keep_lease_alive(self, call: Call, lease_id: int) -> web.StreamResponse:
         await read_body(call.request, limits.HTTP_CONTROL_BYTES)  # Discard any body.
-        return await self._write_and_respond(call, commands.LeaseKeepAlive((lease_id,)))
+        return await self._renew_and_respond(call, (lease_id,))
 
     async def keep_leases_alive(self, call: Call, body: kv_types.LeasesBody) -> web.StreamResponse:
-        return await self._write_and_respond(call, commands.LeaseKeepAlive(tuple(body.leases)))
+        return await self._renew_and_respond(call, tuple(body.leases))
+
+    async def _renew_and_respond(self, call: Call, lease_ids: tuple[int, ...]) -> web.StreamResponse:
+        if kv.IDEMPOTENCY_KEY.name in call.request.headers:  # Only a write can store the key and its result.
+            return await self._write_and_respond(call, commands.LeaseKeepAlive(lease_ids))
+        result = await self.lease_keeper.renew(*lease_ids)
+        headers = {REVISION_HEADER: str(result.revision)}
+        return json_response(responses.select_fields(result, call.route.answer_type), headers=headers)
 
     async def revoke_lease(self, call: Call, lease_id: int) -> web.StreamResponse:
         await self._authorize_lease(call, lease_id, write=True)
         return await self._write_and_respond(call, commands.LeaseRevoke(lease_id))
 
     async def get_lease(self, call: Call, lease_id: int) -> dict[str, Any]:
-        await self._wait_until_fresh(call)
+        await self._wait_for_lease_times(call)
         await self._authorize_lease(call, lease_id, write=False)
         lease = self.leases.get(lease_id)
         if lease is None:
@@ -266,10 +273,16 @@ class KvRoutes:
         return {**self._describe_lease(lease), "attached": attached}
 
     async def list_leases(self, call: Call) -> dict[str, Any]:
-        await self._wait_until_fresh(call)
+        await self._wait_for_lease_times(call)
         limit = call.query["limit"]
         leases = self.leases.after(call.query["after"], limit + 1)
         return {"leases": list(map(self._describe_lease, leases[:limit])), "more": len(leases) > limit}
+
+    async def _wait_for_lease_times(self, call: Call) -> None:
+        """Wait until the replica, and this node's renewal times, are as fresh as the request needs."""
+        await self._wait_until_fresh(call)
+        if call.query.get("consistency") != Consistency.STALE:
+            await self.lease_keeper.catch_up()
 
     async def _authorize_lease(self, call: Call, lease_id: int, *, write: bool) -> None:
         """Check that the caller may access the keys attached to a lease.
@@ -281,9 +294,7 @@ class KvRoutes:
             call.caller.require_key_access(self.leases.keys(lease_id, limits.KV_COUNT_MAX), write=write)
 
     def _describe_lease(self, lease: KvLease) -> dict[str, Any]:
-        # This is only an estimate. The leader decides when a lease expires, using a different clock.
-        left_ms = lease.renewed_at_ms + lease.ttl_ms - self.wall_ms()
-        remaining_ms = 0 if lease.is_ending else min(max(left_ms, 0), lease.ttl_ms)
+        remaining_ms = self.lease_keeper.remaining_ms(lease)
         info = kv_types.LeaseInfo(lease.lease, lease.ttl_ms, remaining_ms, lease.keys)
         return responses.select_fields(info, responses.LEASE_DETAILS)
 

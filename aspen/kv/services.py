@@ -27,6 +27,7 @@ from aspen.http.server.request import bad_query
 from aspen.http.server.routing import Call, Router
 from aspen.http.server.service import Request, StreamSignal
 from aspen.identity import format_address
+from aspen.kv.lease_keeper import LeaseKeeper
 from aspen.kv.watches import WatchHub
 from aspen.operations import registry
 from aspen.operations import services as operations
@@ -58,6 +59,7 @@ class ServiceRoutes:
         proposer: Proposer,
         reader: LmdbKv,
         leases: LmdbLeases,
+        lease_keeper: LeaseKeeper,
         hub: WatchHub,
         monotonic_ms: Callable[[], int],
         wall_ms: Callable[[], int],
@@ -65,16 +67,17 @@ class ServiceRoutes:
         self._proposer = proposer
         self._reader = reader
         self._leases = leases
+        self._lease_keeper = lease_keeper
         self._hub = hub
         self._monotonic_ms = monotonic_ms
         self._wall_ms = wall_ms
         self._cache: dict[bytes, tuple[int, _CachedInstances]] = {}
         """The revision and cached responses of recently requested services, by key prefix. The cache matters
         because a single change may wake a thousand waiting clients."""
-        self._observed_renewals: dict[bytes, tuple[int, int]] = {}
+        self._observed_renewals: dict[bytes, tuple[object, int]] = {}
         """Tracks the instances that another owner tries to take over.
 
-        Each value is the log index of the lease's last renewal, and the local time at which this node first
+        Each value is a mark of the lease's last renewal, and the local time at which this node first
         saw that renewal. The renewal's own timestamp can't be used, because it is from another node's clock.
         """
 
@@ -195,9 +198,12 @@ class ServiceRoutes:
         if lease is None or lease.ttl_ms != ttl_ms:
             return 0, 0
         try:
-            renewed, _ = await propose_kv(self._proposer, commands.LeaseKeepAlive((lease.lease,)))
+            renewed = await self._lease_keeper.renew(lease.lease)
         except KeyValueStoreError.LeaseNotFound:
             return 0, 0  # The lease has just expired, which deleted the key.
+        # The renewal has brought the replica up to date, which may reveal that the key was replaced.
+        if self._reader.get(key) != entry:
+            return 0, 0
         return lease.lease, renewed.revision
 
     async def _register_for_owner(
@@ -211,8 +217,8 @@ class ServiceRoutes:
         while True:
             current, successor = await self._read_registrations(key)
             unchanged = (current.unchanged(), successor.unchanged())
-            if self._is_taken(current, owner):
-                may_succeed = standby and not self._is_taken(successor, owner)
+            if await self._is_taken(current, owner):
+                may_succeed = standby and not await self._is_taken(successor, owner)
                 if may_succeed and not await self._put_successor(successor.key, value, ttl_ms, unchanged):
                     continue
                 raise HttpError(
@@ -238,10 +244,11 @@ class ServiceRoutes:
         written, _ = await propose_kv(self._proposer, commands.KvTxn(unchanged, (put,)))
         return bool(written.succeeded)
 
-    def _is_taken(self, registration: _Registration, owner: str) -> bool:
+    async def _is_taken(self, registration: _Registration, owner: str) -> bool:
         """Return True if a registration belongs to somebody other than `owner`, who is still renewing it."""
         if registration.entry is None or registration.owner in ("", owner):
             return False
+        await self._lease_keeper.catch_up()
         lease = self._leases.get(registration.entry.lease)
         return lease is not None and self._is_owner_alive(registration.key, lease)
 
@@ -252,10 +259,11 @@ class ServiceRoutes:
         margin, an owner counts as dead only after three fifths of the TTL without a renewal.
         """
         now_ms = self._monotonic_ms()
-        index, since_ms = self._observed_renewals.pop(key, (0, 0))
-        if index != lease.renewed_index:
+        mark = self._lease_keeper.renewal_mark(lease)
+        previous_mark, since_ms = self._observed_renewals.pop(key, (None, 0))
+        if mark != previous_mark:
             since_ms = now_ms
-        keep_latest(self._observed_renewals, key, (lease.renewed_index, since_ms), limits.SERVICE_INSTANCES)
+        keep_latest(self._observed_renewals, key, (mark, since_ms), limits.SERVICE_INSTANCES)
         return now_ms < since_ms + lease.ttl_ms * 3 // 5
 
     async def _read_registrations(self, key: bytes) -> tuple[_Registration, _Registration]:

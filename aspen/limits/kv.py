@@ -72,12 +72,19 @@ KV_WATCH_RECENT_BYTES: Final = 8 * 1_048_576
 
 # --- Leases -----------------------------------------------------------------------------------
 
-# The leader checks for expired leases at this interval.
+# At this interval, the leader checks for expired leases, and the other members ask it for recent renewals.
 LEASE_CHECK_MS: Final = 200
 # If an expiry fails to commit, the leader proposes it again after this delay.
 LEASE_RETRY_MS: Final = 1_000
-# The leader reads this many lease renewals before it yields to the event loop.
+# A member reads or sends this many lease renewals before it yields to the event loop.
 LEASE_READ_BATCH: Final = 1_000
+# A member waits this long for the leader to renew a lease in memory, and then proposes the renewal.
+LEASE_REQUEST_MS: Final = 700
+# At most this many requests about leases may wait for the leader on one node.
+LEASE_PENDING_REQUESTS: Final = 8_192
+# If a new leader doesn't know when a lease was last renewed, it waits up to this long for a renewal before it
+# writes checkpoints for the lease.
+LEASE_GRACE_MS: Final = 60_000
 
 # These relations must hold however the values above are tuned.
 # An exported line may contain its key and value twice: as text, where each byte may need a six-character

@@ -59,7 +59,7 @@ class NodeClock(Part):
         self._clock = node.cluster_clock
         self._endpoint = network.endpoint
         self._channel = network.endpoint.channel(ALPN_RAFT)
-        network.on_clock_frame = self._on_frame
+        network.frame_handlers[CLOCK_FRAME] = self._on_frame
         self._probed_at_ms: dict[int, int] = {}
         self._seen_step_count = 0
         self._seen_jump_intervals: tuple[Jump, ...] = node.cluster_clock.jumps

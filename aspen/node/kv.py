@@ -1,43 +1,110 @@
-"""The key-value store of a node: its routes, watches and lease expiry."""
+"""The key-value store of a node: its routes, watches, and the renewal and expiry of leases."""
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Iterator
+from typing import Any, Final
 
+import lmdb
+import structlog
 from prometheus_client.metrics_core import Metric
 
 from aspen.cluster.duties import LeaderTask
+from aspen.errors import StorageError
 from aspen.http.server.listeners import HttpServer
-from aspen.kv.lease_expiry import LeaseExpiry
+from aspen.kv.lease_keeper import LeaseKeeper
+from aspen.kv.lease_times import LEASE_FRAME
 from aspen.kv.routes import KvRoutes
 from aspen.kv.services import ServiceRoutes
 from aspen.kv.watches import WatchHub
+from aspen.limits import LEASE_CHECK_MS
+from aspen.net.endpoint import ALPN_RAFT
 from aspen.node.base import NodeBase, Part
+from aspen.node.network import Network
+from aspen.raft.node.member import ClusterMember
+from aspen.state.commands import encode_command
 from aspen.state.kv.leases import LmdbLeases
-from aspen.telemetry.metrics import gauge
+from aspen.state.level import MEMORY_RENEWAL_LEVEL, cluster_level
+from aspen.telemetry.metrics import counters, gauge
+
+log = structlog.get_logger("aspen.leases")
 
 
 class NodeKv(Part):
-    def __init__(self, node: NodeBase) -> None:
+    def __init__(self, node: NodeBase, network: Network) -> None:
         super().__init__(node)
         self.hub = WatchHub(node.kv)
         self._leases = LmdbLeases(node.store)
+        self._channel = network.endpoint.channel(ALPN_RAFT)
+        self.lease_keeper = keeper = LeaseKeeper(
+            node.consensus,
+            node.store,
+            node.proposer,
+            monotonic_ms=node.clock.monotonic_ms,
+            wall_ms=node.clock.wall_ms,
+            incarnation=network.incarnation,
+            send=self._send_lease_frame,
+            is_enabled=lambda: cluster_level(node.settings) >= MEMORY_RENEWAL_LEVEL,
+        )
+        network.frame_handlers[LEASE_FRAME] = lambda peer, frame: keeper.receive(peer.node_id, frame)
 
-    async def close(self) -> None:
-        self.hub.close()
+    async def start(self) -> None:
+        self.resources.callback(self.hub.close)
+        self.resources.callback(self.lease_keeper.abandon_requests)
+        self.run_in_background(self._keep_ticking(), "leases")
+
+    async def _keep_ticking(self) -> None:
+        while True:
+            await asyncio.sleep(LEASE_CHECK_MS / 1_000)
+            try:
+                self.lease_keeper.tick()
+            except (StorageError, lmdb.Error) as error:  # Requests must still time out in later ticks.
+                log.debug("leases_unreadable", reason=str(error))
+
+    def _send_lease_frame(self, node_id: int, frame: bytes) -> None:
+        endpoint_id = self.node.consensus.endpoint_id_for(node_id)
+        if endpoint_id is not None:
+            self._channel.send(endpoint_id, [frame])
 
     def on_progress(self) -> None:
         self.hub.wake()
+        self.lease_keeper.on_progress()
 
     def routes(self, http: HttpServer) -> None:
-        common_arguments = (self.node.proposer, self.node.kv, self._leases, self.hub)
+        common_arguments = (self.node.proposer, self.node.kv, self._leases, self.lease_keeper, self.hub)
         clock = self.node.clock
-        KvRoutes(*common_arguments, clock.wall_ms).add_routes(http.router)
+        KvRoutes(*common_arguments).add_routes(http.router)
         ServiceRoutes(*common_arguments, clock.monotonic_ms, clock.wall_ms).add_routes(http.router)
 
     def leader_tasks(self) -> Iterator[LeaderTask]:
-        yield LeaseExpiry(self._leases, self.node.proposer)
+        yield LeaseExpiry(self.node.consensus, self.lease_keeper)
 
     def metrics(self) -> Iterator[Metric]:
         revision = self.node.kv.revision()
         yield gauge("aspen_kv_revision", "Revision of the newest change in the key-value store.", revision)
+        help_text = "Lease renewals that this node has acknowledged, by where they were recorded."
+        yield counters(
+            "aspen_lease_renewals", help_text, "path", self.lease_keeper.renewals, ("memory", "log")
+        )
+
+
+class LeaseExpiry:
+    """The periodic leader task that expires leases and writes their checkpoints."""
+
+    name: Final = "lease expiry"
+    interval_ms: Final = LEASE_CHECK_MS
+
+    def __init__(self, member: ClusterMember, keeper: LeaseKeeper) -> None:
+        self._member = member
+        self._keeper = keeper
+
+    async def run(self, now_ms: int, led_for_ms: int) -> bool:
+        """Propose the commands that are due. Return True to be run again immediately."""
+        term = self._member.term
+        commands, has_more = self._keeper.collect_due()
+        for command in commands:
+            result: asyncio.Future[Any] = asyncio.get_running_loop().create_future()
+            self._member.propose_in_term(encode_command(command), term, result)
+            await result
+        return has_more

@@ -25,11 +25,13 @@ from aspen.telemetry.metrics import counters, gauge, gauges
 
 log = structlog.get_logger("aspen.node")
 
-CLOCK_FRAME: Final = b"\xc1clock"
-"""The prefix of clock probes (`aspen.node.clock`).
+_NOT_RAFT: Final = b"\xc1"
+"""The first byte of all frames on the Raft connection that aren't Raft messages.
 
 No Raft message starts with it, because Raft messages are MessagePack, in which 0xc1 is not a valid type byte.
 """
+CLOCK_FRAME: Final = _NOT_RAFT + b"clock"
+"""The prefix of clock probes (`aspen.node.clock`)."""
 
 
 class Network(Part):
@@ -37,8 +39,11 @@ class Network(Part):
 
     def __init__(self, node: NodeBase) -> None:
         super().__init__(node)
-        self.on_clock_frame: Callable[[AuthenticatedPeer, bytes], None]
-        """The handler for clock probes. `NodeClock` sets it in its constructor."""
+        self.frame_handlers: dict[bytes, Callable[[AuthenticatedPeer, bytes], None]] = {}
+        """The handlers of frames that aren't Raft messages, by prefix. Parts add them in their constructors.
+
+        Such a frame may be lost, or delivered twice.
+        """
         self.incarnation = os.urandom(INCARNATION_BYTES)
         self.relays = RelayPool(node.identity, node.cluster_secrets.authenticators(MAC_CONTEXT))
         config = node.config
@@ -56,7 +61,7 @@ class Network(Part):
             hello=self.hello,
             admit=self.admit,
             uses_tcp=True,
-            may_repeat=lambda frame: frame.startswith(CLOCK_FRAME) or self.transport.may_repeat(frame),
+            may_repeat=lambda frame: frame.startswith(_NOT_RAFT) or self.transport.may_repeat(frame),
             on_frame=self._on_frame,
             on_unreachable=lambda endpoint_id: self.transport.peer_unreachable(endpoint_id),
             on_refused=consensus.on_refused,
@@ -91,10 +96,12 @@ class Network(Part):
         )
 
     def _on_frame(self, peer: AuthenticatedPeer, frame_untrusted: bytes) -> None:
-        if frame_untrusted.startswith(CLOCK_FRAME):
-            self.on_clock_frame(peer, frame_untrusted)
-        else:
-            self.transport.frame_received(peer, frame_untrusted)
+        if frame_untrusted.startswith(_NOT_RAFT):
+            for prefix, handler in self.frame_handlers.items():
+                if frame_untrusted.startswith(prefix):
+                    handler(peer, frame_untrusted)
+                    return
+        self.transport.frame_received(peer, frame_untrusted)
 
     def _on_connected(self, peer: AuthenticatedPeer) -> None:
         self.node.consensus.on_connected(peer.node_id, peer.endpoint_id)

@@ -93,12 +93,13 @@ class Node(NodeBase):
         # First construct the parts that other parts depend on.
         network = Network(self)
         tls = Tls(self)
-        kv = NodeKv(self)
+        kv = NodeKv(self, network)
         pkarr = Pkarr(self)
         http = Http(self, tls)
         self.http = http.server
         self.certificates = tls.certificates
         self.kv_beyond = kv.hub.wait_past
+        self.lease_keeper = kv.lease_keeper
         self.discovery = Discovery(self, network, http)
         addresses_of = self.discovery.addresses_of
         self.dns = dns = NodeDns(self, addresses_of, pkarr.dht) if config.dns_server.enable else None
@@ -196,6 +197,7 @@ class _InMemory(Node):
         self.packets = member.packets
         self.zones = member.zones
         self.kv_beyond = member.kv_beyond
+        self.lease_keeper = member.lease_keeper
         self.zone_changes = member.zone_changes
         self.dns = None
         self.certificates = None

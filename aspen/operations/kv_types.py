@@ -38,6 +38,9 @@ class KvEntry(msgspec.Struct, frozen=True, eq=False):
         values = msgspec.structs.astuple(other) if isinstance(other, KvEntry) else other
         return msgspec.structs.astuple(self) == values
 
+    def __ne__(self, other: object) -> bool:
+        return not self == other  # The inherited method would compare identities.
+
     def __hash__(self) -> int:
         return hash(msgspec.structs.astuple(self))
 

@@ -11,7 +11,8 @@ type never change (see `aspen.state.level`). The tags are allocated as follows:
 | zones | 40 to 59 |
 | settings | 60 to 63 |
 | cluster | 64 to 66 |
-| eviction | 67 to 79 |
+| eviction | 67 to 70 |
+| leases | 71 to 73 |
 | zone history | 80 to 89 |
 """
 

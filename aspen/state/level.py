@@ -19,6 +19,7 @@ from typing import Final
 from aspen.dns.zones.zone import SETTING_LEVELS, ZoneSettings
 from aspen.errors import StorageError
 from aspen.state.commands import ClockRewind, Command
+from aspen.state.kv.commands import LeaseCheckpoint
 from aspen.state.packets.commands import PacketReplace, PacketsEvict, PacketsFrom, PacketsPut
 from aspen.state.settings import LmdbSettings
 from aspen.state.store.environment import TableStore, Txn
@@ -45,6 +46,7 @@ LEVELS: Final[dict[type[Command], int]] = {
     ClockRewind: 6,
     PacketsFrom: 6,
     PacketsEvict: 6,
+    LeaseCheckpoint: 7,
 }
 """The feature level of each command type above the first level."""
 KEYED_ACL_LEVEL: Final = 6
@@ -54,6 +56,8 @@ CLOCK_PROBE_LEVEL: Final = 6
 """From this level on, members respond to clock probes. Older members would log them as malformed frames."""
 RENEWAL_JOURNAL_LEVEL: Final = 6
 """From this level on, members buffer packet renewals in a journal, which older versions can't read."""
+MEMORY_RENEWAL_LEVEL: Final = 7
+"""From this level on, the leader renews leases in memory. Older members look for renewals only in the log."""
 CLUSTER_SETTING: Final = "cluster-level"
 MEMBER_SETTING: Final = "cluster-level/{}"
 

@@ -102,10 +102,17 @@ def test_timer_starts_at_renewal_and_expiry_is_retried(log):
     assert log.due(2_200 + 2 * LEASE_RETRY_MS)[0] is None
 
 
-def test_new_leader_gives_every_lease_its_full_ttl(log):
-    log.apply(LeaseGrant(1_000))
-    times_ms = (0, 900, 50, 1_049, 1_050)  # each leadership counts from 0
-    assert [now_ms for now_ms in times_ms if log.due(now_ms)[0] is not None] == [1_050]
+def test_checkpoint_shortens_the_timer(log):
+    lease = log.apply(LeaseGrant(1_000)).lease
+    log.apply(kv.LeaseCheckpoint(((lease, lease, 600),)), kv.LeaseCheckpoint(((lease, lease, 100),)))
+    assert [now_ms for now_ms in (0, 399, 400) if log.due(now_ms)[0] is not None] == [400]
+
+
+def test_renewal_voids_earlier_and_delayed_checkpoints(log):
+    lease = log.apply(LeaseGrant(1_000)).lease
+    checkpoint = kv.LeaseCheckpoint(((lease, lease, 600),))
+    log.apply(checkpoint, LeaseKeepAlive((lease,)), checkpoint)
+    assert log.lease(lease).spent_ms == 0
 
 
 def test_renewals_are_processed_in_batches(log):

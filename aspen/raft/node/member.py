@@ -9,15 +9,46 @@ from __future__ import annotations
 import asyncio
 import secrets
 from collections.abc import Sequence
-from typing import Any
+from typing import Any, TypeVar
 
+from aspen.errors import NoLeader
 from aspen.raft.core.admission import ChangeRefusal, InitialMember, read_marker
 from aspen.raft.core.driver import Driver
 from aspen.raft.core.messages import ConfChangeV2
-from aspen.raft.core.ports import MARKER
-from aspen.raft.core.rawnode import Role
+from aspen.raft.core.ports import MARKER, Waiter
+from aspen.raft.core.rawnode import RawNode, Role
 from aspen.raft.core.roster import CLUSTER_ID_BYTES, Roster
 from aspen.telemetry.tracing import CURRENT, check_client
+
+_T = TypeVar("_T")
+
+
+class _TermBoundWaiter:
+    """Wraps a waiter, and counts as cancelled unless this member is the leader of `term`.
+
+    The driver drops a cancelled proposal at the moment when it would otherwise append or forward it.
+    """
+
+    def __init__(self, waiter: Waiter, raw: RawNode, term: int) -> None:
+        self._waiter = waiter
+        self._raw = raw
+        self._term = term
+
+    def done(self) -> bool:
+        return self._waiter.done()
+
+    def cancelled(self) -> bool:
+        return self._waiter.cancelled() or self._raw.role is not Role.LEADER or self._raw.term != self._term
+
+    def set_result(self, result: Any, /) -> None:
+        self._waiter.set_result(result)
+
+    def set_exception(self, exception: Any, /) -> None:
+        if isinstance(exception, NoLeader):
+            exception = NoLeader(
+                f"this node no longer leads in term {self._term}; the write was not proposed"
+            )
+        self._waiter.set_exception(exception)
 
 
 class ClusterMember:
@@ -47,7 +78,21 @@ class ClusterMember:
 
     def leading_term(self) -> int | None:
         """Return the current term if this node is the leader, otherwise None."""
-        return self.term if self.is_leader else None
+        # The driver learns of a lost leadership a moment after the core, which may already be in a new term.
+        return self.term if self.is_leader and self.driver.raw.role is Role.LEADER else None
+
+    @property
+    def last_index(self) -> int:
+        return self.driver.raw.last_index
+
+    @property
+    def applied_index(self) -> int:
+        return self.driver.applied_index
+
+    @property
+    def is_replicating(self) -> bool:
+        """False if this node applies no new entries, because it has stopped or has a disk fault."""
+        return not (self.driver.stopped or self.driver.disk.withdrawn)
 
     @property
     def removed(self) -> bool:
@@ -80,8 +125,14 @@ class ClusterMember:
         await check_client()
         result: asyncio.Future[Any] = asyncio.get_running_loop().create_future()
         self.driver.propose(command, result, change=change, trace=CURRENT.get())
-        self._pass_time(result)
-        return await result
+        return await self.wait_for(result)
+
+    def propose_in_term(self, command: bytes, term: int, waiter: Waiter) -> None:
+        """Propose a command that only this member may append to the log, as the leader of `term`.
+
+        The command is never forwarded to another leader. `waiter` gets `NoLeader` instead.
+        """
+        self.driver.propose(command, _TermBoundWaiter(waiter, self.driver.raw, term))
 
     async def propose_change(self, change: ConfChangeV2) -> ChangeRefusal | None:
         """Propose a membership change. Return None once it is applied here, or the reason for its rejection.
@@ -103,8 +154,12 @@ class ClusterMember:
             return
         confirmed: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         self.driver.read(confirmed)
-        self._pass_time(confirmed)
-        await confirmed
+        await self.wait_for(confirmed)
+
+    async def wait_for(self, future: asyncio.Future[_T]) -> _T:
+        """Wait for a future that an event in the cluster will resolve."""
+        self._pass_time(future)
+        return await future
 
     def _pass_time(self, until: asyncio.Future[Any]) -> None:
         """A hook for simulations, which advance time here until the future is done."""

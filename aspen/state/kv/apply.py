@@ -273,5 +273,6 @@ HANDLERS: Final[dict[type, Callable[[ApplyContext, Any], Any]]] = {
     kv.LeaseKeepAlive: leases.apply_lease_keep_alive,
     kv.LeaseRevoke: leases.apply_lease_revoke,
     kv.LeaseExpire: leases.apply_lease_expire,
+    kv.LeaseCheckpoint: leases.apply_lease_checkpoint,
     kv.KvOnce: apply_once,
 }

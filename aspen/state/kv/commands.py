@@ -153,6 +153,16 @@ class LeaseExpire(msgspec.Struct, frozen=True, tag=26, array_like=True, forbid_u
     leases: tuple[tuple[int, int], ...]
 
 
+class LeaseCheckpoint(msgspec.Struct, frozen=True, tag=71, array_like=True, forbid_unknown_fields=True):
+    """Record the spent part of each lease's TTL, which elections then don't restore. Feature level 7.
+
+    Each is given as (lease ID, log index of its last renewal, milliseconds spent). A lease is skipped if it
+    has been renewed again since that index.
+    """
+
+    leases: tuple[tuple[int, int, int], ...]
+
+
 _LeaseCommand = LeaseGrant | LeaseKeepAlive | LeaseRevoke | LeaseExpire
 KvPlainCommand = KvSet | KvDelete | KvDeleteRange | KvTxn | KvIncrement | _LeaseCommand
 
@@ -164,7 +174,7 @@ class KvOnce(msgspec.Struct, frozen=True, tag=30, array_like=True, forbid_unknow
     command: KvPlainCommand
 
 
-KvCommand = KvPlainCommand | KvOnce
+KvCommand = KvPlainCommand | KvOnce | LeaseCheckpoint
 
 
 # --- results ------------------------------------------------------------------------------------
@@ -328,6 +338,12 @@ def validate_kv_command(command: KvCommand) -> None:
             _require(
                 all(index in _UINT64 for _, index in renewals),
                 "a log index must be an unsigned 64-bit integer",
+            )
+        case LeaseCheckpoint(leases=checkpoints):
+            _validate_leases([lease for lease, _, _ in checkpoints])
+            _require(
+                all(index in _UINT64 and spent_ms in _UINT64 for _, index, spent_ms in checkpoints),
+                "a log index and a duration must be unsigned 64-bit integers",
             )
         case KvOnce(request_id=request_id, command=inner):
             if not 1 <= len(request_id) <= format.KV_REQUEST_ID_BYTES:

@@ -2,12 +2,14 @@
 
 Three tables store them. `‖` means concatenation::
 
-    leases             lease ID → TTL in ms, log index and time of the last renewal, number of keys, flags
+    leases             lease ID → TTL in ms, log index and time of the last renewal, number of keys, flags,
+                       and the milliseconds spent if the lease has a checkpoint
     lease_keys         lease ID ‖ key → (empty)
     leases_by_renewal  log index of the last renewal ‖ lease ID → (empty)
 
-The state doesn't record when a lease expires. The leader notes each renewal by its log index, and measures
-the time that has passed since then (`aspen.kv.lease_expiry`).
+The state doesn't record when a lease expires. The leader measures the time that has passed since each
+renewal (`aspen.kv.lease_expiry`). From feature level 7 on, most renewals don't reach the log or these tables
+(`aspen.kv.lease_keeper`).
 
 A lease's ID is the log index of its grant. IDs increase and are never reused, so they can serve as fencing
 tokens.
@@ -19,8 +21,9 @@ takes several commands. In the meantime the lease is *ending*, and accepts neith
 from __future__ import annotations
 
 import struct
+from collections.abc import Mapping, Sequence
 from itertools import islice
-from typing import Final, NamedTuple
+from typing import Any, Final, NamedTuple
 
 from aspen.limits import format
 from aspen.state.apply import ApplyContext
@@ -40,24 +43,41 @@ class KvLease(NamedTuple):
     ttl_ms: int
     renewed_index: int
     renewed_at_ms: int
-    """The time of the last renewal, according to the leader at that time."""
+    """The time of the last logged renewal, according to the leader at that time."""
     keys: int
     """The number of attached keys."""
     flags: int
+    spent_ms: int = 0
+    """The part of the TTL that had passed at the last checkpoint, or 0. A renewal resets it."""
 
     @property
     def is_ending(self) -> bool:
         return bool(self.flags & _ENDING)
 
+    @property
+    def unspent_ms(self) -> int:
+        """The time that a leader grants the lease. An ending lease is due now, to delete its other keys."""
+        return 0 if self.is_ending else self.ttl_ms - self.spent_ms
+
+
+def _decode(lease: int, value: bytes) -> KvLease:
+    fields = _LEASE.unpack_from(value)
+    if len(value) > _LEASE.size:
+        fields += U64.unpack_from(value, _LEASE.size)
+    return KvLease(lease, *fields)
+
 
 def read_lease(store: TableStore, txn: Txn, lease: int) -> KvLease | None:
     value = txn.get(U64.pack(lease), db=store.tables["leases"])
-    return None if value is None else KvLease(lease, *_LEASE.unpack(value))
+    return None if value is None else _decode(lease, value)
 
 
 def _put(context: ApplyContext, lease: KvLease) -> None:
-    lease_id, *fields = lease
-    context.txn.put(U64.pack(lease_id), _LEASE.pack(*fields), db=context.store.tables["leases"])
+    lease_id, *fields, spent_ms = lease
+    value = _LEASE.pack(*fields)
+    if spent_ms:
+        value += U64.pack(spent_ms)
+    context.txn.put(U64.pack(lease_id), value, db=context.store.tables["leases"])
 
 
 def _renewal_key(lease: KvLease) -> bytes:
@@ -73,7 +93,9 @@ def _remove(context: ApplyContext, lease: KvLease) -> None:
 def _renew(context: ApplyContext, lease: KvLease, flags: int) -> None:
     table = context.store.tables["leases_by_renewal"]
     context.txn.delete(_renewal_key(lease), db=table)
-    renewed = lease._replace(renewed_index=context.index, renewed_at_ms=context.time_ms, flags=flags)
+    renewed = lease._replace(
+        renewed_index=context.index, renewed_at_ms=context.time_ms, flags=flags, spent_ms=0
+    )
     context.txn.put(_renewal_key(renewed), b"", db=table)
     _put(context, renewed)
 
@@ -127,19 +149,42 @@ def apply_lease_keep_alive(
 ) -> kv.LeaseResult | kv.KvRefused:
     """Renew the leases that exist. The command fails only if none of them exists."""
     revision = read_state(context.store, context.txn).revision
-    renewed: list[int] = []
-    ttl_ms = 0
+    renewed: list[KvLease] = []
     for lease_id in command.leases:
         lease = read_lease(context.store, context.txn, lease_id)
         if lease is not None and not lease.is_ending:
             _renew(context, lease, lease.flags)
-            renewed.append(lease_id)
-            ttl_ms = lease.ttl_ms
+            renewed.append(lease)
     if not renewed:
         return _no_lease(context, command.leases[0])
+    return keep_alive_result(command, renewed, revision)
+
+
+def keep_alive_result(
+    command: kv.LeaseKeepAlive, renewed: Sequence[KvLease], revision: int
+) -> kv.LeaseResult:
+    """Build the result of a renewal in which at least one lease was renewed."""
+    lease_ids = tuple(lease.lease for lease in renewed)
     if len(command.leases) == 1:
-        return kv.LeaseResult(command.leases[0], ttl_ms, revision, renewed=tuple(renewed))
-    return kv.LeaseResult(lease=0, ttl_ms=0, revision=revision, renewed=tuple(renewed))
+        return kv.LeaseResult(renewed[0].lease, renewed[0].ttl_ms, revision, renewed=lease_ids)
+    return kv.LeaseResult(lease=0, ttl_ms=0, revision=revision, renewed=lease_ids)
+
+
+def apply_lease_checkpoint(context: ApplyContext, command: kv.LeaseCheckpoint) -> kv.LeaseResult:
+    """Record the time that the leases have spent, except for those that have been renewed in the meantime."""
+    for lease_id, renewed_index, spent_ms in command.leases:
+        lease = read_lease(context.store, context.txn, lease_id)
+        if lease is not None and lease.renewed_index == renewed_index and spent_ms > lease.spent_ms:
+            _put(context, lease._replace(spent_ms=min(spent_ms, lease.ttl_ms)))
+    return kv.LeaseResult(lease=0, ttl_ms=0, revision=read_state(context.store, context.txn).revision)
+
+
+def clear_checkpoints(txn: Txn, tables: Mapping[str, Any]) -> None:
+    """Give every lease its full TTL after a rollback, which may have lost the renewal after a checkpoint."""
+    table = tables["leases"]
+    checkpointed = [(key, value) for key, value in pairs_under(txn, table) if len(value) > _LEASE.size]
+    for key, value in checkpointed:
+        txn.put(key, value[: _LEASE.size], db=table)
 
 
 def apply_lease_revoke(context: ApplyContext, command: kv.LeaseRevoke) -> kv.LeaseResult | kv.KvRefused:
@@ -185,8 +230,11 @@ def _delete_lease_and_keys(context: ApplyContext, writer: KvWriter, lease: KvLea
 
 
 def _no_lease(context: ApplyContext, lease: int) -> kv.KvRefused:
-    reason = f"there is no lease {lease}: never granted, expired or revoked"
-    return refused(context, "lease_not_found", reason)
+    return refused(context, "lease_not_found", no_lease_reason(lease))
+
+
+def no_lease_reason(lease: int) -> str:
+    return f"there is no lease {lease}: never granted, expired or revoked"
 
 
 class LmdbLeases(StoreReader):
@@ -195,6 +243,10 @@ class LmdbLeases(StoreReader):
     def get(self, lease: int) -> KvLease | None:
         with self._store.read() as txn:
             return read_lease(self._store, txn, lease)
+
+    def count(self) -> int:
+        with self._store.read() as txn:
+            return int(txn.stat(self._store.tables["leases"])["entries"])
 
     def keys(self, lease: int, limit: int) -> list[bytes]:
         """Return the first `limit` keys of a lease, in key order."""
@@ -206,7 +258,7 @@ class LmdbLeases(StoreReader):
         """Return up to `limit` leases whose IDs are greater than `lease`, in ID order."""
         with self._store.read() as txn:
             pairs = pairs_under(txn, self._store.tables["leases"], start=U64.pack(lease + 1))
-            return [KvLease(*U64.unpack(key), *_LEASE.unpack(value)) for key, value in islice(pairs, limit)]
+            return [_decode(U64.unpack(key)[0], value) for key, value in islice(pairs, limit)]
 
     def renewed_after(self, index: int, limit: int) -> list[KvLease]:
         """Return the leases that were last renewed after the log index `index`, in order of renewal.
