@@ -11,7 +11,6 @@ import ast
 import asyncio
 import inspect
 import re
-import runpy
 import sys
 from collections import defaultdict
 from collections.abc import Iterable, Iterator
@@ -239,7 +238,10 @@ def simple(value: Any) -> str:
 
 
 def routes() -> Found:
-    document = asyncio.run(runpy.run_path(str(SOURCE.parent / "scripts/pages.py"))["document"]())
+    sys.path.append(str(SOURCE.parent / "scripts"))
+    import pages
+
+    document = asyncio.run(pages.document())
     schemas = document["components"]["schemas"]
 
     def fields(path: str, schema: dict[str, Any]) -> Iterator[str]:
