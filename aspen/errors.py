@@ -81,8 +81,8 @@ class ConfigError(AspenError):
 class BindError(ConfigError):
     """A listener can't be bound. `is_transient` is true if a retry may succeed with the same settings."""
 
-    def __init__(self, message: str, cause: OSError) -> None:
-        super().__init__(f"{message}: {cause}")
+    def __init__(self, message: str, cause: OSError, remedy: str | None = None) -> None:
+        super().__init__(f"{message}: {cause}: {remedy}" if remedy else f"{message}: {cause}")
         self.is_transient = cause.errno in _TRANSIENT_BIND_ERRNOS
 
 

@@ -19,7 +19,7 @@ from aspen.config.sections import DnsServerConfig
 from aspen.dns.answer.settings import CookiePolicy, DnsSettings, RrlSettings, Staleness
 from aspen.dns.server.sockets import adopt_udp, bind_udp_and_tcp, port_53_remedy
 from aspen.dns.server.udp import UdpWorkers
-from aspen.errors import ConfigError
+from aspen.errors import BindError
 from aspen.state.level import check_level
 from aspen.state.settings import LmdbSettings
 from aspen.state.store.environment import DataDirectoryLock, Store
@@ -138,7 +138,5 @@ def bind_dns_sockets(
             return adopt_udp(sockets.take_udp("dns"), count), inherited_tcp
         return bind_udp_and_tcp(host, port, count)
     except OSError as error:
-        message = f"DNS can't bind {host}:{port}: {error}"
-        if error.errno == errno.EADDRINUSE and (remedy := port_53_remedy(host, port)):
-            message += f": {remedy}"
-        raise ConfigError(message) from None
+        remedy = port_53_remedy(host, port) if error.errno == errno.EADDRINUSE else None
+        raise BindError(f"DNS can't bind {host}:{port}", error, remedy) from None

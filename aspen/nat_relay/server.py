@@ -286,9 +286,9 @@ def relay_metrics(server: RelayServer | None) -> Iterator[Metric]:
         hub.dropped,
         core.DROP_REASONS,
     )
-    yield counters(
-        "aspen_relay_refused", "Clients rejected by the NAT relay.", "reason", server.refusals.counts
-    )
+    help_text = "Clients rejected by the NAT relay."
+    common_reasons = ("not_allowed", "full")
+    yield counters("aspen_relay_refused", help_text, "reason", server.refusals.counts, common_reasons)
 
 
 _HEALTH: Final = Operation(

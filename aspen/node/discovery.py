@@ -180,7 +180,9 @@ class Discovery(Part):
         ):
             by_kind = {KINDS[message]: count for message, count in counts.items()}
             yield counters(name, help_text, "kind", by_kind, KINDS.values())
-        yield counters("aspen_gossip_refused", "Gossip announcements rejected.", "reason", core.refused)
+        help_text = "Gossip announcements rejected."
+        common_reasons = ("stale", "future", "topic", "signature")
+        yield counters("aspen_gossip_refused", help_text, "reason", core.refused, common_reasons)
         yield gauge("aspen_gossip_known_nodes", "Nodes with a known announcement.", len(core.known))
         yield gauge("aspen_gossip_neighbours", "Direct gossip peers.", len(core.peers))
 

@@ -118,7 +118,9 @@ class Network(Part):
         )
         tcp_count = sum(connection.uses_tcp for connection in connections)
         yield gauge("aspen_tcp_connections", "Members that are sent Raft messages over TCP.", tcp_count)
-        yield counters("aspen_quic_refusals", "Peers rejected, by reason.", "reason", self.endpoint.refusals)
+        help_text = "Peers rejected, by reason."
+        common_reasons = ("wrong_cookie", "wrong_key", "not_admitted")
+        yield counters("aspen_quic_refusals", help_text, "reason", self.endpoint.refusals, common_reasons)
 
 
 class TcpPort(Part):

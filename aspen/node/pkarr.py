@@ -108,7 +108,8 @@ class Pkarr(Part):
         yield self._eviction
 
     def metrics(self) -> Iterator[Metric]:
-        yield counters("aspen_pkarr_puts", "Packet PUT requests, by result.", "outcome", self.intake.outcomes)
+        help_text = "Packet PUT requests, by result."
+        yield counters("aspen_pkarr_puts", help_text, "outcome", self.intake.outcomes, ("stored", "known"))
         help_text = "Time that a PUT spends in each stage."
         yield histograms("aspen_pkarr_put_stage_seconds", help_text, "stage", self.intake.stages)
         help_text = "Requests rejected by a rate limit."

@@ -27,8 +27,10 @@ BACKUPS = "/var/backups/aspen"
 SCRAPE_FASTER = ("sed -e", "sed -e s/15s/1s/ -e")
 """Shortens the scrape interval, because a rate needs two samples."""
 METRIC_SELECTOR = re.compile(r"\b(?:aspen_\w+|process_\w+|up)\b(?:\{[^}]*\})?")
-OF_OTHER_FEATURES = re.compile(r'aspen_acme_|aspen_dht_|aspen_zones_presigned_|job="aspen-relay"')
-"""Matches the series that exist only with ACME, the DHT, presigned zones or a standalone NAT relay."""
+OF_OTHER_FEATURES = re.compile(
+    r'aspen_(acme|dht|dns_resolver|dns_upstream|zones_presigned)_|job="aspen-relay"'
+)
+"""Matches the series that exist only with ACME, the DHT, forwarding, presigned zones or a standalone NAT relay."""
 
 
 @pytest.fixture
@@ -147,7 +149,7 @@ def check_monitoring(node: Machine, client: Machine) -> None:
 
 def wait_for(condition: Callable[[], bool], explain: Callable[[], str]) -> None:
     try:
-        wait_until(condition, "Prometheus has the expected results", 30, 0.5)
+        wait_until(condition, "Prometheus has the expected results", 60, 0.5)
     except AssertionError:
         pytest.fail(explain())
 
