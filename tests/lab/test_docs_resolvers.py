@@ -269,6 +269,7 @@ def test_conflict_with_the_stub_names_the_remedies(world):
     machine.write(NODE_CONFIG, ALL_ADDRESSES)
     assert machine.run("systemctl", "start", "aspen.service").returncode != 0
     wait_until(lambda: "DNS can't bind" in machine.journal(), "the error is in the journal", 30, 0.1)
+    machine.systemctl("stop aspen.service")  # Otherwise systemd keeps restarting it.
     report = machine.run("/usr/local/bin/aspen", "doctor", "--config", NODE_CONFIG).stdout
     for text in (machine.journal(), report):
         assert "DNSStubListener=no" in text

@@ -30,7 +30,7 @@ METRIC_SELECTOR = re.compile(r"\b(?:aspen_\w+|process_\w+|up)\b(?:\{[^}]*\})?")
 OF_OTHER_FEATURES = re.compile(
     r'aspen_(acme|dht|dns_resolver|dns_upstream|zones_presigned)_|job="aspen-relay"'
 )
-"""Matches the series that exist only with ACME, the DHT, forwarding, presigned zones or a standalone NAT relay."""
+"""Matches the series that exist only with ACME, the DHT, forwarding, presigned zones or a NAT relay."""
 
 
 @pytest.fixture
@@ -177,7 +177,7 @@ def check_dashboard(token: str) -> None:
         for address in NODES[1:]:
             expect(page.locator(f'a[href="https://{address}:8443/ui/#/cluster"]')).to_be_visible()
         browser.link(page, "Services").click()
-        expect(browser.link(page, "web")).to_be_visible()
+        browser.shows(page, f"{CLIENT}:80")
 
 
 def check_restore(nodes: list[Machine], restore: str) -> None:
