@@ -15,7 +15,7 @@ from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
 from contextlib import AbstractAsyncContextManager, contextmanager, nullcontext
 from functools import cached_property
 from pathlib import Path
-from typing import IO, TYPE_CHECKING, Annotated, Any, Literal, TypeVar
+from typing import IO, TYPE_CHECKING, Annotated, Any, ClassVar, Literal, TypeVar
 
 import typer
 
@@ -103,6 +103,9 @@ class Output(Options):
 class Nodes(Output):
     """The --addr and --token options, and methods that send requests to those nodes."""
 
+    find_default_token: ClassVar[Callable[[Sequence[str]], str | None]] = lambda _addrs: None
+    """Finds the token for these addresses. `main.py` sets it, because the lookup imports this module."""
+
     def __init__(self, as_json: Json = False, addr: Addrs = None, token: Token = None) -> None:
         super().__init__(as_json)
         self.explicit_token = token
@@ -115,9 +118,7 @@ class Nodes(Output):
     @cached_property
     def token(self) -> str | None:
         """The token to send. It defaults to the admin token of the installed node, if that is the target."""
-        from aspen.cli.installed_token import find_installed_token
-
-        return self.explicit_token or find_installed_token(self.addrs)
+        return self.explicit_token or Nodes.find_default_token(self.addrs)
 
     def call(self, action: Callable[[NodeCalls], Awaitable[T]]) -> T:
         """Run `action` with a blocking client for the first available node.

@@ -12,7 +12,9 @@ from typing import Annotated, Any, Final
 import typer
 
 from aspen.cli.command import Group, build_command, option
+from aspen.cli.common import Nodes
 from aspen.cli.failures import Exit
+from aspen.cli.installed_token import find_installed_token
 
 COMMANDS: Final = {
     "dev": "dev.commands:dev",
@@ -49,6 +51,7 @@ def _load_command(name: str) -> Any:
 
 
 app.factories |= {name: partial(_load_command, name) for name in COMMANDS}
+Nodes.find_default_token = find_installed_token
 
 
 @app.command()
