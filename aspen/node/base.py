@@ -13,7 +13,7 @@ from __future__ import annotations
 
 import asyncio
 import time
-from collections.abc import Coroutine, Iterable
+from collections.abc import Callable, Coroutine, Iterable
 from contextlib import AsyncExitStack
 from functools import partial
 from typing import Any
@@ -103,6 +103,8 @@ class Parts:
         self.all: list[Part] = []
         """All parts, in startup order."""
         self.started: list[Part] = []
+        self.progress_listeners: list[Callable[[], None]] = []
+        """The `on_progress` methods of the started parts that override it. They run for every write."""
         self.resources = AsyncExitStack()
         self.closed = asyncio.Event()
         self._closing: asyncio.Task[None] | None = None
@@ -112,6 +114,8 @@ class Parts:
             self.resources.push_async_callback(part.close)
             await part.start()
             self.started.append(part)
+            if type(part).on_progress is not Part.on_progress:
+                self.progress_listeners.append(part.on_progress)
             part.on_progress()
             part.on_members_changed()
 

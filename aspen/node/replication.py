@@ -123,8 +123,8 @@ class Replication(Part):
         if state == self._notified_state:
             return  # Most Raft activity affects only the log.
         self._notified_state = state
-        for part in self.node.parts.started:
-            part.on_progress()
+        for on_progress in self.node.parts.progress_listeners:
+            on_progress()
         if driver.roster is not self._roster:
             self._roster = driver.roster
             for part in self.node.parts.started:

@@ -24,7 +24,6 @@ import threading
 import time
 from collections import deque
 from collections.abc import Callable, Sequence
-from contextlib import ExitStack
 from dataclasses import dataclass
 from functools import partial
 from typing import Any, Final, NamedTuple, Protocol, TypeVar
@@ -129,12 +128,18 @@ class DiskWait:
         self.current = 0
         """The sequence number of the current wait, or 0 if there is none. Any thread may read it."""
 
-    def __enter__(self) -> None:
+    def begin(self) -> None:
         self._count += 1
         self.current = self._count
 
-    def __exit__(self, *_: object) -> None:
+    def end(self) -> None:
         self.current = 0
+
+    def __enter__(self) -> None:
+        self.begin()
+
+    def __exit__(self, *_: object) -> None:
+        self.end()
 
 
 class StoreWriter:
@@ -179,7 +184,7 @@ class StoreWriter:
         self._pending_install: AppendJob | None = None
         """A snapshot to install once all earlier jobs are finished. Until then, no more jobs are dequeued."""
         self._stop_dequeued = False
-        self._thread = threading.Thread(target=self._run, name="aspen-writer", daemon=True)
+        self._writer_thread = threading.Thread(target=self._run, name="aspen-writer", daemon=True)
         self._busy_since: float | None = None
         self.disk_wait = DiskWait()
         self.report_processed = threading.Event()
@@ -190,11 +195,11 @@ class StoreWriter:
         """The time spent committing each transaction or writing to the log."""
 
     def start(self) -> None:
-        self._thread.start()
+        self._writer_thread.start()
 
     @property
     def alive(self) -> bool:
-        return self._thread.is_alive()
+        return self._writer_thread.is_alive()
 
     @property
     def busy_ms(self) -> float:
@@ -216,7 +221,7 @@ class StoreWriter:
     def stop(self) -> None:
         """Call `stop_soon` and wait for the thread to exit."""
         self.stop_soon()
-        self._thread.join()
+        self._writer_thread.join()
 
     def _run(self) -> None:
         try:
@@ -372,15 +377,17 @@ class StoreWriter:
         machine = self._machine
         self._traces.begin()
         began_s = time.monotonic()
-        # The transaction commits when `self._store.write()` exits. `until_committed` exits after it, so the
-        # `disk_wait` that is entered below covers the commit too.
-        with ExitStack() as until_committed, self._store.write() as txn:
-            machine.begin(txn)
-            parts, hash_check_index = self._apply(txn, began_s + WRITER_APPLY_MS / 1000)
-            dns_changed = machine.end(txn)
-            applied_s = time.monotonic()
-            until_committed.enter_context(self.disk_wait)
-            self._storage.sync()
+        try:
+            with self._store.write() as txn:
+                machine.begin(txn)
+                parts, hash_check_index = self._apply(txn, began_s + WRITER_APPLY_MS / 1000)
+                dns_changed = machine.end(txn)
+                applied_s = time.monotonic()
+                # The wait covers the log's fsync and the commit at the end of this block.
+                self.disk_wait.begin()
+                self._storage.sync()
+        finally:
+            self.disk_wait.end()
         transaction = _Transaction(parts, hash_check_index, dns_changed, began_s, applied_s, time.monotonic())
         apply_s = transaction.applied_s - transaction.begun_s
         sync_s = transaction.durable_s - transaction.applied_s
