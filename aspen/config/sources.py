@@ -258,14 +258,19 @@ def variable_of(path: str) -> str:
     return PREFIX + path.replace(".", "_").upper()
 
 
+def _belongs_elsewhere(variable: str) -> bool:
+    """Return True if a variable that names no setting is meant for another program, and so isn't a typo."""
+    is_other = variable in _OTHER_VARIABLES or variable.startswith(_OTHER_PREFIXES)
+    return is_other or not variable.startswith(PREFIX)
+
+
 def _read_environment(environment: Mapping[str, str], errors: Problems) -> Layer:
     """Read the settings from the `ASPEN_*` environment variables."""
     setting_by_variable = {variable_of(path): path for path in setting_types()}
     layer: Layer = {}
     unknown = _UnknownNames(errors)
     for variable, text in sorted(environment.items()):
-        is_other = variable in _OTHER_VARIABLES or variable.startswith(_OTHER_PREFIXES)
-        if is_other or not variable.startswith(PREFIX):
+        if variable not in setting_by_variable and _belongs_elsewhere(variable):
             continue
         source = f"environment variable {variable}"
         if variable in setting_by_variable:

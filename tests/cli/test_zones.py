@@ -689,7 +689,7 @@ def test_a_change_is_shown_and_undone(sh):
     sh("zone delete example.com")
     assert "restored example.com. and its 3 records" in sh("zone undo example.com --yes").stdout
     sh(f"record set example.com TXT {'x' * 250}")
-    assert max(map(len, sh("zone log example.com").stdout.splitlines())) < 140
+    assert "x" * 250 in sh("zone log example.com").stdout  # Only output to a terminal is truncated.
 
 
 def test_commands_warn_of_unsigned_updates(sh):

@@ -53,7 +53,7 @@ async def test_datagrams_are_forwarded_and_counted(relay, relay_peer):
     expected |= {
         f"dropped_datagrams_total {reason}": int(reason == "gone") for reason in ("gone", "queue", "rate")
     }
-    assert metrics == expected | {"queued_bytes": 0}
+    assert metrics == expected | {"queued_bytes": 0, "refused_total full": 0}
 
 
 # --- Admission --------------------------------------------------------------------------------------
