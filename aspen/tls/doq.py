@@ -27,7 +27,7 @@ from aspen.base.ratelimit import client_key
 from aspen.dns.server.connection_answers import MessageAnswers
 from aspen.dns.server.forward import needs_deferring
 from aspen.dns.server.sockets import reply_source
-from aspen.dns.wire.networks import packed_address
+from aspen.dns.wire.networks import UNKNOWN_ADDRESS, packed_address
 from aspen.dns.wire.padding import TCP_KEEPALIVE, option_codes
 from aspen.identity import Identity
 from aspen.net.driver import Ancillary, Connection, Driver, State
@@ -63,7 +63,8 @@ class DoqConnection(Connection):
         """Set when datagrams arrive, because their acknowledgements may have freed send buffer space."""
         self._answers = server.answers
         self._mark_dirty = server.mark_dirty
-        self._client = packed_address(address)
+        self._client = UNKNOWN_ADDRESS
+        """The client's packed address, as last validated. Access control must use no other address."""
         self._last_query_at = now
         self._partial_queries: dict[int, tuple[float, bytearray]] = {}
         """The incomplete query on each stream and the arrival time of its first byte, oldest first."""
@@ -142,13 +143,16 @@ class DoqConnection(Connection):
         if TCP_KEEPALIVE in (option_codes(query_untrusted) or ()):
             self.close(DoqError.PROTOCOL_ERROR, "edns-tcp-keepalive is not allowed")
             return
+        # The first datagram's source may be spoofed, and a client can migrate to another network.
+        if (address := self.quic.validated_address) is not None:
+            self._client = packed_address(address)
         answers = self._answers
         self._responding_streams.add(stream_id)
         is_deferred = answers.defer is not None and needs_deferring(query_untrusted)
         reply = None if is_deferred else answers.answer(query_untrusted, self._client)
         # `answer` sets `must_defer` if it could not answer the query right away.
         if is_deferred or answers.must_defer:
-            task = asyncio.get_running_loop().create_task(self._answer_later(stream_id, query_untrusted))
+            task = asyncio.create_task(self._answer_later(stream_id, query_untrusted, self._client))
             self.deferred_tasks.add(task)
             task.add_done_callback(self.deferred_tasks.discard)
         elif reply is None:
@@ -163,7 +167,7 @@ class DoqConnection(Connection):
     def _unacknowledged_bytes(self) -> int:
         return sum(self.quic.unacknowledged_bytes(stream_id) for stream_id in self._responding_streams)
 
-    async def _answer_later(self, stream_id: int, query: bytes) -> None:
+    async def _answer_later(self, stream_id: int, query: bytes, client: bytes) -> None:
         """Send the response to a query that cannot be answered immediately. It may span several messages."""
 
         async def send(reply: bytes) -> None:
@@ -176,7 +180,7 @@ class DoqConnection(Connection):
             self._mark_dirty(self)
 
         try:
-            await self._answers.answer_deferred(query, self._client, self.address, send)
+            await self._answers.answer_deferred(query, client, self.address, send)
         except Exception as error:
             # A ConnectionError only means that the client disconnected or cancelled the query.
             if not isinstance(error, ConnectionError):

@@ -4,10 +4,11 @@ import asyncio
 import gc
 import random
 import socket
-from contextlib import AsyncExitStack, ExitStack
+from contextlib import AsyncExitStack, ExitStack, closing
 
 import dns.message
 import dns.query
+import dns.rcode
 import pytest
 from dns.edns import GenericOption
 
@@ -25,8 +26,8 @@ TRANSFER = framed(query_for("a.example", "AXFR", id=0))
 
 @pytest.fixture
 async def start(tmp_path):
-    def start_one(**options):
-        doq = Doq(SERVED, tmp_path, **options)
+    def start_one(served=SERVED, **options):
+        doq = Doq(served, tmp_path, **options)
         stack.callback(doq.close)
         return doq
 
@@ -230,6 +231,18 @@ async def test_rfc9000_8_1_3_foreign_token_is_ignored(start, monkeypatch, is_cro
     async with asyncio.timeout(SECONDS), start().client(token=b"of another server" * 4) as client:
         assert (await client.ask(0)).answer
         assert client.got_retry == is_crowded
+
+
+async def test_access_control_follows_a_migrating_client(start):
+    doq = start(Served("@ 30 A 192.0.2.1", query_acl=("127.0.0.1",)))
+    async with doq.client() as client:
+        assert (await client.ask(0)).answer
+        loop = asyncio.get_running_loop()
+        moved, _ = await loop.create_datagram_endpoint(lambda: client, local_addr=("::ffff:127.0.0.2", 0))
+        with closing(moved):
+            await client.ping()
+            await eventually(lambda: all(connection.has_moved for connection in doq.server.tracked))
+            assert (await client.ask(4)).rcode() == dns.rcode.REFUSED
 
 
 async def test_4_2_late_fin_may_follow_the_next_query(start):

@@ -72,6 +72,8 @@ class ClientAddressResolver:
         hops = [parse_address(hop) for hop in _hops(headers)]
         if "X-Forwarded-For" in headers and hops != [parse_address(hop) for hop in _listed_hops(headers)]:
             return False  # The proxy has written one header and passed on the other, which may be forged.
+        if any(parse_address(text) not in hops for text in headers.getall("X-Real-IP", ())):
+            return False  # The same applies to a proxy that writes only this header.
         *proxies, client = [parse_address(peer[0]), *hops]
         return client is not None and all(proxy is not None and self._trusts(proxy) for proxy in proxies)
 
