@@ -16,8 +16,16 @@ from aspen.limits.format import (
 DNS_STRING_BYTES: Final = 255
 # The maximum size of a UDP reply to a query without EDNS.
 DNS_UDP_PLAIN_BYTES: Final = 512
-# The UDP payload size that the server advertises and never exceeds, as recommended by DNS Flag Day 2020.
+# The UDP payload size that the server advertises, as recommended by DNS Flag Day 2020.
 DNS_UDP_EDNS_BYTES: Final = 1232
+# Only the answer for a service may exceed that size, up to this one (see `aspen.dns.server.large_replies`).
+DNS_UDP_LARGE_BYTES: Final = 8_192
+# The largest UDP payload size that resolvers offer by default. A client must offer more to get such a reply.
+DNS_UDP_RESOLVER_BYTES: Final = 4_096
+# The rate and the burst size of such replies from one process to one client, and the clients that it tracks.
+DNS_UDP_LARGE_PER_S: Final = 50
+DNS_UDP_LARGE_BURST: Final = 100
+DNS_UDP_LARGE_CLIENTS: Final = 4_096
 # The maximum size of a message over TCP.
 DNS_TCP_MESSAGE_BYTES: Final = 65_535
 # Queries larger than this are rejected as malformed.
@@ -225,6 +233,7 @@ QUERY_SAMPLES_PER_S: Final = 5_000
 
 # These relations must hold however the values above are tuned.
 assert DNS_UDP_PLAIN_BYTES <= DNS_UDP_EDNS_BYTES <= DNS_QUERY_BYTES <= DNS_TCP_MESSAGE_BYTES
+assert DNS_UDP_EDNS_BYTES <= DNS_UDP_RESOLVER_BYTES < DNS_UDP_LARGE_BYTES
 assert DNS_QUERY_BYTES + 1_024 < DNS_FORWARD_BYTES
 assert DNS_UPSTREAM_LIGHT_BURST < DNS_UPSTREAM_RESERVE < DNS_UPSTREAM_BURST
 assert DNS_UPSTREAM_WAITING < DNS_FORWARDED  # A query above the limit still has room to get its SERVFAIL.

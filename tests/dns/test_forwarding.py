@@ -21,7 +21,15 @@ from aspen.config import HttpsConfig
 from aspen.dns.wire.message import matches_query, parse_query
 from aspen.dns.wire.splice import alias_targets, join, only_aliases, parse_response, write_reply
 from aspen.errors import ConfigError, DnsWireError, NoLeader
-from tests.support.dns.dns_servers import KEY_NAME, Served, Worker, extended_errors, publication, query_for
+from tests.support.dns.dns_servers import (
+    KEY_NAME,
+    Pairs,
+    Served,
+    Worker,
+    extended_errors,
+    publication,
+    query_for,
+)
 from tests.support.dns.dns_zones import wire, zone_from_text
 from tests.support.dns.forwarding import (
     CORP_RECORDS,
@@ -133,6 +141,13 @@ async def test_root_origin_holds_only_keys(tmp_path):
         assert summary(await server.ask("www.public.")) == PUBLIC
         assert summary(await server.ask(".", "NS")) == "NOERROR RA a.root."
         assert summary(await server.ask(f"{Z32}.")) == "NOERROR AA RA 192.0.2.7"
+
+
+def test_root_origin_holds_services_without_healthy_instances():
+    store = Pairs({b"aspen/services/web/a": b'{"addresses":["192.0.2.7"],"passing":false}'})
+    served = Served(store=store, origins=(".",), forward_for=(INSIDE,))
+    reply = Worker(served, forwards=True).ask(query_for("web.service."), served.client)
+    assert summary(reply) == "NOERROR AA RA"
 
 
 async def test_ds_stays_local_if_the_parent_is_held(server):
@@ -486,6 +501,8 @@ async def test_trusted_proxy_must_identify_the_client(tmp_path):
         ({"Forwarded": "for=10.0.0.1", "X-Forwarded-For": "192.0.2.1"}, False),
         ({"Forwarded": "for=unknown"}, False),
         ({"X-Real-IP": "192.0.2.1"}, False),
+        ({"X-Real-IP": "192.0.2.1", "X-Forwarded-For": "10.0.0.1"}, False),
+        ({"X-Real-IP": "10.0.0.1", "X-Forwarded-For": "10.0.0.1"}, True),
     ]
     async with forwarder(tmp_path, trusted_proxies=(INSIDE,), forward_for=[INSIDE, "10.0.0.0/8"]) as server:
         for headers, is_forwarded in cases:

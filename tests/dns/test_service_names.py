@@ -1,6 +1,7 @@
 """DNS names of registered services, tested without a cluster."""
 
 from collections import Counter
+from ipaddress import ip_address
 from typing import Any
 
 import dns.flags
@@ -8,7 +9,13 @@ import dns.message
 import dns.rcode
 import pytest
 
-from aspen.limits import DNS_UDP_EDNS_BYTES, SERVICE_CACHE_INSTANCES, SERVICE_INSTANCES
+from aspen.limits import (
+    DNS_UDP_EDNS_BYTES,
+    DNS_UDP_LARGE_BURST,
+    DNS_UDP_LARGE_BYTES,
+    SERVICE_CACHE_INSTANCES,
+    SERVICE_INSTANCES,
+)
 from tests.support.dns.dns_servers import Pairs, Served, Worker, query_for
 from tests.support.dns.dns_zones import zone_from_text
 
@@ -114,6 +121,54 @@ def test_truncated_answers_soon_cover_every_instance(served, replica):
     replica.register(200)
     replies = [served.ask("_web._tcp.service.aspen.test.", "SRV", payload=1_232) for _ in range(15)]
     assert len({record for reply in replies for record in reply.answer[0]}) == 200
+
+
+def ask_for_srv(worker: Worker, client: str = "10.0.0.1", payload: int = 8_192) -> bytes:
+    query = query_for("_web._tcp.service.aspen.test.", "SRV", payload=payload)
+    return worker.ask_wire(query, ip_address(client).packed)
+
+
+@pytest.mark.parametrize(("count", "is_truncated"), [(25, False), (160, False), (163, True), (250, True)])
+def test_large_udp_answer_has_every_instance(served, replica, count, is_truncated):
+    replica.register(count)
+    wire = ask_for_srv(Worker(served))
+    reply = dns.message.from_wire(wire)
+    assert len(reply.answer[0]) == count
+    assert (dns.flags.TC in reply.flags) == is_truncated
+    # Only a truncated reply has compressed targets.
+    assert wire.count(b"\x02id\x03web\x07service\x05aspen\x04test\x00") == (0 if is_truncated else count)
+
+
+def test_large_udp_answer_has_a_stable_subset(served, replica):
+    replica.pairs = {WEB + b"i%03d" % n: b'{"addresses":["192.0.2.7"],"port":80}' for n in range(500)}
+    worker = Worker(served)
+    first, second = (ask_for_srv(worker, payload=65_535) for _ in range(2))
+    assert first[2:] == second[2:]
+    assert DNS_UDP_LARGE_BYTES - 50 < len(first) <= DNS_UDP_LARGE_BYTES
+
+
+@pytest.mark.parametrize(
+    ("client", "payload", "is_large"),
+    [
+        ("fd00::1", 8_192, True),
+        ("10.0.0.1", 4_096, False),
+        ("192.0.2.1", 8_192, False),
+        ("2001:db8::1", 8_192, False),
+    ],
+)
+def test_large_udp_answer_needs_a_private_client_that_asks_for_it(served, replica, client, payload, is_large):
+    replica.register(200)
+    worker = Worker(served)
+    ask_for_srv(worker)  # This reply must not be cached for the next client.
+    assert (len(ask_for_srv(worker, client, payload)) > DNS_UDP_EDNS_BYTES) == is_large
+
+
+def test_large_udp_answers_are_rate_limited(served, replica):
+    replica.register(30)
+    worker = Worker(served)
+    sizes = [len(ask_for_srv(worker)) for _ in range(DNS_UDP_LARGE_BURST + 1)]
+    assert min(sizes[:-1]) > DNS_UDP_EDNS_BYTES >= sizes[-1]
+    assert len(ask_for_srv(worker, "10.0.0.2")) > DNS_UDP_EDNS_BYTES
 
 
 def test_service_beyond_one_tcp_message_has_its_first_instances(served, replica):

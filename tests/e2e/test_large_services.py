@@ -65,11 +65,14 @@ def valid_responses(folder: Path) -> int:
 
 
 @pytest.mark.skipif(shutil.which("haproxy") is None, reason="haproxy is not installed")
-def test_haproxy_holds_every_instance(node, tmp_path_factory, request):
+@pytest.mark.parametrize("transport", ["tcp", "udp"])
+def test_haproxy_holds_every_instance(node, tmp_path_factory, request, transport):
     """HAProxy uses the configuration from the manual, but resolves the service more often."""
     folder = tmp_path_factory.mktemp("haproxy")
     [[documented]] = blocks_for(request).values()
     text = documented.replace("aspen.test", ORIGIN.rstrip("."))
+    if transport == "udp":
+        text = text.replace("tcp@", "").replace("accepted_payload_size 65535", "accepted_payload_size 8192")
     for number in (1, 2, 3):
         text = text.replace(f"192.0.2.{number}:53", f"{HOST}:{node.dns_port}")
     assert "192.0.2." not in text, "this test must not contact other machines"
@@ -79,8 +82,9 @@ def test_haproxy_holds_every_instance(node, tmp_path_factory, request):
     with spawn(["haproxy", "-db", "-f", "conf"], folder / "log") as haproxy:
         try:
             wait_until(lambda: active_servers(folder) == ADDRESSES, "HAProxy has all servers")
-            responses = valid_responses(folder)
-            wait_until(lambda: valid_responses(folder) > responses + 10, "HAProxy has resolved again")
+            # Over UDP, each round also has a query for the address of each server.
+            enough = valid_responses(folder) + (10 if transport == "tcp" else 10 * len(ADDRESSES))
+            wait_until(lambda: valid_responses(folder) > enough, "HAProxy has resolved again")
             assert active_servers(folder) == ADDRESSES
         finally:
             haproxy.terminate()

@@ -66,7 +66,13 @@ from aspen.dns.zones.zone import (
     negative_ttl,
 )
 from aspen.errors import IdentityError
-from aspen.limits import DNS_CNAME_CHAIN, DNS_NAME_BYTES, DNS_TCP_MESSAGE_BYTES, SERVICE_SIGNED_ADDITIONAL
+from aspen.limits import (
+    DNS_CNAME_CHAIN,
+    DNS_NAME_BYTES,
+    DNS_TCP_MESSAGE_BYTES,
+    DNS_UDP_EDNS_BYTES,
+    SERVICE_SIGNED_ADDITIONAL,
+)
 
 __all__ = ["DnsSettings", "PacketLocation", "View", "find_in_packet", "locate", "resolve", "search"]
 
@@ -246,7 +252,7 @@ def belongs_upstream(view: View, source: PacketLocation | ServedZone, name: byte
     """
     if isinstance(source, PacketLocation):
         return False
-    if is_root_origin(view, source):
+    if is_root_origin(view, source) and not source.lists_services:
         # The root and empty non-terminals, such as `com.` above another origin, belong to the public DNS.
         return name == ROOT or not source.node(name)
     # `locate` would have returned the parent zone if we had it. Validators need the parent's DS RRset.
@@ -511,7 +517,7 @@ def resolve(
     """Resolve `qname`, which is in the client's letter case.
 
     The caller must already have checked that `locate` finds a source for the name. `limit` is the maximum
-    size of the reply. It only avoids work for a reply that is certain to be truncated.
+    size of the reply. It matters only if the reply is certain to be truncated.
 
     Raises `CannotSign` if online signing fails.
     """
@@ -756,6 +762,8 @@ class _Resolver:
         if is_service:
             self.resolution.service_type = rrtype
             self._is_oversized = is_oversized
+            if is_oversized and self._limit > DNS_UDP_EDNS_BYTES:
+                return rrset  # A load balancer uses this truncated reply, and needs a stable set of servers.
         elif is_oversized:
             return rrset  # The reply will have none of the records, so it can still be cached.
         self.resolution.is_cacheable = False

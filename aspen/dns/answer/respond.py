@@ -78,7 +78,7 @@ from aspen.dns.wire.networks import UNKNOWN_ADDRESS
 from aspen.dns.wire.writer import Records, ReplyWriter
 from aspen.dns.zones.zone import Consistency
 from aspen.errors import CannotSign, DnsWireError, NetworkError
-from aspen.limits import DNS_TCP_MESSAGE_BYTES, DNS_UDP_EDNS_BYTES, DNS_UDP_PLAIN_BYTES
+from aspen.limits import DNS_TCP_MESSAGE_BYTES, DNS_UDP_EDNS_BYTES, DNS_UDP_LARGE_BYTES, DNS_UDP_PLAIN_BYTES
 
 __all__ = ["DnsTransport", "Reply", "View", "answer", "servfail", "size_limit"]
 
@@ -100,6 +100,8 @@ class Reply(NamedTuple):
     """True if the reply is valid for all clients and may be cached."""
     upstream_name: bytes = b""
     """The lower-cased name, if any, that is left for a resolver. `message` has the aliases leading there."""
+    omits_instances: bool = False
+    """True if `message` is the truncated answer for a service."""
 
 
 # Indexes into the four section counts of a header.
@@ -129,6 +131,7 @@ def answer(
     cookie_bytes: int = 0,
     *,
     has_upstream: bool = False,
+    is_large: bool = False,
 ) -> Reply | None:
     """Answer a query from `client`, a packed IP address.
 
@@ -136,6 +139,8 @@ def answer(
     fill the whole message, and leaves that much room. Other replies don't, because they may be cached.
 
     Set `has_upstream` if the query may be passed to a resolver. The caller must then check `upstream_name`.
+
+    Set `is_large` to let a UDP reply have up to `DNS_UDP_LARGE_BYTES` (see `aspen.dns.server.large_replies`).
 
     Return None if the message must be ignored because it is too short or is itself a response.
     """
@@ -184,6 +189,8 @@ def answer(
         )
 
     limit = size_limit(query.edns, transport)
+    if is_large and query.edns is not None:
+        limit = min(query.edns.udp_bytes, DNS_UDP_LARGE_BYTES)
     name = message[HEADER_BYTES : query.question_end - QUESTION_FIXED_BYTES]
     dnssec_ok = query.edns is not None and query.edns.dnssec_ok
     compact_ok = query.edns is not None and query.edns.compact_ok
@@ -230,10 +237,10 @@ def answer(
     options = _reply_options(query, view, resolution.rcode)
     if resolution.service_type:
         limit -= cookie_bytes
-    reply = _write_reply(message, query, resolution, options, limit)
-    return Reply(
-        reply, resolution.consistency, is_shared and resolution.is_cacheable, resolution.upstream_name
-    )
+    reply = _write_reply(message, query, resolution, options, limit, is_large=is_large)
+    is_cacheable = is_shared and resolution.is_cacheable
+    omits_instances = resolution.service_type != 0 and reply[FLAGS_OFFSET] & FLAG_TC != 0
+    return Reply(reply, resolution.consistency, is_cacheable, resolution.upstream_name, omits_instances)
 
 
 def servfail(query_untrusted: bytes) -> bytes | None:
@@ -348,7 +355,13 @@ def _write_packet_reply(
 
 
 def _write_reply(
-    query_bytes: bytes, query: Query, resolution: Resolution, options: bytes, limit: int
+    query_bytes: bytes,
+    query: Query,
+    resolution: Resolution,
+    options: bytes,
+    limit: int,
+    *,
+    is_large: bool = False,
 ) -> bytes:
     """Build a reply with as many complete RRsets as fit into `limit` bytes.
 
@@ -356,7 +369,8 @@ def _write_reply(
     referral are required. All other additional records are optional (RFC 2181 §9, RFC 9471 §3).
 
     A truncated reply still includes as many instances of a service as fit. Some clients, such as HAProxy, use
-    these records instead of retrying over TCP.
+    these records instead of retrying over TCP. If the reply `is_large`, its SRV targets are then compressed,
+    which doubles their number. RFC 2782 forbids that, but a conforming client discards a truncated reply.
     """
     question = query_bytes[HEADER_BYTES : query.question_end]
     opt = b""
@@ -376,7 +390,7 @@ def _write_reply(
         if not writer.add(records):
             flags |= FLAG_TC
             if section == _ANSWER and records.rrtype == resolution.service_type:
-                counts[section] += writer.add_partially(records)
+                counts[section] += writer.add_partially(records, compress_all=is_large)
             break
         counts[section] += len(records.rdatas)
     else:  # All required RRsets fit, so add as many optional ones as possible.

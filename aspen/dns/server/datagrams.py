@@ -27,11 +27,11 @@ from typing import Any, Final
 from aspen.dns.server.forward import ForwardedDatagram
 from aspen.dns.server.sockets import IP_PKTINFO, Ancillary, is_wildcard
 from aspen.dns.wire.networks import unmapped
-from aspen.limits import DNS_QUERY_BYTES, DNS_UDP_BATCH, DNS_UDP_EDNS_BYTES
+from aspen.limits import DNS_QUERY_BYTES, DNS_UDP_BATCH, DNS_UDP_LARGE_BYTES
 
-SLOT_BYTES: Final = 4_160
-"""The size of a payload slot. It exceeds the largest valid query, so oversized datagrams can be detected."""
-assert max(DNS_QUERY_BYTES, DNS_UDP_EDNS_BYTES) < SLOT_BYTES
+SLOT_BYTES: Final = 8_256
+"""The size of a payload slot. It holds any reply, and reveals a datagram that is too large to be a query."""
+assert max(DNS_QUERY_BYTES, DNS_UDP_LARGE_BYTES) < SLOT_BYTES
 
 # struct msghdr: name, name length, iovecs, iovec count, control data, control length, flags.
 _MSGHDR_FORMAT: Final = "@PIPNPNi0P"

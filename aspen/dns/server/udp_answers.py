@@ -40,6 +40,7 @@ from aspen.dns.answer.templates import Templates
 from aspen.dns.server.datagrams import SLOT_BYTES, Datagrams
 from aspen.dns.server.dht_fallback import UnknownKey
 from aspen.dns.server.forward import EDE_UPSTREAM_BUSY, may_ask_upstream, needs_node, upstream_rate_limiter
+from aspen.dns.server.large_replies import LargeReplyLimiter
 from aspen.dns.wire.cookies import (
     REPLY_OPTION_BYTES,
     Cookie,
@@ -262,6 +263,7 @@ class UdpAnswers:
         self._monotonic_s = monotonic_s or time.monotonic
         self._keys_read: list[bytes] = []
         self._upstream_limiter = upstream_rate_limiter()
+        self._large_replies = LargeReplyLimiter()
         self._next_deferred_tick_s = 0.0
         self.replace_view(view)
 
@@ -463,6 +465,10 @@ class UdpAnswers:
             self.must_forward = True
             return None
         result = answer(query, self._view, DnsTransport.UDP, client, cookie_bytes, has_upstream=has_upstream)
+        # A client that sends cookies is a resolver or a tool like dig, and retries over TCP.
+        needs_more_room = result is not None and result.omits_instances and not cookie_bytes
+        if needs_more_room and self._large_replies.admit(query, client, self._monotonic_s()):
+            result = answer(query, self._view, DnsTransport.UDP, client, is_large=True)
         if result is None:
             self.event_counts[WorkerMetric.IGNORED] += 1
             return None

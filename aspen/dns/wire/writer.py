@@ -2,8 +2,8 @@
 
 Names keep their letter case. A compression pointer (RFC 1035 §4.1.4) replaces the longest suffix of a name
 that already appears in the message, in the same case. Names in RDATA are compressed only for the types
-defined by RFC 1035 (RFC 3597 §4). An RRset is written either completely or not at all (RFC 2181 §9), except
-by `add_partially`.
+defined by RFC 1035 (RFC 3597 §4). An RRset is written either completely or not at all (RFC 2181 §9). Only
+`add_partially`, which serves truncated replies, departs from these two rules.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ from typing import Final, NamedTuple
 
 from aspen.dns.wire.message import CLASS_IN, QUESTION_FIXED_BYTES, RDLENGTH_BYTES
 from aspen.dns.wire.name import HEADER_BYTES
-from aspen.dns.wire.rdata import COMPRESSIBLE, NAME, read_rdata
+from aspen.dns.wire.rdata import COMPRESSIBLE, NAME, PLAIN_NAME, read_rdata
 from aspen.dns.wire.rrset import RRset
 
 _FIXED: Final = struct.Struct(">HHI")  # Type, class, TTL.
@@ -55,14 +55,14 @@ class ReplyWriter:
                 self._name_offsets[question[offset:end]] = HEADER_BYTES + offset
                 offset += 1 + length
 
-    def add(self, records: Records) -> bool:
+    def add(self, records: Records, *, compress_all: bool = False) -> bool:
         """Append an RRset and return True. If it doesn't fit, write nothing and return False."""
         buffer = self._buffer
         start = len(buffer)
         name_count = len(self._name_offsets)
         owner, rrtype, ttl, rdatas, rrclass = records
         fixed = _FIXED.pack(rrtype, rrclass, ttl)
-        has_names = rrtype in COMPRESSIBLE
+        has_names = compress_all or rrtype in COMPRESSIBLE
         for rdata in rdatas:
             self._add_name(owner)
             buffer += fixed
@@ -79,13 +79,16 @@ class ReplyWriter:
                 return False
         return True
 
-    def add_partially(self, records: Records) -> int:
-        """Append as many records of an RRset as fit, and return their number. The reply must then have TC."""
+    def add_partially(self, records: Records, *, compress_all: bool) -> int:
+        """Append as many records of an RRset as fit, and return their number. The reply must then have TC.
+
+        With `compress_all`, the names in the RDATA of every type are compressed.
+        """
         owner, rrtype, ttl, rdatas, rrclass = records
-        count = 0
-        while count < len(rdatas) and self.add(Records(owner, rrtype, ttl, (rdatas[count],), rrclass)):
-            count += 1
-        return count
+        for count, rdata in enumerate(rdatas):
+            if not self.add(Records(owner, rrtype, ttl, (rdata,), rrclass), compress_all=compress_all):
+                return count
+        return len(rdatas)
 
     def finish(self) -> bytes:
         return bytes(self._buffer)
@@ -95,7 +98,7 @@ class ReplyWriter:
         length_offset = len(buffer)
         buffer += b"\x00\x00"  # A placeholder for RDLENGTH.
         for kind, field in read_rdata(rdata, rrtype, 0, len(rdata)):
-            if kind == NAME:
+            if kind in (NAME, PLAIN_NAME):
                 self._add_name(field)
             else:
                 buffer += field

@@ -1,0 +1,37 @@
+"""Decides who may get a service's instances in a UDP reply that exceeds `DNS_UDP_EDNS_BYTES`.
+
+HAProxy never retries over TCP, and takes a truncated SRV answer for the whole service. It offers a large UDP
+payload size instead. Large replies are fragmented and amplify reflection attacks, so three conditions apply:
+
+- The client offers more than any resolver does by default. Resolvers are better served by TCP.
+- The client has a private address, so a spoofed query can't direct the reply at a host on the internet.
+- The client stays within a rate, because a private address may be a NAT that stands for outside clients.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from aspen import limits
+from aspen.base.ratelimit import Rate, RateLimiter
+from aspen.dns.wire.message import parse_query
+from aspen.dns.wire.networks import Networks
+
+_PRIVATE_NETWORKS: Final = Networks(
+    ("10.0.0.0/8", "100.64.0.0/10", "127.0.0.0/8", "172.16.0.0/12", "192.168.0.0/16", "::1", "fc00::/7")
+)
+
+
+class LargeReplyLimiter:
+    """Applies these conditions in one process."""
+
+    def __init__(self) -> None:
+        rate = Rate(limits.DNS_UDP_LARGE_PER_S, limits.DNS_UDP_LARGE_BURST)
+        self._clients = RateLimiter(rate, peers=limits.DNS_UDP_LARGE_CLIENTS)
+
+    def admit(self, query: bytes, client: bytes, now_s: float) -> bool:
+        """Return True if a valid query from `client`, a packed IP address, may get a large reply."""
+        edns = parse_query(query).edns
+        if edns is None or edns.udp_bytes <= limits.DNS_UDP_RESOLVER_BYTES:
+            return False
+        return client in _PRIVATE_NETWORKS and self._clients.take(client, now_s) == 0
