@@ -238,7 +238,7 @@ async def test_access_control_follows_a_migrating_client(start):
     async with doq.client() as client:
         assert (await client.ask(0)).answer
         loop = asyncio.get_running_loop()
-        moved, _ = await loop.create_datagram_endpoint(lambda: client, local_addr=("::ffff:127.0.0.2", 0))
+        moved, _ = await loop.create_datagram_endpoint(lambda: client, local_addr=("127.0.0.2", 0))
         with closing(moved):
             await client.ping()
             await eventually(lambda: all(connection.has_moved for connection in doq.server.tracked))
