@@ -100,6 +100,7 @@ class LeaderTaskRunner:
                     now_ms = self._clock.wall_ms()
                     led_for_ms = self._clock.monotonic_ms() - leader_since_ms
                     should_run = await task.run(now_ms, led_for_ms)
+                    await asyncio.sleep(0)  # A batch that proposed nothing hasn't yielded to the event loop.
             except ProposalError as error:
                 log.info("leader_task_postponed", duty=task.name, reason=str(error))
             except Exception:

@@ -20,7 +20,7 @@ import heapq
 from collections.abc import Callable
 from dataclasses import dataclass
 
-from aspen.limits import LEASE_BATCH, LEASE_CHECK_MS, LEASE_READ_BATCH, LEASE_RETRY_MS
+from aspen.limits import LEASE_BATCH, LEASE_CHECK_MS, LEASE_READ_BATCH, LEASE_RECHECK_MS, LEASE_RETRY_MS
 from aspen.state.kv.commands import LeaseCheckpoint, LeaseExpire
 from aspen.state.kv.leases import KvLease, LmdbLeases
 
@@ -49,6 +49,10 @@ class LeaseClock:
         """A min-heap of (next check time, lease ID). A check is never later than the lease's deadline."""
         self._checkpoint_heap: list[tuple[int, int]] = []
         """A min-heap of (next checkpoint time, lease ID)."""
+
+    def __len__(self) -> int:
+        """Return the number of timers."""
+        return len(self._timers)
 
     def renew(self, lease: KvLease, now_ms: int) -> bool:
         """Restart a lease's TTL. Return False, and change nothing, if the renewal must go through the log."""
@@ -79,7 +83,14 @@ class LeaseClock:
         self._timers[lease.lease] = _Timer(deadline_ms, lease.renewed_index)
         # If the deadline has moved later, the existing heap entry is rescheduled when it is popped.
         if previous is None or deadline_ms < previous.deadline_ms:
-            heapq.heappush(self._check_heap, (deadline_ms, lease.lease))
+            self._schedule_check(lease.lease, now_ms)
+
+    def _schedule_check(self, lease_id: int, now_ms: int) -> None:
+        check_ms = min(self._timers[lease_id].deadline_ms, now_ms + LEASE_RECHECK_MS)
+        heapq.heappush(self._check_heap, (check_ms, lease_id))
+
+    def _is_check_due(self, now_ms: int) -> bool:
+        return bool(self._check_heap) and self._check_heap[0][0] <= now_ms
 
     # --- expiry -------------------------------------------------------------------------------
 
@@ -87,29 +98,30 @@ class LeaseClock:
         """Return the expiry command to propose, if any, and whether to call again immediately."""
         has_unscanned = self.scan(now_ms)
         expired = self._pop_expired(now_ms)
-        has_more = has_unscanned or len(expired) == LEASE_BATCH
+        has_more = has_unscanned or self._is_check_due(now_ms)
         return (LeaseExpire(tuple(expired)) if expired else None), has_more
 
     def _pop_expired(self, now_ms: int) -> list[tuple[int, int]]:
+        """Check a batch of the timers that are due, and return the leases that have expired."""
         expired: list[tuple[int, int]] = []
-        while self._check_heap and self._check_heap[0][0] <= now_ms and len(expired) < LEASE_BATCH:
+        for _ in range(LEASE_READ_BATCH):
+            if len(expired) == LEASE_BATCH or not self._is_check_due(now_ms):
+                break
             _, lease_id = heapq.heappop(self._check_heap)
             timer = self._timers.get(lease_id)
             if timer is None:
-                continue
-            if timer.deadline_ms > now_ms:
-                heapq.heappush(self._check_heap, (timer.deadline_ms, lease_id))
                 continue
             lease = self._leases.get(lease_id)
             if lease is None or lease.renewed_index != timer.renewed_index:
                 # The lease was revoked or renewed. A renewed lease is picked up again by the next scan.
                 del self._timers[lease_id]
                 continue
-            expired.append((lease_id, timer.renewed_index))
-            # Keep the lease in the queue, so that the expiry is retried if the proposal fails.
-            retry_ms = now_ms + LEASE_RETRY_MS
-            self._timers[lease_id] = _Timer(retry_ms, timer.renewed_index, needs_logged_renewal=True)
-            heapq.heappush(self._check_heap, (retry_ms, lease_id))
+            if timer.deadline_ms <= now_ms:
+                expired.append((lease_id, timer.renewed_index))
+                # Keep a timer, so that the expiry is retried if the proposal fails.
+                retry_ms = now_ms + LEASE_RETRY_MS
+                self._timers[lease_id] = _Timer(retry_ms, timer.renewed_index, needs_logged_renewal=True)
+            self._schedule_check(lease_id, now_ms)
         return expired
 
     # --- checkpoints --------------------------------------------------------------------------

@@ -166,7 +166,8 @@ class LeaseKeeper:
         if not self._is_enabled() or not self._member.is_replicating:
             return None
         term = self._member.term
-        records = await self._ask_leader(RenewRequest(self._new_request_id(), term, command.leases))
+        request = RenewRequest(self._new_request_id(), term, command.leases)
+        records = await self._ask_leader(request, limits.LEASE_REQUEST_MS)
         if records is None:
             return None
         await self._member.read_barrier()
@@ -191,7 +192,8 @@ class LeaseKeeper:
         """
         while self._is_enabled() and self._leading() is None:
             request = FetchRequest(self._new_request_id(), self._member.term, self._fetched)
-            records = await self._ask_leader(request)
+            # Unlike a renewal, this request has no fallback, so it waits as long as any other read.
+            records = await self._ask_leader(request, limits.RAFT_READ_MS)
             if records is None:
                 raise NoLeader("no leader reported the remaining time of the leases; try again")
             if len(records) < limits.LEASE_READ_BATCH:
@@ -284,7 +286,7 @@ class LeaseKeeper:
     def _new_request_id(self) -> bytes:
         return self._incarnation + b"%d" % next(self._counter)
 
-    async def _ask_leader(self, request: Request) -> _Records | None:
+    async def _ask_leader(self, request: Request, timeout_ms: int) -> _Records | None:
         """Return the leader's reply, or None if there is none in time. Raises `Overloaded`."""
         member = self._member
         if not member.leader_id:
@@ -294,7 +296,7 @@ class LeaseKeeper:
         if len(self._pending) >= limits.LEASE_PENDING_REQUESTS:
             raise Overloaded(f"{len(self._pending)} lease requests are waiting on this node; try again")
         reply: asyncio.Future[_Records | None] = asyncio.get_running_loop().create_future()
-        deadline_ms = self._monotonic_ms() + limits.LEASE_REQUEST_MS
+        deadline_ms = self._monotonic_ms() + timeout_ms
         self._pending[request.request_id] = _PendingRequest(deadline_ms, reply)
         self._send(member.leader_id, encode_frame(request))
         return await member.wait_for(reply)

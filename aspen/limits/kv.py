@@ -76,6 +76,9 @@ KV_WATCH_RECENT_BYTES: Final = 8 * 1_048_576
 LEASE_CHECK_MS: Final = 200
 # If an expiry fails to commit, the leader proposes it again after this delay.
 LEASE_RETRY_MS: Final = 1_000
+# The leader checks at least this often whether a lease still exists. Otherwise, it would keep the timer of a
+# revoked lease until the end of its TTL, which may be a year.
+LEASE_RECHECK_MS: Final = 60_000
 # A member reads or sends this many lease renewals before it yields to the event loop.
 LEASE_READ_BATCH: Final = 1_000
 # A member waits this long for the leader to renew a lease in memory, and then proposes the renewal.

@@ -7,7 +7,7 @@ import pytest
 from aspen.api import KvClient, WriteCommand
 from aspen.deterministic import DeterministicCluster
 from aspen.errors import KeyValueStoreError
-from aspen.limits import LEASE_CHECK_MS, LEASE_READ_BATCH
+from aspen.limits import LEASE_CHECK_MS, LEASE_READ_BATCH, LEASE_REQUEST_MS
 
 TTL_MS = 3_000
 LATE_MS = 1_000
@@ -261,6 +261,15 @@ async def test_remaining_time_includes_the_extension_by_an_election(story):
     story.restart(*story.cluster)
     story.run_for(1_000)
     assert [story.remaining_ms(member) for member in story.cluster] == 3 * [pytest.approx(2_000, abs=20)]
+
+
+async def test_read_of_remaining_time_waits_for_a_slow_leader(story, monkeypatch):
+    for delay_ms in range(0, LEASE_REQUEST_MS, 20):  # A sudden delay would cause an election.
+        monkeypatch.setattr("aspen.deterministic.cluster._DELAY_MS", (delay_ms, delay_ms))
+        story.run_for(100)
+    started_ms = story.now_ms()
+    await story.follower.lease_keeper.catch_up()
+    assert story.now_ms() - started_ms > LEASE_REQUEST_MS + LEASE_CHECK_MS
 
 
 async def test_restarted_follower_learns_of_many_renewals(story):

@@ -44,3 +44,16 @@ async def test_failed_task_runs_again(lone):
 
     async with lone.with_leader_task(duty):
         await asyncio.wait_for(done.wait(), 30)
+
+
+async def test_task_yields_to_the_event_loop_between_batches(lone):
+    has_yielded = asyncio.Event()
+    observed: asyncio.Queue[bool] = asyncio.Queue()
+
+    async def duty(now_ms: int, led_for_ms: int) -> bool:
+        observed.put_nowait(has_yielded.is_set())
+        asyncio.get_running_loop().call_soon(has_yielded.set)
+        return observed.qsize() == 1
+
+    async with lone.with_leader_task(duty):
+        assert [await observed.get(), await observed.get()] == [False, True]

@@ -3,7 +3,7 @@
 import pytest
 
 from aspen.api import TxnGet, TxnPut
-from aspen.limits import KV_REQUEST_MS, LEASE_BATCH, LEASE_READ_BATCH, LEASE_RETRY_MS
+from aspen.limits import KV_REQUEST_MS, LEASE_BATCH, LEASE_READ_BATCH, LEASE_RECHECK_MS, LEASE_RETRY_MS
 from aspen.state.kv import commands as kv
 from aspen.state.kv.commands import KvIncrement, KvSet, LeaseExpire, LeaseGrant, LeaseKeepAlive, LeaseRevoke
 from tests.support.state.state_member import Member
@@ -100,6 +100,21 @@ def test_timer_starts_at_renewal_and_expiry_is_retried(log):
     assert [log.due(2_200 + ms)[0] for ms in (0, 200, LEASE_RETRY_MS)] == [expiry, None, expiry]
     log.apply(expiry)
     assert log.due(2_200 + 2 * LEASE_RETRY_MS)[0] is None
+
+
+def test_timer_of_an_ended_lease_is_dropped_before_its_ttl(log):
+    for now_ms in range(5):
+        log.set("a", ttl_ms=100 * LEASE_RECHECK_MS)  # Each write ends the lease of the previous one.
+        log.due(now_ms)
+    log.due(2 * LEASE_RECHECK_MS)
+    assert len(log.timers) == 1
+
+
+def test_long_lease_expires_on_time(log):
+    ttl_ms = 2 * LEASE_RECHECK_MS + 500
+    log.apply(LeaseGrant(ttl_ms))
+    times_ms = (0, LEASE_RECHECK_MS, 2 * LEASE_RECHECK_MS, ttl_ms - 1, ttl_ms)
+    assert [now_ms for now_ms in times_ms if log.due(now_ms)[0] is not None] == [ttl_ms]
 
 
 def test_checkpoint_shortens_the_timer(log):

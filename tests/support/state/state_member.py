@@ -27,7 +27,8 @@ class Member(OneMember):
         self.history = kv.state
         self.lease = leases.get
         self.keys_of = leases.keys
-        self.due = LeaseClock(leases).collect_expired
+        self.timers = LeaseClock(leases)
+        self.due = self.timers.collect_expired
         """What a leader of so many milliseconds proposes for leases, and whether it has more."""
         self.packet, self.packet_events = LmdbPackets(self.store).get, LmdbPacketEvents(self.store).page
         clock = PacketClock(lambda: self.time_ms, cutoff_ms=lambda: 0)
