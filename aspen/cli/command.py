@@ -384,10 +384,15 @@ class _GroupCommand(TyperGroup):
         options = declared_options(self)
         rest = iter(args)
         words: list[str] = []
-        help_option: list[str] = []
+        wants_help = False
         for word in rest:
             if word == "help":
-                help_option = ["--help"]
+                wants_help = True
+            elif not is_option(word) and wants_help:
+                # The request goes first. At the end, it could be taken for a value or for another program's.
+                is_group = isinstance(self.commands.get(word), _GroupCommand)
+                words += [word, "help" if is_group else "--help", *rest]
+                wants_help = False
             elif not is_option(word):
                 words += [word, *rest]
             elif own_option := _read_option(word, rest, options):
@@ -396,7 +401,7 @@ class _GroupCommand(TyperGroup):
                 ctx.meta.setdefault(_LEADING_KEY, []).extend(leading_option)
             else:
                 _reject_option(ctx, word)
-        return super().parse_args(ctx, [*words, *help_option])
+        return super().parse_args(ctx, [*words, "--help"] if wants_help else words)
 
     def resolve_command(self, ctx: Any, args: list[str]) -> Any:
         name, *arguments = args

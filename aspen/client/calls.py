@@ -235,7 +235,7 @@ def compare(key: str | bytes, **condition: Any) -> dict[str, Any]:
     """
     relation = condition.pop("is_", "=")
     if "value" in condition:
-        condition["value"] = to_bytes(condition["value"], "a value")
+        condition["value"] = to_optional_bytes(condition["value"], "a value")
     return {"key": to_bytes(key, "a key"), "is": relation, **condition}
 
 

@@ -38,6 +38,8 @@ def test_every_command_takes_h():
         ("help zone", "zone --help"),
         ("help zone key add", "zone key add --help"),
         ("zone help create", "zone create --help"),
+        ("help kv lock name -- false", "kv lock --help"),
+        ("help kv put -- key", "kv put --help"),
         ("zone create -help", "zone create --help"),
     ],
 )

@@ -269,6 +269,22 @@ def test_released_meanings_are_kept_with_a_warning(kv, tmp_path):
     kv("export", "app", says="export --prefix")
 
 
+def test_warning_does_not_reveal_the_value(kv):
+    assert "secret" not in kv("put", "password", "@secret", says="warning").stderr
+
+
+def test_piped_watch_has_the_whole_value(kv):
+    revision = kv.json("put", "k", "x" * 500)["revision"]
+    assert "x" * 500 in kv("watch", "k", "--from", str(revision), "--count", "1").stdout
+
+
+def test_piped_txn_has_the_whole_value(kv, tmp_path):
+    kv("put", "k", "x" * 500)
+    file = tmp_path / "txn"
+    file.write_text(json.dumps({"success": [{"op": "get", "key": "k"}]}))
+    assert "x" * 500 in kv("txn", str(file)).stdout
+
+
 def test_get_ends_with_one_newline(kv):
     kv("put", "k", "line\n")
     assert kv("get", "k").stdout == "line\n"

@@ -32,6 +32,11 @@ async def test_text_in_a_transaction_is_not_read_as_base64(client):
     assert result.results[2].entry[:2] == (b"ijkl", b"mnop")
 
 
+async def test_comparison_ignores_a_value_of_none(client):
+    result = await client.kv_txn([compare("k", value=None, exists=False)])
+    assert result.succeeded
+
+
 async def test_embedded_transaction_accepts_text(node):
     absent = Compare("k", CompareTarget.VERSION, Comparison.EQUAL)
     result = await KvClient(node).txn([absent], [TxnPut("k", "v"), TxnGet("k")])

@@ -25,7 +25,7 @@ from aspen.cli.kv.arguments import (
     WatchCommand,
 )
 from aspen.cli.kv.formats import bytes_to_json, entry_json, json_to_bytes, read_batches
-from aspen.cli.table import print_table, printable, text_or_escaped, truncate
+from aspen.cli.table import print_table, printable, text_or_escaped, truncate_on_terminal
 from aspen.errors import InputError
 
 if TYPE_CHECKING:
@@ -47,8 +47,9 @@ def input_bytes(text: str) -> bytes:
     if text == "-":
         return sys.stdin.buffer.read(limits.KV_VALUE_BYTES + 1)
     if text.startswith("@") and len(text) > 1:  # Consul reads a file in this case.
+        # The warning doesn't quote the value, which may be a password.
         warn(
-            f"the value is the text {truncate(text)!r}, not the contents of a file. "
+            "a value that starts with @ is stored as it is, and doesn't name a file. "
             "To store a file, pass - as the value: `aspen kv put KEY - < FILE`."
         )
     return os.fsencode(text)
@@ -276,7 +277,6 @@ class _KeyTable:
 
     def __init__(self, *, keys_only: bool) -> None:
         self._keys_only = keys_only
-        self._is_terminal = sys.stdout.isatty()
         self._entries: list[KvEntry] = []
         self._has_printed = False
 
@@ -295,9 +295,8 @@ class _KeyTable:
         self._has_printed = True
 
     def _row(self, entry: KvEntry) -> tuple[str, str, str]:
-        value = text_or_escaped(entry.value)
-        shown_value = truncate(value) if self._is_terminal else value
-        return text_or_escaped(entry.key), shown_value, str(entry.mod_revision)
+        value = truncate_on_terminal(text_or_escaped(entry.value))
+        return text_or_escaped(entry.key), value, str(entry.mod_revision)
 
 
 File = Annotated[str, argument("FILE|-", "A JSON Lines file, or - for standard input or output.")]
@@ -330,8 +329,8 @@ async def txn(
     for outcome in result.results:
         if outcome.op == "get":
             results.append({"op": "get", "entry": entry_json(outcome.entry) if outcome.entry else None})
-            value = "(none)" if outcome.entry is None else truncate(text_or_escaped(outcome.entry.value))
-            lines.append(f"  get: {value}")
+            value = "(none)" if outcome.entry is None else text_or_escaped(outcome.entry.value)
+            lines.append(f"  get: {truncate_on_terminal(value)}")
         else:
             results.append({"op": outcome.op, "changed": outcome.changed})
             lines.append(f"  {outcome.op}: {outcome.changed} changed")

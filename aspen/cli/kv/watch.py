@@ -22,7 +22,7 @@ from aspen.cli.common import Nodes, json_text, warn
 from aspen.cli.failures import ExitCodeError
 from aspen.cli.kv.formats import bytes_to_json, entry_json
 from aspen.cli.kv.job import Job, Supervisor, check_executable, signal_exit_code
-from aspen.cli.table import text_or_escaped, truncate
+from aspen.cli.table import text_or_escaped, truncate_on_terminal
 from aspen.client import Change, Client
 from aspen.errors import ClientUnavailable
 
@@ -112,7 +112,7 @@ def _json_line(event: Event) -> str:
 
 def _text_line(event: Event) -> str:
     change = event.change
-    value = f"  {truncate(text_or_escaped(change.value))!r}" if change.type == "put" else ""
+    value = f"  {truncate_on_terminal(text_or_escaped(change.value))!r}" if change.type == "put" else ""
     return f"{event.revision}  {change.type:<6}  {text_or_escaped(change.key)!r}{value}"
 
 
