@@ -306,7 +306,9 @@ async def test_lock_waiter_retries_until_the_cluster_responds(node):
 
 
 @pytest.mark.long
-async def test_session_survives_timeouts_during_grant_and_renewal(node):
+async def test_session_survives_timeouts_during_grant_and_renewal(node, monkeypatch):
+    # Send renewals through the log, where `node` can count and delay them.
+    monkeypatch.setattr(node.inside.lease_keeper, "_is_enabled", lambda: False)
     addrs = [node.url] * 2
     async with fake_node(keep_open=True) as hung, Client([hung.address, *addrs], timeout_ms=2_400) as client:
         async with Session(client, 3_000) as session:

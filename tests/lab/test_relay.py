@@ -56,7 +56,7 @@ def test_cluster_forms_through_a_nat_relay_that_sees_no_plaintext(lab, internet,
         for pair in ((one, two), (one, newcomer), (two, newcomer)):
             wait_for_path(*pair, "relay")
         shown = two.on.aspen("peers", "--addr", two.addr)
-        assert shown.stdout.count(" relay ") == 2, shown
+        assert shown.stdout.split().count("relay") == 2, shown
 
         relay.kill()
         relay.wait()
