@@ -33,7 +33,7 @@ async def test_text_in_a_transaction_is_not_read_as_base64(client):
 
 
 async def test_comparison_ignores_a_value_of_none(client):
-    result = await client.kv_txn([compare("k", value=None, exists=False)])
+    result = await client.kv_txn([compare("k", value=None, exists=False)], [op_put("k", "v")])
     assert result.succeeded
 
 
