@@ -37,7 +37,6 @@ _REJOIN_HINT = (
 
 
 _TRANSIENT_BIND_ERRNOS = (
-    errno.EADDRINUSE,  # Another process has the port, perhaps one that is about to exit.
     errno.EADDRNOTAVAIL,
     errno.ENODEV,
     errno.ENETDOWN,
@@ -46,6 +45,7 @@ _TRANSIENT_BIND_ERRNOS = (
     errno.EMFILE,
     errno.ENFILE,
 )
+"""The bind errors that say nothing about the settings. A port that is in use is a configuration error."""
 
 
 class AspenError(Exception):

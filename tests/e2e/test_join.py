@@ -32,9 +32,9 @@ class Newcomer(NodeProcess):
     def environment(self) -> dict[str, str]:
         return {k: v for k, v in super().environment().items() if k not in ("ASPEN_COOKIE", "ASPEN_PEERS")}
 
-    def assert_fails(self, says: str, exit_code: int = 2) -> None:
+    def assert_fails(self, says: str) -> None:
         result = run_aspen(*self.command()[len(ASPEN) :], environment=self.environment())
-        assert result.returncode == exit_code, result
+        assert result.returncode == 2, result
         assert says in result.stderr
         assert "Traceback" not in result.stderr
 
@@ -134,6 +134,6 @@ def test_admitted_node_keeps_its_join_state_if_startup_fails(seed_cluster, tmp_p
         assert 8 not in seed_cluster.node(1).roles()  # the port check comes before the join request
         newcomer.joins = False  # `node run` skips that check, since the port's owner may be about to exit
         newcomer.arguments += ("--ticket", newcomer.ticket)
-        newcomer.assert_fails(str(newcomer.dns_port), exit_code=1)  # systemd restarts after this code
+        newcomer.assert_fails(str(newcomer.dns_port))
     seed_cluster.node(1).request("POST", "/v1/cluster/remove", b'{"node_id": 8}')
     assert {"joined.toml", "identity.key"} <= {file.name for file in newcomer.data_dir.iterdir()}

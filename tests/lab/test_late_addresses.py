@@ -128,12 +128,12 @@ def test_malformed_address_fails_immediately(node):
         pytest.param(socket.SOCK_DGRAM, 8854, id="DoQ"),
     ],
 )
-def test_port_in_use_gives_an_exit_code_that_is_restarted(host, node, kind, port):
+def test_port_in_use_is_a_configuration_error(host, node, kind, port):
     node.settings["ASPEN_DNS_SERVER_HTTPS_CONFIG_DOQ_PORT"] = "8854"
     with host.open_socket(kind) as squatter:
         squatter.bind(("127.0.0.1", port))
         node.start()
-        assert node.process.wait(60) == 1
+        assert node.process.wait(60) == 2
     assert "Address already in use" in node.log()
 
 
