@@ -103,6 +103,12 @@ def test_output_equals_dig(server, dig, line):
     assert dig(line) == expected != ""
 
 
+def test_local_node_is_queried_at_its_dns_address(tmp_path):
+    with capture_logs(), node_in_thread(tmp_path, dns={"host": "127.0.0.2"}) as thread:
+        shown = aspen("--addr", url_of(thread.node), "dig", "version.bind", "CH", "TXT", "+stats").stdout
+    assert ";; SERVER: 127.0.0.2#" in shown
+
+
 def test_address_is_looked_up_in_reverse(dig):
     assert dig("192.0.2.1 +short", says="is read as 1.2.0.192.in-addr.arpa") == "www.example.com.\n"
 

@@ -20,6 +20,7 @@ if TYPE_CHECKING:
     from aspen.client.calls import NodeCalls
 
 _STANDARD_PORTS: Final = {"dns": 53, "tls": 853, "https": 443, "http": 80}
+_WILDCARD_HOSTS: Final = ("0.0.0.0", "::")  # noqa: S104 -- only used for comparisons
 
 
 def dig(
@@ -169,10 +170,21 @@ def _node_server(nodes: Nodes, port: int | None, options: QueryOptions) -> tuple
 
 
 async def _get_dns_address(client: NodeCalls) -> tuple[str, int]:
+    """Return the address at which the client's node serves DNS.
+
+    A node on this machine often has its admin routes on loopback, and DNS on one other address. The address
+    that a remote node has bound may be behind a NAT, so the host of its URL is the better choice.
+    """
+    from aspen.config.values import is_loopback
+
     status = await client.status()
     if not status.get("dns"):
         raise ClientUnavailable(status=0, code="no_dns", reason="the node does not serve DNS")
-    return client.base.host or "127.0.0.1", int(status["dns"]["port"])
+    host = client.base.host or "127.0.0.1"
+    bound_host = status["dns"].get("host")
+    if is_loopback(host) and bound_host and bound_host not in _WILDCARD_HOSTS:
+        host = bound_host
+    return host, int(status["dns"]["port"])
 
 
 def _resolve(host: str, port: int, *, ipv4: bool, ipv6: bool) -> Server:
