@@ -122,8 +122,12 @@ class _SharedQuery:
 class Resolvers:
     """Answers questions through the first resolver that works. Call `close` when done."""
 
-    def __init__(self, servers: Sequence[Server]) -> None:
-        """Raises `ConfigError` unless all hosts are IP addresses."""
+    def __init__(self, servers: Sequence[Server], *, monitors_faults: bool = True) -> None:
+        """Raises `ConfigError` unless all hosts are IP addresses.
+
+        Without `monitors_faults`, a faulty resolver is neither logged nor probed. That suits a single check.
+        """
+        self._monitors_faults = monitors_faults
         self.members = [Resolver(server) for server in dict.fromkeys(servers)]
         self.shared_count = 0
         """The number of questions that joined a query that was already in progress."""
@@ -277,7 +281,7 @@ class Resolvers:
 
     def _report_fault(self, resolver: Resolver, fault: Outcome) -> None:
         resolver.set_fault(fault)
-        if not resolver.is_being_probed:
+        if self._monitors_faults and not resolver.is_being_probed:
             resolver.is_being_probed = True
             self._tasks.start(self._probe_until_recovered(resolver))
 

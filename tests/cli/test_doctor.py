@@ -76,6 +76,11 @@ def test_invalid_configuration(doctor, closed):
     assert re.search(r"✗ configuration.*did you mean node_id\?.*2 problems", shown.stdout, re.S)
 
 
+def test_failed_resolver_leaves_the_json_intact(doctor):
+    forwarding = f'[dns_server]\nforward_for = ["10.0.0.0/8"]\nresolvers = ["127.0.0.1:{free_port()}"]\n'
+    assert_only(doctor(BASE_CONFIG + forwarding), "problem resolver: .*unreachable")
+
+
 def test_settings_from_joining_are_used(doctor, tmp_path):
     (tmp_path / "node").mkdir()
     (joined := tmp_path / "node" / "joined.toml").write_text('node_id = 4\ncookie = "told by the ticket"\n')

@@ -66,7 +66,7 @@ async def check_resolver(text: str) -> DoctorFinding:
     """Check that a resolver offers recursion to this machine, by asking it for the root's name servers."""
     topic = "resolver"
     try:
-        resolvers = Resolvers([parse_resolver(text)])
+        resolvers = Resolvers([parse_resolver(text)], monitors_faults=False)
     except ConfigError as error:
         return skipped(topic, str(error))  # The check of the configuration reports the problem.
     try:
