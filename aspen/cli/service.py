@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import sys
 from contextlib import suppress
-from typing import TYPE_CHECKING, Annotated
+from typing import TYPE_CHECKING, Annotated, Any
 
-from aspen.cli.command import Group, argument, option
+from aspen.cli.command import Command, Group, argument, option
 from aspen.cli.common import Consistency, Nodes
 from aspen.cli.durations import duration
 from aspen.errors import ClientNotFound, InputError
@@ -179,7 +179,21 @@ async def list_(
     _show_instances(nodes, matching)
 
 
-@app.command()
+class _WatchCommand(Command):
+    """Explains how to run a command for each change, which `aspen kv watch` and `consul watch` do."""
+
+    def parse_args(self, ctx: Any, args: list[str]) -> list[str]:
+        ctx.allow_extra_args = True
+        extra_args = super().parse_args(ctx, args)
+        if extra_args and not ctx.resilient_parsing:
+            ctx.fail(
+                "Expected one SERVICE. To run a command for each change, use "
+                "`aspen service watch SERVICE --json | while read -r instances; do COMMAND; done`."
+            )
+        return extra_args
+
+
+@app.command(cls=_WatchCommand)
 def watch(nodes: Nodes, service: Name) -> None:
     """Print the instances of a service whenever they change. Drained instances are omitted."""
     import msgspec

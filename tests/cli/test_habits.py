@@ -94,6 +94,7 @@ def test_option_value_may_look_like_an_option(node):
         ("snapshot restore a.db", "`aspen cluster restore FILE`"),
         ("help backup", "`aspen cluster backup FILE`"),
         ("service deregister web", "`aspen service remove NAME ID`"),
+        ("service watch web -- ./reload.sh", "--json | while read"),
         ("catalog services", "`aspen service list`"),
         ("put a b", "`aspen kv put KEY VALUE`"),
         ("list-all-zones", "`aspen zone list`"),
