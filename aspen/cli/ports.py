@@ -6,7 +6,9 @@ import errno
 import os
 import shlex
 import socket
+import struct
 from collections.abc import Iterator, Sequence
+from ipaddress import IPv4Address, IPv6Address, ip_address
 from pathlib import Path
 from typing import Final, NamedTuple
 
@@ -25,6 +27,7 @@ _SYSTEMD: Final = "process 1 (systemd)"
 # Columns of /proc/net/tcp and /proc/net/udp; see proc_net(5).
 _LOCAL_ADDRESS_COLUMN: Final = 1
 _STATE_COLUMN: Final = 3
+_UID_COLUMN: Final = 7
 _INODE_COLUMN: Final = 9
 _TCP_LISTEN: Final = "0A"
 
@@ -37,6 +40,14 @@ class ListenPort(NamedTuple):
     host: str
     number: int
     socket_type: socket.SocketKind
+
+
+class _Socket(NamedTuple):
+    """A UDP socket or a listening TCP socket on this machine."""
+
+    address: IPv4Address | IPv6Address
+    uid: int
+    inode: int
 
 
 def listen_ports(config: ClusterBootstrapConfig) -> Iterator[ListenPort]:
@@ -101,19 +112,7 @@ def check_port(listener: ListenPort) -> DoctorFinding:
 
 def port_holder(port: int, socket_type: socket.SocketKind) -> str | None:
     """Describe the process that is listening on the port. Return None if this user can't see it."""
-    table = "udp" if socket_type is _UDP else "tcp"
-    inodes = set()
-    for file in (Path(f"/proc/net/{table}"), Path(f"/proc/net/{table}6")):
-        try:
-            _header, *lines = file.read_text("ascii").splitlines() or [""]
-        except OSError:
-            continue
-        for line in lines:
-            fields = line.split()
-            listening = table == "udp" or fields[_STATE_COLUMN] == _TCP_LISTEN
-            port_hex = fields[_LOCAL_ADDRESS_COLUMN].rpartition(":")[2]
-            if listening and int(port_hex, 16) == port:
-                inodes.add(f"socket:[{fields[_INODE_COLUMN]}]")
+    inodes = {f"socket:[{sock.inode}]" for sock in _sockets_on(port, socket_type)}
     for descriptor in Path("/proc").glob("[0-9]*/fd/*"):
         try:
             if os.readlink(descriptor) in inodes:
@@ -122,6 +121,46 @@ def port_holder(port: int, socket_type: socket.SocketKind) -> str | None:
         except OSError:
             continue
     return None
+
+
+def listener_owners(host: str, port: int) -> set[int]:
+    """Return the IDs of the users whose sockets could accept a TCP connection to this local address."""
+    try:
+        results = socket.getaddrinfo(host, port, type=_TCP)
+    except (OSError, UnicodeError):  # The host name is unknown or malformed.
+        return set()
+    addresses = {ip_address(address[0]) for *_, address in results}
+    return {
+        sock.uid
+        for sock in _sockets_on(port, _TCP)
+        if sock.address in addresses or sock.address.is_unspecified
+    }
+
+
+def _sockets_on(port: int, socket_type: socket.SocketKind) -> Iterator[_Socket]:
+    table = "udp" if socket_type is _UDP else "tcp"
+    # A unit with `ProcSubset=pid` has /proc/self/net, but not /proc/net.
+    for file in (Path(f"/proc/self/net/{table}"), Path(f"/proc/self/net/{table}6")):
+        try:
+            _header, *lines = file.read_text("ascii").splitlines() or [""]
+        except OSError:
+            continue
+        for line in lines:
+            fields = line.split()
+            listening = table == "udp" or fields[_STATE_COLUMN] == _TCP_LISTEN
+            address_hex, _, port_hex = fields[_LOCAL_ADDRESS_COLUMN].partition(":")
+            if listening and int(port_hex, 16) == port:
+                address = _parse_proc_address(address_hex)
+                yield _Socket(address, int(fields[_UID_COLUMN]), int(fields[_INODE_COLUMN]))
+
+
+def _parse_proc_address(text: str) -> IPv4Address | IPv6Address:
+    """Parse an address from /proc/net, which prints it as hexadecimal 32-bit words of native byte order."""
+    words = struct.iter_unpack(">I", bytes.fromhex(text))
+    address = ip_address(b"".join(struct.pack("=I", word) for (word,) in words))
+    if isinstance(address, IPv6Address) and address.ipv4_mapped is not None:
+        return address.ipv4_mapped
+    return address
 
 
 def _process_name(process: Path) -> str:

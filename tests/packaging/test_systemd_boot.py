@@ -1,6 +1,7 @@
 """Tests Aspen under a real systemd: readiness, the watchdog, restarts and socket activation."""
 
 import json
+import shlex
 
 import pytest
 
@@ -12,6 +13,9 @@ pytestmark = pytest.mark.long
 SERVICE = "aspen.service"
 ENVIRONMENT = "ASPEN_COOKIE=7d1f0e6b2c9a48d5b3e0f1a2c3d4e5f6\n"
 SETTINGS = 'node_id = 1\ninit = true\nprofile = "lan"\n'
+TOKEN = "only-for-this-test"
+TOKEN_SETTING = f'admin_token = "{TOKEN}"\n'
+NOBODY = 65534
 SHORT_WATCHDOG = "[Service]\nWatchdogSec=6\nTimeoutAbortSec=2\n"
 
 
@@ -152,21 +156,43 @@ def test_service_starts_once_its_port_is_free(node, request):
     wait_shows(node, SERVICE, "ActiveState", "active")
 
 
-def test_admin_token_is_sent_only_to_the_running_node(node, request):
-    stop(node, SETTINGS + 'admin_token = "only-for-this-test"\n')
-    request.addfinalizer(lambda: stop(node, SETTINGS))
-    node.systemctl(f"start {SERVICE}")
+@pytest.fixture
+def node_with_token(machine):
+    stop(machine, SETTINGS + TOKEN_SETTING)
+    machine.systemctl(f"start {SERVICE}")
+    yield machine
+    stop(machine, SETTINGS)
+
+
+def test_admin_token_is_sent_only_to_the_running_node(node_with_token):
+    node = node_with_token
     node.block("aspen kv put found yes")
-    assert "only-for-this-test" not in request_to(node, 8081)
-    node.systemctl(f"stop {SERVICE}")
-    assert "only-for-this-test" not in request_to(node, 8080)
+    report = node.block("aspen doctor /etc/aspen/aspen.toml || true")
+    assert "cannot read its status" not in report
+    assert "no node is running" not in report
+    assert TOKEN not in request_to(node, 8081, "aspen kv get found --addr 127.0.0.1:8081")
+    # The node doesn't listen on its new port until it restarts.
+    node.write("/etc/aspen/aspen.toml", f'{SETTINGS}{TOKEN_SETTING}http_addr = "127.0.0.1:8082"\n')
+    assert TOKEN not in request_to(node, 8082, "aspen kv get found --addr 127.0.0.1:8082", uid=NOBODY)
 
 
-def request_to(node: Machine, port: int) -> str:
-    """Return the request that root's `aspen` command sends to another process on this port."""
-    listen = f"socket.create_server(('127.0.0.1', {port}))"
-    ask = f"subprocess.Popen('aspen kv get found --addr 127.0.0.1:{port}'.split())"
-    script = f"import socket, subprocess; server = {listen}; {ask}; print(server.accept()[0].recv(4096))"
-    sent = node.block(f'python3 -c "{script}"')
-    assert "GET /v1/kv/found" in sent
+def test_admin_token_is_not_sent_to_the_port_of_a_stopped_node(machine):
+    stop(machine, SETTINGS + TOKEN_SETTING)
+    assert TOKEN not in request_to(machine, 8080, "aspen kv get found")
+    assert TOKEN not in request_to(machine, 8080, "aspen doctor /etc/aspen/aspen.toml")
+
+
+def request_to(node: Machine, port: int, command: str, uid: int = 0) -> str:
+    """Run a command as root, and return the request that it sends to a listener of this user."""
+    script = f"""
+import os, socket, subprocess
+os.seteuid({uid})
+server = socket.create_server(("127.0.0.1", {port}))
+os.seteuid(0)
+client = subprocess.Popen({command.split()})
+print(server.accept()[0].recv(4096))
+client.kill()
+"""
+    sent = node.block(f"python3 -c {shlex.quote(script)}")
+    assert "GET /" in sent
     return sent

@@ -33,6 +33,7 @@ from aspen.limits import CONFIG_TEXT_CHARS
 from aspen.operations.member_names import add_member_names
 
 if TYPE_CHECKING:
+    from aspen.cli.node.installed import Unit
     from aspen.config import ClusterBootstrapConfig
     from aspen.config.sources import LoadedConfig
 
@@ -83,16 +84,19 @@ def _print_findings(findings: list[DoctorFinding]) -> None:
 async def _run_checks(file: Path | None, addrs: list[str], token: str | None) -> list[DoctorFinding]:
     from aspen.cli.doctor.external import external_findings
     from aspen.cli.doctor.machine import machine_findings
+    from aspen.cli.node.installed import is_listening
     from aspen.config import format_address
 
-    loaded, findings = _check_configuration(file)
+    loaded, unit, findings = _check_configuration(file)
     urls = addrs or [DEFAULT_ADDR]
     if loaded is not None and not addrs:
         settings = loaded.config
         host, port = settings.admin_listen or settings.http_listen
         host = "127.0.0.1" if host in ("0.0.0.0", "::") else host  # noqa: S104  compared, not bound
         urls = [f"http://{format_address((host, port))}"]
-        token = token or settings.admin_token
+        # An installed node may be down because another program has its port.
+        if unit is None or is_listening(unit, host, port):
+            token = token or settings.admin_token
     token = token or find_installed_token(urls)
     status, running_findings = await _check_node(urls, token, is_explicit=bool(addrs))
     if loaded is None:
@@ -118,27 +122,28 @@ async def _run_checks(file: Path | None, addrs: list[str], token: str | None) ->
     return findings + running_findings
 
 
-def _check_configuration(file: Path | None) -> tuple[LoadedConfig | None, list[DoctorFinding]]:
-    """Return the configuration, or None if it cannot be read, together with the findings about it."""
+def _check_configuration(file: Path | None) -> tuple[LoadedConfig | None, Unit | None, list[DoctorFinding]]:
+    """Return the configuration (None if it can't be read), the unit that uses it, and the findings."""
     from aspen.cli.doctor.machine import socket_unit_findings
 
     topic = "configuration"
     loaded = None
+    unit = None
     try:
         loaded, overridden, unit = load_node_config(file)
         _missing, warnings, _security = validate_config(loaded, [])
     except ConfigError as error:
         hint = "fix the setting; `aspen config show --origin` shows where each value comes from"
-        return loaded, [problem(topic, message, hint) for message in error.problems]
+        return loaded, unit, [problem(topic, message, hint) for message in error.problems]
     except AspenError as error:  # An environment file of the systemd unit is unreadable.
-        return None, [skipped(topic, str(error))]
+        return None, None, [skipped(topic, str(error))]
     findings = [
         warning(topic, text, "see docs/reference/configuration.md") for text in (*warnings, *overridden)
     ]
     if unit is None:
-        return loaded, findings or [ok(topic, str(file or "from the environment"))]
+        return loaded, None, findings or [ok(topic, str(file or "from the environment"))]
     findings = findings or [ok(topic, f"{file}, as {unit.name} reads it")]
-    return loaded, [*findings, *socket_unit_findings(unit)]
+    return loaded, unit, [*findings, *socket_unit_findings(unit)]
 
 
 def _is_node_specific(file: Path | None, loaded: LoadedConfig) -> bool:

@@ -19,6 +19,7 @@ from aspen.base.files import describe_os_error
 from aspen.cli.command import build_command
 from aspen.errors import AspenError
 
+_ROOT_UID: Final = 0
 _SYSTEMCTL_TIMEOUT_S: Final = 10
 _PROPERTIES: Final = "ExecStart,Environment,EnvironmentFiles,User,WorkingDirectory,ActiveState"
 _UNIT_DIRECTORIES: Final = (
@@ -61,6 +62,23 @@ def find_unit(config_file: Path | None) -> Unit | None:
                 active_state = "".join(properties.get("ActiveState", []))
                 return Unit(name, _environment(name, properties), flags, user, working_dir, active_state)
     return None
+
+
+def is_listening(unit: Unit, host: str, port: int) -> bool:
+    """Return True if the unit's node listens at this TCP address, and nobody else does.
+
+    The kernel knows which user owns each socket. Neither the configuration nor the unit's state is proof: the
+    file may have been edited since the node started, and any user can bind the port while the node is down.
+    """
+    from aspen.cli.ports import listener_owners
+
+    trusted = set()
+    with suppress(KeyError):  # The user does not exist yet.
+        trusted.add(pwd.getpwnam(unit.user or "root").pw_uid)
+    if unit.active_state in ("active", "reloading"):
+        trusted.add(_ROOT_UID)  # systemd owns the sockets of socket units.
+    owners = listener_owners(host, port)
+    return bool(owners) and owners <= trusted
 
 
 def has_failed(unit: str) -> bool:
