@@ -7,6 +7,7 @@ from pathlib import Path
 import pytest
 import yaml
 
+from aspen.config import SECRET_SETTINGS
 from aspen.config.sources import NODE_DEFAULTS, load_config
 from tests.support.cli.documented import BIN, ROOT
 from tests.support.packaging.containers import Objects, by_kind_and_name, pod_container
@@ -138,7 +139,9 @@ def test_prometheus_rule_has_the_shipped_alerts():
         ({"replicaCount": 3}, "replicaCount"),
         ({"replicas": 0}, "replicas"),
         ({"persistence": {"size": "10"}}, "size"),
-        ({"settings": {"admin_token": "plain"}}, "use existingSecret"),
+        *(({"settings": {name: "plain"}}, "as plain text") for name in sorted(SECRET_SETTINGS)),
+        ({"settings": {"iroh": {"secret_key": "plain"}}}, "as plain text"),
+        ({"settings": {"admin-token": "plain"}}, "as plain text"),
         ({"adminAccess": "local", "backup": {"enabled": True}}, "needs the admin routes"),
         ({"adminAccess": "local", "serviceMonitor": {"enabled": True}}, "needs the admin routes"),
     ],

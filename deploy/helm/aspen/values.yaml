@@ -45,6 +45,7 @@ tls:
 #     replace_after_secs: 1800
 #     dns_server:
 #       origins: [keys.example.com]
+# The chart rejects secrets here, because they would appear in the StatefulSet. Use existingSecret or extraEnv.
 settings:
   dns_server:
     # Sample queries for the per-zone metrics.

@@ -19,9 +19,11 @@
   {{- $_ := set $variables "ASPEN_DNS_SERVER_HTTPS_CONFIG_ENABLE_DOQ" "false" }}
 {{- end }}
 {{- include "aspen.addSettings" (dict "settings" .Values.settings "prefix" "ASPEN" "variables" $variables) }}
-{{- range list "ASPEN_CLUSTER_SECRET" "ASPEN_COOKIE" "ASPEN_ADMIN_TOKEN" }}
-  {{- if hasKey $variables . }}
-    {{- fail (printf "settings would put %s into the StatefulSet as plain text: use existingSecret instead" .) }}
+{{- /* This pattern covers SECRET_SETTINGS in aspen/config/values.py. */}}
+{{- $secrets := "_((CLUSTER_SECRET|COOKIE|ADMIN_TOKEN)(_ACCEPTED)?|TICKET|SECRET_KEY|HMAC_KEY)$" }}
+{{- range keys $variables }}
+  {{- if regexMatch $secrets (replace "-" "_" .) }}
+    {{- fail (printf "settings would put %s into the StatefulSet as plain text: use existingSecret or extraEnv instead" .) }}
   {{- end }}
 {{- end -}}
 apiVersion: apps/v1
