@@ -3,5 +3,4 @@ name: aspen
 description: A Raft-replicated DNS server, pkarr relay, service registry and key-value store
 type: application
 version: 0.1.0
-appVersion: "0.2.0"
 keywords: [dns, pkarr, service-discovery, raft]
