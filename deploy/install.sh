@@ -59,7 +59,9 @@ install_program() {
     xargs -r sed -i "s#$destdir$home.new#$home#g"
   # Compile the bytecode now, because the service can't write to this directory.
   if [[ "${BYTECODE:-yes}" != no ]]; then
-    "$python" -m compileall -q -j 0 -s "$destdir$home.new" -p "$home" "$destdir$home.new/lib"
+    local jobs=0
+    [[ -w /dev/shm ]] || jobs=1 # Parallel compilation needs /dev/shm, which a chroot may lack.
+    "$python" -m compileall -q -j "$jobs" -s "$destdir$home.new" -p "$home" "$destdir$home.new/lib"
   fi
   rm -rf "$destdir$home.old"
   [[ ! -e "$destdir$home" ]] || mv "$destdir$home" "$destdir$home.old"

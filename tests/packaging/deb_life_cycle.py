@@ -12,6 +12,7 @@ import json
 import os
 import platform
 import re
+import shlex
 import shutil
 import subprocess
 from pathlib import Path
@@ -215,6 +216,20 @@ def test_purge_keeps_the_data_and_its_secret(machine):
     assert leftovers(machine) == {"/var/lib/aspen", "/var/backups/aspen"}
     assert machine.do("cat", "/var/lib/aspen/aspen.env.saved") == SECRETS.strip()
     assert "data.mdb" in shell(machine, "find /var/lib/aspen /var/backups/aspen -type f")
+
+
+def test_package_is_configured_in_a_bare_chroot(machine):
+    """The chroot has no systemd, /proc or /dev/shm."""
+    script = """
+        mount --bind / /mnt
+        mount --bind /dev /mnt/dev
+        mount -t tmpfs -o ro none /mnt/dev/shm
+        chroot /mnt sh -c "dpkg --install /srv/new/dist/aspen_*.deb"
+        ls /usr/lib/aspen/lib/*/site-packages/aspen/__pycache__
+        chroot /mnt dpkg --purge aspen
+    """
+    output = shell(machine, f"unshare --mount sh -ec {shlex.quote(script)}")
+    assert "bytecode" not in output
 
 
 def test_purge_of_an_unused_package_leaves_nothing(machine):
