@@ -15,6 +15,8 @@
 #
 # Existing files in /etc/aspen, /var/lib/aspen and /var/backups/aspen are never overwritten or deleted.
 set -euo pipefail
+# The service runs as its own user, which must be able to read the program.
+umask 022
 
 source_dir="$(cd "$(dirname "$0")/.." && pwd)"
 prefix="${PREFIX:-/usr/local}"
