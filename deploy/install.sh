@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Installs or uninstalls Aspen on a machine with systemd. `make install` and `make uninstall` run this script, and
-# `make deb` uses it to stage the package. For packages that provide the program in PREFIX/lib/aspen themselves, the
-# command `files` installs the units, configuration and manual, and `help-files` the manual page and shell completion.
+# `make deb` uses it to stage the package. Packages that provide the program in PREFIX/lib/aspen themselves can use two
+# more commands: `help-files` installs the manual page and shell completion, and `files` installs everything else.
 #
 #   PREFIX      installation prefix                                      [/usr/local]
 #   DESTDIR     staging directory, for building a package                [none]
@@ -24,6 +24,7 @@ destdir="${DESTDIR:-}"
 python="${PYTHON:-python3}"
 extras="${EXTRAS-acme}"
 home="$prefix/lib/aspen"
+share="$prefix/share/aspen"
 doc="$prefix/share/doc/aspen"
 unitdir="${UNITDIR:-$prefix/lib/systemd/system}"
 sysusersdir="${SYSUSERSDIR:-$prefix/lib/sysusers.d}"
@@ -102,6 +103,8 @@ install_files() {
   install -m 0644 "$source_dir/deploy/systemd/aspen.sysusers.conf" "$destdir$sysusersdir/aspen.conf"
   install -m 0644 "$source_dir/deploy/systemd/aspen.tmpfiles.conf" "$destdir$tmpfilesdir/aspen.conf"
   install -m 0644 "$source_dir/LICENSE" "$destdir$doc"
+  install -D -m 0644 -t "$destdir$share/prometheus" "$source_dir"/deploy/prometheus/{prometheus,alerts}.yml
+  install -D -m 0644 -t "$destdir$share/grafana" "$source_dir/deploy/grafana/aspen.json"
   # Install the manual and its images.
   (cd "$source_dir/docs" && find . -type f \( -name '*.md' -o -name '*.svg' -o -name '*.png' \) \
     -exec install -D -m 0644 {} "$destdir$doc/{}" \;)
@@ -151,7 +154,7 @@ case "${1:-}" in
     rm -f "$destdir$prefix/bin/aspen" "$destdir$prefix/bin/aspen-node"
     rm -f "$destdir$man/aspen.1" "$destdir$man/aspen-node.1"
     rm -f "$destdir$bash_completion" "$destdir$zsh_completion" "$destdir$fish_completion"
-    rm -rf "${destdir}$home" "${destdir}$doc"
+    rm -rf "${destdir}$home" "${destdir}$share" "${destdir}$doc"
     update_systemd uninstall
     echo "Aspen has been uninstalled. Its settings in /etc/aspen and its data in /var/lib/aspen were kept."
     ;;

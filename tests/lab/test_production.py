@@ -26,6 +26,7 @@ CLIENT = "192.0.2.4"
 BACKUPS = "/var/backups/aspen"
 SCRAPE_FASTER = ("sed -e", "sed -e s/15s/1s/ -e")
 """Shortens the scrape interval, because a rate needs two samples."""
+AFTER_MAKE_INSTALL = ("/usr/share/aspen", "/usr/local/share/aspen")
 METRIC_SELECTOR = re.compile(r"\b(?:aspen_\w+|process_\w+|up)\b(?:\{[^}]*\})?")
 OF_OTHER_FEATURES = re.compile(
     r'aspen_(acme|dht|dns_resolver|dns_upstream|zones_presigned)_|job="aspen-relay"'
@@ -86,7 +87,8 @@ def test_production_guide(request, site):
     web_token, prometheus_token, operator_token = (first.block(line) for line in tokens.splitlines())
     copy(first, "/etc/aspen/tls.crt", client, "/root/tls.crt")
     client.block(f"cd /root\n{trust}")
-    client.block(fill_placeholders(monitor, prometheus_token=prometheus_token).replace(*SCRAPE_FASTER))
+    monitor = monitor.replace(*AFTER_MAKE_INSTALL).replace(*SCRAPE_FASTER)
+    client.block(fill_placeholders(monitor, prometheus_token=prometheus_token))
     client.block("systemd-run python3 -m http.server --directory /tmp 80")
     client.block(fill_placeholders(register, web_token=web_token))
     wait_until(lambda: client.block(look_up) == CLIENT, "the service is in DNS", 60, 0.2)

@@ -152,6 +152,10 @@ def test_only_the_service_can_read_the_configuration(machine):
     assert modes.splitlines() == ["root:aspen 750", "root:aspen 640", "root:aspen 640"]
 
 
+def test_monitoring_files_are_installed(machine):
+    machine.block("cd /usr/share/aspen && ls prometheus/{prometheus,alerts}.yml grafana/aspen.json")
+
+
 def test_nodes_start(machine):
     machine.write("/etc/aspen/aspen.toml", SETTINGS)
     machine.write("/etc/aspen/aspen.env", SECRETS)

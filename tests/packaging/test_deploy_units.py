@@ -118,7 +118,17 @@ def test_docs_are_installed_and_data_survives_reinstall_and_uninstall(tmp_path):
     assert "were kept" in result.stdout
     files = [path for path in tmp_path.rglob("*aspen*") if path.is_file()]
     assert {path.relative_to(tmp_path).parts[0] for path in files} == {"etc"}
+    assert not (tmp_path / "usr/local/share/aspen").exists()
     assert (settings.read_text(), state.is_dir()) == ("node_id = 7\n", True)
+
+
+def test_production_guide_needs_only_installed_files(tmp_path):
+    install_files(tmp_path, PREFIX="/usr")
+    guide = (ROOT / "docs/how-to/production.md").read_text("utf-8")
+    paths = re.findall(r"/(usr/share/aspen[\w./]*)", guide)
+    assert paths
+    assert [path for path in paths if not (tmp_path / path).exists()] == []
+    assert "deploy/" not in guide
 
 
 def test_units_use_the_install_prefix(tmp_path):
