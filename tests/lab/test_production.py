@@ -80,8 +80,11 @@ def test_production_guide(request, site):
     assert "0 problems" in verified
 
     first.block(f"touch -d '16 days ago' {BACKUPS}/aspen-20000101T030000Z.backup")
+    first.block(f"touch -d '13 days ago' {BACKUPS}/aspen-20010101T030000Z.backup")
     on_each(nodes, backups)
-    assert "aspen-2000" not in first.block(f"ls {BACKUPS}")
+    kept = first.block(f"ls {BACKUPS}")
+    assert "aspen-2000" not in kept
+    assert "aspen-2001" in kept
     assert first.show("aspen-backup.timer", "NextElapseUSecRealtime")
 
     web_token, prometheus_token, operator_token = (first.block(line) for line in tokens.splitlines())
