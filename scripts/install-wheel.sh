@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Installs Aspen the way users do, for tests and benchmarks. It builds the wheel in a clean environment and installs it
-# with the newest dependencies that pyproject.toml allows. Only the test tools are pinned by constraints.txt.
+# with the newest dependencies that pyproject.toml allows. constraints.txt pins only the build and test tools.
 #
 #   install-wheel.sh PYTHON FOLDER    creates a virtual environment in FOLDER
 set -euo pipefail
@@ -14,7 +14,10 @@ export PIP_DISABLE_PIP_VERSION_CHECK=1 ASPEN_COMPILED_FOLDER=$PWD/build/compiled
 rm -rf "$folder" build/wheel
 "$python" -m venv "$folder"
 echo "Building the wheel. The first build takes about two minutes."
-"$folder/bin/pip" wheel --quiet --no-deps --wheel-dir build/wheel .
+# Compile with the same mypyc as `make install`, `make deb` and the Dockerfile. Older versions of pip take the build's
+# constraints from the first variable, and newer ones from the second.
+PIP_CONSTRAINT=$PWD/constraints.txt PIP_BUILD_CONSTRAINT=$PWD/constraints.txt \
+  "$folder/bin/pip" wheel --quiet --no-deps --wheel-dir build/wheel .
 wheel=$(echo "$PWD"/build/wheel/*.whl)
 "$folder/bin/pip" install --quiet "$wheel[acme]"
 "$folder/bin/pip" freeze --all --exclude aspen-dns >build/wheel/newest.txt

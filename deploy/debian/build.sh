@@ -47,9 +47,9 @@ last_commit() {
 }
 
 stage_files() {
-  # The compiled modules are cached between builds. `make wheel` has its own cache, because it uses the newest mypyc.
+  # The compiled modules are cached between builds, in the same place as for `make wheel`.
   env -u HATCH_BUILD_NO_HOOKS -u SYSUSERSDIR -u TMPFILESDIR -u UNITDIR \
-    ASPEN_COMPILED_FOLDER="${ASPEN_COMPILED_FOLDER:-$source_dir/build/compiled-pinned}" \
+    ASPEN_COMPILED_FOLDER="${ASPEN_COMPILED_FOLDER:-$source_dir/build/compiled}" \
     DESTDIR="$stage" PREFIX=/usr ZSHDIR=/usr/share/zsh/vendor-completions PYTHON="$python" BYTECODE=no \
     "$source_dir/deploy/install.sh" install
   compgen -G "$site_packages/aspen_dns__mypyc.*.so" >/dev/null ||
@@ -61,7 +61,7 @@ write_debian_directory() {
   local email="${DEBEMAIL:-$(last_commit %ae)}"
   local maintainer="${name:-Aspen maintainers} <${email:-$(id -un)@$(uname -n)}>"
   mkdir -p "$debian/source"
-  cp "$source_dir"/deploy/debian/{control,rules,postinst,prerm,postrm} "$debian"
+  cp "$source_dir"/deploy/debian/{rules,postinst,prerm,postrm} "$debian"
   cp "$source_dir/CHANGELOG.md" "$work/source"
   echo "3.0 (quilt)" >"$debian/source/format"
   printf 'Source: aspen\nMaintainer: %s\n' "$maintainer" >"$debian/control"

@@ -1,6 +1,7 @@
 """Tests how the install scripts call pip, uv and apt-get, which are replaced by stubs."""
 
 import os
+import shutil
 import subprocess
 
 import pytest
@@ -54,6 +55,22 @@ def test_pip_is_the_fallback_for_custom_indexes_and_uv_failures(run):
         assert run("install-packages.sh", SETTINGS=f"{name}='its own'") == [BY_PIP]
     assert run("install-packages.sh", NO_UV="1")[1:] == [BY_PIP]
     assert run("install-packages.sh", FAILS="1")[-1] == BY_PIP
+
+
+def test_wheel_is_built_with_pinned_tools_and_runs_with_the_newest_libraries(tmp_path):
+    (scripts := tmp_path / "scripts").mkdir()
+    script = shutil.copy(ROOT / "scripts/install-wheel.sh", scripts)
+    # This stub creates a virtual environment with itself as pip. As pip, it ends the script at `install`.
+    (python := tmp_path / "python").touch(0o755)
+    python.write_text(
+        "#!/bin/sh\n"
+        '[ $1 != -m ] || exec install -D "$0" "$3/bin/pip"\n'
+        "echo $1 $PIP_CONSTRAINT $PIP_BUILD_CONSTRAINT\n"
+        "[ $1 = wheel ]\n"
+    )
+    result = subprocess.run([script, python, tmp_path / "venv"], capture_output=True, text=True)
+    pins = tmp_path / "constraints.txt"
+    assert result.stdout.splitlines()[1:] == [f"wheel {pins} {pins}", "install"]
 
 
 def test_missing_programs_are_installed_by_root_and_listed_otherwise(run, tmp_path):
