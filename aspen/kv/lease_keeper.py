@@ -22,7 +22,7 @@ from __future__ import annotations
 
 import asyncio
 from collections import Counter
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from itertools import count
 from typing import NamedTuple, Protocol
 
@@ -85,7 +85,7 @@ class Member(Protocol):
 
     async def read_barrier(self) -> None: ...
 
-    async def wait_for(self, future: asyncio.Future[_Records | None]) -> _Records | None: ...
+    def wait_for(self, future: asyncio.Future[_Records | None]) -> Awaitable[_Records | None]: ...
 
 
 class _Leadership(NamedTuple):

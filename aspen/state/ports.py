@@ -7,9 +7,10 @@ network.
 from __future__ import annotations
 
 from collections.abc import Callable
-from dataclasses import dataclass
 from enum import StrEnum
 from typing import Any, Protocol
+
+import msgspec
 
 from aspen.errors import InvariantViolation, KeyValueStoreError, NotReady
 from aspen.state.commands import Command, Result
@@ -28,8 +29,7 @@ class Consistency(StrEnum):
     """A linearizable read under the leader's lease. Other nodes raise `NotLeader`."""
 
 
-@dataclass(frozen=True, slots=True)
-class Freshness:
+class Freshness(msgspec.Struct, frozen=True):
     """Indicates how stale the local replica may be."""
 
     applied_index: int

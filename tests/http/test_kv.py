@@ -4,12 +4,12 @@ import base64
 import json
 import random
 import re
-from dataclasses import replace
 from functools import partial
 from string import Template
 from urllib.parse import quote
 
 import pytest
+from msgspec.structs import replace
 
 from aspen import limits
 from aspen.client import Client, Services

@@ -276,7 +276,7 @@ class Listener:
         if response.status == 404 and (resource is None or path_parameters == (path[1:],)):
             # Either no route matched, or only the catch-all `/{key}` did.
             response = self._explain_not_found(request, path) or response
-        if response.status >= 400 and is_powerdns and isinstance(response, web.Response):
+        if is_powerdns and response.status >= 400 and isinstance(response, web.Response):
             response = to_powerdns_error(response)
         trace.client = None
         if not response.prepared:

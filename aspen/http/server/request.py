@@ -33,8 +33,9 @@ _MAX_DIGITS: Final = len(str(NUMBER_MAX))
 def split_request_target(request: Request) -> tuple[str, str, str | None]:
     """Split the request target into the raw path, the raw query and the authority (None if absent)."""
     target = request.raw_path
-    if target.startswith("/") and "?" not in target and "#" not in target:
-        return target, "", None
+    if target.startswith("/") and "#" not in target:
+        path, _, query = target.partition("?")
+        return path, query, None
     authority = None
     if not target.startswith("/"):  # absolute-form, or `*`
         _, separator, rest = target.partition("://")

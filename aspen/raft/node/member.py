@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import secrets
-from collections.abc import Sequence
+from collections.abc import Awaitable, Sequence
 from typing import Any, TypeVar
 
 from aspen.errors import NoLeader
@@ -156,10 +156,10 @@ class ClusterMember:
         self.driver.read(confirmed)
         await self.wait_for(confirmed)
 
-    async def wait_for(self, future: asyncio.Future[_T]) -> _T:
+    def wait_for(self, future: asyncio.Future[_T]) -> Awaitable[_T]:
         """Wait for a future that an event in the cluster will resolve."""
         self._pass_time(future)
-        return await future
+        return future
 
     def _pass_time(self, until: asyncio.Future[Any]) -> None:
         """A hook for simulations, which advance time here until the future is done."""

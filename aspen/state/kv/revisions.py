@@ -30,6 +30,8 @@ from collections.abc import Mapping
 from enum import IntEnum
 from typing import Any, Final, NamedTuple
 
+import msgspec
+
 from aspen import limits
 from aspen.limits import format
 from aspen.operations.kv_types import KvEntry
@@ -56,7 +58,7 @@ class KvChange(IntEnum):
     DELETE = 2
 
 
-class KvState(NamedTuple):
+class KvState(msgspec.Struct, frozen=True):
     revision: int
     """The current revision."""
     compacted: int
