@@ -197,7 +197,7 @@ def test_watch_streams_changes(kv):
     kv("put", "other", "x")
     kv("delete", "w/a")
     plain = kv("watch", "--prefix", "w/", "--from", str(first), "--count", "2").stdout.splitlines()
-    assert plain == [f"{first}  put     'w/a'  '1'", f"{first + 2}  delete  'w/a'"]
+    assert plain == [f"{first}  put  'w/a'  '1'", f"{first + 2}  delete  'w/a'"]
     shown = kv("watch", "--key", "w/a", "--from", str(first), "--count", "2", "--json").stdout.splitlines()
     assert [json.loads(line)["type"] for line in shown] == ["put", "delete"]
 

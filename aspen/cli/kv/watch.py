@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 import base64
 import os
+import sys
 import time
 from collections.abc import AsyncGenerator, Sequence
 from contextlib import aclosing
@@ -113,7 +114,8 @@ def _json_line(event: Event) -> str:
 def _text_line(event: Event) -> str:
     change = event.change
     value = f"  {truncate_on_terminal(text_or_escaped(change.value))!r}" if change.type == "put" else ""
-    return f"{event.revision}  {change.type:<6}  {text_or_escaped(change.key)!r}{value}"
+    kind = change.type.ljust(len("delete")) if sys.stdout.isatty() else change.type
+    return f"{event.revision}  {kind}  {text_or_escaped(change.key)!r}{value}"
 
 
 class ChangeHandler:
