@@ -10,6 +10,7 @@ import gc
 import os
 import signal
 import socket
+import tempfile
 import time
 from collections import Counter
 from collections.abc import Iterator
@@ -23,6 +24,8 @@ import uvloop
 from hypothesis import HealthCheck, settings
 
 from tests.support import REPOSITORY
+from tests.support.shared_folders import RUN_FOLDER_VARIABLE
+from tests.support.sizes import FULL_SIZE
 from tests.support.skips import StrictSkips
 
 CLIENT_PROGRAMS = REPOSITORY / "build/clients/programs"
@@ -34,8 +37,8 @@ INSTALLED = ("cli", "dns", "raft", "state", "http", "net")
 
 Complete nodes run from the wheel in the `long` tests, which are most of `e2e`.
 """
-ONLY_ONCE = ("dns/test_dnssec_rollovers.py", "dns/test_dnssec_zones.py", "dns/test_undo.py")
-"""Slow files in those folders that test no compiled code. End-to-end tests cover that code in the wheel."""
+SLOW_FILE_S = 5.0
+"""A file in those folders that takes this long runs only against the wheel. The others run twice."""
 MIN_LISTED_COST_S = 3.0
 """Files that take less time than this aren't listed, and count as zero."""
 
@@ -59,6 +62,9 @@ def pytest_configure(config: pytest.Config) -> None:
     if hasattr(config, "workerinput"):
         return
     os.environ["PATH"] = f"{CLIENT_PROGRAMS}{os.pathsep}{os.environ['PATH']}"
+    run_folder = tempfile.TemporaryDirectory(prefix="aspen-tests-")
+    config.add_cleanup(run_folder.cleanup)
+    os.environ[RUN_FOLDER_VARIABLE] = run_folder.name
     if os.environ.get("STRICT_SKIPS"):
         config.pluginmanager.register(StrictSkips())
 
@@ -67,7 +73,12 @@ def pytest_configure(config: pytest.Config) -> None:
 def pytest_asyncio_loop_factories(config: pytest.Config, item: pytest.Item) -> dict[str, Any]:
     """Select the event loops. Nodes run on uvloop, but an embedded node may run on any loop."""
     turns_clock = "turn_clock" in getattr(item, "fixturenames", ())  # uvloop has a clock of its own
-    name = config.option.loop if item.path.parent.name in ("http", "net") and not turns_clock else "asyncio"
+    if turns_clock or item.path.parent.name not in ("http", "net"):
+        name = "asyncio"
+    elif _is_in_slow_file(item):
+        name = "uvloop"
+    else:
+        name = config.option.loop
     return {name: LOOPS[name]}
 
 
@@ -79,20 +90,28 @@ def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool 
 
 
 @pytest.hookimpl(optionalhook=True)
-def pytest_xdist_auto_num_workers() -> int:
+def pytest_xdist_auto_num_workers() -> int | None:
     """Use two workers per CPU, since tests often wait. More are slower, because idle nodes use CPU too."""
+    if "PYTEST_XDIST_AUTO_NUM_WORKERS" in os.environ:
+        return None  # pytest-xdist reads its own variable
     processors = len(os.sched_getaffinity(0)) if hasattr(os, "sched_getaffinity") else os.cpu_count() or 1
     return 2 * processors
 
 
 def pytest_itemcollected(item: pytest.Item) -> None:
-    folder = item.path.parent.name
-    if folder in INSTALLED and f"{folder}/{item.path.name}" not in ONLY_ONCE:
-        item.add_marker("installed")
+    if item.path.parent.name not in INSTALLED:
+        return
+    item.add_marker("installed")
+    is_whole_suite = item.config.args_source is not pytest.Config.ArgsSource.ARGS
+    if is_whole_suite and _is_in_slow_file(item) and not item.get_closest_marker("source"):
+        item.add_marker("long")
 
 
 @pytest.hookimpl(trylast=True)
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
+    if not FULL_SIZE:
+        config.hook.pytest_deselected(items=[item for item in items if item.get_closest_marker("full_size")])
+        items[:] = [item for item in items if not item.get_closest_marker("full_size")]
     costs_s = _known_costs_s()
     sign = -1 if hasattr(config, "workerinput") else 1
     items.sort(key=lambda item: sign * costs_s.get(_file(item.nodeid), 0))
@@ -127,6 +146,10 @@ def pytest_sessionfinish(session: pytest.Session) -> None:
 def _known_costs_s() -> dict[str, float]:
     lines = (line.split() for line in COSTS.read_text().splitlines())
     return {file: float(seconds) for seconds, file in lines}
+
+
+def _is_in_slow_file(item: pytest.Item) -> bool:
+    return _known_costs_s().get(_file(item.nodeid), 0) >= SLOW_FILE_S
 
 
 def _file(nodeid: str) -> str:

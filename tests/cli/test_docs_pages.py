@@ -19,6 +19,7 @@ import pages
 DOCS = {page: page.read_text("utf-8") for page in PAGES if page.is_relative_to(ROOT / "docs")}
 
 
+@pytest.mark.source
 def test_cli_page_is_fresh():
     if f"typer=={typer.__version__}\n" not in (ROOT / "constraints.txt").read_text():
         pytest.skip("another version of typer words the help in another way")

@@ -34,6 +34,7 @@ from tests.support.dns.dns_servers import (
 )
 from tests.support.dns.dns_zones import configuration, creation, wire
 from tests.support.dns.loopback import exchange
+from tests.support.sizes import scaled
 from tests.support.state.one_member import OneMember
 
 LIFE_TICKS = DNS_CACHE_LIFE_MS // DNS_TICK_MS
@@ -205,7 +206,7 @@ def random_command(rng):
     return add(apex, owner, *rng.choice([*data, *names, (15, b"\x00\x0a" + wire("www.test."))]))
 
 
-@pytest.mark.parametrize("seed", range(4))
+@pytest.mark.parametrize("seed", range(scaled(1, full=4)))
 def test_cache_matches_pipeline_after_random_changes(seed):
     """Nested zones are created, deleted, disabled and restricted, and their records change."""
     rng = random.Random(seed)

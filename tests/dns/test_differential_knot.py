@@ -9,15 +9,16 @@ import pytest
 from tests.support.dns.differential import compare, generate, known_difference
 from tests.support.dns.dns_zones import SOA_AND_NS
 from tests.support.dns.knot_peer import KNOTD, knot_serving
+from tests.support.sizes import scaled
 
 
 @pytest.mark.skipif(KNOTD is None, reason="knotd is not installed")
 def test_answers_match_knot(tmp_path):
-    zones = generate(120, seed=7)
+    zones = generate(scaled(60, full=120), seed=7)
     with knot_serving(tmp_path / "knot", [(zone.apex, SOA_AND_NS + zone.text()) for zone in zones]) as knot:
         asked, exceptions, differences = compare(zones, knot, 25, decode=True)
     assert not differences, "\n".join(map(str, differences[:3]))
-    assert asked == 120 * 25
+    assert asked == len(zones) * 25
     assert sum(exceptions.values()) < asked // 50  # known differences must stay rare
 
 

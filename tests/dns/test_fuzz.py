@@ -24,6 +24,7 @@ from tests.support.dns.dns_servers import (
 from tests.support.dns.dns_zones import zone_from_text
 from tests.support.dns.fuzz import CORPUS, check, make_queries, make_served, mutate, run
 from tests.support.dns.packets import Z32
+from tests.support.sizes import scaled
 
 FORMS = {}, {"use_edns": 0, "payload": 600}, {"want_dnssec": True, "flags": 0}
 ZONE = """
@@ -63,7 +64,7 @@ def test_mutated_queries(signed):
     assert len(run(12_000, seed=20_241_121, signed=signed)) > 40
 
 
-@settings(max_examples=200)
+@settings(max_examples=scaled(60, full=200))
 @given(st.integers(0, 2**32), st.binary(min_size=10, max_size=10), st.binary(max_size=120))
 def test_queries_mutated_by_hypothesis(served, seed, header, tail):
     rng = random.Random(seed)

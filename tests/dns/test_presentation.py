@@ -24,6 +24,7 @@ from aspen.errors import InputError
 from aspen.identity import Identity
 from aspen.pkarr.core.records import build_message, format_message
 from tests.support.dns.record_generator import generate
+from tests.support.sizes import scaled
 
 ORIGIN = b"\7example\0"
 SHARED = Path(__file__).parents[3] / "shared" / "inputs"
@@ -85,7 +86,7 @@ def typed(rrtype: int, data: str) -> bytes:
 
 @needs_judge
 def test_all_types_match_bind():
-    lines = [" ".join(record) for record in generate(2_000, seed=2026)]
+    lines = [" ".join(record) for record in generate(scaled(600, full=2_000), seed=2026)]
     ours = list(map(read, lines))
     written = [f"{type_name(number)} {format_rdata(number, rdata)}" for number, rdata in ours]
     for texts in (lines, written):

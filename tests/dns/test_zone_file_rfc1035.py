@@ -24,6 +24,7 @@ from aspen.errors import DnsWireError, InputError, MasterFileError
 from aspen.limits import ZONE_FILE_ENTRY_BYTES
 from tests.support.dns.dns_zones import raising, read_master_file
 from tests.support.dns.encrypted import needs
+from tests.support.sizes import scaled
 
 ORIGIN = name_from_text("example.com.")
 PUBLIC = Path(__file__).parents[3] / "shared" / "zonefiles"
@@ -329,7 +330,7 @@ PIECES = st.sampled_from(
 
 
 @given(st.binary(max_size=300), st.lists(PIECES, max_size=40).map("".join))
-@settings(max_examples=300)
+@settings(max_examples=scaled(100, full=300))
 def test_arbitrary_input_parses_or_raises_one_error_type(octets, text):
     for data in (octets, text.encode()):
         try:
@@ -374,7 +375,7 @@ RDATA = st.one_of(
 
 
 @given(RDATA)
-@settings(max_examples=500)
+@settings(max_examples=scaled(150, full=500))
 def test_rdata_round_trips_or_is_rejected(typed):
     rrtype, rdata = typed
     try:

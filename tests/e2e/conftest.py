@@ -1,8 +1,11 @@
 """Fixtures of the process-level tests."""
 
+from zlib import crc32
+
 import pytest
 
 from tests.support.e2e.cluster import LOG_TAIL_BYTES, RUNNING, running
+from tests.support.sizes import scaled
 
 
 @pytest.hookimpl(wrapper=True)
@@ -60,14 +63,18 @@ def node(single):
     return single.nodes[0]
 
 
-@pytest.fixture(params=[1400, 390])
+@pytest.fixture(params=scaled(["either"], full=[1400, 390]))
 def page(browser, node, request):
-    """Yield the dashboard of `node`, once at desktop width and once at phone width.
+    """Yield the dashboard of `node`, at desktop width for half of the tests and at phone width for the rest.
 
-    Both runs share the node, so a test should include `page.viewport_size["width"]` in the names it creates.
+    At full size, each test runs at both widths. These runs share the node, so a test should include
+    `page.viewport_size["width"]` in the names it creates.
     """
-    from tests.support.e2e.browser import opened, ui
+    from tests.support.e2e.browser import NARROW, WIDE, opened, ui
 
-    with opened(browser, ui(node), request.param) as one:
+    width = request.param
+    if width == "either":
+        width = (WIDE, NARROW)[crc32(request.node.originalname.encode()) % 2]
+    with opened(browser, ui(node), width) as one:
         one.locator("h1").wait_for()
         yield one

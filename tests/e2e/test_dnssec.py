@@ -22,6 +22,7 @@ from tests.support.dns.name_servers import NameServer
 from tests.support.dns.validators import delv
 from tests.support.e2e.clients import HOST, sign
 from tests.support.e2e.cluster import COOKIE, Cluster, NodeProcess, https_settings, running, started
+from tests.support.e2e.forked import with_limits
 from tests.support.e2e.processes import wait_until
 from tests.support.e2e.zone_primary import shift_clock
 
@@ -141,6 +142,12 @@ def test_online_signing_is_enabled_and_disabled(single):
     assert transfer().answer
 
 
+def enter_shifted(hours: int) -> None:
+    """Shift the node's clock, and let a new leader continue the rollover after 2 seconds instead of 10."""
+    shift_clock(hours * HOUR_S)
+    with_limits(DNSSEC_FIRST_SCAN_MS=1_000)()
+
+
 @pytest.mark.long
 def test_rollover_survives_leader_failures(tmp_path):
     """The leader is killed at every stage, and the clocks are shifted to skip the waiting periods."""
@@ -168,7 +175,7 @@ def test_rollover_survives_leader_failures(tmp_path):
         """Restart all nodes with their clocks offset by this many hours from real time."""
         for node in cluster:
             node.kill()
-            node.enter = partial(shift_clock, hours * HOUR_S)
+            node.enter = partial(enter_shifted, hours)
         cluster.restore()
 
     with NameServer({}, "example.") as parent, running(tmp_path, 3, workers=0) as cluster:

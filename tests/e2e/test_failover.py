@@ -17,8 +17,9 @@ from tests.support.e2e.cluster import running
 from tests.support.e2e.forked import with_limits
 from tests.support.e2e.load import missing_at, put_all
 from tests.support.e2e.processes import session_members, wait_until
+from tests.support.sizes import scaled
 
-ROUNDS = int(os.environ.get("ASPEN_TEST_ROUNDS", "4"))
+ROUNDS = int(os.environ.get("ASPEN_TEST_ROUNDS", scaled(2, full=4)))
 BURST = 200
 
 

@@ -3,8 +3,6 @@
 Every response must match the document, none may be a server error, and the node must stay healthy.
 """
 
-from itertools import product
-
 import pytest
 import requests
 import schemathesis
@@ -15,9 +13,12 @@ from schemathesis.checks import not_a_server_error
 from schemathesis.specs.openapi import checks
 
 from tests.support.e2e.cluster import running
+from tests.support.sizes import scaled
 
 CHECKS = [checks.status_code_conformance, checks.content_type_conformance, checks.response_schema_conformance]
-EXAMPLES = 4  # per operation, for both valid and invalid requests
+EXAMPLES = scaled(2, full=4)  # per operation, for both valid and invalid requests
+INVALID_EVERY = scaled(3, full=1)
+"""Every n-th operation also gets invalid requests, which are much slower to generate."""
 EXCLUDED_PATHS = r"watch|/v1/cluster/(?!status)"
 """Endless streams, and operations that would remove the node from its cluster."""
 
@@ -36,7 +37,10 @@ def test_responses_conform_to_the_document(tmp_path):
     cases = []
     with running(tmp_path, 1, settings=no_resolver) as (node,), requests.Session() as session:
         schema = schemathesis.openapi.from_url(f"{node.addr}/openapi.json").exclude(path_regex=EXCLUDED_PATHS)
-        for operation, mode in product(schema.get_all_operations(), GenerationMode):
+        operations = list(schema.get_all_operations())
+        runs = [(operation, GenerationMode.POSITIVE) for operation in operations]
+        runs += [(operation, GenerationMode.NEGATIVE) for operation in operations[::INVALID_EVERY]]
+        for operation, mode in runs:
 
             @few
             @given(case=operation.ok().as_strategy(generation_mode=mode))

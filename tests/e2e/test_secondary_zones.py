@@ -16,6 +16,7 @@ from tests.support.e2e.cluster import NodeProcess
 from tests.support.e2e.processes import wait_until
 from tests.support.e2e.secondaries import CATALOG, HOST, KEY_ARGUMENT, Bind, Knot, Nsd, contents_at, serial_at
 from tests.support.e2e.zone_primary import KEY_NAME, ZONE
+from tests.support.sizes import scaled
 
 
 def call(node: NodeProcess, method: str, path: str = "", body: object = None, zone: str = ZONE) -> Answer:
@@ -45,7 +46,9 @@ def node(single):
         call(node, "DELETE", zone=zone["name"])
 
 
-@pytest.mark.parametrize(("server_class", "hosts"), [(Bind, 2_000), (Knot, 20_000), (Nsd, 2_000)])
+@pytest.mark.parametrize(
+    ("server_class", "hosts"), [(Bind, 2_000), (Knot, scaled(5_000, full=20_000)), (Nsd, 2_000)]
+)
 def test_large_zone_is_imported_by_transfer(server_class, hosts, node, tmp_path):
     def import_from(address: str) -> Answer:
         return call(node, "POST", f"/import?from={address.replace('#', '%23')}")

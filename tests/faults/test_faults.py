@@ -33,10 +33,11 @@ RUNS = {
     "every command on few keys": f"--seconds {KEY_SECONDS} --workload keys --faults kill,stop,partition",
     "stale reads": "--seconds 4 --faults stop --reads stale",
 }
+MARKS = {"stale reads": pytest.mark.full_size}
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("name", RUNS)
+@pytest.mark.parametrize("name", [pytest.param(name, marks=MARKS.get(name, ())) for name in RUNS])
 def test_client_histories_are_correct_under_faults(tmp_path, name):
     """Reads that may be stale must be caught by the checker, or a pass would prove nothing."""
     command = [sys.executable, RUN, "--keep", tmp_path, *RUNS[name].split()]

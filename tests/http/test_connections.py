@@ -98,6 +98,7 @@ async def test_malformed_or_ambiguous_requests_get_400_and_close(node):
         )
 
 
+@pytest.mark.source
 async def test_rfc9110_5_5_response_header_allows_tabs_but_not_line_breaks(node, monkeypatch):
     for value, status, sent in (("a\tb", 404, "a\tb"), ("a\r\nb: c", 500, None)):
         monkeypatch.setattr("aspen.pkarr.relay.routes.freshness_headers", lambda _, v=value: {"X": v})
@@ -336,6 +337,7 @@ async def test_longest_idle_connection_is_evicted(nodes):
 
 
 @pytest.mark.parametrize("sent", [b"", GET, PUT + LENGTH + b"\r\nx"], ids=["silent", "head", "body"])
+@pytest.mark.source
 async def test_stalled_connection_is_evicted(nodes, sent):
     node = await nodes.start(http_max_connections=1, HTTP_HEAD_MS=600_000, HTTP_BODY_MS=600_000)
     nodes.limit(TCP_EVICTION_GRACE_MS=0)
@@ -344,6 +346,7 @@ async def test_stalled_connection_is_evicted(nodes, sent):
     assert await stalled.wait_closed()
 
 
+@pytest.mark.source
 async def test_a_connection_that_is_being_served_is_not_evicted(nodes):
     node = await nodes.start(http_max_connections=1, TCP_EVICTION_GRACE_MS=0)
     served = await node.send_and_hold(FULL_PUT)
@@ -354,6 +357,7 @@ async def test_a_connection_that_is_being_served_is_not_evicted(nodes):
     assert (await served.response()).status == 204
 
 
+@pytest.mark.source
 async def test_active_connections_have_a_separate_limit(nodes):
     node = await nodes.start(TCP_ACTIVE_CONNECTIONS=2, HTTP_BODY_MS=600_000)
     oldest, *_ = [await start_put(node, LENGTH + b"\r\n") for _ in range(3)]

@@ -8,12 +8,13 @@ from collections.abc import Iterator
 
 from aspen.config.sections import PkarrConfig
 from tests.support.http.http_fakes import Client, Connection, within
+from tests.support.sizes import scaled
 from tests.support.state.signed_packets import ALICE, MESSAGE, PACKET, PATH, PAYLOAD, signed
 
 SEED = 20_261_121
 WORKERS = 20
-BODIES = 3_000
-REQUESTS = 2_000
+BODIES = scaled(1_200, full=3_000)
+REQUESTS = scaled(800, full=2_000)
 HOST = b"Host: localhost\r\n"
 JSON = b'{"pairs": [{"key": "YQ==", "value": "YQ=="}]}'
 DATE = b"Tue, 14 Nov 2023 22:13:20 GMT"

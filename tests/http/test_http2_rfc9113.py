@@ -137,6 +137,7 @@ async def test_frames_may_be_split_anywhere(peer):
     assert (await peer.response(stream)).status == 200
 
 
+@pytest.mark.source
 async def test_long_response_headers_use_continuation(peer, monkeypatch):
     monkeypatch.setattr("aspen.pkarr.relay.routes.freshness_headers", lambda _: {"X": "y" * 20_000})
     await peer.request(PATH, "PUT", PAYLOAD)

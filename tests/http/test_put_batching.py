@@ -172,6 +172,7 @@ async def test_large_batches_are_split_into_several_entries(client):
     assert 2 <= client.entries - before < 20
 
 
+@pytest.mark.source
 async def test_failure_is_reported_to_every_put_in_the_batch(client, monkeypatch):
     disk = StorageError("the disk is gone"), "state.settings.LmdbSettings.any_under", 503
     bug = RuntimeError("a bug"), "pkarr.relay.verifier.check_answers", 500

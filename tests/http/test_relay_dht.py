@@ -106,6 +106,7 @@ async def test_web_pages_may_read_the_headers(client):
     assert {COUNT, INVALID} <= set(exposed)
 
 
+@pytest.mark.source
 async def test_count_is_zero_at_the_deadline(dht, client, monkeypatch):
     set_limit(monkeypatch, "DHT_REPORT_MS", 10)
     dht[0].is_unreachable = True

@@ -150,6 +150,7 @@ async def test_renewals_wait_for_the_next_interval_boundary(turn_clock, start, m
     assert waited == [8, 401, 503, 1_502, -3_600_013]  # A backward clock step doesn't lengthen the wait.
 
 
+@pytest.mark.source
 async def test_renewals_of_one_interval_share_an_entry(turn_clock, start, monkeypatch):
     set_limit(monkeypatch, "PKARR_RENEWAL_BATCH_MS", 20_000)
     client = await start()
@@ -166,6 +167,7 @@ async def test_renewals_of_one_interval_share_an_entry(turn_clock, start, monkey
     assert len(client.commands) == 3
 
 
+@pytest.mark.source
 async def test_pending_renewal_is_dropped_if_its_client_disconnects(turn_clock, start, monkeypatch):
     set_limit(monkeypatch, "PKARR_RENEWAL_BATCH_MS", 20_000)
     client = await start()

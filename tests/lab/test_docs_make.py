@@ -15,12 +15,13 @@ from tests.support.lab.machines import Machine, on_one_lan
 pytestmark = pytest.mark.skipif(shutil.which("make") is None, reason="no make")
 
 READY = "Aspen is ready"
+SERIAL = {"PYTEST_XDIST_AUTO_NUM_WORKERS": "0"}
 REDUCED_WORKLOADS = {
     "make test-quick": {"ARGS": "tests/raft/test_progress.py -n 0"},
     "make fmt": {},
     "make bench": {"ARGS": "net --seconds=0.1", "SOURCE": "1"},  # compiling takes minutes
     'make test ARGS="tests/e2e': {},
-    "make test ARGS=tests/raft": {"PYTEST_ADDOPTS": "-k quorum"},
+    "make test ARGS=tests/raft": {"PYTEST_ADDOPTS": "-k quorum", **SERIAL},
     "make scripts": {},
     "make sim": {"SEEDS": "2"},
     "make mutants": {"ARGS": "answers_before_persist"},
@@ -33,7 +34,7 @@ REDUCED_WORKLOADS = {
 def checkout(tmp_path_factory):
     """Yield a machine with a copy of the repository and an up-to-date virtual environment."""
     with on_one_lan(tmp_path_factory.mktemp("checkout"), 1) as (machine,):
-        ignored = shutil.ignore_patterns(".*", "__pycache__", "build", "dist", "node_modules")
+        ignored = shutil.ignore_patterns(".*", "build", "dist", "node_modules")
         shutil.copytree(ROOT, machine.home, ignore=ignored, dirs_exist_ok=True)
         machine.run(f"mkdir .venv && ln -s {sys.prefix}/{{bin,lib,pyvenv.cfg}} .venv")
         machine.run("touch .venv/{.installed,.installed-test,.test-programs}")

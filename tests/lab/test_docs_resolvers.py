@@ -138,8 +138,7 @@ def shared_world(tmp_path_factory):
             pytest.skip(f"needs {program}")
     work = tmp_path_factory.mktemp("resolvers")
     installed = work / "installed"
-    result = install(installed)
-    assert result.returncode == 0, result.stdout + result.stderr
+    install(installed)
     download_packages(installed / "debs")
 
     with closing(Lab(work / "lab")) as lab, ExitStack() as stack:

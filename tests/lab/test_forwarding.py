@@ -33,10 +33,10 @@ from tests.support.lab.forwarding import (
 )
 from tests.support.lab.lab import Lab
 from tests.support.lab.relayed import captured
+from tests.support.sizes import FULL_SIZE
 
 pytestmark = pytest.mark.long
 
-FULL_SIZE = bool(os.environ.get("FULL_SIZE"))
 GO_PROGRAM = """package main
 
 import (
@@ -230,6 +230,7 @@ def restart(network):
     from_tree(None)
 
 
+@pytest.mark.full_size
 class TestPlantedFaults:
     @pytest.mark.parametrize("error", PLANTED_FAULTS)
     def test_fault_is_found(self, network, restart, tmp_path, error):

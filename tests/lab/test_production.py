@@ -41,10 +41,7 @@ def site(lab, tmp_path) -> Iterator[tuple[list[Machine], Machine, Host]]:
     if shutil.which("prometheus") is None:
         pytest.skip("prometheus is not installed")
     installed = tmp_path / "installed"
-    result = install(installed)
-    if result.returncode and "connection" in result.stderr.lower():
-        pytest.skip("no network to build the package")
-    assert result.returncode == 0, result.stdout + result.stderr
+    install(installed)
     lan = lab.network("lan")
     hosts = [lab.host(f"host-{address}").plug(lan, f"{address}/24") for address in (*NODES, CLIENT)]
     with ExitStack() as stack:

@@ -24,10 +24,7 @@ def installed(tmp_path_factory):
     skip_unless_systemd_boots()
     # Becomes /, so all users must be able to read it.
     installed = tmp_path_factory.mktemp("made") / "installed"
-    result = install(installed)
-    if result.returncode and "connection" in result.stderr.lower():
-        pytest.skip("no network to build the package")
-    assert result.returncode == 0, result.stdout + result.stderr
+    install(installed)
     return installed
 
 

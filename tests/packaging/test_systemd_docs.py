@@ -1,4 +1,7 @@
-"""Runs the manual's installation and upgrade commands on a fresh machine with systemd."""
+"""Runs the manual's installation and upgrade commands on a fresh machine with systemd.
+
+These tests aren't `long`, because the machine would find the wheel's compiled modules among its dependencies.
+"""
 
 import json
 from subprocess import CalledProcessError

@@ -19,6 +19,7 @@ def test_records_match_mutations():
     assert excused == mutants.read(mutants.REASONS).keys()
 
 
+@pytest.mark.full_size
 @pytest.mark.parametrize(
     ("tests", "code", "expected_output"),
     [("test_wire.py", 0, "0 not found"), ("test_progress.py", 1, "NOT FOUND: messages.py:")],

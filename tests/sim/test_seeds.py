@@ -1,4 +1,4 @@
-"""Simulations of the unmodified core, and the tools that run them. `make sim` runs 200 seeds in CI."""
+"""Simulations of the unmodified core, and the tools that run them. `make sim` runs more seeds."""
 
 import subprocess
 import sys

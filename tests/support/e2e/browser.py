@@ -1,7 +1,7 @@
 """A real browser for tests: Debian's Chromium, driven by Playwright. A page that complains fails its test.
 
 conftest.py has the fixtures: `browser` and `node`, which the tests of a file share, and `page`,
-which runs a test at 1,400 and at 390 px. A story calls `visit`, works by roles and labels, and calls `look`
+which runs a test at 1,400 or 390 px. A story calls `visit`, works by roles and labels, and calls `look`
 wherever there is something new to see. With ASPEN_TEST_SHOTS=FOLDER, `look` leaves screenshots there.
 """
 
@@ -80,8 +80,8 @@ def visit(page: Page, place: str, token: str = "") -> None:
 
 
 def look(page: Page, name: str) -> None:
-    """Once nothing loads: the page doesn't scroll sideways, and axe finds nothing, in the light theme on a
-    wide page and in the dark one on a narrow page."""
+    """Once nothing loads: the page doesn't scroll sideways, even on a phone, and axe finds nothing, in the
+    light theme on a wide page and in the dark one on a narrow page."""
     front = page.locator("dialog, body:not(:has(dialog))")  # a button is busy while its dialog is open
     page.locator("h1").wait_for(state="attached")
     expect(front.locator("[aria-busy=true]")).to_have_count(0)
@@ -90,7 +90,9 @@ def look(page: Page, name: str) -> None:
         page.emulate_media(color_scheme=scheme)
         if folder := os.environ.get("ASPEN_TEST_SHOTS"):
             page.screenshot(path=Path(folder, f"{name}-{width}-{scheme}.png"))
-    assert page.evaluate("document.documentElement.scrollWidth") <= width, name
+    for each in sorted({NARROW, width}):  # this ends at the original width
+        page.set_viewport_size({**page.viewport_size, "width": each})
+        assert page.evaluate("document.documentElement.scrollWidth") <= each, name
     if not page.evaluate("'axe' in window"):
         page.evaluate((npm.installed(AXE) / "node_modules" / "axe-core" / "axe.min.js").read_text())
     found = page.evaluate(JUDGE)

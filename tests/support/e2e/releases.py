@@ -1,13 +1,17 @@
 """Extracts earlier builds of Aspen from the repository's history."""
 
+import compileall
 import io
 import os
 import subprocess
 import tarfile
 from collections.abc import Callable
+from functools import partial
 from pathlib import Path
 
 import pytest
+
+from tests.support.shared_folders import built_once
 
 REPOSITORY = Path(__file__).parents[3]
 FROM = os.environ.get("ASPEN_UPGRADE_FROM", "")
@@ -49,14 +53,20 @@ def previous_commit(commit: str = FROM) -> str:
 def extract_source_tree(
     into: Path, find: Callable[[], str] = previous_commit, folder: str = "aspen"
 ) -> tuple[str, Path]:
-    """Extract `folder` at the commit that `find` returns. Return the commit and the destination."""
+    """Put `folder` of the commit that `find` returns in `into`. Return the commit and `into`."""
     try:
         commit = find()
-        archive = git("archive", commit, folder)
+        tree = built_once(f"{commit}-{folder}", partial(_extract, commit, folder))
     except (OSError, subprocess.SubprocessError) as error:
         reason = error.stderr.decode().strip() if isinstance(error, subprocess.CalledProcessError) else error
         pytest.skip(f"no earlier build to upgrade from: {reason}")
-    with tarfile.open(fileobj=io.BytesIO(archive)) as tar:
+    into.mkdir(parents=True, exist_ok=True)
+    (into / folder).symlink_to(tree / folder)
+    return commit, into
+
+
+def _extract(commit: str, folder: str, into: Path) -> None:
+    with tarfile.open(fileobj=io.BytesIO(git("archive", commit, folder))) as tar:
         options = {"filter": "data"} if hasattr(tarfile, "data_filter") else {}  # missing in Python 3.11.2
         tar.extractall(into, **options)
-    return commit, into
+    compileall.compile_dir(into, quiet=1)  # otherwise, nodes that start together would each compile it

@@ -13,6 +13,7 @@ from zipfile import ZipFile
 import pytest
 
 from tests.support.e2e.processes import children, wait_until
+from tests.support.shared_folders import built_once
 
 HERE = Path(__file__).parent
 REPOSITORY = HERE.parents[2]
@@ -102,14 +103,21 @@ class Machine:
         Path(f"/proc/{self._pid}/root{path}").write_text(text)
 
 
-def install(into: Path) -> subprocess.CompletedProcess[str]:
-    """Run `make install` into a directory that can be passed to `booted`."""
+def install(into: Path) -> None:
+    """Create a directory with the result of `make install`, which can be passed to `booted`."""
+    shutil.copytree(built_once("installed", _make_install), into, symlinks=True)
+
+
+def _make_install(into: Path) -> None:
     arguments = [f"DESTDIR={into}", f"PYTHON={SYSTEM_PYTHON}"]
     arguments += [
         f"PIP_ARGS=--no-deps --find-links={write_dependency_wheel(into / 'wheels')} aspen-test-packages"
     ]
     arguments += [f"{name}={text}" for name, text in UNCOMPILED.items()]
-    return make("install", *arguments)
+    result = make("install", *arguments)
+    if result.returncode and "connection" in result.stderr.lower():
+        pytest.skip("no network to build the package")
+    assert result.returncode == 0, result.stdout + result.stderr
 
 
 def make(target: str, *arguments: str) -> subprocess.CompletedProcess[str]:
