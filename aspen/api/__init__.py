@@ -24,6 +24,7 @@ from aspen.api.kv import Handle as Handle
 from aspen.api.kv import KeyValueStore as KeyValueStore
 from aspen.api.kv import KvClient as KvClient
 from aspen.api.kv import WriteCommand as WriteCommand
+from aspen.api.zones import Comment as Comment
 from aspen.api.zones import NewZone as NewZone
 from aspen.api.zones import RecordChange as RecordChange
 from aspen.api.zones import RecordSet as RecordSet

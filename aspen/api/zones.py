@@ -8,11 +8,13 @@ from typing import Any, Protocol
 from aspen.api.kv import Handle
 from aspen.dns.text.presentation import format_rdata, type_name, type_number
 from aspen.dns.wire.name import name_to_text
+from aspen.dns.zones.annotation import Comment as Comment
+from aspen.dns.zones.annotation import annotated_type, read_annotation
 from aspen.dns.zones.record_input import NewZone as NewZone
 from aspen.dns.zones.record_input import RecordChange as RecordChange
 from aspen.dns.zones.record_input import RecordSet as RecordSet
 from aspen.dns.zones.record_input import apex_from_text, owner_from_text
-from aspen.dns.zones.zone import ZoneSettings
+from aspen.dns.zones.zone import Node, ZoneSettings
 from aspen.dns.zones.zone_file import write_zone_file
 from aspen.errors import InputError, ZoneError
 from aspen.limits import CLIENT_IMPORT_BYTES
@@ -39,7 +41,13 @@ class ZoneStore(Protocol):
     async def change(self, name: str, changes: Iterable[RecordChange]) -> ZoneResult: ...
 
     async def records(
-        self, name: str, owner: str | None = None, rrtype: str | None = None, consistency: Consistency = ...
+        self,
+        name: str,
+        owner: str | None = None,
+        rrtype: str | None = None,
+        consistency: Consistency = ...,
+        *,
+        inactive: bool = False,
     ) -> list[RecordSet]: ...
 
     async def import_zone(
@@ -89,8 +97,13 @@ class ZoneClient:
         owner: str | None = None,
         rrtype: str | None = None,
         consistency: Consistency = Consistency.CONSISTENT,
+        *,
+        inactive: bool = False,
     ) -> list[RecordSet]:
-        """Return a zone's RRsets in canonical order, optionally filtered by owner name and type."""
+        """Return a zone's RRsets in canonical order, optionally filtered by owner name and type.
+
+        With `inactive`, the result includes RRsets that have only comments or disabled records.
+        """
         apex = apex_from_text(name)
         try:
             type_filter = None if rrtype is None else type_number(rrtype)
@@ -100,18 +113,18 @@ class ZoneClient:
         zone = await self._read_zone(apex, consistency)
         # Below, a "node" is a node of the DNS tree: an owner name with its RRsets, keyed by type.
         if owner_filter is None:
-            nodes: Iterable[tuple[bytes, Any]] = zone.walk()
+            nodes: Iterable[tuple[bytes, Any]] = zone.walk_annotated()
         else:
-            nodes = [(owner_filter, zone.node(owner_filter) or {})]
-        record_sets = []
-        for node_name, node in nodes:
-            for node_type, rrset in sorted(node.items()):
-                if type_filter is None or node_type == type_filter:
-                    data = tuple(format_rdata(node_type, rdata) for rdata in rrset.rdatas)
-                    record_sets.append(
-                        RecordSet(name_to_text(node_name), type_name(node_type), rrset.ttl, data)
-                    )
-        return record_sets
+            nodes = [(owner_filter, zone.annotated_node(owner_filter))]
+        record_sets = (
+            _record_set(node_name, node, node_type)
+            for node_name, node in nodes
+            for node_type in sorted(set(map(annotated_type, node)))
+            if type_filter in (None, node_type)
+        )
+        return [
+            rrset for rrset in record_sets if rrset.data or (inactive and (rrset.comments or rrset.disabled))
+        ]
 
     async def import_zone(
         self,
@@ -136,7 +149,7 @@ class ZoneClient:
         """Return the zone as a zone file."""
         apex = apex_from_text(name)
         with await self._read_zone(apex, consistency) as zone:
-            return "".join(write_zone_file(apex, zone.walk()))
+            return "".join(write_zone_file(apex, zone.walk_annotated()))
 
     async def list_zones(self, consistency: Consistency = Consistency.CONSISTENT) -> list[ZoneSummary]:
         """Return a summary of every zone, sorted by name."""
@@ -146,6 +159,19 @@ class ZoneClient:
     async def _read_zone(self, apex: bytes, consistency: Consistency) -> LmdbZone:
         await self._node.proposer.barrier(consistency)
         return self._node.zones.existing(apex)
+
+
+def _record_set(owner: bytes, node: Node, rrtype: int) -> RecordSet:
+    annotation = read_annotation(node, rrtype)
+    served = node[rrtype].rdatas if rrtype in node else ()
+    return RecordSet(
+        name_to_text(owner),
+        type_name(rrtype),
+        annotation.ttl,
+        data=tuple(format_rdata(rrtype, rdata) for rdata in served),
+        comments=tuple(stored.comment for stored in annotation.comments),
+        disabled=tuple(format_rdata(rrtype, rdata) for rdata in annotation.disabled),
+    )
 
 
 async def _split_into_chunks(zone_file: bytes) -> AsyncIterator[bytes]:

@@ -72,10 +72,19 @@ class NodeZones:
         return await self._call(zones.DELETE, zone)
 
     async def records(
-        self, zone: str, name: str | None = None, rrtype: str | None = None, consistency: str = "consistent"
+        self,
+        zone: str,
+        name: str | None = None,
+        rrtype: str | None = None,
+        consistency: str = "consistent",
+        *,
+        inactive: bool = False,
     ) -> list[dict[str, Any]]:
-        """Return a zone's RRsets in canonical order, optionally filtered by owner name and type."""
-        pages = self._pages(zones.RECORDS, "records", zone, consistency=consistency, name=name, type=rrtype)
+        """Return a zone's RRsets in canonical order, optionally filtered by owner name and type.
+
+        With `inactive`, the result includes RRsets that have only comments or disabled records.
+        """
+        pages = self._record_pages(zone, inactive, consistency=consistency, name=name, type=rrtype)
         return [rrset async for page in pages for rrset in page]
 
     async def record_pages(
@@ -86,14 +95,28 @@ class NodeZones:
         *,
         after: str = "",
         names: int | None = None,
+        inactive: bool = False,
     ) -> AsyncIterator[list[dict[str, Any]]]:
         """Yield pages of a zone's RRsets in canonical order, starting after the owner name `after`.
 
-        `names` limits the number of owner names per page.
+        `names` limits the number of owner names per page. For `inactive`, see `records`.
         """
         query = {"consistency": consistency, "type": rrtype, "limit": names}
-        async for page in self._pages(zones.RECORDS, "records", zone, after=after, **query):
+        async for page in self._record_pages(zone, inactive, after=after, **query):
             yield page
+
+    async def _record_pages(
+        self, zone: str, inactive: bool, **query: Any
+    ) -> AsyncIterator[list[dict[str, Any]]]:
+        try:
+            async for page in self._pages(zones.RECORDS, "records", zone, inactive=inactive, **query):
+                yield page
+        except ClientError as error:
+            # An older node rejects the parameter. Its cluster can't have any inactive RRsets.
+            if not (error.code == "bad_query" and "'inactive'" in str(error)):
+                raise
+            async for page in self._pages(zones.RECORDS, "records", zone, **query):
+                yield page
 
     async def change(self, zone: str, changes: Iterable[Mapping[str, Any]]) -> dict[str, Any]:
         """Apply a list of record changes atomically. See `POST /v1/zones/{zone}/records` for their format."""

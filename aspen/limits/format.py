@@ -181,6 +181,12 @@ ZONE_SIGNED_CHANGES_BYTES: Final = 256
 # An import with more records than this stores no diff for IXFR.
 ZONE_DIFFERENCE_RECORDS: Final = 5_000
 
+# Maximum size of the comments, disabled records and verbatim texts of one RRset, of all RRsets that one
+# command changes, and of one zone.
+ANNOTATION_BYTES: Final = 65_535
+ANNOTATION_COMMAND_BYTES: Final = 524_288
+ANNOTATION_ZONE_BYTES: Final = 32 * 1_048_576
+
 # Maximum length of the stored reason why the refresh of a secondary zone failed.
 ZONE_REFRESH_ERROR_CHARS: Final = 400
 

@@ -32,7 +32,9 @@ from aspen.zones.routes.search import ZoneSearch, readable_zones
 
 
 class Hit(msgspec.Struct, frozen=True):
-    """One search result, whose `kind` is `zone`, `record`, `service`, `key` or `packet`.
+    """One search result.
+
+    `kind` is `zone`, `record`, `disabled` (a disabled record), `comment`, `service`, `key` or `packet`.
 
     `within` identifies where the hit was found: a zone name, a service name, a percent-encoded key, or a
     packet's public key. For a service, `type` is `passing`, `failing` or `drained`.
@@ -75,14 +77,19 @@ class Search:
         max_hits = limits.SEARCH_HITS
         # Request one extra hit, to learn whether there are more.
         matches, timed_out = await self._zone_search.find(
-            call.caller, pattern, max_hits + 1, zones=True, records=True
+            call.caller, pattern, max_hits + 1, zones=True, records=True, comments=True
         )
         hits = []
         for zone, record in matches[:max_hits]:
-            if record:
-                hits.append(Hit("record", zone, record.name, record.type, record.data[0]))
-            else:
+            if record is None:
                 hits.append(Hit("zone", zone, zone))
+            elif record.comments:
+                content = record.comments[0].content[: limits.SEARCH_VALUE_CHARS]
+                hits.append(Hit("comment", zone, record.name, record.type, content))
+            elif record.disabled:
+                hits.append(Hit("disabled", zone, record.name, record.type, record.disabled[0]))
+            else:
+                hits.append(Hit("record", zone, record.name, record.type, record.data[0]))
         searched = {"zone": len(await readable_zones(self._zones, call.caller))}
         stopped = ["zones"] if timed_out or len(matches) > max_hits else []
         scans = {"keys": self._scan_keys(call.caller), "packets": self._scan_packets(call.caller)}

@@ -112,6 +112,9 @@ RECORDS: Final = _zone(
     parameters=(
         _ONLY_NAME,
         Parameter("type", "Select one record type."),
+        Parameter(
+            "inactive", "Also list RRsets that have only comments or disabled records.", bool, default=False
+        ),
         Parameter("after", "Return only the owner names that sort after this name."),
         Parameter(
             "limit",
@@ -142,7 +145,9 @@ CHANGE: Final = _zone(
     "Record data uses zone file syntax, except that TXT, SPF and CAA text needs no quotes. If "
     "`ttl` is omitted, the zone's default TTL applies, except that `add` keeps the TTL of an existing RRset. "
     'To make the request conditional, pass the current RRset as `expected`: `{"ttl": 300, "data": […]}`. '
-    "Empty `data` there means that the RRset must not exist.",
+    "Empty `data` there means that the RRset must not exist. "
+    "The operations `disable` and `enable` stop and resume serving records, and `comment` replaces an "
+    "RRset's `comments`. A request that changes nothing that is served doesn't raise the serial.",
 )
 IMPORTS: Final = _zone(
     "GET /v1/zones/{zone}/import",

@@ -13,6 +13,7 @@ type never change (see `aspen.state.level`). The tags are allocated as follows:
 | cluster | 64 to 66 |
 | eviction | 67 to 70 |
 | leases | 71 to 73 |
+| annotations | 74 to 76 |
 | zone history | 80 to 89 |
 """
 

@@ -47,6 +47,7 @@ LEVELS: Final[dict[type[Command], int]] = {
     PacketsFrom: 6,
     PacketsEvict: 6,
     LeaseCheckpoint: 7,
+    zones.ZoneAnnotate: 7,
 }
 """The feature level of each command type above the first level."""
 KEYED_ACL_LEVEL: Final = 6
@@ -66,6 +67,8 @@ def required_level(command: Command) -> int:
     """Return the feature level that the cluster must have before `command` may be proposed."""
     level = LEVELS.get(type(command), FIRST_LEVEL)
     match command:
+        case zones.ZoneAnnotate(command=wrapped):
+            return max(level, required_level(wrapped))
         case zones.ZoneAttributed(command=inner) | zones.ZoneSignedDiff(child=inner) if inner is not None:
             return max(level, required_level(inner))
     settings = getattr(command, "settings", None)

@@ -23,6 +23,8 @@ def check_zone_cost(store: TableStore, command: Command) -> None:
 
     The stored sizes are taken from the local replica.
     """
+    if isinstance(command, zones.ZoneAnnotate):
+        command = command.command
     if isinstance(command, zones.ZoneAttributed):
         command = command.command
     if isinstance(command, zones.ZoneUpdate | zones.ZoneEdit):

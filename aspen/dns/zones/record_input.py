@@ -11,14 +11,15 @@ from typing import Any, Final, Literal
 
 import msgspec
 
-from aspen.dns.text.presentation import parse_rdata, type_name, type_number
+from aspen.dns.text.presentation import format_rdata, parse_rdata, type_name, type_number
 from aspen.dns.text.tokens import parse_name
 from aspen.dns.text.user_input import split_user_data
-from aspen.dns.wire.message import ALIAS, NS, SOA
+from aspen.dns.wire.message import ALIAS, NS, SOA, is_data_type
 from aspen.dns.wire.name import ROOT, name_to_text, relative_to
 from aspen.dns.wire.networks import Networks
 from aspen.dns.wire.notification import parse_target
 from aspen.dns.zones.acl import Acl
+from aspen.dns.zones.annotation import MAX_TIMESTAMP_S, Comment, record_id, record_key
 from aspen.dns.zones.entry_checks import check_placement
 from aspen.dns.zones.rules import ZoneRecord, check_apex, check_record
 from aspen.dns.zones.zone import ZoneSettings
@@ -31,13 +32,16 @@ DEFAULT_SOA_TIMERS: Final = (7_200, 900, 1_209_600, DNS_NEGATIVE_TTL_S)
 """The REFRESH, RETRY, EXPIRE and MINIMUM of a new zone, based on RIPE-203 but with a short negative TTL."""
 
 
-class RecordSet(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+class RecordSet(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True):
     """All records of one name and type."""
 
     name: str
     type: str
     ttl: int
     data: tuple[str, ...]
+    comments: tuple[Comment, ...] = ()
+    disabled: tuple[str, ...] = ()
+    """The data of the records that are stored but not served."""
 
 
 class RecordChange(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
@@ -45,10 +49,13 @@ class RecordChange(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
     `set` replaces all records with the name and type, and `add` adds to them. `delete` removes the records
     with the given data. If `data` is omitted, it removes the whole RRset. If `type` is omitted too, it
-    removes all records of the name.
+    removes all records of the name. Deleting a whole RRset also deletes its comments and disabled records.
+
+    `disable` stops serving the records with the given data, or the whole RRset, and `enable` serves them
+    again. `comment` changes only `comments`.
     """
 
-    op: Literal["set", "add", "delete"]
+    op: Literal["set", "add", "delete", "comment", "disable", "enable"]
     name: str
     type: str | None = None
     data: tuple[str, ...] = ()
@@ -56,6 +63,13 @@ class RecordChange(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     ttl: int | None = None
     """The TTL in seconds. If it is omitted, `add` keeps the TTL of an existing RRset, and a new RRset gets
     the zone's default."""
+    comments: tuple[Comment, ...] | None = None
+    """Replaces the RRset's comments. If it is omitted, they are kept."""
+    disabled: tuple[str, ...] | None = None
+    """The data of records that are stored but not served. `set` replaces the RRset's disabled records, and
+    `add` adds to them. If it is omitted, they are kept."""
+    verbatim: bool = False
+    """If true, `set` and `add` also store the text of each record, which is then returned in `as_sent`."""
 
 
 class NewZone(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
@@ -150,6 +164,16 @@ def new_zone_records(new: NewZone, apex: bytes, serial: int) -> list[ZoneRecord]
     return records
 
 
+def new_zone_annotations(new: NewZone, apex: bytes) -> list[Edit]:
+    """Parse the comments and disabled records of a new zone. Raises `ZoneError.RuleBroken`."""
+    changes = [
+        RecordChange("set", rrset.name, rrset.type, rrset.data, rrset.ttl, rrset.comments, rrset.disabled)
+        for rrset in new.records
+        if rrset.comments or rrset.disabled
+    ]
+    return [read_change(change, apex, new.settings.default_ttl_s) for change in changes]
+
+
 class Edit(msgspec.Struct, frozen=True):
     """A parsed `RecordChange`."""
 
@@ -163,6 +187,22 @@ class Edit(msgspec.Struct, frozen=True):
     """The change as the user wrote it, for error messages."""
     ttl: int | None = None
     """The TTL of the added records, or None if the user gave none."""
+    switch: Literal["disable", "enable"] | None = None
+    """If set, `records` selects the existing records to disable or enable. No records means all of them."""
+    comments: tuple[Comment, ...] | None = None
+    disabled: tuple[ZoneRecord, ...] | None = None
+    as_sent: dict[bytes, str] | None = None
+    """For a verbatim change, the texts that differ from the standard format, by `record_id`."""
+
+    @property
+    def needs_annotation(self) -> bool:
+        """True if the edit adds comments or disabled records, or disables or enables records."""
+        return bool(self.switch or self.comments or self.disabled)
+
+
+def count_records(changes: Sequence[RecordChange]) -> int:
+    """Return the size of a batch. A change without records counts as one."""
+    return sum(max(1, len(change.data) + len(change.disabled or ())) for change in changes)
 
 
 def read_changes(
@@ -172,10 +212,10 @@ def read_changes(
 
     Raises `ZoneError.RuleBroken` or `ZoneError.Limit`, or `InputError` for an invalid ALIAS.
     """
-    count = sum(max(1, len(change.data)) for change in changes)
+    count = count_records(changes)
     if not 1 <= count <= max_records:
         raise ZoneError.Limit(f"the batch has {count} records, but 1 to {max_records} are allowed")
-    edits = [_read_change(change, apex, default_ttl_s) for change in changes]
+    edits = [read_change(change, apex, default_ttl_s) for change in changes]
     ttls: dict[tuple[bytes, int], int] = {}
     for edit in edits:
         if edit.ttl is None or edit.rrtype is None:
@@ -190,8 +230,96 @@ def read_changes(
     return edits
 
 
-def _read_change(change: RecordChange, apex: bytes, default_ttl_s: int) -> Edit:
+def read_change(change: RecordChange, apex: bytes, default_ttl_s: int) -> Edit:
+    """Parse one change. Raises `ZoneError.RuleBroken`, or `InputError` for an invalid ALIAS."""
     text = " ".join(filter(None, (change.op, change.name, change.type, *change.data)))
+    is_plain = change.comments is None and change.disabled is None and not change.verbatim
+    if is_plain and change.op in ("set", "add", "delete"):
+        return _read_served_records(change, apex, default_ttl_s, text)
+    try:
+        _check_annotation_fields(change)
+        owner = owner_from_text(change.name, apex)
+    except InputError as error:
+        raise _to_zone_error(error, text) from None
+    type_text = change.type or ""
+    rrtype = ALIAS if type_text.upper() == "ALIAS" else read_type(type_text)
+    if not (rrtype == ALIAS or is_data_type(rrtype)):
+        raise ZoneError.RuleBroken(
+            f"{type_text} is not a data type (RFC 6895 §3.1)", rule="type", record=text
+        )
+    edit = Edit(owner, rrtype, removes="nothing", records=(), text=text, comments=change.comments)
+    if change.op == "comment":
+        return edit
+    if change.op in ("disable", "enable"):
+        selected = tuple(_read_one(change, rrtype, data, apex, stored=True) for data in change.data)
+        return msgspec.structs.replace(edit, records=selected, switch=change.op)
+    if change.data:
+        edit = _read_served_records(change, apex, default_ttl_s, text)
+    elif change.op == "set":
+        ttl = default_ttl_s if change.ttl is None else change.ttl
+        edit = msgspec.structs.replace(edit, removes="rrset", ttl=ttl)
+    else:
+        edit = msgspec.structs.replace(edit, ttl=change.ttl)
+    return _with_annotations(edit, change, rrtype, apex)
+
+
+def _check_annotation_fields(change: RecordChange) -> None:
+    """Check that a change has the fields that its operation needs, and no others. Raises `InputError`."""
+    op = change.op
+    if op not in ("set", "add") and (change.disabled is not None or change.verbatim):
+        raise InputError(f"{op} takes neither `disabled` nor `verbatim`")
+    if op == "delete":
+        raise InputError("delete takes no `comments`")
+    if change.type is None:
+        raise InputError(f"{op} requires a type")
+    if op == "comment" and (change.comments is None or change.data):
+        raise InputError("comment requires `comments`, and takes no `data`")
+    if op not in ("set", "add") and change.ttl is not None:
+        raise InputError(f"{op} takes no `ttl`")
+    if op in ("set", "add") and not (change.data or change.disabled) and change.comments is None:
+        raise InputError(f"{op} requires `data`, `disabled` or `comments`")
+    for comment in change.comments or ():
+        if not 0 <= comment.modified_at <= MAX_TIMESTAMP_S:
+            raise InputError(f"`modified_at` must be 0 to {MAX_TIMESTAMP_S}")
+        try:
+            (comment.content + comment.account).encode()
+        except UnicodeEncodeError:
+            raise InputError("a comment must be valid UTF-8") from None
+
+
+def _read_one(change: RecordChange, rrtype: int, data: str, apex: bytes, *, stored: bool) -> ZoneRecord:
+    """Parse one record of a change, which may be an ALIAS."""
+    if rrtype == ALIAS:
+        return read_alias(RecordChange("set", change.name, "ALIAS", (data,), change.ttl), apex).records[0]
+    return read_record(change.name, rrtype, change.ttl, data, apex, stored=stored, is_edit=True)
+
+
+def _with_annotations(edit: Edit, change: RecordChange, rrtype: int, apex: bytes) -> Edit:
+    """Add the comments, disabled records and verbatim texts of a `set` or `add` to its edit."""
+    disabled_texts = change.disabled or ()
+    disabled = tuple(_read_one(change, rrtype, data, apex, stored=False) for data in disabled_texts)
+    if disabled:
+        served_keys = {record_key(rrtype, record.rdata) for record in edit.records}
+        if any(record_key(rrtype, record.rdata) in served_keys for record in disabled):
+            reason = "a record can't be both served and disabled"
+            raise ZoneError.RuleBroken(reason, rule=SYNTAX, record=edit.text)
+    as_sent = None
+    if change.verbatim and rrtype != SOA:  # The text of an SOA record is outdated by the next serial.
+        pairs = zip((*edit.records, *disabled), (*change.data, *disabled_texts), strict=True)
+        as_sent = {
+            record_id(record.rdata): data
+            for record, data in pairs
+            if data != format_rdata(rrtype, record.rdata)
+        }
+    return msgspec.structs.replace(
+        edit,
+        comments=change.comments,
+        disabled=None if change.disabled is None else disabled,
+        as_sent=as_sent,
+    )
+
+
+def _read_served_records(change: RecordChange, apex: bytes, default_ttl_s: int, text: str) -> Edit:
     if (change.type or "").upper() == "ALIAS":
         return read_alias(change, apex)
     try:

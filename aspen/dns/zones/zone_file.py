@@ -12,6 +12,9 @@ set with `$TTL`. Windows DNS writes such files.
 `host3 A 192.0.2.13`. `$` is the counter, `${offset,width,base}` shifts and formats it, and `$$` or `\\$` is a
 literal dollar sign.
 
+A comment on the lines of a record is a comment on its RRset. Disabled records, and comments that have no
+record, are written on lines that start with `;aspen-disabled` and `;aspen-comment`.
+
 `$INCLUDE` is rejected, because it would read files on the server. Instead, the command-line client inlines
 the included file between the markers `$INCLUDED` and `$INCLUDED end`.
 """
@@ -21,18 +24,27 @@ from __future__ import annotations
 import re
 from collections.abc import Callable, Iterable, Iterator
 from functools import lru_cache
-from typing import Final, NamedTuple
+from typing import Final, Literal, NamedTuple
 
 from aspen.dns.text.presentation import ALIASES, format_rdata, parse_rdata, type_name, type_number
 from aspen.dns.text.tokens import WORD, is_quoted, parse_name, parse_ttl, split_words
-from aspen.dns.wire.message import SOA
+from aspen.dns.wire.message import ALIAS, SOA
 from aspen.dns.wire.name import name_to_text, relative_to
+from aspen.dns.zones.annotation import (
+    ANNOTATION,
+    Comment,
+    annotated_type,
+    comment_from_text,
+    comment_to_text,
+    read_annotation,
+    record_id,
+)
 from aspen.dns.zones.encoding import ZoneFileDecoder
 from aspen.dns.zones.record_input import RecordChange
 from aspen.dns.zones.rules import ZoneRecord
 from aspen.dns.zones.zone import Node
 from aspen.errors import InputError, MasterFileError, ZoneRuleError
-from aspen.limits import ZONE_FILE_ENTRY_BYTES, ZONE_FILE_GENERATED_RECORDS
+from aspen.limits import ALIAS_TTL_S, ZONE_FILE_ENTRY_BYTES, ZONE_FILE_GENERATED_RECORDS
 
 _NEEDS_TOKENIZER: Final = re.compile(r'["();\\]|[^\x20-\x7e\t\r]')
 """Characters that need the full tokenizer. Other lines are simply split at whitespace."""
@@ -42,6 +54,9 @@ _OTHER_CLASSES: Final = frozenset({"CH", "HS", "CS", "NONE", "ANY"})
 _BLANKS: Final = (" ", "\t")
 _ALIAS_PREFIX: Final = ";aspen "
 """The prefix of an exported ALIAS record, which makes it a comment for other servers."""
+_DISABLED_MARKER: Final = ";aspen-disabled"
+_COMMENT_MARKER: Final = ";aspen-comment"
+_ANNOTATION_LINE: Final = re.compile(rf"({_DISABLED_MARKER}|{_COMMENT_MARKER})[ \t]+(.*)", re.DOTALL)
 _TINYDNS: Final = re.compile(r"[.&=+@'^CZ-][\w.*-]+:", re.ASCII)
 """Matches the start of a line in a tinydns data file."""
 _UNICODE_SPACE: Final = re.compile(r"[^\S\x00-\x7f]")
@@ -61,6 +76,16 @@ class ZoneFileRecord(NamedTuple):
     line: int
     """The number of the line on which the record starts, counting from 1."""
     record: ZoneRecord
+
+
+class ZoneFileAnnotation(NamedTuple):
+    """An entry that has comments, or that is a disabled record."""
+
+    line: int
+    record: ZoneRecord
+    comments: tuple[Comment, ...]
+    kind: Literal["served", "disabled", "comment"]
+    """With "comment", the entry has only comments, and `record` has only an owner and a type."""
 
 
 class ZoneFileReader:
@@ -87,6 +112,7 @@ class ZoneFileReader:
         self._line_number = 0
         # The state of the current entry, which spans several lines while parentheses are open.
         self._entry: list[str] = []
+        self._entry_comments: list[Comment] = []
         self._entry_line = 0
         self._entry_omits_owner = False
         self._entry_bytes = 0
@@ -97,6 +123,8 @@ class ZoneFileReader:
         """The pending entries from a `$GENERATE` directive."""
         self.aliases: list[RecordChange] | None = None
         """Set this to a list to collect ALIAS records. While it is None, they are reported as errors."""
+        self.annotations: list[ZoneFileAnnotation] | None = None
+        """Set this to a list to collect comments and disabled records. While it is None, they are skipped."""
 
     def feed(self, data_untrusted: bytes) -> Iterator[ZoneFileRecord]:
         """Parse the next chunk. Raises `MasterFileError` if parsing can't continue."""
@@ -140,7 +168,11 @@ class ZoneFileReader:
                 )
             if line.startswith(_ALIAS_PREFIX) and self.aliases is not None:
                 return self._parse_line(line.removeprefix(_ALIAS_PREFIX))
+            if self.annotations is not None and (match := _ANNOTATION_LINE.match(line)):
+                self._parse_annotation_line(marker=match[1], text=match[2])
+                return None
             self._entry = []
+            self._entry_comments = []
             self._entry_line = self._line_number
             self._entry_bytes = 0
             self._entry_omits_owner = line.startswith(_BLANKS)
@@ -157,12 +189,48 @@ class ZoneFileReader:
             return None
         entry = self._entry
         self._entry = []
-        return self._parse_entry(entry, self._entry_line, self._entry_omits_owner)
+        return self._parse_entry(
+            entry, self._entry_line, self._entry_omits_owner, tuple(self._entry_comments)
+        )
+
+    def _collect(self, annotation: ZoneFileAnnotation) -> None:
+        # The comments in an SOA record of several lines only label its fields: "; serial", "; refresh".
+        has_field_labels = annotation.record.rrtype == SOA and annotation.line != self._line_number
+        if self.annotations is not None and not has_field_labels:
+            self.annotations.append(annotation)
+
+    def _parse_annotation_line(self, marker: str, text: str) -> None:
+        """Parse a line with a disabled record, or with a comment that has no record."""
+        # Other servers skip the line, so it must not change the meaning of the lines that follow.
+        state = (self._owner, self._last_ttl, self._file_ttl)
+        words = WORD.findall(text)
+        try:
+            comment = comment_from_text(words.pop()) if words and words[-1].startswith(";") else None
+            comments = () if comment is None else (comment,)
+            if marker == _DISABLED_MARKER:
+                if not words or any(word in ("(", ")", '"', "\\") for word in words):
+                    raise InputError(f"{marker} must be followed by a whole record, without parentheses")
+                record, _ = self._parse_record(words, omits_owner=False, allow_alias=True)
+                self._collect(ZoneFileAnnotation(self._line_number, record, comments, "disabled"))
+                return
+            if len(words) != 2 or not comments:
+                raise InputError(f"{marker} must be followed by a name, a type, `;` and the comment")
+            name, type_text = words
+            rrtype = ALIAS if type_text.upper() in ALIASES else type_number(type_text)
+            record = ZoneRecord(_parse_owner(name, self._origin), rrtype, ttl=0, rdata=b"")
+            self._collect(ZoneFileAnnotation(self._line_number, record, comments, "comment"))
+        except InputError as error:
+            self._on_error(MasterFileError(self._line_number, str(error)))
+        finally:
+            self._owner, self._last_ttl, self._file_ttl = state
 
     def _tokenize(self, line: str) -> None:
         for match in WORD.finditer(line):
             word = match.group()
             if word.startswith(";"):
+                is_wanted = self._entry and self.annotations is not None
+                if is_wanted and (comment := comment_from_text(word)) is not None:
+                    self._entry_comments.append(comment)
                 return
             if word == "(":
                 self._open_parentheses += 1
@@ -179,20 +247,30 @@ class ZoneFileReader:
 
     # --- entries ------------------------------------------------------------------------------
 
-    def _parse_entry(self, words: list[str], line: int, omits_owner: bool) -> ZoneFileRecord | None:
+    def _parse_entry(
+        self, words: list[str], line: int, omits_owner: bool, comments: tuple[Comment, ...] = ()
+    ) -> ZoneFileRecord | None:
         try:
             if not omits_owner and words[0].startswith("$"):
                 self._apply_directive(words[0], words[1:])
                 return None
-            record = self._parse_record(words, omits_owner)
-            return None if record is None else ZoneFileRecord(line, record)
+            record, has_ttl = self._parse_record(words, omits_owner, allow_alias=self.aliases is not None)
+            if comments:
+                kind: Final = "comment" if record.rrtype == ALIAS else "served"
+                self._collect(ZoneFileAnnotation(line, record, comments, kind))
+            if record.rrtype != ALIAS or self.aliases is None:
+                return ZoneFileRecord(line, record)
+            target = name_to_text(record.rdata)
+            ttl = record.ttl if has_ttl else None
+            self.aliases.append(RecordChange("set", name_to_text(record.owner), "ALIAS", (target,), ttl))
+            return None
         except InputError as error:
             if words[2:4] == ["ANY", "TSIG"]:
                 return None  # dig includes the TSIG record when it saves a signed transfer.
             # Windows DNS exports dynamic records with a timestamp before the TTL. Try again without it.
             without_age = [word for word in words if not word.startswith(("[AGE:", "[Aging:"))]
             if len(without_age) < len(words):
-                return self._parse_entry(without_age, line, omits_owner)
+                return self._parse_entry(without_age, line, omits_owner, comments)
             reason = str(error)
             if _UNICODE_SPACE.search("".join(words)):  # Probably pasted from a web page or a document.
                 reason += "; the line contains a Unicode space, but only spaces and tabs separate fields"
@@ -239,7 +317,10 @@ class ZoneFileReader:
             yield record
         self._owner = owner
 
-    def _parse_record(self, words: list[str], omits_owner: bool) -> ZoneRecord | None:
+    def _parse_record(
+        self, words: list[str], omits_owner: bool, allow_alias: bool
+    ) -> tuple[ZoneRecord, bool]:
+        """Return the record, and True if it states its own TTL."""
         position = 0
         if not omits_owner:
             self._owner = _parse_owner(words[0], self._origin)
@@ -264,12 +345,12 @@ class ZoneFileReader:
             raise InputError("the type is missing; expected [owner] [TTL] [class] type data")
         if words[position].startswith('"'):
             raise InputError(f"the type is missing before {words[position]}")
-        if words[position].upper() in ALIASES and self.aliases is not None:
+        has_ttl = ttl is not None
+        if allow_alias and words[position].upper() in ALIASES:
             if len(words) != position + 2:
                 raise InputError("an ALIAS must have exactly one target")
-            target = name_to_text(parse_name(words[position + 1], self._origin))
-            self.aliases.append(RecordChange("set", name_to_text(owner), "ALIAS", (target,), ttl))
-            return None
+            target = parse_name(words[position + 1], self._origin)
+            return ZoneRecord(owner, ALIAS, ALIAS_TTL_S if ttl is None else ttl, target), has_ttl
         rrtype = type_number(words[position])
         rdata = parse_rdata(rrtype, words[position + 1 :], self._origin)
         if ttl is not None:
@@ -284,7 +365,7 @@ class ZoneFileReader:
             ttl = minimum
         else:
             ttl = self._default_ttl
-        return ZoneRecord(owner, rrtype, ttl, rdata)
+        return ZoneRecord(owner, rrtype, ttl, rdata), has_ttl
 
 
 @lru_cache(_OWNER_CACHE_SIZE)  # Most owner names occur on several lines.
@@ -358,19 +439,49 @@ def write_zone_file(
 ) -> Iterator[str]:
     """Yield the lines of a zone file, including their newlines.
 
-    `nodes` must be in canonical order. The SOA record is written first, as parsers expect. `aliases` are
-    `(owner, TTL, target)` tuples.
+    `nodes` must be in canonical order, and may include annotations. The SOA record is written first, as
+    parsers expect. `aliases` are `(owner, TTL, target)` tuples.
     """
     yield f"$ORIGIN {name_to_text(apex)}\n"
     for owner, node in nodes:
         name = owner_text(owner, apex)
-        for rrtype in sorted(node, key=lambda rrtype: (rrtype != SOA, rrtype)):
+        for rrtype in sorted(set(map(annotated_type, node)), key=lambda rrtype: (rrtype != SOA, rrtype)):
+            if rrtype | ANNOTATION in node:
+                yield from _annotated_lines(name, node, rrtype)
+                continue
             rrset = node[rrtype]
             type_text = type_name(rrtype)
             for rdata in rrset.rdatas:
                 yield f"{name}\t{rrset.ttl}\tIN\t{type_text}\t{format_rdata(rrtype, rdata)}\n"
     for owner, ttl, target in aliases:
         yield f"{_ALIAS_PREFIX}{owner_text(owner, apex)}\t{ttl}\tIN\tALIAS\t{target}\n"
+
+
+def _annotated_lines(name: str, node: Node, rrtype: int) -> Iterator[str]:
+    """Yield the lines of an RRset that has an annotation."""
+    annotation = read_annotation(node, rrtype)
+    type_text = type_name(rrtype)
+    start = f"{name}\t{annotation.ttl}\tIN\t{type_text}\t"
+    served = node[rrtype].rdatas if rrtype in node else ()
+    lines = {record_id(rdata): start + format_rdata(rrtype, rdata) for rdata in served}
+    for rdata in annotation.disabled:
+        lines[record_id(rdata)] = f"{_DISABLED_MARKER} {start}{format_rdata(rrtype, rdata)}"
+    # A comment that was imported from a record's line goes back there, and the others take the free lines.
+    taken = {stored.record_id for stored in annotation.comments}
+    free_lines = (key for key in lines if key not in taken)
+    endings: dict[bytes, str] = {}
+    remaining = []
+    for stored in annotation.comments:
+        text = comment_to_text(stored.comment)
+        key = stored.record_id if stored.record_id in lines else next(free_lines, None)
+        if key is None or key in endings:
+            remaining.append(text)
+        else:
+            endings[key] = " " + text
+    for key, line in lines.items():
+        yield line + endings.get(key, "") + "\n"
+    for text in remaining:
+        yield f"{_COMMENT_MARKER} {name}\t{type_text} {text}\n"
 
 
 def owner_text(owner: bytes, apex: bytes) -> str:

@@ -11,7 +11,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from functools import partial
-from itertools import islice
+from itertools import chain, islice
 from typing import Any, Final
 
 import msgspec
@@ -22,6 +22,7 @@ from aspen.errors import ZoneRuleError
 from aspen.limits.format import ZONE_RECORDS, ZONE_STAGE_MS, ZONE_STAGES, ZONES
 from aspen.state.apply import ApplyContext
 from aspen.state.store.environment import pairs_under
+from aspen.state.zones.annotation_table import annotations_id
 from aspen.state.zones.commands import (
     StagedContent,
     ZoneAbandon,
@@ -38,7 +39,7 @@ from aspen.state.zones.commands import (
 from aspen.state.zones.content import Content, content_prefix, count_records
 from aspen.state.zones.edit import with_records
 from aspen.state.zones.serving import advance_serial, serve_contents
-from aspen.state.zones.tables import StageInfo, ZoneCounters, ZoneInfo, ZoneTables
+from aspen.state.zones.tables import AnnotationCounters, StageInfo, ZoneCounters, ZoneInfo, ZoneTables
 
 _SERVFAIL: Final = 2
 _REFUSED: Final = 5
@@ -263,13 +264,17 @@ def apply_zone_collect(context: ApplyContext, tables: ZoneTables, command: ZoneC
             tables.abandon_stage(stage_id, stage)
     removed = 0
     while (content_id := tables.first_garbage()) is not None:
-        pairs = pairs_under(context.txn, tables.rrsets, content_prefix(content_id))
+        pairs = chain(
+            pairs_under(context.txn, tables.rrsets, content_prefix(content_id)),
+            pairs_under(context.txn, tables.rrsets, content_prefix(annotations_id(content_id))),
+        )
         keys = [key for key, _ in islice(pairs, command.names - removed)]
         for key in keys:
             context.txn.delete(key, db=tables.rrsets)
         removed += len(keys)
         if removed >= command.names:
             return ZoneResult(ZoneStatus.DONE, changed=removed, more=True)
+        tables.put_annotation_counters(content_id, AnnotationCounters())
         tables.delete_garbage(content_id)
     return ZoneResult(ZoneStatus.DONE, changed=removed)
 

@@ -13,6 +13,7 @@
   `ZoneSignedDiff` applies that server's incremental changes.
 - **The history** gets an entry for each command that is wrapped in a `ZoneAttributed`. `ZoneRestore` restores
   a deleted zone, and `ZoneTrimHistory` removes old entries.
+- **Comments and disabled records** are changed by `ZoneAnnotate`, which wraps a change or a chunk.
 
 While a cluster is at feature level 1 (see `aspen.state.level`), `ZoneUpdate` and `ZoneStage` are used instead
 of `ZoneEdit` and `ZoneChunk`.
@@ -27,6 +28,8 @@ from typing import Final
 
 import msgspec
 
+from aspen.dns.wire.message import ALIAS
+from aspen.dns.zones.annotation import ANNOTATION
 from aspen.dns.zones.rules import ZoneRecord
 from aspen.dns.zones.zone import ZoneSettings
 from aspen.errors import CommandError, CommandTooLarge
@@ -346,6 +349,21 @@ class ZoneAttributed(msgspec.Struct, frozen=True, tag=80, array_like=True, forbi
     """The address records that a new ALIAS will overwrite. The history entry lists them as removed."""
 
 
+class ZoneAnnotate(msgspec.Struct, frozen=True, tag=74, array_like=True, forbid_unknown_fields=True):
+    """Apply a command and change annotations atomically (see `aspen.dns.zones.annotation`).
+
+    Annotations don't affect the serial. To change only annotations, wrap an empty `ZoneEdit`, which is then
+    accepted for a signed zone too. With a `ZoneChunk`, the annotations become part of the import.
+    """
+
+    command: ZoneAttributed | ZoneChunk
+    records: tuple[ZoneRecord, ...]
+    """Each record replaces an annotation, or deletes it if its data is empty."""
+    revision: int = 0
+    """The command fails with `PREREQUISITE` unless the annotations of the zone have this revision. An import
+    has no concurrent writers, so a chunk has no such precondition."""
+
+
 _StagingCommand = ZoneStage | ZoneChunk | ZoneAbandon | ZoneCollect
 ZoneCommand = (
     AttributableCommand
@@ -354,6 +372,7 @@ ZoneCommand = (
     | ZoneUnsign
     | ZoneSecondaryStatus
     | ZoneAttributed
+    | ZoneAnnotate
     | ZoneTrimHistory
 )
 
@@ -435,6 +454,9 @@ def validate_zone_command(command: ZoneCommand) -> None:
             )
         case ZoneAttributed():
             _check_attributed(command)
+        case ZoneAnnotate():
+            validate_zone_command(command.command)
+            _check_annotations(command)
         case ZoneRestore(apex=apex, number=number):
             _check_history_numbers(apex, number)
         case ZoneTrimHistory(apex=apex):
@@ -463,6 +485,28 @@ def _check_attributed(wrapper: ZoneAttributed) -> None:
         size += sum(map(_record_bytes, (*command.removed, *command.added)))
     if size > format.ZONE_STEP_BYTES:
         raise CommandTooLarge(f"this change has more than {format.ZONE_STEP_BYTES} bytes of records")
+
+
+def _check_annotations(annotate: ZoneAnnotate) -> None:
+    records = annotate.records
+    command = annotate.command.command if isinstance(annotate.command, ZoneAttributed) else annotate.command
+    if isinstance(command, ZoneSignedDiff) and command.child is not None:
+        command = command.child
+    if records and not isinstance(command, ZoneChunk | ZoneCreate | ZoneEdit | ZoneSignedDiff):
+        raise CommandError("annotations can only accompany a chunk, an edit or the creation of a zone")
+    for _, rrtype, ttl, rdata in records:
+        if not ANNOTATION < rrtype <= ANNOTATION | ALIAS or ttl:
+            raise CommandError("an annotation has an invalid type or TTL")
+        if len(rdata) > format.ANNOTATION_BYTES:
+            raise CommandError(
+                f"an RRset can have at most {format.ANNOTATION_BYTES} bytes of comments and disabled records"
+            )
+    max_bytes = format.ANNOTATION_COMMAND_BYTES
+    if len(records) > format.ZONE_UPDATE_CHANGES or sum(map(_record_bytes, records)) > max_bytes:
+        raise CommandTooLarge(
+            f"a change can have comments or disabled records for at most {format.ZONE_UPDATE_CHANGES} "
+            f"RRsets, totalling at most {max_bytes} bytes"
+        )
 
 
 def _check_history_numbers(apex: bytes, *numbers: int) -> None:

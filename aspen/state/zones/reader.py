@@ -22,10 +22,12 @@ from typing import Any, Final, NamedTuple
 
 from aspen.dns.dnssec.denial import hash_name
 from aspen.dns.wire.name import label_offsets, name_to_text, relative_to
+from aspen.dns.zones.annotation import merge_nodes
 from aspen.dns.zones.zone import NO_DATA, NO_NAME, EncodedRRset, Node, NotifyingZone, ZoneSettings
 from aspen.errors import ZoneError
 from aspen.state.settings import LmdbSettings
 from aspen.state.store.environment import TableStore, Txn
+from aspen.state.zones.annotation_table import annotations_id, as_annotations
 from aspen.state.zones.content import (
     Content,
     content_prefix,
@@ -124,6 +126,35 @@ class LmdbZone:
         if content_id:
             for name, node in walk_content(self._txn, self._rrsets, content_id, after):
                 yield name + self.apex, node
+
+    # --- annotations --------------------------------------------------------------------------
+
+    @property
+    def annotation_revision(self) -> int:
+        """A number that changes whenever the zone's annotations do. It is 0 if the zone has none."""
+        return ZoneTables(self._store, self._txn).annotation_counters(self._info.content_id).revision
+
+    def annotated_node(self, owner: bytes) -> Node:
+        """Return a name's records together with their annotations (see `aspen.dns.zones.annotation`)."""
+        relative = relative_to(owner, self.apex)
+        if relative is None:
+            return {}
+        node = self.node(owner) or {}
+        key = content_prefix(annotations_id(self._info.content_id)) + name_key(relative)
+        value = self._txn.get(key, None, self._rrsets)
+        return node if value is None else {**node, **as_annotations(decode_node(value))}
+
+    def walk_annotations(self, after: bytes | None = None) -> Iterator[tuple[bytes, Node]]:
+        """Like `walk`, but yield the annotations instead of the records."""
+        relative = None if after is None else after[: len(after) - len(self.apex)]
+        for owner, node in self._walk(annotations_id(self._info.content_id), relative):
+            yield owner, as_annotations(node)
+
+    def walk_annotated(self, after: bytes | None = None) -> Iterator[tuple[bytes, Node]]:
+        """Like `walk`, but include the annotations, and the names that have nothing else."""
+        if not self.annotation_revision:
+            return self.walk(after)
+        return merge_nodes(self.walk(after), self.walk_annotations(after))
 
     # --- signatures ---------------------------------------------------------------------------
 

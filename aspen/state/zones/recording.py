@@ -1,7 +1,8 @@
 """Applies the commands that write the zone history: `ZoneAttributed`, `ZoneRestore` and `ZoneTrimHistory`.
 
 `ZoneAttributed` applies the wrapped command unchanged, then inspects its effect on the zone to build the
-history entry (see `aspen.state.zones.history`).
+history entry (see `aspen.state.zones.history`). `ZoneAnnotate` is applied here too, because its changes
+become part of the same entry.
 
 No retention limit is enforced here. The leader decides what to expire (`aspen.zones.edit.history_expiry`), so
 that a later version can use different limits.
@@ -14,20 +15,25 @@ from typing import Final
 from aspen.dns.dnssec.records import KEY_TYPES, ZonePart, zone_part
 from aspen.dns.wire.message import SOA
 from aspen.dns.zones.rules import ZoneRecord
-from aspen.dns.zones.zone import SOA_NUMBERS_BYTES
+from aspen.dns.zones.zone import SOA_NUMBERS_BYTES, Node
+from aspen.limits.format import ANNOTATION_COMMAND_BYTES, ANNOTATION_ZONE_BYTES
 from aspen.state.apply import ApplyContext
 from aspen.state.settings import apply_setting
 from aspen.state.zones import apply, secondary, signed, update
+from aspen.state.zones.annotation_table import AnnotationUpdate, annotations_id, as_annotations
 from aspen.state.zones.apply import (
     IMPORT_LOST,
     SIGNING_KEY_SETTING,
+    Refused,
     check_can_create,
+    require_primary_zone,
     require_zone,
     wrap_handlers,
 )
 from aspen.state.zones.commands import (
     AttributableCommand,
     ZoneActivate,
+    ZoneAnnotate,
     ZoneAttributed,
     ZoneEdit,
     ZoneRefresh,
@@ -37,12 +43,20 @@ from aspen.state.zones.commands import (
     ZoneStatus,
     ZoneTrimHistory,
 )
+from aspen.state.zones.content import walk_content
 from aspen.state.zones.history import Entry, HistoryTable, Kind, RetainedCopy
 from aspen.state.zones.serving import advance_serial, diff_nodes, serve_changes, serve_contents
 from aspen.state.zones.tables import ZoneDifference, ZoneInfo, ZoneTables
 
 _Records = tuple[ZoneRecord, ...]
 _SERIAL_BYTES: Final = 4
+_ANNOTATIONS_CHANGED: Final = ZoneResult(
+    ZoneStatus.PREREQUISITE, rule="revision", reason="comments or disabled records were changed concurrently"
+)
+_TOO_MANY_ANNOTATIONS: Final = ZoneResult(
+    ZoneStatus.LIMIT,
+    reason=f"a zone can have at most {ANNOTATION_ZONE_BYTES} bytes of comments and disabled records",
+)
 
 
 def serial_mismatch(expected: int, serial: int) -> ZoneResult:
@@ -51,10 +65,34 @@ def serial_mismatch(expected: int, serial: int) -> ZoneResult:
     return ZoneResult(ZoneStatus.PREREQUISITE, serial, rule="serial", reason=reason)
 
 
+def apply_zone_annotate(context: ApplyContext, tables: ZoneTables, annotate: ZoneAnnotate) -> ZoneResult:
+    command = annotate.command
+    if isinstance(command, ZoneAttributed):
+        return apply_attributed_command(context, tables, command, annotate)
+    stage = tables.stage(command.stage_id)
+    content_id = tables.peek_next_id() if stage is None else stage.content_id
+    update = _prepare_annotations(tables, content_id, command.apex, annotate)
+    result = apply.apply_zone_stage(context, tables, command)
+    is_duplicate = stage is not None and command.sequence < stage.next_sequence
+    if result.status is ZoneStatus.DONE and not is_duplicate:
+        update.write(context.index)
+    return result
+
+
+def _prepare_annotations(
+    tables: ZoneTables, content_id: int, apex: bytes, annotate: ZoneAnnotate
+) -> AnnotationUpdate:
+    """Check the changes without writing them. Raises `Refused` or `ZoneRuleError`."""
+    update = AnnotationUpdate(tables, content_id, apex, annotate.records)
+    if update.size > ANNOTATION_ZONE_BYTES:
+        raise Refused(_TOO_MANY_ANNOTATIONS)
+    return update
+
+
 def apply_attributed_command(
-    context: ApplyContext, tables: ZoneTables, wrapper: ZoneAttributed
+    context: ApplyContext, tables: ZoneTables, wrapper: ZoneAttributed, annotate: ZoneAnnotate | None = None
 ) -> ZoneResult:
-    """Apply the wrapped command and its alias changes, and append a history entry if anything changed."""
+    """Apply the wrapped command with its aliases and annotations. Record any change in the history."""
     # Creating or deleting a child of a signed zone also changes the parent, so the child's command arrives
     # inside a diff for the parent. Only the child gets a history entry, because the parent's change is
     # automatic.
@@ -76,7 +114,15 @@ def apply_attributed_command(
     keys_setting = SIGNING_KEY_SETTING.format(old_zone_id).encode()
     signing_keys = context.txn.get(keys_setting, db=settings)
     secondary_state = tables.get_secondary_state(old.zone_id) if old is not None and old.primaries else None
-    result = HANDLERS[type(wrapper.command)](context, wrapper.command)
+    if annotate is not None:
+        old_content_id = 0 if old is None else require_primary_zone(tables, apex).content_id
+        if tables.annotation_counters(old_content_id).revision != annotate.revision:
+            return _ANNOTATIONS_CHANGED
+        _prepare_annotations(tables, old_content_id, apex, annotate)
+    if annotate is not None and old is not None and command == ZoneEdit(apex, ()) and not wrapper.aliases:
+        result = ZoneResult(ZoneStatus.DONE, before.serial)
+    else:
+        result = HANDLERS[type(wrapper.command)](context, wrapper.command)
     if result.status is not ZoneStatus.DONE:
         return result
 
@@ -85,6 +131,10 @@ def apply_attributed_command(
     only_aliases_changed = bool(aliases) and isinstance(command, ZoneEdit) and result.serial == before.serial
     if only_aliases_changed and new is not None:
         result = ZoneResult(ZoneStatus.DONE, _bump_serial(context, tables, apex, new))
+    old_annotations: _Records = ()
+    new_annotations: _Records = ()
+    if annotate is not None and new is not None:
+        old_annotations, new_annotations = _write_annotations(context, tables, new, apex, annotate)
     kind = Kind.CHANGED
     retained_copy = None
     # For a child zone's command, the context holds the parent's diff, which doesn't belong in this entry.
@@ -111,6 +161,11 @@ def apply_attributed_command(
             context.txn.put(keys_setting, signing_keys, db=settings)
     elif new.content_id != old.content_id:
         kind = Kind.IMPORTED
+        annotation_diff = None if difference is None else _diff_annotations(context, tables, apex, old, new)
+        if annotation_diff is None:
+            difference = None
+        else:
+            old_annotations, new_annotations = annotation_diff
         # If there is no diff, retain a copy of the old records instead. Skip this for a secondary zone, whose
         # records are managed on its primary.
         if difference is None and not isinstance(command, ZoneRefresh):
@@ -118,13 +173,17 @@ def apply_attributed_command(
             retained_copy = RetainedCopy(
                 context.time_ms, unsigned, before.serial, before.records, deleted=False
             )
-    elif difference is None:
-        return result  # No records changed, so there is nothing to record.
+    elif difference is None:  # No records changed.
+        if not (old_annotations or new_annotations):
+            return result
+        difference = ZoneDifference(before.serial, before.serial, removed=(), added=())
 
     removed: _Records = ()
     added: _Records = ()
     if difference is not None:
         removed, added = _entry_records(apex, difference, is_signed_diff=isinstance(command, ZoneSignedDiff))
+        removed += old_annotations
+        added += new_annotations
         if not (removed or added or aliases):
             return result
     history = HistoryTable(context.store, context.txn)
@@ -148,6 +207,30 @@ def apply_attributed_command(
         for content_id in retained_copy.info.content_ids:
             tables.delete_garbage(content_id)  # Cancel the pending deletion of the retained records.
     return result
+
+
+def _write_annotations(
+    context: ApplyContext, tables: ZoneTables, info: ZoneInfo, apex: bytes, annotate: ZoneAnnotate
+) -> tuple[_Records, _Records]:
+    """Write changes that have been checked, and return the annotations that they removed and added."""
+    update = AnnotationUpdate(tables, info.content_id, apex, annotate.records)
+    update.write(context.index)
+    return tuple(update.removed), tuple(update.added)
+
+
+def _diff_annotations(
+    context: ApplyContext, tables: ZoneTables, apex: bytes, old: ZoneInfo, new: ZoneInfo
+) -> tuple[_Records, _Records] | None:
+    """Return the annotations that an import removed and added, or None if there are too many to compare."""
+
+    def load(info: ZoneInfo) -> dict[bytes, Node]:
+        stored = walk_content(context.txn, tables.rrsets, annotations_id(info.content_id))
+        return {relative: as_annotations(node) for relative, node in stored}
+
+    size = max(tables.annotation_counters(info.content_id).size for info in (old, new))
+    if size > ANNOTATION_COMMAND_BYTES:
+        return None
+    return diff_nodes(apex, load(old), load(new))
 
 
 def _change_aliases(context: ApplyContext, wrapper: ZoneAttributed) -> tuple[tuple[str, bytes, bytes], ...]:
@@ -245,6 +328,7 @@ def apply_trim_history(context: ApplyContext, tables: ZoneTables, command: ZoneT
 _HISTORY_HANDLERS: Final = wrap_handlers(
     {
         ZoneAttributed: apply_attributed_command,
+        ZoneAnnotate: apply_zone_annotate,
         ZoneRestore: apply_zone_restore,
         ZoneTrimHistory: apply_trim_history,
     }

@@ -3,6 +3,7 @@
     zones         "z" ‖ apex as a key      → ZoneInfo: the metadata that rarely changes
                   "n" ‖ zone id u64        → ZoneCounters: the counters that change with every edit
                   "f" ‖ zone id u64        → SecondaryState: the refresh status of a secondary zone
+                  "a" ‖ content id u64     → AnnotationCounters: only for a content that has annotations
                   "s" ‖ stage id           → StageInfo: an import in progress
                   "g" ‖ content id u64     → (empty): an unused content that awaits deletion
                   "v" ‖ version u64        → apex: the zone that changed at this recent `zones_version`
@@ -43,6 +44,7 @@ from aspen.state.zones.content import Content, key_to_name, name_key
 _U64: Final = struct.Struct(">Q")
 _CHANGE_KEY: Final = struct.Struct(">QQ")
 _COUNTERS_FORMAT: Final = struct.Struct(">IQQQQQ")
+_ANNOTATION_COUNTERS_FORMAT: Final = struct.Struct(">QQ")
 ZONES_VERSION: Final = b"zones_version"
 SERIALS_VERSION: Final = b"zones_serials"
 SECONDARY_STATE_VERSION: Final = b"zones_follows"
@@ -51,6 +53,7 @@ _ZONE_COUNT: Final = b"zones_count"
 ZONE_KEY_PREFIX: Final = b"z"
 _COUNTERS: Final = b"n"
 _SECONDARY_STATE: Final = b"f"
+_ANNOTATION_COUNTERS: Final = b"a"
 _STAGE: Final = b"s"
 _GARBAGE: Final = b"g"
 _VERSION_LOG: Final = b"v"
@@ -108,6 +111,15 @@ class ZoneCounters(NamedTuple):
 _ZERO_COUNTERS: Final = ZoneCounters(
     serial=0, records=0, changed_at_ms=0, first_change=0, next_change=0, change_bytes=0
 )
+
+
+class AnnotationCounters(NamedTuple):
+    """A summary of a content's annotations. Both fields are 0 if it has none."""
+
+    revision: int = 0
+    """A number that changes whenever the annotations do, because the serial doesn't."""
+    size: int = 0
+    """The total size of the annotations and their owner names, in bytes."""
 
 
 class SecondaryState(msgspec.Struct, frozen=True, array_like=True):
@@ -264,6 +276,19 @@ class ZoneTables:
         """Return a zone's serial. This is three times as fast as decoding all of its counters."""
         value = self._txn.get(_COUNTERS + _U64.pack(zone_id), None, self.zones)
         return 0 if value is None else int.from_bytes(value[:_SERIAL_BYTES], "big")
+
+    def annotation_counters(self, content_id: int) -> AnnotationCounters:
+        value = self._txn.get(_ANNOTATION_COUNTERS + _U64.pack(content_id), db=self.zones)
+        if value is None:
+            return AnnotationCounters()
+        return AnnotationCounters(*_ANNOTATION_COUNTERS_FORMAT.unpack(value))
+
+    def put_annotation_counters(self, content_id: int, counters: AnnotationCounters) -> None:
+        key = _ANNOTATION_COUNTERS + _U64.pack(content_id)
+        if counters.size:
+            self._txn.put(key, _ANNOTATION_COUNTERS_FORMAT.pack(*counters), db=self.zones)
+        else:
+            self._txn.delete(key, db=self.zones)
 
     def encoded_secondary_state(self, zone_id: int) -> bytes | None:
         """Return the encoded `SecondaryState` of a secondary zone, or None for a primary zone."""

@@ -7,9 +7,9 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterable, Callable, Iterable, Sequence
+from collections.abc import AsyncIterable, Awaitable, Callable, Iterable, Sequence
 from itertools import chain
-from typing import Any, Final
+from typing import Any, Final, TypeVar
 
 import msgspec
 import structlog
@@ -18,13 +18,17 @@ from aspen import limits
 from aspen.base.tasks import Pace
 from aspen.dns.wire.message import ALIAS, CNAME, NS
 from aspen.dns.wire.name import name_from_text, name_to_text
+from aspen.dns.wire.rrset import RRset
 from aspen.dns.zones.acl import stored_acl
+from aspen.dns.zones.annotation import is_annotation
 from aspen.dns.zones.import_checks import ImportRemark, ImportValidator
 from aspen.dns.zones.record_input import (
+    Edit,
     NewZone,
     RecordChange,
     apex_from_text,
     apply_setting_changes,
+    new_zone_annotations,
     new_zone_records,
     read_alias,
     read_changes,
@@ -40,6 +44,7 @@ from aspen.state.settings import LmdbSettings
 from aspen.state.zones.commands import (
     UNSPECIFIED_TTL,
     Author,
+    ChangeChannel,
     ChangeKind,
     RecordUpdate,
     ZoneActivate,
@@ -50,25 +55,34 @@ from aspen.state.zones.commands import (
     ZoneEdit,
     ZoneRestore,
     ZoneResult,
+    ZoneStatus,
     ZoneUpdate,
 )
+from aspen.state.zones.content import Content
 from aspen.state.zones.history import Entry, ZoneHistory
+from aspen.state.zones.reader import LmdbZone
 from aspen.state.zones.update import compute_update
 from aspen.zones.edit.alias_edit import AliasEdit, deletes_alias
+from aspen.zones.edit.annotation_edit import AnnotationEdit
 from aspen.zones.edit.delegation import local_parent
 from aspen.zones.edit.full_signing import with_zonemd_removed
 from aspen.zones.edit.importing import ImportResult, ZoneImport
 from aspen.zones.edit.proposing import (
+    AnnotationChanges,
     ChangeMetadata,
     UnsignedChanges,
     check_editable,
     check_result,
+    propose_zone,
+    retry_on_conflict,
     wait_for_level,
+    wait_until_all_can_annotate,
 )
 from aspen.zones.edit.staging import Stage
 
 log = structlog.get_logger("aspen.dns.updates")
 
+_T = TypeVar("_T")
 _FIRST_SERIAL: Final = 1
 PermissionCheck = Callable[[bytes, Iterable[tuple[bytes, str]]], None]
 """A permission check such as `Caller.require_record_access`. It receives a zone's apex and (name, type)
@@ -106,25 +120,33 @@ class ZoneAuthor:
         records = new_zone_records(new, apex, _FIRST_SERIAL)
         settings = validate_zone_settings(new.settings)
         command = ZoneCreate(apex, settings, tuple(records))
-        return await self._propose_settings(command, [record_text(record) for record in records])
+        record_texts = [record_text(record) for record in records]
+        edits = new_zone_annotations(new, apex)
+        if not edits:
+            return await self._propose_settings(command, self._metadata, record_texts)
+        _, annotations = AnnotationEdit(zone=None, aliases={}).apply(edits)
+        metadata = self._metadata._replace(annotations=annotations)
+        return await self._at_annotation_level(
+            lambda: self._propose_settings(command, metadata, record_texts)
+        )
 
     async def configure(self, apex: bytes, changes: dict[str, Any]) -> ZoneSettings:
         await self._proposer.barrier(Consistency.CONSISTENT)
         settings = apply_setting_changes(self._zones.existing(apex).settings, changes)
-        await self._propose_settings(ZoneConfigure(apex, settings))
+        await self._propose_settings(ZoneConfigure(apex, settings), self._metadata)
         return settings
 
     async def _propose_settings(
-        self, command: ZoneCreate | ZoneConfigure, record_texts: Sequence[str] = ()
+        self, command: ZoneCreate | ZoneConfigure, metadata: ChangeMetadata, record_texts: Sequence[str] = ()
     ) -> ZoneResult:
         try:
-            result = await self._propose(command, self._metadata, record_texts)
+            result = await self._propose(command, metadata, record_texts)
         except LevelTooLow:
             level, feature = settings_level(command.settings)
             if level != required_level(command) or not feature:
                 raise
             await wait_for_level(LmdbSettings(self._zones.store), level, f"supports {feature}")
-            result = await self._propose(command, self._metadata, record_texts)
+            result = await self._propose(command, metadata, record_texts)
         if stored_acl(command.settings.update_acl).is_open:
             log.warning("zone_accepts_unsigned_updates", zone=name_to_text(command.apex))
         return result
@@ -168,14 +190,62 @@ class ZoneAuthor:
         """
         if not self._zones.has(apex):  # The zone may be so new that this replica doesn't have it yet.
             await self._proposer.barrier(Consistency.CONSISTENT)
-        default_ttl_s = self._zones.existing(apex).settings.default_ttl_s
-        if large:
-            updates, record_texts = await asyncio.to_thread(
-                _parse_changes, changes, apex, default_ttl_s, limits.ZONE_DIFF_COMMAND_RECORDS
-            )
-        else:
-            updates, record_texts = _parse_changes(changes, apex, default_ttl_s, limits.ZONE_BATCH_RECORDS)
+        with self._zones.existing(apex) as zone:
+            default_ttl_s = zone.settings.default_ttl_s
+            has_annotations = zone.annotation_revision != 0
+        max_records = limits.ZONE_DIFF_COMMAND_RECORDS if large else limits.ZONE_BATCH_RECORDS
+        edits = await _compute(large, read_changes, changes, apex, default_ttl_s, max_records)
+        if any(edit.needs_annotation for edit in edits):
+            return await self._at_annotation_level(lambda: self._change_annotated(apex, edits, serial, large))
+        may_change_annotations = has_annotations or any(edit.as_sent or edit.comments == () for edit in edits)
+        if may_change_annotations and self._maintains_annotations:
+            try:
+                return await self._change_annotated(apex, edits, serial, large)
+            except LevelTooLow:  # The records can be stored without the text in which they were sent.
+                if has_annotations:
+                    raise
+        updates, record_texts = await _compute(large, _to_updates, edits)
         return await self.edit(apex, updates, record_texts, serial=serial, large=large)
+
+    @property
+    def _maintains_annotations(self) -> bool:
+        """False for automatic changes and for routers, whose deletions leave comments in place."""
+        author = self._metadata.author
+        return author is not None and author.way is not ChangeChannel.DYNDNS
+
+    async def _at_annotation_level(self, change: Callable[[], Awaitable[ZoneResult]]) -> ZoneResult:
+        """Make a change that stores annotations. A new cluster may take a moment to allow that."""
+        try:
+            return await change()
+        except LevelTooLow:
+            await wait_until_all_can_annotate(LmdbSettings(self._zones.store))
+            return await change()
+
+    async def _change_annotated(
+        self, apex: bytes, edits: Sequence[Edit], serial: int | None, large: bool
+    ) -> ZoneResult:
+        """Apply edits together with their effect on annotations, which is computed from this replica."""
+
+        async def attempt() -> ZoneResult:
+            with self._zones.existing(apex) as zone:
+                check_editable(zone)
+                annotation_edit = AnnotationEdit(zone, AliasEdit(self._zones, apex).before)
+                served_edits, annotations = await _compute(large, annotation_edit.apply, edits)
+                current_serial = zone.serial
+            updates, record_texts = await _compute(large, _to_updates, served_edits)
+            if not updates and annotations is None:
+                return ZoneResult(ZoneStatus.DONE, current_serial)
+            condition = serial
+            if serial is None and any(edit.switch for edit in edits):
+                condition = current_serial  # Disabling and enabling copy records that may change meanwhile.
+            return await self.edit(
+                apex, updates, record_texts, serial=condition, large=large, annotations=annotations
+            )
+
+        if serial is not None:  # The caller has just read the zone, and handles conflicts itself.
+            return await attempt()
+        await self._proposer.barrier(Consistency.CONSISTENT)
+        return await retry_on_conflict(attempt)
 
     async def edit(
         self,
@@ -185,15 +255,18 @@ class ZoneAuthor:
         *,
         serial: int | None = None,
         large: bool = False,
+        annotations: AnnotationChanges | None = None,
     ) -> ZoneResult:
-        """Apply parsed updates atomically. They may include updates of type `ALIAS`.
+        """Apply parsed updates and `annotations` atomically. The updates may include updates of type `ALIAS`.
 
         `record_texts` contains the user's text of each update, for error messages. If `large` is set and the
         updates don't fit in one command, the whole zone is rewritten.
         """
         updates = tuple(updates)
         must_be_atomic = large and len(updates) > limits.ZONE_UPDATE_CHANGES
-        metadata = self._metadata._replace(serial=serial, must_be_atomic=must_be_atomic)
+        metadata = self._metadata._replace(
+            serial=serial, must_be_atomic=must_be_atomic, annotations=annotations
+        )
         if any(update.rrtype == ALIAS or deletes_alias(update) for update in updates):
             # ALIAS records are stored as cluster settings, so they travel in the command's metadata instead
             # of its updates.
@@ -216,7 +289,10 @@ class ZoneAuthor:
             updates = (*cleanup, *(updates[index] for index in non_alias_indexes))
         command = ZoneEdit(apex, updates)
         try:
-            result = check_result(await self._changes.submit(command, metadata), record_texts)
+            if updates or metadata.aliases or annotations is None:
+                result = check_result(await self._changes.submit(command, metadata), record_texts)
+            else:  # Nothing that is served changes, so there is nothing to sign.
+                result = check_result(await propose_zone(self._proposer, command, metadata))
         except CommandTooLarge as error:
             if not large:
                 raise ZoneError.Limit(str(error)) from None
@@ -224,10 +300,12 @@ class ZoneAuthor:
         except LevelTooLow:  # Some members are too old to apply `ZoneEdit`.
             with self._zones.reading(apex) as zone:
                 fallback = None if zone is None else to_strict_update(command, zone)
-            if fallback is None:
+            if fallback is None or annotations is not None:
                 raise
             result = await self._propose(fallback, metadata, record_texts)
-        return msgspec.structs.replace(result, changed=result.changed + len(metadata.aliases))
+        annotation_count = 0 if annotations is None else len(annotations.records)
+        changed = result.changed + len(metadata.aliases) + annotation_count
+        return msgspec.structs.replace(result, changed=changed)
 
     async def _rewrite(
         self, command: ZoneEdit, metadata: ChangeMetadata, record_texts: Sequence[str]
@@ -249,29 +327,37 @@ class ZoneAuthor:
                 update = await asyncio.to_thread(compute_update, content, numbers, ttl, edit)
                 if isinstance(update, ZoneResult):  # The edit is invalid or changes no records.
                     check_result(update, record_texts)
-                    return await self._propose(ZoneEdit(command.apex, ()), metadata)
-                changed = {owner: content.get(owner) for owner in content.changed_owners()}
-                unchanged = ((owner, node) for owner, node in zone.walk() if owner not in changed)
+                    if metadata.annotations is None:
+                        return await self._propose(ZoneEdit(command.apex, ()), metadata)
+                annotations = metadata.annotations or AnnotationChanges((), zone.annotation_revision)
+                changed = _changed_nodes(zone, content, annotations.records)
+                unchanged = ((owner, node) for owner, node in zone.walk_annotated() if owner not in changed)
                 nodes = chain(changed.items(), unchanged)
-                conditional = metadata
+                conditional = metadata._replace(annotations=_revision_check(annotations.revision))
                 if metadata.serial is None:
-                    conditional = metadata._replace(serial=numbers.serial)
+                    conditional = conditional._replace(serial=numbers.serial)
                 try:
                     result = await self._replace(command.apex, nodes, conditional)
                     return msgspec.structs.replace(result, changed=update.changed)
                 except ZoneError.PrerequisiteFailed:
-                    if metadata.serial is not None:  # The caller's own condition failed, so don't retry.
-                        raise
+                    if metadata.serial is not None or metadata.annotations is not None:
+                        raise  # The caller's own condition failed, so don't retry.
         raise Overloaded("the zone is changing too often to apply such a large change: try again")
 
     async def replace(
-        self, apex: bytes, nodes: Iterable[tuple[bytes, Node]], aliases: Iterable[RecordUpdate], serial: int
+        self, zone: LmdbZone, nodes: Iterable[tuple[bytes, Node]], aliases: Iterable[RecordUpdate]
     ) -> ZoneResult:
-        """Replace all records of the zone, like an import. `aliases` are updates of type `ALIAS`."""
+        """Replace all records and annotations of a zone, provided that it hasn't changed since it was read.
+
+        `aliases` are updates of type `ALIAS`.
+        """
+        apex = zone.apex
+        annotations = _revision_check(zone.annotation_revision)
+        metadata = self._metadata._replace(serial=zone.serial, annotations=annotations)
         edit = AliasEdit(self._zones, apex)
         for update in aliases:
             edit.apply(update)
-        return await self._replace(apex, nodes, edit.attach_to(self._metadata._replace(serial=serial)))
+        return await self._replace(apex, nodes, edit.attach_to(metadata))
 
     async def _replace(
         self, apex: bytes, nodes: Iterable[tuple[bytes, Node]], metadata: ChangeMetadata
@@ -294,6 +380,7 @@ class ZoneAuthor:
         settings: ZoneSettings | None = None,
         allow_aliases: bool = False,
         check_aliases: Callable[[Sequence[RecordChange]], None] | None = None,
+        annotate: Sequence[RecordChange] | None = None,
     ) -> ImportResult:
         """Import a zone file that arrives in `chunks`, creating the zone or replacing its records.
 
@@ -304,6 +391,9 @@ class ZoneAuthor:
         If `check_aliases` is given, it is called with the file's ALIAS records and may reject them. Passing
         it also makes the import strict: an invalid alias fails the import instead of being skipped, and the
         zone keeps none of its existing aliases.
+
+        `annotate` provides comments, disabled records and verbatim texts for the records in the file. If it
+        is given, the zone keeps none of its existing disabled records.
         """
         aliases: list[RecordChange] | None = [] if allow_aliases else None  # The parser fills this list.
         validator = ImportValidator(apex, drop_dnssec=drop_dnssec, presigned=presigned)
@@ -319,6 +409,9 @@ class ZoneAuthor:
                 metadata, remarks = self._imported_aliases(
                     apex, stage_id, aliases, exact=check_aliases is not None
                 )
+            if annotate is not None:
+                await asyncio.to_thread(zone_import.annotations.add_changes, annotate)
+            remarks += await zone_import.annotations.stage(self._zones)
             result = await zone_import.activate(self._changes, settings, replace, metadata)
         return msgspec.structs.replace(result, warnings=(*result.warnings, *remarks))
 
@@ -369,9 +462,11 @@ class ZoneAuthor:
         validator = ImportValidator(apex, drop_dnssec=drop_dnssec, presigned=presigned)
         async with await self._start_import(apex, replace, validator, settings=None) as zone_import:
             await zone_import.receive(batches)
-            return await zone_import.activate(
+            remarks = await zone_import.annotations.stage(self._zones)
+            result = await zone_import.activate(
                 self._changes, settings=None, replace=replace, metadata=self._metadata
             )
+        return msgspec.structs.replace(result, warnings=(*result.warnings, *remarks))
 
     async def _start_import(
         self, apex: bytes, replace: bool, validator: ImportValidator, settings: ZoneSettings | None
@@ -394,13 +489,33 @@ class ZoneAuthor:
             raise ZoneError.Limit(str(error)) from None
 
 
-def _parse_changes(
-    changes: Sequence[RecordChange], apex: bytes, default_ttl_s: int, max_records: int
-) -> tuple[list[RecordUpdate], list[str]]:
-    """Parse the changes into record updates. Return the updates and the user's text of each."""
+async def _compute(in_thread: bool, function: Callable[..., _T], *arguments: Any) -> _T:
+    """Call a function, in a thread if its input is large enough to stall the event loop."""
+    return await asyncio.to_thread(function, *arguments) if in_thread else function(*arguments)
+
+
+def _revision_check(revision: int) -> AnnotationChanges | None:
+    """Return the precondition for a command that replaces a zone's annotations with a copy of them."""
+    return AnnotationChanges((), revision) if revision else None
+
+
+def _changed_nodes(zone: LmdbZone, draft: Content, annotations: Sequence[ZoneRecord]) -> dict[bytes, Node]:
+    """Return the new records and annotations of the names that `draft` or `annotations` change."""
+    nodes: dict[bytes, dict[int, RRset]] = {}
+    for owner in dict.fromkeys((*draft.changed_owners(), *(record.owner for record in annotations))):
+        stored = zone.annotated_node(owner)
+        nodes[owner] = {rrtype: rrset for rrtype, rrset in stored.items() if is_annotation(rrtype)}
+        nodes[owner].update(draft.get(owner))
+    for owner, rrtype, ttl, rdata in annotations:
+        nodes[owner][rrtype] = RRset(ttl, (rdata,) if rdata else ())
+    return dict(nodes)
+
+
+def _to_updates(edits: Sequence[Edit]) -> tuple[list[RecordUpdate], list[str]]:
+    """Convert edits to record updates. Return the updates and the user's text of each."""
     updates: list[RecordUpdate] = []
     record_texts: list[str] = []
-    for edit in read_changes(changes, apex, default_ttl_s, max_records):
+    for edit in edits:
         start = len(updates)
         if edit.removes == "name":
             updates.append(RecordUpdate(ChangeKind.DELETE_NAME, edit.owner))

@@ -257,14 +257,23 @@ class ZoneChanges(UnsignedChanges):
         if isinstance(signed, ZoneResult):
             if metadata.serial is not None and metadata.serial != signed.serial:
                 return serial_mismatch(metadata.serial, signed.serial)
-            if signed.status is not ZoneStatus.DONE or not metadata.aliases:
+            if signed.status is not ZoneStatus.DONE or not (metadata.aliases or metadata.annotations):
                 return signed
+            if not metadata.aliases:
+                return await self._annotate_only(command.apex, signed.serial, metadata)
             # No record changes, but some ALIAS does. Attach the aliases to a diff that only bumps the serial.
             diff = self._change_signer.renewal(command.apex, due=(), change=None)
             result = await propose_zone(self.proposer, diff or command, metadata)
             return msgspec.structs.replace(result, changed=0)
         result = await propose_zone(self.proposer, signed.command, metadata)
         return signed.result if result.status is ZoneStatus.DONE else result
+
+    async def _annotate_only(self, apex: bytes, serial: int, metadata: ChangeMetadata) -> ZoneResult:
+        """Change only the annotations, for a command that changes no records in the zone at `serial`."""
+        result = await propose_zone(self.proposer, ZoneEdit(apex, ()), metadata._replace(serial=serial))
+        if result.rule == "serial" and metadata.serial is None:
+            return msgspec.structs.replace(result, status=ZoneStatus.CONFLICT)  # Sign the command again.
+        return result
 
     async def _sign_change(self, command: ZoneUpdate | ZoneEdit) -> SignedChange | ZoneResult | None:
         """Sign a change without proposing it. See `ChangeSigner.update` for the return values."""

@@ -21,10 +21,11 @@ from aspen.dns.zones.import_checks import ImportRemark, ImportValidator
 from aspen.dns.zones.record_input import RecordChange
 from aspen.dns.zones.rules import ZoneRecord
 from aspen.dns.zones.zone import ZoneSettings
-from aspen.dns.zones.zone_file import ZoneFileReader, ZoneFileRecord
+from aspen.dns.zones.zone_file import ZoneFileAnnotation, ZoneFileReader, ZoneFileRecord
 from aspen.errors import MasterFileError, ZoneRuleError
 from aspen.state.ports import Proposer
 from aspen.state.zones.commands import StagedZone, ZoneActivate, ZonePresigned, ZoneResult
+from aspen.zones.edit.annotation_import import ImportedAnnotations
 from aspen.zones.edit.proposing import ChangeMetadata, UnsignedChanges, check_result
 from aspen.zones.edit.staging import Stage
 
@@ -49,8 +50,12 @@ class ZoneImport(AbstractAsyncContextManager["ZoneImport"]):
         self._apex = apex
         self._validator = validator
         self._reader = ZoneFileReader(apex, default_ttl_s, validator.add_parse_error)
+        self._parsed_annotations: list[ZoneFileAnnotation] = []
+        self._reader.annotations = self._parsed_annotations
         self._pace = Pace()
         self._stages = {part: Stage(proposer, apex, self._pace, validator=validator) for part in ZonePart}
+        self.annotations = ImportedAnnotations(apex, validator, self._stages[ZonePart.RECORDS])
+        """The comments and disabled records of the file. The caller stages them before activation."""
         self._nsec3param = b""
         self._expires_s = _MAX_TIMESTAMP_S  # The earliest RRSIG expiration so far.
 
@@ -147,12 +152,24 @@ class ZoneImport(AbstractAsyncContextManager["ZoneImport"]):
             return False
         return True
 
+    def _collect_annotations(self, accepted: Sequence[ZoneFileRecord]) -> None:
+        """Take the annotations of the latest batch, except the comments of records that were skipped."""
+        corrected = dict(accepted)
+        for annotation in self._parsed_annotations:
+            if annotation.kind != "served":
+                self.annotations.add(annotation)
+            elif annotation.line in corrected:
+                self.annotations.add(annotation._replace(record=corrected[annotation.line]))
+        self._parsed_annotations.clear()
+
     async def _stage_records(self, records: Iterator[ZoneFileRecord]) -> None:
         has_more = True
         while has_more:
             with self._pace:  # Parsing takes time even if it finds only comments and blank lines.
                 batch = list(map(self._validator.correct, islice(records, limits.ZONE_FILE_BATCH_RECORDS)))
                 accepted = [record for record in batch if self._validator.accepts(record)]
+                if self._parsed_annotations:
+                    self._collect_annotations(accepted)
             await self._pace.throttle()
             has_more = len(batch) == limits.ZONE_FILE_BATCH_RECORDS
             for entry in accepted:

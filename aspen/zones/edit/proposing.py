@@ -19,6 +19,7 @@ from aspen.state.zones.apply import read_only_secondary
 from aspen.state.zones.commands import (
     AttributableCommand,
     Author,
+    ZoneAnnotate,
     ZoneAttributed,
     ZoneCommand,
     ZoneResult,
@@ -41,6 +42,13 @@ class NotApplied(ZoneError.Limit):  # type: ignore[misc,valid-type]  # mypy sees
     """The state machine rejected a command that had passed the proposer's validation."""
 
 
+class AnnotationChanges(NamedTuple):
+    """Changes to a zone's annotations. The fields are those of `ZoneAnnotate`."""
+
+    records: tuple[ZoneRecord, ...]
+    revision: int
+
+
 class ChangeMetadata(NamedTuple):
     """The metadata of a user's change. It is sent by wrapping the command in a `ZoneAttributed`."""
 
@@ -55,12 +63,15 @@ class ChangeMetadata(NamedTuple):
     must_be_atomic: bool = False
     """Matters only while the cluster's feature level is too low for `ZoneAttributed`. If True, the change is
     then rejected. If False, the bare command is proposed first, and the alias changes follow separately."""
+    annotations: AnnotationChanges | None = None
+    """Changes to comments and disabled records, which are committed together with the command."""
 
     def wrap(self, command: ZoneCommand) -> ZoneCommand:
         """Wrap the command in a `ZoneAttributed`, or return it unchanged if it needs no history entry."""
         if self.author is None or not isinstance(command, AttributableCommand):
             return command
-        return ZoneAttributed(command, self.author, self.serial, self.aliases, self.displaced)
+        attributed = ZoneAttributed(command, self.author, self.serial, self.aliases, self.displaced)
+        return attributed if self.annotations is None else ZoneAnnotate(attributed, *self.annotations)
 
 
 AUTOMATIC: Final = ChangeMetadata()
@@ -94,7 +105,7 @@ async def propose_zone(
         try:
             return await _propose(proposer, wrapped)
         except LevelTooLow:  # Some members don't know `ZoneAttributed`, so try the bare command.
-            if metadata.must_be_atomic or metadata.serial is not None:
+            if metadata.must_be_atomic or metadata.serial is not None or metadata.annotations is not None:
                 raise
     result = await _propose(proposer, command)
     if result.status is ZoneStatus.DONE:
@@ -148,6 +159,10 @@ async def retry_on_conflict(attempt: Callable[[], Awaitable[ZoneResult]]) -> Zon
 
 async def wait_until_all_can_sign(settings: LmdbSettings) -> None:
     await wait_for_level(settings, LEVELS[ZoneSign], "can sign")
+
+
+async def wait_until_all_can_annotate(settings: LmdbSettings) -> None:
+    await wait_for_level(settings, LEVELS[ZoneAnnotate], "supports comments and disabled records")
 
 
 async def wait_for_level(settings: LmdbSettings, level: int, feature: str) -> None:

@@ -16,6 +16,7 @@ import msgspec
 
 from aspen import limits
 from aspen.base.tasks import Pace
+from aspen.dns.zones.annotation import is_annotation
 from aspen.dns.zones.import_checks import ImportValidator
 from aspen.dns.zones.rules import ZoneRecord
 from aspen.dns.zones.zone import Node
@@ -26,6 +27,7 @@ from aspen.state.zones.commands import (
     STAGE_ID_BYTES,
     StagedContent,
     ZoneAbandon,
+    ZoneAnnotate,
     ZoneChunk,
     ZoneResult,
     ZoneStage,
@@ -56,6 +58,8 @@ class Stage(AbstractAsyncContextManager["Stage"]):
         self.is_used = self.staged.chunks > 0
         self._records: list[ZoneFileRecord] = []
         self._bytes = 0
+        self._annotations: list[ZoneRecord] = []
+        self._annotation_bytes = 0
         self._sent_s = time.monotonic()
 
     async def add(self, record: ZoneFileRecord) -> None:
@@ -66,9 +70,21 @@ class Stage(AbstractAsyncContextManager["Stage"]):
             await self.flush()
 
     async def add_node(self, owner: bytes, node: Node) -> None:
+        """Add the records of a name, and any annotations among them."""
         for rrtype, (ttl, rdatas) in node.items():
             for rdata in rdatas:
-                await self.add(ZoneFileRecord(line=0, record=ZoneRecord(owner, rrtype, ttl, rdata)))
+                record = ZoneRecord(owner, rrtype, ttl, rdata)
+                if is_annotation(rrtype):
+                    await self.add_annotation(record)
+                else:
+                    await self.add(ZoneFileRecord(line=0, record=record))
+
+    async def add_annotation(self, record: ZoneRecord) -> None:
+        self.is_used = True
+        self._annotations.append(record)
+        self._annotation_bytes += len(record.rdata) + len(record.owner)
+        if len(self._annotations) >= self.chunk_records or self._annotation_bytes >= limits.ZONE_STAGE_BYTES:
+            await self._flush_annotations()
 
     async def flush(self) -> None:
         """Send the buffered records. A stage needs at least one chunk, even if it is empty."""
@@ -78,6 +94,19 @@ class Stage(AbstractAsyncContextManager["Stage"]):
         self.is_used = True
         if records or not self.staged.chunks:
             await self._send(records)
+        if self._annotations:
+            await self._flush_annotations()
+
+    async def _flush_annotations(self) -> None:
+        chunk = ZoneChunk(self.staged.stage_id, self._apex, self.staged.chunks, records=())
+        command = ZoneAnnotate(chunk, tuple(self._annotations))
+        self._annotations = []
+        self._annotation_bytes = 0
+        with self._pace:
+            check_result(await self._propose_with_retries(command))
+        self.staged = StagedContent(chunk.stage_id, chunk.sequence + 1)
+        self._sent_s = time.monotonic()
+        await self._pace.throttle()
 
     async def keep_alive(self) -> None:
         """Send an empty chunk if needed to keep the stage from expiring. Call this often during long work."""
@@ -124,17 +153,19 @@ class Stage(AbstractAsyncContextManager["Stage"]):
             for index in result.other_ttls:
                 self.validator.warn_ttl_mismatch(records[index].line)
 
-    async def _propose_with_retries(self, chunk: ZoneChunk) -> ZoneResult:
+    async def _propose_with_retries(self, chunk: ZoneChunk | ZoneAnnotate) -> ZoneResult:
         for _ in range(limits.ZONE_STAGE_RETRIES):
             with suppress(ProposalError):
                 return await self._propose(chunk)
             await asyncio.sleep(limits.ZONE_STAGE_RETRY_MS / 1_000)
         return await self._propose(chunk)
 
-    async def _propose(self, chunk: ZoneChunk) -> ZoneResult:
+    async def _propose(self, chunk: ZoneChunk | ZoneAnnotate) -> ZoneResult:
         try:
             return await propose_zone(self._proposer, chunk)
         except LevelTooLow:  # Some members only know the older `ZoneStage` command.
+            if isinstance(chunk, ZoneAnnotate):
+                raise
             records, other_ttls = with_lowest_ttls(chunk.records)
             fallback = ZoneStage(chunk.stage_id, chunk.apex, chunk.sequence, records)
             return msgspec.structs.replace(

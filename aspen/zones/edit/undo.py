@@ -19,6 +19,7 @@ from aspen.dns.text.presentation import type_name
 from aspen.dns.wire.message import AAAA, ALIAS, CNAME, DS, NS, SOA, A
 from aspen.dns.wire.name import name_to_text
 from aspen.dns.wire.rrset import RRset
+from aspen.dns.zones.annotation import annotated_type, is_annotation
 from aspen.dns.zones.diff import ChangedRRset, compare
 from aspen.dns.zones.entry_checks import ZONEMD
 from aspen.dns.zones.rules import ZoneRecord
@@ -30,7 +31,7 @@ from aspen.state.zones.reader import LmdbZone, LmdbZones
 from aspen.zones.edit.alias_edit import AliasEdit
 from aspen.zones.edit.author import ZoneAuthor
 from aspen.zones.edit.full_signing import PRESIGNED_READ_ONLY
-from aspen.zones.edit.proposing import check_editable, check_result, retry_on_conflict
+from aspen.zones.edit.proposing import AnnotationChanges, check_editable, check_result, retry_on_conflict
 
 _ADDRESS_TYPES: Final = (A, AAAA)
 _ALIAS_RELATED_TYPES: Final = (ALIAS, CNAME, *_ADDRESS_TYPES)
@@ -46,10 +47,12 @@ def find_entry(history: ZoneHistory, serial: int | None, number: int | None) -> 
     if number is not None:
         entries = (entry for entry in history.entries(number + 1) if entry.number == number)
     elif serial is not None:
-        # A serial can occur twice if the zone was deleted and restored. Prefer the change that first
-        # produced the serial in the current zone.
+        # A serial can occur twice if the zone was deleted and restored, or if only annotations were changed.
+        # Prefer the change that first produced the serial in the current zone.
         current_entries = (
-            entry for entry in _current_zone_entries(history) if entry.kind is not Kind.RESTORED
+            entry
+            for entry in _current_zone_entries(history)
+            if entry.kind is not Kind.RESTORED and not changes_only_annotations(entry)
         )
         entries = (entry for entry in chain(current_entries, entries) if entry.serial == serial)
     entry = next(iter(entries), None)
@@ -61,6 +64,12 @@ def find_entry(history: ZoneHistory, serial: int | None, number: int | None) -> 
             which = f" with serial {serial}"
         raise ZoneError.NoChange(f"the history of {name_to_text(history.apex)} has no change{which}")
     return entry
+
+
+def changes_only_annotations(entry: Entry) -> bool:
+    """Return True if the entry changed nothing that is served, and so has no serial of its own."""
+    records = chain(entry.removed, entry.added)
+    return entry.kind is Kind.CHANGED and all(is_annotation(record.rrtype) for record in records)
 
 
 def _current_zone_entries(history: ZoneHistory) -> Iterator[Entry]:
@@ -119,12 +128,13 @@ async def _try_undo(
             raise _conflict_error("the zone", newest)
         return await author.delete(apex, serial=zone.serial)
     check_editable(zone)
-    if zone.presigned is not None:
+    if zone.presigned is not None and (since or not changes_only_annotations(entry)):
         check_result(PRESIGNED_READ_ONLY)  # Always raises the `ZoneError` for this failed result.
     change = PastChange(zones, history, zone)
     await change.read(entry, since=since)
     updates: list[RecordUpdate] = []
     aliases: list[RecordUpdate] = []
+    annotations: list[ZoneRecord] = []
     record_count = 0
     async for batch in Pace().batches(change.rrsets(), limits.ZONE_SLICE):
         for rrset in filter(None, batch):
@@ -132,16 +142,22 @@ async def _try_undo(
             record_count += sum(map(len, changed_records(rrset)))
             if rrset.rrtype == ALIAS:
                 aliases += change.reverse_updates(rrset)
-            elif record_count <= limits.ZONE_UPDATE_CHANGES:
+            elif record_count > limits.ZONE_UPDATE_CHANGES:
+                continue
+            elif is_annotation(rrset.rrtype):
+                earlier = b"" if rrset.before is None else rrset.before.rdatas[0]
+                annotations.append(ZoneRecord(rrset.owner, rrset.rrtype, ttl=0, rdata=earlier))
+            else:
                 updates += change.reverse_updates(rrset)
     if record_count <= limits.ZONE_UPDATE_CHANGES:
+        reverted = AnnotationChanges(tuple(annotations), zone.annotation_revision) if annotations else None
         try:
-            return await author.edit(apex, (*updates, *aliases), serial=zone.serial)
+            return await author.edit(apex, (*updates, *aliases), serial=zone.serial, annotations=reverted)
         except (ZoneError.Limit, ZoneError.RuleBroken) as error:
             if isinstance(error, ZoneError.RuleBroken) and error.rule not in _EDIT_ONLY_RULES:
                 raise
     # The undo is too large for an edit, or breaks a rule that only applies to edits: import it instead.
-    result = await author.replace(apex, change.reverted_nodes(), aliases, zone.serial)
+    result = await author.replace(zone, change.reverted_nodes(), aliases)
     return ZoneResult(result.status, result.serial, record_count)
 
 
@@ -172,7 +188,7 @@ def _other_zone_error() -> ZoneError:
 class _Version:
     """A zone at one point in time. `nodes` overrides the stored records of some names.
 
-    Unlike the stored zone, it includes ALIAS records and DNSSEC key records.
+    Unlike the stored zone, it includes ALIAS records, DNSSEC key records and annotations.
     """
 
     def __init__(self, stored: LmdbZone, nodes: dict[bytes, Node]) -> None:
@@ -180,10 +196,10 @@ class _Version:
         self.nodes = nodes
 
     def node(self, owner: bytes) -> Node:
-        return self.nodes[owner] if owner in self.nodes else self.stored.node(owner) or {}
+        return self.nodes[owner] if owner in self.nodes else self.stored.annotated_node(owner)
 
     def walk(self) -> Iterator[tuple[bytes, Node]]:
-        stored = ((owner, node) for owner, node in self.stored.walk() if owner not in self.nodes)
+        stored = ((owner, node) for owner, node in self.stored.walk_annotated() if owner not in self.nodes)
         return merge(stored, sorted(self.nodes.items(), key=_canonical_key), key=_canonical_key)
 
     def revert(self, entry: Entry) -> None:
@@ -332,7 +348,7 @@ class PastChange:
         if rrset.rrtype in self._separate_types:
             return
         for later, before, after in self._later_imports:
-            changed = compare([(owner, before.node(owner) or {})], [(owner, after.node(owner))])
+            changed = compare([(owner, before.annotated_node(owner))], [(owner, after.node(owner))])
             if any(other.rrtype == rrset.rrtype for other in filter(None, changed)):
                 raise _conflict_error(_rrset_label(owner, rrset.rrtype), later)
 
@@ -382,4 +398,5 @@ def _check_still_present(entry: Entry, after: _Version) -> None:
 
 
 def _rrset_label(owner: bytes, rrtype: int) -> str:
-    return f"{name_to_text(owner)} {type_name(rrtype)}"
+    label = f"{name_to_text(owner)} {type_name(annotated_type(rrtype))}"
+    return f"a comment or disabled record of {label}" if is_annotation(rrtype) else label

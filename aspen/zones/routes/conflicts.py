@@ -9,6 +9,7 @@ from aspen import limits
 from aspen.base.tasks import Pace
 from aspen.dns.text.presentation import type_name
 from aspen.dns.wire.name import name_to_text
+from aspen.dns.zones.annotation import annotated_type
 from aspen.dns.zones.record_input import owner_from_text, read_type
 from aspen.errors import HttpError
 from aspen.state.zones.history import ZoneHistory
@@ -16,7 +17,7 @@ from aspen.state.zones.reader import LmdbZones
 from aspen.zones.edit.aliases import TYPE as ALIAS
 from aspen.zones.edit.aliases import Aliases
 from aspen.zones.routes.search import user_rrsets
-from aspen.zones.routes.types import Change, ExpectedRRset
+from aspen.zones.routes.types import Change, ExpectedRRset, RecordSetView
 
 
 async def check_expected(zones: LmdbZones, aliases: Aliases, apex: bytes, changes: Sequence[Change]) -> int:
@@ -36,26 +37,45 @@ async def check_expected(zones: LmdbZones, aliases: Aliases, apex: bytes, change
             owner = owner_from_text(name, apex)
             type_text = ALIAS if type_text.upper() == ALIAS else type_name(read_type(type_text))
             rrsets = user_rrsets(zone, zone_aliases, owner)
-            current = next(
-                (ExpectedRRset(rrset.data, rrset.ttl) for rrset in rrsets if rrset.type == type_text),
-                ExpectedRRset(),
-            )
-            if _comparable(current, type_text) != _comparable(expected, type_text):
-                conflicts[owner, type_text] = {"name": name_to_text(owner), "type": type_text, "now": current}
+            absent = RecordSetView(name_to_text(owner), type_text, ttl=0, data=())
+            current = next((rrset for rrset in rrsets if rrset.type == type_text), absent)
+            if not _is_expected(current, expected):
+                conflicts[owner, type_text] = {
+                    "name": current.name,
+                    "type": type_text,
+                    "now": _content(current),
+                }
     if not conflicts:
         return serial
     # Attribute each conflict to the latest history entry that changed the RRset. Entries come newest first.
     # The right-hand side of `|` takes precedence, so an older entry never overwrites the author and time.
     with ZoneHistory(zones.store, apex) as history:
         async for [entry] in Pace().batches(islice(history.entries(), limits.HISTORY_PAGE), 1):
-            changed = {(record.owner, type_name(record.rrtype)) for record in entry.removed + entry.added}
+            records = entry.removed + entry.added
+            changed = {(record.owner, type_name(annotated_type(record.rrtype))) for record in records}
             for key in conflicts.keys() & changed:
                 conflicts[key] = {"by": entry.author.who, "at_ms": entry.at_ms} | conflicts[key]
     reason = "records were changed since they were read"
     raise HttpError(409, "changed_since", reason, details={"conflicts": list(conflicts.values())})
 
 
-def _comparable(rrset: ExpectedRRset, type_text: str) -> set[tuple[object, ...]]:
+def _is_expected(current: RecordSetView, expected: ExpectedRRset) -> bool:
+    if expected.comments is not None and expected.comments != current.comments:
+        return False
+    if expected.disabled is not None and set(expected.disabled) != set(current.disabled):
+        return False
+    return _comparable(current, current.type) == _comparable(expected, current.type)
+
+
+def _content(rrset: RecordSetView) -> dict[str, object]:
+    """Return an RRset in the format of `expected`."""
+    annotation = {"comments": rrset.comments, "disabled": rrset.disabled}
+    return {"data": rrset.data, "ttl": rrset.ttl} | {
+        name: value for name, value in annotation.items() if value
+    }
+
+
+def _comparable(rrset: ExpectedRRset | RecordSetView, type_text: str) -> set[tuple[object, ...]]:
     if type_text == "SOA":  # Ignore the serial (the third field), because every change increments it.
         return {(rrset.ttl, *fields[:2], *fields[3:]) for fields in map(str.split, rrset.data)}
     return {(rrset.ttl, data) for data in rrset.data}

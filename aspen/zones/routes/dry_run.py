@@ -22,6 +22,7 @@ from aspen.dns.dnssec.records import KEY_TYPES
 from aspen.dns.wire.message import AAAA, A
 from aspen.dns.wire.name import name_to_text
 from aspen.dns.wire.rrset import RRset
+from aspen.dns.zones.annotation import is_annotation
 from aspen.dns.zones.diff import compare
 from aspen.dns.zones.record_input import apex_from_text, owner_from_text
 from aspen.dns.zones.zone import Node, canonical_order
@@ -36,12 +37,12 @@ from aspen.state.settings import LmdbSettings
 from aspen.state.store.environment import TableStore
 from aspen.state.store.overlay import Layer, Overlay
 from aspen.state.zones.aliases import Alias
-from aspen.state.zones.commands import StagedContent, ZoneAbandon, ZoneChunk, ZoneStage
+from aspen.state.zones.commands import StagedContent, ZoneAbandon, ZoneAnnotate, ZoneChunk, ZoneStage
 from aspen.state.zones.reader import LmdbZone, LmdbZones
 from aspen.zones.edit.aliases import TYPE as ALIAS
 from aspen.zones.edit.aliases import Aliases
 from aspen.zones.edit.staging import Stage
-from aspen.zones.routes.types import DryRun, RecordSetView, RRsetDifference, record_sets
+from aspen.zones.routes.types import DryRun, RecordSetView, RRsetDifference, annotation_view, record_sets
 
 
 class DryRunProposer:
@@ -59,11 +60,12 @@ class DryRunProposer:
         self._now_ms = now_ms
 
     async def propose(self, command: Command) -> Result:
-        if isinstance(command, ZoneAbandon):
-            self.stages.pop(command.stage_id, None)
-        elif isinstance(command, ZoneChunk | ZoneStage):
-            staged = StagedContent(command.stage_id, command.sequence + 1)
-            self.stages[command.stage_id] = Stage(self._real, command.apex, Pace(), staged)
+        inner = command.command if isinstance(command, ZoneAnnotate) else command
+        if isinstance(inner, ZoneAbandon):
+            self.stages.pop(inner.stage_id, None)
+        elif isinstance(inner, ZoneChunk | ZoneStage):
+            staged = StagedContent(inner.stage_id, inner.sequence + 1)
+            self.stages[inner.stage_id] = Stage(self._real, inner.apex, Pace(), staged)
         else:
             self._check(command)
             layer = self.store.layer or Layer(self.store.read())
@@ -184,8 +186,8 @@ def _user_nodes(
     zone = LmdbZones(store).get(apex)
     if zone is None:
         return
-    selected = ((name, zone.node(name) or {}) for name in sorted({apex, *names}, key=canonical_order))
-    for owner, node in selected if names else zone.walk():
+    selected = ((name, zone.annotated_node(name)) for name in sorted({apex, *names}, key=canonical_order))
+    for owner, node in selected if names else zone.walk_annotated():
         if owner == apex and names:
             keys = zone.dnssec_node(apex)
             node = {**node, **{rrtype: keys[rrtype] for rrtype in KEY_TYPES if rrtype in keys}}
@@ -199,7 +201,11 @@ def _alias_view(alias: Alias | None) -> RecordSetView | None:
 
 
 def _rrset_view(owner: bytes, rrtype: int, rrset: RRset | None) -> RecordSetView | None:
-    return None if rrset is None else next(iter(record_sets(owner, {rrtype: rrset})))
+    if rrset is None:
+        return None
+    if is_annotation(rrtype):
+        return annotation_view(owner, rrtype, rrset)
+    return next(iter(record_sets(owner, {rrtype: rrset})))
 
 
 def _add_difference(report: DryRun, before: RecordSetView | None, after: RecordSetView | None) -> None:
@@ -209,9 +215,15 @@ def _add_difference(report: DryRun, before: RecordSetView | None, after: RecordS
     report.removed += len(old - new)
     report.added += len(new - old)
     report.lost += max(0, len(old) - len(new))
-    if old == new:
+    if old == new and _annotation_items(before) == _annotation_items(after):
         return
     if len(report.rrsets) < limits.DRY_RUN_RRSETS:
         report.rrsets.append(RRsetDifference(before, after))
     else:
         report.more = True
+
+
+def _annotation_items(rrset: RecordSetView | None) -> set[object]:
+    if rrset is None:
+        return set()
+    return {*rrset.comments, *((rrset.ttl, data) for data in rrset.disabled)}

@@ -13,6 +13,8 @@ from aspen.base.aliases import DEPRECATED, fill_old_fields
 from aspen.base.tasks import Pace
 from aspen.dns.text.presentation import format_rdata, type_name
 from aspen.dns.wire.name import name_to_text
+from aspen.dns.wire.rrset import RRset
+from aspen.dns.zones.annotation import is_annotation
 from aspen.dns.zones.diff import compare
 from aspen.dns.zones.rules import ZoneRecord
 from aspen.errors import InputError, LevelTooLow, ZoneError
@@ -26,7 +28,7 @@ from aspen.state.zones.history import Entry, Kind, ZoneHistory
 from aspen.state.zones.reader import LmdbZones
 from aspen.zones.edit.author import ZoneAuthor
 from aspen.zones.edit.undo import PastChange, changed_records, find_entry, undo
-from aspen.zones.routes.types import RecordSetView, ZoneChanged
+from aspen.zones.routes.types import RecordSetView, ZoneChanged, annotation_view
 
 
 class ChangeView(msgspec.Struct, frozen=True):
@@ -41,6 +43,8 @@ class ChangeView(msgspec.Struct, frozen=True):
     """The number of records in the zone after the change, or at the time of its deletion."""
     removed: tuple[RecordSetView, ...]
     added: tuple[RecordSetView, ...]
+    """If the comments or disabled records of an RRset changed, `removed` and `added` have all of its old and
+    new ones, in a separate item with empty `data`."""
     complete: bool
     """True if `removed` and `added` list all records of the change."""
     # `way` is the deprecated name of `source`. It is still sent for older clients.
@@ -129,7 +133,7 @@ class HistoryRoutes:
         removed: list[ZoneRecord] = []
         added: list[ZoneRecord] = []
         if earlier_zone is not None and entry.kind is Kind.DELETED:
-            rrsets = compare(earlier_zone.walk(), ())
+            rrsets = compare(earlier_zone.walk_annotated(), ())
             removed += entry.removed
         elif earlier_zone is not None and history.zone is not None:
             change = PastChange(self._zones, history, history.zone)
@@ -171,6 +175,10 @@ async def _record_sets(records: Sequence[ZoneRecord]) -> tuple[RecordSetView, ..
     # Batches of one RRset let the event loop run between RRsets.
     async for [(key, group)] in Pace().batches(groups, 1):
         owner, rrtype, ttl = key
-        data = tuple(format_rdata(rrtype, record.rdata) for record in group)
-        views.append(RecordSetView(name_to_text(owner), type_name(rrtype), ttl, data))
+        rdatas = tuple(record.rdata for record in group)
+        if is_annotation(rrtype):
+            views.append(annotation_view(owner, rrtype, RRset(ttl, rdatas)))
+        else:
+            data = tuple(format_rdata(rrtype, rdata) for rdata in rdatas)
+            views.append(RecordSetView(name_to_text(owner), type_name(rrtype), ttl, data))
     return tuple(views)

@@ -21,10 +21,13 @@ from aspen import limits
 from aspen.base.tasks import Pace
 from aspen.dns.answer.zone_check import Level, ZoneFinding, check_signatures, check_zone
 from aspen.dns.dnssec.keys import Role, StoredKey
+from aspen.dns.wire.message import ALIAS
 from aspen.dns.wire.name import label_offsets, name_to_text
 from aspen.dns.zones.acl import acl_warnings
-from aspen.dns.zones.record_input import NewZone, apex_from_text, owner_from_text, read_type
+from aspen.dns.zones.annotation import ANNOTATION
+from aspen.dns.zones.record_input import NewZone, apex_from_text, count_records, owner_from_text, read_type
 from aspen.dns.zones.tsig_keys import TsigKeys
+from aspen.dns.zones.zone import Node
 from aspen.dns.zones.zone_file import write_zone_file
 from aspen.errors import HttpError, InputError, ZoneError
 from aspen.http.permissions import ALL_ZONES, zone_resource
@@ -39,7 +42,7 @@ from aspen.state.zones.reader import LmdbZone, LmdbZones, SecondaryZone, ZoneSum
 from aspen.state.zones.tables import ZoneCounters
 from aspen.zones.dnssec.admin import DnssecAdmin
 from aspen.zones.dnssec.status import SigningStatus
-from aspen.zones.edit.aliases import TYPE as ALIAS
+from aspen.zones.edit.aliases import TYPE as ALIAS_TYPE
 from aspen.zones.edit.aliases import Aliases
 from aspen.zones.edit.author import ZoneAuthor
 from aspen.zones.edit.importing import ImportResult
@@ -48,6 +51,7 @@ from aspen.zones.primary.catalog import create_catalog
 from aspen.zones.routes import types
 from aspen.zones.routes.conflicts import check_expected
 from aspen.zones.routes.history import HistoryRoutes
+from aspen.zones.routes.search import alias_view
 from aspen.zones.routes.types import (
     RecordList,
     SecondaryStatusView,
@@ -187,30 +191,37 @@ class ZoneRoutes:
     async def records(self, call: Call, apex: bytes) -> RecordList:
         query = call.query
         limit = query["limit"]
-        only_aliases = query.get("type", "").upper() == ALIAS
-        rrtype = read_type(query["type"]) if "type" in query and not only_aliases else None
+        inactive = query["inactive"]
+        rrtype = None
+        if "type" in query:
+            rrtype = ALIAS if query["type"].upper() == ALIAS_TYPE else read_type(query["type"])
         name = _parse_owner(query["name"], apex) if "name" in query else None
         after = _parse_owner(query["after"], apex) if "after" in query else None
         await call.wait_for_consistency(self._proposer)
         with self._zones.existing(apex) as zone:
             rrsets: list[types.RecordSetView] = []
             more = False
-            if after is None and rrtype is None:  # ALIAS records are all listed on the first page.
+            aliases = {alias.owner: alias for alias in self._aliases.in_zone(apex)}
+            if after is None and rrtype in (None, ALIAS):  # ALIAS records are all listed on the first page.
                 rrsets += [
-                    types.RecordSetView(name_to_text(alias.owner), ALIAS, alias.ttl, (alias.target,))
-                    for alias in self._aliases.in_zone(apex)
-                    if name in (None, alias.owner)
+                    alias_view(zone, alias) for owner, alias in aliases.items() if name in (None, owner)
                 ]
-            if only_aliases:
-                return RecordList(name_to_text(apex), zone.serial, tuple(rrsets), more=False)
+
+            def listed(owner: bytes, node: Node) -> list[types.RecordSetView]:
+                if owner in aliases:
+                    node = {kind: rrset for kind, rrset in node.items() if kind != ALIAS | ANNOTATION}
+                return [rrset for rrset in types.record_sets(owner, node, rrtype) if rrset.data or inactive]
+
             if name is not None:
-                rrsets += types.record_sets(name, zone.node(name) or {}, rrtype)
-            else:
+                rrsets += listed(name, zone.annotated_node(name))
+            elif rrtype != ALIAS or inactive:
                 name_count = 0
                 record_count = 0
                 size_bytes = 0
                 pace = Pace()
-                for owner, node in zone.walk(after):
+                for owner, node in (
+                    zone.walk_annotations(after) if rrtype == ALIAS else zone.walk_annotated(after)
+                ):
                     more = (
                         name_count == limit
                         or record_count > limits.ZONE_PAGE_RECORDS
@@ -219,12 +230,15 @@ class ZoneRoutes:
                     if more:
                         break
                     with pace:
-                        name_count += 1
-                        for _, rdatas in node.values():
-                            record_count += len(rdatas)
-                            size_bytes += sum(map(len, rdatas))
-                        rrsets += types.record_sets(owner, node, rrtype)
-                    if name_count % _NAMES_PER_YIELD == 0:
+                        found = listed(owner, node)
+                        rrsets += found
+                        # Clients continue after the last name in a page, so only listed names may fill it.
+                        if found:
+                            name_count += 1
+                            for _, rdatas in node.values():
+                                record_count += len(rdatas)
+                                size_bytes += sum(map(len, rdatas))
+                    if not found or name_count % _NAMES_PER_YIELD == 0:
                         await pace.throttle()
             return RecordList(name_to_text(apex), zone.serial, tuple(rrsets), more)
 
@@ -232,7 +246,7 @@ class ZoneRoutes:
         call.caller.require_record_access(
             apex, ((_parse_owner(change.name, apex), change.type) for change in body.changes)
         )
-        is_large = sum(max(1, len(change.data)) for change in body.changes) > limits.ZONE_BATCH_RECORDS
+        is_large = count_records(body.changes) > limits.ZONE_BATCH_RECORDS
 
         async def attempt() -> ZoneResult:
             serial = None
@@ -244,7 +258,7 @@ class ZoneRoutes:
 
         result = await retry_on_conflict(attempt)
         # A change of a single ALIAS counts as one record, regardless of its addresses.
-        is_single_alias = [(change.type or "").upper() for change in body.changes] == [ALIAS]
+        is_single_alias = [(change.type or "").upper() for change in body.changes] == [ALIAS_TYPE]
         changed = min(result.changed, 1) if is_single_alias else result.changed
         return ZoneChanged(name_to_text(apex), result.serial, changed)
 
@@ -311,8 +325,11 @@ class ZoneRoutes:
         with self._zones.existing(apex) as zone:
             call.headers["Aspen-Zone-Serial"] = str(zone.serial)
             aliases = [(alias.owner, alias.ttl, alias.target) for alias in self._aliases.in_zone(apex)]
-            lines = write_zone_file(apex, zone.walk(), aliases)
-            return await send_zone(call, apex, f"{operations.ZONE_FILE_MEDIA_TYPE}; charset=us-ascii", lines)
+            lines = write_zone_file(apex, zone.walk_annotated(), aliases)
+            charset = (
+                "utf-8" if zone.annotation_revision else "us-ascii"
+            )  # Only comments need more than ASCII.
+            return await send_zone(call, apex, f"{operations.ZONE_FILE_MEDIA_TYPE}; charset={charset}", lines)
 
     async def check(self, call: Call, apex: bytes) -> ZoneChecked:
         query = call.query
@@ -418,7 +435,7 @@ async def send_zone(call: Call, apex: bytes, media_type: str, chunks: Iterable[s
                 batch = list(islice(remaining, limits.ZONE_EXPORT_LINES))
             if not batch:
                 break
-            await response.write("".join(batch).encode("ascii"))
+            await response.write("".join(batch).encode())
             await pace.throttle()
     except Exception as error:  # The client stopped reading, or the store failed.
         # Abort the connection, so that a partial zone can't be mistaken for a complete one.

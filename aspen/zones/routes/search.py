@@ -8,25 +8,28 @@ import re
 from collections.abc import Callable, Iterable, Iterator
 from typing import NamedTuple
 
+import msgspec
+
 from aspen import limits
 from aspen.base.tasks import Pace
-from aspen.dns.wire.message import AAAA, A
+from aspen.dns.wire.message import AAAA, ALIAS, A
 from aspen.dns.wire.name import name_to_text
+from aspen.dns.wire.rrset import RRset
+from aspen.dns.zones.annotation import ANNOTATION
 from aspen.dns.zones.zone import Node
 from aspen.errors import InputError
 from aspen.http.permissions import zone_resource
 from aspen.http.server.routing import Caller
 from aspen.state.zones.aliases import Alias
 from aspen.state.zones.reader import LmdbZone, LmdbZones, ZoneSummary
-from aspen.zones.edit.aliases import TYPE as ALIAS
 from aspen.zones.edit.aliases import Aliases
-from aspen.zones.routes.types import RecordSetView, record_sets
+from aspen.zones.routes.types import RecordSetView, annotated_view, record_sets
 
 
 class SearchHit(NamedTuple):
     zone: str
     record: RecordSetView | None
-    """The matching record, or None if the zone's name matched."""
+    """An RRset with only the matching record or comment, or None if the zone's name matched."""
 
 
 class SearchResults(NamedTuple):
@@ -43,7 +46,14 @@ class ZoneSearch:
         """Serializes searches, because a search may use up to half of the node's CPU time."""
 
     async def find(
-        self, caller: Caller, pattern: str | re.Pattern[str], limit: int, *, zones: bool, records: bool
+        self,
+        caller: Caller,
+        pattern: str | re.Pattern[str],
+        limit: int,
+        *,
+        zones: bool,
+        records: bool,
+        comments: bool = False,
     ) -> SearchResults:
         """Return the first `limit` matches in the zones that the caller may read. Raises `InputError`.
 
@@ -62,6 +72,19 @@ class ZoneSearch:
             text = text.lower()
             return bool(pattern.search(text) or pattern.search(text.removesuffix(".")))
 
+        def matching_parts(rrset: RecordSetView) -> Iterator[RecordSetView]:
+            is_named = matches(rrset.name)
+            bare = RecordSetView(rrset.name, rrset.type, rrset.ttl, data=(), as_sent=rrset.as_sent)
+            for data in rrset.data if records else ():
+                if is_named or matches(data):
+                    yield msgspec.structs.replace(bare, data=(data,))
+            for data in rrset.disabled if records else ():
+                if is_named or matches(data):
+                    yield msgspec.structs.replace(bare, disabled=(data,))
+            for comment in rrset.comments if comments else ():
+                if is_named or matches(comment.content):
+                    yield msgspec.structs.replace(bare, comments=(comment,))
+
         hits: list[SearchHit] = []
         pace = Pace()
         try:
@@ -71,8 +94,8 @@ class ZoneSearch:
                     with pace:
                         if zones and matches(name):
                             hits.append(SearchHit(name, None))
-                    if records:
-                        await self._search_zone(summary.apex, matches, hits, limit, pace)
+                    if records or comments:
+                        await self._search_zone(summary.apex, matching_parts, hits, limit, pace)
                     if len(hits) >= limit:
                         break
                     await pace.throttle()
@@ -81,16 +104,17 @@ class ZoneSearch:
         return SearchResults(hits[:limit], timed_out=False)
 
     async def _search_zone(
-        self, apex: bytes, matches: Callable[[str], bool], hits: list[SearchHit], limit: int, pace: Pace
+        self,
+        apex: bytes,
+        matching_parts: Callable[[RecordSetView], Iterable[RecordSetView]],
+        hits: list[SearchHit],
+        limit: int,
+        pace: Pace,
     ) -> None:
         with self._zones.reading(apex) as zone:
             rrsets = () if zone is None else user_rrsets(zone, self._aliases.in_zone(apex))
             async for [rrset] in pace.batches(rrsets, 1):
-                matching_data = rrset.data if matches(rrset.name) else filter(matches, rrset.data)
-                hits += [
-                    SearchHit(name_to_text(apex), RecordSetView(rrset.name, rrset.type, rrset.ttl, (data,)))
-                    for data in matching_data
-                ]
+                hits += [SearchHit(name_to_text(apex), part) for part in matching_parts(rrset)]
                 if len(hits) >= limit:
                     return
 
@@ -113,16 +137,22 @@ async def readable_zones(zones: LmdbZones, caller: Caller) -> list[ZoneSummary]:
 def user_rrsets(
     zone: LmdbZone, aliases: Iterable[Alias], only_owner: bytes | None = None
 ) -> Iterator[RecordSetView]:
-    """Yield the RRsets of a zone, or only those at `only_owner`.
+    """Yield the RRsets of a zone, or only those at `only_owner`. Some may have no served records.
 
     For a name with an ALIAS, yield the ALIAS instead of the A and AAAA records that were copied for it.
     """
     by_owner = {alias.owner: alias for alias in aliases if only_owner in (None, alias.owner)}
     nodes: Iterable[tuple[bytes, Node]] = (
-        zone.walk() if only_owner is None else [(only_owner, zone.node(only_owner) or {})]
+        zone.walk_annotated() if only_owner is None else [(only_owner, zone.annotated_node(only_owner))]
     )
     for owner, node in nodes:
-        hidden = (A, AAAA) if owner in by_owner else ()
+        hidden = (A, AAAA, ALIAS | ANNOTATION) if owner in by_owner else ()
         yield from record_sets(owner, {rrtype: node[rrtype] for rrtype in node if rrtype not in hidden})
     for alias in by_owner.values():
-        yield RecordSetView(name_to_text(alias.owner), ALIAS, alias.ttl, (alias.target,))
+        yield alias_view(zone, alias)
+
+
+def alias_view(zone: LmdbZone, alias: Alias) -> RecordSetView:
+    """Return an ALIAS with its annotation."""
+    node = {**zone.annotated_node(alias.owner), ALIAS: RRset(alias.ttl, (alias.record.rdata,))}
+    return annotated_view(alias.owner, node, ALIAS)

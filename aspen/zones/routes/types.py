@@ -12,7 +12,9 @@ from aspen.dns.answer.zone_check import ZoneFinding
 from aspen.dns.dnssec.rollover import PolicyChange
 from aspen.dns.text.presentation import format_rdata, type_name
 from aspen.dns.wire.name import name_to_text
+from aspen.dns.wire.rrset import RRset
 from aspen.dns.zones.acl import AclWarning
+from aspen.dns.zones.annotation import ANNOTATION, Comment, annotated_type, read_annotation, record_id
 from aspen.dns.zones.import_checks import ImportRemark
 from aspen.dns.zones.record_input import RecordChange, apex_from_text
 from aspen.dns.zones.zone import Node, ZoneSettings
@@ -70,7 +72,7 @@ class ZoneList(msgspec.Struct, frozen=True):
     """True if there are more zones. To get them, pass the last name as `after`."""
 
 
-class RecordSetView(msgspec.Struct, frozen=True):
+class RecordSetView(msgspec.Struct, frozen=True, omit_defaults=True):
     """All records of one name and type."""
 
     name: str
@@ -78,7 +80,12 @@ class RecordSetView(msgspec.Struct, frozen=True):
     type: str
     ttl: int
     data: tuple[str, ...]
-    """The data of each record, in zone file format."""
+    """The data of each served record, in zone file format."""
+    comments: tuple[Comment, ...] = ()
+    disabled: tuple[str, ...] = ()
+    """The data of the records that are stored but not served."""
+    as_sent: dict[str, str] = {}
+    """Maps an item of `data` or `disabled` to the client's own text, if it was written with `verbatim`."""
 
 
 class RecordList(msgspec.Struct, frozen=True):
@@ -155,6 +162,10 @@ class ExpectedRRset(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
     data: tuple[str, ...] = ()
     ttl: int = 0
+    comments: tuple[Comment, ...] | None = None
+    """If omitted, the comments aren't compared."""
+    disabled: tuple[str, ...] | None = None
+    """If omitted, the disabled records aren't compared."""
 
 
 class Change(RecordChange, frozen=True):
@@ -214,12 +225,43 @@ class SettingsChange(msgspec.Struct, frozen=True):
 
 
 def record_sets(owner: bytes, node: Node, rrtype: int | None = None) -> Iterable[RecordSetView]:
-    """Yield the RRsets of one name in their API form, optionally only the one of type `rrtype`."""
-    for stored_type in sorted(node):
-        if rrtype is None or stored_type == rrtype:
+    """Yield the RRsets of one name in their API form, optionally only the one of type `rrtype`.
+
+    If the node includes annotations, this also yields the RRsets that have only comments or disabled records.
+    """
+    for stored_type in sorted(set(map(annotated_type, node))):
+        if rrtype not in (None, stored_type):
+            continue
+        if stored_type | ANNOTATION in node:
+            view = annotated_view(owner, node, stored_type)
+            if view.data or view.comments or view.disabled:
+                yield view
+        else:
             rrset = node[stored_type]
             data = tuple(format_rdata(stored_type, rdata) for rdata in rrset.rdatas)
             yield RecordSetView(name_to_text(owner), type_name(stored_type), rrset.ttl, data)
+
+
+def annotated_view(owner: bytes, node: Node, rrtype: int) -> RecordSetView:
+    """Return one RRset of a node with its annotation."""
+    annotation = read_annotation(node, rrtype)
+    served = node[rrtype].rdatas if rrtype in node else ()
+    formatted = {rdata: format_rdata(rrtype, rdata) for rdata in (*served, *annotation.disabled)}
+    texts = ((data, annotation.texts.get(record_id(rdata))) for rdata, data in formatted.items())
+    return RecordSetView(
+        name_to_text(owner),
+        type_name(rrtype),
+        annotation.ttl,
+        data=tuple(formatted[rdata] for rdata in served),
+        comments=tuple(stored.comment for stored in annotation.comments),
+        disabled=tuple(formatted[rdata] for rdata in annotation.disabled),
+        as_sent={data: text for data, text in texts if text is not None},
+    )
+
+
+def annotation_view(owner: bytes, annotation_type: int, annotation: RRset) -> RecordSetView:
+    """Return an annotation on its own, as an RRset without served records. Diffs list it in this form."""
+    return annotated_view(owner, {annotation_type: annotation}, annotated_type(annotation_type))
 
 
 def apex_from_path(raw_untrusted: str) -> bytes:

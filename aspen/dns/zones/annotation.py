@@ -1,0 +1,178 @@
+"""Annotations: data that belongs to an RRset, but never appears in DNS answers or transfers.
+
+An RRset's annotation holds its comments, its disabled records, and the text in which a client sent a record.
+An RRset can have an annotation without having any records.
+
+Code that copies, compares or reverts records treats an encoded annotation as one more record of the same
+name. Its type is the annotated type plus `ANNOTATION`, and its TTL is 0. Zone readers return such records
+only from the methods that say so, and the state machine never decodes them.
+"""
+
+from __future__ import annotations
+
+import hashlib
+from collections.abc import Iterable, Iterator
+from heapq import merge
+from itertools import groupby
+from typing import Annotated, Final
+
+import msgspec
+
+from aspen.dns.wire.message import ALIAS, CNAME
+from aspen.dns.wire.rrset import RRset
+from aspen.dns.zones.zone import Node, canonical_order, canonical_rdata
+from aspen.errors import InputError
+
+ANNOTATION: Final = ALIAS << 1
+"""The flag that turns a record type into the type of its annotation."""
+MAX_TIMESTAMP_S: Final = (1 << 63) - 1
+_RECORD_ID_BYTES: Final = 8
+_DETAILS_MARKER: Final = ";aspen {"
+"""In a zone file, this starts the JSON object with the parts of a comment that plain text can't express."""
+
+
+class Comment(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True):
+    """A comment on an RRset."""
+
+    content: str
+    account: str = ""
+    """Who wrote the comment, according to the client."""
+    modified_at: Annotated[int, msgspec.Meta(ge=0, le=MAX_TIMESTAMP_S)] = 0
+    """When the comment was written, in Unix seconds, according to the client. It is 0 if unknown."""
+
+
+class StoredComment(msgspec.Struct, frozen=True, array_like=True):
+    comment: Comment
+    record_id: bytes = b""
+    """Identifies the record on whose line the comment was imported, so that an export can put it back."""
+
+
+class Annotation(msgspec.Struct, array_like=True):
+    """The annotation of one RRset."""
+
+    comments: list[StoredComment] = []
+    disabled: list[bytes] = []
+    """The RDATA of the disabled records."""
+    ttl: int = 0
+    """The TTL of the disabled records. While the RRset has served records, their TTL applies instead."""
+    texts: dict[bytes, str] = {}
+    """The text in which a client sent a record, by `record_id`."""
+
+    @classmethod
+    def decode(cls, rrset: RRset | None) -> Annotation:
+        """Decode an annotation from its record. None gives an empty annotation."""
+        return cls() if rrset is None else _DECODER.decode(rrset.rdatas[0])
+
+    def encode(self) -> bytes:
+        """Return the data of the annotation's record, which is empty if the annotation is."""
+        if not (self.comments or self.disabled or self.texts):
+            return b""
+        ttl = self.ttl if self.disabled else 0
+        texts = dict(sorted(self.texts.items()))
+        return msgspec.msgpack.encode(Annotation(self.comments, sorted(self.disabled), ttl, texts))
+
+    def set_comments(self, comments: Iterable[Comment]) -> None:
+        """Replace the comments. One whose content is unchanged stays on its record's line."""
+        record_ids = {stored.comment.content: stored.record_id for stored in self.comments}
+        self.comments = [StoredComment(comment, record_ids.get(comment.content, b"")) for comment in comments]
+
+    def prune(self, rrtype: int, served: Iterable[bytes]) -> None:
+        """Drop the disabled records that are served, and the texts of records that no longer exist.
+
+        Dynamic updates change records without changing their annotations, so readers must call this too.
+        """
+        if not (self.disabled or self.texts):
+            return
+        served = tuple(served)
+        served_keys = {record_key(rrtype, rdata) for rdata in served}
+        disabled = {record_key(rrtype, rdata): rdata for rdata in self.disabled}
+        self.disabled = [rdata for key, rdata in disabled.items() if key not in served_keys]
+        existing = set(map(record_id, (*served, *self.disabled)))
+        self.texts = {key: text for key, text in self.texts.items() if key in existing}
+
+
+_DECODER: Final = msgspec.msgpack.Decoder(Annotation)
+
+
+def record_id(rdata: bytes) -> bytes:
+    """Return a short hash by which an annotation refers to a record of its RRset."""
+    return hashlib.blake2b(rdata, digest_size=_RECORD_ID_BYTES).digest()
+
+
+def record_key(rrtype: int, rdata: bytes) -> bytes:
+    """Return a value that is equal for duplicate records. The type may be ALIAS."""
+    return canonical_rdata(CNAME if rrtype == ALIAS else rrtype, rdata)
+
+
+def is_annotation(rrtype: int) -> bool:
+    return rrtype >= ANNOTATION
+
+
+def annotated_type(rrtype: int) -> int:
+    """Return the type of the RRset that an annotation belongs to. An ordinary type is returned as it is."""
+    return rrtype & ~ANNOTATION
+
+
+def read_annotation(node: Node, rrtype: int) -> Annotation:
+    """Return the annotation of one RRset, from a node that has both records and annotations."""
+    annotation = Annotation.decode(node.get(rrtype | ANNOTATION))
+    served = node.get(rrtype)
+    annotation.prune(rrtype, () if served is None else served.rdatas)
+    if served is not None:
+        annotation.ttl = served.ttl
+    return annotation
+
+
+def merge_nodes(*walks: Iterable[tuple[bytes, Node]]) -> Iterator[tuple[bytes, Node]]:
+    """Merge sequences of (owner, node) that are in canonical order, combining the nodes of each owner."""
+    pairs = merge(*walks, key=lambda pair: canonical_order(pair[0]))
+    for owner, group in groupby(pairs, key=lambda pair: pair[0]):
+        yield owner, {rrtype: rrset for _, node in group for rrtype, rrset in node.items()}
+
+
+# --- comments in zone files -----------------------------------------------------------------------
+
+
+class _Details(msgspec.Struct, forbid_unknown_fields=True, omit_defaults=True):
+    content: str | None = None
+    account: str = ""
+    modified_at: Annotated[int, msgspec.Meta(ge=0, le=MAX_TIMESTAMP_S)] = 0
+
+
+def comment_to_text(comment: Comment) -> str:
+    """Format a comment for the end of a line in a zone file, starting with the semicolon."""
+    content = comment.content
+    details = _Details(account=comment.account, modified_at=comment.modified_at)
+    is_one_line = content.replace("\t", " ").isprintable()
+    is_plain = is_one_line and content == _trim(content) and _DETAILS_MARKER not in content
+    if not (content and is_plain):
+        details.content = content
+    words = [";", content] if details.content is None else []
+    if details != _Details():
+        words.append(_DETAILS_MARKER.removesuffix("{") + msgspec.json.encode(details).decode())
+    return " ".join(words)
+
+
+def comment_from_text(text_untrusted: str) -> Comment | None:
+    """Parse a comment of a zone file, or return None if it is blank. Raises `InputError`."""
+    try:
+        text_untrusted.encode()
+    except (
+        UnicodeEncodeError
+    ):  # The file isn't UTF-8. Latin-1 is the usual alternative, and keeps every byte.
+        text_untrusted = text_untrusted.encode(errors="surrogateescape").decode("latin-1")
+    plain, marker, json_tail = text_untrusted.partition(_DETAILS_MARKER)
+    content = _trim(plain)
+    if not marker:
+        return Comment(content) if content else None
+    try:
+        details = msgspec.json.decode("{" + json_tail, type=_Details)
+    except msgspec.DecodeError as error:
+        raise InputError(f"the JSON after `;aspen` in the comment is invalid: {error}") from None
+    if details.content is not None:
+        content = details.content
+    return Comment(content, details.account, details.modified_at)
+
+
+def _trim(text: str) -> str:
+    return text.lstrip(";").strip()
