@@ -56,7 +56,13 @@ def _diff_lines(diff: dict[str, Any]) -> Iterator[str]:
 
 
 def record_lines(rrsets: Iterable[dict[str, Any]]) -> Iterator[str]:
-    """Yield each record of the given RRsets as a line in zone file format."""
+    """Yield each record and comment of the given RRsets as a line in zone file format."""
     for rrset in rrsets:
+        for comment in rrset.get("comments", ()):
+            account = f" ({comment['account']})" if comment.get("account") else ""
+            yield printable(f"; {rrset['name']} {rrset['type']}: {comment['content']}{account}")
+        start = f"{rrset['name']} {rrset['ttl']} IN {rrset['type']}"
         for data in rrset["data"]:
-            yield printable(f"{rrset['name']} {rrset['ttl']} IN {rrset['type']} {data}")
+            yield printable(f"{start} {data}")
+        for data in rrset.get("disabled", ()):
+            yield printable(f"; disabled: {start} {data}")

@@ -23,7 +23,7 @@ from aspen.cli.names import (
     type_argument,
     zone_argument,
 )
-from aspen.errors import ClientNotFound
+from aspen.errors import ClientNotFound, ConfigError
 
 if TYPE_CHECKING:
     from aspen.client.zones import NodeZones
@@ -48,6 +48,7 @@ Data = Annotated[
         "the data are either fully qualified (mail.example.net) or a single label relative to the zone.",
     ),
 ]
+OnlyData = Annotated[list[str] | None, argument("DATA", "Only records with this data.")]
 Zone = Annotated[
     str | None,
     option("--zone ZONE", "The zone. Defaults to the zone that contains NAME.", parser=zone_argument),
@@ -74,17 +75,33 @@ def set_records(
     data: Data,
     ttl: Ttl = None,
     add: Annotated[bool, option("--add", "Add to the existing records instead of replacing them.")] = False,
+    comments: Annotated[
+        list[str] | None, option("--comment TEXT", "Replace the comments on these records. Repeatable.")
+    ] = None,
+    disabled: Annotated[
+        bool, option("--disabled", "Add the records as disabled ones, and keep the existing records.")
+    ] = False,
     zone: Zone = None,
 ) -> None:
-    """Replace the records of NAME and TYPE with DATA. Returns once a quorum has stored them."""
+    """Replace the records of NAME and TYPE with DATA. Returns once a quorum has stored them.
+
+    Existing comments and disabled records are kept.
+    """
     inline_ttl, rrtype, data = _parse_record_arguments([rrtype, *data], nodes)
-    change = {"op": "add" if add else "set", "type": rrtype, "ttl": inline_ttl if ttl is None else ttl}
+    change: dict[str, Any] = {
+        "op": "add" if add or disabled else "set",
+        "type": rrtype,
+        "ttl": inline_ttl if ttl is None else ttl,
+    }
+    if comments:
+        change["comments"] = _comment_objects(comments)
 
     async def action(zones: NodeZones) -> tuple[dict[str, Any], list[dict[str, Any]]]:
         zone_name, owner = await _find_zone_and_owner(nodes, zones, zone, name, rrtype)
         qualifier = _make_qualifier(nodes, zones, zone_name)
         qualified = [qualifier.qualify_data(rrtype, text) for text in data]
-        result = await zones.change(zone_name, [{**change, "name": owner, "data": qualified}])
+        field = "disabled" if disabled else "data"
+        result = await zones.change(zone_name, [{**change, "name": owner, field: qualified}])
         warnings = [] if nodes.as_json else await lint_after_change(zones, zone_name, owner, rrtype)
         return result, warnings
 
@@ -98,10 +115,13 @@ def delete(
     nodes: DryRunNodes,
     name: Owner,
     rrtype: OnlyType = None,
-    data: Annotated[list[str] | None, argument("DATA", "Only records with this data.")] = None,
+    data: OnlyData = None,
     zone: Zone = None,
 ) -> None:
-    """Delete the records of NAME, optionally filtered by TYPE and DATA. Exits 3 if no records match."""
+    """Delete the records of NAME, optionally filtered by TYPE and DATA. Exits 3 if no records match.
+
+    Without DATA, their comments and disabled records are deleted too.
+    """
     if rrtype is not None:
         _, rrtype, data = _parse_record_arguments([rrtype, *(data or ())], nodes)
 
@@ -109,19 +129,60 @@ def delete(
         zone_name, owner = await _find_zone_and_owner(nodes, zones, zone, name, rrtype)
         change = {"op": "delete", "name": owner, "type": rrtype, "data": data or ()}
         if rrtype is not None and data:
-            # A name in DATA may be relative or absolute. It is taken as relative if a stored record contains
-            # that name with the zone appended.
-            stored = await zones.records(zone_name, owner, rrtype)
-            stored_words: set[str] = set()
-            for rrset in stored:
-                stored_words.update(" ".join(rrset["data"]).lower().split())
-            qualifier = NameQualifier(zone_name, lambda target: target.lower() in stored_words, nodes.note)
-            change["data"] = [qualifier.qualify_data(rrtype, text) for text in data]
+            change["data"] = await _qualify_stored_data(nodes, zones, zone_name, owner, rrtype, data)
         result = await zones.change(zone_name, [change])
         if not result["changed"]:
             # The request itself succeeded, hence the HTTP status 200. The exception selects exit code 3.
             raise ClientNotFound(200, "not_found", "no matching records")
         return result
+
+    _print_changed(nodes.call_zones(action), nodes)
+
+
+@app.command(context_settings=_ALLOW_LEADING_DASH)
+def disable(nodes: DryRunNodes, name: Owner, rrtype: Type, data: OnlyData = None, zone: Zone = None) -> None:
+    """Stop serving the records of NAME and TYPE, but keep them so that they can be enabled again."""
+    _switch_records("disable", nodes, name, [rrtype, *(data or ())], zone)
+
+
+@app.command(context_settings=_ALLOW_LEADING_DASH)
+def enable(nodes: DryRunNodes, name: Owner, rrtype: Type, data: OnlyData = None, zone: Zone = None) -> None:
+    """Serve the disabled records of NAME and TYPE again."""
+    _switch_records("enable", nodes, name, [rrtype, *(data or ())], zone)
+
+
+def _switch_records(op: str, nodes: DryRunNodes, name: str, words: list[str], zone: str | None) -> None:
+    _, rrtype, data = _parse_record_arguments(words, nodes)
+
+    async def action(zones: NodeZones) -> dict[str, Any]:
+        zone_name, owner = await _find_zone_and_owner(nodes, zones, zone, name, rrtype)
+        qualified = await _qualify_stored_data(nodes, zones, zone_name, owner, rrtype, data)
+        return await zones.change(zone_name, [{"op": op, "name": owner, "type": rrtype, "data": qualified}])
+
+    _print_changed(nodes.call_zones(action), nodes)
+
+
+@app.command()
+def comment(
+    nodes: DryRunNodes,
+    name: Owner,
+    rrtype: Annotated[str, argument("TYPE", "Record type, such as A or MX.", parser=type_argument)],
+    texts: Annotated[list[str] | None, argument("TEXT", "The comments, one argument for each.")] = None,
+    clear: Annotated[bool, option("--clear", "Remove all comments.")] = False,
+    zone: Zone = None,
+) -> None:
+    """Replace the comments on the records of NAME and TYPE. This doesn't raise the serial."""
+    if bool(texts) == clear:
+        raise ConfigError("give either the text of a comment or --clear")
+    comments = _comment_objects(texts or ())
+
+    async def action(zones: NodeZones) -> dict[str, Any]:
+        zone_name, owner = await _find_zone_and_owner(nodes, zones, zone, name, rrtype)
+        if comments and not await zones.records(zone_name, owner, rrtype, inactive=True):
+            nodes.note(f"{name} has no {rrtype} records")
+        return await zones.change(
+            zone_name, [{"op": "comment", "name": owner, "type": rrtype, "comments": comments}]
+        )
 
     _print_changed(nodes.call_zones(action), nodes)
 
@@ -134,13 +195,15 @@ def get(
     zone: Zone = None,
     consistency: Consistency = "consistent",
 ) -> None:
-    """Print the records of NAME. Exits 3 if there are none."""
+    """Print the records of NAME, with comments and disabled records. Exits 3 if there are no records."""
 
     async def action(zones: NodeZones) -> list[dict[str, Any]]:
         zone_name, owner = await _find_zone_and_owner(nodes, zones, zone, name, rrtype)
-        records = await zones.records(zone_name, owner, rrtype, consistency)
-        if not records:
-            raise ClientNotFound(404, "not_found", f"no matching records at {name}")
+        records = await zones.records(zone_name, owner, rrtype, consistency, inactive=True)
+        if not any(rrset["data"] or rrset.get("disabled") for rrset in records):
+            comments = " ".join(record_lines(records))
+            remark = f", only comments: {comments}" if comments else ""
+            raise ClientNotFound(404, "not_found", f"no matching records at {name}{remark}")
         return records
 
     records = nodes.call_zones(action)
@@ -163,7 +226,7 @@ def list_records(
 
     async def action(zones: NodeZones) -> None:
         nonlocal last_name  # After a failover, the listing resumes after this name.
-        async for page in zones.record_pages(zone, rrtype, consistency, after=last_name):
+        async for page in zones.record_pages(zone, rrtype, consistency, after=last_name, inactive=True):
             if nodes.as_json:
                 document.add(page)
             else:
@@ -222,6 +285,28 @@ async def _find_zone_and_owner(
     parent = absolute.partition(".")[2] or "."
     is_ds = (rrtype or "").upper() == "DS"
     return await zones.find_zone(parent if is_ds else absolute), absolute
+
+
+async def _qualify_stored_data(
+    output: Output, zones: NodeZones, zone: str, owner: str, rrtype: str, data: list[str]
+) -> list[str]:
+    """Make the names in the data of existing records absolute.
+
+    A name is taken as relative if a stored record contains that name with the zone appended.
+    """
+    stored_words: set[str] = set()
+    for rrset in await zones.records(zone, owner, rrtype, inactive=True):
+        stored_words.update(" ".join((*rrset["data"], *rrset.get("disabled", ()))).lower().split())
+    qualifier = NameQualifier(zone, lambda target: target.lower() in stored_words, output.note)
+    return [qualifier.qualify_data(rrtype, text) for text in data]
+
+
+def _comment_objects(texts: Iterable[str]) -> list[dict[str, str]]:
+    """Convert comments to their form in the API. An empty text stands for no comment."""
+    try:
+        return [{"content": text.encode().decode()} for text in texts if text]
+    except UnicodeEncodeError:
+        raise ConfigError("a comment must be valid UTF-8") from None
 
 
 def _make_qualifier(output: Output, zones: NodeZones, zone: str) -> NameQualifier:

@@ -33,17 +33,16 @@ const listFormat = new Intl.ListFormat("en-GB");
 
 const zoneLink = ({ within }) => zonePage(within);
 const hitName = ({ name, within }) => displayNameIn({ name: within }, name);
+const recordLink = (hit) => `${zoneLink(hit)}?q=${encodeURIComponent(hitName(hit))}`;
 const displayName = (name) => toUnicode(stripDot(name));
 const folder = (key) => key.slice(0, key.lastIndexOf("/") + 1);
 
 /** For each kind of hit: the section title, the column titles, and a function that returns the hit's link. */
 const KINDS = {
   zone: ["Zones", ["Name"], zoneLink],
-  record: [
-    "Records",
-    ["Name", "Type", "Value", "Zone"],
-    (hit) => `${zoneLink(hit)}?q=${encodeURIComponent(hitName(hit))}`,
-  ],
+  record: ["Records", ["Name", "Type", "Value", "Zone"], recordLink],
+  disabled: ["Disabled records", ["Name", "Type", "Value", "Zone"], recordLink],
+  comment: ["Comments", ["Name", "Type", "Comment", "Zone"], recordLink],
   service: ["Services", ["Instance", "Health", "Address", "Service"], (hit) => `#/services?q=${hit.within}`],
   key: ["Key-value", ["Key", "", "Value"], ({ within }) => `#/keys/${folder(within)}?key=${within}`],
   packet: ["Packets", ["Name", "Type", "Value", "Public key"], (hit) => `#/packets/${hit.within}`],
@@ -124,7 +123,7 @@ function section(kind, hits, term) {
     const label =
       { key: keyText(keyFromUrl(hit.within)), packet: hit.name.replace(/\.?[^.]+\.$/, "") || "@" }[kind] ??
       displayName(hit.name);
-    const value = kind === "key" ? hit.value : displayRdata(hit.type, hit.value);
+    const value = ["key", "comment"].includes(kind) ? hit.value : displayRdata(hit.type, hit.value);
     const all = [
       h("a", { href: href(hit) }, highlight(label, term)),
       kind === "service" ? badge(HEALTH_BADGES[hit.type], hit.type) : hit.type,

@@ -135,7 +135,7 @@ def show(nodes: Nodes, name: Name, consistency: Consistency = "consistent") -> N
         if nodes.as_json:
             return zone, []
         # Fetch one more name than is shown, to find out whether there are more records.
-        pages = zones.record_pages(name, consistency=consistency, names=ZONE_SHOWN_RECORDS + 1)
+        pages = zones.record_pages(name, consistency=consistency, names=ZONE_SHOWN_RECORDS + 1, inactive=True)
         return zone, await anext(pages)
 
     zone, records = nodes.call_zones(action)

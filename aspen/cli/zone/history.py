@@ -19,10 +19,14 @@ from aspen.cli.common import Consistency, Nodes, printable
 from aspen.cli.dry_run import DryRunNodes, record_lines
 from aspen.cli.table import truncate_on_terminal
 from aspen.cli.zone.options import Name
-from aspen.errors import AspenError
+from aspen.errors import AspenError, ClientNotFound, ConfigError
 from aspen.limits import HISTORY_PAGE, HISTORY_ROW_CHARS
 
 Serial = Annotated[int | None, argument("[SERIAL]", "SOA serial of the change.", min=0, max=2**32 - 1)]
+Number = Annotated[
+    int | None,
+    option("N", "Select a change by its number. A change of comments has no serial of its own.", min=1),
+]
 
 
 def log(
@@ -30,6 +34,7 @@ def log(
     name: Name,
     serial: Serial = None,
     limit: Annotated[int, option("N", "Maximum number of changes.", min=1)] = 20,
+    number: Number = None,
     consistency: Consistency = "consistent",
 ) -> None:
     """Show a zone's change history: who changed what, and when.
@@ -37,6 +42,15 @@ def log(
     Lists the latest changes, or with SERIAL the diff of one change. This also works for a deleted zone. Exits
     3 if the zone or change does not exist.
     """
+    _check_selection(serial, number)
+    if number is not None:
+        found = nodes.call_zones(lambda zones: zones.history(name, consistency, before=number + 1, limit=1))
+        if [change["number"] for change in found["changes"]] != [number]:
+            raise ClientNotFound(
+                404, "no_such_change", f"the history of {name} has no change with number {number}"
+            )
+        nodes.show(found, _describe_change(found["changes"][0]))
+        return
     changes: list[dict[str, Any]] = []
     page: dict[str, Any] = {"more": True}
     while page["more"] and len(changes) < limit:
@@ -63,14 +77,16 @@ def undo(
     serial: Serial = None,
     since: Annotated[bool, option("--since", "Also undo all later changes.")] = False,
     yes: Annotated[bool, option("--yes", "Undo the latest change without asking.")] = False,
+    number: Number = None,
 ) -> None:
     """Revert a change, an import or the deletion of a zone. The revert is recorded as a new change.
 
     Without SERIAL, shows the latest change and asks for confirmation. Nothing is changed if a later change
     touched the same name and type. Exits 3 if the zone or change does not exist.
     """
-    selector: dict[str, Any] = {"serial": serial, "since": since}
-    if serial is None and not (yes or nodes.dry_run):
+    _check_selection(serial, number)
+    selector: dict[str, Any] = {"serial": serial, "number": number, "since": since}
+    if serial is None and number is None and not (yes or nodes.dry_run):
         changes = nodes.call_zones(lambda zones: zones.history(name, limit=1))["changes"]
         if not changes:
             raise AspenError(f"the history of {name} is empty")
@@ -92,11 +108,23 @@ def undo(
         lines = []
         if change["complete"] and not since:  # The undo's diff is the reverse of the original change.
             lines = _diff_lines(removed=change["added"], added=change["removed"])
-        undone = f"serial {change['serial']}"
+        undone = f"serial {change['serial']}" if _has_own_serial(change) else f"change {change['number']}"
         if since:
             undone += " and all later changes"
         lines.append(f"undid {undone}: {result['changed']} changed, serial {result['serial']}")
     nodes.show(result, "\n".join(lines))
+
+
+def _check_selection(serial: int | None, number: int | None) -> None:
+    if serial is not None and number is not None:
+        raise ConfigError("select a change either by SERIAL or by --number")
+
+
+def _has_own_serial(change: dict[str, Any]) -> bool:
+    """Return False for a change of only comments or disabled records, which repeats the previous serial."""
+    return change["kind"] != "changed" or any(
+        rrset["data"] for rrset in (*change["removed"], *change["added"])
+    )
 
 
 def _format_time(change: dict[str, Any]) -> str:
@@ -104,7 +132,13 @@ def _format_time(change: dict[str, Any]) -> str:
 
 
 def _diff_lines(removed: list[dict[str, Any]], added: list[dict[str, Any]]) -> list[str]:
-    return [*(f"-{line}" for line in record_lines(removed)), *(f"+{line}" for line in record_lines(added))]
+    old = list(record_lines(removed))
+    new = list(record_lines(added))
+    unchanged = set(old) & set(new)  # Both sides list all comments and disabled records of a changed RRset.
+    return [
+        *(f"-{line}" for line in old if line not in unchanged),
+        *(f"+{line}" for line in new if line not in unchanged),
+    ]
 
 
 def _zone_event(change: dict[str, Any]) -> str:
@@ -114,6 +148,8 @@ def _zone_event(change: dict[str, Any]) -> str:
 
 def _summary(change: dict[str, Any]) -> str:
     lines = _diff_lines(change["removed"], change["added"])
+    if not _has_own_serial(change):
+        lines.insert(0, f"number {change['number']}")
     return _zone_event(change) or truncate_on_terminal(", ".join(lines), HISTORY_ROW_CHARS)
 
 

@@ -6,6 +6,7 @@ import { announce, badge, h, loadingState, refocus, show } from "../dom.js";
 import { formatCount, pluralize, stripDot } from "../format.js";
 import { zoneRoute } from "./hosts.js";
 import { relativeName } from "./records/names.js";
+import { displayComments } from "./records/values.js";
 import { callout, rethrowWithoutCliHint, withoutCliHint } from "./wording.js";
 
 const IMPORT_TIMEOUT_MS = 1_800_000;
@@ -40,16 +41,18 @@ function findingList(kind, findings) {
 
 function diffLines(rrsets, zone) {
   return rrsets.flatMap(({ before, after }) => {
-    const hasTtlChanged = before && after && before.ttl !== after.ttl;
-    const missingFrom = (sign, set, other) =>
-      (set?.data ?? [])
-        .filter((value) => hasTtlChanged || !other?.data.includes(value))
-        .map((value) => [
-          sign,
-          relativeName(set.name, zone),
-          set.type,
-          hasTtlChanged ? `${value} (TTL ${set.ttl})` : value,
-        ]);
+    const hasTtlChanged = before?.ttl !== after?.ttl && [before, after].every((set) => set?.data.length);
+    const values = (set) => [
+      ...set.data.map((value) => (hasTtlChanged ? `${value} (TTL ${set.ttl})` : value)),
+      ...(set.disabled ?? []).map((value) => `${value} (disabled)`),
+      ...displayComments(set),
+    ];
+    const missingFrom = (sign, set, other) => {
+      const common = new Set(other ? values(other) : []);
+      return (set ? values(set) : [])
+        .filter((value) => !common.has(value))
+        .map((value) => [sign, relativeName(set.name, zone), set.type, value]);
+    };
     return [...missingFrom("-", before, after), ...missingFrom("+", after, before)];
   });
 }

@@ -13,6 +13,7 @@ from functools import partial
 from itertools import chain, islice
 from typing import Final
 
+import msgspec
 import structlog
 from aiohttp import web
 from msgspec.structs import asdict
@@ -387,7 +388,8 @@ class ZoneRoutes:
     def _view_zone(self, zone: LmdbZone) -> ZoneView:
         signed = zone.signed is not None
         presigned = zone.presigned is not None
-        return self._view(zone, zone.counters(), self._zones.catalog(), signed=signed, presigned=presigned)
+        view = self._view(zone, zone.counters(), self._zones.catalog(), signed=signed, presigned=presigned)
+        return msgspec.structs.replace(view, annotation_revision=zone.annotation_revision or msgspec.UNSET)
 
     def _view(
         self,

@@ -60,6 +60,9 @@ class ZoneView(msgspec.Struct, frozen=True):
     """True for the catalog zone. Changing it requires write permission for all zones."""
     warnings: tuple[AclWarning, ...] = ()
     """Settings that allow more than was probably intended, such as unsigned updates from any address."""
+    annotation_revision: int | msgspec.UnsetType = msgspec.UNSET
+    """A number that changes whenever a comment or a disabled record does, which the serial doesn't. It is
+    omitted if the zone has neither, and in a list of zones."""
     follows: Annotated[SecondaryStatusView | None, DEPRECATED] = None
 
     def __post_init__(self) -> None:

@@ -3,10 +3,10 @@
 import { h } from "../../dom.js";
 import { input, labelledCheck } from "../../form.js";
 import { formatRelativeTime } from "../wording.js";
-import { alignRecords, liveRecords, rrsetKey, sameRecords } from "./draft.js";
+import { alignRecords, liveComments, liveRecords, rrsetKey, sameComments, sameContent } from "./draft.js";
 import { displayNameIn } from "./names.js";
 import { authorName } from "./undo.js";
-import { displayRdata, formatTtl, SINGLETON_TYPES } from "./values.js";
+import { displayComments, displayRdata, formatTtl, SINGLETON_TYPES } from "./values.js";
 
 /**
  * Apply the local edits to the stored RRset. Returns null if they overlap or if merging adds no new option.
@@ -16,8 +16,12 @@ function merge(mine, theirs) {
   const added = liveRecords(mine).filter((data) => !mine.was.data.includes(data));
   if (removed.some((data) => !theirs.data.includes(data)) || SINGLETON_TYPES.includes(mine.type)) return null;
   const ttl = mine.ttl === mine.was.ttl && theirs.data.length ? theirs.ttl : mine.ttl;
-  const both = { ...mine, ttl, data: [...theirs.data.filter((data) => !removed.includes(data)), ...added] };
-  return sameRecords(both, mine) || sameRecords(both, theirs) ? null : both;
+  const hasEditedComments = !sameComments(mine, mine.was);
+  if (hasEditedComments && !sameComments(theirs, mine.was)) return null;
+  const { comments } = hasEditedComments ? mine : theirs;
+  const data = [...theirs.data.filter((item) => !removed.includes(item)), ...added];
+  const both = { ...mine, ttl, data, comments };
+  return sameContent(both, mine) || sameContent(both, theirs) ? null : both;
 }
 
 /**
@@ -27,9 +31,9 @@ function merge(mine, theirs) {
 export function findConflict(draft, mine) {
   const key = rrsetKey(mine);
   const theirs = draft.stored(mine);
-  if (!draft.isLoaded(key) || sameRecords(theirs, mine.was)) return null;
+  if (!draft.isLoaded(key) || sameContent(theirs, mine.was)) return null;
   const previous = draft.conflicts.get(key);
-  return { ...(previous && sameRecords(theirs, previous.theirs) && previous), mine, theirs };
+  return { ...(previous && sameContent(theirs, previous.theirs) && previous), mine, theirs };
 }
 
 /** Return the changes to send, with each conflict resolved as the user chose. */
@@ -39,8 +43,8 @@ export function resolvedChanges(draft) {
     if (!pick) return mine;
     if (pick === "theirs") return [];
     const set = (pick === "both" && merge(mine, theirs)) || mine;
-    const { ttl, data } = theirs;
-    return { ...set, was: { ttl, data }, data: alignRecords(data, liveRecords(set)) };
+    const { ttl, data, comments } = theirs;
+    return { ...set, was: { ttl, data, comments }, data: alignRecords(data, liveRecords(set)) };
   });
 }
 
@@ -53,7 +57,8 @@ export function conflictPrompt(draft, conflict) {
   const value = (set) => {
     const data = liveRecords(set).map((item) => displayRdata(mine.type, item));
     const ttlText = ttls.size > 1 && ` (TTL ${formatTtl(set.ttl)})`;
-    return data.length ? [h("code", null, data.join(", ")), ttlText] : "no record";
+    const comments = displayComments({ comments: liveComments(set) }).map((text) => ` ${text}`);
+    return [data.length ? [h("code", null, data.join(", ")), ttlText] : "no record", comments];
   };
   const option = (pick, set, description) => {
     const onchange = () => {

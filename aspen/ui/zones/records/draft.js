@@ -1,8 +1,8 @@
 // The records of a zone together with the user's unsaved changes, which are kept in local storage.
 //
-// An RRset (`set` in the code) is `{name, type, ttl, data}`. A change is an RRset with an extra field `was`,
-// the `{ttl, data}` on which the edit was based. `data[i]` replaces `was.data[i]`, or is null if that record
-// is deleted. New records are appended.
+// An RRset (`set` in the code) is `{name, type, ttl, data, comments}`. A change is an RRset with an extra
+// field `was`, the `{ttl, data, comments}` on which the edit was based. `data[i]` replaces `was.data[i]`, or
+// is null if that record is deleted. New records are appended.
 //
 // RRsets and changes are immutable, so views can cache rendered rows by object identity.
 
@@ -10,6 +10,7 @@ import { json } from "../../api.js";
 import { mayWriteIn } from "../../rights.js";
 import { zoneRoute } from "../hosts.js";
 import { sortKey } from "./names.js";
+import { fromApi, isDisabled } from "./values.js";
 
 const MAX_PAGES = 50; // A page has 1,000 names. Names beyond the last page are fetched on demand.
 /** After loading all records, wait 10 × the duration of the load before reloading. */
@@ -42,18 +43,36 @@ export function sameRecords(a, b, type = a.type) {
   return text(a) === text(b);
 }
 
+/** Return the comments of an RRset or change. Deleting all records of an RRset deletes its comments too. */
+export function liveComments(set) {
+  const isDeleted = set.data.length > 0 && !liveRecords(set).length;
+  return isDeleted ? [] : (set.comments ?? []);
+}
+
+export const sameComments = (a, b) => JSON.stringify(liveComments(a)) === JSON.stringify(liveComments(b));
+export const sameContent = (a, b) => sameRecords(a, b) && sameComments(a, b);
+
 /** Order `data` so that unchanged records keep their index in `old` and new records fill the gaps. */
 export function alignRecords(old, data) {
   const fresh = data.filter((item) => !old.includes(item));
   return [...old.map((item) => (data.includes(item) ? item : (fresh.shift() ?? null))), ...fresh];
 }
 
-/** Return a row for each record of an RRset or change. Its `state` is "", "new", "changed" or "deleted". */
+/**
+ * Return a row for each record of an RRset or change. Its `state` is "", "new", "changed" or "deleted".
+ * The first row stands for the comments too. An RRset that has only comments gets a row with empty data.
+ */
 export function recordRows(set) {
   const was = set.was ?? set;
+  const hasSameComments = set === was || sameComments(set, was);
+  if (!set.data.length && (liveComments(set).length || !hasSameComments)) {
+    let state = hasSameComments ? "" : "changed";
+    if (!liveComments(set).length) state = "deleted";
+    return [{ id: `${rrsetKey(set)} 0`, set, at: 0, data: "", state }];
+  }
   return set.data.map((data, index) => {
     const old = was.data[index];
-    const isUnchanged = data === old && set.ttl === was.ttl;
+    const isUnchanged = data === old && set.ttl === was.ttl && (index > 0 || hasSameComments);
     let state = isUnchanged ? "" : "changed";
     if (old === undefined) state = "new";
     if (data === null) state = "deleted";
@@ -72,6 +91,8 @@ export class Draft extends EventTarget {
   saved = new Map();
   /** The serial of `saved`, or null until the first records have loaded. */
   serial = null;
+  /** The zone's `annotation_revision` when `saved` was loaded. Comments change it, but not the serial. */
+  annotationRevision;
   /** True if `saved` contains every name in the zone. */
   isComplete = false;
   /** True while more pages are being loaded. */
@@ -113,7 +134,7 @@ export class Draft extends EventTarget {
   /** Drop changes that the zone already contains, write the rest to local storage, and emit "change". */
   persist() {
     for (const [key, change] of this.changes)
-      if (this.isLoaded(key) && sameRecords(change, this.stored(change))) this.changes.delete(key);
+      if (this.isLoaded(key) && sameContent(change, this.stored(change))) this.changes.delete(key);
     unpersistedZones.delete(this.path);
     try {
       if (this.changes.size) localStorage.setItem(this.path, JSON.stringify([...this.changes]));
@@ -135,7 +156,7 @@ export class Draft extends EventTarget {
   }
 
   stored({ name, type }) {
-    return this.saved.get(rrsetKey({ name, type })) ?? { name, type, ttl: 0, data: [] };
+    return this.saved.get(rrsetKey({ name, type })) ?? { name, type, ttl: 0, data: [], comments: [] };
   }
 
   /** Return the RRset with this name and type, with unsaved changes applied. */
@@ -152,19 +173,20 @@ export class Draft extends EventTarget {
     return ranked.sort(([a], [b]) => (a < b ? -1 : 1)).map(([, set]) => set);
   }
 
-  /** Record new `data` or a new `ttl` for an RRset. Call `persist` afterwards. */
-  put(set, { data = set.data, ttl = set.ttl } = {}) {
-    const was = set.was ?? { ttl: set.ttl, data: set.data };
+  /** Record new `data`, a new `ttl` or new `comments` for an RRset. Call `persist` afterwards. */
+  put(set, { data = set.data, ttl = set.ttl, comments = set.comments } = {}) {
+    const was = set.was ?? { ttl: set.ttl, data: set.data, comments: set.comments };
     data = data.filter((item, index) => item !== null || index < was.data.length);
-    const change = { name: set.name, type: set.type, was, ttl, data };
-    if (sameRecords(change, was)) this.changes.delete(rrsetKey(set));
+    const change = { name: set.name, type: set.type, was, ttl, data, comments };
+    if (sameContent(change, was)) this.changes.delete(rrsetKey(set));
     else this.changes.set(rrsetKey(set), change);
   }
 
   /** Update a saved RRset with the contents that the node reported. */
   updateSaved({ name, type }, current) {
     this.#loadId++; // Invalidate any load in progress, which has older records.
-    this.saved.set(rrsetKey({ name, type }), { name, type, ttl: current.ttl, data: liveRecords(current) });
+    const set = { name, type, ttl: current.ttl, data: liveRecords(current), comments: liveComments(current) };
+    this.saved.set(rrsetKey(set), set);
   }
 
   /** Load all records. On the first load, the first page is shown before the rest arrive. */
@@ -172,6 +194,7 @@ export class Draft extends EventTarget {
     const loadId = ++this.#loadId;
     const startedAt = Date.now();
     const isFirst = this.serial === null;
+    const revision = this.zone.annotation_revision;
     const rrsets = [];
     this.#nextReloadAt = Infinity;
     try {
@@ -182,6 +205,7 @@ export class Draft extends EventTarget {
         if (page.more && pages === MAX_PAGES) rrsets.push(...(await this.#readFilteredName()));
         if (loadId !== this.#loadId) return;
         this.isLoading = page.more && pages < MAX_PAGES;
+        if (!this.isLoading) this.annotationRevision = revision;
         if (!this.isLoading) this.#setSaved(rrsets, serial, !page.more);
         else if (isFirst && pages === 1) this.#setSaved(rrsets, 0, false);
       }
@@ -190,10 +214,11 @@ export class Draft extends EventTarget {
     }
   }
 
-  /** Reload the records if the serial has changed, unless they were loaded very recently. */
+  /** Reload the records if the zone has changed, unless they were loaded very recently. */
   async refresh(zone) {
     this.zone = zone;
-    if (zone.serial !== this.serial && Date.now() >= this.#nextReloadAt) await this.load();
+    const hasChanged = zone.serial !== this.serial || zone.annotation_revision !== this.annotationRevision;
+    if (hasChanged && Date.now() >= this.#nextReloadAt) await this.load();
   }
 
   async loadFilteredName() {
@@ -206,19 +231,21 @@ export class Draft extends EventTarget {
     return (await this.#read({ name: this.filteredName }, [422])).records ?? [];
   }
 
-  #read(query, allowedStatuses) {
-    const params = new URLSearchParams({ ...query, consistency: "stale" });
-    return json(`${this.path}/records?${params}`, { signal: this.signal, allowedStatuses });
+  async #read(query, allowedStatuses) {
+    const params = new URLSearchParams({ ...query, inactive: true, consistency: "stale" });
+    const page = await json(`${this.path}/records?${params}`, { signal: this.signal, allowedStatuses });
+    return { ...page, records: page.records?.map(fromApi) };
   }
 
   #setSaved(sets, serial, isWhole) {
-    const aliases = new Set(sets.filter(({ type }) => type === "ALIAS").map(({ name }) => name));
+    const isServedAlias = ({ type, data }) => type === "ALIAS" && !data.every(isDisabled);
+    const aliases = new Set(sets.filter(isServedAlias).map(({ name }) => name));
     const saved = new Map();
     for (const set of sets) {
       const old = this.saved.get(rrsetKey(set));
       const isDerived = aliases.has(set.name) && ["A", "AAAA"].includes(set.type);
-      if (!isDerived)
-        saved.set(rrsetKey(set), old?.ttl === set.ttl && `${old.data}` === `${set.data}` ? old : set);
+      const isUnchanged = old?.ttl === set.ttl && `${old.data}` === `${set.data}` && sameComments(old, set);
+      if (!isDerived) saved.set(rrsetKey(set), isUnchanged ? old : set);
     }
     Object.assign(this, { saved, serial, isComplete: isWhole });
     this.persist();

@@ -1,16 +1,19 @@
 // The inline editor for one record. Every keystroke updates the draft, so leaving the row keeps the edit.
 
 import { h, setText, show } from "../../dom.js";
-import { input } from "../../form.js";
+import { input, labelledCheck } from "../../form.js";
 import { stripDot } from "../../format.js";
 import { identity } from "../../rights.js";
 import { liveRecords, rrsetKey } from "./draft.js";
 import { displayNameIn, parseOwner, parseTarget, toUnicode } from "./names.js";
 import {
+  disabledRdata,
   displayRdata,
   fieldsForType,
   formatTtl,
+  isDisabled,
   joinRdata,
+  plainRdata,
   SINGLETON_TYPES,
   splitRdata,
   TYPES,
@@ -48,6 +51,8 @@ export function readTtl({ control }) {
   return /^\d{1,10}$/.test(control.value.trim()) ? Number(control.value) : null;
 }
 
+const commentText = (comments) => comments.map(({ content }) => content).join("\n");
+
 /** Return the record types to offer, limited by the token's record restrictions. */
 function offeredTypes() {
   const lists = identity.only.map((rule) => rule.split(/[ ,]+/).slice(1));
@@ -74,7 +79,9 @@ export class Editor {
     this.name = input({ value, class: "mono", placeholder: "www or @", readonly: type === "SOA" });
     const typeOption = (item) => [item, TYPES[item] ? `${item}: ${TYPES[item][0]}` : item];
     this.type = selectOrInput("Type", [...new Set([...types, type])].map(typeOption), type, "Type");
-    this.ttl = ttlField(record.set?.ttl ?? draft.zone.settings.default_ttl_s);
+    this.ttl = ttlField(record.data ? record.set.ttl : draft.zone.settings.default_ttl_s);
+    this.comments = h("textarea", { rows: 1, placeholder: "Never sent in DNS answers" });
+    this.disabled = input({ type: "checkbox", checked: isDisabled(record.data ?? "") });
     this.values = h("div", { class: "values" });
     this.about = h("p", { class: "about", id: "editor-about" });
     this.problem = h("p", { class: "problem", id: "editor-problem", role: "alert" });
@@ -112,21 +119,25 @@ export class Editor {
           this.revert();
           actions.close();
         }
-        if (event.key === "Enter" && !event.target.matches("button")) {
+        const isNewComment = event.shiftKey && event.target === this.comments;
+        if (event.key === "Enter" && !event.target.matches("button") && !isNewComment) {
           event.preventDefault();
           actions.close();
         }
       },
     };
     const nameField = h("label", null, h("span", null, "Name"), this.name);
+    const commentField = h("label", null, h("span", null, "Comment"), this.comments);
+    const disabledField = type !== "SOA" && labelledCheck("Disabled", this.disabled);
+    const annotation = h("div", { class: "annotation" }, commentField, disabledField);
     const form = h(
       "form",
       { class: "editor", "aria-label": record.set ? "Edit record" : "New record", ...listeners },
-      [nameField, this.type, this.values, this.ttl, this.problem],
+      [nameField, this.type, this.values, this.ttl, annotation, this.problem],
       h("div", { class: "foot" }, this.about, h("p", { class: "end" }, buttons)),
     );
     this.element = h("tr", { class: "editing" }, h("td", { colspan: 5 }, form));
-    this.#drawFields(type, record.data);
+    this.#drawFields(type, record.data ? plainRdata(record.data) : undefined);
     this.#readFields();
   }
 
@@ -180,15 +191,35 @@ export class Editor {
     // www.example.com.
     const unchangedName = this.name.value === this.name.defaultValue && (record.set ?? record).name;
     this.target = { name: unchangedName || parseOwner(this.name.value, zone), type: this.fieldsType };
-    this.data = isUntouched
-      ? record.data
+    const plain = isUntouched
+      ? plainRdata(record.data)
       : joinRdata(this.fields, entered, (name) => parseTarget(name, zone, hasAddress));
+    this.data = this.disabled.checked ? disabledRdata(plain) : plain;
     this.isEmpty = entered.every((text, index) => !text.trim() || text === this.fields[index].defaultValue);
     draft.editing = rrsetKey(this.target);
     // All records of an RRset share one TTL, so a new record inherits it unless the user chose another.
     const { ttl, data } = this.#original(this.target);
     if (!this.hasChosenTtl && data.length && ttl !== readTtl(this.ttl))
       this.ttl.replaceWith((this.ttl = ttlField(ttl)));
+    if (!this.hasTypedComments) this.comments.value = commentText(this.#inheritedComments());
+  }
+
+  /** Comments belong to the RRset. A record takes them along only if it was the last one of its RRset. */
+  #inheritedComments() {
+    const { set } = this.record;
+    const { comments = [] } = this.#original(this.target);
+    const isLastRecord = set && liveRecords(set).length <= 1;
+    return !comments.length && isLastRecord ? (set.comments ?? []) : comments;
+  }
+
+  /** Return the comments in the field, one per line. Unchanged ones keep their author and time. */
+  #readComments() {
+    const inherited = this.#inheritedComments();
+    if (this.comments.value === commentText(inherited)) return inherited;
+    const lines = this.comments.value.split("\n").map((line) => line.trim());
+    return lines
+      .filter(Boolean)
+      .map((content) => inherited.find((old) => old.content === content) ?? { content });
   }
 
   #onInput(control) {
@@ -196,17 +227,23 @@ export class Editor {
     const type = this.type.control.value.trim().toUpperCase();
     if (type !== this.fieldsType) this.#drawFields(type);
     this.hasChosenTtl ||= this.ttl.contains(control);
+    this.hasTypedComments ||= control === this.comments;
     this.revert();
     this.#readFields();
     const base = this.#original(this.target);
     const ttl = readTtl(this.ttl) ?? record.set?.ttl ?? draft.zone.settings.default_ttl_s;
-    if (base === record.set) draft.put(base, { ttl, data: base.data.with(record.at, this.data) });
-    else if (type && (record.set || !this.isEmpty)) {
-      if (record.set) draft.put(record.set, { data: record.set.data.with(record.at, null) });
+    const comments = this.#readComments();
+    const hasOnlyComments = record.set?.data.length === 0;
+    if (base === record.set && hasOnlyComments && this.isEmpty) draft.put(base, { comments });
+    else if (base === record.set)
+      draft.put(base, { ttl, data: base.data.toSpliced(record.at, 1, this.data), comments });
+    else if (type && ((record.set && !hasOnlyComments) || !this.isEmpty)) {
+      if (hasOnlyComments) draft.put(record.set, { comments: [] });
+      else if (record.set) draft.put(record.set, { data: record.set.data.with(record.at, null) });
       this.originals.set(rrsetKey(base), base);
       const free = base.data.indexOf(null);
       const index = free < 0 ? base.data.length : free;
-      draft.put(base, { ttl, data: base.data.toSpliced(index, 1, this.data) });
+      draft.put(base, { ttl, data: base.data.toSpliced(index, 1, this.data), comments });
       this.id = `${rrsetKey(base)} ${index}`;
     }
     draft.pendingUndo = null;
@@ -231,6 +268,9 @@ export class Editor {
       others.length &&
         readTtl(this.ttl) !== base.ttl &&
         `The TTL applies to all ${target.type} records with this name.`,
+      others.length &&
+        this.hasTypedComments &&
+        `The comment applies to all ${target.type} records with this name.`,
       hasAlias && "This name has an ALIAS record, which will overwrite this address.",
     ];
     const old =

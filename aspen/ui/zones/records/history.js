@@ -5,7 +5,7 @@ import { emptyState, errorState, h, loadingState, note, redraw, show } from "../
 import { formatCount, pluralize, toSentence } from "../../format.js";
 import { formatRelativeTime } from "../wording.js";
 import { editRestriction } from "./records.js";
-import { authorName, entryDiff, loadFullEntry, prepareUndo, readHistory } from "./undo.js";
+import { authorName, entryDiff, isAnnotation, loadFullEntry, prepareUndo, readHistory } from "./undo.js";
 
 const PAGE_SIZE = 30;
 const PREVIEW_LINES = 4; // Diff lines shown before an entry is expanded.
@@ -21,7 +21,9 @@ function summary({ kind, records, removed, added, complete }) {
   const zoneEvent = { created: "Zone created", deleted: "Zone deleted", restored: "Zone restored" }[kind];
   if (zoneEvent) return `${zoneEvent} with ${pluralize(records, "record")}`;
   if (!complete) return `Many records ${kind} (${formatCount(records)} in the zone afterwards)`;
-  const names = Map.groupBy(entryDiff({ removed, added }, { name: "" }), ([, name]) => name).values();
+  const served = (sets) => sets.filter((set) => !isAnnotation(set));
+  const diff = entryDiff({ removed: served(removed), added: served(added) }, { name: "" });
+  const names = Map.groupBy(diff, ([, name]) => name).values();
   const sums = { changed: 0, added: 0, removed: 0 };
   for (const lines of names) {
     const removedCount = lines.filter(([sign]) => sign === "-").length;
@@ -34,7 +36,10 @@ function summary({ kind, records, removed, added, complete }) {
   const text = parts
     .map(([verb, total], index) => `${index ? formatCount(total) : pluralize(total, "record")} ${verb}`)
     .join(", ");
-  return (kind === "imported" ? "Imported: " : "") + (text || "Only signatures or the serial changed");
+  const other = [...removed, ...added].some(isAnnotation)
+    ? "Comments or disabled records changed"
+    : "Only signatures or the serial changed";
+  return (kind === "imported" ? "Imported: " : "") + (text || other);
 }
 
 export function mountHistory(root, draft) {
@@ -44,7 +49,8 @@ export function mountHistory(root, draft) {
   const expanded = new Map(); // Complete entries by number.
   let entries = null;
   let more = false;
-  let serial = null;
+  let version = null;
+  const loadedVersion = () => `${draft.serial} ${draft.annotationRevision}`;
 
   const item = (listed) => {
     const { number, at_ms, by, source, kind } = listed;
@@ -116,9 +122,9 @@ export function mountHistory(root, draft) {
     draw();
   };
   const refresh = () => {
-    serial = draft.serial;
+    version = loadedVersion();
     read().catch((error) => entries || show(list, errorState("Could not load the history", error, refresh)));
   };
-  draft.addEventListener("change", () => (draft.serial === serial ? entries && draw() : refresh()));
+  draft.addEventListener("change", () => (loadedVersion() === version ? entries && draw() : refresh()));
   refresh();
 }

@@ -5,6 +5,7 @@ import { dialog, menuButton } from "../../dialog.js";
 import {
   announce,
   aside,
+  badge,
   emptyState,
   h,
   loadingState,
@@ -22,7 +23,7 @@ import { recordRows, rrsetKey } from "./draft.js";
 import { Editor, readTtl, ttlField } from "./editor.js";
 import { Grid } from "./grid.js";
 import { parseOwner, relativeName, toUnicode } from "./names.js";
-import { displayRdata, formatTtl } from "./values.js";
+import { displayComments, displayRdata, formatTtl, isDisabled, plainRdata } from "./values.js";
 
 const COLUMNS = [["Name", "mono"], ["Type"], ["Value", "mono wrap"], ["TTL"], ["Actions", "act"]];
 const FILTER_DEBOUNCE_MS = 600;
@@ -111,10 +112,12 @@ export class Records {
   remove(...records) {
     this.#closeEditor();
     const fresh = records.map((record) => this.#currentRecord(record));
-    for (const [set, removed] of Map.groupBy(fresh, (record) => record.set))
-      this.draft.put(set, {
-        data: set.data.map((data, index) => (removed.some((item) => item.at === index) ? null : data)),
-      });
+    for (const [set, removed] of Map.groupBy(fresh, (record) => record.set)) {
+      const data = set.data.map((item, index) => (removed.some(({ at }) => at === index) ? null : item));
+      // Without a saved record, no row would remain to show that the comments are deleted with the records.
+      const isGone = !(set.was ?? set).data.length && data.every((item) => item === null);
+      this.draft.put(set, { data, comments: isGone ? [] : set.comments });
+    }
     announce(`${pluralize(records.length, "record")} will be deleted when you save.`);
     this.close();
   }
@@ -123,7 +126,8 @@ export class Records {
     this.#closeEditor();
     const { set, at: index, old } = this.#currentRecord(record);
     const ttl = set.was?.data.length ? set.was.ttl : set.ttl;
-    this.draft.put(set, { ttl, data: set.data.with(index, old ?? null) });
+    const { comments } = index === 0 ? (set.was ?? set) : set;
+    this.draft.put(set, { ttl, data: set.data.toSpliced(index, 1, old ?? null), comments });
     this.close();
   }
 
@@ -194,14 +198,15 @@ export class Records {
     const records = recordRows(set);
     for (const record of records) {
       const values = `${displayRdata(set.type, record.data)} ${record.data} ${record.old ?? ""}`;
-      record.text = `${name} ${toUnicode(name)} ${values}`.toLowerCase();
+      record.text = `${name} ${toUnicode(name)} ${values} ${displayComments(set).join(" ")}`.toLowerCase();
     }
     this.#rowCache.set(set, records);
     return records;
   }
 
   /**
-   * Build the filter predicate. Each word must occur in the name or value, or equal the type or full name.
+   * Build the filter predicate. Each word must occur in the name, the value or a comment, or equal the type
+   * or full name.
    */
   #buildMatcher() {
     const words = this.filter.value.toLowerCase().split(/\s+/).filter(Boolean);
@@ -259,7 +264,7 @@ export class Records {
     );
   }
 
-  #row({ set, data, state }) {
+  #row({ set, at, data, state }) {
     const { zone } = this.draft;
     const name = relativeName(set.name, zone.name);
     const displayName = toUnicode(name);
@@ -270,8 +275,16 @@ export class Records {
     const cells = [
       [displayName, displayName !== name && aside(name), state && [" ", h("strong", null, state)]],
       set.type,
-      h("span", null, value),
-      h("span", { class: set.ttl === zone.settings.default_ttl_s && "quiet" }, formatTtl(set.ttl)),
+      [
+        h(
+          "span",
+          { class: (!data || isDisabled(data)) && "quiet" },
+          data ? displayRdata(set.type, plainRdata(data)) : "no records",
+        ),
+        isDisabled(data) && h("div", { class: "remark" }, badge("off", "disabled")),
+        at === 0 && displayComments(set).map((text) => h("div", { class: "remark" }, text)),
+      ],
+      h("span", { class: set.ttl === zone.settings.default_ttl_s && "quiet" }, data && formatTtl(set.ttl)),
       mayEdit && h("button", { class: "plain", tabindex: -1, "aria-label": label }, verb),
     ];
     return row(COLUMNS, cells, { class: state, tabindex: !mayEdit && -1 });

@@ -6,10 +6,10 @@ import { badge, copyButton, note, refocus } from "../../dom.js";
 import { pluralize, stripDot } from "../../format.js";
 import { withoutCliHint } from "../wording.js";
 import { conflictPrompt, findConflict, resolvedChanges } from "./conflicts.js";
-import { liveRecords, recordRows, rrsetKey, sameRecords } from "./draft.js";
+import { liveComments, liveRecords, recordRows, rrsetKey, sameContent, sameRecords } from "./draft.js";
 import { displayNameIn } from "./names.js";
 import { authorName, prepareUndo } from "./undo.js";
-import { displayRdata, formatTtl, TYPES } from "./values.js";
+import { displayComments, displayRdata, formatTtl, fromApi, toApi, TYPES } from "./values.js";
 
 const DRY_RUN_DELAY_MS = 500;
 const MAX_WARNINGS = 4;
@@ -23,9 +23,16 @@ const remark = (kind, text, fix) => note(badge(kind, text), " ", fix);
 const isRejection = ({ status }) => status >= 400 && status < 500 && status !== 401;
 
 function requestBody(changes) {
-  const request = ({ name, type, ttl, was: expected }, data) =>
-    data.length ? { op: "set", name, type, ttl, data, expected } : { op: "delete", name, type, expected };
-  return { changes: changes.map((change) => request(change, liveRecords(change))) };
+  const request = (change) => {
+    const { name, type, ttl, was } = change;
+    const data = liveRecords(change);
+    const comments = liveComments(change);
+    const target = { name, type, expected: toApi(was) };
+    if (sameRecords(change, was)) return { op: "comment", ...target, comments };
+    if (!data.length && !comments.length) return { op: "delete", ...target };
+    return { op: "set", ...target, ...toApi({ ttl, data, comments: change.comments && comments }) };
+  };
+  return { changes: changes.map(request) };
 }
 
 function diffLines(change, zone) {
@@ -38,10 +45,25 @@ function diffLines(change, zone) {
     type,
     displayRdata(type, data) + ttlSuffix(seconds),
   ];
-  return editedRows(change).flatMap(({ state, data, old }) => [
-    ...(state === "new" ? [] : [line("-", old, was.ttl)]),
-    ...(state === "deleted" ? [] : [line("+", data, ttl)]),
-  ]);
+  const isRecordEdited = ({ at }) =>
+    change.data[at] !== was.data[at] || (at in change.data && ttl !== was.ttl);
+  const recordLines = editedRows(change)
+    .filter(isRecordEdited)
+    .flatMap(({ state, data, old }) => [
+      ...(state === "new" ? [] : [line("-", old, was.ttl)]),
+      ...(state === "deleted" ? [] : [line("+", data, ttl)]),
+    ]);
+  const oldComments = displayComments(was);
+  const newComments = displayComments({ comments: liveComments(change) });
+  const commentLines = (sign, texts, others) =>
+    texts
+      .filter((text) => !others.includes(text))
+      .map((text) => [sign, displayNameIn(zone, name), type, text]);
+  return [
+    ...recordLines,
+    ...commentLines("-", oldComments, newComments),
+    ...commentLines("+", newComments, oldComments),
+  ];
 }
 
 export class SaveController {
@@ -63,7 +85,8 @@ export class SaveController {
   #handleRejection({ code, body, reason }) {
     const { draft } = this;
     this.#warnings = [];
-    for (const { now: current, by, at_ms, ...rrset } of body.conflicts ?? []) {
+    for (const { now, by, at_ms, ...rrset } of body.conflicts ?? []) {
+      const current = fromApi(now);
       draft.updateSaved(rrset, current);
       draft.conflicts.set(rrsetKey(rrset), { theirs: current, by, at_ms });
     }
@@ -127,7 +150,7 @@ export class SaveController {
       if (!isRejection(error)) throw error;
       this.#handleRejection(error);
       if (error.code !== "changed_since") throw new Error("nothing was saved");
-      if (changes.some((item) => !sameRecords(item, draft.stored(item))))
+      if (changes.some((item) => !sameContent(item, draft.stored(item))))
         return refocus(unresolvedInput() ?? saveBar.title);
     }
     for (const [key, change] of sent) if (draft.changes.get(key) === change) draft.changes.delete(key);

@@ -9,7 +9,7 @@ import { pluralize } from "../../format.js";
 import { formatRelativeTime } from "../wording.js";
 import { alignRecords, liveRecords, rrsetKey, sameRecords } from "./draft.js";
 import { displayNameIn } from "./names.js";
-import { displayRdata, formatTtl } from "./values.js";
+import { displayComments, displayRdata, formatTtl, fromApi } from "./values.js";
 
 /** Return an author's name as the header would show it. */
 export function authorName(by) {
@@ -30,22 +30,27 @@ export async function loadFullEntry(draft, entry) {
   return response?.changes[0].number === entry.number ? response.changes[0] : entry;
 }
 
+/** Return true for the item of a history entry that lists an RRset's comments and disabled records. */
+export const isAnnotation = (set) => !set.data.length;
+
 /** Return the diff lines of `{removed, added}`, grouped by name. */
 export function entryDiff({ removed, added }, zone) {
-  const signedSets = [...removed.map((set) => ["-", set]), ...added.map((set) => ["+", set])];
-  return [...Map.groupBy(signedSets, ([, set]) => set.name).values()].flatMap((sets) =>
-    sets.flatMap(([sign, { name, type, ttl, data }]) => {
-      const ttlSuffix = sets.some(([, other]) => other.type === type && other.ttl !== ttl)
-        ? `  (TTL ${formatTtl(ttl)})`
-        : "";
-      return data.map((item) => [
-        sign,
-        displayNameIn(zone, name),
-        type,
-        displayRdata(type, item) + ttlSuffix,
-      ]);
-    }),
-  );
+  const signedSets = [
+    ...removed.map((set) => ["-", fromApi(set)]),
+    ...added.map((set) => ["+", fromApi(set)]),
+  ];
+  return [...Map.groupBy(signedSets, ([, set]) => set.name).values()].flatMap((sets) => {
+    const lines = sets.flatMap(([sign, set]) => {
+      const { name, type, ttl, data } = set;
+      const hasOtherTtl = ([, other]) => other.type === type && other.data.length && other.ttl !== ttl;
+      const ttlSuffix = sets.some(hasOtherTtl) ? `  (TTL ${formatTtl(ttl)})` : "";
+      const texts = [...data.map((item) => displayRdata(type, item) + ttlSuffix), ...displayComments(set)];
+      return texts.map((text) => [sign, displayNameIn(zone, name), type, text]);
+    });
+    // Both sides list all comments and disabled records of a changed RRset, including the unchanged ones.
+    const all = new Set(lines.map((line) => line.join(" ")));
+    return lines.filter(([sign, ...cells]) => !all.has([sign === "-" ? "+" : "-", ...cells].join(" ")));
+  });
 }
 
 /** Revert `entry` in `sets`, a map of RRsets by key. RRsets that are not in the map are ignored. */
@@ -59,14 +64,13 @@ function revertEntry(sets, entry) {
     sets.set(rrsetKey(set), { ...set, data: [...sets.get(rrsetKey(set)).data, ...set.data] });
 }
 
-/** Preview and run an undo on the node, for changes that are too large to stage in the browser. */
+/** Preview and run an undo on the node, for changes that the browser can't stage. */
 async function undoOnServer(draft, { number, at_ms }) {
   const preview = await send("POST", `${draft.dryRunPath}/undo`, { number });
   const removed = preview.rrsets.flatMap((rrset) => rrset.before ?? []);
   const added = preview.rrsets.flatMap((rrset) => rrset.after ?? []);
-  const summary =
-    `This immediately removes ${pluralize(preview.removed, "record")} ` +
-    `and adds ${pluralize(preview.added, "record")}.`;
+  const counts = `removes ${pluralize(preview.removed, "record")} and adds ${pluralize(preview.added, "record")}`;
+  const summary = `This immediately ${preview.removed || preview.added ? counts : "makes these changes"}.`;
   const content = [h("p", null, summary), diffList(entryDiff({ removed, added }, draft.zone))];
   const run = () => send("POST", `${draft.path}/undo`, { number });
   if (
@@ -95,7 +99,12 @@ export async function prepareUndo(draft, isTarget) {
     laterEntries.push(await loadFullEntry(draft, item));
   const canUndoLocally = draft.isComplete && laterEntries.every(({ complete }) => complete);
   const entry = laterEntries.pop();
-  if (!canUndoLocally) return undoOnServer(draft, entry);
+  const items = ({ removed, added }) => [...removed, ...added];
+  const keys = new Set(items(entry).map(rrsetKey));
+  const hasAnnotations = [entry, ...laterEntries]
+    .flatMap(items)
+    .some((set) => isAnnotation(set) && keys.has(rrsetKey(set)));
+  if (!canUndoLocally || hasAnnotations) return undoOnServer(draft, entry);
 
   // Restoring an ALIAS also restores the address records derived from it.
   const aliases = entry.removed.filter(({ type }) => type === "ALIAS").map(({ name }) => name);

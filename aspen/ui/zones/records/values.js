@@ -1,4 +1,7 @@
 // Parses and formats record data: the fields of each type, TXT quoting, and TTLs.
+//
+// The API lists disabled records separately. The dashboard keeps them in `data` with a prefix, so that
+// disabling a record is an edit like any other.
 
 import { asText, keyFromText, pluralize } from "../../format.js";
 import { toUnicode } from "./names.js";
@@ -36,8 +39,24 @@ export const TYPES = {
 export const SINGLETON_TYPES = ["CNAME", "ALIAS", "SOA", "DNAME"];
 const SOA_NUMBERS = ["Serial", "Refresh", "Retry", "Expire", "Negative TTL"].map((label) => number(label));
 const QUOTED_STRING = /"((?:\\.|[^"\\])*)"/g;
+const DISABLED_PREFIX = "\0";
 const MAX_STRING_BYTES = 255;
 const UNITS = { day: 86_400, h: 3_600, min: 60, s: 1 };
+
+export const isDisabled = (data) => data.startsWith(DISABLED_PREFIX);
+export const plainRdata = (data) => (isDisabled(data) ? data.slice(DISABLED_PREFIX.length) : data);
+export const disabledRdata = (data) => DISABLED_PREFIX + data;
+
+/** Convert an RRset from the format of the API. */
+export function fromApi({ data, disabled = [], comments = [], as_sent: _, ...set }) {
+  return { ...set, data: [...data, ...disabled.map(disabledRdata)], comments };
+}
+
+/** Convert the content of an RRset to the format of the API. */
+export function toApi({ ttl, data, comments }) {
+  const disabled = data.filter(isDisabled).map(plainRdata);
+  return { ttl, data: data.filter((item) => !isDisabled(item)), disabled, comments };
+}
 
 /** Return the editor fields for a type. Data in the generic format of RFC 3597 gets a single field. */
 export function fieldsForType(type, data = "") {
@@ -82,7 +101,13 @@ export function joinRdata(fields, values, toAbsolute) {
 
 /** Format record data for display. */
 export function displayRdata(type, data) {
+  if (isDisabled(data)) return `${displayRdata(type, plainRdata(data))} (disabled)`;
   return type === "TXT" ? unquoteText(data) : toUnicode(data);
+}
+
+/** Format the comments of an RRset for display, as in a zone file. */
+export function displayComments({ comments = [] }) {
+  return comments.map(({ content, account }) => `; ${content}${account ? ` (${account})` : ""}`);
 }
 
 /** Format a TTL in the largest unit that divides it exactly, as in 5 min, 1 h or 90 s. */
