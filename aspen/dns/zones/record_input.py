@@ -199,6 +199,10 @@ class Edit(msgspec.Struct, frozen=True):
         """True if the edit adds comments or disabled records, or disables or enables records."""
         return bool(self.switch or self.comments or self.disabled)
 
+    @property
+    def changes_only_comments(self) -> bool:
+        return self.removes == "nothing" and not (self.records or self.switch or self.disabled)
+
 
 def count_records(changes: Sequence[RecordChange]) -> int:
     """Return the size of a batch. A change without records counts as one."""

@@ -353,7 +353,7 @@ class ZoneAnnotate(msgspec.Struct, frozen=True, tag=74, array_like=True, forbid_
     """Apply a command and change annotations atomically (see `aspen.dns.zones.annotation`).
 
     Annotations don't affect the serial. To change only annotations, wrap an empty `ZoneEdit`, which is then
-    accepted for a signed zone too. With a `ZoneChunk`, the annotations become part of the import.
+    accepted for signed and secondary zones too. With a `ZoneChunk`, the annotations join the import.
     """
 
     command: ZoneAttributed | ZoneChunk

@@ -26,7 +26,6 @@ from aspen.state.zones.apply import (
     SIGNING_KEY_SETTING,
     Refused,
     check_can_create,
-    require_primary_zone,
     require_zone,
     wrap_handlers,
 )
@@ -115,7 +114,7 @@ def apply_attributed_command(
     signing_keys = context.txn.get(keys_setting, db=settings)
     secondary_state = tables.get_secondary_state(old.zone_id) if old is not None and old.primaries else None
     if annotate is not None:
-        old_content_id = 0 if old is None else require_primary_zone(tables, apex).content_id
+        old_content_id = 0 if old is None else old.content_id
         if tables.annotation_counters(old_content_id).revision != annotate.revision:
             return _ANNOTATIONS_CHANGED
         _prepare_annotations(tables, old_content_id, apex, annotate)

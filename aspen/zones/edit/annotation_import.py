@@ -159,6 +159,21 @@ class ImportedAnnotations:
             )
         return warnings
 
+    async def stage_comments(self, zones: LmdbZones) -> None:
+        """Stage only the comments of the existing zone, for the transfer into a secondary zone.
+
+        Comments are local, so they outlast any transfer. Disabled records are replaced like all others.
+        """
+        with zones.reading(self._apex) as zone:
+            nodes = () if zone is None else zone.walk_annotations()
+            async for batch in Pace().batches(nodes, limits.ZONE_SLICE):
+                for owner, node in batch:
+                    for rrtype, rrset in node.items():
+                        if comments := Annotation.decode(rrset).comments:
+                            record = annotation_record(owner, annotated_type(rrtype), Annotation(comments))
+                            await self._stage.add_annotation(record)
+        await self._stage.flush()
+
     def _staged_node(self, zones: LmdbZones, owner: bytes) -> Node:
         return zones.staged(self._stage.staged.stage_id, owner) or {}
 

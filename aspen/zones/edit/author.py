@@ -228,7 +228,8 @@ class ZoneAuthor:
 
         async def attempt() -> ZoneResult:
             with self._zones.existing(apex) as zone:
-                check_editable(zone)
+                if not all(edit.changes_only_comments for edit in edits):
+                    check_editable(zone)
                 annotation_edit = AnnotationEdit(zone, AliasEdit(self._zones, apex).before)
                 served_edits, annotations = await _compute(large, annotation_edit.apply, edits)
                 current_serial = zone.serial

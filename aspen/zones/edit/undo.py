@@ -127,9 +127,10 @@ async def _try_undo(
         if newest.number != entry.number and not since:
             raise _conflict_error("the zone", newest)
         return await author.delete(apex, serial=zone.serial)
-    check_editable(zone)
-    if zone.presigned is not None and (since or not changes_only_annotations(entry)):
-        check_result(PRESIGNED_READ_ONLY)  # Always raises the `ZoneError` for this failed result.
+    if since or not changes_only_annotations(entry):
+        check_editable(zone)
+        if zone.presigned is not None:
+            check_result(PRESIGNED_READ_ONLY)  # Always raises the `ZoneError` for this failed result.
     change = PastChange(zones, history, zone)
     await change.read(entry, since=since)
     updates: list[RecordUpdate] = []

@@ -53,7 +53,7 @@ class SecondaryZoneAdmin:
             try:
                 async with self._transfers.transfer(apex, server) as transfer:
                     await transfer.finish()
-                    async with stage_transfer(self._proposer, apex, transfer) as content:
+                    async with stage_transfer(self._proposer, self._zones, apex, transfer) as content:
                         command = ZoneSetPrimaries(apex, tuple(primaries), content, replace)
                         return await self._propose(command, ChangeMetadata(author))
             except ZoneError.TransferFailed as error:
@@ -70,7 +70,7 @@ class SecondaryZoneAdmin:
 
 @asynccontextmanager
 async def stage_transfer(
-    proposer: Proposer, apex: bytes, transfer: IncomingTransfer
+    proposer: Proposer, zones: LmdbZones, apex: bytes, transfer: IncomingTransfer
 ) -> AsyncIterator[StagedZone]:
     """Upload a full transfer to the cluster, so that a command in the `async with` block can activate it.
 
@@ -79,4 +79,5 @@ async def stage_transfer(
     validator = ImportValidator(apex, presigned=True)
     async with ZoneImport(proposer, apex, ZoneSettings().default_ttl_s, validator) as zone_import:
         await zone_import.receive(transfer.batches(), may_be_unsigned=True)
+        await zone_import.annotations.stage_comments(zones)
         yield zone_import.staged

@@ -325,7 +325,7 @@ class ZoneRefresher:
             is_large = transfer.reader.records > limits.ZONE_DIFFERENCE_RECORDS
             async with (
                 self._axfr_slots[is_large],
-                stage_transfer(self._proposer, zone.apex, transfer) as content,
+                stage_transfer(self._proposer, self._zones, zone.apex, transfer) as content,
             ):
                 command = ZoneRefresh(
                     zone.apex, zone.zone_id, serial, zone.state.handled_notify_count, content
