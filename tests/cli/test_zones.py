@@ -701,3 +701,40 @@ def test_commands_warn_of_unsigned_updates(sh):
     assert "open to unsigned updates" in sh("zone list").stdout
     findings = sh.json("doctor", code=None)["findings"]
     assert [each["level"] for each in findings if each["topic"] == "zones"] == ["warning"]
+
+
+# --- comments and disabled records ------------------------------------------------------------------
+
+
+def test_record_get_shows_annotations(sh):
+    sh(CREATE)
+    sh("record set example.com MX '10 a' '20 b' --ttl 60 --comment 'Büro\x1b'")
+    sh("record disable example.com MX 20 b")
+    assert sh("record get example.com MX").stdout.splitlines() == [
+        "; example.com. MX: Büro\\x1b",
+        "example.com. 60 IN MX 10 a.example.com.",
+        "; disabled: example.com. 60 IN MX 20 b.example.com.",
+    ]
+
+
+def test_comment_needs_text_or_clear(sh):
+    sh(CREATE)
+    sh("record comment ns1.example.com A", 2, "--clear")
+
+
+def test_comment_alone_is_not_a_record(sh):
+    sh(CREATE)
+    sh("record comment www.example.com A reserved", says="has no A records")
+    sh("record get www.example.com", 3, "reserved")
+    assert "; www.example.com. A: reserved" in sh("record list example.com").stdout
+
+
+def test_comment_is_undone_by_its_number(sh):
+    sh(CREATE)
+    sh("record comment ns1.example.com A kept")
+    sh("record comment ns1.example.com A kept added")
+    assert "number 3, +; ns1.example.com. A: added\n" in sh("zone log example.com").stdout
+    assert sh("zone log example.com --number 2").stdout.endswith("+; ns1.example.com. A: kept\n")
+    sh("zone log example.com --number 9", 3)
+    assert "undid change 3" in sh("zone undo example.com --number 3").stdout
+    assert "added" not in sh("record get ns1.example.com").stdout

@@ -256,3 +256,56 @@ def test_buttons_follow_token_permissions(page, shop):
     expect(button(page, "Save")).to_have_count(0)
     look(page, "right-ended")
     assert shop.answers("api") == ["192.0.2.18", "192.0.2.47"]
+
+
+ANNOTATED = """old A 192.0.2.8 ; in rack 7
+;aspen-disabled spare A 192.0.2.9
+;aspen-comment planned A ; reserved for the new shop
+"""
+
+
+def test_record_is_disabled_with_a_comment(page, node):
+    shop = Shop(node, ANNOTATED)
+    visit(page, shop.place)
+    button(page, "Edit api A 192.0.2.17").click()
+    field(page, "Comment").fill("until Monday")
+    page.get_by_role("checkbox", name="Disabled").check()
+    unsaved(page, "− api A 192.0.2.17", "+ api A 192.0.2.17 (disabled)", "+ api A ; until Monday")
+    look(page, "annotate")
+    save(page, "1 change")
+    assert shop.answers("api") == ["192.0.2.18"]
+    page.get_by_role("searchbox", name="Filter by").fill("rack")
+    expect(rows(page, "Records of")).to_have_count(1)
+    page.get_by_role("searchbox", name="Filter by").fill("")
+    look(page, "annotated")
+    link(page, "History").click()
+    button(page, "Undo the change").first.click()
+    page.get_by_role("dialog").get_by_role("button", name="Undo").click()
+    shows(page, "Undid the change.")
+    look(page, "annotated-history")
+    assert len(shop.answers("api")) == 2
+
+
+def test_comment_of_another_user_appears(wide, shop):
+    visit(wide, shop.place)
+    button(wide, "Edit mail A").wait_for()
+    change = {"op": "comment", "name": "mail", "type": "A", "comments": [{"content": "by the window"}]}
+    api(shop.node, "POST", f"{shop.path}/records", {"changes": [change]})
+    shows(wide, "; by the window")
+    visit(wide, "search?q=by the window")
+    assert cells(wide, "Comments")[0][2] == "by the window"
+
+
+def test_inactive_rrsets_can_be_edited(wide, node):
+    shop = Shop(node, ANNOTATED)
+    visit(wide, shop.place)
+    edit(wide, "planned A", "192.0.2.10")
+    button(wide, "Edit spare A").click()
+    wide.get_by_role("checkbox", name="Disabled").uncheck()
+    button(wide, "Edit old A").click()
+    button(wide, "Delete").last.click()
+    shows(wide, "− old A ; in rack 7")
+    save(wide, "3 changes")
+    assert shop.answers("planned") + shop.answers("spare") == ["192.0.2.10", "192.0.2.9"]
+    listed = api(node, "GET", f"{shop.path}/records?inactive=true")["records"]
+    assert [each["name"] for each in listed if "comments" in each] == [f"planned.{shop.name}."]

@@ -1,0 +1,79 @@
+"""The golden logs of `ZoneAnnotate`. The state machine doesn't decode annotations, so any bytes will do."""
+
+from aspen.dns.zones.rules import ZoneRecord
+from aspen.state.zones import commands as zones
+from tests.support.state.golden_log import Log, golden
+from tests.support.state.zone_world import STAGE, WWW, ZONE, A, a, add, basics, n
+
+APEX = n(ZONE)
+AUTHOR = zones.Author("a test", zones.ChangeChannel.PYTHON)
+ALIAS = 65_536
+NO_EDIT = zones.ZoneEdit(APEX, ())
+
+
+def annotation(owner: str, data: bytes, rrtype: int = A) -> ZoneRecord:
+    return ZoneRecord(n(owner), 131_072 + rrtype, 0, data)
+
+
+class Annotator:
+    """Wraps commands in `ZoneAnnotate`, and tracks the revision that they need."""
+
+    def __init__(self, log: Log) -> None:
+        self._log = log
+        self.revision = 0
+
+    def apply(self, command: zones.AttributableCommand, *records: ZoneRecord) -> None:
+        index = self._log.next_index
+        result = self._log.apply(
+            zones.ZoneAnnotate(zones.ZoneAttributed(command, AUTHOR), records, self.revision)
+        )
+        if getattr(result, "status", None) is zones.ZoneStatus.DONE:
+            self.revision = index + 1
+
+
+@golden
+def annotations(log: Log) -> None:
+    annotator = Annotator(log)
+    annotator.apply(NO_EDIT, annotation(WWW, b"no zone"))
+    annotator.apply(
+        zones.ZoneCreate(APEX, zones.ZoneSettings(), tuple(basics(ZONE))), annotation(WWW, b"first")
+    )
+    annotator.apply(NO_EDIT, annotation(WWW, b"second"), annotation(ZONE, b"alias", ALIAS))
+    annotator.apply(zones.ZoneEdit(APEX, (add(a(WWW)),)), annotation(WWW, b""))
+    annotator.apply(zones.ZoneEdit(APEX, (add(a("example.net.")),)), annotation(WWW, b"rejected edit"))
+    annotator.apply(NO_EDIT, annotation("example.net.", b"outside the zone"))
+    annotator.apply(NO_EDIT, a(WWW))
+    annotator.apply(zones.ZoneDelete(APEX), annotation(WWW, b"wrong command"))
+    log.apply(zones.ZoneAnnotate(zones.ZoneAttributed(NO_EDIT, AUTHOR), (annotation(WWW, b"stale"),), 1))
+    first_chunk = zones.ZoneChunk(STAGE, APEX, 0, tuple(basics(ZONE)))
+    log.apply(zones.ZoneAnnotate(first_chunk, (annotation(WWW, b"imported"),)))
+    log.apply(zones.ZoneAnnotate(first_chunk, (annotation(WWW, b"duplicate chunk"),)))
+    annotator.apply(zones.ZoneActivate(STAGE, 1))
+    log.apply(zones.ZoneAttributed(zones.ZoneDelete(APEX), AUTHOR))
+    log.apply(zones.ZoneCollect())
+    log.apply(zones.ZoneRestore(APEX, 5))
+    log.apply(zones.ZoneDelete(APEX))
+    for _ in range(4):
+        log.apply(zones.ZoneCollect(1))
+
+
+@golden
+def annotation_sizes(log: Log) -> None:
+    log.hash_every = 0
+    annotator = Annotator(log)
+    log.apply(zones.ZoneCreate(APEX, zones.ZoneSettings(), tuple(basics(ZONE))))
+    for size in (65_535, 65_536):
+        annotator.apply(NO_EDIT, annotation(WWW, bytes(size)))
+    for rrtype in range(2, 18):  # The name can't hold the last one.
+        annotator.apply(NO_EDIT, annotation(WWW, bytes(65_535), rrtype))
+    size = 65_536 - len(n(f"h0.{ZONE}"))  # With their names, eight of these fill a command.
+    filling = [annotation(f"h{number}.{ZONE}", bytes(size)) for number in range(8)]
+    annotator.apply(NO_EDIT, *filling)
+    annotator.apply(NO_EDIT, *filling[:7], annotation(f"h7.{ZONE}", bytes(size + 1)))
+    # This import has too many annotations for a diff, and its last chunk exceeds the limit for a zone.
+    log.apply(zones.ZoneChunk(STAGE, APEX, 0, tuple(basics(ZONE))))
+    size = 65_536 - len(n(f"h0.c00.{ZONE}"))
+    for sequence in range(1, 66):
+        records = tuple(annotation(f"h{number}.c{sequence:02}.{ZONE}", bytes(size)) for number in range(8))
+        log.apply(zones.ZoneAnnotate(zones.ZoneChunk(STAGE, APEX, sequence, ()), records))
+    log.apply(zones.ZoneAttributed(zones.ZoneActivate(STAGE, 65), AUTHOR))
