@@ -147,6 +147,7 @@ async def test_rejected_change_leaves_annotations_unchanged(any_zone):
         ([op("add", "www", "A", "192.0.2.3")], ["note"]),
         ([op("set", "www", "A", "192.0.2.9", disabled=[])], ["note"]),
         ([op("set", "www", "A", disabled=["192.0.2.4"], comments=[])], ["192.0.2.4"]),
+        ([op("delete", "www", "A"), comment("www", "A", "new")], ["new"]),
         ([op("delete", "www", "A")], None),
         ([op("delete", "www")], None),
     ],
@@ -215,6 +216,7 @@ async def test_verbatim_text_lasts_as_long_as_its_record(node):
         (comment("www", "TYPE255", "x"), 422, "data type"),
         (comment("www.example.net.", "A", "x"), 422, "not in the zone"),
         (comment("www", "A", "x", ttl=5), 422, "takes no `ttl`"),
+        (op("set", "www", "A", comments=[], ttl=-1), 422, "a TTL must be"),
         (comment("www", "A", "x" * 70_000), 413, "at most 65535"),
         (op("delete", "www", "A", comments=[]), 422, "takes no `comments`"),
         (op("disable", "www", "A", "192.0.2.9"), 422, "no such record"),
@@ -240,7 +242,7 @@ async def test_zone_size_is_limited(node, monkeypatch):
 
 async def test_large_batch_rewrites_the_zone(any_zone, monkeypatch):
     await change(any_zone, comment("www", "A", "kept"))
-    set_limit(monkeypatch, "ZONE_UPDATE_CHANGES", 50)
+    set_limit(monkeypatch, "ZONE_EDIT_CHANGES", 50)
     await change(
         any_zone, *(op("set", f"h{n}", "A", "192.0.2.1", comments=[{"content": "new"}]) for n in range(101))
     )

@@ -282,6 +282,8 @@ def _check_annotation_fields(change: RecordChange) -> None:
         raise InputError(f"{op} takes no `ttl`")
     if op in ("set", "add") and not (change.data or change.disabled) and change.comments is None:
         raise InputError(f"{op} requires `data`, `disabled` or `comments`")
+    if not 0 <= (change.ttl or 0) <= TTL_MAX_S:
+        raise ZoneRuleError("ttl", f"a TTL must be 0 to {TTL_MAX_S} seconds, not {change.ttl}")
     for comment in change.comments or ():
         if not 0 <= comment.modified_at <= MAX_TIMESTAMP_S:
             raise InputError(f"`modified_at` must be 0 to {MAX_TIMESTAMP_S}")

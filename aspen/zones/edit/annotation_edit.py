@@ -75,6 +75,8 @@ class _Draft:
 
     def _write(self, edit: Edit, records: dict[bytes, bytes]) -> Edit:
         """Apply a `set`, an `add` or a change of comments."""
+        if self._is_deleted and edit.changes_only_comments:
+            self._disabled.clear()  # A comment doesn't write the RRset again, so the deletion stands.
         self._is_deleted = False
         if edit.removes == "rrset" or (self._rrtype == ALIAS and records):
             self._served.clear()
