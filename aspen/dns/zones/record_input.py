@@ -30,6 +30,10 @@ SYNTAX: Final = "syntax"
 """The name of the rule for records that can't be parsed."""
 DEFAULT_SOA_TIMERS: Final = (7_200, 900, 1_209_600, DNS_NEGATIVE_TTL_S)
 """The REFRESH, RETRY, EXPIRE and MINIMUM of a new zone, based on RIPE-203 but with a short negative TTL."""
+_TYPES_WITH_SEVERAL_FORMATS: Final = frozenset(
+    map(type_number, ("DS", "CDS", "DLV", "SSHFP", "TLSA", "SMIMEA", "ZONEMD", "SVCB", "HTTPS", "LOC"))
+)
+"""The PowerDNS API has its own default format for these types, so their verbatim text is always stored."""
 
 
 class RecordSet(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True):
@@ -315,7 +319,7 @@ def _with_annotations(edit: Edit, change: RecordChange, rrtype: int, apex: bytes
         as_sent = {
             record_id(record.rdata): data
             for record, data in pairs
-            if data != format_rdata(rrtype, record.rdata)
+            if rrtype in _TYPES_WITH_SEVERAL_FORMATS or data != format_rdata(rrtype, record.rdata)
         }
     return msgspec.structs.replace(
         edit,

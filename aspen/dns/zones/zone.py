@@ -81,9 +81,11 @@ class ZoneSettings(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fie
     """The secondaries that receive NOTIFY, as `ADDRESS` or `ADDRESS:PORT`, optionally followed by `#KEY`."""
     rotate_addresses: bool = False
     """If true, the order of a name's A and AAAA records varies between answers."""
+    powerdns_metadata: tuple[str, ...] = ()
+    """The metadata and zone fields of the PowerDNS API that no other setting holds, as `NAME=VALUE`."""
 
 
-SETTING_LEVELS: Final = {"rotate_addresses": 7}
+SETTING_LEVELS: Final = {"rotate_addresses": 7, "powerdns_metadata": 7}
 """The zone settings that the first release didn't have, and the feature level that introduced each of them.
 
 Commands and the store contain `ZoneSettings`, so its encoding is part of the replicated format. A new setting
