@@ -671,6 +671,12 @@ class NodeCalls(KvCalls):
             zones.ADD_TSIG_KEY, Json, _strip_final_dot(name), replace=replace, body=body
         )
 
+    async def tsig_key_matches(self, name: str, algorithm: str, secret: str) -> bool:
+        """Return True if a TSIG key has this algorithm and base64 secret. Raises `ClientNotFound`."""
+        body = {"algorithm": algorithm, "secret": secret}
+        response = await self.perform(zones.VERIFY_TSIG_KEY, Json, _strip_final_dot(name), body=body)
+        return bool(response["matches"])
+
     async def tsig_key_delete(self, name: str) -> dict[str, Any]:
         """Delete a TSIG key. Raises `ClientNotFound` if it doesn't exist."""
         return await self.perform(zones.REMOVE_TSIG_KEY, Json, _strip_final_dot(name))

@@ -52,6 +52,30 @@ DEV_LINE_BYTES: Final = 1_048_576
 # `aspen doctor` waits this long for each external service to respond.
 DOCTOR_TIMEOUT_MS: Final = 5_000
 
+# --- migration from another server ----------------------------------------------------------------
+
+# The old server, a secondary or the system resolver must answer a query within this time.
+MIGRATE_QUERY_MS: Final = 3_000
+
+# A program of BIND must finish within this time, and so must a request to the PowerDNS API.
+MIGRATE_READ_MS: Final = 600_000
+
+# The maximum size of BIND's configuration, of a zone that is read from a file, and of an API response.
+MIGRATE_READ_BYTES: Final = 1 << 30
+
+# The maximum size of a DNSSEC key file.
+MIGRATE_KEY_FILE_BYTES: Final = 65_536
+
+# Blocks in BIND's configuration, and references to named lists, may be nested this deeply.
+MIGRATE_NESTING_DEPTH: Final = 32
+
+# If a zone's content differs from what its secondaries have, its serial is raised by this much. The old
+# server may still be changing the zone, and must not reach the same serial with other content.
+MIGRATE_SERIAL_MARGIN: Final = 100
+
+# A report lists this many differences for each zone, and counts the rest.
+MIGRATE_SHOWN_DIFFERENCES: Final = 20
+
 # --- commands that `aspen kv` runs ----------------------------------------------------------------
 
 # This is the default TTL of the lease of `aspen kv lock`.

@@ -371,6 +371,20 @@ ADD_TSIG_KEY: Final = _tsig(
     in_path=(_NAME,),
     status=201,
 )
+VERIFY_TSIG_KEY: Final = _tsig(
+    "POST /v1/tsig-keys/{name}/verify",
+    "Check whether a TSIG key has a given algorithm and secret",
+    "The result. Nothing was changed.",
+    answer=_KEY_TYPES + "KeyVerified",
+    errors={404: "No key has this name."},
+    body=Body(
+        _KEY_TYPES + "KeyCandidate",
+        max_bytes=limits.HTTP_CONTROL_BYTES,
+        invalid="invalid TSIG key: expected `algorithm`, and `secret` in base64",
+    ),
+    in_path=(_NAME,),
+    repeatable=True,
+)
 REMOVE_TSIG_KEY: Final = _tsig(
     "DELETE /v1/tsig-keys/{name}",
     "Remove a TSIG key",

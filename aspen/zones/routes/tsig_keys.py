@@ -1,4 +1,4 @@
-"""The `/v1/tsig-keys` routes, which list, set and remove TSIG keys (RFC 8945).
+"""The `/v1/tsig-keys` routes, which list, set, verify and remove TSIG keys (RFC 8945).
 
 Secrets are write-only, with one exception: a secret that the node generates is returned once, in the response
 to the PUT. No listing, log line or error ever contains a secret.
@@ -11,7 +11,7 @@ from typing import Annotated
 
 import msgspec
 
-from aspen.dns.wire.name import name_to_text
+from aspen.dns.wire.name import name_from_text, name_to_text
 from aspen.dns.zones.tsig_keys import TsigKeys, encode_key, find_algorithm, make_key, setting_name
 from aspen.errors import HttpError
 from aspen.http.server.request import unquote
@@ -30,6 +30,18 @@ class TsigKeyInput(msgspec.Struct, forbid_unknown_fields=True):
 
     def __repr__(self) -> str:
         return f"TsigKeyInput({self.algorithm})"  # Leave out the secret.
+
+
+class KeyCandidate(msgspec.Struct, forbid_unknown_fields=True):
+    algorithm: str
+    secret: bytes
+
+    def __repr__(self) -> str:
+        return f"KeyCandidate({self.algorithm})"  # Leave out the secret.
+
+
+class KeyVerified(msgspec.Struct):
+    matches: bool
 
 
 class TsigKeyView(msgspec.Struct, omit_defaults=True):
@@ -70,12 +82,21 @@ def add_tsig_keys(router: Router, proposer: Proposer, keys: TsigKeys) -> None:
             raise HttpError(409, "key_exists", "a key with this name already exists")
         return KeyAdded(name, key.algorithm.text, secret if body.secret is None else None)
 
+    async def verify(_call: Call, name: str, body: KeyCandidate) -> KeyVerified:
+        algorithm = find_algorithm(body.algorithm)
+        await proposer.barrier(Consistency.CONSISTENT)
+        key = keys.get(name_from_text(name.lower()))
+        if key is None:
+            raise HttpError(404, "not_found", "there is no such key")
+        return KeyVerified(key.algorithm == algorithm and secrets.compare_digest(key.secret, body.secret))
+
     async def delete(_call: Call, name: str) -> KeyRemoved:
         if not await propose_setting(proposer, SettingDelete(setting_name(name))):
             raise HttpError(404, "not_found", "there is no such key")
         return KeyRemoved(name)
 
     router.add({zones.TSIG_KEYS: get_all, zones.ADD_TSIG_KEY: put, zones.REMOVE_TSIG_KEY: delete})
+    router.add({zones.VERIFY_TSIG_KEY: verify})
 
 
 def key_name_from_path(raw: str) -> str:
