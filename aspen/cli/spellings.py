@@ -59,9 +59,7 @@ _SECURE: Final = "Use `aspen zone secure ZONE`. Aspen then keeps the zone signed
 _UNSECURE: Final = "Use `aspen zone unsecure ZONE`."
 _ROLLOVER: Final = "Use `aspen zone rollover ZONE`. Aspen generates, publishes and retires the keys itself."
 _SECONDARY: Final = "Use `aspen zone secondary ZONE --primary ADDRESS`."
-_REFRESH: Final = (
-    "A secondary zone is refreshed on NOTIFY and by its SOA timers. `aspen zone show ZONE` shows its state."
-)
+_REFRESH: Final = "Use `aspen zone retransfer ZONE`."
 _NOTIFY: Final = "Every change sends NOTIFY. Set the targets with `aspen zone configure --notify`."
 _NO_FLUSH: Final = "There is nothing to flush: every change to a zone is stored and served at once."
 _ZONE_SETTINGS: Final = "Use `aspen zone configure ZONE` to change settings, and `aspen zone show ZONE`."
@@ -195,8 +193,8 @@ COMMAND_HINTS: Final = {
     "create-secondary-zone|create-slave-zone|change-secondary-zone-primary": _SECONDARY,
     "zone create-secondary|change-primary|slave": _SECONDARY,
     "set-kind": "Use `aspen zone secondary ZONE --primary ADDRESS`, or `aspen zone promote ZONE`.",
-    "refresh|retransfer|zone-refresh|zone-retransfer": _REFRESH,
-    "zone refresh|retransfer": _REFRESH,
+    "refresh|retransfer|retrieve|zone-refresh|zone-retransfer": _REFRESH,
+    "zone refresh|retrieve": _REFRESH,
     "notify|zone-notify": _NOTIFY,
     "zone notify": _NOTIFY,
     "list-member-zones|set-catalog": "Use `aspen zone catalog`.",

@@ -185,6 +185,27 @@ class NodeZones:
         body = msgspec.json.encode({"primaries": list(primaries), "replace": replace})
         return await self._import(zones.MAKE_SECONDARY, zone, {}, body, _nothing_uploaded)
 
+    async def retransfer(self, zone: str) -> dict[str, Any]:
+        """Transfer a secondary zone in full, even if its primary has the same or a lower serial."""
+        return await self._import(zones.RETRANSFER, zone, {}, None, _nothing_uploaded)
+
+    async def consume_catalog(self, zone: str, primaries: Iterable[str] = ()) -> dict[str, Any]:
+        """Serve the zones that another server's catalog zone lists, or change the catalog's primaries.
+
+        This returns once the catalog has been transferred. Its members follow in the background, and `show`
+        reports the progress in the field `consumer`.
+        """
+        body = msgspec.json.encode({"primaries": list(primaries)})
+        return await self._import(zones.CONSUME_CATALOG, zone, {}, body, _nothing_uploaded)
+
+    async def confirm_removals(self, zone: str) -> dict[str, Any]:
+        """Allow the deletion of the zones that are held after leaving a consumed catalog."""
+        return await self._call(zones.CONFIRM_REMOVALS, zone)
+
+    async def stop_consuming(self, zone: str) -> dict[str, Any]:
+        """Stop consuming a catalog zone. It and its members remain as secondary zones."""
+        return await self._call(zones.STOP_CONSUMING, zone)
+
     async def create_catalog(self, zone: str, settings: Mapping[str, Any]) -> dict[str, Any]:
         """Create a catalog zone, from which secondary servers learn about all other zones."""
         return await self._call(zones.CATALOG, zone, body={"settings": settings})

@@ -2,7 +2,7 @@
 
 from typing import Final
 
-from aspen.limits.format import SETTING_NAME_BYTES, ZONE_RECORDS, ZONE_STAGES
+from aspen.limits.format import SETTING_NAME_BYTES, ZONE_RECORDS, ZONE_STAGES, ZONES
 
 # --- Outgoing zone transfers ----------------------------------------------------------------------
 
@@ -299,6 +299,32 @@ CATALOG_CHECK_MS: Final = 500
 # One command adds or removes at most this many member zones.
 CATALOG_CHANGES: Final = 1_000
 
+# --- Consumed catalog zones -----------------------------------------------------------------------
+
+# The cluster can consume this many catalogs.
+CATALOGS_CONSUMED: Final = 16
+
+# A catalog with more members is treated as broken. This is below `ZONES`, to leave room for other zones.
+CATALOG_MEMBERS: Final = 9_000
+
+# This many new members are transferred concurrently. Retries have a separate pool of the same size. Of the
+# completed transfers, `CATALOG_AXFR_SLOTS` are stored concurrently.
+CATALOG_TRANSFERS: Final = 8
+CATALOG_AXFR_SLOTS: Final = 1
+
+# The first transfer of a member is retried with exponential backoff.
+CATALOG_RETRY_MIN_MS: Final = 1_000
+CATALOG_RETRY_MAX_MS: Final = 60_000
+
+# If this many zones leave a catalog at once, and they are most of its zones, their removal must be confirmed.
+CATALOG_MASS_REMOVAL: Final = 5
+
+# The leader deletes this many members before it reads their catalog again.
+CATALOG_REMOVALS: Final = 100
+
+# The status of a catalog has details about this many members.
+CATALOG_NOTES: Final = 50
+
 # --- History and undo -----------------------------------------------------------------------------
 
 # History entries are retained for this long.
@@ -337,6 +363,7 @@ UNDO_RETRY_MS: Final = 30_000
 # These relations must hold however the values above are tuned.
 assert DNS_UPDATES_REMEMBERED_MS >= 2_000 * TSIG_FUDGE_S  # Twice the fudge, in milliseconds.
 assert TSIG_KEY_NAME_CHARS + 8 < SETTING_NAME_BYTES
-# Each transfer in the two AXFR pools uses up to three stages (records, signatures and NSEC3). Some stages
-# must remain for imports.
-assert 3 * 2 * ZONE_REFRESH_AXFR_SLOTS < ZONE_STAGES
+# Each transfer in the three AXFR pools uses up to three stages (records, signatures and NSEC3). A stage must
+# remain for imports.
+assert 3 * (2 * ZONE_REFRESH_AXFR_SLOTS + CATALOG_AXFR_SLOTS) < ZONE_STAGES
+assert CATALOG_MEMBERS < ZONES

@@ -40,6 +40,8 @@ from aspen.zones.routes.dry_run import DryRunProposer, add_dry_runs
 from aspen.zones.routes.dyndns import UPDATE, DynDns
 from aspen.zones.routes.routes import ZoneRoutes
 from aspen.zones.routes.tsig_keys import add_tsig_keys
+from aspen.zones.secondary.catalog_consumer import CatalogConsumer
+from aspen.zones.secondary.catalog_state import ConsumedCatalogs
 from aspen.zones.secondary.refresh import ZoneRefresher
 from aspen.zones.secondary.transfer_client import TransferClient
 
@@ -61,8 +63,17 @@ class Zones(Part):
             node.clock.wall_ms,
             node.cluster_clock.expiry_cutoff_ms,
         )
+        self._consumed_catalogs = ConsumedCatalogs(node.proposer, node.zones)
+        self._catalog_consumer = CatalogConsumer(
+            node.proposer,
+            node.zones,
+            self._transfers,
+            node.consensus.leading_term,
+            lambda: () if dns is None else dns.view.origins,
+        )
 
     async def start(self) -> None:
+        self.resources.push_async_callback(self._catalog_consumer.close)
         self._refresher.start()
         self.resources.push_async_callback(self._refresher.close)
 
@@ -122,6 +133,7 @@ class Zones(Part):
         yield ZoneGarbageCollection(node.proposer, node.zones)
         yield HistoryExpiry(node.proposer, node.zones.store, clock.expiry_cutoff_ms)
         yield CatalogTask(node.dnssec.changes, lambda: () if dns is None else dns.view.online.zones)
+        yield self._catalog_consumer
         yield AliasTask(self._aliases, ZoneAuthor(node.zone_changes))
 
     def _renewal_failures(self) -> int:
@@ -131,6 +143,7 @@ class Zones(Part):
         without_keys = () if self._dns is None else self._dns.view.online.without_keys()
         yield check_signatures(self.node.zones, self.node.now_s(), without_keys, self._renewal_failures())
         yield check_secondary_zones(self.node.zones, self.node.clock.wall_ms())
+        yield from check_catalogs(self._consumed_catalogs)
 
     def metrics(self) -> Iterator[Metric]:
         node = self.node
@@ -150,6 +163,7 @@ class Zones(Part):
         )
         yield gauge("aspen_zones", "Zones, whether enabled or not.", node.zones.count())
         yield from _secondary_zone_metrics(node.zones.secondary_zones(), node.now_s())
+        yield from _catalog_metrics(self._consumed_catalogs)
         help_text = "Secondary zone refreshes by this node, by result."
         yield counters("aspen_zone_refreshes", help_text, "result", self._refresher.results)
 
@@ -214,6 +228,28 @@ def check_secondary_zones(zones: LmdbZones, wall_ms: int) -> Check:
         descriptions.append(f"and {len(failed) - len(descriptions)} more")
     reason = f"secondary zones not refreshed (see `aspen zone show`): {', '.join(descriptions)}"
     return Check(name, HealthState.DEGRADED, reason)
+
+
+def check_catalogs(catalogs: ConsumedCatalogs) -> Iterator[Check]:
+    """Check for consumed catalogs that need an operator. A cluster that consumes none has no such check."""
+    name = "catalogs"
+    try:
+        statuses = catalogs.statuses()
+    except (StorageError, lmdb.Error):
+        return  # The store is switching to a new LMDB environment.
+    names = [name_to_text(apex) for apex, status in statuses.items() if status.needs_attention]
+    if names:
+        reason = f"catalog zones not fully applied (see `aspen zone show`): {', '.join(names)}"
+        yield Check(name, HealthState.DEGRADED, reason)
+    elif statuses:
+        yield Check(name)
+
+
+def _catalog_metrics(catalogs: ConsumedCatalogs) -> Iterator[Metric]:
+    statuses = catalogs.statuses().values()
+    yield gauge("aspen_catalogs_consumed", "Catalog zones that the cluster consumes.", len(statuses))
+    help_text = "Consumed catalogs that are broken, or have failed, clashing or held members."
+    yield gauge("aspen_catalogs_failing", help_text, sum(status.needs_attention for status in statuses))
 
 
 def _overdue_at_ms(zone: SecondaryZone) -> int:

@@ -198,6 +198,43 @@ PROMOTE_SECONDARY: Final = _cluster_wide_zone(
     answer=_TYPES + "ZoneView",
     errors={**_NO_ZONE, 422: "The zone is not a secondary zone."},
 )
+RETRANSFER: Final = _zone(
+    "POST /v1/zones/{zone}/retransfer",
+    "Transfer a secondary zone in full, whatever serial its primary has",
+    "The zone, which now has the primary's records and serial.",
+    answer=_TYPES + "ZoneView",
+    errors={
+        **_NO_ZONE,
+        409: "The zone changed while the transfer was being stored.",
+        422: "The zone is not a secondary zone, or records violate zone rules.",
+        424: "The zone couldn't be transferred from any primary; `reason` explains why.",
+    },
+)
+CONSUME_CATALOG: Final = _cluster_wide_zone(
+    "POST /v1/zones/{zone}/consumer",
+    "Consume another server's catalog zone (RFC 9432), or change its primaries",
+    "The catalog zone. Its members are transferred in the background, and `consumer` reports the progress.",
+    answer=_TYPES + "ZoneView",
+    errors={
+        422: "The zone is a primary zone, or is not a valid catalog.",
+        424: "The zone couldn't be transferred from any primary; `reason` explains why.",
+    },
+    body=Body(_TYPES + "CatalogPrimaries"),
+)
+STOP_CONSUMING: Final = _cluster_wide_zone(
+    "DELETE /v1/zones/{zone}/consumer",
+    "Stop consuming a catalog zone",
+    "The catalog zone. It and its members remain as secondary zones.",
+    answer=_TYPES + "ZoneView",
+    errors={**_NO_ZONE, 422: "The zone is not a consumed catalog."},
+)
+CONFIRM_REMOVALS: Final = _cluster_wide_zone(
+    "POST /v1/zones/{zone}/consumer/removals",
+    "Confirm the removal of the zones that are held after leaving a consumed catalog",
+    "The catalog zone. The held zones are deleted in the background.",
+    answer=_TYPES + "ZoneView",
+    errors={**_NO_ZONE, 422: "The zone is not a consumed catalog, or no removals are held."},
+)
 CATALOG: Final = _cluster_wide_zone(
     "POST /v1/zones/{zone}/catalog",
     "Create a catalog zone (RFC 9432), which lists all other zones for secondary servers",
@@ -341,7 +378,7 @@ DRY_RUNS: Final = {
         status=200,
         description="",
     )
-    for operation in (CREATE, DELETE, CHANGE, IMPORT, MAKE_SECONDARY, UNDO)
+    for operation in (CREATE, DELETE, CHANGE, IMPORT, MAKE_SECONDARY, RETRANSFER, UNDO)
 }
 """Maps an operation to its dry run.
 

@@ -14,6 +14,7 @@ type never change (see `aspen.state.level`). The tags are allocated as follows:
 | eviction | 67 to 70 |
 | leases | 71 to 73 |
 | annotations | 74 to 76 |
+| secondary zones | 78, 79 |
 | zone history | 80 to 89 |
 """
 

@@ -38,7 +38,7 @@ from aspen.state.packets import table as packets
 from aspen.state.rewind import TIME_KEY, apply_clock_rewind
 from aspen.state.state_hash import StateHashChecks
 from aspen.state.store.environment import TableStore, Txn
-from aspen.state.zones import recording
+from aspen.state.zones import catalog_members, recording
 
 _U64: Final = struct.Struct(">Q")
 _HANDLERS: Final[dict[type, Callable[[ApplyContext, Any], Result]]] = {
@@ -47,6 +47,7 @@ _HANDLERS: Final[dict[type, Callable[[ApplyContext, Any], Result]]] = {
     **kv.HANDLERS,
     **settings.HANDLERS,
     **recording.HANDLERS,
+    **catalog_members.HANDLERS,
     ClockRewind: lambda context, _: apply_clock_rewind(context),
 }
 """The handler for each command type, except the state hash commands, which don't change the state."""

@@ -6,7 +6,7 @@ from unittest.mock import AsyncMock
 
 import pytest
 
-from aspen.cli.zone.importing import _with_progress
+from aspen.cli.zone.importing import with_progress
 
 
 def test_import_on_a_terminal_returns_its_result(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -17,5 +17,5 @@ def test_import_on_a_terminal_returns_its_result(monkeypatch: pytest.MonkeyPatch
     async def importing() -> dict[str, Any]:
         return {"changed": 3}
 
-    assert asyncio.run(_with_progress(zones, "example.com", importing())) == {"changed": 3}
+    assert asyncio.run(with_progress(zones, "example.com", importing())) == {"changed": 3}
     zones.imported_so_far.assert_awaited_with("example.com")

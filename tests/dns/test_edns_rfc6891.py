@@ -64,16 +64,24 @@ def test_rfc1035_4_1_1_non_queries_are_dropped_and_other_opcodes_are_notimp(serv
 def test_rfc1035_4_1_and_rfc6891_6_1_malformed_query_is_formerr(served):
     good = query(OPT)
     for bad in (
-        *(good[:end] for end in range(12, len(good))),
-        good + b"\x00",
+        *(good[:end] for end in range(12, len(query()))),
         *(query(OPT, (questions, 0, 0, 1)) for questions in (0, 2, 0xFFFF)),
         query()[:12] + b"\xc0\x0c" + query()[-4:],  # a loop
+    ):
+        assert_header_only(served.ask_wire(bad), FORMERR)
+
+
+def test_formerr_for_a_bad_record_repeats_the_question(served):
+    good = query(OPT)
+    for bad in (
+        *(good[:end] for end in range(len(query()), len(good))),
+        good + b"\x00",
         *(query(b"\x01a" + OPT), query(b"\xc0\x0c" + OPT[1:])),  # not owned by the root
         query(OPT[:-2] + b"\x00\x01"),  # longer than the message
         *(query(OPT, (1, 0, 0, 2)), query(OPT, (1, 0, 0, 0))),
         *(query(OPT, (1, 1, 0, 0)), query(OPT, (1, 0, 1, 0))),  # §6.1.1: in another section
     ):
-        assert_header_only(served.ask_wire(bad), FORMERR)
+        assert served.ask_wire(bad) == query(flags=QR | RD | FORMERR)
 
 
 def test_rfc6891_7_formerr_for_a_bad_option_includes_opt(served):
@@ -88,6 +96,7 @@ def test_rfc6891_7_formerr_for_a_bad_option_includes_opt(served):
     ):
         reply = worker.ask(query(OPT[:-2] + options, (1, 0, 0, count)), bytes(4))
         assert (reply.rcode(), reply.edns, reply.payload) == (FORMERR, 0, 1232)
+        assert reply.question == dns.message.from_wire(query()).question
 
 
 @pytest.mark.parametrize(("name", "rcode"), [(KEY_NAME, 0), ("x.aspen.local", 3), ("example.", 5)])

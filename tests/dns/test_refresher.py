@@ -9,6 +9,7 @@ from unittest.mock import AsyncMock
 
 import dns.message
 import pytest
+from dns.edns import GenericOption
 from dns.rcode import FORMERR, NOERROR, NOTAUTH, NOTIMP, REFUSED, SERVFAIL
 
 from aspen.dns.wire.name import name_from_text
@@ -25,6 +26,7 @@ REFRESH_S = 3_600
 RETRY_S = 600
 EXPIRE_S = 86_400
 """The timers in `SOA`."""
+EXPIRE_OPTION = 9
 PATH = f"/v1/zones/{ZONE}"
 
 
@@ -36,12 +38,23 @@ class Server(AsyncExitStack):
     silent = ()
     ixfr: Any = None
     """The records and RCODE of the IXFR response. If None, the full zone is sent."""
+    has_edns = True
+    expire_s: int | None = None
+    """The value of the EXPIRE option, which is sent only if the query has that option."""
 
     async def answer(self, query: bytes, reader: asyncio.StreamReader) -> AsyncIterator[bytes]:
-        (question,) = dns.message.from_wire(query).question
+        request = dns.message.from_wire(query)
+        (question,) = request.question
         soa = SOA.format(self.serial)
         if question.name.to_wire() in self.silent:
             await reader.read()
+        elif request.opt and not self.has_edns:
+            yield answer_with(query, [], FORMERR)
+        elif self.expire_s is not None and GenericOption(EXPIRE_OPTION, b"") in request.options:
+            wire = answer_with(query, [soa, *self.records, soa])
+            reply = dns.message.from_wire(wire, one_rr_per_rrset=True)
+            reply.use_edns(options=[GenericOption(EXPIRE_OPTION, self.expire_s.to_bytes(4))])
+            yield reply.to_wire()
         elif self.ixfr and question.rdtype == dns.rdatatype.IXFR:
             yield answer_with(query, *self.ixfr)
         else:
@@ -85,6 +98,33 @@ async def notify(node: Any, serial: int | None = None, host: str = "127.0.0.1") 
         message.answer.append(dns.rrset.from_text(ZONE, 0, "IN", "SOA", f"ns1. h. {serial} 0 0 0 0"))
     reply = await node.datagram(message.to_wire(), (host, 1))
     return reply and dns.message.from_wire(reply)
+
+
+async def follow_all(member: RefreshingLeader, servers: Any) -> None:
+    await member.follow(APEX, [server.address for server in servers])
+    await member.until(lambda: member.copy().state.handled_notify_count == member.copy().state.notify_count)
+
+
+async def refresh_after(member: RefreshingLeader, seconds: int) -> None:
+    """Advance the clock, and wait for the successful refresh that this triggers."""
+    refreshed_at_ms = member.copy().state.refreshed_at_ms
+    assert await member.polls_after(seconds)
+    await member.until(lambda: member.copy().state.refreshed_at_ms > refreshed_at_ms)
+    assert not await member.polls_after(0)
+
+
+def query_for(rrtype: str, serial: int = 5) -> dns.message.Message:
+    """Build a query with the EXPIRE option. `serial` is used only for IXFR."""
+    query = dns.message.make_query(ZONE, rrtype, options=[GenericOption(EXPIRE_OPTION, b"")])
+    if rrtype == "IXFR":
+        query.authority.append(dns.rrset.from_text(ZONE, 0, "IN", "SOA", f"ns1. h. {serial} 0 0 0 0"))
+    return query
+
+
+async def ask_for_expire(node: Any, rrtype: str) -> int:
+    reply = await exchange(node.address[1], query_for(rrtype).to_wire(), tcp=rrtype != "SOA")
+    (option,) = reply.options
+    return int.from_bytes(option.to_wire())
 
 
 async def test_refresh_follows_the_soa_timers(server, member):
@@ -157,8 +197,7 @@ async def test_an_expired_zone_is_servfail_until_a_primary_is_back(turn_clock, n
 
 
 async def test_notify_selects_the_primary_with_the_newest_serial(servers, member):
-    await member.follow(APEX, [server.address for server in servers])
-    await member.until(lambda: member.copy().state.handled_notify_count == member.copy().state.notify_count)
+    await follow_all(member, servers)
     notices = member.copy().state.notify_count
     await servers[0].aclose()
     servers[1].serial = 6
@@ -264,3 +303,120 @@ async def test_notify_is_accepted_only_from_primaries(node, monkeypatch):
     assert ((await notify(node, 6, "127.0.0.7")).rcode(), stored()) == (REFUSED, 2)
     node.instead = AsyncMock(side_effect=NoLeader("none is known"))
     assert await notify(node, 6) is None, "without a reply, the primary retries"
+
+
+async def test_lower_serial_is_reported_with_the_command(server, member):
+    server.serial = 4
+    assert await member.polls_after(REFRESH_S)
+    await member.wait_for_error(f"older than 5 here: to accept it, run `aspen zone retransfer {ZONE}`")
+    assert member.zones.existing(APEX).serial == 5
+
+
+async def test_highest_lower_serial_is_accepted_at_expiry(servers, member):
+    await follow_all(member, servers)
+    for server, serial in zip(servers, (2, 4, 3), strict=True):
+        server.serial = serial
+    assert await member.polls_after(EXPIRE_S)
+    await member.wait_for_serial(4)
+    assert not member.copy().expired
+
+
+async def test_expired_zone_accepts_a_lower_serial(server, member):
+    server.serial = 6
+    server.records = ()  # The zone is invalid, so the refresh fails.
+    assert await member.polls_after(EXPIRE_S)
+    await member.until(lambda: member.copy().expired)
+    server.serial = 4
+    server.records = Server.records
+    assert await member.polls_after(RETRY_S)
+    await member.wait_for_serial(4)
+    assert not member.copy().expired
+
+
+async def test_current_primary_wins_over_a_lower_serial(servers, member):
+    await follow_all(member, servers)
+    servers[0].serial = 4
+    await refresh_after(member, EXPIRE_S)
+    assert member.zones.existing(APEX).serial == 5
+
+
+@pytest.mark.parametrize("serial", [4, 5, 6])
+async def test_retransfer_accepts_any_serial(node, server, serial):
+    server.serial = serial
+    server.records = (*Server.records, "new 300 A 192.0.2.1")
+    assert (await node.send("POST", PATH + "/retransfer")).json["serial"] == serial
+    assert await node.zones.records(ZONE, "new")
+
+
+async def test_retransfer_discards_diffs_of_the_old_serials(node, server):
+    await node.zones.configure(ZONE, **OPEN)
+    for server.serial in (6, 3, 7):
+        await node.send("POST", PATH + "/retransfer")
+    for serial, is_full_zone in ((5, True), (6, True), (3, False)):
+        reply = await exchange(node.address[1], query_for("IXFR", serial).to_wire(), tcp=True)
+        assert any(rrset.rdtype == dns.rdatatype.NS for rrset in reply.answer) == is_full_zone
+
+
+async def test_failed_retransfer_changes_nothing(node, server):
+    await server.aclose()
+    assert (await node.send("POST", PATH + "/retransfer")).status == 424
+    assert (await node.get(PATH))["serial"] == 5
+
+
+async def test_primary_zone_is_not_retransferred(node):
+    await node.send("DELETE", PATH + "/primaries")
+    assert (await node.send("POST", PATH + "/retransfer")).status == 422
+
+
+async def test_primary_without_edns_is_asked_again(server, member):
+    server.has_edns = False
+    server.serial = 6
+    await member.notified(APEX)
+    await member.wait_for_serial(6)
+
+
+async def test_zone_expires_with_its_primary(server, member):
+    server.serial = 6
+    server.expire_s = 100
+    await refresh_after(member, REFRESH_S)
+    await server.aclose()
+    assert await member.polls_after(99)
+    await member.wait_for_error("no server answers at")
+    assert not member.copy().expired
+    assert await member.polls_after(1)
+    await member.until(lambda: member.copy().expired)
+
+
+@pytest.mark.parametrize(
+    ("option_s", "lifetime_s"),
+    [(100, EXPIRE_S - REFRESH_S), (EXPIRE_S - 1, EXPIRE_S - 1), (2 * EXPIRE_S, EXPIRE_S)],
+    ids=["never earlier", "later", "capped"],
+)
+async def test_confirmation_moves_the_expiry(server, member, option_s, lifetime_s):
+    server.expire_s = option_s
+    await refresh_after(member, REFRESH_S)
+    assert member.copy().state.expire_s == pytest.approx(lifetime_s, abs=1)
+
+
+async def test_latest_expiry_of_all_primaries_applies(servers, member):
+    await follow_all(member, servers)
+    for server, expire_s in zip(servers, (100, 300, 200), strict=True):
+        server.serial = 6
+        server.expire_s = expire_s
+    await refresh_after(member, REFRESH_S)
+    assert member.copy().state.expire_s == 300
+
+
+@pytest.mark.parametrize("rrtype", ["SOA", "AXFR", "IXFR"])
+async def test_expire_option_has_the_remaining_time(node, server, rrtype):
+    server.expire_s = 1_000
+    await node.zones.configure(ZONE, **OPEN)
+    await node.send("POST", PATH + "/retransfer")
+    assert 900 < await ask_for_expire(node, rrtype) < 1_000
+
+
+@pytest.mark.parametrize("rrtype", ["SOA", "AXFR", "IXFR"])
+async def test_expire_option_of_a_primary_zone_is_from_the_soa(node, rrtype):
+    await node.zones.configure(ZONE, **OPEN)
+    await node.send("DELETE", PATH + "/primaries")
+    assert await ask_for_expire(node, rrtype) == EXPIRE_S

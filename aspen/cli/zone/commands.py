@@ -5,6 +5,7 @@ from __future__ import annotations
 import shutil
 import sys
 import tempfile
+import time
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Any
 
@@ -23,6 +24,7 @@ from aspen.cli.names import mailbox_argument, name_argument, parse_new_records
 from aspen.cli.zone import dnssec, history, tsig
 from aspen.cli.zone.importing import import_zone, promote, secondary, secondary_rows
 from aspen.cli.zone.options import Name, ZoneSettings
+from aspen.cli.zone.secondary import catalog_rows, consume, retransfer
 from aspen.limits import ZONE_SHOWN_RECORDS, ZONE_TTL_DEFAULT_S
 
 if TYPE_CHECKING:
@@ -173,6 +175,8 @@ def delete(nodes: DryRunNodes, name: Name) -> None:
 
 app.command(name="import")(import_zone)
 app.command()(secondary)
+app.command()(retransfer)
+app.command()(consume)
 app.command()(promote)
 app.command()(history.log)
 app.command()(history.undo)
@@ -249,6 +253,10 @@ def _row(zone: dict[str, Any]) -> tuple[str, str, str, str]:
         notes.append("signed")
     if accepts_unsigned_updates(zone):
         notes.append("open to unsigned updates")
+    if "consumer" in zone:
+        notes.append("consumed catalog")
+    if "member_of" in zone:
+        notes.append(f"member of {zone['member_of']}")
     # The API returns the status of a secondary zone in the field `follows`.
     if secondary_status := zone.get("follows"):
         notes += [f"{name} {text}" for name, text in secondary_rows(secondary_status).items()]
@@ -265,6 +273,9 @@ def _print_zone(zone: dict[str, Any], output: Output, heading: str = "") -> None
     rows = [(name, str(zone.get(name, False)).lower()) for name in ("serial", "records", "signed")]
     if secondary_status := zone.get("follows"):
         rows += secondary_rows(secondary_status).items()
+        if "expires_at_ms" in zone and not secondary_status["expired"]:
+            rows.append(("expires", f"in {max(0, int(zone['expires_at_ms'] / 1_000 - time.time()))} s"))
+    rows += catalog_rows(zone)
     for name, value in zone["settings"].items():
         if isinstance(value, list):
             rows.append((name, ", ".join(map(str, value)) or "–"))

@@ -127,7 +127,7 @@ def _import_with_confirmation(
     """
 
     def run(target: Nodes) -> dict[str, Any]:
-        return target.call_zones_async(lambda zones: _with_progress(zones, name, send(zones), line_count))
+        return target.call_zones_async(lambda zones: with_progress(zones, name, send(zones), line_count))
 
     if replace is not None or nodes.dry_run:
         return run(nodes)
@@ -161,7 +161,7 @@ def _import_with_confirmation(
 
 def _show_import(nodes: Nodes, result: dict[str, Any]) -> None:
     """Print the result of an import, together with lint warnings."""
-    _exit_if_rejected(result, nodes.as_json)
+    exit_if_rejected(result, nodes.as_json)
     # Linting a large zone takes too long, so only its apex (`@`) is checked. None means the whole zone.
     lint_name = None if result["changed"] <= ZONE_AUTO_CHECK_RECORDS else "@"
     warnings = result.get("warnings", [])
@@ -181,7 +181,7 @@ def _show_import(nodes: Nodes, result: dict[str, Any]) -> None:
     )
 
 
-def _exit_if_rejected(result: dict[str, Any], as_json: bool) -> None:
+def exit_if_rejected(result: dict[str, Any], as_json: bool) -> None:
     """If the node rejected the zone, print its errors and exit."""
     if "mistakes" not in result:
         return
@@ -211,7 +211,7 @@ def _open_seekable(file: Path) -> Iterator[tuple[IO[bytes], int]]:
         yield stream, sum(chunk.count(b"\n") for chunk in chunks)
 
 
-async def _with_progress(
+async def with_progress(
     zones: NodeZones, name: str, importing: Coroutine[Any, Any, dict[str, Any]], line_count: int | None = None
 ) -> dict[str, Any]:
     """Wait for an import while showing its progress. `line_count` estimates the number of records."""
@@ -255,9 +255,9 @@ def secondary(
     the zone is already a secondary zone, the command replaces its primaries.
     """
     result = nodes.call_zones_async(
-        lambda zones: _with_progress(zones, name, zones.make_secondary(name, primary, replace=replace))
+        lambda zones: with_progress(zones, name, zones.make_secondary(name, primary, replace=replace))
     )
-    _exit_if_rejected(result, nodes.as_json)
+    exit_if_rejected(result, nodes.as_json)
     nodes.show(result, f"{result['name']} is a secondary of {', '.join(primary)}, serial {result['serial']}")
 
 

@@ -20,6 +20,7 @@ from typing import Final, NamedTuple
 from aspen.dns.answer.lookup import (
     PacketLocation,
     Resolution,
+    ServedZone,
     Upstream,
     View,
     belongs_upstream,
@@ -60,23 +61,27 @@ from aspen.dns.wire.message import (
     OPT_FLAGS_OFFSET,
     OPT_VERSION_OFFSET,
     QUESTION_FIXED_BYTES,
+    SOA,
     TXT,
     Edns,
     Query,
     Rcode,
     bare_reply,
+    expire_option,
     extended_error,
     find_opt,
     opt_record,
     option,
     parse_query,
+    read_question,
     reply_header,
+    wants_expire,
     wants_recursion,
 )
 from aspen.dns.wire.name import HEADER_BYTES
 from aspen.dns.wire.networks import UNKNOWN_ADDRESS
 from aspen.dns.wire.writer import Records, ReplyWriter
-from aspen.dns.zones.zone import Consistency
+from aspen.dns.zones.zone import Consistency, seconds_until_expiry
 from aspen.errors import CannotSign, DnsWireError, NetworkError
 from aspen.limits import DNS_TCP_MESSAGE_BYTES, DNS_UDP_EDNS_BYTES, DNS_UDP_LARGE_BYTES, DNS_UDP_PLAIN_BYTES
 
@@ -235,6 +240,9 @@ def answer(
         reply = _empty_reply(message, query, Rcode.SERVFAIL, _EDE_INVALID_DATA)
         return Reply(reply, resolution.consistency, is_shared)
     options = _reply_options(query, view, resolution.rcode)
+    if query.qtype == SOA and isinstance(source, ServedZone) and _asks_for_expiry(query, source):
+        options += expire_option(seconds_until_expiry(source.base, view.status.now_s))
+        is_shared = False  # The value counts down, so the reply must not be cached.
     if resolution.service_type:
         limit -= cookie_bytes
     reply = _write_reply(message, query, resolution, options, limit, is_large=is_large)
@@ -264,18 +272,21 @@ def size_limit(edns: Edns | None, transport: DnsTransport) -> int:
 def error_reply(message_untrusted: bytes, rcode: int) -> bytes:
     """Build an error reply to a message that couldn't be parsed.
 
-    The reply has no question. It includes an OPT record if the message has one, even if the options are
-    malformed (RFC 6891 §7). An unknown EDNS version overrides `rcode` with BADVERS.
+    The reply repeats a valid question, without which clients may discard it. It includes an OPT record if the
+    message has one, even if the options are malformed (RFC 6891 §7). An unknown EDNS version overrides
+    `rcode` with BADVERS.
     """
     message = message_untrusted
+    question = read_question(message)
+    question_count = 1 if question else 0
     opt_start, _, _ = find_opt(message)
     if not opt_start:
-        return reply_header(message, rcode)
+        return reply_header(message, rcode, counts=(question_count, 0, 0, 0)) + question
     if message[opt_start + OPT_VERSION_OFFSET] != 0:
         rcode = Rcode.BADVERS
     dnssec_ok = bool(message[opt_start + OPT_FLAGS_OFFSET] & OPT_DO_BIT)
     edns = Edns(udp_bytes=0, version=0, dnssec_ok=dnssec_ok)
-    return reply_header(message, rcode, counts=(0, 0, 0, 1)) + opt_record(edns, rcode)
+    return reply_header(message, rcode, counts=(question_count, 0, 0, 1)) + question + opt_record(edns, rcode)
 
 
 def _empty_reply(query_bytes: bytes, query: Query, rcode: Rcode, options: bytes = b"") -> bytes:
@@ -310,6 +321,11 @@ def _reply_options(query: Query, view: View, rcode: Rcode) -> bytes:
     if view.status.staleness is Staleness.STALE_SERVING:
         options += _EDE_STALE_NXDOMAIN if rcode is Rcode.NXDOMAIN else _EDE_STALE
     return options
+
+
+def _asks_for_expiry(query: Query, zone: ServedZone) -> bool:
+    """Return True if an SOA query is for the zone's apex and has the EXPIRE option (RFC 7314 §3)."""
+    return query.name == zone.apex and wants_expire(query)
 
 
 def _nsid_option(query: Query, view: View) -> bytes:

@@ -153,16 +153,18 @@ def _ixfr_records(soa: ZoneRecord, diffs: Iterable[IxfrDiff]) -> Iterator[ZoneRe
 
 
 def transfer_messages(
-    message: bytes, query: Query, records: Iterable[ZoneRecord], tsig_bytes: int = 0
+    message: bytes, query: Query, records: Iterable[ZoneRecord], tsig_bytes: int = 0, options: bytes = b""
 ) -> Iterator[bytes]:
     """Pack records into reply messages, reserving `tsig_bytes` in each for a TSIG record.
 
-    Only the first message has the question and the OPT record (RFC 5936 §2.2.1, §2.2.5). The generator also
-    yields `b""` at regular intervals. That is not a message, but lets the caller yield to the event loop.
+    Only the first message has the question, and the OPT record with `options` (RFC 5936 §2.2.1, §2.2.5).
+
+    The generator also yields `b""` at regular intervals. That is not a message, but lets the caller yield to
+    the event loop.
     """
     limit = DNS_TCP_MESSAGE_BYTES - tsig_bytes
     question = message[HEADER_BYTES : query.question_end]
-    opt = b"" if query.edns is None else opt_record(query.edns)
+    opt = b"" if query.edns is None else opt_record(query.edns, options=options)
     preferred_limit = min(DNS_TRANSFER_MESSAGE_BYTES, limit)
     writer = ReplyWriter(question, preferred_limit - len(opt))
     count = 0

@@ -98,6 +98,8 @@ DNSSEC_OK: Final = 0x8000  # RFC 3225
 COMPACT_OK: Final = 0x4000  # RFC 9824 §5.1
 
 NSID_OPTION: Final = 3  # RFC 5001
+EXPIRE_OPTION: Final = 9  # RFC 7314
+EXPIRE_OPTION_BYTES: Final = 4
 EDE_OPTION: Final = 15  # RFC 8914
 EDE_OTHER: Final = 0
 EDE_STALE_ANSWER: Final = 3
@@ -439,6 +441,39 @@ def bare_reply(
 def option(code: int, data: bytes) -> bytes:
     """Encode an EDNS option (RFC 6891 §6.1.2)."""
     return _OPTION.pack(code, len(data)) + data
+
+
+def expire_option(seconds: int) -> bytes:
+    """Encode the EXPIRE option of a response (RFC 7314 §3)."""
+    return option(EXPIRE_OPTION, seconds.to_bytes(EXPIRE_OPTION_BYTES, "big"))
+
+
+def wants_expire(query: Query) -> bool:
+    """Return True if a query has the EXPIRE option."""
+    return query.edns is not None and query.edns.option(EXPIRE_OPTION) is not None
+
+
+def read_expire(reply_untrusted: bytes) -> int | None:
+    """Return the value of a response's EXPIRE option, or None if the option is missing or malformed."""
+    opt_start, opt_end, _ = find_opt(reply_untrusted)
+    for code, data in read_options(reply_untrusted[opt_start + OPT_FIXED_BYTES : opt_end]):
+        if code == EXPIRE_OPTION and len(data) == EXPIRE_OPTION_BYTES:
+            return int.from_bytes(data, "big")
+    return None
+
+
+def read_question(message_untrusted: bytes) -> bytes:
+    """Return the question of a standard query, or empty bytes unless it has exactly one and that is valid."""
+    message = message_untrusted
+    try:
+        if section_counts(message)[0] != 1 or message[FLAGS_OFFSET] & OPCODE_MASK:
+            return b""
+        name, name_end = read_name(message, HEADER_BYTES)
+    except DnsWireError:
+        return b""
+    question_end = name_end + QUESTION_FIXED_BYTES
+    is_compressed = name_end != HEADER_BYTES + len(name)
+    return b"" if is_compressed or question_end > len(message) else message[HEADER_BYTES:question_end]
 
 
 def extended_error(info_code: int, text: str = "") -> bytes:

@@ -156,6 +156,11 @@ class ZoneReader(SearchableZone, Protocol):
     def serial(self) -> int: ...
 
     @property
+    def expires_at_ms(self) -> int | None:
+        """When a secondary zone expires unless it is refreshed, or None for a primary zone."""
+        ...
+
+    @property
     def edition(self) -> object:
         """An opaque version identifier, which changes whenever the zone's records or settings change."""
         ...
@@ -244,6 +249,19 @@ def soa_timers(rdata: bytes) -> tuple[int, int, int]:
     return refresh, retry, expire
 
 
+def seconds_until_expiry(zone: ZoneReader, now_s: int) -> int:
+    """Return how long a secondary may serve a copy of the zone that it gets now (RFC 7314 §3)."""
+    soa = (zone.node(zone.apex) or {})[SOA]
+    _, _, expire_s = soa_timers(soa.rdatas[0])
+    expires_at_ms = zone.expires_at_ms
+    if expires_at_ms is None:
+        return expire_s
+    # `now_s` has been rounded down. Never overstate the time, or two secondaries that are each other's
+    # primaries could keep a zone alive forever.
+    remaining_s = expires_at_ms // 1_000 - (now_s + 1)
+    return max(0, min(remaining_s, expire_s))
+
+
 def negative_ttl(soa: RRset) -> int:
     """Return the TTL for negative answers: the lower of the SOA's TTL and its MINIMUM (RFC 2308 §3)."""
     return min(soa.ttl, int.from_bytes(soa.rdatas[0][-4:], "big"))
@@ -254,6 +272,7 @@ class MemoryZone:
 
     primaries: tuple[str, ...] = ()
     expired = False
+    expires_at_ms: int | None = None
     signed = None
 
     def __init__(

@@ -6,7 +6,7 @@
   but not yet served. `ZoneActivate` then makes them the zone's *content*, which is its complete set of
   records. `ZoneCollect` later deletes the old content in batches.
 - **Secondary zones** are created and promoted by `ZoneSetPrimaries`. Only `ZoneRefresh` changes their
-  records.
+  records. `ZoneConfirm` shortens their lifetime, and `ZoneCatalogMember` manages them for a catalog.
 - **Signed zones** are changed by `ZoneSignedDiff` and `ZoneSign`, which include the signatures. Any other
   command that would change a signed zone's records fails with `CONFLICT`.
 - **Presigned zones** are signed by another server. `ZonePresigned` replaces such a zone as a whole, and
@@ -290,6 +290,20 @@ class ZoneSecondaryStatus(msgspec.Struct, frozen=True, tag=58, array_like=True, 
     """Why the last refresh failed."""
 
 
+class ZoneConfirm(msgspec.Struct, frozen=True, tag=78, array_like=True, forbid_unknown_fields=True):
+    """Record a successful refresh, after which the zone expires earlier than its SOA says (RFC 7314 §4).
+
+    The first four fields are those of `ZoneRefresh`.
+    """
+
+    apex: bytes
+    zone_id: int
+    serial: int
+    notify_count: int
+    expire_s: int
+    """The time until the zone expires. It is capped at the SOA's EXPIRE."""
+
+
 class ZoneRestore(msgspec.Struct, frozen=True, tag=81, array_like=True, forbid_unknown_fields=True):
     """Restore a deleted zone with its ID, serial, records, signatures, keys, settings and primaries."""
 
@@ -364,6 +378,23 @@ class ZoneAnnotate(msgspec.Struct, frozen=True, tag=74, array_like=True, forbid_
     has no concurrent writers, so a chunk has no such precondition."""
 
 
+class ZoneCatalogMember(msgspec.Struct, frozen=True, tag=79, array_like=True, forbid_unknown_fields=True):
+    """Create, change or delete a secondary zone on behalf of a consumed catalog (RFC 9432 §5).
+
+    A full transfer resets an existing zone: it gets a new ID, and keeps only its settings.
+    """
+
+    command: ZoneSetPrimaries | ZoneDelete
+    author: Author
+    zone_id: int
+    """The command fails with `PREREQUISITE` unless the zone has this ID and a catalog manages it. If this is
+    0, the zone must not exist."""
+    catalog: bytes
+    """The apex of the catalog that manages the zone from now on."""
+    label: bytes
+    """The zone's label in that catalog."""
+
+
 _StagingCommand = ZoneStage | ZoneChunk | ZoneAbandon | ZoneCollect
 ZoneCommand = (
     AttributableCommand
@@ -371,6 +402,8 @@ ZoneCommand = (
     | ZoneConfigure
     | ZoneUnsign
     | ZoneSecondaryStatus
+    | ZoneConfirm
+    | ZoneCatalogMember
     | ZoneAttributed
     | ZoneAnnotate
     | ZoneTrimHistory
@@ -452,6 +485,10 @@ def validate_zone_command(command: ZoneCommand) -> None:
             raise CommandError(
                 f"a refresh error must be at most {format.ZONE_REFRESH_ERROR_CHARS} characters"
             )
+        case ZoneConfirm(expire_s=expire_s) if expire_s < 0:
+            raise CommandError("the time until a zone expires must not be negative")
+        case ZoneCatalogMember():
+            _check_catalog_member(command)
         case ZoneAttributed():
             _check_attributed(command)
         case ZoneAnnotate():
@@ -485,6 +522,14 @@ def _check_attributed(wrapper: ZoneAttributed) -> None:
         size += sum(map(_record_bytes, (*command.removed, *command.added)))
     if size > format.ZONE_STEP_BYTES:
         raise CommandTooLarge(f"this change has more than {format.ZONE_STEP_BYTES} bytes of records")
+
+
+def _check_catalog_member(member: ZoneCatalogMember) -> None:
+    _check_attributed(ZoneAttributed(member.command, member.author))
+    if not all(1 <= len(name) <= format.DNS_NAME_BYTES for name in (member.catalog, member.label)):
+        raise CommandError("invalid catalog name or member label")
+    if isinstance(member.command, ZoneSetPrimaries) and not member.command.primaries:
+        raise CommandError("a member of a catalog must have primaries")
 
 
 def _check_annotations(annotate: ZoneAnnotate) -> None:

@@ -21,9 +21,10 @@ from itertools import islice
 from typing import Any, Final, NamedTuple
 
 from aspen.dns.dnssec.denial import hash_name
+from aspen.dns.wire.message import SOA
 from aspen.dns.wire.name import label_offsets, name_to_text, relative_to
 from aspen.dns.zones.annotation import merge_nodes
-from aspen.dns.zones.zone import NO_DATA, NO_NAME, EncodedRRset, Node, NotifyingZone, ZoneSettings
+from aspen.dns.zones.zone import NO_DATA, NO_NAME, EncodedRRset, Node, NotifyingZone, ZoneSettings, soa_timers
 from aspen.errors import ZoneError
 from aspen.state.settings import LmdbSettings
 from aspen.state.store.environment import TableStore, Txn
@@ -44,6 +45,7 @@ from aspen.state.zones.tables import (
     SECONDARY_STATE_VERSION,
     SERIALS_VERSION,
     ZONES_VERSION,
+    CatalogMembership,
     Presigned,
     SecondaryState,
     StageInfo,
@@ -252,6 +254,16 @@ class LmdbZone:
         """The zone's status as a secondary zone, or None if it is a primary zone."""
         state = ZoneTables(self._store, self._txn).get_secondary_state(self.zone_id)
         return None if state is None else _secondary_zone(self.apex, self._info, state)
+
+    @property
+    def expires_at_ms(self) -> int | None:
+        """When a secondary zone expires unless it is refreshed, or None for a primary zone."""
+        state = ZoneTables(self._store, self._txn).get_secondary_state(self.zone_id)
+        if state is None:
+            return None
+        soa = (self.node(self.apex) or {})[SOA]
+        _, _, soa_expire_s = soa_timers(soa.rdatas[0])
+        return state.refreshed_at_ms + 1_000 * state.lifetime_s(soa_expire_s)
 
     def differences(self, serial: int) -> Iterator[ZoneDifference] | None:
         """Return the IXFR diffs since `serial`, oldest first, or None if they are no longer stored."""
@@ -478,6 +490,11 @@ class LmdbZones:
                     cached = value, info, _secondary_zone(apex, info, decode_secondary_state(value))
                 current[apex] = cached
         return [zone for _, _, zone in current.values()]
+
+    def membership(self, zone_id: int) -> CatalogMembership | None:
+        """Return a zone's link to the consumed catalog that created it, or None if no catalog did."""
+        with self.store.read() as txn:
+            return ZoneTables(self.store, txn).membership(zone_id)
 
     def imports(self, apex: bytes) -> list[StageInfo]:
         """Return the imports in progress for a zone."""

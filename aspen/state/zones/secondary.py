@@ -1,4 +1,4 @@
-"""Applies the commands for secondary zones: `ZoneSetPrimaries`, `ZoneRefresh` and `ZoneSecondaryStatus`.
+"""Applies the commands that create and refresh secondary zones, and that record their status.
 
 The leader transfers the zone (see `aspen.zones.secondary.refresh`) and proposes what it received. A secondary
 zone keeps its primary's serial. Only these commands may change its records.
@@ -19,6 +19,7 @@ from aspen.state.apply import ApplyContext
 from aspen.state.zones import apply
 from aspen.state.zones.commands import (
     StagedZone,
+    ZoneConfirm,
     ZoneRefresh,
     ZoneResult,
     ZoneSecondaryStatus,
@@ -85,6 +86,17 @@ def apply_zone_refresh(context: ApplyContext, tables: ZoneTables, command: ZoneR
         tables.put_info(apex, msgspec.structs.replace(info, expired=False))
         context.dns_changed = True
     _record_refresh(context, tables, apex, command.notify_count)
+    return result
+
+
+def apply_zone_confirm(context: ApplyContext, tables: ZoneTables, command: ZoneConfirm) -> ZoneResult:
+    refresh = ZoneRefresh(command.apex, command.zone_id, command.serial, command.notify_count)
+    result = apply_zone_refresh(context, tables, refresh)
+    state = tables.get_secondary_state(command.zone_id)
+    if result.status is ZoneStatus.DONE and state is not None and command.expire_s < state.expire_s:
+        refresh_s = min(state.refresh_s, command.expire_s // 2)  # Refresh the zone before it expires.
+        state = msgspec.structs.replace(state, refresh_s=refresh_s, expire_s=command.expire_s)
+        tables.put_secondary_state(command.zone_id, state)
     return result
 
 
@@ -179,6 +191,7 @@ HANDLERS: Final = apply.wrap_handlers(
     {
         ZoneSetPrimaries: apply_set_primaries,
         ZoneRefresh: apply_zone_refresh,
+        ZoneConfirm: apply_zone_confirm,
         ZoneSecondaryStatus: apply_secondary_status,
     }
 )

@@ -3,6 +3,7 @@
     zones         "z" ‖ apex as a key      → ZoneInfo: the metadata that rarely changes
                   "n" ‖ zone id u64        → ZoneCounters: the counters that change with every edit
                   "f" ‖ zone id u64        → SecondaryState: the refresh status of a secondary zone
+                  "m" ‖ zone id u64        → CatalogMembership: only for a zone that a catalog created
                   "a" ‖ content id u64     → AnnotationCounters: only for a content that has annotations
                   "s" ‖ stage id           → StageInfo: an import in progress
                   "g" ‖ content id u64     → (empty): an unused content that awaits deletion
@@ -53,6 +54,7 @@ _ZONE_COUNT: Final = b"zones_count"
 ZONE_KEY_PREFIX: Final = b"z"
 _COUNTERS: Final = b"n"
 _SECONDARY_STATE: Final = b"f"
+_MEMBERSHIP: Final = b"m"
 _ANNOTATION_COUNTERS: Final = b"a"
 _STAGE: Final = b"s"
 _GARBAGE: Final = b"g"
@@ -130,7 +132,7 @@ class SecondaryState(msgspec.Struct, frozen=True, array_like=True):
     refresh_s: int
     retry_s: int
     expire_s: int
-    """REFRESH, RETRY and EXPIRE are copied from the SOA record."""
+    """REFRESH, RETRY and EXPIRE are copied from the SOA record. `ZoneConfirm` may lower them."""
     notify_count: int = 0
     """The number of NOTIFY messages received so far."""
     handled_notify_count: int = 0
@@ -138,6 +140,25 @@ class SecondaryState(msgspec.Struct, frozen=True, array_like=True):
     failed_at_ms: int = 0
     error: str = ""
     """Why the last refresh failed, or empty if it succeeded."""
+
+    def lifetime_s(self, soa_expire_s: int) -> int:
+        """Return how long after its last refresh the zone expires."""
+        if self.expire_s < soa_expire_s:  # The primary's own copy expires then (RFC 7314 §4).
+            return self.expire_s
+        return max(self.expire_s, self.refresh_s + self.retry_s)  # Allow at least one retry.
+
+
+class CatalogMembership(msgspec.Struct, frozen=True, array_like=True):
+    """Links a zone to the consumed catalog that created it (RFC 9432)."""
+
+    catalog: bytes
+    label: bytes
+    primaries: tuple[str, ...]
+    """The primaries that the catalog gave the zone."""
+
+    def manages(self, primaries: tuple[str, ...]) -> bool:
+        """Return False if an operator has taken the zone over, by promoting it or changing its primaries."""
+        return primaries == self.primaries
 
 
 class StageInfo(msgspec.Struct, frozen=True, array_like=True):
@@ -171,6 +192,7 @@ _STAGE_DECODER: Final = msgspec.msgpack.Decoder(StageInfo)
 _DIFFERENCE_DECODER: Final = msgspec.msgpack.Decoder(ZoneDifference)
 _DIFF_HEADER_DECODER: Final = msgspec.msgpack.Decoder(_DiffHeader)
 _INFO_DECODER: Final = msgspec.msgpack.Decoder(ZoneInfo)
+_MEMBERSHIP_DECODER: Final = msgspec.msgpack.Decoder(CatalogMembership)
 decode_secondary_state: Final = msgspec.msgpack.Decoder(SecondaryState).decode
 
 
@@ -236,6 +258,7 @@ class ZoneTables:
         self._txn.delete(zone_key(apex), db=self.zones)
         self._txn.delete(_COUNTERS + _U64.pack(info.zone_id), db=self.zones)
         self._txn.delete(_SECONDARY_STATE + _U64.pack(info.zone_id), db=self.zones)
+        self._txn.delete(_MEMBERSHIP + _U64.pack(info.zone_id), db=self.zones)
         self._add_to_counter(_ZONE_COUNT, -1)
         self._bump_version(apex)
         self.put_garbage(*info.content_ids)
@@ -315,6 +338,13 @@ class ZoneTables:
         else:
             self._txn.put(key, _ENCODER.encode(state), db=self.zones)
         self._add_to_counter(SECONDARY_STATE_VERSION, 1)
+
+    def membership(self, zone_id: int) -> CatalogMembership | None:
+        value = self._txn.get(_MEMBERSHIP + _U64.pack(zone_id), db=self.zones)
+        return None if value is None else _MEMBERSHIP_DECODER.decode(value)
+
+    def put_membership(self, zone_id: int, membership: CatalogMembership) -> None:
+        self._txn.put(_MEMBERSHIP + _U64.pack(zone_id), _ENCODER.encode(membership), db=self.zones)
 
     def infos(self, after: bytes | None = None) -> Iterator[tuple[bytes, ZoneInfo]]:
         """Yield (apex, metadata) for all zones in canonical order, optionally starting after `after`."""

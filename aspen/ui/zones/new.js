@@ -1,4 +1,5 @@
 // The New zone page. A zone is created by guided setup (questions.js), from a file, or by zone transfer.
+// Consuming a catalog zone (catalog.js) creates many zones at once.
 
 import { send } from "../api.js";
 import { notify } from "../changes.js";
@@ -6,6 +7,7 @@ import { breadcrumbs, emptyState, h, heading, loadingState, note, setText, show,
 import { field, fieldError, form, input, labelledCheck, select } from "../form.js";
 import { stripDot } from "../format.js";
 import { mayWrite } from "../rights.js";
+import { fromCatalog } from "./catalog.js";
 import { addressType, asciiName, withoutPort, zonePage } from "./hosts.js";
 import { loadFormDraft, saveFormDraft } from "./kept.js";
 import { guidedSetup } from "./questions.js";
@@ -15,6 +17,7 @@ const SOURCES = [
   ["Guided setup", "#/zones/new", guidedSetup],
   ["Zone file", "#/zones/new/file", fromFile],
   ["Zone transfer", "#/zones/new/server", fromServer],
+  ["Catalog zone", "#/zones/new/catalog", fromCatalog],
 ];
 const ALGORITHMS = ["sha256", "sha512", "sha384", "sha224", "sha1"].map((item) => `hmac-${item}`);
 

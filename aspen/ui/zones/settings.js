@@ -6,6 +6,7 @@ import { detailList, h, note, show } from "../dom.js";
 import { field, input, select } from "../form.js";
 import { pluralize, stripDot } from "../format.js";
 import { mayWrite, mayWriteIn } from "../rights.js";
+import { catalogSection } from "./catalog.js";
 import { splitList, zoneRoute } from "./hosts.js";
 import { loadFormDraft, saveFormDraft } from "./kept.js";
 import { secondariesSection, updateSettings } from "./secondaries.js";
@@ -45,7 +46,14 @@ const withLabels = (text) =>
     .replace(/\b(update|transfer)_(acl|keys)\b/g, (name) => `“${SETTINGS[name][0]}”`)
     .replace(/^\w/, (letter) => letter.toUpperCase());
 
-function primariesSection({ name, secondary: { primaries, error, refreshed_at_ms: refreshed } }, reload) {
+function primariesSection(zone, reload) {
+  const { name, member_of: catalog } = zone;
+  const { primaries, error, refreshed_at_ms: refreshed } = zone.secondary;
+  const retransfer = async () => {
+    const { serial } = await send("POST", zoneRoute(name, "/retransfer"), undefined, { timeoutMs: 0 });
+    await reload();
+    notify(`Transferred ${stripDot(name)} at serial ${serial}.`);
+  };
   const route = zoneRoute(name, "/primaries");
   const promote = async () => {
     const { serial } = await send("DELETE", route);
@@ -60,8 +68,14 @@ function primariesSection({ name, secondary: { primaries, error, refreshed_at_ms
   return [
     h("h2", null, "Secondary zone"),
     h("p", null, `Transferred from ${toText(primaries)}. Last refreshed ${formatRelativeTime(refreshed)}.`),
-    error && callout("warn", "The last refresh failed.", error),
-    mayWrite("zone", "*") && h("p", null, button("Promote to primary", promote)),
+    catalog && h("p", null, `The catalog ${stripDot(catalog)} manages this zone until you promote it.`),
+    error && callout("warn", "The last refresh failed.", error.replace(/run `aspen [^`]*`/, "retransfer it")),
+    h(
+      "p",
+      { class: "buttons" },
+      mayWriteIn(zone, "zone") && button("Retransfer", retransfer),
+      mayWrite("zone", "*") && button("Promote to primary", promote),
+    ),
   ];
 }
 
@@ -136,7 +150,7 @@ function editor(zone, reload) {
   return [fields, saveBar.element];
 }
 
-export function mount(root, { zone, reload }) {
+export function mount(root, { zone, reload, signal }) {
   const read = ([name, [label]]) => [label, displayValue(name, zone.settings[name])];
   const scope = zone.catalog ? "all zones" : "the whole zone";
   const permissionNote = note(`Read-only access. Editing requires write permission for ${scope}.`);
@@ -149,7 +163,11 @@ export function mount(root, { zone, reload }) {
     callout(...WARNINGS[rule], `${withLabels(reason)}.`),
   );
   const halves = [
-    [zone.secondary && primariesSection(zone, reload), secondariesSection(zone, reload)],
+    [
+      zone.secondary && primariesSection(zone, reload),
+      zone.consumer && catalogSection(zone, reload, signal),
+      secondariesSection(zone, reload),
+    ],
     [h("h2", null, "Queries and access control"), warnings, missing, fields],
   ].map((half) => h("div", { class: "step" }, half));
   show(root, h("div", { class: "halves" }, halves), saveBar);

@@ -25,6 +25,7 @@ from aspen.state.zones.commands import Author, ChangeKind, RecordUpdate, ZoneEdi
 from aspen.state.zones.reader import CATALOG_SETTING
 from aspen.zones.edit.author import ZoneAuthor
 from aspen.zones.edit.changes import ZoneChanges
+from aspen.zones.secondary.catalog_state import ConsumedCatalogs
 
 log = structlog.get_logger("aspen.dns.catalog")
 
@@ -61,11 +62,12 @@ class CatalogTask:
         self._submit = changes.submit
         self._proposer = changes.proposer
         self._zones = changes.zones
+        self._consumed = ConsumedCatalogs(changes.proposer, changes.zones)
         self._synced_version: object = None
 
     async def run(self, now_ms: int, led_for_ms: int) -> bool:
         """Update the catalog. Return True if changes remain that didn't fit in one command."""
-        version = self._zones.version()
+        version = (self._zones.version(), self._consumed.configs())
         if version == self._synced_version:
             return False
         catalog = self._zones.catalog(existing=False)  # The setting may name a zone that has been deleted.
@@ -101,7 +103,8 @@ class CatalogTask:
     ) -> list[RecordUpdate]:
         """Return the updates that make the member entries match the enabled zones."""
         expected: dict[bytes, bytes] = {}
-        excluded = {catalog, *self._signed_online()}
+        consumed = (config.apex for config in self._consumed.configs().values())
+        excluded = {catalog, *consumed, *self._signed_online()}
         for apex, zone_id in self._zones.enabled().items():
             label = str(zone_id).encode()
             if apex not in excluded:

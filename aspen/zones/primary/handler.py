@@ -40,12 +40,15 @@ from aspen.dns.wire.message import (
     Query,
     Rcode,
     bare_reply,
+    expire_option,
     parse_query,
+    wants_expire,
 )
 from aspen.dns.wire.name import HEADER_BYTES, name_to_text
 from aspen.dns.wire.networks import packed_address
 from aspen.dns.wire.notification import parse_target
 from aspen.dns.wire.tsig import KnownTsigKeys, TsigRejection
+from aspen.dns.zones.zone import seconds_until_expiry
 from aspen.errors import DnsWireError, ProposalError
 from aspen.state.ports import Consistency
 from aspen.state.zones.tables import ZoneInfo
@@ -236,7 +239,7 @@ class PrimaryHandler:
         elif not _is_from_primary(request, zone.primaries):
             self._refusals.record("notify_refused", zone=name_to_text(query.name), client=request.client_text)
             outcome = Outcome(Rcode.REFUSED, EDE_PROHIBITED, "not one of the zone's primaries")
-        elif self._may_have_newer_serial(
+        elif zone.expired or self._may_have_newer_serial(
             query.name, transfer.find_soa_serial(request.message, query, in_answer=True)
         ):
             try:
@@ -283,7 +286,10 @@ class PrimaryHandler:
     ) -> None:
         form, records = transfer.plan_transfer(zone, serial, request.transport)
         tsig_bytes = 0 if request.signer is None else request.signer.overhead_bytes
-        messages = transfer.transfer_messages(request.message, query, records, tsig_bytes)
+        options = b""
+        if wants_expire(query):
+            options = expire_option(seconds_until_expiry(zone, int(self._now_s())))
+        messages = transfer.transfer_messages(request.message, query, records, tsig_bytes, options)
         pace = Pace()
         while True:
             with pace:

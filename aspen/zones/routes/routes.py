@@ -62,6 +62,8 @@ from aspen.zones.routes.types import (
     ZoneView,
 )
 from aspen.zones.secondary.admin import SecondaryZoneAdmin
+from aspen.zones.secondary.catalog_admin import CatalogAdmin
+from aspen.zones.secondary.catalog_state import ConsumedCatalogs
 from aspen.zones.secondary.transfer_client import TransferClient, parse_primary
 
 log = structlog.get_logger("aspen.http")
@@ -87,6 +89,8 @@ class ZoneRoutes:
         self._aliases = aliases
         self._author = ZoneAuthor(dnssec_admin.changes)
         self._secondary_zones = SecondaryZoneAdmin(proposer, zones, transfers)
+        self._catalog_admin = CatalogAdmin(proposer, zones, self._secondary_zones)
+        self._consumed_catalogs = ConsumedCatalogs(proposer, zones)
         self._dnssec_admin = dnssec_admin
 
     def add_routes(self, router: Router) -> None:
@@ -103,6 +107,10 @@ class ZoneRoutes:
             operations.IMPORT: self.import_zone,
             operations.MAKE_SECONDARY: self.make_secondary,
             operations.PROMOTE_SECONDARY: self.promote,
+            operations.RETRANSFER: self.retransfer,
+            operations.CONSUME_CATALOG: self.consume_catalog,
+            operations.STOP_CONSUMING: self.stop_consuming,
+            operations.CONFIRM_REMOVALS: self.confirm_removals,
             operations.CATALOG: self.create_catalog,
             operations.EXPORT: self.export,
             operations.CHECK: self.check,
@@ -315,6 +323,22 @@ class ZoneRoutes:
         await self._secondary_zones.promote(apex)
         return self._zone_response(call, apex)
 
+    async def retransfer(self, call: Call, apex: bytes) -> ZoneView:
+        await self._secondary_zones.retransfer(apex, _request_author(call))
+        return self._zone_response(call, apex)
+
+    async def consume_catalog(self, call: Call, apex: bytes, body: types.CatalogPrimaries) -> ZoneView:
+        await self._catalog_admin.consume(apex, body.primaries, _request_author(call))
+        return self._zone_response(call, apex)
+
+    async def stop_consuming(self, call: Call, apex: bytes) -> ZoneView:
+        await self._catalog_admin.stop(apex)
+        return self._zone_response(call, apex)
+
+    async def confirm_removals(self, call: Call, apex: bytes) -> ZoneView:
+        await self._catalog_admin.confirm_removals(apex)
+        return self._zone_response(call, apex)
+
     async def create_catalog(self, call: Call, apex: bytes, body: types.SettingsChange) -> ZoneView:
         await create_catalog(
             self._dnssec_admin.changes, name_to_text(apex), body.settings, _request_author(call)
@@ -389,7 +413,11 @@ class ZoneRoutes:
         signed = zone.signed is not None
         presigned = zone.presigned is not None
         view = self._view(zone, zone.counters(), self._zones.catalog(), signed=signed, presigned=presigned)
-        return msgspec.structs.replace(view, annotation_revision=zone.annotation_revision or msgspec.UNSET)
+        return msgspec.structs.replace(
+            view,
+            annotation_revision=zone.annotation_revision or msgspec.UNSET,
+            expires_at_ms=zone.expires_at_ms or msgspec.UNSET,
+        )
 
     def _view(
         self,
@@ -400,7 +428,7 @@ class ZoneRoutes:
         signed: bool,
         presigned: bool,
     ) -> ZoneView:
-        return ZoneView(
+        view = ZoneView(
             name_to_text(zone.apex),
             counters.serial,
             counters.records,
@@ -413,6 +441,21 @@ class ZoneRoutes:
             zone.apex == catalog,
             acl_warnings(zone.settings),
         )
+        consumer = self._consumed_catalogs.status(zone.zone_id) or msgspec.UNSET
+        return msgspec.structs.replace(
+            view, consumer=consumer, member_of=self._member_of(zone.secondary_status) or msgspec.UNSET
+        )
+
+    def _member_of(self, zone: SecondaryZone | None) -> str | None:
+        """Return the name of the catalog that manages a zone, if that catalog is still consumed."""
+        if zone is None:
+            return None
+        membership = self._zones.membership(zone.zone_id)
+        if membership is None or not membership.manages(zone.primaries):
+            return None
+        catalog = self._zones.info(membership.catalog)
+        is_consumed = catalog is not None and self._consumed_catalogs.is_consumed(catalog.zone_id)
+        return name_to_text(membership.catalog) if is_consumed else None
 
 
 def _secondary_view(zone: SecondaryZone | None) -> SecondaryStatusView | None:

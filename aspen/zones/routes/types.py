@@ -20,6 +20,7 @@ from aspen.dns.zones.record_input import RecordChange, apex_from_text
 from aspen.dns.zones.zone import Node, ZoneSettings
 from aspen.http.server.request import unquote
 from aspen.zones.dnssec.admin import KeyView
+from aspen.zones.secondary.catalog_state import ConsumerStatus
 
 
 class SecondaryStatusView(msgspec.Struct, frozen=True):
@@ -63,6 +64,12 @@ class ZoneView(msgspec.Struct, frozen=True):
     annotation_revision: int | msgspec.UnsetType = msgspec.UNSET
     """A number that changes whenever a comment or a disabled record does, which the serial doesn't. It is
     omitted if the zone has neither, and in a list of zones."""
+    expires_at_ms: int | msgspec.UnsetType = msgspec.UNSET
+    """When a secondary zone expires unless it is refreshed. It is omitted in a list of zones."""
+    consumer: ConsumerStatus | msgspec.UnsetType = msgspec.UNSET
+    """The status of a catalog zone that this cluster consumes. It is omitted for other zones."""
+    member_of: str | msgspec.UnsetType = msgspec.UNSET
+    """The consumed catalog that manages the zone. It is omitted if there is none."""
     follows: Annotated[SecondaryStatusView | None, DEPRECATED] = None
 
     def __post_init__(self) -> None:
@@ -203,6 +210,12 @@ class Primaries(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """Each is `ADDRESS` or `ADDRESS:PORT`, optionally followed by `#KEY` to sign with a TSIG key."""
     replace: bool = False
     """Whether an existing primary zone may be replaced."""
+
+
+class CatalogPrimaries(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    primaries: tuple[str, ...] = ()
+    """The primaries of the catalog and its members, each as `ADDRESS[:PORT][#KEY]`. They may be omitted if
+    the catalog is already a secondary zone."""
 
 
 class ImportedKey(msgspec.Struct, frozen=True, forbid_unknown_fields=True):

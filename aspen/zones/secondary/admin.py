@@ -1,21 +1,29 @@
-"""Operator commands for secondary zones: creating them, changing their primaries, and promoting them.
+"""Operator commands for secondary zones: creating, retransferring and promoting them.
 
-The initial transfer runs as part of the command, so the command fails right away if no primary responds.
-Later transfers, and their failures, are handled by `aspen.zones.secondary.refresh`.
+A command's transfer runs as part of the command, so the command fails right away if no primary responds.
+Scheduled transfers, and their failures, are handled by `aspen.zones.secondary.refresh`.
 """
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Sequence
-from contextlib import asynccontextmanager
+from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
+from contextlib import AbstractAsyncContextManager, asynccontextmanager, nullcontext, suppress
 
 from aspen.dns.wire.name import name_to_text
 from aspen.dns.zones.import_checks import ImportValidator
 from aspen.dns.zones.zone import ZoneSettings
-from aspen.errors import ZoneError
+from aspen.errors import LevelTooLow, ZoneError
 from aspen.state.ports import Consistency, Proposer
-from aspen.state.zones.commands import Author, StagedZone, ZoneResult, ZoneSetPrimaries
-from aspen.state.zones.reader import LmdbZones
+from aspen.state.zones.commands import (
+    Author,
+    StagedZone,
+    ZoneConfirm,
+    ZoneRefresh,
+    ZoneResult,
+    ZoneSetPrimaries,
+    ZoneStatus,
+)
+from aspen.state.zones.reader import LmdbZones, SecondaryZone
 from aspen.zones.edit.importing import ZoneImport
 from aspen.zones.edit.proposing import AUTOMATIC, ChangeMetadata, check_result, propose_zone
 from aspen.zones.secondary.transfer_client import IncomingTransfer, TransferClient, parse_primary
@@ -48,17 +56,70 @@ class SecondaryZoneAdmin:
                 f"there is a zone {name_to_text(apex)} already: use --replace to overwrite its records with "
                 "the primary's"
             )
+
+        async def commit(content: StagedZone) -> ZoneResult:
+            command = ZoneSetPrimaries(apex, tuple(primaries), content, replace)
+            return await self._propose(command, ChangeMetadata(author))
+
+        return await self.transfer_in_full(apex, primaries, commit)
+
+    async def retransfer(self, apex: bytes, author: Author) -> ZoneResult:
+        """Replace a secondary zone's records with those of the first primary that responds.
+
+        The primary's serial doesn't matter. Unless it is higher, the zone's diffs are discarded, so that none
+        of them can be sent to the cluster's own secondaries.
+        """
+        await self._proposer.barrier(Consistency.CONSISTENT)
+        zone = require_secondary(self._zones, apex)
+
+        async def commit(content: StagedZone) -> ZoneResult:
+            # A refresh may have changed the serial during the transfer.
+            await self._proposer.barrier(Consistency.CONSISTENT)
+            with self._zones.existing(apex) as current:
+                serial = current.serial
+            command = ZoneRefresh(apex, zone.zone_id, serial, zone.state.handled_notify_count, content)
+            result = await propose_zone(self._proposer, command, ChangeMetadata(author))
+            if result.status is ZoneStatus.CONFLICT:
+                raise ZoneError.ImportLost("the zone changed while the transfer was being stored: try again")
+            return check_result(result)
+
+        return await self.transfer_in_full(apex, zone.primaries, commit)
+
+    async def transfer_in_full(
+        self,
+        apex: bytes,
+        primaries: Sequence[str],
+        commit: Callable[[StagedZone], Awaitable[ZoneResult]],
+        store_slots: AbstractAsyncContextManager[object] | None = None,
+    ) -> ZoneResult:
+        """Transfer a zone from the first primary that delivers it, and call `commit` to activate it.
+
+        `store_slots` is held while the zone is being stored, but not while it is being received.
+        """
         reasons = []
-        for server in servers:
+        for primary in primaries:
             try:
-                async with self._transfers.transfer(apex, server) as transfer:
+                async with self._transfers.transfer(apex, parse_primary(primary)) as transfer:
                     await transfer.finish()
-                    async with stage_transfer(self._proposer, self._zones, apex, transfer) as content:
-                        command = ZoneSetPrimaries(apex, tuple(primaries), content, replace)
-                        return await self._propose(command, ChangeMetadata(author))
+                    async with (
+                        store_slots or nullcontext(),
+                        stage_transfer(self._proposer, self._zones, apex, transfer) as content,
+                    ):
+                        result = await commit(content)
             except ZoneError.TransferFailed as error:
                 reasons.append(str(error))
+                continue
+            if transfer.expire_s is not None:
+                await self._shorten_lifetime(apex, result.serial, transfer.expire_s)
+            return result
         raise ZoneError.TransferFailed("; ".join(reasons))
+
+    async def _shorten_lifetime(self, apex: bytes, serial: int, expire_s: int) -> None:
+        """Apply a transfer's EXPIRE option. This has no effect if a refresh has changed the serial since."""
+        zone = require_secondary(self._zones, apex)
+        command = ZoneConfirm(apex, zone.zone_id, serial, zone.state.handled_notify_count, expire_s)
+        with suppress(LevelTooLow):  # Until all members are upgraded, the SOA's EXPIRE applies.
+            await propose_zone(self._proposer, command)
 
     async def promote(self, apex: bytes) -> ZoneResult:
         """Promote a secondary zone to a primary zone, keeping its current records."""
@@ -66,6 +127,15 @@ class SecondaryZoneAdmin:
 
     async def _propose(self, command: ZoneSetPrimaries, metadata: ChangeMetadata = AUTOMATIC) -> ZoneResult:
         return check_result(await propose_zone(self._proposer, command, metadata))
+
+
+def require_secondary(zones: LmdbZones, apex: bytes) -> SecondaryZone:
+    """Return the status of a secondary zone. Raises `ZoneError` if there is no such secondary zone."""
+    with zones.existing(apex) as zone:
+        status = zone.secondary_status
+    if status is None:
+        raise ZoneError.RuleBroken(f"{name_to_text(apex)} is not a secondary zone", rule="not-followed")
+    return status
 
 
 @asynccontextmanager

@@ -13,6 +13,11 @@ If a primary refuses, doesn't respond, or sends unusable data:
 4. If no refresh succeeds for EXPIRE seconds, the zone expires, and queries get SERVFAIL until the next
    successful refresh. An EXPIRE shorter than REFRESH + RETRY is raised to that sum.
 
+A primary that is itself a secondary can announce an earlier expiry with the EXPIRE option (RFC 7314 §4).
+
+A primary with a lower serial counts as failed, because it may only be lagging. Once the zone would expire,
+though, any copy is better than none, and the zone is transferred from the primary with the highest serial.
+
 A slow primary must not delay other zones. Three mechanisms prevent that:
 
 - Only a few refreshes may start at once. Each holds a "start slot" until it finishes or has run for
@@ -43,18 +48,26 @@ from aspen.dns.wire.name import name_to_text
 from aspen.dns.wire.notification import NotifyTarget
 from aspen.dns.zones.entry_checks import DNSSEC_TYPES, check_placement
 from aspen.dns.zones.rules import ZoneRecord
-from aspen.dns.zones.zone import soa_serial
-from aspen.errors import CommandTooLarge, Overloaded, ProposalError, ZoneError, ZoneRuleError
+from aspen.dns.zones.zone import soa_serial, soa_timers
+from aspen.errors import CommandTooLarge, LevelTooLow, Overloaded, ProposalError, ZoneError, ZoneRuleError
 from aspen.state.ports import Proposer
-from aspen.state.zones.commands import Author, ChangeChannel, ZoneRefresh, ZoneSecondaryStatus, ZoneStatus
+from aspen.state.zones.commands import (
+    Author,
+    ChangeChannel,
+    ZoneConfirm,
+    ZoneRefresh,
+    ZoneSecondaryStatus,
+    ZoneStatus,
+)
 from aspen.state.zones.reader import LmdbZones, SecondaryZone
 from aspen.zones.edit.proposing import AUTOMATIC, ChangeMetadata, propose_zone
-from aspen.zones.secondary.admin import stage_transfer
+from aspen.zones.secondary.admin import require_secondary, stage_transfer
 from aspen.zones.secondary.transfer_client import Difference, IncomingTransfer, TransferClient, parse_primary
 
 log = structlog.get_logger("aspen.dns.secondary")
 
 _NEVER: float = float("inf")
+_SERIAL_MODULUS = 1 << 32
 
 
 class _RetrySchedule(NamedTuple):
@@ -65,6 +78,33 @@ class _RetrySchedule(NamedTuple):
     """How many NOTIFY messages had been recorded for the zone at the time of the failure."""
     notify_retry_at_ms: float
     """When to retry if another NOTIFY arrives. There is a delay only if the failed refresh was slow."""
+
+
+class _Refreshed(NamedTuple):
+    """The result of a successful refresh from one primary."""
+
+    serial: int
+    expire_s: int | None
+    """The time until the zone expires, or None if the SOA's EXPIRE applies."""
+    is_transferred: bool
+    """False if the zone was already up to date."""
+
+    def combined_with(self, earlier: _Refreshed | None) -> _Refreshed:
+        """Combine this with the result from another primary. Of two equal serials, the later expiry wins."""
+        if earlier is None or self.is_transferred:
+            return self
+        if earlier.expire_s is None or self.expire_s is None:
+            return earlier._replace(expire_s=None)
+        return earlier._replace(expire_s=max(earlier.expire_s, self.expire_s))
+
+
+class _LowerSerial(Exception):
+    """A primary has a lower serial than this cluster."""
+
+    def __init__(self, primary: NotifyTarget, serial: int, local_serial: int) -> None:
+        super().__init__(f"{primary} has serial {serial}, older than {local_serial} here")
+        self.primary = primary
+        self.distance = (local_serial - serial) % _SERIAL_MODULUS
 
 
 def _semaphore_pair(slots: int) -> tuple[asyncio.Semaphore, asyncio.Semaphore]:
@@ -225,7 +265,7 @@ class ZoneRefresher:
                     raise
             try:
                 await attempt
-            except ProposalError as error:
+            except (ProposalError, ZoneError) as error:  # The zone may have been deleted or promoted.
                 log.info("refresh_postponed", zone=name_to_text(zone.apex), reason=str(error))
                 self._postpone(zone, limits.ZONE_REFRESH_RETRY_MS)
 
@@ -233,32 +273,70 @@ class ZoneRefresher:
         """Try the primaries in order until one succeeds.
 
         After a NOTIFY, try all primaries, because it isn't recorded which of them has the new version.
+        Also continue if a primary announces an early expiry, because another one may have a fresher copy.
         """
-        state = zone.state
         reasons = []
-        serial = None
+        lower_serials = []
+        refreshed = None
         started_s = time.monotonic()
         for text in zone.primaries:
             try:
-                serial = await self._refresh_from(zone, parse_primary(text))
+                refreshed = (await self._refresh_from(zone, parse_primary(text))).combined_with(refreshed)
+            except _LowerSerial as lower:
+                lower_serials.append(lower)
             except ZoneError as error:
                 reasons.append(str(error))
-                continue
-            if not _has_pending_notify(zone):
-                break
-        if serial is None:
+            else:
+                if not _has_pending_notify(zone) and refreshed.expire_s is None:
+                    break
+        if refreshed is None and lower_serials:
+            try:
+                refreshed = await self._accept_lower_serial(zone, lower_serials)
+            except ZoneError as error:
+                reasons.insert(0, str(error))  # Put this first, because the text may be truncated.
+        if refreshed is None:
             reason = "; ".join(reasons)[: limits.ZONE_REFRESH_ERROR_CHARS]
             await self._all_primaries_failed(zone, reason, 1_000 * (time.monotonic() - started_s))
             return
-        await self._propose(ZoneRefresh(zone.apex, zone.zone_id, serial, state.notify_count))
+        await self._record_success(zone, refreshed)
         self._failures.pop(zone.apex, None)
+
+    async def _accept_lower_serial(self, zone: SecondaryZone, candidates: list[_LowerSerial]) -> _Refreshed:
+        """Transfer the highest of the lower serials if the zone has expired. Raises `ZoneError` otherwise."""
+        best = min(candidates, key=lambda candidate: candidate.distance)
+        name = name_to_text(zone.apex)
+        if not zone.expired and self._remaining_ms(zone) > 0:
+            raise ZoneError.TransferFailed(f"{best}: to accept it, run `aspen zone retransfer {name}`")
+        serial = soa_serial(self._soa(zone).rdata)
+        async with self._transfers.transfer(zone.apex, best.primary) as transfer:
+            new_serial = await self._store_transfer(zone, best.primary, transfer, serial)
+        assert new_serial is not None  # Only an IXFR can fail without raising.
+        log.warning("zone_serial_lowered", zone=name, serial=new_serial, previous_serial=serial)
+        return _Refreshed(new_serial, transfer.expire_s, is_transferred=True)
+
+    async def _record_success(self, zone: SecondaryZone, refreshed: _Refreshed) -> None:
+        """Restart the zone's timers, and mark its NOTIFY messages as handled."""
+        fields = (zone.apex, zone.zone_id, refreshed.serial, zone.state.notify_count)
+        expire_s = refreshed.expire_s
+        if expire_s is not None:
+            if not refreshed.is_transferred:  # A confirmation never brings the expiry forward (RFC 7314 §4).
+                expire_s = max(expire_s, self._remaining_ms(zone) // 1_000)
+            with suppress(LevelTooLow):  # Until all members are upgraded, the SOA's EXPIRE applies.
+                await self._propose(ZoneConfirm(*fields, expire_s))
+                return
+        await self._propose(ZoneRefresh(*fields))
+
+    def _remaining_ms(self, zone: SecondaryZone) -> int:
+        """Return the time until the zone expires, which is negative afterwards. Raises `ZoneError`."""
+        state = require_secondary(self._zones, zone.apex).state  # A retransfer may have renewed the zone.
+        _, _, soa_expire_s = soa_timers(self._soa(zone).rdata)
+        return state.refreshed_at_ms - self._compute_cutoff_ms(1_000 * state.lifetime_s(soa_expire_s))
 
     async def _all_primaries_failed(self, zone: SecondaryZone, reason: str, duration_ms: float) -> None:
         """Schedule the next attempt, and store the error and whether the zone has expired."""
         self.results["failed"] += 1
         state = zone.state
-        expire_s = max(state.expire_s, state.refresh_s + state.retry_s)  # Allow at least one retry.
-        remaining_ms = state.refreshed_at_ms - self._compute_cutoff_ms(1_000 * expire_s)
+        remaining_ms = self._remaining_ms(zone)
         has_just_expired = remaining_ms <= 0 and not zone.expired
         backoff_ms = 0.0
         if duration_ms > limits.ZONE_REFRESH_LONG_MS:
@@ -275,25 +353,26 @@ class ZoneRefresher:
             status = ZoneSecondaryStatus(zone.apex, zone.zone_id, expired=has_just_expired, error=reason)
             await propose_zone(self._proposer, status)
 
-    async def _refresh_from(self, zone: SecondaryZone, primary: NotifyTarget) -> int:
-        """Fetch any newer version from one primary, and return the zone's resulting serial.
+    async def _refresh_from(self, zone: SecondaryZone, primary: NotifyTarget) -> _Refreshed:
+        """Fetch any newer version from one primary.
 
-        Raises `ZoneError` or `ProposalError`.
+        Raises `_LowerSerial`, `ZoneError` or `ProposalError`.
         """
         transfer = self._transfers.transfer(zone.apex, primary, self._soa(zone))
         try:
             async with transfer:
-                serial = await self._apply_transfer(zone, primary, transfer)
-                if serial is not None:
-                    return serial
+                refreshed = await self._apply_transfer(zone, primary, transfer)
+                if refreshed is not None:
+                    return refreshed
         except ZoneError.TransferFailed:
             # Fall back to AXFR if the primary doesn't support IXFR, lacks the history, or sent invalid diffs.
             may_be_ixfr_problem = transfer.is_connected and transfer.reader.form in (None, TransferKind.IXFR)
             if not may_be_ixfr_problem:
                 raise
         async with self._transfers.transfer(zone.apex, primary) as transfer:
-            serial = await self._apply_transfer(zone, primary, transfer)
-        return soa_serial(self._soa(zone).rdata) if serial is None else serial
+            refreshed = await self._apply_transfer(zone, primary, transfer)
+        assert refreshed is not None  # Only an IXFR can fail without raising.
+        return refreshed
 
     def _soa(self, zone: SecondaryZone) -> ZoneRecord:
         reader = self._zones.get(zone.apex)
@@ -303,19 +382,28 @@ class ZoneRefresher:
 
     async def _apply_transfer(
         self, zone: SecondaryZone, primary: NotifyTarget, transfer: IncomingTransfer
-    ) -> int | None:
-        """Apply a transfer. Return the new serial, or None if a full transfer is needed instead."""
-        form = transfer.reader.form
+    ) -> _Refreshed | None:
+        """Apply a transfer if its serial is newer. Return None if a full transfer is needed instead."""
         soa = transfer.reader.soa
-        assert form is not None  # Entering the transfer's context has read its first records.
-        assert soa is not None
+        assert soa is not None  # Entering the transfer's context has read its first records.
         serial = soa_serial(self._soa(zone).rdata)
         primary_serial = soa_serial(soa.rdata)
         if primary_serial == serial:
+            if transfer.expire_s == 0:
+                raise ZoneError.TransferFailed(f"the copy of the zone on {primary} is about to expire")
             self.results["current"] += 1
-            return primary_serial
+            return _Refreshed(serial, transfer.expire_s, is_transferred=False)
         if not may_be_newer(primary_serial, serial):
-            raise ZoneError.TransferFailed(f"{primary} has serial {primary_serial}, older than {serial} here")
+            raise _LowerSerial(primary, primary_serial, serial)
+        new_serial = await self._store_transfer(zone, primary, transfer, serial)
+        return None if new_serial is None else _Refreshed(new_serial, transfer.expire_s, is_transferred=True)
+
+    async def _store_transfer(
+        self, zone: SecondaryZone, primary: NotifyTarget, transfer: IncomingTransfer, serial: int
+    ) -> int | None:
+        """Replace the zone's version `serial`. Return the new serial, or None if a diff doesn't apply."""
+        form = transfer.reader.form
+        assert form is not None
         await transfer.finish()
         new_serial: int | None
         metadata = ChangeMetadata(Author(str(primary), ChangeChannel.TRANSFER))
@@ -360,7 +448,7 @@ class ZoneRefresher:
                 return None
         return serial
 
-    async def _propose(self, command: ZoneRefresh, metadata: ChangeMetadata = AUTOMATIC) -> int:
+    async def _propose(self, command: ZoneRefresh | ZoneConfirm, metadata: ChangeMetadata = AUTOMATIC) -> int:
         """Propose a refresh and return the zone's resulting serial."""
         result = await propose_zone(self._proposer, command, metadata)
         if result.status is ZoneStatus.DONE:

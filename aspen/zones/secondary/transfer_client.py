@@ -1,5 +1,7 @@
 """A client for AXFR (RFC 5936) and IXFR (RFC 1995) over TCP, with optional TSIG (RFC 8945).
 
+The query asks for the EXPIRE option (RFC 7314). If the primary rejects EDNS, it is repeated without.
+
 Whatever the query type, the first records of the response determine its form: a single SOA, a full zone, or a
 sequence of diffs. Every failure is raised as a `ZoneError.TransferFailed` that tells the operator what to do.
 
@@ -28,11 +30,16 @@ from aspen.dns.answer.transfer import TransferKind, may_be_newer
 from aspen.dns.wire.message import (
     AXFR,
     CLASS_IN,
+    EXPIRE_OPTION,
     FLAG_TC,
     IXFR,
     SOA,
+    Edns,
     Rcode,
     is_reply,
+    opt_record,
+    option,
+    read_expire,
     read_records,
     uncompressed_rdata,
 )
@@ -40,13 +47,17 @@ from aspen.dns.wire.name import name_from_text, name_to_text
 from aspen.dns.wire.notification import NotifyTarget, parse_target
 from aspen.dns.wire.tsig import AnswerVerifier, KnownTsigKeys, TsigError, TsigSigner, read_tsig
 from aspen.dns.zones.rules import ZoneRecord
-from aspen.dns.zones.zone import soa_serial
+from aspen.dns.zones.zone import soa_serial, soa_timers
 from aspen.errors import ConfigError, DnsWireError, ZoneError
 from aspen.zones.primary.request import FLAGS_OFFSET, read_rcode
 
 _HEADER: Final = struct.Struct(">HHHHHH")
 _RECORD: Final = struct.Struct(">HHIH")
 _RECORD_OVERHEAD_BYTES: Final = 250  # The memory used by a record's Python objects, excluding its data.
+_OPT_WITH_EXPIRE: Final = opt_record(
+    Edns(limits.DNS_UDP_EDNS_BYTES, version=0, dnssec_ok=False), options=option(EXPIRE_OPTION, b"")
+)
+_EDNS_REJECTIONS: Final = frozenset({Rcode.FORMERR, Rcode.NOTIMP})  # RFC 6891 §7
 _TSIG_REASONS: Final = {
     TsigError.BADKEY: "{server} doesn't know the key {key}, or uses it with another algorithm (BADKEY)",
     TsigError.BADSIG: "{server} has another secret for the key {key} (BADSIG)",
@@ -117,7 +128,9 @@ class IncomingTransfer:
         received byte adds to it. A primary that sends only a trickle therefore eventually times out."""
         self._primary = primary
         self._source_address = primary.source_address(client.local_host())
-        self._query = _build_query(apex, soa)
+        self._soa = soa
+        self._query = b""
+        self._expire_option_s: int | None = None
         self._verifier: AnswerVerifier | None = None
         self._spool = tempfile.SpooledTemporaryFile(  # noqa: SIM115  `__aexit__` closes it.
             limits.DNS_TRANSFER_SPOOL_BYTES, dir=client.folder
@@ -127,22 +140,41 @@ class IncomingTransfer:
         """True once a connection to the primary has been established."""
 
     async def __aenter__(self) -> Self:
-        query = self._query
-        if self._key is not None:
-            signer = TsigSigner(self._key)
-            query = signer.sign(query, int(self._client.now_s()))
-            self._verifier = AnswerVerifier(self._key, signer.mac)
         try:
-            self._stream, self._writer = await self._connect()
-            self.is_connected = True
-            self._writer.write(len(query).to_bytes(2, "big") + query)
-            self._client.active_transfers.add(self)
+            message = await self._send_query(_OPT_WITH_EXPIRE)
+            if is_reply(message, self._query) and read_rcode(message) in _EDNS_REJECTIONS:
+                self._writer.close()
+                message = await self._send_query(opt=b"")
+            await self._process_message(message)
+            self._expire_option_s = read_expire(message)
             while self.reader.form is None:
                 await self._process_next_message()
         except BaseException:
             await self.__aexit__()
             raise
         return self
+
+    async def _send_query(self, opt: bytes) -> bytes:
+        """Connect to the primary, send the query, and return the first message of the response."""
+        self._query = _build_query(self.apex, self._soa, opt)
+        query = self._query
+        if self._key is not None:
+            signer = TsigSigner(self._key)
+            query = signer.sign(query, int(self._client.now_s()))
+            self._verifier = AnswerVerifier(self._key, signer.mac)
+        self._stream, self._writer = await self._connect()
+        self.is_connected = True
+        self._writer.write(len(query).to_bytes(2, "big") + query)
+        self._client.active_transfers.add(self)
+        return await self._receive()
+
+    @property
+    def expire_s(self) -> int | None:
+        """The time until the primary's own copy expires, or None unless it is below the SOA's EXPIRE."""
+        if self._expire_option_s is None or self.reader.soa is None:
+            return None
+        _, _, soa_expire_s = soa_timers(self.reader.soa.rdata)
+        return self._expire_option_s if self._expire_option_s < soa_expire_s else None
 
     async def _connect(self) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
         primary = self._primary
@@ -187,7 +219,9 @@ class IncomingTransfer:
     # --- messages -----------------------------------------------------------------------------
 
     async def _process_next_message(self) -> None:
-        message = await self._receive()
+        await self._process_message(await self._receive())
+
+    async def _process_message(self, message: bytes) -> None:
         async with self._client.parse_lock:
             try:
                 with self._client.pace:
@@ -283,16 +317,16 @@ class IncomingTransfer:
         return f"{server} answers {name} to the transfer of {zone}"
 
 
-def _build_query(apex: bytes, soa: ZoneRecord | None) -> bytes:
+def _build_query(apex: bytes, soa: ZoneRecord | None, opt: bytes) -> bytes:
     """Build an AXFR query (RFC 5936 §2.1) or, if `soa` is given, an IXFR query (RFC 1995 §3)."""
     flags = 0
     authority_count = 0 if soa is None else 1
-    section_counts = (1, 0, authority_count, 0)  # Question, answer, authority, additional.
+    section_counts = (1, 0, authority_count, 1 if opt else 0)  # Question, answer, authority, additional.
     header = _HEADER.pack(secrets.randbits(16), flags, *section_counts)
     if soa is None:
-        return header + apex + struct.pack(">HH", AXFR, CLASS_IN)
+        return header + apex + struct.pack(">HH", AXFR, CLASS_IN) + opt
     authority = apex + _RECORD.pack(SOA, CLASS_IN, soa.ttl, len(soa.rdata)) + soa.rdata
-    return header + apex + struct.pack(">HH", IXFR, CLASS_IN) + authority
+    return header + apex + struct.pack(">HH", IXFR, CLASS_IN) + authority + opt
 
 
 class Difference(NamedTuple):

@@ -1,0 +1,86 @@
+"""`aspen zone retransfer` and `aspen zone consume`, and how `aspen zone show` describes catalogs."""
+
+from __future__ import annotations
+
+from typing import Annotated, Any
+
+from aspen.cli.command import option
+from aspen.cli.common import Nodes
+from aspen.cli.dry_run import DryRunNodes
+from aspen.cli.zone.importing import exit_if_rejected, with_progress
+from aspen.cli.zone.options import Name
+from aspen.errors import InputError
+
+_PRIMARY_HELP = (
+    "Primary of the catalog and its members: ADDRESS[:PORT][#KEY], where KEY is a TSIG key. Repeatable."
+)
+_MEMBER_COUNTS = {
+    "pending": "pending",
+    "failed": "failed",
+    "clashes": "clashing",
+    "detached": "detached",
+}
+
+
+def retransfer(nodes: DryRunNodes, name: Name) -> None:
+    """Transfer a secondary zone in full now, even if its primary has the same or a lower serial.
+
+    If the transfer fails, the zone is unchanged.
+    """
+    result = nodes.call_zones_async(lambda zones: with_progress(zones, name, zones.retransfer(name)))
+    exit_if_rejected(result, nodes.as_json)
+    nodes.show(
+        result, f"transferred {result['name']}: serial {result['serial']}, {result['records']} records"
+    )
+
+
+def consume(
+    nodes: Nodes,
+    name: Name,
+    primary: Annotated[list[str] | None, option("ADDRESS", _PRIMARY_HELP)] = None,
+    confirm_removals: Annotated[
+        bool, option("--confirm-removals", "Delete the zones that are held after leaving the catalog.")
+    ] = False,
+    stop: Annotated[bool, option("--stop", "Stop consuming the catalog, and keep its zones.")] = False,
+) -> None:
+    """Serve all zones that another server's catalog zone (RFC 9432) lists, as secondary zones.
+
+    Zones are added and deleted as the catalog changes. A catalog never takes over a zone that already exists.
+    Use `aspen zone show` to see the catalog's status.
+    """
+    if sum(map(bool, (primary, confirm_removals, stop))) > 1:
+        raise InputError("--primary, --confirm-removals and --stop exclude each other")
+    if stop:
+        zone = nodes.call_zones(lambda zones: zones.stop_consuming(name))
+        nodes.show(zone, f"stopped consuming {zone['name']}; its members remain as secondary zones")
+    elif confirm_removals:
+        zone = nodes.call_zones(lambda zones: zones.confirm_removals(name))
+        nodes.show(zone, f"deleting the zones that have left {zone['name']}")
+    else:
+        zone = nodes.call_zones_async(
+            lambda zones: with_progress(zones, name, zones.consume_catalog(name, primary or ()))
+        )
+        exit_if_rejected(zone, nodes.as_json)
+        nodes.show(
+            zone, f"consuming {zone['name']}; to see its members, run `aspen zone show {zone['name']}`"
+        )
+
+
+def catalog_rows(zone: dict[str, Any]) -> list[tuple[str, str]]:
+    """Return the table rows for a consumed catalog or a member of one. Other zones have none."""
+    rows = []
+    if "member_of" in zone:
+        rows.append(("member of", zone["member_of"]))
+    status = zone.get("consumer")
+    if status is None:
+        return rows
+    counts = [f"{status[field]} {text}" for field, text in _MEMBER_COUNTS.items() if status[field]]
+    members = "not processed yet" if status["serial"] is None else f"{status['members']} listed"
+    rows.append(("catalog members", ", ".join([members, *counts])))
+    if status["error"]:
+        rows.append(("catalog error", status["error"]))
+    if status["held"]:
+        command = f"aspen zone consume {zone['name']} --confirm-removals"
+        rows.append(("removals held", f"{status['held']}: to delete these zones, run `{command}`"))
+    rows += [(note["state"], f"{note['zone']}: {note['reason']}") for note in status["notes"]]
+    return rows

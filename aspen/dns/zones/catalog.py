@@ -1,0 +1,76 @@
+"""Parses a catalog zone (RFC 9432, schema version 2) into its members.
+
+    version.CATALOG          TXT "2"
+    LABEL.zones.CATALOG      PTR MEMBER
+    coo.LABEL.zones.CATALOG  PTR NEW-CATALOG
+
+All other records are ignored, as the RFC permits. That includes the `group` property and custom properties.
+"""
+
+from __future__ import annotations
+
+from typing import Final, NamedTuple
+
+from aspen.dns.wire.message import TXT
+from aspen.dns.wire.name import name_to_text, split_labels
+from aspen.dns.zones.entry_checks import PTR
+from aspen.dns.zones.zone import Node
+from aspen.errors import ZoneError
+from aspen.limits import CATALOG_MEMBERS
+
+_SUPPORTED_VERSION: Final = b"\x012"  # The TXT data "2".
+
+
+class Catalog(NamedTuple):
+    labels: dict[bytes, bytes]
+    """The label of each member zone, keyed by apex."""
+    new_owners: dict[bytes, bytes]
+    """The catalog that may take a member over (`coo`, change of ownership), keyed by the member's label."""
+
+
+class CatalogParser:
+    """Collects the members of a catalog. Its methods raise `ZoneError.RuleBroken` for a broken one."""
+
+    def __init__(self, apex: bytes) -> None:
+        self._apex = apex
+        self._has_version = False
+        self._catalog = Catalog(labels={}, new_owners={})
+
+    def feed(self, owner: bytes, node: Node) -> None:
+        """Process the records of one name."""
+        relative = owner[: len(owner) - len(self._apex)] + b"\0"
+        match split_labels(relative):
+            case [b"version"] if TXT in node:
+                if node[TXT].rdatas != (_SUPPORTED_VERSION,):
+                    raise _broken(
+                        f'{name_to_text(owner)} must have exactly one TXT record, with the text "2"'
+                    )
+                self._has_version = True
+            case [label, b"zones"] if PTR in node:
+                self._add_member(_single_target(owner, node), label)
+            case [b"coo", label, b"zones"] if PTR in node:
+                self._catalog.new_owners[label] = _single_target(owner, node)
+
+    def _add_member(self, apex: bytes, label: bytes) -> None:
+        labels = self._catalog.labels
+        if apex in labels:
+            raise _broken(f"it lists {name_to_text(apex)} more than once")
+        if len(labels) == CATALOG_MEMBERS:
+            raise _broken(f"it has more than {CATALOG_MEMBERS} members")
+        labels[apex] = label
+
+    def finish(self) -> Catalog:
+        if not self._has_version:
+            raise _broken("it has no TXT record at the name `version`")
+        return self._catalog
+
+
+def _single_target(owner: bytes, node: Node) -> bytes:
+    rdatas = node[PTR].rdatas
+    if len(rdatas) > 1:
+        raise _broken(f"{name_to_text(owner)} has more than one PTR record")
+    return rdatas[0].lower()
+
+
+def _broken(reason: str) -> ZoneError:
+    return ZoneError.RuleBroken(f"not a usable catalog zone: {reason}", rule="catalog")

@@ -1,0 +1,87 @@
+// Consuming another server's catalog zone: the form that starts it, and its status on the Settings tab.
+
+import { send } from "../api.js";
+import { button, notify } from "../changes.js";
+import { dialog } from "../dialog.js";
+import { h, note, redraw, table } from "../dom.js";
+import { field, fieldError, form, input } from "../form.js";
+import { formatCount, pluralize, stripDot } from "../format.js";
+import { live } from "../live.js";
+import { mayWrite } from "../rights.js";
+import { addressType, asciiName, splitList, withoutPort, zonePage, zoneRoute } from "./hosts.js";
+import { callout } from "./wording.js";
+
+const COLUMNS = [["Zone", "wrap"], ["State"], ["Reason", "wrap"]];
+const COUNTS = { pending: "pending", failed: "failed", clashes: "clashing", detached: "detached" };
+
+/** Create the form of the New zone page. */
+export function fromCatalog({ go }) {
+  const domain = input({ required: true });
+  const servers = input({ class: "mono", required: true });
+  const key = input({ class: "mono" });
+  const fields = [
+    field("Catalog zone name", domain),
+    field("Server addresses", servers, "Comma-separated, for example 192.0.2.9, 192.0.2.10:5300."),
+    field("TSIG key name", key, "Optional. The key must already exist in this cluster."),
+  ];
+  const run = async () => {
+    const addresses = splitList(servers.value);
+    if (!addresses.every((address) => addressType(withoutPort(address))))
+      throw fieldError(servers, "Enter IP addresses, not host names.");
+    const keyName = key.value.trim();
+    const primaries = addresses.map((address) => (keyName ? `${address}#${keyName}` : address));
+    const route = zoneRoute(asciiName(domain.value), "/consumer");
+    const { name } = await send("POST", route, { primaries }, { timeoutMs: 0 });
+    notify(`Consuming ${stripDot(name)}.`);
+    return go(zonePage(name, "/settings"));
+  };
+  const submit = h("button", { type: "submit", class: "primary" }, "Consume catalog");
+  const explanation = note(
+    "Each zone that the catalog lists becomes a secondary zone, and is deleted when it leaves the catalog. " +
+      "Zones that already exist are left alone.",
+  );
+  return [form(fields, submit, run), explanation];
+}
+
+async function confirmRemovals({ name, consumer }) {
+  const zones = pluralize(consumer.held, "zone");
+  const content = h("p", null, "Zones that have left the catalog stop being served immediately.");
+  const run = () => send("POST", zoneRoute(name, "/consumer/removals"));
+  if (await dialog(`Delete ${zones}?`, content, { action: `Delete ${zones}`, run, danger: true }))
+    notify(`Deleting ${zones}.`);
+}
+
+function statusContent(zone, reload) {
+  const { serial, members, error, held, notes } = zone.consumer;
+  const route = zoneRoute(zone.name, "/consumer");
+  const stop = async () => {
+    await send("DELETE", route).then(reload);
+    const undo = () => send("POST", route, {}).then(reload);
+    notify(`Stopped consuming ${stripDot(zone.name)}. Its members remain as secondary zones.`, { undo });
+  };
+  const counts = Object.entries(COUNTS)
+    .filter(([name]) => zone.consumer[name])
+    .map(([name, label]) => `${formatCount(zone.consumer[name])} ${label}`);
+  const summary = [`${pluralize(members, "member")} listed`, ...counts].join(", ");
+  const rows = notes.map((entry) => [stripDot(entry.zone), entry.state, entry.reason]);
+  const buttons = [
+    held > 0 && !error && button("Confirm removals…", () => confirmRemovals(zone)),
+    button("Stop consuming", stop),
+  ];
+  return [
+    h("p", null, serial === null ? "The catalog hasn’t been processed yet." : `${summary}.`),
+    error && callout("bad", "The catalog isn’t being processed.", error),
+    held > 0 && callout("warn", `The removal of ${pluralize(held, "zone")} must be confirmed.`),
+    rows.length > 0 && table("Catalog members", COLUMNS, rows),
+    mayWrite("zone", "*") && h("p", { class: "buttons" }, buttons),
+  ];
+}
+
+/** Create the status section. The zone's page keeps `zone` up to date. */
+export function catalogSection(zone, reload, signal) {
+  const element = h("div");
+  const draw = () => redraw(element, zone.consumer, () => statusContent(zone, reload));
+  draw();
+  live.subscribe(draw, signal);
+  return [h("h2", null, "Consumed catalog"), element];
+}

@@ -1,0 +1,97 @@
+"""Operator commands for consuming another server's catalog zone (RFC 9432).
+
+They only change the configuration. The leader acts on it in `aspen.zones.secondary.catalog_consumer`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Final
+
+import msgspec
+
+from aspen import limits
+from aspen.dns.wire.name import name_to_text
+from aspen.errors import ZoneError
+from aspen.state.level import LEVELS
+from aspen.state.ports import Consistency, Proposer
+from aspen.state.settings import LmdbSettings
+from aspen.state.zones.commands import Author, ZoneCatalogMember, ZoneConfigure, ZoneDelete
+from aspen.state.zones.reader import LmdbZones
+from aspen.zones.edit.proposing import ChangeMetadata, check_result, propose_zone, wait_for_level
+from aspen.zones.secondary.admin import SecondaryZoneAdmin, require_secondary
+from aspen.zones.secondary.catalog_state import ConsumedCatalogs, ConsumerConfig, ConsumerStatus, read_catalog
+
+_LOOPBACK: Final = ("127.0.0.0/8", "::1/128")
+
+
+class CatalogAdmin:
+    """Manages consumed catalogs. Every method can raise `ZoneError` or `ProposalError`."""
+
+    def __init__(self, proposer: Proposer, zones: LmdbZones, secondaries: SecondaryZoneAdmin) -> None:
+        self._proposer = proposer
+        self._zones = zones
+        self._secondaries = secondaries
+        self._catalogs = ConsumedCatalogs(proposer, zones)
+
+    async def consume(self, apex: bytes, primaries: Sequence[str], author: Author) -> None:
+        """Start consuming a catalog, or change its primaries and those of its members.
+
+        If the zone is already a secondary zone, `primaries` may be empty.
+        """
+        await wait_for_level(LmdbSettings(self._zones.store), LEVELS[ZoneCatalogMember], "consumes catalogs")
+        await self._proposer.barrier(Consistency.CONSISTENT)
+        info = self._zones.info(apex)
+        if info is not None:
+            require_secondary(self._zones, apex)
+        if info is None or not self._catalogs.is_consumed(info.zone_id):
+            if len(self._catalogs.configs()) >= limits.CATALOGS_CONSUMED:
+                raise ZoneError.Limit(f"a cluster can consume at most {limits.CATALOGS_CONSUMED} catalogs")
+            if info is None:
+                await self._create(apex, primaries, author)
+            else:
+                await self._check_catalog(apex)
+            zone_id = require_secondary(self._zones, apex).zone_id
+            await self._catalogs.put_config(zone_id, ConsumerConfig(apex))
+        if info is not None and primaries:
+            await self._secondaries.make_secondary(apex, primaries, author)
+
+    async def _create(self, apex: bytes, primaries: Sequence[str], author: Author) -> None:
+        """Transfer a new catalog, and delete it again if it is broken."""
+        await self._secondaries.make_secondary(apex, primaries, author)
+        try:
+            await self._check_catalog(apex)
+        except ZoneError.RuleBroken:
+            await propose_zone(self._proposer, ZoneDelete(apex), ChangeMetadata(author))
+            raise
+        # A catalog reveals which zones a server has, and isn't meant to be queried (RFC 9432 §7).
+        with self._zones.existing(apex) as zone:
+            settings = msgspec.structs.replace(zone.settings, query_acl=_LOOPBACK)
+        check_result(await propose_zone(self._proposer, ZoneConfigure(apex, settings)))
+
+    async def _check_catalog(self, apex: bytes) -> None:
+        with self._zones.existing(apex) as zone:
+            await read_catalog(zone)
+
+    async def confirm_removals(self, apex: bytes) -> None:
+        """Allow the deletion of the zones that the catalog's status lists as held."""
+        zone_id, status = await self._require_consumed(apex)
+        if status.error:
+            raise ZoneError.RuleBroken(f"no removals can be confirmed now: {status.error}", rule="catalog")
+        if not status.held:
+            raise ZoneError.RuleBroken("no removals are waiting for confirmation", rule="catalog")
+        await self._catalogs.put_config(zone_id, ConsumerConfig(apex, status.changed_at_ms))
+
+    async def stop(self, apex: bytes) -> None:
+        """Stop consuming a catalog. It and its members remain as secondary zones."""
+        zone_id, _ = await self._require_consumed(apex)
+        await self._catalogs.remove(zone_id)
+
+    async def _require_consumed(self, apex: bytes) -> tuple[int, ConsumerStatus]:
+        await self._proposer.barrier(Consistency.CONSISTENT)
+        with self._zones.existing(apex) as zone:
+            zone_id = zone.zone_id
+        status = self._catalogs.status(zone_id)
+        if status is None:
+            raise ZoneError.RuleBroken(f"{name_to_text(apex)} is not a consumed catalog", rule="catalog")
+        return zone_id, status

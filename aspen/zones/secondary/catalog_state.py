@@ -1,0 +1,122 @@
+"""The replicated state of the catalog zones that this cluster consumes (RFC 9432).
+
+A consumed catalog is a secondary zone with two cluster settings. Operators write its `ConsumerConfig` and the
+leader writes its `ConsumerStatus`, so neither can overwrite the other's changes. Both settings are named
+after the zone's ID, which means that a new zone with the same name doesn't inherit them.
+"""
+
+from __future__ import annotations
+
+from typing import Final, Literal
+
+import msgspec
+
+from aspen import limits
+from aspen.base.tasks import Pace
+from aspen.dns.zones.catalog import Catalog, CatalogParser
+from aspen.state.ports import Proposer, propose_setting
+from aspen.state.settings import LmdbSettings, SettingDelete, SettingPut
+from aspen.state.zones.reader import LmdbZone, LmdbZones
+
+_CONFIG_PREFIX: Final = "consumed-catalog/"
+_STATUS_PREFIX: Final = "consumed-catalog-status/"
+
+MemberState = Literal["clash", "failed", "held", "detached"]
+
+
+class ConsumerConfig(msgspec.Struct, frozen=True):
+    apex: bytes
+    confirmed_at_ms: int = 0
+    """The `changed_at_ms` of the catalog version whose removals an operator has confirmed, or 0."""
+
+
+class MemberNote(msgspec.Struct, frozen=True):
+    """A member zone that isn't served as its catalog specifies."""
+
+    zone: str
+    state: MemberState
+    reason: str
+
+
+class ConsumerStatus(msgspec.Struct, frozen=True):
+    """The result of processing a catalog zone. The counts are numbers of member zones."""
+
+    serial: int | None = None
+    """The serial of the catalog that was last processed, or null if it hasn't been processed yet."""
+    changed_at_ms: int = 0
+    """When that version of the catalog was transferred."""
+    error: str = ""
+    """Why the catalog isn't being processed, or empty. While there is an error, no member is changed."""
+    members: int = 0
+    """Members that the catalog lists."""
+    pending: int = 0
+    """Members that are waiting for their first transfer."""
+    failed: int = 0
+    """Members whose first transfer failed, and is being retried."""
+    clashes: int = 0
+    """Members that are ignored because their name is already in use."""
+    held: int = 0
+    """Zones that have left the catalog, but are kept until an operator confirms their removal."""
+    detached: int = 0
+    """Members that an operator has promoted or given other primaries."""
+    notes: tuple[MemberNote, ...] = ()
+    """Details about the first of the failed, clashing, held and detached zones."""
+
+    @property
+    def needs_attention(self) -> bool:
+        return bool(self.error or self.failed or self.clashes or self.held)
+
+
+class ConsumedCatalogs:
+    """Reads and writes the settings of consumed catalogs. Writes can raise `ProposalError`."""
+
+    def __init__(self, proposer: Proposer, zones: LmdbZones) -> None:
+        self._proposer = proposer
+        self._zones = zones
+        self._settings = LmdbSettings(zones.store)
+
+    def configs(self) -> dict[int, ConsumerConfig]:
+        """Return the configuration of each catalog by zone ID, even if the zone has just been deleted."""
+        return {
+            int(name.removeprefix(_CONFIG_PREFIX)): msgspec.msgpack.decode(value, type=ConsumerConfig)
+            for name, value in self._settings.under(_CONFIG_PREFIX).items()
+        }
+
+    def is_consumed(self, zone_id: int) -> bool:
+        return self._settings.get(f"{_CONFIG_PREFIX}{zone_id}") is not None
+
+    def status(self, zone_id: int) -> ConsumerStatus | None:
+        """Return the status of a catalog, or None if the zone isn't consumed."""
+        if not self.is_consumed(zone_id):
+            return None
+        value = self._settings.get(f"{_STATUS_PREFIX}{zone_id}")
+        return ConsumerStatus() if value is None else msgspec.msgpack.decode(value, type=ConsumerStatus)
+
+    def statuses(self) -> dict[bytes, ConsumerStatus]:
+        """Return the status of each catalog by apex."""
+        return {
+            config.apex: status
+            for zone_id, config in self.configs().items()
+            if (status := self.status(zone_id)) is not None
+        }
+
+    async def put_config(self, zone_id: int, config: ConsumerConfig) -> None:
+        value = msgspec.msgpack.encode(config)
+        await propose_setting(self._proposer, SettingPut(f"{_CONFIG_PREFIX}{zone_id}", value))
+
+    async def put_status(self, zone_id: int, status: ConsumerStatus) -> None:
+        value = msgspec.msgpack.encode(status)
+        await propose_setting(self._proposer, SettingPut(f"{_STATUS_PREFIX}{zone_id}", value))
+
+    async def remove(self, zone_id: int) -> None:
+        for prefix in (_CONFIG_PREFIX, _STATUS_PREFIX):
+            await propose_setting(self._proposer, SettingDelete(f"{prefix}{zone_id}"))
+
+
+async def read_catalog(zone: LmdbZone) -> Catalog:
+    """Parse a stored catalog zone. Raises `ZoneError.RuleBroken` if it is broken."""
+    parser = CatalogParser(zone.apex)
+    async for batch in Pace().batches(zone.walk(), limits.ZONE_SLICE):
+        for owner, node in batch:
+            parser.feed(owner, node)
+    return parser.finish()
