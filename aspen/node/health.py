@@ -50,6 +50,7 @@ _CHECK_ORDER: Final = (
     "certificate",
     "signatures",
     "followed",  # secondary zones
+    "catalogs",
 )
 """The order in which checks are listed. Any others come last."""
 

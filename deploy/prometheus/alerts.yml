@@ -318,6 +318,15 @@ groups:
           summary: "{{ $labels.instance }} can't renew the signatures of {{ $value }} zones."
           description: Check the node's log for the reason. The signatures start to expire after ten days, and validating resolvers then reject the zones.
 
+      - alert: AspenCatalogFails
+        expr: aspen_catalogs_failing{job="aspen"} > 0
+        for: 15m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $value }} consumed catalog zones are broken, or have members that need attention."
+          description: Run aspen health to identify the catalog, and aspen zone show to see the reason.
+
   - name: aspen-relay
     rules:
       - alert: AspenRelayDown

@@ -168,6 +168,32 @@ def test_files_are_shown_before_they_are_imported(page, node, name):
     assert answers(node, f"www.{name}") == ["192.0.2.1"]
 
 
+def test_a_catalog_is_consumed(page, node, single, name):
+    (other,) = single.nodes
+    catalog = f"catalog-{name}"
+    zone(other, catalog, ("version", "TXT", "2"), ("member.zones", "PTR", f"{name}."))
+    zone(other, name, ("www", "A", "192.0.2.9"))
+    for each in (catalog, name):
+        api(other, "PATCH", f"/v1/zones/{each}", {"settings": {"transfer_acl": [HOST]}})
+    visit(page, "zones/new/catalog")
+    page.get_by_label("Catalog zone name").fill(catalog)
+    look(page, "catalog")
+    enter(page.get_by_label("Server addresses"), f"{HOST}:{other.dns_port}")
+    shows(page, "1 member listed.")
+    assert answers(node, f"www.{name}") == ["192.0.2.9"]
+    api(
+        other, "POST", f"/v1/zones/{catalog}/records", {"changes": [{"op": "delete", "name": "member.zones"}]}
+    )
+    button(page, "Retransfer").click()
+    shows(page, "The removal of 1 zone must be confirmed")
+    look(page, "held")
+    button(page, "Confirm removals").click()
+    button(page, "Delete 1 zone").click()
+    expect(button(page, "Confirm removals")).to_have_count(0)
+    button(page, "Stop consuming").click()
+    shows(page, f"Stopped consuming {catalog}")
+
+
 def test_a_zone_is_copied_by_and_from_another_server(page, node, single, name, tmp_path):
     (other,) = single.nodes
     zone(other, name, ("www", "A", "192.0.2.9"))
@@ -184,6 +210,8 @@ def test_a_zone_is_copied_by_and_from_another_server(page, node, single, name, t
     look(page, "server")
     button(page, f"Create {name}").click()
     link(page, "Settings").click()
+    button(page, "Retransfer").click()
+    shows(page, f"Transferred {name} at serial")
     button(page, "Promote to primary").click()
     shows(page, "is now a primary zone")
     assert answers(node, f"www.{name}") == ["192.0.2.9"]

@@ -17,10 +17,10 @@ from __future__ import annotations
 from enum import Enum
 from typing import Final, NamedTuple
 
+from aspen.dns.answer.layers import ServedZone
 from aspen.dns.answer.lookup import (
     PacketLocation,
     Resolution,
-    ServedZone,
     Upstream,
     View,
     belongs_upstream,

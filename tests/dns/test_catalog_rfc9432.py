@@ -1,0 +1,240 @@
+"""Consuming catalog zones (RFC 9432), with a real node and a scripted producer."""
+
+import asyncio
+from collections.abc import AsyncIterator, Callable
+from typing import Any
+
+import dns.message
+import dns.rcode
+import pytest
+
+from aspen.state.zones.commands import ZoneCatalogMember, ZoneDelete
+from tests.support.dns.scripted_primary import SOA, answer_with, scripted
+from tests.support.state.real_node import level_raised, real_node, set_limit
+from tests.support.state.zone_node import ZoneNode
+
+CATALOG = "catalog.example."
+OTHER_CATALOG = "other-catalog.example."
+VERSION = 'version 0 TXT "2"'
+
+
+def members(*labels: str) -> list[str]:
+    """Return the records of a catalog that lists the zone `LABEL.example.` under each label."""
+    return [VERSION, *(f"{label}.zones 0 PTR {label}.example." for label in labels)]
+
+
+class Producer:
+    """A fake primary that serves every zone, and the node that consumes its catalogs."""
+
+    node: ZoneNode
+    address: str
+
+    def __init__(self) -> None:
+        self.catalogs: dict[str, list[str]] = {}
+        self.serial = 5
+        self.refused: set[str] = set()
+
+    async def answer(self, query: bytes, _: asyncio.StreamReader) -> AsyncIterator[bytes]:
+        name = dns.message.from_wire(query).question[0].name.to_text()
+        soa = SOA.format(self.serial)
+        if name in self.refused:
+            yield answer_with(query, [], dns.rcode.REFUSED)
+        else:
+            yield answer_with(query, [soa, "@ 300 NS invalid.", *self.catalogs.get(name, ()), soa])
+
+    async def publish(self, records: list[str], catalog: str = CATALOG, **expected: Any) -> dict[str, Any]:
+        """Have the node consume a new version of a catalog, and wait until its status is as expected."""
+        is_new = catalog not in self.catalogs
+        self.catalogs[catalog] = records
+        self.serial += 1
+        if is_new:
+            response = await self.send("POST", f"{catalog}/consumer", {"primaries": [self.address]})
+        else:
+            response = await self.send("POST", f"{catalog}/retransfer")
+        assert response.status == 200, response
+        return await self.status(catalog, **{"serial": self.serial, "pending": 0, **expected})
+
+    async def status(self, catalog: str = CATALOG, **expected: Any) -> dict[str, Any]:
+        zone = await self.wait_for(catalog, lambda zone: expected.items() <= zone["consumer"].items())
+        return zone["consumer"]
+
+    async def send(self, method: str, path: str, body: Any = None) -> Any:
+        return await self.node.send(method, f"/v1/zones/{path}", body)
+
+    async def zone(self, name: str) -> dict[str, Any]:
+        return (await self.send("GET", name)).json
+
+    async def wait_for(self, name: str, condition: Callable[[dict[str, Any]], Any]) -> dict[str, Any]:
+        async with asyncio.timeout(30):
+            while not condition(zone := await self.zone(name)):  # noqa: ASYNC110
+                await asyncio.sleep(0.01)
+        return zone
+
+    async def wait_deleted(self, name: str) -> None:
+        await self.wait_for(name, lambda zone: zone.get("error") == "no_such_zone")
+
+    async def health(self) -> str:
+        checks = (await self.node.get("/health"))["checks"]
+        return next(check["status"] for check in checks if check["name"] == "catalogs")
+
+
+@pytest.fixture
+async def producer(tmp_path, monkeypatch):
+    monkeypatch.setattr("aspen.zones.secondary.catalog_consumer.CatalogConsumer.interval_ms", 5)
+    set_limit(monkeypatch, "CATALOG_RETRY_MIN_MS", 10)
+    producer = Producer()
+    async with scripted(producer.answer) as producer.address, real_node(tmp_path) as node:
+        await level_raised(node)
+        producer.node = ZoneNode(node)
+        yield producer
+
+
+async def test_members_become_secondary_zones(producer):
+    await producer.publish([*members("a"), 'group.a.zones 0 TXT "ignored"', "x.ext 0 A 192.0.2.1"])
+    zone = await producer.zone("a.example")
+    assert (zone["member_of"], zone["secondary"]["primaries"]) == (CATALOG, [producer.address])
+    assert await producer.health() == "healthy"
+
+
+async def test_removed_member_can_be_restored(producer):
+    await producer.publish(members("a", "b"))
+    await producer.publish(members("a"))
+    await producer.wait_deleted("b.example")
+    assert (await producer.send("POST", "b.example/undo", {})).status == 200
+    assert "member_of" not in await producer.zone("b.example")
+
+
+@pytest.mark.parametrize(
+    ("records", "reason"),
+    [
+        (members("a", "c")[1:], "no TXT record"),
+        (['version 0 TXT "1"', *members("a", "c")[1:]], "exactly one TXT"),
+        ([*members("a", "c"), 'version 0 TXT "3"'], "exactly one TXT"),
+        ([*members("a", "c"), "x.zones 0 PTR A.example."], "a.example. more than once"),
+        ([*members("a", "c"), "a.zones 0 PTR d.example."], "more than one PTR"),
+        ([*members("a", "c"), "coo.a.zones 0 PTR x.", "coo.a.zones 0 PTR y."], "more than one PTR"),
+        (members("a", "c", "d", "e"), "more than 3 members"),
+    ],
+)
+async def test_broken_catalog_changes_nothing(producer, monkeypatch, records, reason):
+    set_limit(monkeypatch, "CATALOG_MEMBERS", 3)
+    await producer.publish(members("a", "b"))
+    await producer.publish(records, serial=producer.serial)
+    await producer.wait_for(CATALOG, lambda zone: reason in zone["consumer"]["error"])
+    names = {zone["name"] for zone in (await producer.node.get("/v1/zones"))["zones"]}
+    assert names == {CATALOG, "a.example.", "b.example."}
+    assert await producer.health() == "degraded"
+
+
+async def test_ordinary_zone_is_not_consumed(producer):
+    response = await producer.send("POST", "a.example/consumer", {"primaries": [producer.address]})
+    assert (response.status, response.json["rule"]) == (422, "catalog")
+    await producer.wait_deleted("a.example")
+
+
+async def test_existing_zones_are_neither_taken_over_nor_deleted(producer):
+    await producer.node.create("a.example")
+    await producer.send("POST", "b.example/primaries", {"primaries": [producer.address]})
+    before = [await producer.zone(name) for name in ("a.example", "b.example")]
+    await producer.publish(members("a", "b", "c", "d"), clashes=2)
+    await producer.publish(members("c"), clashes=0)
+    await producer.wait_deleted("d.example")
+    assert [await producer.zone(name) for name in ("a.example", "b.example")] == before
+
+
+@pytest.mark.parametrize("name", ["www.example.com.", "aspen.test.", "service.aspen.test."])
+async def test_member_may_not_hide_local_names(producer, name):
+    await producer.node.create("example.com")
+    await producer.publish([VERSION, f"x.zones 0 PTR {name}"], clashes=1)
+    await producer.wait_deleted(name)
+
+
+async def test_promoted_member_is_left_alone(producer):
+    await producer.publish(members("a", "b", "c"))
+    await producer.send("DELETE", "a.example/primaries")
+    await producer.status(detached=1)
+    assert await producer.health() == "healthy"
+    await producer.publish(members("b"))
+    await producer.wait_deleted("c.example")
+    assert (await producer.zone("a.example"))["secondary"] is None
+
+
+async def test_promotion_wins_a_race_with_removal(producer):
+    node = producer.node
+    raced = asyncio.Event()
+
+    async def promote_first(command: Any) -> Any:
+        if not (isinstance(command, ZoneCatalogMember) and isinstance(command.command, ZoneDelete)):
+            return await node.propose(command)
+        await producer.send("DELETE", "a.example/primaries")
+        result = await node.propose(command)
+        raced.set()
+        return result
+
+    await producer.publish(members("a", "b"))
+    node.instead = promote_first
+    await producer.publish(members("b"))
+    await raced.wait()
+    assert (await producer.zone("a.example"))["secondary"] is None
+
+
+async def test_new_label_resets_the_zone(producer):
+    await producer.publish(members("a"))
+    await producer.node.zones.configure("a.example", default_ttl_s=7)
+    producer.serial = 1
+    await producer.publish([VERSION, "new.zones 0 PTR a.example."])
+    zone = await producer.zone("a.example")
+    assert (zone["serial"], zone["settings"]["default_ttl_s"]) == (2, 7)
+
+
+@pytest.mark.parametrize(("label", "is_reset"), [("a", False), ("new", True)])
+async def test_coo_moves_a_member(producer, label, is_reset):
+    await producer.publish(members("a"))
+    serial = producer.serial
+    await producer.publish([VERSION, f"{label}.zones 0 PTR a.example."], OTHER_CATALOG, clashes=1)
+    await producer.publish([*members("a"), f"coo.a.zones 0 PTR {OTHER_CATALOG}"])
+    zone = await producer.wait_for("a.example", lambda zone: zone["member_of"] == OTHER_CATALOG)
+    assert (zone["serial"] != serial) == is_reset
+
+
+@pytest.mark.parametrize(("before", "after"), [("a", ""), ("ab", "c"), ("abcdefg", "fg")])
+async def test_mass_removal_must_be_confirmed(producer, before, after):
+    await producer.publish(members(*before))
+    await producer.publish(members(*after), held=len(set(before) - set(after)))
+    assert (await producer.zone("a.example"))["member_of"] == CATALOG
+    assert await producer.health() == "degraded"
+    assert (await producer.send("POST", f"{CATALOG}/consumer/removals")).status == 200
+    await producer.wait_deleted("a.example")
+
+
+async def test_removals_stay_held_until_all_zones_are_back(producer):
+    await producer.publish(members("a", "b", "c"))
+    await producer.publish(members(), held=3)
+    await producer.publish(members("a", "b"), held=1)
+    await producer.publish(members("a", "b", "c"), held=0)
+
+
+async def test_failed_member_is_retried(producer):
+    producer.refused.add("a.example.")
+    status = await producer.publish(members("a", "b"), failed=1)
+    assert "refuses to transfer a.example." in status["notes"][0]["reason"]
+    producer.refused.clear()
+    await producer.wait_for("a.example", lambda zone: "member_of" in zone)
+
+
+async def test_members_get_the_new_primaries_of_their_catalog(producer):
+    await producer.publish(members("a"))
+    async with scripted(producer.answer) as address:
+        await producer.send("POST", f"{CATALOG}/consumer", {"primaries": [address]})
+        await producer.wait_for("a.example", lambda zone: zone["secondary"]["primaries"] == [address])
+
+
+@pytest.mark.parametrize("path", [CATALOG, f"{CATALOG}/consumer"], ids=["delete", "stop"])
+async def test_members_outlive_their_catalog(producer, path):
+    await producer.publish(members("a"))
+    assert (await producer.send("DELETE", path)).status == 200
+    zone = await producer.zone("a.example")
+    assert (zone["secondary"]["primaries"], zone.get("member_of")) == ([producer.address], None)
+    del producer.catalogs[CATALOG]
+    await producer.publish(members("a"), clashes=0)
+    assert (await producer.zone("a.example"))["member_of"] == CATALOG
