@@ -14,7 +14,7 @@ from prometheus_client.metrics_core import Metric
 from aspen import limits
 from aspen.cluster.duties import ConditionalLeaderTask, LeaderTask, ZoneGarbageCollection
 from aspen.cluster.proposer import ProposalCheck
-from aspen.dns.wire.name import name_to_text
+from aspen.dns.wire.name import name_from_text, name_to_text
 from aspen.errors import InputError, StorageError
 from aspen.http.admin.health import Check, HealthState
 from aspen.http.server.forwarded import ClientAddressResolver
@@ -69,7 +69,7 @@ class Zones(Part):
             node.zones,
             self._transfers,
             node.consensus.leading_term,
-            lambda: () if dns is None else dns.view.origins,
+            [name_from_text(origin) for origin in node.config.dns_server.all_origins],
         )
 
     async def start(self) -> None:

@@ -99,6 +99,8 @@ def test_zone_permissions(node, token_with):
     assert reader("POST", f"{ONE}/records", RECORD) == [False]
     assert writer("POST", ONE, "/import?from=127.0.0.1:1", "/catalog") == [False, False]
     assert writer("POST", f"{ONE}/primaries", {"primaries": []}) == [False]
+    assert writer("POST", ONE, "/consumer", "/consumer/removals") == [False, False]
+    assert reader("POST", ONE, "/retransfer") == [False]
     assert writer("GET", f"{ONE}/dnssec/keys", "", "?private=true") == [True, False]
     assert reader("GET", "/zones", "/one.test/export", "", "?for=www.two.test") == [True, False, False]
     assert token_with(read=ALL_ZONES)("GET", "/zones") == [True]

@@ -33,7 +33,9 @@ REQUESTS = int(os.environ.get("ASPEN_PARITY_REQUESTS", "250"))
 SEED = int(os.environ.get("ASPEN_PARITY_SEED", "9113"))
 
 # Requests to these paths get no token, because they would change the cluster or contact other servers.
-WITHOUT_TOKEN = re.compile(r"/v1/cluster/(?!status|backup)|/check|/dnssec|/cryptokeys|/primaries")
+WITHOUT_TOKEN = re.compile(
+    r"/v1/cluster/(?!status|backup)|/check|/dnssec|/cryptokeys|/primaries|/retransfer|/consumer"
+)
 # RFC 9113 §8.2.2 forbids the first four. The others differ from one response to the next.
 IGNORED_HEADERS = {
     "connection",

@@ -215,6 +215,7 @@ async def test_zone_routes_are_in_the_openapi_document(node):
     shown = {path: set(item) & {"get", "post", "patch", "delete"} for path, item in paths.items()}
     below = {"": "get patch delete", "/primaries": "post delete", "/catalog": "post", "/export": "get"}
     below |= {"/check": "get", "/dnssec": "get post delete", "/history": "get", "/undo": "post"}
+    below |= {"/retransfer": "post", "/consumer": "post delete", "/consumer/removals": "post"}
     below |= dict.fromkeys(("/records", "/import", "/dnssec/keys"), "get post")
     assert shown.pop("/v1/zones") == {"get", "post"}
     expected = {"/v1/zones/{zone}" + path: set(methods.split()) for path, methods in below.items()}

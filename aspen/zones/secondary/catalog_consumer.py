@@ -115,9 +115,9 @@ class CatalogConsumer:
         zones: LmdbZones,
         transfers: TransferClient,
         leading_term: Callable[[], int | None],
-        origins: Callable[[], Collection[bytes]],
+        origins: Collection[bytes],
     ) -> None:
-        """`origins` returns the names of the pkarr origins, which a catalog must not be able to shadow."""
+        """`origins` are the names of the pkarr origins, which a catalog must not be able to shadow."""
         self._proposer = proposer
         self._zones = zones
         self._leading_term = leading_term
@@ -269,7 +269,7 @@ class CatalogConsumer:
 
     def _shadowing(self, apex: bytes) -> str:
         """Describe the local data that a new zone would hide, or return an empty string if there is none."""
-        for origin in self._origins():
+        for origin in self._origins:
             if relative_to(apex, origin) is not None:
                 return f"its name is part of the pkarr origin {name_to_text(origin)}"
         parent = self._zones.find(apex)
