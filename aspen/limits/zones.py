@@ -120,6 +120,9 @@ NOTIFY_RECORD_INTERVAL_MS: Final = 500
 # One request to /nic/update can update this many names.
 DYNDNS_NAMES: Final = 20
 
+# The maximum size of the form in a POST request.
+DYNDNS_BODY_BYTES: Final = 8_192
+
 # The rate limit for requests from one client address.
 DYNDNS_PER_S: Final = 2
 DYNDNS_BURST: Final = 60

@@ -37,7 +37,7 @@ from aspen.zones.powerdns.routes import PowerDnsRoutes
 from aspen.zones.primary.catalog import CatalogTask
 from aspen.zones.routes.defaults import ZoneDefaults
 from aspen.zones.routes.dry_run import DryRunProposer, add_dry_runs
-from aspen.zones.routes.dyndns import UPDATE, DynDns
+from aspen.zones.routes.dyndns import UPDATE, UPDATE_BY_POST, DynDns
 from aspen.zones.routes.routes import ZoneRoutes
 from aspen.zones.routes.tsig_keys import add_tsig_keys
 from aspen.zones.secondary.catalog_consumer import CatalogConsumer
@@ -96,7 +96,7 @@ class Zones(Part):
         add_dry_runs(http.router, self._start_dry_run)
         clients = ClientAddressResolver(node.config.proxy_networks)
         dyndns = DynDns(node.dnssec.changes, self._aliases, http.guard.find_scoped_token, clients)
-        http.router.add({UPDATE: dyndns.update})
+        http.router.add({UPDATE: dyndns.update, UPDATE_BY_POST: dyndns.update})
 
     def _start_dry_run(self) -> tuple[DryRunProposer, Router]:
         """Create a dry run, and a router whose zone routes operate on it instead of on the real store."""

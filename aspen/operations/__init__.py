@@ -159,6 +159,8 @@ class Operation(msgspec.Struct, frozen=True, eq=False):
     tag: str = ""
     ignores_unknown: bool = False
     """True if undeclared query parameters are ignored instead of rejected."""
+    handler_reads_query: bool = False
+    """True if the handler parses the query string itself, so `parameters` only document it."""
     repeatable: bool = False
     """True if the write is idempotent, so a client that gets no response may retry it on another node."""
     monitored: bool = False

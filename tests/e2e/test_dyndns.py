@@ -3,6 +3,7 @@
 Also checks how an earlier release treats tokens that are restricted by update rules.
 """
 
+import base64
 import re
 import shutil
 import subprocess
@@ -52,6 +53,15 @@ def test_clients_update_their_address_across_a_failover(request, cluster, tmp_pa
         run = ("inadyn", "--once", "--foreground", "--no-pidfile", "-f", file, f"--cache-dir={tmp_path}")
         update(node, f"203.0.113.{attempt + 1}", inadyn, *run)
     assert not any(token.partition(".")[2] in node.log() for node in cluster)
+
+
+def test_missing_leader_is_reported_as_911(cluster):
+    credentials = base64.b64encode(f"{NAME}:{create_token(cluster.leader())}".encode()).decode()
+    survivor, other = cluster.followers()
+    cluster.leader().kill()
+    other.kill()
+    response = survivor.request("GET", "/nic/update", b"", {"Authorization": f"Basic {credentials}"})
+    assert (response.status, response.body) == (503, b"911\n")
 
 
 def test_earlier_release_denies_tokens_with_update_rules(tmp_path):

@@ -12,6 +12,7 @@ CHANGES = ("/v1/dry-run/zones/dyn.test/records", ZONE + "/records")
 ALLOWED = {f"PATCH {API}", f"PUT {API}/notify", f"PUT {API}/rectify", *(f"POST {path}" for path in CHANGES)}
 RECORDS = "$TTL 300\n@ SOA ns h 1 2 3 4 5\n@ NS ns.test.\nhome A 192.0.2.1\n AAAA ::1:1\nwww.lan CNAME home\n"
 SEVERAL = "hostname=home,dyn.test,a.no.test,www.lan.dyn.test,a.lan.dyn.test,HOME.dyn.test.&ip=192.0.2.1"
+NO_CHANGES = "system=dyndns&wildcard=OFF&mx=NOCHG&backmx=NO&offline=NO&url="
 PERMISSIONS = {"write": ["zone:*"], "only": ["home.dyn.test A,AAAA", "*.lan.dyn.test A", "all.dyn.test"]}
 
 
@@ -22,9 +23,11 @@ async def node(nodes):
     assert (await node.request("POST", ZONE + "/import", RECORDS.encode())).status == 200
     node.token = (await node.put("/v1/tokens/router", json.dumps(PERMISSIONS).encode())).json["token"]
 
-    async def update(query, password=node.token, method="GET", **headers):
+    async def update(query, password=node.token, method="GET", body=b"", **headers):
         basic = base64.b64encode(f"home.dyn.test:{password}".encode()).decode()
-        return await node.request(method, f"/nic/update?{query}", Authorization=f"Basic {basic}", **headers)
+        return await node.request(
+            method, f"/nic/update?{query}", body, Authorization=f"Basic {basic}", **headers
+        )
 
     node.update = update
     return node
@@ -33,7 +36,22 @@ async def node(nodes):
 @pytest.mark.parametrize(
     ("query", "response", "addresses"),
     [
-        (f"{HOME}&myip=192.0.2.1&wildcard=ON", "nochg 192.0.2.1", "192.0.2.1 ::1:1"),
+        (f"{HOME}&myip=192.0.2.1&{NO_CHANGES}", "nochg 192.0.2.1", "192.0.2.1 ::1:1"),
+        ("myip=192.0.2.2,2001:db8:1::/56", "good 192.0.2.2", "192.0.2.2 ::1:1"),
+        ("myip=0.0.0.0,::1:2", "good ::1:2", "192.0.2.1 ::1:2"),
+        ("myip=192.0.2.2&myipv6=::", "good 192.0.2.2", "192.0.2.2 ::1:1"),
+        ("myip=192.0.2.2&myipv6=fe80::1%25eth0", "good 192.0.2.2", "192.0.2.2 ::1:1"),
+        ("myip=192.0.2.2&myip=::1:2", "good 192.0.2.2,::1:2", "192.0.2.2 ::1:2"),
+        (
+            f"{HOME}&hostname=a.lan.dyn.test&ipv4=192.0.2.1",
+            "nochg 192.0.2.1\ngood 192.0.2.1",
+            "192.0.2.1 ::1:1",
+        ),
+        ("offline=YES&myip=192.0.2.2", "good", ""),
+        ("hostname=a.lan.dyn.test,other.dyn.test&offline=YES", "nochg\nnohost", "192.0.2.1 ::1:1"),
+        ("myip=192.0.2.2&wildcard=ON", "nohost", "192.0.2.1 ::1:1"),
+        ("myip=192.0.2.2&mx=mail.test", "nohost", "192.0.2.1 ::1:1"),
+        ("myip=192.0.2.2&system=other", "badsys", "192.0.2.1 ::1:1"),
         (f"{HOME}&myip=::1:2,192.0.2.2", "good 192.0.2.2,::1:2", "192.0.2.2 ::1:2"),
         (f"{HOME}&myip=", "good 198.51.100.7", "198.51.100.7 ::1:1"),
         ("myipv6=", "good 198.51.100.7", "198.51.100.7"),
@@ -55,13 +73,76 @@ async def test_invalid_updates_change_nothing_and_are_rate_limited(node):
     for refused in (await node.get(f"/nic/update?{HOME}"), await node.update(HOME, node.token[:-1])):
         assert (refused.status, refused.body) == (401, b"badauth\n")
     for query in ("myip=nonsense", "myip=0.0.0.0", "myipv4=::1:2", "myip=preserve"):
-        assert (await node.update(query)).error == (400, "bad_query")
+        refused = await node.update(query)
+        assert (refused.status, refused.body) == (400, b"badagent\n")
     for header in ({"Origin": "https://a.test"}, {"Sec_Fetch_Site": "cross-site"}):
-        assert (await node.update(HOME, **header)).error == (403, "cross_origin")
+        refused = await node.update(HOME, **header)
+        assert (refused.status, refused.body) == (403, b"badagent\n")
     assert (await node.update(HOME, method="HEAD")).status == 405
-    assert [(await node.update("myip=192.0.2.1")).status for _ in range(3)] == [200, 200, 429]
+    assert [(await node.update("myip=192.0.2.1")).status for _ in range(3)] == [200, 200, 503]
     assert (await node.update("myip=192.0.2.1", X_Forwarded_For="198.51.100.7")).status == 200
     assert not node.commands
+
+
+@pytest.fixture
+async def update(node):
+    """Return a function that updates `home` with a token for the whole zone, and returns the response."""
+    token = (await node.put("/v1/tokens/zone", b'{"write": ["zone:dyn.test"]}')).json["token"]
+
+    async def send(query):
+        return (await node.update(f"myip=192.0.2.1&{query}", token)).body.decode().split()[0]
+
+    return send
+
+
+async def stored(node, name, rrtype):
+    records = (await node.get(f"{ZONE}/records?name={name}&type={rrtype}")).json["records"]
+    return sorted(f"{rrset['ttl']} {data}" for rrset in records for data in rrset["data"])
+
+
+async def test_wildcard_is_switched_on_and_off(node, update):
+    assert await update("wildcard=ON") == "good"
+    assert await update("wildcard=NOCHG") == "nochg"
+    assert await stored(node, "*.home", "CNAME") == ["60 home.dyn.test."]
+    assert await update("wildcard=OFF") == "good"
+    assert await stored(node, "*.home", "CNAME") == []
+
+
+async def test_wildcard_leaves_other_records_alone(node, update):
+    change = {"op": "set", "name": "*.home", "type": "CNAME", "data": ["other.test."]}
+    await node.request("POST", ZONE + "/records", json.dumps({"changes": [change]}).encode())
+    assert await update("wildcard=ON") == "dnserr"
+    assert await update("wildcard=OFF") == "nochg"
+
+
+async def test_mx_and_backmx_set_mx_records(node, update):
+    assert await update("mx=mail.test&backmx=YES") == "good"
+    assert await update("mx=mail.test") == "nochg"
+    assert await stored(node, "home", "MX") == ["60 10 mail.test.", "60 5 home.dyn.test."]
+    assert await update("mx=mail.test&backmx=NO") == "good"
+    assert await stored(node, "home", "MX") == ["60 10 mail.test."]
+
+
+async def test_ttl_takes_effect(node, update):
+    assert await update("ttl=120") == "good"
+    assert await stored(node, "home", "A") == ["120 192.0.2.1"]
+
+
+@pytest.mark.parametrize("query", ["txt=hello", "wildcard=maybe", "backmx=YES", "mx=mail", "ttl=-1"])
+async def test_parameter_that_cannot_take_effect_is_refused(node, query):
+    refused = await node.update(f"myip=192.0.2.2&{query}")
+    assert (refused.status, refused.body) == (400, b"badagent\n")
+    assert query.partition("=")[0] in refused.headers["aspen-reason"]
+
+
+async def test_post_takes_parameters_from_query_and_body(node):
+    assert (await node.update(HOME, method="POST", body=b"myip=192.0.2.2")).body == b"good 192.0.2.2\n"
+
+
+async def test_overload_is_reported_as_911(nodes):
+    node = await nodes.start(HTTP_IN_FLIGHT=0)
+    refused = await node.get(f"/nic/update?{HOME}")
+    assert (refused.status, refused.body) == (503, b"911\n")
 
 
 async def test_a_token_with_rules_changes_only_its_records(node):

@@ -17,6 +17,9 @@ from aiohttp import web
 from aspen import errors
 from aspen.operations import JSON
 
+DYNDNS_PATH: Final = "/nic/update"
+REASON_HEADER: Final = "Aspen-Reason"
+"""Explains a dyndns2 response. The body can't, because clients search all of it for words such as `good`."""
 _RETRY_AFTER: Final = {"Retry-After": "1"}
 _STATUSES_MAPPED_TO_422: Final = frozenset({400, 413, 424})
 
@@ -63,6 +66,17 @@ def to_powerdns_error(response: web.Response) -> web.Response:
         response.set_status(401)
     elif original["error"] == "no_right" or response.status in _STATUSES_MAPPED_TO_422:
         response.set_status(422)
+    return response
+
+
+def to_dyndns_error(response: web.Response) -> web.Response:
+    """Convert an error response to dyndns2: `911` if the client should try again, and `badagent` if not."""
+    if response.content_type != JSON:
+        return response
+    reason: str = msgspec.json.decode(cast(bytes, response.body))["reason"]
+    response.headers[REASON_HEADER] = reason.encode("unicode_escape").decode()
+    response.content_type = "text/plain"
+    response.body = b"911\n" if response.status >= 500 or response.status == 408 else b"badagent\n"
     return response
 
 

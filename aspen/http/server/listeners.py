@@ -31,7 +31,7 @@ from aspen.dns.server.sockets import bind_tcp
 from aspen.errors import AspenError, BindError, ConfigError, HttpError, InvariantViolation
 from aspen.http.server.admin_access import AdminGuard, is_loopback_host
 from aspen.http.server.connection import Exchange, HttpConnection, serialize_response
-from aspen.http.server.errors import error_response, problem, to_powerdns_error
+from aspen.http.server.errors import DYNDNS_PATH, error_response, problem, to_dyndns_error, to_powerdns_error
 from aspen.http.server.http2 import Http2Connection
 from aspen.http.server.openapi import document
 from aspen.http.server.presence import Presence
@@ -278,6 +278,8 @@ class Listener:
             response = self._explain_not_found(request, path) or response
         if is_powerdns and response.status >= 400 and isinstance(response, web.Response):
             response = to_powerdns_error(response)
+        elif response.status >= 400 and path == DYNDNS_PATH and isinstance(response, web.Response):
+            response = to_dyndns_error(response)
         trace.client = None
         if not response.prepared:
             self._tracing.log_if_notable(trace, request.method, path, response.status)

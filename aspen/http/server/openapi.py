@@ -40,6 +40,7 @@ _COMMON_ERRORS: Final = {
     431: "The request headers are too large.",
     503: "The node or the cluster is temporarily unavailable; try again.",
 }
+_ERRORS_BEFORE_ROUTING: Final = frozenset({414, 431})
 _BODY_ERRORS: Final = {
     408: "The body did not arrive in time.",
     413: "The body is too large.",
@@ -112,9 +113,10 @@ def _operation_spec(operation: Operation) -> dict[str, Any]:
     errors |= operation.errors
     if 304 in errors:  # This isn't an error: it has the normal response headers and no body.
         responses["304"] = _response_spec(errors.pop(304), None, operation.headers)
-    # A public route that can return 401 has its own authentication protocol, with its own response format.
+    # A public route that can return 401 has its own protocol, with its own format for errors.
     if operation.right is Permission.PUBLIC and 401 in errors:
-        responses["401"] = _response_spec(errors.pop(401), operation.answer, {})
+        for status in sorted(errors.keys() - _ERRORS_BEFORE_ROUTING):
+            responses[str(status)] = _response_spec(errors.pop(status), operation.answer, {})
     is_powerdns = operation.right is Permission.POWERDNS
     responses |= _error_specs(errors, PowerDnsProblem if is_powerdns else Problem)
     spec: dict[str, Any] = {"summary": operation.summary, "responses": responses}

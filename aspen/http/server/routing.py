@@ -137,7 +137,7 @@ class Route:
 
     def query(self, request: Request) -> Query:
         """Parse the query string and fill in defaults. Raises `HttpError` 400."""
-        if "?" not in request.raw_path:
+        if "?" not in request.raw_path or self.operation.handler_reads_query:
             return self._defaults.copy()
         query = parse_query_string(
             request, self._query_parsers, ignore_unknown=self.operation.ignores_unknown

@@ -2,73 +2,81 @@
 
 The route is on the public listener and accepts only tokens with limited permissions. The admin token is too
 powerful to store in a home router. Accepting it would also let anyone on the internet try to guess it.
+
+An exception becomes the response `911` or `badagent` (see `aspen.http.server.errors.to_dyndns_error`).
 """
 
 from __future__ import annotations
 
 import base64
 import time
-from collections.abc import Callable, Sequence
-from ipaddress import ip_address
+from collections.abc import Callable, Collection, Mapping
 from typing import Final
 
+import msgspec
 import structlog
 from aiohttp import web
 
 from aspen import limits
 from aspen.base.ratelimit import Rate, RateLimiter, rate_limit_key, retry_after
-from aspen.dns.text.presentation import type_name
-from aspen.dns.text.tokens import parse_name
-from aspen.dns.wire.message import AAAA, CNAME, A
-from aspen.dns.wire.name import ROOT, label_offsets, name_to_text
+from aspen.dns.text.presentation import format_rdata, type_name
+from aspen.dns.wire.message import AAAA, CNAME, MX, A
+from aspen.dns.wire.name import label_offsets, name_to_text
 from aspen.dns.zones.record_input import RecordChange
+from aspen.dns.zones.zone import WILDCARD, Node, ZoneReader
 from aspen.errors import HttpError, InputError, ZoneError
 from aspen.http.permissions import ALL_ZONES
-from aspen.http.server.forwarded import Address, ClientAddressResolver
-from aspen.http.server.request import Query, bad_query
+from aspen.http.server.errors import DYNDNS_PATH, REASON_HEADER
+from aspen.http.server.forwarded import ClientAddressResolver
+from aspen.http.server.request import split_request_target
 from aspen.http.server.routing import Call, Caller
-from aspen.operations import TEXT, Operation, Parameter, Permission
+from aspen.operations import TEXT, Body, Operation, Permission
 from aspen.state.ports import Consistency
 from aspen.state.zones.commands import Author, ChangeChannel
 from aspen.zones.edit.aliases import Aliases
 from aspen.zones.edit.author import ZoneAuthor
 from aspen.zones.edit.proposing import UnsignedChanges, check_editable
+from aspen.zones.routes.dyndns_request import (
+    PARAMETERS,
+    SYSTEMS,
+    DynDnsRequest,
+    parse_host_name,
+    parse_request,
+)
 
 log = structlog.get_logger("aspen.http")
 
 UPDATE: Final = Operation(
-    "GET /nic/update",
+    f"GET {DYNDNS_PATH}",
     "Set the addresses of names (dyndns2)",
-    "One line for each name: `good` or `nochg` with the addresses, `notfqdn`, `nohost` or `dnserr`.",
+    "One line for each name: `good` or `nochg` with the addresses, `notfqdn`, `nohost` or `dnserr`. "
+    "Or the single line `numhost` or `badsys`.",
     {"text/plain": TEXT},
     {
+        400: "`badagent`: a parameter is unknown or invalid.",
         401: "`badauth`: the token isn't valid.",
-        403: "The request came from a web page.",
+        403: "`badagent`: the request came from a web page.",
         405: "HEAD is not allowed.",
-        429: "Too many requests.",
+        503: "`911`: the cluster is unavailable, or the client has sent too many requests. Try again.",
     },
-    (
-        Parameter(
-            "hostname", f"Up to {limits.DYNDNS_NAMES} comma-separated names. Defaults to the user name."
-        ),
-        Parameter("myip", "Comma-separated IPv4 and IPv6 addresses. Defaults to the client's address."),
-        Parameter(
-            "myipv4", "IPv4 addresses. `preserve` keeps the current ones, and an empty value deletes them."
-        ),
-        Parameter("myipv6", "IPv6 addresses, with the same special values as `myipv4`."),
-        Parameter("ip", "An alias of `myip`."),
-        Parameter("ipv6", "An alias of `myipv6`."),
-    ),
+    PARAMETERS,
     right=Permission.PUBLIC,  # The required permission. The handler checks the token itself.
     description="Requires `Authorization: Basic` with a limited token as the password. HEAD is rejected.",
     tag="zones",
-    ignores_unknown=True,
+    handler_reads_query=True,
 )
-_SINGLE_FAMILY_PARAMETERS: Final = {"myipv4": A, "myipv6": AAAA, "ipv6": AAAA}
-_RRTYPE_BY_VERSION: Final = {4: A, 6: AAAA}
+UPDATE_BY_POST: Final = msgspec.structs.replace(
+    UPDATE,
+    route=f"POST {DYNDNS_PATH}",
+    description="The same as GET, but the parameters may also be in the body.",
+    body=Body({"application/x-www-form-urlencoded": TEXT}, limits.DYNDNS_BODY_BYTES, required=False),
+)
+# The preferences that Dyn gives the MX records of the name itself and of `mx`.
+_OWN_MX_PREFERENCE: Final = (5).to_bytes(2, "big")
+_MX_PREFERENCE: Final = (10).to_bytes(2, "big")
 
-_RequestedAddresses = dict[int, list[Address]]
-"""The requested addresses by record type. An empty list deletes the RRset, and a missing type keeps it."""
+_RRsets = dict[tuple[bytes, int], list[bytes]]
+"""The requested RDATA by owner and type. An empty list deletes the RRset."""
 
 
 class DynDns:
@@ -92,42 +100,59 @@ class DynDns:
         self._client_addresses = clients
         self._limiter = RateLimiter(Rate(limits.DYNDNS_PER_S, limits.DYNDNS_BURST))
 
-    async def update(self, call: Call) -> web.Response:
-        headers = call.request.headers
+    async def update(self, call: Call, body_untrusted: bytes = b"") -> web.Response:
+        def respond(*lines: str, status: int = 200) -> web.Response:
+            text = "".join(f"{line}\n" for line in lines)
+            return web.Response(status=status, text=text, headers=call.headers)
+
         client = self._client_addresses.from_request(call.request)
-        if call.request.method != "GET":
-            raise HttpError(405, "method_not_allowed", "only GET changes addresses", headers={"Allow": "GET"})
-        # Prevent CSRF: a browser may remember the password and send it on behalf of any site.
-        if "Origin" in headers or headers.get("Sec-Fetch-Site", "none") != "none":
-            raise HttpError(403, "cross_origin", "this route doesn't accept requests from web pages")
-        wait_s = self._limiter.take(rate_limit_key(client), time.monotonic())
-        if wait_s:
-            reason = f"too many updates from your address: the limit is {limits.DYNDNS_PER_S} per second"
-            raise HttpError(429, "rate_limited", reason, headers={"Retry-After": retry_after(wait_s)})
-        user, password = _parse_credentials(headers.get("Authorization", ""))
+        self._admit(call, client)
+        user, password = _parse_credentials(call.request.headers.get("Authorization", ""))
         # Clients give up after `badauth`, so make sure that the replica has the latest tokens.
         if password:
             await self._changes.proposer.barrier(Consistency.CONSISTENT)
         caller = self._find_token(password)
         if caller is None:
-            challenge = {"WWW-Authenticate": 'Basic realm="aspen"', **call.headers}
-            return web.Response(status=401, text="badauth\n", headers=challenge)
-        names = call.query.get("hostname", user).split(",")
-        if len(names) > limits.DYNDNS_NAMES:
-            return web.Response(text="numhost\n", headers=call.headers)
-        lines = await self._update_names(caller, names, _requested_addresses(call.query, client))
-        return web.Response(text="".join(f"{line}\n" for line in lines), headers=call.headers)
+            call.headers["WWW-Authenticate"] = 'Basic realm="aspen"'
+            return respond("badauth", status=401)
+        _, query, _ = split_request_target(call.request)
+        form_untrusted = f"{query}&{body_untrusted.decode('utf-8', 'replace')}".strip("&")
+        try:
+            request = parse_request(form_untrusted, user, client)
+        except HttpError as error:
+            log.info("dyndns_update_rejected", access=caller.name, reason=str(error))
+            raise
+        if request.system not in SYSTEMS:
+            return respond("badsys")
+        if len(request.names) > limits.DYNDNS_NAMES:
+            return respond("numhost")
+        if request.unusable:
+            call.headers[REASON_HEADER] = f"an unusable address in {', '.join(request.unusable)} was skipped"
+        return respond(*await self._update_names(caller, request))
 
-    async def _update_names(
-        self, caller: Caller, names: Sequence[str], requested: _RequestedAddresses
-    ) -> list[str]:
+    def _admit(self, call: Call, client: str) -> None:
+        """Raise `HttpError` for a request that isn't worth authenticating."""
+        headers = call.request.headers
+        if call.request.method == "HEAD":
+            raise HttpError(405, "method_not_allowed", "use GET or POST", headers={"Allow": "GET, POST"})
+        # Prevent CSRF: a browser may remember the password and send it on behalf of any site.
+        if "Origin" in headers or headers.get("Sec-Fetch-Site", "none") != "none":
+            raise HttpError(403, "cross_origin", "this route doesn't accept requests from web pages")
+        wait_s = self._limiter.take(rate_limit_key(client), time.monotonic())
+        if wait_s:
+            # The status isn't 429, because inadyn exits on that and retries only after a server error.
+            reason = f"too many updates from your address: the limit is {limits.DYNDNS_PER_S} per second"
+            raise HttpError(503, "rate_limited", reason, headers={"Retry-After": retry_after(wait_s)})
+
+    async def _update_names(self, caller: Caller, request: DynDnsRequest) -> list[str]:
         """Update the names, using one atomic change for each zone. Return the response line for each name."""
-        address_list = ",".join(str(address) for rrtype in sorted(requested) for address in requested[rrtype])
-        lines = [f"nochg {address_list}".rstrip()] * len(names)
+        addresses = request.addresses
+        address_list = ",".join(str(address) for rrtype in sorted(addresses) for address in addresses[rrtype])
+        lines = [f"nochg {address_list}".rstrip()] * len(request.names)
         changes_by_zone: dict[bytes, dict[int, list[RecordChange]]] = {}
-        for index, name in enumerate(names):
+        for index, name in enumerate(request.names):
             try:
-                apex, changes = self._changes_for_name(caller, name.strip(), requested)
+                apex, changes = self._changes_for_name(caller, parse_host_name(name.strip()), request)
             except InputError:
                 lines[index] = "notfqdn"
             except (HttpError, ZoneError) as error:
@@ -149,37 +174,91 @@ class DynDns:
         return lines
 
     def _changes_for_name(
-        self, caller: Caller, name: str, requested: _RequestedAddresses
+        self, caller: Caller, owner: bytes, request: DynDnsRequest
     ) -> tuple[bytes, list[RecordChange]]:
-        """Return a name's zone and the changes it needs. Raises `InputError`, `HttpError` or `ZoneError`."""
-        if "." not in name.strip(".") or not name.isascii():
-            raise InputError("not a fully qualified ASCII name")
-        owner = parse_name(name, ROOT).lower()
+        """Return a name's zone and the changes it needs. Raises `HttpError` or `ZoneError`."""
         enclosing_names = (owner[offset:] for offset in label_offsets(owner))
         apex = next(filter(self._zones.has, enclosing_names), None)
         if apex is None:  # Keep the name out of the log: it may be a token entered in the wrong field.
             raise ZoneError.NotFound("no zone contains the name")
-        caller.require_record_access(apex, [(owner, type_name(rrtype)) for rrtype in requested])
-        if apex == self._zones.catalog():
-            # The catalog's records affect all zones and their secondaries.
-            caller.require_access(ALL_ZONES, write=True)
         with self._zones.existing(apex) as zone:
+            rrsets = _requested_rrsets(zone, owner, request)
+            caller.require_record_access(apex, [(name, type_name(rrtype)) for name, rrtype in rrsets])
+            if request.is_offline:
+                _require_either_family(caller, apex, owner)
+            if apex == self._zones.catalog():
+                # The catalog's records affect all zones and their secondaries.
+                caller.require_access(ALL_ZONES, write=True)
             check_editable(zone)
-            node = zone.node(owner) or {}
-        name = name_to_text(owner)
+            names = {owner, *(name for name, _ in rrsets)}
+            nodes = {name: zone.node(name) or {} for name in names}
+        _check_no_conflict(owner, rrsets, nodes, {alias.owner for alias in self._aliases.in_zone(apex)})
         changes = []
-        if CNAME in node or any(alias.owner == owner for alias in self._aliases.in_zone(apex)):
-            raise ZoneError.RuleBroken(f"{name} has a CNAME or an ALIAS", rule="cname-alone")
-        for rrtype, addresses in requested.items():
-            current = set(node[rrtype].rdatas if rrtype in node else ())
-            if {address.packed for address in addresses} != current:
-                data = tuple(map(str, addresses))
+        for (name, rrtype), rdatas in rrsets.items():
+            current_ttl, current = nodes[name].get(rrtype, (None, ()))
+            has_other_ttl = bool(rdatas) and request.ttl not in (None, current_ttl)
+            if has_other_ttl or set(rdatas) != set(current):
+                data = tuple(format_rdata(rrtype, rdata) for rdata in rdatas)
+                ttl = limits.DYNDNS_TTL_S if request.ttl is None else request.ttl
                 changes.append(
                     RecordChange(
-                        "set" if data else "delete", name, type_name(rrtype), data, limits.DYNDNS_TTL_S
+                        "set" if data else "delete", name_to_text(name), type_name(rrtype), data, ttl
                     )
                 )
         return apex, changes
+
+
+def _requested_rrsets(zone: ZoneReader, owner: bytes, request: DynDnsRequest) -> _RRsets:
+    """Return the RRsets that a request sets for one name. The token needs permission for all of them."""
+    node = zone.node(owner) or {}
+    rrsets: _RRsets = {}
+    for rrtype, addresses in request.addresses.items():
+        rrsets[owner, rrtype] = [address.packed for address in addresses]
+    if request.is_offline:
+        # Only the families that exist are deleted, so that a token for one family is enough.
+        for rrtype in (A, AAAA):
+            if rrtype in node:
+                rrsets[owner, rrtype] = []
+    if request.mx is not None:
+        own_mx = _OWN_MX_PREFERENCE + owner
+        is_backup = request.is_backup_mx
+        if is_backup is None:
+            is_backup = MX in node and own_mx in node[MX].rdatas
+        rrsets[owner, MX] = [_MX_PREFERENCE + request.mx, *([own_mx] if is_backup else [])]
+    # The wildcard is a CNAME, so that it follows later updates that don't mention it.
+    wildcard = WILDCARD + owner
+    if request.wildcard:
+        if len(wildcard) > limits.DNS_NAME_BYTES:
+            raise ZoneError.RuleBroken("the name is too long to have a wildcard", rule="name")
+        rrsets[wildcard, CNAME] = [owner]
+    elif request.wildcard is not None and _is_cname_for(zone.node(wildcard) or {}, owner):
+        rrsets[wildcard, CNAME] = []
+    return rrsets
+
+
+def _require_either_family(caller: Caller, apex: bytes, owner: bytes) -> None:
+    """Raise `HttpError` unless the token may change the name's A records or its AAAA records."""
+    try:
+        caller.require_record_access(apex, [(owner, "A")])
+    except HttpError:
+        caller.require_record_access(apex, [(owner, "AAAA")])
+
+
+def _is_cname_for(node: Node, target: bytes) -> bool:
+    return CNAME in node and node[CNAME].rdatas[0].lower() == target
+
+
+def _check_no_conflict(
+    owner: bytes, rrsets: _RRsets, nodes: Mapping[bytes, Node], alias_owners: Collection[bytes]
+) -> None:
+    """Raise `ZoneError.RuleBroken` if the name or its wildcard has records that the update would displace."""
+    if CNAME in nodes[owner] or owner in alias_owners:
+        raise ZoneError.RuleBroken(f"{name_to_text(owner)} has a CNAME or an ALIAS", rule="cname-alone")
+    wildcard = WILDCARD + owner
+    if rrsets.get((wildcard, CNAME)):
+        node = nodes[wildcard]
+        if wildcard in alias_owners or (node and not _is_cname_for(node, owner)):
+            raise ZoneError.RuleBroken(f"{name_to_text(wildcard)} has other records", rule="cname-alone")
 
 
 def _reject(caller: Caller, error: HttpError | ZoneError) -> str:
@@ -200,46 +279,3 @@ def _parse_credentials(authorization_untrusted: str) -> tuple[str, bytes]:
     except ValueError:
         return "", b""
     return user.decode("utf-8", "replace"), password
-
-
-def _requested_addresses(query: Query, client: str) -> _RequestedAddresses:
-    """Determine the requested addresses from the query, or use the client's. Raises `HttpError` 400."""
-    requested: _RequestedAddresses = {}
-    for name in ("myip", "ip"):
-        for address in _parse_addresses(name, query.get(name, "")):
-            requested.setdefault(_RRTYPE_BY_VERSION[address.version], []).append(address)
-    preserved: set[int] = set()
-    if "preserve" in (query.get("myip"), query.get("ip")):
-        preserved = {A, AAAA} - set(requested)
-    for name, rrtype in _SINGLE_FAMILY_PARAMETERS.items():
-        if query.get(name) == "preserve":
-            preserved.add(rrtype)
-            requested.pop(rrtype, None)
-        elif name in query:
-            requested[rrtype] = _parse_addresses(name, query[name])
-            if any(_RRTYPE_BY_VERSION[address.version] != rrtype for address in requested[rrtype]):
-                raise bad_query(f"{name} contains an address of the wrong family")
-    # If the query contains no address, use the client's own address. Don't use it if the query says to
-    # preserve that address family, or to delete it, in which case `requested` already has an empty list.
-    if not any(requested.values()):
-        [client_address] = _parse_addresses("the connection", client)
-        if _RRTYPE_BY_VERSION[client_address.version] not in preserved:
-            requested.setdefault(_RRTYPE_BY_VERSION[client_address.version], [client_address])
-    if not requested:
-        raise bad_query("there is no address to set: specify myip")
-    return requested
-
-
-def _parse_addresses(source: str, text: str) -> list[Address]:
-    """Parse a comma-separated list of addresses.
-
-    Empty items are skipped. A router sends one if it has, for example, no IPv6 address.
-    """
-    items = [item.strip() for item in text.split(",")]
-    try:
-        addresses = [ip_address(item) for item in items if item not in ("", "preserve")]
-    except ValueError:
-        raise bad_query(f"{source} contains an invalid IP address") from None
-    if any(address.is_unspecified for address in addresses):
-        raise bad_query(f"{source} contains the unspecified address")
-    return addresses
