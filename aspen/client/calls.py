@@ -654,11 +654,13 @@ class NodeCalls(KvCalls):
         *,
         replace: bool = False,
         only: Sequence[str] = (),
+        allow_short_secret: bool = False,
     ) -> dict[str, Any]:
         """Add a TSIG key.
 
         `secret` is in base64. If it is None, the node generates a secret and returns it. `only` restricts the
-        records that the key may update, with entries of the form `NAME TYPE,TYPE`.
+        records that the key may update, with entries of the form `NAME TYPE,TYPE`. With `allow_short_secret`,
+        a secret of less than 16 bytes is accepted, and the result has `warnings`.
 
         Raises `ClientError` with status 409 if the key already exists and `replace` is false.
         """
@@ -667,6 +669,8 @@ class NodeCalls(KvCalls):
             body["only"] = list(only)
         if secret is not None:
             body["secret"] = secret
+        if allow_short_secret:
+            body["allow_short_secret"] = True
         return await self.perform(
             zones.ADD_TSIG_KEY, Json, _strip_final_dot(name), replace=replace, body=body
         )

@@ -20,7 +20,7 @@ from aspen.cli.findings import (
     lint_after_change,
     print_warnings,
 )
-from aspen.cli.names import mailbox_argument, name_argument, parse_new_records
+from aspen.cli.names import mailbox_argument, name_argument, parse_new_records, ttl_argument
 from aspen.cli.zone import dnssec, history, tsig
 from aspen.cli.zone.importing import import_zone, promote, secondary, secondary_rows
 from aspen.cli.zone.options import Name, ZoneSettings
@@ -55,6 +55,14 @@ def create(
         str, option("NAME", "SOA contact, as an email address or a domain name.", parser=mailbox_argument)
     ] = "hostmaster",
     record: Annotated[list[str] | None, option("RECORD", _RECORD_HELP)] = None,
+    negative_ttl: Annotated[
+        int | None,
+        option(
+            "DURATION",
+            "How long resolvers may cache that a name does not exist (the SOA's MINIMUM). [3s]",
+            parser=ttl_argument,
+        ),
+    ] = None,
 ) -> None:
     """Create a primary zone with SOA and NS records, plus any given with --record."""
     qualifier, records = parse_new_records(record or (), name, nodes.note)
@@ -66,7 +74,14 @@ def create(
         {"name": owner, "type": rrtype, "ttl": default_ttl if ttl is None else ttl, "data": [data]}
         for owner, ttl, rrtype, data in records
     ]
-    request = {"name": name, "nameservers": servers, "responsible": responsible, "records": rrsets}
+    request: dict[str, Any] = {
+        "name": name,
+        "nameservers": servers,
+        "responsible": responsible,
+        "records": rrsets,
+    }
+    if negative_ttl is not None:  # Older nodes don't know the field.
+        request["negative_ttl_s"] = negative_ttl
     zone = nodes.call_zones(lambda zones: zones.create({**request, "settings": settings.values}))
     nodes.show(zone, lambda: _print_zone(zone, nodes, f"created {zone['name']}"))
     if not nodes.as_json:

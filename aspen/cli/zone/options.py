@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Annotated, Any, Literal
 
 from aspen.cli.command import Options, argument, option
-from aspen.cli.names import ttl_argument, zone_argument
+from aspen.cli.names import rule_argument, ttl_argument, zone_argument
 
 Name = Annotated[str, argument("ZONE", "Name of the zone, such as example.com.", parser=zone_argument)]
 Networks = list[str] | None
@@ -48,6 +48,22 @@ class ZoneSettings(Options):
         update_key: Annotated[
             Keys, option("KEY", "TSIG keys allowed to send dynamic updates from any address.")
         ] = None,
+        update_self: Annotated[
+            list[str] | None,
+            option(
+                "'KEY TYPE'",
+                "TSIG keys allowed to update their own name, such as '* A,AAAA' or '*.hosts.example.com'.",
+                parser=rule_argument,
+            ),
+        ] = None,
+        update_selfsub: Annotated[
+            list[str] | None,
+            option(
+                "'KEY TYPE'",
+                "TSIG keys allowed to update their own name and the names below it.",
+                parser=rule_argument,
+            ),
+        ] = None,
         notify: Annotated[
             list[str] | None,
             option(
@@ -64,6 +80,8 @@ class ZoneSettings(Options):
             "transfer_keys": transfer_key,
             "update_acl": update_acl,
             "update_keys": update_key,
+            "update_self": update_self,
+            "update_selfsub": update_selfsub,
             "notify": notify,
         }
         self.values: dict[str, Any] = {}

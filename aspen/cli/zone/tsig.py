@@ -8,12 +8,13 @@ from __future__ import annotations
 
 import base64
 import re
+import sys
 from typing import Annotated, Any, Final, Literal
 
 from aspen.cli.command import Group, argument, option
 from aspen.cli.common import Nodes, read_stdin
 from aspen.cli.names import rule_argument
-from aspen.errors import InputError
+from aspen.errors import ConfigError, InputError
 from aspen.limits import TSIG_FILE_BYTES
 
 app = Group("Manage TSIG keys for transfers, updates and NOTIFY.")
@@ -46,6 +47,10 @@ def add(
     secret_stdin: Annotated[
         bool, option("--secret-stdin", "Read a base64 secret or a key file from standard input.")
     ] = False,
+    allow_short_secret: Annotated[
+        bool,
+        option("--allow-short-secret", "With --secret-stdin, accept an existing secret of under 16 bytes."),
+    ] = False,
     only: Annotated[
         list[str] | None,
         option(
@@ -66,13 +71,22 @@ def add(
     Unless --secret-stdin is given, the secret is generated and printed as a BIND `key` clause, which works
     with nsupdate -k and dig -k.
     """
+    if allow_short_secret and not secret_stdin:
+        raise ConfigError("--allow-short-secret needs --secret-stdin")
     secret, file_algorithm = _read_secret() if secret_stdin else (None, "")
     rules = only or ()
     added = nodes.call(
         lambda client: client.tsig_key_put(
-            name, file_algorithm or algorithm, secret, replace=replace, only=rules
+            name,
+            file_algorithm or algorithm,
+            secret,
+            replace=replace,
+            only=rules,
+            allow_short_secret=allow_short_secret,
         )
     )
+    for warning in added.get("warnings", ()):
+        print(f"warning: {warning}", file=sys.stderr)
     if knot:
         text = f"{added['algorithm']}:{added['name']}:{added.get('secret', secret)}"
     elif "secret" in added:

@@ -39,7 +39,6 @@ _STYLE: Final = dns.rdata.RdataStyle(base64_chunk_size=0, hex_chunk_size=0)
 _RARE_NAMES: Final = {number: name for name, (number, _) in RARE_TYPES.items()}
 _UPPER_CASE_TYPES: Final = frozenset({43, 44, 51, 52, 53, 59, 63, 32_769})
 """Types with hexadecimal data that dig prints in upper case, such as DS, SSHFP and TLSA."""
-_SVCB_TYPES: Final = frozenset({64, 65})
 """SVCB and HTTPS."""
 _EMPTY_PARAMETER: Final = re.compile(r"\A([a-z0-9-]+)=\Z", re.IGNORECASE | re.ASCII)
 """Matches an SVCB parameter that ends with `=` and has no value, such as `no-default-alpn=`."""
@@ -110,7 +109,7 @@ def parse_rdata(rrtype: int, words: Sequence[str], origin: bytes, *, stored: boo
             rdata = read_location(words)
         else:
             rdata = _parse_with_dnspython(rrtype, _adapt_for_dnspython(name, words), origin)
-        if name in BIND_CHECKED_TYPES or name in MIN_RDATA_BYTES or rrtype in _SVCB_TYPES:
+        if name in BIND_CHECKED_TYPES or name in MIN_RDATA_BYTES or rrtype in svcb.SVCB_TYPES:
             _validate_wire(rrtype, rdata)
         return rdata
     except InputError as error:
@@ -152,7 +151,7 @@ def _parse_with_dnspython(rrtype: int, text: str, origin: bytes) -> bytes:
         # dnspython would apply IDNA to non-ASCII characters, but in a zone file they are raw bytes.
         octets = text.encode("utf-8", "surrogateescape")
         text = "".join(chr(octet) if octet < 0x80 else f"\\{octet:03d}" for octet in octets)
-    if rrtype not in _SVCB_TYPES:
+    if rrtype not in svcb.SVCB_TYPES:
         return _from_text(rrtype, text, origin)
     return svcb.restore_rdata(text, _from_text(rrtype, svcb.text_for_dnspython(text), origin))
 
@@ -243,7 +242,7 @@ def _format_typed(rrtype: int, rdata: bytes) -> str:
         return write_rare(name, rdata)
     parsed = _from_wire(rrtype, rdata)
     text = parsed.to_styled_text(_STYLE)
-    if rrtype in _SVCB_TYPES:
+    if rrtype in svcb.SVCB_TYPES:
         return svcb.restore_text(rdata, text)
     if name == "CERT":
         certificate_type, tag, algorithm, certificate = text.split(" ", 3)
@@ -254,7 +253,7 @@ def _format_typed(rrtype: int, rdata: bytes) -> str:
 
 
 def _from_wire(rrtype: int, rdata: bytes) -> dns.rdata.Rdata:
-    if rrtype in _SVCB_TYPES:
+    if rrtype in svcb.SVCB_TYPES:
         rdata = svcb.wire_for_dnspython(rdata)
     parsed = dns.rdata.from_wire(_IN, dns.rdatatype.RdataType.make(rrtype), rdata, 0, len(rdata))
     if parsed.to_wire() != rdata:

@@ -24,6 +24,9 @@ from typing import Final
 from aspen.dns.text.tokens import decode_word, quote_string, split_words
 from aspen.dns.wire.name import read_rdata_name
 
+SVCB_TYPES: Final = frozenset({64, 65})
+_AUTOMATIC_HINT: Final = re.compile(r'(?<!\S)(ipv[46]hint)=("?)auto\2(?!\S)')
+"""Matches an address hint that PowerDNS fills in when it answers. Group 1 is the name of the parameter."""
 _ECH: Final = 5
 _DOHPATH: Final = 7
 _PARAMETER: Final = struct.Struct(">HH")
@@ -54,12 +57,22 @@ _DNS_VARIABLE: Final = re.compile(rb"\{[^}]*\bdns\b[^}]*\}")
 
 def text_for_dnspython(text: str) -> str:
     """Rewrite the text of a record so that dnspython accepts it."""
+    if automatic := _AUTOMATIC_HINT.search(text):
+        raise ValueError(f"only PowerDNS supports {automatic[1]}=auto: list the addresses or omit the hint")
     priority, _, rest = text.partition(" ")
     rest = _GROUPS_TEXT.sub(_groups_to_numeric_key, _ECH_TEXT.sub(_PLACEHOLDER_ECH_TEXT, rest))
     rest = _MANDATORY_TEXT.sub(lambda match: _UNSUPPORTED_NAME.sub(_to_numeric_key, match[0]), rest)
     if priority == "0":
         priority = "1"
     return f"{priority} {_PVD_TEXT.sub(_to_numeric_key, rest)}"
+
+
+def remove_automatic_hints(text: str) -> str:
+    """Remove PowerDNS's `ipv4hint=auto` and `ipv6hint=auto` from the text of a record.
+
+    Hints are optional (RFC 9460 §7.3). PowerDNS also omits these unless `svc-autohints` is enabled.
+    """
+    return _AUTOMATIC_HINT.sub("", text)
 
 
 def _to_numeric_key(name: re.Match[str]) -> str:

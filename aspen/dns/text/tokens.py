@@ -107,6 +107,17 @@ def parse_ttl(text: str) -> int:
     return seconds
 
 
+def strip_origin_label(text: str) -> str:
+    """Convert a name such as `_sip._tls.@`, as some providers write it, to the relative name `_sip._tls`.
+
+    The standard reading is a label that consists of `@`. That label can still be written as `\\@`.
+    """
+    relative = text.removesuffix("@")
+    if relative != text and relative != "." and _FINAL_DOT.search(relative):
+        return relative.removesuffix(".")
+    return text
+
+
 def parse_name(text: str, origin: bytes) -> bytes:
     """Parse a name to wire format. `@` is the origin, and a name without a trailing dot is relative to it.
 

@@ -12,7 +12,7 @@ from typing import Any, Final, Literal
 import msgspec
 
 from aspen.dns.text.presentation import format_rdata, parse_rdata, type_name, type_number
-from aspen.dns.text.tokens import parse_name
+from aspen.dns.text.tokens import parse_name, strip_origin_label
 from aspen.dns.text.user_input import split_user_data
 from aspen.dns.wire.message import ALIAS, NS, SOA, is_data_type
 from aspen.dns.wire.name import ROOT, name_to_text, relative_to
@@ -22,6 +22,7 @@ from aspen.dns.zones.acl import Acl
 from aspen.dns.zones.annotation import MAX_TIMESTAMP_S, Comment, record_id, record_key
 from aspen.dns.zones.entry_checks import check_placement
 from aspen.dns.zones.rules import ZoneRecord, check_apex, check_record
+from aspen.dns.zones.update_rules import normalize_self_rule
 from aspen.dns.zones.zone import ZoneSettings
 from aspen.errors import ConfigError, InputError, ZoneError, ZoneRuleError
 from aspen.limits import DNS_NEGATIVE_TTL_S, TTL_MAX_S, ZONE_BATCH_RECORDS
@@ -88,6 +89,8 @@ class NewZone(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """The TTL of the SOA and NS records."""
     records: tuple[RecordSet, ...] = ()
     settings: ZoneSettings = ZoneSettings()
+    negative_ttl_s: int = DNS_NEGATIVE_TTL_S
+    """The SOA's MINIMUM, which limits how long resolvers cache that a name or type doesn't exist."""
 
 
 def _to_zone_error(error: InputError, record: str = "", rule: str = SYNTAX) -> ZoneError:
@@ -108,7 +111,7 @@ def apex_from_text(text: str) -> bytes:
 
 def owner_from_text(text: str, apex: bytes) -> bytes:
     """Parse an owner name and check that it is in the zone. Raises `InputError`."""
-    owner = parse_name(text or "@", apex).lower()
+    owner = parse_name(strip_origin_label(text) or "@", apex).lower()
     if relative_to(owner, apex) is None:
         raise ZoneRuleError(
             "out-of-zone", f"the owner {name_to_text(owner)} is not in the zone {name_to_text(apex)}"
@@ -159,7 +162,10 @@ def new_zone_records(new: NewZone, apex: bytes, serial: int) -> list[ZoneRecord]
         raise ZoneError.RuleBroken("a zone needs at least one nameserver", rule="ns")
     ttl = new.settings.default_ttl_s if new.ttl is None else new.ttl
     responsible = new.responsible or "hostmaster"
-    numbers = " ".join(map(str, (serial, *DEFAULT_SOA_TIMERS)))
+    if not 0 <= new.negative_ttl_s <= TTL_MAX_S:
+        raise ZoneError.RuleBroken(f"negative_ttl_s must be 0 to {TTL_MAX_S} seconds", rule="ttl")
+    *timers, _default_minimum = DEFAULT_SOA_TIMERS
+    numbers = " ".join(map(str, (serial, *timers, new.negative_ttl_s)))
     records = [read_record("@", SOA, ttl, f"{new.nameservers[0]} {responsible} {numbers}", apex)]
     records += [read_record("@", NS, ttl, server, apex) for server in new.nameservers]
     for rrset in new.records:
@@ -414,5 +420,10 @@ def validate_zone_settings(settings: ZoneSettings) -> ZoneSettings:
                 for text in texts:
                     parse_target(text)
         except (ConfigError, InputError) as error:
+            raise ZoneError.RuleBroken(f"{field}: {error}", rule="setting") from None
+    for field in ("update_self", "update_selfsub"):
+        try:
+            normalized_keys[field] = tuple(map(normalize_self_rule, getattr(settings, field)))
+        except InputError as error:
             raise ZoneError.RuleBroken(f"{field}: {error}", rule="setting") from None
     return msgspec.structs.replace(settings, **normalized_keys)

@@ -20,6 +20,10 @@ from aspen.limits import TSIG_KEY_NAME_CHARS, TSIG_KEY_RULES, TSIG_SECRET_BYTES,
 
 PREFIX: Final = "tsig/"
 _RESTRICTED_PREFIX: Final = "limited/"
+SHORT_SECRET_WARNING: Final = (
+    f"the secret is shorter than {TSIG_SECRET_MIN_BYTES} bytes, so someone who captures a signed message may "
+    "be able to guess it: replace it when you can"
+)
 
 
 class ClusterSettings(Protocol):
@@ -102,11 +106,24 @@ def find_algorithm(name: str) -> Algorithm:
     raise InputError(f"the algorithm must be one of {', '.join(ALGORITHMS)}")
 
 
-def make_key(name: str, algorithm: str, secret: bytes, update_rules: Collection[str] = ()) -> TsigKey:
+def make_key(
+    name: str,
+    algorithm: str,
+    secret: bytes,
+    update_rules: Collection[str] = (),
+    *,
+    allow_short_secret: bool = False,
+) -> TsigKey:
     """Validate user input and build a key. Raises `InputError`, whose message never contains the secret."""
     tsig_algorithm = find_algorithm(algorithm)
-    if not TSIG_SECRET_MIN_BYTES <= len(secret) <= TSIG_SECRET_BYTES:
-        raise InputError(f"the secret must be {TSIG_SECRET_MIN_BYTES} to {TSIG_SECRET_BYTES} bytes")
+    length_error = f"the secret must be {TSIG_SECRET_MIN_BYTES} to {TSIG_SECRET_BYTES} bytes"
+    if not 0 < len(secret) <= TSIG_SECRET_BYTES:
+        raise InputError(length_error)
+    if len(secret) < TSIG_SECRET_MIN_BYTES and not allow_short_secret:
+        raise InputError(
+            f"{length_error}. To keep a shorter secret that is already in use, add it with "
+            "`aspen zone key add --secret-stdin --allow-short-secret`"
+        )
     if len(name) > TSIG_KEY_NAME_CHARS or not name.isascii() or not name.strip("."):
         raise InputError(f"the key name must be a domain name of at most {TSIG_KEY_NAME_CHARS} characters")
     try:

@@ -81,11 +81,16 @@ class ZoneSettings(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fie
     """The secondaries that receive NOTIFY, as `ADDRESS` or `ADDRESS:PORT`, optionally followed by `#KEY`."""
     rotate_addresses: bool = False
     """If true, the order of a name's A and AAAA records varies between answers."""
+    update_self: tuple[str, ...] = ()
+    """The TSIG keys that may update their own name, as `KEY` or `KEY TYPE,TYPE`. `KEY` may be `*` for all
+    keys, or `*.NAME` for the keys below a name. Without types, all types but SOA and NS are allowed."""
+    update_selfsub: tuple[str, ...] = ()
+    """The same as `update_self`, but the keys may also update the names below their own."""
     powerdns_metadata: tuple[str, ...] = ()
     """The metadata and zone fields of the PowerDNS API that no other setting holds, as `NAME=VALUE`."""
 
 
-SETTING_LEVELS: Final = {"rotate_addresses": 7, "powerdns_metadata": 7}
+SETTING_LEVELS: Final = {"rotate_addresses": 7, "update_self": 7, "update_selfsub": 7, "powerdns_metadata": 7}
 """The zone settings that the first release didn't have, and the feature level that introduced each of them.
 
 Commands and the store contain `ZoneSettings`, so its encoding is part of the replicated format. A new setting

@@ -27,7 +27,8 @@ from functools import lru_cache
 from typing import Final, Literal, NamedTuple
 
 from aspen.dns.text.presentation import ALIASES, format_rdata, parse_rdata, type_name, type_number
-from aspen.dns.text.tokens import WORD, is_quoted, parse_name, parse_ttl, split_words
+from aspen.dns.text.svcb import SVCB_TYPES, remove_automatic_hints
+from aspen.dns.text.tokens import WORD, is_quoted, parse_name, parse_ttl, split_words, strip_origin_label
 from aspen.dns.wire.message import ALIAS, SOA
 from aspen.dns.wire.name import name_to_text, relative_to
 from aspen.dns.zones.annotation import (
@@ -68,6 +69,8 @@ _PLACEHOLDER: Final = re.compile(r"\\.|\$\$|\$(?:\{([^}]*)\}?)?", re.DOTALL)
 _COUNTER_FORMAT: Final = re.compile(r"([+-]?\d{1,9})(?:,(\d{1,3})(?:,([doxXnN]))?)?", re.ASCII)
 """Matches `offset`, `offset,width` or `offset,width,base`."""
 _WIDTH_MAX: Final = 255
+_TYPES_ENDING_IN_NAME: Final = frozenset({2, 5, 12, 15, 33, 39})
+"""NS, CNAME, PTR, MX, SRV and DNAME."""
 
 
 class ZoneFileRecord(NamedTuple):
@@ -125,6 +128,9 @@ class ZoneFileReader:
         """Set this to a list to collect ALIAS records. While it is None, they are reported as errors."""
         self.annotations: list[ZoneFileAnnotation] | None = None
         """Set this to a list to collect comments and disabled records. While it is None, they are skipped."""
+        self.on_warning: Callable[[int, str], None] | None = None
+        """Set this to accept the nonstandard syntax of some exports. It is called with the line number and a
+        description of each correction."""
 
     def feed(self, data_untrusted: bytes) -> Iterator[ZoneFileRecord]:
         """Parse the next chunk. Raises `MasterFileError` if parsing can't continue."""
@@ -323,7 +329,8 @@ class ZoneFileReader:
         """Return the record, and True if it states its own TTL."""
         position = 0
         if not omits_owner:
-            self._owner = _parse_owner(words[0], self._origin)
+            name = self._correct_name(words[0]) if words[0].endswith(".@") else words[0]
+            self._owner = _parse_owner(name, self._origin)
             position = 1
         owner = self._owner
         if owner is None:
@@ -352,7 +359,12 @@ class ZoneFileReader:
             target = parse_name(words[position + 1], self._origin)
             return ZoneRecord(owner, ALIAS, ALIAS_TTL_S if ttl is None else ttl, target), has_ttl
         rrtype = type_number(words[position])
-        rdata = parse_rdata(rrtype, words[position + 1 :], self._origin)
+        data = words[position + 1 :]
+        if rrtype in SVCB_TYPES:
+            data = self._correct_hints(data)
+        elif rrtype in _TYPES_ENDING_IN_NAME and data and data[-1].endswith(".@"):
+            data[-1] = self._correct_name(data[-1])
+        rdata = parse_rdata(rrtype, data, self._origin)
         if ttl is not None:
             self._last_ttl = ttl
         elif self._file_ttl is not None:
@@ -366,6 +378,25 @@ class ZoneFileReader:
         else:
             ttl = self._default_ttl
         return ZoneRecord(owner, rrtype, ttl, rdata), has_ttl
+
+    def _correct_name(self, text: str) -> str:
+        """Read a final label `@` as the origin, as GoDaddy and Microsoft 365 intend it."""
+        corrected = strip_origin_label(text)
+        if self.on_warning is None or corrected == text:
+            return text
+        absolute = name_to_text(parse_name(corrected, self._origin))
+        self.on_warning(self._line_number, f"{text} was read as {absolute}")
+        return corrected
+
+    def _correct_hints(self, words: list[str]) -> list[str]:
+        """Remove the automatic address hints from the data of an SVCB or HTTPS record."""
+        text = " ".join(words)
+        corrected = remove_automatic_hints(text)
+        if self.on_warning is None or corrected == text:
+            return words
+        reason = "an address hint of `auto` was left out, so clients will look up the addresses themselves"
+        self.on_warning(self._line_number, reason)
+        return split_words(corrected)
 
 
 @lru_cache(_OWNER_CACHE_SIZE)  # Most owner names occur on several lines.

@@ -17,6 +17,9 @@ const ROTATION_HINT = "Varies the order of a name’s A and AAAA records, to spr
 const CHOICES = { consistency: ["stale", "leader", "consistent"], rotate_addresses: ["off", "on"] };
 const NETWORK_HINT = "192.0.2.0/24 allows a network without a key. 192.0.2.0/24#KEY also requires that key.";
 const KEY_HINT = "TSIG key names. These keys are accepted from any address.";
+const SELF_HINT = "Key names with optional types, separated by semicolons. “* A,AAAA” matches every key.";
+/** The settings whose entries are rules, which contain spaces and commas. */
+const RULE_LISTS = ["update_self", "update_selfsub"];
 const WARNINGS = {
   "open-updates": ["bad", "Anyone can change this zone."],
   "address-or-key": ["warn", "Either the address or the key grants access."],
@@ -31,15 +34,22 @@ const SETTINGS = {
   transfer_keys: ["TSIG keys for transfers", KEY_HINT, "none"],
   update_acl: ["Allow dynamic updates from", NETWORK_HINT, "none"],
   update_keys: ["TSIG keys for dynamic updates", KEY_HINT, "none"],
+  update_self: ["Keys that may update their own name", SELF_HINT, "none"],
+  update_selfsub: ["Keys that may update their own subdomain", SELF_HINT, "none"],
 };
 
-function toText(value) {
+function toText(value, name) {
   if (typeof value === "boolean") return value ? "on" : "off";
-  return [value].flat().join(", ");
+  return [value].flat().join(RULE_LISTS.includes(name) ? "; " : ", ");
+}
+
+function splitRules(text) {
+  const rules = text.split(";").map((rule) => rule.trim());
+  return rules.filter(Boolean);
 }
 
 const differ = (names, a, b) => names.some((name) => toText(a[name]) !== toText(b[name]));
-const displayValue = (name, value) => toText(value) || SETTINGS[name][2];
+const displayValue = (name, value) => toText(value, name) || SETTINGS[name][2];
 /** Replace the setting names in a message from the node with this page's labels. */
 const withLabels = (text) =>
   text
@@ -87,6 +97,7 @@ function editor(zone, reload) {
   let { settings } = zone;
   const value = (name) => {
     const { value: text, valueAsNumber: number } = controls[name];
+    if (RULE_LISTS.includes(name)) return splitRules(text);
     if (Array.isArray(settings[name])) return splitList(text);
     if (typeof settings[name] === "boolean") return text === "on";
     return name in CHOICES ? text : number;
@@ -138,7 +149,7 @@ function editor(zone, reload) {
   const fields = Object.entries(SETTINGS).map(([name, [label, hint, placeholder]]) => {
     const kind = placeholder ? { class: "mono", placeholder } : { type: "number", min: 0, required: true };
     const control = (controls[name] = name in CHOICES ? select(CHOICES[name]) : input(kind));
-    control.value = draft[name] ?? toText(settings[name]);
+    control.value = draft[name] ?? toText(settings[name], name);
     control.isTouched = name in draft;
     control.addEventListener("input", () => {
       control.isTouched = true;

@@ -18,6 +18,7 @@ from collections import OrderedDict
 from collections.abc import Callable
 from typing import Final, NamedTuple
 
+import msgspec
 import structlog
 
 from aspen import limits
@@ -48,9 +49,11 @@ from aspen.dns.wire.message import (
 from aspen.dns.wire.name import HEADER_BYTES, name_to_text, read_name, relative_to
 from aspen.dns.zones.entry_checks import check_entry
 from aspen.dns.zones.rules import ZoneRecord
-from aspen.dns.zones.update_rules import permits
+from aspen.dns.zones.update_rules import UpdatePolicy, has_self_rule
+from aspen.dns.zones.zone import ZoneSettings
 from aspen.dns.zones.zone_file import record_text
 from aspen.errors import CommandError, DnsWireError, OutcomeUnknown, ProposalError, ZoneError, ZoneRuleError
+from aspen.state.ports import Consistency
 from aspen.state.zones.commands import (
     Author,
     ChangeChannel,
@@ -221,27 +224,30 @@ class Updates:
         if sections.edns is not None and sections.edns.version != 0:
             return bare_reply(message, sections.end, sections.edns, Rcode.BADVERS)
         try:
-            outcome = self._check_access(request, sections) or await self._apply_once(request, sections)
+            outcome = await self._process(request, sections)
         except DnsWireError as error:
             outcome = Outcome(Rcode(error.rcode))
         return outcome.reply(message, sections.end, sections.edns)
 
-    def _check_access(self, request: DnsRequest, sections: UpdateSections) -> Outcome | None:
-        """Return the reason to refuse the client, or None if it may update the zone.
+    async def _process(self, request: DnsRequest, sections: UpdateSections) -> Outcome:
+        """Apply the update if the client may update the zone.
 
-        This runs first, so that unauthorized clients can't probe the zone with prerequisites (§3.1, §3.3).
+        Access is checked first, so that other clients can't probe the zone with prerequisites (§3.1, §3.3).
         """
         info = self._changes.zones.info(sections.apex) if sections.zclass == CLASS_IN else None
         if info is None or not info.settings.enabled:
             return NOT_AUTHORITATIVE
-        if not request.is_allowed(info.settings.update_acl, info.settings.update_keys):
+        policy = _policy_for(request, sections.apex, info.settings)
+        if policy is None:
             self._refusals.record(
                 "update_refused", zone=name_to_text(sections.apex), client=request.client_text
             )
             return Outcome(Rcode.REFUSED, EDE_PROHIBITED)
-        return None
+        return await self._apply_once(request, sections, policy)
 
-    async def _apply_once(self, request: DnsRequest, sections: UpdateSections) -> Outcome:
+    async def _apply_once(
+        self, request: DnsRequest, sections: UpdateSections, policy: UpdatePolicy
+    ) -> Outcome:
         """Apply an update at most once. Retransmissions get the same result as the original.
 
         A signed message is recognized by its MAC, regardless of its source address. This also keeps the node
@@ -254,7 +260,7 @@ class Updates:
             sender = repr(request.client).encode()
             lifetime_ms = limits.DNS_UPDATES_UNSIGNED_MS  # Short, because a client may repeat it on purpose.
         else:
-            return await self._propose(request, sections)
+            return await self._propose(request, sections, policy)
         digest = hashlib.sha256(sender + b"\0" + request.message).digest()
         now_s = self._now_s()
         # Evict the oldest entries while they are expired or the table is at its maximum size.
@@ -265,32 +271,77 @@ class Updates:
             del self._recent[oldest]
         recent = self._recent.get(digest)
         if recent is None or recent.expires_s < now_s:
-            task = asyncio.create_task(self._propose(request, sections))
+            task = asyncio.create_task(self._propose(request, sections, policy))
             recent = _RecentUpdate(now_s + lifetime_ms / 1_000, task)
             self._recent[digest] = recent
         # Finish the update even if this client disconnects.
         return await asyncio.shield(recent.task)
 
-    async def _propose(self, request: DnsRequest, sections: UpdateSections) -> Outcome:
+    async def _narrow_name_deletions(self, command: ZoneUpdate, policy: UpdatePolicy) -> ZoneUpdate:
+        """Replace the deletion of a whole name with deletions of its RRsets, if the policy limits the types.
+
+        As in BIND, such a key may delete a name if it may change every type that is there. DHCP servers rely
+        on this (RFC 4703 §5.5). Because the command lists the RRsets, it can't delete a record of another
+        type that is added concurrently. Raises `ProposalError`.
+        """
+        owners = {
+            change.owner
+            for change in command.changes
+            if change.kind is ChangeKind.DELETE_NAME
+            and policy.covers(change.owner)
+            and not policy.permits(change.owner, ANY)
+        }
+        if not owners:
+            return command
+        await self._changes.proposer.barrier(Consistency.CONSISTENT)
+        owners -= AliasEdit(self._changes.zones, command.apex).before.keys()  # No rule can list ALIAS.
+        with self._changes.zones.reading(command.apex) as zone:
+            if zone is None:
+                return command
+            types_by_owner = {owner: set(zone.node(owner) or ()) for owner in owners}
+        changes: list[RecordUpdate] = []
+        for change in command.changes:
+            types = types_by_owner.get(change.owner)
+            if types is not None and change.kind is ChangeKind.DELETE_NAME:
+                changes += [
+                    RecordUpdate(ChangeKind.DELETE_RRSET, change.owner, rrtype) for rrtype in sorted(types)
+                ]
+                types.clear()
+                continue
+            if types is not None and change.kind is ChangeKind.ADD:
+                types.add(change.rrtype)
+            changes.append(change)
+        return msgspec.structs.replace(command, changes=tuple(changes))
+
+    def _find_forbidden_name(self, command: ZoneUpdate, policy: UpdatePolicy) -> bytes | None:
+        """Return the first name at which the update makes a change that the policy doesn't permit."""
+        touched = [
+            (change.owner, ANY if change.kind is ChangeKind.DELETE_NAME else change.rrtype)
+            for change in command.changes
+        ]
+        # Deleting a name or adding a CNAME also deletes any ALIAS there, and with it the name's A and AAAA
+        # records. The key needs permission for those types too.
+        deleted_aliases = {change.owner for change in command.changes if deletes_alias(change)}
+        if deleted_aliases:
+            # Keep only the names that have an ALIAS now. `before` contains the zone's current aliases.
+            deleted_aliases &= AliasEdit(self._changes.zones, command.apex).before.keys()
+            touched += [(owner, rrtype) for owner in deleted_aliases for rrtype in (A, AAAA)]
+        return next((owner for owner, rrtype in touched if not policy.permits(owner, rrtype)), None)
+
+    async def _propose(self, request: DnsRequest, sections: UpdateSections, policy: UpdatePolicy) -> Outcome:
         command = parse_update(request.message, sections)
         apex = name_to_text(sections.apex)
         client = request.client_text
-        if request.signer is not None and request.signer.key.update_rules:
-            rules = request.signer.key.update_rules  # The names and types to which this key is restricted.
-            touched = [(change.owner, change.rrtype) for change in command.changes]
-            # Deleting a name or adding a CNAME also deletes any ALIAS there, and with it the name's A and
-            # AAAA records. The key needs permission for those types too.
-            deleted_aliases = {change.owner for change in command.changes if deletes_alias(change)}
-            if deleted_aliases:
-                # Keep only the names that have an ALIAS now. `before` contains the zone's current aliases.
-                deleted_aliases &= AliasEdit(self._changes.zones, sections.apex).before.keys()
-                touched += [(owner, rrtype) for owner in deleted_aliases for rrtype in (A, AAAA)]
-            forbidden = [owner for owner, rrtype in touched if not permits(rules, owner, rrtype)]
-            if forbidden:
-                name = name_to_text(forbidden[0])
-                key = name_to_text(request.signer.key.name)
+        if not policy.is_unrestricted:
+            try:
+                command = await self._narrow_name_deletions(command, policy)
+            except ProposalError as error:
+                return _not_ready(error)
+            forbidden = self._find_forbidden_name(command, policy)
+            if forbidden is not None:
+                key = name_to_text(policy.key_name)
                 self._refusals.record("update_refused", zone=apex, client=client, key=key)
-                reason = f"the key {key} may not make this change at {name}"
+                reason = f"the key {key} may not make this change at {name_to_text(forbidden)}"
                 return Outcome(Rcode.REFUSED, EDE_PROHIBITED, reason)
         refusal = _check_added_records(command, client)
         if refusal is not None:
@@ -307,13 +358,30 @@ class Updates:
             log.warning("update_outcome_unknown", zone=apex)
             return Outcome(Rcode.SERVFAIL, EDE_OTHER, "it is not known whether the update was applied")
         except ProposalError as error:
-            return Outcome(Rcode.SERVFAIL, EDE_NOT_READY, f"nothing was changed: {error.code}")
+            return _not_ready(error)
         except NotApplied:
             return Outcome(Rcode.SERVFAIL)
         except (CommandError, ZoneError.Limit) as error:
             return Outcome(Rcode.REFUSED, EDE_OTHER, str(error))
         log.info("zone_updated", zone=apex, client=client, serial=result.serial, status=result.status.value)
         return Outcome(Rcode(result.rcode), EDE_OTHER if result.reason else None, result.reason)
+
+
+def _policy_for(request: DnsRequest, apex: bytes, settings: ZoneSettings) -> UpdatePolicy | None:
+    """Return what the sender of a request may change in a zone, or None if it has no access."""
+    is_allowed = request.is_allowed(settings.update_acl, settings.update_keys)
+    if request.signer is None:
+        return UpdatePolicy() if is_allowed else None
+    key = request.signer.key
+    if is_allowed:
+        return UpdatePolicy(key.name, key.update_rules)
+    if has_self_rule(settings, apex, key.name):
+        return UpdatePolicy(key.name, key.update_rules, self_rules=settings)
+    return None
+
+
+def _not_ready(error: ProposalError) -> Outcome:
+    return Outcome(Rcode.SERVFAIL, EDE_NOT_READY, f"nothing was changed: {error.code}")
 
 
 def _check_added_records(update: ZoneUpdate, client: str) -> Outcome | None:

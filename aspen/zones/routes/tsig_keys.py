@@ -12,10 +12,18 @@ from typing import Annotated
 import msgspec
 
 from aspen.dns.wire.name import name_from_text, name_to_text
-from aspen.dns.zones.tsig_keys import TsigKeys, encode_key, find_algorithm, make_key, setting_name
+from aspen.dns.zones.tsig_keys import (
+    SHORT_SECRET_WARNING,
+    TsigKeys,
+    encode_key,
+    find_algorithm,
+    make_key,
+    setting_name,
+)
 from aspen.errors import HttpError
 from aspen.http.server.request import unquote
 from aspen.http.server.routing import Call, Router
+from aspen.limits import TSIG_SECRET_MIN_BYTES
 from aspen.operations import zones
 from aspen.state.ports import Consistency, Proposer, propose_setting
 from aspen.state.settings import SettingDelete, SettingPut
@@ -27,6 +35,8 @@ class TsigKeyInput(msgspec.Struct, forbid_unknown_fields=True):
     """If omitted, the node generates a secret and returns it in the response."""
     only: tuple[str, ...] = ()
     """Restricts dynamic updates to these names and types, each as `NAME TYPE,TYPE`. Empty allows all."""
+    allow_short_secret: bool = False
+    """Accept a secret of less than 16 bytes, for a key that is already in use elsewhere."""
 
     def __repr__(self) -> str:
         return f"TsigKeyInput({self.algorithm})"  # Leave out the secret.
@@ -62,6 +72,7 @@ class KeyAdded(msgspec.Struct, omit_defaults=True):
     name: str
     algorithm: str
     secret: Annotated[bytes | None, msgspec.Meta(description="Present only if the node generated it.")] = None
+    warnings: tuple[str, ...] = ()
 
 
 def add_tsig_keys(router: Router, proposer: Proposer, keys: TsigKeys) -> None:
@@ -75,12 +86,13 @@ def add_tsig_keys(router: Router, proposer: Proposer, keys: TsigKeys) -> None:
         secret = body.secret
         if secret is None:
             secret = secrets.token_bytes(find_algorithm(body.algorithm).mac_bytes)
-        key = make_key(name, body.algorithm, secret, body.only)
+        key = make_key(name, body.algorithm, secret, body.only, allow_short_secret=body.allow_short_secret)
         name = name_to_text(key.name)
         command = SettingPut(setting_name(name), encode_key(key), only_if_absent=not call.query["replace"])
         if not await propose_setting(proposer, command):
             raise HttpError(409, "key_exists", "a key with this name already exists")
-        return KeyAdded(name, key.algorithm.text, secret if body.secret is None else None)
+        warnings = (SHORT_SECRET_WARNING,) if len(secret) < TSIG_SECRET_MIN_BYTES else ()
+        return KeyAdded(name, key.algorithm.text, secret if body.secret is None else None, warnings)
 
     async def verify(_call: Call, name: str, body: KeyCandidate) -> KeyVerified:
         algorithm = find_algorithm(body.algorithm)
