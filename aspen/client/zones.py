@@ -330,9 +330,16 @@ class NodeZones:
         return list(response["keys"])
 
     async def import_signing_keys(self, zone: str, keys: Iterable[Mapping[str, Any]]) -> list[dict[str, Any]]:
-        """Import DNSSEC keys from another server. They are used once the zone is signed."""
-        response = await self._call(zones.IMPORT_KEYS, zone, body={"keys": list(keys)})
+        """Call `import_dnssec_keys`, and return only the keys."""
+        response = await self.import_dnssec_keys(zone, keys)
         return list(response["keys"])
+
+    async def import_dnssec_keys(self, zone: str, keys: Iterable[Mapping[str, Any]]) -> dict[str, Any]:
+        """Import DNSSEC keys from another server. They are used once the zone is signed.
+
+        The result has the stored `keys`, and `warnings` if they differ from the zone's previous keys.
+        """
+        return await self._call(zones.IMPORT_KEYS, zone, body={"keys": list(keys)})
 
     # Aliases for backward compatibility.
     of = find_zone

@@ -93,6 +93,9 @@ DNSSEC_SIGN_MS: Final = 1_800_000
 # This many loaded RSA keys are cached, so that they aren't validated again whenever a zone's key set changes.
 DNSSEC_RSA_KEYS: Final = 64
 
+# An import remembers this many of the DNSKEY records that it drops, to compare them with imported keys.
+DNSSEC_PREVIOUS_KEYS: Final = 32
+
 # --- Online signing -------------------------------------------------------------------------------
 
 # An online signature is valid for `DNSSEC_ONLINE_S`, and is replaced after `DNSSEC_ONLINE_STEP_S`.

@@ -346,7 +346,7 @@ IMPORT_KEYS: Final = _zone(
     "POST /v1/zones/{zone}/dnssec/keys",
     "Import DNSSEC keys from another server",
     "The keys were stored, and will be used when the zone is signed.",
-    answer=_TYPES + "KeyList",
+    answer="aspen.zones.dnssec.admin:ImportedKeys",
     errors={**_NO_ZONE, 422: "The keys are not valid zone keys, or the zone is already signed."},
     body=Body(_TYPES + "KeyImport"),
 )

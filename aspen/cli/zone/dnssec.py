@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import re
 import sys
 from collections.abc import Callable
 from pathlib import Path
@@ -13,8 +14,12 @@ from aspen.cli.common import Nodes, print_json, print_table
 from aspen.cli.durations import days_to_seconds, duration
 from aspen.cli.failures import Exit
 from aspen.cli.zone.options import Name
+from aspen.errors import InputError
 
 _ALGORITHM_NUMBERS: Final = {"ecdsap256sha256": 13, "ed25519": 15}
+_RSA_ALGORITHM_NUMBERS: Final = {"rsasha256": 8, "rsasha512": 10}
+_BIND_FILE_NAME: Final = re.compile(r"K(.*\.)\+\d{3}\+\d{5}\.private")
+"""Matches `K<zone>+<algorithm>+<key tag>.private`. Group 1 is the zone, with percent escapes."""
 
 
 def secure(
@@ -172,26 +177,39 @@ def import_keys(
     zsk: Annotated[
         list[Path] | None, option("FILE", "The ZSK, if it has no .key file that identifies its role.")
     ] = None,
+    rsa_algorithm: Annotated[
+        Literal["rsasha256", "rsasha512"],
+        option(help="The algorithm of RSA keys in PEM files, which do not state it."),
+    ] = "rsasha256",
 ) -> None:
     """Import a zone's KSK and ZSK, or its CSK.
 
     `aspen zone secure` then signs with these keys, so the DS record in the parent zone stays valid.
     """
+    algorithm = _RSA_ALGORITHM_NUMBERS[rsa_algorithm]
     keys = [
-        *(_read_key_file(file, "ksk") for file in files),
-        *(_read_key_file(file, "zsk") for file in zsk or ()),
+        *(_read_key_file(file, name, "ksk", algorithm) for file in files),
+        *(_read_key_file(file, name, "zsk", algorithm) for file in zsk or ()),
     ]
-    _show_keys(nodes, nodes.call_zones(lambda zones: zones.import_signing_keys(name, keys)))
+    result = nodes.call_zones(lambda zones: zones.import_dnssec_keys(name, keys))
+    _show_keys(nodes, result)
+    for warning in result.get("warnings", ()):
+        print(f"warning: {warning}", file=sys.stderr)
 
 
-def _read_key_file(file: Path, role: Literal["ksk", "zsk"]) -> dict[str, Any]:
-    """Read a signing key. For a BIND key pair, `file` may be either the .private or the .key file.
+def _read_key_file(file: Path, zone: str, role: Literal["ksk", "zsk"], rsa_algorithm: int) -> dict[str, Any]:
+    """Read a signing key of `zone`. For a BIND key pair, `file` may be either the .private or the .key file.
 
     `role` is used if there is no .key file that identifies the role.
     """
-    from aspen.dns.dnssec.key_files import read_key
-    from aspen.dns.dnssec.keys import Role
+    from urllib.parse import unquote
 
+    from aspen.dns.dnssec.key_files import check_key_owner, read_key
+    from aspen.dns.dnssec.keys import Role
+    from aspen.dns.text.tokens import parse_name
+    from aspen.dns.wire.name import ROOT
+
+    apex = parse_name(zone, ROOT).lower()
     private_file = file.with_suffix(".private")
     public_file = file.with_suffix(".key")
     if private_file.is_file() and public_file.is_file():
@@ -199,14 +217,20 @@ def _read_key_file(file: Path, role: Literal["ksk", "zsk"]) -> dict[str, Any]:
     else:
         public_text = ""
         private_file = file
-    key = read_key(private_file.read_text("utf-8", "replace"), public_text, Role[role.upper()])
+    private_text = private_file.read_text("utf-8", "replace")
+    try:
+        if not public_text and (bind_name := _BIND_FILE_NAME.fullmatch(file.name)):
+            check_key_owner(unquote(bind_name[1]), apex)
+        key = read_key(private_text, public_text, Role[role.upper()], apex=apex, rsa_algorithm=rsa_algorithm)
+    except InputError as error:
+        raise InputError(f"{file}: {error}") from None
     return {"private_key": key.secret, "algorithm": key.algorithm, "role": Role(key.role).name.lower()}
 
 
 @key_app.command("list")
 def list_keys(nodes: Nodes, name: Name) -> None:
     """List a zone's signing keys."""
-    _show_keys(nodes, nodes.call_zones(lambda zones: zones.signing_keys(name)))
+    _show_keys(nodes, {"keys": nodes.call_zones(lambda zones: zones.signing_keys(name))})
 
 
 @key_app.command()
@@ -241,6 +265,7 @@ def _write_key_files(directory: Path, name: str, key: dict[str, Any]) -> str:
     return str(private)
 
 
-def _show_keys(nodes: Nodes, keys: list[dict[str, Any]]) -> None:
+def _show_keys(nodes: Nodes, result: dict[str, Any]) -> None:
+    keys = result["keys"]
     rows = [(str(key["tag"]), str(key["algorithm"]), key["role"], key["dnskey"]) for key in keys]
-    nodes.show_table({"keys": keys}, ("tag", "algorithm", "role", "dnskey"), rows)
+    nodes.show_table(result, ("tag", "algorithm", "role", "dnskey"), rows)

@@ -18,8 +18,12 @@ from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption,
 
 from aspen.dns.dnssec.keys import (
     ALGORITHMS,
+    DNSKEY_ALGORITHM_OFFSET,
+    ECDSA_ALGORITHMS,
     ECDSAP256SHA256,
+    ECDSAP384SHA384,
     ED25519,
+    RSA_ALGORITHMS,
     RSASHA256,
     SECURE_ENTRY_POINT,
     ZONE_KEY,
@@ -27,6 +31,10 @@ from aspen.dns.dnssec.keys import (
     StoredKey,
     ZoneKey,
 )
+from aspen.dns.dnssec.records import DNSKEY
+from aspen.dns.text.presentation import parse_rdata
+from aspen.dns.text.tokens import parse_name, split_words
+from aspen.dns.wire.name import ROOT, name_to_text
 from aspen.errors import InputError
 
 # The fields of an RSA key in a `.private` file, and their names in the `cryptography` package.
@@ -40,29 +48,70 @@ _RSA_FIELDS: Final = {
     "Exponent2": "dmq1",
     "Coefficient": "iqmp",
 }
-_P256_OID: Final = bytes.fromhex("06082a8648ce3d030107")
-_P256_SECRET_BYTES: Final = 32
+_CURVE_OIDS: Final = {
+    ECDSAP256SHA256: bytes.fromhex("06082a8648ce3d030107"),
+    ECDSAP384SHA384: bytes.fromhex("06052b81040022"),
+}
 _EC_KEY_PREFIX: Final = bytes.fromhex("02010104")
 """The DER of an ECPrivateKey's version field, followed by the tag of its private key field (RFC 5915 §3)."""
-_DNSKEY_FLAGS: Final = re.compile(r"\sDNSKEY\s+([0-9]+)\s", re.IGNORECASE)
+_DNSKEY_RECORD: Final = re.compile(
+    r"^[ \t]*([^;\s]+)[^;\n]*?[ \t]DNSKEY[ \t]+([^(\n]*(?:\([^)]*\))?)", re.IGNORECASE | re.MULTILINE
+)
+"""Matches the record in a `.key` file. The groups are its owner and its data, which may be in parentheses."""
+_ROLES_BY_FLAGS: Final = {SECURE_ENTRY_POINT: Role.KSK, ZONE_KEY: Role.ZSK}
 _LOAD_ERRORS: Final = (ValueError, TypeError, UnsupportedAlgorithm)
 """The errors raised for a key that can't be loaded. TypeError means that it is encrypted."""
 _UNSUPPORTED_ALGORITHM: Final = f"the key's algorithm must be one of {', '.join(ALGORITHMS.values())}"
 
 
-def read_key(text: str, public: str = "", role: Role = Role.KSK) -> StoredKey:
+def read_key(
+    text: str,
+    public: str = "",
+    role: Role = Role.KSK,
+    *,
+    apex: bytes | None = None,
+    rsa_algorithm: int = RSASHA256,
+) -> StoredKey:
     """Parse the contents of a `.private` or PEM file. Raises `InputError`.
 
     `public` is the contents of the matching `.key` file, whose flags determine whether the key is a KSK or a
-    ZSK. Without it, the key gets the given `role`.
+    ZSK. Without it, the key gets the given `role`. If `apex` is given, the file must be for that zone.
+
+    An RSA key in PEM doesn't state its algorithm. Without a `.key` file, it gets `rsa_algorithm`.
     """
-    flags = _DNSKEY_FLAGS.search(public)
-    if flags is not None:
-        role = {SECURE_ENTRY_POINT: Role.KSK, ZONE_KEY: Role.ZSK}.get(int(flags[1]), role)
-    secret, algorithm = _read_pem(text) if "-----BEGIN" in text else _read_bind_private(text)
+    dnskey = None
+    if public:
+        dnskey = _read_dnskey(public, apex)
+        flags = int.from_bytes(dnskey[:2], "big")
+        if flags not in _ROLES_BY_FLAGS:
+            raise InputError(f"the key has the flags {flags}, but only 256 (ZSK) and 257 (KSK) can sign")
+        role = _ROLES_BY_FLAGS[flags]
+        if dnskey[DNSKEY_ALGORITHM_OFFSET] in RSA_ALGORITHMS:
+            rsa_algorithm = dnskey[DNSKEY_ALGORITHM_OFFSET]
+    secret, algorithm = _read_pem(text, rsa_algorithm) if "-----BEGIN" in text else _read_bind_private(text)
     stored = StoredKey(secret, algorithm, role)
     check_key(stored)
+    if dnskey is not None and ZoneKey(stored).dnskey != dnskey:
+        raise InputError("the private key doesn't match the DNSKEY record in the .key file")
     return stored
+
+
+def _read_dnskey(text: str, apex: bytes | None) -> bytes:
+    """Return the RDATA in a `.key` file. Raises `InputError`, also if the record's owner isn't `apex`."""
+    record = _DNSKEY_RECORD.search(text)
+    if record is None:
+        raise InputError("the .key file has no DNSKEY record")
+    if apex is not None:
+        check_key_owner(record[1], apex)
+    words = [word for line in record[2].splitlines() for word in split_words(line)]
+    return parse_rdata(DNSKEY, words, ROOT)
+
+
+def check_key_owner(owner_text: str, apex: bytes) -> None:
+    """Raise `InputError` unless the name that a key was made for is the zone's apex."""
+    owner = parse_name(owner_text, ROOT).lower()
+    if owner != apex:
+        raise InputError(f"the key belongs to the zone {name_to_text(owner)}, not to {name_to_text(apex)}")
 
 
 def check_key(key: StoredKey) -> None:
@@ -101,37 +150,39 @@ def _read_bind_private(text: str) -> tuple[bytes, int]:
     if algorithm not in map(str, ALGORITHMS):
         raise InputError(_UNSUPPORTED_ALGORITHM)
     try:
-        if algorithm != str(RSASHA256):
+        if int(algorithm) not in RSA_ALGORITHMS:
             return base64.b64decode(fields["PrivateKey"], validate=True), int(algorithm)
         numbers = {
             name: int.from_bytes(base64.b64decode(fields[field], validate=True), "big")
             for field, name in _RSA_FIELDS.items()
         }
         public = rsa.RSAPublicNumbers(numbers.pop("e"), numbers.pop("n"))
-        return _pkcs8(rsa.RSAPrivateNumbers(**numbers, public_numbers=public).private_key()), RSASHA256
+        return _pkcs8(rsa.RSAPrivateNumbers(**numbers, public_numbers=public).private_key()), int(algorithm)
     except (KeyError, ValueError):
         raise InputError(f"not a private key of algorithm {algorithm}") from None
 
 
-def _read_pem(text: str) -> tuple[bytes, int]:
+def _read_pem(text: str, rsa_algorithm: int) -> tuple[bytes, int]:
     """Return the private key and the algorithm number in a PEM file."""
     der = _decode_pem(text)
-    if _P256_OID in der and (offset := der.find(_EC_KEY_PREFIX)) >= 0:
-        # Parse P-256 keys by hand. GnuTLS, which Knot uses, pads half of all keys to 33 bytes with a leading
-        # zero, and OpenSSL rejects that encoding.
+    algorithm = next((number for number, oid in _CURVE_OIDS.items() if oid in der), None)
+    if algorithm is not None and (offset := der.find(_EC_KEY_PREFIX)) >= 0:
+        # Parse ECDSA keys by hand. GnuTLS, which Knot uses, pads half of all keys with a leading zero, and
+        # OpenSSL rejects that encoding.
+        size = ECDSA_ALGORITHMS[algorithm].number_bytes
         field = der[offset + len(_EC_KEY_PREFIX) :]
         length = int.from_bytes(field[:1], "big")
         value = field[1 : 1 + length]
         number = value.lstrip(b"\0")
-        if len(value) < length or not 0 < len(number) <= _P256_SECRET_BYTES:
+        if len(value) < length or not 0 < len(number) <= size:
             raise InputError("the PEM file is damaged")
-        return number.rjust(_P256_SECRET_BYTES, b"\0"), ECDSAP256SHA256
+        return number.rjust(size, b"\0"), algorithm
     try:
         key = serialization.load_pem_private_key(text.encode(), None)
     except _LOAD_ERRORS:
         raise InputError("the PEM file has no private key, or it is encrypted") from None
     if isinstance(key, rsa.RSAPrivateKey):
-        return _pkcs8(key), RSASHA256
+        return _pkcs8(key), rsa_algorithm
     if isinstance(key, ed25519.Ed25519PrivateKey):
         return key.private_bytes_raw(), ED25519
     raise InputError(_UNSUPPORTED_ALGORITHM)
@@ -157,7 +208,7 @@ def _pkcs8(key: rsa.RSAPrivateKey) -> bytes:
 
 def private_file(key: StoredKey) -> str:
     """Format a key as the contents of a `.private` file."""
-    if key.algorithm == RSASHA256:
+    if key.algorithm in RSA_ALGORITHMS:
         private = serialization.load_der_private_key(key.secret, None)
         assert isinstance(private, rsa.RSAPrivateKey)  # Guaranteed by `check_key`.
         numbers = private.private_numbers()

@@ -18,10 +18,18 @@ from aspen.dns.zones.rules import ZoneRecord, check_target
 from aspen.dns.zones.zone import SOA_NUMBERS_BYTES
 from aspen.dns.zones.zone_file import ZoneFileRecord, record_text
 from aspen.errors import MasterFileError, ZoneError, ZoneRuleError
-from aspen.limits import DNS_LABEL_BYTES, DNS_NAME_BYTES, TTL_MAX_S, ZONE_FILE_ERRORS, ZONE_FILE_WARNINGS
+from aspen.limits import (
+    DNS_LABEL_BYTES,
+    DNS_NAME_BYTES,
+    DNSSEC_PREVIOUS_KEYS,
+    TTL_MAX_S,
+    ZONE_FILE_ERRORS,
+    ZONE_FILE_WARNINGS,
+)
 
 _TYPES_WITH_NAMES: Final = frozenset({2, 5, 6, 12, 15, 33, 39, 64, 65})
 """NS, CNAME, SOA, PTR, MX, SRV, DNAME, SVCB, HTTPS."""
+_DNSKEY: Final = 48
 _CDS_TYPES: Final = frozenset({59, 60})
 """CDS and CDNSKEY, which ask the parent zone to publish a DS record."""
 _NS_AND_DNAME: Final = frozenset({NS, DNAME})
@@ -68,6 +76,8 @@ class ImportValidator:
         self._foreign_soa: ZoneFileRecord | None = None
         """The first SOA record outside the zone, which suggests that this is another zone's file."""
         self._dnssec_count = 0
+        self.dropped_dnskeys: list[bytes] = []
+        """The RDATA of the zone's DNSKEY records, if `drop_dnssec` has skipped them."""
         self._last_owners: dict[int, bytes] = {}
         """The owners of the most recent NS record and the most recent DNAME record."""
         self._errors: list[ImportRemark] = []
@@ -148,6 +158,8 @@ class ImportValidator:
         owner, rrtype, ttl, rdata = record
         if self._drop_dnssec and (rrtype in DNSSEC_TYPES or rrtype in _CDS_TYPES):
             self._dnssec_count += 1
+            if rrtype == _DNSKEY and owner == self._apex and len(self.dropped_dnskeys) < DNSSEC_PREVIOUS_KEYS:
+                self.dropped_dnskeys.append(rdata)
             return False
         if not owner.endswith(self._apex) or relative_to(owner, self._apex) is None:
             self._out_of_zone_count += 1
@@ -209,6 +221,10 @@ class ImportValidator:
         return f"a name ends in {name_to_text(self._apex)} twice: is its trailing dot missing?"
 
     # --- warnings -----------------------------------------------------------------------------
+
+    def add_parse_warning(self, line: int, reason: str) -> None:
+        """Record a correction that the zone file parser has made."""
+        self._add_warning(ImportRemark(line, reason))
 
     def warn_ttl_mismatch(self, line: int) -> None:
         """Warn that the record on this line has a different TTL than the rest of its RRset."""

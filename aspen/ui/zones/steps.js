@@ -5,7 +5,13 @@ import { aside, badge, copyButton, detailList, h, note } from "../dom.js";
 import { stripDot, toSentence } from "../format.js";
 import { formatRelativeTime } from "./wording.js";
 
-const ALGORITHMS = { 8: "RSA with SHA-256", 13: "ECDSA P-256 with SHA-256", 15: "Ed25519" };
+const ALGORITHMS = {
+  8: "RSA with SHA-256",
+  10: "RSA with SHA-512",
+  13: "ECDSA P-256 with SHA-256",
+  14: "ECDSA P-384 with SHA-384",
+  15: "Ed25519",
+};
 /** The title of each stage, optionally followed by its title once completed. */
 const TITLES = {
   settle: ["Wait for unsigned answers to expire from caches", "Unsigned answers have expired from caches"],

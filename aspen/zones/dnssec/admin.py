@@ -7,13 +7,14 @@ rollovers on the leader, and `status` reports on them. `aspen.dns.dnssec.rollove
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
+from typing import Final
 
 import msgspec
 import structlog
 
 from aspen.dns.client import parse_server
 from aspen.dns.dnssec.key_files import check_key, with_roles
-from aspen.dns.dnssec.keys import Role, StoredKey, ZoneKey, build_ds
+from aspen.dns.dnssec.keys import ALGORITHMS, Role, StoredKey, ZoneKey, build_ds
 from aspen.dns.dnssec.records import DNSKEY
 from aspen.dns.dnssec.rollover import (
     PARENT_STAGES,
@@ -33,18 +34,27 @@ from aspen.dns.wire.name import name_to_text
 from aspen.dns.zones.zone import ZoneReader
 from aspen.errors import ConfigError, InputError, ZoneError
 from aspen.limits import DNSSEC_DS_TTL_S
+from aspen.state.level import SIGNING_ALGORITHM_LEVELS
 from aspen.state.ports import Consistency
 from aspen.zones.dnssec.maintenance import KeyReencryption, KeyRollovers, SignatureRenewal
 from aspen.zones.dnssec.parent_checks import ServerChecker
 from aspen.zones.dnssec.signers import Signers
 from aspen.zones.dnssec.status import SigningStatus, signing_status
+from aspen.zones.edit.attributes import ZoneAttributes
 from aspen.zones.edit.changes import ZoneChanges
 from aspen.zones.edit.delegation import child_ds_records, local_parent
 from aspen.zones.edit.full_signing import PRESIGNED
-from aspen.zones.edit.proposing import wait_until_all_can_sign
+from aspen.zones.edit.previous_keys import forget_previous_keys, key_warnings, previous_keys
+from aspen.zones.edit.proposing import wait_for_level, wait_until_all_can_sign
 from aspen.zones.edit.signed_changes import KeyRingUpdate, new_keys
 
 log = structlog.get_logger("aspen.dnssec")
+
+
+_LONE_KSK_WARNING: Final = (
+    "the key will sign the whole zone, as a combined signing key (CSK). If the previous server also has a "
+    "ZSK, import both keys"
+)
 
 
 class KeyView(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -56,6 +66,12 @@ class KeyView(msgspec.Struct, frozen=True, omit_defaults=True):
     """The DNSKEY record data, in zone file format."""
     ds: str = ""
     private_key: bytes = b""
+
+
+class ImportedKeys(msgspec.Struct, frozen=True, omit_defaults=True):
+    keys: tuple[KeyView, ...]
+    warnings: tuple[str, ...] = ()
+    """Signs that these aren't all the keys, or not the keys, with which the zone was signed before."""
 
 
 class DnssecAdmin:
@@ -84,9 +100,17 @@ class DnssecAdmin:
         await wait_until_all_can_sign(self.changes.keys.settings)
         await self.changes.proposer.barrier(Consistency.CONSISTENT)
         signer = self._signers.get(apex)
+        previous = previous_keys(self.changes, apex)
         await signer.sign(requested, _policy_update(requested, self._now_s()))
         await self.rollovers.start(signer, self._now_s())
-        return await self.status(apex)
+        await forget_previous_keys(self.changes, apex)
+        await ZoneAttributes(self.changes, apex).mark_reconfigured()
+        status = await self.status(apex)
+        keys = signer.keys()
+        if keys is None:
+            return status
+        warnings = key_warnings(apex, [ZoneKey(key) for key in keys.ring.keys] if previous else (), previous)
+        return msgspec.structs.replace(status, warnings=(*status.warnings, *warnings))
 
     async def unsecure(self, apex: bytes, *, force: bool) -> SigningStatus:
         """Disable signing once no validator expects signatures any more.
@@ -98,6 +122,7 @@ class DnssecAdmin:
         signer = self._signers.get_active(apex)
         await signer.start_unsigning(force=force)
         await self.rollovers.advance(signer, self._now_s())
+        await ZoneAttributes(self.changes, apex).mark_reconfigured()
         return await self.status(apex)
 
     async def roll_over(self, apex: bytes, role: Role = Role.CSK) -> SigningStatus:
@@ -188,10 +213,11 @@ class DnssecAdmin:
                 raise ZoneError.RuleBroken(f"{signer.name} is not signed", rule="not-signed")
             raise ZoneError.RuleBroken("another server signs this zone with its own keys", rule=PRESIGNED)
         await signer.change(change)
+        await ZoneAttributes(self.changes, apex).mark_reconfigured()
         await self.rollovers.start(signer, self._now_s())
         return await self.status(apex)
 
-    async def import_keys(self, apex: bytes, keys: Sequence[StoredKey]) -> tuple[KeyView, ...]:
+    async def import_keys(self, apex: bytes, keys: Sequence[StoredKey]) -> ImportedKeys:
         """Store existing private keys, to be used when the zone is signed."""
         try:
             for key in keys:
@@ -200,13 +226,21 @@ class DnssecAdmin:
         except InputError as error:
             raise ZoneError.RuleBroken(str(error), rule="key") from None
         await wait_until_all_can_sign(self.changes.keys.settings)
+        algorithm = ring.keys[0].algorithm
+        if (level := SIGNING_ALGORITHM_LEVELS.get(algorithm)) is not None:
+            await wait_for_level(self.changes.keys.settings, level, f"can sign with {ALGORITHMS[algorithm]}")
         await self.changes.proposer.barrier(Consistency.CONSISTENT)
         if self._signers.get_active(apex).is_signed():
             reason = "Aspen already signs the zone: use `aspen zone rollover` to replace its keys"
             raise ZoneError.RuleBroken(reason, rule="signed-already")
         await self._signers.get(apex).store(ring)
         log.info("zone_keys_imported", zone=name_to_text(apex))
-        return self.list_keys(apex)
+        await ZoneAttributes(self.changes, apex).mark_reconfigured()
+        previous = previous_keys(self.changes, apex)
+        warnings = key_warnings(apex, [ZoneKey(key) for key in ring.keys], previous)
+        if not previous and [key.role for key in keys] == [Role.KSK]:
+            warnings = (_LONE_KSK_WARNING,)
+        return ImportedKeys(self.list_keys(apex), warnings)
 
     def list_keys(self, apex: bytes, *, private: bool = False) -> tuple[KeyView, ...]:
         """Return a zone's keys, including the new keys of rollovers in progress."""

@@ -64,6 +64,7 @@ from aspen.state.zones.reader import LmdbZone
 from aspen.state.zones.update import compute_update
 from aspen.zones.edit.alias_edit import AliasEdit, deletes_alias
 from aspen.zones.edit.annotation_edit import AnnotationEdit
+from aspen.zones.edit.attributes import ZoneAttributes
 from aspen.zones.edit.delegation import local_parent
 from aspen.zones.edit.full_signing import with_zonemd_removed
 from aspen.zones.edit.importing import ImportResult, ZoneImport
@@ -115,6 +116,9 @@ class ZoneAuthor:
         """Return a copy that acts on behalf of `author`."""
         return ZoneAuthor(self._changes, author, check_permissions)
 
+    def attributes(self, apex: bytes) -> ZoneAttributes:
+        return ZoneAttributes(self._changes, apex)
+
     async def create(self, new: NewZone) -> ZoneResult:
         apex = apex_from_text(new.name)
         records = new_zone_records(new, apex, _FIRST_SERIAL)
@@ -132,8 +136,11 @@ class ZoneAuthor:
 
     async def configure(self, apex: bytes, changes: dict[str, Any]) -> ZoneSettings:
         await self._proposer.barrier(Consistency.CONSISTENT)
-        settings = apply_setting_changes(self._zones.existing(apex).settings, changes)
+        before = self._zones.existing(apex).settings
+        settings = apply_setting_changes(before, changes)
         await self._propose_settings(ZoneConfigure(apex, settings), self._metadata)
+        if settings != before:
+            await self.attributes(apex).mark_reconfigured()
         return settings
 
     async def _propose_settings(
@@ -156,9 +163,11 @@ class ZoneAuthor:
         aliases = AliasEdit(self._zones, apex)
         # Deleting the zone deletes all of its ALIAS records too.
         aliases.after.clear()
-        return await self._propose(
-            ZoneDelete(apex), aliases.attach_to(self._metadata._replace(serial=serial))
-        )
+        attributes = self.attributes(apex)
+        metadata = aliases.attach_to(self._metadata._replace(serial=serial))
+        result = await self._propose(ZoneDelete(apex), metadata)
+        await attributes.delete()
+        return result
 
     async def restore(self, apex: bytes, deletion: Entry) -> ZoneResult:
         """Restore a deleted zone with its ALIAS records, and then its delegation in a signed parent zone."""

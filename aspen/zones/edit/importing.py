@@ -26,6 +26,7 @@ from aspen.errors import MasterFileError, ZoneRuleError
 from aspen.state.ports import Proposer
 from aspen.state.zones.commands import StagedZone, ZoneActivate, ZonePresigned, ZoneResult
 from aspen.zones.edit.annotation_import import ImportedAnnotations
+from aspen.zones.edit.previous_keys import remember_previous_keys
 from aspen.zones.edit.proposing import ChangeMetadata, UnsignedChanges, check_result
 from aspen.zones.edit.staging import Stage
 
@@ -52,6 +53,7 @@ class ZoneImport(AbstractAsyncContextManager["ZoneImport"]):
         self._reader = ZoneFileReader(apex, default_ttl_s, validator.add_parse_error)
         self._parsed_annotations: list[ZoneFileAnnotation] = []
         self._reader.annotations = self._parsed_annotations
+        self._reader.on_warning = validator.add_parse_warning
         self._pace = Pace()
         self._stages = {part: Stage(proposer, apex, self._pace, validator=validator) for part in ZonePart}
         self.annotations = ImportedAnnotations(apex, validator, self._stages[ZonePart.RECORDS])
@@ -137,6 +139,7 @@ class ZoneImport(AbstractAsyncContextManager["ZoneImport"]):
                 replace=replace,
             )
         result = check_result(await changes.submit(command, metadata))
+        await remember_previous_keys(changes, self._apex, self._validator.dropped_dnskeys)
         return ImportResult(**msgspec.structs.asdict(result), warnings=self._validator.warnings())
 
     async def __aexit__(self, exc_type: object, error: BaseException | None, trace: object) -> None:

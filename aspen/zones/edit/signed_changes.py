@@ -16,7 +16,7 @@ import msgspec
 from aspen import limits
 from aspen.base.files import DECODE_ERRORS
 from aspen.dns.dnssec.key_files import new_rsa_secret
-from aspen.dns.dnssec.keys import RANDOM_BYTES, RSASHA256, Role, StoredKey, ZoneKey, as_zsk, new_secret
+from aspen.dns.dnssec.keys import RANDOM_BYTES, RSA_ALGORITHMS, Role, StoredKey, ZoneKey, as_zsk, new_secret
 from aspen.dns.dnssec.records import DNSKEY, KEY_TYPES, ZonePart, zone_part
 from aspen.dns.dnssec.rollover import (
     KeyRing,
@@ -131,7 +131,10 @@ def new_keys(
         used_tags = {key.tag for key in (*existing_keys.published, *existing_keys.zone_signers)}
     for role, algorithm in sorted(key_specs):
         while True:
-            secret = new_rsa_secret() if algorithm == RSASHA256 else new_secret(os.urandom(RANDOM_BYTES))
+            if algorithm in RSA_ALGORITHMS:
+                secret = new_rsa_secret()
+            else:
+                secret = new_secret(os.urandom(RANDOM_BYTES), algorithm)
             key = StoredKey(secret, algorithm, role, now_s)
             # The tag depends on the key's flags, so check the tag that the key would have as a ZSK too.
             tags = {ZoneKey(key).tag, ZoneKey(as_zsk(key)).tag}

@@ -24,7 +24,7 @@ from aspen.dns.zones.diff import ChangedRRset, compare
 from aspen.dns.zones.entry_checks import ZONEMD
 from aspen.dns.zones.rules import ZoneRecord
 from aspen.dns.zones.zone import Node, canonical_order, make_rrset
-from aspen.errors import ZoneError
+from aspen.errors import OutcomeUnknown, ProposalError, ZoneError
 from aspen.state.zones.commands import ChangeKind, RecordUpdate, ZoneResult
 from aspen.state.zones.history import Entry, Kind, ZoneHistory
 from aspen.state.zones.reader import LmdbZone, LmdbZones
@@ -126,6 +126,13 @@ async def _try_undo(
             raise _other_zone_error()
         if newest.number != entry.number and not since:
             raise _conflict_error("the zone", newest)
+        # Older versions don't mark a zone as reconfigured, but its signatures still show that it was.
+        was_signed_later = entry.kind is Kind.CREATED and zone.signatures_id and zone.presigned is None
+        if not since and (was_signed_later or author.attributes(apex).was_reconfigured_after(entry)):
+            raise ZoneError.ChangedSince(
+                "the zone was signed or reconfigured later, which can't be undone: undoing this change would "
+                "delete the whole zone. Add --since if you want that"
+            )
         return await author.delete(apex, serial=zone.serial)
     if since or not changes_only_annotations(entry):
         check_editable(zone)
@@ -135,6 +142,7 @@ async def _try_undo(
     await change.read(entry, since=since)
     updates: list[RecordUpdate] = []
     aliases: list[RecordUpdate] = []
+    key_updates: list[RecordUpdate] = []
     annotations: list[ZoneRecord] = []
     record_count = 0
     async for batch in Pace().batches(change.rrsets(), limits.ZONE_SLICE):
@@ -143,6 +151,8 @@ async def _try_undo(
             record_count += sum(map(len, changed_records(rrset)))
             if rrset.rrtype == ALIAS:
                 aliases += change.reverse_updates(rrset)
+            elif zone.signatures_id and rrset.owner == apex and rrset.rrtype in KEY_TYPES:
+                key_updates += change.reverse_updates(rrset)
             elif record_count > limits.ZONE_UPDATE_CHANGES:
                 continue
             elif is_annotation(rrset.rrtype):
@@ -153,13 +163,27 @@ async def _try_undo(
     if record_count <= limits.ZONE_UPDATE_CHANGES:
         reverted = AnnotationChanges(tuple(annotations), zone.annotation_revision) if annotations else None
         try:
-            return await author.edit(apex, (*updates, *aliases), serial=zone.serial, annotations=reverted)
+            return await author.edit(
+                apex, (*updates, *key_updates, *aliases), serial=zone.serial, annotations=reverted
+            )
         except (ZoneError.Limit, ZoneError.RuleBroken) as error:
             if isinstance(error, ZoneError.RuleBroken) and error.rule not in _EDIT_ONLY_RULES:
                 raise
     # The undo is too large for an edit, or breaks a rule that only applies to edits: import it instead.
     result = await author.replace(zone, change.reverted_nodes(), aliases)
+    if key_updates:
+        result = await _restore_keys(author, apex, key_updates)
     return ZoneResult(result.status, result.serial, record_count)
+
+
+async def _restore_keys(author: ZoneAuthor, apex: bytes, updates: Iterable[RecordUpdate]) -> ZoneResult:
+    """Restore the key records of other providers in a second change, because an import never changes them."""
+    try:
+        return await author.edit(apex, updates)
+    except (ZoneError, ProposalError) as error:
+        raise OutcomeUnknown(
+            f"the records were restored, but the DNSKEY records of other providers may not be: {error}"
+        ) from None
 
 
 def changed_records(rrset: ChangedRRset) -> tuple[list[ZoneRecord], list[ZoneRecord]]:

@@ -9,7 +9,7 @@ from typing import Final
 import msgspec
 
 from aspen import __version__
-from aspen.dns.dnssec.keys import ALGORITHMS, RSASHA256, Role, ZoneKey, build_ds
+from aspen.dns.dnssec.keys import ALGORITHMS, Role, ZoneKey, build_ds, key_bits
 from aspen.dns.dnssec.records import DNSKEY
 from aspen.dns.dnssec.rollover import ZoneKeys
 from aspen.dns.text.presentation import format_rdata
@@ -40,8 +40,6 @@ _NEEDLESS_QUOTES: Final = re.compile(r'( (?:mandatory|alpn|port|ipv[46]hint)=)"(
 _DS_DIGESTS: Final = (2, 4)  # SHA-256 and SHA-384.
 _LOC_SPACES_WITHOUT_SIZES: Final = 8
 """The number of spaces in LOC data that has only latitude, longitude and altitude."""
-_PUBLIC_KEY_OFFSET: Final = 4
-"""The position of the public key in DNSKEY RDATA, after the flags, protocol and algorithm."""
 
 
 def zone_id(name: str) -> str:
@@ -141,11 +139,6 @@ def cryptokeys(apex: bytes, keys: ZoneKeys | None) -> dict[str, dict[str, object
 def _cryptokey(apex: bytes, key: ZoneKey, keys: ZoneKeys) -> dict[str, object]:
     dnskey = key.dnskey
     ds = [format_rdata(DS, build_ds(apex, dnskey, digest)).lower() for digest in _DS_DIGESTS]
-    bits = 256  # The size of ECDSA P-256 and Ed25519 keys.
-    if key.algorithm == RSASHA256:
-        # An RSA key consists of the exponent's length, the exponent, and the modulus (RFC 3110 §2).
-        exponent_bytes = dnskey[_PUBLIC_KEY_OFFSET]
-        bits = 8 * len(dnskey[_PUBLIC_KEY_OFFSET + 1 + exponent_bytes :])
     fields: dict[str, object] = {
         "type": "Cryptokey",
         "id": key.tag,
@@ -155,7 +148,7 @@ def _cryptokey(apex: bytes, key: ZoneKey, keys: ZoneKeys) -> dict[str, object]:
         "flags": int.from_bytes(dnskey[:2]),
         "dnskey": format_rdata(DNSKEY, dnskey),
         "algorithm": ALGORITHMS[key.algorithm],
-        "bits": bits,
+        "bits": key_bits(key),
     }
     if key.role & Role.KSK:
         fields["ds"] = ds

@@ -41,7 +41,7 @@ from aspen.state.ports import Consistency, Proposer
 from aspen.state.zones.commands import Author, ChangeChannel, ZoneResult
 from aspen.state.zones.reader import LmdbZone, LmdbZones, SecondaryZone, ZoneSummary
 from aspen.state.zones.tables import ZoneCounters
-from aspen.zones.dnssec.admin import DnssecAdmin
+from aspen.zones.dnssec.admin import DnssecAdmin, ImportedKeys
 from aspen.zones.dnssec.status import SigningStatus
 from aspen.zones.edit.aliases import TYPE as ALIAS_TYPE
 from aspen.zones.edit.aliases import Aliases
@@ -398,9 +398,9 @@ class ZoneRoutes:
         await call.wait_for_consistency(self._proposer)
         return types.KeyList(self._dnssec_admin.list_keys(apex, private=private))
 
-    async def import_keys(self, call: Call, apex: bytes, body: types.KeyImport) -> types.KeyList:
+    async def import_keys(self, call: Call, apex: bytes, body: types.KeyImport) -> ImportedKeys:
         keys = [StoredKey(key.private_key, key.algorithm, Role[key.role.upper()]) for key in body.keys]
-        return types.KeyList(await self._dnssec_admin.import_keys(apex, keys))
+        return await self._dnssec_admin.import_keys(apex, keys)
 
     # --- responses ----------------------------------------------------------------------------
 

@@ -220,7 +220,7 @@ class CatalogPrimaries(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 class ImportedKey(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     private_key: bytes
-    """The private key in base64: 32 octets as in a `.private` file, or PKCS #8 for RSA."""
+    """The private key in base64: 32 or 48 octets as in a `.private` file, or PKCS #8 for RSA."""
     algorithm: int = 13
     role: Literal["csk", "ksk", "zsk"] = "csk"
 

@@ -24,8 +24,9 @@ from aspen.state.zones.commands import (
     ZoneStatus,
 )
 from aspen.state.zones.reader import LmdbZones, SecondaryZone
+from aspen.zones.edit.attributes import ZoneAttributes
 from aspen.zones.edit.importing import ZoneImport
-from aspen.zones.edit.proposing import AUTOMATIC, ChangeMetadata, check_result, propose_zone
+from aspen.zones.edit.proposing import AUTOMATIC, ChangeMetadata, UnsignedChanges, check_result, propose_zone
 from aspen.zones.secondary.transfer_client import IncomingTransfer, TransferClient, parse_primary
 
 
@@ -50,7 +51,7 @@ class SecondaryZoneAdmin:
         await self._proposer.barrier(Consistency.CONSISTENT)
         zone = self._zones.info(apex)
         if zone is not None and zone.primaries:
-            return await self._propose(ZoneSetPrimaries(apex, tuple(primaries)))
+            return await self._set_primaries(apex, primaries)
         if zone is not None and not replace:
             raise ZoneError.Exists(
                 f"there is a zone {name_to_text(apex)} already: use --replace to overwrite its records with "
@@ -123,7 +124,12 @@ class SecondaryZoneAdmin:
 
     async def promote(self, apex: bytes) -> ZoneResult:
         """Promote a secondary zone to a primary zone, keeping its current records."""
-        return await self._propose(ZoneSetPrimaries(apex, ()))
+        return await self._set_primaries(apex, ())
+
+    async def _set_primaries(self, apex: bytes, primaries: Sequence[str]) -> ZoneResult:
+        result = await self._propose(ZoneSetPrimaries(apex, tuple(primaries)))
+        await ZoneAttributes(UnsignedChanges(self._proposer, self._zones), apex).mark_reconfigured()
+        return result
 
     async def _propose(self, command: ZoneSetPrimaries, metadata: ChangeMetadata = AUTOMATIC) -> ZoneResult:
         return check_result(await propose_zone(self._proposer, command, metadata))
