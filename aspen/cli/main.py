@@ -26,6 +26,7 @@ COMMANDS: Final = {
     "config": "config:app",
     "zone": "zone.commands:app",
     "record": "record:app",
+    "migrate": "migrate:app",
     "dig": "dig.commands:dig",
     "kv": "kv.commands:app",
     "service": "service:app",

@@ -10,7 +10,8 @@ ALLOWED = {
     "a progress display that only a terminal shows": "cli.zone.importing",
     "public": """api api.* client client.* config config.* deterministic errors identity identity.*
         operations.kv_types limits limits.format base.z32
-        cli.main node pkarr.client""",
+        cli.main migrate node pkarr.client""",
+    "the translation of other servers' configurations": "migrate.core.*",
     "wire formats": """dns.wire.* pkarr.core.* discovery.core.* net.handshake net.records net.streams
         nat_relay.core raft.node.snapshots pkarr.dht pkarr.dht_network""",
     "the Raft core, and the order of its writes and messages": """raft.core.* telemetry.tracing

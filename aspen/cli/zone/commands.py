@@ -22,6 +22,7 @@ from aspen.cli.findings import (
 )
 from aspen.cli.names import mailbox_argument, name_argument, parse_new_records, ttl_argument
 from aspen.cli.zone import dnssec, history, tsig
+from aspen.cli.zone.compare import compare
 from aspen.cli.zone.importing import import_zone, promote, secondary, secondary_rows
 from aspen.cli.zone.options import Name, ZoneSettings
 from aspen.cli.zone.secondary import catalog_rows, consume, retransfer
@@ -193,6 +194,7 @@ app.command()(secondary)
 app.command()(retransfer)
 app.command()(consume)
 app.command()(promote)
+app.command()(compare)
 app.command()(history.log)
 app.command()(history.undo)
 

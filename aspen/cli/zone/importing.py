@@ -108,9 +108,25 @@ def import_zone(
             "was read as `4`: write `*` for a Route 53 wildcard"
         )
         result.setdefault("warnings", []).append({"line": 0, "reason": reason, "rule": _LINT_RULE})
+    for reason in _companion_warnings(file):
+        result.setdefault("warnings", []).append({"line": 0, "reason": reason, "rule": _LINT_RULE})
     if "mistakes" in result:
         result["reason"] = format_diagnostic(result["mistakes"][0])
     _show_import(nodes, result)
+
+
+def _companion_warnings(file: Path) -> Iterator[str]:
+    """Warn about files in which BIND keeps a newer version of the zone than `file` has."""
+    if str(file) == "-":
+        return
+    advice = "use `aspen migrate bind`, or import the zone with --from"
+    if (journal := Path(f"{file}.jnl")).exists():
+        yield f"BIND's journal {journal} may have changes that the file lacks: run `rndc sync` first, {advice}"
+    if (signed := Path(f"{file}.signed")).exists():
+        yield (
+            f"if BIND serves {signed}, its serial may be higher than this file's, and its secondaries would "
+            f"then ignore Aspen's changes: {advice}"
+        )
 
 
 def _import_with_confirmation(

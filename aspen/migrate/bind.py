@@ -1,0 +1,222 @@
+"""Reads a BIND server: its configuration, its zones and its DNSSEC keys.
+
+Records come from the running server by zone transfer. If it doesn't allow that, or if it has views, they come
+from its files, and BIND's own `named-compilezone` applies the journals.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import re
+import shutil
+import socket
+import subprocess
+from collections.abc import Collection, Iterator
+from contextlib import suppress
+from pathlib import Path
+from typing import Final
+
+import ifaddr
+
+from aspen.base.files import describe_os_error, read_bounded
+from aspen.dns.client import parse_server
+from aspen.dns.dnssec.keys import key_tag
+from aspen.dns.dnssec.records import DNSKEY, NSEC3PARAM
+from aspen.errors import ConfigError, MasterFileError, NetworkError
+from aspen.limits import MIGRATE_KEY_FILE_BYTES, MIGRATE_READ_BYTES, MIGRATE_READ_MS
+from aspen.migrate.core import content
+from aspen.migrate.core.access import Addresses
+from aspen.migrate.core.bind import BindHost, BindTranslation, BindZone, ZoneFiles, default_address
+from aspen.migrate.core.description import (
+    Progress,
+    ServerDescription,
+    ZoneDescription,
+    ignore_progress,
+    select_zones,
+)
+from aspen.migrate.core.named_conf import parse_configuration
+from aspen.migrate.remote import RemoteServer, find_addresses
+
+_PROGRAM_DIRECTORIES: Final = ("/usr/sbin", "/usr/local/sbin")
+_NO_CHECKS: Final = "-i none -k ignore -m ignore -M ignore -n ignore -r ignore -S ignore"
+"""The options that make `named-compilezone` accept every zone that `named` can be configured to load."""
+_QUOTED_INPUT: Final = re.compile(r" near '.*")
+"""The part of BIND's error messages that quotes the configuration, and may therefore contain a secret."""
+_ALGORITHM_OFFSET: Final = 3
+"""The position of the algorithm in a DNSKEY record."""
+
+
+async def read_bind(
+    named_conf: Path,
+    *,
+    server: str | None = None,
+    view: str | None = None,
+    zones: Collection[str] = (),
+    progress: Progress = ignore_progress,
+) -> ServerDescription:
+    """Describe a BIND server. Run this on its machine, as a user who can read its files.
+
+    `server` is its DNS address, which defaults to the one in `listen-on`. `view` selects one of several views,
+    and `zones` selects zones. Raises `ConfigError`, `InputError` or `OSError`.
+    """
+    named_conf = await asyncio.to_thread(named_conf.resolve, strict=True)
+    printed = await _run("named-checkconf", "-p", str(named_conf), directory=named_conf.parent)
+    configuration = parse_configuration(printed.decode(errors="replace"))
+    address = default_address(configuration) if server is None else parse_server(server)
+    client_address = await asyncio.to_thread(_source_address, address)
+    own_addresses, own_networks = _interfaces()
+    is_local = await asyncio.to_thread(_is_local, address)
+    builtin_acls = {
+        "localhost": Addresses.union(map(Addresses.parse, own_addresses)),
+        "localnets": Addresses.union(map(Addresses.parse, own_networks)),
+    }
+    host = BindHost(address, await _version(), client_address, builtin_acls if is_local else {})
+    translation = BindTranslation(configuration, host, view)
+    description = translation.server
+    selected = select_zones([zone.name for zone in description.zones], zones)
+    bind_zones = [zone for zone in translation.zones if zone.description.name in selected]
+    description.zones = [zone.description for zone in bind_zones]
+    remote = RemoteServer(address, description.keys)
+    for position, zone in enumerate(bind_zones, 1):
+        progress(f"reading {zone.description.name}", position, len(bind_zones))
+        await _read_zone(zone, named_conf.parent, None if translation.has_views else remote)
+    hosts = {name for zone in bind_zones for name in translation.notified_hosts(zone)}
+    addresses = await find_addresses(hosts, description.zones)
+    for zone in bind_zones:
+        translation.set_notify(zone, addresses, own=[address[0]])
+    return description
+
+
+async def _read_zone(bind_zone: BindZone, base: Path, remote: RemoteServer | None) -> None:
+    """Read a zone's content. Relative paths start at `base`."""
+    zone = bind_zone.description
+    files = bind_zone.files
+    records = None
+    if remote is not None:
+        with suppress(NetworkError):  # The comparison at the end reports this.
+            records = await remote.transfer(zone.apex, zone.credentials)
+    zone.source = "files" if records is None else "transfer"
+    try:
+        zone.records = records or content.read_zone_file(zone.apex, await _compile(zone, files, base))
+    except (ConfigError, MasterFileError) as error:
+        if zone.primaries:  # Aspen gets the records from the primaries.
+            zone.problems.append("its name servers are unknown, so only also-notify was carried over")
+        else:
+            zone.error = f"BIND doesn't transfer it to us, and its file can't be read: {error}"
+    if zone.error or zone.primaries:
+        return
+    await asyncio.to_thread(_read_comments, zone, files, base)
+    private_files = await asyncio.to_thread(list, _private_files(zone, files, base))
+    content.prepare_signing(zone, private_files, uses_nsec3=bool(content.apex_rdatas(zone, NSEC3PARAM)))
+
+
+async def _compile(zone: ZoneDescription, files: ZoneFiles, base: Path) -> bytes:
+    """Return the zone as BIND would load it, in zone file format. Raises `ConfigError`."""
+    if files.file is None:
+        raise ConfigError("the zone has no file")
+    file = base / files.file
+    file_format = files.file_format
+    journal = f"{file}.jnl" if files.journal is None else str(base / files.journal)
+    signed_file = Path(f"{file}.signed")
+    has_signed_file = await asyncio.to_thread(signed_file.exists)
+    if files.inline_signing and not has_signed_file:
+        raise ConfigError(f"{signed_file} is missing: run `rndc sync`")
+    if has_signed_file and files.inline_signing is not False:
+        file = signed_file
+        file_format = "raw"
+        journal = f"{signed_file}.jnl"
+    options = (*_NO_CHECKS.split(), "-J", journal, "-f", file_format, "-F", "text", "-s", "full", "-o", "-")
+    return await _run(
+        "named-compilezone", *options, "--", zone.name, str(file), directory=base / files.directory
+    )
+
+
+def _read_comments(zone: ZoneDescription, files: ZoneFiles, base: Path) -> None:
+    if files.file is None or files.file_format != "text":
+        return
+    try:
+        zone.comments = content.read_comments(zone, read_bounded(base / files.file, MIGRATE_READ_BYTES))
+    except OSError as error:
+        zone.problems.append(f"the comments in {files.file} can't be read: {describe_os_error(error)}")
+    except MasterFileError as error:
+        zone.problems.append(f"the comments in {files.file} can't be read: {error}")
+
+
+def _private_files(zone: ZoneDescription, files: ZoneFiles, base: Path) -> Iterator[str]:
+    """Yield the private key files of the zone's DNSKEY records, as far as they can be read."""
+    directories = {base / files.key_directory, (base / (files.file or "")).parent}
+    for dnskey in content.apex_rdatas(zone, DNSKEY):
+        name = f"K{zone.name.replace('/', '%2F')}+{dnskey[_ALGORITHM_OFFSET]:03}+{key_tag(dnskey):05}.private"
+        for directory in directories:
+            with suppress(OSError):  # `prepare_signing` reports missing keys.
+                yield read_bounded(directory / name, MIGRATE_KEY_FILE_BYTES).decode(errors="replace")
+
+
+# --- BIND's programs ----------------------------------------------------------------------------
+
+
+async def _run(program: str, *arguments: str, directory: Path | None = None) -> bytes:
+    """Run one of BIND's programs and return its output. Raises `ConfigError`."""
+    path = shutil.which(program, path=os.pathsep.join((*os.get_exec_path(), *_PROGRAM_DIRECTORIES)))
+    if path is None:
+        raise ConfigError(f"{program} is not installed; it is part of BIND (Debian: bind9-utils)")
+    try:
+        result = await asyncio.to_thread(
+            subprocess.run,
+            [path, *arguments],
+            cwd=directory,
+            stdin=subprocess.DEVNULL,
+            capture_output=True,
+            timeout=MIGRATE_READ_MS / 1_000,
+        )
+    except subprocess.TimeoutExpired:
+        raise ConfigError(f"{program} didn't finish within {MIGRATE_READ_MS // 1_000} seconds") from None
+    except OSError as error:
+        raise ConfigError(f"{program} can't run in {directory}: {describe_os_error(error)}") from None
+    if result.returncode:
+        lines = (result.stderr or result.stdout).decode(errors="replace").splitlines()
+        raise ConfigError(f"{program} failed: {'; '.join(_QUOTED_INPUT.sub('', line) for line in lines[:3])}")
+    return result.stdout
+
+
+async def _version() -> tuple[int, int]:
+    version = re.match(rb"(\d+)\.(\d+)", await _run("named-checkconf", "-v"))
+    if version is None:
+        raise ConfigError("named-checkconf -v doesn't print a version")
+    return int(version[1]), int(version[2])
+
+
+# --- this machine -------------------------------------------------------------------------------
+
+
+def _interfaces() -> tuple[list[str], list[str]]:
+    """Return this machine's addresses and their networks, without link-local ones."""
+    addresses = []
+    networks = []
+    for ip in (ip for adapter in ifaddr.get_adapters() for ip in adapter.ips):
+        address = ip.ip if isinstance(ip.ip, str) else ip.ip[0]  # ifaddr returns IPv6 addresses as tuples.
+        if not address.startswith("fe80:"):
+            addresses.append(address)
+            networks.append(f"{address}/{ip.network_prefix}")
+    return addresses, networks
+
+
+def _source_address(server: tuple[str, int]) -> str | None:
+    """Return the address from which this machine reaches a server, or None if it can't. Nothing is sent."""
+    with suppress(OSError, UnicodeError):
+        family, kind, _, _, address = socket.getaddrinfo(*server, type=socket.SOCK_DGRAM)[0]
+        with socket.socket(family, kind) as probe:
+            probe.connect(address)
+            return str(probe.getsockname()[0]).partition("%")[0]
+    return None
+
+
+def _is_local(server: tuple[str, int]) -> bool:
+    """Return True if the server runs on this machine, which is the case if we can bind its address."""
+    with suppress(OSError, UnicodeError):
+        family, kind, _, _, address = socket.getaddrinfo(server[0], 0, type=socket.SOCK_DGRAM)[0]
+        with socket.socket(family, kind) as probe:
+            probe.bind(address)
+            return True
+    return False

@@ -1,0 +1,112 @@
+"""Compares a zone in the cluster with the same zone on another server.
+
+If the other server allows a zone transfer, all records of both are compared. Otherwise it is queried for each
+RRset that the cluster has, which can't reveal additional RRsets.
+"""
+
+from __future__ import annotations
+
+from typing import Literal
+
+import msgspec
+
+from aspen.client import NodeClient
+from aspen.client.zones import NodeZones
+from aspen.dns.client import parse_server
+from aspen.dns.dnssec.records import DNSKEY
+from aspen.dns.text.presentation import parse_rdata
+from aspen.dns.wire.message import ALIAS, DS, NS
+from aspen.dns.wire.name import label_offsets, name_to_text
+from aspen.dns.zones.record_input import apex_from_text
+from aspen.dns.zones.rules import ZoneRecord
+from aspen.migrate.core import content
+from aspen.migrate.core.description import KeyDescription, RRsetKey, find_serial
+from aspen.migrate.core.differences import Difference, compare_records, compared_records
+from aspen.migrate.remote import Credentials, RemoteServer
+
+
+class Comparison(msgspec.Struct, frozen=True):
+    """The result of comparing a zone with another server."""
+
+    zone: str
+    server: str
+    method: Literal["transfer", "queries"]
+    serial: int | None
+    other_serial: int | None
+    matching: int
+    """The number of records that both servers have."""
+    unchecked: int
+    """The number of records that couldn't be compared, such as ALIAS records."""
+    different: int
+    differences: list[Difference]
+    """In a migration report, these are only the first differences."""
+
+
+async def compare_zone(
+    client: NodeClient, zone: str, server: str, *, key: KeyDescription | None = None
+) -> Comparison:
+    """Compare a zone with the server at `ADDRESS[:PORT]`, signing the requests with `key` if it is given.
+
+    Raises `ClientError`, `ConfigError`, or `NetworkError` if the other server doesn't serve the zone to us.
+    """
+    remote = RemoteServer(parse_server(server), {} if key is None else {key.name: key})
+    return await compare_with(NodeZones(client), apex_from_text(zone), remote, [key and key.name])
+
+
+async def compare_with(
+    zones: NodeZones, apex: bytes, remote: RemoteServer, credentials: Credentials
+) -> Comparison:
+    name = name_to_text(apex)
+    view = await zones.show(name)
+    exported = content.read_zone_file(apex, await zones.export(name))
+    aliases = {record.owner for record in exported if record.rrtype == ALIAS}
+    ours = compared_records(apex, exported, aliases)
+    # The API doesn't list the keys of a zone that another server signs.
+    compares_keys = not view.get("presigned")
+    if compares_keys and view.get("signed"):
+        for key in await zones.signing_keys(name):
+            ours.append(ZoneRecord(apex, DNSKEY, 0, parse_rdata(DNSKEY, key["dnskey"].split(), apex)))
+    transferred = await remote.transfer(apex, credentials)
+    hidden: set[RRsetKey] = set()
+    if transferred is None:
+        theirs, hidden = await _query_rrsets(apex, ours, remote, credentials)
+    else:
+        theirs = compared_records(apex, transferred, aliases)
+    if not compares_keys:
+        theirs = [record for record in theirs if (record.owner, record.rrtype) != (apex, DNSKEY)]
+    visible = [record for record in ours if (record.owner, record.rrtype) not in hidden]
+    matching, differences = compare_records(visible, theirs)
+    return Comparison(
+        name,
+        str(remote),
+        "queries" if transferred is None else "transfer",
+        find_serial(apex, ours),
+        find_serial(apex, theirs),
+        matching,
+        unchecked=len(aliases) + len(ours) - len(visible),
+        different=len(differences),
+        differences=differences,
+    )
+
+
+async def _query_rrsets(
+    apex: bytes, ours: list[ZoneRecord], remote: RemoteServer, credentials: Credentials
+) -> tuple[list[ZoneRecord], set[RRsetKey]]:
+    """Return the other server's records for our RRsets, and the RRsets that queries can't show.
+
+    Those are at or below a delegation. The server answers them from the child zone if it has that too, and a
+    referral has only the delegation's NS records and their addresses.
+    """
+    rrsets = sorted({(apex, DNSKEY), *((record.owner, record.rrtype) for record in ours)})
+    delegations = {owner for owner, rrtype in rrsets if rrtype == NS and owner != apex}
+    theirs: list[ZoneRecord] = []
+    hidden = set()
+    for (owner, rrtype), reply in zip(rrsets, await remote.query_all(apex, rrsets, credentials), strict=True):
+        is_delegated = any(owner[offset:] in delegations for offset in label_offsets(owner))
+        belongs_to_parent = rrtype == DS and owner in delegations
+        is_in_referral = bool(reply.records) and not reply.is_authoritative
+        if is_delegated and not belongs_to_parent and not is_in_referral:
+            hidden.add((owner, rrtype))
+        else:
+            theirs += reply.records
+    return theirs, hidden

@@ -1,0 +1,144 @@
+"""Sets of IP addresses, and who has access from them.
+
+Aspen's ACLs only list networks that are allowed. Other servers also have negated entries, whose effect
+depends on their order. Evaluating such a list as a set of addresses gives an equivalent list of networks.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Mapping
+from dataclasses import dataclass, field
+from ipaddress import IPv4Address, IPv4Network, IPv6Address, IPv6Network, ip_network, summarize_address_range
+from typing import Final
+
+from aspen.migrate.core.description import bounded
+
+_IPV6_START: Final = 1 << 32
+"""Both address families share one number line, on which IPv6 follows IPv4."""
+_END: Final = _IPV6_START + (1 << 128)
+NO_CLIENT: Final = "0.0.0.0/32"
+"""An ACL entry that matches no client, for settings in which an empty list has another meaning."""
+
+_Range = tuple[int, int]
+_Network = IPv4Network | IPv6Network
+
+
+@dataclass(frozen=True)
+class Addresses:
+    """An immutable set of IPv4 and IPv6 addresses."""
+
+    ranges: tuple[_Range, ...] = ()
+    """Sorted half-open ranges that neither overlap nor touch."""
+
+    @staticmethod
+    def parse(text: str) -> Addresses:
+        """Parse an address or a network. Raises `ValueError`."""
+        network = ip_network(text, strict=False)
+        start = int(network.network_address) + (_IPV6_START if network.version == 6 else 0)
+        return Addresses(((start, start + network.num_addresses),))
+
+    @staticmethod
+    def union(sets: Iterable[Addresses]) -> Addresses:
+        merged: list[_Range] = []
+        for start, end in sorted(span for addresses in sets for span in addresses.ranges):
+            if merged and start <= merged[-1][1]:
+                merged[-1] = (merged[-1][0], max(end, merged[-1][1]))
+            else:
+                merged.append((start, end))
+        return Addresses(tuple(merged))
+
+    def __bool__(self) -> bool:
+        return bool(self.ranges)
+
+    def __invert__(self) -> Addresses:
+        starts = (0, *(end for _, end in self.ranges))
+        ends = (*(start for start, _ in self.ranges), _END)
+        return Addresses(tuple((start, end) for start, end in zip(starts, ends, strict=True) if start < end))
+
+    def __or__(self, other: Addresses) -> Addresses:
+        return Addresses.union((self, other))
+
+    def __and__(self, other: Addresses) -> Addresses:
+        return ~(~self | ~other)
+
+    def __sub__(self, other: Addresses) -> Addresses:
+        return ~(~self | other)
+
+    def __contains__(self, address: str) -> bool:
+        return bool(self & Addresses.parse(address))
+
+    def networks(self) -> list[str]:
+        """Return the set in CIDR notation. The networks that matter least come last, for `bounded`."""
+        return [str(network) for network in sorted(self._networks(), key=_importance)]
+
+    def _networks(self) -> Iterator[_Network]:
+        for start, end in self.ranges:
+            if start < _IPV6_START:
+                last_ipv4 = IPv4Address(min(end, _IPV6_START) - 1)
+                yield from summarize_address_range(IPv4Address(start), last_ipv4)
+            if end > _IPV6_START:
+                first_ipv6 = IPv6Address(max(start, _IPV6_START) - _IPV6_START)
+                yield from summarize_address_range(first_ipv6, IPv6Address(end - 1 - _IPV6_START))
+
+
+def _importance(network: _Network) -> tuple[bool, int]:
+    # Excluding `::1` alone leaves 128 networks, nearly all of them in reserved space that no client uses.
+    return network.is_reserved and not network.is_loopback, network.prefixlen
+
+
+NOWHERE: Final = Addresses()
+EVERYWHERE: Final = ~NOWHERE
+
+
+@dataclass(frozen=True)
+class Access:
+    """The addresses from which requests are allowed, depending on their TSIG key."""
+
+    unsigned: Addresses = NOWHERE
+    by_key: Mapping[str, Addresses] = field(default_factory=dict)
+    """The addresses for requests that are signed with a key. Other keys count as no key."""
+
+    def addresses(self, key: str | None) -> Addresses:
+        return self.unsigned if key is None else self.by_key.get(key, self.unsigned)
+
+    def __invert__(self) -> Access:
+        return Access(~self.unsigned, {key: ~addresses for key, addresses in self.by_key.items()})
+
+    def __and__(self, other: Access) -> Access:
+        keys = sorted({*self.by_key, *other.by_key})
+        by_key = {key: self.addresses(key) & other.addresses(key) for key in keys}
+        return Access(self.unsigned & other.unsigned, by_key)
+
+    def __sub__(self, other: Access) -> Access:
+        return self & ~other
+
+    def keys(self) -> list[str]:
+        """Return the keys that allow more than an unsigned request does."""
+        return [key for key, addresses in self.by_key.items() if addresses - self.unsigned]
+
+    def to_lists(self, what: str, problems: list[str]) -> tuple[tuple[str, ...], tuple[str, ...]]:
+        """Return an ACL and a key list, as in the zone settings for transfers and updates.
+
+        Aspen can't deny a key where unsigned requests are allowed. That gives the key's holder nothing new,
+        because they could send the same request unsigned.
+        """
+        acl = self.unsigned.networks()
+        unrestricted_keys = []
+        for key in self.keys():
+            if self.by_key[key] == EVERYWHERE:
+                unrestricted_keys.append(key)
+            else:
+                acl += [f"{network}#{key}" for network in self.by_key[key].networks()]
+        return bounded(acl, what, problems), bounded(unrestricted_keys, what, problems)
+
+    def to_query_acl(self, what: str, problems: list[str]) -> tuple[str, ...]:
+        """Return the zone setting `query_acl`."""
+        if self.unsigned == EVERYWHERE:
+            return ()
+        if keys := self.keys():
+            problems.append(f"Aspen allows queries by address only, so the key {keys[0]} gives no access")
+        return bounded(self.unsigned.networks(), what, problems) or (NO_CLIENT,)
+
+
+EVERYONE: Final = Access(EVERYWHERE)
+NOBODY: Final = Access(NOWHERE)

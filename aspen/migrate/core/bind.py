@@ -1,0 +1,410 @@
+"""Translates BIND's configuration into a `ServerDescription`, whose zones don't have their records yet.
+
+A zone inherits options from its view, and the view from the `options` block. Aspen has no views, so only one
+view can be moved. Its zones are restricted to the clients that BIND sends to that view.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterator, Mapping, Sequence
+from dataclasses import dataclass, field
+from ipaddress import ip_address
+from pathlib import PurePath
+from typing import Final, NamedTuple
+
+from msgspec.structs import replace
+
+from aspen.dns.wire.name import name_from_text
+from aspen.errors import ConfigError, InputError
+from aspen.limits import MIGRATE_NESTING_DEPTH
+from aspen.migrate.core import content
+from aspen.migrate.core.access import EVERYONE, EVERYWHERE, NOBODY, Access, Addresses
+from aspen.migrate.core.bind_acl import AclEvaluator
+from aspen.migrate.core.description import (
+    ServerDescription,
+    ZoneDescription,
+    absolute_name,
+    bounded,
+    format_target,
+    key_names,
+)
+from aspen.migrate.core.named_conf import Scope, Statement, read_keys
+from aspen.migrate.core.update_policy import UpdatePolicy, assign_rules, read_policy
+
+_PRIMARY: Final = ("primary", "master")
+_SECONDARY: Final = ("secondary", "slave")
+_SERVER_LISTS: Final = ("primaries", "masters", "remote-servers")
+_DISABLED: Final = ("no", "false", "0")
+_DEFAULT_PORT: Final = "53"
+_CLOSED_TRANSFERS_SINCE: Final = (9, 20)
+"""The version in which the default of `allow-transfer` changed from `any` to `none`."""
+_RESOLVER_ZONES: Final = ("localhost.", "127.in-addr.arpa.", "0.in-addr.arpa.", "255.in-addr.arpa.")
+"""The zones that distributions configure for BIND's resolver (RFC 1912 §4.1)."""
+_UNSUPPORTED_SERVER_OPTIONS: Final = {
+    "catalog-zones": "the member zones of catalogs were not moved: run `aspen zone consume` for each catalog",
+    "response-policy": "Aspen doesn't apply response policy zones",
+    "rate-limit": "response rate limiting is a setting of each node",
+    "forwarders": "forwarding is a setting of each node (`resolvers` and `forward_for`)",
+    "dlz": "zones in a database were not moved: import them with `aspen zone import --from`",
+    "dyndb": "zones in a database were not moved: import them with `aspen zone import --from`",
+}
+_UNSUPPORTED_ZONE_OPTIONS: Final = {
+    "allow-notify": "Aspen accepts NOTIFY only from the zone's primaries",
+    "allow-update-forwarding": "Aspen doesn't forward updates to the primary",
+}
+
+
+class BindHost(NamedTuple):
+    """Facts about the running server that its configuration doesn't contain."""
+
+    address: tuple[str, int]
+    version: tuple[int, int]
+    client_address: str | None = None
+    """The source address of our requests to the server."""
+    builtin_acls: Mapping[str, Addresses] = {}
+    """The addresses of `localhost` and `localnets`. They are unknown if BIND runs on another machine."""
+
+
+class ZoneFiles(NamedTuple):
+    """The files in which BIND keeps a zone."""
+
+    directory: PurePath
+    """BIND's working directory."""
+    file: PurePath | None
+    file_format: str
+    journal: PurePath | None
+    key_directory: PurePath
+    inline_signing: bool | None
+    """Whether BIND serves a signed copy of the file. None means that it does if the copy exists."""
+
+
+@dataclass
+class BindZone:
+    description: ZoneDescription
+    files: ZoneFiles
+    scope: Scope
+    """The blocks from which the zone takes its options."""
+    also_notify: list[str] = field(default_factory=list)
+    notifies_name_servers: bool = False
+
+
+def default_address(configuration: Statement) -> tuple[str, int]:
+    """Return an address at which BIND answers queries from its own machine."""
+    options = configuration.find("options") or Statement()
+    port = Scope((options,)).value("port", _DEFAULT_PORT)
+    for listener in options.find_all("listen-on"):
+        if listener.argument("tls") or listener.argument("http"):
+            continue
+        networks = [element.words[0] for element in listener.block if len(element.words) == 1]
+        hosts = [network.removesuffix("/32") for network in networks if network.endswith("/32")]
+        return (hosts[0] if hosts else "127.0.0.1"), int(listener.argument("port") or port)
+    return "127.0.0.1", int(port)
+
+
+class BindTranslation:
+    """The translation of one view, or of a configuration without views."""
+
+    def __init__(self, configuration: Statement, host: BindHost, view: str | None = None) -> None:
+        """Raises `ConfigError`, or `InputError` if `view` doesn't select a view."""
+        self._configuration = configuration
+        self._host = host
+        self._options = configuration.find("options") or Statement()
+        self._acls = AclEvaluator(configuration, host.builtin_acls)
+        self._views = [view for view in configuration.find_all("view") if _is_class_in(view)]
+        self._view = self._select_view(view)
+        self._scope = Scope((self._view, self._options) if self._views else (self._options,))
+        self._port = int(self._scope.value("port", _DEFAULT_PORT))
+        self._peers = [*self._view.find_all("server"), *configuration.find_all("server")]
+        self.server = ServerDescription(host.address, keys=read_keys(configuration, self._view))
+        self.has_views = len(self._views) > 1
+        self._clients = self._view_clients()
+        self.zones: list[BindZone] = []
+        self._translate_zones()
+        self._drop_control_keys()
+        self._report_server_options()
+
+    # --- views --------------------------------------------------------------------------------
+
+    def _select_view(self, name: str | None) -> Statement:
+        """Return the block that contains the zones to move."""
+        views = {view.value: view for view in self._views}
+        if name in views:
+            return views[name]
+        if name is not None:
+            raise InputError(f"there is no view {name!r} (views: {', '.join(views) or 'none'})")
+        if len(views) > 1:
+            raise InputError(
+                f"the server has the views {', '.join(views)}, but Aspen has no views, and merging them "
+                "would expose private records. Nothing was changed: select one view with --view"
+            )
+        return self._views[0] if views else self._configuration
+
+    def _view_clients(self) -> Access:
+        """Return the clients that certainly reach the selected view."""
+        problems = self.server.problems
+        blackhole = self._options.find("blackhole")
+        clients = EVERYONE if blackhole is None else ~self._acls.evaluate(blackhole.block).possible
+        for view in self._views[: self._views.index(self._view)] if self._views else ():
+            match_clients = view.find("match-clients")
+            clients -= (
+                EVERYONE if match_clients is None else self._acls.evaluate(match_clients.block).possible
+            )
+        scope = Scope((self._view,))
+        clients &= self._allowed(scope.find("match-clients"), EVERYONE, problems)
+        clients &= self._allowed_on(scope.find("match-destinations"), problems)
+        if scope.is_true("match-recursive-only"):
+            problems.append("match-recursive-only has no equivalent, so the zones are closed")
+            clients = NOBODY
+        for view in self._views:
+            if view is not self._view:
+                count = len(view.find_all("zone"))
+                problems.append(
+                    f"view {view.value} was not moved (zones: {count}), because Aspen has no views. Its "
+                    f"clients have no access to the zones of view {self._view.value}"
+                )
+        return clients
+
+    # --- access -------------------------------------------------------------------------------
+
+    def _allowed(self, option: Statement | None, default: Access, problems: list[str]) -> Access:
+        """Return the requests that an option certainly allows."""
+        if option is None:
+            return default
+        if option.words[1:] not in ((), ("transport", "tcp")):
+            problems.append(f"`{' '.join(option.words)}` has no equivalent, so it allows nothing")
+            return NOBODY
+        match = self._acls.evaluate(option.block)
+        if match.certain != match.possible:
+            problems.append(
+                f"{option.words[0]} depends on `{match.unknown[0]}`, which can't be evaluated here; "
+                "only the clients that are allowed in any case have access"
+            )
+        return match.certain
+
+    def _allowed_on(self, option: Statement | None, problems: list[str]) -> Access:
+        """Evaluate an option that matches the server's own address."""
+        if option is None or self._acls.evaluate(option.block).certain.unsigned == EVERYWHERE:
+            return EVERYONE
+        problems.append(f"{option.words[0]} has no equivalent, so queries are refused: set --query-acl")
+        return NOBODY
+
+    def _translate_access(self, zone: ZoneDescription, scope: Scope) -> Access:
+        """Set who may query and transfer the zone, and return who may query it."""
+        problems = zone.problems
+        queries = self._clients & self._allowed(scope.find("allow-query"), EVERYONE, problems)
+        queries &= self._allowed_on(scope.find("allow-query-on"), problems)
+        is_open_by_default = self._host.version < _CLOSED_TRANSFERS_SINCE
+        default = EVERYONE if is_open_by_default else NOBODY
+        transfers = self._clients & self._allowed(scope.find("allow-transfer"), default, problems)
+        transfer_acl, transfer_keys = transfers.to_lists("allow-transfer", problems)
+        zone.settings = replace(
+            zone.settings,
+            query_acl=queries.to_query_acl("allow-query", problems),
+            transfer_acl=transfer_acl,
+            transfer_keys=transfer_keys,
+        )
+        credentials = dict.fromkeys((None, *transfers.keys(), *queries.keys()))
+        zone.credentials = tuple(filter(self._reaches_view, credentials))
+        return queries
+
+    def _reaches_view(self, key: str | None) -> bool:
+        """Return True if BIND answers our requests from the selected view when they use this key."""
+        address = self._host.client_address
+        return not self.has_views or (address is not None and address in self._clients.addresses(key))
+
+    def _read_updates(
+        self, zone: ZoneDescription, scope: Scope, queries: Access
+    ) -> tuple[UpdatePolicy, Access]:
+        """Return what each key may update, and from where. BIND also applies `allow-query` to updates."""
+        statement = scope.find("update-policy")
+        if statement is None:
+            access = queries & self._allowed(scope.find("allow-update"), NOBODY, zone.problems)
+            return UpdatePolicy.unrestricted(zone.apex, access.keys()), access
+        is_public = all(queries.addresses(key) == EVERYWHERE for key in (None, *queries.by_key))
+        policy = read_policy(zone.apex, statement, self.server.keys, is_public=is_public)
+        return policy, queries & Access(by_key=dict.fromkeys(policy.listed_keys, EVERYWHERE))
+
+    @staticmethod
+    def _set_updates(zone: ZoneDescription, policy: UpdatePolicy, access: Access) -> None:
+        zone.problems += policy.problems
+        listed = Access(access.unsigned, {key: access.addresses(key) for key in sorted(policy.listed_keys)})
+        update_acl, update_keys = listed.to_lists("the list of who may update", zone.problems)
+        self_rules = {name: bounded(rules, name, zone.problems) for name, rules in policy.self_rules.items()}
+        zone.settings = replace(zone.settings, update_acl=update_acl, update_keys=update_keys, **self_rules)
+
+    # --- zones --------------------------------------------------------------------------------
+
+    def _translate_zones(self) -> None:
+        updates = []
+        for statement in self._view.find_all("zone"):
+            name = absolute_name(statement.value)
+            scope = self._zone_scope(statement)
+            zone_type = scope.value("type")
+            if zone_type == "hint" or name in _RESOLVER_ZONES:
+                continue
+            if zone_type not in (*_PRIMARY, *_SECONDARY) or not _is_class_in(statement):
+                kind = " ".join((*statement.words[2:], zone_type))
+                self.server.problems.append(f"{name} was not moved, because Aspen has no {kind} zones")
+                continue
+            zone = ZoneDescription(name_from_text(name))
+            queries = self._translate_access(zone, scope)
+            if zone_type in _PRIMARY:
+                updates.append((zone, *self._read_updates(zone, scope, queries)))
+            else:
+                self._translate_secondary(zone, scope)
+            self._translate_other_options(zone, scope)
+            self.zones.append(self._with_notify(BindZone(zone, _zone_files(scope), scope)))
+            self.server.zones.append(zone)
+        for key, rules in assign_rules([policy for _, policy, _ in updates]).items():
+            self.server.keys[key].update_rules = rules
+        for zone, policy, access in updates:
+            self._set_updates(zone, policy, access)
+
+    def _zone_scope(self, statement: Statement) -> Scope:
+        in_view = statement.find("in-view")
+        if in_view is None:
+            return Scope((statement, *self._scope.blocks))
+        name = absolute_name(statement.value)
+        for view in (view for view in self._views if view.value == in_view.value):
+            for original in view.find_all("zone"):
+                if absolute_name(original.value) == name:
+                    return Scope((original, view, self._options))
+        raise ConfigError(f"the zone {name} is not defined in view {in_view.value}")
+
+    def _translate_secondary(self, zone: ZoneDescription, scope: Scope) -> None:
+        primaries = scope.blocks[0].find(*_SERVER_LISTS) or Statement()
+        zone.primaries = tuple(dict.fromkeys(self._targets(primaries, self._port, None, zone.problems)))
+        if not zone.primaries:
+            zone.error = "none of its primaries can be used"
+        if _zone_files(scope).inline_signing is not False:
+            zone.error = "BIND signs this secondary zone, but Aspen signs only primary zones"
+        for keyword, reason in _UNSUPPORTED_ZONE_OPTIONS.items():
+            option = scope.find(keyword)
+            if option is not None and self._acls.evaluate(option.block).possible != NOBODY:
+                zone.problems.append(f"{keyword}: {reason}")
+
+    def _translate_other_options(self, zone: ZoneDescription, scope: Scope) -> None:
+        order = scope.find("rrset-order")
+        is_fixed = order is not None and all(rule.words[-1] in ("none", "fixed") for rule in order.block)
+        zone.settings = replace(zone.settings, rotate_addresses=not is_fixed)
+        for policy in self._configuration.find_all("dnssec-policy"):
+            keys = (policy.find("keys") or Statement()).block
+            has_lifetime = any(key.argument("lifetime") not in (None, "unlimited", "0") for key in keys)
+            if has_lifetime and policy.value == scope.value("dnssec-policy"):
+                zone.problems.append(
+                    f"the key lifetimes of dnssec-policy {policy.value}: set them with `aspen zone secure`"
+                )
+
+    # --- primaries and secondaries ------------------------------------------------------------
+
+    def _targets(
+        self, servers: Statement, port: int, key: str | None, problems: list[str], depth: int = 0
+    ) -> Iterator[str]:
+        """Yield the servers in a list. Its entries inherit `port` and `key`, and may name other lists."""
+        if depth > MIGRATE_NESTING_DEPTH:
+            raise ConfigError(f"the server list {servers.value} refers to itself")
+        list_port = int(servers.argument("port") or port)
+        for entry in servers.block:
+            name = entry.words[0]
+            entry_port = int(entry.argument("port") or list_port)
+            entry_key = entry.argument("key") or key
+            named = [found for found in self._configuration.find_all(*_SERVER_LISTS) if found.value == name]
+            if entry.argument("tls") not in (None, "none"):
+                problems.append(f"the server {name} was left out, because it is reached over TLS")
+            elif named:
+                yield from self._targets(named[0], entry_port, entry_key, problems, depth + 1)
+            else:
+                yield self._target(name, entry_port, entry_key)
+
+    def _target(self, address: str, port: int, key: str | None = None) -> str:
+        """Format a target. Without a key of its own, it gets the key of the closest `server` statement."""
+        peers = [peer for peer in self._peers if address in Addresses.parse(peer.value)]
+        if key is None and peers:
+            closest = max(peers, key=lambda peer: int(peer.value.partition("/")[2] or 128))
+            key = Scope((closest,)).value("keys") or None
+        return format_target(str(ip_address(address)), port, key and absolute_name(key))
+
+    def _with_notify(self, zone: BindZone) -> BindZone:
+        mode = zone.scope.value("notify", "yes")
+        is_primary_only = mode in ("primary-only", "master-only")
+        if mode not in _DISABLED and not (is_primary_only and zone.description.primaries):
+            also_notify = zone.scope.find("also-notify") or Statement()
+            zone.also_notify = list(self._targets(also_notify, self._port, None, zone.description.problems))
+            zone.notifies_name_servers = mode != "explicit"
+        return zone
+
+    @staticmethod
+    def notified_hosts(zone: BindZone) -> list[bytes]:
+        """Return the name servers that BIND notifies implicitly. The zone must have its records."""
+        if not zone.notifies_name_servers:
+            return []
+        primary = (
+            None if zone.scope.is_true("notify-to-soa") else content.primary_name_server(zone.description)
+        )
+        return [host for host in content.name_servers(zone.description) if host != primary]
+
+    def set_notify(
+        self, zone: BindZone, addresses: Mapping[bytes, Sequence[str]], own: Collection[str]
+    ) -> None:
+        """Make all NOTIFY targets explicit, except the `own` addresses of the old server."""
+        description = zone.description
+        explicit = {target.partition("#")[0] for target in zone.also_notify}
+        implicit = [
+            self._target(address, self._port)
+            for address in content.addresses_of(self.notified_hosts(zone), addresses, description.problems)
+            if address not in own and format_target(address, self._port) not in explicit
+        ]
+        notify = bounded([*zone.also_notify, *implicit], "notify", description.problems)
+        description.settings = replace(description.settings, notify=notify)
+
+    # --- the server ---------------------------------------------------------------------------
+
+    def _drop_control_keys(self) -> None:
+        """Leave out the keys that only `rndc` uses."""
+        used = {name for zone in self.server.zones for name in key_names(zone)}
+        channels = [channel for block in self._configuration.find_all("controls") for channel in block.block]
+        # The block of a channel has the elements of both its `allow` list and its `keys` list.
+        names = {element.words[0] for channel in channels for element in channel.block if element.words}
+        for key in list(self.server.keys):
+            if key not in used and any(
+                key == name.lower().removesuffix(".") + "." for name in (*names, "rndc-key")
+            ):
+                del self.server.keys[key]
+
+    def _report_server_options(self) -> None:
+        problems = self.server.problems
+        scope = Scope((*self._scope.blocks, self._configuration))
+        for keyword, reason in _UNSUPPORTED_SERVER_OPTIONS.items():
+            if scope.find(keyword) is not None:
+                problems.append(f"{keyword}: {reason}")
+        if scope.is_true("allow-new-zones"):
+            problems.append("allow-new-zones: zones that were added with `rndc addzone` were not moved")
+        if scope.is_true("recursion", default=True):
+            problems.append("recursion: Aspen doesn't resolve names by itself, but it can forward queries")
+        listeners = self._options.find_all("listen-on")
+        if listeners and not any(
+            "any" in element.words for listener in listeners for element in listener.block
+        ):
+            problems.append("listen-on: Aspen serves the zones on all addresses that its nodes listen on")
+
+
+def _is_class_in(statement: Statement) -> bool:
+    return all(word.upper() == "IN" for word in statement.words[2:])
+
+
+def _zone_files(scope: Scope) -> ZoneFiles:
+    directory = PurePath(scope.value("directory", "."))
+    file = scope.value("file")
+    journal = scope.value("journal")
+    default_format = "text" if scope.value("type") in _PRIMARY else "raw"
+    has_policy = scope.value("dnssec-policy", "none") != "none"
+    inline_signing = scope.find("inline-signing")
+    default_inline_signing = None if has_policy else False
+    return ZoneFiles(
+        directory,
+        directory / file if file else None,
+        scope.value("masterfile-format", default_format),
+        directory / journal if journal else None,
+        directory / scope.value("key-directory", "."),
+        default_inline_signing if inline_signing is None else inline_signing.is_true,
+    )

@@ -1,0 +1,161 @@
+"""Prepares the content of a zone: its records, its DNSSEC keys, and the addresses of its name servers."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+from ipaddress import ip_address
+from typing import Final
+
+from aspen.dns.dnssec.key_files import read_key, with_roles
+from aspen.dns.dnssec.keys import Role, StoredKey, ZoneKey
+from aspen.dns.dnssec.records import DNSKEY, KEY_TYPES, NSEC, NSEC3, NSEC3PARAM, RRSIG
+from aspen.dns.wire.message import AAAA, ALIAS, NS, SOA, A
+from aspen.dns.wire.name import name_from_text, name_to_text, read_name
+from aspen.dns.zones.annotation import Comment
+from aspen.dns.zones.entry_checks import ZONEMD
+from aspen.dns.zones.record_input import RecordChange
+from aspen.dns.zones.rules import ZoneRecord
+from aspen.dns.zones.zone_file import ZoneFileAnnotation, ZoneFileReader
+from aspen.errors import InputError, MasterFileError
+from aspen.limits import ZONE_TTL_DEFAULT_S
+from aspen.migrate.core.description import RRsetKey, ZoneDescription
+
+_BIND_SIGNING_STATE: Final = 65_534
+"""The private type in which BIND records its progress in signing a zone."""
+_SIGNER_TYPES: Final = frozenset({RRSIG, NSEC, NSEC3, NSEC3PARAM})
+_SIGNER_APEX_TYPES: Final = KEY_TYPES | {ZONEMD, _BIND_SIGNING_STATE}
+_SEP_FLAG: Final = 1
+"""The bit in the second byte of a DNSKEY record that marks a key-signing key (RFC 4034 §2.1.1)."""
+
+
+def is_from_signer(record: ZoneRecord, apex: bytes) -> bool:
+    """Return True for a record that servers generate, so that it differs between them."""
+    return record.rrtype in _SIGNER_TYPES or (record.owner == apex and record.rrtype in _SIGNER_APEX_TYPES)
+
+
+def apex_rdatas(zone: ZoneDescription, rrtype: int) -> list[bytes]:
+    return [record.rdata for record in zone.records if record.rrtype == rrtype and record.owner == zone.apex]
+
+
+def read_zone_file(apex: bytes, text_untrusted: bytes) -> list[ZoneRecord]:
+    """Parse a zone file, including its ALIAS records. Raises `MasterFileError`."""
+
+    def fail(error: MasterFileError) -> None:
+        raise error
+
+    aliases: list[RecordChange] = []
+    reader = ZoneFileReader(apex, ZONE_TTL_DEFAULT_S, fail)
+    reader.aliases = aliases
+    records = [entry.record for entry in (*reader.feed(text_untrusted), *reader.finish())]
+    for alias in aliases:
+        owner = name_from_text(alias.name).lower()
+        records.append(ZoneRecord(owner, ALIAS, alias.ttl or 0, name_from_text(alias.data[0])))
+    return records
+
+
+def read_comments(zone: ZoneDescription, text_untrusted: bytes) -> dict[RRsetKey, list[Comment]]:
+    """Return the comments that a zone file has on the zone's RRsets. Raises `MasterFileError`."""
+    annotations: list[ZoneFileAnnotation] = []
+    # The records come from the old server, so lines that only it understands can be skipped here.
+    reader = ZoneFileReader(zone.apex, ZONE_TTL_DEFAULT_S, on_error=lambda _error: None)
+    reader.annotations = annotations
+    list(reader.feed(text_untrusted))
+    list(reader.finish())
+    served = {
+        (record.owner, record.rrtype) for record in zone.records if not is_from_signer(record, zone.apex)
+    }
+    comments: dict[RRsetKey, list[Comment]] = {}
+    for annotation in annotations:
+        rrset = (annotation.record.owner, annotation.record.rrtype)
+        if rrset in served:
+            comments.setdefault(rrset, []).extend(annotation.comments)
+    return comments
+
+
+# --- DNSSEC -------------------------------------------------------------------------------------
+
+
+def match_keys(dnskeys: Collection[bytes], private_files: Iterable[str]) -> tuple[StoredKey, ...]:
+    """Return the private key for each published DNSKEY record. Raises `InputError` unless all can be moved.
+
+    Leaving a published key behind isn't safe, because caches or the parent's DS record may depend on it.
+    """
+    keys: dict[bytes, StoredKey] = {}
+    for text in private_files:
+        for role in (Role.KSK, Role.ZSK):  # The role determines the flags of the DNSKEY record.
+            key = read_key(text, role=role)
+            keys[ZoneKey(key).dnskey] = key
+    missing = [dnskey for dnskey in dnskeys if dnskey not in keys]
+    if missing:
+        role_name = "KSK" if missing[0][1] & _SEP_FLAG else "ZSK"
+        raise InputError(f"the private key of a {role_name} is missing or unreadable")
+    return with_roles([keys[dnskey] for dnskey in dnskeys])
+
+
+def can_move_keys(zone: ZoneDescription, private_files: Iterable[str]) -> bool:
+    """Return True if the zone is unsigned, or if Aspen can sign it with the same keys."""
+    dnskeys = apex_rdatas(zone, DNSKEY)
+    try:
+        return not dnskeys or bool(match_keys(dnskeys, private_files))
+    except InputError:
+        return False
+
+
+def prepare_signing(zone: ZoneDescription, private_files: Iterable[str], *, uses_nsec3: bool) -> None:
+    """Decide how Aspen serves a zone whose records are complete: unsigned, with moved keys, or presigned."""
+    dnskeys = apex_rdatas(zone, DNSKEY)
+    if dnskeys:
+        try:
+            zone.signing_keys = match_keys(dnskeys, private_files)
+        except InputError as error:
+            _keep_signatures(zone, reason=str(error))
+            return
+        if uses_nsec3:
+            zone.problems.append("Aspen signs with NSEC instead of NSEC3, so the zone's names can be listed")
+    if apex_rdatas(zone, ZONEMD):
+        zone.problems.append("the ZONEMD record was left out, because any change would invalidate it")
+    records = [record for record in zone.records if not is_from_signer(record, zone.apex)]
+    zone.is_exact_copy &= len(records) == len(zone.records)
+    zone.records = records
+
+
+def _keep_signatures(zone: ZoneDescription, reason: str) -> None:
+    if not apex_rdatas(zone, RRSIG):
+        zone.error = f"its DNSSEC keys can't be moved ({reason}), and its signatures can't be transferred"
+        return
+    zone.presigned = True
+    zone.problems.append(
+        f"its DNSSEC keys can't be moved ({reason}). It is served with the old signatures, which Aspen "
+        "can't renew: fix the cause and migrate again before they expire"
+    )
+
+
+# --- name servers -------------------------------------------------------------------------------
+
+
+def name_servers(zone: ZoneDescription) -> list[bytes]:
+    return sorted(rdata.lower() for rdata in apex_rdatas(zone, NS))
+
+
+def primary_name_server(zone: ZoneDescription) -> bytes | None:
+    """Return the MNAME of the zone's SOA record."""
+    return next((read_name(soa, 0)[0].lower() for soa in apex_rdatas(zone, SOA)), None)
+
+
+def known_addresses(zones: Collection[ZoneDescription], hosts: Collection[bytes]) -> dict[bytes, list[str]]:
+    """Return the addresses that these zones have for the hosts."""
+    addresses: dict[bytes, set[str]] = {}
+    for record in (record for zone in zones for record in zone.records):
+        if record.rrtype in (A, AAAA) and record.owner in hosts:
+            addresses.setdefault(record.owner, set()).add(str(ip_address(record.rdata)))
+    return {host: sorted(texts) for host, texts in addresses.items()}
+
+
+def addresses_of(
+    hosts: Iterable[bytes], addresses: Mapping[bytes, Sequence[str]], problems: list[str]
+) -> Iterator[str]:
+    """Yield the addresses of name servers, and report those that have none."""
+    for host in hosts:
+        if not addresses.get(host):
+            problems.append(f"the name server {name_to_text(host)} has no address, so it is not a secondary")
+        yield from addresses.get(host, ())

@@ -1,0 +1,185 @@
+"""A description of a name server in Aspen's terms. Each source produces one, and `apply` consumes it."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
+from dataclasses import dataclass, field
+
+from msgspec.structs import replace
+
+from aspen.dns.dnssec.keys import StoredKey
+from aspen.dns.text.presentation import type_name
+from aspen.dns.wire.message import SOA
+from aspen.dns.wire.name import name_from_text, name_to_text, relative_to
+from aspen.dns.zones.annotation import Comment, comment_to_text
+from aspen.dns.zones.rules import ZoneRecord
+from aspen.dns.zones.zone import SOA_NUMBERS_BYTES, ZoneSettings, soa_serial
+from aspen.dns.zones.zone_file import record_text
+from aspen.errors import InputError
+from aspen.limits import ZONE_SETTING_ENTRIES
+
+RRsetKey = tuple[bytes, int]
+"""An owner name in lower-cased wire format, and a type."""
+Progress = Callable[[str, int, int], None]
+"""Receives the current step, such as `reading example.com.`, its position and the number of such steps."""
+
+
+def ignore_progress(_step: str, _position: int, _total: int) -> None:
+    """The default `Progress`."""
+
+
+@dataclass
+class KeyDescription:
+    """A TSIG key."""
+
+    name: str
+    """The absolute, lower-cased name."""
+    algorithm: str
+    secret: str = field(repr=False)
+    """The secret in base64."""
+    update_rules: tuple[str, ...] = ()
+    """The names and types that the key may update. If empty, only the zones' settings restrict it."""
+
+
+@dataclass
+class ZoneDescription:
+    """A zone with its content and settings."""
+
+    apex: bytes
+    settings: ZoneSettings = field(default_factory=ZoneSettings)
+    primaries: tuple[str, ...] = ()
+    """The primaries of a secondary zone, as `ADDRESS:PORT[#KEY]`. A primary zone has none."""
+    records: list[ZoneRecord] = field(default_factory=list, repr=False)
+    """The served records. They include DNSSEC records only if the zone is presigned."""
+    disabled: list[ZoneRecord] = field(default_factory=list, repr=False)
+    comments: dict[RRsetKey, list[Comment]] = field(default_factory=dict, repr=False)
+    source: str = ""
+    """Where the records were read: `transfer`, `files` or `api`."""
+    signing_keys: tuple[StoredKey, ...] = field(default=(), repr=False)
+    presigned: bool = False
+    """True if the zone is signed, but its keys can't be moved."""
+    is_exact_copy: bool = True
+    """False if Aspen will transfer other records than the old server does, such as its own signatures."""
+    credentials: tuple[str | None, ...] = (None,)
+    """The TSIG keys with which the old server may show us this zone. None stands for unsigned requests."""
+    problems: list[str] = field(default_factory=list)
+    """What can't be carried over."""
+    error: str = ""
+    """If set, the zone can't be moved at all, for this reason."""
+
+    @property
+    def name(self) -> str:
+        return name_to_text(self.apex)
+
+    @property
+    def serial(self) -> int | None:
+        return find_serial(self.apex, self.records)
+
+    def zone_file(self, serial: int) -> Iterator[str]:
+        """Yield the lines of a zone file that has this serial, including comments and disabled records."""
+        for record in self.records:
+            if record.rrtype == SOA:
+                record = record._replace(rdata=_with_serial(record.rdata, serial))
+            yield record_text(record) + "\n"
+        for record in self.disabled:
+            yield f";aspen-disabled {record_text(record)}\n"
+        for (owner, rrtype), comments in self.comments.items():
+            for comment in comments:
+                yield f";aspen-comment {name_to_text(owner)} {type_name(rrtype)} {comment_to_text(comment)}\n"
+
+
+@dataclass
+class ServerDescription:
+    """Everything that a migration moves, and what it can't."""
+
+    address: tuple[str, int]
+    """The host and port at which the old server answers DNS queries."""
+    zones: list[ZoneDescription] = field(default_factory=list)
+    keys: dict[str, KeyDescription] = field(default_factory=dict)
+    """The TSIG keys by name."""
+    problems: list[str] = field(default_factory=list)
+    """What can't be carried over, apart from the problems of the zones that are moved."""
+
+
+def absolute_name(text: str) -> str:
+    """Normalize the name of a zone or a key. Raises `DnsWireError`."""
+    return name_to_text(name_from_text(text).lower())
+
+
+def is_within(name: bytes, ancestor: bytes) -> bool:
+    """Return True if `name` is `ancestor` or a name below it."""
+    return relative_to(name, ancestor) is not None
+
+
+def find_serial(apex: bytes, records: Iterable[ZoneRecord]) -> int | None:
+    soas = (record for record in records if record.rrtype == SOA and record.owner == apex)
+    return next((soa_serial(soa.rdata) for soa in soas), None)
+
+
+def _with_serial(soa: bytes, serial: int) -> bytes:
+    names = soa[:-SOA_NUMBERS_BYTES]
+    timers = soa[4 - SOA_NUMBERS_BYTES :]  # The serial is the first of the 32-bit numbers.
+    return names + serial.to_bytes(4, "big") + timers
+
+
+def format_target(host: str, port: int, key: str | None = None) -> str:
+    """Format a primary or a NOTIFY target as zone settings have it."""
+    endpoint = f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
+    return endpoint if key is None else f"{endpoint}#{key}"
+
+
+def bounded(entries: Sequence[str], what: str, problems: list[str]) -> tuple[str, ...]:
+    """Return as many distinct entries as a zone setting can hold, and report the rest."""
+    distinct = tuple(dict.fromkeys(entries))
+    if omitted := distinct[ZONE_SETTING_ENTRIES:]:
+        problems.append(
+            f"{what} needs {len(distinct)} entries, but the limit is {ZONE_SETTING_ENTRIES}; "
+            f"{omitted[0]} and the entries after it were left out"
+        )
+    return distinct[:ZONE_SETTING_ENTRIES]
+
+
+def key_of(entry: str) -> str:
+    """Return the key in an entry of the form `…#KEY`, or an empty string if there is none."""
+    return entry.partition("#")[2]
+
+
+def update_key_names(settings: Mapping[str, Sequence[str]]) -> set[str]:
+    """Return the keys that a zone's settings list for dynamic updates."""
+    names = (*settings["update_keys"], *map(key_of, settings["update_acl"]))
+    return {absolute_name(name) for name in names if name}
+
+
+def key_names(zone: ZoneDescription) -> set[str]:
+    """Return the keys that a zone refers to by name."""
+    settings = zone.settings
+    entries = (*settings.transfer_acl, *settings.update_acl, *settings.notify, *zone.primaries)
+    return {*filter(None, map(key_of, entries)), *settings.transfer_keys, *settings.update_keys}
+
+
+def without_update_keys(settings: ZoneSettings, keys: Collection[str]) -> ZoneSettings:
+    """Remove the permission of these keys to update the zone."""
+    return replace(
+        settings,
+        update_acl=tuple(entry for entry in settings.update_acl if key_of(entry) not in keys),
+        update_keys=tuple(key for key in settings.update_keys if key not in keys),
+    )
+
+
+def without_keys(settings: ZoneSettings, keys: Collection[str]) -> ZoneSettings:
+    """Remove every entry that refers to one of these keys."""
+    settings = without_update_keys(settings, keys)
+    return replace(
+        settings,
+        transfer_acl=tuple(entry for entry in settings.transfer_acl if key_of(entry) not in keys),
+        transfer_keys=tuple(key for key in settings.transfer_keys if key not in keys),
+        notify=tuple(entry for entry in settings.notify if key_of(entry) not in keys),
+    )
+
+
+def select_zones(names: Collection[str], wanted: Collection[str]) -> set[str]:
+    """Return the `wanted` zones, or all of `names` if none is wanted. Raises `InputError`."""
+    selected = set(map(absolute_name, wanted))
+    if unknown := sorted(selected - set(names)):
+        raise InputError(f"the old server has no zone {unknown[0]} that can be moved")
+    return selected or set(names)

@@ -1,0 +1,201 @@
+"""Reads a PowerDNS Authoritative Server through its HTTP API, which works with every backend."""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+from contextlib import suppress
+from typing import Final, TypeVar
+from urllib.parse import quote
+
+import aiohttp
+import msgspec
+from yarl import URL
+
+from aspen.client.calls import check_header_value
+from aspen.dns.client import parse_server
+from aspen.errors import AspenError, ConfigError, NetworkError
+from aspen.limits import CLIENT_CONNECT_MS, MIGRATE_READ_BYTES, MIGRATE_READ_MS
+from aspen.migrate.core import content
+from aspen.migrate.core.description import (
+    KeyDescription,
+    Progress,
+    ServerDescription,
+    absolute_name,
+    ignore_progress,
+    select_zones,
+)
+from aspen.migrate.core.powerdns import (
+    ApiCryptokey,
+    ApiZone,
+    GlobalSettings,
+    ZoneTranslation,
+    add_dnskeys,
+    read_zone,
+    reason_to_skip,
+)
+from aspen.migrate.remote import RemoteServer, find_addresses
+
+_T = TypeVar("_T")
+_SERVER_PATH: Final = "/api/v1/servers/localhost"
+_WILDCARD_ADDRESSES: Final = ("0.0.0.0", "::")  # noqa: S104  They are recognized, not bound.
+_UNSUPPORTED_SWITCHES: Final = {
+    "autosecondary": "Aspen doesn't create zones on NOTIFY, but it can consume a catalog zone",
+    "superslave": "Aspen doesn't create zones on NOTIFY, but it can consume a catalog zone",
+    "views": "Aspen has no views, so every client gets the zones' default variants",
+}
+
+
+class _Setting(msgspec.Struct):
+    name: str
+    value: str
+
+
+class _Metadata(msgspec.Struct):
+    kind: str
+    metadata: list[str]
+
+
+class _TsigKey(msgspec.Struct):
+    id: str
+    name: str
+    algorithm: str
+    key: str = ""
+
+
+class _Api:
+    """Sends GET requests to the API."""
+
+    def __init__(self, session: aiohttp.ClientSession, base: URL) -> None:
+        self._session = session
+        self._base = str(base).rstrip("/").removesuffix(_SERVER_PATH).removesuffix("/api/v1")
+
+    async def get(self, kind: type[_T], *segments: str) -> _T:
+        """Return a resource below the server's. Raises `NetworkError`, which never quotes the response."""
+        path = "/".join((_SERVER_PATH, *(quote(segment, safe="=") for segment in segments)))
+        body = bytearray()
+        try:
+            async with self._session.get(
+                URL(self._base + path, encoded=True), allow_redirects=False
+            ) as response:
+                if response.status in (401, 403):
+                    raise NetworkError("powerdns_refused", f"{self._base} rejects the API key")
+                if response.status != 200:
+                    raise NetworkError(
+                        "powerdns_failed", f"GET {path} returned HTTP status {response.status}"
+                    )
+                async for chunk in response.content.iter_any():
+                    body += chunk
+                    if len(body) > MIGRATE_READ_BYTES:
+                        raise NetworkError("powerdns_failed", f"the response to GET {path} is too large")
+            return msgspec.json.decode(body, type=kind)
+        except (TimeoutError, aiohttp.ClientError, OSError) as error:
+            reason = f"no PowerDNS API answers at {self._base} ({type(error).__name__})"
+            raise NetworkError(
+                "powerdns_unreachable", f"{reason}: check `api` and `webserver-allow-from`"
+            ) from None
+        except (msgspec.DecodeError, UnicodeDecodeError):
+            raise NetworkError("powerdns_failed", f"GET {path} didn't return what PowerDNS does") from None
+
+
+async def read_powerdns(
+    url: str,
+    api_key: str,
+    *,
+    server: str | None = None,
+    zones: Collection[str] = (),
+    progress: Progress = ignore_progress,
+) -> ServerDescription:
+    """Describe the PowerDNS server whose web server is at `url`.
+
+    `server` is its DNS address, which defaults to the one in its configuration. `zones` selects zones.
+    Raises `ConfigError`, `InputError` or `NetworkError`.
+    """
+    base = _parse_url(url)
+    headers = {"X-API-Key": check_header_value("the API key", api_key)}
+    timeout = aiohttp.ClientTimeout(total=MIGRATE_READ_MS / 1_000, sock_connect=CLIENT_CONNECT_MS / 1_000)
+    async with aiohttp.ClientSession(headers=headers, timeout=timeout) as session:
+        api = _Api(session, base)
+        settings = GlobalSettings({item.name: item.value for item in await api.get(list[_Setting], "config")})
+        address = _default_address(base, settings) if server is None else parse_server(server)
+        description = ServerDescription(address, keys=await _read_tsig_keys(api))
+        for name, reason in _UNSUPPORTED_SWITCHES.items():
+            if settings.is_on(name):
+                description.problems.append(f"{name}: {reason}")
+        documents = await _list_zones(api, description, zones)
+        remote = RemoteServer(address, description.keys)
+        translations = []
+        for position, document in enumerate(documents, 1):
+            progress(f"reading {document.name}", position, len(documents))
+            try:
+                translations.append(await _read_zone(api, document.id, settings, remote))
+            except AspenError as error:
+                description.zones.append(read_zone(document))
+                description.zones[-1].error = str(error)
+    description.zones += [translation.zone for translation in translations]
+    hosts = {host for translation in translations for host in translation.needed_hosts()}
+    addresses = await find_addresses(hosts, description.zones)
+    for translation in translations:
+        translation.translate(addresses, own=[address[0]])
+    return description
+
+
+def _parse_url(text: str) -> URL:
+    with suppress(ValueError):
+        url = URL(text if "://" in text else f"http://{text}")
+        if url.scheme in ("http", "https") and url.host and not (url.user or url.password or url.query):
+            return url
+    raise ConfigError("the URL of PowerDNS must look like http://127.0.0.1:8081, without credentials")
+
+
+def _default_address(base: URL, settings: GlobalSettings) -> tuple[str, int]:
+    """Return the first address that PowerDNS listens on, or the web server's host for a wildcard address."""
+    port = int(next(iter(settings.words("local-port")), "53"))
+    listener = next(iter(settings.words("local-address")), "0.0.0.0")  # noqa: S104
+    host, listener_port = parse_server(listener)
+    has_port = listener.endswith(f":{listener_port}") and listener != host
+    return (base.host or host) if host in _WILDCARD_ADDRESSES else host, listener_port if has_port else port
+
+
+async def _read_tsig_keys(api: _Api) -> dict[str, KeyDescription]:
+    keys = {}
+    for listed in await api.get(list[_TsigKey], "tsigkeys"):
+        key = await api.get(_TsigKey, "tsigkeys", listed.id)  # The list omits the secrets.
+        name = absolute_name(key.name)
+        keys[name] = KeyDescription(name, key.algorithm.removesuffix("."), key.key)
+    return keys
+
+
+async def _list_zones(api: _Api, description: ServerDescription, wanted: Collection[str]) -> list[ApiZone]:
+    movable = {}
+    for document in await api.get(list[ApiZone], "zones"):
+        if reason := reason_to_skip(document):
+            description.problems.append(f"{document.name} was not moved, because {reason}")
+        else:
+            movable[absolute_name(document.name)] = document
+    return [movable[name] for name in sorted(select_zones(movable, wanted))]
+
+
+async def _read_zone(
+    api: _Api, zone_id: str, settings: GlobalSettings, remote: RemoteServer
+) -> ZoneTranslation:
+    document = await api.get(ApiZone, "zones", zone_id)
+    metadata = {
+        item.kind: item.metadata for item in await api.get(list[_Metadata], "zones", zone_id, "metadata")
+    }
+    zone = read_zone(document)
+    translation = ZoneTranslation(zone, document, metadata, settings)
+    if translation.is_secondary:
+        return translation
+    listed_keys = await api.get(list[ApiCryptokey], "zones", zone_id, "cryptokeys")
+    keys = [await api.get(ApiCryptokey, "zones", zone_id, "cryptokeys", str(key.id)) for key in listed_keys]
+    private_files = [key.privatekey for key in keys if key.published]
+    if any(key.active for key in keys):
+        add_dnskeys(zone, keys)
+    if translation.is_presigned or not content.can_move_keys(zone, private_files):
+        # The zone needs the old server's signatures, which only a transfer has.
+        with suppress(NetworkError):
+            if records := await remote.transfer(zone.apex, zone.credentials):
+                zone.records = records
+                zone.source = "transfer"
+    content.prepare_signing(zone, private_files, uses_nsec3=translation.uses_nsec3)
+    return translation
