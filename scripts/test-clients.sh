@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Installs the third-party Python programs that tests run as clients: certbot, octoDNS, Ansible and dnsviz.
+# Installs the third-party Python programs that tests run as clients: certbot, octoDNS, lexicon, Ansible and dnsviz.
 # They get an environment of their own, so that their dependencies can't conflict with Aspen's.
 #
 #   test-clients.sh VENV FOLDER    VENV is the development environment; tests find the programs in FOLDER/programs
@@ -19,7 +19,7 @@ site_packages=$(echo "$folder"/lib/python3*/site-packages)
 echo 'import enum; enum.Enum.__deepcopy__ = lambda member, memo: member' >"$site_packages/enum_deepcopy.pth"
 
 mkdir "$folder/programs"
-for program in ansible certbot dnsviz octodns-sync; do
+for program in ansible certbot dnsviz lexicon octodns-sync; do
   ln -s "../bin/$program" "$folder/programs/"
 done
 

@@ -158,6 +158,11 @@ DRY_RUN_RRSETS: Final = 1_000
 
 # The maximum size of a zone or a set of changes sent to the PowerDNS-compatible API.
 POWERDNS_BODY_BYTES: Final = 4 * 1_048_576
+# When that API creates a secondary zone, it waits this long for the first transfer, and checks this often.
+POWERDNS_TRANSFER_WAIT_MS: Final = 3_000
+POWERDNS_TRANSFER_CHECK_MS: Final = 20
+# Until the first transfer of such a zone succeeds, it is retried at this interval.
+ZONE_FIRST_TRANSFER_RETRY_S: Final = 30
 
 # A node caches this many parsed transfer and update ACLs.
 ZONE_ACLS_CACHED: Final = 1_024

@@ -48,6 +48,8 @@ LEVELS: Final[dict[type[Command], int]] = {
     PacketsEvict: 6,
     LeaseCheckpoint: 7,
     zones.ZoneAnnotate: 7,
+    zones.ZoneAddSecondary: 7,
+    zones.ZoneReconfigure: 7,
     zones.ZoneConfirm: 7,
     zones.ZoneCatalogMember: 7,
 }

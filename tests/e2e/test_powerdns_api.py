@@ -14,10 +14,8 @@ DIFFERENT = {
     r"\.version$": "Aspen names itself",
     r"(LUA|uptime): (?!status)": "settings and statistics are each server's own",
     r"autoprimaries_url": "Aspen has none",
-    r"sends RRsets: \.kind": "a Master is Native: the zone's settings say who gets NOTIFY",
     r"serial$": "Aspen raises the serial at each change; PowerDNS only with `soa_edit_api`",
     r"SOA(\t|\]\.records)": "so the SOA differs; and Aspen makes it of the first name server",
-    r"(these words|be disabled): status": "Aspen has no comments and no disabled records",
     r"(signs|the DS): .*\.(id|dnskey|ds\[\d\])$": "the keys are random; PowerDNS 4.7 also has a DS of SHA-1",
     r"signs: \.privatekey": "Aspen doesn't show it",
 }

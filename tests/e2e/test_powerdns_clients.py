@@ -128,6 +128,30 @@ def test_octodns_creates_a_zone_and_keeps_it_up_to_date(request, cluster, tmp_pa
     assert zone_log(node, zone).count("token octodns") == 2
 
 
+@needs("lexicon")
+def test_lexicon_manages_a_long_txt_record(request, cluster, tmp_path):
+    ((create_token, script),) = blocks_for(request).values()
+    zone = "example.edu"
+    name = f"mail._domainkey.{zone}"
+    key = "k" * 400
+    node = cluster.leader()
+    node.cli_json("zone", "create", zone, "--ns", NS)
+    script = with_token(node, tmp_path, create_token, fill_placeholders(script, key=key))
+
+    def lexicon(node: NodeProcess, action: str) -> str:
+        return shell(node, tmp_path, script.replace(" create ", f" {action} "))
+
+    lexicon(node, "create")
+    before = answer(cluster, zone, "SOA")
+    assert answer(cluster, name, "TXT")
+    node = kill_leader(cluster)
+    assert key in lexicon(node, "list")
+    lexicon(node, "create")
+    assert answer(cluster, zone, "SOA") == before
+    lexicon(node, "delete")
+    assert answer(cluster, name, "TXT") == []
+
+
 @needs("external-dns")
 def test_external_dns_adds_and_removes_its_records(request, cluster, tmp_path):
     ((create_token, script),) = blocks_for(request).values()

@@ -294,6 +294,8 @@ def _print_zone(zone: dict[str, Any], output: Output, heading: str = "") -> None
             rows.append(("expires", f"in {max(0, int(zone['expires_at_ms'] / 1_000 - time.time()))} s"))
     rows += catalog_rows(zone)
     for name, value in zone["settings"].items():
+        if name == "powerdns_metadata" and not value:
+            continue
         if isinstance(value, list):
             rows.append((name, ", ".join(map(str, value)) or "–"))
         else:

@@ -287,7 +287,9 @@ def secondary_rows(status: dict[str, Any]) -> dict[str, str]:
     """Return table rows for a secondary zone: its primaries, its last refresh and any error."""
     age_s = max(0, int(time.time() - status["refreshed_at_ms"] / 1_000))
     rows = {"follows": ", ".join(status["primaries"]), "refreshed": f"{age_s} s ago"}
-    if status["expired"]:
+    if not status["refreshed_at_ms"]:
+        rows["refreshed"] = "never: not served"
+    elif status["expired"]:
         rows["refreshed"] += ": expired, not served"
     if status["error"]:
         rows["last error"] = status["error"]

@@ -134,9 +134,9 @@ def apply_metadata(settings: ZoneSettings, changes: Metadata) -> ZoneSettings:
         result = _with_transfer_access(result, new)
         affected += _TRANSFER_KINDS
     if not changed.keys().isdisjoint(_UPDATE_KINDS):
-        if settings.update_acl and not _is_enforced(
-            {kind: old.get(kind, ()) for kind in _UPDATE_KINDS}, settings
-        ):
+        described = {kind: old.get(kind, ()) for kind in _UPDATE_KINDS}
+        has_other_rules = bool(settings.update_self or settings.update_selfsub)
+        if has_other_rules or (settings.update_acl and not _is_enforced(described, settings)):
             raise _inexpressible("updates")
         result = _with_update_access(result, new)
         affected += _UPDATE_KINDS

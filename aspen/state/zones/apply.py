@@ -32,6 +32,7 @@ from aspen.state.zones.commands import (
     ZoneConfigure,
     ZoneCreate,
     ZoneDelete,
+    ZoneReconfigure,
     ZoneResult,
     ZoneStage,
     ZoneStatus,
@@ -176,6 +177,13 @@ def apply_zone_configure(context: ApplyContext, tables: ZoneTables, command: Zon
         tables.put_info(command.apex, msgspec.structs.replace(info, settings=command.settings))
         context.dns_changed = True
     return ZoneResult(ZoneStatus.DONE, tables.serial(info.zone_id))
+
+
+def apply_zone_reconfigure(context: ApplyContext, tables: ZoneTables, command: ZoneReconfigure) -> ZoneResult:
+    if require_zone(tables, command.apex).settings != command.expected:
+        reason = "the zone's settings were changed concurrently"
+        return ZoneResult(ZoneStatus.PREREQUISITE, rule="settings", reason=reason)
+    return apply_zone_configure(context, tables, ZoneConfigure(command.apex, command.settings))
 
 
 def apply_zone_delete(context: ApplyContext, tables: ZoneTables, command: ZoneDelete) -> ZoneResult:
@@ -346,6 +354,7 @@ HANDLERS: Final = wrap_handlers(
     {
         ZoneCreate: apply_zone_create,
         ZoneConfigure: apply_zone_configure,
+        ZoneReconfigure: apply_zone_reconfigure,
         ZoneDelete: apply_zone_delete,
         ZoneStage: apply_zone_stage,
         ZoneChunk: apply_zone_stage,

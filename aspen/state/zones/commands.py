@@ -94,6 +94,14 @@ class ZoneConfigure(msgspec.Struct, frozen=True, tag=41, array_like=True, forbid
     settings: ZoneSettings
 
 
+class ZoneReconfigure(msgspec.Struct, frozen=True, tag=77, array_like=True, forbid_unknown_fields=True):
+    """Like `ZoneConfigure`, but fail with `PREREQUISITE` unless the zone has the `expected` settings."""
+
+    apex: bytes
+    settings: ZoneSettings
+    expected: ZoneSettings
+
+
 class ZoneDelete(msgspec.Struct, frozen=True, tag=42, array_like=True, forbid_unknown_fields=True):
     """Delete a zone. Its child zones are not affected."""
 
@@ -260,6 +268,16 @@ class ZoneSetPrimaries(msgspec.Struct, frozen=True, tag=56, array_like=True, for
     """Whether an existing primary zone may be replaced."""
 
 
+class ZoneAddSecondary(msgspec.Struct, frozen=True, tag=75, array_like=True, forbid_unknown_fields=True):
+    """Create a secondary zone that hasn't been transferred yet. It is expired until the first refresh."""
+
+    apex: bytes
+    primaries: tuple[str, ...]
+    settings: ZoneSettings
+    records: tuple[ZoneRecord, ...]
+    """The placeholder SOA and NS records. The SOA's RETRY is the interval between attempts to transfer."""
+
+
 class ZoneRefresh(msgspec.Struct, frozen=True, tag=57, array_like=True, forbid_unknown_fields=True):
     """Record a successful refresh of a secondary zone (RFC 1034 §4.3.5).
 
@@ -345,7 +363,7 @@ _RecordCommand = ZoneUpdate | ZoneEdit | ZoneSignedDiff | ZoneRefresh
 _WholeZoneCommand = (
     ZoneCreate | ZoneDelete | ZoneActivate | ZoneSign | ZonePresigned | ZoneSetPrimaries | ZoneRestore
 )
-AttributableCommand = _RecordCommand | _WholeZoneCommand
+AttributableCommand = _RecordCommand | _WholeZoneCommand | ZoneAddSecondary
 
 
 class ZoneAttributed(msgspec.Struct, frozen=True, tag=80, array_like=True, forbid_unknown_fields=True):
@@ -400,6 +418,7 @@ ZoneCommand = (
     AttributableCommand
     | _StagingCommand
     | ZoneConfigure
+    | ZoneReconfigure
     | ZoneUnsign
     | ZoneSecondaryStatus
     | ZoneConfirm
@@ -457,7 +476,12 @@ def validate_zone_command(command: ZoneCommand) -> None:
         case ZoneCreate(records=records):
             _check_settings(command.settings)
             _check_size(len(records), sum(map(_record_bytes, records)), "records")
-        case ZoneConfigure() | ZoneActivate() | ZonePresigned():
+        case ZoneAddSecondary(primaries=primaries):
+            if not primaries:
+                raise CommandError("a secondary zone needs at least one primary")
+            _check_entries(primaries, "a zone", "primaries")
+            validate_zone_command(ZoneCreate(command.apex, command.settings, command.records))
+        case ZoneConfigure() | ZoneReconfigure() | ZoneActivate() | ZonePresigned():
             _check_settings(command.settings)
         case ZoneUpdate(prerequisites=prerequisites, changes=changes):
             size = sum(map(_record_bytes, changes))

@@ -283,6 +283,11 @@ class SecondaryZone(NamedTuple):
     expired: bool
     state: SecondaryState
 
+    @property
+    def awaits_first_transfer(self) -> bool:
+        """True if the zone has only the placeholder records of `ZoneAddSecondary`."""
+        return self.state.refreshed_at_ms == 0
+
 
 def _secondary_zone(apex: bytes, info: ZoneInfo, state: SecondaryState) -> SecondaryZone:
     return SecondaryZone(apex, info.zone_id, info.primaries, info.expired, state)

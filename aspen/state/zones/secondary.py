@@ -19,7 +19,9 @@ from aspen.state.apply import ApplyContext
 from aspen.state.zones import apply
 from aspen.state.zones.commands import (
     StagedZone,
+    ZoneAddSecondary,
     ZoneConfirm,
+    ZoneCreate,
     ZoneRefresh,
     ZoneResult,
     ZoneSecondaryStatus,
@@ -51,6 +53,17 @@ def apply_set_primaries(context: ApplyContext, tables: ZoneTables, command: Zone
             raise ZoneRuleError("signed", "this cluster signs the zone: run `aspen zone unsecure` first")
     result = _apply_full_transfer(context, tables, apex, old, primaries, command.content)
     _record_refresh(context, tables, apex, handled_notify_count=0)
+    return result
+
+
+def apply_add_secondary(context: ApplyContext, tables: ZoneTables, command: ZoneAddSecondary) -> ZoneResult:
+    apex = command.apex
+    result = apply.apply_zone_create(context, tables, ZoneCreate(apex, command.settings, command.records))
+    info = apply.require_zone(tables, apex)
+    tables.put_info(apex, msgspec.structs.replace(info, primaries=command.primaries, expired=True))
+    soa = tables.content(info.content_id, apex).get(apex)[SOA]
+    never_refreshed_ms = 0
+    tables.put_secondary_state(info.zone_id, SecondaryState(never_refreshed_ms, *soa_timers(soa.rdatas[0])))
     return result
 
 
@@ -190,6 +203,7 @@ def _apply_diff(
 HANDLERS: Final = apply.wrap_handlers(
     {
         ZoneSetPrimaries: apply_set_primaries,
+        ZoneAddSecondary: apply_add_secondary,
         ZoneRefresh: apply_zone_refresh,
         ZoneConfirm: apply_zone_confirm,
         ZoneSecondaryStatus: apply_secondary_status,

@@ -59,6 +59,7 @@ const withLabels = (text) =>
 function primariesSection(zone, reload) {
   const { name, member_of: catalog } = zone;
   const { primaries, error, refreshed_at_ms: refreshed } = zone.secondary;
+  const status = refreshed ? `Last refreshed ${formatRelativeTime(refreshed)}.` : "No transfer yet.";
   const retransfer = async () => {
     const { serial } = await send("POST", zoneRoute(name, "/retransfer"), undefined, { timeoutMs: 0 });
     await reload();
@@ -77,7 +78,7 @@ function primariesSection(zone, reload) {
   };
   return [
     h("h2", null, "Secondary zone"),
-    h("p", null, `Transferred from ${toText(primaries)}. Last refreshed ${formatRelativeTime(refreshed)}.`),
+    h("p", null, `Transferred from ${toText(primaries)}. ${status}`),
     catalog && h("p", null, `The catalog ${stripDot(catalog)} manages this zone until you promote it.`),
     error && callout("warn", "The last refresh failed.", error.replace(/run `aspen [^`]*`/, "retransfer it")),
     h(

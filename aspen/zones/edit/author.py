@@ -38,7 +38,7 @@ from aspen.dns.zones.rules import ZoneRecord
 from aspen.dns.zones.zone import Node, ZoneReader, ZoneSettings
 from aspen.dns.zones.zone_file import record_text
 from aspen.errors import CommandTooLarge, InputError, LevelTooLow, Overloaded, ZoneError
-from aspen.state.level import required_level, settings_level
+from aspen.state.level import LEVELS, cluster_level, required_level, settings_level
 from aspen.state.ports import Consistency
 from aspen.state.settings import LmdbSettings
 from aspen.state.zones.commands import (
@@ -53,6 +53,7 @@ from aspen.state.zones.commands import (
     ZoneCreate,
     ZoneDelete,
     ZoneEdit,
+    ZoneReconfigure,
     ZoneRestore,
     ZoneResult,
     ZoneStatus,
@@ -135,16 +136,31 @@ class ZoneAuthor:
         )
 
     async def configure(self, apex: bytes, changes: dict[str, Any]) -> ZoneSettings:
+        return await self.reconfigure(apex, lambda settings: apply_setting_changes(settings, changes))
+
+    async def reconfigure(self, apex: bytes, change: Callable[[ZoneSettings], ZoneSettings]) -> ZoneSettings:
+        """Replace a zone's settings with the result of `change`, which is called again after a conflict."""
+
+        async def attempt() -> ZoneResult:
+            old = self._zones.existing(apex).settings
+            new = change(old)
+            if cluster_level(LmdbSettings(self._zones.store)) < LEVELS[ZoneReconfigure]:
+                return await self._propose_settings(ZoneConfigure(apex, new), self._metadata)
+            return await self._propose_settings(ZoneReconfigure(apex, new, expected=old), self._metadata)
+
         await self._proposer.barrier(Consistency.CONSISTENT)
         before = self._zones.existing(apex).settings
-        settings = apply_setting_changes(before, changes)
-        await self._propose_settings(ZoneConfigure(apex, settings), self._metadata)
+        await retry_on_conflict(attempt)
+        settings = self._zones.existing(apex).settings
         if settings != before:
             await self.attributes(apex).mark_reconfigured()
         return settings
 
     async def _propose_settings(
-        self, command: ZoneCreate | ZoneConfigure, metadata: ChangeMetadata, record_texts: Sequence[str] = ()
+        self,
+        command: ZoneCreate | ZoneConfigure | ZoneReconfigure,
+        metadata: ChangeMetadata,
+        record_texts: Sequence[str] = (),
     ) -> ZoneResult:
         try:
             result = await self._propose(command, metadata, record_texts)

@@ -8,13 +8,21 @@ from typing import Final
 from aspen import limits
 from aspen.operations import JSON, TEXT, Body, Operation, Parameter, PathParameter, Permission
 from aspen.zones.powerdns.representations import SERVER_PATH
-from aspen.zones.powerdns.requests import PowerDnsChanges, PowerDnsKey, PowerDnsZone
+from aspen.zones.powerdns.requests import (
+    PowerDnsChanges,
+    PowerDnsKey,
+    PowerDnsMetadata,
+    PowerDnsTsigKey,
+    PowerDnsZone,
+)
 
 _OBJECT: Final = {JSON: {"type": "object"}}
 _LIST: Final = {JSON: {"type": "array", "items": {"type": "object"}}}
 _ZONES: Final = SERVER_PATH + "/zones"
 _ZONE: Final = _ZONES + "/{zone}"
 _KEY: Final = _ZONE + "/cryptokeys/{key}"
+_METADATA: Final = _ZONE + "/metadata"
+_TSIG_KEYS: Final = SERVER_PATH + "/tsigkeys"
 _ZONE_ID: Final = PathParameter(
     "zone", "The zone's name.", reader="aspen.zones.powerdns.representations:parse_zone_id", slashes=False
 )
@@ -22,6 +30,9 @@ _INVALID_REQUEST: Final = {422: "The request is invalid, breaks a rule, or excee
 # The handlers decode the bodies themselves, so that an unknown zone gives 404 even if the body is invalid.
 _ZONE_BODY: Final = Body({JSON: PowerDnsZone}, limits.POWERDNS_BODY_BYTES)
 _KEY_BODY: Final = Body({JSON: PowerDnsKey}, limits.HTTP_CONTROL_BYTES)
+_METADATA_BODY: Final = Body({JSON: PowerDnsMetadata}, limits.HTTP_CONTROL_BYTES)
+_TSIG_KEY_BODY: Final = Body({JSON: PowerDnsTsigKey}, limits.HTTP_CONTROL_BYTES)
+_WITH_RRSETS: Final = Parameter("rrsets", "Set to `false` to omit the RRsets.", bool, default=True)
 
 _operation: Final = partial(
     Operation, errors=_INVALID_REQUEST, right=Permission.POWERDNS, tag="powerdns", ignores_unknown=True
@@ -32,8 +43,18 @@ _zone_operation: Final = partial(
 _key_operation: Final = partial(
     _zone_operation, in_path=(_ZONE_ID, PathParameter("key", "The key tag.", slashes=False))
 )
+_metadata_operation: Final = partial(
+    _zone_operation, in_path=(_ZONE_ID, PathParameter("kind", "The kind of metadata.", slashes=False))
+)
+_tsig_key_operation: Final = partial(
+    _operation,
+    errors={404: "There is no such key.", **_INVALID_REQUEST},
+    in_path=(PathParameter("name", "The key's name.", slashes=False),),
+)
 
 VERSIONS: Final = _operation("GET /api", "List API versions", "Only version 1 is listed.", _LIST)
+VERSION: Final = _operation("GET /api/v1", "Describe API version 1", "The URL of the servers.", _LIST)
+DOCS: Final = _operation("GET /api/docs", "Describe the PowerDNS API", "A Swagger 2.0 document.", _OBJECT)
 SERVERS: Final = _operation("GET /api/v1/servers", "List servers", "The only server is `localhost`.", _LIST)
 SERVER: Final = _operation(f"GET {SERVER_PATH}", "Get the server", "The server and its version.", _OBJECT)
 CONFIG: Final = _operation(
@@ -42,7 +63,7 @@ CONFIG: Final = _operation(
 STATISTICS: Final = _operation(f"GET {SERVER_PATH}/statistics", "Get statistics", "Only the uptime.", _LIST)
 SEARCH: Final = _operation(
     f"GET {SERVER_PATH}/search-data",
-    "Find zones and records",
+    "Find zones, records and comments",
     "The first matches.",
     _LIST,
     parameters=(
@@ -72,6 +93,7 @@ CREATE: Final = _operation(
     "The new zone.",
     _OBJECT,
     errors={409: "A zone with this name already exists.", **_INVALID_REQUEST},
+    parameters=(_WITH_RRSETS,),
     body=_ZONE_BODY,
     status=201,
 )
@@ -81,7 +103,8 @@ SHOW: Final = _zone_operation(
     "The zone with its RRsets.",
     _OBJECT,
     parameters=(
-        Parameter("rrsets", "Set to `false` to omit the RRsets.", bool, default=True),
+        _WITH_RRSETS,
+        Parameter("include_disabled", "Set to `false` to omit disabled records.", bool, default=True),
         Parameter("rrset_name", "Return only RRsets with this name."),
         Parameter("rrset_type", "Return only RRsets of this type."),
     ),
@@ -104,7 +127,7 @@ RECTIFY: Final = _zone_operation(
     f"PUT {_ZONE}/rectify", "Rectify a zone", "Does nothing, because zones are always rectified.", _OBJECT
 )
 RETRIEVE: Final = _zone_operation(
-    f"PUT {_ZONE}/axfr-retrieve", "Refresh a secondary zone", "The leader will refresh the zone.", _OBJECT
+    f"PUT {_ZONE}/axfr-retrieve", "Transfer a secondary zone", "The zone was transferred.", _OBJECT
 )
 EXPORT: Final = _zone_operation(
     f"GET {_ZONE}/export",
@@ -127,4 +150,50 @@ DELETE_KEY: Final = _key_operation(
     "Stop signing a zone",
     "The zone becomes unsigned once its parent has no DS.",
     status=204,
+)
+LIST_METADATA: Final = _zone_operation(
+    f"GET {_METADATA}", "List a zone's metadata", "All kinds that have values.", _LIST
+)
+ADD_METADATA: Final = _zone_operation(
+    f"POST {_METADATA}",
+    "Add metadata values",
+    "All values of the kind.",
+    _OBJECT,
+    body=_METADATA_BODY,
+    status=201,
+)
+METADATA: Final = _metadata_operation(
+    f"GET {_METADATA}/{{kind}}", "Get one kind of metadata", "Its values.", _OBJECT
+)
+REPLACE_METADATA: Final = _metadata_operation(
+    f"PUT {_METADATA}/{{kind}}", "Replace one kind of metadata", "Its values.", _OBJECT, body=_METADATA_BODY
+)
+DELETE_METADATA: Final = _metadata_operation(
+    f"DELETE {_METADATA}/{{kind}}", "Delete one kind of metadata", "The kind has no values.", status=204
+)
+TSIG_KEYS: Final = _operation(
+    f"GET {_TSIG_KEYS}", "List TSIG keys", "The keys, without their secrets.", _LIST
+)
+ADD_TSIG_KEY: Final = _operation(
+    f"POST {_TSIG_KEYS}",
+    "Add a TSIG key",
+    "The key with its secret.",
+    _OBJECT,
+    errors={409: "A key with this name already exists.", **_INVALID_REQUEST},
+    body=_TSIG_KEY_BODY,
+    status=201,
+)
+TSIG_KEY: Final = _tsig_key_operation(
+    f"GET {_TSIG_KEYS}/{{name}}", "Get a TSIG key", "The key with its secret.", _OBJECT
+)
+CHANGE_TSIG_KEY: Final = _tsig_key_operation(
+    f"PUT {_TSIG_KEYS}/{{name}}",
+    "Change or rename a TSIG key",
+    "The key with its secret.",
+    _OBJECT,
+    errors={404: "There is no such key.", 409: "A key with the new name already exists.", **_INVALID_REQUEST},
+    body=_TSIG_KEY_BODY,
+)
+DELETE_TSIG_KEY: Final = _tsig_key_operation(
+    f"DELETE {_TSIG_KEYS}/{{name}}", "Delete a TSIG key", "The key was deleted.", status=204
 )

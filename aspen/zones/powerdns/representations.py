@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Sequence
 from typing import Final
 
 import msgspec
@@ -15,6 +15,10 @@ from aspen.dns.dnssec.rollover import ZoneKeys
 from aspen.dns.text.presentation import format_rdata
 from aspen.dns.wire.message import DS
 from aspen.dns.wire.name import name_to_text
+from aspen.dns.wire.tsig import TsigKey
+from aspen.dns.zones import powerdns_metadata as metadata
+from aspen.dns.zones.zone import ZoneSettings
+from aspen.http.server.request import unquote
 from aspen.state.zones.reader import LmdbZone, ZoneSummary
 from aspen.zones.routes.types import RecordSetView, apex_from_path
 
@@ -28,12 +32,7 @@ SERVER: Final = {
     "config_url": SERVER_PATH + "/config{/config_setting}",
     "zones_url": SERVER_PATH + "/zones{/zone}",
 }
-ZONE_DETAILS: Final = {
-    **dict.fromkeys(("soa_edit_api", "soa_edit", "nsec3param"), ""),
-    **dict.fromkeys(("nsec3narrow", "api_rectify"), False),
-    **dict.fromkeys(("master_tsig_key_ids", "slave_tsig_key_ids"), ()),
-}
-"""The fields that are returned for a single zone, but not in a list of zones."""
+API_VERSION: Final = {"api_features": (), "server_url": "/api/v1/servers{/server}"}
 _TYPES_WITH_HEX_DATA: Final = frozenset({"DS", "CDS", "DLV", "SSHFP", "TLSA", "SMIMEA", "ZONEMD"})
 _NEEDLESS_QUOTES: Final = re.compile(r'( (?:mandatory|alpn|port|ipv[46]hint)=)"([^"\\ ;()]+)"')
 """Matches an SVCB parameter such as ` alpn="h2"`, whose value PowerDNS would print without the quotes."""
@@ -47,34 +46,81 @@ def zone_id(name: str) -> str:
     return "=2E" if name == "." else re.sub(r"[^A-Za-z0-9.-]", lambda match: f"={ord(match[0]):02X}", name)
 
 
+def _to_url_escapes(raw_untrusted: str) -> str:
+    """Turn PowerDNS's `=XX` escapes into URL escapes. The `=` itself may have been URL-encoded as `%3D`."""
+    return re.sub(r"(?:=|%3[Dd])(?=[0-9A-Fa-f]{2})", "%", raw_untrusted)
+
+
 def parse_zone_id(raw_untrusted: str) -> bytes:
     """Parse a zone ID from a URL path. Raises `HttpError` or `ZoneError.RuleBroken`."""
-    # Turn PowerDNS's `=XX` escapes into URL escapes. The `=` itself may have been URL-encoded as `%3D`.
-    return apex_from_path(re.sub(r"(?:=|%3[Dd])(?=[0-9A-Fa-f]{2})", "%", raw_untrusted))
+    return apex_from_path(_to_url_escapes(raw_untrusted))
+
+
+def parse_key_id(raw_untrusted: str) -> str:
+    """Return the absolute name of the TSIG key with this ID. Raises `HttpError` or `InputError`."""
+    return metadata.absolute_key_name(unquote(_to_url_escapes(raw_untrusted)).decode(errors="replace"))
+
+
+def masters(primaries: Sequence[str], settings: ZoneSettings) -> tuple[str, ...]:
+    """Return the primaries without the key that `slave_tsig_key_ids` has added to them."""
+    suffix = "#" + metadata.stored_value(settings, metadata.PRIMARY_KEY)
+    return tuple(primary.removesuffix(suffix) for primary in primaries)
 
 
 def zone_fields(zone: LmdbZone | ZoneSummary, *, signed: bool, catalog: bytes | None) -> dict[str, object]:
     name = name_to_text(zone.apex)
+    settings = zone.settings
     secondary = zone.secondary_status
     if secondary:
         kind = "Slave"
     elif zone.apex == catalog:
         kind = "Producer"
+    elif metadata.stored_value(settings, "kind") == "Master":
+        kind = "Master"
     else:
         kind = "Native"
     return {
-        "account": "",
-        "catalog": "",
+        "account": metadata.stored_value(settings, "account"),
+        "catalog": metadata.stored_value(settings, "catalog"),
         "dnssec": signed,
         "edited_serial": zone.serial,
         "id": zone_id(name),
         "kind": kind,
         "last_check": secondary.state.refreshed_at_ms // 1_000 if secondary else 0,
-        "masters": secondary.primaries if secondary else (),
+        "masters": masters(secondary.primaries, settings) if secondary else (),
         "name": name,
         "notified_serial": 0,
         "serial": zone.serial,
         "url": f"{SERVER_PATH}/zones/{zone_id(name)}",
+    }
+
+
+def zone_details(settings: ZoneSettings) -> dict[str, object]:
+    """Return the fields that are shown for a single zone, but not in a list of zones."""
+    values = metadata.read_metadata(settings)
+
+    def key_ids(kind: str) -> list[str]:
+        return [zone_id(name.lower().removesuffix(".") + ".") for name in values.get(kind, ())]
+
+    return {
+        "api_rectify": metadata.stored_value(settings, metadata.API_RECTIFY) == "1",
+        "master_tsig_key_ids": key_ids(metadata.TRANSFER_KEYS),
+        "nsec3narrow": False,
+        "nsec3param": "",
+        "slave_tsig_key_ids": key_ids(metadata.PRIMARY_KEY),
+        "soa_edit": metadata.stored_value(settings, metadata.SOA_EDIT),
+        "soa_edit_api": metadata.stored_value(settings, metadata.SOA_EDIT_API),
+    }
+
+
+def tsig_key(key: TsigKey, *, with_secret: bool) -> dict[str, object]:
+    name = name_to_text(key.name)
+    return {
+        "algorithm": key.algorithm.text,
+        "id": zone_id(name),
+        "key": key.secret if with_secret else "",
+        "name": name.removesuffix("."),
+        "type": "TSIGKey",
     }
 
 
@@ -89,44 +135,72 @@ def record_content(type_text: str, data: str) -> str:
     return data
 
 
-def zone_json(fields: dict[str, object], rrsets: Iterable[RecordSetView], type_text: str) -> Iterator[str]:
-    """Yield the JSON of a zone in chunks, with all of its RRsets or only those of type `type_text`."""
-    yield _json(fields).removesuffix("}") + ',"rrsets":['
+def _records(rrset: RecordSetView, *, with_disabled: bool = True) -> Iterator[dict[str, object]]:
+    """Yield the records of an RRset, with the text in which a client has sent them if that is known."""
+    for is_disabled, records in ((False, rrset.data), (True, rrset.disabled if with_disabled else ())):
+        for data in records:
+            content = rrset.as_sent.get(data) or record_content(rrset.type, data)
+            yield {"content": content, "disabled": is_disabled}
+
+
+def zone_json(
+    fields: dict[str, object], rrsets: Iterable[RecordSetView | None], *, with_disabled: bool
+) -> Iterator[str]:
+    """Yield the JSON of a zone in chunks. None stands for an RRset that a filter has excluded."""
+    yield to_json(fields).removesuffix("}") + ', "rrsets": ['
     separator = ""
     for rrset in rrsets:
-        if type_text and rrset.type != type_text:
+        records = [] if rrset is None else list(_records(rrset, with_disabled=with_disabled))
+        if rrset is None or not (records or rrset.comments):
             yield ""  # An empty piece lets the caller yield to the event loop.
             continue
-        records = [{"content": record_content(rrset.type, data), "disabled": False} for data in rrset.data]
+        comments = [
+            {"account": comment.account, "content": comment.content, "modified_at": comment.modified_at}
+            for comment in rrset.comments
+        ]
         # The field order matters. The acme.sh client doesn't parse the JSON, but takes the text from the name
         # to the next `]` as the records.
-        entry = {"comments": (), "name": rrset.name, "records": records, "ttl": rrset.ttl, "type": rrset.type}
-        yield separator + _json(entry)
-        separator = ","
+        entry = {
+            "comments": comments,
+            "name": rrset.name,
+            "records": records,
+            "ttl": rrset.ttl,
+            "type": rrset.type,
+        }
+        yield separator + to_json(entry)
+        separator = ", "
     yield "]}"
 
 
 def export(rrsets: Iterable[RecordSetView], *, as_json: bool) -> Iterator[str]:
     """Yield a zone export in chunks, as plain text or as a string inside a JSON object."""
-    yield '{"zone":"' if as_json else ""
+    yield '{"zone": "' if as_json else ""
     for rrset in rrsets:
         for data in rrset.data:
             line = f"{rrset.name}\t{rrset.ttl}\tIN\t{rrset.type}\t{record_content(rrset.type, data)}\n"
-            yield _json(line)[1:-1] if as_json else line  # The slice removes the quotes around the string.
+            yield to_json(line)[1:-1] if as_json else line  # The slice removes the quotes around the string.
     yield '"}' if as_json else ""
 
 
-def _json(value: object) -> str:
-    return msgspec.json.encode(value).decode()
+def to_json(value: object) -> str:
+    """Encode JSON with a space after commas and colons, at which shell scripts cut PowerDNS's responses."""
+    return msgspec.json.format(msgspec.json.encode(value), indent=0).decode()
 
 
 def search_result(name: str, rrset: RecordSetView | None) -> dict[str, object]:
-    """Format one search result: a zone, or one of its records."""
+    """Format one search result: a zone, or one of its records or comments."""
     if rrset is None:
         return {"name": name, "object_type": "zone", "zone_id": zone_id(name)}
-    record = {"content": record_content(rrset.type, *rrset.data), "disabled": False, "name": rrset.name}
-    location = {"object_type": "record", "zone": name, "zone_id": zone_id(name)}
-    return {**record, "ttl": rrset.ttl, "type": rrset.type, **location}
+    location = {"type": rrset.type, "zone": name, "zone_id": zone_id(name)}
+    if rrset.comments:
+        return {
+            "content": rrset.comments[0].content,
+            "name": rrset.name,
+            "object_type": "comment",
+            **location,
+        }
+    (record,) = _records(rrset)
+    return {**record, "name": rrset.name, "object_type": "record", "ttl": rrset.ttl, **location}
 
 
 def cryptokeys(apex: bytes, keys: ZoneKeys | None) -> dict[str, dict[str, object]]:

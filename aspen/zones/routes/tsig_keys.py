@@ -1,7 +1,7 @@
 """The `/v1/tsig-keys` routes, which list, set, verify and remove TSIG keys (RFC 8945).
 
-Secrets are write-only, with one exception: a secret that the node generates is returned once, in the response
-to the PUT. No listing, log line or error ever contains a secret.
+Here, secrets are write-only, with one exception: a secret that the node generates is returned once, in the
+response to the PUT. No listing, log line or error ever contains a secret.
 """
 
 from __future__ import annotations

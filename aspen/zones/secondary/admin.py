@@ -1,6 +1,6 @@
 """Operator commands for secondary zones: creating, retransferring and promoting them.
 
-A command's transfer runs as part of the command, so the command fails right away if no primary responds.
+Except in `add_pending`, the transfer is part of the command, which fails right away if no primary responds.
 Scheduled transfers, and their failures, are handled by `aspen.zones.secondary.refresh`.
 """
 
@@ -8,15 +8,20 @@ from __future__ import annotations
 
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import AbstractAsyncContextManager, asynccontextmanager, nullcontext, suppress
+from typing import Final
 
+from aspen.dns.wire.message import NS, SOA
 from aspen.dns.wire.name import name_to_text
 from aspen.dns.zones.import_checks import ImportValidator
+from aspen.dns.zones.record_input import read_record
 from aspen.dns.zones.zone import ZoneSettings
 from aspen.errors import LevelTooLow, ZoneError
+from aspen.limits import ZONE_FIRST_TRANSFER_RETRY_S
 from aspen.state.ports import Consistency, Proposer
 from aspen.state.zones.commands import (
     Author,
     StagedZone,
+    ZoneAddSecondary,
     ZoneConfirm,
     ZoneRefresh,
     ZoneResult,
@@ -24,10 +29,13 @@ from aspen.state.zones.commands import (
     ZoneStatus,
 )
 from aspen.state.zones.reader import LmdbZones, SecondaryZone
+from aspen.zones.edit.alias_edit import AliasEdit
 from aspen.zones.edit.attributes import ZoneAttributes
 from aspen.zones.edit.importing import ZoneImport
 from aspen.zones.edit.proposing import AUTOMATIC, ChangeMetadata, UnsignedChanges, check_result, propose_zone
 from aspen.zones.secondary.transfer_client import IncomingTransfer, TransferClient, parse_primary
+
+_PLACEHOLDER_NAME: Final = "invalid."
 
 
 class SecondaryZoneAdmin:
@@ -45,9 +53,7 @@ class SecondaryZoneAdmin:
 
         A new secondary zone is transferred first. It overwrites a primary zone only if `replace` is set.
         """
-        servers = [parse_primary(text) for text in primaries]
-        if not servers:
-            raise ZoneError.RuleBroken("specify at least one primary", rule="primary")
+        _check_primaries(primaries)
         await self._proposer.barrier(Consistency.CONSISTENT)
         zone = self._zones.info(apex)
         if zone is not None and zone.primaries:
@@ -60,9 +66,29 @@ class SecondaryZoneAdmin:
 
         async def commit(content: StagedZone) -> ZoneResult:
             command = ZoneSetPrimaries(apex, tuple(primaries), content, replace)
-            return await self._propose(command, ChangeMetadata(author))
+            return await self._propose(command, self._without_aliases(apex, ChangeMetadata(author)))
 
         return await self.transfer_in_full(apex, primaries, commit)
+
+    async def add_pending(
+        self, apex: bytes, primaries: Sequence[str], settings: ZoneSettings, author: Author
+    ) -> ZoneResult:
+        """Create a secondary zone without contacting its primaries. It is served once it is transferred."""
+        _check_primaries(primaries)
+        retry_s = ZONE_FIRST_TRANSFER_RETRY_S
+        soa = f"{_PLACEHOLDER_NAME} {_PLACEHOLDER_NAME} 0 {retry_s} {retry_s} {retry_s} 0"
+        records = (
+            read_record("@", SOA, settings.default_ttl_s, soa, apex),
+            read_record("@", NS, settings.default_ttl_s, _PLACEHOLDER_NAME, apex),
+        )
+        command = ZoneAddSecondary(apex, tuple(primaries), settings, records)
+        return await self._propose(command, ChangeMetadata(author))
+
+    def _without_aliases(self, apex: bytes, metadata: ChangeMetadata) -> ChangeMetadata:
+        """Add the deletion of the zone's ALIAS records, which would overwrite the primary's addresses."""
+        aliases = AliasEdit(self._zones, apex)
+        aliases.after.clear()
+        return aliases.attach_to(metadata)
 
     async def retransfer(self, apex: bytes, author: Author) -> ZoneResult:
         """Replace a secondary zone's records with those of the first primary that responds.
@@ -127,12 +153,23 @@ class SecondaryZoneAdmin:
         return await self._set_primaries(apex, ())
 
     async def _set_primaries(self, apex: bytes, primaries: Sequence[str]) -> ZoneResult:
-        result = await self._propose(ZoneSetPrimaries(apex, tuple(primaries)))
+        # A zone that an older version has made a secondary zone may still have ALIAS records.
+        metadata = self._without_aliases(apex, AUTOMATIC)
+        result = await self._propose(ZoneSetPrimaries(apex, tuple(primaries)), metadata)
         await ZoneAttributes(UnsignedChanges(self._proposer, self._zones), apex).mark_reconfigured()
         return result
 
-    async def _propose(self, command: ZoneSetPrimaries, metadata: ChangeMetadata = AUTOMATIC) -> ZoneResult:
+    async def _propose(
+        self, command: ZoneSetPrimaries | ZoneAddSecondary, metadata: ChangeMetadata
+    ) -> ZoneResult:
         return check_result(await propose_zone(self._proposer, command, metadata))
+
+
+def _check_primaries(primaries: Sequence[str]) -> None:
+    """Raise `ZoneError.RuleBroken` unless there is a primary and all of them are valid."""
+    servers = [parse_primary(text) for text in primaries]
+    if not servers:
+        raise ZoneError.RuleBroken("specify at least one primary", rule="primary")
 
 
 def require_secondary(zones: LmdbZones, apex: bytes) -> SecondaryZone:

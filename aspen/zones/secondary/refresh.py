@@ -308,10 +308,16 @@ class ZoneRefresher:
         if not zone.expired and self._remaining_ms(zone) > 0:
             raise ZoneError.TransferFailed(f"{best}: to accept it, run `aspen zone retransfer {name}`")
         serial = soa_serial(self._soa(zone).rdata)
-        async with self._transfers.transfer(zone.apex, best.primary) as transfer:
-            new_serial = await self._store_transfer(zone, best.primary, transfer, serial)
+        refreshed = await self._replace_from(zone, best.primary)
+        log.warning("zone_serial_lowered", zone=name, serial=refreshed.serial, previous_serial=serial)
+        return refreshed
+
+    async def _replace_from(self, zone: SecondaryZone, primary: NotifyTarget) -> _Refreshed:
+        """Transfer the zone in full, whatever the primary's serial is."""
+        serial = soa_serial(self._soa(zone).rdata)
+        async with self._transfers.transfer(zone.apex, primary) as transfer:
+            new_serial = await self._store_transfer(zone, primary, transfer, serial)
         assert new_serial is not None  # Only an IXFR can fail without raising.
-        log.warning("zone_serial_lowered", zone=name, serial=new_serial, previous_serial=serial)
         return _Refreshed(new_serial, transfer.expire_s, is_transferred=True)
 
     async def _record_success(self, zone: SecondaryZone, refreshed: _Refreshed) -> None:
@@ -358,6 +364,8 @@ class ZoneRefresher:
 
         Raises `_LowerSerial`, `ZoneError` or `ProposalError`.
         """
+        if require_secondary(self._zones, zone.apex).awaits_first_transfer:
+            return await self._replace_from(zone, primary)
         transfer = self._transfers.transfer(zone.apex, primary, self._soa(zone))
         try:
             async with transfer:

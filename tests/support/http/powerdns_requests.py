@@ -50,7 +50,7 @@ def refused(why: str, *rrsets: dict[str, Any], has: str) -> Row:
 
 
 def holds(why: str, name: str, *rrsets: dict[str, Any]) -> Row:
-    shown = [{**item, "comments": []} for item in rrsets]
+    shown = [{"comments": [], **item} for item in rrsets]
     return Row(why, f"GET {ZONE}?rrset_name={name}.{NAME}", has={"rrsets": shown})
 
 
@@ -76,8 +76,14 @@ ALIAS = rrset("app", "ALIAS", f"forms.{NAME}")
 DELETE = {"changetype": "DELETE"}
 KEY = {"keytype": "csk", "active": True, "published": True}
 LEGO = {"kind": "Master", "records": [{"content": '"one"', "name": "x", "type": "TXT", "ttl": 1}]}
-COMMENTED = {"comments": [{"content": "x", "account": ""}]}
-DISABLED = {"records": [{"content": "192.0.2.1", "disabled": True}]}
+COMMENTED = CNAME | {"comments": [{"content": "moved", "account": "ops", "modified_at": 1_700_000_000}]}
+DISABLED = rrset("off", "A") | {"records": [{"content": "192.0.2.1", "disabled": True}]}
+DKIM = rrset("dkim", "TXT", '"v=DKIM1; p=' + "k" * 400 + '"')
+OWNED = {"kind": "Master", "account": "admin", "soa_edit_api": "INCREASE"}
+TSIG_KEYS = f"{SERVER}/tsigkeys"
+TSIG = {"name": "transfer", "algorithm": "hmac-sha256", "key": "c2l4dGVlbiBvciBtb3JlIGJ5dGVz"}
+ACL = {"kind": "ALLOW-AXFR-FROM", "metadata": ["192.0.2.0/24"]}
+ACL_PATH = f"{ZONE}/metadata/{ACL['kind']}"
 SUBNET = {"name": REVERSE, "kind": "master", "rrsets": [rrset("", "NS", NS, ttl=3600) | {"name": REVERSE}]}
 SUBNET_ID = REVERSE.replace("/", "=2F")
 TEXT = f"{NAME} 300 IN SOA {SOA}\n{NAME} 300 IN NS {NS}\n"
@@ -85,6 +91,7 @@ WHOLE = [rrset("", "SOA", SOA), rrset("", "NS", NS), WWW]
 
 ROWS = [
     Row("lego takes the highest version", "GET /api", has=[{"url": "/api/v1", "version": 1}]),
+    Row("version 1 describes itself", "GET /api/v1", has=[{"api_features": []}]),
     Row("Terraform reads the version", "GET /api/v1/servers", has=[{"id": "localhost", "url": SERVER}]),
     Row("Proxmox tests it; octoDNS needs 4.5", f"GET {SERVER}", has=r'"version": ?"4\.[5-9]\.\d'),
     Row("there is one server", "GET /api/v1/servers/other/zones", 404),
@@ -135,8 +142,29 @@ ROWS = [
     Row("PowerDNS-Admin rectifies", f"PUT {ZONE}/rectify", has={"result": "Rectified"}),
     Row("what signing adds isn't shown", f"GET {ZONE}", has=r"\A(?!.*(RRSIG|NSEC|DNSKEY|CDS)).*SOA"),
     Row("a key is unknown", f"GET {ZONE}/cryptokeys/65536", 404),
-    refused("PowerDNS-Admin knows these words", CNAME | COMMENTED, has="editing comments"),
-    refused("records can't be disabled", rrset("off", "A") | DISABLED, has="disabled"),
+    patch("PowerDNS-Admin writes comments and disabled records", COMMENTED, DISABLED),
+    holds("a comment is read back", "www", COMMENTED),
+    holds("a disabled record is read back", "off", DISABLED),
+    Row("a comment is found", f"GET {SERVER}/search-data?q=moved", has=[{"object_type": "comment"}]),
+    patch("an empty list removes comments", CNAME | {"records": None, "comments": []}),
+    holds("but not the records", "www", CNAME),
+    refused("REPLACE needs records or comments", CNAME | {"records": None}, has="No change"),
+    patch("lexicon sends a long string", DKIM),
+    holds("and looks for the same text", "dkim", DKIM),
+    Row("Ansible creates a TSIG key", f"POST {TSIG_KEYS}", 201, TSIG, TSIG | {"id": "transfer."}),
+    Row("but only once", f"POST {TSIG_KEYS}", 409, TSIG),
+    Row("a list has no secrets", f"GET {TSIG_KEYS}", has=[TSIG | {"key": ""}]),
+    Row("Ansible compares the secret", f"GET {TSIG_KEYS}/transfer.", has=TSIG),
+    Row("Ansible allows the key", f"PUT {ZONE}", 204, {"master_tsig_key_ids": ["transfer."]}),
+    Row("and reads its ID", f"GET {ZONE}?rrsets=false", has={"master_tsig_key_ids": ["transfer."]}),
+    Row("Ansible deletes the key", f"DELETE {TSIG_KEYS}/transfer.", 204),
+    Row("Terraform adds metadata", f"POST {ZONE}/metadata", 201, ACL, ACL),
+    Row("and reads it", f"GET {ACL_PATH}", has=ACL),
+    Row("Ansible replaces metadata", f"PUT {ACL_PATH}", 200, {"metadata": ["::1"]}, {"metadata": ["::1"]}),
+    Row("a kind is unknown", f"GET {ZONE}/metadata/UNKNOWN", 422),
+    Row("Terraform changes the zone", f"PUT {ZONE}", 204, OWNED),
+    Row("and compares its fields", f"GET {ZONE}?rrsets=false", has=OWNED),
+    patch("Terraform deletes the NS records before the zone", rrset("", "NS") | DELETE),
     Row("Terraform needs 204 here, too", f"DELETE {ZONE}", 204),
     Row("and then 404", f"DELETE {ZONE}", 404),
     Row("octoDNS sends RRsets", f"POST {ZONES}", 201, SUBNET | {"soa_edit_api": ""}, {"id": SUBNET_ID}),

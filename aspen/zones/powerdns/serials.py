@@ -1,0 +1,72 @@
+"""Chooses serials as PowerDNS does for a zone's `soa_edit_api` and `soa_edit`.
+
+Aspen increments the serial with every change. These fields add a lower bound, which is today's date or the
+current time, so that secondaries that got their serial from PowerDNS see the zone as newer.
+"""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Iterable
+from typing import Final
+
+from aspen.dns.wire.message import SOA
+from aspen.dns.zones.powerdns_metadata import SOA_EDIT, SOA_EDIT_API, stored_value
+from aspen.dns.zones.zone import SOA_NUMBERS_BYTES, ZoneSettings
+from aspen.state.zones.commands import ChangeKind, RecordUpdate, ZoneResult, ZoneStatus
+from aspen.state.zones.history import Kind, ZoneHistory
+from aspen.state.zones.reader import LmdbZones
+from aspen.state.zones.tables import is_newer, next_serial
+from aspen.zones.edit.author import ZoneAuthor
+from aspen.zones.edit.proposing import retry_on_conflict
+
+_DATE_POLICIES: Final = ("DEFAULT", "INCEPTION-INCREMENT")
+_TIME_POLICIES: Final = ("EPOCH", "INCEPTION-EPOCH")
+_SERIAL_BYTES: Final = 4
+
+
+def policy_serials(settings: ZoneSettings, now_s: float) -> list[int]:
+    """Return the lower bounds that the zone's `soa_edit_api` and `soa_edit` set for its serial."""
+    bounds = []
+    for kind in (SOA_EDIT_API, SOA_EDIT):
+        policy = stored_value(settings, kind).upper()
+        if policy in _DATE_POLICIES:
+            bounds.append(int(time.strftime("%Y%m%d01", time.gmtime(now_s))))
+        elif policy in _TIME_POLICIES:
+            bounds.append(int(now_s))
+    return bounds
+
+
+def serials_after_deletion(zones: LmdbZones, apex: bytes) -> list[int]:
+    """Return the lower bound for a zone that is created again, if the history still knows its last serial."""
+    with ZoneHistory(zones.store, apex) as history:
+        last = next(history.entries(), None)
+    return [next_serial(last.serial)] if last is not None and last.kind is Kind.DELETED else []
+
+
+def newest_serial(serial: int, bounds: Iterable[int]) -> int:
+    """Advance `serial` to each bound that is newer (RFC 1982)."""
+    for bound in bounds:
+        if is_newer(bound, serial):
+            serial = bound
+    return serial
+
+
+async def raise_serial(author: ZoneAuthor, zones: LmdbZones, apex: bytes, bounds: list[int]) -> None:
+    """Advance the serial of a primary zone to `bounds`, unless it is already newer."""
+
+    async def attempt() -> ZoneResult:
+        with zones.existing(apex) as zone:
+            serial = zone.serial
+            soa = (zone.node(apex) or {})[SOA]
+        raised = newest_serial(serial, bounds)
+        if raised == serial:
+            return ZoneResult(ZoneStatus.DONE, serial)
+        names = soa.rdatas[0][:-SOA_NUMBERS_BYTES]
+        timers = soa.rdatas[0][len(names) + _SERIAL_BYTES :]
+        rdata = names + raised.to_bytes(_SERIAL_BYTES, "big") + timers
+        return await author.edit(
+            apex, [RecordUpdate(ChangeKind.ADD, apex, SOA, soa.ttl, rdata)], serial=serial
+        )
+
+    await retry_on_conflict(attempt)

@@ -1,0 +1,270 @@
+"""The PowerDNS API returns what was written, or rejects it."""
+
+import time
+
+import dns.message
+import dns.query
+import pytest
+
+from tests.support.e2e.processes import wait_until
+from tests.support.http.powerdns_client import api_in_thread
+from tests.support.http.powerdns_requests import ALIAS, DELETE, NAME, NS, SOA, TEXT, WWW, ZONE, ZONES, rrset
+from tests.support.state.real_node import HOST
+
+CLOSED_PORT = f"{HOST}:1"
+
+
+@pytest.fixture
+def api(tmp_path):
+    with api_in_thread(tmp_path / "node") as api:
+        yield api
+
+
+@pytest.fixture
+def primary(tmp_path):
+    with api_in_thread(tmp_path / "primary") as primary:
+        yield primary
+
+
+def date_serial() -> int:
+    return int(time.strftime("%Y%m%d01", time.gmtime()))
+
+
+def served(api, name, kind):
+    host, port = api.dns_address
+    response = dns.query.tcp(dns.message.make_query(name, kind), host, port=port, timeout=60)
+    return [record.to_text() for answer in response.answer for record in answer]
+
+
+def allow_transfers(api):
+    api.set_metadata("ALLOW-AXFR-FROM", HOST)
+
+
+# --- zone fields --------------------------------------------------------------------------------
+
+
+def test_zone_fields_are_stored(api):
+    created = {"kind": "Master", "account": "Ops", "soa_edit_api": "epoch", "api_rectify": True}
+    assert api.create(**created).items() >= created.items()
+    changed = {"kind": "Native", "account": "", "soa_edit": "INCEPTION-EPOCH", "api_rectify": False}
+    api.ok("PUT", ZONE, changed)
+    assert api.zone().items() >= (created | changed).items()
+
+
+def test_unsupported_zone_fields_change_nothing(api):
+    before = api.create()
+    for fields in (
+        {"soa_edit_api": "WEEKLY"},
+        {"account": "x" * 300},
+        {"catalog": "catalog.test."},
+        {"kind": "Producer"},
+        {"masters": ["192.0.2.1"]},
+        {"master_tsig_key_ids": ["missing."]},
+        {"name": "other.test."},
+        {"nameservers": ["other.example.net."]},
+        {"nsec3narrow": True},
+        {"presigned": True},
+    ):
+        api.refused("PUT", ZONE, {"account": "never", **fields})
+    assert api.zone() == before
+
+
+def test_zone_can_be_sent_back_unchanged(api):
+    before = api.create(kind="Master", account="ops", soa_edit_api="", rrsets=[WWW])
+    api.ok("PUT", ZONE, before)
+    after = api.zone()
+    assert (after["kind"], after["account"]) == ("Master", "ops")
+    assert api.contents("www", "A") == ["192.0.2.1"]
+
+
+def test_json_has_spaces_for_shell_clients(api):
+    api.create()
+    for path in ZONES, ZONE:
+        assert f', "name": "{NAME}", ' in api.ok("GET", path).text
+
+
+# --- serials ------------------------------------------------------------------------------------
+
+
+def test_default_serial_is_the_date(api):
+    earliest = date_serial()
+    assert earliest <= api.create()["serial"] <= date_serial()
+
+
+def test_epoch_serial_is_the_time(api):
+    earliest = int(time.time())
+    assert earliest <= api.create(soa_edit_api="EPOCH")["serial"] <= time.time()
+
+
+def test_requested_serial_is_kept(api):
+    assert api.create(serial=42)["serial"] == 42
+
+
+def test_policy_raises_serial_of_zone_file(api):
+    earliest = date_serial()
+    assert api.create(nameservers=[], zone=TEXT, soa_edit_api="DEFAULT")["serial"] >= earliest
+
+
+def test_change_catches_up_with_the_date(api):
+    api.create(serial=42)
+    earliest = date_serial()
+    api.patch(WWW)
+    assert api.zone()["serial"] >= earliest
+
+
+def test_repeated_change_keeps_the_serial(api):
+    api.create(serial=42, rrsets=[WWW])
+    api.patch(WWW)
+    assert api.zone()["serial"] == 42
+
+
+@pytest.mark.parametrize("policy", ["", "DEFAULT"])
+def test_recreated_zone_has_newer_serial(api, policy):
+    api.create(soa_edit_api=policy)
+    api.patch(WWW)
+    last = api.zone()["serial"]
+    api.ok("DELETE", ZONE)
+    assert api.create(soa_edit_api=policy)["serial"] > last
+
+
+# --- records ------------------------------------------------------------------------------------
+
+SPELLINGS = [
+    ("TXT", '"v=DKIM1; p=' + "k" * 400 + '"'),
+    ("TXT", r'"a\; b"'),
+    ("TXT", '"grüße"'),
+    ("AAAA", "2001:DB8:0::1"),
+    ("CERT", "1 0 8 AAAA"),
+    ("SSHFP", "4 2 " + "AB" * 32),
+    ("HTTPS", '1 . alpn="h2"'),
+    ("RP", "a@b.example.com. ."),
+]
+
+
+def test_record_text_is_kept(api):
+    api.create(rrsets=[rrset(f"post{index}", *each) for index, each in enumerate(SPELLINGS)])
+    api.patch(*(rrset(f"patch{index}", *each) for index, each in enumerate(SPELLINGS)))
+    for index, (kind, text) in enumerate(SPELLINGS):
+        assert api.contents(f"post{index}", kind) == [text]
+        assert api.contents(f"patch{index}", kind) == [text]
+
+
+def test_changes_that_would_not_read_back_are_refused(api):
+    before = api.create(rrsets=[WWW])
+    for change in (
+        WWW | {"records": None, "ttl": 60},
+        WWW | {"records": None, "ttl": 60, "comments": [{"content": "a new TTL"}]},
+        WWW | {"records": [{"content": "192.0.2.1", "set-ptr": True}]},
+        rrset("", "SOA", SOA, SOA.replace(" 7 ", " 8 ")),
+        rrset("www", "AAAA", "2001:db8::1", "2001:DB8::1"),
+        rrset("@", "A", "192.0.2.1"),
+        rrset("ü", "A", "192.0.2.1"),
+    ):
+        api.patch(change, status=422)
+    assert api.zone() == before
+
+
+def test_disabled_record_is_listed_but_not_served(api):
+    records = [{"content": "192.0.2.1", "disabled": False}, {"content": "192.0.2.2", "disabled": True}]
+    api.create(rrsets=[WWW | {"records": records}])
+    assert api.rrset("www", "A")["records"] == records
+    assert served(api, f"www.{NAME}", "A") == ["192.0.2.1"]
+
+
+def test_comments_outlast_a_change_of_records(api):
+    comments = [{"account": "ops", "content": "the web server", "modified_at": 1_700_000_000}]
+    api.create(rrsets=[WWW | {"comments": comments}])
+    api.patch(rrset("www", "A", "192.0.2.2"))
+    assert api.rrset("www", "A")["comments"] == comments
+
+
+def test_comment_gets_a_time_but_no_new_serial(api):
+    serial = api.create(serial=42, rrsets=[WWW])["serial"]
+    earliest = int(time.time())
+    api.patch(WWW | {"records": None, "comments": [{"content": "new"}]})
+    assert api.rrset("www", "A")["comments"][0]["modified_at"] >= earliest
+    assert api.zone()["serial"] == serial
+
+
+@pytest.mark.parametrize(("kind", "content"), [("NS", NS), ("SOA", SOA)])
+def test_deleted_apex_rrset_is_hidden_until_written(api, kind, content):
+    api.create()
+    api.patch(rrset("", kind) | DELETE)
+    api.patch(WWW)
+    assert api.contents("", kind) == []
+    assert served(api, NAME, kind)
+    api.patch(rrset("", kind, content))
+    assert api.contents("", kind)
+
+
+def test_deleted_ns_falls_back_to_defaults(api):
+    api.create()
+    api.ok("PUT", "/v1/zone-defaults", {"nameservers": ["default.example.net"]})
+    api.patch(rrset("", "NS") | DELETE)
+    assert served(api, NAME, "NS") == ["default.example.net."]
+
+
+def test_alias_needs_addresses_deleted_explicitly(api):
+    address = rrset("app", "AAAA", "2001:db8::1")
+    api.create(rrsets=[address])
+    api.patch(ALIAS, status=422)
+    assert api.contents("app", "AAAA") == ["2001:db8::1"]
+    api.patch(ALIAS, address | DELETE)
+
+
+# --- secondary zones and DNSSEC -----------------------------------------------------------------
+
+
+def test_secondary_zone_drops_its_alias(api, primary):
+    primary.create(rrsets=[rrset("app", "A", "192.0.2.99")])
+    allow_transfers(primary)
+    api.create(rrsets=[ALIAS])
+    api.ok("PUT", ZONE, {"kind": "Slave", "masters": [primary.dns_text]})
+    assert api.contents("app", "ALIAS") == []
+    assert api.contents("app", "A") == ["192.0.2.99"]
+
+
+def test_secondary_zone_is_not_served_before_its_transfer(api):
+    zone = api.create(kind="Slave", nameservers=[], masters=[CLOSED_PORT], account="ops")
+    assert zone.items() >= {"masters": [CLOSED_PORT], "account": "ops", "serial": 0, "rrsets": []}.items()
+    assert served(api, NAME, "SOA") == []
+
+
+@pytest.mark.parametrize("serial", [0, 4_000_000_000])
+def test_first_transfer_accepts_any_serial(api, primary, serial):
+    primary.ok("POST", f"/v1/zones/{NAME}/import", data=TEXT.replace(" 7 ", f" {serial} "))
+    allow_transfers(primary)
+    api.create(kind="Slave", nameservers=[], masters=[CLOSED_PORT])
+    api.ok("PUT", ZONE, {"masters": [primary.dns_text]})
+    wait_until(lambda: served(api, NAME, "NS") == [NS], "the zone is transferred", 60)
+    assert api.zone()["serial"] == serial
+
+
+def test_axfr_retrieve_uses_the_zones_key(api, primary):
+    key = primary.add_key("transfer")
+    api.add_key("transfer", key["key"])
+    fields = {"masters": [primary.dns_text], "slave_tsig_key_ids": [key["id"]]}
+    assert api.create(kind="Slave", nameservers=[], **fields).items() >= fields.items()
+    primary.create(rrsets=[WWW], master_tsig_key_ids=[key["id"]])
+    api.ok("PUT", f"{ZONE}/axfr-retrieve")
+    assert api.contents("www", "A") == ["192.0.2.1"]
+
+
+def test_dnssec_reads_as_off_while_the_ds_is_withdrawn(api):
+    api.create(dnssec=True)
+    api.ok("PUT", ZONE, {"dnssec": False})
+    assert api.zone()["dnssec"] is False
+    assert api.ok("GET", f"{ZONE}/cryptokeys").json() == []
+    assert served(api, NAME, "DNSKEY")
+
+
+def test_swagger_names_powerdns_operations(api):
+    paths = api.ok("GET", "/api/docs").json()["paths"]
+    operation = paths["/servers/{server_id}/zones/{zone_id}/metadata/{metadata_kind}"]["put"]
+    assert operation["operationId"] == "modifyMetadata"
+    assert [each["name"] for each in operation["parameters"]] == [
+        "server_id",
+        "zone_id",
+        "metadata_kind",
+        "metadata",
+    ]
