@@ -23,7 +23,7 @@ from aspen.client.zones import DryRunZones, NodeZones
 from aspen.dns.answer.transfer import may_be_newer
 from aspen.dns.dnssec.keys import Role, ZoneKey
 from aspen.dns.dnssec.records import RRSIG
-from aspen.dns.wire.name import label_offsets
+from aspen.dns.wire.name import label_offsets, name_from_text
 from aspen.dns.wire.notification import parse_target
 from aspen.dns.zones.acl import OPEN_UPDATES
 from aspen.dns.zones.zone import ZoneSettings
@@ -32,7 +32,7 @@ from aspen.limits import MIGRATE_SHOWN_DIFFERENCES, ZONE_FILE_BATCH_RECORDS
 from aspen.migrate.comparison import Comparison, compare_with
 from aspen.migrate.core import serials
 from aspen.migrate.core.access import NO_CLIENT
-from aspen.migrate.core.content import apex_rdatas
+from aspen.migrate.core.content import apex_rdatas, external_aliases
 from aspen.migrate.core.description import Progress, ServerDescription, ZoneDescription, ignore_progress
 from aspen.migrate.remote import RemoteServer
 from aspen.migrate.tsig import KeyMover, KeyReport
@@ -100,10 +100,13 @@ async def migrate(
     migration = _Migration(client, RemoteServer(server.address, server.keys), dry_run, replace, has_catalog)
     # Children come first, so that a parent never denies the names of a child that hasn't arrived yet.
     ordered = sorted(server.zones, key=lambda zone: (-len(label_offsets(zone.apex)), zone.name))
+    apexes = {*map(name_from_text, existing), *(zone.apex for zone in ordered)}
     reports = []
     for position, zone in enumerate(ordered, 1):
         progress(f"{'checking' if dry_run else 'moving'} {zone.name}", position, len(ordered))
-        reports.append(await _ZoneMove(migration, keys.restrict(zone), existing.get(zone.name)).run())
+        report = await _ZoneMove(migration, keys.restrict(zone), existing.get(zone.name)).run()
+        report.problems += external_aliases(zone, apexes)
+        reports.append(report)
     for position, (zone, report) in enumerate(zip(ordered, reports, strict=True), 1):
         if not dry_run and not report.error:
             progress(f"comparing {zone.name}", position, len(ordered))

@@ -57,8 +57,8 @@ async def read_bind(
 ) -> ServerDescription:
     """Describe a BIND server. Run this on its machine, as a user who can read its files.
 
-    `server` is its DNS address, which defaults to the one in `listen-on`. `view` selects one of several views,
-    and `zones` selects zones. Raises `ConfigError`, `InputError` or `OSError`.
+    `server` is its DNS address, which defaults to the one in `listen-on`. `view` selects one of several
+    views, and `zones` selects zones. Raises `ConfigError`, `InputError` or `OSError`.
     """
     named_conf = await asyncio.to_thread(named_conf.resolve, strict=True)
     printed = await _run("named-checkconf", "-p", str(named_conf), directory=named_conf.parent)

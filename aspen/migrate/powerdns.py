@@ -13,6 +13,9 @@ from yarl import URL
 
 from aspen.client.calls import check_header_value
 from aspen.dns.client import parse_server
+from aspen.dns.text.presentation import format_rdata, type_number
+from aspen.dns.text.svcb import remove_automatic_hints
+from aspen.dns.wire.name import name_from_text
 from aspen.errors import AspenError, ConfigError, NetworkError
 from aspen.limits import CLIENT_CONNECT_MS, MIGRATE_READ_BYTES, MIGRATE_READ_MS
 from aspen.migrate.core import content
@@ -26,6 +29,8 @@ from aspen.migrate.core.description import (
 )
 from aspen.migrate.core.powerdns import (
     ApiCryptokey,
+    ApiRecord,
+    ApiRRset,
     ApiZone,
     GlobalSettings,
     ZoneTranslation,
@@ -182,7 +187,9 @@ async def _read_zone(
     metadata = {
         item.kind: item.metadata for item in await api.get(list[_Metadata], "zones", zone_id, "metadata")
     }
+    frozen = await _freeze_automatic_hints(document, remote)
     zone = read_zone(document)
+    zone.problems += [f"{rrset.name} {rrset.type}: `auto` hints became fixed addresses" for rrset in frozen]
     translation = ZoneTranslation(zone, document, metadata, settings)
     if translation.is_secondary:
         return translation
@@ -199,3 +206,24 @@ async def _read_zone(
                 zone.source = "transfer"
     content.prepare_signing(zone, private_files, uses_nsec3=translation.uses_nsec3)
     return translation
+
+
+async def _freeze_automatic_hints(document: ApiZone, remote: RemoteServer) -> list[ApiRRset]:
+    """Replace records that have `ipv4hint=auto` with those that PowerDNS serves, and return their RRsets."""
+    rrsets = [
+        rrset
+        for rrset in document.rrsets
+        if rrset.type in ("SVCB", "HTTPS") and any("hint=auto" in record.content for record in rrset.records)
+    ]
+    if not rrsets:
+        return []
+    questions = [(name_from_text(rrset.name).lower(), type_number(rrset.type)) for rrset in rrsets]
+    try:
+        replies = await remote.query_all(name_from_text(document.name).lower(), questions, (None,))
+    except NetworkError:
+        return []  # `read_zone` reports the records.
+    for rrset, reply in zip(rrsets, replies, strict=True):
+        served = [ApiRecord(format_rdata(record.rrtype, record.rdata)) for record in reply.records]
+        disabled = [record.content for record in rrset.records if record.disabled]
+        rrset.records = [*served, *(ApiRecord(remove_automatic_hints(text), True) for text in disabled)]
+    return rrsets

@@ -513,6 +513,12 @@ def test_lint_warnings(sh):
     assert [each["rule"] for each in output["warnings"]] == ["no-address"]
 
 
+@pytest.mark.parametrize("companion", ["a.zone.jnl", "a.zone.signed"])
+def test_import_names_binds_newer_files(sh, companion):
+    Path(companion).touch()
+    sh.import_text(HEAD, says=companion)
+
+
 def test_signed_zone_import_requires_a_dnssec_option(sh):
     text = f"{HEAD}@ DNSKEY 257 3 13 {'ab12' * 22}\n@ NSEC ns1 NS SOA\nns1 NSEC @ A\n@ CDS 0 0 0 00\n"
     assert (

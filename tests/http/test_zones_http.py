@@ -368,6 +368,16 @@ async def test_supplied_secret_is_never_shown_and_a_generated_one_only_once(node
     assert await node.get(KEYS) == {"keys": []}
 
 
+@pytest.mark.parametrize(
+    ("algorithm", "secret", "matches"),
+    [("hmac-sha256", SECRET, True), ("hmac-sha512", SECRET, False), ("hmac-sha256", SECRET[4:], False)],
+)
+async def test_secret_can_be_verified(node, algorithm, secret, matches):
+    await node.send("PUT", KEY, {"secret": SECRET})
+    verified = await node.send("POST", KEY + "/verify", {"algorithm": algorithm, "secret": secret})
+    assert verified.json == {"matches": matches}
+
+
 async def test_imported_key_may_use_a_legacy_algorithm_name(node):
     for named in ("hmac-sha1", "HMAC-SHA224", "hmac-md5", "HMAC-MD5.SIG-ALG.REG.INT."):
         added = await node.send("PUT", KEY + "?replace=true", {"algorithm": named, "secret": SECRET})

@@ -121,7 +121,7 @@ def _companion_warnings(file: Path) -> Iterator[str]:
         return
     advice = "use `aspen migrate bind`, or import the zone with --from"
     if (journal := Path(f"{file}.jnl")).exists():
-        yield f"BIND's journal {journal} may have changes that the file lacks: run `rndc sync` first, {advice}"
+        yield f"BIND's journal {journal} may have changes that the file lacks: run `rndc sync`, {advice}"
     if (signed := Path(f"{file}.signed")).exists():
         yield (
             f"if BIND serves {signed}, its serial may be higher than this file's, and its secondaries would "

@@ -10,7 +10,7 @@ from aspen.dns.dnssec.key_files import read_key, with_roles
 from aspen.dns.dnssec.keys import Role, StoredKey, ZoneKey
 from aspen.dns.dnssec.records import DNSKEY, KEY_TYPES, NSEC, NSEC3, NSEC3PARAM, RRSIG
 from aspen.dns.wire.message import AAAA, ALIAS, NS, SOA, A
-from aspen.dns.wire.name import name_from_text, name_to_text, read_name
+from aspen.dns.wire.name import label_offsets, name_from_text, name_to_text, read_name
 from aspen.dns.zones.annotation import Comment
 from aspen.dns.zones.entry_checks import ZONEMD
 from aspen.dns.zones.record_input import RecordChange
@@ -70,6 +70,16 @@ def read_comments(zone: ZoneDescription, text_untrusted: bytes) -> dict[RRsetKey
         if rrset in served:
             comments.setdefault(rrset, []).extend(annotation.comments)
     return comments
+
+
+def external_aliases(zone: ZoneDescription, apexes: Collection[bytes]) -> Iterator[str]:
+    """Describe the ALIAS records whose target is in none of these zones."""
+    for owner, rrtype, _, target in zone.records:
+        if rrtype == ALIAS and not any(target[offset:].lower() in apexes for offset in label_offsets(target)):
+            yield (
+                f"the ALIAS at {name_to_text(owner)} has no addresses, because Aspen doesn't resolve external "
+                f"names such as {name_to_text(target)}"
+            )
 
 
 # --- DNSSEC -------------------------------------------------------------------------------------

@@ -7,12 +7,14 @@ rules would allow more than that zone's own.
 
 from __future__ import annotations
 
+import re
 from collections.abc import Collection, Iterator, Mapping
 from dataclasses import dataclass, field
 from typing import Final, NamedTuple
 
 from aspen.dns.text.presentation import type_name, type_number
 from aspen.dns.wire.name import name_from_text, name_to_text
+from aspen.dns.zones.update_rules import normalize_self_rule
 from aspen.errors import InputError
 from aspen.limits import TSIG_KEY_RULES
 from aspen.migrate.core.description import is_within
@@ -26,6 +28,8 @@ _DEFAULT_TYPES: Final = frozenset(_DEFAULT_TYPES_TEXT.split())
 """A BIND rule without types excludes SOA and NS. A key's rule can't exclude types, so it lists these."""
 _WILDCARD: Final = b"\x01*"
 _SELF_SETTINGS: Final = {"self": "update_self", "selfsub": "update_selfsub"}
+_PLAIN_IDENTITY: Final = re.compile(r"\*\.?|(\*\.)?[\w.-]+", re.ASCII)
+"""The identities that mean the same in BIND and in a self rule."""
 _TSIG_RULE_TYPES: Final = ("name", "subdomain", "zonesub", "wildcard", "self", "selfsub", "selfwild")
 
 _Types = frozenset[str] | None
@@ -90,42 +94,65 @@ def read_policy(apex: bytes, statement: Statement, keys: Collection[str], *, is_
     if statement.value == "local":
         policy.problems.append("update-policy local uses BIND's session key: add a key for `nsupdate -l`")
     denials: dict[str, list[Grant]] = {}
-    for rule in statement.block:
-        action, identity, rule_type = rule.words[:3]
-        type_words = rule.words[3:] if rule_type == "zonesub" else rule.words[4:]
-        text = " ".join(rule.words)
-        is_supported = rule_type in _TSIG_RULE_TYPES
-        if action == "deny":
+    for rule in map(_parse_rule, statement.block):
+        is_supported = rule.match in _TSIG_RULE_TYPES
+        if rule.action == "deny":
             # A denial that can't be evaluated might apply to any key and any name.
-            for key in _matching_keys(identity, keys) if is_supported else keys:
-                denied = _rule_grants(apex, rule, key, _denied_types(type_words))
-                denials.setdefault(key, []).extend(denied)
-            continue
-        types = _granted_types(type_words)
-        if not is_supported or types == frozenset():
-            policy.problems.append(f"update-policy `{text}` has no equivalent, and was left out")
-            continue
-        is_complete = types is None or len(types) >= len(set(type_words))
-        is_self_rule = rule_type in _SELF_SETTINGS and is_public and not denials
-        if is_self_rule:
-            type_list = ",".join(sorted(types)) if types and type_words else ""
-            policy.self_rules.setdefault(_SELF_SETTINGS[rule_type], []).append(
-                f"{identity} {type_list}".strip()
-            )
-        for key in _matching_keys(identity, keys):
-            for grant in _rule_grants(apex, rule, key, types):
-                allowed = _expressible(grant, denials.get(key, ()))
-                is_complete &= allowed == grant
-                if allowed is not None:
-                    policy.grants.setdefault(key, []).append(allowed)
-                if allowed is not None and not is_self_rule:
-                    policy.listed_keys.add(key)
-        if not is_complete:
-            policy.problems.append(
-                f"update-policy `{text}` was narrowed or left out, because Aspen has no deny rules, no "
-                "limits on the number of records, and no rules for a literal `*`"
-            )
+            for key in _matching_keys(rule.identity, keys) if is_supported else keys:
+                denials.setdefault(key, []).extend(_rule_grants(apex, rule, key, _denied_types(rule.types)))
+        elif not is_supported or _granted_types(rule.types) == frozenset():
+            policy.problems.append(f"update-policy `{rule.text}` has no equivalent, and was left out")
+        else:
+            # A self rule also covers future keys, but it can't be limited to addresses or by denials.
+            is_self_rule = rule.match in _SELF_SETTINGS and is_public and not denials
+            _add_grant(policy, rule, keys, denials, is_self_rule=is_self_rule)
     return policy
+
+
+class _Rule(NamedTuple):
+    text: str
+    action: str
+    identity: str
+    match: str
+    """How the rule matches names, such as `subdomain` or `self`."""
+    name: str
+    types: tuple[str, ...]
+
+
+def _parse_rule(statement: Statement) -> _Rule:
+    action, identity, match, *rest = statement.words
+    name = "" if match == "zonesub" else rest.pop(0)
+    return _Rule(" ".join(statement.words), action, identity, match, name, tuple(rest))
+
+
+def _add_grant(
+    policy: UpdatePolicy,
+    rule: _Rule,
+    keys: Collection[str],
+    denials: Mapping[str, Collection[Grant]],
+    *,
+    is_self_rule: bool,
+) -> None:
+    types = _granted_types(rule.types)
+    is_complete = types is None or len(types) >= len(set(rule.types))
+    is_self_rule &= _PLAIN_IDENTITY.fullmatch(rule.identity) is not None
+    if is_self_rule:
+        type_list = ",".join(sorted(types)) if types and rule.types else ""
+        entries = policy.self_rules.setdefault(_SELF_SETTINGS[rule.match], [])
+        entries.append(normalize_self_rule(f"{rule.identity} {type_list}"))
+    for key in _matching_keys(rule.identity, keys):
+        for grant in _rule_grants(policy.apex, rule, key, types):
+            allowed = _expressible(grant, denials.get(key, ()))
+            is_complete &= allowed == grant
+            if allowed is not None:
+                policy.grants.setdefault(key, []).append(allowed)
+                if not is_self_rule:
+                    policy.listed_keys.add(key)
+    if not is_complete:
+        policy.problems.append(
+            f"update-policy `{rule.text}` was narrowed or left out, because Aspen has no deny rules, no "
+            "limits on the number of records, and no rules for a literal `*`"
+        )
 
 
 def _matching_keys(identity: str, keys: Collection[str]) -> Iterator[str]:
@@ -155,12 +182,12 @@ def _type_name(word: str) -> str:
         return ""
 
 
-def _rule_grants(apex: bytes, rule: Statement, key: str, types: _Types) -> list[Grant]:
+def _rule_grants(apex: bytes, rule: _Rule, key: str, types: _Types) -> list[Grant]:
     """Return the names in the zone that a rule matches for a key."""
-    rule_type = rule.words[2]
+    rule_type = rule.match
     if rule_type == "zonesub" or rule_type not in _TSIG_RULE_TYPES:
         return _subtree(apex, types)
-    name = name_from_text(key if rule_type.startswith("self") else rule.words[3]).lower()
+    name = name_from_text(key if rule_type.startswith("self") else rule.name).lower()
     if rule_type in ("subdomain", "selfsub"):
         grants = _subtree(name, types)
     elif rule_type == "wildcard":
