@@ -16,6 +16,7 @@ DIFFERENT = {
     r"autoprimaries_url": "Aspen has none",
     r"serial$": "Aspen raises the serial at each change; PowerDNS only with `soa_edit_api`",
     r"SOA(\t|\]\.records)": "so the SOA differs; and Aspen makes it of the first name server",
+    r"disabled record is read back": "with `rrset_name`, PowerDNS 4.7 omits them, and adds others' comments",
     r"(signs|the DS): .*\.(id|dnskey|ds\[\d\])$": "the keys are random; PowerDNS 4.7 also has a DS of SHA-1",
     r"signs: \.privatekey": "Aspen doesn't show it",
 }

@@ -121,7 +121,7 @@ def test_zone_creation_with_default_name_servers_and_alias(url):
         refused("it would have no address", rrset("lb", "ALIAS", "example.net."), has="the cluster serves"),
         patch("in any order", address | {"ttl": "300"}, pdns.ALIAS | pdns.DELETE),
         holds("", "app", address),
-        patch("and back", pdns.ALIAS),
+        patch("and back", pdns.ALIAS, address | pdns.DELETE),
         holds("its addresses are hidden", "app", pdns.ALIAS),
         Row("all is replaced", f"PUT {ZONE}", 204, {"rrsets": pdns.WHOLE}),
         holds("including the ALIAS", "app"),

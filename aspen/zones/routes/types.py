@@ -28,7 +28,7 @@ class SecondaryStatusView(msgspec.Struct, frozen=True):
 
     primaries: tuple[str, ...]
     refreshed_at_ms: int
-    """When a primary last confirmed the current serial or sent a newer one, or 0 before the first transfer."""
+    """When a primary last confirmed the current serial or sent a newer one. It is 0 if none ever has."""
     expired: bool
     """True if no refresh succeeded within the SOA's EXPIRE time, so the zone isn't served."""
     error: str = ""
