@@ -8,13 +8,11 @@ type never change (see `aspen.state.level`). The tags are allocated as follows:
 |---|---|
 | pkarr packets | 1, 10 to 19 |
 | key-value store | 2, 3, 20 to 39 |
-| zones | 40 to 59 |
+| zones | 40 to 59, 74 to 79 |
 | settings | 60 to 63 |
 | cluster | 64 to 66 |
 | eviction | 67 to 70 |
 | leases | 71 to 73 |
-| annotations | 74 to 76 |
-| secondary zones | 78, 79 |
 | zone history | 80 to 89 |
 """
 

@@ -47,7 +47,7 @@ LEVELS: Final[dict[type[Command], int]] = {
     PacketsFrom: 6,
     PacketsEvict: 6,
     LeaseCheckpoint: 7,
-    zones.ZoneAnnotate: 7,
+    zones.ZoneLayers: 7,
     zones.ZoneAddSecondary: 7,
     zones.ZoneReconfigure: 7,
     zones.ZoneConfirm: 7,
@@ -73,7 +73,7 @@ def required_level(command: Command) -> int:
     """Return the feature level that the cluster must have before `command` may be proposed."""
     level = LEVELS.get(type(command), FIRST_LEVEL)
     match command:
-        case zones.ZoneAnnotate(command=wrapped):
+        case zones.ZoneLayers(command=wrapped):
             return max(level, required_level(wrapped))
         case zones.ZoneAttributed(command=inner) | zones.ZoneSignedDiff(child=inner) if inner is not None:
             return max(level, required_level(inner))

@@ -23,7 +23,7 @@ def check_zone_cost(store: TableStore, command: Command) -> None:
 
     The stored sizes are taken from the local replica.
     """
-    if isinstance(command, zones.ZoneAnnotate):
+    if isinstance(command, zones.ZoneLayers):
         command = command.command
     if isinstance(command, zones.ZoneAttributed):
         command = command.command

@@ -9,7 +9,7 @@ import dns.zone
 import pytest
 
 from aspen.api import Comment, NewZone, RecordChange, RecordSet
-from aspen.state.zones.commands import ZoneAnnotate, ZoneCollect
+from aspen.state.zones.commands import ZoneCollect, ZoneLayers
 from tests.support.state.real_node import set_limit
 from tests.support.state.zone_node import HEAD, OPEN, ZONE, op, zone_node
 
@@ -176,7 +176,7 @@ async def test_concurrent_changes_are_all_applied(node):
 
 
 async def test_disabling_notices_a_concurrent_change(node):
-    node.before_next(ZoneAnnotate, op("add", "www", "A", "192.0.2.9"))
+    node.before_next(ZoneLayers, op("add", "www", "A", "192.0.2.9"))
     await change(node, op("disable", "www", "A"))
     assert await annotations(node) == {"www A": ["192.0.2.1", "192.0.2.2", "192.0.2.9"]}
 

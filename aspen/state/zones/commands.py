@@ -13,7 +13,8 @@
   `ZoneSignedDiff` applies that server's incremental changes.
 - **The history** gets an entry for each command that is wrapped in a `ZoneAttributed`. `ZoneRestore` restores
   a deleted zone, and `ZoneTrimHistory` removes old entries.
-- **Comments and disabled records** are changed by `ZoneAnnotate`, which wraps a change or a chunk.
+- **Layers** hold data beside a zone's records, such as comments and disabled records. They are changed by
+  `ZoneLayers`, which wraps a change or a chunk.
 
 While a cluster is at feature level 1 (see `aspen.state.level`), `ZoneUpdate` and `ZoneStage` are used instead
 of `ZoneEdit` and `ZoneChunk`.
@@ -381,19 +382,30 @@ class ZoneAttributed(msgspec.Struct, frozen=True, tag=80, array_like=True, forbi
     """The address records that a new ALIAS will overwrite. The history entry lists them as removed."""
 
 
-class ZoneAnnotate(msgspec.Struct, frozen=True, tag=74, array_like=True, forbid_unknown_fields=True):
-    """Apply a command and change annotations atomically (see `aspen.dns.zones.annotation`).
+class AnnotationChanges(msgspec.Struct, frozen=True, tag=1, array_like=True, forbid_unknown_fields=True):
+    """Changes to the layer of annotations (see `aspen.dns.zones.annotation`). They don't raise the serial."""
 
-    Annotations don't affect the serial. To change only annotations, wrap an empty `ZoneEdit`, which is then
-    accepted for signed and secondary zones too. With a `ZoneChunk`, the annotations join the import.
-    """
-
-    command: ZoneAttributed | ZoneChunk
     records: tuple[ZoneRecord, ...]
     """Each record replaces an annotation, or deletes it if its data is empty."""
     revision: int = 0
     """The command fails with `PREREQUISITE` unless the annotations of the zone have this revision. An import
     has no concurrent writers, so a chunk has no such precondition."""
+
+
+class ZoneLayers(msgspec.Struct, frozen=True, tag=74, array_like=True, forbid_unknown_fields=True):
+    """Apply a command and change layers of the same zone atomically.
+
+    A *layer* is data that is stored beside a zone's records, and shares their history. Each kind of layer has
+    a tagged type for its changes. Another kind therefore needs no new command, only a new tag and a feature
+    level for that tag in `required_level`. So far, the only layer is that of annotations.
+
+    To change only annotations, wrap an empty `ZoneEdit`, which is then accepted for signed and secondary
+    zones too. With a `ZoneChunk`, the changes join the import.
+    """
+
+    command: ZoneAttributed | ZoneChunk
+    layers: tuple[AnnotationChanges, ...]
+    """The changes, with one item for each layer."""
 
 
 class ZoneCatalogMember(msgspec.Struct, frozen=True, tag=79, array_like=True, forbid_unknown_fields=True):
@@ -424,7 +436,7 @@ ZoneCommand = (
     | ZoneConfirm
     | ZoneCatalogMember
     | ZoneAttributed
-    | ZoneAnnotate
+    | ZoneLayers
     | ZoneTrimHistory
 )
 
@@ -515,9 +527,11 @@ def validate_zone_command(command: ZoneCommand) -> None:
             _check_catalog_member(command)
         case ZoneAttributed():
             _check_attributed(command)
-        case ZoneAnnotate():
-            validate_zone_command(command.command)
-            _check_annotations(command)
+        case ZoneLayers(command=wrapped, layers=layers):
+            validate_zone_command(wrapped)
+            if len(layers) != 1:
+                raise CommandError("the command must change the layer of annotations exactly once")
+            _check_annotations(wrapped, layers[0].records)
         case ZoneRestore(apex=apex, number=number):
             _check_history_numbers(apex, number)
         case ZoneTrimHistory(apex=apex):
@@ -556,9 +570,8 @@ def _check_catalog_member(member: ZoneCatalogMember) -> None:
         raise CommandError("a member of a catalog must have primaries")
 
 
-def _check_annotations(annotate: ZoneAnnotate) -> None:
-    records = annotate.records
-    command = annotate.command.command if isinstance(annotate.command, ZoneAttributed) else annotate.command
+def _check_annotations(wrapped: ZoneAttributed | ZoneChunk, records: tuple[ZoneRecord, ...]) -> None:
+    command = wrapped.command if isinstance(wrapped, ZoneAttributed) else wrapped
     if isinstance(command, ZoneSignedDiff) and command.child is not None:
         command = command.child
     if records and not isinstance(command, ZoneChunk | ZoneCreate | ZoneEdit | ZoneSignedDiff):

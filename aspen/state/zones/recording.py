@@ -1,7 +1,7 @@
 """Applies the commands that write the zone history: `ZoneAttributed`, `ZoneRestore` and `ZoneTrimHistory`.
 
 `ZoneAttributed` applies the wrapped command unchanged, then inspects its effect on the zone to build the
-history entry (see `aspen.state.zones.history`). `ZoneAnnotate` is applied here too, because its changes
+history entry (see `aspen.state.zones.history`). `ZoneLayers` is applied here too, because its changes
 become part of the same entry.
 
 No retention limit is enforced here. The leader decides what to expire (`aspen.zones.edit.history_expiry`), so
@@ -30,11 +30,13 @@ from aspen.state.zones.apply import (
     wrap_handlers,
 )
 from aspen.state.zones.commands import (
+    AnnotationChanges,
     AttributableCommand,
     ZoneActivate,
-    ZoneAnnotate,
     ZoneAttributed,
+    ZoneChunk,
     ZoneEdit,
+    ZoneLayers,
     ZoneRefresh,
     ZoneRestore,
     ZoneResult,
@@ -64,32 +66,41 @@ def serial_mismatch(expected: int, serial: int) -> ZoneResult:
     return ZoneResult(ZoneStatus.PREREQUISITE, serial, rule="serial", reason=reason)
 
 
-def apply_zone_annotate(context: ApplyContext, tables: ZoneTables, annotate: ZoneAnnotate) -> ZoneResult:
-    command = annotate.command
-    if isinstance(command, ZoneAttributed):
-        return apply_attributed_command(context, tables, command, annotate)
-    stage = tables.stage(command.stage_id)
+def apply_zone_layers(context: ApplyContext, tables: ZoneTables, wrapper: ZoneLayers) -> ZoneResult:
+    [annotations] = wrapper.layers
+    if isinstance(wrapper.command, ZoneChunk):
+        return _apply_annotated_chunk(context, tables, wrapper.command, annotations)
+    return apply_attributed_command(context, tables, wrapper.command, annotations)
+
+
+def _apply_annotated_chunk(
+    context: ApplyContext, tables: ZoneTables, chunk: ZoneChunk, annotations: AnnotationChanges
+) -> ZoneResult:
+    stage = tables.stage(chunk.stage_id)
     content_id = tables.peek_next_id() if stage is None else stage.content_id
-    update = _prepare_annotations(tables, content_id, command.apex, annotate)
-    result = apply.apply_zone_stage(context, tables, command)
-    is_duplicate = stage is not None and command.sequence < stage.next_sequence
+    update = _prepare_annotations(tables, content_id, chunk.apex, annotations)
+    result = apply.apply_zone_stage(context, tables, chunk)
+    is_duplicate = stage is not None and chunk.sequence < stage.next_sequence
     if result.status is ZoneStatus.DONE and not is_duplicate:
         update.write(context.index)
     return result
 
 
 def _prepare_annotations(
-    tables: ZoneTables, content_id: int, apex: bytes, annotate: ZoneAnnotate
+    tables: ZoneTables, content_id: int, apex: bytes, annotations: AnnotationChanges
 ) -> AnnotationUpdate:
     """Check the changes without writing them. Raises `Refused` or `ZoneRuleError`."""
-    update = AnnotationUpdate(tables, content_id, apex, annotate.records)
+    update = AnnotationUpdate(tables, content_id, apex, annotations.records)
     if update.size > ANNOTATION_ZONE_BYTES:
         raise Refused(_TOO_MANY_ANNOTATIONS)
     return update
 
 
 def apply_attributed_command(
-    context: ApplyContext, tables: ZoneTables, wrapper: ZoneAttributed, annotate: ZoneAnnotate | None = None
+    context: ApplyContext,
+    tables: ZoneTables,
+    wrapper: ZoneAttributed,
+    annotations: AnnotationChanges | None = None,
 ) -> ZoneResult:
     """Apply the wrapped command with its aliases and annotations. Record any change in the history."""
     # Creating or deleting a child of a signed zone also changes the parent, so the child's command arrives
@@ -113,12 +124,15 @@ def apply_attributed_command(
     keys_setting = SIGNING_KEY_SETTING.format(old_zone_id).encode()
     signing_keys = context.txn.get(keys_setting, db=settings)
     secondary_state = tables.get_secondary_state(old.zone_id) if old is not None and old.primaries else None
-    if annotate is not None:
+    changes_only_annotations = False
+    if annotations is not None:
         old_content_id = 0 if old is None else old.content_id
-        if tables.annotation_counters(old_content_id).revision != annotate.revision:
+        if tables.annotation_counters(old_content_id).revision != annotations.revision:
             return _ANNOTATIONS_CHANGED
-        _prepare_annotations(tables, old_content_id, apex, annotate)
-    if annotate is not None and old is not None and command == ZoneEdit(apex, ()) and not wrapper.aliases:
+        # Check the annotations now, because nothing may fail once the wrapped command has been applied.
+        _prepare_annotations(tables, old_content_id, apex, annotations)
+        changes_only_annotations = old is not None and command == ZoneEdit(apex, ()) and not wrapper.aliases
+    if changes_only_annotations:
         result = ZoneResult(ZoneStatus.DONE, before.serial)
     else:
         result = HANDLERS[type(wrapper.command)](context, wrapper.command)
@@ -132,8 +146,11 @@ def apply_attributed_command(
         result = ZoneResult(ZoneStatus.DONE, _bump_serial(context, tables, apex, new))
     old_annotations: _Records = ()
     new_annotations: _Records = ()
-    if annotate is not None and new is not None:
-        old_annotations, new_annotations = _write_annotations(context, tables, new, apex, annotate)
+    if annotations is not None and new is not None:
+        written = AnnotationUpdate(tables, new.content_id, apex, annotations.records)
+        written.write(context.index)
+        old_annotations = tuple(written.removed)
+        new_annotations = tuple(written.added)
     kind = Kind.CHANGED
     retained_copy = None
     # For a child zone's command, the context holds the parent's diff, which doesn't belong in this entry.
@@ -206,15 +223,6 @@ def apply_attributed_command(
         for content_id in retained_copy.info.content_ids:
             tables.delete_garbage(content_id)  # Cancel the pending deletion of the retained records.
     return result
-
-
-def _write_annotations(
-    context: ApplyContext, tables: ZoneTables, info: ZoneInfo, apex: bytes, annotate: ZoneAnnotate
-) -> tuple[_Records, _Records]:
-    """Write changes that have been checked, and return the annotations that they removed and added."""
-    update = AnnotationUpdate(tables, info.content_id, apex, annotate.records)
-    update.write(context.index)
-    return tuple(update.removed), tuple(update.added)
 
 
 def _diff_annotations(
@@ -327,7 +335,7 @@ def apply_trim_history(context: ApplyContext, tables: ZoneTables, command: ZoneT
 _HISTORY_HANDLERS: Final = wrap_handlers(
     {
         ZoneAttributed: apply_attributed_command,
-        ZoneAnnotate: apply_zone_annotate,
+        ZoneLayers: apply_zone_layers,
         ZoneRestore: apply_zone_restore,
         ZoneTrimHistory: apply_trim_history,
     }

@@ -29,8 +29,8 @@ from aspen.dns.zones.rules import ZoneRecord
 from aspen.dns.zones.zone import Node
 from aspen.errors import ZoneError
 from aspen.state.zones.aliases import Alias
+from aspen.state.zones.commands import AnnotationChanges
 from aspen.state.zones.reader import LmdbZone
-from aspen.zones.edit.proposing import AnnotationChanges
 
 
 class _Draft:
@@ -83,6 +83,9 @@ class _Draft:
             if edit.disabled is not None:
                 self._disabled.clear()
         if edit.ttl is not None:
+            if self._served and not records and edit.ttl != self._annotation.ttl:
+                reason = f"the served records have a TTL of {self._annotation.ttl}, which disabled ones share"
+                raise ZoneError.RuleBroken(reason, rule="rrset-ttl", record=edit.text)
             self._annotation.ttl = edit.ttl
         disabled = self._by_key(record.rdata for record in edit.disabled or ())
         if not self._served.keys().isdisjoint(disabled):
@@ -130,7 +133,7 @@ def _error(reason: str, edit: Edit) -> ZoneError:
 
 
 def annotation_record(owner: bytes, rrtype: int, annotation: Annotation) -> ZoneRecord:
-    """Encode the annotation of an RRset for `ZoneAnnotate`. Raises `ZoneError.Limit` if it is too large."""
+    """Encode the annotation of an RRset for `ZoneLayers`. Raises `ZoneError.Limit` if it is too large."""
     rdata = annotation.encode()
     if len(rdata) > limits.ANNOTATION_BYTES:
         raise ZoneError.Limit(

@@ -43,6 +43,7 @@ from aspen.state.ports import Consistency
 from aspen.state.settings import LmdbSettings
 from aspen.state.zones.commands import (
     UNSPECIFIED_TTL,
+    AnnotationChanges,
     Author,
     ChangeChannel,
     ChangeKind,
@@ -70,7 +71,6 @@ from aspen.zones.edit.delegation import local_parent
 from aspen.zones.edit.full_signing import with_zonemd_removed
 from aspen.zones.edit.importing import ImportResult, ZoneImport
 from aspen.zones.edit.proposing import (
-    AnnotationChanges,
     ChangeMetadata,
     UnsignedChanges,
     check_editable,

@@ -17,11 +17,12 @@ from aspen.state.ports import Proposer, propose_setting
 from aspen.state.settings import LmdbSettings, SettingDelete, SettingPut
 from aspen.state.zones.apply import read_only_secondary
 from aspen.state.zones.commands import (
+    AnnotationChanges,
     AttributableCommand,
     Author,
-    ZoneAnnotate,
     ZoneAttributed,
     ZoneCommand,
+    ZoneLayers,
     ZoneResult,
     ZoneSign,
     ZoneStatus,
@@ -40,13 +41,6 @@ _ERRORS: Final = {
 
 class NotApplied(ZoneError.Limit):  # type: ignore[misc,valid-type]  # mypy sees the base class as a variable.
     """The state machine rejected a command that had passed the proposer's validation."""
-
-
-class AnnotationChanges(NamedTuple):
-    """Changes to a zone's annotations. The fields are those of `ZoneAnnotate`."""
-
-    records: tuple[ZoneRecord, ...]
-    revision: int
 
 
 class ChangeMetadata(NamedTuple):
@@ -71,7 +65,7 @@ class ChangeMetadata(NamedTuple):
         if self.author is None or not isinstance(command, AttributableCommand):
             return command
         attributed = ZoneAttributed(command, self.author, self.serial, self.aliases, self.displaced)
-        return attributed if self.annotations is None else ZoneAnnotate(attributed, *self.annotations)
+        return attributed if self.annotations is None else ZoneLayers(attributed, (self.annotations,))
 
 
 AUTOMATIC: Final = ChangeMetadata()
@@ -162,7 +156,7 @@ async def wait_until_all_can_sign(settings: LmdbSettings) -> None:
 
 
 async def wait_until_all_can_annotate(settings: LmdbSettings) -> None:
-    await wait_for_level(settings, LEVELS[ZoneAnnotate], "supports comments and disabled records")
+    await wait_for_level(settings, LEVELS[ZoneLayers], "supports comments and disabled records")
 
 
 async def wait_for_level(settings: LmdbSettings, level: int, feature: str) -> None:

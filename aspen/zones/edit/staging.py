@@ -25,10 +25,11 @@ from aspen.errors import CommandTooLarge, LevelTooLow, ProposalError, ZoneError
 from aspen.state.ports import Proposer
 from aspen.state.zones.commands import (
     STAGE_ID_BYTES,
+    AnnotationChanges,
     StagedContent,
     ZoneAbandon,
-    ZoneAnnotate,
     ZoneChunk,
+    ZoneLayers,
     ZoneResult,
     ZoneStage,
     ZoneStatus,
@@ -99,7 +100,8 @@ class Stage(AbstractAsyncContextManager["Stage"]):
 
     async def _flush_annotations(self) -> None:
         chunk = ZoneChunk(self.staged.stage_id, self._apex, self.staged.chunks, records=())
-        command = ZoneAnnotate(chunk, tuple(self._annotations))
+        changes = AnnotationChanges(tuple(self._annotations))
+        command = ZoneLayers(chunk, (changes,))
         self._annotations = []
         self._annotation_bytes = 0
         with self._pace:
@@ -153,18 +155,18 @@ class Stage(AbstractAsyncContextManager["Stage"]):
             for index in result.other_ttls:
                 self.validator.warn_ttl_mismatch(records[index].line)
 
-    async def _propose_with_retries(self, chunk: ZoneChunk | ZoneAnnotate) -> ZoneResult:
+    async def _propose_with_retries(self, chunk: ZoneChunk | ZoneLayers) -> ZoneResult:
         for _ in range(limits.ZONE_STAGE_RETRIES):
             with suppress(ProposalError):
                 return await self._propose(chunk)
             await asyncio.sleep(limits.ZONE_STAGE_RETRY_MS / 1_000)
         return await self._propose(chunk)
 
-    async def _propose(self, chunk: ZoneChunk | ZoneAnnotate) -> ZoneResult:
+    async def _propose(self, chunk: ZoneChunk | ZoneLayers) -> ZoneResult:
         try:
             return await propose_zone(self._proposer, chunk)
         except LevelTooLow:  # Some members only know the older `ZoneStage` command.
-            if isinstance(chunk, ZoneAnnotate):
+            if isinstance(chunk, ZoneLayers):
                 raise
             records, other_ttls = with_lowest_ttls(chunk.records)
             fallback = ZoneStage(chunk.stage_id, chunk.apex, chunk.sequence, records)

@@ -25,13 +25,13 @@ from aspen.dns.zones.entry_checks import ZONEMD
 from aspen.dns.zones.rules import ZoneRecord
 from aspen.dns.zones.zone import Node, canonical_order, make_rrset
 from aspen.errors import OutcomeUnknown, ProposalError, ZoneError
-from aspen.state.zones.commands import ChangeKind, RecordUpdate, ZoneResult
+from aspen.state.zones.commands import AnnotationChanges, ChangeKind, RecordUpdate, ZoneResult
 from aspen.state.zones.history import Entry, Kind, ZoneHistory
 from aspen.state.zones.reader import LmdbZone, LmdbZones
 from aspen.zones.edit.alias_edit import AliasEdit
 from aspen.zones.edit.author import ZoneAuthor
 from aspen.zones.edit.full_signing import PRESIGNED_READ_ONLY
-from aspen.zones.edit.proposing import AnnotationChanges, check_editable, check_result, retry_on_conflict
+from aspen.zones.edit.proposing import check_editable, check_result, retry_on_conflict
 
 _ADDRESS_TYPES: Final = (A, AAAA)
 _ALIAS_RELATED_TYPES: Final = (ALIAS, CNAME, *_ADDRESS_TYPES)

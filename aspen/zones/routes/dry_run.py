@@ -37,7 +37,7 @@ from aspen.state.settings import LmdbSettings
 from aspen.state.store.environment import TableStore
 from aspen.state.store.overlay import Layer, Overlay
 from aspen.state.zones.aliases import Alias
-from aspen.state.zones.commands import StagedContent, ZoneAbandon, ZoneAnnotate, ZoneChunk, ZoneStage
+from aspen.state.zones.commands import StagedContent, ZoneAbandon, ZoneChunk, ZoneLayers, ZoneStage
 from aspen.state.zones.reader import LmdbZone, LmdbZones
 from aspen.zones.edit.aliases import TYPE as ALIAS
 from aspen.zones.edit.aliases import Aliases
@@ -60,7 +60,7 @@ class DryRunProposer:
         self._now_ms = now_ms
 
     async def propose(self, command: Command) -> Result:
-        inner = command.command if isinstance(command, ZoneAnnotate) else command
+        inner = command.command if isinstance(command, ZoneLayers) else command
         if isinstance(inner, ZoneAbandon):
             self.stages.pop(inner.stage_id, None)
         elif isinstance(inner, ZoneChunk | ZoneStage):

@@ -1,4 +1,4 @@
-"""The golden logs of `ZoneAnnotate`. The state machine doesn't decode annotations, so any bytes will do."""
+"""The golden logs of `ZoneLayers`. The state machine doesn't decode annotations, so any bytes will do."""
 
 from aspen.dns.zones.rules import ZoneRecord
 from aspen.state.zones import commands as zones
@@ -15,8 +15,14 @@ def annotation(owner: str, data: bytes, rrtype: int = A) -> ZoneRecord:
     return ZoneRecord(n(owner), 131_072 + rrtype, 0, data)
 
 
+def annotated(
+    command: zones.ZoneAttributed | zones.ZoneChunk, *records: ZoneRecord, revision: int = 0
+) -> zones.ZoneLayers:
+    return zones.ZoneLayers(command, (zones.AnnotationChanges(records, revision),))
+
+
 class Annotator:
-    """Wraps commands in `ZoneAnnotate`, and tracks the revision that they need."""
+    """Wraps commands in `ZoneLayers`, and tracks the revision that they need."""
 
     def __init__(self, log: Log) -> None:
         self._log = log
@@ -24,9 +30,8 @@ class Annotator:
 
     def apply(self, command: zones.AttributableCommand, *records: ZoneRecord) -> None:
         index = self._log.next_index
-        result = self._log.apply(
-            zones.ZoneAnnotate(zones.ZoneAttributed(command, AUTHOR), records, self.revision)
-        )
+        attributed = zones.ZoneAttributed(command, AUTHOR)
+        result = self._log.apply(annotated(attributed, *records, revision=self.revision))
         if getattr(result, "status", None) is zones.ZoneStatus.DONE:
             self.revision = index + 1
 
@@ -44,10 +49,12 @@ def annotations(log: Log) -> None:
     annotator.apply(NO_EDIT, annotation("example.net.", b"outside the zone"))
     annotator.apply(NO_EDIT, a(WWW))
     annotator.apply(zones.ZoneDelete(APEX), annotation(WWW, b"wrong command"))
-    log.apply(zones.ZoneAnnotate(zones.ZoneAttributed(NO_EDIT, AUTHOR), (annotation(WWW, b"stale"),), 1))
+    log.apply(annotated(zones.ZoneAttributed(NO_EDIT, AUTHOR), annotation(WWW, b"stale"), revision=1))
+    for layers in ((), (zones.AnnotationChanges(()),) * 2):
+        log.apply(zones.ZoneLayers(zones.ZoneAttributed(NO_EDIT, AUTHOR), layers))
     first_chunk = zones.ZoneChunk(STAGE, APEX, 0, tuple(basics(ZONE)))
-    log.apply(zones.ZoneAnnotate(first_chunk, (annotation(WWW, b"imported"),)))
-    log.apply(zones.ZoneAnnotate(first_chunk, (annotation(WWW, b"duplicate chunk"),)))
+    log.apply(annotated(first_chunk, annotation(WWW, b"imported")))
+    log.apply(annotated(first_chunk, annotation(WWW, b"duplicate chunk")))
     annotator.apply(zones.ZoneActivate(STAGE, 1))
     log.apply(zones.ZoneAttributed(zones.ZoneDelete(APEX), AUTHOR))
     log.apply(zones.ZoneCollect())
@@ -75,5 +82,5 @@ def annotation_sizes(log: Log) -> None:
     size = 65_536 - len(n(f"h0.c00.{ZONE}"))
     for sequence in range(1, 66):
         records = tuple(annotation(f"h{number}.c{sequence:02}.{ZONE}", bytes(size)) for number in range(8))
-        log.apply(zones.ZoneAnnotate(zones.ZoneChunk(STAGE, APEX, sequence, ()), records))
+        log.apply(annotated(zones.ZoneChunk(STAGE, APEX, sequence, ()), *records))
     log.apply(zones.ZoneAttributed(zones.ZoneActivate(STAGE, 65), AUTHOR))
