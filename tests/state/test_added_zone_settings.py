@@ -24,6 +24,12 @@ async def test_rotation_needs_its_feature_level(mixed):
         await mixed.zones.configure("example.com", rotate_addresses=True)
 
 
+@pytest.mark.parametrize("setting", ["update_self", "update_selfsub"])
+async def test_self_rules_need_their_feature_level(mixed, setting):
+    with pytest.raises(LevelTooLow, match=setting):
+        await mixed.zones.configure("example.com", **{setting: ["* A"]})
+
+
 async def test_default_needs_no_feature_level(mixed):
     settings = await mixed.zones.configure("example.com", rotate_addresses=False, default_ttl_s=60)
     assert settings.rotate_addresses is False

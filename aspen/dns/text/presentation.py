@@ -39,7 +39,6 @@ _STYLE: Final = dns.rdata.RdataStyle(base64_chunk_size=0, hex_chunk_size=0)
 _RARE_NAMES: Final = {number: name for name, (number, _) in RARE_TYPES.items()}
 _UPPER_CASE_TYPES: Final = frozenset({43, 44, 51, 52, 53, 59, 63, 32_769})
 """Types with hexadecimal data that dig prints in upper case, such as DS, SSHFP and TLSA."""
-"""SVCB and HTTPS."""
 _EMPTY_PARAMETER: Final = re.compile(r"\A([a-z0-9-]+)=\Z", re.IGNORECASE | re.ASCII)
 """Matches an SVCB parameter that ends with `=` and has no value, such as `no-default-alpn=`."""
 _GENERIC_ONLY_TYPES: Final = {"UINFO": 100, "UID": 101, "GID": 102}

@@ -13,7 +13,7 @@ import msgspec
 from aspen.dns.wire.name import name_from_text, name_to_text
 from aspen.dns.wire.tsig import ALGORITHMS, Algorithm, TsigKey
 from aspen.dns.zones.acl import stored_acl
-from aspen.dns.zones.update_rules import normalize_rule
+from aspen.dns.zones.update_rules import keys_named_by_self_rules, normalize_rule
 from aspen.dns.zones.zone import ZoneSettings
 from aspen.errors import DnsWireError, InputError
 from aspen.limits import TSIG_KEY_NAME_CHARS, TSIG_KEY_RULES, TSIG_SECRET_BYTES, TSIG_SECRET_MIN_BYTES
@@ -70,6 +70,7 @@ class TsigKeys:
         notify_keys = (entry.partition("#")[2] for entry in settings.notify)
         acl_keys = (*stored_acl(settings.transfer_acl).keys, *stored_acl(settings.update_acl).keys)
         names = [*settings.transfer_keys, *settings.update_keys, *acl_keys, *filter(None, notify_keys)]
+        names += keys_named_by_self_rules(settings)
         missing = []
         for name in dict.fromkeys(names):
             value = self._settings.get(setting_name(name))

@@ -41,7 +41,7 @@ same reason: here they would be literal characters, rather than the apex or a se
 
 def normalize_rule(text: str) -> str:
     """Validate a rule and return it in normalized form. Raises `InputError`."""
-    rule = normalize_self_rule(text)
+    rule = _normalize(text)
     if rule in (".", "*"):
         raise InputError("a rule that matches all names and types does not restrict anything")
     return rule
@@ -49,6 +49,23 @@ def normalize_rule(text: str) -> str:
 
 def normalize_self_rule(text: str) -> str:
     """Validate a self rule and return it in normalized form. Raises `InputError`."""
+    rule = _normalize(text)
+    if rule.partition(" ")[0] == ".":
+        raise InputError("no key is named `.`: write `*` to select all keys")
+    return rule
+
+
+def keys_named_by_self_rules(settings: ZoneSettings) -> list[str]:
+    """Return the absolute names of the keys that a zone's self rules select without a wildcard."""
+    patterns = (pattern for pattern, _ in map(_parse_rule, (*settings.update_self, *settings.update_selfsub)))
+    return [
+        name_to_text(pattern)
+        for pattern in patterns
+        if not pattern.startswith(_WILDCARD_LABEL) and not pattern.endswith(_ANY_NAME)
+    ]
+
+
+def _normalize(text: str) -> str:
     name, _, types = text.strip().partition(" ")
     try:
         if not _NAME.fullmatch(name):

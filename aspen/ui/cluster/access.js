@@ -35,8 +35,18 @@ const TSIG_COLUMNS = [
 const ALGORITHMS = ["sha256", "sha384", "sha512", "sha224", "sha1", "md5"].map((hash) => `hmac-${hash}`);
 const EXPIRY_DAYS = { Never: 0, "In 1 day": 1, "In 30 days": 30, "In 90 days": 90, "In 1 year": 365 };
 
+/** Return true if a self rule, such as "*.hosts.example A,AAAA", selects the key. */
+function selectsKey(rule, key) {
+  const [pattern] = rule.split(" ");
+  if (pattern.startsWith("*")) return key.endsWith(pattern.slice(1));
+  if (pattern.endsWith(".*")) return `${key}.`.startsWith(pattern.slice(0, -1));
+  return key === pattern;
+}
+
 /** Return true if the zone uses the key. In server and ACL entries, the key name follows a #. */
 function usesKey({ settings, secondary: follows }, key) {
+  const selfRules = [...(settings.update_self ?? []), ...(settings.update_selfsub ?? [])];
+  if (selfRules.some((rule) => selectsKey(rule, key))) return true;
   const servers = [...settings.notify, ...(follows?.primaries ?? [])];
   const entries = [...servers, ...settings.transfer_acl, ...settings.update_acl];
   const suffixes = entries.map((entry) => entry.split("#")[1]?.toLowerCase() ?? "");

@@ -18,14 +18,12 @@ from collections import OrderedDict
 from collections.abc import Callable
 from typing import Final, NamedTuple
 
-import msgspec
 import structlog
 
 from aspen import limits
 from aspen.dns.answer.respond import DnsTransport
 from aspen.dns.text.presentation import RDATA
 from aspen.dns.wire.message import (
-    AAAA,
     ANY,
     CLASS_ANY,
     CLASS_IN,
@@ -36,7 +34,6 @@ from aspen.dns.wire.message import (
     EDE_PROHIBITED,
     OPT,
     SOA,
-    A,
     Edns,
     Rcode,
     RecordView,
@@ -49,11 +46,9 @@ from aspen.dns.wire.message import (
 from aspen.dns.wire.name import HEADER_BYTES, name_to_text, read_name, relative_to
 from aspen.dns.zones.entry_checks import check_entry
 from aspen.dns.zones.rules import ZoneRecord
-from aspen.dns.zones.update_rules import UpdatePolicy, has_self_rule
-from aspen.dns.zones.zone import ZoneSettings
+from aspen.dns.zones.update_rules import UpdatePolicy
 from aspen.dns.zones.zone_file import record_text
 from aspen.errors import CommandError, DnsWireError, OutcomeUnknown, ProposalError, ZoneError, ZoneRuleError
-from aspen.state.ports import Consistency
 from aspen.state.zones.commands import (
     Author,
     ChangeChannel,
@@ -63,10 +58,10 @@ from aspen.state.zones.commands import (
     RecordUpdate,
     ZoneUpdate,
 )
-from aspen.zones.edit.alias_edit import AliasEdit, deletes_alias
 from aspen.zones.edit.changes import ZoneChanges
 from aspen.zones.edit.proposing import ChangeMetadata, NotApplied
 from aspen.zones.primary.request import NOT_AUTHORITATIVE, DnsRequest, Outcome, RefusalLog
+from aspen.zones.primary.update_access import find_forbidden_name, narrow_name_deletions, policy_for
 
 log = structlog.get_logger("aspen.dns.updates")
 
@@ -237,7 +232,7 @@ class Updates:
         info = self._changes.zones.info(sections.apex) if sections.zclass == CLASS_IN else None
         if info is None or not info.settings.enabled:
             return NOT_AUTHORITATIVE
-        policy = _policy_for(request, sections.apex, info.settings)
+        policy = policy_for(request, sections.apex, info.settings)
         if policy is None:
             self._refusals.record(
                 "update_refused", zone=name_to_text(sections.apex), client=request.client_text
@@ -277,67 +272,16 @@ class Updates:
         # Finish the update even if this client disconnects.
         return await asyncio.shield(recent.task)
 
-    async def _narrow_name_deletions(self, command: ZoneUpdate, policy: UpdatePolicy) -> ZoneUpdate:
-        """Replace the deletion of a whole name with deletions of its RRsets, if the policy limits the types.
-
-        As in BIND, such a key may delete a name if it may change every type that is there. DHCP servers rely
-        on this (RFC 4703 §5.5). Because the command lists the RRsets, it can't delete a record of another
-        type that is added concurrently. Raises `ProposalError`.
-        """
-        owners = {
-            change.owner
-            for change in command.changes
-            if change.kind is ChangeKind.DELETE_NAME
-            and policy.covers(change.owner)
-            and not policy.permits(change.owner, ANY)
-        }
-        if not owners:
-            return command
-        await self._changes.proposer.barrier(Consistency.CONSISTENT)
-        owners -= AliasEdit(self._changes.zones, command.apex).before.keys()  # No rule can list ALIAS.
-        with self._changes.zones.reading(command.apex) as zone:
-            if zone is None:
-                return command
-            types_by_owner = {owner: set(zone.node(owner) or ()) for owner in owners}
-        changes: list[RecordUpdate] = []
-        for change in command.changes:
-            types = types_by_owner.get(change.owner)
-            if types is not None and change.kind is ChangeKind.DELETE_NAME:
-                changes += [
-                    RecordUpdate(ChangeKind.DELETE_RRSET, change.owner, rrtype) for rrtype in sorted(types)
-                ]
-                types.clear()
-                continue
-            if types is not None and change.kind is ChangeKind.ADD:
-                types.add(change.rrtype)
-            changes.append(change)
-        return msgspec.structs.replace(command, changes=tuple(changes))
-
-    def _find_forbidden_name(self, command: ZoneUpdate, policy: UpdatePolicy) -> bytes | None:
-        """Return the first name at which the update makes a change that the policy doesn't permit."""
-        touched = [
-            (change.owner, ANY if change.kind is ChangeKind.DELETE_NAME else change.rrtype)
-            for change in command.changes
-        ]
-        # Deleting a name or adding a CNAME also deletes any ALIAS there, and with it the name's A and AAAA
-        # records. The key needs permission for those types too.
-        deleted_aliases = {change.owner for change in command.changes if deletes_alias(change)}
-        if deleted_aliases:
-            # Keep only the names that have an ALIAS now. `before` contains the zone's current aliases.
-            deleted_aliases &= AliasEdit(self._changes.zones, command.apex).before.keys()
-            touched += [(owner, rrtype) for owner in deleted_aliases for rrtype in (A, AAAA)]
-        return next((owner for owner, rrtype in touched if not policy.permits(owner, rrtype)), None)
-
     async def _propose(self, request: DnsRequest, sections: UpdateSections, policy: UpdatePolicy) -> Outcome:
         command = parse_update(request.message, sections)
         apex = name_to_text(sections.apex)
         client = request.client_text
         if not policy.is_unrestricted:
             try:
-                command = await self._narrow_name_deletions(command, policy)
+                command = await narrow_name_deletions(self._changes, command, policy)
             except ProposalError as error:
                 return _not_ready(error)
-            forbidden = self._find_forbidden_name(command, policy)
+            forbidden = find_forbidden_name(self._changes.zones, command, policy)
             if forbidden is not None:
                 key = name_to_text(policy.key_name)
                 self._refusals.record("update_refused", zone=apex, client=client, key=key)
@@ -365,19 +309,6 @@ class Updates:
             return Outcome(Rcode.REFUSED, EDE_OTHER, str(error))
         log.info("zone_updated", zone=apex, client=client, serial=result.serial, status=result.status.value)
         return Outcome(Rcode(result.rcode), EDE_OTHER if result.reason else None, result.reason)
-
-
-def _policy_for(request: DnsRequest, apex: bytes, settings: ZoneSettings) -> UpdatePolicy | None:
-    """Return what the sender of a request may change in a zone, or None if it has no access."""
-    is_allowed = request.is_allowed(settings.update_acl, settings.update_keys)
-    if request.signer is None:
-        return UpdatePolicy() if is_allowed else None
-    key = request.signer.key
-    if is_allowed:
-        return UpdatePolicy(key.name, key.update_rules)
-    if has_self_rule(settings, apex, key.name):
-        return UpdatePolicy(key.name, key.update_rules, self_rules=settings)
-    return None
 
 
 def _not_ready(error: ProposalError) -> Outcome:
