@@ -115,6 +115,12 @@ async def test_wildcard_leaves_other_records_alone(node, update):
     assert await update("wildcard=OFF") == "nochg"
 
 
+async def test_wildcard_off_ignores_a_wildcard_that_is_not_the_tokens(node, update):
+    assert await update("wildcard=ON") == "good"
+    assert (await node.update("myip=192.0.2.2&wildcard=OFF")).body == b"good 192.0.2.2\n"
+    assert await stored(node, "*.home", "CNAME") == ["60 home.dyn.test."]
+
+
 async def test_mx_and_backmx_set_mx_records(node, update):
     assert await update("mx=mail.test&backmx=YES") == "good"
     assert await update("mx=mail.test") == "nochg"
@@ -133,6 +139,11 @@ async def test_parameter_that_cannot_take_effect_is_refused(node, query):
     refused = await node.update(f"myip=192.0.2.2&{query}")
     assert (refused.status, refused.body) == (400, b"badagent\n")
     assert query.partition("=")[0] in refused.headers["aspen-reason"]
+
+
+async def test_misplaced_token_is_not_repeated(node):
+    refused = await node.update(node.token)
+    assert refused.headers["aspen-reason"] == "the name of a parameter is malformed"
 
 
 async def test_post_takes_parameters_from_query_and_body(node):

@@ -183,9 +183,11 @@ class DynDns:
             raise ZoneError.NotFound("no zone contains the name")
         with self._zones.existing(apex) as zone:
             rrsets = _requested_rrsets(zone, owner, request)
+            if request.wildcard is False and _has_removable_wildcard(caller, zone, owner):
+                rrsets[WILDCARD + owner, CNAME] = []
             caller.require_record_access(apex, [(name, type_name(rrtype)) for name, rrtype in rrsets])
-            if request.is_offline:
-                _require_either_family(caller, apex, owner)
+            if request.is_offline and not _may_change(caller, apex, owner, "A"):
+                caller.require_record_access(apex, [(owner, "AAAA")])  # Either family is enough.
             if apex == self._zones.catalog():
                 # The catalog's records affect all zones and their secondaries.
                 caller.require_access(ALL_ZONES, write=True)
@@ -226,22 +228,32 @@ def _requested_rrsets(zone: ZoneReader, owner: bytes, request: DynDnsRequest) ->
             is_backup = MX in node and own_mx in node[MX].rdatas
         rrsets[owner, MX] = [_MX_PREFERENCE + request.mx, *([own_mx] if is_backup else [])]
     # The wildcard is a CNAME, so that it follows later updates that don't mention it.
-    wildcard = WILDCARD + owner
     if request.wildcard:
+        wildcard = WILDCARD + owner
         if len(wildcard) > limits.DNS_NAME_BYTES:
             raise ZoneError.RuleBroken("the name is too long to have a wildcard", rule="name")
         rrsets[wildcard, CNAME] = [owner]
-    elif request.wildcard is not None and _is_cname_for(zone.node(wildcard) or {}, owner):
-        rrsets[wildcard, CNAME] = []
     return rrsets
 
 
-def _require_either_family(caller: Caller, apex: bytes, owner: bytes) -> None:
-    """Raise `HttpError` unless the token may change the name's A records or its AAAA records."""
+def _has_removable_wildcard(caller: Caller, zone: ZoneReader, owner: bytes) -> bool:
+    """Return True if the name has a wildcard that this token could have added with `wildcard=ON`.
+
+    Many routers send `wildcard=OFF` with every update. A wildcard that the token can't change is someone
+    else's, and must not keep the router from updating its address.
+    """
+    wildcard = WILDCARD + owner
+    if len(wildcard) > limits.DNS_NAME_BYTES or not _is_cname_for(zone.node(wildcard) or {}, owner):
+        return False
+    return _may_change(caller, zone.apex, wildcard, "CNAME")
+
+
+def _may_change(caller: Caller, apex: bytes, owner: bytes, rrtype: str) -> bool:
     try:
-        caller.require_record_access(apex, [(owner, "A")])
+        caller.require_record_access(apex, [(owner, rrtype)])
     except HttpError:
-        caller.require_record_access(apex, [(owner, "AAAA")])
+        return False
+    return True
 
 
 def _is_cname_for(node: Node, target: bytes) -> bool:

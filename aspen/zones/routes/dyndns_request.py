@@ -116,7 +116,9 @@ def _parse_form(form_untrusted: str) -> _Form:
     for name, value in pairs:
         if name in _NAMES:
             form.setdefault(name, []).append(value.strip())
-        elif value.lower() not in ("", "nochg") or not name.isidentifier():
+        elif not name.isidentifier():  # Keep it out of the log: it may be a token in the wrong place.
+            raise bad_query("the name of a parameter is malformed")
+        elif value.lower() not in ("", "nochg"):
             raise bad_query(f"unknown parameter {name[:_QUOTED_CHARS]!a}")
     return form
 
