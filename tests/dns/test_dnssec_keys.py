@@ -46,7 +46,7 @@ def test_private_key_file_formats():
     at = der.index(SECRET)
     damaged = der[: at - 1], der[:at], der[: at + 9], der[: at - 1] + b"\x24" + der[at:]
     for wrong, reason in (
-        (bind(14), "must be one of RSASHA256, ECDSAP256SHA256, ED25519"),
+        (bind(16), "must be one of RSASHA256, RSASHA512, ECDSAP256SHA256, ECDSAP384SHA384, ED25519"),
         (bind(13, 48 * b"k"), "not a private key of algorithm 13"),
         (bind(8), "not a private key of algorithm 8"),
         (bind(13)[:-20], "private key"),
@@ -116,19 +116,21 @@ def test_rfc4034_type_bitmap():
     assert nsec_rdata(b"", (1, 15, 46, 47, 1234)) == wire
 
 
-@pytest.mark.parametrize("algorithm", ["8", "13", "15"])
+@pytest.mark.parametrize("algorithm", ["8", "10", "13", "14", "15"])
 def test_reads_knot_keys(algorithm, tmp_path):
     keymgr = functools.partial(run, tmp_path, "keymgr", "-D", str(tmp_path), ZONE)
-    for _ in range(1 if algorithm == "8" else 4):
+    for _ in range(1 if algorithm in ("8", "10") else 4):
         keymgr("generate", f"algorithm={algorithm}", "ksk=yes")
     shown = keymgr("ds").replace(" ", "").lower()
     for pem in tmp_path.glob("keys/*.pem"):
-        assert build_ds(APEX, ZoneKey(read_key(pem.read_text())).dnskey)[4:].hex() in shown
+        key = read_key(pem.read_text(), rsa_algorithm=int(algorithm))
+        assert build_ds(APEX, ZoneKey(key).dnskey)[4:].hex() in shown
 
 
 @pytest.mark.skipif(not POWERDNS_SCHEMA.exists(), reason="PowerDNS with SQLite is not installed")
 @pytest.mark.parametrize(
-    ("algorithm", "roles"), [("rsasha256 2048", "ksk"), ("ecdsa256", "ksk zsk"), ("ed25519", "ksk zsk")]
+    ("algorithm", "roles"),
+    [("rsasha256 2048", "ksk"), ("ecdsa256", "ksk zsk"), ("ecdsa384", "ksk"), ("ed25519", "ksk zsk")],
 )
 async def test_zone_from_powerdns_keeps_its_ds(algorithm, roles, world, tmp_path):
     (tmp_path / "pdns.conf").write_text("launch=gsqlite3\ngsqlite3-database=database\ngsqlite3-dnssec=yes\n")

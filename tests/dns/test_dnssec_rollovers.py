@@ -120,6 +120,18 @@ async def test_imported_keys_roll_over(kind, world):
     assert {key.algorithm for key in (await world.status()).keys} == {15}
 
 
+@pytest.mark.parametrize("algorithm", [10, 14])
+async def test_rollover_keeps_an_imported_algorithm(algorithm, world):
+    world.replace_keys("csk", algorithm=algorithm)
+    await world.trusted()
+    [old] = (await world.status()).keys
+    await world.roll_over()
+    await world.live()
+    world.check()
+    [new] = (await world.status()).keys
+    assert (new.algorithm, new.tag != old.tag) == (algorithm, True)
+
+
 async def test_unreadable_keys_are_not_replaced(world):
     """A node that cannot read a zone's keys leaves it unchanged and continues with other zones.
 

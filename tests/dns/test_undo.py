@@ -177,6 +177,28 @@ async def test_undo_of_another_providers_key(node):
     assert [each["type"] for each in (await log(node))[0]["removed"]] == ["DNSKEY"]
 
 
+async def test_large_undo_restores_another_providers_key(node):
+    await node.send("POST", f"{ZONE}/dnssec", {})
+    await node.change(op("add", "@", "DNSKEY", KEY))
+    serial = (await node.change(op("delete", "@", "DNSKEY", KEY))).json["serial"]
+    await import_zone(node, MANY)
+    assert (await undo(node, serial=serial, since=True)).status == 200
+    assert [each["type"] for each in (await log(node))[0]["added"]] == ["DNSKEY"]
+
+
+@pytest.mark.parametrize("restored", [False, True])
+@pytest.mark.parametrize(
+    ("method", "path", "body"), [("POST", "/dnssec", {}), ("PATCH", "", {"settings": {"default_ttl_s": 5}})]
+)
+async def test_undo_does_not_delete_a_reconfigured_zone(node, restored, method, path, body):
+    await node.send("DELETE", ZONE)
+    await (undo(node) if restored else node.create())
+    await node.send(method, ZONE + path, body)
+    assert (await undo(node)).error == (409, "changed_since")
+    assert (await undo(node, since=True)).status == 200
+    assert await content(node) is None
+
+
 async def test_impossible_undo_is_rejected_with_a_reason(node):
     async def refusal(**which):
         return "{error}: {reason}".format(**(await undo(node, **which)).json)

@@ -178,19 +178,24 @@ def import_keys(
         list[Path] | None, option("FILE", "The ZSK, if it has no .key file that identifies its role.")
     ] = None,
     rsa_algorithm: Annotated[
-        Literal["rsasha256", "rsasha512"],
-        option(help="The algorithm of RSA keys in PEM files, which do not state it."),
-    ] = "rsasha256",
+        Literal["rsasha256", "rsasha512"] | None,
+        option(help="The algorithm of RSA keys in PEM files, which do not state it. [rsasha256]"),
+    ] = None,
 ) -> None:
     """Import a zone's KSK and ZSK, or its CSK.
 
     `aspen zone secure` then signs with these keys, so the DS record in the parent zone stays valid.
     """
-    algorithm = _RSA_ALGORITHM_NUMBERS[rsa_algorithm]
+    algorithm = _RSA_ALGORITHM_NUMBERS[rsa_algorithm or "rsasha256"]
     keys = [
         *(_read_key_file(file, name, "ksk", algorithm) for file in files),
         *(_read_key_file(file, name, "zsk", algorithm) for file in zsk or ()),
     ]
+    for key in keys:
+        if rsa_algorithm is not None and key["algorithm"] != algorithm:
+            raise InputError(
+                f"--rsa-algorithm is {rsa_algorithm}, but a key has algorithm {key['algorithm']}"
+            )
     result = nodes.call_zones(lambda zones: zones.import_dnssec_keys(name, keys))
     _show_keys(nodes, result)
     for warning in result.get("warnings", ()):

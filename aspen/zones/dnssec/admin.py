@@ -50,7 +50,6 @@ from aspen.zones.edit.signed_changes import KeyRingUpdate, new_keys
 
 log = structlog.get_logger("aspen.dnssec")
 
-
 _LONE_KSK_WARNING: Final = (
     "the key will sign the whole zone, as a combined signing key (CSK). If the previous server also has a "
     "ZSK, import both keys"
@@ -71,7 +70,7 @@ class KeyView(msgspec.Struct, frozen=True, omit_defaults=True):
 class ImportedKeys(msgspec.Struct, frozen=True, omit_defaults=True):
     keys: tuple[KeyView, ...]
     warnings: tuple[str, ...] = ()
-    """Signs that these aren't all the keys, or not the keys, with which the zone was signed before."""
+    """Differences between these keys and those with which the previous server signed the zone."""
 
 
 class DnssecAdmin:
@@ -109,7 +108,7 @@ class DnssecAdmin:
         keys = signer.keys()
         if keys is None:
             return status
-        warnings = key_warnings(apex, [ZoneKey(key) for key in keys.ring.keys] if previous else (), previous)
+        warnings = key_warnings(apex, keys.ring.keys, previous)
         return msgspec.structs.replace(status, warnings=(*status.warnings, *warnings))
 
     async def unsecure(self, apex: bytes, *, force: bool) -> SigningStatus:
@@ -237,7 +236,7 @@ class DnssecAdmin:
         log.info("zone_keys_imported", zone=name_to_text(apex))
         await ZoneAttributes(self.changes, apex).mark_reconfigured()
         previous = previous_keys(self.changes, apex)
-        warnings = key_warnings(apex, [ZoneKey(key) for key in ring.keys], previous)
+        warnings = key_warnings(apex, ring.keys, previous)
         if not previous and [key.role for key in keys] == [Role.KSK]:
             warnings = (_LONE_KSK_WARNING,)
         return ImportedKeys(self.list_keys(apex), warnings)

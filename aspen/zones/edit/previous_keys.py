@@ -10,7 +10,7 @@ from typing import Final
 
 import msgspec
 
-from aspen.dns.dnssec.keys import DNSKEY_ALGORITHM_OFFSET, Role, ZoneKey, build_ds, key_tag
+from aspen.dns.dnssec.keys import DNSKEY_ALGORITHM_OFFSET, Role, StoredKey, ZoneKey, build_ds, key_tag
 from aspen.dns.dnssec.records import DNSKEY
 from aspen.zones.edit.attributes import ZoneAttributes
 from aspen.zones.edit.proposing import UnsignedChanges
@@ -56,12 +56,12 @@ def previous_keys(changes: UnsignedChanges, apex: bytes) -> list[PreviousKey]:
     return [] if stored is None else msgspec.msgpack.decode(stored, type=list[PreviousKey])
 
 
-def key_warnings(apex: bytes, keys: Sequence[ZoneKey], previous: Sequence[PreviousKey]) -> tuple[str, ...]:
+def key_warnings(apex: bytes, keys: Sequence[StoredKey], previous: Sequence[PreviousKey]) -> tuple[str, ...]:
     """Explain how signing with `keys` would break the validation of a zone that had the `previous` keys."""
     if not previous:
         return ()
     warnings = []
-    for key in keys:
+    for key in map(ZoneKey, keys):
         if _describe(apex, key.dnskey) in previous:
             continue
         if key.role & Role.KSK:
@@ -73,7 +73,7 @@ def key_warnings(apex: bytes, keys: Sequence[ZoneKey], previous: Sequence[Previo
             f"zone ({_format_keys(previous)}). {effect}"
         )
     previous_zsks = [key for key in previous if key.is_zsk]
-    if previous_zsks and not warnings and all(key.role is Role.CSK for key in keys):
+    if previous_zsks and not warnings and all(key.role == Role.CSK for key in keys):
         warnings.append(
             f"the imported zone also has a ZSK ({_format_keys(previous_zsks)}). Without it, the KSK signs "
             "the whole zone, and resolvers may reject signatures that they have cached: import both keys"
