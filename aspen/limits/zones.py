@@ -21,6 +21,8 @@ DNS_TRANSFER_MESSAGE_BYTES: Final = 16_384
 
 # The diffs of an IXFR may use this much memory. Beyond that, the client falls back to AXFR.
 DNS_IXFR_BYTES: Final = 32 * 1_048_576
+# The same limit for all of a node's incoming transfers together.
+DNS_IXFR_TOTAL_BYTES: Final = 4 * DNS_IXFR_BYTES
 
 # The size of the receive buffer for data that hasn't been parsed yet.
 DNS_TRANSFER_BUFFER_BYTES: Final = 1_048_576
@@ -265,6 +267,8 @@ ZONE_CHECK_TARGETS: Final = 4_096
 # This many healthy zones can be refreshed concurrently. Zones whose last refresh failed have a separate pool
 # of the same size.
 ZONE_REFRESHES: Final = 128
+# Zones that have the same primaries can take this many slots of a pool.
+ZONE_REFRESHES_PER_PRIMARY: Final = ZONE_REFRESHES // 2
 
 # To avoid bursts, a new refresh must also take one of its pool's *start slots*. It releases the slot when it
 # finishes, or after `ZONE_REFRESH_START_MS` if it is slow. Most refreshes finish within that time.
@@ -273,6 +277,10 @@ ZONE_REFRESH_START_MS: Final = 1_000
 
 # This many full transfers can be stored concurrently. Small and large zones each have a pool of this size.
 ZONE_REFRESH_AXFR_SLOTS: Final = 2
+
+# A transfer is stored only while this share of the disk and of the LMDB map is free, or this many bytes.
+ZONE_TRANSFER_RESERVE_PERCENT: Final = 1
+ZONE_TRANSFER_RESERVE_BYTES: Final = 256 * 1_048_576
 
 # The health check reports a zone that hasn't been refreshed for its SOA REFRESH + RETRY plus this margin.
 ZONE_REFRESH_LATE_MS: Final = 30_000
@@ -312,12 +320,21 @@ CATALOG_CHANGES: Final = 1_000
 # The cluster can consume this many catalogs.
 CATALOGS_CONSUMED: Final = 16
 
-# A catalog with more members is treated as broken. This is below `ZONES`, to leave room for other zones.
+# A catalog with more members or records is treated as broken.
 CATALOG_MEMBERS: Final = 9_000
+CATALOG_RECORDS: Final = 100_000
 
-# This many new members are transferred concurrently. Retries have a separate pool of the same size. Of the
-# completed transfers, `CATALOG_AXFR_SLOTS` are stored concurrently.
+# Catalogs add no members once the cluster has this many zones. The rest of `ZONES` is left to operators.
+CATALOG_ZONES: Final = 9_500
+
+# These replace `ZONE_TRANSFER_RESERVE_PERCENT` and `ZONE_TRANSFER_RESERVE_BYTES` for members.
+CATALOG_RESERVE_PERCENT: Final = 10
+CATALOG_RESERVE_BYTES: Final = 4 * 1024**3
+
+# Each catalog transfers this many new members concurrently, and retries as many. Of the completed transfers
+# of all catalogs, `CATALOG_AXFR_SLOTS` are stored concurrently.
 CATALOG_TRANSFERS: Final = 8
+CATALOG_TRANSFERS_IN_ALL: Final = 64
 CATALOG_AXFR_SLOTS: Final = 1
 
 # The first transfer of a member is retried with exponential backoff.
@@ -374,4 +391,4 @@ assert TSIG_KEY_NAME_CHARS + 8 < SETTING_NAME_BYTES
 # Each transfer in the three AXFR pools uses up to three stages (records, signatures and NSEC3). A stage must
 # remain for imports.
 assert 3 * (2 * ZONE_REFRESH_AXFR_SLOTS + CATALOG_AXFR_SLOTS) < ZONE_STAGES
-assert CATALOG_MEMBERS < ZONES
+assert CATALOG_MEMBERS < CATALOG_ZONES < ZONES
