@@ -56,8 +56,13 @@ class ImportRemark(msgspec.Struct, frozen=True, omit_defaults=True):
 class ImportValidator:
     """Checks the records of one import before they are sent to the cluster."""
 
-    def __init__(self, apex: bytes, *, drop_dnssec: bool = False, presigned: bool = False) -> None:
-        """By default, DNSSEC records are errors. `drop_dnssec` skips them, and `presigned` accepts them."""
+    def __init__(
+        self, apex: bytes, *, drop_dnssec: bool = False, presigned: bool = False, exact: bool = False
+    ) -> None:
+        """By default, DNSSEC records are errors. `drop_dnssec` skips them, and `presigned` accepts them.
+
+        With `exact`, a record that would otherwise be skipped or corrected with a warning is an error.
+        """
         self._apex = apex
         self._apex_twice = apex[:-1] + apex if apex != ROOT else _NEVER_MATCHES
         """The apex repeated, such as `example.com.example.com.`.
@@ -67,6 +72,7 @@ class ImportValidator:
         self._reverse_apex = apex if apex.endswith(REVERSE_SUFFIX) else _NEVER_MATCHES
         self._drop_dnssec = drop_dnssec
         self.presigned = presigned
+        self._exact = exact
         self._in_zone_count = 0
         self._out_of_zone_count = 0
         self._soa: ZoneFileRecord | None = None
@@ -140,9 +146,9 @@ class ImportValidator:
             if owner == self._apex_twice:
                 self._omits_trailing_dots = True
                 twice = f"names that end in {name_to_text(self._apex)} twice"
-                self._warn(entry, f"{twice} are treated as if they had a trailing dot")
+                self._warn_changed(entry, f"{twice} are treated as if they had a trailing dot")
             if (mailbox := _fix_mailbox(rdata)) != rdata:
-                self._warn(entry, "the @ in the SOA's email address was replaced with a dot")
+                self._warn_changed(entry, "the @ in the SOA's email address was replaced with a dot")
                 rdata = mailbox
         elif not self._omits_trailing_dots:
             return entry
@@ -165,7 +171,7 @@ class ImportValidator:
             self._out_of_zone_count += 1
             if rrtype == SOA:
                 self._foreign_soa = self._foreign_soa or entry
-            self._warn(entry, "the record is outside the zone and was skipped")
+            self._warn_changed(entry, "the record is outside the zone and was skipped")
             return False
         self._in_zone_count += 1
         if rrtype == SOA:
@@ -175,7 +181,7 @@ class ImportValidator:
         if self.presigned and rrtype in DNSSEC_TYPES:
             return True
         if rrtype == ZONEMD and owner == self._apex and not self.presigned:
-            self._warn(
+            self._warn_changed(
                 entry, "the ZONEMD record was skipped, because any change would invalidate it (RFC 8976)"
             )
             return False
@@ -214,7 +220,9 @@ class ImportValidator:
         except ZoneRuleError as error:
             self._warn(entry, error.reason)
         if ttl > TTL_MAX_S:
-            self._warn(entry, f"the TTL is more than {TTL_MAX_S} seconds and was set to 0 (RFC 2181 §8)")
+            self._warn_changed(
+                entry, f"the TTL is more than {TTL_MAX_S} seconds and was set to 0 (RFC 2181 §8)"
+            )
         return True
 
     def _missing_dot_hint(self) -> str:
@@ -224,12 +232,12 @@ class ImportValidator:
 
     def add_parse_warning(self, line: int, reason: str) -> None:
         """Record a correction that the zone file parser has made."""
-        self._add_warning(ImportRemark(line, reason))
+        self._add_correction(ImportRemark(line, reason))
 
     def warn_ttl_mismatch(self, line: int) -> None:
         """Warn that the record on this line has a different TTL than the rest of its RRset."""
         reason = "the TTL differs from the rest of the RRset, so the lowest one is used (RFC 2181 §5.2)"
-        self._add_warning(ImportRemark(line, reason, "rrset-ttl"))
+        self._add_correction(ImportRemark(line, reason, "rrset-ttl"))
 
     def warnings(self) -> tuple[ImportRemark, ...]:
         warnings = sorted(self._warnings, key=lambda remark: remark.line)
@@ -242,6 +250,16 @@ class ImportValidator:
 
     def _warn(self, entry: ZoneFileRecord, reason: str) -> None:
         self._add_warning(ImportRemark(entry.line, reason, record=record_text(entry.record)))
+
+    def _warn_changed(self, entry: ZoneFileRecord, reason: str) -> None:
+        self._add_correction(ImportRemark(entry.line, reason, record=record_text(entry.record)))
+
+    def _add_correction(self, remark: ImportRemark) -> None:
+        if self._exact:
+            reason = f"this would need a correction (`aspen zone import` reports: {remark.reason})"
+            self._add_error(ImportRemark(remark.line, reason, remark.rule or "inexact", remark.record))
+        else:
+            self._add_warning(remark)
 
     def _add_warning(self, remark: ImportRemark) -> None:
         if len(self._warnings) < ZONE_FILE_WARNINGS:

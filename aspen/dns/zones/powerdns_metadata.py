@@ -47,11 +47,11 @@ _CHOICES: Final = {
     # Many clients confuse the two kinds, and PowerDNS accepts that.
     SOA_EDIT_API: ("DEFAULT", "INCREASE", "SOA-EDIT", "SOA-EDIT-INCREASE", "OFF", *_SOA_EDIT_VALUES),
     API_RECTIFY: ("0", "1"),
-    # For the remaining kinds, only the value that describes what Aspen always does is accepted.
+    # For the remaining kinds, only values that describe what Aspen always does are accepted.
     "IXFR": ("1",),
     "NOTIFY-DNSUPDATE": ("1",),
     "SLAVE-RENOTIFY": ("1",),
-    "SOA-EDIT-DNSUPDATE": ("INCREASE",),
+    "SOA-EDIT-DNSUPDATE": ("INCREASE", "DEFAULT"),  # Ansible always sends one. Both increment the serial.
 }
 _UNSUPPORTED_KINDS: Final = frozenset(
     {

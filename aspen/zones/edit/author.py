@@ -415,14 +415,15 @@ class ZoneAuthor:
         ALIAS records in the file are errors unless `allow_aliases` is set.
 
         If `check_aliases` is given, it is called with the file's ALIAS records and may reject them. Passing
-        it also makes the import strict: an invalid alias fails the import instead of being skipped, and the
+        it also makes the import strict: it fails instead of skipping or correcting a record or alias, and the
         zone keeps none of its existing aliases.
 
         `annotate` provides comments, disabled records and verbatim texts for the records in the file. If it
         is given, the zone keeps none of its existing disabled records.
         """
         aliases: list[RecordChange] | None = [] if allow_aliases else None  # The parser fills this list.
-        validator = ImportValidator(apex, drop_dnssec=drop_dnssec, presigned=presigned)
+        exact = check_aliases is not None
+        validator = ImportValidator(apex, drop_dnssec=drop_dnssec, presigned=presigned, exact=exact)
         async with await self._start_import(apex, replace, validator, settings) as zone_import:
             await zone_import.read(chunks, aliases)
             metadata = self._metadata
@@ -432,9 +433,7 @@ class ZoneAuthor:
                 if check_aliases is not None:
                     check_aliases(aliases)
                 stage_id = zone_import.staged.records.stage_id
-                metadata, remarks = self._imported_aliases(
-                    apex, stage_id, aliases, exact=check_aliases is not None
-                )
+                metadata, remarks = self._imported_aliases(apex, stage_id, aliases, exact)
             if annotate is not None:
                 await asyncio.to_thread(zone_import.annotations.add_changes, annotate)
             remarks += await zone_import.annotations.stage(self._zones)

@@ -8,7 +8,7 @@ To recognize them, it stores a checksum of their data with the zone's settings.
 from __future__ import annotations
 
 import zlib
-from collections.abc import Collection, Sequence
+from collections.abc import Sequence, Set
 from typing import Final
 
 from aspen.dns.wire.message import NS, SOA
@@ -16,7 +16,8 @@ from aspen.dns.wire.name import name_to_text
 from aspen.dns.zones.powerdns_metadata import stored_values, with_stored_values
 from aspen.dns.zones.record_input import RecordChange
 from aspen.dns.zones.zone import SOA_NUMBERS_BYTES, ZoneSettings
-from aspen.state.zones.reader import LmdbZone
+from aspen.state.zones.reader import LmdbZone, LmdbZones
+from aspen.zones.edit.author import ZoneAuthor
 
 REQUIRED_TYPES: Final = {"SOA": SOA, "NS": NS}
 _FIELD: Final = "deleted"
@@ -37,8 +38,25 @@ def hidden_types(zone: LmdbZone) -> set[str]:
     return {type_text for type_text in REQUIRED_TYPES if markers and _marker(zone, type_text) in markers}
 
 
-def with_hidden_types(settings: ZoneSettings, zone: LmdbZone, types: Collection[str]) -> ZoneSettings:
-    return with_stored_values(settings, {_FIELD: [_marker(zone, type_text) for type_text in sorted(types)]})
+def without_hidden_types(settings: ZoneSettings) -> ZoneSettings:
+    return with_stored_values(settings, {_FIELD: ()})
+
+
+async def update_hidden_types(
+    author: ZoneAuthor, zones: LmdbZones, apex: bytes, written: Set[str], deleted: Set[str]
+) -> None:
+    """Show the `written` types again, and hide the `deleted` ones."""
+
+    def change(settings: ZoneSettings) -> ZoneSettings:
+        # Read the zone in each attempt, because Terraform writes the SOA and the NS records concurrently.
+        with zones.existing(apex) as zone:
+            hidden = (hidden_types(zone) - written) | deleted
+            markers = [_marker(zone, type_text) for type_text in sorted(hidden)]
+        return with_stored_values(settings, {_FIELD: markers})
+
+    settings = zones.existing(apex).settings
+    if change(settings) != settings:
+        await author.reconfigure(apex, change)
 
 
 def required_rrsets(changes: Sequence[RecordChange], apex: bytes, op: str) -> set[str]:
@@ -49,7 +67,7 @@ def required_rrsets(changes: Sequence[RecordChange], apex: bytes, op: str) -> se
 
 
 def without_deletions(
-    changes: Sequence[RecordChange], apex: bytes, deleted: Collection[str], nameservers: tuple[str, ...]
+    changes: Sequence[RecordChange], apex: bytes, deleted: Set[str], nameservers: tuple[str, ...]
 ) -> list[RecordChange]:
     """Replace the deletions of the `deleted` types at the apex. `nameservers` are the cluster's defaults."""
     name = name_to_text(apex)

@@ -135,12 +135,15 @@ def record_content(type_text: str, data: str) -> str:
     return data
 
 
+def content_as_sent(rrset: RecordSetView, data: str) -> str:
+    """Return a record's data in the text in which a client has sent it, if that is known."""
+    return rrset.as_sent.get(data) or record_content(rrset.type, data)
+
+
 def _records(rrset: RecordSetView, *, with_disabled: bool = True) -> Iterator[dict[str, object]]:
-    """Yield the records of an RRset, with the text in which a client has sent them if that is known."""
     for is_disabled, records in ((False, rrset.data), (True, rrset.disabled if with_disabled else ())):
         for data in records:
-            content = rrset.as_sent.get(data) or record_content(rrset.type, data)
-            yield {"content": content, "disabled": is_disabled}
+            yield {"content": content_as_sent(rrset, data), "disabled": is_disabled}
 
 
 def zone_json(

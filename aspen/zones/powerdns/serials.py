@@ -7,15 +7,21 @@ current time, so that secondaries that got their serial from PowerDNS see the zo
 from __future__ import annotations
 
 import time
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
+from functools import partial
 from typing import Final
 
+import msgspec
+
+from aspen.dns.text.presentation import format_rdata
 from aspen.dns.wire.message import SOA
+from aspen.dns.wire.name import name_to_text
 from aspen.dns.zones.powerdns_metadata import SOA_EDIT, SOA_EDIT_API, stored_value
+from aspen.dns.zones.record_input import RecordChange
 from aspen.dns.zones.zone import SOA_NUMBERS_BYTES, ZoneSettings
 from aspen.state.zones.commands import ChangeKind, RecordUpdate, ZoneResult, ZoneStatus
 from aspen.state.zones.history import Kind, ZoneHistory
-from aspen.state.zones.reader import LmdbZones
+from aspen.state.zones.reader import LmdbZone, LmdbZones
 from aspen.state.zones.tables import is_newer, next_serial
 from aspen.zones.edit.author import ZoneAuthor
 from aspen.zones.edit.proposing import retry_on_conflict
@@ -52,21 +58,40 @@ def newest_serial(serial: int, bounds: Iterable[int]) -> int:
     return serial
 
 
-async def raise_serial(author: ZoneAuthor, zones: LmdbZones, apex: bytes, bounds: list[int]) -> None:
-    """Advance the serial of a primary zone to `bounds`, unless it is already newer."""
+async def raise_serial(author: ZoneAuthor, zones: LmdbZones, apex: bytes, bounds: Iterable[int]) -> None:
+    """Advance the serial of a primary zone to each bound that is newer."""
 
-    async def attempt() -> ZoneResult:
+    async def attempt(bound: int) -> ZoneResult:
         with zones.existing(apex) as zone:
             serial = zone.serial
             soa = (zone.node(apex) or {})[SOA]
-        raised = newest_serial(serial, bounds)
-        if raised == serial:
+        if not is_newer(bound, serial):
             return ZoneResult(ZoneStatus.DONE, serial)
         names = soa.rdatas[0][:-SOA_NUMBERS_BYTES]
         timers = soa.rdatas[0][len(names) + _SERIAL_BYTES :]
-        rdata = names + raised.to_bytes(_SERIAL_BYTES, "big") + timers
-        return await author.edit(
-            apex, [RecordUpdate(ChangeKind.ADD, apex, SOA, soa.ttl, rdata)], serial=serial
-        )
+        rdata = names + bound.to_bytes(_SERIAL_BYTES, "big") + timers
+        update = RecordUpdate(ChangeKind.ADD, apex, SOA, soa.ttl, rdata)
+        return await author.edit(apex, [update], serial=serial)
 
-    await retry_on_conflict(attempt)
+    for bound in bounds:  # Two steps can cover a distance that is too large for one.
+        await retry_on_conflict(partial(attempt, bound))
+
+
+def with_minimum_serial(zone: LmdbZone, changes: Sequence[RecordChange], minimum: int) -> list[RecordChange]:
+    """Return changes that also raise the zone's serial to at least `minimum`."""
+    name = name_to_text(zone.apex)
+    stored = (zone.node(zone.apex) or {})[SOA]
+    soa = RecordChange("set", name, "SOA", (format_rdata(SOA, stored.rdatas[0]),), stored.ttl)
+    others = []
+    for change in changes:
+        if (change.op, change.name, change.type) == ("set", name, "SOA"):
+            soa = change
+        else:
+            others.append(change)
+    data = tuple(_with_minimum_serial(text, minimum) for text in soa.data)
+    return [*others, msgspec.structs.replace(soa, data=data)]
+
+
+def _with_minimum_serial(soa_text: str, minimum: int) -> str:
+    primary, mailbox, serial, *timers = soa_text.split()
+    return " ".join((primary, mailbox, str(newest_serial(int(serial), [minimum])), *timers))

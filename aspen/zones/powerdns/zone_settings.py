@@ -3,14 +3,24 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from typing import Final
 
 from aspen.dns.zones import powerdns_metadata as metadata
-from aspen.dns.zones.zone import ZoneSettings
+from aspen.dns.zones.zone import SETTING_LEVELS, ZoneSettings
 from aspen.errors import InputError
 from aspen.http.permissions import ALL_ZONES
 from aspen.http.server.routing import Caller
+from aspen.state.settings import LmdbSettings
+from aspen.zones.edit.proposing import wait_for_level
 from aspen.zones.powerdns.representations import parse_key_id
 from aspen.zones.powerdns.requests import PowerDnsZone
+
+LEVEL: Final = SETTING_LEVELS["powerdns_metadata"]
+
+
+async def wait_until_storable(cluster_settings: LmdbSettings) -> None:
+    """Raise `LevelTooLow` unless all members know the setting `powerdns_metadata`."""
+    await wait_for_level(cluster_settings, LEVEL, "stores PowerDNS's zone fields")
 
 
 def requested_settings(settings: ZoneSettings, requested: PowerDnsZone) -> ZoneSettings:

@@ -1,0 +1,94 @@
+"""The handlers for a zone's DNSSEC keys, which PowerDNS calls cryptokeys.
+
+Aspen keeps signing a zone until its parent has removed the DS record. Clients expect to see the effect of
+their request at once, so this API reports such a zone as unsigned.
+"""
+
+from __future__ import annotations
+
+from contextlib import suppress
+
+from aspen.dns.dnssec.rollover import Stage, ZoneKeys
+from aspen.errors import HttpError, InputError, SigningKeyUnusable
+from aspen.http.server.routing import Call, Handler
+from aspen.operations import Operation
+from aspen.zones.dnssec.admin import DnssecAdmin
+from aspen.zones.powerdns import operations, representations
+from aspen.zones.powerdns.requests import PowerDnsKey, decode_body
+
+
+class DnssecRoutes:
+    """The caller of a handler must have checked that the zone exists and that the client may access it."""
+
+    def __init__(self, dnssec_admin: DnssecAdmin) -> None:
+        self._dnssec_admin = dnssec_admin
+        self._zones = dnssec_admin.changes.zones
+
+    def handlers(self) -> dict[Operation, Handler]:
+        return {
+            operations.KEYS: self.keys,
+            operations.ADD_KEY: self.add_key,
+            operations.KEY: self.key,
+            operations.CONFIRM_KEY: self.confirm_key,
+            operations.DELETE_KEY: self.delete_key,
+        }
+
+    def _lasting_keys(self, apex: bytes) -> ZoneKeys | None:
+        """Return a zone's keys, or None if it is unsigned or will be once the parent removes the DS."""
+        keys = self._dnssec_admin.keys_of(apex)
+        return None if keys is None or keys.ring.rollover_at(Stage.LEAVE) else keys
+
+    def stays_signed(self, apex: bytes) -> bool:
+        info = self._zones.info(apex)
+        if info is None or not info.signatures_id:
+            return False
+        if info.presigned is None:
+            with suppress(SigningKeyUnusable):  # The zone is signed even if this node can't read its keys.
+                return self._lasting_keys(apex) is not None
+        return True
+
+    async def set_signing(self, apex: bytes, signed: bool) -> None:
+        if signed == self.stays_signed(apex):
+            return
+        if signed:
+            await self._dnssec_admin.secure(apex)
+        else:
+            await self._dnssec_admin.unsecure(apex, force=False)
+
+    def _keys_by_tag(self, apex: bytes) -> dict[str, dict[str, object]]:
+        return representations.cryptokeys(apex, self._lasting_keys(apex))
+
+    async def keys(self, _call: Call, apex: bytes) -> object:
+        return [*self._keys_by_tag(apex).values()]
+
+    async def key(self, _call: Call, apex: bytes, tag: str) -> dict[str, object]:
+        key = self._keys_by_tag(apex).get(tag)
+        if key is None:
+            raise HttpError(404, "not_found", "the zone has no such key")
+        return key
+
+    async def add_key(self, _call: Call, apex: bytes, body: bytes) -> object:
+        policy = decode_body(body, PowerDnsKey).policy()
+        if self._keys_by_tag(apex):
+            raise InputError("the zone is signed already: use `aspen zone rollover` to replace its keys")
+        status = await self._dnssec_admin.secure(apex, policy)
+        return self._keys_by_tag(apex)[str(status.key_tag)]
+
+    async def confirm_key(self, call: Call, apex: bytes, tag: str, body: bytes) -> None:
+        key = await self.key(call, apex, tag)
+        requested = decode_body(body, PowerDnsKey)
+        keeps_active = requested.active in (None, key["active"])
+        keeps_published = requested.published in (None, key["published"])
+        if not (keeps_active and keeps_published):
+            raise InputError("keys can't be switched individually: use `aspen zone rollover` or `unsecure`")
+
+    async def delete_key(self, call: Call, apex: bytes, tag: str) -> None:
+        await self.key(call, apex, tag)
+        key_types = sorted(str(key["keytype"]) for key in self._keys_by_tag(apex).values())
+        # Outside a rollover, a zone has either one CSK, or one KSK and one ZSK.
+        is_rolling_over = key_types not in (["csk"], ["ksk", "zsk"])
+        if is_rolling_over:
+            raise InputError(
+                "a rollover removes its old key automatically; `aspen zone unsecure` stops signing"
+            )
+        await self._dnssec_admin.unsecure(apex, force=False)

@@ -1,0 +1,232 @@
+"""Translates the RRsets in a request into record changes or a zone file.
+
+Records that wouldn't be read back as they were sent are rejected, with `InputError` or `ZoneError`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator, Sequence, Set
+from typing import Final
+
+import msgspec
+
+from aspen import limits
+from aspen.base.tasks import Pace
+from aspen.dns.text.presentation import format_rdata, parse_rdata, type_name
+from aspen.dns.text.tokens import parse_name
+from aspen.dns.text.user_input import split_user_data
+from aspen.dns.wire.message import AAAA, SOA, A
+from aspen.dns.wire.name import ROOT, name_to_text, relative_to
+from aspen.dns.zones.annotation import Comment, annotated_type, record_key
+from aspen.dns.zones.record_input import (
+    NewZone,
+    RecordChange,
+    new_zone_records,
+    owner_from_text,
+    read_record,
+    read_type,
+)
+from aspen.dns.zones.zone_file import record_text
+from aspen.errors import InputError
+from aspen.state.zones.reader import LmdbZone
+from aspen.zones.edit.aliases import TYPE as ALIAS
+from aspen.zones.edit.aliases import Aliases
+from aspen.zones.powerdns.requests import PowerDnsRecord, PowerDnsRRset, PowerDnsZone
+
+_ADDRESS_TYPES: Final = {"A": A, "AAAA": AAAA}
+_TYPES_WITHOUT_NAMES: Final = frozenset({*_ADDRESS_TYPES, "TXT"})
+"""Common record types whose data can't contain names, so the check for relative names can be skipped."""
+
+
+def _require_absolute(name: str) -> str:
+    if not name.endswith("."):
+        raise InputError(f"the name {name[:300]!r} lacks its final dot")
+    return name
+
+
+def require_same_spelling(text: str, name: bytes) -> None:
+    """Reject a name that would be read back differently, apart from its case and its final dot."""
+    canonical = name_to_text(name)
+    if text.lower() not in (canonical, canonical.removesuffix(".")):
+        raise InputError(f"the name contains unsupported characters: write it as {canonical}")
+
+
+async def to_record_changes(
+    rrsets: Sequence[PowerDnsRRset], apex: bytes, now_s: int, changetype: str = ""
+) -> list[RecordChange]:
+    """Translate RRsets into record changes. Deletions come first, so the order of the RRsets doesn't matter.
+
+    If `changetype` is given, it applies to all RRsets.
+    """
+    seen: set[tuple[str, str | None, str]] = set()
+    changes: list[RecordChange] = []
+    async for batch in Pace().batches(rrsets, limits.ZONE_EXPORT_LINES):
+        for rrset in batch:
+            operation = changetype or (rrset.changetype or "").upper()
+            try:
+                change = _to_record_change(rrset, operation, apex, now_s)
+                if (change.name, change.type, operation) in seen:
+                    raise InputError("it appears twice")
+            except InputError as error:
+                raise InputError(f"RRset {rrset.name[:300]} {rrset.type[:20]}: {error}") from None
+            seen.add((change.name, change.type, operation))
+            changes.append(change)
+    return sorted(changes, key=lambda change: change.op != "delete")
+
+
+def _to_record_change(rrset: PowerDnsRRset, operation: str, apex: bytes, now_s: int) -> RecordChange:
+    owner = owner_from_text(_require_absolute(rrset.name), apex)
+    name = name_to_text(owner)
+    type_text = rrset.type.upper()
+    if type_text != ALIAS:
+        type_text = type_name(read_type(type_text))
+    if operation not in ("REPLACE", "DELETE"):
+        raise InputError("`changetype` must be REPLACE or DELETE")
+    if operation == "DELETE" or (rrset.records == () and not rrset.comments):
+        return RecordChange("delete", name, type_text)
+    require_same_spelling(rrset.name, owner)
+    comments = None
+    if rrset.comments is not None:
+        comments = tuple(
+            Comment(comment.content, comment.account or "", comment.modified_at or now_s)
+            for comment in rrset.comments
+        )
+    if rrset.records is None:
+        if comments is None:
+            raise InputError("No change for RRset: REPLACE needs `records` or `comments`")
+        return RecordChange("comment", name, type_text, ttl=rrset.ttl or None, comments=comments)
+    if rrset.records and rrset.ttl is None:
+        raise InputError("`ttl` is missing")
+    _check_records(rrset.records, type_text, apex)
+    served = tuple(record.content for record in rrset.records if not record.disabled)
+    disabled = tuple(record.content for record in rrset.records if record.disabled)
+    return RecordChange("set", name, type_text, served, rrset.ttl, comments, disabled, verbatim=True)
+
+
+def _check_records(records: Sequence[PowerDnsRecord], type_text: str, apex: bytes) -> None:
+    """Reject records that Aspen would accept elsewhere, but that wouldn't read back as they were sent."""
+    if type_text in (ALIAS, "SOA") and sum(not record.disabled for record in records) > 1:
+        raise InputError(f"a name can have only one {type_text}")
+    if any(record.set_ptr for record in records):
+        raise InputError("`set-ptr` is not supported: add the PTR record to the reverse zone")
+    if type_text in _TYPES_WITHOUT_NAMES and len(records) == 1:
+        return
+    rrtype = read_type("CNAME" if type_text == ALIAS else type_text)
+    seen: set[bytes] = set()
+    for record in records:
+        text = record.content[:300]
+        try:
+            words = split_user_data(rrtype, record.content)
+            rdata = parse_rdata(rrtype, words, apex)
+        except InputError as error:
+            raise InputError(f"{text!r}: {error}") from None
+        # The data contains a relative name if the result of parsing depends on the origin.
+        if type_text not in _TYPES_WITHOUT_NAMES and rdata != parse_rdata(rrtype, words, ROOT):
+            raise InputError(f"a name in {text!r} lacks its final dot")
+        # The text of an SOA record isn't stored, because the next serial would outdate it.
+        if rrtype == SOA and record.content.split() != format_rdata(SOA, rdata).split():
+            raise InputError(f"the SOA record would be read back as {format_rdata(SOA, rdata)!r}")
+        key = record_key(rrtype, rdata)
+        if key in seen:
+            raise InputError(f"Duplicate record in RRset: {text!r}")
+        seen.add(key)
+
+
+def adapt_to_zone(
+    changes: Sequence[RecordChange], zone: LmdbZone | None, aliased: Set[str] = frozenset()
+) -> list[RecordChange]:
+    """Check changes against the records that they leave in place, and return the changes to apply.
+
+    `zone` is None if the changes replace all records. `aliased` contains the names that have an ALIAS.
+    """
+    # The addresses of an ALIAS are hidden, so deleting them has no effect.
+    adapted = [
+        _without_ttl(change, zone) if change.op == "comment" else change
+        for change in changes
+        if not (change.op == "delete" and change.type in _ADDRESS_TYPES and change.name in aliased)
+    ]
+    _check_addresses(adapted, zone, aliased)
+    return adapted
+
+
+def _without_ttl(change: RecordChange, zone: LmdbZone | None) -> RecordChange:
+    """Remove the TTL from a change of comments, provided that it only repeats the RRset's TTL."""
+    if zone is not None and change.ttl is not None and change.type != ALIAS:
+        rrset = (zone.node(parse_name(change.name, ROOT)) or {}).get(read_type(change.type or ""))
+        if rrset is not None and rrset.ttl != change.ttl:
+            raise InputError(f"RRset {change.name} {change.type}: to change `ttl`, send `records` too")
+    return msgspec.structs.replace(change, ttl=None)
+
+
+def _check_addresses(
+    changes: Sequence[RecordChange], zone: LmdbZone | None, aliased_before: Set[str]
+) -> None:
+    """Reject a name with both an ALIAS and its own addresses, because the ALIAS would overwrite them."""
+    aliased = set(aliased_before)
+    for change in changes:
+        if change.type == ALIAS and change.data:
+            aliased.add(change.name)
+        elif change.type == ALIAS and change.op != "comment":
+            aliased.discard(change.name)
+    for change in changes:
+        if change.op == "set" and change.type in _ADDRESS_TYPES and change.name in aliased:
+            raise InputError(f"{change.name} has an ALIAS, which provides its addresses")
+    if zone is None:
+        return
+    deleted = {(change.name, change.type) for change in changes if change.op == "delete"}
+    for name in sorted(aliased - aliased_before):
+        types = {annotated_type(rrtype) for rrtype in zone.annotated_node(parse_name(name, ROOT))}
+        for type_text, rrtype in _ADDRESS_TYPES.items():
+            if rrtype in types and (name, type_text) not in deleted:
+                raise InputError(f"{name} has {type_text} records, which an ALIAS would replace: delete them")
+
+
+async def to_zone_file(
+    zone: PowerDnsZone,
+    changes: Sequence[RecordChange],
+    apex: bytes,
+    defaults: Sequence[str] | None,
+    serial: int,
+) -> AsyncIterator[bytes]:
+    """Yield a zone file for the zone in a request, whose RRsets have been translated to `changes`.
+
+    For a new zone, `defaults` contains the default nameservers, and missing SOA and NS records are added. For
+    an existing zone, `defaults` is None. `serial` is the serial of an added SOA record.
+    """
+    if zone.zone:
+        yield zone.zone.encode()
+        return
+    if defaults is not None:
+        at_apex = {
+            change.type: change for change in changes if change.data and change.name == name_to_text(apex)
+        }
+        ns_change = at_apex.get("NS", RecordChange("set", ""))  # The default has no data and no TTL.
+        servers = (*map(_require_absolute, zone.nameservers or ()), *ns_change.data) or tuple(defaults)
+        if not servers:
+            raise InputError("a zone needs `nameservers`: send them, or set `aspen zone defaults --ns NAME`")
+        soa, *ns = new_zone_records(NewZone("", servers, ttl=ns_change.ttl), apex, serial)
+        records = ns if "SOA" in at_apex else [soa, *ns]
+        yield "".join(record_text(record) + "\n" for record in records).encode()
+    lines = (_format_line(change, data, apex) for change in changes for data in change.data)
+    chunks = ["".join(batch) async for batch in Pace().batches(lines, limits.ZONE_EXPORT_LINES)]
+    yield "".join(chunks).encode()
+
+
+def _format_line(change: RecordChange, data: str, apex: bytes) -> str:
+    """Format one record. The data is parsed and reformatted, because the client's text may span lines."""
+    if change.type == ALIAS:
+        return f"{change.name} {change.ttl} IN {ALIAS} {name_to_text(parse_name(data, apex))}\n"
+    return record_text(read_record(change.name, read_type(change.type or ""), change.ttl, data, apex)) + "\n"
+
+
+def check_alias_targets(aliases: Aliases, apex: bytes, changes: Sequence[RecordChange]) -> None:
+    """Reject an ALIAS with an external target.
+
+    PowerDNS can resolve any target, but Aspen can't, and this API has no way to return a warning.
+    """
+    for change in changes:
+        if change.type == ALIAS and change.data:
+            target = parse_name(change.data[0], apex).lower()
+            if relative_to(target, apex) is None and aliases.is_external(target):
+                name = name_to_text(target)
+                raise InputError(f"an ALIAS can only point to a name that the cluster serves, not {name}")

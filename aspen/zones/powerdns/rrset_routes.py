@@ -1,0 +1,96 @@
+"""The handler of PATCH, which replaces and deletes a zone's RRsets atomically."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from functools import partial
+
+from aspen import limits
+from aspen.base.tasks import Pace
+from aspen.dns.text.tokens import parse_name
+from aspen.dns.wire.name import ROOT, name_to_text
+from aspen.dns.zones.record_input import RecordChange
+from aspen.http.server.routing import Call, Handler
+from aspen.operations import Operation
+from aspen.state.settings import LmdbSettings
+from aspen.state.zones.commands import ZoneResult
+from aspen.state.zones.reader import LmdbZone
+from aspen.state.zones.tables import next_serial
+from aspen.zones.edit.aliases import Aliases
+from aspen.zones.edit.author import ZoneAuthor
+from aspen.zones.edit.changes import ZoneChanges
+from aspen.zones.edit.proposing import retry_on_conflict
+from aspen.zones.powerdns import apex_records, operations, record_changes, serials, zone_settings
+from aspen.zones.powerdns.representations import content_as_sent
+from aspen.zones.powerdns.requests import PowerDnsChanges, decode_body, request_author
+from aspen.zones.routes.defaults import ZoneDefaults
+from aspen.zones.routes.search import user_rrsets
+from aspen.zones.routes.types import RecordSetView
+
+
+class RRsetRoutes:
+    """The caller of a handler must have checked that the zone exists and that the client may access it."""
+
+    def __init__(self, changes: ZoneChanges, aliases: Aliases, defaults: ZoneDefaults) -> None:
+        self._zones = changes.zones
+        self._now_s = changes.now_s
+        self._author = ZoneAuthor(changes)
+        self._aliases = aliases
+        self._defaults = defaults
+
+    def handlers(self) -> dict[Operation, Handler]:
+        return {operations.CHANGE: self.change}
+
+    async def change(self, call: Call, apex: bytes, body: bytes) -> None:
+        rrsets = decode_body(body, PowerDnsChanges).rrsets
+        changes = await record_changes.to_record_changes(rrsets, apex, int(self._now_s()))
+        call.caller.require_record_access(
+            apex, ((parse_name(change.name, ROOT), change.type) for change in changes)
+        )
+        record_changes.check_alias_targets(self._aliases, apex, changes)
+        aliased = {name_to_text(alias.owner) for alias in self._aliases.in_zone(apex)}
+        with self._zones.existing(apex) as zone:
+            changes = record_changes.adapt_to_zone(changes, zone, aliased)
+            is_secondary = bool(zone.primaries)
+        written = apex_records.required_rrsets(changes, apex, "set")
+        deleted = apex_records.required_rrsets(changes, apex, "delete") - written
+        if deleted and not is_secondary:
+            await zone_settings.wait_until_storable(LmdbSettings(self._zones.store))
+            changes = apex_records.without_deletions(changes, apex, deleted, self._defaults.nameservers())
+        if not changes:
+            return
+        author = self._author.on_behalf_of(request_author(call), call.caller.require_record_access)
+        await retry_on_conflict(partial(self._apply, author, apex, changes))
+        if written or deleted:
+            await apex_records.update_hidden_types(self._author, self._zones, apex, written, deleted)
+
+    async def _apply(self, author: ZoneAuthor, apex: bytes, changes: Sequence[RecordChange]) -> ZoneResult:
+        """Apply the changes. If the serial lags behind the zone's policy, raise it in the same command."""
+        expected_serial = None
+        with self._zones.existing(apex) as zone:
+            incremented = next_serial(zone.serial)
+            minimum = serials.newest_serial(incremented, serials.policy_serials(zone.settings, self._now_s()))
+            if minimum != incremented and await self._changes_served_records(zone, changes):
+                changes = serials.with_minimum_serial(zone, changes, minimum)
+                expected_serial = zone.serial  # The new SOA record must not overwrite a concurrent change.
+        return await author.change(apex, changes, serial=expected_serial, large=True)
+
+    async def _changes_served_records(self, zone: LmdbZone, changes: Sequence[RecordChange]) -> bool:
+        """Return False if the changes affect only annotations, or repeat what the zone already has."""
+        aliases = {alias.owner: [alias] for alias in self._aliases.in_zone(zone.apex)}
+        async for batch in Pace().batches(changes, limits.ZONE_SLICE):
+            for change in batch:
+                owner = parse_name(change.name, ROOT)
+                rrsets = user_rrsets(zone, aliases.get(owner, ()), owner)
+                current = next((rrset for rrset in rrsets if rrset.type == change.type), None)
+                if change.op != "comment" and not _serves(current, change):
+                    return True
+        return False
+
+
+def _serves(rrset: RecordSetView | None, change: RecordChange) -> bool:
+    """Return True if the RRset's served records are those that a `set` or `delete` would leave."""
+    if rrset is None or not rrset.data:
+        return not change.data
+    contents = {content_as_sent(rrset, data) for data in rrset.data}
+    return rrset.ttl == change.ttl and contents == set(change.data)

@@ -1,0 +1,270 @@
+"""The handlers that create, modify and delete zones.
+
+A request can need several commands, and is then not atomic. Its fields are therefore checked first.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Sequence
+from functools import partial
+from typing import Final
+
+from aspen import limits
+from aspen.dns.text.tokens import parse_name
+from aspen.dns.wire.message import NS
+from aspen.dns.wire.name import ROOT, name_from_text, name_to_text
+from aspen.dns.zones.powerdns_metadata import SOA_EDIT_API, with_stored_values
+from aspen.dns.zones.record_input import apex_from_text, validate_zone_settings
+from aspen.dns.zones.tsig_keys import TsigKeys
+from aspen.dns.zones.zone import ZoneSettings
+from aspen.errors import InputError, ZoneError
+from aspen.http.permissions import ALL_ZONES
+from aspen.http.server.routing import Call, Handler
+from aspen.operations import Operation
+from aspen.state.level import cluster_level
+from aspen.state.settings import LmdbSettings
+from aspen.zones.edit.aliases import Aliases
+from aspen.zones.edit.author import ZoneAuthor
+from aspen.zones.edit.changes import ZoneChanges
+from aspen.zones.powerdns import (
+    apex_records,
+    operations,
+    record_changes,
+    representations,
+    serials,
+    zone_settings,
+)
+from aspen.zones.powerdns.dnssec_routes import DnssecRoutes
+from aspen.zones.powerdns.requests import PowerDnsZone, decode_body, request_author
+from aspen.zones.routes.defaults import ZoneDefaults
+from aspen.zones.secondary.admin import SecondaryZoneAdmin
+from aspen.zones.secondary.transfer_client import TransferClient
+
+_FIRST_SERIAL: Final = 1
+
+
+class ZoneRoutes:
+    """The caller of a handler must have checked that the zone exists and that the client may access it."""
+
+    def __init__(
+        self,
+        changes: ZoneChanges,
+        dnssec: DnssecRoutes,
+        transfers: TransferClient,
+        aliases: Aliases,
+        defaults: ZoneDefaults,
+    ) -> None:
+        self._proposer = changes.proposer
+        self._zones = changes.zones
+        self._now_s = changes.now_s
+        self._author = ZoneAuthor(changes)
+        self._cluster_settings = LmdbSettings(changes.zones.store)
+        self._tsig_keys = TsigKeys(self._cluster_settings)
+        self._secondary_zones = SecondaryZoneAdmin(changes.proposer, changes.zones, transfers)
+        self._dnssec = dnssec
+        self._aliases = aliases
+        self._defaults = defaults
+
+    def handlers(self) -> dict[Operation, Handler]:
+        return {
+            operations.CONFIGURE: self.configure,
+            operations.DELETE: self.delete,
+            operations.RETRIEVE: self.retrieve,
+        }
+
+    async def delete(self, call: Call, apex: bytes) -> None:
+        await self._author.on_behalf_of(request_author(call)).delete(apex)
+
+    async def retrieve(self, call: Call, apex: bytes) -> object:
+        await self._secondary_zones.retransfer(apex, request_author(call))
+        return {"result": f"Added retrieval request for '{name_to_text(apex)}'"}
+
+    # --- creating a zone ----------------------------------------------------------------------
+
+    async def create(self, call: Call, body: bytes) -> bytes:
+        """Create a zone and return its name."""
+        call.caller.require_access(ALL_ZONES, write=True)
+        new = decode_body(body, PowerDnsZone)
+        if not (new.name and new.kind):
+            raise InputError("a new zone needs `name` and `kind`")
+        apex = apex_from_text(new.name)
+        record_changes.require_same_spelling(new.name, apex)
+        await call.wait_for_consistency(self._proposer)
+        if self._zones.has(apex):
+            raise ZoneError.Exists(f"there is a zone {name_to_text(apex)} already")
+        self._check_fields(apex, new, is_secondary=bool(new.is_secondary))
+        settings = validate_zone_settings(zone_settings.requested_settings(ZoneSettings(), new))
+        if settings.powerdns_metadata:
+            await zone_settings.wait_until_storable(self._cluster_settings)
+        if new.is_secondary:
+            await self._create_secondary(call, apex, new, settings)
+        else:
+            await self._create_primary(call, apex, new, settings)
+        return apex
+
+    @property
+    def _is_upgraded(self) -> bool:
+        """True if the cluster can store PowerDNS's fields, and secondary zones that await their transfer."""
+        return cluster_level(self._cluster_settings) >= zone_settings.LEVEL
+
+    async def _create_primary(
+        self, call: Call, apex: bytes, new: PowerDnsZone, settings: ZoneSettings
+    ) -> None:
+        if new.soa_edit_api is None and self._is_upgraded:  # Use PowerDNS's default.
+            settings = with_stored_values(settings, {SOA_EDIT_API: ("DEFAULT",)})
+        policy_bounds = serials.policy_serials(settings, self._now_s())
+        history_bounds = serials.serials_after_deletion(self._zones, apex)
+
+        def bounds_for(serial: int) -> list[int]:
+            """The default policy doesn't override a serial that the client has chosen."""
+            is_chosen = serial > _FIRST_SERIAL and not (new.soa_edit_api or new.soa_edit)
+            return history_bounds if is_chosen else [*policy_bounds, *history_bounds]
+
+        requested_serial = new.serial or _FIRST_SERIAL
+        serial = serials.newest_serial(requested_serial, bounds_for(requested_serial))
+        await self._import_records(call, apex, new, settings, serial)
+        imported_serial = self._zones.existing(apex).serial
+        if imported_serial != serial:  # The request had its own SOA record.
+            bounds = [serial] if new.serial else bounds_for(imported_serial)
+            await self._raise_serial(call, apex, bounds)
+        if new.dnssec:
+            await self._dnssec.set_signing(apex, signed=True)
+
+    async def _create_secondary(
+        self, call: Call, apex: bytes, new: PowerDnsZone, settings: ZoneSettings
+    ) -> None:
+        if new.nameservers or new.dnssec or new.serial:
+            raise InputError("the primary determines a secondary zone's `nameservers`, `dnssec` and `serial`")
+        primaries = zone_settings.signed_primaries(new.masters or (), settings)
+        if not self._is_upgraded:
+            await self._secondary_zones.make_secondary(apex, primaries, request_author(call))
+            await self._author.reconfigure(apex, lambda _: settings)
+            return
+        await self._secondary_zones.add_pending(apex, primaries, settings, request_author(call))
+        # If the primary responds promptly, the response can already include the records.
+        for _ in range(limits.POWERDNS_TRANSFER_WAIT_MS // limits.POWERDNS_TRANSFER_CHECK_MS):
+            with self._zones.existing(apex) as zone:
+                status = zone.secondary_status
+            if status is None or status.state.error or not status.awaits_first_transfer:
+                return
+            await asyncio.sleep(limits.POWERDNS_TRANSFER_CHECK_MS / 1_000)
+
+    # --- modifying a zone ---------------------------------------------------------------------
+
+    async def configure(self, call: Call, apex: bytes, body: bytes) -> None:
+        requested = decode_body(body, PowerDnsZone)
+        with self._zones.existing(apex) as zone:
+            old_primaries = zone.primaries
+            old_settings = zone.settings
+        is_secondary = bool(old_primaries) if requested.is_secondary is None else requested.is_secondary
+        changes_role = is_secondary != bool(old_primaries)
+        self._check_unchanged_fields(apex, requested)
+        self._check_fields(apex, requested, is_secondary=is_secondary)
+
+        def change_settings(old: ZoneSettings) -> ZoneSettings:
+            new = zone_settings.requested_settings(old, requested)
+            zone_settings.require_permission(call.caller, old, new)
+            if requested.has_records or changes_role:
+                new = apex_records.without_hidden_types(new)
+            return validate_zone_settings(new)
+
+        # Check the settings now, but store them last, because the other steps are more likely to fail.
+        settings = change_settings(old_settings)
+        if settings.powerdns_metadata:
+            await zone_settings.wait_until_storable(self._cluster_settings)
+        if changes_role or requested.masters or requested.slave_tsig_key_ids is not None:
+            masters = requested.masters or representations.masters(old_primaries, old_settings)
+            primaries = zone_settings.signed_primaries(masters, settings) if is_secondary else ()
+            if changes_role or primaries != old_primaries:
+                await self._set_primaries(call, apex, primaries if is_secondary else None)
+        if requested.has_records:
+            await self._import_records(call, apex, requested)
+        if requested.dnssec is not None:
+            await self._dnssec.set_signing(apex, signed=requested.dnssec)
+        if settings != old_settings:
+            await self._author.reconfigure(apex, change_settings)
+        bounds = [requested.serial] if requested.serial else []
+        if requested.has_records:
+            bounds += serials.policy_serials(settings, self._now_s())
+        if not is_secondary:
+            await self._raise_serial(call, apex, bounds)
+
+    def _check_unchanged_fields(self, apex: bytes, requested: PowerDnsZone) -> None:
+        """Reject changes to the fields that apply only to a new zone. Clients may send them back."""
+        if requested.name and apex_from_text(requested.name) != apex:
+            raise InputError("a zone can't be renamed")
+        if requested.nameservers:
+            with self._zones.existing(apex) as zone:
+                nameservers = {rdata.lower() for rdata in (zone.node(apex) or {})[NS].rdatas}
+            if {parse_name(name, ROOT).lower() for name in requested.nameservers} != nameservers:
+                raise InputError("`nameservers` applies only to a new zone: replace the NS RRset instead")
+
+    async def _set_primaries(self, call: Call, apex: bytes, primaries: Sequence[str] | None) -> None:
+        """Make the zone a secondary zone, or a primary zone if `primaries` is None."""
+        # Whoever sets the primaries can make the node connect to any address.
+        call.caller.require_access(ALL_ZONES, write=True)
+        if primaries is None:
+            await self._secondary_zones.promote(apex)
+        else:
+            await self._secondary_zones.make_secondary(apex, primaries, request_author(call), replace=True)
+
+    # --- steps of both requests ---------------------------------------------------------------
+
+    def _check_fields(self, apex: bytes, requested: PowerDnsZone, *, is_secondary: bool) -> None:
+        """Reject fields that could neither take effect nor be read back. The zone may not exist yet."""
+        info = self._zones.info(apex)
+        catalog = self._zones.catalog()
+        if requested.kind and (requested.kind.lower() == "producer") != (apex == catalog):
+            raise InputError("only the catalog zone has the `kind` Producer: see `aspen zone catalog`")
+        if requested.catalog and apex_from_text(requested.catalog) != catalog:
+            raise InputError("`catalog` must be empty or name the cluster's catalog zone")
+        if requested.presigned and (info is None or info.presigned is None):
+            raise InputError("use `aspen zone import --presigned` for a zone that another server signs")
+        if is_secondary and requested.has_records:
+            raise InputError("a secondary zone gets its records from its primary")
+        if is_secondary and requested.masters == ():
+            raise InputError("a secondary zone needs at least one address in `masters`")
+        # A client that promotes a zone may send back the primaries that it has read.
+        old_masters = () if info is None else representations.masters(info.primaries, info.settings)
+        if not is_secondary and requested.masters and requested.masters != old_masters:
+            raise InputError("only a zone of the `kind` Slave has `masters`")
+        for key_id in (*(requested.master_tsig_key_ids or ()), *(requested.slave_tsig_key_ids or ())):
+            name = representations.parse_key_id(key_id)
+            if self._tsig_keys.get(name_from_text(name)) is None:
+                raise InputError(f"there is no TSIG key {name}")
+
+    async def _import_records(
+        self,
+        call: Call,
+        apex: bytes,
+        requested: PowerDnsZone,
+        new_settings: ZoneSettings | None = None,
+        first_serial: int = _FIRST_SERIAL,
+    ) -> None:
+        """Import the records in a request. With `new_settings`, this creates the zone."""
+        zone_exists = new_settings is None
+        changes = await record_changes.to_record_changes(
+            requested.rrsets or (), apex, int(self._now_s()), "REPLACE"
+        )
+        changes = record_changes.adapt_to_zone(changes, zone=None)
+        default_nameservers = None if zone_exists else self._defaults.nameservers()
+        text = record_changes.to_zone_file(requested, changes, apex, default_nameservers, first_serial)
+        try:
+            await self._author.on_behalf_of(request_author(call)).import_zone(
+                apex,
+                text,
+                replace=zone_exists,
+                settings=new_settings,
+                allow_aliases=True,
+                check_aliases=partial(record_changes.check_alias_targets, self._aliases, apex),
+                annotate=None if requested.zone else changes,
+            )
+        except ZoneError.RuleBroken as error:
+            if requested.zone:
+                raise
+            # The client sent RRsets rather than a file, so a line number would be meaningless.
+            raise InputError(str(error).removeprefix(f"line {error.line}: ")) from None
+
+    async def _raise_serial(self, call: Call, apex: bytes, bounds: Sequence[int]) -> None:
+        await serials.raise_serial(self._author.on_behalf_of(request_author(call)), self._zones, apex, bounds)
