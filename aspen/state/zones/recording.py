@@ -51,7 +51,7 @@ from aspen.state.zones.tables import ZoneDifference, ZoneInfo, ZoneTables
 
 _Records = tuple[ZoneRecord, ...]
 _SERIAL_BYTES: Final = 4
-_ANNOTATIONS_CHANGED: Final = ZoneResult(
+ANNOTATIONS_CHANGED: Final = ZoneResult(
     ZoneStatus.PREREQUISITE, rule="revision", reason="comments or disabled records were changed concurrently"
 )
 _TOO_MANY_ANNOTATIONS: Final = ZoneResult(
@@ -128,7 +128,7 @@ def apply_attributed_command(
     if annotations is not None:
         old_content_id = 0 if old is None else old.content_id
         if tables.annotation_counters(old_content_id).revision != annotations.revision:
-            return _ANNOTATIONS_CHANGED
+            return ANNOTATIONS_CHANGED
         # Check the annotations now, because nothing may fail once the wrapped command has been applied.
         _prepare_annotations(tables, old_content_id, apex, annotations)
         changes_only_annotations = old is not None and command == ZoneEdit(apex, ()) and not wrapper.aliases

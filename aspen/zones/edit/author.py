@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncIterable, Awaitable, Callable, Iterable, Sequence
+from functools import partial
 from itertools import chain
 from typing import Any, Final, TypeVar
 
@@ -63,6 +64,7 @@ from aspen.state.zones.commands import (
 from aspen.state.zones.content import Content
 from aspen.state.zones.history import Entry, ZoneHistory
 from aspen.state.zones.reader import LmdbZone
+from aspen.state.zones.recording import ANNOTATIONS_CHANGED
 from aspen.state.zones.update import compute_update
 from aspen.zones.edit.alias_edit import AliasEdit, deletes_alias
 from aspen.zones.edit.annotation_edit import AnnotationEdit
@@ -207,25 +209,35 @@ class ZoneAuthor:
         return ZoneEdit(parent.apex, tuple(RecordUpdate(ChangeKind.ADD, *record) for record in records))
 
     async def change(
-        self, apex: bytes, changes: Sequence[RecordChange], *, serial: int | None = None, large: bool = False
+        self,
+        apex: bytes,
+        changes: Sequence[RecordChange],
+        *,
+        serial: int | None = None,
+        revision: int | None = None,
+        large: bool = False,
     ) -> ZoneResult:
         """Apply the changes atomically.
 
         The limit is `ZONE_BATCH_RECORDS` records, or `ZONE_DIFF_COMMAND_RECORDS` if `large` is set.
+
+        `revision` extends the condition of `serial` to the zone's annotations, which don't raise the serial.
         """
         if not self._zones.has(apex):  # The zone may be so new that this replica doesn't have it yet.
             await self._proposer.barrier(Consistency.CONSISTENT)
         with self._zones.existing(apex) as zone:
             default_ttl_s = zone.settings.default_ttl_s
+            _check_revision(zone, revision)
             has_annotations = zone.annotation_revision != 0
         max_records = limits.ZONE_DIFF_COMMAND_RECORDS if large else limits.ZONE_BATCH_RECORDS
         edits = await _compute(large, read_changes, changes, apex, default_ttl_s, max_records)
+        change_annotated = partial(self._change_annotated, apex, edits, serial, revision, large)
         if any(edit.needs_annotation for edit in edits):
-            return await self._at_annotation_level(lambda: self._change_annotated(apex, edits, serial, large))
+            return await self._at_annotation_level(change_annotated)
         may_change_annotations = has_annotations or any(edit.as_sent or edit.comments == () for edit in edits)
         if may_change_annotations and self._maintains_annotations:
             try:
-                return await self._change_annotated(apex, edits, serial, large)
+                return await change_annotated()
             except LevelTooLow:  # The records can be stored without the text in which they were sent.
                 if has_annotations:
                     raise
@@ -247,12 +259,13 @@ class ZoneAuthor:
             return await change()
 
     async def _change_annotated(
-        self, apex: bytes, edits: Sequence[Edit], serial: int | None, large: bool
+        self, apex: bytes, edits: Sequence[Edit], serial: int | None, revision: int | None, large: bool
     ) -> ZoneResult:
         """Apply edits together with their effect on annotations, which is computed from this replica."""
 
         async def attempt() -> ZoneResult:
             with self._zones.existing(apex) as zone:
+                _check_revision(zone, revision)
                 if not all(edit.changes_only_comments for edit in edits):
                     check_editable(zone)
                 annotation_edit = AnnotationEdit(zone, AliasEdit(self._zones, apex).before)
@@ -359,7 +372,7 @@ class ZoneAuthor:
                 changed = _changed_nodes(zone, content, annotations.records)
                 unchanged = ((owner, node) for owner, node in zone.walk_annotated() if owner not in changed)
                 nodes = chain(changed.items(), unchanged)
-                conditional = metadata._replace(annotations=_revision_check(annotations.revision))
+                conditional = metadata._replace(annotations=_revision_precondition(annotations.revision))
                 if metadata.serial is None:
                     conditional = conditional._replace(serial=numbers.serial)
                 try:
@@ -378,7 +391,7 @@ class ZoneAuthor:
         `aliases` are updates of type `ALIAS`.
         """
         apex = zone.apex
-        annotations = _revision_check(zone.annotation_revision)
+        annotations = _revision_precondition(zone.annotation_revision)
         metadata = self._metadata._replace(serial=zone.serial, annotations=annotations)
         edit = AliasEdit(self._zones, apex)
         for update in aliases:
@@ -519,7 +532,12 @@ async def _compute(in_thread: bool, function: Callable[..., _T], *arguments: Any
     return await asyncio.to_thread(function, *arguments) if in_thread else function(*arguments)
 
 
-def _revision_check(revision: int) -> AnnotationChanges | None:
+def _check_revision(zone: LmdbZone, expected: int | None) -> None:
+    if expected is not None and zone.annotation_revision != expected:
+        check_result(ANNOTATIONS_CHANGED)  # Always raises the `ZoneError` for this failed result.
+
+
+def _revision_precondition(revision: int) -> AnnotationChanges | None:
     """Return the precondition for a command that replaces a zone's annotations with a copy of them."""
     return AnnotationChanges((), revision) if revision else None
 
