@@ -10,7 +10,7 @@ from collections.abc import Iterable
 from typing import TYPE_CHECKING, Annotated, Any, Final
 
 from aspen.cli.command import Group, argument, option
-from aspen.cli.common import Consistency, JsonList, Nodes, Output
+from aspen.cli.common import Consistency, JsonList, Nodes, Output, printable
 from aspen.cli.dry_run import DryRunNodes, record_lines
 from aspen.cli.findings import lint_after_change, print_warnings
 from aspen.cli.names import (
@@ -79,7 +79,7 @@ def set_records(
         list[str] | None, option("--comment TEXT", "Replace the comments on these records. Repeatable.")
     ] = None,
     disabled: Annotated[
-        bool, option("--disabled", "Add the records as disabled ones, and keep the existing records.")
+        bool, option("--disabled", "Store the records without serving them. Implies --add.")
     ] = False,
     zone: Zone = None,
 ) -> None:
@@ -167,13 +167,18 @@ def comment(
     nodes: DryRunNodes,
     name: Owner,
     rrtype: Annotated[str, argument("TYPE", "Record type, such as A or MX.", parser=type_argument)],
-    texts: Annotated[list[str] | None, argument("TEXT", "The comments, one argument for each.")] = None,
+    texts: Annotated[
+        list[str] | None, argument("TEXT", "The comments, one quoted argument for each.")
+    ] = None,
     clear: Annotated[bool, option("--clear", "Remove all comments.")] = False,
     zone: Zone = None,
 ) -> None:
     """Replace the comments on the records of NAME and TYPE. This doesn't raise the serial."""
     if bool(texts) == clear:
         raise ConfigError("give either the text of a comment or --clear")
+    if texts and len(texts) > 1 and all(len(text.split()) == 1 for text in texts):
+        texts = [" ".join(texts)]
+        nodes.note(f"the arguments after {rrtype} are read as one comment: {printable(texts[0])}")
     comments = _comment_objects(texts or ())
 
     async def action(zones: NodeZones) -> dict[str, Any]:
@@ -303,10 +308,7 @@ async def _qualify_stored_data(
 
 def _comment_objects(texts: Iterable[str]) -> list[dict[str, str]]:
     """Convert comments to their form in the API. An empty text stands for no comment."""
-    try:
-        return [{"content": text.encode().decode()} for text in texts if text]
-    except UnicodeEncodeError:
-        raise ConfigError("a comment must be valid UTF-8") from None
+    return [{"content": text} for text in texts if text]
 
 
 def _make_qualifier(output: Output, zones: NodeZones, zone: str) -> NameQualifier:

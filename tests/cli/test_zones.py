@@ -728,6 +728,12 @@ def test_comment_needs_text_or_clear(sh):
     sh("record comment ns1.example.com A", 2, "--clear")
 
 
+def test_unquoted_comment_is_joined(sh):
+    sh(CREATE)
+    sh("record comment ns1.example.com A in rack 7", says="read as one comment")
+    assert "A: in rack 7\n" in sh("record get ns1.example.com").stdout
+
+
 def test_comment_alone_is_not_a_record(sh):
     sh(CREATE)
     sh("record comment www.example.com A reserved", says="has no A records")
@@ -738,8 +744,8 @@ def test_comment_alone_is_not_a_record(sh):
 def test_comment_is_undone_by_its_number(sh):
     sh(CREATE)
     sh("record comment ns1.example.com A kept")
-    sh("record comment ns1.example.com A kept added")
-    assert "number 3, +; ns1.example.com. A: added\n" in sh("zone log example.com").stdout
+    sh("record comment ns1.example.com A kept 'added later'")
+    assert "number 3, +; ns1.example.com. A: added later\n" in sh("zone log example.com").stdout
     assert sh("zone log example.com --number 2").stdout.endswith("+; ns1.example.com. A: kept\n")
     sh("zone log example.com --number 9", 3)
     assert "undid change 3" in sh("zone undo example.com --number 3").stdout

@@ -222,6 +222,8 @@ async def test_verbatim_text_lasts_as_long_as_its_record(node):
         (op("disable", "www", "A", "192.0.2.9"), 422, "no such record"),
         (op("enable", "none", "A"), 422, "no such record"),
         (op("disable", "@", "SOA"), 422, "no SOA"),
+        (op("set", "www", "A", comments=[{"content": "x"}]), 422, "to change only comments"),
+        (op("add", "www", "A", disabled=["192.0.2.9"], ttl=5), 422, "TTL of 300"),
         (op("add", "www", "A", disabled=["nonsense"]), 422, "nonsense"),
         (op("add", "www", "A", disabled=["192.0.2.1"]), 422, "already served"),
         (op("set", "www", "A", "192.0.2.1", disabled=["192.0.2.1"]), 422, "both served and disabled"),
@@ -321,7 +323,9 @@ async def test_export_and_import_lose_nothing(node):
         (b"; a heading\nw A 192.0.2.1 ;\n$TTL 60 ; a minute\n", {}),
         (b"@ SOA ns1 h (\n 1 ; serial\n 3600 600 86400\n 300 ) ; minimum\n", {}),
         (b'w TXT ( "a;b" ; first\n "c" ) ;; last\n', {"w TXT": ["first", "last"]}),
-        (b"w A 192.0.2.1 ; B\xfcro\n", {"w A": ["Büro"]}),
+        (b"w A 192.0.2.1 ; B\xfcro, 5 \x80\n", {"w A": ["Büro, 5 €"]}),
+        (b"w A 192.0.2.1 ; \x81\n", {"w A": ["\x81"]}),
+        (b"  ;aspen-disabled w A 192.0.2.1\n", {"w A": ["192.0.2.1"]}),
         (b"w ALIAS ns1 ; note\n", {"w ALIAS": ["note"]}),
         (b"w.example.net. A 192.0.2.1 ; skipped\n", {}),
         (
@@ -373,6 +377,28 @@ async def test_import_skips_oversized_comments(node):
         node, f"a A 192.0.2.1 ; {'x' * 70_000}\nb A 192.0.2.1 ; x"
     )
     assert await annotations(node) == {"b A": ["x"]}
+
+
+async def test_import_reads_many_disabled_records(node):
+    lines = [f";aspen-disabled pool AAAA 2001:db8::{number}\n" for number in range(1_000)]
+    assert await warnings_of(node, "".join(lines)) == ""
+    assert len((await annotations(node))["pool AAAA"]) == 1_000
+
+
+async def test_import_warns_of_a_guessed_encoding(node):
+    warnings = await warnings_of(node, b"a A 192.0.2.1 ; \xe4\nb A 192.0.2.1 ; \xf6\n")
+    assert warnings.count("Windows-1252") == 1
+
+
+async def test_export_has_no_control_characters(node):
+    controls = "\x1b[2J\x7f\x9b2J\x85\u2028\u202e\U000e0001"
+    comments = [{"content": controls, "account": controls}]
+    await change(node, op("comment", "www", "A", comments=comments))
+    exported = await export(node)
+    assert exported.isascii()
+    assert "".join(exported.decode().split()).isprintable()
+    assert (await node.send("POST", f"{ZONE}/import", exported)).status == 200
+    assert (await rrset(node))["comments"] == comments
 
 
 async def test_import_of_many_comments(node):

@@ -11,6 +11,7 @@ only from the methods that say so, and the state machine never decodes them.
 from __future__ import annotations
 
 import hashlib
+import json
 from collections.abc import Iterable, Iterator
 from heapq import merge
 from itertools import groupby
@@ -149,18 +150,18 @@ def comment_to_text(comment: Comment) -> str:
         details.content = content
     words = [";", content] if details.content is None else []
     if details != _Details():
-        words.append(_DETAILS_MARKER.removesuffix("{") + msgspec.json.encode(details).decode())
+        words.append(_DETAILS_MARKER.removesuffix("{") + _printable_json(details))
     return " ".join(words)
+
+
+def _printable_json(details: _Details) -> str:
+    """Encode JSON that is safe for terminals and editors. JSON itself only escapes ASCII controls."""
+    text = msgspec.json.encode(details).decode()
+    return "".join(each if each.isprintable() else json.dumps(each).strip('"') for each in text)
 
 
 def comment_from_text(text_untrusted: str) -> Comment | None:
     """Parse a comment of a zone file, or return None if it is blank. Raises `InputError`."""
-    try:
-        text_untrusted.encode()
-    except (
-        UnicodeEncodeError
-    ):  # The file isn't UTF-8. Latin-1 is the usual alternative, and keeps every byte.
-        text_untrusted = text_untrusted.encode(errors="surrogateescape").decode("latin-1")
     plain, marker, json_tail = text_untrusted.partition(_DETAILS_MARKER)
     content = _trim(plain)
     if not marker:

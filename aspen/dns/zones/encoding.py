@@ -4,12 +4,15 @@ from __future__ import annotations
 
 import codecs
 import io
+import re
 from typing import Final
 
 from aspen.errors import InputError
 
 _BOM_BYTES: Final = 3
 _UTF16_BOMS: Final = (codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)
+_ESCAPED_BYTE: Final = re.compile(r"[\udc80-\udcff]")
+"""Matches what `surrogateescape` makes of a byte that isn't valid UTF-8."""
 
 _RAW_FORMAT_PREFIX: Final = b"\0\0\0"
 """The start of a file in BIND's raw format, which BIND uses for secondary zones by default."""
@@ -56,3 +59,17 @@ def _choose_decoder(head: bytes) -> codecs.IncrementalDecoder:
     if b"\0" in head:
         raise InputError("the file is not text: it contains a NUL byte")
     return codecs.getincrementaldecoder("utf-8-sig")("surrogateescape")
+
+
+def has_invalid_utf8(text: str) -> bool:
+    """Return True if decoded text contains bytes that weren't valid UTF-8."""
+    return _ESCAPED_BYTE.search(text) is not None
+
+
+def read_as_windows_1252(text: str) -> str:
+    """Decode text again, in the most common encoding of files that aren't UTF-8."""
+    data = text.encode(errors="surrogateescape")
+    try:
+        return data.decode("cp1252")
+    except UnicodeDecodeError:  # Windows-1252 leaves five bytes undefined, whereas Latin-1 has them all.
+        return data.decode("latin-1")

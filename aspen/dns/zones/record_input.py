@@ -74,7 +74,7 @@ class RecordChange(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """The data of records that are stored but not served. `set` replaces the RRset's disabled records, and
     `add` adds to them. If it is omitted, they are kept."""
     verbatim: bool = False
-    """If true, `set` and `add` also store the text of each record, which is then returned in `as_sent`."""
+    """If true, `set` and `add` also store the text of each record. The HTTP API returns it in `as_sent`."""
 
 
 class NewZone(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
@@ -294,6 +294,8 @@ def _check_annotation_fields(change: RecordChange) -> None:
         raise InputError(f"{op} requires `data`, `disabled` or `comments`")
     if not 0 <= (change.ttl or 0) <= TTL_MAX_S:
         raise ZoneRuleError("ttl", f"a TTL must be 0 to {TTL_MAX_S} seconds, not {change.ttl}")
+    if op == "set" and not change.data and change.disabled is None:
+        raise InputError("set requires `data` or `disabled`; to change only comments, use comment")
     for comment in change.comments or ():
         if not 0 <= comment.modified_at <= MAX_TIMESTAMP_S:
             raise InputError(f"`modified_at` must be 0 to {MAX_TIMESTAMP_S}")

@@ -40,7 +40,7 @@ from aspen.dns.zones.annotation import (
     read_annotation,
     record_id,
 )
-from aspen.dns.zones.encoding import ZoneFileDecoder
+from aspen.dns.zones.encoding import ZoneFileDecoder, has_invalid_utf8, read_as_windows_1252
 from aspen.dns.zones.record_input import RecordChange
 from aspen.dns.zones.rules import ZoneRecord
 from aspen.dns.zones.zone import Node
@@ -57,7 +57,7 @@ _ALIAS_PREFIX: Final = ";aspen "
 """The prefix of an exported ALIAS record, which makes it a comment for other servers."""
 _DISABLED_MARKER: Final = ";aspen-disabled"
 _COMMENT_MARKER: Final = ";aspen-comment"
-_ANNOTATION_LINE: Final = re.compile(rf"({_DISABLED_MARKER}|{_COMMENT_MARKER})[ \t]+(.*)", re.DOTALL)
+_ANNOTATION_LINE: Final = re.compile(rf"[ \t]*({_DISABLED_MARKER}|{_COMMENT_MARKER})[ \t]+(.*)", re.DOTALL)
 _TINYDNS: Final = re.compile(r"[.&=+@'^CZ-][\w.*-]+:", re.ASCII)
 """Matches the start of a line in a tinydns data file."""
 _UNICODE_SPACE: Final = re.compile(r"[^\S\x00-\x7f]")
@@ -113,6 +113,7 @@ class ZoneFileReader:
         self._decoder = ZoneFileDecoder()
         self._partial_line = ""
         self._line_number = 0
+        self._has_warned_of_encoding = False
         # The state of the current entry, which spans several lines while parentheses are open.
         self._entry: list[str] = []
         self._entry_comments: list[Comment] = []
@@ -211,7 +212,7 @@ class ZoneFileReader:
         state = (self._owner, self._last_ttl, self._file_ttl)
         words = WORD.findall(text)
         try:
-            comment = comment_from_text(words.pop()) if words and words[-1].startswith(";") else None
+            comment = self._parse_comment(words.pop()) if words and words[-1].startswith(";") else None
             comments = () if comment is None else (comment,)
             if marker == _DISABLED_MARKER:
                 if not words or any(word in ("(", ")", '"', "\\") for word in words):
@@ -230,12 +231,20 @@ class ZoneFileReader:
         finally:
             self._owner, self._last_ttl, self._file_ttl = state
 
+    def _parse_comment(self, text: str) -> Comment | None:
+        if has_invalid_utf8(text):
+            text = read_as_windows_1252(text)
+            if self.on_warning is not None and not self._has_warned_of_encoding:
+                self._has_warned_of_encoding = True
+                self.on_warning(self._line_number, "comments that are not UTF-8 were read as Windows-1252")
+        return comment_from_text(text)
+
     def _tokenize(self, line: str) -> None:
         for match in WORD.finditer(line):
             word = match.group()
             if word.startswith(";"):
                 is_wanted = self._entry and self.annotations is not None
-                if is_wanted and (comment := comment_from_text(word)) is not None:
+                if is_wanted and (comment := self._parse_comment(word)) is not None:
                     self._entry_comments.append(comment)
                 return
             if word == "(":

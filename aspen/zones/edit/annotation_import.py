@@ -11,6 +11,8 @@ from collections import Counter
 from collections.abc import Sequence
 from typing import Final
 
+import msgspec
+
 from aspen import limits
 from aspen.base.tasks import Pace
 from aspen.dns.text.presentation import type_name
@@ -29,8 +31,10 @@ from aspen.state.zones.reader import LmdbZone, LmdbZones
 from aspen.zones.edit.annotation_edit import AnnotationEdit, annotation_record
 from aspen.zones.edit.staging import Stage
 
-_ITEM_OVERHEAD_BYTES: Final = 80
-"""An upper bound on what the encoding adds to the size of a comment or a disabled record."""
+_HEADER_BYTES: Final = 13
+"""An upper bound on the encoded size of an annotation, not counting its comments and disabled records."""
+_RRSET_SURCHARGE_BYTES: Final = 48
+"""Each RRset counts this much more towards the limit for the zone, to bound the memory of the import."""
 _LEVEL_TOO_LOW: Final = (
     "not every member of the cluster runs a version that supports comments and disabled records: "
     "upgrade all first"
@@ -61,17 +65,19 @@ class ImportedAnnotations:
         owner, rrtype, ttl, rdata = entry.record
         if entry.kind == "served" and rrtype in DNSSEC_TYPES:
             return  # Signers write these comments, and their records aren't listed with the others.
-        if (entry.kind != "served" and not self._is_valid(entry)) or not self._reserve_space(entry):
+        if entry.kind != "served" and not self._is_valid(entry):
+            return
+        # The data of an SOA record changes with each serial, so it can't identify the record.
+        line_id = b"" if entry.kind == "comment" or rrtype == SOA else record_id(rdata)
+        comments = [StoredComment(comment, line_id) for comment in entry.comments]
+        if not self._reserve_space(entry, comments):
             return
         annotation = self._annotations.setdefault((owner, rrtype), Annotation(ttl=ttl))
         if entry.kind == "disabled":
             annotation.ttl = min(ttl, annotation.ttl) if annotation.disabled else ttl
             annotation.disabled.append(rdata)
             self._keeps_disabled = False
-        # The data of an SOA record changes with each serial, so it can't identify the record.
-        line_id = b"" if entry.kind == "comment" or rrtype == SOA else record_id(rdata)
-        for comment in entry.comments:
-            stored = StoredComment(comment, line_id)
+        for stored in comments:
             if stored not in annotation.comments:
                 annotation.comments.append(stored)
             self._keeps_comments = False
@@ -92,15 +98,17 @@ class ImportedAnnotations:
             return False
         return True
 
-    def _reserve_space(self, entry: ZoneFileAnnotation) -> bool:
+    def _reserve_space(self, entry: ZoneFileAnnotation, comments: Sequence[StoredComment]) -> bool:
         """Count an entry towards the size limits. Return False if it doesn't fit."""
         record = entry.record
-        sizes = [len((comment.content + comment.account).encode()) for comment in entry.comments]
+        size = sum(len(msgspec.msgpack.encode(stored)) for stored in comments)
         if entry.kind == "disabled":
-            sizes.append(len(record.rdata))
-        size = sum(sizes) + len(sizes) * _ITEM_OVERHEAD_BYTES
+            size += len(msgspec.msgpack.encode(record.rdata))
         key = (record.owner, record.rrtype)
-        total_bytes = self._total_bytes + len(record.owner) + size
+        total_bytes = self._total_bytes + size
+        if key not in self._rrset_bytes:
+            size += _HEADER_BYTES
+            total_bytes += _HEADER_BYTES + len(record.owner) + _RRSET_SURCHARGE_BYTES
         if (
             total_bytes > limits.ANNOTATION_ZONE_BYTES
             or self._rrset_bytes[key] + size > limits.ANNOTATION_BYTES
