@@ -8,6 +8,7 @@ from pathlib import Path
 import pytest
 from structlog.testing import capture_logs
 
+from aspen import limits
 from aspen.state.level import CLUSTER_SETTING
 from aspen.state.settings import SettingPut
 from tests.support.cli.runner import aspen
@@ -67,7 +68,7 @@ def test_bind_signs_with_exported_keys(algorithm, server, tmp_path):
 
 def test_new_algorithms_need_their_feature_level(server, tmp_path, monkeypatch):
     keys = import_signed_zone(tmp_path, 14)
-    set_limit(monkeypatch, "CLUSTER_LEVEL_WAIT_MS", 100)
+    set_limit(monkeypatch, "CLUSTER_LEVEL_WAIT_MS", limits.CLUSTER_LEVEL_FAST_CHECK_MS)
     server.run(server.propose(SettingPut(CLUSTER_SETTING, b"6")))
     assert aspen(*IMPORT, *keys, code=None, says="can sign with ECDSAP384SHA384").exit_code
 
