@@ -249,6 +249,24 @@ def test_settings_turn_on_address_rotation(page, node, name):
     assert api(node, "GET", f"/v1/zones/{name}")["settings"]["rotate_addresses"] is True
 
 
+def test_settings_keep_the_types_of_a_self_rule_together(page, node, name):
+    zone(node, name)
+    visit(page, f"zones/{name}/settings")
+    page.get_by_label("Keys that may update their own name").fill("* A,AAAA; pc.example TXT")
+    button(page, "Save 1 change").click()
+    shows(page, "Saved 1 change")
+    assert api(node, "GET", f"/v1/zones/{name}")["settings"]["update_self"] == ["* A,AAAA", "pc.example TXT"]
+
+
+def test_key_list_shows_the_zones_of_self_rules(page, node, name):
+    zone(node, name)
+    api(node, "PUT", f"/v1/tsig-keys/pc.{name}", {})
+    api(node, "PATCH", f"/v1/zones/{name}", {"settings": {"update_self": [f"*.{name} A"]}})
+    visit(page, "access")
+    button(page, f"Remove pc.{name}").click()
+    shows(page, f"Transfers and updates of {name} that use this key")
+
+
 def test_settings_warn_of_unsigned_updates(page, node, name):
     zone(node, name)
     visit(page, f"zones/{name}/settings")

@@ -15,3 +15,10 @@ def address_rotation(log: Log) -> None:
     log.apply(zones.ZoneConfigure(n(ZONE), rotating))
     log.apply(zones.ZoneAttributed(zones.ZoneDelete(n(ZONE)), author))
     log.apply(zones.ZoneRestore(n(ZONE), 1))
+
+
+@golden
+def self_rules(log: Log) -> None:
+    settings = ZoneSettings(update_self=("* A,AAAA",), update_selfsub=("*.hosts.example",))
+    log.apply(zones.ZoneCreate(n(ZONE), settings, tuple(basics(ZONE))))
+    log.apply(zones.ZoneConfigure(n(ZONE), ZoneSettings()))
