@@ -262,7 +262,7 @@ def test_key_list_shows_the_zones_of_self_rules(page, node, name):
     zone(node, name)
     api(node, "PUT", f"/v1/tsig-keys/pc.{name}", {})
     api(node, "PATCH", f"/v1/zones/{name}", {"settings": {"update_self": [f"*.{name} A"]}})
-    visit(page, "access")
+    visit(page, "cluster/access")
     button(page, f"Remove pc.{name}").click()
     shows(page, f"Transfers and updates of {name} that use this key")
 
