@@ -213,7 +213,7 @@ async def test_verbatim_text_lasts_as_long_as_its_record(node):
     [
         (op("comment", "www", "A"), 422, "requires `comments`"),
         (op("comment", "www", comments=[]), 422, "requires a type"),
-        (comment("www", "TYPE255", "x"), 422, "data type"),
+        (comment("www", "TYPE255", "x"), 422, "RFC 6895"),
         (comment("www.example.net.", "A", "x"), 422, "not in the zone"),
         (comment("www", "A", "x", ttl=5), 422, "takes no `ttl`"),
         (op("set", "www", "A", comments=[], ttl=-1), 422, "a TTL must be"),
