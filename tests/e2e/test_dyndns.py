@@ -56,7 +56,7 @@ def test_clients_update_their_address_across_a_failover(request, cluster, tmp_pa
 
 
 def test_missing_leader_is_reported_as_911(cluster):
-    credentials = base64.b64encode(f"{NAME}:{create_token(cluster.leader())}".encode()).decode()
+    credentials = base64.b64encode(b"router:a token that cannot be checked without a leader").decode()
     survivor, other = cluster.followers()
     cluster.leader().kill()
     other.kill()

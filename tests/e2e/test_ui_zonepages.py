@@ -252,10 +252,10 @@ def test_settings_turn_on_address_rotation(page, node, name):
 def test_settings_keep_the_types_of_a_self_rule_together(page, node, name):
     zone(node, name)
     visit(page, f"zones/{name}/settings")
-    page.get_by_label("Keys that may update their own name").fill("* A,AAAA; pc.example TXT")
+    page.get_by_label("Keys that may update their own name").fill("*.lan A,AAAA; pc.lan TXT")
     button(page, "Save 1 change").click()
     shows(page, "Saved 1 change")
-    assert api(node, "GET", f"/v1/zones/{name}")["settings"]["update_self"] == ["* A,AAAA", "pc.example TXT"]
+    assert api(node, "GET", f"/v1/zones/{name}")["settings"]["update_self"] == ["*.lan A,AAAA", "pc.lan TXT"]
 
 
 def test_key_list_shows_the_zones_of_self_rules(page, node, name):
