@@ -199,7 +199,8 @@ async def test_isc_edns_compliance_queries():
         assert reply.edns == (-1 if case.version is None else 0), case
         assert reply.ednsflags & 0xFFFF == case.edns_flags & DO, case
         nsid = [(NSID, b"ns-7.aspen")] if NSID in case.options and answered else []
-        assert [(option.otype, option.to_wire()) for option in reply.options] == nsid, case
+        expire = [(EXPIRE, (1_209_600).to_bytes(4))] if EXPIRE in case.options and answered else []
+        assert [(option.otype, option.to_wire()) for option in reply.options] == nsid + expire, case
         if case.qtype == TXT:
             assert len(lines(reply.answer)) == (0 if cut else 4)
         elif answered:

@@ -277,7 +277,8 @@ def error_reply(message_untrusted: bytes, rcode: int) -> bytes:
     `rcode` with BADVERS.
     """
     message = message_untrusted
-    question = read_question(message)
+    # The sections of an unsupported opcode may have any format.
+    question = b"" if rcode == Rcode.NOTIMP else read_question(message)
     question_count = 1 if question else 0
     opt_start, _, _ = find_opt(message)
     if not opt_start:

@@ -463,10 +463,10 @@ def read_expire(reply_untrusted: bytes) -> int | None:
 
 
 def read_question(message_untrusted: bytes) -> bytes:
-    """Return the question of a standard query, or empty bytes unless it has exactly one and that is valid."""
+    """Return the question of a message, or empty bytes unless it has exactly one and that is valid."""
     message = message_untrusted
     try:
-        if section_counts(message)[0] != 1 or message[FLAGS_OFFSET] & OPCODE_MASK:
+        if section_counts(message)[0] != 1:
             return b""
         name, name_end = read_name(message, HEADER_BYTES)
     except DnsWireError:
