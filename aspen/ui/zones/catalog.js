@@ -9,6 +9,7 @@ import { formatCount, pluralize, stripDot } from "../format.js";
 import { live } from "../live.js";
 import { mayWrite } from "../rights.js";
 import { addressType, asciiName, splitList, withoutPort, zonePage, zoneRoute } from "./hosts.js";
+import { transferKey } from "./tsig.js";
 import { callout } from "./wording.js";
 
 const COLUMNS = [["Zone", "wrap"], ["State"], ["Reason", "wrap"]];
@@ -18,18 +19,17 @@ const COUNTS = { pending: "pending", failed: "failed", clashes: "clashing", deta
 export function fromCatalog({ go }) {
   const domain = input({ required: true });
   const servers = input({ class: "mono", required: true });
-  const key = input({ class: "mono" });
+  const key = transferKey();
   const fields = [
     field("Catalog zone name", domain),
     field("Server addresses", servers, "Comma-separated, for example 192.0.2.9, 192.0.2.10:5300."),
-    field("TSIG key name", key, "Optional. The key must already exist in this cluster."),
+    key.element,
   ];
   const run = async () => {
     const addresses = splitList(servers.value);
     if (!addresses.every((address) => addressType(withoutPort(address))))
       throw fieldError(servers, "Enter IP addresses, not host names.");
-    const keyName = key.value.trim();
-    const primaries = addresses.map((address) => (keyName ? `${address}#${keyName}` : address));
+    const primaries = await key.primaries(addresses);
     const route = zoneRoute(asciiName(domain.value), "/consumer");
     const { name } = await send("POST", route, { primaries }, { timeoutMs: 0 });
     notify(`Consuming ${stripDot(name)}.`);

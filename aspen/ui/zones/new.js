@@ -1,10 +1,9 @@
 // The New zone page. A zone is created by guided setup (questions.js), from a file, or by zone transfer.
 // Consuming a catalog zone (catalog.js) creates many zones at once.
 
-import { send } from "../api.js";
 import { notify } from "../changes.js";
 import { breadcrumbs, emptyState, h, heading, loadingState, note, setText, show, tabLinks } from "../dom.js";
-import { field, fieldError, form, input, labelledCheck, select } from "../form.js";
+import { field, fieldError, form, input, labelledCheck } from "../form.js";
 import { stripDot } from "../format.js";
 import { mayWrite } from "../rights.js";
 import { fromCatalog } from "./catalog.js";
@@ -12,6 +11,7 @@ import { addressType, asciiName, withoutPort, zonePage } from "./hosts.js";
 import { loadFormDraft, saveFormDraft } from "./kept.js";
 import { guidedSetup } from "./questions.js";
 import { ImportPreview, readZoneFile } from "./review.js";
+import { transferKey } from "./tsig.js";
 
 const SOURCES = [
   ["Guided setup", "#/zones/new", guidedSetup],
@@ -19,7 +19,6 @@ const SOURCES = [
   ["Zone transfer", "#/zones/new/server", fromServer],
   ["Catalog zone", "#/zones/new/catalog", fromCatalog],
 ];
-const ALGORITHMS = ["sha256", "sha512", "sha384", "sha224", "sha1"].map((item) => `hmac-${item}`);
 
 export async function mount(root, context) {
   const top = [breadcrumbs(["Zones", "#/zones"]), heading("New zone")];
@@ -84,42 +83,28 @@ function fromServer({ go }) {
   const draft = loadFormDraft("new-copy");
   const domain = input({ required: true, value: draft.domain });
   const server = input({ class: "mono", required: true, value: draft.server });
-  const key = input({ class: "mono" });
-  const secret = input({ type: "password" });
-  const algorithm = select(ALGORITHMS);
+  const key = transferKey();
   const importOnce = input({ type: "radio", name: "zone-type", checked: true });
   const asSecondary = input({ type: "radio", name: "zone-type" });
   const modes = [
     labelledCheck("Primary zone: import once, then edit here", importOnce),
     labelledCheck("Secondary zone: keep in sync with that server", asSecondary),
   ];
-  const keyFields = [
-    field("Key name", key, "An existing key needs no secret. Only administrators can add keys."),
-    mayWrite("admin") && [field("Secret", secret), field("Algorithm", algorithm)],
-  ];
   const fields = [
     field("Domain name", domain),
     field("Server address", server, "For example, 192.0.2.9 or 192.0.2.9:5300."),
     h("fieldset", { "aria-label": "Zone type" }, modes),
-    h("details", null, h("summary", null, "Use a TSIG key"), keyFields),
+    key.element,
   ];
   for (const item of [domain, server])
     item.addEventListener("input", () =>
       saveFormDraft("new-copy", { domain: domain.value, server: server.value }),
     );
-  let createdKeyName = null; // Only a key created by this form may be replaced, to correct a mistyped secret.
   const source = async () => {
     const zone = asciiName(domain.value);
     const address = server.value.trim();
-    const name = key.value.trim();
     if (!addressType(withoutPort(address))) throw fieldError(server, "Enter an IP address, not a host name.");
-    if (secret.value) {
-      if (!name) throw fieldError(key, "Enter the key name for this secret.");
-      const path = `/v1/tsig-keys/${encodeURIComponent(name)}?replace=${createdKeyName === name}`;
-      await send("PUT", path, { algorithm: algorithm.value, secret: secret.value.trim() });
-      createdKeyName = name;
-    }
-    const from = name ? `${address}#${name}` : address;
+    const [from] = await key.primaries([address]);
     if (asSecondary.checked) return { zone, part: "/primaries", query: {}, body: { primaries: [from] } };
     return { zone, part: "/import", query: { replace: false, from } };
   };
