@@ -5,7 +5,6 @@ from __future__ import annotations
 import shutil
 import sys
 import tempfile
-import time
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Any
 
@@ -23,9 +22,17 @@ from aspen.cli.findings import (
 from aspen.cli.names import mailbox_argument, name_argument, parse_new_records, ttl_argument
 from aspen.cli.zone import dnssec, history, tsig
 from aspen.cli.zone.compare import compare
-from aspen.cli.zone.importing import import_zone, promote, secondary, secondary_rows
+from aspen.cli.zone.importing import import_zone
 from aspen.cli.zone.options import Name, ZoneSettings
-from aspen.cli.zone.secondary import catalog_rows, consume, retransfer
+from aspen.cli.zone.secondary import (
+    catalog_rows,
+    consume,
+    expiry_rows,
+    promote,
+    retransfer,
+    secondary,
+    secondary_rows,
+)
 from aspen.limits import ZONE_SHOWN_RECORDS, ZONE_TTL_DEFAULT_S
 
 if TYPE_CHECKING:
@@ -290,8 +297,7 @@ def _print_zone(zone: dict[str, Any], output: Output, heading: str = "") -> None
     rows = [(name, str(zone.get(name, False)).lower()) for name in ("serial", "records", "signed")]
     if secondary_status := zone.get("follows"):
         rows += secondary_rows(secondary_status).items()
-        if "expires_at_ms" in zone and not secondary_status["expired"]:
-            rows.append(("expires", f"in {max(0, int(zone['expires_at_ms'] / 1_000 - time.time()))} s"))
+        rows += expiry_rows(zone)
     rows += catalog_rows(zone)
     for name, value in zone["settings"].items():
         if name == "powerdns_metadata" and not value:

@@ -1,7 +1,6 @@
-"""The commands that load a zone from a file or from another server.
+"""The command that loads a zone from a file or from another server.
 
 `aspen zone import` uploads a zone file with its includes, or has the node transfer the zone once.
-`aspen zone secondary` keeps a zone in sync with its primaries, and `aspen zone promote` stops that.
 
 If the node rejects a zone, the result of the import has the field `mistakes`, which lists the errors.
 """
@@ -11,7 +10,6 @@ from __future__ import annotations
 import shutil
 import sys
 import tempfile
-import time
 from collections.abc import AsyncIterator, Callable, Coroutine, Iterator
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
@@ -252,45 +250,3 @@ async def with_progress(
         if not error.mistakes:
             raise
         return {"mistakes": error.mistakes, "error": error.code, "reason": str(error)}
-
-
-def secondary(
-    nodes: DryRunNodes,
-    name: Name,
-    primary: Annotated[
-        list[str],
-        option("ADDRESS", "Primary server: ADDRESS[:PORT][#KEY], where KEY is a TSIG key. Repeatable."),
-    ],
-    replace: Annotated[
-        bool, option("--replace", "Replace an existing primary zone. Its records are lost.")
-    ] = False,
-) -> None:
-    """Serve a zone as a secondary of other servers.
-
-    The cluster transfers the zone when a primary sends NOTIFY, and at the intervals set in the SOA record. If
-    the zone is already a secondary zone, the command replaces its primaries.
-    """
-    result = nodes.call_zones_async(
-        lambda zones: with_progress(zones, name, zones.make_secondary(name, primary, replace=replace))
-    )
-    exit_if_rejected(result, nodes.as_json)
-    nodes.show(result, f"{result['name']} is a secondary of {', '.join(primary)}, serial {result['serial']}")
-
-
-def promote(nodes: Nodes, name: Name) -> None:
-    """Turn a secondary zone into a primary zone, keeping its current records."""
-    result = nodes.call_zones(lambda zones: zones.promote(name))
-    nodes.show(result, f"{result['name']} is now a primary zone, serial {result['serial']}")
-
-
-def secondary_rows(status: dict[str, Any]) -> dict[str, str]:
-    """Return table rows for a secondary zone: its primaries, its last refresh and any error."""
-    age_s = max(0, int(time.time() - status["refreshed_at_ms"] / 1_000))
-    rows = {"follows": ", ".join(status["primaries"]), "refreshed": f"{age_s} s ago"}
-    if not status["refreshed_at_ms"]:
-        rows["refreshed"] = "never: not served"
-    elif status["expired"]:
-        rows["refreshed"] += ": expired, not served"
-    if status["error"]:
-        rows["last error"] = status["error"]
-    return rows

@@ -1,7 +1,10 @@
-"""`aspen zone retransfer` and `aspen zone consume`, and how `aspen zone show` describes catalogs."""
+"""The commands for secondary zones and consumed catalogs, and the table rows that describe such zones."""
 
 from __future__ import annotations
 
+import sys
+import time
+from datetime import timedelta
 from typing import Annotated, Any
 
 from aspen.cli.command import option
@@ -20,6 +23,39 @@ _MEMBER_COUNTS = {
     "clashes": "clashing",
     "detached": "detached",
 }
+
+
+def secondary(
+    nodes: DryRunNodes,
+    name: Name,
+    primary: Annotated[
+        list[str],
+        option("ADDRESS", "Primary server: ADDRESS[:PORT][#KEY], where KEY is a TSIG key. Repeatable."),
+    ],
+    replace: Annotated[
+        bool, option("--replace", "Replace an existing primary zone. Its records are lost.")
+    ] = False,
+) -> None:
+    """Serve a zone as a secondary of other servers.
+
+    The cluster transfers the zone when a primary sends NOTIFY, and at the intervals set in the SOA record. If
+    the zone is already a secondary zone, the command replaces its primaries. To replace its records too, run
+    `aspen zone retransfer` afterwards.
+    """
+    result = nodes.call_zones_async(
+        lambda zones: with_progress(zones, name, zones.make_secondary(name, primary, replace=replace))
+    )
+    exit_if_rejected(result, nodes.as_json)
+    nodes.show(result, f"{result['name']} is a secondary of {', '.join(primary)}, serial {result['serial']}")
+    error = (result.get("follows") or {}).get("error")
+    if error and not nodes.as_json:
+        print(f"warning: the last refresh failed, and is being retried: {error}", file=sys.stderr)
+
+
+def promote(nodes: Nodes, name: Name) -> None:
+    """Turn a secondary zone into a primary zone, keeping its current records."""
+    result = nodes.call_zones(lambda zones: zones.promote(name))
+    nodes.show(result, f"{result['name']} is now a primary zone, serial {result['serial']}")
 
 
 def retransfer(nodes: DryRunNodes, name: Name) -> None:
@@ -64,6 +100,27 @@ def consume(
         nodes.show(
             zone, f"consuming {zone['name']}; to see its members, run `aspen zone show {zone['name']}`"
         )
+
+
+def secondary_rows(status: dict[str, Any]) -> dict[str, str]:
+    """Return table rows for a secondary zone: its primaries, its last refresh and any error."""
+    age_s = max(0, int(time.time() - status["refreshed_at_ms"] / 1_000))
+    rows = {"follows": ", ".join(status["primaries"]), "refreshed": f"{age_s} s ago"}
+    if not status["refreshed_at_ms"]:
+        rows["refreshed"] = "never: not served"
+    elif status["expired"]:
+        rows["refreshed"] += ": expired, not served"
+    if status["error"]:
+        rows["last error"] = status["error"]
+    return rows
+
+
+def expiry_rows(zone: dict[str, Any]) -> list[tuple[str, str]]:
+    """Return the table row with the time until a secondary zone expires, unless it has already expired."""
+    if "expires_at_ms" not in zone or zone["follows"]["expired"]:
+        return []
+    remaining_s = max(0, int(zone["expires_at_ms"] / 1_000 - time.time()))
+    return [("expires", f"in {timedelta(seconds=remaining_s)}")]
 
 
 def catalog_rows(zone: dict[str, Any]) -> list[tuple[str, str]]:
