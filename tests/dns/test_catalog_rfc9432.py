@@ -8,10 +8,11 @@ import dns.message
 import dns.rcode
 import pytest
 
+from aspen.limits import CATALOG_TRANSFERS_IN_ALL
 from aspen.state.zones.commands import ZoneCatalogMember, ZoneDelete
 from tests.support.dns.scripted_primary import SOA, answer_with, scripted
 from tests.support.state.real_node import level_raised, real_node, set_limit
-from tests.support.state.zone_node import ZoneNode
+from tests.support.state.zone_node import ZoneNode, op
 
 CATALOG = "catalog.example."
 OTHER_CATALOG = "other-catalog.example."
@@ -21,6 +22,11 @@ VERSION = 'version 0 TXT "2"'
 def members(*labels: str) -> list[str]:
     """Return the records of a catalog that lists the zone `LABEL.example.` under each label."""
     return [VERSION, *(f"{label}.zones 0 PTR {label}.example." for label in labels)]
+
+
+def listing(*names: str) -> list[str]:
+    """Return the records of a catalog that lists these zones."""
+    return [VERSION, *(f"id{number}.zones 0 PTR {name}" for number, name in enumerate(names))]
 
 
 class Producer:
@@ -33,12 +39,15 @@ class Producer:
         self.catalogs: dict[str, list[str]] = {}
         self.serial = 5
         self.refused: set[str] = set()
+        self.stalled: set[str] = set()
 
-    async def answer(self, query: bytes, _: asyncio.StreamReader) -> AsyncIterator[bytes]:
+    async def answer(self, query: bytes, reader: asyncio.StreamReader) -> AsyncIterator[bytes]:
         name = dns.message.from_wire(query).question[0].name.to_text()
         soa = SOA.format(self.serial)
         if name in self.refused:
             yield answer_with(query, [], dns.rcode.REFUSED)
+        elif name in self.stalled:
+            await reader.read()
         else:
             yield answer_with(query, [soa, "@ 300 NS invalid.", *self.catalogs.get(name, ()), soa])
 
@@ -79,11 +88,13 @@ class Producer:
 
 
 @pytest.fixture
-async def producer(tmp_path, monkeypatch):
+async def producer(request, tmp_path, monkeypatch):
+    """The optional parameter is the node's `dns_server` settings."""
     monkeypatch.setattr("aspen.zones.secondary.catalog_consumer.CatalogConsumer.interval_ms", 5)
     set_limit(monkeypatch, "CATALOG_RETRY_MIN_MS", 10)
     producer = Producer()
-    async with scripted(producer.answer) as producer.address, real_node(tmp_path) as node:
+    dns_settings = getattr(request, "param", None)
+    async with scripted(producer.answer) as producer.address, real_node(tmp_path, dns=dns_settings) as node:
         await level_raised(node)
         producer.node = ZoneNode(node)
         yield producer
@@ -114,10 +125,12 @@ async def test_removed_member_can_be_restored(producer):
         ([*members("a", "c"), "a.zones 0 PTR d.example."], "more than one PTR"),
         ([*members("a", "c"), "coo.a.zones 0 PTR x.", "coo.a.zones 0 PTR y."], "more than one PTR"),
         (members("a", "c", "d", "e"), "more than 3 members"),
+        ([*members("a", "c"), *(f"x.ext 0 TXT {number}" for number in range(9))], "more than 10 records"),
     ],
 )
 async def test_broken_catalog_changes_nothing(producer, monkeypatch, records, reason):
     set_limit(monkeypatch, "CATALOG_MEMBERS", 3)
+    set_limit(monkeypatch, "CATALOG_RECORDS", 10)
     await producer.publish(members("a", "b"))
     await producer.publish(records, serial=producer.serial)
     await producer.wait_for(CATALOG, lambda zone: reason in zone["consumer"]["error"])
@@ -142,11 +155,84 @@ async def test_existing_zones_are_neither_taken_over_nor_deleted(producer):
     assert [await producer.zone(name) for name in ("a.example", "b.example")] == before
 
 
-@pytest.mark.parametrize("name", ["www.example.com.", "aspen.test.", "service.aspen.test."])
-async def test_member_may_not_hide_local_names(producer, name):
+async def test_invalid_primary_starts_nothing(producer):
+    producer.catalogs[CATALOG] = members("a")
+    await producer.send("POST", f"{CATALOG}/primaries", {"primaries": [producer.address]})
+    assert (await producer.send("POST", f"{CATALOG}/consumer", {"primaries": ["ns1"]})).status == 422
+    assert "consumer" not in await producer.zone(CATALOG)
+
+
+async def test_member_may_not_hide_local_names(producer):
+    node = producer.node
+    for name in ("example.com", "disabled.example"):
+        await node.create(name)
+    await node.zones.configure("disabled.example", enabled=False)
+    await node.change(op("add", "elsewhere", "NS", "ns.example.net."))
+    await producer.send("POST", "secondary.example/primaries", {"primaries": [producer.address]})
+    await producer.publish(members("foreign"), OTHER_CATALOG)
+    names = (
+        ".",
+        "aspen.test.",
+        "service.aspen.test.",
+        "www.example.com.",
+        "elsewhere.example.com.",
+        "www.elsewhere.example.com.",
+        "www.disabled.example.",
+        "www.secondary.example.",
+        "www.foreign.example.",
+    )
+    await producer.publish(listing(*names), clashes=len(names))
+
+
+@pytest.mark.parametrize("producer", [{"origins": ["."]}], indirect=True)
+async def test_root_origin_reserves_only_its_own_names(producer):
+    status = await producer.publish(listing("a.example.", "web.service."), clashes=1)
+    assert status["notes"][0]["zone"] == "web.service."
+
+
+async def test_delegation_admits_a_child_zone(producer):
     await producer.node.create("example.com")
-    await producer.publish([VERSION, f"x.zones 0 PTR {name}"], clashes=1)
-    await producer.wait_deleted(name)
+    await producer.publish(listing("lab.example.com."), clashes=1)
+    await producer.node.change(op("add", "lab", "NS", "ns1.example.com."))
+    await producer.wait_for("lab.example.com", lambda zone: "member_of" in zone)
+
+
+async def test_promoted_member_gets_no_new_children(producer):
+    await producer.publish(listing("a.example."))
+    await producer.publish(listing("a.example.", "old.a.example."), clashes=0)
+    await producer.send("DELETE", "a.example/primaries")
+    status = await producer.publish(listing("a.example.", "old.a.example.", "new.a.example."), clashes=1)
+    assert status["notes"][0]["zone"] == "new.a.example."
+
+
+async def test_member_that_hides_a_newer_zone_is_reported(producer):
+    await producer.publish(listing("www.example.com."))
+    await producer.node.create("example.com")
+    await producer.status(clashes=1)
+
+
+async def test_catalogs_leave_room_for_other_zones(producer, monkeypatch):
+    set_limit(monkeypatch, "CATALOG_ZONES", 3)
+    status = await producer.publish(members("a", "b", "c", "d"), failed=2)
+    assert "once the cluster has 3" in status["notes"][0]["reason"]
+    assert (await producer.node.create("example.com")).status == 201
+
+
+async def test_members_leave_space_for_other_zones(producer, monkeypatch):
+    await producer.publish(members("a"))
+    set_limit(monkeypatch, "CATALOG_RESERVE_PERCENT", 100)
+    set_limit(monkeypatch, "CATALOG_RESERVE_BYTES", 1 << 60)
+    status = await producer.publish(members("a", "b"), failed=1)
+    assert "MiB free" in status["notes"][0]["reason"]
+    assert (await producer.send("POST", "a.example/retransfer")).status == 413
+
+
+async def test_stalled_catalog_does_not_delay_another(producer, monkeypatch):
+    set_limit(monkeypatch, "DNS_TRANSFER_IDLE_MS", 60_000)
+    labels = [f"slow{number}" for number in range(CATALOG_TRANSFERS_IN_ALL)]
+    producer.stalled = {f"{label}.example." for label in labels}
+    await producer.publish(members(*labels), pending=len(labels))
+    await producer.publish(members("a"), OTHER_CATALOG, failed=0)
 
 
 async def test_promoted_member_is_left_alone(producer):
@@ -238,3 +324,20 @@ async def test_members_outlive_their_catalog(producer, path):
     del producer.catalogs[CATALOG]
     await producer.publish(members("a"), clashes=0)
     assert (await producer.zone("a.example"))["member_of"] == CATALOG
+
+
+async def test_namesake_catalog_leaves_earlier_members_alone(producer):
+    await producer.publish(members("a", "b"))
+    earlier_address = producer.address
+    await producer.send("DELETE", CATALOG)
+    del producer.catalogs[CATALOG]
+    async with scripted(producer.answer) as producer.address:
+        await producer.publish(members("a", "c"), clashes=1, held=0)
+        for name in ("a.example", "b.example"):
+            assert (await producer.zone(name))["secondary"]["primaries"] == [earlier_address]
+        for address in (earlier_address, producer.address):
+            await producer.send("POST", f"{CATALOG}/consumer", {"primaries": [address]})
+        await producer.wait_for(
+            "a.example", lambda zone: zone["secondary"]["primaries"] == [producer.address]
+        )
+        await producer.send("DELETE", f"{CATALOG}/consumer")

@@ -20,6 +20,8 @@ from aspen.state.zones.commands import ZoneChunk, ZoneRefresh, ZoneSecondaryStat
 from tests.support.dns.loopback import exchange
 from tests.support.dns.scripted_primary import SOA, ZONE, answer_with, scripted
 from tests.support.dns.zone_parts import APEX, RefreshingLeader
+from tests.support.http.http_fakes import within
+from tests.support.state.real_node import set_limit
 from tests.support.state.zone_node import OPEN, zone_node
 
 REFRESH_S = 3_600
@@ -420,3 +422,59 @@ async def test_expire_option_of_a_primary_zone_is_from_the_soa(node, rrtype):
     await node.zones.configure(ZONE, **OPEN)
     await node.send("DELETE", PATH + "/primaries")
     assert await ask_for_expire(node, rrtype) == EXPIRE_S
+
+
+async def test_one_primary_cannot_take_all_refresh_slots(servers, monkeypatch):
+    set_limit(monkeypatch, "ZONE_REFRESHES", 2)
+    set_limit(monkeypatch, "ZONE_REFRESHES_PER_PRIMARY", 1)
+    set_limit(monkeypatch, "DNS_TRANSFER_IDLE_MS", 60_000)
+    fast, slow, _ = servers
+    member = RefreshingLeader()
+    stalled = [name_from_text(f"stalled{number}.example.") for number in range(2)]
+    for apex in stalled:
+        await member.follow(apex, [slow.address])
+    await member.follow(APEX, [fast.address])
+    slow.silent = stalled
+    asked = member.asked.call_count
+    await asyncio.gather(*map(member.notified, stalled))
+    await member.until(lambda: member.asked.call_count > asked)
+    fast.serial = 6
+    await member.notified(APEX)
+    await member.wait_for_serial(6)
+    await member.close()
+
+
+async def test_ixfr_falls_back_to_axfr_without_memory(server, member, monkeypatch):
+    set_limit(monkeypatch, "DNS_IXFR_TOTAL_BYTES", 0)
+    server.serial = 6
+    server.ixfr = ([SOA.format(serial) for serial in (6, 5, 6, 6)],)
+    await member.notified(APEX)
+    await member.wait_for_serial(6)
+    assert (member.results["axfr"], member.results["ixfr"]) == (1, 0)
+
+
+@pytest.mark.parametrize("ixfr", [None, ([SOA.format(serial) for serial in (6, 5, 6, 6)],)])
+async def test_transfer_is_not_stored_on_a_full_disk(server, node, monkeypatch, ixfr):
+    set_limit(monkeypatch, "ZONE_TRANSFER_RESERVE_PERCENT", 100)
+    set_limit(monkeypatch, "ZONE_TRANSFER_RESERVE_BYTES", 1 << 60)
+    server.serial = 6
+    server.ixfr = ixfr
+    await notify(node, 6)
+    await within(30, lambda: "MiB free" in node.node.zones.secondary_zones()[0].state.error)
+    assert (await node.get(PATH))["serial"] == 5
+
+
+async def test_deleted_secondary_zone_is_evicted_first(node, monkeypatch):
+    await node.create("example.com")
+    for name in ("example.com", ZONE):
+        await node.zones.delete(name)
+    set_limit(monkeypatch, "HISTORY_COPY_RECORDS", 3)
+    await node.expire_history()
+    assert (await node.send("POST", "/v1/zones/example.com/undo", {})).status == 200
+
+
+async def test_formerr_for_a_notify_repeats_the_question(node):
+    message = dns.message.make_query(ZONE, "A")
+    message.set_opcode(dns.opcode.NOTIFY)
+    reply = dns.message.from_wire(await node.datagram(message.to_wire()))
+    assert (reply.rcode(), reply.question) == (FORMERR, message.question)

@@ -9,7 +9,7 @@ from tests.support.cli.documented import blocks_for, run
 from tests.support.e2e.catalog_producers import BindProducer, KnotProducer
 from tests.support.e2e.cluster import NodeProcess
 from tests.support.e2e.processes import wait_until
-from tests.support.e2e.secondaries import CATALOG, HOST, KEY_ARGUMENT, Bind, serial_at
+from tests.support.e2e.secondaries import CATALOG, HOST, KEY_ARGUMENT, Bind, Knot, serial_at
 from tests.support.e2e.zone_primary import KEY_NAME, ZONE
 
 pytestmark = pytest.mark.long
@@ -52,6 +52,7 @@ def test_members_follow_the_catalog(producer_class, cluster, node, tmp_path):
         node.cli_json("zone", "consume", CATALOG, "--primary", producer.address)
         for name in (FIRST, SECOND):
             wait_served(cluster, name, 1)
+        node.cli_json("cluster", "transfer-leader", str(cluster.followers()[-1].node_id))
         producer.produce([FIRST, THIRD])
         for name, serial in ((FIRST, 2), (SECOND, None), (THIRD, 2)):
             wait_served(cluster, name, serial)
@@ -73,8 +74,8 @@ def test_catalog_commands(request, cluster, node, tmp_path):
 
 
 def test_expiry_is_passed_down_a_chain(cluster, node, tmp_path):
-    """The zone goes from BIND to Aspen, and from there to another BIND."""
-    with Bind(tmp_path) as primary, Bind(tmp_path, node.dns_port, key=False) as secondary:
+    """The zone goes from BIND to Aspen, and from there to Knot."""
+    with Bind(tmp_path) as primary, Knot(tmp_path, node.dns_port, key=False) as secondary:
         primary.publish(1, [])
         primary.wait_serial(1)
         node.cli_json("zone", "secondary", ZONE, "--primary", primary.address)

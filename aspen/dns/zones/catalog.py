@@ -16,7 +16,7 @@ from aspen.dns.wire.name import name_to_text, split_labels
 from aspen.dns.zones.entry_checks import PTR
 from aspen.dns.zones.zone import Node
 from aspen.errors import ZoneError
-from aspen.limits import CATALOG_MEMBERS
+from aspen.limits import CATALOG_MEMBERS, CATALOG_RECORDS
 
 _SUPPORTED_VERSION: Final = b"\x012"  # The TXT data "2".
 
@@ -31,7 +31,9 @@ class Catalog(NamedTuple):
 class CatalogParser:
     """Collects the members of a catalog. Its methods raise `ZoneError.RuleBroken` for a broken one."""
 
-    def __init__(self, apex: bytes) -> None:
+    def __init__(self, apex: bytes, record_count: int) -> None:
+        if record_count > CATALOG_RECORDS:
+            raise _broken(f"it has more than {CATALOG_RECORDS} records")
         self._apex = apex
         self._has_version = False
         self._catalog = Catalog(labels={}, new_owners={})

@@ -108,15 +108,15 @@ def _evict_copies(table: HistoryTable, cutoffs: _Cutoffs) -> Iterator[ZoneTrimHi
     """Return the commands that evict retained copies of replaced and deleted zones.
 
     Copies older than `HISTORY_COPY_RETENTION_MS` are always evicted. If the remaining ones have too many
-    records in total, more are evicted: first the copies that a newer copy of the same zone supersedes, and
-    then the rest, oldest first.
+    records in total, more are evicted: first deleted secondary zones, of which a catalog can produce any
+    number, then the copies that a newer copy of the same zone supersedes, and then the rest, oldest first.
     """
     copies = list(table.retained_copies())
     newest = {apex: number for apex, number, _ in copies}
 
-    def retention_priority(item: tuple[bytes, int, RetainedCopy]) -> tuple[bool, int, int]:
+    def retention_priority(item: tuple[bytes, int, RetainedCopy]) -> tuple[bool, bool, int, int]:
         apex, number, copy = item
-        return number == newest[apex], copy.at_ms, number
+        return copy.secondary_state is None, number == newest[apex], copy.at_ms, number
 
     recent = [(apex, number, copy) for apex, number, copy in copies if copy.at_ms >= cutoffs.copies_ms]
     record_count = 0

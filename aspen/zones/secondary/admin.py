@@ -14,6 +14,7 @@ from aspen.dns.wire.message import NS, SOA
 from aspen.dns.wire.name import name_to_text
 from aspen.dns.zones.import_checks import ImportValidator
 from aspen.dns.zones.record_input import read_record
+from aspen.dns.zones.rules import ZoneRecord
 from aspen.dns.zones.zone import ZoneSettings
 from aspen.errors import LevelTooLow, ZoneError
 from aspen.limits import ZONE_FIRST_TRANSFER_RETRY_S
@@ -33,6 +34,8 @@ from aspen.zones.edit.alias_edit import AliasEdit
 from aspen.zones.edit.attributes import ZoneAttributes
 from aspen.zones.edit.importing import ZoneImport
 from aspen.zones.edit.proposing import AUTOMATIC, ChangeMetadata, UnsignedChanges, check_result, propose_zone
+from aspen.zones.secondary.catalog_state import active_membership
+from aspen.zones.secondary.sharing import check_free_space
 from aspen.zones.secondary.transfer_client import IncomingTransfer, TransferClient, parse_primary
 
 _PLACEHOLDER_NAME: Final = "invalid."
@@ -53,7 +56,7 @@ class SecondaryZoneAdmin:
 
         A new secondary zone is transferred first. It overwrites a primary zone only if `replace` is set.
         """
-        _check_primaries(primaries)
+        check_primaries(primaries)
         await self._proposer.barrier(Consistency.CONSISTENT)
         zone = self._zones.info(apex)
         if zone is not None and zone.primaries:
@@ -74,7 +77,7 @@ class SecondaryZoneAdmin:
         self, apex: bytes, primaries: Sequence[str], settings: ZoneSettings, author: Author
     ) -> ZoneResult:
         """Create a secondary zone without contacting its primaries. It is served once it is transferred."""
-        _check_primaries(primaries)
+        check_primaries(primaries)
         retry_s = ZONE_FIRST_TRANSFER_RETRY_S
         soa = f"{_PLACEHOLDER_NAME} {_PLACEHOLDER_NAME} 0 {retry_s} {retry_s} {retry_s} 0"
         records = (
@@ -110,18 +113,22 @@ class SecondaryZoneAdmin:
                 raise ZoneError.ImportLost("the zone changed while the transfer was being stored: try again")
             return check_result(result)
 
-        return await self.transfer_in_full(apex, zone.primaries, commit)
+        is_member = active_membership(self._zones, zone) is not None
+        return await self.transfer_in_full(apex, zone.primaries, commit, is_member=is_member)
 
     async def transfer_in_full(
         self,
         apex: bytes,
         primaries: Sequence[str],
         commit: Callable[[StagedZone], Awaitable[ZoneResult]],
-        store_slots: AbstractAsyncContextManager[object] | None = None,
+        store_slot: Callable[[], AbstractAsyncContextManager[object]] = nullcontext,
+        *,
+        is_member: bool = False,
     ) -> ZoneResult:
         """Transfer a zone from the first primary that delivers it, and call `commit` to activate it.
 
-        `store_slots` is held while the zone is being stored, but not while it is being received.
+        `store_slot()` is held while the zone is being stored, but not while it is being received.
+        `is_member` is True if a catalog manages the zone.
         """
         reasons = []
         for primary in primaries:
@@ -129,8 +136,8 @@ class SecondaryZoneAdmin:
                 async with self._transfers.transfer(apex, parse_primary(primary)) as transfer:
                     await transfer.finish()
                     async with (
-                        store_slots or nullcontext(),
-                        stage_transfer(self._proposer, self._zones, apex, transfer) as content,
+                        store_slot(),
+                        stage_transfer(self._proposer, self._zones, transfer, is_member=is_member) as content,
                     ):
                         result = await commit(content)
             except ZoneError.TransferFailed as error:
@@ -165,7 +172,7 @@ class SecondaryZoneAdmin:
         return check_result(await propose_zone(self._proposer, command, metadata))
 
 
-def _check_primaries(primaries: Sequence[str]) -> None:
+def check_primaries(primaries: Sequence[str]) -> None:
     """Raise `ZoneError.RuleBroken` unless there is a primary and all of them are valid."""
     servers = [parse_primary(text) for text in primaries]
     if not servers:
@@ -183,14 +190,21 @@ def require_secondary(zones: LmdbZones, apex: bytes) -> SecondaryZone:
 
 @asynccontextmanager
 async def stage_transfer(
-    proposer: Proposer, zones: LmdbZones, apex: bytes, transfer: IncomingTransfer
+    proposer: Proposer, zones: LmdbZones, transfer: IncomingTransfer, *, is_member: bool
 ) -> AsyncIterator[StagedZone]:
     """Upload a full transfer to the cluster, so that a command in the `async with` block can activate it.
 
     Raises `ZoneError` or `ProposalError`.
     """
+
+    async def batches() -> AsyncIterator[Sequence[ZoneRecord]]:
+        async for records in transfer.batches():
+            check_free_space(zones.store, is_member=is_member)
+            yield records
+
+    apex = transfer.apex
     validator = ImportValidator(apex, presigned=True)
     async with ZoneImport(proposer, apex, ZoneSettings().default_ttl_s, validator) as zone_import:
-        await zone_import.receive(transfer.batches(), may_be_unsigned=True)
+        await zone_import.receive(batches(), may_be_unsigned=True)
         await zone_import.annotations.stage_comments(zones)
         yield zone_import.staged

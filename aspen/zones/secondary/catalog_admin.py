@@ -11,6 +11,7 @@ from typing import Final
 import msgspec
 
 from aspen import limits
+from aspen.base.tasks import Pace
 from aspen.dns.wire.name import name_to_text
 from aspen.errors import ZoneError
 from aspen.state.level import LEVELS
@@ -19,8 +20,14 @@ from aspen.state.settings import LmdbSettings
 from aspen.state.zones.commands import Author, ZoneCatalogMember, ZoneConfigure, ZoneDelete
 from aspen.state.zones.reader import LmdbZones
 from aspen.zones.edit.proposing import ChangeMetadata, check_result, propose_zone, wait_for_level
-from aspen.zones.secondary.admin import SecondaryZoneAdmin, require_secondary
-from aspen.zones.secondary.catalog_state import ConsumedCatalogs, ConsumerConfig, ConsumerStatus, read_catalog
+from aspen.zones.secondary.admin import SecondaryZoneAdmin, check_primaries, require_secondary
+from aspen.zones.secondary.catalog_state import (
+    ConsumedCatalogs,
+    ConsumerConfig,
+    ConsumerStatus,
+    active_membership,
+    read_catalog,
+)
 
 _LOOPBACK: Final = ("127.0.0.0/8", "::1/128")
 
@@ -42,19 +49,35 @@ class CatalogAdmin:
         await wait_for_level(LmdbSettings(self._zones.store), LEVELS[ZoneCatalogMember], "consumes catalogs")
         await self._proposer.barrier(Consistency.CONSISTENT)
         info = self._zones.info(apex)
+        if info is None or primaries:
+            check_primaries(primaries)
         if info is not None:
             require_secondary(self._zones, apex)
-        if info is None or not self._catalogs.is_consumed(info.zone_id):
+        config = None if info is None else self._catalogs.config(info.zone_id)
+        if config is None:
             if len(self._catalogs.configs()) >= limits.CATALOGS_CONSUMED:
                 raise ZoneError.Limit(f"a cluster can consume at most {limits.CATALOGS_CONSUMED} catalogs")
             if info is None:
                 await self._create(apex, primaries, author)
             else:
                 await self._check_catalog(apex)
-            zone_id = require_secondary(self._zones, apex).zone_id
-            await self._catalogs.put_config(zone_id, ConsumerConfig(apex))
+            config = ConsumerConfig(apex, earlier_primaries=await self._member_primaries(apex))
         if info is not None and primaries:
             await self._secondaries.make_secondary(apex, primaries, author)
+        catalog = require_secondary(self._zones, apex)
+        earlier_primaries = config.earlier_primaries - {catalog.primaries}
+        config = msgspec.structs.replace(config, earlier_primaries=earlier_primaries)
+        await self._catalogs.put_config(catalog.zone_id, config)
+
+    async def _member_primaries(self, apex: bytes) -> frozenset[tuple[str, ...]]:
+        """Return the primaries of the zones that any catalog with this name has created."""
+        found = set()
+        async for zones in Pace().batches(self._zones.secondary_zones(), limits.ZONE_SLICE):
+            for zone in zones:
+                membership = active_membership(self._zones, zone)
+                if membership is not None and membership.catalog == apex:
+                    found.add(zone.primaries)
+        return frozenset(found)
 
     async def _create(self, apex: bytes, primaries: Sequence[str], author: Author) -> None:
         """Transfer a new catalog, and delete it again if it is broken."""
@@ -75,23 +98,25 @@ class CatalogAdmin:
 
     async def confirm_removals(self, apex: bytes) -> None:
         """Allow the deletion of the zones that the catalog's status lists as held."""
-        zone_id, status = await self._require_consumed(apex)
+        zone_id, config, status = await self._require_consumed(apex)
         if status.error:
             raise ZoneError.RuleBroken(f"no removals can be confirmed now: {status.error}", rule="catalog")
         if not status.held:
             raise ZoneError.RuleBroken("no removals are waiting for confirmation", rule="catalog")
-        await self._catalogs.put_config(zone_id, ConsumerConfig(apex, status.changed_at_ms))
+        confirmed = msgspec.structs.replace(config, confirmed_at_ms=status.changed_at_ms)
+        await self._catalogs.put_config(zone_id, confirmed)
 
     async def stop(self, apex: bytes) -> None:
         """Stop consuming a catalog. It and its members remain as secondary zones."""
-        zone_id, _ = await self._require_consumed(apex)
+        zone_id, _, _ = await self._require_consumed(apex)
         await self._catalogs.remove(zone_id)
 
-    async def _require_consumed(self, apex: bytes) -> tuple[int, ConsumerStatus]:
+    async def _require_consumed(self, apex: bytes) -> tuple[int, ConsumerConfig, ConsumerStatus]:
         await self._proposer.barrier(Consistency.CONSISTENT)
         with self._zones.existing(apex) as zone:
             zone_id = zone.zone_id
         status = self._catalogs.status(zone_id)
-        if status is None:
+        config = self._catalogs.config(zone_id)
+        if config is None or status is None:
             raise ZoneError.RuleBroken(f"{name_to_text(apex)} is not a consumed catalog", rule="catalog")
-        return zone_id, status
+        return zone_id, config, status

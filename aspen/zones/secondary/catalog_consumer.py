@@ -1,20 +1,14 @@
 """Keeps the cluster's secondary zones in line with the catalog zones that it consumes (RFC 9432 §5).
 
 A catalog is transferred like any secondary zone. Whenever it or the list of zones changes, the leader
-compares the two. It keeps no record of what it has done, so a new leader simply compares them again.
+compares the two (see `aspen.zones.secondary.catalog_plan`) and applies the differences. It keeps no record of
+what it has done, so a new leader simply compares them again.
 
-| The catalog lists the zone | The zone in this cluster | Action |
-|---|---|---|
-| Yes | Doesn't exist | Transfer it from the catalog's primaries |
-| Yes | Is a member with another label | Reset it: transfer it again, whatever its serial (§5.4) |
-| Yes | Is a member of a catalog whose `coo` names this one | Take it over (§5.5) |
-| Yes | Is any other zone | Report a clash (§5.2) |
-| No | Is a member | Delete it (§5.3), unless this looks like an accident (`_is_mass_removal`) |
-| Either | Was promoted, or was given other primaries | Nothing: it is *detached* |
+A broken, expired, disabled or promoted catalog changes nothing (§5.1). Removals that look like an accident
+are held until an operator confirms them.
 
-A broken, expired, disabled or promoted catalog changes nothing (§5.1).
-
-Each member is transferred by a task of its own, so a slow or failing one doesn't delay the others.
+Each member is transferred by a task of its own, and each catalog has its own share of the transfer slots, so
+a slow or failing primary doesn't delay other catalogs.
 """
 
 from __future__ import annotations
@@ -23,15 +17,15 @@ import asyncio
 from collections import Counter
 from collections.abc import Callable, Collection
 from contextlib import suppress
-from dataclasses import dataclass, field
+from functools import partial
 from typing import Final, NamedTuple
 
 import msgspec
 import structlog
 
 from aspen import limits
-from aspen.base.tasks import Pace, Tasks
-from aspen.dns.wire.name import name_to_text, relative_to
+from aspen.base.tasks import Tasks
+from aspen.dns.wire.name import name_to_text
 from aspen.dns.zones.catalog import Catalog
 from aspen.errors import ProposalError, ZoneError
 from aspen.state.ports import Consistency, Proposer
@@ -45,18 +39,17 @@ from aspen.state.zones.commands import (
     ZoneSetPrimaries,
 )
 from aspen.state.zones.reader import LmdbZones
-from aspen.state.zones.tables import CatalogMembership
-from aspen.zones.edit.delegation import delegates
 from aspen.zones.edit.proposing import check_result, propose_zone
 from aspen.zones.secondary.admin import SecondaryZoneAdmin
+from aspen.zones.secondary.catalog_plan import CatalogPlan, CatalogPlanner, MemberChange
 from aspen.zones.secondary.catalog_state import (
     ConsumedCatalogs,
     ConsumerConfig,
     ConsumerStatus,
     MemberNote,
-    MemberState,
     read_catalog,
 )
+from aspen.zones.secondary.sharing import FairSlots, check_free_space
 from aspen.zones.secondary.transfer_client import TransferClient
 
 log = structlog.get_logger("aspen.dns.catalog")
@@ -74,35 +67,6 @@ class _CatalogVersion(NamedTuple):
     error: str = ""
 
 
-class _Change(NamedTuple):
-    """A change to a member zone. See `ZoneCatalogMember` for the meaning of `zone_id`."""
-
-    apex: bytes
-    zone_id: int
-    membership: CatalogMembership
-
-
-@dataclass
-class _Plan:
-    """The differences between one catalog and the cluster's zones."""
-
-    transfers: list[_Change] = field(default_factory=list)
-    updates: list[_Change] = field(default_factory=list)
-    """Members that keep their records, but get new primaries or a new owner."""
-    removals: list[_Change] = field(default_factory=list)
-    notes: list[MemberNote] = field(default_factory=list)
-    managed: int = 0
-    """The number of zones that the catalog manages now, including those that have left it."""
-
-    def note(self, apex: bytes, state: MemberState, reason: str) -> None:
-        self.notes.append(MemberNote(name_to_text(apex), state, reason))
-
-
-def _is_mass_removal(removals: int, managed: int) -> bool:
-    """Return True if a catalog has lost all of its zones, or many zones that are most of them."""
-    return removals == managed or (removals >= limits.CATALOG_MASS_REMOVAL and 2 * removals > managed)
-
-
 class CatalogConsumer:
     """The periodic leader task that processes consumed catalogs."""
 
@@ -117,7 +81,7 @@ class CatalogConsumer:
         leading_term: Callable[[], int | None],
         origins: Collection[bytes],
     ) -> None:
-        """`origins` are the names of the pkarr origins, which a catalog must not be able to shadow."""
+        """`origins` are the names of the pkarr origins, which a catalog must not be able to hide."""
         self._proposer = proposer
         self._zones = zones
         self._leading_term = leading_term
@@ -127,15 +91,14 @@ class CatalogConsumer:
         self._task_group = Tasks()
         self.close = self._task_group.stop
         self._versions: dict[bytes, _CatalogVersion] = {}
-        self._transfers: dict[_Change, asyncio.Task[None]] = {}
-        self._errors: dict[_Change, str] = {}
+        self._clashing_parents: set[bytes] = set()
+        self._transfers: dict[MemberChange, asyncio.Task[None]] = {}
+        self._errors: dict[MemberChange, str] = {}
         """The last error of each transfer that is being retried."""
         self._processed: object = None
         """The inputs of the last complete run."""
-        # Retries get separate slots, so that they can't starve new members.
-        self._first_slots = asyncio.Semaphore(limits.CATALOG_TRANSFERS)
-        self._retry_slots = asyncio.Semaphore(limits.CATALOG_TRANSFERS)
-        self._store_slots = asyncio.Semaphore(limits.CATALOG_AXFR_SLOTS)
+        self._transfer_slots = FairSlots(limits.CATALOG_TRANSFERS_IN_ALL, limits.CATALOG_TRANSFERS)
+        self._store_slots = FairSlots(limits.CATALOG_AXFR_SLOTS, limits.CATALOG_AXFR_SLOTS)
 
     async def run(self, now_ms: int, led_for_ms: int) -> bool:
         if not (self._catalogs.configs() or self._transfers) or self._inputs() == self._processed:
@@ -143,20 +106,21 @@ class CatalogConsumer:
         await self._proposer.barrier(Consistency.CONSISTENT)  # A new leader's replica may lag.
         inputs = self._inputs()
         configs = await self._load_catalogs()
-        wanted: list[_Change] = []
-        for zone_id, config in configs.items():
-            wanted += await self._process(zone_id, config)
-        self._schedule_transfers(wanted)
+        usable = {apex: each.content for apex, each in self._versions.items() if each.content is not None}
+        planner = CatalogPlanner(self._zones, self._origins, configs.values(), usable)
+        plans = [await self._process(planner, zone_id, config) for zone_id, config in configs.items()]
+        self._schedule_transfers([change for plan in plans for change in plan.transfers])
+        self._clashing_parents = {parent for plan in plans for parent in plan.clashing_parents}
         self._processed = inputs
         return False
 
     def _inputs(self) -> object:
         """Return a value that changes whenever the result of a run may."""
         configs = self._catalogs.configs()
-        editions = []
-        for config in configs.values():
-            with self._zones.reading(config.apex) as zone:
-                editions.append(None if zone is None else zone.edition)
+        editions = {}
+        for apex in self._clashing_parents.union(config.apex for config in configs.values()):
+            with self._zones.reading(apex) as zone:
+                editions[apex] = None if zone is None else zone.edition
         statuses = self._catalogs.statuses()
         return self._leading_term(), self._zones.version(), configs, statuses, editions, dict(self._errors)
 
@@ -201,90 +165,32 @@ class CatalogConsumer:
 
     # --- processing one catalog ---------------------------------------------------------------
 
-    async def _process(self, zone_id: int, config: ConsumerConfig) -> list[_Change]:
-        """Store a catalog's status, update and delete its members, and return the transfers that it needs."""
+    async def _process(self, planner: CatalogPlanner, zone_id: int, config: ConsumerConfig) -> CatalogPlan:
+        """Store a catalog's status, and update and delete its members. The plan's transfers remain to do."""
         version = self._versions[config.apex]
         previous = self._catalogs.status(zone_id)
         if previous is None:  # An operator has just stopped consuming the catalog.
-            return []
+            return CatalogPlan()
         if version.content is None:
             # Keep the other fields, so that held removals are still held when the catalog recovers.
             status = msgspec.structs.replace(previous, error=version.error)
             await self._report(zone_id, config.apex, previous, status)
-            return []
-        plan = await self._plan(config.apex, version.content, version.primaries)
+            return CatalogPlan()
+        plan = await planner.plan(config.apex, version.primaries)
         is_confirmed = config.confirmed_at_ms == version.changed_at_ms
         # Removals stay held while a producer that lost its zones is gradually getting them back.
-        if not is_confirmed and (previous.held or _is_mass_removal(len(plan.removals), plan.managed)):
-            for change in plan.removals:
-                plan.note(change.apex, "held", "it has left the catalog, but its removal must be confirmed")
-            plan.removals.clear()
+        if not is_confirmed and (previous.held or plan.is_mass_removal):
+            plan.hold_removals()
         status = self._status(version, len(version.content.labels), plan)
         await self._report(zone_id, config.apex, previous, status)
         for change in plan.updates:
             await self._apply(change, ZoneSetPrimaries(change.apex, change.membership.primaries))
         for change in plan.removals[: limits.CATALOG_REMOVALS]:  # Deleting a zone triggers the next run.
-            await self._apply(change, ZoneDelete(change.apex))
-        return plan.transfers
-
-    async def _plan(self, catalog: bytes, content: Catalog, primaries: tuple[str, ...]) -> _Plan:
-        plan = _Plan()
-        pace = Pace()
-        async for members in pace.batches(content.labels.items(), limits.ZONE_SLICE):
-            for apex, label in members:
-                self._plan_member(plan, apex, CatalogMembership(catalog, label, primaries))
-        async for zones in pace.batches(self._zones.secondary_zones(), limits.ZONE_SLICE):
-            for zone in zones:
-                current = self._zones.membership(zone.zone_id)
-                if current is not None and current.catalog == catalog and current.manages(zone.primaries):
-                    plan.managed += 1
-                    if zone.apex not in content.labels:
-                        plan.removals.append(_Change(zone.apex, zone.zone_id, current))
+            if self._catalogs.is_consumed(zone_id):
+                await self._apply(change, ZoneDelete(change.apex))
         return plan
 
-    def _plan_member(self, plan: _Plan, apex: bytes, wanted: CatalogMembership) -> None:
-        info = self._zones.info(apex)
-        if info is None:
-            if reason := self._shadowing(apex):
-                plan.note(apex, "clash", reason)
-            else:
-                plan.transfers.append(_Change(apex, 0, wanted))
-            return
-        current = self._zones.membership(info.zone_id)
-        if current is None:
-            plan.note(apex, "clash", "a zone with this name exists, and no catalog created it")
-            return
-        is_foreign = current.catalog != wanted.catalog
-        if not current.manages(info.primaries):
-            reason = "it has primaries of its own" if info.primaries else "it has been promoted"
-            plan.note(apex, "detached", reason)
-        elif is_foreign and self._is_handed_over(apex, wanted.catalog, current.catalog):
-            pass  # A catalog may keep listing a zone that it has handed over.
-        elif is_foreign and not self._is_handed_over(apex, current.catalog, wanted.catalog):
-            plan.note(apex, "clash", f"it belongs to the catalog {name_to_text(current.catalog)}")
-        elif current.label != wanted.label:
-            plan.transfers.append(_Change(apex, info.zone_id, wanted))
-        elif current != wanted:
-            plan.updates.append(_Change(apex, info.zone_id, wanted))
-
-    def _shadowing(self, apex: bytes) -> str:
-        """Describe the local data that a new zone would hide, or return an empty string if there is none."""
-        for origin in self._origins:
-            if relative_to(apex, origin) is not None:
-                return f"its name is part of the pkarr origin {name_to_text(origin)}"
-        parent = self._zones.find(apex)
-        if parent is not None and not parent.primaries and not delegates(parent, apex):
-            return f"the primary zone {name_to_text(parent.apex)} contains its name, and doesn't delegate it"
-        return ""
-
-    def _is_handed_over(self, apex: bytes, old_catalog: bytes, new_catalog: bytes) -> bool:
-        """Return True if the zone's `coo` property in one catalog names the other catalog."""
-        version = self._versions.get(old_catalog)
-        if version is None or version.content is None or apex not in version.content.labels:
-            return False
-        return version.content.new_owners.get(version.content.labels[apex]) == new_catalog
-
-    def _status(self, version: _CatalogVersion, members: int, plan: _Plan) -> ConsumerStatus:
+    def _status(self, version: _CatalogVersion, members: int, plan: CatalogPlan) -> ConsumerStatus:
         failures = [
             MemberNote(name_to_text(change.apex), "failed", self._errors[change])
             for change in plan.transfers
@@ -326,12 +232,12 @@ class CatalogConsumer:
 
     # --- changing members ---------------------------------------------------------------------
 
-    async def _apply(self, change: _Change, command: ZoneSetPrimaries | ZoneDelete) -> None:
+    async def _apply(self, change: MemberChange, command: ZoneSetPrimaries | ZoneDelete) -> None:
         """Propose a change that needs no transfer. If the zone has changed meanwhile, another run follows."""
         with suppress(ZoneError.PrerequisiteFailed):
             await self._propose(change, command)
 
-    async def _propose(self, change: _Change, command: ZoneSetPrimaries | ZoneDelete) -> ZoneResult:
+    async def _propose(self, change: MemberChange, command: ZoneSetPrimaries | ZoneDelete) -> ZoneResult:
         membership = change.membership
         catalog = name_to_text(membership.catalog)
         author = Author(f"catalog {catalog}", ChangeChannel.TRANSFER)
@@ -344,7 +250,7 @@ class CatalogConsumer:
             log.info("catalog_member_transferred", catalog=catalog, zone=zone, reset=change.zone_id != 0)
         return result
 
-    def _schedule_transfers(self, wanted: list[_Change]) -> None:
+    def _schedule_transfers(self, wanted: list[MemberChange]) -> None:
         """Make sure that exactly the wanted transfers have a task."""
         for change in self._transfers.keys() - set(wanted):
             self._transfers.pop(change).cancel()
@@ -354,22 +260,35 @@ class CatalogConsumer:
             if task is None or task.done():
                 self._transfers[change] = self._task_group.start(self._transfer(change), "catalog member")
 
-    async def _transfer(self, change: _Change) -> None:
+    async def _transfer(self, change: MemberChange) -> None:
         """Transfer a member, and retry with exponential backoff for as long as this node is the leader."""
+        catalog = change.membership.catalog
         primaries = change.membership.primaries
+        store_slot = partial(self._store_slots.hold, catalog)
 
         async def commit(content: StagedZone) -> ZoneResult:
+            self._check_room(change)  # Other members may have been added during the transfer.
             return await self._propose(change, ZoneSetPrimaries(change.apex, primaries, content))
 
         delay_ms = limits.CATALOG_RETRY_MIN_MS
         while True:
+            is_retry = change in self._errors  # Retries get separate slots, so they can't starve new members.
             try:
-                async with self._retry_slots if change in self._errors else self._first_slots:
+                async with self._transfer_slots.hold((catalog, is_retry)):
                     if self._leading_term() is None:
                         return
-                    await self._admin.transfer_in_full(change.apex, primaries, commit, self._store_slots)
+                    self._check_room(change)
+                    await self._admin.transfer_in_full(
+                        change.apex, primaries, commit, store_slot, is_member=True
+                    )
                     return
             except (ZoneError, ProposalError) as error:
                 self._errors[change] = str(error)[: limits.ZONE_REFRESH_ERROR_CHARS]
             await asyncio.sleep(delay_ms / 1_000)
             delay_ms = min(2 * delay_ms, limits.CATALOG_RETRY_MAX_MS)
+
+    def _check_room(self, change: MemberChange) -> None:
+        """Raise `ZoneError.Limit` if a member would take room that is reserved for other zones."""
+        if change.zone_id == 0 and self._zones.count() >= limits.CATALOG_ZONES:
+            raise ZoneError.Limit(f"catalogs add no zones once the cluster has {limits.CATALOG_ZONES}")
+        check_free_space(self._zones.store, is_member=True)

@@ -16,7 +16,8 @@ from aspen.base.tasks import Pace
 from aspen.dns.zones.catalog import Catalog, CatalogParser
 from aspen.state.ports import Proposer, propose_setting
 from aspen.state.settings import LmdbSettings, SettingDelete, SettingPut
-from aspen.state.zones.reader import LmdbZone, LmdbZones
+from aspen.state.zones.reader import LmdbZone, LmdbZones, SecondaryZone
+from aspen.state.zones.tables import CatalogMembership
 
 _CONFIG_PREFIX: Final = "consumed-catalog/"
 _STATUS_PREFIX: Final = "consumed-catalog-status/"
@@ -28,6 +29,12 @@ class ConsumerConfig(msgspec.Struct, frozen=True):
     apex: bytes
     confirmed_at_ms: int = 0
     """The `changed_at_ms` of the catalog version whose removals an operator has confirmed, or 0."""
+    earlier_primaries: frozenset[tuple[str, ...]] = frozenset()
+    """The primaries of the zones that another server's catalog with the same name has left behind."""
+
+    def owns(self, membership: CatalogMembership) -> bool:
+        """Return True if this catalog created a zone."""
+        return membership.catalog == self.apex and membership.primaries not in self.earlier_primaries
 
 
 class MemberNote(msgspec.Struct, frozen=True):
@@ -54,7 +61,7 @@ class ConsumerStatus(msgspec.Struct, frozen=True):
     failed: int = 0
     """Members whose first transfer failed, and is being retried."""
     clashes: int = 0
-    """Members that are ignored because their name is already in use."""
+    """Members whose name is in use, or that would hide names that the cluster serves."""
     held: int = 0
     """Zones that have left the catalog, but are kept until an operator confirms their removal."""
     detached: int = 0
@@ -82,8 +89,22 @@ class ConsumedCatalogs:
             for name, value in self._settings.under(_CONFIG_PREFIX).items()
         }
 
+    def config(self, zone_id: int) -> ConsumerConfig | None:
+        """Return the configuration of a catalog, or None if the zone isn't consumed."""
+        value = self._settings.get(f"{_CONFIG_PREFIX}{zone_id}")
+        return None if value is None else msgspec.msgpack.decode(value, type=ConsumerConfig)
+
     def is_consumed(self, zone_id: int) -> bool:
-        return self._settings.get(f"{_CONFIG_PREFIX}{zone_id}") is not None
+        return self.config(zone_id) is not None
+
+    def owner_of(self, zone: SecondaryZone) -> bytes | None:
+        """Return the apex of the consumed catalog that manages a zone, if there is one."""
+        membership = active_membership(self._zones, zone)
+        if membership is None:
+            return None
+        catalog = self._zones.info(membership.catalog)
+        config = None if catalog is None else self.config(catalog.zone_id)
+        return membership.catalog if config is not None and config.owns(membership) else None
 
     def status(self, zone_id: int) -> ConsumerStatus | None:
         """Return the status of a catalog, or None if the zone isn't consumed."""
@@ -113,9 +134,15 @@ class ConsumedCatalogs:
             await propose_setting(self._proposer, SettingDelete(f"{prefix}{zone_id}"))
 
 
+def active_membership(zones: LmdbZones, zone: SecondaryZone) -> CatalogMembership | None:
+    """Return a zone's link to the catalog that created it, unless an operator has taken the zone over."""
+    membership = zones.membership(zone.zone_id)
+    return membership if membership is not None and membership.manages(zone.primaries) else None
+
+
 async def read_catalog(zone: LmdbZone) -> Catalog:
     """Parse a stored catalog zone. Raises `ZoneError.RuleBroken` if it is broken."""
-    parser = CatalogParser(zone.apex)
+    parser = CatalogParser(zone.apex, zone.counters().records)
     async for batch in Pace().batches(zone.walk(), limits.ZONE_SLICE):
         for owner, node in batch:
             parser.feed(owner, node)

@@ -18,8 +18,9 @@ A primary that is itself a secondary can announce an earlier expiry with the EXP
 A primary with a lower serial counts as failed, because it may only be lagging. Once the zone would expire,
 though, any copy is better than none, and the zone is transferred from the primary with the highest serial.
 
-A slow primary must not delay other zones. Three mechanisms prevent that:
+A slow primary must not delay other zones. Four mechanisms prevent that:
 
+- Zones with the same primaries, such as the members of a catalog, can hold only a share of the slots.
 - Only a few refreshes may start at once. Each holds a "start slot" until it finishes or has run for
   `ZONE_REFRESH_START_MS`, so a slow refresh soon makes room for the next one.
 - Zones whose last refresh failed queue separately from healthy zones.
@@ -62,6 +63,8 @@ from aspen.state.zones.commands import (
 from aspen.state.zones.reader import LmdbZones, SecondaryZone
 from aspen.zones.edit.proposing import AUTOMATIC, ChangeMetadata, propose_zone
 from aspen.zones.secondary.admin import require_secondary, stage_transfer
+from aspen.zones.secondary.catalog_state import active_membership
+from aspen.zones.secondary.sharing import FairSlots, check_free_space
 from aspen.zones.secondary.transfer_client import Difference, IncomingTransfer, TransferClient, parse_primary
 
 log = structlog.get_logger("aspen.dns.secondary")
@@ -107,9 +110,9 @@ class _LowerSerial(Exception):
         self.distance = (local_serial - serial) % _SERIAL_MODULUS
 
 
-def _semaphore_pair(slots: int) -> tuple[asyncio.Semaphore, asyncio.Semaphore]:
-    """Return separate semaphores for two classes of zones. Index the pair with False or True."""
-    return asyncio.Semaphore(slots), asyncio.Semaphore(slots)
+def _pool_pair(total: int, per_primaries: int) -> tuple[FairSlots, FairSlots]:
+    """Return separate pools of slots for two classes of zones. Index the pair with False or True."""
+    return FairSlots(total, per_primaries), FairSlots(total, per_primaries)
 
 
 def _has_pending_notify(zone: SecondaryZone) -> bool:
@@ -143,10 +146,10 @@ class ZoneRefresher:
         self._scanned_at_ms = 0
         self._state_changed = asyncio.Event()
         # Zones whose last refresh failed get separate slots, so that they can't starve healthy zones.
-        self._refresh_slots = _semaphore_pair(limits.ZONE_REFRESHES)
-        self._start_slots = _semaphore_pair(limits.ZONE_REFRESH_START_SLOTS)
+        self._refresh_slots = _pool_pair(limits.ZONE_REFRESHES, limits.ZONE_REFRESHES_PER_PRIMARY)
+        self._start_slots = _pool_pair(limits.ZONE_REFRESH_START_SLOTS, limits.ZONE_REFRESH_START_SLOTS)
         # Likewise, large zones get separate slots for storing a full transfer.
-        self._axfr_slots = _semaphore_pair(limits.ZONE_REFRESH_AXFR_SLOTS)
+        self._axfr_slots = _pool_pair(limits.ZONE_REFRESH_AXFR_SLOTS, limits.ZONE_REFRESH_AXFR_SLOTS)
         self._task_group = Tasks()
         self.close = self._task_group.stop
         self._term: int | None = None
@@ -255,8 +258,8 @@ class ZoneRefresher:
         # Schedule a retry up front in case of an unexpected error. A successful refresh clears it.
         self._postpone(zone, limits.ZONE_REFRESH_RETRY_MS)
         has_failed = bool(zone.state.error)
-        async with self._refresh_slots[has_failed]:
-            async with self._start_slots[has_failed]:
+        async with self._refresh_slots[has_failed].hold(zone.primaries):
+            async with self._start_slots[has_failed].hold(zone.primaries):
                 attempt = self._task_group.start(self._try_primaries(zone), "transfer of a zone")
                 try:
                     await asyncio.wait({attempt}, timeout=limits.ZONE_REFRESH_START_MS / 1_000)
@@ -415,13 +418,15 @@ class ZoneRefresher:
         await transfer.finish()
         new_serial: int | None
         metadata = ChangeMetadata(Author(str(primary), ChangeChannel.TRANSFER))
+        is_member = active_membership(self._zones, zone) is not None
         if form is TransferKind.IXFR:
+            check_free_space(self._zones.store, is_member=is_member)
             new_serial = await self._apply_diffs(zone, serial, transfer.reader.differences, metadata)
         else:
             is_large = transfer.reader.records > limits.ZONE_DIFFERENCE_RECORDS
             async with (
-                self._axfr_slots[is_large],
-                stage_transfer(self._proposer, self._zones, zone.apex, transfer) as content,
+                self._axfr_slots[is_large].hold(zone.primaries),
+                stage_transfer(self._proposer, self._zones, transfer, is_member=is_member) as content,
             ):
                 command = ZoneRefresh(
                     zone.apex, zone.zone_id, serial, zone.state.handled_notify_count, content

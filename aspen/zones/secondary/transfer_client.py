@@ -227,7 +227,9 @@ class IncomingTransfer:
                 with self._client.pace:
                     self._check_message(message)
                     self.reader.feed(message)
-                    if self.reader.form is not TransferKind.IXFR:
+                    if self.reader.form is TransferKind.IXFR:
+                        self._check_diff_memory()
+                    else:
                         self._write_to_spool(message)
             except DnsWireError as error:
                 raise ZoneError.TransferFailed(
@@ -236,6 +238,11 @@ class IncomingTransfer:
             except OSError as error:
                 raise ZoneError.TransferFailed(f"can't store the zone on disk: {error.strerror}") from None
             await self._client.pace.throttle()
+
+    def _check_diff_memory(self) -> None:
+        total_bytes = sum(transfer.reader.diff_bytes for transfer in self._client.active_transfers)
+        if total_bytes > limits.DNS_IXFR_TOTAL_BYTES:
+            raise DnsWireError("the diffs of all transfers in progress are too large")
 
     def _write_to_spool(self, message: bytes) -> None:
         self._spool.write(len(message).to_bytes(2, "big") + message)
@@ -352,8 +359,9 @@ class TransferReader:
         self.is_complete = False
         self.records = 0
         """The number of records so far."""
+        self.diff_bytes = 0
+        """The memory that `differences` uses."""
         self._in_additions = False
-        self._memory_bytes = 0
 
     def feed(self, message_untrusted: bytes) -> list[ZoneRecord]:
         """Parse a message and return its zone records, without the closing SOA. Raises `DnsWireError`.
@@ -402,8 +410,8 @@ class TransferReader:
 
     def _process_diff_record(self, record: ZoneRecord, is_soa: bool) -> None:
         """Process one record of an IXFR, in which SOA records alternately start removals and additions."""
-        self._memory_bytes += len(record.owner) + len(record.rdata) + _RECORD_OVERHEAD_BYTES
-        if self._memory_bytes > limits.DNS_IXFR_BYTES:
+        self.diff_bytes += len(record.owner) + len(record.rdata) + _RECORD_OVERHEAD_BYTES
+        if self.diff_bytes > limits.DNS_IXFR_BYTES:
             raise DnsWireError("the diffs are too large")
         if is_soa and not self._in_additions and self.differences:
             # This SOA starts the current diff's additions.

@@ -34,7 +34,7 @@ def answer_with(query: bytes, lines: Iterable[str], rcode: int = 0) -> bytes:
     for owner, ttl, rrtype, data in (line.split(" ", 3) for line in lines):
         owner = dns.name.from_text(owner, zone)
         message.answer.append(dns.rrset.from_text_list(owner, int(ttl), "IN", rrtype, [data], None, zone))
-    return message.to_wire(origin=zone)
+    return message.to_wire(origin=zone, max_size=65_535)
 
 
 @asynccontextmanager

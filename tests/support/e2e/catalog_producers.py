@@ -4,7 +4,7 @@ import signal
 from collections.abc import Sequence
 
 from tests.support.e2e.processes import wait_until
-from tests.support.e2e.secondaries import CATALOG, HOST, Bind, Knot, Server, serial_at
+from tests.support.e2e.secondaries import CATALOG, HOST, Bind, Knot, Server, contents_at, serial_at
 
 _HEAD = "$TTL 300\n@ SOA invalid. hostmaster {} 3600 600 86400 300\n@ NS invalid.\n"
 
@@ -25,7 +25,9 @@ class Producer(Server):
             self.processes[0].send_signal(signal.SIGHUP)
         else:
             self.start()
-            wait_until(lambda: serial_at(self.port, CATALOG) is not None, "the catalog is served", 60)
+            wait_until(lambda: serial_at(self.port, members[-1]), "the members are served", 60)
+            # Knot refuses ordinary queries for a catalog.
+            wait_until(lambda: contents_at(self.port, signed=True, zone=CATALOG), "the catalog is served", 60)
 
     def write_catalog(self) -> None:
         """Write the catalog's zone file, unless the server generates the catalog."""
