@@ -175,6 +175,13 @@ async def test_concurrent_changes_are_all_applied(node):
     assert await annotations(node) == {"www A": addresses}
 
 
+async def test_comments_on_different_rrsets_do_not_conflict(node):
+    node.before_next(ZoneLayers, comment("mail", "MX", "theirs"))
+    await change(node, comment("www", "A", "mine"))
+    assert len(node.commands) == 2
+    assert await annotations(node) == {"mail MX": ["theirs"], "www A": ["mine"]}
+
+
 async def test_disabling_notices_a_concurrent_change(node):
     node.before_next(ZoneLayers, op("add", "www", "A", "192.0.2.9"))
     await change(node, op("disable", "www", "A"))
@@ -505,5 +512,5 @@ async def test_old_cluster_accepts_verbatim_records(old_cluster):
 
 
 async def test_old_cluster_imports_without_annotations(old_cluster):
-    assert "upgrade all first" in await warnings_of(old_cluster, ANNOTATED)
+    assert "has been upgraded" in await warnings_of(old_cluster, ANNOTATED)
     assert await served(old_cluster, "mail", "MX") == []

@@ -27,6 +27,7 @@ from aspen.errors import InputError
 ANNOTATION: Final = ALIAS << 1
 """The flag that turns a record type into the type of its annotation."""
 MAX_TIMESTAMP_S: Final = (1 << 63) - 1
+FINGERPRINT_BYTES: Final = 16
 _RECORD_ID_BYTES: Final = 8
 _DETAILS_MARKER: Final = ";aspen {"
 """In a zone file, this starts the JSON object with the parts of a comment that plain text can't express."""
@@ -98,6 +99,14 @@ _DECODER: Final = msgspec.msgpack.Decoder(Annotation)
 def record_id(rdata: bytes) -> bytes:
     """Return a short hash by which an annotation refers to a record of its RRset."""
     return hashlib.blake2b(rdata, digest_size=_RECORD_ID_BYTES).digest()
+
+
+def fingerprint(encoded: Iterable[bytes]) -> bytes:
+    """Return a hash of a sequence of encoded annotations. This is part of the replicated format."""
+    digest = hashlib.blake2b(digest_size=FINGERPRINT_BYTES)
+    for data in encoded:
+        digest.update(len(data).to_bytes(4, "big") + data)
+    return digest.digest()
 
 
 def record_key(rrtype: int, rdata: bytes) -> bytes:

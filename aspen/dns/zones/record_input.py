@@ -14,7 +14,7 @@ import msgspec
 from aspen.dns.text.presentation import format_rdata, parse_rdata, type_name, type_number
 from aspen.dns.text.tokens import parse_name, strip_origin_label
 from aspen.dns.text.user_input import split_user_data
-from aspen.dns.wire.message import ALIAS, NS, SOA, is_data_type
+from aspen.dns.wire.message import ALIAS, NS, SOA
 from aspen.dns.wire.name import ROOT, name_to_text, relative_to
 from aspen.dns.wire.networks import Networks
 from aspen.dns.wire.notification import parse_target
@@ -257,10 +257,6 @@ def read_change(change: RecordChange, apex: bytes, default_ttl_s: int) -> Edit:
         raise _to_zone_error(error, text) from None
     type_text = change.type or ""
     rrtype = ALIAS if type_text.upper() == "ALIAS" else read_type(type_text)
-    if not (rrtype == ALIAS or is_data_type(rrtype)):
-        raise ZoneError.RuleBroken(
-            f"{type_text} is not a data type (RFC 6895 §3.1)", rule="type", record=text
-        )
     edit = Edit(owner, rrtype, removes="nothing", records=(), text=text, comments=change.comments)
     if change.op == "comment":
         return edit

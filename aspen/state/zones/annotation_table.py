@@ -47,6 +47,8 @@ class AnnotationUpdate:
         self._content = tables.content(annotations_id(content_id), apex)
         self.size = tables.annotation_counters(content_id).size
         """The total size of the content's annotations after the changes."""
+        self.replaced: list[bytes] = []
+        """The previous annotation for each record, or empty bytes if there was none."""
         self.removed: list[ZoneRecord] = []
         self.added: list[ZoneRecord] = []
         for record in records:
@@ -65,6 +67,7 @@ class AnnotationUpdate:
         stored_type = 0 if rrtype == ALIAS else rrtype
         node = dict(self._content.get(owner))
         old = node.pop(stored_type).rdatas[0] if stored_type in node else b""
+        self.replaced.append(old)
         if old == record.rdata:
             return
         if old:

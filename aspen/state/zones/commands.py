@@ -30,7 +30,7 @@ from typing import Final
 import msgspec
 
 from aspen.dns.wire.message import ALIAS
-from aspen.dns.zones.annotation import ANNOTATION
+from aspen.dns.zones.annotation import ANNOTATION, FINGERPRINT_BYTES
 from aspen.dns.zones.rules import ZoneRecord
 from aspen.dns.zones.zone import ZoneSettings
 from aspen.errors import CommandError, CommandTooLarge
@@ -390,6 +390,9 @@ class AnnotationChanges(msgspec.Struct, frozen=True, tag=1, array_like=True, for
     revision: int = 0
     """The command fails with `PREREQUISITE` unless the annotations of the zone have this revision. An import
     has no concurrent writers, so a chunk has no such precondition."""
+    replaces: bytes = b""
+    """The `fingerprint` of the annotations that `records` replace. If it is given and still matches, any
+    revision is accepted, so that concurrent changes to different RRsets don't conflict."""
 
 
 class ZoneLayers(msgspec.Struct, frozen=True, tag=74, array_like=True, forbid_unknown_fields=True):
@@ -531,7 +534,7 @@ def validate_zone_command(command: ZoneCommand) -> None:
             validate_zone_command(wrapped)
             if len(layers) != 1:
                 raise CommandError("the command must change the layer of annotations exactly once")
-            _check_annotations(wrapped, layers[0].records)
+            _check_annotations(wrapped, layers[0])
         case ZoneRestore(apex=apex, number=number):
             _check_history_numbers(apex, number)
         case ZoneTrimHistory(apex=apex):
@@ -570,7 +573,10 @@ def _check_catalog_member(member: ZoneCatalogMember) -> None:
         raise CommandError("a member of a catalog must have primaries")
 
 
-def _check_annotations(wrapped: ZoneAttributed | ZoneChunk, records: tuple[ZoneRecord, ...]) -> None:
+def _check_annotations(wrapped: ZoneAttributed | ZoneChunk, changes: AnnotationChanges) -> None:
+    if len(changes.replaces) not in (0, FINGERPRINT_BYTES):
+        raise CommandError(f"a fingerprint must be {FINGERPRINT_BYTES} bytes")
+    records = changes.records
     command = wrapped.command if isinstance(wrapped, ZoneAttributed) else wrapped
     if isinstance(command, ZoneSignedDiff) and command.child is not None:
         command = command.child

@@ -14,6 +14,7 @@ from typing import Final
 
 from aspen.dns.dnssec.records import KEY_TYPES, ZonePart, zone_part
 from aspen.dns.wire.message import SOA
+from aspen.dns.zones.annotation import fingerprint
 from aspen.dns.zones.rules import ZoneRecord
 from aspen.dns.zones.zone import SOA_NUMBERS_BYTES, Node
 from aspen.limits.format import ANNOTATION_COMMAND_BYTES, ANNOTATION_ZONE_BYTES
@@ -127,10 +128,11 @@ def apply_attributed_command(
     changes_only_annotations = False
     if annotations is not None:
         old_content_id = 0 if old is None else old.content_id
-        if tables.annotation_counters(old_content_id).revision != annotations.revision:
-            return ANNOTATIONS_CHANGED
         # Check the annotations now, because nothing may fail once the wrapped command has been applied.
-        _prepare_annotations(tables, old_content_id, apex, annotations)
+        replaced = _prepare_annotations(tables, old_content_id, apex, annotations).replaced
+        has_revision = tables.annotation_counters(old_content_id).revision == annotations.revision
+        if not has_revision and fingerprint(replaced) != annotations.replaces:
+            return ANNOTATIONS_CHANGED
         changes_only_annotations = old is not None and command == ZoneEdit(apex, ()) and not wrapper.aliases
     if changes_only_annotations:
         result = ZoneResult(ZoneStatus.DONE, before.serial)

@@ -1,8 +1,8 @@
 """Computes how a batch of record changes affects comments, disabled records and verbatim texts.
 
 `AnnotationEdit` reads the affected RRsets from the local replica and applies the batch to them in memory. The
-resulting annotations are committed together with the records, on condition that no annotation of the zone has
-changed in the meantime.
+resulting annotations are committed together with the records, on condition that the annotations which they
+replace haven't changed in the meantime.
 """
 
 from __future__ import annotations
@@ -20,6 +20,7 @@ from aspen.dns.zones.annotation import (
     ANNOTATION,
     Annotation,
     annotated_type,
+    fingerprint,
     read_annotation,
     record_id,
     record_key,
@@ -41,7 +42,8 @@ class _Draft:
         self._rrtype = rrtype
         self._annotation = read_annotation(node, rrtype)
         stored = node.get(rrtype | ANNOTATION)
-        self._stored = b"" if stored is None else stored.rdatas[0]
+        self.stored = b"" if stored is None else stored.rdatas[0]
+        """The encoded annotation before the batch."""
         self._served = self._by_key(node[rrtype].rdatas if rrtype in node else ())
         self._disabled = self._by_key(self._annotation.disabled)
         if not (self._served or self._disabled):
@@ -125,7 +127,7 @@ class _Draft:
             annotation.disabled = list(self._disabled.values())
             annotation.prune(self._rrtype, self._served.values())
         record = annotation_record(self._owner, self._rrtype, annotation)
-        return None if record.rdata == self._stored else record
+        return None if record.rdata == self.stored else record
 
 
 def _error(reason: str, edit: Edit) -> ZoneError:
@@ -163,10 +165,20 @@ class AnnotationEdit:
                 served_edits.append(edit)
             else:
                 served_edits.append(self._draft(edit.owner, edit.rrtype).apply(edit))
-        changes = (draft.change() for drafts in self._drafts.values() for draft in drafts.values())
-        records = tuple(filter(None, changes))
+        return served_edits, self._changes()
+
+    def _changes(self) -> AnnotationChanges | None:
+        records = []
+        replaced = []
+        for drafts in self._drafts.values():
+            for draft in drafts.values():
+                if (record := draft.change()) is not None:
+                    records.append(record)
+                    replaced.append(draft.stored)
+        if not records:
+            return None
         revision = 0 if self._zone is None else self._zone.annotation_revision
-        return served_edits, AnnotationChanges(records, revision) if records else None
+        return AnnotationChanges(tuple(records), revision, fingerprint(replaced))
 
     def _delete_name(self, owner: bytes) -> None:
         rrtypes = {*map(annotated_type, self._node(owner)), *self._drafts.get(owner, ())}

@@ -16,7 +16,7 @@ import msgspec
 from aspen import limits
 from aspen.base.tasks import Pace
 from aspen.dns.text.presentation import type_name
-from aspen.dns.wire.message import ALIAS, SOA, is_data_type
+from aspen.dns.wire.message import ALIAS, SOA
 from aspen.dns.wire.name import name_to_text, relative_to
 from aspen.dns.wire.rrset import RRset
 from aspen.dns.zones.annotation import Annotation, StoredComment, annotated_type, read_annotation, record_id
@@ -27,6 +27,9 @@ from aspen.dns.zones.rules import check_record
 from aspen.dns.zones.zone import Node
 from aspen.dns.zones.zone_file import ZoneFileAnnotation
 from aspen.errors import LevelTooLow, MasterFileError, ZoneRuleError
+from aspen.state.level import FIRST_LEVEL, LEVELS, cluster_level
+from aspen.state.settings import LmdbSettings
+from aspen.state.zones.commands import ZoneLayers
 from aspen.state.zones.reader import LmdbZone, LmdbZones
 from aspen.zones.edit.annotation_edit import AnnotationEdit, annotation_record
 from aspen.zones.edit.staging import Stage
@@ -88,8 +91,6 @@ class ImportedAnnotations:
         try:
             if relative_to(record.owner, self._apex) is None:
                 raise ZoneRuleError("out-of-zone", f"{name_to_text(record.owner)} is outside the zone")
-            if record.rrtype != ALIAS and not is_data_type(record.rrtype):
-                raise ZoneRuleError("type", f"{type_name(record.rrtype)} is not a data type (RFC 6895 §3.1)")
             if record.rrtype != ALIAS and entry.kind == "disabled":
                 check_record(record, self._apex, lenient=True)
                 check_placement(record, self._apex, is_edit=True)
@@ -151,6 +152,8 @@ class ImportedAnnotations:
             if zone is not None:
                 warnings += await self._merge(zones, zone)
         try:
+            if self._annotations:
+                _check_level(zones)
             async for batch in Pace().batches(self._annotations.items(), limits.ZONE_SLICE):
                 for (owner, rrtype), annotation in batch:
                     if annotation.disabled or annotation.texts:
@@ -162,9 +165,8 @@ class ImportedAnnotations:
         except LevelTooLow:
             if self._is_explicit:
                 raise LevelTooLow(_LEVEL_TOO_LOW) from None
-            warnings.append(
-                ImportRemark(0, f"comments and disabled records were skipped, because {_LEVEL_TOO_LOW}")
-            )
+            reason = "comments and disabled records were skipped: import the file again once every member "
+            warnings.append(ImportRemark(0, reason + "has been upgraded to a version that supports them"))
         return warnings
 
     async def stage_comments(self, zones: LmdbZones) -> None:
@@ -228,6 +230,15 @@ class ImportedAnnotations:
             new.ttl = old.ttl
         if not self._is_verbatim:
             new.texts = old.texts
+
+
+def _check_level(zones: LmdbZones) -> None:
+    """Raise `LevelTooLow` without delay if the cluster has an older member.
+
+    The first level proves nothing, because a new cluster starts there. Staging then retries for a while.
+    """
+    if FIRST_LEVEL < cluster_level(LmdbSettings(zones.store)) < LEVELS[ZoneLayers]:
+        raise LevelTooLow(_LEVEL_TOO_LOW)
 
 
 def _items(annotation: Annotation) -> set[object]:

@@ -274,6 +274,8 @@ class ZoneAuthor:
             updates, record_texts = await _compute(large, _to_updates, served_edits)
             if not updates and annotations is None:
                 return ZoneResult(ZoneStatus.DONE, current_serial)
+            if revision is not None and annotations is not None:  # The caller may have read other RRsets too.
+                annotations = AnnotationChanges(annotations.records, revision)
             condition = serial
             if serial is None and any(edit.switch for edit in edits):
                 condition = current_serial  # Disabling and enabling copy records that may change meanwhile.

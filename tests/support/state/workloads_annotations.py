@@ -1,8 +1,9 @@
 """The golden logs of `ZoneLayers`. The state machine doesn't decode annotations, so any bytes will do."""
 
+from aspen.dns.zones.annotation import fingerprint
 from aspen.dns.zones.rules import ZoneRecord
 from aspen.state.zones import commands as zones
-from tests.support.state.golden_log import Log, golden
+from tests.support.state.golden_log import Log, golden, succeeded
 from tests.support.state.zone_world import STAGE, WWW, ZONE, A, a, add, basics, n
 
 APEX = n(ZONE)
@@ -32,7 +33,7 @@ class Annotator:
         index = self._log.next_index
         attributed = zones.ZoneAttributed(command, AUTHOR)
         result = self._log.apply(annotated(attributed, *records, revision=self.revision))
-        if getattr(result, "status", None) is zones.ZoneStatus.DONE:
+        if succeeded(result):
             self.revision = index + 1
 
 
@@ -50,6 +51,12 @@ def annotations(log: Log) -> None:
     annotator.apply(NO_EDIT, a(WWW))
     annotator.apply(zones.ZoneDelete(APEX), annotation(WWW, b"wrong command"))
     log.apply(annotated(zones.ZoneAttributed(NO_EDIT, AUTHOR), annotation(WWW, b"stale"), revision=1))
+    # The revision is stale, but that doesn't matter while the replaced annotation is unchanged.
+    for replaces in (b"too short", fingerprint([b"alias"]), fingerprint([b"alias"])):
+        changes = zones.AnnotationChanges((annotation(ZONE, b"rebased", ALIAS),), 1, replaces)
+        index = log.next_index
+        if succeeded(log.apply(zones.ZoneLayers(zones.ZoneAttributed(NO_EDIT, AUTHOR), (changes,)))):
+            annotator.revision = index + 1
     for layers in ((), (zones.AnnotationChanges(()),) * 2):
         log.apply(zones.ZoneLayers(zones.ZoneAttributed(NO_EDIT, AUTHOR), layers))
     first_chunk = zones.ZoneChunk(STAGE, APEX, 0, tuple(basics(ZONE)))
@@ -58,7 +65,7 @@ def annotations(log: Log) -> None:
     annotator.apply(zones.ZoneActivate(STAGE, 1))
     log.apply(zones.ZoneAttributed(zones.ZoneDelete(APEX), AUTHOR))
     log.apply(zones.ZoneCollect())
-    log.apply(zones.ZoneRestore(APEX, 5))
+    assert succeeded(log.apply(zones.ZoneRestore(APEX, 6)))
     log.apply(zones.ZoneDelete(APEX))
     for _ in range(4):
         log.apply(zones.ZoneCollect(1))
