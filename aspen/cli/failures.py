@@ -32,6 +32,8 @@ EXIT_CODES: Final = (
     "5 a write was sent but its outcome is unknown, 6 a precondition failed (nothing was changed)."
 )
 _MAX_VALUE_CHARS: Final = 60
+_UNKNOWN_TO_NODE: Final = ("unknown field", "Invalid enum value")
+"""How a node rejects a field or an operation that was added after its version."""
 _EXIT_INTERRUPTED: Final = 130  # 128 + SIGINT, by shell convention
 
 
@@ -134,6 +136,10 @@ def _hint(error: AspenError) -> str:
             return "The node may be too old for this command. Upgrade it, or select another one with --addr."
         case ClientError(code="key_exists"):
             return "Add --replace to overwrite it."
+        case ClientError(code="bad_json") if any(phrase in str(error) for phrase in _UNKNOWN_TO_NODE):
+            return (
+                "The node probably runs an older version that lacks this feature: upgrade all members first."
+            )
         case ClientError(code="certificate"):
             return "Aspen trusts the system CAs and those in the file named by SSL_CERT_FILE."
         case ClientError(code="no_right"):  # The token lacks a permission.

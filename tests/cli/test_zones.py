@@ -728,6 +728,12 @@ def test_comment_needs_text_or_clear(sh):
     sh("record comment ns1.example.com A", 2, "--clear")
 
 
+def test_field_unknown_to_the_node_gets_a_hint(sh, monkeypatch):
+    sh(CREATE)
+    monkeypatch.setattr("aspen.cli.record._comment_objects", lambda _: [{"content": "x", "newer": 1}])
+    sh("record comment ns1.example.com A x", 1, "older version")
+
+
 def test_unquoted_comment_is_joined(sh):
     sh(CREATE)
     sh("record comment ns1.example.com A in rack 7", says="read as one comment")
