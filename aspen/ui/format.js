@@ -113,6 +113,11 @@ export function keyText(key) {
     .join("");
 }
 
+/** Escape the control characters in a user's text, except line breaks and tabs, so that they are visible. */
+export function visibleText(text) {
+  return text.replace(/(?![\n\t])[\p{Cc}\u202a-\u202e\u2066-\u2069]/gu, (char) => escapeChar(char));
+}
+
 function escapeChar(char) {
   return [...new TextEncoder().encode(char)].map((octet) => hex(octet, "\\x")).join("");
 }

@@ -15,7 +15,7 @@ import {
   table,
   truncatedId,
 } from "./dom.js";
-import { keyFromText, keyFromUrl, keyText, pluralize, stripDot } from "./format.js";
+import { keyFromText, keyFromUrl, keyText, pluralize, stripDot, visibleText } from "./format.js";
 import { PUBLIC_KEY } from "./packets/packets.js";
 import { mayRead } from "./rights.js";
 import { zonePage } from "./zones/hosts.js";
@@ -123,7 +123,8 @@ function section(kind, hits, term) {
     const label =
       { key: keyText(keyFromUrl(hit.within)), packet: hit.name.replace(/\.?[^.]+\.$/, "") || "@" }[kind] ??
       displayName(hit.name);
-    const value = ["key", "comment"].includes(kind) ? hit.value : displayRdata(hit.type, hit.value);
+    const isText = ["key", "comment"].includes(kind);
+    const value = isText ? visibleText(hit.value) : displayRdata(hit.type, hit.value);
     const all = [
       h("a", { href: href(hit) }, highlight(label, term)),
       kind === "service" ? badge(HEALTH_BADGES[hit.type], hit.type) : hit.type,

@@ -21,8 +21,8 @@ function summary({ kind, records, removed, added, complete }) {
   const zoneEvent = { created: "Zone created", deleted: "Zone deleted", restored: "Zone restored" }[kind];
   if (zoneEvent) return `${zoneEvent} with ${pluralize(records, "record")}`;
   if (!complete) return `Many records ${kind} (${formatCount(records)} in the zone afterwards)`;
-  const served = (sets) => sets.filter((set) => !isAnnotation(set));
-  const diff = entryDiff({ removed: served(removed), added: served(added) }, { name: "" });
+  const withoutComments = (sets) => sets.map((set) => ({ ...set, comments: [] }));
+  const diff = entryDiff({ removed: withoutComments(removed), added: withoutComments(added) }, { name: "" });
   const names = Map.groupBy(diff, ([, name]) => name).values();
   const sums = { changed: 0, added: 0, removed: 0 };
   for (const lines of names) {
@@ -37,7 +37,7 @@ function summary({ kind, records, removed, added, complete }) {
     .map(([verb, total], index) => `${index ? formatCount(total) : pluralize(total, "record")} ${verb}`)
     .join(", ");
   const other = [...removed, ...added].some(isAnnotation)
-    ? "Comments or disabled records changed"
+    ? "Comments changed"
     : "Only signatures or the serial changed";
   return (kind === "imported" ? "Imported: " : "") + (text || other);
 }

@@ -41,6 +41,13 @@ export function editRestriction(draft) {
   return identity.only.length > 0 && `You can edit only these records: ${identity.only.join("; ")}.`;
 }
 
+/** Return the comments to show below an RRset's first record. They may be about any of its records. */
+function commentLines(set) {
+  const comments = displayComments(set);
+  if (!comments.length || set.data.length <= 1) return comments;
+  return [`Comments on this name's ${set.type} records:`, ...comments];
+}
+
 export class Records {
   #editor = null;
   /** The rows of each RRset, with their rendered elements. */
@@ -282,7 +289,7 @@ export class Records {
           data ? displayRdata(set.type, plainRdata(data)) : "no records",
         ),
         isDisabled(data) && h("div", { class: "remark" }, badge("off", "disabled")),
-        at === 0 && displayComments(set).map((text) => h("div", { class: "remark" }, text)),
+        at === 0 && commentLines(set).map((text) => h("div", { class: "remark" }, text)),
       ],
       h("span", { class: set.ttl === zone.settings.default_ttl_s && "quiet" }, data && formatTtl(set.ttl)),
       mayEdit && h("button", { class: "plain", tabindex: -1, "aria-label": label }, verb),

@@ -3,7 +3,7 @@
 // The API lists disabled records separately. The dashboard keeps them in `data` with a prefix, so that
 // disabling a record is an edit like any other.
 
-import { asText, keyFromText, pluralize } from "../../format.js";
+import { asText, keyFromText, pluralize, visibleText } from "../../format.js";
 import { toUnicode } from "./names.js";
 
 const number = (label, defaultValue) => ({ label, kind: "number", defaultValue });
@@ -107,7 +107,7 @@ export function displayRdata(type, data) {
 
 /** Format the comments of an RRset for display, as in a zone file. */
 export function displayComments({ comments = [] }) {
-  return comments.map(({ content, account }) => `; ${content}${account ? ` (${account})` : ""}`);
+  return comments.map(({ content, account }) => visibleText(`; ${content}${account ? ` (${account})` : ""}`));
 }
 
 /** Format a TTL in the largest unit that divides it exactly, as in 5 min, 1 h or 90 s. */
