@@ -131,8 +131,11 @@ class NodeZones:
         replace: bool = True,
         drop_dnssec: bool = False,
         presigned: bool = False,
+        disabled: bool = False,
     ) -> dict[str, Any]:
         """Import a zone file, which `pieces` yields in chunks.
+
+        With `disabled` and `replace=False`, the new zone isn't served until `configure` enables it.
 
         There is no overall timeout. Instead, this raises `ClientOutcomeUnknown` if the import stalls, meaning
         that no more bytes are uploaded and no more records are stored. If `pieces` raises an exception, the
@@ -151,7 +154,9 @@ class NodeZones:
                 read_error = error
                 raise
 
-        query = build_query(zones.IMPORT, replace=replace, drop_dnssec=drop_dnssec, presigned=presigned)
+        query = build_query(
+            zones.IMPORT, replace=replace, drop_dnssec=drop_dnssec, presigned=presigned, disabled=disabled
+        )
         try:
             return await self._import(zones.IMPORT, zone, query, counted_chunks(), lambda: bytes_sent)
         except ClientError:

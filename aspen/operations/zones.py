@@ -170,6 +170,13 @@ IMPORT: Final = _zone(
         Parameter("drop_dnssec", "Omit DNSSEC keys and signatures.", bool, default=False),
         Parameter("presigned", "Verify the zone's existing signatures and serve them.", bool, default=False),
         Parameter(
+            "disabled",
+            "Create the zone disabled, so that it can be configured and signed before it is served. This "
+            "requires `replace=false`.",
+            bool,
+            default=False,
+        ),
+        Parameter(
             "from",
             "Transfer the zone from this server instead of reading the body. The format is `ADDRESS:PORT`, "
             "optionally followed by `#KEY` to sign the request with a TSIG key.",

@@ -279,6 +279,15 @@ async def test_zone_file_is_imported_and_exported(node, monkeypatch):
     assert (replaced.json["serial"], replaced.json["changed"], lost_results) == (41, 1_104, [])
 
 
+async def test_import_can_create_a_disabled_zone(node):
+    await node.send("POST", IMPORT + "?replace=false&disabled=true", FILE)
+    assert (await node.get(ZONE))["settings"]["enabled"] is False
+
+
+async def test_import_never_disables_an_existing_zone(node):
+    assert (await node.send("POST", IMPORT + "?disabled=true", FILE)).status == 400
+
+
 async def test_invalid_or_interrupted_import_changes_nothing(node):
     await node.send("POST", IMPORT, FILE)
     before = await node.get(ZONE)

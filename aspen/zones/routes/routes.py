@@ -28,7 +28,7 @@ from aspen.dns.zones.acl import acl_warnings
 from aspen.dns.zones.annotation import ANNOTATION
 from aspen.dns.zones.record_input import NewZone, apex_from_text, count_records, owner_from_text, read_type
 from aspen.dns.zones.tsig_keys import TsigKeys
-from aspen.dns.zones.zone import Node
+from aspen.dns.zones.zone import Node, ZoneSettings
 from aspen.dns.zones.zone_file import write_zone_file
 from aspen.errors import HttpError, InputError, ZoneError
 from aspen.http.permissions import ALL_ZONES, zone_resource
@@ -289,6 +289,8 @@ class ZoneRoutes:
         presigned = query["presigned"]
         if drop_dnssec and presigned:
             raise bad_query("drop_dnssec and presigned exclude each other")
+        if query["disabled"] and (replace or "from" in query):
+            raise bad_query("disabled requires replace=false and a zone file")
         if "from" in query:
             primary = parse_primary(query["from"])
             async with self._transfers.transfer(apex, primary) as transfer:
@@ -304,6 +306,7 @@ class ZoneRoutes:
                 replace=replace,
                 drop_dnssec=drop_dnssec,
                 presigned=presigned,
+                settings=ZoneSettings(enabled=False) if query["disabled"] else None,
                 allow_aliases=True,
             )
         except ZoneError:
