@@ -1,31 +1,35 @@
-"""`aspen migrate`: move a whole BIND or PowerDNS server into the cluster. `aspen.migrate` does the work."""
+"""`aspen migrate`: move a whole name server into the cluster. `aspen.migrate` does the work."""
 
 from __future__ import annotations
 
 import os
+import re
 from collections import Counter
 from collections.abc import Awaitable, Callable, Iterator
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Final
 
-from aspen.base.files import read_bounded
+from aspen.base.files import decode_text, read_bounded
 from aspen.cli.command import Group, argument, option
 from aspen.cli.common import Nodes, print_table, printable, read_stdin
 from aspen.cli.dry_run import DryRun
 from aspen.cli.failures import Exit
 from aspen.cli.names import zone_argument
-from aspen.cli.zone.compare import difference_lines
-from aspen.errors import InputError
-from aspen.limits import TSIG_FILE_BYTES
+from aspen.cli.zone.compare import KeyFile, difference_lines
+from aspen.cli.zone.options import ZoneSettings
+from aspen.errors import InputError, ZoneError
+from aspen.limits import MIGRATE_ZONE_LIST_BYTES, TSIG_FILE_BYTES
 
 if TYPE_CHECKING:
     from aspen.client import NodeClient
     from aspen.migrate import MigrationReport, ServerDescription, ZoneReport
     from aspen.migrate.core.description import Progress
 
-app = Group("Move a whole BIND or PowerDNS server into the cluster.")
+app = Group("Move a whole BIND, PowerDNS, Knot or NSD server into the cluster.")
 
 _API_KEY_VARIABLE: Final = "PDNS_API_KEY"
+_ZONE_NAME: Final = re.compile(r"[\w./\\-]+")
+"""Rules out the quotes, brackets and separators of other programs' output, which DNS names could contain."""
 
 Server = Annotated[
     str | None,
@@ -33,6 +37,9 @@ Server = Annotated[
 ]
 Zones = Annotated[
     list[str] | None, option("--zone ZONE", "Move only this zone. Repeatable.", parser=zone_argument)
+]
+KeyDirectory = Annotated[
+    Path | None, option("DIR", "Look for private DNSSEC keys (*.private, *.pem) in this directory.")
 ]
 Replace = Annotated[
     bool, option("--replace", "Also overwrite zones that have their own data in the cluster.")
@@ -46,6 +53,7 @@ def bind(
     server: Server = None,
     view: Annotated[str | None, option("NAME", "The view to move, if the server has several.")] = None,
     zone: Zones = None,
+    key_dir: KeyDirectory = None,
     replace: Replace = False,
     dry_run: DryRun = False,
 ) -> None:
@@ -53,12 +61,14 @@ def bind(
 
     Run it on BIND's machine, as a user who can read its files. BIND keeps running and is not changed. The
     command reports what it can't carry over, and ends by comparing every record with BIND. It is safe to
-    repeat. Exits 1 if a zone or key was not moved, or if a zone differs or can't be compared.
+    repeat. Exits 1 if a zone or TSIG key was not moved, or if a zone differs or can't be compared.
     """
     from aspen.migrate import read_bind
 
     def read(progress: Progress) -> Awaitable[ServerDescription]:
-        return read_bind(named_conf, server=server, view=view, zones=zone or (), progress=progress)
+        return read_bind(
+            named_conf, server=server, view=view, zones=zone or (), key_directory=key_dir, progress=progress
+        )
 
     _run(nodes, read, replace=replace, dry_run=dry_run)
 
@@ -80,7 +90,7 @@ def powerdns(
 
     It reads the HTTP API, so it works with every backend. PowerDNS keeps running and is not changed. The
     command reports what it can't carry over, and ends by comparing every record with PowerDNS. It is safe to
-    repeat. Exits 1 if a zone or key was not moved, or if a zone differs or can't be compared.
+    repeat. Exits 1 if a zone or TSIG key was not moved, or if a zone differs or can't be compared.
     """
     from aspen.migrate import read_powerdns
 
@@ -92,17 +102,83 @@ def powerdns(
     _run(nodes, read, replace=replace, dry_run=dry_run)
 
 
+@app.command()
+def axfr(
+    nodes: Nodes,
+    settings: ZoneSettings,
+    server: Annotated[str, argument("SERVER", "The old server: HOST[:PORT].")],
+    catalog: Annotated[
+        str | None, option("ZONE", "Move the members of this catalog zone.", parser=zone_argument)
+    ] = None,
+    zone_list: Annotated[
+        Path | None, option("FILE", "Move the zones in this file, one on each line. - is standard input.")
+    ] = None,
+    zone: Annotated[
+        list[str] | None, option("--zone ZONE", "Move this zone. Repeatable.", parser=zone_argument)
+    ] = None,
+    key_file: KeyFile = None,
+    key_dir: KeyDirectory = None,
+    replace: Replace = False,
+    dry_run: DryRun = False,
+) -> None:
+    """Move the zones of Knot, NSD or any other server by zone transfer, as primary zones.
+
+    A transfer doesn't reveal access rules or secondaries, so give them as options. They apply to every zone.
+    The command ends by comparing every record with the old server. It is safe to repeat. Exits 1 if a zone or
+    key was not moved, or if a zone differs or can't be compared.
+    """
+    from aspen.migrate import read_axfr
+    from aspen.migrate.key_files import read_tsig_key
+
+    key = None if key_file is None else read_tsig_key(key_file)
+    zones = [*(zone or ()), *(_read_zone_list(zone_list) if zone_list else ())]
+
+    def read(progress: Progress) -> Awaitable[ServerDescription]:
+        return read_axfr(
+            server,
+            zones=zones,
+            catalog=catalog,
+            key=key,
+            key_directory=key_dir,
+            settings=settings.values,
+            progress=progress,
+        )
+
+    _run(nodes, read, replace=replace, dry_run=dry_run)
+
+
+def _read_zone_list(file: Path) -> Iterator[str]:
+    """Yield the zones in a file that may also have blank lines and `#` comments."""
+    from aspen.dns.zones.record_input import apex_from_text
+
+    for number, line in enumerate(_read_text(file, MIGRATE_ZONE_LIST_BYTES).splitlines(), 1):
+        words = line.partition("#")[0].split()
+        if not words:
+            continue
+        if len(words) > 1 or not _ZONE_NAME.fullmatch(words[0]):
+            raise InputError(f"{file}, line {number}: expected only the name of a zone")
+        try:
+            apex_from_text(words[0])
+        except ZoneError as error:
+            raise InputError(f"{file}, line {number}: {error}") from None
+        yield words[0]
+
+
 def _read_api_key(file: Path | None) -> str:
     """Read the key, which is never an argument, because other users of the machine could see it."""
-    if file is None:
-        text = os.environ.get(_API_KEY_VARIABLE, "")
-    elif file == Path("-"):
-        text = read_stdin(TSIG_FILE_BYTES)
-    else:
-        text = read_bounded(file, TSIG_FILE_BYTES).decode(errors="replace")
+    text = os.environ.get(_API_KEY_VARIABLE, "") if file is None else _read_text(file, TSIG_FILE_BYTES)
     if not text.strip():
         raise InputError(f"PowerDNS's API key is missing: set {_API_KEY_VARIABLE} or use --api-key-file")
     return text.strip()
+
+
+def _read_text(file: Path, limit: int) -> str:
+    if file == Path("-"):
+        return read_stdin(limit)
+    try:
+        return decode_text(read_bounded(file, limit))
+    except UnicodeDecodeError:
+        raise InputError(f"{file} is not UTF-8 text") from None
 
 
 def _run(
@@ -130,6 +206,8 @@ def _run(
 def _print_report(report: MigrationReport) -> None:
     rows = [(zone.name, zone.type, str(zone.records), zone.dnssec, _outcome(zone)) for zone in report.zones]
     print_table(None, ("zone", "type", "records", "DNSSEC", "result"), rows)
+    if report.dry_run:
+        _print_list("Settings:", [line for zone in report.zones for line in _setting_lines(zone)])
     key_counts = Counter(key.result for key in report.keys)
     print(f"TSIG keys: {', '.join(f'{count} {result}' for result, count in key_counts.items()) or 'none'}.")
     problems = [
@@ -148,6 +226,13 @@ def _print_report(report: MigrationReport) -> None:
 def _outcome(zone: ZoneReport) -> str:
     text = f"{zone.result} ({', '.join(zone.changes)})" if zone.result == "updated" else zone.result
     return text if zone.serial is None or zone.result == "failed" else f"{text}, serial {zone.serial}"
+
+
+def _setting_lines(zone: ZoneReport) -> Iterator[str]:
+    """Yield the lists that the zone would get, such as its ACLs and NOTIFY targets."""
+    for name, value in {"primaries": list(zone.primaries), **zone.settings}.items():
+        if isinstance(value, list) and value and zone.result != "failed":
+            yield f"{zone.name} {name}: {', '.join(value)}"
 
 
 def _print_list(heading: str, items: list[str]) -> None:

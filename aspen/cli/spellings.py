@@ -223,6 +223,9 @@ COMMAND_HINTS: Final = {
     "zone export-key": "Use `aspen zone dnssec-key export ZONE`.",
     "import-zone-key": "Use `aspen zone dnssec-key import ZONE FILE`.",
     "zone import-key": "Use `aspen zone dnssec-key import ZONE FILE`.",
+    "migrate knot|nsd": "Use `aspen migrate axfr SERVER`, with --catalog or --zone-list.",
+    "migrate pdns": "Use `aspen migrate powerdns URL`.",
+    "migrate bind9|named": "Use `aspen migrate bind FILE`.",
 }
 """Maps the words after `aspen` to a hint. The longest match wins."""
 

@@ -73,6 +73,12 @@ MIGRATE_NESTING_DEPTH: Final = 32
 # server may still be changing the zone, and must not reach the same serial with other content.
 MIGRATE_SERIAL_MARGIN: Final = 100
 
+# To find the address at which BIND serves the most zones to its own machine, this many are evaluated.
+MIGRATE_SERVER_ADDRESSES: Final = 8
+
+# The maximum size of a file that lists zones.
+MIGRATE_ZONE_LIST_BYTES: Final = 16 << 20
+
 # A report lists this many differences for each zone, and counts the rest.
 MIGRATE_SHOWN_DIFFERENCES: Final = 20
 

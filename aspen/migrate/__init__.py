@@ -1,18 +1,20 @@
-"""Moves a whole BIND or PowerDNS server into a cluster, and compares zones with other servers.
+"""Moves a whole name server into a cluster, and compares zones with other servers.
 
-`read_bind` and `read_powerdns` return a `ServerDescription` without changing anything. `migrate` applies a
-description through a client, and compares the result with the old server::
+`read_bind`, `read_powerdns` and `read_axfr` return a `ServerDescription` without changing anything. `migrate`
+applies a description through a client, and compares the result with the old server::
 
     server = await read_bind(Path("/etc/bind/named.conf"))
     async with NodeClient("http://127.0.0.1:8080", token=token) as client:
         report = await migrate(client, server)
 """
 
-from aspen.migrate.apply import KeyReport, MigrationReport, ZoneReport, migrate
+from aspen.migrate.apply import migrate
+from aspen.migrate.axfr import read_axfr
 from aspen.migrate.bind import read_bind
 from aspen.migrate.comparison import Comparison, compare_zone
 from aspen.migrate.core.description import KeyDescription, ServerDescription, ZoneDescription
 from aspen.migrate.powerdns import read_powerdns
+from aspen.migrate.report import KeyReport, MigrationReport, ZoneReport
 
 __all__ = [
     "Comparison",
@@ -24,6 +26,7 @@ __all__ = [
     "ZoneReport",
     "compare_zone",
     "migrate",
+    "read_axfr",
     "read_bind",
     "read_powerdns",
 ]

@@ -10,24 +10,22 @@ import asyncio
 import os
 import re
 import shutil
-import socket
 import subprocess
+from collections import ChainMap
 from collections.abc import Collection, Iterator
 from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
-import ifaddr
-
 from aspen.base.files import describe_os_error, read_bounded
-from aspen.dns.client import parse_server
-from aspen.dns.dnssec.keys import key_tag
+from aspen.dns.dnssec.keys import DNSKEY_ALGORITHM_OFFSET, key_tag
 from aspen.dns.dnssec.records import DNSKEY, NSEC3PARAM
-from aspen.errors import ConfigError, MasterFileError, NetworkError
-from aspen.limits import MIGRATE_KEY_FILE_BYTES, MIGRATE_READ_BYTES, MIGRATE_READ_MS
+from aspen.errors import ConfigError, MasterFileError, NetworkError, ZoneError
+from aspen.limits import MIGRATE_READ_BYTES, MIGRATE_READ_MS, MIGRATE_SERVER_ADDRESSES
+from aspen.migrate import machine
 from aspen.migrate.core import content
 from aspen.migrate.core.access import Addresses
-from aspen.migrate.core.bind import BindHost, BindTranslation, BindZone, ZoneFiles, default_address
+from aspen.migrate.core.bind import BindHost, BindTranslation, BindZone, ZoneFiles, candidate_addresses
 from aspen.migrate.core.description import (
     Progress,
     ServerDescription,
@@ -35,16 +33,15 @@ from aspen.migrate.core.description import (
     ignore_progress,
     select_zones,
 )
-from aspen.migrate.core.named_conf import parse_configuration
-from aspen.migrate.remote import RemoteServer, find_addresses
+from aspen.migrate.core.named_conf import Statement, parse_configuration
+from aspen.migrate.key_files import read_key_directory, read_key_text
+from aspen.migrate.remote import RemoteServer, find_addresses, parse_address
 
 _PROGRAM_DIRECTORIES: Final = ("/usr/sbin", "/usr/local/sbin")
 _NO_CHECKS: Final = "-i none -k ignore -m ignore -M ignore -n ignore -r ignore -S ignore"
 """The options that make `named-compilezone` accept every zone that `named` can be configured to load."""
 _QUOTED_INPUT: Final = re.compile(r" near '.*")
 """The part of BIND's error messages that quotes the configuration, and may therefore contain a secret."""
-_ALGORITHM_OFFSET: Final = 3
-"""The position of the algorithm in a DNSKEY record."""
 
 
 async def read_bind(
@@ -53,62 +50,84 @@ async def read_bind(
     server: str | None = None,
     view: str | None = None,
     zones: Collection[str] = (),
+    key_directory: Path | None = None,
     progress: Progress = ignore_progress,
 ) -> ServerDescription:
     """Describe a BIND server. Run this on its machine, as a user who can read its files.
 
-    `server` is its DNS address, which defaults to the one in `listen-on`. `view` selects one of several
-    views, and `zones` selects zones. Raises `ConfigError`, `InputError` or `OSError`.
+    `server` is its DNS address, which defaults to one in `listen-on`. `view` selects one of several views,
+    and `zones` selects zones. `key_directory` has DNSSEC keys that the configuration doesn't lead to. Raises
+    `ConfigError`, `InputError` or `OSError`.
     """
     named_conf = await asyncio.to_thread(named_conf.resolve, strict=True)
     printed = await _run("named-checkconf", "-p", str(named_conf), directory=named_conf.parent)
     configuration = parse_configuration(printed.decode(errors="replace"))
-    address = default_address(configuration) if server is None else parse_server(server)
-    client_address = await asyncio.to_thread(_source_address, address)
-    own_addresses, own_networks = _interfaces()
-    is_local = await asyncio.to_thread(_is_local, address)
-    builtin_acls = {
-        "localhost": Addresses.union(map(Addresses.parse, own_addresses)),
-        "localnets": Addresses.union(map(Addresses.parse, own_networks)),
-    }
-    host = BindHost(address, await _version(), client_address, builtin_acls if is_local else {})
-    translation = BindTranslation(configuration, host, view)
+    translation = await asyncio.to_thread(_translate, configuration, await _version(), server, view)
     description = translation.server
     selected = select_zones([zone.name for zone in description.zones], zones)
     bind_zones = [zone for zone in translation.zones if zone.description.name in selected]
     description.zones = [zone.description for zone in bind_zones]
-    remote = RemoteServer(address, description.keys)
+    remote = RemoteServer(description.address, description.keys)
+    other_keys = await asyncio.to_thread(read_key_directory, key_directory)
     for position, zone in enumerate(bind_zones, 1):
         progress(f"reading {zone.description.name}", position, len(bind_zones))
-        await _read_zone(zone, named_conf.parent, None if translation.has_views else remote)
+        # If there are views, only the files tell for certain which view the records belong to.
+        await _read_zone(zone, named_conf.parent, None if translation.has_views else remote, other_keys)
     hosts = {name for zone in bind_zones for name in translation.notified_hosts(zone)}
-    addresses = await find_addresses(hosts, description.zones)
+    addresses = await find_addresses(hosts, description.zones, remote)
     for zone in bind_zones:
-        translation.set_notify(zone, addresses, own=[address[0]])
+        translation.set_notify(zone, addresses)
+    if zones:
+        description.drop_unused_keys()
     return description
 
 
-async def _read_zone(bind_zone: BindZone, base: Path, remote: RemoteServer | None) -> None:
+def _translate(
+    configuration: Statement, version: tuple[int, int], server: str | None, view: str | None
+) -> BindTranslation:
+    """Translate the configuration for the address at which BIND shows this machine the most zones."""
+    interfaces = machine.interfaces()
+    builtin_acls = {
+        "localhost": Addresses.parse_all(interfaces.addresses),
+        "localnets": Addresses.parse_all(interfaces.networks),
+    }
+    if server is None:
+        candidates = candidate_addresses(configuration, interfaces.addresses)[:MIGRATE_SERVER_ADDRESSES]
+    else:
+        candidates = [parse_address(server)]
+    translations = []
+    for address in candidates:
+        known_acls = builtin_acls if machine.is_local(address[0]) else {}
+        host = BindHost(address, version, machine.source_address(address), known_acls)
+        translations.append(BindTranslation(configuration, host, view))
+        if not translations[-1].hidden_zones:
+            break
+    return min(translations, key=lambda translation: translation.hidden_zones)
+
+
+async def _read_zone(
+    bind_zone: BindZone, base: Path, remote: RemoteServer | None, other_keys: content.PrivateKeys
+) -> None:
     """Read a zone's content. Relative paths start at `base`."""
     zone = bind_zone.description
     files = bind_zone.files
-    records = None
     if remote is not None:
-        with suppress(NetworkError):  # The comparison at the end reports this.
-            records = await remote.transfer(zone.apex, zone.credentials)
-    zone.source = "files" if records is None else "transfer"
+        with suppress(NetworkError, ZoneError.TransferFailed):  # The files have the same records.
+            zone.records = await remote.transfer(zone.apex, zone.credentials)
+    zone.source = "transfer" if zone.records else "files"
     try:
-        zone.records = records or content.read_zone_file(zone.apex, await _compile(zone, files, base))
+        zone.records = zone.records or content.read_zone_file(zone.apex, await _compile(zone, files, base))
     except (ConfigError, MasterFileError) as error:
-        if zone.primaries:  # Aspen gets the records from the primaries.
-            zone.problems.append("its name servers are unknown, so only also-notify was carried over")
-        else:
+        if not zone.primaries:
             zone.error = f"BIND doesn't transfer it to us, and its file can't be read: {error}"
+        elif bind_zone.notifies_name_servers:  # Aspen gets the records from the primaries.
+            zone.problems.append("its name servers are unknown, so only also-notify was carried over")
     if zone.error or zone.primaries:
         return
     await asyncio.to_thread(_read_comments, zone, files, base)
-    private_files = await asyncio.to_thread(list, _private_files(zone, files, base))
-    content.prepare_signing(zone, private_files, uses_nsec3=bool(content.apex_rdatas(zone, NSEC3PARAM)))
+    own_keys = await asyncio.to_thread(content.read_private_keys, _private_files(zone, files, base))
+    uses_nsec3 = bool(content.apex_rdatas(zone, NSEC3PARAM))
+    content.prepare_signing(zone, ChainMap(own_keys, other_keys), uses_nsec3=uses_nsec3)
 
 
 async def _compile(zone: ZoneDescription, files: ZoneFiles, base: Path) -> bytes:
@@ -147,10 +166,11 @@ def _private_files(zone: ZoneDescription, files: ZoneFiles, base: Path) -> Itera
     """Yield the private key files of the zone's DNSKEY records, as far as they can be read."""
     directories = {base / files.key_directory, (base / (files.file or "")).parent}
     for dnskey in content.apex_rdatas(zone, DNSKEY):
-        name = f"K{zone.name.replace('/', '%2F')}+{dnskey[_ALGORITHM_OFFSET]:03}+{key_tag(dnskey):05}.private"
+        algorithm = dnskey[DNSKEY_ALGORITHM_OFFSET]
+        name = f"K{zone.name.replace('/', '%2F')}+{algorithm:03}+{key_tag(dnskey):05}.private"
         for directory in directories:
             with suppress(OSError):  # `prepare_signing` reports missing keys.
-                yield read_bounded(directory / name, MIGRATE_KEY_FILE_BYTES).decode(errors="replace")
+                yield read_key_text(directory / name)
 
 
 # --- BIND's programs ----------------------------------------------------------------------------
@@ -185,38 +205,3 @@ async def _version() -> tuple[int, int]:
     if version is None:
         raise ConfigError("named-checkconf -v doesn't print a version")
     return int(version[1]), int(version[2])
-
-
-# --- this machine -------------------------------------------------------------------------------
-
-
-def _interfaces() -> tuple[list[str], list[str]]:
-    """Return this machine's addresses and their networks, without link-local ones."""
-    addresses = []
-    networks = []
-    for ip in (ip for adapter in ifaddr.get_adapters() for ip in adapter.ips):
-        address = ip.ip if isinstance(ip.ip, str) else ip.ip[0]  # ifaddr returns IPv6 addresses as tuples.
-        if not address.startswith("fe80:"):
-            addresses.append(address)
-            networks.append(f"{address}/{ip.network_prefix}")
-    return addresses, networks
-
-
-def _source_address(server: tuple[str, int]) -> str | None:
-    """Return the address from which this machine reaches a server, or None if it can't. Nothing is sent."""
-    with suppress(OSError, UnicodeError):
-        family, kind, _, _, address = socket.getaddrinfo(*server, type=socket.SOCK_DGRAM)[0]
-        with socket.socket(family, kind) as probe:
-            probe.connect(address)
-            return str(probe.getsockname()[0]).partition("%")[0]
-    return None
-
-
-def _is_local(server: tuple[str, int]) -> bool:
-    """Return True if the server runs on this machine, which is the case if we can bind its address."""
-    with suppress(OSError, UnicodeError):
-        family, kind, _, _, address = socket.getaddrinfo(server[0], 0, type=socket.SOCK_DGRAM)[0]
-        with socket.socket(family, kind) as probe:
-            probe.bind(address)
-            return True
-    return False

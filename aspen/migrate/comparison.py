@@ -12,17 +12,17 @@ import msgspec
 
 from aspen.client import NodeClient
 from aspen.client.zones import NodeZones
-from aspen.dns.client import parse_server
 from aspen.dns.dnssec.records import DNSKEY
 from aspen.dns.text.presentation import parse_rdata
 from aspen.dns.wire.message import ALIAS, DS, NS
 from aspen.dns.wire.name import label_offsets, name_to_text
 from aspen.dns.zones.record_input import apex_from_text
 from aspen.dns.zones.rules import ZoneRecord
+from aspen.errors import ZoneError
 from aspen.migrate.core import content
 from aspen.migrate.core.description import KeyDescription, RRsetKey, find_serial
 from aspen.migrate.core.differences import Difference, compare_records, compared_records
-from aspen.migrate.remote import Credentials, RemoteServer
+from aspen.migrate.remote import Credentials, RemoteServer, parse_address
 
 
 class Comparison(msgspec.Struct, frozen=True):
@@ -49,7 +49,7 @@ async def compare_zone(
 
     Raises `ClientError`, `ConfigError`, or `NetworkError` if the other server doesn't serve the zone to us.
     """
-    remote = RemoteServer(parse_server(server), {} if key is None else {key.name: key})
+    remote = RemoteServer(parse_address(server), {} if key is None else {key.name: key})
     return await compare_with(NodeZones(client), apex_from_text(zone), remote, [key and key.name])
 
 
@@ -66,12 +66,13 @@ async def compare_with(
     if compares_keys and view.get("signed"):
         for key in await zones.signing_keys(name):
             ours.append(ZoneRecord(apex, DNSKEY, 0, parse_rdata(DNSKEY, key["dnskey"].split(), apex)))
-    transferred = await remote.transfer(apex, credentials)
+    method: Literal["transfer", "queries"] = "transfer"
     hidden: set[RRsetKey] = set()
-    if transferred is None:
+    try:
+        theirs = compared_records(apex, await remote.transfer(apex, credentials), aliases)
+    except ZoneError.TransferFailed:
+        method = "queries"
         theirs, hidden = await _query_rrsets(apex, ours, remote, credentials)
-    else:
-        theirs = compared_records(apex, transferred, aliases)
     if not compares_keys:
         theirs = [record for record in theirs if (record.owner, record.rrtype) != (apex, DNSKEY)]
     visible = [record for record in ours if (record.owner, record.rrtype) not in hidden]
@@ -79,7 +80,7 @@ async def compare_with(
     return Comparison(
         name,
         str(remote),
-        "queries" if transferred is None else "transfer",
+        method,
         find_serial(apex, ours),
         find_serial(apex, theirs),
         matching,

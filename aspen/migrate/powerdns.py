@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Collection
 from contextlib import suppress
 from typing import Final, TypeVar
@@ -16,8 +17,9 @@ from aspen.dns.client import parse_server
 from aspen.dns.text.presentation import format_rdata, type_number
 from aspen.dns.text.svcb import remove_automatic_hints
 from aspen.dns.wire.name import name_from_text
-from aspen.errors import AspenError, ConfigError, NetworkError
+from aspen.errors import AspenError, ConfigError, NetworkError, ZoneError
 from aspen.limits import CLIENT_CONNECT_MS, MIGRATE_READ_BYTES, MIGRATE_READ_MS
+from aspen.migrate import machine
 from aspen.migrate.core import content
 from aspen.migrate.core.description import (
     KeyDescription,
@@ -38,7 +40,7 @@ from aspen.migrate.core.powerdns import (
     read_zone,
     reason_to_skip,
 )
-from aspen.migrate.remote import RemoteServer, find_addresses
+from aspen.migrate.remote import RemoteServer, find_addresses, parse_address
 
 _T = TypeVar("_T")
 _SERVER_PATH: Final = "/api/v1/servers/localhost"
@@ -121,7 +123,7 @@ async def read_powerdns(
     async with aiohttp.ClientSession(headers=headers, timeout=timeout) as session:
         api = _Api(session, base)
         settings = GlobalSettings({item.name: item.value for item in await api.get(list[_Setting], "config")})
-        address = _default_address(base, settings) if server is None else parse_server(server)
+        address = _default_address(base, settings) if server is None else parse_address(server)
         description = ServerDescription(address, keys=await _read_tsig_keys(api))
         for name, reason in _UNSUPPORTED_SWITCHES.items():
             if settings.is_on(name):
@@ -138,9 +140,12 @@ async def read_powerdns(
                 description.zones[-1].error = str(error)
     description.zones += [translation.zone for translation in translations]
     hosts = {host for translation in translations for host in translation.needed_hosts()}
-    addresses = await find_addresses(hosts, description.zones)
+    addresses = await find_addresses(hosts, description.zones, remote)
+    own = await asyncio.to_thread(_own_addresses, address[0], settings)
     for translation in translations:
-        translation.translate(addresses, own=[address[0]])
+        translation.translate(addresses, own)
+    if zones:
+        description.drop_unused_keys()
     return description
 
 
@@ -159,6 +164,14 @@ def _default_address(base: URL, settings: GlobalSettings) -> tuple[str, int]:
     host, listener_port = parse_server(listener)
     has_port = listener.endswith(f":{listener_port}") and listener != host
     return (base.host or host) if host in _WILDCARD_ADDRESSES else host, listener_port if has_port else port
+
+
+def _own_addresses(host: str, settings: GlobalSettings) -> set[str]:
+    """Return the addresses that PowerDNS listens on, as far as they are known."""
+    listeners = {parse_server(listener)[0] for listener in settings.words("local-address")}
+    if listeners.intersection(_WILDCARD_ADDRESSES) and machine.is_local(host):
+        listeners.update(machine.interfaces().addresses)
+    return {host, *listeners}
 
 
 async def _read_tsig_keys(api: _Api) -> dict[str, KeyDescription]:
@@ -195,16 +208,15 @@ async def _read_zone(
         return translation
     listed_keys = await api.get(list[ApiCryptokey], "zones", zone_id, "cryptokeys")
     keys = [await api.get(ApiCryptokey, "zones", zone_id, "cryptokeys", str(key.id)) for key in listed_keys]
-    private_files = [key.privatekey for key in keys if key.published]
+    private_keys = content.read_private_keys(key.privatekey for key in keys)
     if any(key.active for key in keys):
         add_dnskeys(zone, keys)
-    if translation.is_presigned or not content.can_move_keys(zone, private_files):
+    if translation.is_presigned or not content.can_move_keys(zone, private_keys):
         # The zone needs the old server's signatures, which only a transfer has.
-        with suppress(NetworkError):
-            if records := await remote.transfer(zone.apex, zone.credentials):
-                zone.records = records
-                zone.source = "transfer"
-    content.prepare_signing(zone, private_files, uses_nsec3=translation.uses_nsec3)
+        with suppress(NetworkError, ZoneError.TransferFailed):  # `prepare_signing` reports the consequence.
+            zone.records = await remote.transfer(zone.apex, zone.credentials)
+            zone.source = "transfer"
+    content.prepare_signing(zone, private_keys, uses_nsec3=translation.uses_nsec3)
     return translation
 
 

@@ -3,33 +3,35 @@
 from __future__ import annotations
 
 import asyncio
-import base64
 import secrets
 import socket
 import time
 from collections.abc import AsyncGenerator, Collection, Iterable, Mapping, Sequence
 from contextlib import aclosing, suppress
+from ipaddress import ip_address
 from typing import Final, NamedTuple
 
+from aspen.dns.client import parse_server
 from aspen.dns.wire.message import (
+    AAAA,
     CLASS_IN,
     FLAG_AA,
     FLAGS_OFFSET,
     RCODE_MASK,
     RCODE_OFFSET,
     SOA,
+    A,
     Rcode,
     build_query,
     matches_query,
     read_records,
     uncompressed_rdata,
 )
-from aspen.dns.wire.name import name_from_text, name_to_text
+from aspen.dns.wire.name import name_to_text
 from aspen.dns.wire.notification import NotifyTarget
 from aspen.dns.wire.tsig import AnswerVerifier, TsigError, TsigKey, TsigSigner
 from aspen.dns.zones.rules import ZoneRecord
-from aspen.dns.zones.tsig_keys import find_algorithm
-from aspen.errors import DnsWireError, InputError, NetworkError, ZoneError
+from aspen.errors import ConfigError, DnsWireError, InputError, NetworkError, ZoneError
 from aspen.limits import MIGRATE_QUERY_MS
 from aspen.migrate.core import content
 from aspen.migrate.core.description import KeyDescription, RRsetKey, ZoneDescription, find_serial
@@ -37,11 +39,18 @@ from aspen.zones.secondary.transfer_client import TransferClient
 
 _TIMEOUT_S: Final = MIGRATE_QUERY_MS / 1_000
 _ALL_SECTIONS: Final = 3
-UNREACHABLE: Final = "dns_unreachable"
-REFUSED: Final = "dns_refused"
+_UNREACHABLE: Final = "dns_unreachable"
+_REFUSED: Final = "dns_refused"
 
 Credentials = Sequence[str | None]
 """The names of the TSIG keys to try, in order. None stands for an unsigned request."""
+
+
+def parse_address(text: str) -> tuple[str, int]:
+    """Parse the address of another server. Raises `ConfigError`."""
+    if "#" in text:
+        raise ConfigError("write the server as ADDRESS[:PORT], and give a TSIG key with --key-file")
+    return parse_server(text)
 
 
 class Reply(NamedTuple):
@@ -70,21 +79,23 @@ class RemoteServer:
             if name is None:
                 keys.append(None)
             elif key := self._keys.get(name):
-                with suppress(InputError, ValueError):  # The migration reports invalid keys.
-                    secret = base64.b64decode(key.secret)
-                    keys.append(TsigKey(name_from_text(name), find_algorithm(key.algorithm), secret))
+                with suppress(InputError):  # The migration reports invalid keys.
+                    keys.append(key.to_key())
         return keys
 
-    async def transfer(self, apex: bytes, credentials: Credentials) -> list[ZoneRecord] | None:
-        """Return all records of a zone, or None if the server doesn't transfer it to us."""
+    async def transfer(self, apex: bytes, credentials: Credentials) -> list[ZoneRecord]:
+        """Return all records of a zone. Raises `ZoneError.TransferFailed` if the server doesn't send them."""
         await self._probe()
+        error = ZoneError.TransferFailed(f"{self} doesn't transfer {name_to_text(apex)} to this machine")
         for key in self._usable_keys(credentials):
             client = TransferClient({} if key is None else {key.name: key}, time.time)
             target = self._target._replace(key=None if key is None else name_to_text(key.name))
-            with suppress(ZoneError.TransferFailed):
+            try:
                 async with client.transfer(apex, target) as transfer:
                     return [record async for batch in transfer.batches() for record in batch]
-        return None
+            except ZoneError.TransferFailed as failure:
+                error = failure
+        raise error
 
     async def serial(self, apex: bytes, credentials: Credentials = (None,)) -> int | None:
         """Return the serial with which the server serves a zone, or None if it doesn't tell us."""
@@ -101,9 +112,18 @@ class RemoteServer:
         async with aclosing(self._query(rrsets, key)) as replies:
             return [reply async for reply in replies]
 
+    async def addresses(self, host: bytes) -> list[str]:
+        """Return the addresses that the server has for a host in its own zones."""
+        with suppress(NetworkError):
+            replies = [reply async for reply in self._query([(host, A), (host, AAAA)], key=None)]
+            records = [record for reply in replies if reply.is_authoritative for record in reply.records]
+            with suppress(ValueError):
+                return sorted(str(ip_address(record.rdata)) for record in records)
+        return []
+
     async def _find_key(self, apex: bytes, credentials: Credentials) -> tuple[TsigKey | None, int]:
         """Return the first key with which the server answers for a zone, and the zone's serial."""
-        error = NetworkError(REFUSED, f"{self} doesn't serve {name_to_text(apex)} to this machine")
+        error = NetworkError(_REFUSED, f"{self} doesn't serve {name_to_text(apex)} to this machine")
         for key in self._usable_keys(credentials):
             try:
                 (reply,) = [reply async for reply in self._query([(apex, SOA)], key)]
@@ -125,7 +145,7 @@ class RemoteServer:
                 async with asyncio.timeout(_TIMEOUT_S):
                     return await asyncio.open_connection(self._target.host, self._target.port)
             except (OSError, UnicodeError):
-                self._unreachable = NetworkError(UNREACHABLE, f"no server accepts TCP connections at {self}")
+                self._unreachable = NetworkError(_UNREACHABLE, f"no server accepts TCP connections at {self}")
         raise self._unreachable
 
     async def _query(self, rrsets: Iterable[RRsetKey], key: TsigKey | None) -> AsyncGenerator[Reply, None]:
@@ -141,9 +161,9 @@ class RemoteServer:
                     reply = await self._exchange(reader, writer, rrset, key)
                 yield reply
         except (OSError, asyncio.IncompleteReadError):
-            raise NetworkError(UNREACHABLE, f"{self} doesn't answer") from None
+            raise NetworkError(_UNREACHABLE, f"{self} doesn't answer") from None
         except DnsWireError as error:
-            raise NetworkError(REFUSED, f"{self} sent an invalid reply: {error}") from None
+            raise NetworkError(_REFUSED, f"{self} sent an invalid reply: {error}") from None
         finally:
             writer.close()
 
@@ -164,7 +184,7 @@ class RemoteServer:
             raise DnsWireError("it doesn't match the query")
         rcode = reply[RCODE_OFFSET] & RCODE_MASK
         if rcode in (Rcode.REFUSED, Rcode.NOTAUTH):
-            raise NetworkError(REFUSED, f"{self} refuses queries for {name_to_text(rrset[0])}")
+            raise NetworkError(_REFUSED, f"{self} refuses queries for {name_to_text(rrset[0])}")
         if verifier is not None and verifier.verify(reply, int(time.time())) is not TsigError.NONE:
             raise DnsWireError("its signature is wrong")
         records = [
@@ -175,7 +195,7 @@ class RemoteServer:
         return Reply(bool(reply[FLAGS_OFFSET] & FLAG_AA), records)
 
 
-async def lookup_addresses(host: str) -> list[str]:
+async def _lookup_addresses(host: str) -> list[str]:
     """Look up a host with the system resolver. The result is empty if that fails."""
     try:
         async with asyncio.timeout(_TIMEOUT_S):
@@ -186,10 +206,10 @@ async def lookup_addresses(host: str) -> list[str]:
 
 
 async def find_addresses(
-    hosts: Collection[bytes], zones: Collection[ZoneDescription]
+    hosts: Collection[bytes], zones: Collection[ZoneDescription], old_server: RemoteServer
 ) -> dict[bytes, list[str]]:
     """Return the addresses of name servers. As in the old server, its own zones take precedence."""
     addresses = content.known_addresses(zones, hosts)
     for host in sorted(set(hosts) - addresses.keys()):
-        addresses[host] = await lookup_addresses(name_to_text(host))
+        addresses[host] = await old_server.addresses(host) or await _lookup_addresses(name_to_text(host))
     return addresses

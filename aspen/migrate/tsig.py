@@ -1,38 +1,32 @@
-"""Moves TSIG keys. A key that the cluster already has never gets another secret or further permissions."""
+"""Moves TSIG keys. A key that the cluster already has never gets another secret."""
 
 from __future__ import annotations
 
-import base64
 import dataclasses
 from collections.abc import Collection, Mapping
-from typing import Any, Literal
+from typing import Any
 
 import msgspec
 from msgspec.structs import replace
 
 from aspen.client import NodeClient
 from aspen.dns.wire.name import name_from_text
-from aspen.dns.zones.tsig_keys import make_key
 from aspen.dns.zones.update_rules import normalize_rule
+from aspen.dns.zones.zone import ZoneSettings
 from aspen.errors import ClientError, ClientOutcomeUnknown, ClientUnavailable, InputError
 from aspen.limits import TSIG_SECRET_MIN_BYTES
 from aspen.migrate.core.description import (
     KeyDescription,
     ServerDescription,
     ZoneDescription,
-    is_within,
+    has_self_access,
     key_names,
     key_of,
     update_key_names,
     without_keys,
     without_update_keys,
 )
-
-
-class KeyReport(msgspec.Struct):
-    name: str
-    result: Literal["created", "updated", "unchanged", "failed"]
-    problems: list[str] = []
+from aspen.migrate.report import KeyReport
 
 
 class KeyMover:
@@ -52,6 +46,7 @@ class KeyMover:
         migrated = {zone.name for zone in self._server.zones}
         other_zones = [zone for name, zone in cluster_zones.items() if name not in migrated]
         used_elsewhere = {name for zone in other_zones for name in update_key_names(zone["settings"])}
+        used_elsewhere |= {name for name in self._existing if _has_self_rules_in(other_zones, name)}
         reports = []
         for name, key in sorted(self._server.keys.items()):
             try:
@@ -64,11 +59,7 @@ class KeyMover:
         return reports
 
     async def _move(self, key: KeyDescription, used_elsewhere: Collection[str]) -> KeyReport:
-        try:
-            secret = base64.b64decode(key.secret, validate=True)
-        except ValueError:
-            raise InputError("its secret is not base64") from None
-        make_key(key.name, key.algorithm, secret, key.update_rules, allow_short_secret=True)
+        secret = key.to_key().secret
         report = KeyReport(key.name, "created")
         existing = self._existing.get(key.name)
         if existing is not None:
@@ -112,8 +103,17 @@ class KeyMover:
             zone.problems.append("a key that other zones use with different update rules may not update it")
             zone.settings = restricted
         foreign = (self._existing.keys() - self._moved) | self._barred_from_updates
-        inside = sorted(name for name in foreign if is_within(name_from_text(name), zone.apex))
-        if inside and (zone.settings.update_self or zone.settings.update_selfsub):
-            zone.problems.append(f"the `self` rules were left out, because they would also allow {inside[0]}")
-            zone.settings = replace(zone.settings, update_self=(), update_selfsub=())
+        for name in sorted(foreign):
+            if has_self_access(zone.settings, zone.apex, name):
+                zone.problems.append(f"the `self` rules were left out, because they would also allow {name}")
+                zone.settings = replace(zone.settings, update_self=(), update_selfsub=())
         return zone
+
+
+def _has_self_rules_in(zones: Collection[Mapping[str, Any]], key: str) -> bool:
+    """Return True if the self rules of one of these zones of the cluster apply to a key."""
+    return any(
+        has_self_access(msgspec.convert(zone["settings"], ZoneSettings), name_from_text(zone["name"]), key)
+        for zone in zones
+        if zone["settings"].get("update_self") or zone["settings"].get("update_selfsub")
+    )

@@ -6,25 +6,25 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated
 
-from aspen.base.files import read_bounded
 from aspen.cli.command import option
 from aspen.cli.common import Nodes, printable, warn
 from aspen.cli.failures import Exit
 from aspen.cli.zone.options import Name
-from aspen.errors import InputError
-from aspen.limits import TSIG_FILE_BYTES
 
 if TYPE_CHECKING:
-    from aspen.migrate import Comparison, KeyDescription
+    from aspen.migrate import Comparison
+
+KeyFile = Annotated[
+    Path | None,
+    option("FILE", "Sign the requests with this TSIG key: BIND's `key` clause, or ALGORITHM:NAME:SECRET."),
+]
 
 
 def compare(
     nodes: Nodes,
     name: Name,
     server: Annotated[str, option("--with SERVER", "The other name server: HOST[:PORT].")],
-    key_file: Annotated[
-        Path | None, option("FILE", "Sign the requests with the TSIG key in this BIND key file.")
-    ] = None,
+    key_file: KeyFile = None,
 ) -> None:
     """Compare a zone's records with those of another server. Exits 1 if they differ.
 
@@ -35,8 +35,9 @@ def compare(
 
     from aspen.dns.answer.transfer import may_be_newer
     from aspen.migrate import compare_zone
+    from aspen.migrate.key_files import read_tsig_key
 
-    key = None if key_file is None else _read_key_file(key_file)
+    key = None if key_file is None else read_tsig_key(key_file)
     comparison = nodes.call_async(lambda client: compare_zone(client, name, server, key=key))
     nodes.show(msgspec.to_builtins(comparison), lambda: print(*_report_lines(comparison), sep="\n"))
     ours = comparison.serial
@@ -48,24 +49,6 @@ def compare(
         )
     if comparison.different:
         raise SystemExit(Exit.FAILED)
-
-
-def _read_key_file(file: Path) -> KeyDescription:
-    import base64
-
-    from aspen.dns.zones.tsig_keys import find_algorithm
-    from aspen.migrate.core.named_conf import parse_configuration, read_keys
-
-    keys = read_keys(parse_configuration(read_bounded(file, TSIG_FILE_BYTES).decode(errors="replace")))
-    if len(keys) != 1:
-        raise InputError(f"{file} must contain one `key` clause, as tsig-keygen writes it")
-    (key,) = keys.values()
-    find_algorithm(key.algorithm)
-    try:
-        base64.b64decode(key.secret, validate=True)
-    except ValueError:
-        raise InputError(f"the secret in {file} is not base64") from None
-    return key
 
 
 def difference_lines(comparison: Comparison) -> Iterator[str]:

@@ -6,12 +6,13 @@ depends on their order. Evaluating such a list as a set of addresses gives an eq
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Collection, Iterable, Iterator, Mapping
 from dataclasses import dataclass, field
 from ipaddress import IPv4Address, IPv4Network, IPv6Address, IPv6Network, ip_network, summarize_address_range
 from typing import Final
 
-from aspen.migrate.core.description import bounded
+from aspen.dns.wire.notification import parse_target
+from aspen.migrate.core.description import ZoneDescription, bounded
 
 _IPV6_START: Final = 1 << 32
 """Both address families share one number line, on which IPv6 follows IPv4."""
@@ -36,6 +37,10 @@ class Addresses:
         network = ip_network(text, strict=False)
         start = int(network.network_address) + (_IPV6_START if network.version == 6 else 0)
         return Addresses(((start, start + network.num_addresses),))
+
+    @staticmethod
+    def parse_all(texts: Iterable[str]) -> Addresses:
+        return Addresses.union(map(Addresses.parse, texts))
 
     @staticmethod
     def union(sets: Iterable[Addresses]) -> Addresses:
@@ -142,3 +147,29 @@ class Access:
 
 EVERYONE: Final = Access(EVERYWHERE)
 NOBODY: Final = Access(NOWHERE)
+LOOPBACK: Final = Addresses.parse_all(("127.0.0.0/8", "::1"))
+
+
+def shared_query_acl(first: Collection[str], second: Collection[str]) -> tuple[str, ...]:
+    """Return a `query_acl` for the clients that two others both allow."""
+    shared = EVERYWHERE
+    for acl in filter(None, (first, second)):
+        shared &= Addresses.parse_all(acl)
+    return Access(shared).to_query_acl("query_acl", problems=[])
+
+
+def loopback_problems(zones: Iterable[ZoneDescription]) -> Iterator[str]:
+    """Point out the zones that trust or contact a loopback address, which is another machine after a move."""
+    names = [zone.name for zone in zones if _relies_on_loopback(zone)]
+    if names:
+        others = f" and {len(names) - 1} more" if len(names) > 1 else ""
+        yield (
+            "loopback addresses now refer to each node's own machine: check the update ACL, NOTIFY targets "
+            f"and primaries of {names[0]}{others}"
+        )
+
+
+def _relies_on_loopback(zone: ZoneDescription) -> bool:
+    servers = [parse_target(entry).host for entry in (*zone.settings.notify, *zone.primaries)]
+    unsigned_updates = [entry for entry in zone.settings.update_acl if "#" not in entry]
+    return any(not Addresses.parse(text) - LOOPBACK for text in (*servers, *unsigned_updates))

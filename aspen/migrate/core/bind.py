@@ -6,9 +6,9 @@ view can be moved. Its zones are restricted to the clients that BIND sends to th
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterator, Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
-from ipaddress import ip_address
+from ipaddress import ip_address, ip_network
 from pathlib import PurePath
 from typing import Final, NamedTuple
 
@@ -18,8 +18,9 @@ from aspen.dns.wire.name import name_from_text
 from aspen.errors import ConfigError, InputError
 from aspen.limits import MIGRATE_NESTING_DEPTH
 from aspen.migrate.core import content
-from aspen.migrate.core.access import EVERYONE, EVERYWHERE, NOBODY, Access, Addresses
+from aspen.migrate.core.access import EVERYONE, EVERYWHERE, NOBODY, NOWHERE, Access, Addresses
 from aspen.migrate.core.bind_acl import AclEvaluator
+from aspen.migrate.core.bind_options import ignored_options, server_problems
 from aspen.migrate.core.description import (
     ServerDescription,
     ZoneDescription,
@@ -38,15 +39,20 @@ _DISABLED: Final = ("no", "false", "0")
 _DEFAULT_PORT: Final = "53"
 _CLOSED_TRANSFERS_SINCE: Final = (9, 20)
 """The version in which the default of `allow-transfer` changed from `any` to `none`."""
-_RESOLVER_ZONES: Final = ("localhost.", "127.in-addr.arpa.", "0.in-addr.arpa.", "255.in-addr.arpa.")
+_RESOLVER_ZONES: Final = (
+    "localhost.",
+    "localhost.localdomain.",
+    "127.in-addr.arpa.",
+    "0.0.127.in-addr.arpa.",
+    "1.0.0.127.in-addr.arpa.",
+    "0.in-addr.arpa.",
+    "255.in-addr.arpa.",
+    "1." + "0." * 31 + "ip6.arpa.",
+)
 """The zones that distributions configure for BIND's resolver (RFC 1912 §4.1)."""
-_UNSUPPORTED_SERVER_OPTIONS: Final = {
-    "catalog-zones": "the member zones of catalogs were not moved: run `aspen zone consume` for each catalog",
-    "response-policy": "Aspen doesn't apply response policy zones",
-    "rate-limit": "response rate limiting is a setting of each node",
-    "forwarders": "forwarding is a setting of each node (`resolvers` and `forward_for`)",
-    "dlz": "zones in a database were not moved: import them with `aspen zone import --from`",
-    "dyndb": "zones in a database were not moved: import them with `aspen zone import --from`",
+_LISTENER_FAMILIES: Final = {
+    "listen-on": Addresses.parse("0.0.0.0/0"),
+    "listen-on-v6": Addresses.parse("::/0"),
 }
 _UNSUPPORTED_ZONE_OPTIONS: Final = {
     "allow-notify": "Aspen accepts NOTIFY only from the zone's primaries",
@@ -88,17 +94,29 @@ class BindZone:
     notifies_name_servers: bool = False
 
 
-def default_address(configuration: Statement) -> tuple[str, int]:
-    """Return an address at which BIND answers queries from its own machine."""
-    options = configuration.find("options") or Statement()
+def _listening(options: Statement, acls: AclEvaluator) -> Iterator[tuple[Addresses, int]]:
+    """Yield the addresses and the port of each of BIND's listeners for plain DNS."""
     port = Scope((options,)).value("port", _DEFAULT_PORT)
-    for listener in options.find_all("listen-on"):
-        if listener.argument("tls") or listener.argument("http"):
-            continue
-        networks = [element.words[0] for element in listener.block if len(element.words) == 1]
-        hosts = [network.removesuffix("/32") for network in networks if network.endswith("/32")]
-        return (hosts[0] if hosts else "127.0.0.1"), int(listener.argument("port") or port)
-    return "127.0.0.1", int(port)
+    for keyword, family in _LISTENER_FAMILIES.items():
+        listeners = options.find_all(keyword)
+        if not listeners:
+            yield family, int(port)
+        for listener in listeners:
+            if not (listener.argument("tls") or listener.argument("http") or listener.argument("proxy")):
+                addresses = family & acls.evaluate(listener.block).possible.unsigned
+                yield addresses, int(listener.argument("port") or port)
+
+
+def candidate_addresses(configuration: Statement, interfaces: Sequence[str]) -> list[tuple[str, int]]:
+    """Return the addresses at which BIND may answer, given the addresses of this machine's interfaces."""
+    options = configuration.find("options") or Statement()
+    listeners = list(_listening(options, AclEvaluator(configuration, builtins={})))
+    local = [(host, port) for addresses, port in listeners for host in interfaces if host in addresses]
+    # The configuration may be a copy from another machine, whose addresses `listen-on` names.
+    networks = [(ip_network(text), port) for addresses, port in listeners for text in addresses.networks()]
+    named = [(str(network[0]), port) for network, port in networks if network.num_addresses == 1]
+    has_local_ipv4 = any(":" not in host for host, _ in local)
+    return local if has_local_ipv4 else [*named[:1], *local] or [("127.0.0.1", int(_DEFAULT_PORT))]
 
 
 class BindTranslation:
@@ -115,13 +133,16 @@ class BindTranslation:
         self._scope = Scope((self._view, self._options) if self._views else (self._options,))
         self._port = int(self._scope.value("port", _DEFAULT_PORT))
         self._peers = [*self._view.find_all("server"), *configuration.find_all("server")]
+        self._server_lists = {found.value.lower(): found for found in configuration.find_all(*_SERVER_LISTS)}
         self.server = ServerDescription(host.address, keys=read_keys(configuration, self._view))
         self.has_views = len(self._views) > 1
         self._clients = self._view_clients()
         self.zones: list[BindZone] = []
+        self.hidden_zones = 0
+        """The number of zones that BIND neither transfers nor serves to the host's `client_address`."""
         self._translate_zones()
         self._drop_control_keys()
-        self._report_server_options()
+        self.server.problems += server_problems(Scope((*self._scope.blocks, configuration)))
 
     # --- views --------------------------------------------------------------------------------
 
@@ -205,7 +226,13 @@ class BindTranslation:
         )
         credentials = dict.fromkeys((None, *transfers.keys(), *queries.keys()))
         zone.credentials = tuple(filter(self._reaches_view, credentials))
+        if not (self._admits_us(queries, zone) or self._admits_us(transfers, zone)):
+            self.hidden_zones += 1
         return queries
+
+    def _admits_us(self, access: Access, zone: ZoneDescription) -> bool:
+        address = self._host.client_address
+        return address is not None and any(address in access.addresses(key) for key in zone.credentials)
 
     def _reaches_view(self, key: str | None) -> bool:
         """Return True if BIND answers our requests from the selected view when they use this key."""
@@ -239,7 +266,7 @@ class BindTranslation:
         for statement in self._view.find_all("zone"):
             name = absolute_name(statement.value)
             scope = self._zone_scope(statement)
-            zone_type = scope.value("type")
+            zone_type = scope.choice("type")
             if zone_type == "hint" or name in _RESOLVER_ZONES:
                 continue
             if zone_type not in (*_PRIMARY, *_SECONDARY) or not _is_class_in(statement):
@@ -253,6 +280,7 @@ class BindTranslation:
             else:
                 self._translate_secondary(zone, scope)
             self._translate_other_options(zone, scope)
+            zone.problems += ignored_options(scope.blocks[:1])
             self.zones.append(self._with_notify(BindZone(zone, _zone_files(scope), scope)))
             self.server.zones.append(zone)
         for key, rules in assign_rules([policy for _, policy, _ in updates]).items():
@@ -285,7 +313,9 @@ class BindTranslation:
 
     def _translate_other_options(self, zone: ZoneDescription, scope: Scope) -> None:
         order = scope.find("rrset-order")
-        is_fixed = order is not None and all(rule.words[-1] in ("none", "fixed") for rule in order.block)
+        is_fixed = order is not None and all(
+            rule.words[-1].lower() in ("none", "fixed") for rule in order.block
+        )
         zone.settings = replace(zone.settings, rotate_addresses=not is_fixed)
         for policy in self._configuration.find_all("dnssec-policy"):
             keys = (policy.find("keys") or Statement()).block
@@ -308,11 +338,13 @@ class BindTranslation:
             name = entry.words[0]
             entry_port = int(entry.argument("port") or list_port)
             entry_key = entry.argument("key") or key
-            named = [found for found in self._configuration.find_all(*_SERVER_LISTS) if found.value == name]
+            named = self._server_lists.get(name.lower())
             if entry.argument("tls") not in (None, "none"):
                 problems.append(f"the server {name} was left out, because it is reached over TLS")
-            elif named:
-                yield from self._targets(named[0], entry_port, entry_key, problems, depth + 1)
+            elif "%" in name:
+                problems.append(f"the server {name} was left out, because its address is link-local")
+            elif named is not None:
+                yield from self._targets(named, entry_port, entry_key, problems, depth + 1)
             else:
                 yield self._target(name, entry_port, entry_key)
 
@@ -325,7 +357,7 @@ class BindTranslation:
         return format_target(str(ip_address(address)), port, key and absolute_name(key))
 
     def _with_notify(self, zone: BindZone) -> BindZone:
-        mode = zone.scope.value("notify", "yes")
+        mode = zone.scope.choice("notify", "yes")
         is_primary_only = mode in ("primary-only", "master-only")
         if mode not in _DISABLED and not (is_primary_only and zone.description.primaries):
             also_notify = zone.scope.find("also-notify") or Statement()
@@ -343,19 +375,25 @@ class BindTranslation:
         )
         return [host for host in content.name_servers(zone.description) if host != primary]
 
-    def set_notify(
-        self, zone: BindZone, addresses: Mapping[bytes, Sequence[str]], own: Collection[str]
-    ) -> None:
-        """Make all NOTIFY targets explicit, except the `own` addresses of the old server."""
+    def set_notify(self, zone: BindZone, addresses: Mapping[bytes, Sequence[str]]) -> None:
+        """Make all NOTIFY targets explicit. Like BIND, skip the name servers that are BIND itself."""
         description = zone.description
         explicit = {target.partition("#")[0] for target in zone.also_notify}
         implicit = [
             self._target(address, self._port)
             for address in content.addresses_of(self.notified_hosts(zone), addresses, description.problems)
-            if address not in own and format_target(address, self._port) not in explicit
+            if not self._is_own(address) and format_target(address, self._port) not in explicit
         ]
         notify = bounded([*zone.also_notify, *implicit], "notify", description.problems)
         description.settings = replace(description.settings, notify=notify)
+
+    def _is_own(self, address: str) -> bool:
+        """Return True if a NOTIFY to this address would reach the old server itself."""
+        if (address, self._port) == self._host.address:
+            return True
+        interfaces = self._host.builtin_acls.get("localhost", NOWHERE)
+        listeners = _listening(self._options, self._acls)
+        return any(port == self._port and address in addresses & interfaces for addresses, port in listeners)
 
     # --- the server ---------------------------------------------------------------------------
 
@@ -371,22 +409,6 @@ class BindTranslation:
             ):
                 del self.server.keys[key]
 
-    def _report_server_options(self) -> None:
-        problems = self.server.problems
-        scope = Scope((*self._scope.blocks, self._configuration))
-        for keyword, reason in _UNSUPPORTED_SERVER_OPTIONS.items():
-            if scope.find(keyword) is not None:
-                problems.append(f"{keyword}: {reason}")
-        if scope.is_true("allow-new-zones"):
-            problems.append("allow-new-zones: zones that were added with `rndc addzone` were not moved")
-        if scope.is_true("recursion", default=True):
-            problems.append("recursion: Aspen doesn't resolve names by itself, but it can forward queries")
-        listeners = self._options.find_all("listen-on")
-        if listeners and not any(
-            "any" in element.words for listener in listeners for element in listener.block
-        ):
-            problems.append("listen-on: Aspen serves the zones on all addresses that its nodes listen on")
-
 
 def _is_class_in(statement: Statement) -> bool:
     return all(word.upper() == "IN" for word in statement.words[2:])
@@ -396,14 +418,14 @@ def _zone_files(scope: Scope) -> ZoneFiles:
     directory = PurePath(scope.value("directory", "."))
     file = scope.value("file")
     journal = scope.value("journal")
-    default_format = "text" if scope.value("type") in _PRIMARY else "raw"
+    default_format = "text" if scope.choice("type") in _PRIMARY else "raw"
     has_policy = scope.value("dnssec-policy", "none") != "none"
     inline_signing = scope.find("inline-signing")
     default_inline_signing = None if has_policy else False
     return ZoneFiles(
         directory,
         directory / file if file else None,
-        scope.value("masterfile-format", default_format),
+        scope.choice("masterfile-format", default_format),
         directory / journal if journal else None,
         directory / scope.value("key-directory", "."),
         default_inline_signing if inline_signing is None else inline_signing.is_true,

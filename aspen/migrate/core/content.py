@@ -3,11 +3,20 @@
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+from contextlib import suppress
 from ipaddress import ip_address
 from typing import Final
 
 from aspen.dns.dnssec.key_files import read_key, with_roles
-from aspen.dns.dnssec.keys import Role, StoredKey, ZoneKey
+from aspen.dns.dnssec.keys import (
+    ALGORITHMS,
+    DNSKEY_ALGORITHM_OFFSET,
+    RSA_ALGORITHMS,
+    Role,
+    StoredKey,
+    ZoneKey,
+    key_tag,
+)
 from aspen.dns.dnssec.records import DNSKEY, KEY_TYPES, NSEC, NSEC3, NSEC3PARAM, RRSIG
 from aspen.dns.wire.message import AAAA, ALIAS, NS, SOA, A
 from aspen.dns.wire.name import label_offsets, name_from_text, name_to_text, read_name
@@ -24,8 +33,9 @@ _BIND_SIGNING_STATE: Final = 65_534
 """The private type in which BIND records its progress in signing a zone."""
 _SIGNER_TYPES: Final = frozenset({RRSIG, NSEC, NSEC3, NSEC3PARAM})
 _SIGNER_APEX_TYPES: Final = KEY_TYPES | {ZONEMD, _BIND_SIGNING_STATE}
-_SEP_FLAG: Final = 1
-"""The bit in the second byte of a DNSKEY record that marks a key-signing key (RFC 4034 §2.1.1)."""
+
+PrivateKeys = dict[bytes, StoredKey]
+"""DNSSEC keys by the data of their DNSKEY record."""
 
 
 def is_from_signer(record: ZoneRecord, apex: bytes) -> bool:
@@ -77,46 +87,64 @@ def external_aliases(zone: ZoneDescription, apexes: Collection[bytes]) -> Iterat
     for owner, rrtype, _, target in zone.records:
         if rrtype == ALIAS and not any(target[offset:].lower() in apexes for offset in label_offsets(target)):
             yield (
-                f"the ALIAS at {name_to_text(owner)} has no addresses, because Aspen doesn't resolve external "
-                f"names such as {name_to_text(target)}"
+                f"the ALIAS at {name_to_text(owner)} has no addresses, because Aspen doesn't resolve "
+                f"external names such as {name_to_text(target)}"
             )
 
 
 # --- DNSSEC -------------------------------------------------------------------------------------
 
 
-def match_keys(dnskeys: Collection[bytes], private_files: Iterable[str]) -> tuple[StoredKey, ...]:
+def _read_private_key(text: str) -> PrivateKeys:
+    """Return the key in a private key file, under each DNSKEY record that it can have. Raises `InputError`.
+
+    The file doesn't tell whether it is a KSK or a ZSK. If it is an RSA key in PEM, it doesn't tell the
+    algorithm either.
+    """
+    key = read_key(text)
+    algorithms = RSA_ALGORITHMS if key.algorithm in RSA_ALGORITHMS else (key.algorithm,)
+    variants = [StoredKey(key.secret, number, role) for number in algorithms for role in (Role.KSK, Role.ZSK)]
+    return {ZoneKey(variant).dnskey: variant for variant in variants}
+
+
+def read_private_keys(texts: Iterable[str]) -> PrivateKeys:
+    """Return the supported keys in these files. `prepare_signing` reports those that are missing."""
+    keys: PrivateKeys = {}
+    for text in texts:
+        with suppress(InputError):
+            keys |= _read_private_key(text)
+    return keys
+
+
+def _match_keys(dnskeys: Collection[bytes], keys: Mapping[bytes, StoredKey]) -> tuple[StoredKey, ...]:
     """Return the private key for each published DNSKEY record. Raises `InputError` unless all can be moved.
 
     Leaving a published key behind isn't safe, because caches or the parent's DS record may depend on it.
     """
-    keys: dict[bytes, StoredKey] = {}
-    for text in private_files:
-        for role in (Role.KSK, Role.ZSK):  # The role determines the flags of the DNSKEY record.
-            key = read_key(text, role=role)
-            keys[ZoneKey(key).dnskey] = key
-    missing = [dnskey for dnskey in dnskeys if dnskey not in keys]
-    if missing:
-        role_name = "KSK" if missing[0][1] & _SEP_FLAG else "ZSK"
-        raise InputError(f"the private key of a {role_name} is missing or unreadable")
+    for dnskey in dnskeys:
+        algorithm = dnskey[DNSKEY_ALGORITHM_OFFSET]
+        if algorithm not in ALGORITHMS:
+            raise InputError(f"Aspen doesn't sign with algorithm {algorithm}")
+        if dnskey not in keys:
+            raise InputError(f"the private key with the tag {key_tag(dnskey)} is missing or unreadable")
     return with_roles([keys[dnskey] for dnskey in dnskeys])
 
 
-def can_move_keys(zone: ZoneDescription, private_files: Iterable[str]) -> bool:
+def can_move_keys(zone: ZoneDescription, keys: Mapping[bytes, StoredKey]) -> bool:
     """Return True if the zone is unsigned, or if Aspen can sign it with the same keys."""
     dnskeys = apex_rdatas(zone, DNSKEY)
     try:
-        return not dnskeys or bool(match_keys(dnskeys, private_files))
+        return not dnskeys or bool(_match_keys(dnskeys, keys))
     except InputError:
         return False
 
 
-def prepare_signing(zone: ZoneDescription, private_files: Iterable[str], *, uses_nsec3: bool) -> None:
+def prepare_signing(zone: ZoneDescription, keys: Mapping[bytes, StoredKey], *, uses_nsec3: bool) -> None:
     """Decide how Aspen serves a zone whose records are complete: unsigned, with moved keys, or presigned."""
     dnskeys = apex_rdatas(zone, DNSKEY)
     if dnskeys:
         try:
-            zone.signing_keys = match_keys(dnskeys, private_files)
+            zone.signing_keys = _match_keys(dnskeys, keys)
         except InputError as error:
             _keep_signatures(zone, reason=str(error))
             return

@@ -2,17 +2,22 @@
 
 from __future__ import annotations
 
+import base64
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
+from typing import Any
 
-from msgspec.structs import replace
+from msgspec.structs import asdict, replace
 
 from aspen.dns.dnssec.keys import StoredKey
 from aspen.dns.text.presentation import type_name
 from aspen.dns.wire.message import SOA
 from aspen.dns.wire.name import name_from_text, name_to_text, relative_to
+from aspen.dns.wire.tsig import TsigKey
 from aspen.dns.zones.annotation import Comment, comment_to_text
 from aspen.dns.zones.rules import ZoneRecord
+from aspen.dns.zones.tsig_keys import make_key
+from aspen.dns.zones.update_rules import has_self_rule
 from aspen.dns.zones.zone import SOA_NUMBERS_BYTES, ZoneSettings, soa_serial
 from aspen.dns.zones.zone_file import record_text
 from aspen.errors import InputError
@@ -40,6 +45,14 @@ class KeyDescription:
     update_rules: tuple[str, ...] = ()
     """The names and types that the key may update. If empty, only the zones' settings restrict it."""
 
+    def to_key(self) -> TsigKey:
+        """Validate the key. Raises `InputError`."""
+        try:
+            secret = base64.b64decode(self.secret, validate=True)
+        except ValueError:
+            raise InputError("the key's secret is not base64") from None
+        return make_key(self.name, self.algorithm, secret, self.update_rules, allow_short_secret=True)
+
 
 @dataclass
 class ZoneDescription:
@@ -47,6 +60,8 @@ class ZoneDescription:
 
     apex: bytes
     settings: ZoneSettings = field(default_factory=ZoneSettings)
+    chosen_settings: Mapping[str, Any] | None = None
+    """If the old server's settings can't be read, these replace `settings`. All others are left alone."""
     primaries: tuple[str, ...] = ()
     """The primaries of a secondary zone, as `ADDRESS:PORT[#KEY]`. A primary zone has none."""
     records: list[ZoneRecord] = field(default_factory=list, repr=False)
@@ -60,6 +75,8 @@ class ZoneDescription:
     """True if the zone is signed, but its keys can't be moved."""
     is_exact_copy: bool = True
     """False if Aspen will transfer other records than the old server does, such as its own signatures."""
+    announced_serials: tuple[int, ...] = ()
+    """The serials that the old server shows to its secondaries, if they differ from the one in `records`."""
     credentials: tuple[str | None, ...] = (None,)
     """The TSIG keys with which the old server may show us this zone. None stands for unsigned requests."""
     problems: list[str] = field(default_factory=list)
@@ -100,6 +117,13 @@ class ServerDescription:
     problems: list[str] = field(default_factory=list)
     """What can't be carried over, apart from the problems of the zones that are moved."""
 
+    def drop_unused_keys(self) -> None:
+        """Leave out the keys that none of the zones needs."""
+        used = {name for zone in self.zones for name in (*key_names(zone), *zone.credentials)}
+        for name in self.keys.keys() - used:
+            if not any(has_self_access(zone.settings, zone.apex, name) for zone in self.zones):
+                del self.keys[name]
+
 
 def absolute_name(text: str) -> str:
     """Normalize the name of a zone or a key. Raises `DnsWireError`."""
@@ -139,6 +163,12 @@ def bounded(entries: Sequence[str], what: str, problems: list[str]) -> tuple[str
     return distinct[:ZONE_SETTING_ENTRIES]
 
 
+def settings_to_json(settings: ZoneSettings) -> dict[str, Any]:
+    """Return all settings as the HTTP API does, including those that have their default."""
+    values = asdict(settings)
+    return {name: list(value) if isinstance(value, tuple) else value for name, value in values.items()}
+
+
 def key_of(entry: str) -> str:
     """Return the key in an entry of the form `…#KEY`, or an empty string if there is none."""
     return entry.partition("#")[2]
@@ -155,6 +185,13 @@ def key_names(zone: ZoneDescription) -> set[str]:
     settings = zone.settings
     entries = (*settings.transfer_acl, *settings.update_acl, *settings.notify, *zone.primaries)
     return {*filter(None, map(key_of, entries)), *settings.transfer_keys, *settings.update_keys}
+
+
+def has_self_access(settings: ZoneSettings, apex: bytes, key: str) -> bool:
+    """Return True if the self rules of a zone let a key update some name in it."""
+    name = name_from_text(key)
+    is_related = is_within(name, apex) or is_within(apex, name)
+    return is_related and has_self_rule(settings, apex, name)
 
 
 def without_update_keys(settings: ZoneSettings, keys: Collection[str]) -> ZoneSettings:

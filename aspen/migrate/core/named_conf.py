@@ -65,6 +65,10 @@ class Scope:
         statement = self.find(keyword)
         return default if statement is None else statement.value
 
+    def choice(self, keyword: str, default: str = "") -> str:
+        """Return the value of an option that takes a keyword, whose case BIND ignores."""
+        return self.value(keyword, default).lower()
+
     def is_true(self, keyword: str, default: bool = False) -> bool:
         statement = self.find(keyword)
         return default if statement is None else statement.is_true

@@ -65,6 +65,9 @@ class ApiZone(msgspec.Struct):
     kind: str
     account: str = ""
     masters: list[str] = []
+    edited_serial: int = 0
+    """The serial after `SOA-EDIT`."""
+    notified_serial: int = 0
     rrsets: list[ApiRRset] = []
 
 
@@ -105,6 +108,7 @@ def reason_to_skip(zone: ApiZone) -> str:
 def read_zone(document: ApiZone) -> ZoneDescription:
     """Return a zone with its records, disabled records and comments."""
     zone = ZoneDescription(name_from_text(document.name).lower(), source="api")
+    zone.announced_serials = tuple(filter(None, (document.edited_serial, document.notified_serial)))
     for rrset in document.rrsets:
         try:
             _read_rrset(zone, rrset)
@@ -275,7 +279,7 @@ class ZoneTranslation:
         settings = self.zone.settings
         if settings.transfer_keys or self._settings.is_on("disable-axfr"):
             return
-        allowed = Addresses.union(map(Addresses.parse, settings.transfer_acl))
+        allowed = Addresses.parse_all(settings.transfer_acl)
         for target in map(parse_target, settings.notify):
             if target.host not in allowed:
                 self.zone.problems.append(

@@ -34,8 +34,3 @@ def choose_serial(current: int | None, old: int, secondaries: Collection[int], *
         return old
     others = secondaries if current is None else (current, *secondaries)
     return (newest((old, *others)) + MIGRATE_SERIAL_MARGIN) % _SERIALS
-
-
-def placeholder_serial(serial: int) -> int:
-    """Return a serial that is older than `serial`, but so much older that no secondary has it."""
-    return (serial - _SERIALS // 4) % _SERIALS

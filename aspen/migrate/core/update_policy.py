@@ -91,7 +91,7 @@ class UpdatePolicy:
 def read_policy(apex: bytes, statement: Statement, keys: Collection[str], *, is_public: bool) -> UpdatePolicy:
     """Translate an `update-policy`. `is_public` is False if only some addresses can reach the zone."""
     policy = UpdatePolicy(apex)
-    if statement.value == "local":
+    if statement.value.lower() == "local":
         policy.problems.append("update-policy local uses BIND's session key: add a key for `nsupdate -l`")
     denials: dict[str, list[Grant]] = {}
     for rule in map(_parse_rule, statement.block):
@@ -121,8 +121,8 @@ class _Rule(NamedTuple):
 
 def _parse_rule(statement: Statement) -> _Rule:
     action, identity, match, *rest = statement.words
-    name = "" if match == "zonesub" else rest.pop(0)
-    return _Rule(" ".join(statement.words), action, identity, match, name, tuple(rest))
+    name = "" if match.lower() == "zonesub" else rest.pop(0)
+    return _Rule(" ".join(statement.words), action.lower(), identity, match.lower(), name, tuple(rest))
 
 
 def _add_grant(

@@ -1,0 +1,60 @@
+"""The report of a migration, which is also the JSON output of `aspen migrate`."""
+
+from __future__ import annotations
+
+from typing import Any, Literal
+
+import msgspec
+
+from aspen.migrate.comparison import Comparison
+
+Result = Literal["created", "updated", "unchanged", "failed"]
+DnssecState = Literal["unsigned", "keys moved", "presigned"]
+
+
+class KeyReport(msgspec.Struct):
+    """What happened to a TSIG key, or what would happen in a dry run."""
+
+    name: str
+    result: Result
+    problems: list[str] = []
+
+
+class ZoneReport(msgspec.Struct):
+    """What happened to a zone, or what would happen in a dry run."""
+
+    name: str
+    type: Literal["primary", "secondary"]
+    source: str
+    """Where the records were read: `transfer`, `files` or `api`."""
+    records: int
+    dnssec: DnssecState
+    result: Result = "unchanged"
+    serial: int | None = None
+    changes: list[str] = []
+    """What was changed in an existing zone: `records`, `serial`, `keys`, `primaries` or a setting."""
+    settings: dict[str, Any] = {}
+    primaries: tuple[str, ...] = ()
+    problems: list[str] = []
+    """What wasn't carried over."""
+    error: str = ""
+    """Why the zone wasn't moved, or why it wasn't compared."""
+    comparison: Comparison | None = None
+
+    @property
+    def ok(self) -> bool:
+        return not self.error and not (self.comparison and self.comparison.different)
+
+
+class MigrationReport(msgspec.Struct):
+    """What happened to all zones and keys of a server."""
+
+    server: str
+    """The DNS address of the old server."""
+    dry_run: bool
+    zones: list[ZoneReport]
+    keys: list[KeyReport]
+    problems: list[str]
+    """What wasn't carried over, apart from the problems of the zones and keys."""
+    ok: bool
+    """True if every zone and key was moved and, unless this is a dry run, every zone matches."""

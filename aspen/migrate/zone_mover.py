@@ -1,0 +1,332 @@
+"""Moves one zone into the cluster.
+
+A zone that is private or signed must never be served without its ACL or its signatures. A new zone is
+therefore imported disabled, and is enabled together with its settings once it is signed.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator, Collection, Iterable, Mapping
+from contextlib import asynccontextmanager
+from dataclasses import dataclass, field
+from itertools import islice
+from typing import Any, Final
+
+from aspen.client import NodeClient
+from aspen.client.zones import DryRunZones, NodeZones
+from aspen.dns.answer.transfer import may_be_newer
+from aspen.dns.dnssec.keys import Role, ZoneKey
+from aspen.dns.dnssec.records import RRSIG
+from aspen.dns.wire.notification import parse_target
+from aspen.dns.zones.acl import OPEN_UPDATES
+from aspen.dns.zones.zone import ZoneSettings
+from aspen.errors import AspenError, ClientError, ClientOutcomeUnknown, ClientUnavailable, InputError
+from aspen.limits import ZONE_FILE_BATCH_RECORDS
+from aspen.migrate.core import serials
+from aspen.migrate.core.access import NO_CLIENT, shared_query_acl
+from aspen.migrate.core.content import apex_rdatas
+from aspen.migrate.core.description import ZoneDescription, key_of, settings_to_json
+from aspen.migrate.remote import RemoteServer
+from aspen.migrate.report import DnssecState, ZoneReport
+
+_KEPT_SETTINGS: Final = ("default_ttl_s", "consistency")
+"""The zone settings that other servers don't have, and that a migration therefore leaves alone."""
+_PLACEHOLDER_NS: Final = "invalid."
+_PLACEHOLDER: Final = (
+    f"@ 0 SOA {_PLACEHOLDER_NS} {_PLACEHOLDER_NS} 1 3600 600 604800 0\n@ 0 NS {_PLACEHOLDER_NS}\n"
+)
+"""The content of a private secondary zone while it is disabled and waits for its first transfer."""
+
+_View = Mapping[str, Any]
+"""A zone as the HTTP API describes it."""
+
+
+@dataclass
+class Migration:
+    """What the moves of all zones share."""
+
+    client: NodeClient
+    old_server: RemoteServer
+    dry_run: bool
+    may_replace: bool
+    has_catalog: bool
+    new_keys: Collection[str]
+    """The TSIG keys that the cluster didn't have before."""
+    _secondaries: dict[tuple[str, int], RemoteServer] = field(default_factory=dict)
+
+    async def secondary_serials(self, apex: bytes, targets: Iterable[str]) -> list[int]:
+        """Return the serials that a zone's NOTIFY targets report."""
+        addresses = {(target.host, target.port) for target in map(parse_target, targets)}
+        servers = [self._secondaries.setdefault(address, RemoteServer(address)) for address in addresses]
+        found = await asyncio.gather(*(server.serial(apex) for server in servers))
+        return [serial for serial in found if serial is not None]
+
+
+class ZoneMover:
+    """Makes a zone in the cluster match its description, changing only what differs."""
+
+    def __init__(self, migration: Migration, zone: ZoneDescription, view: _View | None) -> None:
+        self._migration = migration
+        self._zones = NodeZones(migration.client)
+        self._zone = zone
+        self._name = zone.name
+        self._view = view
+        """The zone in the cluster, or None while it doesn't exist."""
+        self._existed = view is not None
+        self._old_settings = self._current_settings()
+        self._settings = self._old_settings | self._described_settings()
+        self._report = ZoneReport(
+            zone.name,
+            "secondary" if zone.primaries else "primary",
+            zone.source,
+            len(zone.records),
+            _dnssec_state(zone),
+            serial=zone.serial if view is None else view["serial"],
+            settings=self._settings,
+            primaries=zone.primaries,
+            problems=zone.problems,
+        )
+
+    async def run(self) -> ZoneReport:
+        """Raises `ClientError` if the cluster becomes unavailable. Other errors are in the report."""
+        report = self._report
+        try:
+            if self._zone.error:
+                raise InputError(self._zone.error)
+            await (self._move_secondary() if self._zone.primaries else self._move_primary())
+            await self._configure(self._settings)
+        except (ClientUnavailable, ClientOutcomeUnknown):
+            raise
+        except AspenError as error:
+            report.result = "failed"
+            report.error = _describe(error)
+            if not self._existed and self._view is not None:
+                await self._zones.delete(self._name)
+            return report
+        self._report_settings()
+        if not self._existed:
+            report.result = "created"
+            report.changes = []
+        elif report.changes:
+            report.result = "updated"
+        return report
+
+    def _require_replace(self, reason: str) -> None:
+        if not self._migration.may_replace:
+            raise InputError(f"{reason}: add --replace to overwrite it")
+
+    # --- secondary zones ----------------------------------------------------------------------
+
+    async def _move_secondary(self) -> None:
+        primaries = list(self._zone.primaries)
+        view = self._view
+        if view is not None and _primaries(view) == primaries:
+            return
+        if view is not None and not _primaries(view) and not await self._is_placeholder():
+            self._require_replace("the cluster has it as a primary zone")
+        self._report.changes.append("primaries")
+        if self._migration.dry_run:
+            # The cluster can try the transfer only with keys that it already has.
+            if view is None and not any(key_of(entry) in self._migration.new_keys for entry in primaries):
+                await DryRunZones(self._migration.client, {}).make_secondary(self._name, primaries)
+            return
+        if view is None and self._settings["query_acl"]:
+            await self._zones.import_zone(self._name, _chunks([_PLACEHOLDER]), replace=False, disabled=True)
+            self._view = await self._zones.show(self._name)
+        async with self._narrowed_access():
+            self._view = await self._zones.make_secondary(self._name, primaries, replace=True)
+        self._report.serial = self._view["serial"]
+
+    async def _is_placeholder(self) -> bool:
+        """Return True if the existing zone is the placeholder of an interrupted migration."""
+        rrsets = await self._zones.records(self._name, "@", "NS")
+        return not self._old_settings["enabled"] and [rrset["data"] for rrset in rrsets] == [
+            [_PLACEHOLDER_NS]
+        ]
+
+    # --- primary zones ------------------------------------------------------------------------
+
+    async def _move_primary(self) -> None:
+        zone = self._zone
+        view = self._view
+        signs_already = view is not None and view.get("signed", False) and not view.get("presigned")
+        if zone.presigned and signs_already:
+            raise InputError("the cluster signs it, but the old server's keys can't be moved any more")
+        serial, is_behind = await self._choose_serial(is_exact_copy=zone.is_exact_copy and not signs_already)
+        changes = self._report.changes
+        if await self._records_differ(serial):
+            changes.append("records")
+        elif is_behind:
+            changes.append("serial")
+        needs_import = bool(changes)
+        needs_keys = bool(zone.signing_keys) and not signs_already
+        if needs_keys:
+            changes.append("keys")
+        elif zone.signing_keys:
+            await self._check_keys()
+        if not (needs_import or needs_keys):
+            return
+        self._report.serial = serial
+        if self._migration.dry_run:
+            return
+        if view is None:
+            await self._create_primary(serial)
+        else:
+            await self._update_primary(serial, needs_keys=needs_keys)
+
+    async def _choose_serial(self, *, is_exact_copy: bool) -> tuple[int, bool]:
+        """Return the serial for an import, and whether the cluster's current serial is too low."""
+        zone = self._zone
+        stored = zone.serial
+        if stored is None:
+            raise InputError("it has no SOA record")
+        current = None if self._view is None else self._view["serial"]
+        if zone.presigned:  # The serial is signed, so it can't be changed.
+            return stored, current is not None and may_be_newer(stored, current)
+        served = await self._migration.old_server.serial(zone.apex, zone.credentials)
+        old_serials = {stored, *zone.announced_serials, stored if served is None else served}
+        old = serials.newest(old_serials)
+        is_exact_copy &= old == stored and served in (None, stored)
+        secondaries = await self._migration.secondary_serials(zone.apex, self._settings["notify"])
+        serial = serials.choose_serial(current, old, secondaries, is_exact_copy=is_exact_copy)
+        if current is None:
+            return serial, False
+        return serial, serials.is_behind(current, old, secondaries, is_exact_copy=is_exact_copy)
+
+    async def _records_differ(self, serial: int) -> bool:
+        """Preview the import. Raises `InputError` if it would overwrite data that is the cluster's own."""
+        view = self._view
+        if view is None and not self._migration.dry_run:
+            return True
+        if view is not None and (_primaries(view) or view.get("presigned")):
+            # The zone is a copy of another server's, so nothing can be lost.
+            is_same_copy = self._zone.presigned and not _primaries(view) and view["serial"] == serial
+            return not is_same_copy
+        preview: dict[str, Any] = {}
+        await self._import(DryRunZones(self._migration.client, preview), serial)
+        if view is None or not preview["rrsets"]:
+            return view is None
+        history = await self._zones.history(self._name, limit=1)
+        if not any(change["kind"] in ("created", "imported") for change in history["changes"]):
+            self._require_replace("it was edited in the cluster, and differs from the old server's")
+        if 3 * preview["lost"] > preview["records"]:  # This is the limit of `aspen zone import`.
+            self._require_replace(f"it would lose {preview['lost']} of its {preview['records']} records")
+        if self._old_settings["enabled"] and self._old_settings["query_acl"] != self._settings["query_acl"]:
+            self._require_replace("the cluster serves other records to other clients, as for another view")
+        return True
+
+    async def _create_primary(self, serial: int) -> None:
+        await self._import(self._zones, serial, replace=False, disabled=True)
+        self._view = await self._zones.show(self._name)
+        if self._zone.signing_keys:
+            await self._sign()
+
+    async def _update_primary(self, serial: int, *, needs_keys: bool) -> None:
+        """Sign first, so that a zone that has the old server's signatures is never served without any."""
+        async with self._narrowed_access():
+            if self._view is not None and _primaries(self._view):
+                await self._zones.promote(self._name)
+            if needs_keys:
+                await self._sign()
+            await self._import(self._zones, serial)
+        self._view = await self._zones.show(self._name)
+
+    async def _import(self, zones: NodeZones, serial: int, **options: bool) -> None:
+        chunks = _chunks(self._zone.zone_file(serial))
+        result = await zones.import_zone(self._name, chunks, presigned=self._zone.presigned, **options)
+        for warning in map(_format_remark, result.get("warnings", ())):
+            if warning not in self._report.problems:
+                self._report.problems.append(warning)
+
+    async def _sign(self) -> None:
+        keys = [
+            {"private_key": key.secret, "algorithm": key.algorithm, "role": Role(key.role).name.lower()}
+            for key in self._zone.signing_keys
+        ]
+        await self._zones.import_signing_keys(self._name, keys)
+        await self._zones.secure(self._name)
+
+    async def _check_keys(self) -> None:
+        tags = {key["tag"] for key in await self._zones.signing_keys(self._name)}
+        if not tags >= {ZoneKey(key).tag for key in self._zone.signing_keys}:
+            self._report.problems.append("the cluster already signs the zone with other keys, and keeps them")
+
+    # --- settings -----------------------------------------------------------------------------
+
+    def _current_settings(self) -> dict[str, Any]:
+        # An older node omits the settings that it doesn't have.
+        return settings_to_json(ZoneSettings()) | (self._view["settings"] if self._view else {})
+
+    def _described_settings(self) -> dict[str, Any]:
+        if self._zone.chosen_settings is not None:
+            return {"enabled": True, **self._zone.chosen_settings}
+        settings = settings_to_json(self._zone.settings)
+        if self._migration.has_catalog and not (settings["transfer_acl"] or settings["transfer_keys"]):
+            settings["transfer_acl"] = [NO_CLIENT]  # An empty list would inherit the catalog's.
+        return {name: value for name, value in settings.items() if name not in _KEPT_SETTINGS}
+
+    @asynccontextmanager
+    async def _narrowed_access(self) -> AsyncIterator[None]:
+        """While the records change, admit only the clients that may see both the old and the new ones."""
+        old_acl = self._old_settings["query_acl"]
+        new_acl = self._settings["query_acl"]
+        if not self._existed or old_acl == new_acl:
+            yield
+            return
+        shared_acl = list(shared_query_acl(old_acl, new_acl))
+        await self._configure({"query_acl": shared_acl, "transfer_acl": [NO_CLIENT], "transfer_keys": []})
+        try:
+            yield
+        except ClientError as error:
+            if not isinstance(
+                error, ClientUnavailable | ClientOutcomeUnknown
+            ):  # The records are the old ones.
+                await self._configure(self._old_settings)
+            raise
+
+    async def _configure(self, wanted: Mapping[str, Any]) -> None:
+        current = self._current_settings()
+        changes = {name: value for name, value in wanted.items() if value != current[name]}
+        if changes and not self._migration.dry_run:
+            self._view = await self._zones.configure(self._name, changes)
+
+    def _report_settings(self) -> None:
+        report = self._report
+        for name, value in report.settings.items():
+            old_value = self._old_settings[name]
+            if value == old_value:
+                continue
+            report.changes.append(name)
+            if isinstance(value, list) and (removed := [entry for entry in old_value if entry not in value]):
+                report.problems.append(f"{name} no longer has {', '.join(removed)}")
+        warnings = self._view.get("warnings", ()) if self._view else ()
+        report.problems += [warning["reason"] for warning in warnings if warning["rule"] == OPEN_UPDATES]
+
+
+def _dnssec_state(zone: ZoneDescription) -> DnssecState:
+    if zone.signing_keys:
+        return "keys moved"
+    return "presigned" if apex_rdatas(zone, RRSIG) else "unsigned"
+
+
+def _primaries(view: _View) -> list[str]:
+    status = view.get("follows")  # All versions send the status of a secondary zone in this field.
+    return list(status["primaries"]) if status else []
+
+
+def _format_remark(remark: Mapping[str, Any]) -> str:
+    """Format an error or a warning of an import. Its line number would refer to a file that nobody has."""
+    return ": ".join(filter(None, (remark.get("record"), remark["reason"])))
+
+
+def _describe(error: AspenError) -> str:
+    if isinstance(error, ClientError) and error.mistakes:
+        return "; ".join(map(_format_remark, error.mistakes))
+    return str(error)
+
+
+async def _chunks(lines: Iterable[str]) -> AsyncIterator[bytes]:
+    remaining = iter(lines)
+    while batch := list(islice(remaining, ZONE_FILE_BATCH_RECORDS)):
+        yield "".join(batch).encode()

@@ -1,0 +1,134 @@
+"""Reads BIND's configuration and zone files as distributions and operators write them, with BIND stopped."""
+
+import asyncio
+import shutil
+import socket
+import subprocess
+from pathlib import Path
+
+import pytest
+
+from aspen.errors import ConfigError
+from aspen.migrate import ServerDescription, read_bind
+
+pytestmark = pytest.mark.skipif(not shutil.which("named-checkconf"), reason="needs named-checkconf")
+
+SECRET = "c2VjcmV0IG9mIHNpeHRlZW4gYnl0ZXM="
+ZONE = """$TTL 1D
+@ IN SOA ns1 hostmaster (
+    2026120101 ; serial
+    3H 15M 1W 1D )
+  NS ns1
+  NS ns2
+ns1 A 192.0.2.1
+ns2 A 192.0.2.2 ; in the basement
+$INCLUDE hosts
+"""
+FILES = {
+    "named.conf": """
+        // The layout of Debian.
+        include "named.conf.options";
+        include "named.conf.local";
+        zone "." { type hint; file "/dev/null"; };
+        zone "localhost" { type master; file "db.local"; };
+    """,
+    "named.conf.options": f"""
+        /* Who is who. */
+        acl "Secondaries" {{ 192.0.2.2; 2001:db8::2; }};
+        acl trusted {{ !10.9/16; 10/8; secondaries; }};  # Prefixes may be short.
+        key "Xfer.Key" {{ algorithm HMAC-MD5.SIG-ALG.REG.INT; secret "{SECRET}"; }};
+        key "rndc-key" {{ algorithm hmac-sha256; secret "{SECRET}"; }};
+        masters "Hidden" port 5353 {{ 192.0.2.8 key xfer.key; }};
+        options {{
+            directory ".";
+            listen-on port 5300 {{ any; }};
+            recursion no;
+            version "none of your business";
+            allow-transfer {{ secondaries; key xfer.key; }};
+            also-notify {{ hidden; 192.0.2.7; }};
+        }};
+    """,
+    "named.conf.local": """
+        zone "Example.COM." IN { type Master; file "db.example"; };
+        zone "raw.example" { type master; file "db.raw"; masterfile-format raw; notify Explicit; };
+        zone "0/25.2.0.192.in-addr.arpa" { type master; file "db.example"; allow-query { trusted; }; };
+        zone "copy.example" { type slave; masters { hidden; }; notify no; };
+        zone "broken.example" { type master; file "missing"; };
+    """,
+    "db.example": ZONE,
+    "hosts": "$GENERATE 1-3 host$ A 192.0.2.1$\n",
+}
+
+
+def read(folder: Path) -> ServerDescription:
+    with socket.socket() as stopped:  # The port is ours, and refuses connections.
+        stopped.bind(("127.0.0.1", 0))
+        return asyncio.run(read_bind(folder / "named.conf", server=f"127.0.0.1:{stopped.getsockname()[1]}"))
+
+
+@pytest.fixture(scope="module", params=["\n", "\r\n"], ids=["LF", "CRLF"])
+def server(request, tmp_path_factory) -> ServerDescription:
+    folder = tmp_path_factory.mktemp("bind")
+    for name, text in FILES.items():
+        (folder / name).write_text(text, newline=request.param)
+    compile_raw = ["named-compilezone", "-q", "-i", "none", "-F", "raw", "-o", "db.raw"]
+    subprocess.run([*compile_raw, "raw.example", "db.example"], cwd=folder, check=True)
+    return read(folder)
+
+
+@pytest.fixture
+def zones(server):
+    return {zone.name.removesuffix("."): zone for zone in server.zones}
+
+
+@pytest.mark.parametrize("name", ["example.com", "raw.example", "0/25.2.0.192.in-addr.arpa"])
+def test_records_are_read(zones, name):
+    assert len(zones[name].records) == 8
+
+
+def test_comments_are_read(zones):
+    assert [item.content for items in zones["example.com"].comments.values() for item in items] == [
+        "in the basement"
+    ]
+
+
+def test_transfer_acl_is_inherited(zones):
+    settings = zones["example.com"].settings
+    assert settings.transfer_acl == ("192.0.2.2/32", "2001:db8::2/128")
+    assert settings.transfer_keys == ("xfer.key.",)
+
+
+def test_negated_network_is_left_out(zones):
+    acl = zones["0/25.2.0.192.in-addr.arpa"].settings.query_acl
+    assert "10.8.0.0/16" in acl
+    assert "10.0.0.0/8" not in acl
+
+
+def test_secondaries_are_explicit(zones):
+    explicit = ("192.0.2.8:5353#xfer.key.", "192.0.2.7:53")
+    assert zones["raw.example"].settings.notify == explicit
+    assert zones["example.com"].settings.notify == (*explicit, "192.0.2.2:53")
+
+
+def test_named_primaries_are_resolved(zones):
+    assert zones["copy.example"].primaries == ("192.0.2.8:5353#xfer.key.",)
+
+
+def test_missing_file_fails_only_its_zone(zones):
+    assert [name for name, zone in zones.items() if zone.error] == ["broken.example"]
+
+
+def test_housekeeping_is_skipped(server, zones):
+    assert "localhost" not in zones
+    assert list(server.keys) == ["xfer.key."]
+
+
+def test_ignored_option_is_reported(server):
+    assert server.problems == ["these options were ignored: version"]
+
+
+def test_syntax_error_hides_the_secret(tmp_path):
+    (tmp_path / "named.conf").write_text(f'key k {{ algorithm hmac-sha256 "{SECRET}"; }};')
+    with pytest.raises(ConfigError, match=r"named\.conf:1") as error:
+        read(tmp_path)
+    assert SECRET[:8] not in str(error.value)
