@@ -1,0 +1,596 @@
+"""Moves real BIND and PowerDNS servers into three nodes, while a validating Unbound and NSD keep asking.
+
+Pass `-s` to see the reports and the number of queries. With `FULL_SIZE=1`, BIND has 22,000 more records.
+"""
+
+import json
+import os
+import shutil
+from contextlib import closing
+from itertools import product
+from types import SimpleNamespace
+
+import dns.message
+import dns.update
+import pytest
+
+from tests.support.cli.documented import blocks_for
+from tests.support.e2e.processes import wait_until
+from tests.support.e2e.secondaries import PowerDns
+from tests.support.lab.lab import Lab
+from tests.support.lab.old_servers import (
+    API_KEY,
+    BIND,
+    CLIENT,
+    NODES,
+    NSD,
+    OTHER_CLIENTS,
+    POWERDNS,
+    MigrationLab,
+    key_clause,
+    secret,
+    version_address,
+    zone_text,
+)
+from tests.support.lab.query_load import QueryLoad
+
+PROGRAMS = ("named", "named-compilezone", "pdns_server", "nsd", "unbound", "knotd")
+HOSTS = 20_000 if os.environ.get("FULL_SIZE") else 20
+pytestmark = [
+    pytest.mark.long,
+    pytest.mark.skipif(
+        not (all(map(shutil.which, PROGRAMS)) and PowerDns.schema.exists()),
+        reason=f"needs {', '.join(PROGRAMS)}",
+    ),
+]
+
+
+@pytest.fixture(scope="module")
+def world(tmp_path_factory):
+    with closing(Lab(tmp_path_factory.mktemp("migrate"))) as lab:
+        yield MigrationLab(lab)
+
+
+def by_name(report: dict) -> dict[str, dict]:
+    return {zone["name"].removesuffix("."): zone for zone in report["zones"]}
+
+
+def probe_access(world: MigrationLab, server: str, zones, keys) -> set[tuple]:
+    """Return the requests that a server allows, out of many. The updates delete records that don't exist."""
+    allowed = set()
+    for zone, source, key in product(zones, (CLIENT, *OTHER_CLIENTS), (None, *keys)):
+        messages = {rrtype: dns.message.make_query(zone, rrtype) for rrtype in ("SOA", "AXFR")}
+        for name, rrtype in (("host", "AAAA"), ("host", "TXT"), ("_acme-challenge", "TXT"), ("sub", "NS")):
+            messages[f"{name} {rrtype}"] = update = dns.update.UpdateMessage(zone)
+            update.delete(name, rrtype)
+        for request, message in messages.items():
+            if world.is_allowed(message, server, source, key):
+                allowed.add((zone, source, key, request))
+    return allowed
+
+
+def catch_up(world: MigrationLab, load: QueryLoad, zones, at_nsd, version: int) -> None:
+    """Wait until the nodes and NSD have this version of the zones. From then on, older answers are stale."""
+    for zone in zones:
+        for server in (*NODES, NSD) if zone in at_nsd else NODES:
+            world.wait_version(server, zone, version)
+        load.versions[zone] = version
+    load.wait_round()
+
+
+def switch_over(world: MigrationLab, load: QueryLoad, old_server, at_nsd) -> None:
+    """Stop the old server, and change the zones in the cluster."""
+    old_server.terminate()
+    old_server.wait(60)
+    load.wait_round()
+    for zone in at_nsd:
+        world.aspen(CLIENT, "record", "set", f"*.any.{zone}", "A", version_address(4), "--ttl", "1")
+    catch_up(world, load, at_nsd, at_nsd, version=4)
+
+
+def transferred(world: MigrationLab, server: str, zone: str, key: str | None = None) -> set[str]:
+    signing = () if key is None else ("-y", f"hmac-sha256:{key}:{secret(key)}")
+    printed = world.client.run("dig", *signing, f"@{server}", zone, "AXFR", "+noall", "+answer", "+nosplit")
+    return {" ".join(line.lower().split()) for line in printed.splitlines() if line}
+
+
+# --- BIND ---------------------------------------------------------------------------------------
+
+BIND_KEYS = ("transfer", "dhcp", "acme", "host.self.test")
+BIND_STATEMENTS = """
+acl office { !192.0.2.66; 192.0.2.64/26; };
+dnssec-policy split {
+  keys { ksk lifetime unlimited algorithm 13; zsk lifetime unlimited algorithm 13; };
+  nsec3param;
+};
+primaries upstream { 192.0.2.6 key transfer; };
+zone "plain.test" { type primary; file "plain.test"; };
+zone "sub.plain.test" { type primary; file "sub.plain.test"; notify explicit; also-notify { 192.0.2.6; }; };
+zone "dynamic.test" { type primary; file "dynamic.test"; allow-update { key dhcp; }; };
+zone "closed.test" {
+  type primary; file "closed.test"; notify no; allow-transfer { none; };
+  allow-update { !{ !office; any; }; key dhcp; };
+};
+zone "inline.test" { type primary; file "inline.test"; dnssec-policy default; inline-signing yes; };
+zone "split.test" {
+  type primary; file "split.test"; dnssec-policy split;
+  update-policy { grant acme name _acme-challenge.split.test. TXT; grant dhcp zonesub A AAAA; };
+};
+zone "sealed.test" {
+  type primary; file "sealed.test"; dnssec-policy default; inline-signing yes;
+  notify no; allow-transfer { none; };
+};
+zone "self.test" { type primary; file "self.test"; update-policy { grant * self * A AAAA; }; };
+zone "private.test" {
+  type primary; file "private.test"; notify no;
+  allow-query { office; localhost; }; allow-transfer { office; }; allow-update { 192.0.2.0/24; };
+};
+zone "copy.test" { type secondary; file "copy.test"; primaries { upstream; }; notify no; };
+zone "forward.test" { type forward; forwarders { 192.0.2.6; }; };
+"""
+BIND_SIGNED = ("inline.test", "split.test", "sealed.test")
+BIND_AT_NSD = ("plain.test", "sub.plain.test", "dynamic.test", "inline.test", "split.test", "self.test")
+BIND_DYNAMIC = ("dynamic.test", "closed.test", "split.test")
+BIND_PUBLIC = (*BIND_AT_NSD, "closed.test", "sealed.test", "copy.test")
+BIND_ZONES = (*BIND_PUBLIC, "private.test")
+BIND_PROBED = ("plain.test", "dynamic.test", "closed.test", "split.test", "self.test", "private.test")
+
+
+def bind_command(world: MigrationLab) -> tuple[str, ...]:
+    return "migrate", "bind", str(world.hosts[BIND].folder / "named.conf")
+
+
+def wait_fully_signed(world: MigrationLab, server: str, zones) -> None:
+    def is_signed(zone: str) -> bool:
+        reply = world.exchange(dns.message.make_query(f"x.any.{zone}", "A", want_dnssec=True), server)
+        return len(reply.answer) == 2 and "NSEC" in reply.to_text()
+
+    wait_until(lambda: all(map(is_signed, zones)), "the zones are signed", 60, 0.1)
+
+
+def update_bind(world: MigrationLab, version: int) -> None:
+    """Change the dynamic zones. BIND writes such changes only to its journals."""
+    for zone in BIND_DYNAMIC:
+        update = dns.update.UpdateMessage(zone)
+        update.replace("*.any", 1, "A", version_address(version))
+        assert world.is_allowed(update, BIND, OTHER_CLIENTS[0], "dhcp")
+        assert version_address(version) not in (world.hosts[BIND].folder / zone).read_text()
+
+
+@pytest.fixture(scope="module")
+def bind(world):
+    """Move BIND as the manual says, and return what was seen on the way."""
+    seen = SimpleNamespace()
+    files = {zone: zone_text(zone) for zone in BIND_ZONES if zone != "copy.test"}
+    files["plain.test"] += f"sub NS ns1.sub\nns1.sub A {BIND}\n$GENERATE 1-{HOSTS} h$ A 198.51.100.1\n"
+    files["inline.test"] += f"$GENERATE 1-{HOSTS // 10} h$ A 198.51.100.1\n"
+    files["closed.test"] += "child NS ns.child\nns.child A 198.51.100.53\n"
+    files["self.test"] = zone_text("self.test", serial=4_000_000_000)
+    statements = "".join(map(key_clause, BIND_KEYS)) + BIND_STATEMENTS
+    command = bind_command(world)
+    with (
+        world.nsd(BIND, "transfer", BIND_AT_NSD, ["copy.test"]),
+        world.bind("allow-transfer { key transfer; };", statements, files) as named,
+    ):
+        world.wait_served(BIND, BIND_PUBLIC)
+        wait_fully_signed(world, BIND, BIND_SIGNED)
+        update_bind(world, version=2)
+        for zone in BIND_AT_NSD:
+            world.wait_version(NSD, zone, 2 if zone in BIND_DYNAMIC else 1)
+        wait_fully_signed(world, NSD, ["inline.test", "split.test"])
+        seen.load = QueryLoad(world, BIND_PUBLIC, BIND_SIGNED, BIND_AT_NSD)
+        seen.load.versions = dict.fromkeys(BIND_DYNAMIC, 2)
+        with world.unbound(BIND, BIND_PUBLIC, BIND_SIGNED), seen.load:
+            seen.dry_run = world.aspen(BIND, *command, "--dry-run")
+            seen.after_dry_run = world.json(BIND, "zone", "list") | world.json(BIND, "zone", "key", "list")
+            seen.first = world.aspen(BIND, *command)
+            seen.before = world.json(BIND, "zone", "list")
+            seen.second = world.json(BIND, *command)
+            seen.after = world.json(BIND, "zone", "list")
+            seen.old_access = probe_access(world, BIND, BIND_PROBED, BIND_KEYS)
+            seen.new_access = probe_access(world, NODES[0], BIND_PROBED, BIND_KEYS)
+            update_bind(world, version=3)
+            seen.last = world.json(BIND, *command)
+            catch_up(world, seen.load, BIND_DYNAMIC, BIND_AT_NSD, version=3)
+            switch_over(world, seen.load, named, BIND_AT_NSD)
+        seen.at_nsd = {zone: transferred(world, NSD, zone) for zone in BIND_AT_NSD}
+    print(seen.first.stdout, f"Queries: {dict(seen.load.counts)}")
+    return seen
+
+
+def test_bind_moves_without_a_wrong_answer(bind):
+    assert bind.load.failures == []
+
+
+def test_dry_run_prints_the_settings(bind):
+    assert "dynamic.test. update_keys: dhcp." in bind.dry_run.stdout
+
+
+def test_dry_run_changes_nothing(bind):
+    names = {item["name"] for item in (*bind.after_dry_run["zones"], *bind.after_dry_run["keys"])}
+    assert not names & {"plain.test.", "private.test.", "copy.test.", "dhcp."}
+
+
+def test_last_run_updates_only_the_changed_zones(bind):
+    assert {name for name, zone in by_name(bind.last).items() if zone["changes"]} == set(BIND_DYNAMIC)
+
+
+def test_implicit_secondary_becomes_explicit(bind):
+    assert by_name(bind.second)["plain.test"]["settings"]["notify"] == [f"{NSD}:53"]
+
+
+def test_report_names_what_was_left_behind(bind):
+    assert "forward.test. was not moved" in bind.first.stdout
+    assert "split.test.: Aspen signs with NSEC instead of NSEC3" in bind.first.stdout
+    assert "Compared 10 of 10 zones" in bind.first.stdout
+
+
+def test_progress_is_shown(bind):
+    assert "[10/10] comparing" in bind.first.stderr
+
+
+def test_output_has_no_secrets(bind):
+    output = bind.dry_run.stdout + bind.first.stdout + bind.first.stderr + json.dumps(bind.second)
+    assert not any(secret(key) in output for key in BIND_KEYS)
+
+
+def test_second_run_on_bind_changes_nothing(bind):
+    assert {item["result"] for item in (*bind.second["zones"], *bind.second["keys"])} == {"unchanged"}
+    assert [zone["serial"] for zone in bind.after["zones"]] == [
+        zone["serial"] for zone in bind.before["zones"]
+    ]
+
+
+@pytest.mark.parametrize(("zone", "source"), [("dynamic.test", "transfer"), ("closed.test", "files")])
+def test_records_in_the_journal_are_moved(bind, zone, source):
+    report = by_name(bind.second)[zone]
+    assert report["source"] == source
+    assert report["comparison"]["different"] == 0
+
+
+def test_unsigned_zone_keeps_its_serial(bind):
+    assert by_name(bind.second)["self.test"]["serial"] == 4_000_000_000
+
+
+def test_comments_in_zone_files_are_moved(world, bind):
+    assert "; the web server" in world.aspen(CLIENT, "zone", "export", "inline.test").stdout
+
+
+def test_access_is_the_same_as_at_bind(bind):
+    assert bind.new_access <= bind.old_access
+    # A key's rules also restrict it in a zone that accepts the same update unsigned.
+    lost = bind.old_access - bind.new_access
+    assert {(zone, source, None, request) for zone, source, _, request in lost} <= bind.new_access
+
+
+@pytest.mark.parametrize("zone", BIND_AT_NSD)
+def test_secondary_ends_with_the_clusters_records(world, bind, zone):
+    assert bind.at_nsd[zone] == transferred(world, NODES[0], zone, "transfer")
+
+
+# --- BIND with views, and repeated migrations ---------------------------------------------------
+
+VIEWS = """
+view internal {
+  match-clients { 192.0.2.64/26; 127.0.0.1; };
+  zone "views.test" { type primary; file "internal"; };
+  zone "intranet.test" { type primary; file "intranet"; };
+};
+view external {
+  zone "views.test" { type primary; file "external"; };
+};
+"""
+
+
+@pytest.fixture(scope="class")
+def views(world):
+    """Run BIND with two views, and yield the command that moves it."""
+    files = {
+        "internal": zone_text("views.test", more="secret A 10.0.0.1\n"),
+        "intranet": zone_text("intranet.test"),
+        "external": zone_text("views.test"),
+    }
+    with world.bind("notify no;", VIEWS, files):
+        world.wait_served(BIND, ["views.test"])
+        yield bind_command(world)
+
+
+class TestViews:
+    def test_a_view_must_be_selected(self, world, views):
+        assert "internal, external" in world.json(BIND, *views, code=2)["reason"]
+
+    def test_only_the_clients_of_the_view_get_its_zones(self, world, views):
+        world.json(BIND, *views, "--view", "internal")
+        query = dns.message.make_query("secret.views.test", "A")
+        allowed = [world.is_allowed(query, NODES[1], source, None) for source in (OTHER_CLIENTS[0], CLIENT)]
+        assert allowed == [True, False]
+
+    def test_another_view_is_not_merged(self, world, views):
+        world.json(BIND, *views, "--view", "internal")
+        report = world.json(BIND, *views, "--view", "external", code=1)
+        assert "--replace" in by_name(report)["views.test"]["error"]
+
+    def test_later_edits_are_overwritten_only_on_request(self, world, views):
+        command = (*views, "--view", "internal", "--zone", "intranet.test")
+        world.json(BIND, *command)
+        world.json(BIND, "record", "set", "new.intranet.test", "A", "10.0.0.2")
+        assert "edited in the cluster" in world.json(BIND, *command, code=1)["zones"][0]["error"]
+        assert world.json(BIND, *command, "--replace")["zones"][0]["changes"] == ["records"]
+
+    def test_compare_shows_differences(self, world, views):
+        world.json(BIND, *views, "--view", "internal")
+        printed = world.aspen(CLIENT, "zone", "compare", "views.test", "--with", BIND, code=1).stdout
+        assert printed.startswith("+secret.views.test. 1 IN A 10.0.0.1\n7 records match, 1 differ")
+
+
+def test_documented_commands_move_bind(request, world):
+    """The zone's secondary has a higher serial than BIND, so the migration must exceed that."""
+    statements = 'zone "example.com" { type primary; file "example.com"; };'
+    with world.bind("", statements, {"example.com": zone_text("example.com", serial=7)}):
+        world.wait_served(BIND, ["example.com"])
+        with world.nsd(CLIENT, "transfer", [], ["example.com"]):
+            world.wait_served(NSD, ["example.com"])
+            script = "".join(blocks_for(request)["how-to/migrate.md"])
+            world.shell(BIND, script.replace("/etc/bind/", "").replace("192.0.2.9", BIND))
+    assert world.serial(NODES[1], "example.com") > 2026120101
+
+
+def test_key_with_another_secret_gets_no_access(world):
+    world.aspen(CLIENT, "zone", "key", "add", "clash")
+    statements = key_clause("clash") + 'zone "clash.test" { type primary; file "clash.test"; };'
+    with world.bind(
+        "notify no; allow-transfer { key clash; };", statements, {"clash.test": zone_text("clash.test")}
+    ):
+        world.wait_served(BIND, ["clash.test"])
+        report = world.json(BIND, *bind_command(world), code=1)
+    assert report["keys"][0]["result"] == "failed"
+    assert world.json(CLIENT, "zone", "show", "clash.test")["settings"]["transfer_keys"] == []
+
+
+# --- BIND beside the cluster --------------------------------------------------------------------
+
+BESIDE = """
+zone "beside.test" { type primary; file "beside.test"; dnssec-policy default; inline-signing yes; };
+zone "undo.test" { type primary; file "undo.test"; dnssec-policy default; inline-signing yes; };
+zone "edit.test" { type primary; file "edit.test"; allow-update { any; }; };
+zone "hidden.test" { type secondary; primaries { 192.0.2.6 key transfer; }; allow-query { localnets; }; };
+"""
+
+
+@pytest.fixture(scope="class")
+def beside(world):
+    """Run BIND with zones that everyone may transfer, and yield the command that moves one of them."""
+    files = {zone: zone_text(zone) for zone in ("beside.test", "undo.test", "edit.test")}
+    with (
+        world.nsd(BIND, "transfer", [], ["hidden.test"]),
+        world.bind("notify no; allow-transfer { any; };", key_clause("transfer") + BESIDE, files),
+    ):
+        world.wait_served(BIND, [*files, "hidden.test"])
+        wait_fully_signed(world, BIND, ["beside.test", "undo.test"])
+        yield *bind_command(world), "--zone"
+
+
+class TestBeside:
+    def test_signed_secondary_is_promoted_without_a_wrong_answer(self, world, beside):
+        zones = ["beside.test"]
+        world.aspen(CLIENT, "zone", "secondary", "beside.test", "--primary", BIND)
+        with world.unbound(BIND, zones, zones), QueryLoad(world, zones, zones, ()) as load:
+            report = world.json(BIND, *beside, "beside.test")
+            load.wait_round()
+        assert report["zones"][0]["dnssec"] == "keys moved"
+        assert load.failures == []
+
+    def test_private_secondary_keeps_its_acl(self, world, beside):
+        world.json(BIND, *beside, "hidden.test")
+        assert "192.0.2.0/24" in world.json(CLIENT, "zone", "show", "hidden.test")["settings"]["query_acl"]
+
+    def test_undo_removes_a_new_zone(self, world, beside):
+        world.json(BIND, *beside, "undo.test")
+        world.aspen(CLIENT, "zone", "undo", "undo.test", "--since")
+        world.aspen(CLIENT, "zone", "show", "undo.test", code=3)
+
+    def test_undo_reverts_a_later_import(self, world, beside):
+        world.json(BIND, *beside, "edit.test")
+        update = dns.update.UpdateMessage("edit.test")
+        update.replace("*.any", 1, "A", version_address(2))
+        assert world.is_allowed(update, BIND, CLIENT, None)
+        world.json(BIND, *beside, "edit.test")
+        world.wait_version(NODES[0], "edit.test", 2)
+        world.aspen(CLIENT, "zone", "undo", "edit.test")
+        world.wait_version(NODES[0], "edit.test", 1)
+
+    def test_settings_that_are_reset_are_reported(self, world, beside):
+        world.json(BIND, *beside, "hidden.test")
+        world.aspen(CLIENT, "zone", "configure", "hidden.test", "--notify", "192.0.2.7")
+        assert "notify no longer has 192.0.2.7" in world.aspen(BIND, *beside, "hidden.test").stdout
+
+
+# --- Knot and NSD -------------------------------------------------------------------------------
+
+KNOT = f"""
+key:
+  - id: transfer
+    algorithm: hmac-sha256
+    secret: {secret("transfer")}
+acl:
+  - id: transfer
+    key: transfer
+    action: transfer
+zone:
+  - domain: catalog.invalid
+    catalog-role: generate
+    acl: transfer
+  - domain: knot.test
+    catalog-role: member
+    catalog-zone: catalog.invalid
+    dnssec-signing: on
+    zonefile-sync: -1
+    acl: transfer
+"""
+
+
+def test_documented_command_moves_knot(request, world):
+    (world.hosts[BIND].folder / "transfer.key").write_text(f"hmac-sha256:transfer:{secret('transfer')}\n")
+    (script,) = blocks_for(request)["how-to/migrate.md"]
+    with world.knot(KNOT, {"knot.test.zone": zone_text("knot.test")}):
+        world.wait_served(BIND, ["knot.test", "catalog.invalid"])
+        printed = world.shell(BIND, script.replace("/var/lib/", "").replace("192.0.2.9", BIND))
+    assert "keys moved" in printed
+    assert "all 9 records match" in printed
+
+
+def test_documented_command_moves_nsd(request, world):
+    (script,) = blocks_for(request)["how-to/migrate.md"]
+    (world.hosts[NSD].folder / "transfer.key").write_text(key_clause("transfer"))
+    with world.nsd(BIND, "transfer", [], ["one.nsd.test", "two.nsd.test"]) as nsd:
+        world.wait_served(NSD, ["one.nsd.test", "two.nsd.test"])
+        script = script.replace("/etc/nsd/nsd.conf", nsd.args[-1]).replace("192.0.2.9", NSD)
+        printed = world.shell(NSD, script)
+    assert "Compared 2 of 2 zones" in printed
+
+
+# --- PowerDNS -----------------------------------------------------------------------------------
+
+PDNS_KEYS = ("pdns-transfer", "pdns-update")
+PDNS_SETTINGS = """
+primary=yes
+svc-autohints=yes
+dnsupdate=yes
+allow-dnsupdate-from=192.0.2.130
+allow-axfr-ips=192.0.2.64/26,!192.0.2.66
+"""
+PDNS_SIGNED = ("signed.pdns.test", "rolling.pdns.test")
+PDNS_AT_NSD = ("signed.pdns.test", "notes.pdns.test")
+PDNS_ZONES = (*PDNS_AT_NSD, "rolling.pdns.test", "native.pdns.test")
+PDNS_PROBED = ("notes.pdns.test", "native.pdns.test")
+COMMENT = {"content": "ask Alice; first", "account": "bob", "modified_at": 1_700_000_000}
+RRSETS = [
+    {
+        "name": "www.notes.pdns.test.",
+        "type": "HTTPS",
+        "ttl": 60,
+        "records": [{"content": "1 . ipv4hint=auto"}],
+    },
+    {
+        "name": "old.notes.pdns.test.",
+        "type": "A",
+        "ttl": 60,
+        "records": [{"content": "198.51.100.7", "disabled": True}, {"content": "198.51.100.8"}],
+        "comments": [COMMENT],
+    },
+    {"name": "long.notes.pdns.test.", "type": "TXT", "ttl": 60, "records": [{"content": f'"{"x" * 300}"'}]},
+    {
+        "name": "to.notes.pdns.test.",
+        "type": "ALIAS",
+        "ttl": 60,
+        "records": [{"content": "www.signed.pdns.test."}],
+    },
+]
+
+
+def pdnsutil_commands(folder) -> list[str]:
+    commands = [f"import-tsig-key {key} hmac-sha256 {secret(key)}" for key in PDNS_KEYS]
+    for zone in PDNS_ZONES:
+        (folder / zone).write_text(zone_text(zone, old_server=POWERDNS))
+        commands.append(f"load-zone {zone} {folder / zone}")
+    for zone in (*PDNS_AT_NSD, "rolling.pdns.test"):
+        commands.append(f"activate-tsig-key {zone} pdns-transfer primary")
+    return [
+        *commands,
+        *(f"set-kind {zone} primary" for zone in PDNS_AT_NSD),
+        "secure-zone signed.pdns.test rolling.pdns.test",
+        "add-zone-key rolling.pdns.test ksk active ecdsa256",
+        "set-meta signed.pdns.test SOA-EDIT INCREMENT-WEEKS",
+        "set-meta notes.pdns.test ALLOW-DNSUPDATE-FROM 192.0.2.64/26",
+        "set-meta notes.pdns.test TSIG-ALLOW-DNSUPDATE pdns-update",
+        "set-meta notes.pdns.test X-OWNER web",
+        "set-account notes.pdns.test ops",
+        "set-meta native.pdns.test ALLOW-AXFR-FROM 192.0.2.128/25",
+    ]
+
+
+@pytest.fixture(scope="module")
+def powerdns(world):
+    """Move PowerDNS as the manual says, and return what was seen on the way."""
+    seen = SimpleNamespace()
+    host = world.hosts[POWERDNS]
+    (host.folder / "wrong-key").write_text("wrong")
+    command = ("migrate", "powerdns", "http://127.0.0.1:8081", "--api-key-file", str(host.folder / "api-key"))
+    with world.powerdns(PDNS_SETTINGS, pdnsutil_commands(host.folder)) as server:
+        world.wait_served(POWERDNS, PDNS_ZONES)
+        patch_powerdns(world, "notes.pdns.test", RRSETS)
+        seen.load = QueryLoad(world, PDNS_ZONES, PDNS_SIGNED, PDNS_AT_NSD)
+        with (
+            world.nsd(POWERDNS, "pdns-transfer", PDNS_AT_NSD),
+            world.unbound(POWERDNS, PDNS_ZONES, PDNS_SIGNED),
+        ):
+            world.wait_served(NSD, PDNS_AT_NSD)
+            with seen.load:
+                seen.wrong_key = world.json(POWERDNS, *command[:-1], str(host.folder / "wrong-key"), code=1)
+                seen.first = world.aspen(POWERDNS, *command)
+                seen.second = world.json(POWERDNS, *command)
+                seen.old_access = probe_access(world, POWERDNS, PDNS_PROBED, PDNS_KEYS)
+                seen.new_access = probe_access(world, NODES[0], PDNS_PROBED, PDNS_KEYS)
+                for zone in PDNS_AT_NSD:
+                    records = [{"content": version_address(3)}]
+                    wildcard = {"name": f"*.any.{zone}.", "type": "A", "ttl": 1, "records": records}
+                    patch_powerdns(world, zone, [wildcard])
+                world.json(POWERDNS, *command)
+                catch_up(world, seen.load, PDNS_AT_NSD, PDNS_AT_NSD, version=3)
+                switch_over(world, seen.load, server, PDNS_AT_NSD)
+            seen.at_nsd = {zone: transferred(world, NSD, zone) for zone in PDNS_AT_NSD}
+    print(seen.first.stdout, f"Queries: {dict(seen.load.counts)}")
+    return seen
+
+
+def patch_powerdns(world: MigrationLab, zone: str, rrsets: list[dict]) -> None:
+    body = json.dumps({"rrsets": [rrset | {"changetype": "REPLACE"} for rrset in rrsets]})
+    path = f"/api/v1/servers/localhost/zones/{zone}."
+    assert world.hosts[POWERDNS].http(8081, "PATCH", path, body, {"X-API-Key": API_KEY}).status == 204
+
+
+def test_powerdns_moves_without_a_wrong_answer(powerdns):
+    assert powerdns.load.failures == []
+
+
+def test_wrong_api_key_is_reported(powerdns):
+    assert "rejects the API key" in powerdns.wrong_key["reason"]
+
+
+def test_second_run_on_powerdns_changes_nothing(powerdns):
+    assert {item["result"] for item in (*powerdns.second["zones"], *powerdns.second["keys"])} == {"unchanged"}
+
+
+def test_comments_and_disabled_records_are_moved(world, powerdns):
+    (rrset,) = world.json(CLIENT, "record", "list", "notes.pdns.test", "old")["records"]
+    assert (rrset["comments"], rrset["disabled"]) == ([COMMENT], ["198.51.100.7"])
+
+
+def test_metadata_is_moved(world, powerdns):
+    settings = world.json(CLIENT, "zone", "show", "notes.pdns.test")["settings"]
+    assert {"X-OWNER=web", "account=ops", "kind=Master"} <= set(settings["powerdns_metadata"])
+
+
+def test_zone_in_a_key_rollover_stays_signed(powerdns):
+    assert by_name(powerdns.second)["rolling.pdns.test"]["dnssec"] == "presigned"
+
+
+def test_access_is_the_same_as_at_powerdns(powerdns):
+    assert powerdns.old_access <= powerdns.new_access
+    # PowerDNS refuses a transfer with an unlisted key even from an address that needs no key.
+    extra = powerdns.new_access - powerdns.old_access
+    assert {(zone, source, None, request) for zone, source, _, request in extra} <= powerdns.old_access
+
+
+@pytest.mark.parametrize("zone", PDNS_AT_NSD)
+def test_secondary_of_powerdns_ends_with_the_clusters_records(world, powerdns, zone):
+    assert powerdns.at_nsd[zone] == transferred(world, NODES[0], zone, "pdns-transfer")
+
+
+def test_documented_commands_move_powerdns(request, world):
+    """PowerDNS allows no transfers, so the zone is compared with queries."""
+    commands = ["create-zone example.org ns.example.net", "secure-zone example.org"]
+    with world.powerdns("disable-axfr=yes", commands):
+        world.wait_served(POWERDNS, ["example.org"])
+        printed = world.shell(POWERDNS, "".join(blocks_for(request)["how-to/migrate.md"]))
+    assert "all 3 records match" in printed
