@@ -284,6 +284,13 @@ async def test_import_can_create_a_disabled_zone(node):
     assert (await node.get(ZONE))["settings"]["enabled"] is False
 
 
+async def test_tsig_secret_can_be_verified(node):
+    added = await node.send("PUT", "/v1/tsig-keys/k", {})
+    for algorithm, matches in (("hmac-sha256", True), ("hmac-sha512", False)):
+        candidate = {"algorithm": algorithm, "secret": added.json["secret"]}
+        assert (await node.send("POST", "/v1/tsig-keys/k/verify", candidate)).json == {"matches": matches}
+
+
 async def test_import_never_disables_an_existing_zone(node):
     assert (await node.send("POST", IMPORT + "?disabled=true", FILE)).status == 400
 

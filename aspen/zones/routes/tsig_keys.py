@@ -107,8 +107,9 @@ def add_tsig_keys(router: Router, proposer: Proposer, keys: TsigKeys) -> None:
             raise HttpError(404, "not_found", "there is no such key")
         return KeyRemoved(name)
 
-    router.add({zones.TSIG_KEYS: get_all, zones.ADD_TSIG_KEY: put, zones.REMOVE_TSIG_KEY: delete})
+    # A key's name may contain slashes, so the other routes would match this one's path too.
     router.add({zones.VERIFY_TSIG_KEY: verify})
+    router.add({zones.TSIG_KEYS: get_all, zones.ADD_TSIG_KEY: put, zones.REMOVE_TSIG_KEY: delete})
 
 
 def key_name_from_path(raw: str) -> str:
