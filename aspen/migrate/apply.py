@@ -16,6 +16,7 @@ from aspen.limits import MIGRATE_SHOWN_DIFFERENCES
 from aspen.migrate.comparison import compare_with
 from aspen.migrate.core.access import loopback_problems
 from aspen.migrate.core.content import external_aliases
+from aspen.migrate.core.delegations import check_delegations, children_by_parent
 from aspen.migrate.core.description import Progress, ServerDescription, ZoneDescription, ignore_progress
 from aspen.migrate.remote import RemoteServer
 from aspen.migrate.report import MigrationReport, ZoneReport
@@ -50,10 +51,13 @@ async def migrate(
     # Children come first, so that a parent never denies the names of a child that hasn't arrived yet.
     ordered = sorted(server.zones, key=lambda zone: (-len(label_offsets(zone.apex)), zone.name))
     apexes = {*map(name_from_text, existing), *(zone.apex for zone in ordered)}
+    children = children_by_parent(ordered)
     reports = []
     for position, zone in enumerate(ordered, 1):
         progress(f"{'checking' if dry_run else 'moving'} {zone.name}", position, len(ordered))
-        report = await ZoneMover(migration, keys.restrict(zone), existing.get(zone.name)).run()
+        restricted = keys.restrict(zone)
+        check_delegations(restricted, children[zone.apex])
+        report = await ZoneMover(migration, restricted, existing.get(zone.name)).run()
         report.problems += external_aliases(zone, apexes)
         reports.append(report)
     for position, (zone, report) in enumerate(zip(ordered, reports, strict=True), 1):

@@ -40,6 +40,7 @@ from aspen.migrate.remote import RemoteServer, find_addresses, parse_address
 _PROGRAM_DIRECTORIES: Final = ("/usr/sbin", "/usr/local/sbin")
 _NO_CHECKS: Final = "-i none -k ignore -m ignore -M ignore -n ignore -r ignore -S ignore"
 """The options that make `named-compilezone` accept every zone that `named` can be configured to load."""
+_KEYWORD: Final = re.compile(r"[a-z][a-z0-9-]*")
 _QUOTED_INPUT: Final = re.compile(r" near '.*")
 """The part of BIND's error messages that quotes the configuration, and may therefore contain a secret."""
 
@@ -60,8 +61,7 @@ async def read_bind(
     `ConfigError`, `InputError` or `OSError`.
     """
     named_conf = await asyncio.to_thread(named_conf.resolve, strict=True)
-    printed = await _run("named-checkconf", "-p", str(named_conf), directory=named_conf.parent)
-    configuration = parse_configuration(printed.decode(errors="replace"))
+    configuration = await _read_configuration(named_conf)
     translation = await asyncio.to_thread(_translate, configuration, await _version(), server, view)
     description = translation.server
     selected = select_zones([zone.name for zone in description.zones], zones)
@@ -80,6 +80,20 @@ async def read_bind(
     if zones:
         description.drop_unused_keys()
     return description
+
+
+async def _read_configuration(named_conf: Path) -> Statement:
+    """Return the configuration with its includes. Raises `ConfigError`."""
+    # `named-checkconf` prints its warnings to standard output, before the configuration. They would become
+    # part of the first statement, which might be an ACL. A run without `-p` prints only the warnings.
+    warnings = await _run("named-checkconf", str(named_conf), directory=named_conf.parent)
+    printed = await _run("named-checkconf", "-p", str(named_conf), directory=named_conf.parent)
+    configuration = parse_configuration(printed.removeprefix(warnings).decode(errors="replace"))
+    if not all(
+        statement.words and _KEYWORD.fullmatch(statement.words[0]) for statement in configuration.block
+    ):
+        raise ConfigError("named-checkconf -p prints more than the configuration: fix its warnings first")
+    return configuration
 
 
 def _translate(

@@ -43,6 +43,7 @@ FILES = {
             directory ".";
             listen-on port 5300 {{ any; }};
             recursion no;
+            dialup no;  // BIND warns that this is deprecated.
             version "none of your business";
             allow-transfer {{ secondaries; key xfer.key; }};
             also-notify {{ hidden; 192.0.2.7; }};
@@ -124,7 +125,7 @@ def test_housekeeping_is_skipped(server, zones):
 
 
 def test_ignored_option_is_reported(server):
-    assert server.problems == ["these options were ignored: version"]
+    assert server.problems == ["these options were ignored: dialup, version"]
 
 
 def test_syntax_error_hides_the_secret(tmp_path):

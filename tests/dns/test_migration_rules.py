@@ -9,6 +9,7 @@ from aspen.errors import ConfigError, InputError
 from aspen.migrate.core import content, serials
 from aspen.migrate.core.access import loopback_problems
 from aspen.migrate.core.bind import BindHost, BindTranslation, candidate_addresses
+from aspen.migrate.core.delegations import check_delegations, children_by_parent
 from aspen.migrate.core.differences import compare_records
 from aspen.migrate.core.named_conf import parse_configuration
 from aspen.migrate.core.powerdns import (
@@ -332,6 +333,13 @@ def test_lua_records_are_reported():
 )
 def test_serial_never_goes_backward(current, secondaries, is_exact_copy, serial):
     assert serials.choose_serial(current, 7, secondaries, is_exact_copy=is_exact_copy) == serial
+
+
+def test_signed_zone_must_delegate_its_children():
+    parent, child = translate(zone_clause() + zone_clause(name="child.example.com")).server.zones
+    parent.signing_keys = ("a key",)
+    check_delegations(parent, children_by_parent([parent, child])[APEX])
+    assert "doesn't delegate child.example.com." in parent.error
 
 
 def test_serial_is_raised_when_a_signing_server_catches_up():

@@ -1,6 +1,7 @@
 """Moves real BIND and PowerDNS servers into three nodes, while a validating Unbound and NSD keep asking.
 
-Pass `-s` to see the reports and the number of queries. With `FULL_SIZE=1`, BIND has 22,000 more records.
+Pass `-s` to see the reports and the number of queries. With `FULL_SIZE=1`, BIND has 22,000 more records, and
+the access to all of its zones is probed with all keys.
 """
 
 import json
@@ -35,7 +36,8 @@ from tests.support.lab.old_servers import (
 from tests.support.lab.query_load import QueryLoad
 
 PROGRAMS = ("named", "named-compilezone", "pdns_server", "nsd", "unbound", "knotd")
-HOSTS = 20_000 if os.environ.get("FULL_SIZE") else 20
+FULL_SIZE = bool(os.environ.get("FULL_SIZE"))
+HOSTS = 20_000 if FULL_SIZE else 20
 pytestmark = [
     pytest.mark.long,
     pytest.mark.skipif(
@@ -133,7 +135,8 @@ BIND_AT_NSD = ("plain.test", "sub.plain.test", "dynamic.test", "inline.test", "s
 BIND_DYNAMIC = ("dynamic.test", "closed.test", "split.test")
 BIND_PUBLIC = (*BIND_AT_NSD, "closed.test", "sealed.test", "copy.test")
 BIND_ZONES = (*BIND_PUBLIC, "private.test")
-BIND_PROBED = ("plain.test", "dynamic.test", "closed.test", "split.test", "self.test", "private.test")
+BIND_PROBED = BIND_ZONES if FULL_SIZE else ("closed.test", "split.test", "private.test")
+BIND_PROBED_KEYS = BIND_KEYS if FULL_SIZE else ("dhcp", "acme")
 
 
 def bind_command(world: MigrationLab) -> tuple[str, ...]:
@@ -187,8 +190,8 @@ def bind(world):
             seen.before = world.json(BIND, "zone", "list")
             seen.second = world.json(BIND, *command)
             seen.after = world.json(BIND, "zone", "list")
-            seen.old_access = probe_access(world, BIND, BIND_PROBED, BIND_KEYS)
-            seen.new_access = probe_access(world, NODES[0], BIND_PROBED, BIND_KEYS)
+            seen.old_access = probe_access(world, BIND, BIND_PROBED, BIND_PROBED_KEYS)
+            seen.new_access = probe_access(world, NODES[0], BIND_PROBED, BIND_PROBED_KEYS)
             update_bind(world, version=3)
             seen.last = world.json(BIND, *command)
             catch_up(world, seen.load, BIND_DYNAMIC, BIND_AT_NSD, version=3)
@@ -386,7 +389,7 @@ class TestBeside:
 
     def test_undo_removes_a_new_zone(self, world, beside):
         world.json(BIND, *beside, "undo.test")
-        world.aspen(CLIENT, "zone", "undo", "undo.test", "--since")
+        world.aspen(CLIENT, "zone", "undo", "undo.test", "--since", "--yes")
         world.aspen(CLIENT, "zone", "show", "undo.test", code=3)
 
     def test_undo_reverts_a_later_import(self, world, beside):
@@ -396,7 +399,7 @@ class TestBeside:
         assert world.is_allowed(update, BIND, CLIENT, None)
         world.json(BIND, *beside, "edit.test")
         world.wait_version(NODES[0], "edit.test", 2)
-        world.aspen(CLIENT, "zone", "undo", "edit.test")
+        world.aspen(CLIENT, "zone", "undo", "edit.test", "--yes")
         world.wait_version(NODES[0], "edit.test", 1)
 
     def test_settings_that_are_reset_are_reported(self, world, beside):
@@ -433,7 +436,7 @@ def test_documented_command_moves_knot(request, world):
     (world.hosts[BIND].folder / "transfer.key").write_text(f"hmac-sha256:transfer:{secret('transfer')}\n")
     (script,) = blocks_for(request)["how-to/migrate.md"]
     with world.knot(KNOT, {"knot.test.zone": zone_text("knot.test")}):
-        world.wait_served(BIND, ["knot.test", "catalog.invalid"])
+        world.wait_served(BIND, ["knot.test"])
         printed = world.shell(BIND, script.replace("/var/lib/", "").replace("192.0.2.9", BIND))
     assert "keys moved" in printed
     assert "all 9 records match" in printed
@@ -562,7 +565,7 @@ def test_second_run_on_powerdns_changes_nothing(powerdns):
 
 
 def test_comments_and_disabled_records_are_moved(world, powerdns):
-    (rrset,) = world.json(CLIENT, "record", "list", "notes.pdns.test", "old")["records"]
+    (rrset,) = world.json(CLIENT, "record", "list", "notes.pdns.test", "--name", "old")["records"]
     assert (rrset["comments"], rrset["disabled"]) == ([COMMENT], ["198.51.100.7"])
 
 
