@@ -40,6 +40,7 @@ from aspen.migrate.remote import RemoteServer, find_addresses, parse_address
 _PROGRAM_DIRECTORIES: Final = ("/usr/sbin", "/usr/local/sbin")
 _NO_CHECKS: Final = "-i none -k ignore -m ignore -M ignore -n ignore -r ignore -S ignore"
 """The options that make `named-compilezone` accept every zone that `named` can be configured to load."""
+_INCLUDE: Final = re.compile(rb"^\$INCLUDE\b", re.IGNORECASE | re.MULTILINE)
 _KEYWORD: Final = re.compile(r"[a-z][a-z0-9-]*")
 _QUOTED_INPUT: Final = re.compile(r" near '.*")
 """The part of BIND's error messages that quotes the configuration, and may therefore contain a secret."""
@@ -169,7 +170,10 @@ def _read_comments(zone: ZoneDescription, files: ZoneFiles, base: Path) -> None:
     if files.file is None or files.file_format != "text":
         return
     try:
-        zone.comments = content.read_comments(zone, read_bounded(base / files.file, MIGRATE_READ_BYTES))
+        text = read_bounded(base / files.file, MIGRATE_READ_BYTES)
+        zone.comments = content.read_comments(zone, text)
+        if _INCLUDE.search(text):
+            zone.problems.append("comments in its $INCLUDE files were not moved")
     except OSError as error:
         zone.problems.append(f"the comments in {files.file} can't be read: {describe_os_error(error)}")
     except MasterFileError as error:

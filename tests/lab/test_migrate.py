@@ -565,7 +565,8 @@ def test_second_run_on_powerdns_changes_nothing(powerdns):
 
 
 def test_comments_and_disabled_records_are_moved(world, powerdns):
-    (rrset,) = world.json(CLIENT, "record", "list", "notes.pdns.test", "--name", "old")["records"]
+    rrsets = world.json(CLIENT, "record", "list", "notes.pdns.test")["records"]
+    (rrset,) = [rrset for rrset in rrsets if rrset["name"].startswith("old.")]
     assert (rrset["comments"], rrset["disabled"]) == ([COMMENT], ["198.51.100.7"])
 
 
