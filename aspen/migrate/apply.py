@@ -11,7 +11,7 @@ from aspen.client import NodeClient
 from aspen.client.zones import NodeZones
 from aspen.dns.answer.transfer import may_be_newer
 from aspen.dns.wire.name import label_offsets, name_from_text
-from aspen.errors import AspenError, ClientOutcomeUnknown, ClientUnavailable
+from aspen.errors import AspenError, ClientOutcomeUnknown, ClientUnavailable, InputError
 from aspen.limits import MIGRATE_SHOWN_DIFFERENCES
 from aspen.migrate.comparison import compare_with
 from aspen.migrate.core.access import loopback_problems
@@ -35,8 +35,11 @@ async def migrate(
     """Move the zones and keys of `server` into the cluster, and compare each zone with the old server.
 
     A zone that has its own data in the cluster is overwritten only if `replace` is set. The failure of a zone
-    or a key is recorded in the report. Raises `ClientError` if the cluster becomes unavailable.
+    or a key is recorded in the report. Raises `ClientError` if the cluster becomes unavailable, or
+    `InputError` if the server has no zones.
     """
+    if not server.zones:
+        raise InputError("; ".join(("the old server has no zones that can be moved", *server.problems)))
     existing = {zone["name"]: zone for zone in await NodeZones(client).list_all()}
     keys = KeyMover(client, server, dry_run=dry_run)
     key_reports = await keys.move_all(existing)

@@ -94,6 +94,11 @@ async def _read_configuration(named_conf: Path) -> Statement:
         statement.words and _KEYWORD.fullmatch(statement.words[0]) for statement in configuration.block
     ):
         raise ConfigError("named-checkconf -p prints more than the configuration: fix its warnings first")
+    if configuration.find("options") is None:
+        raise ConfigError(
+            f"{named_conf} has no `options` block. If it is only a part of the configuration, its zones "
+            "would lose the access rules that they inherit: give the main file, or else add `options {};`"
+        )
     return configuration
 
 

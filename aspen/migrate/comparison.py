@@ -50,7 +50,8 @@ async def compare_zone(
     Raises `ClientError`, `ConfigError`, or `NetworkError` if the other server doesn't serve the zone to us.
     """
     remote = RemoteServer(parse_address(server), {} if key is None else {key.name: key})
-    return await compare_with(NodeZones(client), apex_from_text(zone), remote, [key and key.name])
+    credentials = [None if key is None else key.name]
+    return await compare_with(NodeZones(client), apex_from_text(zone), remote, credentials)
 
 
 async def compare_with(

@@ -133,3 +133,9 @@ def test_syntax_error_hides_the_secret(tmp_path):
     with pytest.raises(ConfigError, match=r"named\.conf:1") as error:
         read(tmp_path)
     assert SECRET[:8] not in str(error.value)
+
+
+def test_part_of_a_configuration_is_refused(tmp_path):
+    (tmp_path / "named.conf").write_text('zone "example.com" { type master; file "db.example"; };')
+    with pytest.raises(ConfigError, match="no `options` block"):
+        read(tmp_path)
