@@ -22,7 +22,7 @@ from tests.support.dns.scripted_primary import SOA, ZONE, answer_with, scripted
 from tests.support.dns.zone_parts import APEX, RefreshingLeader
 from tests.support.http.http_fakes import within
 from tests.support.state.real_node import set_limit
-from tests.support.state.zone_node import OPEN, zone_node
+from tests.support.state.zone_node import OPEN, op, zone_node
 
 REFRESH_S = 3_600
 RETRY_S = 600
@@ -478,3 +478,10 @@ async def test_formerr_for_a_notify_repeats_the_question(node):
     message.set_opcode(dns.opcode.NOTIFY)
     reply = dns.message.from_wire(await node.datagram(message.to_wire()))
     assert (reply.rcode(), reply.question) == (FORMERR, message.question)
+
+
+async def test_import_by_transfer_reports_the_aliases_that_it_keeps(node, server):
+    await node.create("example.com")
+    await node.change(op("set", "app", "ALIAS", "ns1"))
+    response = await node.send("POST", f"/v1/zones/example.com/import?from={server.address}")
+    assert "keeps its ALIAS at app.example.com." in str(response.json["warnings"])

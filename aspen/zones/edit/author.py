@@ -471,7 +471,7 @@ class ZoneAuthor:
         if edit.after:
             names = ", ".join(map(name_to_text, sorted(edit.after)))
             warnings.append(
-                ImportRemark(0, f"the zone keeps its ALIAS at {names}, which the file doesn't mention")
+                ImportRemark(0, f"the zone keeps its ALIAS at {names}, which the import doesn't mention")
             )
         for alias in aliases:
             if CNAME in (self._zones.staged(stage_id, name_from_text(alias.name).lower()) or ()):
@@ -502,9 +502,12 @@ class ZoneAuthor:
         validator = ImportValidator(apex, drop_dnssec=drop_dnssec, presigned=presigned)
         async with await self._start_import(apex, replace, validator, settings=None) as zone_import:
             await zone_import.receive(batches)
-            remarks = await zone_import.annotations.stage(self._zones)
+            await self._proposer.barrier(Consistency.CONSISTENT)
+            stage_id = zone_import.staged.records.stage_id
+            metadata, remarks = self._imported_aliases(apex, stage_id, aliases=(), exact=False)
+            remarks += await zone_import.annotations.stage(self._zones)
             result = await zone_import.activate(
-                self._changes, settings=None, replace=replace, metadata=self._metadata
+                self._changes, settings=None, replace=replace, metadata=metadata
             )
         return msgspec.structs.replace(result, warnings=(*result.warnings, *remarks))
 
