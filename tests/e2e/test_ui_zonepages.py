@@ -168,6 +168,7 @@ def test_files_are_shown_before_they_are_imported(page, node, name):
     assert answers(node, f"www.{name}") == ["192.0.2.1"]
 
 
+@pytest.mark.parametrize("page", [390], indirect=True)
 def test_a_catalog_is_consumed(page, node, single, name):
     (other,) = single.nodes
     catalog = f"catalog-{name}"

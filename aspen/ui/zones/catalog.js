@@ -79,7 +79,7 @@ function statusContent(zone, reload) {
 
 /** Create the status section. The zone's page keeps `zone` up to date. */
 export function catalogSection(zone, reload, signal) {
-  const element = h("div");
+  const element = h("div", { class: "step" });
   const draw = () => redraw(element, zone.consumer, () => statusContent(zone, reload));
   draw();
   live.subscribe(draw, signal);
