@@ -451,14 +451,8 @@ class ZoneRoutes:
 
     def _member_of(self, zone: SecondaryZone | None) -> str | None:
         """Return the name of the catalog that manages a zone, if that catalog is still consumed."""
-        if zone is None:
-            return None
-        membership = self._zones.membership(zone.zone_id)
-        if membership is None or not membership.manages(zone.primaries):
-            return None
-        catalog = self._zones.info(membership.catalog)
-        is_consumed = catalog is not None and self._consumed_catalogs.is_consumed(catalog.zone_id)
-        return name_to_text(membership.catalog) if is_consumed else None
+        catalog = None if zone is None else self._consumed_catalogs.owner_of(zone)
+        return None if catalog is None else name_to_text(catalog)
 
 
 def _secondary_view(zone: SecondaryZone | None) -> SecondaryStatusView | None:
