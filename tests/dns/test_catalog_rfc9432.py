@@ -334,7 +334,8 @@ async def test_namesake_catalog_leaves_earlier_members_alone(producer):
     async with scripted(producer.answer) as producer.address:
         await producer.publish(members("a", "c"), clashes=1, held=0)
         for name in ("a.example", "b.example"):
-            assert (await producer.zone(name))["secondary"]["primaries"] == [earlier_address]
+            zone = await producer.zone(name)
+            assert (zone["secondary"]["primaries"], zone.get("member_of")) == ([earlier_address], None)
         for address in (earlier_address, producer.address):
             await producer.send("POST", f"{CATALOG}/consumer", {"primaries": [address]})
         await producer.wait_for(

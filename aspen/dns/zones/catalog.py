@@ -31,15 +31,17 @@ class Catalog(NamedTuple):
 class CatalogParser:
     """Collects the members of a catalog. Its methods raise `ZoneError.RuleBroken` for a broken one."""
 
-    def __init__(self, apex: bytes, record_count: int) -> None:
-        if record_count > CATALOG_RECORDS:
-            raise _broken(f"it has more than {CATALOG_RECORDS} records")
+    def __init__(self, apex: bytes) -> None:
         self._apex = apex
+        self._record_count = 0
         self._has_version = False
         self._catalog = Catalog(labels={}, new_owners={})
 
     def feed(self, owner: bytes, node: Node) -> None:
         """Process the records of one name."""
+        self._record_count += sum(len(rrset.rdatas) for rrset in node.values())
+        if self._record_count > CATALOG_RECORDS:
+            raise _broken(f"it has more than {CATALOG_RECORDS} records")
         relative = owner[: len(owner) - len(self._apex)] + b"\0"
         match split_labels(relative):
             case [b"version"] if TXT in node:

@@ -142,7 +142,7 @@ def active_membership(zones: LmdbZones, zone: SecondaryZone) -> CatalogMembershi
 
 async def read_catalog(zone: LmdbZone) -> Catalog:
     """Parse a stored catalog zone. Raises `ZoneError.RuleBroken` if it is broken."""
-    parser = CatalogParser(zone.apex, zone.counters().records)
+    parser = CatalogParser(zone.apex)
     async for batch in Pace().batches(zone.walk(), limits.ZONE_SLICE):
         for owner, node in batch:
             parser.feed(owner, node)
