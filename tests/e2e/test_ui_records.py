@@ -296,12 +296,13 @@ def test_comment_of_another_user_appears(wide, shop):
     assert cells(wide, "Comments")[0][2] == "by the window"
 
 
-def test_comment_is_shown_as_text(wide, node):
+def test_comment_is_shown_as_text(page, node):
     shop = Shop(node, f"old A 192.0.2.8 ; {SCRIPT}\x1b\u202e{'x' * 300}\n")
-    visit(wide, shop.place)
-    shows(wide, rf"; {SCRIPT}\x1b\xe2\x80\xae")
-    button(wide, "Edit old A").click()
-    expect(wide.get_by_role("checkbox", name="Disabled")).to_be_in_viewport()
+    visit(page, shop.place)
+    shows(page, rf"; {SCRIPT}\x1b\xe2\x80\xae")
+    button(page, "Edit old A").click()
+    checkbox = page.get_by_role("checkbox", name="Disabled").bounding_box()
+    assert checkbox["x"] < page.viewport_size["width"]
 
 
 def test_inactive_rrsets_can_be_edited(wide, node):

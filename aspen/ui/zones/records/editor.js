@@ -215,7 +215,7 @@ export class Editor {
   /** Return the comments in the field, one per line. Unchanged ones keep their author and time. */
   #readComments() {
     const inherited = this.#inheritedComments();
-    if (this.comments.value === commentText(inherited)) return inherited;
+    if (!this.hasTypedComments || this.comments.value === commentText(inherited)) return inherited;
     const lines = this.comments.value.split("\n").map((line) => line.trim());
     return lines
       .filter(Boolean)
