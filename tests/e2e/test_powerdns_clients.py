@@ -13,7 +13,7 @@ from tests.support.cli.documented import blocks_for, fill_placeholders, run
 from tests.support.e2e.clients import texts
 from tests.support.e2e.cluster import Cluster, NodeProcess
 from tests.support.e2e.forked import run_aspen
-from tests.support.http.powerdns_requests import FORMS, NAME, ROWS, ask, check
+from tests.support.http.powerdns_requests import FORMS, NAME, ROWS, TSIG_KEYS, ask, check
 from tests.support.tls.pebble import needs_pebble, running_pebble
 
 pytestmark = pytest.mark.long
@@ -188,7 +188,9 @@ def test_requests_of_other_clients(cluster):
         if row.has == {"rrsets": [{**each, "comments": []} for each in FORMS]}:
             kill_leader(cluster)
             assert answer(cluster, f"forms.{NAME}", "MX") == ["10 mail.example.com."]
-        check(row, ask(cluster.running_nodes[turn % len(cluster.running_nodes)].addr, token, row))
+        node = cluster.running_nodes[turn % len(cluster.running_nodes)]
+        key = "" if TSIG_KEYS in row.request else token  # Only an administrator may access TSIG keys.
+        check(row, ask(node.addr, key, row))
     assert len(cluster.running_nodes) == 2
     assert answer(cluster, f"forms.{NAME}", "MX") == []
     assert "token others" in zone_log(cluster.leader(), NAME)

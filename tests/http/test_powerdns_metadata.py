@@ -102,6 +102,10 @@ def test_richer_native_rules_are_not_overwritten(api, kind, settings):
     assert "aspen zone configure" in api.refused("PUT", f"{ZONE}/metadata/{kind}", {"metadata": [HOST]})
 
 
+def test_ansibles_default_metadata_is_accepted(api):
+    api.set_metadata("SOA-EDIT-DNSUPDATE", "DEFAULT")
+
+
 def test_metadata_without_effect_is_refused(api):
     before = api.metadata()
     for kind, value in (

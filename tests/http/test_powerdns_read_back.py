@@ -1,6 +1,7 @@
 """The PowerDNS API returns what was written, or rejects it."""
 
 import time
+from concurrent.futures import ThreadPoolExecutor
 
 import dns.message
 import dns.query
@@ -127,6 +128,33 @@ def test_recreated_zone_has_newer_serial(api, policy):
     assert api.create(soa_edit_api=policy)["serial"] > last
 
 
+def test_placeholder_serial_gets_the_default_policy(api):
+    earliest = date_serial()
+    assert api.create(rrsets=[rrset("", "SOA", SOA.replace(" 7 ", " 1 "))])["serial"] >= earliest
+
+
+def test_recreated_zone_outruns_its_own_soa(api):
+    api.create(serial=42)
+    api.ok("DELETE", ZONE)
+    assert api.create(rrsets=[rrset("", "SOA", SOA)])["serial"] == 43
+
+
+def test_raised_serial_is_part_of_the_change(api):
+    api.create(serial=42)
+    api.patch(WWW)
+    api.ok("POST", f"/v1/zones/{NAME}/undo", {})
+    assert api.contents("www", "A") == []
+
+
+def test_raised_serial_keeps_the_new_soa(api):
+    api.create(serial=42)
+    earliest = date_serial()
+    api.patch(rrset("", "SOA", SOA))
+    serial = api.zone()["serial"]
+    assert serial >= earliest
+    assert api.contents("", "SOA") == [SOA.replace(" 7 ", f" {serial} ")]
+
+
 # --- records ------------------------------------------------------------------------------------
 
 SPELLINGS = [
@@ -156,6 +184,7 @@ def test_changes_that_would_not_read_back_are_refused(api):
         WWW | {"records": None, "ttl": 60, "comments": [{"content": "a new TTL"}]},
         WWW | {"records": [{"content": "192.0.2.1", "set-ptr": True}]},
         rrset("", "SOA", SOA, SOA.replace(" 7 ", " 8 ")),
+        rrset("", "SOA", SOA.replace("hostmaster.", "hostmaster@")),
         rrset("www", "AAAA", "2001:db8::1", "2001:DB8::1"),
         rrset("@", "A", "192.0.2.1"),
         rrset("ü", "A", "192.0.2.1"),
@@ -197,6 +226,25 @@ def test_deleted_apex_rrset_is_hidden_until_written(api, kind, content):
     assert api.contents("", kind)
 
 
+def test_apex_rrsets_can_be_written_concurrently(api):
+    api.create()
+    api.patch(rrset("", "NS") | DELETE, rrset("", "SOA") | DELETE)
+    with ThreadPoolExecutor(2) as pool:
+        list(pool.map(api.patch, [rrset("", "NS", NS), rrset("", "SOA", SOA)]))
+    assert {each["type"] for each in api.zone()["rrsets"]} == {"NS", "SOA"}
+
+
+def test_zone_file_that_needs_corrections_is_refused(api):
+    for lines in (
+        "outside.example. 60 A 192.0.2.1",
+        "www 60 A 192.0.2.1\nwww 90 A 192.0.2.2",
+        "www 60 HTTPS 1 . ipv4hint=auto",
+    ):
+        assert "correction" in api.refused(
+            "POST", ZONES, {"name": NAME, "kind": "Native", "zone": TEXT + lines}
+        )
+
+
 def test_deleted_ns_falls_back_to_defaults(api):
     api.create()
     api.ok("PUT", "/v1/zone-defaults", {"nameservers": ["default.example.net"]})
@@ -228,6 +276,16 @@ def test_secondary_zone_is_not_served_before_its_transfer(api):
     zone = api.create(kind="Slave", nameservers=[], masters=[CLOSED_PORT], account="ops")
     assert zone.items() >= {"masters": [CLOSED_PORT], "account": "ops", "serial": 0, "rrsets": []}.items()
     assert served(api, NAME, "SOA") == []
+
+
+def test_secondary_zone_needs_masters(api):
+    api.create(kind="Slave", nameservers=[], masters=[CLOSED_PORT])
+    assert "masters" in api.refused("PUT", ZONE, {"masters": []})
+
+
+def test_secondary_zone_is_not_promoted_before_its_transfer(api):
+    api.create(kind="Slave", nameservers=[], masters=[CLOSED_PORT])
+    assert "transferred" in api.refused("PUT", ZONE, {"kind": "Native"})
 
 
 @pytest.mark.parametrize("serial", [0, 4_000_000_000])

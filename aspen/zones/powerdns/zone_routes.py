@@ -117,9 +117,12 @@ class ZoneRoutes:
         history_bounds = serials.serials_after_deletion(self._zones, apex)
 
         def bounds_for(serial: int) -> list[int]:
-            """The default policy doesn't override a serial that the client has chosen."""
-            is_chosen = serial > _FIRST_SERIAL and not (new.soa_edit_api or new.soa_edit)
-            return history_bounds if is_chosen else [*policy_bounds, *history_bounds]
+            is_chosen = serial > _FIRST_SERIAL
+            if not is_chosen or new.soa_edit_api or new.soa_edit:
+                return [*policy_bounds, *history_bounds]
+            # A serial that the client has chosen overrides the default policy. It goes backward only if the
+            # client has explicitly asked for no policy.
+            return history_bounds if new.soa_edit_api is None else []
 
         requested_serial = new.serial or _FIRST_SERIAL
         serial = serials.newest_serial(requested_serial, bounds_for(requested_serial))
