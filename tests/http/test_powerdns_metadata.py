@@ -75,6 +75,12 @@ def test_update_keys_outlast_their_networks(api, key):
     assert not may_update(api)
 
 
+def test_key_ids_keep_their_case(api, key):
+    api.ok("PUT", ZONE, {"master_tsig_key_ids": ["K."]})
+    assert api.zone()["master_tsig_key_ids"] == ["K."]
+    assert may_transfer(api, key)
+
+
 def test_notify_is_signed_with_transfer_key(api):
     api.set_metadata("TSIG-ALLOW-AXFR", "k")
     api.set_metadata("ALSO-NOTIFY", f"{HOST}:1")

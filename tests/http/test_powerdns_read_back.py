@@ -207,6 +207,18 @@ def test_comments_outlast_a_change_of_records(api):
     assert api.rrset("www", "A")["comments"] == comments
 
 
+def test_delete_before_replace_removes_comments(api):
+    api.create(rrsets=[WWW | {"comments": [{"content": "old"}]}])
+    api.patch(WWW | DELETE, WWW)
+    assert api.rrset("www", "A") == WWW | {"comments": []}
+
+
+def test_delete_after_replace_wins(api):
+    api.create()
+    api.patch(WWW, WWW | DELETE)
+    assert api.contents("www", "A") == []
+
+
 def test_comment_gets_a_time_but_no_new_serial(api):
     serial = api.create(serial=42, rrsets=[WWW])["serial"]
     earliest = int(time.time())
@@ -260,6 +272,12 @@ def test_alias_needs_addresses_deleted_explicitly(api):
     api.patch(ALIAS, address | DELETE)
 
 
+def test_cname_does_not_replace_an_alias(api):
+    api.create(rrsets=[ALIAS])
+    api.patch(rrset("app", "CNAME", NS), status=422)
+    assert api.contents("app", "ALIAS")
+
+
 # --- secondary zones and DNSSEC -----------------------------------------------------------------
 
 
@@ -276,6 +294,7 @@ def test_secondary_zone_is_not_served_before_its_transfer(api):
     zone = api.create(kind="Slave", nameservers=[], masters=[CLOSED_PORT], account="ops")
     assert zone.items() >= {"masters": [CLOSED_PORT], "account": "ops", "serial": 0, "rrsets": []}.items()
     assert served(api, NAME, "SOA") == []
+    assert api.ok("GET", f"{ZONE}/export").text == ""
 
 
 def test_secondary_zone_needs_masters(api):

@@ -21,7 +21,6 @@ from aspen.zones.powerdns.zone_settings import require_permission
 _ZONE_FIELDS: Final = {
     metadata.API_RECTIFY: "api_rectify",
     metadata.PRIMARY_KEY: "slave_tsig_key_ids",
-    metadata.SOA_EDIT: "soa_edit",
     metadata.SOA_EDIT_API: "soa_edit_api",
 }
 """The kinds that are written through a field of the zone, as in PowerDNS."""
@@ -74,7 +73,8 @@ class MetadataRoutes:
 
         def change(old: ZoneSettings) -> ZoneSettings:
             kept = metadata.read_metadata(old).get(kind, ()) if append else ()
-            new = metadata.apply_metadata(old, {kind: tuple(dict.fromkeys((*kept, *values)))})
+            added = [value for value in values if value not in kept]
+            new = metadata.apply_metadata(old, {kind: (*kept, *added)})
             require_permission(call.caller, old, new)
             return validate_zone_settings(new)
 

@@ -31,7 +31,7 @@ from aspen.errors import InputError
 from aspen.state.zones.reader import LmdbZone
 from aspen.zones.edit.aliases import TYPE as ALIAS
 from aspen.zones.edit.aliases import Aliases
-from aspen.zones.powerdns.requests import PowerDnsRecord, PowerDnsRRset, PowerDnsZone
+from aspen.zones.powerdns.requests import PowerDnsComment, PowerDnsRecord, PowerDnsRRset, PowerDnsZone
 
 _ADDRESS_TYPES: Final = {"A": A, "AAAA": AAAA}
 _TYPES_WITHOUT_NAMES: Final = frozenset({*_ADDRESS_TYPES, "TXT"})
@@ -54,12 +54,12 @@ def require_same_spelling(text: str, name: bytes) -> None:
 async def to_record_changes(
     rrsets: Sequence[PowerDnsRRset], apex: bytes, now_s: int, changetype: str = ""
 ) -> list[RecordChange]:
-    """Translate RRsets into record changes. Deletions come first, so the order of the RRsets doesn't matter.
+    """Translate RRsets into record changes. The result lists the deletions first.
 
     If `changetype` is given, it applies to all RRsets.
     """
     seen: set[tuple[str, str | None, str]] = set()
-    changes: list[RecordChange] = []
+    changes: dict[tuple[str, str | None], RecordChange] = {}
     async for batch in Pace().batches(rrsets, limits.ZONE_EXPORT_LINES):
         for rrset in batch:
             operation = changetype or (rrset.changetype or "").upper()
@@ -70,8 +70,18 @@ async def to_record_changes(
             except InputError as error:
                 raise InputError(f"RRset {rrset.name[:300]} {rrset.type[:20]}: {error}") from None
             seen.add((change.name, change.type, operation))
-            changes.append(change)
-    return sorted(changes, key=lambda change: change.op != "delete")
+            key = change.name, change.type
+            changes[key] = _combine(changes[key], change) if key in changes else change
+    return sorted(changes.values(), key=lambda change: change.op != "delete")
+
+
+def _combine(first: RecordChange, second: RecordChange) -> RecordChange:
+    """Return a change with the effect of a DELETE and a REPLACE of one RRset, in either order."""
+    if second.op == "delete":
+        return second
+    return msgspec.structs.replace(
+        second, op="set", comments=second.comments or (), disabled=second.disabled or ()
+    )
 
 
 def _to_record_change(rrset: PowerDnsRRset, operation: str, apex: bytes, now_s: int) -> RecordChange:
@@ -87,10 +97,7 @@ def _to_record_change(rrset: PowerDnsRRset, operation: str, apex: bytes, now_s: 
     require_same_spelling(rrset.name, owner)
     comments = None
     if rrset.comments is not None:
-        comments = tuple(
-            Comment(comment.content, comment.account or "", comment.modified_at or now_s)
-            for comment in rrset.comments
-        )
+        comments = tuple(_to_comment(comment, now_s) for comment in rrset.comments)
     if rrset.records is None:
         if comments is None:
             raise InputError("No change for RRset: REPLACE needs `records` or `comments`")
@@ -101,6 +108,11 @@ def _to_record_change(rrset: PowerDnsRRset, operation: str, apex: bytes, now_s: 
     served = tuple(record.content for record in rrset.records if not record.disabled)
     disabled = tuple(record.content for record in rrset.records if record.disabled)
     return RecordChange("set", name, type_text, served, rrset.ttl, comments, disabled, verbatim=True)
+
+
+def _to_comment(comment: PowerDnsComment, now_s: int) -> Comment:
+    modified_at = now_s if comment.modified_at is None else comment.modified_at
+    return Comment(comment.content, comment.account or "", modified_at)
 
 
 def _check_records(records: Sequence[PowerDnsRecord], type_text: str, apex: bytes) -> None:
@@ -145,7 +157,7 @@ def adapt_to_zone(
         for change in changes
         if not (change.op == "delete" and change.type in _ADDRESS_TYPES and change.name in aliased)
     ]
-    _check_addresses(adapted, zone, aliased)
+    _check_alias_conflicts(adapted, zone, aliased)
     return adapted
 
 
@@ -158,10 +170,10 @@ def _without_ttl(change: RecordChange, zone: LmdbZone | None) -> RecordChange:
     return msgspec.structs.replace(change, ttl=None)
 
 
-def _check_addresses(
+def _check_alias_conflicts(
     changes: Sequence[RecordChange], zone: LmdbZone | None, aliased_before: Set[str]
 ) -> None:
-    """Reject a name with both an ALIAS and its own addresses, because the ALIAS would overwrite them."""
+    """Reject an ALIAS beside addresses or a CNAME, because one of them would silently replace the other."""
     aliased = set(aliased_before)
     for change in changes:
         if change.type == ALIAS and change.data:
@@ -171,6 +183,8 @@ def _check_addresses(
     for change in changes:
         if change.op == "set" and change.type in _ADDRESS_TYPES and change.name in aliased:
             raise InputError(f"{change.name} has an ALIAS, which provides its addresses")
+        if change.type == "CNAME" and change.data and change.name in aliased:
+            raise InputError(f"{change.name} has an ALIAS, which a CNAME would replace: delete it")
     if zone is None:
         return
     deleted = {(change.name, change.type) for change in changes if change.op == "delete"}

@@ -56,9 +56,14 @@ def parse_zone_id(raw_untrusted: str) -> bytes:
     return apex_from_path(_to_url_escapes(raw_untrusted))
 
 
+def key_name_as_sent(key_id_untrusted: str) -> str:
+    """Return the name of the TSIG key with this ID, in the client's spelling. Raises `HttpError`."""
+    return unquote(_to_url_escapes(key_id_untrusted)).decode(errors="replace").removesuffix(".") + "."
+
+
 def parse_key_id(raw_untrusted: str) -> str:
-    """Return the absolute name of the TSIG key with this ID. Raises `HttpError` or `InputError`."""
-    return metadata.absolute_key_name(unquote(_to_url_escapes(raw_untrusted)).decode(errors="replace"))
+    """Return the canonical name of the TSIG key with this ID. Raises `HttpError` or `InputError`."""
+    return metadata.absolute_key_name(key_name_as_sent(raw_untrusted))
 
 
 def masters(primaries: Sequence[str], settings: ZoneSettings) -> tuple[str, ...]:
@@ -100,7 +105,7 @@ def zone_details(settings: ZoneSettings) -> dict[str, object]:
     values = metadata.read_metadata(settings)
 
     def key_ids(kind: str) -> list[str]:
-        return [zone_id(name.lower().removesuffix(".") + ".") for name in values.get(kind, ())]
+        return [zone_id(name.removesuffix(".") + ".") for name in values.get(kind, ())]
 
     return {
         "api_rectify": metadata.stored_value(settings, metadata.API_RECTIFY) == "1",

@@ -7,9 +7,10 @@ The handlers translate each request and call the same code as `/v1`. All reads a
 from __future__ import annotations
 
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from functools import partial
 
+import msgspec
 from aiohttp import web
 
 from aspen import limits
@@ -23,6 +24,7 @@ from aspen.http.permissions import ALL_ZONES, zone_resource
 from aspen.http.server.routing import Call, Handler, Router
 from aspen.operations import JSON, Operation
 from aspen.state.settings import LmdbSettings
+from aspen.state.zones.reader import LmdbZone
 from aspen.zones.dnssec.admin import DnssecAdmin
 from aspen.zones.edit.aliases import Aliases
 from aspen.zones.edit.author import ZoneAuthor
@@ -157,27 +159,32 @@ class PowerDnsRoutes:
             fields |= representations.zone_details(zone.settings)
             if not call.query["rrsets"]:
                 return fields
-            hidden = {(fields["name"], type_text) for type_text in apex_records.hidden_types(zone)}
+            deleted = {(fields["name"], type_text) for type_text in apex_records.hidden_types(zone)}
 
             def if_listed(rrset: RecordSetView) -> RecordSetView | None:
-                is_listed = rrset_type in ("", rrset.type) and (rrset.name, rrset.type) not in hidden
-                return rrset if is_listed else None
+                if rrset_type not in ("", rrset.type):
+                    return None
+                if (rrset.name, rrset.type) in deleted:  # It may still have comments.
+                    return msgspec.structs.replace(rrset, data=(), disabled=(), ttl=0)
+                return rrset
 
             only_owner = parse_name(name, ROOT).lower() if name else None
-            rrsets = user_rrsets(zone, self._aliases.in_zone(apex), only_owner)
-            is_awaiting_transfer = zone.secondary_status and zone.secondary_status.awaits_first_transfer
+            rrsets = map(if_listed, self._rrsets(zone, only_owner))
             chunks = representations.zone_json(
-                fields,
-                () if is_awaiting_transfer else map(if_listed, rrsets),
-                with_disabled=call.query.get("include_disabled", True),
+                fields, rrsets, with_disabled=call.query.get("include_disabled", True)
             )
             return await send_zone(call, apex, JSON, chunks)
 
     async def export(self, call: Call, apex: bytes) -> web.StreamResponse:
         as_json = JSON in call.request.headers.get("Accept", "")
         with self._zones.existing(apex) as zone:
-            lines = representations.export(user_rrsets(zone, self._aliases.in_zone(apex)), as_json=as_json)
+            lines = representations.export(self._rrsets(zone), as_json=as_json)
             return await send_zone(call, apex, JSON if as_json else "text/plain; charset=us-ascii", lines)
+
+    def _rrsets(self, zone: LmdbZone, only_owner: bytes | None = None) -> Iterable[RecordSetView]:
+        if zone.secondary_status and zone.secondary_status.awaits_first_transfer:
+            return ()  # The zone has only placeholders.
+        return user_rrsets(zone, self._aliases.in_zone(zone.apex), only_owner)
 
     async def create(self, call: Call, body: bytes) -> object:
         apex = await self._zone_routes.create(call, body)

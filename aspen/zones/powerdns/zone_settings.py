@@ -12,7 +12,7 @@ from aspen.http.permissions import ALL_ZONES
 from aspen.http.server.routing import Caller
 from aspen.state.settings import LmdbSettings
 from aspen.zones.edit.proposing import wait_for_level
-from aspen.zones.powerdns.representations import parse_key_id
+from aspen.zones.powerdns.representations import key_name_as_sent
 from aspen.zones.powerdns.requests import PowerDnsZone
 
 LEVEL: Final = SETTING_LEVELS["powerdns_metadata"]
@@ -40,9 +40,9 @@ def requested_settings(settings: ZoneSettings, requested: PowerDnsZone) -> ZoneS
         (metadata.PRIMARY_KEY, requested.slave_tsig_key_ids),
     ):
         if key_ids is not None:
-            names = [parse_key_id(key_id) for key_id in key_ids]
-            if names != [metadata.absolute_key_name(name) for name in old.get(kind, ())]:
-                changes[kind] = [name.removesuffix(".") for name in names]
+            names = [key_name_as_sent(key_id) for key_id in key_ids]
+            if names != [name.removesuffix(".") + "." for name in old.get(kind, ())]:
+                changes[kind] = names
     fields: dict[str, Sequence[str]] = {}
     if requested.kind:
         fields["kind"] = metadata.primary_kind(requested.kind)
