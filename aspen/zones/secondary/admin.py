@@ -157,6 +157,12 @@ class SecondaryZoneAdmin:
 
     async def promote(self, apex: bytes) -> ZoneResult:
         """Promote a secondary zone to a primary zone, keeping its current records."""
+        await self._proposer.barrier(Consistency.CONSISTENT)
+        if require_secondary(self._zones, apex).awaits_first_transfer:
+            reason = (
+                "the zone has never been transferred, so it has no records: delete it and create it again"
+            )
+            raise ZoneError.RuleBroken(reason, rule="not-transferred")
         return await self._set_primaries(apex, ())
 
     async def _set_primaries(self, apex: bytes, primaries: Sequence[str]) -> ZoneResult:
