@@ -128,6 +128,15 @@ def test_octodns_creates_a_zone_and_keeps_it_up_to_date(request, cluster, tmp_pa
     assert zone_log(node, zone).count("token octodns") == 2
 
 
+# lexicon finds the zone through the system resolver, and has no option to use another one.
+USE_NODE_AS_RESOLVER = """
+import dns.resolver
+resolver = dns.resolver.default_resolver = dns.resolver.Resolver(configure=False)
+resolver.port = {port}
+resolver.nameservers = ["127.0.0.1"]
+"""
+
+
 @needs("lexicon")
 def test_lexicon_manages_a_long_txt_record(request, cluster, tmp_path):
     ((create_token, script),) = blocks_for(request).values()
@@ -139,7 +148,9 @@ def test_lexicon_manages_a_long_txt_record(request, cluster, tmp_path):
     script = with_token(node, tmp_path, create_token, fill_placeholders(script, key=key))
 
     def lexicon(node: NodeProcess, action: str) -> str:
-        return shell(node, tmp_path, script.replace(" create ", f" {action} "))
+        (tmp_path / "sitecustomize.py").write_text(USE_NODE_AS_RESOLVER.format(port=node.dns_port))
+        command = script.replace(" create ", f" {action} ")
+        return shell(node, tmp_path, f"export PYTHONPATH={tmp_path}\n{command}")
 
     lexicon(node, "create")
     before = answer(cluster, zone, "SOA")

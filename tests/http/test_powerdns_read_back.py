@@ -257,6 +257,13 @@ def test_zone_file_that_needs_corrections_is_refused(api):
         )
 
 
+def test_deleted_soa_stays_hidden_after_signing(api):
+    api.create()
+    api.patch(rrset("", "SOA") | DELETE)
+    api.ok("PUT", ZONE, {"dnssec": True})
+    assert api.contents("", "SOA") == []
+
+
 def test_deleted_ns_falls_back_to_defaults(api):
     api.create()
     api.ok("PUT", "/v1/zone-defaults", {"nameservers": ["default.example.net"]})

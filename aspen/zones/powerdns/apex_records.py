@@ -1,12 +1,14 @@
 """Lets clients delete a zone's SOA and NS records, as PowerDNS does, although the zone must keep them.
 
-Terraform deletes these RRsets before it changes them or deletes the zone. The zone then keeps its SOA, and
-either keeps its NS records or gets the default name servers. This API hides those records until they change.
-To recognize them, it stores a checksum of their data with the zone's settings.
+Terraform deletes these RRsets before it changes them or deletes the zone, and dnscontrol deletes an SOA that
+its configuration lacks. The zone then keeps its SOA, and either keeps its NS records or gets the default name
+servers. This API hides those records until they change. To recognize them, it stores a checksum of their data
+with the zone's settings.
 """
 
 from __future__ import annotations
 
+import struct
 import zlib
 from collections.abc import Sequence, Set
 from typing import Final
@@ -21,14 +23,15 @@ from aspen.zones.edit.author import ZoneAuthor
 
 REQUIRED_TYPES: Final = {"SOA": SOA, "NS": NS}
 _FIELD: Final = "deleted"
-_SOA_TIMERS_BYTES: Final = 16
+_SOA_NUMBERS: Final = struct.Struct("!5I")
 
 
 def _marker(zone: LmdbZone, type_text: str) -> str:
     rdatas = (zone.node(zone.apex) or {})[REQUIRED_TYPES[type_text]].rdatas
     data = b"".join(rdatas)
-    if type_text == "SOA":  # Leave out the serial, which every change advances.
-        data = data[:-SOA_NUMBERS_BYTES] + data[-_SOA_TIMERS_BYTES:]
+    if type_text == "SOA":  # Leave out the serial, which changes advance, and EXPIRE, which signing lowers.
+        _serial, refresh, retry, _expire, minimum = _SOA_NUMBERS.unpack(data[-SOA_NUMBERS_BYTES:])
+        data = data[:-SOA_NUMBERS_BYTES] + _SOA_NUMBERS.pack(0, refresh, retry, 0, minimum)
     return f"{type_text} {zlib.crc32(data):08x}"
 
 
