@@ -507,6 +507,7 @@ def test_lint_warnings(sh):
         "www CNAME shop.example.org": "there is no such name in this zone: is a trailing dot missing?",
     }.items():
         assert sh.import_text(f"{HEAD}{line}\n", says=reason).stderr.count("warning: ") == 1
+        sh("zone delete example")
     fine = '@ TXT "v=spf1 mx" " -all"\n@ TXT "v=DKIM1; k=rsa; p=MI" "I"\nt TXT v=spf1\n@ TXT "größer"\n'
     assert sh.import_text(HEAD + fine).stderr == ""
     output = json.loads(sh.import_text(HEAD + "@ MX 10 mail\n", to="example --json --replace").stdout)
@@ -550,6 +551,8 @@ def test_real_world_zone_files(sh):
         zone = "dot.example" if name == "missing-dot" else "example"
         result = sh(f"zone import {zone} '{SHARED / name}.zone' --replace", int(name in failure))
         assert ("warning" in result.stderr) == (name in warned), name
+        if name not in failure:
+            sh(f"zone delete {zone}")  # The next import would warn that it replaces this file's comments.
 
 
 # --- dry runs -----------------------------------------------------------------------------------------

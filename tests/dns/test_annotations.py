@@ -195,6 +195,13 @@ async def test_expected_comments_are_compared(node):
     assert answer.json["conflicts"][0]["now"]["comments"] == [{"content": "theirs"}]
 
 
+async def test_comment_written_after_the_comparison_is_a_conflict(node, monkeypatch):
+    node.after_comparison(monkeypatch, comment("www", "A", "theirs"))
+    expected = {"ttl": 300, "data": ["192.0.2.1", "192.0.2.2"], "comments": []}
+    answer = await node.change(comment("www", "A", "mine", expected=expected))
+    assert answer.error == (409, "changed_since")
+
+
 async def test_alias_can_be_disabled(node):
     await change(node, op("set", "shop", "ALIAS", "www", comments=[{"content": "note"}]))
     await node.follow_aliases()

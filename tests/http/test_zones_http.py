@@ -262,7 +262,8 @@ async def test_zone_file_is_imported_and_exported(node, monkeypatch):
     assert exported.body == (
         b"$ORIGIN example.com.\n"
         b"@\t300\tIN\tSOA\tns1.example.com. hostmaster.example.com. 40 7200 900 1209600 300\n"
-        b"@\t300\tIN\tNS\tns1.example.com.\nns1\t300\tIN\tA\t192.0.2.53\nwww\t30\tIN\tA\t192.0.2.1\n"
+        b"@\t300\tIN\tNS\tns1.example.com.\nns1\t300\tIN\tA\t192.0.2.53\n"
+        b"www\t30\tIN\tA\t192.0.2.1 ; a short TTL: imports may\n"
     )
     assert (await node.send("POST", IMPORT + "?replace=false", FILE)).status == 409
     monkeypatch.setattr("aspen.limits.ZONE_STAGE_RETRY_MS", 1)

@@ -20,15 +20,18 @@ from aspen.zones.routes.search import user_rrsets
 from aspen.zones.routes.types import Change, ExpectedRRset, RecordSetView
 
 
-async def check_expected(zones: LmdbZones, aliases: Aliases, apex: bytes, changes: Sequence[Change]) -> int:
-    """Return the zone's serial if every RRset matches its `expected` value.
+async def check_expected(
+    zones: LmdbZones, aliases: Aliases, apex: bytes, changes: Sequence[Change]
+) -> tuple[int, int]:
+    """Return the zone's serial and annotation revision if every RRset matches its `expected` value.
 
     Otherwise raise `HttpError` 409 with a list of the conflicts. The caller makes its change conditional on
-    the returned serial.
+    both numbers.
     """
     conflicts: dict[tuple[bytes, str], dict[str, object]] = {}
     with zones.existing(apex) as zone:
         serial = zone.serial
+        revision = zone.annotation_revision
         zone_aliases = aliases.in_zone(apex)
         conditions = (
             (change.name, change.type or "", change.expected) for change in changes if change.expected
@@ -46,7 +49,7 @@ async def check_expected(zones: LmdbZones, aliases: Aliases, apex: bytes, change
                     "now": _content(current),
                 }
     if not conflicts:
-        return serial
+        return serial, revision
     # Attribute each conflict to the latest history entry that changed the RRset. Entries come newest first.
     # The right-hand side of `|` takes precedence, so an older entry never overwrites the author and time.
     with ZoneHistory(zones.store, apex) as history:

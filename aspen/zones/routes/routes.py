@@ -228,9 +228,9 @@ class ZoneRoutes:
                 record_count = 0
                 size_bytes = 0
                 pace = Pace()
-                for owner, node in (
-                    zone.walk_annotations(after) if rrtype == ALIAS else zone.walk_annotated(after)
-                ):
+                # The ALIAS records that remain to be listed are inactive, so they exist only as annotations.
+                nodes = zone.walk_annotations(after) if rrtype == ALIAS else zone.walk_annotated(after)
+                for owner, node in nodes:
                     more = (
                         name_count == limit
                         or record_count > limits.ZONE_PAGE_RECORDS
@@ -259,11 +259,12 @@ class ZoneRoutes:
 
         async def attempt() -> ZoneResult:
             serial = None
+            revision = None
             if any(change.expected for change in body.changes):
                 await self._proposer.barrier(Consistency.CONSISTENT)
-                serial = await check_expected(self._zones, self._aliases, apex, body.changes)
+                serial, revision = await check_expected(self._zones, self._aliases, apex, body.changes)
             author = self._author.on_behalf_of(_request_author(call), call.caller.require_record_access)
-            return await author.change(apex, body.changes, serial=serial, large=is_large)
+            return await author.change(apex, body.changes, serial=serial, revision=revision, large=is_large)
 
         result = await retry_on_conflict(attempt)
         # A change of a single ALIAS counts as one record, regardless of its addresses.
@@ -354,9 +355,8 @@ class ZoneRoutes:
             call.headers["Aspen-Zone-Serial"] = str(zone.serial)
             aliases = [(alias.owner, alias.ttl, alias.target) for alias in self._aliases.in_zone(apex)]
             lines = write_zone_file(apex, zone.walk_annotated(), aliases)
-            charset = (
-                "utf-8" if zone.annotation_revision else "us-ascii"
-            )  # Only comments need more than ASCII.
+            # Only comments need more than ASCII.
+            charset = "utf-8" if zone.annotation_revision else "us-ascii"
             return await send_zone(call, apex, f"{operations.ZONE_FILE_MEDIA_TYPE}; charset={charset}", lines)
 
     async def check(self, call: Call, apex: bytes) -> ZoneChecked:

@@ -26,6 +26,7 @@ from aspen.zones.edit.aliases import Aliases, AliasTask
 from aspen.zones.edit.author import ZoneAuthor
 from aspen.zones.edit.history_expiry import HistoryExpiry
 from aspen.zones.primary.catalog import CatalogTask
+from aspen.zones.routes.conflicts import check_expected
 from tests.support.http.http_fakes import Answer, Client
 from tests.support.state.real_node import level_raised, real_node
 
@@ -76,6 +77,16 @@ class ZoneNode:
             return await self.propose(command)
 
         self.instead = overtaken
+
+    def after_comparison(self, monkeypatch: Any, *changes: dict[str, Any]) -> None:
+        """Make a competing change whenever a request's `expected` RRsets have been found to match."""
+
+        async def overtaken(*arguments: Any) -> Any:
+            result = await check_expected(*arguments)
+            await self.change(*changes)
+            return result
+
+        monkeypatch.setattr("aspen.zones.routes.routes.check_expected", overtaken)
 
     def run(self, coroutine: Coroutine[Any, Any, Any]) -> Any:
         """Run a coroutine on the node's event loop from another thread."""
