@@ -119,7 +119,6 @@ class Zones(Part):
 
     def leader_tasks(self) -> Iterator[LeaderTask]:
         node = self.node
-        dns = self._dns
         clock = node.cluster_clock
         # Don't sign while the members disagree about the time, because the signatures might not validate.
         yield ConditionalLeaderTask(
@@ -132,9 +131,14 @@ class Zones(Part):
         yield node.dnssec.reencryption
         yield ZoneGarbageCollection(node.proposer, node.zones)
         yield HistoryExpiry(node.proposer, node.zones.store, clock.expiry_cutoff_ms)
-        yield CatalogTask(node.dnssec.changes, lambda: () if dns is None else dns.view.online.zones)
+        yield CatalogTask(node.dnssec.changes, self._unlisted_zones)
         yield self._catalog_consumer
         yield AliasTask(self._aliases, ZoneAuthor(node.zone_changes))
+
+    def _unlisted_zones(self) -> set[bytes]:
+        """Return the consumed catalogs, and the zones that can't be transferred because of online signing."""
+        signed_online = () if self._dns is None else self._dns.view.online.zones
+        return {config.apex for config in self._consumed_catalogs.configs().values()}.union(signed_online)
 
     def _renewal_failures(self) -> int:
         return self.node.dnssec.renewal.failed if self.node.consensus.is_leader else 0

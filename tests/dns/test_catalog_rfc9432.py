@@ -342,3 +342,12 @@ async def test_namesake_catalog_leaves_earlier_members_alone(producer):
             "a.example", lambda zone: zone["secondary"]["primaries"] == [producer.address]
         )
         await producer.send("DELETE", f"{CATALOG}/consumer")
+
+
+async def test_own_catalog_lists_members_but_not_their_catalog(producer):
+    await producer.publish(members("a"))
+    await producer.send("POST", "own.example/catalog", {"settings": {}})
+    async with asyncio.timeout(30):
+        while not (listed := await producer.node.zones.records("own.example", rrtype="PTR")):  # noqa: ASYNC110
+            await asyncio.sleep(0.01)
+    assert [rrset.data for rrset in listed] == [("a.example.",)]

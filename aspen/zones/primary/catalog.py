@@ -25,7 +25,6 @@ from aspen.state.zones.commands import Author, ChangeKind, RecordUpdate, ZoneEdi
 from aspen.state.zones.reader import CATALOG_SETTING
 from aspen.zones.edit.author import ZoneAuthor
 from aspen.zones.edit.changes import ZoneChanges
-from aspen.zones.secondary.catalog_state import ConsumedCatalogs
 
 log = structlog.get_logger("aspen.dns.catalog")
 
@@ -56,18 +55,17 @@ class CatalogTask:
     name: Final = "catalog zone"
     interval_ms: Final = CATALOG_CHECK_MS
 
-    def __init__(self, changes: ZoneChanges, signed_online: Callable[[], Collection[bytes]]) -> None:
-        """`signed_online` returns the zones that use online signing, which can't be transferred."""
-        self._signed_online = signed_online
+    def __init__(self, changes: ZoneChanges, unlisted: Callable[[], Collection[bytes]]) -> None:
+        """`unlisted` returns the zones that the catalog must not list."""
+        self._unlisted = unlisted
         self._submit = changes.submit
         self._proposer = changes.proposer
         self._zones = changes.zones
-        self._consumed = ConsumedCatalogs(changes.proposer, changes.zones)
         self._synced_version: object = None
 
     async def run(self, now_ms: int, led_for_ms: int) -> bool:
         """Update the catalog. Return True if changes remain that didn't fit in one command."""
-        version = (self._zones.version(), self._consumed.configs())
+        version = (self._zones.version(), set(self._unlisted()))
         if version == self._synced_version:
             return False
         catalog = self._zones.catalog(existing=False)  # The setting may name a zone that has been deleted.
@@ -103,8 +101,7 @@ class CatalogTask:
     ) -> list[RecordUpdate]:
         """Return the updates that make the member entries match the enabled zones."""
         expected: dict[bytes, bytes] = {}
-        consumed = (config.apex for config in self._consumed.configs().values())
-        excluded = {catalog, *consumed, *self._signed_online()}
+        excluded = {catalog, *self._unlisted()}
         for apex, zone_id in self._zones.enabled().items():
             label = str(zone_id).encode()
             if apex not in excluded:
