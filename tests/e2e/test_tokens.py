@@ -203,5 +203,9 @@ def test_tsig_key_is_limited_by_its_update_rules(node):
     assert update("a.dyn", 60, "A", "192.0.2.1") == dns.rcode.NOERROR
     for name, rtype in (("_acme-challenge", "A"), ("www", "TXT"), ("dyn", "A"), ("x_acme-challenge", "TXT")):
         assert update(name, 60, rtype, "192.0.2.1") == dns.rcode.REFUSED, name
-    assert update("_acme-challenge.www", delete=True) == dns.rcode.REFUSED  # deletes all types
+    # The key may delete a whole name only if it may change every type that the name has.
+    assert update("_acme-challenge.www", delete=True) == dns.rcode.NOERROR
+    other_type = {"op": "add", "name": "a.dyn", "type": "TXT", "ttl": 60, "data": ["kept"]}
+    assert ask(node, ADMIN, "POST", "/v1/zones/one.test/records", {"changes": [other_type]}).status == 200
+    assert update("a.dyn", delete=True) == dns.rcode.REFUSED
     assert update("www", "A", delete=True) == dns.rcode.REFUSED
