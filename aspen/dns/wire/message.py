@@ -456,6 +456,8 @@ def wants_expire(query: Query) -> bool:
 def read_expire(reply_untrusted: bytes) -> int | None:
     """Return the value of a response's EXPIRE option, or None if the option is missing or malformed."""
     opt_start, opt_end, _ = find_opt(reply_untrusted)
+    if not opt_start:
+        return None
     for code, data in read_options(reply_untrusted[opt_start + OPT_FIXED_BYTES : opt_end]):
         if code == EXPIRE_OPTION and len(data) == EXPIRE_OPTION_BYTES:
             return int.from_bytes(data, "big")
