@@ -143,14 +143,16 @@ def test_encrypted_listeners_are_socket_activated(node, request):
     assert [fields[1] for fields in sockets if fields[3].endswith(":853")] == ["0"]
 
 
-def test_service_starts_once_its_port_is_free(node, request):
+def test_port_in_use_fails_the_service_without_a_restart_loop(node, request):
     stop(node, SETTINGS)
     request.addfinalizer(lambda: stop(node, SETTINGS))
     node.block("systemd-run --unit squatter python3 -m http.server --bind 127.0.0.1 8080")
     wait_until(lambda: ":8080" in node.block("ss --listening --numeric --tcp"), "the port is taken", 60)
     assert node.run("systemctl", "start", SERVICE).returncode != 0
+    wait_shows(node, SERVICE, "ActiveState", "failed")
+    assert node.show(SERVICE, "ExecMainStatus") == "2"
     node.systemctl("stop squatter.service")
-    wait_shows(node, SERVICE, "ActiveState", "active")
+    node.systemctl(f"start {SERVICE}")
 
 
 @pytest.fixture
