@@ -74,6 +74,7 @@ def test_three_nodes_from_a_checkout(request, checkout):
     cluster.stop()
 
 
+@pytest.mark.full_size
 def test_contributor_targets(request, checkout):
     """`make cluster` is covered by another test."""
     targets, one_scenario = blocks_for(request)["contributing.md"]
@@ -84,6 +85,7 @@ def test_contributor_targets(request, checkout):
     assert "1 passed" in run_target(checkout, one_scenario)
 
 
+@pytest.mark.full_size
 def test_raft_verification_targets(request, checkout):
     (targets,) = blocks_for(request)["contributing.md"]
     test, scripts, sim, mutants, faults = (run_target(checkout, command) for command in lines(targets))
