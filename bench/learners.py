@@ -71,7 +71,7 @@ def measure(
 def main() -> int:
     parser = argparse.ArgumentParser(prog="python -m bench.learners", description=__doc__)
     parser.add_argument("--learners", type=int, nargs="+", default=[0, 4, 13])
-    parser.add_argument("--rate", type=int, default=30, help="writes per second")
+    parser.add_argument("--rate", type=int, default=10, help="writes per second")
     parser.add_argument("--seconds", type=int, default=10)
     options = parser.parse_args()
     endpoints = Endpoints(len(options.learners) * options.rate * options.seconds)

@@ -145,7 +145,7 @@ def _learner_rows(count: int) -> dict[str, str]:
     prefix = f"learners_{count}_leader"
     return {
         f"{prefix}_idle_cpu_percent": f"{count} learners: CPU use when idle (% of a core)",
-        f"{prefix}_loaded_cpu_percent": f"{count} learners: CPU use at 30 writes per second (% of a core)",
+        f"{prefix}_loaded_cpu_percent": f"{count} learners: CPU use at 10 writes per second (% of a core)",
         f"{prefix}_cpu_ms_per_write": f"{count} learners: CPU time per write (ms)",
     }
 
