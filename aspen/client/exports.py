@@ -16,6 +16,8 @@ from aspen.client.node import parse_addr as parse_addr
 from aspen.client.services import Services as Services
 from aspen.client.sync import SyncClient as SyncClient
 from aspen.client.zones import NodeZones as NodeZones
+from aspen.operations.checks import CheckConfig as CheckConfig
+from aspen.operations.checks import CheckStatus as CheckStatus
 from aspen.operations.kv_types import Change as Change
 from aspen.operations.kv_types import Changes as Changes
 from aspen.operations.kv_types import KvEntry as KvEntry

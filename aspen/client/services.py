@@ -17,8 +17,9 @@ from msgspec.structs import asdict, replace
 from aspen.base.happy_eyeballs import DIAL_NEXT_S
 from aspen.client.calls import KvCalls
 from aspen.errors import ClientError, ClientNotFound, ClientOutcomeUnknown, ClientUnavailable, InputError
-from aspen.limits import DNS_LABEL_BYTES, SERVICE_OUTPUT_CHARS, SERVICE_TTL_MS
-from aspen.operations import services
+from aspen.limits import CLIENT_REQUEST_MS, DNS_LABEL_BYTES, SERVICE_OUTPUT_CHARS, SERVICE_TTL_MS
+from aspen.operations import checks, services
+from aspen.operations.checks import CheckConfig, CheckList, CheckRemoved, CheckStatus, CheckWritten
 from aspen.operations.registry import (
     OWNER,
     STANDBY,
@@ -30,6 +31,7 @@ from aspen.operations.registry import (
     ServiceList,
     ServiceRegistered,
     ServiceRemoved,
+    check_label,
     service_key,
     validate_instance,
 )
@@ -130,6 +132,37 @@ class Services:
         service_key(service, instance_id)  # validates both names
         result = await self._client.perform(services.DRAIN, ServiceDrained, service, instance_id, body=body)
         return result.revision
+
+    async def check(self, service: str, config: CheckConfig, *, dry_run: bool = False) -> CheckWritten:
+        """Have the voters check a list of addresses, and serve those that pass as instances of `service`.
+
+        This replaces the service's previous list, and returns before the first probe. Like the other methods
+        for health-checked addresses, it needs the admin token.
+        """
+        check_label("service", service)
+        return await self._client.perform(checks.PUT, CheckWritten, service, body=config, dry_run=dry_run)
+
+    async def uncheck(self, service: str, *, dry_run: bool = False) -> CheckRemoved:
+        """Stop checking a service's addresses, and remove them. Raises `ClientNotFound` if it has none."""
+        check_label("service", service)
+        return await self._client.perform(checks.REMOVE, CheckRemoved, service, dry_run=dry_run)
+
+    async def check_status(
+        self, service: str, *, wait_ms: int = 0, consistency: str = "consistent"
+    ) -> CheckStatus:
+        """Return the state of a service's checked addresses. Raises `ClientNotFound` if it has none.
+
+        The call waits up to `wait_ms` for the status to be `settled`.
+        """
+        check_label("service", service)
+        query: dict[str, Any] = {"consistency": consistency}
+        if wait_ms:
+            query |= {"wait_ms": wait_ms, "timeout_ms": wait_ms + CLIENT_REQUEST_MS}
+        return await self._client.perform(checks.SHOW, CheckStatus, service, **query)
+
+    async def list_checks(self, consistency: str = "consistent") -> CheckList:
+        """Return a summary of each service that has checked addresses."""
+        return await self._client.perform(checks.LIST, CheckList, consistency=consistency)
 
     async def keep(
         self,
