@@ -9,6 +9,7 @@ packages=(make python3 python3-venv git bind9-dnsutils bind9-utils knot-dnssecut
   kea-dhcp-ddns-server dnsperf util-linux-extra)
 packages+=(man-db zsh fish "$@")
 command -v npm >/dev/null || packages+=(nodejs npm)
+[[ -z ${FULL_SIZE:-} ]] || packages+=(postgresql patroni python3-etcd)
 
 if ! command -v dpkg-query >/dev/null; then
   echo "Tests are skipped if a program that they need is missing. The Debian packages are: ${packages[*]}"
@@ -38,6 +39,8 @@ apt-get install -y -qq --no-install-recommends "${missing[@]}" </dev/null >/dev/
   echo "Some packages could not be installed; tests that need them are skipped."
 for package in "${missing[@]}"; do
   case "$package" in
-    nginx | caddy | haproxy | ddclient | inadyn | kea-dhcp-ddns-server) systemctl --quiet disable "$package" 2>/dev/null || true ;;
+    nginx | caddy | haproxy | ddclient | inadyn | kea-dhcp-ddns-server | postgresql | patroni)
+      systemctl --quiet disable "$package" 2>/dev/null || true
+      ;;
   esac
 done

@@ -202,6 +202,10 @@ class SignedZoneLab:
     def _url(self) -> str:
         return f"http://{self.running_nodes[0].on.address}:8080"
 
+    @property
+    def authorization(self) -> dict[str, str]:
+        return {"Authorization": f"Bearer {TOKEN}"}
+
     def aspen(self, *arguments: str, code: int = 0) -> str:
         """Run a command on the client as an administrator, and return its output."""
         result = self.client.aspen(*arguments, "--addr", self._url, "--token", TOKEN, timeout_s=120)

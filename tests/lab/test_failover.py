@@ -1,0 +1,262 @@
+"""Follows docs/how-to/failover.md with real servers, while a client validates every answer.
+
+The checks normally run at short intervals. With `FULL_SIZE=1` they have the default settings, and further
+tests measure the failover time, switch PostgreSQL over, and check 500 dead addresses. Pass `-s` to see the
+measurements.
+"""
+
+import json
+import re
+import tempfile
+import time
+from contextlib import closing
+from ipaddress import ip_network
+from itertools import islice
+from pathlib import Path
+
+import pytest
+
+from tests.support.cli.documented import blocks_for
+from tests.support.e2e.processes import wait_until
+from tests.support.lab.failover import DatabaseServer, WebServer, drop_packets, make_certificate, start_etcd
+from tests.support.lab.forwarding import dnsperf_results
+from tests.support.lab.lab import HostNode, Lab
+from tests.support.lab.signed_zone import KNOT, NODES, RESOLVERS, Observer, SignedZoneLab, require
+from tests.support.sizes import FULL_SIZE, scaled
+
+pytestmark = pytest.mark.long
+
+WWW = "www.example.com"
+SHORT_INTERVALS = scaled("--every 300ms --timeout 300ms --failures 2 --successes 1 --dns-ttl 1", full="")
+FAILURES = scaled(2, full=3)
+
+
+def votes(world: SignedZoneLab, node: HostNode, service: str) -> dict[str, dict]:
+    """Return the status of a service's checked addresses, by address."""
+    status = node.request("GET", f"/v1/checks/{service}", headers=world.authorization).json
+    return {entry["address"]: entry for entry in status["addresses"]}
+
+
+class Site:
+    """The guide's web site, on two servers and a backup."""
+
+    def __init__(self, lab: Lab) -> None:
+        certificate = make_certificate(lab.base, WWW)
+        profile = scaled("lan", full="default")
+        self.world = SignedZoneLab(lab, ASPEN_PROFILE=profile, SSL_CERT_FILE=str(certificate))
+        self.first = WebServer(self.world, "198.51.100.11", WWW, certificate)
+        self.second = WebServer(self.world, "198.51.100.12", WWW, certificate)
+        self.backup = WebServer(self.world, "203.0.113.9", WWW, certificate)
+
+    def restore(self) -> None:
+        for server in (self.first, self.second, self.backup):
+            server.restore()
+        self.world.restart_nodes()
+
+    def status(self, server: WebServer) -> dict:
+        return votes(self.world, self.world.leader(), "web")[server.address]
+
+    def wait_passes(self, server: WebServer, voters: int) -> None:
+        wait_until(
+            lambda: self.status(server)["passes"] == voters, f"{voters} voters reach {server.address}", 60
+        )
+
+    def wait_served(self, *servers: WebServer, at: tuple[str, ...] = ()) -> float:
+        return self.world.wait_addresses(WWW, [server.address for server in servers], at)
+
+
+@pytest.fixture(scope="module")
+def shared_site(tmp_path_factory):
+    with closing(Lab(tmp_path_factory.mktemp("failover"))) as lab:
+        yield Site(lab)
+
+
+@pytest.fixture
+def site(shared_site):
+    shared_site.restore()
+    return shared_site
+
+
+@pytest.fixture
+def checked_site(site):
+    """The site, with all three servers passing for all three voters."""
+    addresses = f"{site.first.address} {site.second.address} --backup {site.backup.address}"
+    options = f"--check https://{WWW}/health --name {WWW} --yes {SHORT_INTERVALS}"
+    site.world.aspen("service", "check", "web", *addresses.split(), *options.split())
+    for server in (site.first, site.second, site.backup):
+        site.wait_passes(server, 3)
+    site.wait_served(site.first, site.second)
+    return site
+
+
+def test_web_site_fails_over(request, site):
+    check, show, drain, undrain, uncheck = blocks_for(request)["how-to/failover.md"]
+    world = site.world
+    printed = world.shell(f"{check.rstrip()} {SHORT_INTERVALS}")
+    site.wait_served(site.first, site.second)
+    delays_s = {}
+    with Observer(world, WWW) as seen:
+        site.first.stop()
+        delays_s["one server stops"] = site.wait_served(site.second)
+        shown = world.shell(show)
+
+        world.leader().kill()
+        site.second.stop()
+        delays_s["the other stops, and the leader"] = site.wait_served(site.backup)
+
+        world.restart_nodes()
+        site.backup.stop()
+        delays_s["the backup stops"] = site.wait_served(site.first, site.second)
+
+        site.second.restore()
+        world.leader().kill()
+        delays_s["one server starts, and the leader stops"] = site.wait_served(site.second)
+
+        site.restore()
+        delays_s["all start"] = site.wait_served(site.first, site.second)
+
+        world.shell(drain)
+        site.wait_served(site.first)
+        world.shell(undrain)
+        site.wait_served(site.first, site.second)
+        world.shell(uncheck)
+        site.wait_served(site.first, site.second)
+
+    print(printed, shown, f"{len(seen.replies)} answers", sep="\n")
+    for event, delay_s in delays_s.items():
+        print(f"{event}: in all caches after {delay_s:.1f} s")
+    assert seen.failures == []
+    assert re.search(r"^198-51-100-11\s+no\s", shown, re.MULTILINE)
+    assert "DNSSEC, validation failed" not in world.knot_log()
+    if FULL_SIZE:
+        assert max(delays_s.values()) < int(re.search(r"caches within (\d+) s", printed)[1])
+
+
+def test_one_bad_route_changes_nothing(checked_site):
+    site = checked_site
+    leader = site.world.leader()
+    serial = site.world.serial(leader.on.address)
+    drop_packets(site.first.host, leader.on.address)
+    site.wait_passes(site.first, 2)
+    # Once the leader has decided on a later failure, it has also counted the vote against the first server.
+    site.backup.stop()
+    wait_until(lambda: site.status(site.backup)["state"] == "failing", "the backup fails", 60)
+    assert site.status(site.first)["in_dns"]
+    assert site.world.serial(leader.on.address) == serial
+
+
+def test_two_bad_routes_remove_the_address(checked_site):
+    site = checked_site
+    leader = site.world.leader()
+    drop_packets(site.first.host, *(node.on.address for node in site.world.nodes if node is not leader))
+    site.wait_served(site.second)
+
+
+def test_answers_stay_without_a_quorum(checked_site):
+    site = checked_site
+    world = site.world
+    survivor = world.leader()
+    with Observer(world, WWW) as seen:
+        for node in world.nodes:
+            if node is not survivor:
+                node.kill()
+        site.first.answer_503()
+        enough = site.first.requests_from(survivor.on) + 2 * FAILURES
+        wait_until(lambda: site.first.requests_from(survivor.on) >= enough, "the survivor sees failures", 90)
+        replies = [world.ask(server, WWW) for server in (survivor.on.address, KNOT, *RESOLVERS)]
+        world.restart_nodes()
+        site.wait_served(site.second)
+    assert {reply.addresses for reply in replies} == {frozenset([site.first.address, site.second.address])}
+    assert seen.failures == []
+
+
+@pytest.mark.full_size
+@pytest.mark.parametrize("fault", ["refuses", "drops"])
+def test_dead_address_leaves_within_20_seconds(checked_site, fault):
+    site = checked_site
+    # The worst moment to fail is just after the second of the three voters has checked.
+    for node in site.world.nodes[:2]:
+        before = site.first.requests_from(node.on)
+        wait_until(
+            lambda node=node, before=before: site.first.requests_from(node.on) > before, "a check", 30, 0.01
+        )
+    if fault == "refuses":
+        site.first.stop()
+    else:
+        drop_packets(site.first.host, *NODES)
+    delay_s = site.wait_served(site.second, at=NODES)
+    print(f"An address that {fault} connections left every node's answers after {delay_s:.1f} s.")
+    assert delay_s < 20
+
+
+@pytest.fixture
+def database_folder():
+    """A directory that the user `postgres` can enter, unlike those of pytest."""
+    with tempfile.TemporaryDirectory(ignore_cleanup_errors=True) as folder:
+        Path(folder).chmod(0o755)
+        yield Path(folder)
+
+
+@pytest.mark.full_size
+def test_name_follows_the_postgresql_primary(request, database_folder, lab):
+    check, write = blocks_for(request)["how-to/failover.md"]
+    world = SignedZoneLab(lab)
+    start_etcd(world)
+    primary = DatabaseServer(world, "198.51.100.21", database_folder)
+    primary.wait_role("primary")
+    replica = DatabaseServer(world, "198.51.100.22", database_folder)
+    replica.wait_role("replica")
+    print(world.shell(check))
+
+    def writes() -> bool:
+        return world.client.run_unchecked("sh", "-c", write).returncode == 0
+
+    wait_until(writes, "psql writes", 60, 0.2)
+    for _ in range(5):
+        start_s = time.monotonic()
+        primary.switch_over(replica)
+        primary, replica = replica, primary
+        wait_until(writes, "psql writes", 60, 0.2)
+        print(
+            f"psql wrote to {primary.address} {time.monotonic() - start_s:.1f} s after the switchover began."
+        )
+        world.wait_addresses("db.example.com", [primary.address])
+        replica.wait_role("replica")
+    count = world.client.run(
+        "psql", "host=db.example.com user=postgres", "-Atc", "SELECT count(*) FROM visits"
+    )
+    assert int(count) == 6
+
+
+def queries_per_s(world: SignedZoneLab, node: HostNode) -> float:
+    """Query a node as fast as it answers for five seconds, and require an answer to every query."""
+    options = f"-s {node.on.address} -l 5 -q 50"
+    output = world.client.run("dnsperf", *options.split(), "-d", str(world.client.folder / "queries"))
+    assert dnsperf_results(output).keys() == {"NOERROR"}
+    return float(re.search(r"Queries per second:\s+([\d.]+)", output)[1])
+
+
+@pytest.mark.full_size
+def test_500_dead_addresses_cause_no_election(lab):
+    require("dnsperf", "nft")
+    world = SignedZoneLab(lab, ASPEN_DNS_SERVER_WORKERS="1")
+    network = ip_network("198.18.0.0/23")
+    void = world.host("void", "192.0.2.200")
+    drop_packets(void, *NODES)
+    for node in world.nodes:
+        node.on.ip(f"route add {network} via {void.address}")
+    (world.client.folder / "queries").write_text("ns1.example.com A\n")
+    leader = world.leader()
+    term = leader.status()["term"]
+    before = queries_per_s(world, leader)
+
+    addresses = [str(address) for address in islice(network.hosts(), 500)]
+    status = json.loads(world.aspen("service", "check", "dead", *addresses, "--check", "tcp:80", "--json"))
+    during = queries_per_s(world, leader)
+
+    print(
+        f"The leader answered {before:,.0f} queries per second before the checks, and {during:,.0f} during them."
+    )
+    assert len(status["addresses"]) == 500
+    assert {entry["state"] for entry in votes(world, leader, "dead").values()} == {"failing"}
+    assert [node.status()["term"] for node in world.nodes] == [term] * 3

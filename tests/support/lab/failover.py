@@ -1,0 +1,174 @@
+"""The servers that docs/how-to/failover.md checks: nginx, and PostgreSQL under Patroni."""
+
+import json
+import shutil
+import subprocess
+from pathlib import Path
+
+import pytest
+
+from tests.support.dns.signed_world import run
+from tests.support.e2e.processes import wait_until
+from tests.support.lab.lab import Host
+from tests.support.lab.signed_zone import SignedZoneLab, require, start_server
+
+ETCD = "198.51.100.20"
+_PATRONI_PORT = 8008
+
+_NGINX_CONFIG = """
+daemon off;
+master_process off;
+user root;
+pid {folder}/nginx.pid;
+error_log stderr notice;
+events {{}}
+http {{
+  access_log {folder}/access.log;
+  client_body_temp_path {folder}/body;
+  proxy_temp_path {folder}/proxy;
+  ssl_certificate {certificate};
+  ssl_certificate_key {certificate};
+  server {{ listen 443 ssl default_server; return 421; }}
+  server {{
+    listen 443 ssl;
+    server_name {name};
+    if (-e {folder}/broken) {{ return 503; }}
+    return 200 $server_addr;
+  }}
+}}
+"""
+
+
+def make_certificate(folder: Path, name: str) -> Path:
+    """Return a file with a self-signed certificate for the name, and its key."""
+    options = "-x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -keyout site.pem -out site.pem"
+    subject = f"-subj /CN={name} -addext subjectAltName=DNS:{name}"
+    run(folder, "openssl", "req", *options.split(), *subject.split())
+    return folder / "site.pem"
+
+
+def drop_packets(host: Host, *sources: str) -> None:
+    """Make the host silently drop everything from these addresses or networks, and from no others."""
+    rules = "".join(f"ip saddr {source} drop; " for source in sources)
+    chain = f"chain arriving {{ type filter hook prerouting priority filter; {rules}}}"
+    host.run("nft", "-f", "-", given=f"flush ruleset\ntable ip lab {{\n{chain}\n}}\n")
+
+
+class WebServer:
+    """nginx on its own host. It answers HTTPS requests for `name` with its address."""
+
+    def __init__(self, world: SignedZoneLab, address: str, name: str, certificate: Path) -> None:
+        require("nginx", "nft")
+        self.address = address
+        self.host = world.host(address, address)
+        self._process: subprocess.Popen[bytes] | None = None
+        self._config = self.host.folder / "nginx.conf"
+        text = _NGINX_CONFIG.format(folder=self.host.folder, name=name, certificate=certificate)
+        self._config.write_text(text)
+
+    def restore(self) -> None:
+        """Undo all faults, and start nginx unless it is running."""
+        drop_packets(self.host)
+        (self.host.folder / "broken").unlink(missing_ok=True)
+        if self._process is None:
+            command = ("nginx", "-e", "stderr", "-c", str(self._config))
+            self._process = start_server(self.host, "nginx", "getrlimit", *command)
+
+    def stop(self) -> None:
+        self._process.kill()
+        self._process.wait()
+        self._process = None
+
+    def answer_503(self) -> None:
+        (self.host.folder / "broken").touch()
+
+    def requests_from(self, client: Host) -> int:
+        lines = (self.host.folder / "access.log").read_text().splitlines()
+        return sum(line.startswith(f"{client.address} ") for line in lines)
+
+
+def start_etcd(world: SignedZoneLab) -> None:
+    require("etcd")
+    host = world.host("etcd", ETCD)
+    url = f"http://{ETCD}:2379"
+    options = f"--data-dir {host.folder}/data --listen-client-urls {url} --advertise-client-urls {url}"
+    start_server(host, "etcd", "ready to serve client requests", "etcd", *options.split())
+
+
+class DatabaseServer:
+    """Patroni and its PostgreSQL on their own host. The user `postgres` must be able to reach `base`."""
+
+    def __init__(self, world: SignedZoneLab, address: str, base: Path) -> None:
+        require("patroni", "psql", "setpriv")
+        programs = sorted(Path("/usr/lib/postgresql").glob("*/bin/initdb"))
+        if not programs:
+            pytest.skip("postgresql is not installed")
+        self.address = address
+        self.host = world.host(address, address)
+        folder = base / address
+        folder.mkdir()
+        shutil.chown(folder, "postgres")
+        config = folder / "patroni.yml"
+        config.write_text(json.dumps(self._settings(folder, programs[-1].parent)))
+        # PostgreSQL leaves Patroni's session, so only a PID namespace makes it end with the lab.
+        contained = ["unshare", "--pid", "--ipc", "--mount-proc", "--kill-child"]
+        as_postgres = [
+            "setpriv",
+            "--reuid=postgres",
+            "--regid=postgres",
+            "--clear-groups",
+            "--pdeathsig=keep",
+        ]
+        patroni = ["env", f"--chdir={folder}", f"HOME={folder}", "patroni", str(config)]
+        self._process = self.host.start(
+            *contained, *as_postgres, *patroni, log=self.host.folder / "patroni.log"
+        )
+
+    def _settings(self, folder: Path, programs: Path) -> dict:
+        api = f"{self.address}:{_PATRONI_PORT}"
+        return {
+            "scope": "db",
+            "name": self.address,
+            "restapi": {"listen": f"0.0.0.0:{_PATRONI_PORT}", "connect_address": api},
+            "etcd3": {"hosts": f"{ETCD}:2379"},
+            "watchdog": {"mode": "off"},
+            "bootstrap": {"dcs": {"loop_wait": 1, "retry_timeout": 5, "ttl": 20}, "initdb": ["no-sync"]},
+            "postgresql": {
+                "listen": f"{self.address}:5432",
+                "connect_address": f"{self.address}:5432",
+                "bin_dir": str(programs),
+                "data_dir": str(folder / "data"),
+                "pgpass": str(folder / "pgpass"),
+                "authentication": {
+                    "superuser": {"username": "postgres"},
+                    "replication": {"username": "replicator", "password": "unused"},
+                },
+                "parameters": {"unix_socket_directories": str(folder), "dynamic_shared_memory_type": "mmap"},
+                "pg_hba": ["local all all trust", "host all all all trust", "host replication all all trust"],
+            },
+        }
+
+    def wait_role(self, role: str) -> None:
+        """Wait until Patroni says that this server is the `primary` or a `replica`."""
+
+        def has_role() -> bool:
+            assert self._process.poll() is None, (self.host.folder / "patroni.log").read_text()
+            try:
+                return self.host.http(_PATRONI_PORT, "GET", f"/{role}").status == 200
+            except OSError:
+                return False
+
+        wait_until(has_role, f"{self.address} is a {role}", 90, 0.2)
+
+    def switch_over(self, successor: "DatabaseServer") -> None:
+        """Make `successor` the primary. Patroni refuses until that server has caught up."""
+        body = json.dumps({"leader": self.address, "candidate": successor.address})
+
+        def is_done() -> bool:
+            return self.host.http(_PATRONI_PORT, "POST", "/switchover", body, timeout_s=60).status in (
+                200,
+                503,
+            )
+
+        wait_until(is_done, "Patroni accepts the switchover", 60, 0.5)
+        successor.wait_role("primary")
