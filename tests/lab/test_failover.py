@@ -254,9 +254,7 @@ def test_500_dead_addresses_cause_no_election(lab):
     status = json.loads(world.aspen("service", "check", "dead", *addresses, "--check", "tcp:80", "--json"))
     during = queries_per_s(world, leader)
 
-    print(
-        f"The leader answered {before:,.0f} queries per second before the checks, and {during:,.0f} during them."
-    )
+    print(f"Queries per second: {before:,.0f} before the checks, {during:,.0f} during them.")
     assert len(status["addresses"]) == 500
     assert {entry["state"] for entry in votes(world, leader, "dead").values()} == {"failing"}
     assert [node.status()["term"] for node in world.nodes] == [term] * 3
