@@ -10,9 +10,12 @@ The node comes from `aspen.node.bootstrap_node`. In tests, it can instead be a m
 `aspen.deterministic.DeterministicCluster`, which needs no network, disk or real time. Failures raise
 subclasses of `ControlPlaneError`, `KeyValueStoreError` and `ZoneError` from `aspen.errors`.
 
+`CheckClient` manages health-checked addresses, and needs a real node.
+
 To talk to a cluster that runs in other processes, use `aspen.client`.
 """
 
+from aspen.api.checks import CheckClient as CheckClient
 from aspen.api.control import AddLearnerRequest as AddLearnerRequest
 from aspen.api.control import ChangeMembershipRequest as ChangeMembershipRequest
 from aspen.api.control import ClusterController as ClusterController
@@ -30,6 +33,7 @@ from aspen.api.zones import RecordChange as RecordChange
 from aspen.api.zones import RecordSet as RecordSet
 from aspen.api.zones import ZoneClient as ZoneClient
 from aspen.api.zones import ZoneStore as ZoneStore
+from aspen.operations.checks import CheckConfig as CheckConfig
 from aspen.state.kv.commands import Compare as Compare
 from aspen.state.kv.commands import CompareTarget as CompareTarget
 from aspen.state.kv.commands import Comparison as Comparison

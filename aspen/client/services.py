@@ -16,6 +16,7 @@ from msgspec.structs import asdict, replace
 
 from aspen.base.happy_eyeballs import DIAL_NEXT_S
 from aspen.client.calls import KvCalls
+from aspen.client.probes import describe_timeout, probe_http, probe_tcp
 from aspen.errors import ClientError, ClientNotFound, ClientOutcomeUnknown, ClientUnavailable, InputError
 from aspen.limits import CLIENT_REQUEST_MS, DNS_LABEL_BYTES, SERVICE_OUTPUT_CHARS, SERVICE_TTL_MS
 from aspen.operations import checks, services
@@ -284,7 +285,7 @@ async def check_with_timeout(check: Check, timeout_s: float) -> str | None:
         async with asyncio.timeout(timeout_s):
             return await check()
     except TimeoutError:
-        return f"no answer within {timeout_s:g} s"
+        return describe_timeout(timeout_s)
 
 
 def parse_check(text: str, instance: ServiceInstance) -> Check:
@@ -312,13 +313,10 @@ def parse_check(text: str, instance: ServiceInstance) -> Check:
 
 
 async def _check_tcp(host: str, port: int) -> str | None:
-    import asyncio
-
     try:
-        _, writer = await asyncio.open_connection(host, port, happy_eyeballs_delay=DIAL_NEXT_S)
+        await probe_tcp(host, port, happy_eyeballs_delay=DIAL_NEXT_S)
     except OSError as error:
         return f"{host} port {port}: {error.strerror or error}"
-    writer.close()
     return None
 
 
@@ -326,10 +324,10 @@ async def _check_http(url: str) -> str | None:
     import aiohttp
 
     try:
-        async with aiohttp.ClientSession() as session, session.get(url) as response:
-            return None if 200 <= response.status < 300 else f"{url}: status {response.status}"
+        failure = await probe_http(url, follow_redirects=True)
     except (aiohttp.ClientError, OSError, ValueError) as error:
         return f"{url}: {error or type(error).__name__}"
+    return None if failure is None else f"{url}: {failure}"
 
 
 async def _check_command(command: str) -> str | None:

@@ -161,6 +161,9 @@ class ClusterBootstrapConfig(msgspec.Struct, kw_only=True):
     lock_store: bool = False
     """Lock the store in memory, so that the kernel never evicts it from the page cache. The locked memory
     limit (`LimitMEMLOCK=`, `ulimit -l`) must be larger than the store."""
+    check_local: bool = False
+    """Allow health checks of loopback, link-local and cloud metadata addresses. Without this setting, the
+    node rejects such addresses in requests, and abstains if another node has accepted them."""
     profile: Profile = Profile.DEFAULT
     """Preset for the Raft timings: `default`, or `lan` for low-latency networks."""
     control_backend: ControlBackend = ControlBackend.RAFT

@@ -25,6 +25,7 @@ from aspen.http.server.routing import Call, Router
 from aspen.http.server.sse import ServerSentEvent, event_stream, resume_point
 from aspen.kv import responses
 from aspen.kv.lease_keeper import LeaseKeeper
+from aspen.kv.managed_keys import ManagedKeys, require_unmanaged
 from aspen.kv.requests import build_txn
 from aspen.kv.watches import RevisionChanges, Watch, WatchHub
 from aspen.operations import OCTETS, kv, kv_types
@@ -45,6 +46,7 @@ class KvRoutes:
     leases: LmdbLeases
     lease_keeper: LeaseKeeper
     hub: WatchHub
+    managed: ManagedKeys
 
     def add_routes(self, router: Router) -> None:
         router.add({kv.GET: self.get, kv.PUT: self.put, kv.INCREMENT: self.increment, kv.DELETE: self.delete})
@@ -255,6 +257,7 @@ class KvRoutes:
     async def _renew_and_respond(self, call: Call, lease_ids: tuple[int, ...]) -> web.StreamResponse:
         if kv.IDEMPOTENCY_KEY.name in call.request.headers:  # Only a write can store the key and its result.
             return await self._write_and_respond(call, commands.LeaseKeepAlive(lease_ids))
+        require_unmanaged(call.caller, self.managed, commands.LeaseKeepAlive(lease_ids))
         result = await self.lease_keeper.renew(*lease_ids)
         headers = {REVISION_HEADER: str(result.revision)}
         return json_response(responses.select_fields(result, call.route.answer_type), headers=headers)
@@ -306,6 +309,7 @@ class KvRoutes:
         If the request has an `Idempotency-Key`, the command is applied at most once. Raises
         `KeyValueStoreError`, `ProposalError` or `HttpError`.
         """
+        require_unmanaged(call.caller, self.managed, command)
         idempotency_key = call.request.headers.get(kv.IDEMPOTENCY_KEY.name)
         request_id = None if idempotency_key is None else idempotency_key.encode("utf-8", "surrogateescape")
         result, replayed = await propose_kv(self.proposer, command, request_id)

@@ -28,6 +28,7 @@ from aspen.http.server.routing import Call, Router
 from aspen.http.server.service import Request, StreamSignal
 from aspen.identity import format_address
 from aspen.kv.lease_keeper import LeaseKeeper
+from aspen.kv.managed_keys import ManagedKeys
 from aspen.kv.watches import WatchHub
 from aspen.operations import registry
 from aspen.operations import services as operations
@@ -61,6 +62,7 @@ class ServiceRoutes:
         leases: LmdbLeases,
         lease_keeper: LeaseKeeper,
         hub: WatchHub,
+        managed: ManagedKeys,
         monotonic_ms: Callable[[], int],
         wall_ms: Callable[[], int],
     ) -> None:
@@ -69,6 +71,7 @@ class ServiceRoutes:
         self._leases = leases
         self._lease_keeper = lease_keeper
         self._hub = hub
+        self._managed = managed
         self._monotonic_ms = monotonic_ms
         self._wall_ms = wall_ms
         self._cache: dict[bytes, tuple[int, _CachedInstances]] = {}
@@ -117,9 +120,10 @@ class ServiceRoutes:
         """Return the current revision and all instances, by service name and instance ID."""
         services: dict[str, dict[str, ListedInstance]] = {}
         revision = 0
-        # Every instance has a lease, so the limit on leases also limits the number of instances.
-        max_bytes = limits.LEASES * limits.KV_COMMAND_BYTES
-        chunks = self._reader.slices(prefix_range(registry.PREFIX), limits.LEASES, max_bytes)
+        # Every instance either has a lease or is a checked address, which limits their number.
+        max_keys = limits.LEASES + limits.CHECK_ADDRESSES
+        max_bytes = max_keys * limits.KV_COMMAND_BYTES
+        chunks = self._reader.slices(prefix_range(registry.PREFIX), max_keys, max_bytes)
         async for [chunk] in Pace().batches(chunks, 1):
             revision = chunk.revision
             registry.collect_instances(services, chunk.entries)
@@ -158,6 +162,7 @@ class ServiceRoutes:
         self, call: Call, instance: tuple[str, str, bytes], body: registry.ServiceBody
     ) -> registry.ServiceRegistered:
         service, instance_id, key = instance
+        self._require_unchecked(service, instance_id, key)
         ttl_ms = call.query["ttl_ms"]
         owner = _parse_owner(call.request)
         standby = _parse_standby(call.request, owner)
@@ -177,6 +182,11 @@ class ServiceRoutes:
                 revision = written.revision
         drained = self._reader.get(key + registry.DRAINED) is not None
         return registry.ServiceRegistered(service, instance_id, lease, ttl_ms, revision, drained)
+
+    def _require_unchecked(self, service: str, instance_id: str, key: bytes) -> None:
+        if self._managed.manages(key):
+            reason = f"{instance_id} is a checked address of {service}: change it with `aspen service check`"
+            raise HttpError(409, "checked", reason)
 
     def _is_full(self, service: str) -> bool:
         """Return True if a service has the maximum number of instances."""
@@ -302,6 +312,7 @@ class ServiceRoutes:
 
     async def remove(self, call: Call, instance: tuple[str, str, bytes]) -> registry.ServiceRemoved:
         service, instance_id, key = instance
+        self._require_unchecked(service, instance_id, key)
         if owner := _parse_owner(call.request):
             revision = await self._remove_for_owner(key, owner)
             if revision is None:

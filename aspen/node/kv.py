@@ -10,6 +10,7 @@ import lmdb
 import structlog
 from prometheus_client.metrics_core import Metric
 
+from aspen.checks.store import CheckStore
 from aspen.cluster.duties import LeaderTask
 from aspen.errors import StorageError
 from aspen.http.server.listeners import HttpServer
@@ -35,6 +36,7 @@ class NodeKv(Part):
     def __init__(self, node: NodeBase, network: Network) -> None:
         super().__init__(node)
         self.hub = WatchHub(node.kv)
+        self.check_store = CheckStore(node.settings, node.kv)
         self._leases = LmdbLeases(node.store)
         self._channel = network.endpoint.channel(ALPN_RAFT)
         self.lease_keeper = keeper = LeaseKeeper(
@@ -74,8 +76,9 @@ class NodeKv(Part):
     def routes(self, http: HttpServer) -> None:
         common_arguments = (self.node.proposer, self.node.kv, self._leases, self.lease_keeper, self.hub)
         clock = self.node.clock
-        KvRoutes(*common_arguments).add_routes(http.router)
-        ServiceRoutes(*common_arguments, clock.monotonic_ms, clock.wall_ms).add_routes(http.router)
+        KvRoutes(*common_arguments, self.check_store).add_routes(http.router)
+        services = ServiceRoutes(*common_arguments, self.check_store, clock.monotonic_ms, clock.wall_ms)
+        services.add_routes(http.router)
 
     def leader_tasks(self) -> Iterator[LeaderTask]:
         yield LeaseExpiry(self.node.consensus, self.lease_keeper)

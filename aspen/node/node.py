@@ -23,6 +23,7 @@ from aspen.http.admin.cluster import CheckReport
 from aspen.identity import Address, ClusterSecret, Identity
 from aspen.node.base import NodeBase, Parts
 from aspen.node.bootstrap import join_or_bootstrap, log_report
+from aspen.node.checks import NodeChecks
 from aspen.node.clock import NodeClock
 from aspen.node.discovery import Discovery, NodeLookups
 from aspen.node.dns import NodeDns
@@ -94,12 +95,14 @@ class Node(NodeBase):
         network = Network(self)
         tls = Tls(self)
         kv = NodeKv(self, network)
+        checks = NodeChecks(self, kv)
         pkarr = Pkarr(self)
         http = Http(self, tls)
         self.http = http.server
         self.certificates = tls.certificates
         self.kv_beyond = kv.hub.wait_past
         self.lease_keeper = kv.lease_keeper
+        self.check_admin = checks.admin
         self.discovery = Discovery(self, network, http)
         addresses_of = self.discovery.addresses_of
         self.dns = dns = NodeDns(self, addresses_of, pkarr.dht) if config.dns_server.enable else None
@@ -121,6 +124,7 @@ class Node(NodeBase):
             membership,
             NodeProfiles(self, network),
             kv,
+            checks,
             Zones(self, dns),
             tls,
             pkarr.dht,

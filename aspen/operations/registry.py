@@ -88,9 +88,14 @@ def service_key(service: str, instance: str = "") -> bytes:
     return PREFIX + f"{service}/{instance}".encode()
 
 
+def is_label(text: str) -> bool:
+    """Return True if `text` is a lower-case host name label."""
+    return len(text) <= DNS_LABEL_BYTES and _LABEL.fullmatch(text) is not None
+
+
 def check_label(kind: str, text: str) -> None:
     """Raise `InputError` unless `text` is a lower-case host name label. `kind` names it in the message."""
-    if len(text) > DNS_LABEL_BYTES or not _LABEL.fullmatch(text):
+    if not is_label(text):
         raise InputError(f"{kind} {text[:DNS_LABEL_BYTES]!r}: use a-z, 0-9 and - (1 to 63 characters)")
 
 

@@ -71,7 +71,8 @@ REGISTER: Final = _service(
     answer=ServiceRegistered,
     errors={
         404: "The path contains no instance ID.",
-        409: "`taken`: the instance belongs to another owner, which is still renewing it.",
+        409: "`taken`: the instance belongs to another owner, which is still renewing it. `checked`: "
+        "the ID belongs to a health-checked address.",
     },
     parameters=(
         Parameter(
@@ -115,7 +116,7 @@ REMOVE: Final = _service(
     "Remove an instance",
     "The instance was removed.",
     answer=ServiceRemoved,
-    errors={404: "The instance doesn't exist."},
+    errors={404: "The instance doesn't exist.", 409: "`checked`: it is a health-checked address."},
     parameters=(
         Parameter(
             OWNER,

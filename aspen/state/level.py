@@ -63,6 +63,8 @@ RENEWAL_JOURNAL_LEVEL: Final = 6
 """From this level on, members buffer packet renewals in a journal, which older versions can't read."""
 MEMORY_RENEWAL_LEVEL: Final = 7
 """From this level on, the leader renews leases in memory. Older members look for renewals only in the log."""
+CHECKED_ADDRESSES_LEVEL: Final = 7
+"""From this level on, voters check addresses. An older voter would never vote, nor an older leader decide."""
 SIGNING_ALGORITHM_LEVELS: Final = {10: 7, 14: 7}
 """The level from which members can sign with a DNSSEC algorithm, if they couldn't from the start."""
 CLUSTER_SETTING: Final = "cluster-level"

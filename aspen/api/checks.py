@@ -1,0 +1,48 @@
+"""The API for health-checked addresses, for a node in this process."""
+
+from __future__ import annotations
+
+from typing import Protocol
+
+from aspen.checks.admin import CheckAdmin
+from aspen.operations.checks import CheckConfig, CheckList, CheckRemoved, CheckStatus, CheckWritten
+from aspen.state.ports import Consistency
+
+
+class _CheckingNode(Protocol):
+    @property
+    def check_admin(self) -> CheckAdmin: ...
+
+
+class CheckClient:
+    """Manages health-checked addresses. It needs a real node, because a deterministic one can't run probes.
+
+    Invalid arguments raise `InputError`. An unknown service raises `HttpError` with the code `not_found`, and
+    a failure of the cluster raises a subclass of `ProposalError`.
+    """
+
+    def __init__(self, node: _CheckingNode) -> None:
+        self._admin = node.check_admin
+
+    async def check(self, service: str, config: CheckConfig, *, dry_run: bool = False) -> CheckWritten:
+        """Have the voters check a list of addresses, and serve those that pass as instances of `service`.
+
+        This replaces the service's previous list, and returns before the first probe.
+        """
+        return await self._admin.put(service, config, dry_run=dry_run)
+
+    async def uncheck(self, service: str, *, dry_run: bool = False) -> CheckRemoved:
+        """Stop checking a service's addresses, and remove them."""
+        return await self._admin.remove(service, dry_run=dry_run)
+
+    async def check_status(
+        self, service: str, *, wait_ms: int = 0, consistency: Consistency = Consistency.CONSISTENT
+    ) -> CheckStatus:
+        """Return the state of a service's addresses, after waiting up to `wait_ms` for it to be `settled`."""
+        await self._admin.proposer.barrier(consistency)
+        return await self._admin.status(service, wait_ms)
+
+    async def list_checks(self, consistency: Consistency = Consistency.CONSISTENT) -> CheckList:
+        """Return a summary of each service that has checked addresses."""
+        await self._admin.proposer.barrier(consistency)
+        return self._admin.summaries()

@@ -1,0 +1,193 @@
+"""Configures checks and reports their status, for both the HTTP routes and the embedded API."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable, Sequence
+from contextlib import suppress
+from dataclasses import dataclass, field
+
+import msgspec
+import structlog
+
+from aspen import limits
+from aspen.checks.core.config import ServiceCheck, validate_config, validate_load
+from aspen.checks.core.decision import AddressRecord
+from aspen.checks.leader import plan_update, read_registrations
+from aspen.checks.store import SETTING_PREFIX, CheckStore
+from aspen.errors import HttpError, InputError
+from aspen.operations import registry
+from aspen.operations.checks import (
+    CheckConfig,
+    CheckedAddress,
+    CheckList,
+    CheckRemoved,
+    CheckStatus,
+    CheckSummary,
+    CheckWritten,
+)
+from aspen.state.ports import Consistency, Proposer, propose_setting
+from aspen.state.settings import SettingDelete, SettingPut
+
+log = structlog.get_logger("aspen.checks")
+
+
+@dataclass
+class CheckAdmin:
+    """Its methods raise `InputError`, `HttpError` (404 or 409) and the errors of `Proposer.propose`."""
+
+    store: CheckStore
+    proposer: Proposer
+    voters: Callable[[], Sequence[int]]
+    require_level: Callable[[], Awaitable[None]]
+    """Raises `LevelTooLow` unless all members can run checks."""
+    origins: Sequence[str]
+    """The pkarr origins, under which services have their DNS names."""
+    allow_local: bool
+    _lock: asyncio.Lock = field(default_factory=asyncio.Lock)
+    """Keeps concurrent requests to this node from exceeding the limits together."""
+
+    async def put(self, service: str, config_untrusted: CheckConfig, *, dry_run: bool) -> CheckWritten:
+        registry.check_label("service", service)
+        config = validate_config(config_untrusted, allow_local=self.allow_local)
+        check = ServiceCheck(service, config)
+        async with self._lock:
+            await self.proposer.barrier(Consistency.CONSISTENT)
+            await self.require_level()
+            checks = self.store.checks()
+            validate_load({**checks, service: check}.values())
+            self._require_room(check)
+            previous = checks.get(service)
+            changed = previous is None or previous.config != config
+            if changed and not dry_run:
+                setting = SettingPut(SETTING_PREFIX + service, msgspec.json.encode(config))
+                await propose_setting(self.proposer, setting)
+                log.info("check_configured", service=service, addresses=len(check.targets))
+        before = {} if previous is None else previous.targets
+        return CheckWritten(
+            service=service,
+            config=config,
+            changed=changed,
+            dry_run=dry_run,
+            added=tuple(target.address for target in check.targets.values() if target.id not in before),
+            removed=tuple(target.address for target in before.values() if target.id not in check.targets),
+            voters=tuple(self.voters()),
+            failover_ms=check.failover_ms,
+            names=self._names(service),
+        )
+
+    def _require_room(self, check: ServiceCheck) -> None:
+        """Require that the addresses fit beside the service's instances that have registered themselves."""
+        prefix = registry.service_key(check.service)
+        entries = self.store.service_entries(check.service)
+        names = (entry.key.removeprefix(prefix).decode("latin-1") for entry in entries if entry.lease)
+        registered = {name for name in names if "/" not in name}
+        if taken := registered & check.targets.keys():
+            reason = f"{check.service} has an instance {min(taken)} that registered itself: remove it first"
+            raise HttpError(409, "taken", reason)
+        if len(registered) + len(check.targets) > limits.SERVICE_INSTANCES:
+            raise InputError(f"{check.service} would have more than {limits.SERVICE_INSTANCES} instances")
+
+    async def remove(self, service: str, *, dry_run: bool) -> CheckRemoved:
+        registry.check_label("service", service)
+        await self.proposer.barrier(Consistency.CONSISTENT)
+        check = self._require_check(service)
+        if not dry_run:
+            await propose_setting(self.proposer, SettingDelete(SETTING_PREFIX + service))
+            log.info("check_removed", service=service)
+            await _poll(lambda: self._has_ended(check), limits.CHECK_REMOVE_MS)
+        return CheckRemoved(service, tuple(target.address for target in check.targets.values()), dry_run)
+
+    def _has_ended(self, check: ServiceCheck) -> bool:
+        """Return True if a removed check's instances are gone, and the voters have stopped its probes."""
+        if self.store.decision(check.service).revision:
+            return False
+        remaining = self.store.checks().values()
+        shared = {target.probe_id for other in remaining for target in other.targets.values()}
+        probe_ids = {target.probe_id for target in check.targets.values()} - shared
+        return not any(map(self.store.votes(self.voters()).count, probe_ids))
+
+    def summaries(self) -> CheckList:
+        """Summarize all checks, as the local replica has them."""
+        summaries = []
+        for service, check in self.store.checks().items():
+            decision = self.store.decision(service).value
+            records = [
+                record for address_id, record in decision.addresses.items() if address_id in check.targets
+            ]
+            summary = CheckSummary(
+                service=service,
+                check=check.config.check,
+                mode=decision.mode,
+                addresses=len(check.targets),
+                passing=sum(record.state == "passing" for record in records),
+                in_dns=sum(record.in_dns for record in records),
+            )
+            summaries.append(summary)
+        return CheckList(tuple(summaries))
+
+    async def status(self, service: str, wait_ms: int) -> CheckStatus:
+        """Return a check's status in the local replica, after waiting up to `wait_ms` for it to settle."""
+        registry.check_label("service", service)
+        if not 0 <= wait_ms <= limits.CHECK_WAIT_MS:
+            raise InputError(f"wait_ms must be between 0 and {limits.CHECK_WAIT_MS}")
+        if wait_ms:
+            await _poll(lambda: self._is_settled(self._require_check(service)), wait_ms)
+        check = self._require_check(service)
+        # Test this first, so that the rest of the status is at least as recent.
+        is_settled = self._is_settled(check)
+        decision = self.store.decision(service).value
+        votes = self.store.votes(self.voters())
+        drained = read_registrations(service, self.store.service_entries(service), set(check.targets)).drained
+        addresses = []
+        for target in check.targets.values():
+            record = decision.addresses.get(target.id, AddressRecord(target.address))
+            address = CheckedAddress(
+                id=target.id,
+                address=target.address,
+                backup=target.is_backup,
+                state=record.state,
+                in_dns=record.in_dns and target.id not in drained,
+                drained=target.id in drained,
+                since_ms=record.since_ms,
+                passes=votes.count(target.probe_id)["passing"],
+                last_failure=votes.failure(target.probe_id) or record.last_failure,
+                votes=votes.of(target.probe_id),
+            )
+            addresses.append(address)
+        return CheckStatus(
+            service=service,
+            config=check.config,
+            mode=decision.mode,
+            settled=is_settled,
+            voters=votes.voters,
+            failover_ms=check.failover_ms,
+            names=self._names(service),
+            addresses=tuple(addresses),
+            changes=decision.changes,
+        )
+
+    def _is_settled(self, check: ServiceCheck) -> bool:
+        votes = self.store.votes(self.voters())
+        if not all(votes.is_complete(target.probe_id) for target in check.targets.values()):
+            return False
+        previous = self.store.decision(check.service).value
+        entries = self.store.service_entries(check.service)
+        return not plan_update(check, previous, votes, entries, now_ms=0).writes
+
+    def _require_check(self, service: str) -> ServiceCheck:
+        check = self.store.checks().get(service)
+        if check is None:
+            raise HttpError(404, "not_found", f"{service} has no checked addresses")
+        return check
+
+    def _names(self, service: str) -> tuple[str, ...]:
+        return tuple(f"{service}.service.{origin}".rstrip(".") + "." for origin in self.origins)
+
+
+async def _poll(condition: Callable[[], bool], timeout_ms: int) -> None:
+    """Wait until `condition` is true, or the time is up."""
+    with suppress(TimeoutError):
+        async with asyncio.timeout(timeout_ms / 1_000):
+            while not condition():  # noqa: ASYNC110  It depends on settings, keys and the membership.
+                await asyncio.sleep(limits.CHECK_POLL_MS / 2_000)

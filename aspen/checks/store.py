@@ -1,0 +1,168 @@
+"""Reads the replicated state of health-checked addresses from the local replica.
+
+| where | what | written by |
+|---|---|---|
+| setting `check/<service>` | the addresses and their check | an administrator |
+| key `aspen/checks/ballots/<node id>` | a voter's verdicts, attached to a lease | that voter |
+| key `aspen/checks/decisions/<service>` | the state of each address, and recent changes | the leader |
+| key `aspen/services/<service>/<id>` | the address as an instance, without a lease | the leader |
+
+Ballots and decisions are keys rather than settings, because a change to a setting empties the response caches
+of the DNS workers. `CheckStore.manages` tells the key-value routes which keys to protect from scoped tokens.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from typing import Final, Generic, NamedTuple, TypeVar
+
+import msgspec
+
+from aspen import limits
+from aspen.base.files import DECODE_ERRORS
+from aspen.base.ratelimit import keep_latest
+from aspen.checks.core.config import ServiceCheck
+from aspen.checks.core.decision import Decision
+from aspen.checks.core.verdicts import Ballot, Votes
+from aspen.operations import registry
+from aspen.operations.checks import CheckConfig
+from aspen.operations.kv_types import KvEntry
+from aspen.state.kv.reader import KvRange, LmdbKv, prefix_range
+from aspen.state.settings import LmdbSettings
+
+T = TypeVar("T")
+
+SETTING_PREFIX: Final = "check/"
+KEY_PREFIX: Final = b"aspen/checks/"
+_BALLOTS: Final = KEY_PREFIX + b"ballots/"
+_DECISIONS: Final = KEY_PREFIX + b"decisions/"
+
+
+def ballot_key(node_id: int) -> bytes:
+    return _BALLOTS + str(node_id).encode()
+
+
+def decision_key(service: str) -> bytes:
+    return _DECISIONS + service.encode()
+
+
+class Versioned(NamedTuple, Generic[T]):
+    value: T
+    revision: int
+    """The revision at which the key was last changed, or 0 if it doesn't exist."""
+
+
+class _DecodedKeys(Generic[T]):
+    """Reads JSON values, and decodes each revision of a key only once."""
+
+    def __init__(self, kv: LmdbKv, kind: type[T]) -> None:
+        self._kv = kv
+        self._kind = kind
+        self._cache: dict[bytes, Versioned[T]] = {}
+
+    def get(self, key: bytes) -> Versioned[T]:
+        """Return a key's value. A missing key has the empty value, and so does one that is not valid."""
+        entry = self._kv.get(key)
+        if entry is None:
+            self._cache.pop(key, None)
+            return Versioned(self._kind(), 0)
+        cached = self._cache.pop(key, None)
+        if cached is None or cached.revision != entry.mod_revision:
+            try:
+                value = msgspec.json.decode(entry.value, type=self._kind)
+            except DECODE_ERRORS:
+                value = self._kind()  # An administrator has overwritten the key. Its owner will restore it.
+            cached = Versioned(value, entry.mod_revision)
+        keep_latest(self._cache, key, cached, limits.CHECK_ADDRESSES)
+        return cached
+
+
+class CheckStore:
+    def __init__(self, settings: LmdbSettings, kv: LmdbKv) -> None:
+        self.kv = kv
+        self._settings = settings
+        self._stored: dict[str, bytes] = {}
+        """The settings from which `_checks` was parsed."""
+        self._checks: dict[str, ServiceCheck] = {}
+        self._ballots = _DecodedKeys(kv, Ballot)
+        self._decisions = _DecodedKeys(kv, Decision)
+        self._votes = Votes((), {})
+        self._ballot_revisions: dict[int, int] = {}
+        """The voters and the revisions of their ballots, from which `_votes` was built."""
+
+    def checks(self) -> Mapping[str, ServiceCheck]:
+        """Return all checks, sorted by service. An unchanged check, or mapping, is the same object again."""
+        stored = self._settings.under(SETTING_PREFIX)
+        if stored != self._stored:
+            checks = {}
+            for name, value in stored.items():
+                service = name.removeprefix(SETTING_PREFIX)
+                if value == self._stored.get(name):
+                    checks[service] = self._checks[service]
+                else:
+                    checks[service] = ServiceCheck(service, msgspec.json.decode(value, type=CheckConfig))
+            self._checks = checks
+            self._stored = stored
+        return self._checks
+
+    def votes(self, voters: Sequence[int]) -> Votes:
+        """Return the votes of `voters`. While they are unchanged, this is the same object again."""
+        ballots = {node_id: self._ballots.get(ballot_key(node_id)) for node_id in voters}
+        revisions = {node_id: ballot.revision for node_id, ballot in ballots.items()}
+        if revisions != self._ballot_revisions:
+            existing = {node_id: ballot.value for node_id, ballot in ballots.items() if ballot.revision}
+            self._votes = Votes(voters, existing)
+            self._ballot_revisions = revisions
+        return self._votes
+
+    def decision(self, service: str) -> Versioned[Decision]:
+        return self._decisions.get(decision_key(service))
+
+    def decided_services(self) -> list[str]:
+        """Return the services that have a stored decision, including those that are no longer checked."""
+        page = self.kv.scan(
+            prefix_range(_DECISIONS), limits.KV_SCAN_MAX, limits.KV_SCAN_BYTES, keys_only=True
+        )
+        names = (entry.key.removeprefix(_DECISIONS).decode("latin-1") for entry in page.entries)
+        return [name for name in names if registry.is_label(name)]
+
+    def service_entries(self, service: str) -> tuple[KvEntry, ...]:
+        """Return the keys of a service in the registry."""
+        keys = prefix_range(registry.service_key(service))
+        return self.kv.scan(keys, limits.SERVICE_KEYS, limits.KV_SCAN_BYTES).entries
+
+    def manages(self, key: bytes) -> bool:
+        """Return True if only the voters and the leader should write a key."""
+        if key.startswith(KEY_PREFIX):
+            return True
+        if not key.startswith(registry.PREFIX):
+            return False
+        service, _, instance_id = key.removeprefix(registry.PREFIX).decode("latin-1").partition("/")
+        if not registry.is_label(service) or self._settings.get(SETTING_PREFIX + service) is None:
+            return False
+        check = self.checks().get(service)
+        return check is not None and instance_id in check.targets
+
+    def manages_any(self, keys: KvRange) -> bool:
+        """Return True if a range contains an existing key that the voters or the leader have written."""
+        own_keys = _intersect(keys, prefix_range(KEY_PREFIX))
+        if own_keys is not None and self.kv.has_at_least(own_keys, 1):
+            return True
+        if _intersect(keys, prefix_range(registry.PREFIX)) is None:
+            return False
+        return any(
+            keys.has(registry.service_key(service, instance_id))
+            for service, check in self.checks().items()
+            for instance_id in check.targets
+        )
+
+    def managed_leases(self) -> set[int]:
+        """Return the leases of the ballots."""
+        page = self.kv.scan(prefix_range(_BALLOTS), limits.RAFT_MEMBERS, limits.KV_SCAN_BYTES, keys_only=True)
+        return {entry.lease for entry in page.entries}
+
+
+def _intersect(first: KvRange, second: KvRange) -> KvRange | None:
+    start = max(first.start, second.start)
+    end = min((end for end in (first.end, second.end) if end is not None), default=None)
+    return KvRange(start, end) if end is None or start < end else None

@@ -1,0 +1,137 @@
+"""The part of a node that runs health-checked addresses (see `aspen.checks`)."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable, Iterator
+from functools import partial
+from typing import get_args
+
+import lmdb
+import structlog
+from prometheus_client.core import GaugeMetricFamily
+from prometheus_client.metrics_core import Metric
+
+from aspen import limits
+from aspen.checks.admin import CheckAdmin
+from aspen.checks.ballot import BallotPublisher
+from aspen.checks.leader import DecisionTask
+from aspen.checks.prober import Prober
+from aspen.checks.routes import CheckRoutes
+from aspen.cluster.duties import LeaderTask
+from aspen.errors import KeyValueStoreError, ProposalError, StorageError
+from aspen.http.admin.health import Check, HealthState
+from aspen.http.server.listeners import HttpServer
+from aspen.node.base import NodeBase, Part
+from aspen.node.kv import NodeKv
+from aspen.operations.checks import Mode
+from aspen.state.level import CHECKED_ADDRESSES_LEVEL
+from aspen.telemetry.metrics import counters, gauges
+from aspen.zones.edit.proposing import wait_for_level
+
+log = structlog.get_logger("aspen.checks")
+
+
+class NodeChecks(Part):
+    def __init__(self, node: NodeBase, kv: NodeKv) -> None:
+        super().__init__(node)
+        allow_local = node.config.check_local
+        self._store = kv.check_store
+        self._prober = Prober(self._store, node.clock.wall_ms, allow_local=allow_local)
+        self._publisher = BallotPublisher(node.node_id, node.kv, node.proposer, kv.lease_keeper.renew)
+        self._undecidable_inputs: object = None
+        self._undecidable: dict[str, int] = {}
+        self.admin = CheckAdmin(
+            store=self._store,
+            proposer=node.proposer,
+            voters=self._voters,
+            require_level=partial(wait_for_level, node.settings, CHECKED_ADDRESSES_LEVEL, "checks addresses"),
+            origins=node.config.dns_server.all_origins,
+            allow_local=allow_local,
+        )
+
+    def _voters(self) -> tuple[int, ...]:
+        """Return the voters. During a joint membership change, these are the new ones."""
+        return tuple(sorted(self.node.consensus.roster.conf_state.voters))
+
+    async def start(self) -> None:
+        self.resources.push_async_callback(self._prober.stop)
+        # These are separate tasks, so that probes start and stop even while a write waits for a leader.
+        self.run_in_background(_repeat(self._configure_probes), "check probes")
+        self.run_in_background(_repeat(self._publish_ballot), "check ballot")
+
+    async def _configure_probes(self) -> None:
+        is_voter = self.node.node_id in self._voters() and not self.node.consensus.removed
+        self._prober.configure(self._store.checks() if is_voter else {})
+
+    async def _publish_ballot(self) -> None:
+        if not self.node.consensus.removed:
+            await self._publisher.publish(self._prober.ballot(), self.node.clock.monotonic_ms())
+
+    def routes(self, http: HttpServer) -> None:
+        CheckRoutes(self.admin).add_routes(http.router)
+
+    def leader_tasks(self) -> Iterator[LeaderTask]:
+        yield DecisionTask(self._store, self.node.proposer, self._voters)
+
+    def _count_undecidable(self) -> dict[str, int]:
+        """Return the number of addresses of each service for which too many voters abstain."""
+        checks = self._store.checks()
+        votes = self._store.votes(self._voters())
+        if (checks, votes) != self._undecidable_inputs:
+            self._undecidable_inputs = (checks, votes)
+            self._undecidable = {
+                service: sum(votes.is_undecidable(target.probe_id) for target in check.targets.values())
+                for service, check in checks.items()
+            }
+        return self._undecidable
+
+    def checks(self) -> Iterator[Check]:
+        name = "address_checks"
+        try:
+            undecidable = self._count_undecidable()
+        except (StorageError, lmdb.Error):
+            return  # The store is switching to a new LMDB environment.
+        if count := sum(undecidable.values()):
+            # Anyone may read the reason, so it names no service.
+            subject = "1 checked address" if count == 1 else f"{count} checked addresses"
+            reason = f"too few voters can probe {subject} to reach a majority: see `aspen service list`"
+            yield Check(name, HealthState.DEGRADED, reason)
+        elif undecidable:
+            yield Check(name)
+
+    def metrics(self) -> Iterator[Metric]:
+        help_text = "1 if a majority of the voters found a checked address passing, and 0 if failing."
+        passing = GaugeMetricFamily("aspen_check_passing", help_text, labels=["service", "id"])
+        help_text = "Voters for which a checked address passes."
+        passing_votes = GaugeMetricFamily("aspen_check_passing_votes", help_text, labels=["service", "id"])
+        help_text = "1 for the current mode of a service with checked addresses."
+        modes = GaugeMetricFamily("aspen_check_mode", help_text, labels=["service", "mode"])
+        votes = self._store.votes(self._voters())
+        for service, check in self._store.checks().items():
+            decision = self._store.decision(service).value
+            for mode in get_args(Mode):
+                modes.add_metric([service, mode], mode == decision.mode)
+            for target in check.targets.values():
+                passing_votes.add_metric([service, target.id], votes.count(target.probe_id)["passing"])
+                record = decision.addresses.get(target.id)
+                if record is not None and record.state != "pending":
+                    passing.add_metric([service, target.id], record.state == "passing")
+        yield from (passing, passing_votes, modes)
+        help_text = "Checked addresses for which too many voters abstain to reach a majority."
+        yield gauges("aspen_check_undecidable", help_text, "service", self._count_undecidable())
+        help_text = "Probes of checked addresses that this node has run, by result."
+        results = ("passing", "failing", "abstaining")
+        yield counters("aspen_check_probes", help_text, "verdict", self._prober.results, results)
+
+
+async def _repeat(step: Callable[[], Awaitable[None]]) -> None:
+    """Run `step` periodically. A failed run is retried at the next interval."""
+    while True:
+        await asyncio.sleep(limits.CHECK_POLL_MS / 1_000)
+        try:
+            await step()
+        except (ProposalError, KeyValueStoreError, StorageError, lmdb.Error) as error:
+            log.debug("check_task_postponed", reason=str(error))
+        except Exception:
+            log.exception("check_task_failed")
