@@ -33,7 +33,7 @@ FAILURES = scaled(2, full=3)
 
 def votes(world: SignedZoneLab, node: HostNode, service: str) -> dict[str, dict]:
     """Return the status of a service's checked addresses, by address."""
-    status = node.request("GET", f"/v1/checks/{service}", headers=world.authorization).json
+    status = node.request("GET", f"/v1/checks/{service}?consistency=stale", headers=world.authorization).json
     return {entry["address"]: entry for entry in status["addresses"]}
 
 
