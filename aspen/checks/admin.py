@@ -163,6 +163,7 @@ class CheckAdmin:
             voters=votes.voters,
             failover_ms=check.failover_ms,
             names=self._names(service),
+            aliases=self.store.aliases_of(self._names(service)),
             addresses=tuple(addresses),
             changes=decision.changes,
         )

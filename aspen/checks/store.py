@@ -24,11 +24,13 @@ from aspen.base.ratelimit import keep_latest
 from aspen.checks.core.config import ServiceCheck
 from aspen.checks.core.decision import Decision
 from aspen.checks.core.verdicts import Ballot, Votes
+from aspen.dns.wire.name import name_to_text
 from aspen.operations import registry
-from aspen.operations.checks import CheckConfig
+from aspen.operations.checks import CheckConfig, ServiceAlias
 from aspen.operations.kv_types import KvEntry
 from aspen.state.kv.reader import KvRange, LmdbKv, prefix_range
 from aspen.state.settings import LmdbSettings
+from aspen.state.zones import aliases
 
 T = TypeVar("T")
 
@@ -130,6 +132,15 @@ class CheckStore:
         """Return the keys of a service in the registry."""
         keys = prefix_range(registry.service_key(service))
         return self.kv.scan(keys, limits.SERVICE_KEYS, limits.KV_SCAN_BYTES).entries
+
+    def aliases_of(self, names: Sequence[str]) -> tuple[ServiceAlias, ...]:
+        """Return the ALIAS records whose target is one of these absolute names."""
+        targets = {name.lower() for name in names}
+        return tuple(
+            ServiceAlias(name_to_text(alias.apex), name_to_text(alias.owner), alias.target, alias.ttl)
+            for alias in aliases.read_aliases(self._settings.under(aliases.PREFIX).items())
+            if alias.target.lower() in targets
+        )
 
     def manages(self, key: bytes) -> bool:
         """Return True if only the voters and the leader should write a key."""

@@ -14,6 +14,9 @@ AddressState = Literal["pending", "passing", "failing"]
 Verdict = Literal["passing", "failing", "abstaining", "unknown"]
 Mode = Literal["pending", "primary", "backup", "all_failing"]
 
+CHECK_OWNER: Final = "aspen-check"
+"""The `owner` of the instances that represent checked addresses, which have no lease."""
+
 _Threshold = Annotated[int, msgspec.Meta(ge=1, le=limits.CHECK_THRESHOLD_MAX)]
 
 
@@ -118,6 +121,15 @@ class CheckChange(msgspec.Struct, frozen=True):
     reason: str
 
 
+class ServiceAlias(msgspec.Struct, frozen=True):
+    """An ALIAS record whose target is a service."""
+
+    zone: str
+    name: str
+    target: str
+    ttl: int
+
+
 class CheckStatus(msgspec.Struct, frozen=True):
     service: str
     config: CheckConfig
@@ -131,6 +143,8 @@ class CheckStatus(msgspec.Struct, frozen=True):
     """A dead address leaves the answers of all nodes within this time. Caches keep it for `ttl_s` longer."""
     names: tuple[str, ...]
     """The service's DNS names, one for each pkarr origin. An ALIAS can point at any of them."""
+    aliases: tuple[ServiceAlias, ...]
+    """The ALIAS records that point at one of `names`."""
     addresses: tuple[CheckedAddress, ...]
     changes: tuple[CheckChange, ...]
     """The most recent changes, newest first."""

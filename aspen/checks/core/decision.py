@@ -18,8 +18,8 @@ from msgspec.structs import replace
 from aspen import limits
 from aspen.checks.core.config import ServiceCheck, Target
 from aspen.checks.core.verdicts import Votes
-from aspen.operations.checks import AddressState, CheckChange, Mode
-from aspen.operations.registry import ServiceInstance
+from aspen.operations.checks import CHECK_OWNER, AddressState, CheckChange, Mode
+from aspen.operations.registry import OwnedInstance
 
 
 class AddressRecord(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -163,8 +163,11 @@ def _explain(before: AddressRecord, after: AddressRecord, mode: Mode, *, is_drai
     return "the primary addresses are in use"
 
 
-def build_instance(check: ServiceCheck, target: Target, record: AddressRecord) -> ServiceInstance:
-    """Return the instance that represents an address. For such an instance, `passing` means "in DNS"."""
+def build_instance(check: ServiceCheck, target: Target, record: AddressRecord) -> OwnedInstance:
+    """Return the instance that represents an address. For such an instance, `passing` means "in DNS".
+
+    The dashboard derives the address's state from the output (see `ui/services/services.js`).
+    """
     output = ""
     if record.state == "pending":
         output = "waiting for a majority of the voters"
@@ -172,11 +175,12 @@ def build_instance(check: ServiceCheck, target: Target, record: AddressRecord) -
         output = record.last_failure
     elif not record.in_dns:
         output = "passing, but not in use"
-    return ServiceInstance(
+    return OwnedInstance(
         addresses=(record.address,),
         port=check.config.port,
         tags=("backup",) if target.is_backup else (),
         passing=record.in_dns,
         output=output,
         ttl_s=check.config.ttl_s,
+        owner=CHECK_OWNER,
     )
