@@ -70,17 +70,21 @@ class Output(Options):
     def __init__(self, as_json: Json = False) -> None:
         self.as_json = as_json
 
-    def confirm(self, explanation: str, question: str, flag: str) -> None:
+    def confirm(
+        self, explanation: str, question: str, flag: str, *, outcome: str = "nothing was changed"
+    ) -> None:
         """Ask the user to confirm a destructive action, and raise `AspenError` if they decline.
 
-        If the command is not interactive, the error names the `flag` that skips the prompt.
+        The error states the `outcome`. If the command is not interactive, it also names the `flag` that skips
+        the prompt.
         """
         is_interactive = sys.stdin is not None and sys.stdin.isatty() and sys.stderr.isatty()
         if self.as_json or not is_interactive:
-            raise AspenError(f"{explanation} Nothing was changed; add {flag} to proceed.")
+            sentence = outcome[0].upper() + outcome[1:]
+            raise AspenError(f"{explanation} {sentence}; add {flag} to proceed.")
         print(explanation, file=sys.stderr)
         if not typer.confirm(question, err=True):
-            raise AspenError("nothing was changed")
+            raise AspenError(outcome)
 
     def show(self, document: Any, text: object) -> None:
         """Print `document` with --json, and `text` otherwise. `text` may be a function that prints."""

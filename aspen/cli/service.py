@@ -3,23 +3,26 @@
 from __future__ import annotations
 
 import sys
+from collections.abc import Sequence
 from contextlib import suppress
 from typing import TYPE_CHECKING, Annotated, Any
 
+from aspen.cli import service_checks
 from aspen.cli.command import Command, Group, argument, option
-from aspen.cli.common import Consistency, Nodes
+from aspen.cli.common import Consistency, Nodes, print_table
 from aspen.cli.durations import duration
+from aspen.cli.service_checks import Name
 from aspen.errors import ClientNotFound, InputError
 from aspen.limits import SERVICE_TTL_MS, SERVICE_WAIT_MS
 
 if TYPE_CHECKING:
     from aspen.client.calls import KvCalls
     from aspen.client.services import Services
+    from aspen.operations.checks import CheckStatus
     from aspen.operations.registry import ListedInstance, ServiceInstances
 
 app = Group("Register and discover services. An instance is in DNS while its health check passes.")
 
-Name = Annotated[str, argument("SERVICE", "Name of the service. May contain a-z, 0-9 and -.")]
 InstanceId = Annotated[str, argument("ID", "ID of the instance.")]
 
 
@@ -134,6 +137,13 @@ def register(
     nodes.call_kv_async(action)
 
 
+app.command(
+    example="aspen service check web 192.0.2.1 192.0.2.2 --backup 198.51.100.9 "
+    "--check https://www.example.com/health --name www.example.com"
+)(service_checks.check)
+app.command()(service_checks.uncheck)
+
+
 @app.command()
 async def remove(nodes: Nodes, service: Name, instance_id: InstanceId) -> None:
     """Remove an instance. Exits 3 if it does not exist. A running `register` will add it again."""
@@ -163,7 +173,10 @@ async def list_(
     tag: Annotated[str | None, option("TAG", "Only instances with this tag.")] = None,
     consistency: Consistency = "consistent",
 ) -> None:
-    """List all services, or the instances of one service. Exits 3 if no instances match."""
+    """List all services, or the instances of one service. Exits 3 if no instances match.
+
+    With the admin token, addresses from `aspen service check` are listed with the results of their checks.
+    """
     import msgspec
 
     if service is None:
@@ -176,7 +189,14 @@ async def list_(
     matching = await _services(nodes.kv).instances(service, passing=passing, tag=tag, consistency=consistency)
     if not matching.instances:
         raise ClientNotFound(200, "not_found", f"no matching instances of {service}")
-    _show_instances(nodes, matching)
+    status = None
+    if any(not instance.lease for instance in matching.instances):  # A checked address has no lease.
+        status = await service_checks.read_check_status(_services(nodes.kv), service, consistency)
+    if status is None:
+        _show_instances(nodes, matching)
+    else:
+        document = {**msgspec.to_builtins(matching), "check": msgspec.to_builtins(status)}
+        nodes.show(document, lambda: _print_checked_service(nodes, matching, status))
 
 
 class _WatchCommand(Command):
@@ -223,6 +243,20 @@ def _services(client: KvCalls) -> Services:
 def _show_instances(nodes: Nodes, response: ServiceInstances) -> None:
     import msgspec
 
+    nodes.show(msgspec.to_builtins(response), lambda: _print_instances(response.instances))
+
+
+def _print_checked_service(nodes: Nodes, matching: ServiceInstances, status: CheckStatus) -> None:
+    """Print one table for the instances that register themselves, and one for the checked addresses."""
+    checked_ids = {address.id for address in status.addresses}
+    matching_ids = {instance.id for instance in matching.instances}
+    if registered := [instance for instance in matching.instances if instance.id not in checked_ids]:
+        _print_instances(registered)
+    if addresses := [address for address in status.addresses if address.id in matching_ids]:
+        service_checks.print_checked_addresses(nodes, status, addresses)
+
+
+def _print_instances(instances: Sequence[ListedInstance]) -> None:
     rows = [
         (
             instance.id,
@@ -231,9 +265,9 @@ def _show_instances(nodes: Nodes, response: ServiceInstances) -> None:
             _check_state(instance),
             " ".join(instance.tags),
         )
-        for instance in response.instances
+        for instance in instances
     ]
-    nodes.show_table(msgspec.to_builtins(response), ("id", "addresses", "port", "check", "tags"), rows)
+    print_table(None, ("id", "addresses", "port", "check", "tags"), rows)
 
 
 def _check_state(instance: ListedInstance) -> str:

@@ -49,6 +49,13 @@ CHECK_WAIT_MS: Final = 30_000
 # The removal of a check waits at most this long for the voters to stop and the addresses to leave DNS.
 CHECK_REMOVE_MS: Final = 2_000
 
+# --- Command line -----------------------------------------------------------------------------
+
+# While it waits for the first results, `aspen service check` updates its progress bar at this interval.
+CHECK_PROGRESS_MS: Final = 500
+# A message names at most this many addresses.
+CHECK_LISTED_ADDRESSES: Final = 10
+
 # These relations must hold however the values above are tuned.
 assert CHECK_CONFIG_BYTES < SETTING_VALUE_BYTES
 # All verdicts of a voter share one key. An output is ASCII, but each character may need an escape in JSON.

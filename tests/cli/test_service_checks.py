@@ -1,0 +1,157 @@
+"""Tests `aspen service check`, `uncheck` and `list` against a real node and listeners on loopback."""
+
+import json
+import re
+import shlex
+
+import pytest
+from structlog.testing import capture_logs
+
+from tests.support.cli.listeners import listening
+from tests.support.cli.runner import Exit, aspen
+from tests.support.e2e.processes import wait_until
+from tests.support.state.real_node import level_raised, node_in_thread, url_of
+
+FIRST = "127.0.43.1"
+SECOND = "127.0.43.2"
+BACKUP = "127.0.43.9"
+DEAD = "127.0.43.66"
+NAME = "www.example.com"
+
+
+def sh(line, **options):
+    return aspen(*shlex.split(line), **options)
+
+
+def records():
+    """Return the data of the records at `NAME`, by type."""
+    rrsets = json.loads(sh(f"record get {NAME} --json").stdout)["records"]
+    return {rrset["type"]: rrset["data"] for rrset in rrsets}
+
+
+def table(line="service list web"):
+    return [row.split("\t") for row in sh(line).stdout.splitlines()]
+
+
+@pytest.fixture(autouse=True)
+def _node(tmp_path_factory, monkeypatch, _in_an_empty_folder_and_environment):
+    with capture_logs(), node_in_thread(tmp_path_factory.mktemp("node"), check_local=True) as thread:
+        thread.run(level_raised(thread.node))
+        monkeypatch.setenv("ASPEN_ADDR", url_of(thread.node))
+        sh(f"zone create example.com --ns ns1.example.net. --record 'www 300 A {FIRST}'")
+        yield
+
+
+@pytest.fixture
+def servers():
+    with listening(FIRST, SECOND, BACKUP) as listeners:
+        yield listeners
+
+
+@pytest.fixture
+def check(servers):
+    """Return a function that runs `aspen service check web` with a fast TCP check."""
+    command = f"service check web --check tcp:{servers.port} --every 200ms --timeout 200ms --failures 2"
+    return lambda arguments, **options: sh(f"{command} {arguments}", **options)
+
+
+def test_name_follows_the_passing_addresses(check, servers):
+    lines = check(f"{FIRST} {SECOND} --backup {BACKUP} --name {NAME}").stdout.splitlines()
+    assert lines[0] == "web: 2 of 2 addresses pass, and so does the backup; checked every 0.2 s by 1 voter"
+    assert re.fullmatch(rf"{NAME}\. is an ALIAS of web\.service\.\S+, TTL 30", lines[1])
+    assert re.fullmatch(r"a failed address leaves DNS within (3\.\d) s, and caches within 3\1 s", lines[2])
+    servers.stop(FIRST)
+    wait_until(lambda: records().get("A") == [SECOND], "the name has only the second address")
+
+
+def test_options_reach_the_node(servers):
+    url = f"https://www.example.com:{servers.port}/health"
+    options = "--every 2s --timeout 500ms --failures 4 --successes 5 --contains ok --insecure --port 443"
+    options += f" --via {DEAD}={FIRST} --when-all-fail none --dns-ttl 1m --backup {BACKUP} --dry-run --json"
+    assert json.loads(sh(f"service check web {DEAD} --check {url} {options}").stdout)["config"] == {
+        "check": url,
+        "addresses": [DEAD],
+        "backups": [BACKUP],
+        "every_ms": 2_000,
+        "timeout_ms": 500,
+        "failures": 4,
+        "successes": 5,
+        "contains": "ok",
+        "insecure": True,
+        "via": {DEAD: FIRST},
+        "when_all_fail": "none",
+        "ttl_s": 60,
+        "port": 443,
+    }
+
+
+def test_dry_run_changes_nothing(check):
+    output = check(f"{SECOND} --name {NAME} --dry-run").stdout
+    assert f"+{SECOND}\n" in output
+    assert f"TTL 30, and lose {FIRST}\n" in output
+    assert records() == {"A": [FIRST]}
+    sh("service uncheck web", code=Exit.NOT_FOUND)
+
+
+def test_name_needs_consent_if_nothing_passes(check):
+    check(f"{DEAD} --name {NAME}", code=Exit.FAILED, says=f"{NAME}. was not changed; add --yes")
+    assert records() == {"A": [FIRST]}
+    check(f"{DEAD} --name {NAME} --yes", says=f"{DEAD} fails")
+    assert "ALIAS" in records()
+
+
+@pytest.mark.parametrize(
+    ("arguments", "reason"),
+    [
+        ("--name www.example.org", "none of the zones"),
+        ("--name shop.example.com", "CNAME"),
+        (f"--via {FIRST}", "ADDRESS=OTHER"),
+        ("www.example.com", "www.example.com"),
+    ],
+)
+def test_bad_input_stores_no_check(check, arguments, reason):
+    sh("record set shop.example.com CNAME shop.example.net.")
+    assert check(f"{FIRST} {arguments}", code=None, says=reason).exit_code != 0
+    sh("service uncheck web", code=Exit.NOT_FOUND)
+
+
+def test_list_shows_the_checked_state(check):
+    check(f"{FIRST} {DEAD} --backup {BACKUP}")
+    header, first, dead, backup = table()
+    assert header == ["id", "in DNS", "passes for", "since", "last failure"]
+    assert first[:3] == ["127-0-43-1", "yes", "1 of 1"]
+    assert dead[:3] == ["127-0-43-66", "no", "0 of 1"]
+    assert "refused" in dead[4]
+    assert backup[:3] == ["127-0-43-9", "backup", "1 of 1"]
+    assert [row[0] for row in table("service list web --passing")] == ["id", "127-0-43-1"]
+
+
+def test_unchecked_instances_keep_their_columns(check):
+    sh("""kv put aspen/services/web/own '{"addresses": ["192.0.2.7"]}'""")
+    released = [["id", "addresses", "port", "check", "tags"], ["own", "192.0.2.7", "", "passing"]]
+    assert table() == released
+    check(f"--backup {BACKUP}")
+    assert table()[:2] == released
+    assert table()[3][:2] == ["127-0-43-9", "backup"]
+
+
+def test_uncheck_leaves_the_name_its_addresses(check):
+    check(f"{SECOND} {DEAD} --backup {BACKUP} --name {NAME}")
+    assert f"{NAME}. keeps {SECOND} as ordinary records" in sh("service uncheck web --dry-run").stdout
+    assert "ALIAS" in records()
+    assert f"{NAME}. keeps {SECOND} as ordinary records" in sh("service uncheck web").stdout
+    assert records() == {"A": [SECOND]}
+    sh("service list web", code=Exit.NOT_FOUND)
+
+
+def test_uncheck_can_keep_the_alias(check):
+    check(f"{FIRST} --name {NAME}")
+    assert "which has no addresses left" in sh("service uncheck web --keep-alias").stdout
+    assert "ALIAS" in records()
+
+
+def test_uncheck_keeps_the_alias_of_registered_instances(check):
+    sh("""kv put aspen/services/web/own '{"addresses": ["192.0.2.7"]}'""")
+    check(f"{FIRST} --name {NAME}")
+    assert "follows the instances that register themselves" in sh("service uncheck web").stdout
+    assert "ALIAS" in records()
