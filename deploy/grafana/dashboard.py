@@ -120,6 +120,23 @@ ROWS: Final[dict[str, tuple[Panel, ...]]] = {
         ),
         Panel("UDP worker restarts", series("increase(aspen_dns_worker_restarts_total{ALL}[1h])")),
     ),
+    "Health-checked addresses": (
+        Panel(
+            "Passing addresses",
+            series("sum by (service) (max by (service, id) (aspen_check_passing{ALL}))", "{{service}}"),
+            description="The addresses that pass according to a majority of the voters, including backups.",
+        ),
+        Panel(
+            "Voters that reach each address",
+            series("max by (service, id) (aspen_check_passing_votes{ALL})", "{{service}} {{id}}"),
+            description="If only some voters reach an address, the others probably have a bad route.",
+        ),
+        Panel(
+            "Probes by result",
+            series(rate("aspen_check_probes_total", "instance, verdict"), "{{instance}} {{verdict}}"),
+            unit="reqps",
+        ),
+    ),
     "Writes": (
         Panel("pkarr PUT latency by stage", quantiles("aspen_pkarr_put_stage_seconds", "stage"), unit="s"),
         Panel("Write latency", quantiles("aspen_raft_proposal_seconds"), unit="s"),

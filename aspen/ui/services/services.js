@@ -1,7 +1,7 @@
 // The Services page, which lists service instances with their health.
 //
 // Instances are read straight from the key-value store (see aspen/operations/registry.py). One scan then
-// returns all instances along with their drain markers.
+// returns all instances along with their drain markers. `#/services/NAME` is the page of a health check.
 
 import { json, send } from "../api.js";
 import { button, notify } from "../changes.js";
@@ -23,6 +23,8 @@ import { asText, decodeBase64, formatAge, formatCount, pluralize } from "../form
 import { restoreKey } from "../keys/store.js";
 import { live } from "../live.js";
 import { identity, mayWrite, readableResources } from "../rights.js";
+import { checkPage, editCheck } from "./check_changes.js";
+import * as checkStatus from "./check_status.js";
 
 export const title = "Services";
 
@@ -41,7 +43,22 @@ const COLUMNS = [
   ["Check output", "wrap"],
   ["Actions", "act"],
 ];
-const HEALTH_BADGES = { passing: "well", failing: "bad", stale: "warn", drained: "off" };
+const HEALTH_BADGES = {
+  passing: "well",
+  failing: "bad",
+  stale: "warn",
+  drained: "off",
+  standby: "off",
+  pending: "off",
+};
+// The leader writes each health-checked address as an instance with this owner. Its `passing` means "in DNS",
+// and its output tells the state (see `build_instance` in aspen/checks/core/decision.py).
+const CHECK_OWNER = "aspen-check";
+const HEALTH_BY_CHECK_OUTPUT = new Map([
+  ["", "passing"],
+  ["passing, but not in use", "standby"],
+  ["waiting for a majority of the voters", "pending"],
+]);
 
 function parseValue(value) {
   try {
@@ -73,8 +90,9 @@ async function readInstances(signal) {
 
 function describeInstance({ registration, entry, lease, drained, ...names }) {
   const { addresses = [], port, tags = [], passing = true, output, ttl_s = 5 } = registration ?? {};
-  const isStale =
-    Boolean(registration) && (!entry.lease || lease?.remaining_ms < lease?.ttl_ms * (1 - STALE_FRACTION));
+  const isChecked = registration?.owner === CHECK_OWNER && !entry.lease;
+  const isRenewed = entry?.lease && !(lease?.remaining_ms < lease?.ttl_ms * (1 - STALE_FRACTION));
+  const isStale = Boolean(registration) && !isChecked && !isRenewed;
   const ageMs = Date.now() - drained?.at_ms;
   const isByCurrentUser =
     drained?.by === (identity.admin ? identity.name.replace("_", " ") : `token ${identity.name}`);
@@ -89,11 +107,13 @@ function describeInstance({ registration, entry, lease, drained, ...names }) {
     return /:/.test(host) ? `[${host}]:${port}` : `${host}:${port}`;
   };
   let health = passing ? "passing" : "failing";
+  if (isChecked) health = HEALTH_BY_CHECK_OUTPUT.get(output ?? "") ?? "failing";
   if (isStale) health = "stale";
   if (drained) health = "drained";
   return {
     ...names,
     health,
+    isChecked,
     inDns: passing && !drained,
     address: addresses.map(withPort).join(" "),
     tags: [tags].flat().join(" "),
@@ -112,7 +132,8 @@ function showRegisterHelp() {
   ]);
 }
 
-export function mount(root, { signal, query }) {
+export function mount(root, { signal, query, go, rest }) {
+  if (rest && identity.admin) return checkStatus.mount(root, { signal, go, rest });
   const place = h("div", null, loadingState());
   const total = h("span", { class: "quiet", role: "status" });
   const label = "Filter by service, address or tag";
@@ -120,16 +141,21 @@ export function mount(root, { signal, query }) {
     type: "search",
     placeholder: label,
     "aria-label": label,
-    value: query.get("q"),
+    value: query.get("q") ?? rest,
   });
   const problemsOnly = input({ type: "checkbox" });
   const controls = [searchInput, labelledCheck("Problems only", problemsOnly), total];
   const filter = h("div", { class: "filter", oninput: draw }, controls);
   const mayChange = readableResources("service").filter((name) => mayWrite("service", name));
   const register = mayChange.length > 0 && button("Register a service…", showRegisterHelp);
+  const startCheck = async () => {
+    const service = await editCheck(null, signal);
+    if (service) go(checkPage(service));
+  };
+  const check = identity.admin && button("Check addresses…", startCheck);
   const permissionNote = note();
   const state = "DNS returns all instances that are healthy and not drained.";
-  show(root, heading(title, state, register), filter, place, permissionNote);
+  show(root, heading(title, state, check, register), filter, place, permissionNote);
   const refresh = rovingFocus(place, "button");
   let all = null;
   let more = false;
@@ -153,7 +179,8 @@ export function mount(root, { signal, query }) {
     const words = searchInput.value.toLowerCase().split(/\s+/);
     const matches = (item) =>
       words.every((word) => `${item.path} ${item.address} ${item.tags}`.includes(word));
-    const found = all.filter((item) => matches(item) && !(problemsOnly.checked && item.health === "passing"));
+    const isHealthy = ({ health }) => health === "passing" || health === "standby";
+    const found = all.filter((item) => matches(item) && !(problemsOnly.checked && isHealthy(item)));
     const services = Map.groupBy(all, (item) => item.service);
     const shown = found.slice(0, MAX_ROWS);
     let summary = `${pluralize(services.size, "service")}, ${pluralize(all.length, "instance")}`;
@@ -162,7 +189,9 @@ export function mount(root, { signal, query }) {
     filter.hidden = !all.length;
     const groups = [...Map.groupBy(shown, (item) => item.service)].map(([name, instances]) => {
       const members = services.get(name);
-      return { name, instances, size: members.length, inDns: members.filter((item) => item.inDns).length };
+      const inDns = members.filter((item) => item.inDns).length;
+      const isChecked = members.some((item) => item.isChecked);
+      return { name, instances, size: members.length, inDns, isChecked };
     });
     redraw(place, [groups, filter.hidden, live.status?.dns], () => {
       if (!all.length)
@@ -181,13 +210,22 @@ export function mount(root, { signal, query }) {
     );
   }
 
-  function group({ name, instances, size, inDns }) {
+  function group({ name, instances, size, inDns, isChecked }) {
     const origin = live.status?.dns?.origins[0];
     const domain = origin && `${name}.service.${origin}`.replace(/\.+$/, "");
     const copy = domain && copyButton(domain, `the name of ${name}`);
     copy?.setAttribute("data-key", name);
     const state = h("span", { class: inDns ? "quiet" : "bad" }, `${inDns} of ${size} in DNS`);
-    const parts = [h("strong", null, name), " ", state, " ", domain && h("code", null, domain, " ", copy)];
+    const linkProperties = {
+      href: checkPage(name),
+      "aria-label": `Health check of ${name}`,
+      "data-key": `${name} check`,
+    };
+    const parts = [
+      [h("strong", null, name), " ", state, " "],
+      isChecked && identity.admin && h("a", linkProperties, "Health check"),
+      domain && h("code", null, domain, " ", copy),
+    ];
     const head = h("tr", null, h("th", { colspan: COLUMNS.length, scope: "rowgroup" }, parts));
     return h("tbody", null, head, instances.map(instance));
   }
@@ -216,24 +254,27 @@ export function mount(root, { signal, query }) {
     await load(); // Another instance may have just failed.
     const serving = all.filter((item) => item.service === target.service && item.inDns);
     const isLast = serving.length === 1 && serving[0].path === target.path;
+    const hasBackup = all.some((item) => item.service === target.service && item.health === "standby");
     const effect = h(
       "p",
       null,
       "The service will have no addresses in DNS until an instance recovers or is undrained.",
     );
     const options = { action: `Drain ${target.id}`, danger: true, signal };
-    if (!isLast || (await dialog(`Drain the last healthy instance of ${target.service}?`, effect, options)))
-      await drain(target, true);
+    const question = `Drain the last healthy instance of ${target.service}?`;
+    if (!isLast || hasBackup || (await dialog(question, effect, options))) await drain(target, true);
   }
 
   async function drain(target, drained) {
     await send("PATCH", `/v1/services/${target.path}`, { drained }, { repeatable: drained });
     await load();
-    const hasOthers = all.some((item) => item.service === target.service && item.inDns);
+    const isAvailable = (item) => item.inDns || (item.health === "standby" && item.path !== target.path);
+    const hasOthers = all.some((item) => item.service === target.service && isAvailable(item));
     const effect = hasOthers ? "use other instances" : "get no address";
     const current = all.find((item) => item.path === target.path);
     const drainedText = `is drained. New clients will ${effect} within ${pluralize(target.ttl_s, "second")}.`;
     let text = current?.inDns ? "is back in DNS." : "will return to DNS once it is healthy.";
+    if (current?.isChecked) text = "is no longer drained."; // The leader has yet to decide whether to serve it.
     if (drained) text = drainedText;
     notify(`${target.service} / ${target.id} ${text}`, { undo: current && (() => drain(target, !drained)) });
   }

@@ -122,7 +122,7 @@ export async function mount(root, { signal: pageSignal, go, rest, query }) {
         saveController = new SaveController(draft, tab === "" && ((target) => records.add(target)));
         showBody(element, saveController.saveBar.element);
         if (tab === "history") mountHistory(element, draft);
-        else records = new Records(element, draft, { query, signal });
+        else records = new Records(element, draft, { query, signal, go });
         await draft.load();
       }
       live.subscribe(poll, signal);

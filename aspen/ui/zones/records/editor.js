@@ -3,7 +3,9 @@
 import { h, setText, show } from "../../dom.js";
 import { input, labelledCheck } from "../../form.js";
 import { stripDot } from "../../format.js";
+import { live } from "../../live.js";
 import { identity } from "../../rights.js";
+import { checkPage } from "../../services/check_changes.js";
 import { liveRecords, rrsetKey } from "./draft.js";
 import { displayNameIn, parseOwner, parseTarget, toUnicode } from "./names.js";
 import {
@@ -59,6 +61,14 @@ function offeredTypes() {
   return lists.length && lists.every((list) => list.length) ? [...new Set(lists.flat())] : Object.keys(TYPES);
 }
 
+/** Return a link to the health check of the service that an ALIAS points to, or null for any other target. */
+function checkLink(target) {
+  const [, service, suffix] = /^([a-z0-9-]+)\.service\.(.*)$/.exec(target) ?? [];
+  const isOrigin = (origin) => stripDot(origin) === stripDot(suffix || ".");
+  if (!service || !live.status?.dns?.origins.some(isOrigin)) return null;
+  return h("a", { href: checkPage(service) }, "Show health check");
+}
+
 export class Editor {
   /** The original state of each edited RRset. The table shows these, so rows don't move during typing. */
   originals = new Map();
@@ -87,7 +97,10 @@ export class Editor {
     this.problem = h("p", { class: "problem", id: "editor-problem", role: "alert" });
     const linkButton = (text, onclick) => h("button", { type: "button", class: "plain", onclick }, text);
     this.addAnotherButton = linkButton("", () => actions.add(this.target, this.id));
+    const isSavedAndAdmin = identity.admin && record.old !== undefined;
     const buttons = [
+      isSavedAndAdmin && type === "ALIAS" && checkLink(record.old),
+      isSavedAndAdmin && ["A", "AAAA"].includes(type) && linkButton("Fail over…", () => actions.failOver(name)),
       this.addAnotherButton,
       record.set &&
         type !== "SOA" &&
@@ -120,7 +133,7 @@ export class Editor {
           actions.close();
         }
         const isNewComment = event.shiftKey && event.target === this.comments;
-        if (event.key === "Enter" && !event.target.matches("button") && !isNewComment) {
+        if (event.key === "Enter" && !event.target.matches("button, a") && !isNewComment) {
           event.preventDefault();
           actions.close();
         }

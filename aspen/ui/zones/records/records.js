@@ -19,6 +19,7 @@ import {
 import { fieldError, input } from "../../form.js";
 import { formatCount, pluralize, stripDot } from "../../format.js";
 import { identity } from "../../rights.js";
+import { checkPage, failOver } from "../../services/check_changes.js";
 import { recordRows, rrsetKey } from "./draft.js";
 import { Editor, readTtl, ttlField } from "./editor.js";
 import { Grid } from "./grid.js";
@@ -56,9 +57,11 @@ export class Records {
   #editedIds = new Set();
   #matching = [];
   #timer = 0;
+  #go;
 
-  constructor(root, draft, { query, signal }) {
+  constructor(root, draft, { query, signal, go }) {
     this.draft = draft;
+    this.#go = go;
     const hint = "Filter by name or value";
     const value = query.get("q") ?? query.get("name");
     this.filter = input({ type: "search", placeholder: hint, "aria-label": hint, value });
@@ -127,6 +130,21 @@ export class Records {
     }
     announce(`${pluralize(records.length, "record")} will be deleted when you save.`);
     this.close();
+  }
+
+  /** Ask how the addresses of a name should fail over, and then open the page of the new health check. */
+  failOver(name) {
+    const { draft } = this;
+    const targets = ["A", "AAAA"].map((type) => ({ name, type }));
+    const served = (set) => ({ ...set, data: set.data.filter((item) => !isDisabled(item)) });
+    this.close();
+    attempt(async () => {
+      if (targets.some((target) => draft.changes.has(rrsetKey(target))))
+        throw new Error("save or discard your changes to the addresses of this name first");
+      const rrsets = targets.map((target) => served(draft.stored(target)));
+      const service = await failOver(draft.zone.name, name, rrsets, draft.signal);
+      if (service) this.#go(checkPage(service));
+    });
   }
 
   revertRecord(record) {

@@ -1,0 +1,260 @@
+// The dialogs that start, edit and end a health check. Each change is reviewed before it is saved.
+//
+// As in aspen/cli/service_checks.py, a name fails over through an ALIAS of the service. When the check ends,
+// that ALIAS is replaced by ordinary records, so that the name keeps working.
+
+import { json, send } from "../api.js";
+import { diffList, notify } from "../changes.js";
+import { dialog } from "../dialog.js";
+import { h, note, setText } from "../dom.js";
+import { fieldError } from "../form.js";
+import { pluralize, stripDot, visibleText } from "../format.js";
+import { addressType, zoneRoute } from "../zones/hosts.js";
+import { relativeName, toUnicode } from "../zones/records/names.js";
+import { formatTtl } from "../zones/records/values.js";
+import { callout, rethrowWithoutCliHint } from "../zones/wording.js";
+import { CheckForm, WHEN_ALL_FAIL } from "./check_form.js";
+
+const FIRST_RESULTS_WAIT_MS = 30_000;
+const REQUEST_MARGIN_MS = 10_000;
+const MAX_LISTED_FAILURES = 10;
+const MAX_ALIAS_ADDRESSES = 100; // Of each type. Must match `ALIAS_SERVICE_ADDRESSES`.
+const ADDRESS_TYPES = ["A", "AAAA"];
+
+export const checkRoute = (service) => `/v1/checks/${encodeURIComponent(service)}`;
+export const checkPage = (service) => `#/services/${service}`;
+export const displayName = (name) => toUnicode(stripDot(name));
+const seconds = (ms) => `${ms / 1_000} s`;
+
+/** Describe the settings of a check other than its addresses, as `[name, value]` pairs. */
+export function describeCheck(config) {
+  const via = Object.entries(config.via).map((pair) => pair.join(" at "));
+  return [
+    ["Check", visibleText(config.check)],
+    config.contains && ["Must contain", visibleText(config.contains)],
+    config.insecure && ["Certificate", "Not verified"],
+    via.length > 0 && ["Checks", via.join(", ")],
+    ["Interval", seconds(config.every_ms)],
+    config.timeout_ms > 0 && ["Timeout", seconds(config.timeout_ms)],
+    ["Leaves after", pluralize(config.failures, "failure")],
+    ["Returns after", pluralize(config.successes, "success", "successes")],
+    ["If nothing passes", WHEN_ALL_FAIL[config.when_all_fail]],
+    ["TTL", formatTtl(config.ttl_s)],
+  ].filter(Boolean);
+}
+
+export function describeFailoverTime({ config, failover_ms }) {
+  const cachedMs = failover_ms + config.ttl_s * 1_000;
+  return `A failed address leaves DNS within ${seconds(failover_ms)}, and caches within ${seconds(cachedMs)}.`;
+}
+
+/** Return the diff of two configurations as lines for `diffList`. A new check has no `before`. */
+function configDiff(before, after) {
+  const lines = (config) =>
+    [
+      ...config.addresses.map((address) => ["Address", address]),
+      ...config.backups.map((address) => ["Backup", address]),
+      ...describeCheck(config),
+    ].map((pair) => pair.join(": "));
+  const old = new Set(before ? lines(before) : []);
+  const fresh = new Set(lines(after));
+  const removed = [...old].filter((line) => !fresh.has(line)).map((line) => ["-", line]);
+  return [...removed, ...[...fresh].map((line) => [old.has(line) ? " " : "+", line])];
+}
+
+/** Render what saving a check will do. `preview` is the response to its dry run. */
+function checkReview(before, preview) {
+  const voters = pluralize(preview.voters.length, "voter");
+  return [
+    h("h3", null, `Service ${preview.service}, checked by ${voters}`),
+    diffList(configDiff(before, preview.config), "Changes to the health check"),
+    h("p", null, describeFailoverTime(preview)),
+  ];
+}
+
+function putCheck(service, config, query = "") {
+  return send("PUT", checkRoute(service) + query, config, { repeatable: true }).catch(rethrowWithoutCliHint);
+}
+
+const previewCheck = (service, config) => putCheck(service, config, "?dry_run=true");
+
+function changeRecords(zone, changes, apiPrefix = "/v1/") {
+  const path = zoneRoute(zone, "/records").replace("/v1/", apiPrefix);
+  return send("POST", path, { changes }, { repeatable: true }).catch(rethrowWithoutCliHint);
+}
+
+/**
+ * Validate the form of a new check with a dry run, and return the response. `startedService` is a check that
+ * an earlier attempt to save this form has left behind, and that may therefore be replaced.
+ */
+async function previewNewCheck(form, startedService) {
+  const config = form.readConfig();
+  const service = form.readService();
+  const existing = await json(checkRoute(service), { allowedStatuses: [404] });
+  if (existing.config && service !== startedService)
+    throw fieldError(form.service, "a service with this name already has a health check");
+  return previewCheck(service, config);
+}
+
+/**
+ * Show the form and then the review, until the change is saved or the form is cancelled. `preview()` validates
+ * the form, and `review(result)` resolves to true once it has saved. Resolves to the saved preview, or null.
+ */
+async function editAndReview(title, form, { preview, review, signal }) {
+  while (!signal.aborted) {
+    const result = await dialog(title, form.element, { action: "Review", run: preview, signal });
+    if (!result || signal.aborted) break;
+    if (await review(result)) return result;
+  }
+  return null;
+}
+
+/** Ask for a check of a new service, or for changes to the check whose status is `current`. */
+export async function editCheck(current, signal) {
+  const form = new CheckForm(current?.config, current ? null : "");
+  const preview = () => (current ? previewCheck(current.service, form.readConfig()) : previewNewCheck(form));
+  const review = (result) => {
+    const run = () => putCheck(result.service, result.config);
+    const options = { action: "Save", cancel: "Back", run, signal };
+    return dialog("Review the health check", checkReview(current?.config, result), options);
+  };
+  const title = current ? `Edit the health check of ${current.service}` : "Check addresses";
+  const saved = await editAndReview(title, form, { preview, review, signal });
+  if (saved) notify(`Saved the health check of ${saved.service}.`);
+  return saved?.service;
+}
+
+/**
+ * Ask how a name should fail over, start the check, and make the name an ALIAS of the new service. `rrsets`
+ * are the name's A and AAAA records. Resolves to the service's name, or to undefined if the user cancels.
+ */
+export async function failOver(zone, name, rrsets, signal) {
+  const host = stripDot(name).replace(/^\*/, "www");
+  const suggestion = host
+    .replace(/[^a-z0-9]+/g, "-")
+    .slice(0, 63)
+    .replace(/^-|-$/g, "");
+  const addresses = rrsets.flatMap(({ data }) => data);
+  const form = new CheckForm({ addresses, check: `https://${host}/` }, suggestion);
+  const aliasChange = ({ names, config }) => [
+    { op: "set", name, type: "ALIAS", ttl: config.ttl_s, data: [names[0]] },
+  ];
+  let startedService = null;
+
+  const preview = async () => {
+    const result = await previewNewCheck(form, startedService);
+    if (!result.names.length) throw new Error("services have no DNS names, because the node has no origin");
+    await changeRecords(zone, aliasChange(result), "/v1/dry-run/");
+    return result;
+  };
+
+  const review = async (result) => {
+    const { service, config, names } = result;
+    const owner = toUnicode(relativeName(name, zone));
+    const removed = rrsets.flatMap(({ type, data }) => data.map((address) => ["-", owner, type, address]));
+    const longestTtl = Math.max(...rrsets.map(({ ttl }) => ttl));
+    const progress = h("p", { class: "quiet", role: "status" });
+    const content = [
+      h("h3", null, `Zone ${displayName(zone)}`),
+      diffList([...removed, ["+", owner, "ALIAS", names[0]]], "Changes to the records"),
+      checkReview(null, result),
+      longestTtl > config.ttl_s &&
+        note(`Resolvers may cache the current records for up to ${formatTtl(longestTtl)} after you save.`),
+      progress,
+    ];
+    const run = async () => {
+      setText(progress, "Waiting for the first results…");
+      startedService = service;
+      try {
+        const status = await startCheck(service, config);
+        const hasPassed = status.addresses.some(({ state }) => state === "passing");
+        if (!hasPassed && !(await confirmWithoutPassing(name, status))) {
+          await send("DELETE", checkRoute(service));
+          return false;
+        }
+        await changeRecords(zone, aliasChange(result));
+        return true;
+      } finally {
+        setText(progress, "");
+      }
+    };
+    const options = { action: "Save", cancel: "Back", run, signal };
+    return dialog(`Review the failover of ${displayName(name)}`, content, options);
+  };
+
+  const saved = await editAndReview(`Fail over ${displayName(name)}`, form, { preview, review, signal });
+  if (saved) notify(`${displayName(name)} now follows the health check of ${saved.service}.`);
+  return saved?.service;
+}
+
+/** Store a check, and return its status once the voters have reported their first results. */
+async function startCheck(service, config) {
+  await putCheck(service, config);
+  const timeoutMs = FIRST_RESULTS_WAIT_MS + REQUEST_MARGIN_MS;
+  return json(`${checkRoute(service)}?wait_ms=${FIRST_RESULTS_WAIT_MS}`, { timeoutMs });
+}
+
+function confirmWithoutPassing(name, { addresses }) {
+  const failure = ({ address, last_failure }) =>
+    h("li", null, h("code", null, address), `: ${visibleText(last_failure) || "no result yet"}`);
+  const isServed = addresses.some(({ in_dns }) => in_dns);
+  const effect = isServed ? "gets all primary addresses" : "has no address";
+  const content = [
+    h("ul", { class: "points" }, addresses.slice(0, MAX_LISTED_FAILURES).map(failure)),
+    h("p", null, `The check may be wrong. If you continue, ${displayName(name)} ${effect} until one passes.`),
+  ];
+  return dialog("No address passes", content, { action: "Save anyway", cancel: "Back", danger: true });
+}
+
+/** Return the record changes that replace an ALIAS with A and AAAA records. */
+function replaceAlias({ name, ttl }, addresses, config) {
+  const rrsets = ADDRESS_TYPES.map((type) => {
+    const data = addresses.filter((address) => addressType(address) === type).slice(0, MAX_ALIAS_ADDRESSES);
+    return { op: "set", name, type, ttl: Math.min(ttl, config.ttl_s), data };
+  });
+  return [{ op: "delete", name, type: "ALIAS" }, ...rrsets.filter(({ data }) => data.length)];
+}
+
+const servedAddresses = (addresses) => addresses.filter(({ in_dns }) => in_dns).map(({ address }) => address);
+
+/** Ask whether to end a check, saying what happens to the service's names. Resolves to true if it ended. */
+export async function endCheck(service, signal) {
+  const [{ config, addresses, aliases, names }, { instances }] = await Promise.all([
+    json(checkRoute(service), { signal }),
+    json(`/v1/services/${service}`, { signal }),
+  ]);
+  const checkedIds = new Set(addresses.map(({ id }) => id));
+  const hasRegistered = instances.some(({ id }) => !checkedIds.has(id));
+  const served = servedAddresses(addresses);
+  const replaced = hasRegistered || !served.length ? [] : aliases;
+  const affected = (aliases.length ? aliases.map(({ name }) => name) : names.slice(0, 1)).map(displayName);
+  const subject = affected.join(", ") || "The service";
+
+  const diffLines = (alias) => {
+    const owner = displayName(alias.name);
+    const [, ...rrsets] = replaceAlias(alias, served, config);
+    const added = rrsets.flatMap(({ type, data }) => data.map((address) => ["+", owner, type, address]));
+    return [["-", owner, "ALIAS", alias.target], ...added];
+  };
+  let effect = callout("warn", `${subject} will have no addresses.`);
+  if (hasRegistered) effect = h("p", null, `${subject} will have only the instances that register themselves.`);
+  if (replaced.length)
+    effect = [
+      h("p", null, `${subject} will keep the addresses that are in DNS now, and no longer fail over.`),
+      diffList(replaced.flatMap(diffLines), "Changes to the records"),
+    ];
+  const run = async () => {
+    const latest = await json(checkRoute(service));
+    if (replaced.length && `${servedAddresses(latest.addresses)}` !== `${served}`)
+      throw new Error("the addresses in DNS have just changed. Cancel, and end the check again");
+    // Change the names first, so that they have addresses at all times.
+    for (const alias of replaced) await changeRecords(alias.zone, replaceAlias(alias, served, config));
+    await send("DELETE", checkRoute(service));
+  };
+  const count = pluralize(addresses.length, "address", "addresses");
+  const content = [h("p", null, `The voters will stop checking ${count}.`), effect];
+  const options = { action: "End check", danger: true, run, signal };
+  const hasEnded = await dialog(`End the health check of ${service}?`, content, options);
+  if (hasEnded) notify(`Ended the health check of ${service}.`);
+  return hasEnded;
+}
