@@ -107,6 +107,8 @@ def set_records(
 
     result, warnings = nodes.call_zones(action)
     _print_changed(result, nodes)
+    if not nodes.as_json:
+        _print_alias_lookups(result.get("aliases", ()))
     print_warnings(warnings)
 
 
@@ -321,6 +323,14 @@ def _make_qualifier(output: Output, zones: NodeZones, zone: str) -> NameQualifie
 def _print_changed(result: dict[str, Any], output: Output) -> None:
     changed = f"{result['zone']} changed, serial {result['serial']}"
     output.show(result, changed if result["changed"] else "nothing to change")
+
+
+def _print_alias_lookups(lookups: Iterable[dict[str, Any]]) -> None:
+    """Print the addresses of external ALIAS targets. A target without any is among the lint warnings."""
+    for lookup in lookups:
+        if lookup["addresses"]:
+            addresses = ", ".join(lookup["addresses"])
+            print(f"{lookup['target']} has {addresses}; it is looked up about every {lookup['interval_s']} s")
 
 
 def _print_records(rrsets: Iterable[dict[str, Any]]) -> None:

@@ -60,9 +60,13 @@ class DnsClient(Protocol):
 class PlainDns:
     """Queries each server in turn over UDP, and falls back to TCP if the reply is truncated."""
 
-    def __init__(self, servers: Sequence[Server] = ()) -> None:
-        """If `servers` is empty, every query uses the servers currently listed in `/etc/resolv.conf`."""
+    def __init__(self, servers: Sequence[Server] = (), *, tcp_only: bool = False) -> None:
+        """If `servers` is empty, every query uses the servers currently listed in `/etc/resolv.conf`.
+
+        `tcp_only` protects against replies that are forged by someone who can't see the query.
+        """
         self._servers = tuple(servers)
+        self._tcp_only = tcp_only
         self.host = servers[0][0] if servers else ""
 
     async def query(self, name: bytes, rrtype: int) -> bytes:
@@ -72,7 +76,7 @@ class PlainDns:
         for _ in range(limits.DNS_QUERY_ATTEMPTS):
             for server in servers:
                 try:
-                    return await _query_server(server, name, rrtype)
+                    return await _query_server(server, name, rrtype, tcp_only=self._tcp_only)
                 except (TimeoutError, OSError, DnsWireError) as error:
                     reason = f"{server[0]}:{server[1]}: {str(error) or 'timed out'}"
                     code = REFUSED if isinstance(error, _ErrorResponse) else "dns_unreachable"
@@ -146,11 +150,11 @@ def parse_server(text: str) -> Server:
     return host, int(port)
 
 
-async def _query_server(server: Server, name: bytes, rrtype: int) -> bytes:
+async def _query_server(server: Server, name: bytes, rrtype: int, *, tcp_only: bool) -> bytes:
     query = build_query(secrets.randbits(16), name, rrtype, FLAG_RD)
     async with asyncio.timeout(limits.DNS_QUERY_TIMEOUT_MS / 1_000):
-        reply = await _query_udp(server, query)
-        if reply[FLAGS_OFFSET] & FLAG_TC:
+        reply = None if tcp_only else await _query_udp(server, query)
+        if reply is None or reply[FLAGS_OFFSET] & FLAG_TC:
             reply = await query_tcp(server, query)
     return _validate_reply(query, reply)
 
@@ -162,7 +166,8 @@ def _validate_reply(query: bytes, reply_untrusted: bytes) -> bytes:
     validate_message(reply_untrusted)
     rcode = reply_untrusted[RCODE_OFFSET] & RCODE_MASK
     if rcode not in (Rcode.NOERROR, Rcode.NXDOMAIN):
-        raise _ErrorResponse(f"the server returned RCODE {rcode}")
+        name = next((known.name for known in Rcode if known == rcode), f"RCODE {rcode}")
+        raise _ErrorResponse(f"the server returned {name}")
     return reply_untrusted
 
 

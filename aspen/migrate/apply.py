@@ -60,8 +60,10 @@ async def migrate(
         progress(f"{'checking' if dry_run else 'moving'} {zone.name}", position, len(ordered))
         restricted = keys.restrict(zone)
         check_delegations(restricted, children[zone.apex])
-        report = await ZoneMover(migration, restricted, existing.get(zone.name)).run()
-        report.problems += external_aliases(zone, apexes)
+        mover = ZoneMover(migration, restricted, existing.get(zone.name))
+        report = await mover.run()
+        if not report.error:
+            report.problems += await mover.alias_problems(set(external_aliases(zone, apexes)))
         reports.append(report)
     for position, (zone, report) in enumerate(zip(ordered, reports, strict=True), 1):
         if not dry_run and not report.error:

@@ -74,6 +74,8 @@ class ZoneMover:
         self._view = view
         """The zone in the cluster, or None while it doesn't exist."""
         self._existed = view is not None
+        self._preview: dict[str, Any] = {}
+        """The result of the import's dry run, if there was one."""
         self._old_settings = self._current_settings()
         self._settings = self._old_settings | self._described_settings()
         self._report = ZoneReport(
@@ -111,6 +113,20 @@ class ZoneMover:
         elif report.changes:
             report.result = "updated"
         return report
+
+    async def alias_problems(self, names: set[str]) -> list[str]:
+        """Return the reasons why the cluster can't follow the aliases at these names. Call it after `run`."""
+        if not names:
+            return []
+        if self._migration.dry_run:
+            check = self._preview.get("check") or {}
+        else:
+            check = await self._zones.check(self._name, signatures=False)
+        return [
+            f"the ALIAS at {finding['name']}: {finding['reason']}"
+            for finding in check.get("findings", ())
+            if finding["type"] == "ALIAS" and finding["name"] in names
+        ]
 
     def _require_replace(self, reason: str) -> None:
         if not self._migration.may_replace:
@@ -203,7 +219,7 @@ class ZoneMover:
             # The zone is a copy of another server's, so nothing can be lost.
             is_same_copy = self._zone.presigned and not _primaries(view) and view["serial"] == serial
             return not is_same_copy
-        preview: dict[str, Any] = {}
+        preview = self._preview
         await self._import(DryRunZones(self._migration.client, preview), serial)
         if view is None or not preview["rrsets"]:
             return view is None

@@ -14,6 +14,9 @@ from prometheus_client.metrics_core import Metric
 from aspen import limits
 from aspen.cluster.duties import ConditionalLeaderTask, LeaderTask, ZoneGarbageCollection
 from aspen.cluster.proposer import ProposalCheck
+from aspen.config import DnsServerConfig
+from aspen.config.forwarding import parse_resolver
+from aspen.dns.client import PlainDns
 from aspen.dns.wire.name import name_from_text, name_to_text
 from aspen.errors import InputError, StorageError
 from aspen.http.admin.health import Check, HealthState
@@ -29,7 +32,8 @@ from aspen.state.settings import LmdbSettings
 from aspen.state.zones.reader import LmdbZones, SecondaryZone
 from aspen.telemetry.metrics import counters, gauge
 from aspen.zones.dnssec.admin import DnssecAdmin
-from aspen.zones.edit.aliases import Aliases, AliasTask
+from aspen.zones.edit.alias_updater import AliasUpdater
+from aspen.zones.edit.aliases import Aliases
 from aspen.zones.edit.author import ZoneAuthor
 from aspen.zones.edit.changes import ZoneChanges
 from aspen.zones.edit.history_expiry import HistoryExpiry
@@ -54,7 +58,15 @@ class Zones(Part):
         self._transfers = TransferClient(
             node.tsig_keys, node.now_s, lambda: dns.local_host if dns else None, folder
         )
-        self._aliases = Aliases(node.settings, node.proposer, lambda: dns.view if dns else None)
+        self._aliases = Aliases(
+            node.settings,
+            node.proposer,
+            lambda: dns.view if dns else None,
+            alias_resolver(node.config.dns_server),
+        )
+        self._alias_updater = AliasUpdater(
+            self._aliases, ZoneAuthor(node.zone_changes), node.consensus.leading_term
+        )
         self._refresher = ZoneRefresher(
             node.zones,
             node.proposer,
@@ -74,6 +86,7 @@ class Zones(Part):
 
     async def start(self) -> None:
         self.resources.push_async_callback(self._catalog_consumer.close)
+        self.resources.push_async_callback(self._alias_updater.close)
         self._refresher.start()
         self.resources.push_async_callback(self._refresher.close)
 
@@ -108,7 +121,7 @@ class Zones(Part):
         zones = LmdbZones(store)
         changes = ZoneChanges(dry_run, zones, KeyEncryptor(node.cluster_secrets), node.now_s)
         dnssec = DnssecAdmin(changes, {}, node.dnssec.server_checker)  # A dry run has no pkarr origins.
-        aliases = Aliases(LmdbSettings(store), dry_run, self._aliases.view)
+        aliases = Aliases(LmdbSettings(store), dry_run, self._aliases.view, self._aliases.resolver)
         ZoneRoutes(dry_run, zones, node.tsig_keys, self._transfers, dnssec, aliases).add_routes(router)
         return dry_run, router
 
@@ -133,7 +146,8 @@ class Zones(Part):
         yield HistoryExpiry(node.proposer, node.zones.store, clock.expiry_cutoff_ms)
         yield CatalogTask(node.dnssec.changes, self._unlisted_zones)
         yield self._catalog_consumer
-        yield AliasTask(self._aliases, ZoneAuthor(node.zone_changes))
+        yield self._alias_updater.local_task
+        yield self._alias_updater.external_task
 
     def _unlisted_zones(self) -> set[bytes]:
         """Return the consumed catalogs, and the zones that can't be transferred because of online signing."""
@@ -148,6 +162,7 @@ class Zones(Part):
         yield check_signatures(self.node.zones, self.node.now_s(), without_keys, self._renewal_failures())
         yield check_secondary_zones(self.node.zones, self.node.clock.wall_ms())
         yield from check_catalogs(self._consumed_catalogs)
+        yield from check_aliases(self._aliases)
 
     def metrics(self) -> Iterator[Metric]:
         node = self.node
@@ -168,8 +183,36 @@ class Zones(Part):
         yield gauge("aspen_zones", "Zones, whether enabled or not.", node.zones.count())
         yield from _secondary_zone_metrics(node.zones.secondary_zones(), node.now_s())
         yield from _catalog_metrics(self._consumed_catalogs)
+        help_text = "ALIAS records that the leader has been unable to update for five minutes."
+        yield gauge("aspen_aliases_failing", help_text, self._aliases.failures().persistent_count)
         help_text = "Secondary zone refreshes by this node, by result."
         yield counters("aspen_zone_refreshes", help_text, "result", self._refresher.results)
+
+
+def alias_resolver(config: DnsServerConfig) -> PlainDns | None:
+    """Return the client that looks up external ALIAS targets, or None if they aren't followed."""
+    if not config.alias_outside:
+        return None
+    return PlainDns([parse_resolver(text) for text in config.resolvers], tcp_only=True)
+
+
+def check_aliases(aliases: Aliases) -> Iterator[Check]:
+    """Check for aliases that the leader keeps failing to update. A cluster without any has no such check."""
+    name = "aliases"
+    try:
+        if not aliases.exist():
+            return
+        failures = aliases.failures()
+    except (StorageError, lmdb.Error):
+        return  # The store is switching to a new LMDB environment.
+    if not failures.persistent_count:
+        yield Check(name)
+        return
+    first = failures.oldest[0]
+    reason = f"the ALIAS at {first.name} {first.describe()}"
+    if failures.persistent_count > 1:
+        reason += f", and {failures.persistent_count - 1} more are failing (see `aspen zone check`)"
+    yield Check(name, HealthState.DEGRADED, reason)
 
 
 def check_signatures(

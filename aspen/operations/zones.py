@@ -131,7 +131,7 @@ CHANGE: Final = _zone(
     "POST /v1/zones/{zone}/records",
     "Set, add and delete records atomically",
     "The changes were committed.",
-    answer=_TYPES + "ZoneChanged",
+    answer=_TYPES + "RecordsChanged",
     errors={
         **_NO_ZONE,
         409: "An RRset differs from its `expected` value. `conflicts` lists the `name` and `type` of each "

@@ -47,7 +47,7 @@ ALIASES: Final = frozenset({"ALIAS", "ANAME"})
 """The type names that other servers use for ALIAS records (see `aspen.zones.edit.aliases`)."""
 _UNKNOWN_TYPE_HINTS: Final = {
     **dict.fromkeys(ALIASES, "create an ALIAS with `aspen record set`"),
-    "AWS": "replace this Route 53 alias with an `ALIAS` to a name in this cluster, or with a `CNAME`",
+    "AWS": "only a Route 53 alias for A or AAAA records can become an `ALIAS`: write the records themselves",
 }
 _PARSE_ERRORS: Final = (InputError, DNSException, ValueError, LookupError, ArithmeticError, struct.error)
 

@@ -15,6 +15,9 @@ literal dollar sign.
 A comment on the lines of a record is a comment on its RRset. Disabled records, and comments that have no
 record, are written on lines that start with `;aspen-disabled` and `;aspen-comment`.
 
+Several providers' forms of an ALIAS are accepted: ALIAS and ANAME records, the `AWS ALIAS` records in cli53's
+exports from Route 53, and the CNAME at the apex in Cloudflare's exports.
+
 `$INCLUDE` is rejected, because it would read files on the server. Instead, the command-line client inlines
 the included file between the markers `$INCLUDED` and `$INCLUDED end`.
 """
@@ -55,6 +58,11 @@ _OTHER_CLASSES: Final = frozenset({"CH", "HS", "CS", "NONE", "ANY"})
 _BLANKS: Final = (" ", "\t")
 _ALIAS_PREFIX: Final = ";aspen "
 """The prefix of an exported ALIAS record, which makes it a comment for other servers."""
+_ALIAS_FORMS: Final = ALIASES | {"AWS", "CNAME"}
+_CLOUDFLARE_HEADER: Final = ";; Domain:"
+_CLOUDFLARE_COMMENT: Final = "cf_tags="
+_CLOUDFLARE_SERVERS: Final = ".ns.cloudflare.com."
+_CLOUDFLARE_AUTOMATIC_TTL: Final = 1
 _DISABLED_MARKER: Final = ";aspen-disabled"
 _COMMENT_MARKER: Final = ";aspen-comment"
 _ANNOTATION_LINE: Final = re.compile(rf"[ \t]*({_DISABLED_MARKER}|{_COMMENT_MARKER})[ \t]+(.*)", re.DOTALL)
@@ -101,7 +109,9 @@ class ZoneFileReader:
 
         `on_error` is called for each invalid entry. If it returns, the parser skips the entry and continues.
         """
+        self._apex = origin.lower()
         self._origin = origin
+        self._is_from_cloudflare = False
         self._default_ttl = default_ttl_s
         self._on_error = on_error
         self._file_ttl: int | None = None
@@ -173,6 +183,8 @@ class ZoneFileReader:
                 return (
                     self._parse_entry(words, self._line_number, line.startswith(_BLANKS)) if words else None
                 )
+            if line.startswith(_CLOUDFLARE_HEADER) or _CLOUDFLARE_COMMENT in line:
+                self._is_from_cloudflare = True
             if line.startswith(_ALIAS_PREFIX) and self.aliases is not None:
                 return self._parse_line(line.removeprefix(_ALIAS_PREFIX))
             if self.annotations is not None and (match := _ANNOTATION_LINE.match(line)):
@@ -332,6 +344,23 @@ class ZoneFileReader:
             yield record
         self._owner = owner
 
+    def _parse_alias(self, owner: bytes, ttl: int | None, words: list[str]) -> ZoneRecord | None:
+        """Parse the type and data of a record if it is any form of ALIAS, and return None otherwise."""
+        match [words[0].upper(), *words[1:]]:
+            case [type_text, *data] if type_text in ALIASES:
+                if len(data) != 1:
+                    raise InputError("an ALIAS must have exactly one target")
+                (target,) = data
+            case ["AWS", "ALIAS", "A" | "AAAA", target, _hosted_zone, _evaluates_health]:
+                ttl = None  # A Route 53 alias has no TTL. cli53 writes one day, which is far too long.
+            case ["CNAME", target] if owner == self._apex and self._is_from_cloudflare and self.on_warning:
+                self.on_warning(self._line_number, "Cloudflare's CNAME at the apex was imported as an ALIAS")
+                if ttl == _CLOUDFLARE_AUTOMATIC_TTL:
+                    ttl = None
+            case _:
+                return None
+        return ZoneRecord(owner, ALIAS, ALIAS_TTL_S if ttl is None else ttl, parse_name(target, self._origin))
+
     def _parse_record(
         self, words: list[str], omits_owner: bool, allow_alias: bool
     ) -> tuple[ZoneRecord, bool]:
@@ -362,13 +391,13 @@ class ZoneFileReader:
         if words[position].startswith('"'):
             raise InputError(f"the type is missing before {words[position]}")
         has_ttl = ttl is not None
-        if allow_alias and words[position].upper() in ALIASES:
-            if len(words) != position + 2:
-                raise InputError("an ALIAS must have exactly one target")
-            target = parse_name(words[position + 1], self._origin)
-            return ZoneRecord(owner, ALIAS, ALIAS_TTL_S if ttl is None else ttl, target), has_ttl
+        may_be_alias = allow_alias and words[position].upper() in _ALIAS_FORMS
+        if may_be_alias and (alias := self._parse_alias(owner, ttl, words[position:])) is not None:
+            return alias, has_ttl
         rrtype = type_number(words[position])
         data = words[position + 1 :]
+        if rrtype == SOA and data and data[0].lower().endswith(_CLOUDFLARE_SERVERS):
+            self._is_from_cloudflare = True
         if rrtype in SVCB_TYPES:
             data = self._correct_hints(data)
         elif rrtype in _TYPES_ENDING_IN_NAME and data and data[-1].endswith(".@"):

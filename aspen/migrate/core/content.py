@@ -83,13 +83,10 @@ def read_comments(zone: ZoneDescription, text_untrusted: bytes) -> dict[RRsetKey
 
 
 def external_aliases(zone: ZoneDescription, apexes: Collection[bytes]) -> Iterator[str]:
-    """Describe the ALIAS records whose target is in none of these zones."""
+    """Yield the names of the ALIAS records whose target is in none of these zones."""
     for owner, rrtype, _, target in zone.records:
         if rrtype == ALIAS and not any(target[offset:].lower() in apexes for offset in label_offsets(target)):
-            yield (
-                f"the ALIAS at {name_to_text(owner)} has no addresses, because Aspen doesn't resolve "
-                f"external names such as {name_to_text(target)}"
-            )
+            yield name_to_text(owner)
 
 
 # --- DNSSEC -------------------------------------------------------------------------------------

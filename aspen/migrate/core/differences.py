@@ -15,6 +15,7 @@ from aspen.dns.dnssec.records import DNSKEY
 from aspen.dns.text.presentation import format_rdata, type_name
 from aspen.dns.wire.message import AAAA, ALIAS, SOA, A
 from aspen.dns.wire.name import name_to_text
+from aspen.dns.zones.placeholder import is_placeholder
 from aspen.dns.zones.rules import ZoneRecord
 from aspen.dns.zones.zone import SOA_NUMBERS_BYTES, canonical_order, canonical_rdata
 from aspen.migrate.core.content import is_from_signer
@@ -46,6 +47,7 @@ def compared_records(apex: bytes, records: Iterable[ZoneRecord], aliases: set[by
         for record in records
         if (record.rrtype == DNSKEY or not is_from_signer(record, apex))
         and not (record.owner in aliases and record.rrtype in (A, AAAA, ALIAS, _POWERDNS_ALIAS))
+        and not (record.owner in aliases and is_placeholder(record))
     ]
 
 

@@ -18,11 +18,13 @@ from __future__ import annotations
 from collections.abc import Iterator
 from contextlib import AbstractContextManager
 from enum import StrEnum
+from itertools import filterfalse
 from typing import Final
 
 import msgspec
 from msgspec.msgpack import decode, encode
 
+from aspen.dns.zones.placeholder import is_placeholder
 from aspen.dns.zones.rules import ZoneRecord
 from aspen.state.store.environment import TableStore, Txn, pairs_under
 from aspen.state.zones.aliases import read_aliases
@@ -195,17 +197,18 @@ class ZoneHistory(AbstractContextManager["ZoneHistory"]):
         self._txn.abort()
 
     def entries(self, before: int | None = None) -> Iterator[Entry]:
-        """Yield the entries, newest first, optionally only those with a number below `before`."""
+        """Yield the entries, newest first, optionally only those with a number below `before`.
+
+        They list ALIAS records, but not the placeholders that were added or removed together with them.
+        """
         end = self.span.end if before is None else min(before, self.span.end)
         for number in range(end - 1, self.span.first - 1, -1):
             entry = self._table.entry(self.apex, number)
-            if entry.aliases:
-                old = read_aliases((name, value) for name, value, _ in entry.aliases if value)
-                new = read_aliases((name, value) for name, _, value in entry.aliases if value)
-                removed = entry.removed + tuple(alias.record for alias in old)
-                added = entry.added + tuple(alias.record for alias in new)
-                entry = msgspec.structs.replace(entry, removed=removed, added=added)
-            yield entry
+            old = read_aliases((name, value) for name, value, _ in entry.aliases if value)
+            new = read_aliases((name, value) for name, _, value in entry.aliases if value)
+            removed = (*filterfalse(is_placeholder, entry.removed), *(alias.record for alias in old))
+            added = (*filterfalse(is_placeholder, entry.added), *(alias.record for alias in new))
+            yield msgspec.structs.replace(entry, removed=removed, added=added)
 
     def retained_copy(self, entry: Entry) -> RetainedCopy | None:
         """Return the copy of the zone that the entry replaced or deleted, if it is still retained."""

@@ -80,13 +80,12 @@ class AliasEdit:
         }
         for update in updates:
             self.apply(update)
-        alias_updates = [update for update in updates if update.rrtype == ALIAS]
+        alias_updates = (update for update in updates if update.rrtype == ALIAS)
         for owner in {update.owner for update in alias_updates if update.kind is ChangeKind.ADD}:
             if has_cname.get(owner, CNAME in (zone.node(owner) or ())):
                 reason = "there is a CNAME at this name: delete it first"
                 raise ZoneError.RuleBroken(reason, rule="cname-alone")
-        owners = {update.owner for update in alias_updates}
-        deleted = sorted(owners & (self.before.keys() - self.after.keys()))
+        deleted = sorted(self.before.keys() - self.after.keys())
         return [
             RecordUpdate(ChangeKind.DELETE_RRSET, owner, rrtype) for owner in deleted for rrtype in (A, AAAA)
         ]

@@ -1,222 +1,225 @@
 """ALIAS records, which give a name the addresses of another name. Unlike a CNAME, they work at the apex.
 
-Each alias is stored as a cluster setting, separately from the zone's records. The leader periodically
-resolves the target in its replica and copies the A and AAAA records into the zone when they differ. From
-there they are signed, transferred and served like any other records.
+Each alias is stored as a cluster setting, separately from the zone's records. The leader copies the A and
+AAAA records of the target into the zone (`alias_updater`). From there they are signed, transferred and served
+like any other records.
+
+A target is *local* if the cluster has its addresses, and *external* if only a resolver can tell them
+(`alias_targets`). This module reads the aliases, and reports on their targets.
 """
 
 from __future__ import annotations
 
-from collections import Counter
-from collections.abc import Callable, Iterator, Mapping, Sequence
+import asyncio
+from collections.abc import Callable, Collection, Iterable, Iterator
+from contextlib import suppress
+from datetime import UTC, datetime
+from ipaddress import ip_address
 from typing import Final
 
-import structlog
+import msgspec
 
 from aspen import limits
+from aspen.base.files import DECODE_ERRORS
 from aspen.base.tasks import Pace
-from aspen.dns.answer.lookup import PacketLocation, View, get_parent_name, locate, resolve
+from aspen.dns.answer.lookup import Resolution, Upstream, View, resolve
 from aspen.dns.answer.zone_check import ZoneFinding
+from aspen.dns.client import DnsClient
 from aspen.dns.server.dht_fallback import UnknownKey
-from aspen.dns.wire.message import AAAA, CNAME, A, Rcode
-from aspen.dns.wire.name import name_from_text, name_to_text
+from aspen.dns.wire.message import A
+from aspen.dns.wire.name import name_to_text, relative_to
 from aspen.dns.wire.networks import UNKNOWN_ADDRESS
-from aspen.dns.wire.rrset import RRset
-from aspen.dns.zones.zone import make_rrset
-from aspen.errors import InputError, ZoneError
 from aspen.state.ports import Proposer, propose_setting
-from aspen.state.settings import LmdbSettings, SettingDelete
+from aspen.state.settings import LmdbSettings, SettingDelete, SettingPut
 from aspen.state.zones.aliases import PREFIX, Alias, alias_setting, read_aliases
-from aspen.state.zones.commands import ChangeKind, RecordUpdate
-from aspen.zones.edit.author import ZoneAuthor
-
-log = structlog.get_logger("aspen.dns.aliases")
+from aspen.zones.edit.alias_targets import Lookup, look_up
 
 TYPE: Final = "ALIAS"
-_Change = tuple[Alias, list[RecordUpdate]]
-"""An alias, and the updates that bring its addresses up to date."""
+ENABLE_HINT: Final = "to follow external names, set dns_server.alias_outside on every node"
+LOOP: Final = "it leads back to the ALIAS"
+_FAILURES_SETTING: Final = "alias-failures"
+
+
+class AliasFailure(msgspec.Struct, frozen=True):
+    """An alias whose addresses the leader can't update."""
+
+    name: str
+    target: str
+    since_s: int
+    """The Unix time of the first of the consecutive failures."""
+    reason: str
+
+    def describe(self) -> str:
+        since = datetime.fromtimestamp(self.since_s, UTC)
+        return f"can't follow {self.target} since {since:%Y-%m-%d %H:%M} UTC ({self.reason})"
+
+
+class AliasFailures(msgspec.Struct, frozen=True):
+    """The leader's report on failing aliases. It is replicated, so that every node can show it."""
+
+    persistent_count: int = 0
+    """The number of aliases that have been failing for at least `ALIAS_FAILING_MS`."""
+    oldest: tuple[AliasFailure, ...] = ()
+    """The aliases that have been failing for the longest time, oldest first."""
+
+
+class AliasLookup(msgspec.Struct, frozen=True):
+    """The result of looking up the external target of an ALIAS."""
+
+    name: str
+    """The name that has the ALIAS."""
+    target: str
+    addresses: tuple[str, ...]
+    interval_s: int
+    """About how often the leader repeats the lookup. It follows the TTL in the resolver's answer."""
+    error: str
+    """Why the lookup failed for at least one address family, or empty if it succeeded."""
+
+
+def resolve_locally(view: View, name: bytes, rrtype: int) -> Resolution:
+    """Resolve a name up to the point at which it leaves the cluster (`upstream_name`). Raises `UnknownKey`."""
+    return resolve(view, name, rrtype, UNKNOWN_ADDRESS, upstream=Upstream.STOP)
 
 
 class Aliases:
     """Access to the ALIAS records of all zones."""
 
-    def __init__(self, settings: LmdbSettings, proposer: Proposer, view: Callable[[], View | None]) -> None:
-        """`view` returns the data that the DNS server answers from, or None if it isn't available."""
-        self._settings = settings
+    def __init__(
+        self,
+        settings: LmdbSettings,
+        proposer: Proposer,
+        view: Callable[[], View | None],
+        resolver: DnsClient | None = None,
+    ) -> None:
+        """`view` returns the data that the DNS server answers from, or None if it isn't available.
+
+        Without a `resolver`, external targets aren't followed.
+        """
+        self.settings = settings
         self._proposer = proposer
         self.view = view
+        self.resolver = resolver
+        self._lookup_slots = asyncio.Semaphore(limits.ALIAS_LOOKUPS)
 
     def all(self) -> Iterator[Alias]:
         return self._with_prefix(PREFIX)
 
+    def exist(self) -> bool:
+        return self.settings.any_under(PREFIX)
+
     def in_zone(self, apex: bytes) -> list[Alias]:
         """Return the aliases of a zone, sorted by name."""
         return list(self._with_prefix(alias_setting(apex)))
-
-    def findings(self, apex: bytes, owner: bytes | None) -> Iterator[ZoneFinding]:
-        """Yield a lint warning for each alias with a target outside the cluster (see `check_zone`)."""
-        for alias in self.in_zone(apex):
-            if owner in (None, alias.owner) and self.is_external(alias.canonical_target):
-                reason = f"the cluster doesn't serve the name {alias.target}, so the ALIAS has no addresses"
-                yield ZoneFinding("warning", name_to_text(alias.owner), TYPE, "no-address", reason)
-
-    def is_external(self, target: bytes) -> bool:
-        """Return True if the cluster isn't authoritative for `target`. Always False on a node without DNS."""
-        view = self.view()
-        return view is not None and not locate(view, target, A)
 
     def has(self, alias: Alias) -> bool:
         """Return True if the alias still exists unchanged."""
         return alias in self._with_prefix(alias_setting(alias.apex, alias.owner))
 
     def _with_prefix(self, prefix: str) -> Iterator[Alias]:
-        return read_aliases(self._settings.under(prefix).items())
+        return read_aliases(self.settings.under(prefix).items())
 
     async def delete(self, alias: Alias) -> None:
         await propose_setting(self._proposer, SettingDelete(alias_setting(alias.apex, alias.owner)))
 
+    # --- the leader's failures ----------------------------------------------------------------
 
-class AliasTask:
-    """Periodic leader task that copies the addresses of ALIAS targets into zones."""
+    def failures(self) -> AliasFailures:
+        stored = self.settings.get(_FAILURES_SETTING)
+        if stored is not None:
+            with suppress(*DECODE_ERRORS):  # A newer version may use a different format.
+                return msgspec.json.decode(stored, type=AliasFailures)
+        return AliasFailures()
 
-    name = "aliases"
-    interval_ms = limits.ALIAS_CHECK_MS
+    async def report_failures(self, failures: AliasFailures) -> None:
+        await propose_setting(self._proposer, SettingPut(_FAILURES_SETTING, msgspec.json.encode(failures)))
 
-    def __init__(self, aliases: Aliases, author: ZoneAuthor) -> None:
-        self._aliases = aliases
-        self._author = author
-        self._failed_at_ms: dict[Alias, int] = {}
-        """The time of the last attempt for each alias that failed."""
+    # --- external targets ---------------------------------------------------------------------
 
-    async def run(self, now_ms: int, led_for_ms: int) -> bool:
-        view = self._aliases.view()
+    def external_name(self, apex: bytes, target: bytes) -> bytes:
+        """Return the name that a resolver must be asked for, or nothing if the lower-cased target is local.
+
+        It differs from the target if local CNAME records lead to it. A node without DNS can't tell, and
+        treats all targets as local.
+        """
+        view = self.view()
         if view is None:
-            return False
-        self._failed_at_ms = {
-            alias: at_ms
-            for alias, at_ms in self._failed_at_ms.items()
-            if abs(now_ms - at_ms) < limits.ALIAS_RETRY_MS
-        }
-        pace = Pace()
-        pending: dict[bytes, list[_Change]] = {}
-        pending_counts = Counter[bytes]()
-        aliases = tuple(self._aliases.all())
-        # Each alias's target, keyed by apex and owner name, for detecting loops.
-        targets = {(alias.apex, alias.owner): alias.canonical_target for alias in aliases}
-        for alias in aliases:
-            if alias in self._failed_at_ms:
-                continue
-            await pace.throttle()
-            try:
-                with pace:
-                    updates = _address_updates(view, alias)
-                    if updates and _leads_into_loop(view, alias, targets):
-                        raise InputError("the ALIAS is part of a loop")
-            except (UnknownKey, InputError) as error:
-                self._record_failure(alias, now_ms, error)
-                continue
-            if updates is None:  # A dynamic update has replaced the alias with a CNAME.
-                await self._aliases.delete(alias)
-            elif updates:
-                pending.setdefault(alias.apex, []).append((alias, updates))
-                pending_counts[alias.apex] += len(updates)
-                if pending_counts[alias.apex] >= limits.ALIAS_CHANGES:
-                    del pending_counts[alias.apex]
-                    await self._apply(pending.pop(alias.apex), now_ms)
-        for changes in pending.values():
-            await self._apply(changes, now_ms)
-        return False
-
-    async def _apply(self, changes: Sequence[_Change], now_ms: int) -> None:
-        """Apply changes to one zone in one command. If it is rejected, bisect to find the failing aliases."""
-        # Skip aliases that have been changed or deleted in the meantime.
-        changes = [(alias, updates) for alias, updates in changes if self._aliases.has(alias)]
-        if not changes:
-            return
-        first, _ = changes[0]
+            return b""
+        if relative_to(target, apex) is not None and view.zones.get(apex) is None:
+            return b""  # The zone is disabled, or is about to be created.
         try:
-            await self._author.edit(first.apex, [update for _, updates in changes for update in updates])
-        except ZoneError as error:
-            if len(changes) == 1:
-                self._record_failure(first, now_ms, error)
-                return
-            middle = len(changes) // 2
-            await self._apply(changes[:middle], now_ms)
-            await self._apply(changes[middle:], now_ms)
+            return resolve_locally(view, target, A).upstream_name
+        except UnknownKey:
+            return b""
 
-    def _record_failure(self, alias: Alias, now_ms: int, error: Exception) -> None:
-        self._failed_at_ms[alias] = now_ms
-        log.warning(
-            "alias_update_failed", name=name_to_text(alias.owner), target=alias.target, reason=str(error)
-        )
+    async def _external_names(self, apex: bytes, owners: Collection[bytes] | None) -> dict[Alias, bytes]:
+        selected = (alias for alias in self.in_zone(apex) if owners is None or alias.owner in owners)
+        names: dict[Alias, bytes] = {}
+        async for batch in Pace().batches(selected, limits.ZONE_CHECK_NAMES):
+            names |= {alias: self.external_name(apex, alias.canonical_target) for alias in batch}
+        return names
+
+    async def _look_up_all(self, resolver: DnsClient, names: Iterable[bytes]) -> dict[bytes, Lookup]:
+        """Look up names for a waiting client. Those that take too long are reported as failures."""
+        timed_out = Lookup({}, f"no answer within {limits.ALIAS_PROBE_MS / 1_000:g} s")
+        results = dict.fromkeys(names, timed_out)
+        remaining = iter(tuple(results))
+
+        async def work() -> None:
+            for name in remaining:
+                async with self._lookup_slots:
+                    results[name] = await look_up(resolver, name)
+
+        with suppress(TimeoutError):
+            async with asyncio.timeout(limits.ALIAS_PROBE_MS / 1_000):
+                await asyncio.gather(*(work() for _ in range(min(len(results), limits.ALIAS_LOOKUPS))))
+        return results
+
+    async def _probe(self, external_names: dict[Alias, bytes]) -> dict[Alias, AliasLookup]:
+        if self.resolver is None:
+            return {}
+        lookups = await self._look_up_all(self.resolver, filter(None, external_names.values()))
+        return {alias: _describe(alias, lookups[name]) for alias, name in external_names.items() if name}
+
+    async def probe(self, apex: bytes, owners: Collection[bytes]) -> tuple[AliasLookup, ...]:
+        """Look up the external targets of the aliases at these names now, if this node follows them."""
+        lookups = await self._probe(await self._external_names(apex, owners))
+        return tuple(lookups.values())
+
+    async def findings(self, apex: bytes, owner: bytes | None) -> list[ZoneFinding]:
+        """Return the lint warnings about a zone's aliases, or about the one at `owner` (see `check_zone`)."""
+        external_names = await self._external_names(apex, None if owner is None else {owner})
+        lookups = await self._probe(external_names)
+        failures = {(failure.name, failure.target): failure for failure in self.failures().oldest}
+        findings = []
+        for alias, external_name in external_names.items():
+            name = name_to_text(alias.owner)
+            failure = failures.get((name, alias.target))
+            lookup = lookups.get(alias)
+            if failure is not None:
+                rule = "alias-failing"
+                reason = f"the leader {failure.describe()}; the name keeps its last addresses"
+            elif not external_name:
+                continue
+            elif lookup is None:
+                rule = "no-address"
+                reason = f"the cluster doesn't serve the name {name_to_text(external_name)}, so the ALIAS "
+                reason += f"gets no addresses: {ENABLE_HINT}"
+            elif lookup.error:
+                rule = "alias-failing"
+                reason = f"{alias.target} can't be looked up ({lookup.error}); "
+                reason += "the name keeps its last addresses"
+            elif not lookup.addresses:
+                rule = "no-address"
+                reason = f"{alias.target} has no addresses"
+            else:
+                continue
+            findings.append(ZoneFinding("warning", name, TYPE, rule, reason))
+        return findings
 
 
-def _address_updates(view: View, alias: Alias) -> list[RecordUpdate] | None:
-    """Return the updates that give an alias its target's addresses, or None if a CNAME has replaced it."""
-    zone = view.zones.get(alias.apex)
-    if zone is None:
-        return []
-    owner = alias.owner
-    node = zone.node(owner) or {}
-    updates: list[RecordUpdate] = []
-    if CNAME in node:
-        return None
-    for rrtype in (A, AAAA):
-        addresses = _target_addresses(view, alias, rrtype)
-        current = node.get(rrtype)
-        if addresses is None or addresses == current:
-            continue
-        if current is not None:
-            updates.append(RecordUpdate(ChangeKind.DELETE_RRSET, owner, rrtype))
-        updates += [
-            RecordUpdate(ChangeKind.ADD, owner, rrtype, addresses.ttl, rdata) for rdata in addresses.rdatas
-        ]
-    return updates
-
-
-def _leads_into_loop(view: View, alias: Alias, targets: Mapping[tuple[bytes, bytes], bytes]) -> bool:
-    """Return True if the alias leads into a loop of aliases, in which addresses would circulate forever."""
-    seen: set[tuple[bytes, bytes]] = set()
-    current = (alias.apex, alias.owner)
-    while current in targets and current not in seen:
-        seen.add(current)
-        name = targets[current]
-        if locate(view, name, A) is None:
-            return False
-        for records in resolve(view, name, A, UNKNOWN_ADDRESS).answer:
-            if records.rrtype == CNAME:
-                name = records.rdatas[0].lower()
-        current = _answering_owner(view, name)
-    return current in seen
-
-
-def _answering_owner(view: View, name: bytes) -> tuple[bytes, bytes]:
-    """Return the apex and the owner name that answer for `name`. The owner may be a wildcard (RFC 4592)."""
-    zone = locate(view, name, A)
-    if zone is None or isinstance(zone, PacketLocation):
-        return b"", name  # No zone answers for the name, so it can't be an alias.
-    if zone.node(name) is not None:
-        return zone.apex, name
-    while zone.node(name) is None:
-        name = get_parent_name(name)
-    # `name` is now the closest existing ancestor. Prepend the label `*`, in wire format.
-    return zone.apex, b"\x01*" + name
-
-
-def _target_addresses(view: View, alias: Alias, rrtype: int) -> RRset | None:
-    """Return the target's addresses, which may be an empty RRset, or None if it can't be resolved locally."""
-    target = name_from_text(alias.target)
-    if locate(view, target.lower(), rrtype) is None:
-        return None
-    resolution = resolve(view, target, rrtype, UNKNOWN_ADDRESS)
-    if resolution.rcode not in (Rcode.NOERROR, Rcode.NXDOMAIN):
-        return None
-    rrsets = [records for records in resolution.answer if records.rrtype == rrtype]
-    if not rrsets:
-        return RRset(0, ())
-    ttl = min(alias.ttl, *(records.ttl for records in resolution.answer))
-    addresses = make_rrset(rrtype, ttl, (rdata for records in rrsets for rdata in records.rdatas))
-    if resolution.service_type:
-        # The addresses are sorted, so the choice doesn't change with the rotation.
-        return RRset(ttl, addresses.rdatas[: limits.ALIAS_SERVICE_ADDRESSES])
-    return addresses
+def _describe(alias: Alias, lookup: Lookup) -> AliasLookup:
+    if alias.owner in lookup.chain:
+        lookup = lookup._replace(addresses={}, error=LOOP)
+    addresses = tuple(str(ip_address(rdata)) for rdatas in lookup.addresses.values() for rdata in rdatas)
+    interval_s = max(lookup.interval_ms, limits.ALIAS_LOOKUP_MIN_MS) // 1_000
+    return AliasLookup(name_to_text(alias.owner), alias.target, addresses, interval_s, lookup.error)

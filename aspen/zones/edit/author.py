@@ -7,7 +7,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterable, Awaitable, Callable, Iterable, Sequence
+from collections.abc import AsyncIterable, Awaitable, Callable, Collection, Iterable, Sequence
 from functools import partial
 from itertools import chain
 from typing import Any, Final, TypeVar
@@ -23,6 +23,7 @@ from aspen.dns.wire.rrset import RRset
 from aspen.dns.zones.acl import stored_acl
 from aspen.dns.zones.annotation import is_annotation
 from aspen.dns.zones.import_checks import ImportRemark, ImportValidator
+from aspen.dns.zones.placeholder import is_placeholder
 from aspen.dns.zones.record_input import (
     Edit,
     NewZone,
@@ -37,7 +38,7 @@ from aspen.dns.zones.record_input import (
 )
 from aspen.dns.zones.rules import ZoneRecord
 from aspen.dns.zones.zone import Node, ZoneReader, ZoneSettings
-from aspen.dns.zones.zone_file import record_text
+from aspen.dns.zones.zone_file import ZoneFileRecord, record_text
 from aspen.errors import CommandTooLarge, InputError, LevelTooLow, Overloaded, ZoneError
 from aspen.state.level import LEVELS, cluster_level, required_level, settings_level
 from aspen.state.ports import Consistency
@@ -67,6 +68,7 @@ from aspen.state.zones.reader import LmdbZone
 from aspen.state.zones.recording import ANNOTATIONS_CHANGED
 from aspen.state.zones.update import compute_update
 from aspen.zones.edit.alias_edit import AliasEdit, deletes_alias
+from aspen.zones.edit.alias_placeholders import placeholder_updates, records_to_stage
 from aspen.zones.edit.annotation_edit import AnnotationEdit
 from aspen.zones.edit.attributes import ZoneAttributes
 from aspen.zones.edit.delegation import local_parent
@@ -308,7 +310,9 @@ class ZoneAuthor:
         metadata = self._metadata._replace(
             serial=serial, must_be_atomic=must_be_atomic, annotations=annotations
         )
-        if any(update.rrtype == ALIAS or deletes_alias(update) for update in updates):
+        if not any(update.rrtype == ALIAS or deletes_alias(update) for update in updates):
+            placeholders = await placeholder_updates(self._changes, apex, updates)
+        else:
             # ALIAS records are stored as cluster settings, so they travel in the command's metadata instead
             # of its updates.
             await self._proposer.barrier(Consistency.CONSISTENT)
@@ -319,6 +323,7 @@ class ZoneAuthor:
             if self._check_permissions is not None:  # Adding a CNAME deletes an ALIAS implicitly.
                 deleted = aliases.before.keys() - aliases.after.keys()
                 self._check_permissions(apex, ((owner, "ALIAS") for owner in deleted))
+            placeholders = await placeholder_updates(self._changes, apex, updates, aliases.after)
             non_alias_indexes = [index for index, update in enumerate(updates) if update.rrtype != ALIAS]
             has_alias_update = len(non_alias_indexes) < len(updates)
             if has_alias_update and len(updates) > 1:
@@ -328,6 +333,8 @@ class ZoneAuthor:
                 record_texts[index] for index in non_alias_indexes if index < len(record_texts)
             ]
             updates = (*cleanup, *(updates[index] for index in non_alias_indexes))
+        updates = (*placeholders.removals, *updates, *placeholders.additions)
+        record_texts = [*("" for _ in placeholders.removals), *record_texts]
         command = ZoneEdit(apex, updates)
         try:
             if updates or metadata.aliases or annotations is None:
@@ -345,7 +352,8 @@ class ZoneAuthor:
                 raise
             result = await self._propose(fallback, metadata, record_texts)
         annotation_count = 0 if annotations is None else len(annotations.records)
-        changed = result.changed + len(metadata.aliases) + annotation_count
+        record_count = max(0, result.changed - placeholders.changed_count)
+        changed = record_count + len(metadata.aliases) + annotation_count
         return msgspec.structs.replace(result, changed=changed)
 
     async def _rewrite(
@@ -398,17 +406,34 @@ class ZoneAuthor:
         edit = AliasEdit(self._zones, apex)
         for update in aliases:
             edit.apply(update)
-        return await self._replace(apex, nodes, edit.attach_to(metadata))
+        return await self._replace(apex, nodes, edit.attach_to(metadata), aliased=edit.after)
 
     async def _replace(
-        self, apex: bytes, nodes: Iterable[tuple[bytes, Node]], metadata: ChangeMetadata
+        self,
+        apex: bytes,
+        nodes: Iterable[tuple[bytes, Node]],
+        metadata: ChangeMetadata,
+        aliased: Collection[bytes] = (),
     ) -> ZoneResult:
+        """`aliased` are the names with an ALIAS, which get a placeholder if `nodes` lacks their addresses."""
         async with Stage(self._proposer, apex, Pace()) as stage:
             async for batch in Pace().batches(nodes, limits.ZONE_SLICE):
                 for owner, node in batch:
                     await stage.add_node(owner, node)
             await stage.flush()
+            await self._stage_alias_records(stage, apex, aliased, keeps_addresses=False)
             return await self._propose(ZoneActivate(stage.staged.stage_id, stage.staged.chunks), metadata)
+
+    async def _stage_alias_records(
+        self, stage: Stage, apex: bytes, aliased: Collection[bytes], *, keeps_addresses: bool
+    ) -> list[ZoneRecord]:
+        """Stage and return the records that keep names with an ALIAS in the zone (see `records_to_stage`)."""
+        stage_id = stage.staged.stage_id
+        records = records_to_stage(self._zones, apex, stage_id, aliased, keeps_addresses=keeps_addresses)
+        for record in records:
+            await stage.add(ZoneFileRecord(line=0, record=record))
+        await stage.flush()
+        return records
 
     async def import_zone(
         self,
@@ -441,24 +466,36 @@ class ZoneAuthor:
         validator = ImportValidator(apex, drop_dnssec=drop_dnssec, presigned=presigned, exact=exact)
         async with await self._start_import(apex, replace, validator, settings) as zone_import:
             await zone_import.read(chunks, aliases)
-            metadata = self._metadata
-            remarks: list[ImportRemark] = []
-            if aliases is not None:
-                await self._proposer.barrier(Consistency.CONSISTENT)
-                if check_aliases is not None:
-                    check_aliases(aliases)
-                stage_id = zone_import.staged.records.stage_id
-                metadata, remarks = self._imported_aliases(apex, stage_id, aliases, exact)
+            await self._proposer.barrier(Consistency.CONSISTENT)
+            if check_aliases is not None:
+                check_aliases(aliases or ())
+            metadata, remarks = await self._import_aliases(zone_import, apex, aliases or (), exact)
             if annotate is not None:
                 await asyncio.to_thread(zone_import.annotations.add_changes, annotate)
             remarks += await zone_import.annotations.stage(self._zones)
             result = await zone_import.activate(self._changes, settings, replace, metadata)
         return msgspec.structs.replace(result, warnings=(*result.warnings, *remarks))
 
+    async def _import_aliases(
+        self, zone_import: ZoneImport, apex: bytes, aliases: Sequence[RecordChange], exact: bool
+    ) -> tuple[ChangeMetadata, list[ImportRemark]]:
+        """Stage the records of a file's aliases. Return the metadata that stores them, and any warnings."""
+        stage = zone_import.record_stage
+        edit, warnings = self._imported_aliases(apex, stage.staged.stage_id, aliases, exact)
+        metadata = edit.attach_to(self._metadata)
+        if zone_import.staged.signatures is not None:  # A presigned zone can't take additional records.
+            return metadata, warnings
+        records = await self._stage_alias_records(stage, apex, edit.after, keeps_addresses=True)
+        zone_import.derived_count = len(records)
+        displaced = (
+            record for record in records if record.owner not in edit.before and not is_placeholder(record)
+        )
+        return metadata._replace(displaced=tuple(displaced)), warnings
+
     def _imported_aliases(
         self, apex: bytes, stage_id: bytes, aliases: Sequence[RecordChange], exact: bool
-    ) -> tuple[ChangeMetadata, list[ImportRemark]]:
-        """Return the metadata that stores the aliases of an imported file, and any warnings.
+    ) -> tuple[AliasEdit, list[ImportRemark]]:
+        """Return the effect of an imported file on the zone's aliases, and any warnings.
 
         The file's aliases replace the zone's. If the file has none and `exact` is False, the zone keeps its
         aliases, except at names where the file has a CNAME.
@@ -473,21 +510,26 @@ class ZoneAuthor:
             warnings.append(
                 ImportRemark(0, f"the zone keeps its ALIAS at {names}, which the import doesn't mention")
             )
+        first_targets: dict[bytes, str] = {}
         for alias in aliases:
-            if CNAME in (self._zones.staged(stage_id, name_from_text(alias.name).lower()) or ()):
+            owner = name_from_text(alias.name).lower()
+            if CNAME in (self._zones.staged(stage_id, owner) or ()):
                 raise ZoneError.RuleBroken(
                     "the name has both an ALIAS and a CNAME: remove one of them",
                     rule="cname-alone",
                     record=f"{alias.name} ALIAS {alias.data[0]}",
                 )
             try:
+                (target,) = alias.data
+                if first_targets.setdefault(owner, target).lower() != target.lower():
+                    raise InputError(f"the name already has an ALIAS, so it can't follow {target} too")
                 (record,) = read_alias(alias, apex).records
                 edit.set(record.owner, record.rdata, UNSPECIFIED_TTL if alias.ttl is None else alias.ttl)
             except InputError as error:
                 if exact:
                     raise
                 warnings.append(ImportRemark(0, f"the ALIAS at {alias.name} was skipped: {error}"))
-        return edit.attach_to(self._metadata), warnings
+        return edit, warnings
 
     async def transfer(
         self,
@@ -503,8 +545,7 @@ class ZoneAuthor:
         async with await self._start_import(apex, replace, validator, settings=None) as zone_import:
             await zone_import.receive(batches)
             await self._proposer.barrier(Consistency.CONSISTENT)
-            stage_id = zone_import.staged.records.stage_id
-            metadata, remarks = self._imported_aliases(apex, stage_id, aliases=(), exact=False)
+            metadata, remarks = await self._import_aliases(zone_import, apex, aliases=(), exact=False)
             remarks += await zone_import.annotations.stage(self._zones)
             result = await zone_import.activate(
                 self._changes, settings=None, replace=replace, metadata=metadata

@@ -56,7 +56,10 @@ class ZoneImport(AbstractAsyncContextManager["ZoneImport"]):
         self._reader.on_warning = validator.add_parse_warning
         self._pace = Pace()
         self._stages = {part: Stage(proposer, apex, self._pace, validator=validator) for part in ZonePart}
-        self.annotations = ImportedAnnotations(apex, validator, self._stages[ZonePart.RECORDS])
+        self.record_stage = self._stages[ZonePart.RECORDS]
+        self.derived_count = 0
+        """The number of records that the caller has staged for aliases. They aren't reported as imported."""
+        self.annotations = ImportedAnnotations(apex, validator, self.record_stage)
         """The comments and disabled records of the file. The caller stages them before activation."""
         self._nsec3param = b""
         self._expires_s = _MAX_TIMESTAMP_S  # The earliest RRSIG expiration so far.
@@ -139,6 +142,7 @@ class ZoneImport(AbstractAsyncContextManager["ZoneImport"]):
                 replace=replace,
             )
         result = check_result(await changes.submit(command, metadata))
+        result = msgspec.structs.replace(result, changed=max(0, result.changed - self.derived_count))
         await remember_previous_keys(changes, self._apex, self._validator.dropped_dnskeys)
         return ImportResult(**msgspec.structs.asdict(result), warnings=self._validator.warnings())
 

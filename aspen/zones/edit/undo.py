@@ -22,6 +22,7 @@ from aspen.dns.wire.rrset import RRset
 from aspen.dns.zones.annotation import annotated_type, is_annotation
 from aspen.dns.zones.diff import ChangedRRset, compare
 from aspen.dns.zones.entry_checks import ZONEMD
+from aspen.dns.zones.placeholder import without_placeholder
 from aspen.dns.zones.rules import ZoneRecord
 from aspen.dns.zones.zone import Node, canonical_order, make_rrset
 from aspen.errors import OutcomeUnknown, ProposalError, ZoneError
@@ -213,7 +214,8 @@ def _other_zone_error() -> ZoneError:
 class _Version:
     """A zone at one point in time. `nodes` overrides the stored records of some names.
 
-    Unlike the stored zone, it includes ALIAS records, DNSSEC key records and annotations.
+    Unlike the stored zone, it includes ALIAS records, DNSSEC key records and annotations. Like the history,
+    it omits the placeholders of ALIAS records, which `ZoneAuthor` adds where they are needed.
     """
 
     def __init__(self, stored: LmdbZone, nodes: dict[bytes, Node]) -> None:
@@ -221,10 +223,16 @@ class _Version:
         self.nodes = nodes
 
     def node(self, owner: bytes) -> Node:
-        return self.nodes[owner] if owner in self.nodes else self.stored.annotated_node(owner)
+        if owner in self.nodes:
+            return self.nodes[owner]
+        return without_placeholder(self.stored.annotated_node(owner))
 
     def walk(self) -> Iterator[tuple[bytes, Node]]:
-        stored = ((owner, node) for owner, node in self.stored.walk_annotated() if owner not in self.nodes)
+        stored = (
+            (owner, without_placeholder(node))
+            for owner, node in self.stored.walk_annotated()
+            if owner not in self.nodes
+        )
         return merge(stored, sorted(self.nodes.items(), key=_canonical_key), key=_canonical_key)
 
     def revert(self, entry: Entry) -> None:

@@ -17,7 +17,7 @@ from aspen.dns.text.tokens import parse_name
 from aspen.dns.text.user_input import split_user_data
 from aspen.dns.wire.message import AAAA, SOA, A
 from aspen.dns.wire.name import ROOT, name_to_text, relative_to
-from aspen.dns.zones.annotation import Comment, annotated_type, record_key
+from aspen.dns.zones.annotation import ANNOTATION, Comment, annotated_type, record_key
 from aspen.dns.zones.record_input import (
     NewZone,
     RecordChange,
@@ -29,8 +29,8 @@ from aspen.dns.zones.record_input import (
 from aspen.dns.zones.zone_file import record_text
 from aspen.errors import InputError
 from aspen.state.zones.reader import LmdbZone
+from aspen.zones.edit.aliases import ENABLE_HINT, Aliases
 from aspen.zones.edit.aliases import TYPE as ALIAS
-from aspen.zones.edit.aliases import Aliases
 from aspen.zones.powerdns.requests import PowerDnsComment, PowerDnsRecord, PowerDnsRRset, PowerDnsZone
 
 _ADDRESS_TYPES: Final = {"A": A, "AAAA": AAAA}
@@ -158,7 +158,23 @@ def adapt_to_zone(
         if not (change.op == "delete" and change.type in _ADDRESS_TYPES and change.name in aliased)
     ]
     _check_alias_conflicts(adapted, zone, aliased)
-    return adapted
+    return adapted if zone is None else _keep_replaced_addresses(adapted, zone)
+
+
+def _keep_replaced_addresses(changes: Sequence[RecordChange], zone: LmdbZone) -> list[RecordChange]:
+    """Drop the deletion of addresses that an ALIAS replaces, so that they are served until it has its own.
+
+    An RRset with comments or disabled records is still deleted, because those would stay visible.
+    """
+    aliased = {change.name for change in changes if change.type == ALIAS and change.data}
+
+    def is_replaced(change: RecordChange) -> bool:
+        if change.op != "delete" or change.type not in _ADDRESS_TYPES or change.name not in aliased:
+            return False
+        node = zone.annotated_node(parse_name(change.name, ROOT))
+        return _ADDRESS_TYPES[change.type] | ANNOTATION not in node
+
+    return [change for change in changes if not is_replaced(change)]
 
 
 def _without_ttl(change: RecordChange, zone: LmdbZone | None) -> RecordChange:
@@ -234,13 +250,17 @@ def _format_line(change: RecordChange, data: str, apex: bytes) -> str:
 
 
 def check_alias_targets(aliases: Aliases, apex: bytes, changes: Sequence[RecordChange]) -> None:
-    """Reject an ALIAS with an external target.
+    """Reject an ALIAS with an external target, unless this node follows such targets.
 
-    PowerDNS can resolve any target, but Aspen can't, and this API has no way to return a warning.
+    This API has no way to return a warning.
     """
+    if aliases.resolver is not None:
+        return
     for change in changes:
         if change.type == ALIAS and change.data:
             target = parse_name(change.data[0], apex).lower()
-            if relative_to(target, apex) is None and aliases.is_external(target):
+            if relative_to(target, apex) is None and aliases.external_name(apex, target) == target:
                 name = name_to_text(target)
-                raise InputError(f"an ALIAS can only point to a name that the cluster serves, not {name}")
+                raise InputError(
+                    f"an ALIAS can only point to a name that the cluster serves, not {name}: {ENABLE_HINT}"
+                )

@@ -18,6 +18,7 @@ from collections import OrderedDict
 from collections.abc import Callable
 from typing import Final, NamedTuple
 
+import msgspec
 import structlog
 
 from aspen import limits
@@ -58,6 +59,7 @@ from aspen.state.zones.commands import (
     RecordUpdate,
     ZoneUpdate,
 )
+from aspen.zones.edit.alias_placeholders import placeholder_updates
 from aspen.zones.edit.changes import ZoneChanges
 from aspen.zones.edit.proposing import ChangeMetadata, NotApplied
 from aspen.zones.primary.request import NOT_AUTHORITATIVE, DnsRequest, Outcome, RefusalLog
@@ -295,6 +297,9 @@ class Updates:
         else:
             author_name = client.rsplit(":", 1)[0]  # The address without the port.
         try:
+            placeholders = await placeholder_updates(self._changes, command.apex, command.changes)
+            updates = (*placeholders.removals, *command.changes, *placeholders.additions)
+            command = msgspec.structs.replace(command, changes=updates)
             result = await self._changes.submit(
                 command, ChangeMetadata(Author(author_name, ChangeChannel.UPDATE))
             )

@@ -24,6 +24,7 @@ from aspen.dns.wire.name import name_to_text
 from aspen.dns.wire.rrset import RRset
 from aspen.dns.zones.annotation import is_annotation
 from aspen.dns.zones.diff import compare
+from aspen.dns.zones.placeholder import has_placeholder, without_derived_records
 from aspen.dns.zones.record_input import apex_from_text, owner_from_text
 from aspen.dns.zones.zone import Node, canonical_order
 from aspen.http.permissions import zone_resource
@@ -141,11 +142,11 @@ async def _report_differences(
     new_aliases = aliases_in(new_store)
     zone = LmdbZones(old_store).get(apex)
     if zone is not None:
-        # Count each ALIAS as one record, instead of counting its addresses.
-        nodes = (zone.node(owner) or {} for owner in old_aliases)
+        # Count each ALIAS as one record, instead of counting its addresses or its placeholder.
+        nodes = [zone.node(owner) or {} for owner in old_aliases]
         addresses = (node[rrtype] for node in nodes for rrtype in (A, AAAA) if rrtype in node)
-        address_count = sum(len(rrset.rdatas) for rrset in addresses)
-        report.records = zone.counters().records + len(old_aliases) - address_count
+        derived_count = sum(len(rrset.rdatas) for rrset in addresses) + sum(map(has_placeholder, nodes))
+        report.records = zone.counters().records + len(old_aliases) - derived_count
     for owner in sorted({*old_aliases, *new_aliases}, key=canonical_order):
         _add_difference(report, _alias_view(old_aliases.get(owner)), _alias_view(new_aliases.get(owner)))
     changes = compare(
@@ -180,8 +181,8 @@ def _user_nodes(
 ) -> Iterator[tuple[bytes, Node]]:
     """Yield the records that users manage at `names`, or in the whole zone if `names` is empty.
 
-    ALIAS addresses are omitted. If `names` is given, the apex includes its DNSSEC key records, because users
-    may add and remove the keys of other DNS providers.
+    The addresses and placeholders of aliases are omitted. If `names` is given, the apex includes its DNSSEC
+    key records, because users may add and remove the keys of other DNS providers.
     """
     zone = LmdbZones(store).get(apex)
     if zone is None:
@@ -192,7 +193,7 @@ def _user_nodes(
             keys = zone.dnssec_node(apex)
             node = {**node, **{rrtype: keys[rrtype] for rrtype in KEY_TYPES if rrtype in keys}}
         if owner in aliases:
-            node = {rrtype: rrset for rrtype, rrset in node.items() if rrtype not in (A, AAAA)}
+            node = without_derived_records(node)
         yield owner, node
 
 

@@ -26,6 +26,7 @@ from aspen.dns.wire.message import ALIAS
 from aspen.dns.wire.name import label_offsets, name_to_text
 from aspen.dns.zones.acl import acl_warnings
 from aspen.dns.zones.annotation import ANNOTATION
+from aspen.dns.zones.placeholder import without_placeholder
 from aspen.dns.zones.record_input import NewZone, apex_from_text, count_records, owner_from_text, read_type
 from aspen.dns.zones.tsig_keys import TsigKeys
 from aspen.dns.zones.zone import Node, ZoneSettings
@@ -218,6 +219,7 @@ class ZoneRoutes:
 
             def listed(owner: bytes, node: Node) -> list[types.RecordSetView]:
                 if owner in aliases:
+                    node = without_placeholder(node)
                     node = {kind: rrset for kind, rrset in node.items() if kind != ALIAS | ANNOTATION}
                 return [rrset for rrset in types.record_sets(owner, node, rrtype) if rrset.data or inactive]
 
@@ -251,7 +253,7 @@ class ZoneRoutes:
                         await pace.throttle()
             return RecordList(name_to_text(apex), zone.serial, tuple(rrsets), more)
 
-    async def change(self, call: Call, apex: bytes, body: types.RecordChanges) -> ZoneChanged:
+    async def change(self, call: Call, apex: bytes, body: types.RecordChanges) -> types.RecordsChanged:
         call.caller.require_record_access(
             apex, ((_parse_owner(change.name, apex), change.type) for change in body.changes)
         )
@@ -270,7 +272,13 @@ class ZoneRoutes:
         # A change of a single ALIAS counts as one record, regardless of its addresses.
         is_single_alias = [(change.type or "").upper() for change in body.changes] == [ALIAS_TYPE]
         changed = min(result.changed, 1) if is_single_alias else result.changed
-        return ZoneChanged(name_to_text(apex), result.serial, changed)
+        aliased = {
+            _parse_owner(change.name, apex)
+            for change in body.changes
+            if (change.type or "").upper() == ALIAS_TYPE and change.op != "comment"
+        }
+        lookups = await self._aliases.probe(apex, aliased) if aliased else ()
+        return types.RecordsChanged(name_to_text(apex), result.serial, changed, lookups)
 
     # --- whole zones --------------------------------------------------------------------------
 
@@ -354,7 +362,12 @@ class ZoneRoutes:
         with self._zones.existing(apex) as zone:
             call.headers["Aspen-Zone-Serial"] = str(zone.serial)
             aliases = [(alias.owner, alias.ttl, alias.target) for alias in self._aliases.in_zone(apex)]
-            lines = write_zone_file(apex, zone.walk_annotated(), aliases)
+            aliased = {owner for owner, _, _ in aliases}
+            nodes = (
+                (owner, without_placeholder(node) if owner in aliased else node)
+                for owner, node in zone.walk_annotated()
+            )
+            lines = write_zone_file(apex, nodes, aliases)
             # Only comments need more than ASCII.
             charset = "utf-8" if zone.annotation_revision else "us-ascii"
             return await send_zone(call, apex, f"{operations.ZONE_FILE_MEDIA_TYPE}; charset={charset}", lines)
@@ -363,7 +376,7 @@ class ZoneRoutes:
         query = call.query
         name = _parse_owner(query["name"], apex) if "name" in query else None
         await call.wait_for_consistency(self._proposer)
-        alias_findings = self._aliases.findings(apex, name)
+        alias_findings = await self._aliases.findings(apex, name)
         try:
             with self._zones.existing(apex) as zone:
                 async with asyncio.timeout(limits.ZONE_CHECK_MS / 1_000):

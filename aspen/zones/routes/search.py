@@ -12,10 +12,11 @@ import msgspec
 
 from aspen import limits
 from aspen.base.tasks import Pace
-from aspen.dns.wire.message import AAAA, ALIAS, A
+from aspen.dns.wire.message import ALIAS
 from aspen.dns.wire.name import name_to_text
 from aspen.dns.wire.rrset import RRset
 from aspen.dns.zones.annotation import ANNOTATION
+from aspen.dns.zones.placeholder import without_derived_records
 from aspen.dns.zones.zone import Node
 from aspen.errors import InputError
 from aspen.http.permissions import zone_resource
@@ -139,15 +140,17 @@ def user_rrsets(
 ) -> Iterator[RecordSetView]:
     """Yield the RRsets of a zone, or only those at `only_owner`. Some may have no served records.
 
-    For a name with an ALIAS, yield the ALIAS instead of the A and AAAA records that were copied for it.
+    For a name with an ALIAS, yield the ALIAS instead of the addresses or the placeholder that it maintains.
     """
     by_owner = {alias.owner: alias for alias in aliases if only_owner in (None, alias.owner)}
     nodes: Iterable[tuple[bytes, Node]] = (
         zone.walk_annotated() if only_owner is None else [(only_owner, zone.annotated_node(only_owner))]
     )
     for owner, node in nodes:
-        hidden = (A, AAAA, ALIAS | ANNOTATION) if owner in by_owner else ()
-        yield from record_sets(owner, {rrtype: node[rrtype] for rrtype in node if rrtype not in hidden})
+        if owner in by_owner:
+            node = without_derived_records(node)
+            node = {rrtype: rrset for rrtype, rrset in node.items() if rrtype != ALIAS | ANNOTATION}
+        yield from record_sets(owner, node)
     for alias in by_owner.values():
         yield alias_view(zone, alias)
 

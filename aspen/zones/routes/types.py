@@ -20,6 +20,7 @@ from aspen.dns.zones.record_input import RecordChange, apex_from_text
 from aspen.dns.zones.zone import Node, ZoneSettings
 from aspen.http.server.request import unquote
 from aspen.zones.dnssec.admin import KeyView
+from aspen.zones.edit.aliases import AliasLookup
 from aspen.zones.secondary.catalog_state import ConsumerStatus
 
 
@@ -112,6 +113,11 @@ class ZoneChanged(msgspec.Struct, frozen=True):
     """The zone's serial after the change."""
     changed: int
     """The number of records added and removed."""
+
+
+class RecordsChanged(ZoneChanged, frozen=True, omit_defaults=True):
+    aliases: tuple[AliasLookup, ...] = ()
+    """What the node's resolver says about the external targets of the ALIAS records that were set."""
 
 
 class ZoneImported(ZoneChanged, frozen=True, omit_defaults=True):
