@@ -200,8 +200,12 @@ class DnsServerConfig(msgspec.Struct, kw_only=True):
     """Sample one in this many queries for `query_log` and the per-zone metrics. 0 disables sampling."""
     resolvers: list[str] = []
     """Recursive resolvers, as `host` or `host:port`. The node forwards queries to them (see `forward_for`),
-    and uses them to look up name servers when it checks a DS record or an ACME `dns-01` challenge. Forwarding
-    requires a list of IP addresses. Otherwise the default is the resolvers in `/etc/resolv.conf`."""
+    and uses them to look up ALIAS targets (see `alias_outside`), and name servers when it checks a DS record
+    or an ACME `dns-01` challenge. Forwarding requires a list of IP addresses. Otherwise the default is the
+    resolvers in `/etc/resolv.conf`."""
+    alias_outside: bool = False
+    """Let ALIAS records follow names outside the cluster, which are looked up through `resolvers`. Anyone who
+    may edit a zone can then publish the addresses that those resolvers know. Set it on every node."""
     forward_for: list[str] = []
     """Networks whose machines may use this node as their only name server. Their queries for names that the
     cluster doesn't hold are forwarded to `resolvers`. Off by default."""

@@ -89,7 +89,34 @@ ALIAS_CHANGES: Final = 1_000
 # rejects a whole zone that has a larger RRset.
 ALIAS_SERVICE_ADDRESSES: Final = 100
 
-# The leader resolves all ALIAS targets at this interval.
+# An ALIAS copies at most this many addresses of each type from an external target.
+ALIAS_EXTERNAL_ADDRESSES: Final = 20
+
+# An external target is looked up again when its TTL has passed, within these bounds. A zone that external
+# targets have changed isn't changed by them again for the minimum time, except for new or empty aliases.
+ALIAS_LOOKUP_MIN_MS: Final = 30_000
+ALIAS_LOOKUP_MAX_MS: Final = 3_600_000
+
+# The leader looks up at most this many external targets at a time. Each node may also look up this many for
+# waiting clients, which wait for at most the following time.
+ALIAS_LOOKUPS: Final = 16
+ALIAS_PROBE_MS: Final = 3_500
+
+# When its target loses all addresses, an ALIAS keeps them for the zone's negative TTL, up to this maximum.
+ALIAS_GRACE_MAX_MS: Final = 3_600_000
+# For an external target, it keeps them for at least this long, which allows for a second lookup.
+ALIAS_EXTERNAL_GRACE_MIN_MS: Final = 60_000
+
+# An alias that has been failing for this long makes the nodes degraded.
+ALIAS_FAILING_MS: Final = 300_000
+
+# The leader replicates its list of failing aliases at most this often. The list has at most this many
+# entries, whose reasons are cut to this length.
+ALIAS_REPORT_MS: Final = 10_000
+ALIAS_REPORTED_FAILURES: Final = 50
+ALIAS_REASON_CHARS: Final = 200
+
+# The leader compares all aliases with their targets at this interval.
 ALIAS_CHECK_MS: Final = 1_000
 
 # An alias whose update failed is retried after this delay.

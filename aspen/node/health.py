@@ -51,6 +51,7 @@ _CHECK_ORDER: Final = (
     "signatures",
     "followed",  # secondary zones
     "catalogs",
+    "aliases",
 )
 """The order in which checks are listed. Any others come last."""
 

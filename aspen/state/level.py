@@ -65,6 +65,9 @@ MEMORY_RENEWAL_LEVEL: Final = 7
 """From this level on, the leader renews leases in memory. Older members look for renewals only in the log."""
 CHECKED_ADDRESSES_LEVEL: Final = 7
 """From this level on, voters check addresses. An older voter would never vote, nor an older leader decide."""
+ALIAS_PLACEHOLDER_LEVEL: Final = 7
+"""From this level on, a name whose ALIAS has no addresses gets a placeholder record. An older member would
+list it as an ordinary record, and leave it behind when it deletes the ALIAS."""
 SIGNING_ALGORITHM_LEVELS: Final = {10: 7, 14: 7}
 """The level from which members can sign with a DNSSEC algorithm, if they couldn't from the start."""
 CLUSTER_SETTING: Final = "cluster-level"

@@ -318,6 +318,15 @@ groups:
           summary: "{{ $labels.instance }} can't renew the signatures of {{ $value }} zones."
           description: Check the node's log for the reason. The signatures start to expire after ten days, and validating resolvers then reject the zones.
 
+      - alert: AspenAliasesFailing
+        expr: aspen_aliases_failing{job="aspen"} > 0
+        for: 1m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $value }} ALIAS records can't follow their targets, and keep their last addresses."
+          description: Run aspen health or aspen zone check to see the reason, and check the leader's resolver.
+
       - alert: AspenCatalogFails
         expr: aspen_catalogs_failing{job="aspen"} > 0
         for: 15m

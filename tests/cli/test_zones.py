@@ -442,7 +442,7 @@ def test_import_errors_explain_the_cause(sh, closed):
         f"$ORIGIN example.org.\n{HEAD}": "none of the file's 3 records is in the zone example.",
         HEAD + "+www.example:192.0.2.1:300\n": "this is tinydns data",
         HEAD + "'example:v=spf1 mx -all\n": "this is tinydns data",
-        HEAD + "@ 86400 AWS ALIAS A x.elb.amazonaws.com. Z35S true\n": "Route 53 alias with an `ALIAS`",
+        HEAD + "@ 86400 AWS ALIAS MX mail $self false\n": "only a Route 53 alias for A or AAAA",
         HEAD.replace("@ NS ns1\n", ""): "such as `@ NS ns1.example.`",
         "@ 60 NS ns1\nns1 60 A 192.0.2.1\n": "add `@ SOA ns1.",
     }.items():

@@ -29,6 +29,7 @@ tests:
       - {series: 'aspen_tls_certificate_not_after_timestamp_seconds{job="aspen", instance="a"}', values: "7776000x240"}
       - {series: 'aspen_zones_presigned_not_after_timestamp_seconds{job="aspen", instance="a"}', values: "7776000x240"}
       - {series: 'aspen_zones_not_renewed{job="aspen", instance="a"}', values: "0x240"}
+      - {series: 'aspen_aliases_failing{job="aspen", instance="a"}', values: "0x240"}
       - {series: 'aspen_catalogs_failing{job="aspen", instance="a"}', values: "0x240"}
       - {series: 'aspen_state_diverged{job="aspen", instance="a", member="2"}', values: "0x240"}
       - {series: 'aspen_state_split{job="aspen", instance="a"}', values: "0x240"}
@@ -123,6 +124,7 @@ tests:
       - {series: 'aspen_tls_certificate_not_after_timestamp_seconds{job="aspen", instance="a"}', values: "86400x240"}
       - {series: 'aspen_zones_presigned_not_after_timestamp_seconds{job="aspen", instance="a"}', values: "86400x240"}
       - {series: 'aspen_zones_not_renewed{job="aspen", instance="a"}', values: "1x240"}
+      - {series: 'aspen_aliases_failing{job="aspen", instance="a"}', values: "1x240"}
       - {series: 'aspen_catalogs_failing{job="aspen", instance="a"}', values: "1x240"}
       - {series: 'aspen_state_diverged{job="aspen", instance="a", member="2"}', values: "1x240"}
       - {series: 'aspen_state_split{job="aspen", instance="a"}', values: "1x240"}
@@ -158,6 +160,7 @@ tests:
           - {labels: '{alertname="AspenCertificateExpires"}', value: 1}
           - {labels: '{alertname="AspenSignaturesExpire"}', value: 1}
           - {labels: '{alertname="AspenSignaturesNotRenewed"}', value: 1}
+          - {labels: '{alertname="AspenAliasesFailing"}', value: 1}
           - {labels: '{alertname="AspenCatalogFails"}', value: 1}
           - {labels: '{alertname="AspenRelayDown"}', value: 1}
           - {labels: '{alertname="AspenRelayFull"}', value: 1}

@@ -345,7 +345,7 @@ class AliasUpdater:
         return [add_placeholder(alias.owner)] if may_write_placeholders(self._aliases.settings) else []
 
     def _leads_into_loop(self, view: View, start: _Tracked) -> bool:
-        """Return True if an alias leads into a loop of aliases, in which addresses would circulate forever."""
+        """Return True if an alias leads into a loop of aliases, where addresses would circulate forever."""
         seen: set[_Tracked] = set()
         tracked: _Tracked | None = start
         while tracked is not None and tracked not in seen:

@@ -77,7 +77,7 @@ class AliasLookup(msgspec.Struct, frozen=True):
 
 
 def resolve_locally(view: View, name: bytes, rrtype: int) -> Resolution:
-    """Resolve a name up to the point at which it leaves the cluster (`upstream_name`). Raises `UnknownKey`."""
+    """Resolve a name until it leaves the cluster (`upstream_name`). Raises `UnknownKey`."""
     return resolve(view, name, rrtype, UNKNOWN_ADDRESS, upstream=Upstream.STOP)
 
 

@@ -18,11 +18,13 @@ from aspen.api import ZoneClient
 from aspen.base.tasks import Pace
 from aspen.errors import LevelTooLow
 from aspen.node import Node
+from aspen.node.zones import alias_resolver
 from aspen.state.level import LEVEL, LEVELS
 from aspen.state.settings import LmdbSettings
 from aspen.state.zones.commands import Author, ChangeChannel, ZoneAttributed
 from aspen.state.zones.history import ZoneHistory
-from aspen.zones.edit.aliases import Aliases, AliasTask
+from aspen.zones.edit.alias_updater import AliasUpdater
+from aspen.zones.edit.aliases import Aliases
 from aspen.zones.edit.author import ZoneAuthor
 from aspen.zones.edit.history_expiry import HistoryExpiry
 from aspen.zones.primary.catalog import CatalogTask
@@ -54,9 +56,12 @@ class ZoneNode:
         self.propose = node.proposer.propose
         node.proposer.propose = self._watched
         node.proposer.barrier = self.barrier = AsyncMock(wraps=node.proposer.barrier)
-        aliases = Aliases(LmdbSettings(node.consensus.store), node.proposer, lambda: node.dns.view)
         self.author = ZoneAuthor(node.zone_changes, Author("a test", ChangeChannel.PYTHON))
-        self.aliases = AliasTask(aliases, ZoneAuthor(node.zone_changes))
+        self.term = 1
+        """The term that the ALIAS tasks see. Raising it imitates an election."""
+        resolver = alias_resolver(node.config.dns_server)
+        aliases = Aliases(LmdbSettings(node.consensus.store), node.proposer, lambda: node.dns.view, resolver)
+        self.aliases = AliasUpdater(aliases, ZoneAuthor(node.zone_changes), lambda: self.term)
 
     async def _watched(self, command: Any) -> Any:
         if not type(command).__name__.startswith("Zone"):
@@ -136,10 +141,14 @@ class ZoneNode:
         """The node's DNS-over-TCP connections."""
         return len(self.node.dns.tcp.connections)
 
-    async def follow_aliases(self) -> int:
-        """Resolve the ALIAS records, and return the number of commands proposed."""
+    async def follow_aliases(self, at_s: float = 0) -> int:
+        """Run the ALIAS tasks as a leader of `at_s` seconds would, and return the number of zone commands."""
         before = len(self.commands)
-        assert not await self.aliases.run(0, 0)
+        times_ms = (self.node.clock.wall_ms(), int(1_000 * at_s))
+        assert not await self.aliases.local_task.run(*times_ms)
+        if self.aliases.targets is not None:
+            await self.aliases.targets.wait()
+        assert not await self.aliases.external_task.run(*times_ms)
         return len(self.commands) - before
 
     def history(self, apex: bytes) -> ZoneHistory:
