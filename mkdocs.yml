@@ -96,6 +96,7 @@ nav:
       - Glossary: reference/glossary.md
   - Explanation:
       - Consistency: explanation/consistency.md
+      - Health checks: explanation/health-checks.md
       - Security model: explanation/security.md
       - Performance: explanation/performance.md
       - Architecture: explanation/architecture.md

@@ -336,6 +336,35 @@ groups:
           summary: "{{ $value }} consumed catalog zones are broken, or have members that need attention."
           description: Run aspen health to identify the catalog, and aspen zone show to see the reason.
 
+  - name: aspen-checks
+    rules:
+      - alert: AspenCheckFailing
+        expr: max by (job, service, id) (aspen_check_passing{job="aspen"}) == 0
+        for: 1m
+        labels:
+          severity: warning
+        annotations:
+          summary: "The address {{ $labels.id }} of {{ $labels.service }} fails its health check."
+          description: Run aspen service list with the name of the service to see the reason.
+
+      - alert: AspenCheckAllFailing
+        expr: max by (job, service) (aspen_check_mode{job="aspen", mode="all_failing"}) == 1
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: "No address of {{ $labels.service }} passes its health check."
+          description: Either the service is down, or its check is wrong. Run aspen service list with the name of the service.
+
+      - alert: AspenCheckUndecidable
+        expr: max by (job, service) (aspen_check_undecidable{job="aspen"}) > 0
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $value }} addresses of {{ $labels.service }} can't fail over, because too few voters can probe them."
+          description: Run aspen service list with the name of the service to see why the voters abstain.
+
   - name: aspen-relay
     rules:
       - alert: AspenRelayDown

@@ -165,6 +165,29 @@ tests:
           - {labels: '{alertname="AspenRelayDown"}', value: 1}
           - {labels: '{alertname="AspenRelayFull"}', value: 1}
 
+  - name: Checked addresses fail one after the other
+    interval: 1m
+    input_series:
+      - {series: 'aspen_check_passing{job="aspen", instance="a", service="web", id="192-0-2-1"}', values: "1x9 0x20"}
+      - {series: 'aspen_check_passing{job="aspen", instance="b", service="web", id="192-0-2-1"}', values: "1x9 0x20"}
+      - {series: 'aspen_check_mode{job="aspen", instance="a", service="web", mode="all_failing"}', values: "0x19 1x10"}
+      - {series: 'aspen_check_undecidable{job="aspen", instance="a", service="db"}', values: "0x19 2x10"}
+    promql_expr_test:
+      - expr: count(ALERTS{service!=""}) or vector(0)
+        eval_time: 9m
+        exp_samples:
+          - {labels: '{}', value: 0}
+      - expr: count by (alertname) (ALERTS{alertstate="firing", service!=""})
+        eval_time: 19m
+        exp_samples:
+          - {labels: '{alertname="AspenCheckFailing"}', value: 1}
+      - expr: count by (alertname) (ALERTS{alertstate="firing", service!=""})
+        eval_time: 29m
+        exp_samples:
+          - {labels: '{alertname="AspenCheckFailing"}', value: 1}
+          - {labels: '{alertname="AspenCheckAllFailing"}', value: 1}
+          - {labels: '{alertname="AspenCheckUndecidable"}', value: 1}
+
   - name: Resolvers fail, and forwarded queries are slow
     interval: 1m
     input_series:

@@ -48,6 +48,8 @@ def test_responses_conform_to_the_document(tmp_path):
                 cases.append(case)
                 if case.path.startswith("/v1/services/") and "after" in (case.query or {}):
                     case.query["wait_ms"] = 1  # otherwise the long poll blocks for minutes
+                if case.path.startswith("/v1/checks/") and case.method == "PUT":
+                    case.query = {"dry_run": "true"}  # otherwise the node could probe a random address
                 answer = case.call(session=session, timeout=30)
                 case.validate_response(answer, checks=[not_a_server_error, *CHECKS])
 

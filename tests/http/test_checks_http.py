@@ -1,0 +1,331 @@
+"""Health-checked addresses on a real node. It probes only loopback servers that the test has started."""
+
+import asyncio
+import base64
+import json
+import ssl
+import subprocess
+from collections import Counter
+from contextlib import AsyncExitStack
+
+import pytest
+from aiohttp import web
+
+from aspen.api import CheckClient, CheckConfig, KvClient, WriteCommand
+from aspen.client import NodeClient, Services
+from aspen.errors import ClientError, ClientNotFound
+from tests.support.http.http_fakes import within
+
+A = "127.0.0.1"
+B = "127.0.0.2"
+SPARE = "127.0.0.3"
+FAST = {"every_ms": 200, "timeout_ms": 200, "failures": 2, "successes": 1}
+PATIENT = {"every_ms": 60_000}
+"""For tests of the first result, which must not time out on a busy machine."""
+INSTANCE_KEY = "aspen/services/web/127-0-0-1"
+
+
+class Site:
+    """A web server on three loopback addresses."""
+
+    def __init__(self, stack: AsyncExitStack) -> None:
+        self.stack = stack
+        self.port = 0
+        self.broken: set[str] = set()
+        self.hits: Counter[str] = Counter()
+        """The number of requests for each path."""
+        self.seen: set[tuple[str, str]] = set()
+        """The address and the `Host` header of each request."""
+
+    async def start(self, tls: ssl.SSLContext | None = None) -> None:
+        runner = web.ServerRunner(web.Server(self.answer, handler_cancellation=True))
+        await runner.setup()
+        self.stack.push_async_callback(runner.cleanup)
+        self.port = 0
+        for address in (A, B, SPARE):
+            await web.TCPSite(runner, address, self.port, ssl_context=tls).start()
+            self.port = runner.addresses[0][1]
+
+    async def answer(self, request: web.BaseRequest) -> web.Response:
+        address = request.get_extra_info("sockname")[0]
+        self.hits[request.path] += 1
+        self.seen.add((address, request.host))
+        if request.path == "/moved":
+            return web.Response(status=302, headers={"Location": f"http://{A}:{self.port}/"})
+        if request.path == "/silent":
+            await asyncio.Event().wait()
+        return web.Response(status=503 if address in self.broken else 200, text="a private body")
+
+    def url(self, path: str = "/") -> str:
+        return f"http://www.example.com:{self.port}{path}"
+
+
+@pytest.fixture
+async def site():
+    async with AsyncExitStack() as stack:
+        site = Site(stack)
+        await site.start()
+        yield site
+
+
+@pytest.fixture
+async def node(site, nodes):
+    return await nodes.start("first", check_local=True, CHECK_POLL_MS=20)
+
+
+@pytest.fixture
+async def services(node):
+    async with NodeClient(node.url) as client:
+        yield Services(client)
+
+
+async def check(services, url: str, *addresses: str, service: str = "web", **fields):
+    await services.check(service, CheckConfig(url, addresses, **fields))
+    return await services.check_status(service, wait_ms=30_000)
+
+
+async def wait_served(services, *addresses: str) -> None:
+    async with asyncio.timeout(30):
+        listing = await services.instances("web", passing=True)
+        while {instance.addresses[0] for instance in listing.instances} != set(addresses):
+            listing = await services.instances("web", passing=True, after=listing.revision, wait_ms=30_000)
+
+
+async def let_probes_run(services, site) -> None:
+    """Wait for three probes of another service."""
+    await services.check("clock", CheckConfig(site.url("/clock"), (A,), **FAST))
+    enough = site.hits["/clock"] + 3
+    await within(30, lambda: site.hits["/clock"] >= enough)
+
+
+async def test_addresses_fail_over_and_return(services, site):
+    await check(services, site.url(), A, B, backups=(SPARE,), **FAST)
+    await wait_served(services, A, B)
+    for broken, served in (({A}, [B]), ({A, B}, [SPARE]), ({A, B, SPARE}, [A, B]), ({B}, [A])):
+        site.broken = broken
+        await wait_served(services, *served)
+
+
+async def test_status_has_votes_and_changes(services, site):
+    site.broken = {A}
+    status = await check(services, site.url(), A, B, **PATIENT)
+    failing, passing = status.addresses
+    assert (status.mode, status.settled, status.voters) == ("primary", True, (1,))
+    assert (failing.state, failing.in_dns, failing.last_failure) == ("failing", False, "status 503")
+    assert (passing.state, passing.in_dns, passing.passes) == ("passing", True, 1)
+    assert [(vote.node_id, vote.verdict) for vote in failing.votes] == [(1, "failing")]
+    assert {(change.address, change.reason) for change in status.changes} >= {(A, "status 503")}
+
+
+async def test_metrics_have_each_address(node, services, site):
+    site.broken = {A}
+    await check(services, site.url(), A, B, **PATIENT)
+    metrics = (await node.get("/metrics")).body.decode()
+    assert 'aspen_check_passing{id="127-0-0-1",service="web"} 0.0' in metrics
+    assert 'aspen_check_passing_votes{id="127-0-0-2",service="web"} 1.0' in metrics
+    assert 'aspen_check_mode{mode="primary",service="web"} 1.0' in metrics
+
+
+async def test_host_of_the_url_is_never_connected_to(services, site):
+    await check(services, f"http://{SPARE}:{site.port}/", A, via={A: B}, **PATIENT)
+    assert site.seen == {(B, f"{SPARE}:{site.port}")}
+    await wait_served(services, A)
+
+
+@pytest.mark.parametrize(
+    ("path", "fields", "failure"),
+    [
+        ("/", {"contains": "private"}, ""),
+        ("/", {"contains": "public"}, "the response doesn't contain the expected text"),
+        ("/moved", {}, "status 302"),
+        ("/silent", {"timeout_ms": 50}, "no answer within 0.05 s"),
+    ],
+)
+async def test_http_probe(services, site, path, fields, failure):
+    status = await check(services, site.url(path), A, **PATIENT, **fields)
+    assert status.addresses[0].last_failure == failure
+
+
+async def test_tcp_probe(services, site):
+    status = await check(services, f"tcp:{site.port}", A, **FAST)
+    await wait_served(services, A)
+    await site.stack.aclose()
+    async with asyncio.timeout(30):
+        while status.addresses[0].state != "failing":
+            await asyncio.sleep(0.02)
+            status = await services.check_status("web")
+    assert status.addresses[0].last_failure == "connection refused"
+
+
+async def test_invalid_responses_are_not_quoted(services):
+    async def answer(reader, writer) -> None:
+        await reader.readuntil(b"\r\n\r\n")
+        writer.write(b"a private banner\r\n\r\n")
+        writer.close()
+
+    async with await asyncio.start_server(answer, A, 0) as server:
+        port = server.sockets[0].getsockname()[1]
+        status = await check(services, f"http://www.example.com:{port}/", A, **PATIENT)
+    assert status.addresses[0].last_failure == "invalid HTTP response"
+
+
+async def test_https_probe_verifies_the_name(services, site, tmp_path, monkeypatch):
+    pem = tmp_path / "site.pem"
+    options = "-x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN=site"
+    command = ["openssl", "req", *options.split(), "-addext", "subjectAltName=DNS:www.example.com"]
+    await asyncio.to_thread(subprocess.run, [*command, "-keyout", pem, "-out", pem], check=True)
+    monkeypatch.setenv("SSL_CERT_FILE", str(pem))
+    tls = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    tls.load_cert_chain(pem)
+    await site.start(tls)
+    right = await check(services, f"https://www.example.com:{site.port}/", A, service="right", **PATIENT)
+    other_url = f"https://other.example.com:{site.port}/"
+    wrong = await check(services, other_url, A, service="wrong", **PATIENT)
+    insecure = await check(services, other_url, A, service="insecure", insecure=True, **PATIENT)
+    assert (right.mode, insecure.mode) == ("primary", "primary")
+    assert wrong.addresses[0].last_failure.startswith("invalid certificate: Hostname mismatch")
+
+
+async def test_equal_checks_are_made_once(services, site):
+    await check(services, site.url(), A, **PATIENT)
+    status = await check(services, site.url(), A, service="other", **PATIENT)
+    assert (status.mode, site.hits["/"]) == ("primary", 1)
+
+
+async def test_drain_brings_in_the_backup(services, site):
+    await check(services, site.url(), A, backups=(SPARE,), **PATIENT)
+    await services.drain("web", "127-0-0-1")
+    await wait_served(services, SPARE)
+    await services.undrain("web", "127-0-0-1")
+    await wait_served(services, A)
+
+
+async def test_a_new_list_replaces_the_old_one(services, site):
+    await check(services, site.url(), A, **PATIENT)
+    written = await services.check("web", CheckConfig(site.url(), (B,), **PATIENT))
+    assert (written.added, written.removed) == ((B,), (A,))
+    await services.check_status("web", wait_ms=30_000)
+    assert [instance.id for instance in (await services.instances("web")).instances] == ["127-0-0-2"]
+
+
+async def test_uncheck_ends_the_probes(nodes, node, services, site):
+    nodes.limit(CHECK_REMOVE_MS=5_000)
+    await check(services, site.url(), A, B, **FAST)
+    assert (await services.uncheck("web")).removed == (A, B)
+    hits = site.hits["/"]
+    assert (await KvClient(node.inside).scan("aspen/")).entries == ()
+    await let_probes_run(services, site)
+    assert site.hits["/"] == hits
+
+
+async def test_dry_run_changes_nothing(services, site):
+    written = await services.check("web", CheckConfig(site.url(), (A,)), dry_run=True)
+    assert (written.added, written.failover_ms) == ((A,), 20_000)
+    assert written.names[0].startswith("web.service.")
+    with pytest.raises(ClientNotFound):
+        await services.check_status("web")
+
+
+async def test_steady_verdicts_write_nothing(node, services, site):
+    site.broken = {B}
+    await check(services, site.url(), A, B, **FAST | {"failures": 100})
+    await wait_served(services, A)
+    await services.check_status("web", wait_ms=30_000)
+    revision = node.inside.kv.revision()
+    enough = site.hits["/"] + 6
+    await within(30, lambda: site.hits["/"] >= enough)
+    assert node.inside.kv.revision() == revision
+
+
+async def test_loopback_is_rejected_without_check_local(nodes, site):
+    node = await nodes.start()
+    response = await node.put("/v1/checks/web", json.dumps({"check": site.url(), "addresses": [A]}).encode())
+    assert (response.status, "check_local" in response.json["reason"]) == (400, True)
+
+
+async def test_a_voter_without_check_local_abstains(nodes, node, services, site):
+    await check(services, site.url(), A, **PATIENT)
+    await node.stop()
+    site.hits.clear()
+    restarted = await nodes.start("first")
+    await within(
+        30, lambda: any("too few voters" in reason for reason in restarted.inside.health.health().reasons)
+    )
+    (address,) = (await CheckClient(restarted.inside).check_status("web")).addresses
+    assert (address.votes[0].verdict, address.in_dns) == ("abstaining", True)
+    assert not site.hits
+
+
+async def test_a_registered_instance_keeps_its_id(node, services, site):
+    await node.put("/v1/services/web/127-0-0-1", b'{"addresses":["192.0.2.7"]}')
+    with pytest.raises(ClientError, match="registered itself"):
+        await services.check("web", CheckConfig(site.url(), (A,)))
+
+
+async def test_an_overwritten_instance_is_restored(node, services, site):
+    await check(services, site.url(), A, **PATIENT)
+    await KvClient(node.inside).write(WriteCommand.Set(INSTANCE_KEY, '{"addresses":["192.0.2.7"]}'))
+    await wait_served(services, A)
+
+
+async def test_embedded_api(node, site):
+    checks = CheckClient(node.inside)
+    await checks.check("web", CheckConfig(site.url(), (A,), **PATIENT))
+    assert (await checks.check_status("web", wait_ms=30_000)).mode == "primary"
+    assert [(summary.service, summary.in_dns) for summary in (await checks.list_checks()).checks] == [
+        ("web", 1)
+    ]
+    await checks.uncheck("web")
+    assert (await checks.list_checks()).checks == ()
+
+
+@pytest.fixture
+async def as_token(node, services, site):
+    """Check a service, and return a function that sends a request with a token for all keys."""
+    await check(services, site.url(), A, **PATIENT)
+    token = (await node.put("/v1/tokens/all-keys", b'{"write":["keys:"],"read":["cluster"]}')).json["token"]
+
+    async def request(method: str, path: str, body: object = None):
+        encoded = None if body is None else json.dumps(body).encode()
+        return await node.request(method, path, encoded, Authorization=f"Bearer {token}")
+
+    return request
+
+
+async def test_checks_are_for_administrators(as_token):
+    for method, path in (("GET", ""), ("GET", "/web"), ("PUT", "/web"), ("DELETE", "/web")):
+        assert (await as_token(method, f"/v1/checks{path}")).error == (403, "no_right")
+
+
+@pytest.mark.parametrize("key", [INSTANCE_KEY, "aspen/checks/ballots/1", "aspen/checks/decisions/web"])
+async def test_tokens_cannot_write_managed_keys(as_token, key):
+    encoded = base64.b64encode(key.encode()).decode()
+    for method, path, body in (
+        ("PUT", f"/v1/kv/{key}", 1),
+        ("PUT", f"/v1/kv/{key}?if_mod_revision=1", 1),
+        ("POST", f"/v1/kv/{key}", {"delta": 1}),
+        ("DELETE", f"/v1/kv/{key}", None),
+        ("DELETE", f"/v1/kv?prefix={key}", None),
+        ("DELETE", "/v1/kv?prefix=", None),
+        ("POST", "/v1/kv", {"pairs": [{"key": encoded, "value": ""}]}),
+        ("POST", "/v1/txn", {"failure": [{"op": "delete", "key": encoded}]}),
+    ):
+        assert (await as_token(method, path, body)).error == (403, "no_right"), (method, path)
+
+
+async def test_tokens_cannot_touch_the_lease_of_a_ballot(node, as_token):
+    lease = node.inside.kv.get(b"aspen/checks/ballots/1").lease
+    assert (await as_token("DELETE", f"/v1/leases/{lease}")).error == (403, "no_right")
+    assert (await as_token("POST", f"/v1/leases/{lease}")).error == (403, "no_right")
+
+
+async def test_checked_instances_cannot_be_registered_or_removed(as_token):
+    path = "/v1/services/web/127-0-0-1"
+    assert (await as_token("PUT", path, {"addresses": ["192.0.2.7"]})).error == (409, "checked")
+    assert (await as_token("DELETE", path)).error == (409, "checked")
+
+
+async def test_tokens_keep_their_other_permissions(as_token):
+    assert (await as_token("PUT", "/v1/services/web/own", {"addresses": ["192.0.2.7"]})).status == 200
+    assert (await as_token("PATCH", "/v1/services/web/127-0-0-1", {"drained": True})).status == 200
+    assert (await as_token("DELETE", "/v1/kv?prefix=aspen/services/other/")).status == 200
