@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
 from typing import Protocol
 
 from aspen.errors import HttpError
 from aspen.http.server.routing import Caller
+from aspen.operations import registry
+from aspen.operations.checks import CHECK_OWNER
 from aspen.state.kv import commands
 from aspen.state.kv.reader import KvRange
 
@@ -28,21 +29,28 @@ def require_unmanaged(caller: Caller, managed: ManagedKeys, command: commands.Kv
         raise HttpError(403, "no_right", reason)
 
 
-def _touches(managed: ManagedKeys, command: commands.KvPlainCommand) -> bool:
-    keys: Iterable[bytes] = ()
+def _touches(managed: ManagedKeys, command: commands.KvPlainCommand | commands.TxnOp) -> bool:
     match command:
         case commands.KvSet():
-            keys = (key for key, _ in command.pairs)
-        case commands.KvDelete():
-            keys = command.keys
-        case commands.KvIncrement():
-            keys = (command.key,)
+            return any(_touches(managed, commands.TxnPut(key, value)) for key, value in command.pairs)
         case commands.KvTxn():
-            keys = (op.key for op in command.success + command.failure if not isinstance(op, commands.TxnGet))
+            return any(_touches(managed, op) for op in command.success + command.failure)
+        case commands.TxnPut():
+            return managed.manages(command.key) or _poses_as_checked(command.key, command.value)
+        case commands.TxnDelete() | commands.KvIncrement():
+            return managed.manages(command.key)
+        case commands.KvDelete():
+            return any(map(managed.manages, command.keys))
         case commands.KvDeleteRange():
             return managed.manages_any(KvRange(command.start, command.end))
         case commands.LeaseKeepAlive():
             return not managed.managed_leases().isdisjoint(command.leases)
         case commands.LeaseRevoke():
             return command.lease in managed.managed_leases()
-    return any(map(managed.manages, keys))
+    return False
+
+
+def _poses_as_checked(key: bytes, value: bytes) -> bool:
+    """Return True if a key would be an instance that clients take for a checked address."""
+    instance = registry.decode_instance(value) if key.startswith(registry.PREFIX) else None
+    return instance is not None and instance.owner == CHECK_OWNER

@@ -32,6 +32,7 @@ from aspen.kv.managed_keys import ManagedKeys
 from aspen.kv.watches import WatchHub
 from aspen.operations import registry
 from aspen.operations import services as operations
+from aspen.operations.checks import CHECK_OWNER
 from aspen.operations.kv_types import KvEntry
 from aspen.operations.registry import ListedInstance, TargetGroup, service_key
 from aspen.state.kv import commands
@@ -412,6 +413,8 @@ def _parse_owner(request: Request) -> str:
     owner = request.headers.get(registry.OWNER, "")
     if owner:
         registry.check_label(registry.OWNER, owner)
+    if owner == CHECK_OWNER:
+        raise InputError(f"the owner {CHECK_OWNER} is reserved for health-checked addresses")
     return owner
 
 

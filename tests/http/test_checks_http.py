@@ -313,6 +313,11 @@ async def test_tokens_cannot_write_managed_keys(as_token, key):
         assert (await as_token(method, path, body)).error == (403, "no_right"), (method, path)
 
 
+async def test_tokens_cannot_add_an_instance_that_poses_as_checked(as_token):
+    instance = {"addresses": ["192.0.2.7"], "owner": "aspen-check"}
+    assert (await as_token("PUT", "/v1/kv/aspen/services/web/other", instance)).error == (403, "no_right")
+
+
 async def test_tokens_cannot_touch_the_lease_of_a_ballot(node, as_token):
     lease = node.inside.kv.get(b"aspen/checks/ballots/1").lease
     assert (await as_token("DELETE", f"/v1/leases/{lease}")).error == (403, "no_right")

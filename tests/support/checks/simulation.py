@@ -119,7 +119,7 @@ class World:
         self.counts: Counter[str] = Counter()
         self.dead: set[str] = set()
         self.bad_routes: dict[tuple[int, str], str] = {}
-        """What a voter gets for an address, whether or not that is dead: `failing`, `abstaining` or `lossy`."""
+        """What a voter gets for an address, dead or not: `failing`, `abstaining` or `lossy`."""
         self.cut_off: set[int] = set()
         self.disturbed_ms = 0
         """The time of the last crash, restart or change of the partition."""

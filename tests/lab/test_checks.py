@@ -1,0 +1,95 @@
+"""Which addresses the voters connect to, as nginx's log shows it, and what they do without a route."""
+
+import json
+from contextlib import closing
+
+import pytest
+
+from tests.support.e2e.processes import wait_until
+from tests.support.lab.lab import Host, HostNode, Lab
+from tests.support.lab.relayed import NO_MDNS, bootstrap_cluster
+from tests.support.lab.signed_zone import require, start_server
+
+pytestmark = [pytest.mark.long, pytest.mark.full_size]
+
+SERVER = "192.0.2.80"
+NGINX_CONFIG = """
+daemon off;
+master_process off;
+user root;
+pid {folder}/nginx.pid;
+error_log stderr notice;
+events {{}}
+http {{
+  access_log {folder}/access.log;
+  client_body_temp_path {folder}/body;
+  proxy_temp_path {folder}/proxy;
+  server {{ listen 80; return 200; }}
+}}
+"""
+
+
+class World:
+    """Three voters, of which only the first has `check_local`. They and a fourth host each run nginx."""
+
+    def __init__(self, lab: Lab) -> None:
+        require("nginx")
+        lan = lab.network("lan")
+        self.server = lab.host("server").plug(lan, f"{SERVER}/24")
+        self.nodes: list[HostNode] = []
+        for number in (1, 2, 3):
+            host = lab.host(f"node{number}").plug(lan, f"192.0.2.{number}/24")
+            self.nodes.append(host.node(number, **NO_MDNS, ASPEN_CHECK_LOCAL=str(number == 1).lower()))
+        for host in (self.server, *(node.on for node in self.nodes)):
+            config = host.folder / "nginx.conf"
+            config.write_text(NGINX_CONFIG.format(folder=host.folder))
+            start_server(host, "nginx", "getrlimit", "nginx", "-e", "stderr", "-c", str(config))
+        bootstrap_cluster(self.nodes)
+
+    def check(self, service: str, *addresses: str, every_ms: int = 300) -> list[dict]:
+        """Check the path `/<service>`, and return the addresses once the voters have reported on them."""
+        config = {"check": f"http://www.example.com/{service}", "addresses": addresses, "every_ms": every_ms}
+        config["timeout_ms"] = every_ms
+        written = self.nodes[0].request("PUT", f"/v1/checks/{service}", json.dumps(config).encode())
+        assert written.status == 200, written.body
+        return self.nodes[0].request("GET", f"/v1/checks/{service}?wait_ms=9000").json["addresses"]
+
+
+def requests_for(host: Host, service: str) -> int:
+    return (host.folder / "access.log").read_text().count(f"GET /{service} ")
+
+
+@pytest.fixture(scope="module")
+def world(tmp_path_factory):
+    with closing(Lab(tmp_path_factory.mktemp("checks"))) as lab:
+        yield World(lab)
+
+
+def test_no_request_follows_uncheck(world):
+    world.check("ending", SERVER)
+    wait_until(lambda: requests_for(world.server, "ending") >= 9, "all voters probe the address")
+    assert world.nodes[1].request("DELETE", "/v1/checks/ending").status == 200
+    requests = requests_for(world.server, "ending")
+    world.check("clock", SERVER)
+    wait_until(lambda: requests_for(world.server, "clock") >= 30, "ten intervals have passed")
+    assert requests_for(world.server, "ending") == requests
+
+
+def test_loopback_gets_no_request_without_check_local(world):
+    (address,) = world.check("local", "127.0.0.1")
+    first, *others = world.nodes
+    wait_until(lambda: requests_for(first.on, "local") >= 10, "the first voter has probed ten times")
+    assert [requests_for(node.on, "local") for node in others] == [0, 0]
+    assert (address["state"], address["in_dns"]) == ("pending", False)
+
+
+def test_voters_abstain_without_a_route_for_the_family(world):
+    ipv4, ipv6 = world.check("dual", SERVER, "2001:db8::80", every_ms=5_000)
+    assert (ipv4["state"], ipv6["state"]) == ("passing", "pending")
+    assert "no IPv6 route" in ipv6["last_failure"]
+    assert "too few voters" in " ".join(world.nodes[0].request("GET", "/health").json["reasons"])
+
+
+def test_a_missing_route_to_one_address_is_a_failure(world):
+    _, unrouted = world.check("withdrawn", SERVER, "198.51.100.80", every_ms=5_000)
+    assert (unrouted["state"], unrouted["last_failure"]) == ("failing", "network is unreachable")
