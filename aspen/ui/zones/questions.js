@@ -15,7 +15,7 @@ import { rethrowWithoutCliHint } from "./wording.js";
 const TTL_S = 3_600;
 const COLUMNS = [["Name", "mono"], ["Type"], ["Value", "mono wrap"]];
 const HINTS = {
-  webHostName: "A host name applies only to www. The zone apex requires an IP address.",
+  webHostName: "A host name applies only to www. For the zone apex, add an ALIAS record later.",
   mail: "A host name or IP address. Leave empty to publish a null MX record (no mail).",
   servers: "The host names for the NS records. Leave empty to use the names shown.",
   memberAddress: "The public IP address of this cluster. Ask your administrator if you are unsure.",

@@ -118,6 +118,12 @@ async def _run(
             if len(names) == 1 or zone.counters().records > limits.ZONE_AUTO_CHECK_RECORDS:
                 call.query["name"] = name_to_text(names[0] if len(names) == 1 else apex)
             report.check = await routes.handlers[operations.CHECK](call, apex)
+            changed_names = set(map(name_to_text, names))
+            report.warnings += [
+                finding
+                for finding in report.check.findings
+                if finding.type == ALIAS and finding.name in changed_names
+            ]
         return report
     finally:
         proposer.store.layer = None

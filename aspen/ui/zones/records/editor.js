@@ -284,6 +284,8 @@ export class Editor {
       others.length &&
         this.hasTypedComments &&
         `The comment applies to all ${target.type} records with this name.`,
+      target.type === "ALIAS" &&
+        "The name follows the target's addresses. Unlike a CNAME, this works at the zone apex.",
       hasAlias && "This name has an ALIAS record, which will overwrite this address.",
     ];
     const old =

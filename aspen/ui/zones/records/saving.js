@@ -99,6 +99,7 @@ export class SaveController {
     const { label, example } = TYPES[change?.type]?.[1] ?? {};
     if (/^A+$/.test(change?.type) && body.rule === "syntax" && /address/.test(text))
       text = `Not a valid ${label}, such as ${example}. Use A for IPv4, AAAA for IPv6, CNAME for a name.`;
+    if (body.rule === "cname-at-apex") text = "A CNAME is not allowed at the zone apex. Use ALIAS instead.";
     if (body.rule === "cname-alone") text = "A CNAME must be the only record with its name.";
     const where = change ? `${displayNameIn(draft.zone, change.name)} ${change.type}: ` : "";
     draft.fault = { key: change && rrsetKey(change), where, text };

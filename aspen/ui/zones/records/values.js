@@ -23,7 +23,7 @@ export const TYPES = {
   SRV: ["service", number("Priority", "10"), number("Weight", "0"), number("Port"), name("Target")],
   CAA: ["allowed CAs", number("Flags", "0"), short("Tag", "issue"), text("Value", "letsencrypt.org")],
   PTR: ["reverse lookup", name("Host name", "www.example.com")],
-  ALIAS: ["flattened alias", name("Target")],
+  ALIAS: ["flattened alias", name("Target", "shop.hosting.example")],
   HTTPS: ["service binding", number("Priority", "1"), short("Target", "."), words("Parameters", "alpn=h2")],
   TLSA: ["DANE", number("Usage", "3"), number("Selector", "1"), number("Match type", "1"), words("Digest")],
   SSHFP: ["SSH key", number("Algorithm", "4"), number("Digest type", "2"), words("Fingerprint")],

@@ -1,0 +1,445 @@
+"""ALIAS records whose targets are external or have no addresses, on one node with a scripted resolver."""
+
+from contextlib import AsyncExitStack
+
+import dns.asyncquery
+import dns.message
+import dns.rcode
+import dns.rdatatype
+import dns.update
+import dns.zonefile
+import pytest
+
+from aspen.state.level import CLUSTER_SETTING
+from aspen.state.settings import SettingPut
+from tests.support.dns.forwarding import ScriptedResolver
+from tests.support.state.real_node import set_limit
+from tests.support.state.zone_node import OPEN, ZONE, ZoneNode, op, zone_node
+
+NEGATIVE_TTL_S = 300
+HEAD = f"$TTL 3600\n@ SOA ns1 h 1 3600 600 86400 {NEGATIVE_TTL_S}\n@ NS ns1\nns1 A 192.0.2.53\n"
+WILDCARD = "* A 192.0.2.99\n"
+PDNS_ZONE = "/api/v1/servers/localhost/zones/example.com."
+ONE = "198.51.100.1"
+TWO = "198.51.100.2"
+SIX = "2001:db8::1"
+NODATA = []
+
+
+class Resolver(ScriptedResolver):
+    """Counts its queries, and can answer one type with an error."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.rcodes: dict[str, int] = {}
+
+    def publish(self, text: str) -> None:
+        rrsets = dns.zonefile.read_rrsets(text, rdclass="IN", default_ttl=1, origin=".", relativize=False)
+        self.records = {(rrset.name, rrset.rdtype): rrset for rrset in rrsets}
+
+    def respond(self, query):
+        self.queries.append(query)
+        rcode = self.rcodes.get(dns.rdatatype.to_text(query.question[0].rdtype))
+        if rcode is None:
+            return super().respond(query)
+        response = dns.message.make_response(query)
+        response.set_rcode(rcode)
+        return response
+
+
+@pytest.fixture
+async def resolver():
+    async with AsyncExitStack() as stack:
+        resolver = Resolver()
+        await resolver.start(stack)
+        resolver.publish(f"lb.test. A {ONE}\nlb.test. AAAA {SIX}")
+        yield resolver
+
+
+@pytest.fixture
+async def node(tmp_path, resolver, request):
+    """A node that follows external targets, unless the test passes False."""
+    settings = {"resolvers": [resolver.address], "alias_outside": getattr(request, "param", True)}
+    async with zone_node(tmp_path, dns=settings) as node:
+        await load(node)
+        await node.zones.configure("example.com", **OPEN)
+        await node.follow_aliases()
+        yield node
+
+
+without_setting = pytest.mark.parametrize("node", [False], indirect=True)
+
+
+async def load(node: ZoneNode, text: str = "", head: str = HEAD + WILDCARD) -> dict:
+    response = await node.send("POST", ZONE + "/import", (head + text).encode())
+    assert response.status == 200, response.json
+    return response.json
+
+
+async def alias(node: ZoneNode, name: str = "app", target: str = "lb.test.", at_s: float = 0) -> dict:
+    """Set an ALIAS, let the leader follow it, and return the response."""
+    response = await node.change(op("set", name, "ALIAS", target))
+    await node.follow_aliases(at_s)
+    return response.json
+
+
+async def exchange(node: ZoneNode, message: dns.message.Message) -> dns.message.Message:
+    host, port = node.address
+    response = await dns.asyncquery.tcp(message, host, 30, port)
+    assert response.rcode() == dns.rcode.NOERROR
+    return response
+
+
+async def served(node: ZoneNode, rrtype: str = "A", name: str = "app.example.com") -> list[str]:
+    """Return the data in the answer for a name, which must exist."""
+    response = await exchange(node, dns.message.make_query(name, rrtype))
+    return sorted(rdata.to_text() for rrset in response.answer for rdata in rrset)
+
+
+async def warnings(node: ZoneNode) -> str:
+    return "\n".join(finding["reason"] for finding in (await node.get(ZONE + "/check"))["findings"])
+
+
+async def health(node: ZoneNode) -> dict:
+    return next(check for check in (await node.get("/health"))["checks"] if check["name"] == "aliases")
+
+
+async def patch(node: ZoneNode, *rrsets: tuple[str, str, str | None]):
+    """Replace RRsets through the PowerDNS API. A content of None deletes one."""
+    changes = [
+        {"name": name, "type": rrtype, "ttl": 60, "changetype": "REPLACE", "records": [{"content": content}]}
+        if content
+        else {"name": name, "type": rrtype, "changetype": "DELETE"}
+        for name, rrtype, content in rrsets
+    ]
+    return await node.send("PATCH", PDNS_ZONE, {"rrsets": changes})
+
+
+# --- external targets ---------------------------------------------------------------------------
+
+
+async def test_external_target_is_followed_over_tcp(node, resolver):
+    (lookup,) = (await alias(node))["aliases"]
+    assert lookup["addresses"] == [ONE, SIX]
+    assert await served(node) == [ONE]
+    assert await served(node, "AAAA") == [SIX]
+    assert await served(node, "HINFO") == NODATA
+    assert not resolver.ports
+
+
+async def test_addresses_have_the_ttl_of_the_alias(node):
+    await alias(node)
+    assert {rrset["ttl"] for rrset in (await node.get(ZONE + "/records?name=app"))["records"]} == {60}
+
+
+@without_setting
+async def test_setting_is_required(node, resolver):
+    await node.change(op("set", "app", "A", TWO))
+    await alias(node)
+    assert await served(node) == [TWO]
+    assert "dns_server.alias_outside" in await warnings(node)
+    assert not resolver.queries
+
+
+async def test_local_target_needs_no_resolver(node, resolver):
+    await alias(node, target="ns1")
+    assert await served(node) == ["192.0.2.53"]
+    assert not resolver.queries
+
+
+@pytest.mark.parametrize("record", ["way CNAME lb.test.", "way NS ns.test."])
+async def test_local_name_is_followed_outside(node, resolver, record):
+    resolver.publish(f"lb.test. A {ONE}\nway.example.com. A {ONE}")
+    await load(node, record)
+    await alias(node, target="way")
+    assert await served(node) == [ONE]
+
+
+@without_setting
+async def test_cname_to_an_unfollowed_name_is_reported(node):
+    await load(node, "way CNAME lb.test.\napp ALIAS way")
+    assert "doesn't serve the name lb.test." in await warnings(node)
+
+
+async def test_root_origin_does_not_hold_every_name(tmp_path, resolver):
+    settings = {"resolvers": [resolver.address], "alias_outside": True, "origins": ["."]}
+    async with zone_node(tmp_path, dns=settings) as node:
+        await load(node)
+        await alias(node)
+        assert await served(node) == [ONE]
+
+
+@pytest.mark.parametrize(("ttl_s", "interval_s"), [(1, 30), (200, 200), (86_400, 3_600)])
+async def test_lookup_is_repeated_after_the_ttl(node, resolver, ttl_s, interval_s):
+    resolver.publish(f"lb.test. {ttl_s} A {ONE}\nlb.test. {ttl_s} AAAA {SIX}")
+    await load(node, "a ALIAS lb.test.\nb ALIAS LB.test.")
+    for at_s, query_count in ((0, 2), (interval_s - 1, 2), (interval_s, 4)):
+        await node.follow_aliases(at_s)
+        assert len(resolver.queries) == query_count
+
+
+@pytest.mark.parametrize("rcode", [dns.rcode.SERVFAIL, dns.rcode.REFUSED])
+async def test_failing_resolver_never_empties_the_name(node, resolver, rcode):
+    await alias(node)
+    resolver.rcode = rcode
+    for at_s in (30, 4_000, 8_000):
+        assert await node.follow_aliases(at_s) == 0
+    assert await served(node) == [ONE]
+
+
+async def test_failure_is_reported_after_five_minutes(node, resolver):
+    await alias(node)
+    resolver.rcode = dns.rcode.SERVFAIL
+    await node.follow_aliases(30)
+    await node.follow_aliases(329)
+    assert (await health(node))["status"] == "healthy"
+    assert "can't follow lb.test. since" in await warnings(node)
+    await node.follow_aliases(330)
+    assert "app.example.com. can't follow lb.test." in (await health(node))["reason"]
+    assert b"aspen_aliases_failing 1" in (await node.send("GET", "/metrics")).body
+    resolver.rcode = None
+    await node.follow_aliases(360)
+    assert (await health(node))["status"] == "healthy"
+
+
+async def test_new_alias_keeps_old_addresses_until_a_lookup_succeeds(node, resolver):
+    await node.change(op("set", "app", "A", TWO))
+    resolver.rcode = dns.rcode.SERVFAIL
+    (lookup,) = (await alias(node))["aliases"]
+    assert "SERVFAIL" in lookup["error"]
+    assert await served(node) == [TWO]
+
+
+async def test_dry_run_warns_about_a_missing_target(node):
+    changes = {"changes": [op("set", "app", "ALIAS", "absent.test.")]}
+    (warning,) = (await node.send("POST", "/v1/dry-run/zones/example.com/records", changes)).json["warnings"]
+    assert warning["reason"] == "absent.test. has no addresses"
+
+
+async def test_lost_family_goes_with_the_next_lookup(node, resolver):
+    await alias(node)
+    resolver.publish(f"lb.test. A {ONE}")
+    await node.follow_aliases(30)
+    assert await served(node, "AAAA") == NODATA
+
+
+async def test_failed_family_does_not_block_the_other(node, resolver):
+    await alias(node)
+    resolver.publish(f"lb.test. A {TWO}")
+    resolver.rcodes["AAAA"] = dns.rcode.SERVFAIL
+    await node.follow_aliases(30)
+    assert await served(node) == [TWO]
+    assert await served(node, "AAAA") == [SIX]
+
+
+async def test_nxdomain_for_one_family_needs_a_second_lookup(node, resolver):
+    await alias(node)
+    resolver.rcodes["A"] = dns.rcode.NXDOMAIN
+    await node.follow_aliases(30)
+    assert await served(node) == [ONE]
+    await node.follow_aliases(60)
+    assert await served(node) == NODATA
+
+
+async def test_zone_changes_at_most_every_30_seconds(node, resolver):
+    resolver.publish(f"a.test. A {ONE}\na.test. AAAA {SIX}\nb.test. A {ONE}\nb.test. AAAA {SIX}")
+    await alias(node, "a", "a.test.")
+    await alias(node, "b", "b.test.", at_s=10)
+    assert await served(node, name="b.example.com") == [ONE]
+    resolver.publish(f"a.test. A {TWO}\nb.test. A {TWO}")
+    assert [await node.follow_aliases(at_s) for at_s in (30, 39, 40)] == [0, 0, 1]
+
+
+async def test_at_most_20_addresses_are_copied(node, resolver):
+    resolver.publish("".join(f"lb.test. A 198.51.100.{number}\n" for number in range(30)))
+    await alias(node)
+    assert await served(node) == sorted(f"198.51.100.{number}" for number in range(20))
+
+
+@pytest.mark.parametrize("back", ["app", "other"])
+async def test_loop_through_another_server_is_a_failure(node, resolver, back):
+    resolver.publish(f"lb.test. CNAME {back}.example.com.\n{back}.example.com. A {ONE}")
+    await alias(node, "other", "app")
+    await alias(node)
+    assert await served(node) == NODATA
+    assert "leads back to the ALIAS" in await warnings(node)
+
+
+async def test_new_leader_spreads_its_lookups(node, resolver):
+    resolver.publish("".join(f"t{number}.test. A {ONE}\n" for number in range(3)))
+    await load(node, "".join(f"a{number} ALIAS t{number}.test.\n" for number in range(3)))
+    await node.follow_aliases()
+    resolver.queries.clear()
+    node.term += 1
+    for at_s, query_count in ((0, 2), (10, 4), (20, 6)):
+        assert await node.follow_aliases(at_s) == 0
+        assert len(resolver.queries) == query_count
+
+
+# --- targets without addresses ------------------------------------------------------------------
+
+
+@pytest.mark.parametrize(("negative_ttl_s", "grace_s"), [(3, 3), (300, 300), (86_400, 3_600)])
+async def test_last_addresses_stay_for_the_negative_ttl(node, negative_ttl_s, grace_s):
+    head = f"@ 86400 SOA ns1 h 9 3600 600 86400 {negative_ttl_s}\n@ NS ns1\n{WILDCARD}"
+    await load(node, f"web A {ONE}\nweb TXT stays\napp ALIAS web", head)
+    await node.follow_aliases()
+    await node.change(op("delete", "web", "A"))
+    await node.follow_aliases(1)
+    await node.follow_aliases(grace_s)
+    assert await served(node) == [ONE]
+    await node.follow_aliases(1 + grace_s)
+    assert await served(node) == NODATA
+
+
+async def test_external_addresses_stay_for_a_minute(node, resolver):
+    await load(node, head=HEAD.replace(str(NEGATIVE_TTL_S), "3"))
+    await alias(node)
+    resolver.publish("")
+    await node.follow_aliases(30)
+    await node.follow_aliases(89)
+    assert await served(node) == [ONE]
+    await node.follow_aliases(90)
+    assert await served(node) == NODATA
+
+
+async def test_new_alias_exists_before_the_leader_acts(node):
+    await node.change(op("set", "app", "ALIAS", "ns1"))
+    assert await served(node) == NODATA
+
+
+async def test_imported_alias_exists_before_the_leader_acts(node):
+    result = await load(node, "app ALIAS ns1")
+    assert await served(node) == NODATA
+    assert result["changed"] == 4
+
+
+@pytest.mark.parametrize("text", ["", "app ALIAS lb.test."])
+async def test_import_keeps_the_addresses(node, text):
+    await alias(node)
+    await load(node, text)
+    assert await served(node) == [ONE]
+
+
+async def test_undoing_an_import_restores_displaced_addresses(node):
+    await node.change(op("set", "app", "A", TWO))
+    await load(node, "app ALIAS lb.test.")
+    await node.follow_aliases()
+    await node.send("POST", ZONE + "/undo", {})
+    assert await served(node) == [TWO]
+
+
+async def test_deleting_the_addresses_leaves_the_name(node):
+    await alias(node, target="ns1")
+    await node.change(op("delete", "app", "A"))
+    assert await served(node) == NODATA
+
+
+async def test_dynamic_update_leaves_the_name(node):
+    await alias(node)
+    update = dns.update.UpdateMessage("example.com")
+    update.delete("app")
+    await exchange(node, update)
+    assert await served(node) == NODATA
+
+
+@pytest.mark.parametrize("target", ["absent.test.", "lb.test."])
+async def test_cname_replaces_the_alias(node, target):
+    await alias(node, target=target)
+    assert (await node.change(op("set", "app", "CNAME", "ns1"))).status == 200
+    assert await served(node, "CNAME") == ["ns1.example.com."]
+
+
+@pytest.mark.parametrize("path", ["/records", "/undo"])
+async def test_placeholder_goes_with_the_alias(node, path):
+    await alias(node, target="absent.test.")
+    body = {"changes": [op("delete", "app", "ALIAS")]} if path == "/records" else {}
+    assert (await node.send("POST", ZONE + path, body)).status == 200
+    assert await served(node) == ["192.0.2.99"]
+
+
+async def test_alias_can_be_undone_after_its_placeholder_has_gone(node):
+    await alias(node)
+    assert (await node.send("POST", ZONE + "/undo", {})).status == 200
+    assert await served(node) == ["192.0.2.99"]
+
+
+async def test_large_undo_keeps_the_placeholder(node, monkeypatch):
+    await alias(node, target="absent.test.")
+    await load(node, "".join(f"host{number} A {ONE}\n" for number in range(10)))
+    set_limit(monkeypatch, "ZONE_UPDATE_CHANGES", 5)
+    assert (await node.send("POST", ZONE + "/undo", {})).status == 200
+    assert await served(node) == NODATA
+
+
+async def test_placeholder_is_hidden(node):
+    await alias(node, target="absent.test.")
+    assert await served(node, "HINFO") == ['"no addresses" ""']
+    for path in (f"{ZONE}/records", f"{ZONE}/export", f"{ZONE}/history", PDNS_ZONE, "/v1/search?q=app"):
+        response = await node.send("GET", path)
+        assert b"ALIAS" in response.body, path
+        assert b"HINFO" not in response.body, path
+
+
+async def test_own_hinfo_replaces_the_placeholder(node):
+    await alias(node, target="absent.test.")
+    await node.change(op("add", "app", "HINFO", "cpu os"))
+    assert await served(node, "HINFO") == ['"cpu" "os"']
+
+
+async def test_placeholder_waits_for_the_upgrade(node):
+    await load(node, f"web A {ONE}\nweb TXT stays\napp ALIAS web")
+    await node.follow_aliases()
+    await node.propose(SettingPut(CLUSTER_SETTING, b"6"))
+    await node.change(op("delete", "web", "A"), op("set", "new", "ALIAS", "web"))
+    await node.follow_aliases()
+    await node.follow_aliases(NEGATIVE_TTL_S)
+    assert await served(node) == [ONE]
+    assert await served(node, "HINFO", "new.example.com") == NODATA
+    await node.propose(SettingPut(CLUSTER_SETTING, b"7"))
+    await node.follow_aliases(NEGATIVE_TTL_S)
+    assert await served(node) == NODATA
+    assert await served(node, name="new.example.com") == NODATA
+
+
+# --- the PowerDNS API and imports ---------------------------------------------------------------
+
+
+async def test_powerdns_api_accepts_an_external_target(node):
+    rrsets = [("example.com.", "ALIAS", "lb.test."), ("example.com.", "TXT", '"heritage=external-dns"')]
+    assert (await patch(node, *rrsets)).status == 204
+    await node.follow_aliases()
+    assert await served(node, name="example.com") == [ONE]
+    before = await node.get(PDNS_ZONE)
+    await patch(node, *rrsets)
+    assert await node.get(PDNS_ZONE) == before
+
+
+async def test_powerdns_api_keeps_the_addresses_that_an_alias_replaces(node):
+    await node.change(op("set", "app", "A", TWO))
+    await patch(node, ("app.example.com.", "A", None), ("app.example.com.", "ALIAS", "lb.test."))
+    assert await served(node) == [TWO]
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        pytest.param(
+            "@ 86400 AWS ALIAS A lb.test. Z35S true\n@ 86400 AWS ALIAS AAAA lb.test. Z35S true", id="route53"
+        ),
+        pytest.param("example.com. 1 IN CNAME lb.test. ; cf_tags=cf-proxied:true", id="cloudflare"),
+        pytest.param(";; Domain:     example.com.\nexample.com. 1 IN CNAME lb.test.", id="older-cloudflare"),
+        pytest.param("@ 60 IN ANAME lb.test.\n@ 60 IN ANAME second.test.", id="technitium"),
+    ],
+)
+async def test_provider_alias_is_imported(node, text):
+    await load(node, text)
+    await node.follow_aliases()
+    (record,) = (await node.get(ZONE + "/records?type=ALIAS"))["records"]
+    assert (record["ttl"], record["data"]) == (60, ["lb.test."])
+    assert await served(node, name="example.com") == [ONE]
+
+
+async def test_apex_cname_from_elsewhere_is_an_error(node):
+    response = await node.send("POST", ZONE + "/import", (HEAD + "@ CNAME lb.test.").encode())
+    assert response.json["rule"] == "cname-at-apex"
