@@ -10,10 +10,14 @@ import dns.update
 import dns.zonefile
 import pytest
 
+from aspen.client import NodeClient
+from aspen.migrate import migrate
+from aspen.migrate.core.content import read_zone_file
+from aspen.migrate.core.description import ServerDescription, ZoneDescription
 from aspen.state.level import CLUSTER_SETTING
 from aspen.state.settings import SettingPut
 from tests.support.dns.forwarding import ScriptedResolver
-from tests.support.state.real_node import set_limit
+from tests.support.state.real_node import set_limit, url_of
 from tests.support.state.zone_node import OPEN, ZONE, ZoneNode, op, zone_node
 
 NEGATIVE_TTL_S = 300
@@ -438,6 +442,18 @@ async def test_provider_alias_is_imported(node, text):
     (record,) = (await node.get(ZONE + "/records?type=ALIAS"))["records"]
     assert (record["ttl"], record["data"]) == (60, ["lb.test."])
     assert await served(node, name="example.com") == [ONE]
+
+
+@pytest.mark.parametrize("dry_run", [True, False])
+@pytest.mark.parametrize(("node", "problem_count"), [(True, 0), (False, 1)], indirect=["node"])
+async def test_migration_reports_aliases_that_are_not_followed(node, problem_count, dry_run):
+    apex = b"\x05moved\x00"
+    zone = ZoneDescription(apex, records=read_zone_file(apex, (HEAD + "@ ALIAS lb.test.").encode()))
+    async with NodeClient(url_of(node.node)) as client:
+        report = await migrate(client, ServerDescription(node.address, [zone]), dry_run=dry_run)
+    (moved,) = report.zones
+    assert moved.result == "created"
+    assert sum("alias_outside" in problem for problem in moved.problems) == problem_count
 
 
 async def test_apex_cname_from_elsewhere_is_an_error(node):
