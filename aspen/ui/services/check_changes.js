@@ -237,7 +237,8 @@ export async function endCheck(service, signal) {
     return [["-", owner, "ALIAS", alias.target], ...added];
   };
   let effect = callout("warn", `${subject} will have no addresses.`);
-  if (hasRegistered) effect = h("p", null, `${subject} will have only the instances that register themselves.`);
+  if (hasRegistered)
+    effect = h("p", null, `${subject} will have only the instances that register themselves.`);
   if (replaced.length)
     effect = [
       h("p", null, `${subject} will keep the addresses that are in DNS now, and no longer fail over.`),

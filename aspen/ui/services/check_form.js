@@ -88,7 +88,11 @@ export class CheckForm {
       h("div", { class: "numbers" }, numbers),
       field("If nothing passes", this.whenAllFail, "For a database primary, serve no address."),
       field("Response must contain", this.contains),
-      field("Check at other addresses", this.via, "For example, 192.0.2.1=10.0.0.1 checks a private address."),
+      field(
+        "Check at other addresses",
+        this.via,
+        "For example, 192.0.2.1=10.0.0.1 checks a private address.",
+      ),
       labelledCheck("Accept any TLS certificate", this.insecure),
     ]);
     const checkHint = "A URL that must answer 2xx, or tcp:PORT. Every voter runs it against each address.";
@@ -96,7 +100,8 @@ export class CheckForm {
       field("Addresses", this.addresses, "One per line. DNS returns those that pass the check."),
       field("Backup addresses", this.backups, "Optional. They take over when no other address passes."),
       field("Health check", this.check, checkHint),
-      this.service && field("Service name", this.service, "The addresses appear under this name in Services."),
+      this.service &&
+        field("Service name", this.service, "The addresses appear under this name in Services."),
       this.options,
     ]);
   }

@@ -39,7 +39,13 @@ const MODES = {
   backup: ["warn", "failed over to the backup"],
   all_failing: ["bad", "nothing passes"],
 };
-const CHANGE_COLUMNS = [["Address", "mono"], ["State"], ["In DNS", "named"], ["Time", "minor"], ["Reason", "wrap"]];
+const CHANGE_COLUMNS = [
+  ["Address", "mono"],
+  ["State"],
+  ["In DNS", "named"],
+  ["Time", "minor"],
+  ["Reason", "wrap"],
+];
 
 const stateBadge = (state) => badge(BADGES[state], state);
 
@@ -93,7 +99,8 @@ function warnings({ mode, addresses, voters }) {
   const isServed = addresses.some(({ in_dns }) => in_dns);
   const countVerdicts = ({ votes }) =>
     votes.filter(({ verdict }) => ["passing", "failing"].includes(verdict)).length;
-  const isUndecidable = mode !== "pending" && addresses.some((item) => 2 * countVerdicts(item) <= voters.length);
+  const isUndecidable =
+    mode !== "pending" && addresses.some((item) => 2 * countVerdicts(item) <= voters.length);
   const allFailingEffect = isServed
     ? "All primary addresses are served, in case the check itself is wrong."
     : "The service has no addresses until one passes.";

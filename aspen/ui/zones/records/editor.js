@@ -100,7 +100,9 @@ export class Editor {
     const isSavedAndAdmin = identity.admin && record.old !== undefined;
     const buttons = [
       isSavedAndAdmin && type === "ALIAS" && checkLink(record.old),
-      isSavedAndAdmin && ["A", "AAAA"].includes(type) && linkButton("Fail over…", () => actions.failOver(name)),
+      isSavedAndAdmin &&
+        ["A", "AAAA"].includes(type) &&
+        linkButton("Fail over…", () => actions.failOver(name)),
       this.addAnotherButton,
       record.set &&
         type !== "SOA" &&
