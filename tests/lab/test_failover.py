@@ -31,9 +31,9 @@ SHORT_INTERVALS = scaled("--every 300ms --timeout 300ms --failures 2 --successes
 FAILURES = scaled(2, full=3)
 
 
-def votes(world: SignedZoneLab, node: HostNode, service: str) -> dict[str, dict]:
+def votes(node: HostNode, service: str) -> dict[str, dict]:
     """Return the status of a service's checked addresses, by address."""
-    status = node.request("GET", f"/v1/checks/{service}?consistency=stale", headers=world.authorization).json
+    status = node.request("GET", f"/v1/checks/{service}?consistency=stale").json
     return {entry["address"]: entry for entry in status["addresses"]}
 
 
@@ -54,7 +54,7 @@ class Site:
         self.world.restart_nodes()
 
     def status(self, server: WebServer) -> dict:
-        return votes(self.world, self.world.leader(), "web")[server.address]
+        return votes(self.world.leader(), "web")[server.address]
 
     def wait_passes(self, server: WebServer, voters: int) -> None:
         wait_until(
@@ -256,5 +256,5 @@ def test_500_dead_addresses_cause_no_election(lab):
 
     print(f"Queries per second: {before:,.0f} before the checks, {during:,.0f} during them.")
     assert len(status["addresses"]) == 500
-    assert {entry["state"] for entry in votes(world, leader, "dead").values()} == {"failing"}
+    assert {entry["state"] for entry in votes(leader, "dead").values()} == {"failing"}
     assert [node.status()["term"] for node in world.nodes] == [term] * 3

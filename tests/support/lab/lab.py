@@ -314,6 +314,8 @@ class HostNode(NodeProcess):
         self.enter = host.fork_entry
         self.has_explicit_id = True
         """If True, `--node-id` is passed."""
+        self.headers: dict[str, str] = {}
+        """The headers of every request, such as a token."""
 
     @property
     def as_peer(self) -> str:
@@ -338,7 +340,7 @@ class HostNode(NodeProcess):
 
     def request(self, method: str, path: str, body=None, headers=None, timeout_s=10.0) -> Answer:
         """Send an HTTP request from the node's own host."""
-        return self.on.http(self.http_port, method, path, body, headers, timeout_s)
+        return self.on.http(self.http_port, method, path, body, self.headers | (headers or {}), timeout_s)
 
     def known_peers(self) -> dict[str, dict[str, Any]]:
         """Return the node's peers, by endpoint ID."""

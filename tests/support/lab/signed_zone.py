@@ -145,6 +145,7 @@ class SignedZoneLab:
         defaults = NO_MDNS | {"ASPEN_ADMIN_TOKEN": TOKEN, "ASPEN_DNS_SERVER_WORKERS": "0"}
         node = self.host(f"node{number}", address).node(number, **defaults | settings)
         node.bind = address
+        node.headers = {"Authorization": f"Bearer {TOKEN}"}
         node.arguments = ["--dns-port", "53", "--http-addr", "0.0.0.0:8080"]
         return node
 
@@ -201,10 +202,6 @@ class SignedZoneLab:
     @property
     def _url(self) -> str:
         return f"http://{self.running_nodes[0].on.address}:8080"
-
-    @property
-    def authorization(self) -> dict[str, str]:
-        return {"Authorization": f"Bearer {TOKEN}"}
 
     def aspen(self, *arguments: str, code: int = 0) -> str:
         """Run a command on the client as an administrator, and return its output."""
