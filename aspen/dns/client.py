@@ -9,9 +9,9 @@ from __future__ import annotations
 import asyncio
 import secrets
 import socket
-from collections.abc import Sequence
+from collections.abc import Callable, Coroutine, Sequence
 from pathlib import Path
-from typing import Final, Protocol
+from typing import Any, Final, Protocol
 
 import aiohttp
 from yarl import URL
@@ -19,6 +19,7 @@ from yarl import URL
 from aspen import limits
 from aspen.base.files import read_bounded
 from aspen.base.happy_eyeballs import DIAL_NEXT_S, interleave_families
+from aspen.config.values import is_address
 from aspen.dns.wire.message import (
     FLAG_RD,
     FLAG_TC,
@@ -153,7 +154,7 @@ def parse_server(text: str) -> Server:
 async def _query_server(server: Server, name: bytes, rrtype: int, *, tcp_only: bool) -> bytes:
     query = build_query(secrets.randbits(16), name, rrtype, FLAG_RD)
     async with asyncio.timeout(limits.DNS_QUERY_TIMEOUT_MS / 1_000):
-        reply = None if tcp_only else await _query_udp(server, query)
+        reply = None if tcp_only else await _race_addresses(_query_udp_address, server, query)
         if reply is None or reply[FLAGS_OFFSET] & FLAG_TC:
             reply = await query_tcp(server, query)
     return _validate_reply(query, reply)
@@ -171,7 +172,9 @@ def _validate_reply(query: bytes, reply_untrusted: bytes) -> bytes:
     return reply_untrusted
 
 
-async def _query_udp(server: Server, query: bytes) -> bytes:
+async def _race_addresses(
+    exchange: Callable[[Server, bytes], Coroutine[Any, Any, bytes]], server: Server, query: bytes
+) -> bytes:
     """Return the first reply from any of the server's addresses, using Happy Eyeballs (RFC 8305).
 
     The next address is tried when the latest attempt fails or has been running for `DIAL_NEXT_S`. Earlier
@@ -187,7 +190,7 @@ async def _query_udp(server: Server, query: bytes) -> bytes:
         while untried or running:
             if untried and (not attempts or attempts[-1].done() or loop.time() >= next_start):
                 host, port, *_ = untried.pop(0)
-                attempt = asyncio.create_task(_query_udp_address((host, port), query))
+                attempt = asyncio.create_task(exchange((host, port), query))
                 attempts.append(attempt)
                 running.add(attempt)
                 next_start = loop.time() + DIAL_NEXT_S
@@ -220,7 +223,14 @@ async def _query_udp_address(server: Server, query: bytes) -> bytes:
 
 async def query_tcp(server: Server, query: bytes) -> bytes:
     """Send a query over a new connection, and return the raw reply. Raises `OSError` or `DnsWireError`."""
-    reader, writer = await asyncio.open_connection(*server, happy_eyeballs_delay=DIAL_NEXT_S)
+    host, _ = server
+    if is_address(host):
+        return await _query_tcp_address(server, query)
+    return await _race_addresses(_query_tcp_address, server, query)  # uvloop has no `happy_eyeballs_delay`.
+
+
+async def _query_tcp_address(server: Server, query: bytes) -> bytes:
+    reader, writer = await asyncio.open_connection(*server)
     try:
         writer.write(len(query).to_bytes(2, "big") + query)
         length = int.from_bytes(await reader.readexactly(2), "big")

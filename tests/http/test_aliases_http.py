@@ -80,7 +80,8 @@ async def test_alias_cannot_coexist_with_a_cname(node):
     warnings = (await node.send("POST", ZONE + "/import", file)).json["warnings"]
     assert "keeps its ALIAS at c.example.com., which" in str(warnings)
     assert await record_fields(node, "b") == ["CNAME"]
-    await node.propose(ZoneUpdate(APEX, (), (add(named("c.example.com.", CNAME, "example.com.")),)))
+    cname = named("c.example.com.", CNAME, "example.com.")
+    await node.propose(ZoneUpdate(APEX, (), (delete("c.example.com."), add(cname))))
     await node.follow_aliases()
     assert await record_fields(node, "c") == ["CNAME"], "the dynamic update replaces the ALIAS"
 
@@ -112,6 +113,7 @@ async def test_wildcard_in_a_pkarr_origin_does_not_match_a_key(node):
     await node.change(op("set", "*", "A", "192.0.2.1"), zone=f"/v1/zones/{origin}")
     assert await set_alias(node, "*", "y" * 52, f"/v1/zones/{origin}") == 200
     await node.follow_aliases()
+    await node.follow_aliases(at_s=60)  # The old address stays for the negative TTL.
     assert await record_fields(node, "*", zone=f"/v1/zones/{origin}") == ["ALIAS"]  # The key has no address.
 
 

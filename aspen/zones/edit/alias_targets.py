@@ -11,16 +11,21 @@ from collections import deque
 from collections.abc import Callable, Collection, Mapping
 from typing import NamedTuple
 
+import structlog
+
 from aspen import limits
 from aspen.base.tasks import Tasks
 from aspen.dns.client import DnsClient
 from aspen.dns.text.presentation import check_rdata
 from aspen.dns.wire.message import CNAME, FLAG_TC, FLAGS_OFFSET, SOA, Rcode
+from aspen.dns.wire.name import name_to_text
 from aspen.dns.wire.rrset import RRset
 from aspen.dns.wire.splice import alias_targets, parse_response
 from aspen.dns.zones.placeholder import ADDRESS_TYPES
 from aspen.dns.zones.zone import negative_ttl
 from aspen.errors import DnsWireError, NetworkError, ZoneRuleError
+
+log = structlog.get_logger("aspen.dns.aliases")
 
 
 class Lookup(NamedTuple):
@@ -73,6 +78,9 @@ async def _query(client: DnsClient, name: bytes, rrtype: int) -> _Answer | str:
         return _read_answer(await client.query(name, rrtype), name, rrtype)
     except (NetworkError, DnsWireError, ZoneRuleError) as error:
         return str(error)
+    except Exception as error:  # Otherwise, the name would silently never be looked up again.
+        log.exception("alias_lookup_crashed", target=name_to_text(name))
+        return f"internal error: {type(error).__name__}"
 
 
 def _read_answer(reply_untrusted: bytes, name: bytes, rrtype: int) -> _Answer:
