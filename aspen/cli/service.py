@@ -271,7 +271,16 @@ def _print_instances(instances: Sequence[ListedInstance]) -> None:
 
 
 def _check_state(instance: ListedInstance) -> str:
+    from aspen.operations.checks import CHECK_OWNER
+
     check = "passing" if instance.passing else f"failing: {instance.output}"
+    if instance.owner == CHECK_OWNER and instance.output:
+        # For a checked address, `passing` means that it is in DNS. A working backup usually isn't.
+        check = (
+            f"in DNS, but failing: {instance.output}"
+            if instance.passing
+            else f"not in DNS: {instance.output}"
+        )
     if not instance.drained:
         return check
     return f"drained, {check}" if instance.output else "drained"

@@ -6,6 +6,7 @@ writes an ALIAS, and `uncheck` replaces that with ordinary records, so that the 
 
 from __future__ import annotations
 
+import math
 import time
 from collections.abc import Iterator, Sequence
 from functools import partial
@@ -302,8 +303,8 @@ def _describe_schedule(config: CheckConfig, voters: Sequence[int]) -> str:
 
 
 def _describe_failover_time(config: CheckConfig, failover_ms: int) -> str:
-    seconds = failover_ms / 1_000
-    return f"a failed address leaves DNS within {seconds:g} s, and caches within {seconds + config.ttl_s:g} s"
+    seconds = math.ceil(failover_ms / 1_000)
+    return f"a failed address leaves DNS within {seconds} s, and caches within {seconds + config.ttl_s} s"
 
 
 def _list_addresses(addresses: Sequence[str]) -> str:

@@ -59,7 +59,7 @@ def test_name_follows_the_passing_addresses(check, servers):
     lines = check(f"{FIRST} {SECOND} --backup {BACKUP} --name {NAME}").stdout.splitlines()
     assert lines[0] == "web: 2 of 2 addresses pass, and so does the backup; checked every 0.2 s by 1 voter"
     assert re.fullmatch(rf"{NAME}\. is an ALIAS of web\.service\.\S+, TTL 30", lines[1])
-    assert re.fullmatch(r"a failed address leaves DNS within (3\.\d) s, and caches within 3\1 s", lines[2])
+    assert lines[2] == "a failed address leaves DNS within 4 s, and caches within 34 s"
     servers.stop(FIRST)
     wait_until(lambda: records().get("A") == [SECOND], "the name has only the second address")
 
@@ -124,6 +124,13 @@ def test_list_shows_the_checked_state(check):
     assert "refused" in dead[4]
     assert backup[:3] == ["127-0-43-9", "backup", "1 of 1"]
     assert [row[0] for row in table("service list web --passing")] == ["id", "127-0-43-1"]
+
+
+def test_limited_token_lists_checked_addresses_as_instances(check):
+    check(f"{FIRST} --backup {BACKUP}")
+    token = json.loads(sh("token create reader --read keys:aspen/services/ --json").stdout)["token"]
+    states = [row[3] for row in table(f"service list web --token {token}")]
+    assert states == ["check", "passing", "not in DNS: passing, but not in use"]
 
 
 def test_unchecked_instances_keep_their_columns(check):

@@ -24,16 +24,17 @@ const ADDRESS_TYPES = ["A", "AAAA"];
 export const checkRoute = (service) => `/v1/checks/${encodeURIComponent(service)}`;
 export const checkPage = (service) => `#/services/${service}`;
 export const displayName = (name) => toUnicode(stripDot(name));
-const seconds = (ms) => `${ms / 1_000} s`;
+const seconds = (ms) => `${ms / 1_000}\u00a0s`;
+const listFormat = new Intl.ListFormat("en-GB");
 
 /** Describe the settings of a check other than its addresses, as `[name, value]` pairs. */
 export function describeCheck(config) {
-  const via = Object.entries(config.via).map((pair) => pair.join(" at "));
+  const via = Object.entries(config.via).map((pair) => pair.join(" is checked at "));
   return [
     ["Check", visibleText(config.check)],
     config.contains && ["Must contain", visibleText(config.contains)],
     config.insecure && ["Certificate", "Not verified"],
-    via.length > 0 && ["Checks", via.join(", ")],
+    via.length > 0 && ["Other addresses", via.join(", ")],
     ["Interval", seconds(config.every_ms)],
     config.timeout_ms > 0 && ["Timeout", seconds(config.timeout_ms)],
     ["Leaves after", pluralize(config.failures, "failure")],
@@ -44,8 +45,9 @@ export function describeCheck(config) {
 }
 
 export function describeFailoverTime({ config, failover_ms }) {
-  const cachedMs = failover_ms + config.ttl_s * 1_000;
-  return `A failed address leaves DNS within ${seconds(failover_ms)}, and caches within ${seconds(cachedMs)}.`;
+  const servedMs = Math.ceil(failover_ms / 1_000) * 1_000;
+  const cachedMs = servedMs + config.ttl_s * 1_000;
+  return `A failed address leaves DNS within ${seconds(servedMs)}, and caches within ${seconds(cachedMs)}.`;
 }
 
 /** Return the diff of two configurations as lines for `diffList`. A new check has no `before`. */
@@ -66,7 +68,7 @@ function configDiff(before, after) {
 function checkReview(before, preview) {
   const voters = pluralize(preview.voters.length, "voter");
   return [
-    h("h3", null, `Service ${preview.service}, checked by ${voters}`),
+    h("h3", { class: "diff-title" }, `Service ${preview.service}, checked by ${voters}`),
     diffList(configDiff(before, preview.config), "Changes to the health check"),
     h("p", null, describeFailoverTime(preview)),
   ];
@@ -155,7 +157,7 @@ export async function failOver(zone, name, rrsets, signal) {
     const longestTtl = Math.max(...rrsets.map(({ ttl }) => ttl));
     const progress = h("p", { class: "quiet", role: "status" });
     const content = [
-      h("h3", null, `Zone ${displayName(zone)}`),
+      h("h3", { class: "diff-title" }, `Zone ${displayName(zone)}`),
       diffList([...removed, ["+", owner, "ALIAS", names[0]]], "Changes to the records"),
       checkReview(null, result),
       longestTtl > config.ttl_s &&
@@ -228,7 +230,7 @@ export async function endCheck(service, signal) {
   const served = servedAddresses(addresses);
   const replaced = hasRegistered || !served.length ? [] : aliases;
   const affected = (aliases.length ? aliases.map(({ name }) => name) : names.slice(0, 1)).map(displayName);
-  const subject = affected.join(", ") || "The service";
+  const subject = listFormat.format(affected) || "The service";
 
   const diffLines = (alias) => {
     const owner = displayName(alias.name);

@@ -80,9 +80,9 @@ export class CheckForm {
     const numbers = [
       field("Interval (seconds)", this.every),
       field("Timeout (seconds)", this.timeout),
+      field("Failure threshold", this.failures),
+      field("Success threshold", this.successes),
       field("TTL (seconds)", this.ttl),
-      field("Failures to leave", this.failures),
-      field("Successes to return", this.successes),
     ];
     this.options = h("details", null, h("summary", null, "More options"), [
       h("div", { class: "numbers" }, numbers),

@@ -3,7 +3,6 @@
 
 import { json } from "../api.js";
 import { button } from "../changes.js";
-import { memberName } from "../cluster/changes.js";
 import {
   aside,
   badge,
@@ -55,8 +54,10 @@ function formatTime(ms) {
   return formatDateTime(ms).replace(`${today} `, "");
 }
 
+/** Name a voter by its ID, because members on one machine have the same name. */
 function voterName(id) {
-  return memberName(live.status?.members.find(({ node_id }) => node_id === id) ?? { node_id: id });
+  const name = live.status?.members.find(({ node_id }) => node_id === id)?.name;
+  return name ? `Node ${id} (${name})` : `Node ${id}`;
 }
 
 function presence({ in_dns, drained, backup, state }) {
