@@ -2,6 +2,7 @@
 
 from contextlib import AsyncExitStack
 
+import aiohttp
 import dns.asyncquery
 import dns.message
 import dns.rcode
@@ -106,6 +107,11 @@ async def warnings(node: ZoneNode) -> str:
 
 async def health(node: ZoneNode) -> dict:
     return next(check for check in (await node.get("/health"))["checks"] if check["name"] == "aliases")
+
+
+async def download(node: ZoneNode, path: str) -> str:
+    async with aiohttp.request("GET", url_of(node.node) + path, raise_for_status=True) as response:
+        return await response.text()
 
 
 async def patch(node: ZoneNode, *rrsets: tuple[str, str, str | None]):
@@ -380,9 +386,9 @@ async def test_placeholder_is_hidden(node):
     await alias(node, target="absent.test.")
     assert await served(node, "HINFO") == ['"no addresses" ""']
     for path in (f"{ZONE}/records", f"{ZONE}/export", f"{ZONE}/history", PDNS_ZONE, "/v1/search?q=app"):
-        response = await node.send("GET", path)
-        assert b"ALIAS" in response.body, path
-        assert b"HINFO" not in response.body, path
+        text = await download(node, path)
+        assert "ALIAS" in text, path
+        assert "HINFO" not in text, path
 
 
 async def test_own_hinfo_replaces_the_placeholder(node):
@@ -414,9 +420,9 @@ async def test_powerdns_api_accepts_an_external_target(node):
     assert (await patch(node, *rrsets)).status == 204
     await node.follow_aliases()
     assert await served(node, name="example.com") == [ONE]
-    before = await node.get(PDNS_ZONE)
+    before = await download(node, PDNS_ZONE)
     await patch(node, *rrsets)
-    assert await node.get(PDNS_ZONE) == before
+    assert await download(node, PDNS_ZONE) == before
 
 
 async def test_powerdns_api_keeps_the_addresses_that_an_alias_replaces(node):

@@ -174,7 +174,7 @@ def test_service_alias_follows_while_lookups_hang(world):
         delays_s = []
         for number in range(scaled(2, full=20)):
             address = f"203.0.113.{number}"
-            instance = {"addresses": [address], "port": 80}
+            instance = json.dumps({"addresses": [address], "port": 80})
             assert as_admin(leader, "PUT", "/v1/services/web/one?ttl_ms=600000", instance).status == 200
             delays_s.append(world.wait_addresses(name, [address], [leader.on.address]))
     finally:
