@@ -126,7 +126,8 @@ def test_recent_changes_are_bounded():
     [
         ("pending", "+--+---+-++", "++++++----+"),
         ("pending", "--+", "--+"),
-        ("passing", "--+", "??+"),
+        ("passing", "+", "+"),
+        ("passing", "--++", "???+"),
         ("passing", "---", "??-"),
         ("failing", "++", "?+"),
         ("passing", "+0-0", "+++0"),

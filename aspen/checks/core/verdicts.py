@@ -42,7 +42,8 @@ class VerdictTracker:
         """
         self.current: StoredVerdict | None = None
         self._probe = probe
-        self._assumed: Verdict = "unknown" if agreed == "pending" else agreed
+        self._agreed: AddressState | None = agreed
+        """Only the first result is compared with this state, which may be out of date by the next one."""
         self._is_new = agreed == "pending"
         """True until a new address has passed once."""
         self._streak = 0
@@ -59,7 +60,9 @@ class VerdictTracker:
             self._is_streak_passing = is_passing
             self._streak = 0
         self._streak += 1
-        if self._streak < self._threshold(result.verdict):
+        threshold = self._threshold(result.verdict)
+        self._agreed = None
+        if self._streak < threshold:
             return False
         self.current = StoredVerdict(result.verdict, result.output, now_ms)
         self._streak = 0
@@ -68,7 +71,7 @@ class VerdictTracker:
         return True
 
     def _threshold(self, verdict: Verdict) -> int:
-        if self.current is None and (self._is_new or verdict in (self._assumed, "abstaining")):
+        if self.current is None and (self._is_new or verdict in (self._agreed, "abstaining")):
             return 1
         if verdict == "passing":
             return 1 if self._is_new else self._probe.successes
