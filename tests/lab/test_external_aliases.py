@@ -63,13 +63,9 @@ def follow(world: HostingLab, label: str, target_ttl: int = 1) -> str:
     return name
 
 
-def as_admin(node, method: str, path: str, body=None):
-    return node.request(method, path, body, {"Authorization": f"Bearer {TOKEN}"})
-
-
 def alias_health(node) -> str:
     """Return the reason of the node's check `aliases`, which is empty if it is healthy."""
-    checks = as_admin(node, "GET", "/health").json["checks"]
+    checks = node.request("GET", "/health").json["checks"]
     return next(check["reason"] or "" for check in checks if check["name"] == "aliases")
 
 
@@ -175,10 +171,10 @@ def test_service_alias_follows_while_lookups_hang(world):
         for number in range(scaled(2, full=20)):
             address = f"203.0.113.{number}"
             instance = json.dumps({"addresses": [address], "port": 80})
-            assert as_admin(leader, "PUT", "/v1/services/web/one?ttl_ms=600000", instance).status == 200
+            assert leader.request("PUT", "/v1/services/web/one?ttl_ms=600000", instance).status == 200
             delays_s.append(world.wait_addresses(name, [address], [leader.on.address]))
     finally:
         world.resolver.send_signal(signal.SIGCONT)
     print(f"the ALIAS followed the service within {max(delays_s):.1f} s")
     assert world.ask(leader.on.address, "n0.many.example").rcode == "NOERROR"
-    world.aspen("zone", "delete", "many.example", "--yes")
+    world.aspen("zone", "delete", "many.example")
