@@ -120,7 +120,7 @@ export class CheckForm {
     const check = this.check.value.trim();
     if (!addresses.length && !backups.length) throw fieldError(this.addresses, "enter at least one address");
     if (!CHECK.test(check))
-      throw fieldError(this.check, "enter a URL such as https://www.example.com/health, or tcp:443");
+      throw fieldError(this.check, "enter an HTTP or HTTPS URL, or a port such as tcp:443");
     try {
       return { ...this.config, addresses, backups, check, ...this.#readOptions() };
     } catch (error) {
