@@ -27,7 +27,7 @@ from tests.support.sizes import FULL_SIZE, scaled
 pytestmark = pytest.mark.long
 
 WWW = "www.example.com"
-SHORT_INTERVALS = scaled("--every 300ms --timeout 300ms --failures 2 --successes 1 --dns-ttl 1", full="")
+SHORT_INTERVALS = scaled("--every 300ms --timeout 300ms --failures 2 --successes 1 --dns-ttl 0", full="")
 FAILURES = scaled(2, full=3)
 
 
