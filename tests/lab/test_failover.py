@@ -7,6 +7,7 @@ measurements.
 
 import json
 import re
+import shlex
 import tempfile
 import time
 from contextlib import closing
@@ -37,6 +38,12 @@ def votes(node: HostNode, service: str) -> dict[str, dict]:
     return {entry["address"]: entry for entry in status["addresses"]}
 
 
+def run_command(world: SignedZoneLab, block: str) -> str:
+    """Run a block that is a single `aspen` command. Without a shell, it starts much faster."""
+    _, *arguments = shlex.split(block.replace("\\\n", ""))
+    return world.aspen(*arguments)
+
+
 class Site:
     """The guide's web site, on two servers and a backup."""
 
@@ -52,6 +59,14 @@ class Site:
         for server in (self.first, self.second, self.backup):
             server.restore()
         self.world.restart_nodes()
+
+    def check(self, path: str) -> None:
+        """Have the voters check this path, and wait until all servers pass for all of them."""
+        addresses = f"{self.first.address} {self.second.address} --backup {self.backup.address}"
+        options = f"--check https://{WWW}{path} --name {WWW} --yes {SHORT_INTERVALS}"
+        self.world.aspen("service", "check", "web", *addresses.split(), *options.split())
+        for server in (self.first, self.second, self.backup):
+            self.wait_passes(server, 3)
 
     def status(self, server: WebServer) -> dict:
         return votes(self.world.leader(), "web")[server.address]
@@ -80,11 +95,7 @@ def site(shared_site):
 @pytest.fixture
 def checked_site(site):
     """The site, with all three servers passing for all three voters."""
-    addresses = f"{site.first.address} {site.second.address} --backup {site.backup.address}"
-    options = f"--check https://{WWW}/health --name {WWW} --yes {SHORT_INTERVALS}"
-    site.world.aspen("service", "check", "web", *addresses.split(), *options.split())
-    for server in (site.first, site.second, site.backup):
-        site.wait_passes(server, 3)
+    site.check("/health")
     site.wait_served(site.first, site.second)
     return site
 
@@ -92,7 +103,7 @@ def checked_site(site):
 def test_web_site_fails_over(request, site):
     check, show, drain, undrain, uncheck = blocks_for(request)["how-to/failover.md"]
     world = site.world
-    printed = world.shell(f"{check.rstrip()} {SHORT_INTERVALS}")
+    printed = run_command(world, f"{check} {SHORT_INTERVALS}")
     site.wait_served(site.first, site.second)
     delays_s = {}
     with Observer(world, WWW) as seen:
@@ -115,11 +126,11 @@ def test_web_site_fails_over(request, site):
         site.restore()
         delays_s["all start"] = site.wait_served(site.first, site.second)
 
-        world.shell(drain)
+        run_command(world, drain)
         site.wait_served(site.first)
-        world.shell(undrain)
+        run_command(world, undrain)
         site.wait_served(site.first, site.second)
-        world.shell(uncheck)
+        run_command(world, uncheck)
         site.wait_served(site.first, site.second)
 
     print(printed, shown, f"{len(seen.replies)} answers", sep="\n")
@@ -127,7 +138,7 @@ def test_web_site_fails_over(request, site):
         print(f"{event}: in all caches after {delay_s:.1f} s")
     assert seen.failures == []
     assert re.search(r"^198-51-100-11\s+no\s", shown, re.MULTILINE)
-    assert "DNSSEC, validation failed" not in world.knot_log()
+    assert set(re.findall(r"incremental validation (\w+)", world.knot_log())) == {"successful"}
     if FULL_SIZE:
         assert max(delays_s.values()) < int(re.search(r"caches within (\d+) s", printed)[1])
 
@@ -172,14 +183,16 @@ def test_answers_stay_without_a_quorum(checked_site):
 
 @pytest.mark.full_size
 @pytest.mark.parametrize("fault", ["refuses", "drops"])
-def test_dead_address_leaves_within_20_seconds(checked_site, fault):
-    site = checked_site
-    # The worst moment to fail is just after the second of the three voters has checked.
-    for node in site.world.nodes[:2]:
-        before = site.first.requests_from(node.on)
-        wait_until(
-            lambda node=node, before=before: site.first.requests_from(node.on) > before, "a check", 30, 0.01
-        )
+def test_dead_address_leaves_within_20_seconds(site, fault):
+    # A new check starts on all voters at once. The worst moment to fail is just after they have repeated it.
+    site.check(f"/{fault}")
+    site.wait_served(site.first, site.second, at=NODES)
+    before = {node.on: site.first.requests_from(node.on) for node in site.world.nodes}
+
+    def have_all_checked() -> bool:
+        return all(site.first.requests_from(host) > count for host, count in before.items())
+
+    wait_until(have_all_checked, "all voters check again", 30, 0.01)
     if fault == "refuses":
         site.first.stop()
     else:
