@@ -150,6 +150,11 @@ class Prober:
             return self._tls
 
     def _classify(self, target: Target, error: OSError) -> ProbeResult:
+        # aiohttp wraps a TLS error after the handshake, and copies a code from it that is not an errno.
+        cause = error.__cause__ or error
+        if isinstance(cause, ssl.SSLError):
+            detail = getattr(cause, "reason", None) or "unknown"
+            return ProbeResult("failing", f"TLS error: {detail.lower().replace('_', ' ')}")
         reason = os.strerror(error.errno).lower() if error.errno else "the connection failed"
         if error.errno in _LOCAL_ERRORS:
             return ProbeResult("abstaining", f"this node can't open a connection: {reason}")

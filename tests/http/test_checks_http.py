@@ -3,8 +3,8 @@
 import asyncio
 import base64
 import json
+import socketserver
 import ssl
-import subprocess
 from collections import Counter
 from contextlib import AsyncExitStack
 
@@ -14,7 +14,9 @@ from aiohttp import web
 from aspen.api import CheckClient, CheckConfig, KvClient, WriteCommand
 from aspen.client import NodeClient, Services
 from aspen.errors import ClientError, ClientNotFound
+from tests.support.e2e.load import in_background
 from tests.support.http.http_fakes import within
+from tests.support.lab.failover import make_certificate
 
 A = "127.0.0.1"
 B = "127.0.0.2"
@@ -170,10 +172,7 @@ async def test_invalid_responses_are_not_quoted(services):
 
 
 async def test_https_probe_verifies_the_name(services, site, tmp_path, monkeypatch):
-    pem = tmp_path / "site.pem"
-    options = "-x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN=site"
-    command = ["openssl", "req", *options.split(), "-addext", "subjectAltName=DNS:www.example.com"]
-    await asyncio.to_thread(subprocess.run, [*command, "-keyout", pem, "-out", pem], check=True)
+    pem = await asyncio.to_thread(make_certificate, tmp_path, "www.example.com")
     monkeypatch.setenv("SSL_CERT_FILE", str(pem))
     tls = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     tls.load_cert_chain(pem)
@@ -184,6 +183,24 @@ async def test_https_probe_verifies_the_name(services, site, tmp_path, monkeypat
     insecure = await check(services, other_url, A, service="insecure", insecure=True, **PATIENT)
     assert (right.mode, insecure.mode) == ("primary", "primary")
     assert wrong.addresses[0].last_failure.startswith("invalid certificate: Hostname mismatch")
+
+
+async def test_tls_error_after_the_handshake_is_reported(services, tmp_path):
+    tls = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    tls.load_cert_chain(await asyncio.to_thread(make_certificate, tmp_path, "www.example.com"))
+
+    class AnswersWithoutTls(socketserver.BaseRequestHandler):
+        def handle(self) -> None:
+            with tls.wrap_socket(self.request.dup(), server_side=True) as encrypted:
+                encrypted.recv(65_536)
+                self.request.sendall(b"HTTP/1.1 200 OK\r\n\r\n")
+
+    with socketserver.TCPServer((A, 0), AnswersWithoutTls) as server:
+        server.timeout = 0.05
+        url = f"https://www.example.com:{server.server_address[1]}/"
+        with in_background(server.handle_request):
+            status = await check(services, url, A, insecure=True, **PATIENT)
+    assert status.addresses[0].last_failure.startswith("TLS error: ")
 
 
 async def test_equal_checks_are_made_once(services, site):
