@@ -91,9 +91,10 @@ def _plan_removal(service: str, previous: Decision, entries: Sequence[KvEntry]) 
 
 class DecisionTask:
     name: Final = "checked addresses"
-    interval_ms: Final = limits.CHECK_POLL_MS
 
     def __init__(self, store: CheckStore, proposer: Proposer, voters: Callable[[], Sequence[int]]) -> None:
+        self.interval_ms = limits.CHECK_IDLE_POLL_MS
+        """The node shortens this while checks are in use."""
         self._store = store
         self._proposer = proposer
         self._voters = voters
@@ -118,17 +119,19 @@ class DecisionTask:
             await pace.throttle()
             with pace:
                 previous, revision = self._store.decision(service)
-                plan = self._plan(service, previous, now_ms)
-            if plan is not None:
-                is_settled = False
+                plan = self._plan(service, checks.get(service), previous, now_ms)
+            if plan is None:
+                continue
+            is_settled = False
+            # Reading all checks for every service would take quadratic time, so `checks` may be out of date.
+            if self._store.is_current(service, checks.get(service)):
                 await self._write(service, previous, revision, plan)
                 has_more |= len(plan.writes) > limits.KV_BATCH_KEYS
         self._settled_cluster = inputs if is_settled else None
         return has_more
 
-    def _plan(self, service: str, previous: Decision, now_ms: int) -> Plan | None:
+    def _plan(self, service: str, check: ServiceCheck | None, previous: Decision, now_ms: int) -> Plan | None:
         """Return the writes that a service needs, or None if it is up to date."""
-        check = self._store.checks().get(service)
         entries = self._store.service_entries(service)
         if check is None:
             return _plan_removal(service, previous, entries)

@@ -92,6 +92,10 @@ class CheckStore:
         self._ballot_revisions: dict[int, int] = {}
         """The voters and the revisions of their ballots, from which `_votes` was built."""
 
+    def is_in_use(self) -> bool:
+        """Return True if there is a check, or a ballot or decision that has yet to be deleted."""
+        return self._settings.any_under(SETTING_PREFIX) or self.kv.has_at_least(prefix_range(KEY_PREFIX), 1)
+
     def checks(self) -> Mapping[str, ServiceCheck]:
         """Return all checks, sorted by service. An unchanged check, or mapping, is the same object again."""
         stored = self._settings.under(SETTING_PREFIX)
@@ -106,6 +110,11 @@ class CheckStore:
             self._checks = checks
             self._stored = stored
         return self._checks
+
+    def is_current(self, service: str, check: ServiceCheck | None) -> bool:
+        """Return True if `check` is still the service's check. None stands for a service without one."""
+        name = SETTING_PREFIX + service
+        return self._checks.get(service) is check and self._settings.get(name) == self._stored.get(name)
 
     def votes(self, voters: Sequence[int]) -> Votes:
         """Return the votes of `voters`. While they are unchanged, this is the same object again."""

@@ -69,21 +69,22 @@ class LeaderTaskRunner:
         self._leading_term = leading_term
         self._clock = clock
         self._tasks = Tasks()
-        self._wakeups: list[asyncio.Event] = []
+        self._wakeups: list[tuple[LeaderTask, asyncio.Event]] = []
         self.stop = self._tasks.stop
 
     def start(self, tasks: Iterable[LeaderTask]) -> None:
         for task in tasks:
             self._tasks.start(self._run_periodically(task), task.name)
 
-    def wake(self) -> None:
-        """Run every task now. This is called when the clock has stepped."""
-        for wakeup in self._wakeups:
-            wakeup.set()
+    def wake(self, only: LeaderTask | None = None) -> None:
+        """Run one task now, or all of them, as is necessary when the clock has stepped."""
+        for task, wakeup in self._wakeups:
+            if only is None or task is only:
+                wakeup.set()
 
     async def _run_periodically(self, task: LeaderTask) -> None:
         wakeup = asyncio.Event()
-        self._wakeups.append(wakeup)
+        self._wakeups.append((task, wakeup))
         term: int | None = None
         leader_since_ms = 0
         while True:

@@ -38,6 +38,8 @@ CHECK_OUTPUT_CHARS: Final = 100
 CHECK_ROUTE_LOOKUPS: Final = 4
 # At this interval, voters publish changed verdicts, and the leader acts on them.
 CHECK_POLL_MS: Final = 200
+# While no address is checked, the leader looks for the leftovers of removed checks at this interval.
+CHECK_IDLE_POLL_MS: Final = 60_000
 # A voter's verdicts expire this long after it last renewed them.
 CHECK_LEASE_MS: Final = 10_000
 # The time allowed for a voter's verdict to reach the answers of all nodes, including the update of an ALIAS.

@@ -137,6 +137,8 @@ class NodeBase:
 
     quic_address: Address = ("", 0)
     """The address of the QUIC endpoint. `Network` sets it after binding."""
+    settings_generation = 0
+    """The writer thread increments this whenever a cluster setting may have changed."""
 
     def __init__(self, config: ClusterBootstrapConfig, identity: Identity, early_start: EarlyStart) -> None:
         self.config = config

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable, Iterator
+from contextlib import suppress
 from functools import partial
 from typing import get_args
 
@@ -39,6 +40,10 @@ class NodeChecks(Part):
         self._store = kv.check_store
         self._prober = Prober(self._store, node.clock.wall_ms, allow_local=allow_local)
         self._publisher = BallotPublisher(node.node_id, node.kv, node.proposer, kv.lease_keeper.renew)
+        self._decision_task = DecisionTask(self._store, node.proposer, self._voters)
+        self._in_use = asyncio.Event()
+        """The periodic tasks run only while this is set, so a cluster without checks doesn't poll."""
+        self._seen_generation: int | None = None
         self._undecidable_inputs: object = None
         self._undecidable: dict[str, int] = {}
         self.admin = CheckAdmin(
@@ -57,12 +62,42 @@ class NodeChecks(Part):
     async def start(self) -> None:
         self.resources.push_async_callback(self._prober.stop)
         # These are separate tasks, so that probes start and stop even while a write waits for a leader.
-        self.run_in_background(_repeat(self._configure_probes), "check probes")
-        self.run_in_background(_repeat(self._publish_ballot), "check ballot")
+        self.run_in_background(self._repeat(self._configure_probes), "check probes")
+        self.run_in_background(self._repeat(self._publish_ballot), "check ballot")
+
+    def on_progress(self) -> None:
+        generation = self.node.settings_generation
+        if generation == self._seen_generation or self._in_use.is_set():
+            return
+        self._seen_generation = generation
+        # If the store can't be read now, the periodic tasks find out whether they are needed.
+        with suppress(StorageError, lmdb.Error):
+            if not self._store.is_in_use():
+                return
+        self._in_use.set()
+        self._decision_task.interval_ms = limits.CHECK_POLL_MS
+        self.node.leader_task_runner.wake(self._decision_task)
+
+    async def _repeat(self, step: Callable[[], Awaitable[None]]) -> None:
+        """Run `step` periodically while checks are in use. A failed run is retried at the next interval."""
+        while True:
+            await self._in_use.wait()
+            await asyncio.sleep(limits.CHECK_POLL_MS / 1_000)
+            try:
+                await step()
+            except (ProposalError, KeyValueStoreError, StorageError, lmdb.Error) as error:
+                log.debug("check_task_postponed", reason=str(error))
+            except Exception:
+                log.exception("check_task_failed")
 
     async def _configure_probes(self) -> None:
         is_voter = self.node.node_id in self._voters() and not self.node.consensus.removed
-        self._prober.configure(self._store.checks() if is_voter else {})
+        checks = self._store.checks()
+        self._prober.configure(checks if is_voter else {})
+        if not checks and not self._store.is_in_use():
+            self._in_use.clear()
+            self._seen_generation = None
+            self._decision_task.interval_ms = limits.CHECK_IDLE_POLL_MS
 
     async def _publish_ballot(self) -> None:
         if not self.node.consensus.removed:
@@ -72,7 +107,7 @@ class NodeChecks(Part):
         CheckRoutes(self.admin).add_routes(http.router)
 
     def leader_tasks(self) -> Iterator[LeaderTask]:
-        yield DecisionTask(self._store, self.node.proposer, self._voters)
+        yield self._decision_task
 
     def _count_undecidable(self) -> dict[str, int]:
         """Return the number of addresses of each service for which too many voters abstain."""
@@ -123,15 +158,3 @@ class NodeChecks(Part):
         help_text = "Probes of checked addresses that this node has run, by result."
         results = ("passing", "failing", "abstaining")
         yield counters("aspen_check_probes", help_text, "verdict", self._prober.results, results)
-
-
-async def _repeat(step: Callable[[], Awaitable[None]]) -> None:
-    """Run `step` periodically. A failed run is retried at the next interval."""
-    while True:
-        await asyncio.sleep(limits.CHECK_POLL_MS / 1_000)
-        try:
-            await step()
-        except (ProposalError, KeyValueStoreError, StorageError, lmdb.Error) as error:
-            log.debug("check_task_postponed", reason=str(error))
-        except Exception:
-            log.exception("check_task_failed")

@@ -132,12 +132,16 @@ class Replication(Part):
 
     def _on_dns_changed(self) -> None:
         """Notify the DNS workers of changes. Only the writer thread calls this, so no lock is needed."""
-        self.node.status_page.note_changes(self.node.machine.take_dns_changes())
+        changed_packets = self.node.machine.take_dns_changes()
+        self.node.status_page.note_changes(changed_packets)
+        if changed_packets is None:
+            self.node.settings_generation += 1
 
     def _on_state_replaced(self) -> None:
         """Handle a snapshot replacing the state, while the writer thread waits. Raises `StorageError`."""
         check_level(self.node.settings)
         self.divergence.on_state_replaced()
+        self.node.settings_generation += 1
         # A new epoch makes the DNS workers reopen the store. Set it before `note_changes` alerts them.
         self.node.status_page.epoch += 1
         self.node.status_page.note_changes(None)  # None means that anything may have changed.

@@ -147,7 +147,8 @@ class Zones(Part):
         yield CatalogTask(node.dnssec.changes, self._unlisted_zones)
         yield self._catalog_consumer
         yield self._alias_updater.local_task
-        yield self._alias_updater.external_task
+        if self._alias_updater.targets is not None:
+            yield self._alias_updater.external_task
 
     def _unlisted_zones(self) -> set[bytes]:
         """Return the consumed catalogs, and the zones that can't be transferred because of online signing."""

@@ -108,7 +108,10 @@ class AliasTask:
 
 
 class AliasUpdater:
-    """Keeps the records of all aliases up to date. The leader must run `local_task` and `external_task`."""
+    """Keeps the records of all aliases up to date.
+
+    The leader must run `local_task`, and also `external_task` if there are `targets`.
+    """
 
     def __init__(self, aliases: Aliases, author: ZoneAuthor, leading_term: Callable[[], int | None]) -> None:
         """`leading_term` returns the current Raft term if this node is the leader, and None otherwise."""
@@ -138,10 +141,12 @@ class AliasUpdater:
     async def _update_local(self, now: _Now) -> None:
         await self._load_aliases()
         await self._update(tuple(self._tracked.values()), self._plan_local, now)
-        if self.targets is not None:
-            external = self._external()
-            urgent = {tracked.external_name for tracked in external if tracked.is_urgent}
-            self.targets.track({tracked.external_name for tracked in external}, urgent, now.led_for_ms)
+        if self.targets is None:
+            await self._update_external(now)  # Without lookups, this is too little work for a second task.
+            return
+        external = self._external()
+        urgent = {tracked.external_name for tracked in external if tracked.is_urgent}
+        self.targets.track({tracked.external_name for tracked in external}, urgent, now.led_for_ms)
 
     async def _update_external(self, now: _Now) -> None:
         if self._term != self._leading_term():
