@@ -24,6 +24,9 @@ if TYPE_CHECKING:
 app = Group("Register and discover services. An instance is in DNS while its health check passes.")
 
 InstanceId = Annotated[str, argument("ID", "ID of the instance.")]
+InstanceOrAddress = Annotated[
+    str, argument("ID", "ID of the instance, or an address from `aspen service check`.")
+]
 
 
 @app.command(example="aspen service register web --address 192.0.2.7 --port 80 --check http://192.0.2.7/")
@@ -152,15 +155,17 @@ async def remove(nodes: Nodes, service: Name, instance_id: InstanceId) -> None:
 
 
 @app.command()
-async def drain(nodes: Nodes, service: Name, instance_id: InstanceId) -> None:
+async def drain(nodes: Nodes, service: Name, id_or_address: InstanceOrAddress) -> None:
     """Take an instance out of DNS until `undrain`, even across restarts. Exits 3 if it does not exist."""
+    instance_id = _instance_id(id_or_address)
     revision = await _services(nodes.kv).drain(service, instance_id)
     nodes.show({"service": service, "id": instance_id, "revision": revision}, "drained")
 
 
 @app.command()
-async def undrain(nodes: Nodes, service: Name, instance_id: InstanceId) -> None:
+async def undrain(nodes: Nodes, service: Name, id_or_address: InstanceOrAddress) -> None:
     """Return a drained instance to DNS once its check passes. Exits 3 if it is not drained."""
+    instance_id = _instance_id(id_or_address)
     revision = await _services(nodes.kv).undrain(service, instance_id)
     nodes.show({"service": service, "id": instance_id, "revision": revision}, "no longer drained")
 
@@ -238,6 +243,19 @@ def _services(client: KvCalls) -> Services:
     from aspen.client.services import Services
 
     return Services(client)
+
+
+def _instance_id(id_or_address: str) -> str:
+    """Return the ID of a checked address. Anything other than an IP address is already an ID."""
+    from ipaddress import ip_address
+
+    try:
+        address = ip_address(id_or_address)
+    except ValueError:
+        return id_or_address
+    from aspen.checks.core.config import address_id
+
+    return address_id(str(address))
 
 
 def _show_instances(nodes: Nodes, response: ServiceInstances) -> None:

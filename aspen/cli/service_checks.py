@@ -33,14 +33,15 @@ class _NewAlias(NamedTuple):
     """An ALIAS that `--name` asks for."""
 
     zone: str
-    change: dict[str, Any]
-    """The record change that writes it."""
+    name: str
+    changes: list[dict[str, Any]]
+    """The record changes that write it."""
+    has_addresses: bool
+    """True if the name has A or AAAA records, which it keeps until the leader has filled in the ALIAS."""
+    cname: str
+    """The target of the CNAME that the ALIAS replaces, if there is one."""
     dropped: list[str]
     """The addresses that the name has now, but that are not in the service's list."""
-
-    @property
-    def name(self) -> str:
-        return str(self.change["name"])
 
 
 def check(
@@ -62,7 +63,7 @@ def check(
         list[str] | None,
         option(
             "--name NAME",
-            "Make NAME an ALIAS of the service, which replaces its A and AAAA records. Repeatable.",
+            "Make NAME an ALIAS of the service, in place of its A, AAAA or CNAME records. Repeatable.",
             parser=name_argument,
         ),
     ] = None,
@@ -140,7 +141,10 @@ def check(
     preview = finish(services.check(service, config, dry_run=True))
     aliases = [nodes.call(partial(_plan_alias, name, preview)) for name in dict.fromkeys(names or ())]
     if dry_run:
-        planned = [{"zone": alias.zone, "name": alias.name, "dropped": alias.dropped} for alias in aliases]
+        planned = [
+            {"zone": alias.zone, "name": alias.name, "dropped": alias.dropped, "cname": alias.cname}
+            for alias in aliases
+        ]
         document = {**msgspec.to_builtins(preview), "aliases": planned}
         nodes.show(document, "\n".join(_preview_lines(preview, aliases)))
         return
@@ -152,8 +156,15 @@ def check(
     if aliases:
         if not yes:
             _confirm_if_nothing_passes(nodes, status, aliases)
+        served = [address.address for address in status.addresses if address.in_dns]
         for alias in aliases:
-            nodes.call_zones(partial(_change_zone, alias.zone, [alias.change]))
+            changes = alias.changes
+            if not alias.has_addresses:
+                # The leader needs a second to fill in the ALIAS, and resolvers would cache the empty answer.
+                changes = changes + _set_addresses(alias.name, served, config.ttl_s)
+            nodes.call_zones(partial(_change_zone, alias.zone, changes))
+            if alias.cname:
+                nodes.note(f"{alias.name} is no longer a CNAME of {alias.cname}")
             if alias.dropped:
                 nodes.note(f"{alias.name} loses {', '.join(alias.dropped)}, which the service doesn't have")
         status = finish(services.check_status(service))
@@ -183,13 +194,18 @@ async def _plan_alias(name: str, preview: CheckWritten, client: NodeCalls) -> _N
     zones = DryRunZones(client, {})
     zone = await zones.find_zone(owner)
     config = preview.config
-    change = {"op": "set", "name": owner, "type": "ALIAS", "ttl": config.ttl_s, "data": [preview.names[0]]}
-    await zones.change(zone, [change])
     rrsets = {rrset["type"]: rrset["data"] for rrset in await zones.records(zone, owner)}
+    cname = next(iter(rrsets.get("CNAME", ())), "")
+    changes: list[dict[str, Any]] = [{"op": "delete", "name": owner, "type": "CNAME"}] if cname else []
+    changes.append(
+        {"op": "set", "name": owner, "type": "ALIAS", "ttl": config.ttl_s, "data": [preview.names[0]]}
+    )
+    await zones.change(zone, changes)
     is_linked = any(target in preview.names for target in rrsets.get("ALIAS", ()))
-    current = [] if is_linked else [*rrsets.get("A", ()), *rrsets.get("AAAA", ())]
+    current = [*rrsets.get("A", ()), *rrsets.get("AAAA", ())]
     listed = {*config.addresses, *config.backups}
-    return _NewAlias(zone, change, [address for address in current if address not in listed])
+    dropped = [] if is_linked else [address for address in current if address not in listed]
+    return _NewAlias(zone, owner, changes, has_addresses=bool(current), cname=cname, dropped=dropped)
 
 
 async def _change_zone(zone: str, changes: list[dict[str, Any]], zones: NodeZones) -> None:
@@ -267,6 +283,8 @@ def _preview_lines(preview: CheckWritten, aliases: Sequence[_NewAlias]) -> Itera
     for alias in aliases:
         loss = f", and lose {', '.join(alias.dropped)}" if alias.dropped else ""
         yield f"{alias.name} would be an ALIAS of {preview.names[0]}, TTL {config.ttl_s}{loss}"
+        if alias.cname:
+            yield f"{alias.name} would no longer be a CNAME of {alias.cname}"
     yield _describe_failover_time(config, preview.failover_ms)
     yield "dry run, nothing was changed"
 
@@ -370,15 +388,21 @@ async def uncheck(
 
 def _replace_alias(alias: ServiceAlias, addresses: Sequence[str], ttl_s: int) -> list[dict[str, Any]]:
     """Return the record changes that replace an ALIAS with A and AAAA records."""
+    deletion = {"op": "delete", "name": alias.name, "type": "ALIAS"}
+    return [deletion, *_set_addresses(alias.name, addresses, ttl_s)]
+
+
+def _set_addresses(name: str, addresses: Sequence[str], ttl_s: int) -> list[dict[str, Any]]:
+    """Return the record changes that give a name these addresses."""
     by_type = {
         "A": [address for address in addresses if ":" not in address],
         "AAAA": [address for address in addresses if ":" in address],
     }
-    changes: list[dict[str, Any]] = [{"op": "delete", "name": alias.name, "type": "ALIAS"}]
+    changes: list[dict[str, Any]] = []
     for rrtype, data in by_type.items():
         if data:
             served = data[: limits.ALIAS_SERVICE_ADDRESSES]
-            changes.append({"op": "set", "name": alias.name, "type": rrtype, "ttl": ttl_s, "data": served})
+            changes.append({"op": "set", "name": name, "type": rrtype, "ttl": ttl_s, "data": served})
     return changes
 
 

@@ -64,6 +64,23 @@ def test_name_follows_the_passing_addresses(check, servers):
     wait_until(lambda: records().get("A") == [SECOND], "the name has only the second address")
 
 
+@pytest.mark.parametrize("has_cname", [False, True])
+def test_name_without_addresses_gets_them_with_the_alias(check, has_cname):
+    sh(f"record delete {NAME} A")
+    if has_cname:
+        sh(f"record set {NAME} CNAME shop.example.net.")
+    check(f"{SECOND} --name {NAME}")
+    assert records().keys() == {"ALIAS", "A"}
+    assert records()["A"] == [SECOND]
+
+
+def test_drain_accepts_an_address(check):
+    check(f"{FIRST} {SECOND}")
+    sh(f"service drain web {FIRST}")
+    assert table()[1][:2] == ["127-0-43-1", "drained"]
+    sh(f"service undrain web {FIRST}")
+
+
 def test_options_reach_the_node(servers):
     url = f"https://www.example.com:{servers.port}/health"
     options = "--every 2s --timeout 500ms --failures 4 --successes 5 --contains ok --insecure --port 443"
@@ -104,13 +121,11 @@ def test_name_needs_consent_if_nothing_passes(check):
     ("arguments", "reason"),
     [
         ("--name www.example.org", "none of the zones"),
-        ("--name shop.example.com", "CNAME"),
         (f"--via {FIRST}", "ADDRESS=OTHER"),
         ("www.example.com", "www.example.com"),
     ],
 )
 def test_bad_input_stores_no_check(check, arguments, reason):
-    sh("record set shop.example.com CNAME shop.example.net.")
     assert check(f"{FIRST} {arguments}", code=None, says=reason).exit_code != 0
     sh("service uncheck web", code=Exit.NOT_FOUND)
 

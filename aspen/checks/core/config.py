@@ -101,7 +101,7 @@ def _build_target(address: str, config: CheckConfig, endpoint: Endpoint, *, is_b
         successes=config.successes,
     )
     probe_id = hashlib.blake2b(msgspec.json.encode(probe), digest_size=8).hexdigest()
-    return Target(_instance_id(address), address, address_family(address), is_backup, probe, probe_id)
+    return Target(address_id(address), address, address_family(address), is_backup, probe, probe_id)
 
 
 def _timeout_ms(config: CheckConfig) -> int:
@@ -112,7 +112,7 @@ def address_family(address: str) -> int:
     return 6 if ":" in address else 4
 
 
-def _instance_id(address: str) -> str:
+def address_id(address: str) -> str:
     """Turn an address into a DNS label. `::` is written out, because a label can't start with a hyphen."""
     if address_family(address) == 4:
         return address.replace(".", "-")
