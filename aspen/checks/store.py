@@ -140,7 +140,17 @@ class CheckStore:
     def service_entries(self, service: str) -> tuple[KvEntry, ...]:
         """Return the keys of a service in the registry."""
         keys = prefix_range(registry.service_key(service))
-        return self.kv.scan(keys, limits.SERVICE_KEYS, limits.KV_SCAN_BYTES).entries
+        page = self.kv.scan(keys, limits.SERVICE_KEYS, limits.KV_SCAN_BYTES)
+        if not page.more:
+            return page.entries
+        # Other keys must not hide the checked addresses, or the leader would keep writing those.
+        decision = self.decision(service).value
+        address_keys = [
+            registry.service_key(service, name) for name in (*decision.addresses, *decision.retired)
+        ]
+        own_keys = {key + suffix for key in address_keys for suffix in (b"", registry.DRAINED)}
+        hidden_keys = sorted(own_keys - {entry.key for entry in page.entries})
+        return (*page.entries, *filter(None, map(self.kv.get, hidden_keys)))
 
     def aliases_of(self, names: Sequence[str]) -> tuple[ServiceAlias, ...]:
         """Return the ALIAS records whose target is one of these absolute names."""

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from typing import Protocol
 
 from aspen.errors import HttpError
@@ -32,9 +33,11 @@ def require_unmanaged(caller: Caller, managed: ManagedKeys, command: commands.Kv
 def _touches(managed: ManagedKeys, command: commands.KvPlainCommand | commands.TxnOp) -> bool:
     match command:
         case commands.KvSet():
-            return any(_touches(managed, commands.TxnPut(key, value)) for key, value in command.pairs)
+            puts = (commands.TxnPut(key, value) for key, value in command.pairs)
+            return _has_managed_lease(managed, [command]) or any(_touches(managed, put) for put in puts)
         case commands.KvTxn():
-            return any(_touches(managed, op) for op in command.success + command.failure)
+            ops = command.success + command.failure
+            return _has_managed_lease(managed, ops) or any(_touches(managed, op) for op in ops)
         case commands.TxnPut():
             return managed.manages(command.key) or _poses_as_checked(command.key, command.value)
         case commands.TxnDelete() | commands.KvIncrement():
@@ -48,6 +51,15 @@ def _touches(managed: ManagedKeys, command: commands.KvPlainCommand | commands.T
         case commands.LeaseRevoke():
             return command.lease in managed.managed_leases()
     return False
+
+
+def _has_managed_lease(managed: ManagedKeys, writes: Iterable[commands.KvSet | commands.TxnOp]) -> bool:
+    """Return True if a write attaches a key to a ballot's lease.
+
+    If that key were an instance, registering it again would keep the verdicts of a dead voter alive.
+    """
+    leases = {write.lease for write in writes if isinstance(write, commands.KvSet | commands.TxnPut)} - {0}
+    return bool(leases) and not leases.isdisjoint(managed.managed_leases())
 
 
 def _poses_as_checked(key: bytes, value: bytes) -> bool:
