@@ -15,6 +15,7 @@ from contextlib import closing, suppress
 from dataclasses import dataclass
 from typing import Self
 
+import dns.exception
 import dns.flags
 import dns.message
 import dns.query
@@ -39,7 +40,9 @@ RESOLVERS = (VIA_NODES, VIA_KNOT)
 """The Unbound resolvers on the client's loopback interface."""
 TOKEN = "the-admin-token-of-this-laboratory"
 _QUERY_INTERVAL_S = 0.1
-_QUERY_TIMEOUT_S = 30
+_QUERY_TIMEOUT_S = 2
+_RESOLVER_RETRIES = 14
+"""Unbound drops a query that has waited 1.9 s for dead name servers, and expects the client to repeat it."""
 
 _KNOT_CONFIG = """
 server:
@@ -222,10 +225,12 @@ class SignedZoneLab:
 
     def _exchange(self, server: str, name: str, rrtype: str) -> dns.message.Message:
         query = dns.message.make_query(name, rrtype, want_dnssec=True)
-        timeout_s = _QUERY_TIMEOUT_S if server in RESOLVERS else 2
         with closing(self.client.open_socket(socket.SOCK_DGRAM)) as udp:
             udp.setblocking(False)
-            return dns.query.udp(query, server, timeout=timeout_s, sock=udp)
+            for _ in range(_RESOLVER_RETRIES if server in RESOLVERS else 0):
+                with suppress(dns.exception.Timeout):
+                    return dns.query.udp(query, server, timeout=_QUERY_TIMEOUT_S, sock=udp)
+            return dns.query.udp(query, server, timeout=_QUERY_TIMEOUT_S, sock=udp)
 
     def ask(self, server: str, name: str, rrtype: str = "A") -> Reply:
         """Ask a node, Knot or one of `RESOLVERS` for a name's addresses."""
