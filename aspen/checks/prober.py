@@ -83,12 +83,16 @@ class Prober:
         self._checks = checks
 
     def _reserve_start(self) -> float:
-        """Return the time for a new probe's first run. Spacing these out also spreads all later runs."""
+        """Return the time for a new probe's first run. Spacing these out also spreads all later runs.
+
+        Probes start in small batches, because waking the process costs more than a TCP probe does.
+        """
         now_s = asyncio.get_running_loop().time()
         longest_backlog_s = len(self._running) / limits.CHECK_PROBES_PER_S
         start_s = min(max(now_s, self._next_start_s), now_s + longest_backlog_s)
         self._next_start_s = start_s + 1 / limits.CHECK_PROBES_PER_S
-        return start_s
+        batch_s = limits.CHECK_BATCH_MS / 1_000
+        return start_s - start_s % batch_s
 
     async def _repeat(self, target: Target, tracker: VerdictTracker, due_s: float) -> None:
         loop = asyncio.get_running_loop()

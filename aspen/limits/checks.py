@@ -26,6 +26,8 @@ CHECK_ADDRESSES: Final = 2_000
 # Each voter starts at most this many probes per second, because they run in the same process as Raft. That
 # allows for 600 addresses at the default interval.
 CHECK_PROBES_PER_S: Final = 120
+# Probes that are due within the same period of this length start together.
+CHECK_BATCH_MS: Final = 200
 
 # --- Probes and verdicts ----------------------------------------------------------------------
 

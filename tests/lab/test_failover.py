@@ -241,12 +241,16 @@ def test_name_follows_the_postgresql_primary(request, database_folder, lab):
     assert int(count) == 6
 
 
-def queries_per_s(world: SignedZoneLab, node: HostNode) -> float:
-    """Query a node as fast as it answers for five seconds, and require an answer to every query."""
-    options = f"-s {node.on.address} -l 5 -q 50"
-    output = world.client.run("dnsperf", *options.split(), "-d", str(world.client.folder / "queries"))
-    assert dnsperf_results(output).keys() == {"NOERROR"}
-    return float(re.search(r"Queries per second:\s+([\d.]+)", output)[1])
+def measure_dns(world: SignedZoneLab, node: HostNode) -> tuple[float, float]:
+    """Return a node's maximum queries per second, and its mean latency in ms at 10,000 per second."""
+
+    def dnsperf(options: str, figure: str) -> float:
+        arguments = f"-s {node.on.address} -l 2 -q 50 {options}".split()
+        output = world.client.run("dnsperf", *arguments, "-d", str(world.client.folder / "queries"))
+        assert dnsperf_results(output).keys() == {"NOERROR"}
+        return float(re.search(rf"{figure}:\s+([\d.]+)", output)[1])
+
+    return dnsperf("", "Queries per second"), 1_000 * dnsperf("-Q 10000", r"Average Latency \(s\)")
 
 
 @pytest.mark.full_size
@@ -261,13 +265,21 @@ def test_500_dead_addresses_cause_no_election(lab):
     (world.client.folder / "queries").write_text("ns1.example.com A\n")
     leader = world.leader()
     term = leader.status()["term"]
-    before = queries_per_s(world, leader)
-
     addresses = [str(address) for address in islice(network.hosts(), 500)]
-    status = json.loads(world.aspen("service", "check", "dead", *addresses, "--check", "tcp:80", "--json"))
-    during = queries_per_s(world, leader)
+    without_checks = []
+    with_checks = []
 
-    print(f"Queries per second: {before:,.0f} before the checks, {during:,.0f} during them.")
-    assert len(status["addresses"]) == 500
-    assert {entry["state"] for entry in votes(leader, "dead").values()} == {"failing"}
+    for _ in range(3):
+        without_checks.append(measure_dns(world, leader))
+        output = world.aspen("service", "check", "dead", *addresses, "--check", "tcp:80", "--json")
+        with_checks.append(measure_dns(world, leader))
+        assert len(json.loads(output)["addresses"]) == 500
+        assert {entry["state"] for entry in votes(leader, "dead").values()} == {"failing"}
+        world.aspen("service", "uncheck", "dead")
+
+    for title, rounds in (("Without checks", without_checks), ("With checks", with_checks)):
+        print(
+            f"{title}:",
+            "; ".join(f"{rate:,.0f} per second, {latency_ms:.3f} ms" for rate, latency_ms in rounds),
+        )
     assert [node.status()["term"] for node in world.nodes] == [term] * 3
