@@ -128,6 +128,7 @@ def check_access_is_limited(node: Machine, client: Machine, web_token: str) -> N
 def check_monitoring(node: Machine, client: Machine) -> None:
     """Every panel shows data, every alert has the series that it needs, and no alert is active."""
     node.block("aspen zone create example.com --ns ns1.example.net")
+    node.block(f"aspen service check nodes {NODES[0]} --check tcp:8443")
     client.block(f"for _ in $(seq 300); do echo example.com SOA; done | dig @{NODES[0]} +short -f -")
     board = json.loads((REPOSITORY / "deploy/grafana/aspen.json").read_text())
     panels = [target["expr"] for panel in board["panels"] for target in panel.get("targets", ())]

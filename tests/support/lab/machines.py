@@ -89,7 +89,9 @@ class Machine:
 
     def _there(self, script: str, more: dict[str, str]) -> dict:
         """Return the `subprocess` arguments that run the script on this machine."""
-        enter = ["nsenter", f"--target={self._holder.pid}", "--net", "--mount", "env", f"--chdir={self.home}"]
+        enter = ["nsenter", f"--target={self._holder.pid}", "--net", "--mount"]
+        # If the tests run in the background of a shell script, they inherit an ignored SIGINT.
+        enter += ["env", "--default-signal=INT", f"--chdir={self.home}"]
         excluded_prefixes = (
             "ASPEN_",
             "PYTEST_",
