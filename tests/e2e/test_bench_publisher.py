@@ -7,7 +7,11 @@ import pytest
 
 from bench.traffic import Certificate, Generator, aspen_program, https_cluster, https_port
 
-pytestmark = [pytest.mark.long, pytest.mark.skipif(shutil.which("go") is None, reason="needs Go")]
+pytestmark = [
+    pytest.mark.long,
+    pytest.mark.full_size,
+    pytest.mark.skipif(shutil.which("go") is None, reason="needs Go"),
+]
 
 
 @pytest.fixture(scope="module")

@@ -16,7 +16,7 @@ from tests.support.e2e.cluster import running
 from tests.support.sizes import scaled
 
 CHECKS = [checks.status_code_conformance, checks.content_type_conformance, checks.response_schema_conformance]
-EXAMPLES = scaled(2, full=4)  # per operation, for both valid and invalid requests
+EXAMPLES = scaled(1, full=4)  # per operation, for both valid and invalid requests
 INVALID_EVERY = scaled(3, full=1)
 """Every n-th operation also gets invalid requests, which are much slower to generate."""
 EXCLUDED_PATHS = r"watch|/v1/cluster/(?!status)"

@@ -211,6 +211,7 @@ def assert_cron_job_backs_up(site: Site) -> None:
     assert_backs_up(site, backup, shlex.join(command))
 
 
+@pytest.mark.full_size  # The manifest is generated from the chart, which the next test runs.
 def test_manifest_serves_other_pods(request, site):
     apply, connect, register, prometheus = blocks_for(request)[PAGE]
     site.run(apply)
