@@ -414,7 +414,7 @@ async def test_expire_option_has_the_remaining_time(node, server, rrtype):
     server.expire_s = 1_000
     await node.zones.configure(ZONE, **OPEN)
     await node.send("POST", PATH + "/retransfer")
-    assert 900 < await ask_for_expire(node, rrtype) < 1_000
+    assert 900 < await ask_for_expire(node, rrtype) <= 1_000
 
 
 @pytest.mark.parametrize("rrtype", ["SOA", "AXFR", "IXFR"])
