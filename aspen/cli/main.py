@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import gc
 import io
 import os
 import sys
@@ -35,6 +36,9 @@ COMMANDS: Final = {
     "relay": "relay:relay",
 }
 """Maps each top-level command to `module:attribute` in this package. Modules are imported on demand."""
+
+_GC_THRESHOLD: Final = 50_000
+"""Allocations between garbage collections. The default of 700 slows down a command's imports."""
 
 
 app = Group(
@@ -97,6 +101,7 @@ def node_main() -> None:
 
 def _run(command: Any, name: str) -> None:
     """Run the command. Unexpected errors are printed in one line, unless `TRACEBACK_VARIABLE` is set."""
+    gc.set_threshold(_GC_THRESHOLD)
     for stream in (sys.stdout, sys.stderr):
         if isinstance(stream, io.TextIOWrapper):  # The terminal's encoding may lack some characters.
             stream.reconfigure(errors="backslashreplace")

@@ -32,6 +32,7 @@ if __name__ == "__main__":
         ctypes.CDLL(None).prctl(PR_SET_PDEATHSIG, signal.SIGTERM)
     # Keep structlog from importing rich for colored tracebacks, which would cost 4 MB per worker.
     sys.modules["rich"] = None  # type: ignore[assignment]
+    gc.disable()  # The imports create little garbage, and `main` collects it once.
 
 import msgspec
 import structlog
