@@ -7,6 +7,7 @@ import tomllib
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 from enum import StrEnum
+from functools import cache
 from ipaddress import ip_address
 from itertools import groupby
 from pathlib import Path
@@ -128,9 +129,15 @@ def _is_struct(annotation: Any) -> bool:
     return isinstance(annotation, type) and issubclass(annotation, msgspec.Struct)
 
 
+@cache
+def _fields(struct: type[msgspec.Struct]) -> tuple[msgspec.structs.FieldInfo, ...]:
+    """Cache the fields, because msgspec evaluates the annotations on every call."""
+    return msgspec.structs.fields(struct)
+
+
 def settings(struct: msgspec.Struct, prefix: str = "") -> Iterator[tuple[str, Any, Any]]:
     """Yield the dotted name, value and default of every setting. An absent section is yielded as None."""
-    for field in msgspec.structs.fields(struct):
+    for field in _fields(type(struct)):
         value = getattr(struct, field.name)
         if isinstance(value, msgspec.Struct):
             yield from settings(value, f"{prefix}{field.name}.")

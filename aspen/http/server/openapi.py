@@ -8,6 +8,7 @@ body, except in the PowerDNS API.
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
+from functools import cache
 from typing import Any, Final
 
 import msgspec
@@ -180,8 +181,12 @@ def _content_spec(kind: object) -> dict[str, Any]:
 
 
 def _schema(kind: object) -> object:
-    if isinstance(kind, Mapping):
-        return kind
+    return kind if isinstance(kind, Mapping) else _schema_of_type(kind)
+
+
+@cache
+def _schema_of_type(kind: object) -> object:
+    """Inspecting a type is slow, and most operations share their error types."""
     (schema,), _ = msgspec.json.schema_components([kind], ref_template=_COMPONENTS)
     return schema
 

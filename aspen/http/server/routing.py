@@ -197,14 +197,19 @@ class Router:
         self.handlers: dict[Operation, Handler] = {}
         self.try_fast_put: Callable[[FastPut, str, Trace, FastPutCallback], bool] | None = None
         """The PUT fast path. It is given the request and the peer address, and returns True to accept it."""
+        self._routes: dict[Operation, Route] = {}
         self._exact: dict[str, Resource] = {}
         self._templates: dict[str, dict[re.Pattern[str], Resource]] = {}
         """Templates grouped by the prefix before their first parameter, longest prefix first."""
 
     def add(self, handlers: Mapping[Operation, Handler]) -> None:
         self.handlers |= handlers
-        for operation, handler in handlers.items():
-            route = Route(operation, handler)
+        self._add_routes(Route(operation, handler) for operation, handler in handlers.items())
+
+    def _add_routes(self, routes: Iterable[Route]) -> None:
+        for route in routes:
+            operation = route.operation
+            self._routes[operation] = route
             candidate = Resource(route)
             if operation.in_path:
                 templates = self._templates.setdefault(operation.path.partition("{")[0], {})
@@ -235,7 +240,8 @@ class Router:
         for operation, handler in self.handlers.items():
             is_included = public if operation.right is Permission.PUBLIC else admin
             if is_included:
-                router.add({operation: handler})
+                router.handlers[operation] = handler
+        router._add_routes(self._routes[operation] for operation in router.handlers)
         return router
 
 
