@@ -41,6 +41,8 @@ SLOW_FILE_S = 5.0
 """A file in those folders that takes this long runs only against the wheel. The others run twice."""
 MIN_LISTED_COST_S = 3.0
 """Files that take less time than this aren't listed, and count as zero."""
+COLLECTION_GC_THRESHOLD = 1_000_000
+"""Importing the tests allocates millions of objects, and few of them are garbage."""
 
 _took_s: Counter[str] = Counter()
 
@@ -59,6 +61,7 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 
 
 def pytest_configure(config: pytest.Config) -> None:
+    gc.set_threshold(COLLECTION_GC_THRESHOLD)
     if hasattr(config, "workerinput"):
         return
     os.environ["PATH"] = f"{CLIENT_PROGRAMS}{os.pathsep}{os.environ['PATH']}"
@@ -122,7 +125,7 @@ def pytest_collection_finish(session: pytest.Session) -> None:
     if hasattr(session.config, "workerinput"):  # `make mutants` has none, and must still find all functions
         gc.collect()
         gc.freeze()
-        gc.set_threshold(10_000)
+    gc.set_threshold(10_000)
 
 
 def pytest_runtest_logreport(report: pytest.TestReport) -> None:

@@ -37,7 +37,8 @@ def cluster(_three):
 
 @pytest.fixture(scope="module")
 def _one(tmp_path_factory):
-    with running(tmp_path_factory.mktemp("one"), 1) as cluster:
+    # A single voter needs no elections, and uses the least CPU time with the default timings.
+    with running(tmp_path_factory.mktemp("one"), 1, profile="default") as cluster:
         yield cluster
 
 

@@ -17,7 +17,7 @@ from tests.support.sizes import scaled
 
 CHECKS = [checks.status_code_conformance, checks.content_type_conformance, checks.response_schema_conformance]
 EXAMPLES = scaled(1, full=4)  # per operation, for both valid and invalid requests
-INVALID_EVERY = scaled(3, full=1)
+INVALID_EVERY = scaled(10, full=1)
 """Every n-th operation also gets invalid requests, which are much slower to generate."""
 EXCLUDED_PATHS = r"watch|/v1/cluster/(?!status)"
 """Endless streams, and operations that would remove the node from its cluster."""

@@ -78,6 +78,7 @@ class OldCluster(Cluster):
 
 
 @pytest.mark.long
+@pytest.mark.full_size
 def test_rolling_upgrade_from_the_previous_build(tmp_path):
     cluster = OldCluster(tmp_path, previous_commit)
     with started(cluster), cluster.under_load():

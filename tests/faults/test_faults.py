@@ -33,7 +33,7 @@ RUNS = {
     "every command on few keys": f"--seconds {KEY_SECONDS} --workload keys --faults kill,stop,partition",
     "stale reads": "--seconds 4 --faults stop --reads stale",
 }
-MARKS = {"stale reads": pytest.mark.full_size}
+MARKS = dict.fromkeys(["every command on few keys", "stale reads"], pytest.mark.full_size)
 
 
 @pytest.mark.long

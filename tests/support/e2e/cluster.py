@@ -34,6 +34,7 @@ from tests.support.e2e.processes import (
     session_members,
     wait_until,
 )
+from tests.support.raft_timings import RAFT_TIMING_VARIABLES
 
 # Unique, because other test clusters are reachable by multicast.
 COOKIE = f"e2e-{secrets.token_hex(8)}-only-for-these-tests"
@@ -114,6 +115,7 @@ class NodeProcess:
         return environment_without_aspen() | {
             "ASPEN_COOKIE": self.cookie,
             "ASPEN_PROFILE": self.profile,
+            **(RAFT_TIMING_VARIABLES if self.profile == "lan" else {}),
             "ASPEN_PEERS": ",".join(self.peers),
             "ASPEN_DNS_SERVER_ORIGINS": ",".join(ORIGINS),
             "ASPEN_DNS_SERVER_WORKERS": str(self.workers),

@@ -16,6 +16,7 @@ from aspen.config import ClusterBootstrapConfig, DnsServerConfig, IrohConfig
 from aspen.node import Node, bootstrap_node
 from aspen.state.level import LEVEL, cluster_level
 from tests.support.http.http_fakes import within
+from tests.support.raft_timings import RAFT_TIMINGS
 
 COOKIE = "7c1d-only-for-the-tests-of-aspen"
 HOST = "127.0.0.1"
@@ -24,6 +25,7 @@ HOST = "127.0.0.1"
 def config_of(folder: Path, dns: dict[str, Any] | None = None, **settings: Any) -> ClusterBootstrapConfig:
     """Build a node's configuration. `dns` contains the settings of the `dns_server` section."""
     usual = {"host": HOST, "http_addr": f"{HOST}:0", "quic_port": 0, "profile": "lan"}
+    usual |= {} if "profile" in settings else RAFT_TIMINGS
     usual |= {"iroh": IrohConfig(enable_mdns=False)}
     usual |= {"dns_server": DnsServerConfig(**{"dns_port": 0, **(dns or {})})}
     return ClusterBootstrapConfig(data_dir=folder, **usual | settings)
