@@ -122,6 +122,10 @@ class DnsWireError(InputError):
         self.rcode = rcode
 
 
+class ProxyHeaderError(InputError):
+    """A load balancer's PROXY header is missing or malformed."""
+
+
 class RaftWireError(InputError):
     """A Raft frame is malformed or exceeds a limit."""
 

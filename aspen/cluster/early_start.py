@@ -41,6 +41,8 @@ def dns_settings(config: ClusterBootstrapConfig) -> DnsSettings:
         log_every=dns.query_log_every,
         query_acl=tuple(dns.query_acl),
         forward_for=tuple(dns.forward_for),
+        proxy_from=tuple(config.proxy_from),
+        subnet_from=tuple(dns.subnet_from),
         kv_prefix=dns.kv_prefix,
         packet_ttl_strict=config.pkarr.strict_ttl,
         use_dht_fallback=dns.enable_dht_fallback,

@@ -29,6 +29,7 @@ import msgspec
 from aspen import limits
 from aspen.base.z32 import decode_key
 from aspen.config import sections
+from aspen.config.client_addresses import client_address_errors, proxy_warnings
 from aspen.config.forwarding import forwarding_errors, forwarding_warnings
 from aspen.config.values import (
     RENAMED_SETTINGS,
@@ -113,6 +114,9 @@ class ClusterBootstrapConfig(msgspec.Struct, kw_only=True):
     trusted_proxies: list[str] = []
     """Networks (CIDR) of reverse proxies whose `Forwarded` and `X-Forwarded-For` headers are trusted. If a
     proxy runs on the same machine, also set `admin_addr`."""
+    proxy_from: list[str] = []
+    """Networks (CIDR) of load balancers that name the client in a PROXY header (version 2). They must send it
+    for DNS over UDP, TCP and TLS, and for HTTP and HTTPS, but not to `admin_addr`."""
     http_idle_secs: Annotated[int, msgspec.Meta(ge=1, le=86_400)] = limits.HTTP_KEEPALIVE_MS // 1_000
     """Close HTTP connections that have been idle for this long. A load balancer in front of the node must use
     a shorter idle timeout. Otherwise it may reuse a connection that the node is closing, and return 502."""
@@ -451,6 +455,7 @@ def _value_errors(config: ClusterBootstrapConfig) -> Iterator[str]:
     if config.dns_server.https_config is not None:
         yield from _https_errors(config.dns_server.https_config)
     yield from forwarding_errors(dns, (config.dns_host, config.dns_port))
+    yield from client_address_errors(config.proxy_from, dns.subnet_from)
     yield from _pkarr_errors(config)
     yield from _discovery_errors(config)
     yield from _relay_errors(config)
@@ -595,6 +600,7 @@ def _warnings(config: ClusterBootstrapConfig) -> Iterator[str]:
     yield from _secret_warnings(config)
     yield from _public_service_warnings(config)
     yield from forwarding_warnings(config.dns_server)
+    yield from proxy_warnings(config.proxy_from, has_admin_listener=config.admin_listen is not None)
     used_percent = _disk_used_percent(config.data_path)
     if used_percent > limits.DISK_WARN_PERCENT:
         yield f"data_dir: its disk is {used_percent:.0f} % full"

@@ -27,7 +27,7 @@ def parse_resolver(text_untrusted: str) -> tuple[str, int]:
 def forwarding_errors(dns: DnsServerConfig, listen: tuple[str, int]) -> Iterator[str]:
     """Yield the errors in both settings. `listen` is the address on which the node answers DNS queries."""
     for text in dns.forward_for:
-        if (error := _network_error(text)) is not None:
+        if (error := own_network_error(text, "would make this node an open resolver")) is not None:
             yield f"dns_server.forward_for: {short_repr(text)} {error}"
     if dns.forward_for and not dns.resolvers:
         yield "dns_server.forward_for requires dns_server.resolvers: /etc/resolv.conf may name this node"
@@ -43,7 +43,8 @@ def forwarding_errors(dns: DnsServerConfig, listen: tuple[str, int]) -> Iterator
             yield f"dns_server.resolvers: {short_repr(text)} {error}"
 
 
-def _network_error(text: str) -> str | None:
+def own_network_error(text: str, danger: str) -> str | None:
+    """Check an entry in a list of trusted networks. `danger` says what a network that is too wide does."""
     try:
         network = ip_network(text, strict=False)
     except ValueError:
@@ -52,7 +53,7 @@ def _network_error(text: str) -> str | None:
         return "is an IPv4-mapped network, which matches no client: write it in IPv4 notation"
     is_local = isinstance(network, IPv6Network) and any(map(network.subnet_of, _LOCAL_IPV6))
     if not is_local and network.prefixlen < _SHORTEST_PREFIX[network.version]:
-        return "would make this node an open resolver: list only your own networks, such as 10.0.0.0/8"
+        return f"{danger}: list only your own networks, such as 10.0.0.0/8"
     return None
 
 

@@ -209,6 +209,9 @@ class DnsServerConfig(msgspec.Struct, kw_only=True):
     forward_for: list[str] = []
     """Networks whose machines may use this node as their only name server. Their queries for names that the
     cluster doesn't hold are forwarded to `resolvers`. Off by default."""
+    subnet_from: list[str] = []
+    """Networks of resolvers whose EDNS Client Subnet option selects the view. They can read every view. The
+    option is ignored in all other queries."""
     query_acl: list[str] = []
     """Networks that may query this node. An empty list allows all. A zone can restrict access further."""
     kv_prefix: str | None = None

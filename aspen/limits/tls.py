@@ -23,6 +23,17 @@ TCP_ACTIVE_CONNECTIONS: int = 8_192
 # A connection counts as stalled once the server has waited this long for the client.
 TCP_EVICTION_GRACE_MS: int = 1_000
 
+# --- PROXY protocol -------------------------------------------------------------------------------
+
+# The size of a header, including its extensions. HAProxy's TLS extensions need a few hundred bytes.
+PROXY_HEADER_BYTES: Final = 2_048
+# A load balancer has this long to send its header. The specification asks for at least three seconds.
+PROXY_HEADER_MS: Final = 5_000
+# At most this many connections of one listener wait for their header. The oldest is closed to make room.
+PROXY_HEADERS_WAITING: Final = 1_024
+# Each process logs at most one rejected header in this time.
+PROXY_REJECTION_LOG_MS: Final = 60_000
+
 # --- TLS ------------------------------------------------------------------------------------------
 
 # A TLS handshake must complete within this time.

@@ -30,6 +30,7 @@ from aspen.config import ClusterBootstrapConfig
 from aspen.config.forwarding import parse_resolver
 from aspen.dns.answer.origin import compile_origins
 from aspen.dns.client import PlainDns
+from aspen.dns.wire.networks import Networks
 from aspen.dns.zones.tsig_keys import TsigKeys
 from aspen.http.admin.health import Check
 from aspen.http.server.listeners import HttpServer
@@ -45,6 +46,7 @@ from aspen.state.machine import Machine
 from aspen.state.packets.table import LmdbPackets, PacketClock
 from aspen.state.ports import Proposer
 from aspen.state.zones.reader import LmdbZones
+from aspen.tcp.proxies import Proxies
 from aspen.zones.dnssec.admin import DnssecAdmin
 from aspen.zones.dnssec.parent_checks import ServerChecker
 from aspen.zones.edit.changes import ZoneChanges
@@ -167,6 +169,8 @@ class NodeBase:
         # Authenticating and locating peers.
         self.cluster_secrets = ClusterSecrets.of(config.all_cluster_secrets)
         self.address_book = AddressBook()
+        self.proxies = Proxies(Networks(config.proxy_from)) if config.proxy_from else None
+        """The load balancers that send a PROXY header to the TCP listeners, or None if there are none."""
 
         # Time.
         system_clock = Clock(lambda: time.monotonic_ns() // 1_000_000, lambda: time.time_ns() // 1_000_000)

@@ -113,7 +113,7 @@ class NodeDns(Part):
         if self.settings.forward_for:
             self._upstream = NodeUpstream(node.config.dns_server, view, self.settings, primary, self._cookies)
         self._doh = MessageAnswers(view, Padding.IF_REQUESTED, defer=self.defer)
-        self.tcp = TcpServer(view, defer=self.defer)
+        self.tcp = TcpServer(view, defer=self.defer, proxies=node.proxies)
         if self.settings.cookies is not CookiePolicy.OFF:
             self.tcp.cookies = self._cookies
         self.heartbeats = WorkerHeartbeats()

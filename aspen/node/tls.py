@@ -262,6 +262,7 @@ class EncryptedDns(Part):
             lambda: certificates.context(_DOT_ALPN),
             lambda _alpn: dot.new_connection(),
             clients=Clients(self.node.config.proxy_networks),
+            proxies=self.node.proxies,
         )
         self.resources.push_async_callback(listener.close)
         listener.start(sock)

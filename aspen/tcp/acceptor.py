@@ -16,6 +16,7 @@ import structlog
 
 from aspen import limits
 from aspen.tcp.poller import Poller
+from aspen.tcp.proxies import HeaderReaders, Proxies
 from aspen.tcp.transport import TcpTransport
 
 log = structlog.get_logger("aspen.tcp")
@@ -26,8 +27,10 @@ _RETRY_S: Final = 0.5
 class Acceptor:
     """Accepts connections on one listening socket, and creates a protocol and a transport for each."""
 
-    def __init__(self, make_protocol: Callable[[], asyncio.Protocol]) -> None:
+    def __init__(self, make_protocol: Callable[[], asyncio.Protocol], proxies: Proxies | None = None) -> None:
+        """A connection from one of the `proxies` gets its protocol after it has sent its PROXY header."""
         self._make_protocol = make_protocol
+        self._header_readers = None if proxies is None else HeaderReaders(proxies, make_protocol)
         self._socket: socket.socket | None = None
         self._poller: Poller | None = None
         self._retry_timer: asyncio.TimerHandle | None = None
@@ -45,7 +48,9 @@ class Acceptor:
         return host, port
 
     def close(self) -> None:
-        """Stop accepting. Existing connections stay open."""
+        """Stop accepting. The connections that already have their protocol stay open."""
+        if self._header_readers is not None:
+            self._header_readers.close()
         if self._retry_timer is not None:
             self._retry_timer.cancel()
         if self._socket is not None:
@@ -76,7 +81,9 @@ class Acceptor:
                     _RETRY_S, self._start_accepting, server_socket, poller
                 )
                 return
-            TcpTransport(poller, sock, peer, self._make_protocol()).start()
+            readers = self._header_readers
+            protocol = self._make_protocol() if readers is None else readers.protocol_for(peer)
+            TcpTransport(poller, sock, peer, protocol).start()
 
 
 def _set_inherited_options(server_socket: socket.socket) -> None:

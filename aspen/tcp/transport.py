@@ -43,6 +43,8 @@ class TcpTransport:
         self._fd = sock.fileno()
         """The socket's file descriptor, or -1 after it has been closed."""
         self._peer = peer
+        self._proxy: Any = None
+        """The socket's own peer, if that is a load balancer and `_peer` is the client that it has named."""
         self._protocol = protocol
         self._unsent = bytearray()
         self._high_water_bytes = _HIGH_WATER_BYTES
@@ -68,11 +70,18 @@ class TcpTransport:
     def get_extra_info(self, name: str, default: Any = None) -> Any:
         if name == "peername":
             return self._peer
+        if name == "proxy":
+            return self._proxy
         if name == "socket":
             return self._socket
         if name == "sockname" and self._fd >= 0:
             return self._socket.getsockname()
         return default
+
+    def set_client(self, client: Any) -> None:
+        """Report the socket address from a PROXY header as `peername`, and its sender as `proxy`."""
+        self._proxy = self._peer
+        self._peer = client
 
     def set_protocol(self, protocol: asyncio.BaseProtocol) -> None:
         self._protocol = cast(asyncio.Protocol, protocol)

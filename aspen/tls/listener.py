@@ -37,6 +37,7 @@ from aspen import limits
 from aspen.base.ratelimit import ConcurrencyLimiter
 from aspen.tcp.acceptor import Acceptor
 from aspen.tcp.clients import Clients
+from aspen.tcp.proxies import Proxies
 from aspen.telemetry.descriptors import file_limit
 from aspen.tls.transport import RECORD_BYTES, TlsSession, TlsTransport
 
@@ -65,6 +66,7 @@ class TlsListener:
         make_protocol: MakeProtocol,
         select_challenge: SelectChallenge | None = None,
         clients: Clients | None = None,
+        proxies: Proxies | None = None,
     ) -> None:
         """Create a listener. `context` is called for each connection to get the current TLS context."""
         self.context = context
@@ -84,7 +86,7 @@ class TlsListener:
         self._started_are_next = False
         """Whether the next batch comes from the queue of started handshakes."""
         self._dispatch_handle: asyncio.Handle | None = None
-        self._acceptor = Acceptor(lambda: _Handshake(self))
+        self._acceptor = Acceptor(lambda: _Handshake(self), proxies)
 
     def start(self, sock: socket.socket) -> tuple[str, int]:
         """Listen on a bound socket and return its address. `close` closes the socket."""

@@ -72,6 +72,10 @@ class DnsSettings(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fiel
     """The networks that may send queries. If empty, all clients may."""
     forward_for: tuple[str, ...] = ()
     """The networks whose queries for other names go to a resolver (see `aspen.dns.server.upstream`)."""
+    proxy_from: tuple[str, ...] = ()
+    """The networks of the load balancers that send a PROXY header (see `aspen.tcp.proxies`)."""
+    subnet_from: tuple[str, ...] = ()
+    """The networks of the resolvers whose EDNS Client Subnet option selects the view."""
     cookies: CookiePolicy = CookiePolicy.ON
     rrl: RrlSettings = RrlSettings()
     log_every: int = 0
@@ -116,6 +120,8 @@ class Policy(NamedTuple):
     """The clients that may send queries, or None to allow all."""
     upstream_clients: Networks | None = None
     """The clients whose queries for other names go to a resolver, or None if forwarding is off."""
+    subnet_clients: Networks | None = None
+    """The resolvers whose EDNS Client Subnet option counts, or None if nobody's does."""
 
 
 def compile_policy(settings: DnsSettings) -> Policy:
@@ -130,7 +136,9 @@ def compile_policy(settings: DnsSettings) -> Policy:
             chaos.update({name_from_text(name): bytes((len(octets),)) + octets for name in names})
     clients = Networks(settings.query_acl) if settings.query_acl else None
     upstream_clients = Networks(settings.forward_for) if settings.forward_for else None
-    return Policy(_encode_string(settings.nsid), chaos, settings.minimal_responses, clients, upstream_clients)
+    subnet_clients = Networks(settings.subnet_from) if settings.subnet_from else None
+    nsid = _encode_string(settings.nsid)
+    return Policy(nsid, chaos, settings.minimal_responses, clients, upstream_clients, subnet_clients)
 
 
 def _encode_string(text: str) -> bytes:

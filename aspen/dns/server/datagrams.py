@@ -11,6 +11,9 @@ the query, keeping the ID, and sends it with the same `mmsghdr`, so no addresses
 A reply must come from the address that the query was sent to. On a socket bound to a wildcard address, the
 kernel reports that address in a control message (IP_PKTINFO, or RFC 3542 §6.1 for IPv6), and passing the
 control message back selects it as the source address.
+
+A datagram from a load balancer in `proxy_from` starts with a PROXY header. `receive` removes the header, and
+the address in it becomes the slot's client. The reply has no header, and goes back to the balancer.
 """
 
 from __future__ import annotations
@@ -22,16 +25,20 @@ import os
 import socket
 import struct
 import sys
+from collections.abc import Sequence
 from typing import Any, Final
 
 from aspen.dns.server.forward import ForwardedDatagram
 from aspen.dns.server.sockets import IP_PKTINFO, Ancillary, is_wildcard
-from aspen.dns.wire.networks import unmapped
-from aspen.limits import DNS_QUERY_BYTES, DNS_UDP_BATCH, DNS_UDP_LARGE_BYTES
+from aspen.dns.wire.networks import Networks, unmapped
+from aspen.errors import ProxyHeaderError
+from aspen.limits import DNS_QUERY_BYTES, DNS_UDP_BATCH, DNS_UDP_LARGE_BYTES, PROXY_HEADER_BYTES
+from aspen.tcp.proxies import Proxies, client_address, socket_address
+from aspen.tcp.proxy_header import parse_header
 
 SLOT_BYTES: Final = 8_256
 """The size of a payload slot. It holds any reply, and reveals a datagram that is too large to be a query."""
-assert max(DNS_QUERY_BYTES, DNS_UDP_LARGE_BYTES) < SLOT_BYTES
+assert max(PROXY_HEADER_BYTES + DNS_QUERY_BYTES, DNS_UDP_LARGE_BYTES) < SLOT_BYTES
 
 # struct msghdr: name, name length, iovecs, iovec count, control data, control length, flags.
 _MSGHDR_FORMAT: Final = "@PIPNPNi0P"
@@ -73,7 +80,11 @@ _sendmmsg.argtypes = (ctypes.c_int, ctypes.c_void_p, ctypes.c_uint, ctypes.c_int
 class Datagrams:
     """The buffers for a batch of up to `DNS_UDP_BATCH` datagrams, with one slot of `area` for each."""
 
-    def __init__(self, sock: socket.socket) -> None:
+    def __init__(self, sock: socket.socket, proxy_from: Sequence[str] = ()) -> None:
+        """`proxy_from` lists the networks whose datagrams must start with a PROXY header."""
+        self._proxies = Proxies(Networks(proxy_from)) if proxy_from else None
+        self._proxied_clients: dict[int, tuple[bytes, int]] = {}
+        """The client's packed address and port, for each slot of this batch that came from a proxy."""
         self._descriptor = sock.fileno()
         self._is_v6 = sock.family == socket.AF_INET6
         self._is_wildcard = is_wildcard(sock)
@@ -128,7 +139,32 @@ class Datagrams:
             for slot in range(count):
                 self._clear_interface(slot)
         sizes: list[int] = self._sizes[:count].tolist()
+        if self._proxies is not None:
+            self._remove_proxy_headers(self._proxies, sizes)
         return sizes
+
+    def _remove_proxy_headers(self, proxies: Proxies, sizes: list[int]) -> None:
+        """Remove the header from each datagram of a proxy, and update `sizes`.
+
+        A datagram without a valid header gets the size 0, so that it is ignored.
+        """
+        self._proxied_clients.clear()
+        for slot, size in enumerate(sizes):
+            sender = self._sender(slot)
+            if sender not in proxies.networks:
+                continue
+            start = slot * SLOT_BYTES
+            try:
+                header = parse_header(self.area[start : start + size])
+                if header is None:
+                    raise ProxyHeaderError("the datagram ends within its PROXY header")
+            except ProxyHeaderError as error:
+                proxies.reject(sender, str(error))
+                sizes[slot] = 0
+                continue
+            sizes[slot] = size - header.size
+            self.area.move(start, start + header.size, sizes[slot])
+            self._proxied_clients[slot] = (client_address(header, sender), header.port)
 
     def send(self, first: int, end: int) -> int:
         """Send the replies in slots `first` to `end - 1`, and return how many the kernel rejected.
@@ -154,6 +190,13 @@ class Datagrams:
 
     def client(self, slot: int) -> bytes:
         """Return the packed address of a slot's client. IPv4-mapped addresses are returned as four bytes."""
+        if self._proxies is not None and slot in self._proxied_clients:
+            address, _ = self._proxied_clients[slot]
+            return address
+        return self._sender(slot)
+
+    def _sender(self, slot: int) -> bytes:
+        """Return the packed source address of a slot's datagram."""
         offset = self._addresses_offset + slot * _SOCKADDR_BYTES
         if self._is_v6:
             return unmapped(self.area[offset + _V6_ADDRESS_START : offset + _V6_ADDRESS_END])
@@ -164,15 +207,15 @@ class Datagrams:
         offset = self._addresses_offset + slot * _SOCKADDR_BYTES
         sockaddr = self.area[offset : offset + _SOCKADDR_BYTES]
         port = int.from_bytes(sockaddr[_PORT_START:_PORT_END], "big")
-        client: tuple[Any, ...]
+        sender: tuple[Any, ...]
         if self._is_v6:
             host = socket.inet_ntop(socket.AF_INET6, sockaddr[_V6_ADDRESS_START:_V6_ADDRESS_END])
             flow_info = int.from_bytes(sockaddr[_V6_FLOW_START:_V6_ADDRESS_START], "big")
             scope_id = int.from_bytes(sockaddr[_V6_ADDRESS_END:], sys.byteorder)
-            client = (host, port, flow_info, scope_id)
+            sender = (host, port, flow_info, scope_id)
         else:
             host = socket.inet_ntop(socket.AF_INET, sockaddr[_V4_ADDRESS_START:_V4_ADDRESS_END])
-            client = (host, port)
+            sender = (host, port)
         source: Ancillary = []
         if self._is_wildcard:
             pktinfo_start = self._controls_offset + slot * _CONTROL_BYTES + _PKTINFO_OFFSET
@@ -192,7 +235,11 @@ class Datagrams:
                         self.area[pktinfo_start : pktinfo_start + _V4_PKTINFO_BYTES],
                     )
                 ]
-        return ForwardedDatagram(self.area[slot * SLOT_BYTES : slot * SLOT_BYTES + size], client, source)
+        query = self.area[slot * SLOT_BYTES : slot * SLOT_BYTES + size]
+        if slot in self._proxied_clients:
+            address, client_port = self._proxied_clients[slot]
+            return ForwardedDatagram(query, socket_address(address, client_port), source, proxy=sender)
+        return ForwardedDatagram(query, sender, source)
 
     def _clear_interface(self, slot: int) -> None:
         """Clear the interface in a slot's control message, so that the reply is routed normally.

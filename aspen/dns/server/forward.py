@@ -63,9 +63,11 @@ class ForwardedDatagram(NamedTuple):
 
     query: bytes
     client: tuple[Any, ...]
-    """The sender's socket address."""
+    """The client's socket address."""
     source: Ancillary
     """The ancillary data that sets the reply's source address (see `reply_source`)."""
+    proxy: tuple[Any, ...] | None = None
+    """The socket address of the load balancer that sent the datagram for the client, and gets the reply."""
 
 
 DatagramHandler = Callable[[bytes, Any], Awaitable[bytes | None]]
@@ -253,4 +255,4 @@ class ForwardedQueries:
             return
         self.tally.record(reply, time.perf_counter_ns() - started_ns)
         with suppress(OSError):  # The client is unreachable or the buffer is full. UDP tolerates the loss.
-            udp.sendmsg((reply,), forwarded.source, socket.MSG_DONTWAIT, forwarded.client)
+            udp.sendmsg((reply,), forwarded.source, socket.MSG_DONTWAIT, forwarded.proxy or forwarded.client)

@@ -27,6 +27,7 @@ from aspen.dns.server.forward import Defer, needs_deferring
 from aspen.dns.wire.networks import UNKNOWN_ADDRESS, packed_address
 from aspen.tcp.acceptor import Acceptor
 from aspen.tcp.pool import ConnectionPool
+from aspen.tcp.proxies import Proxies
 
 log = structlog.get_logger("aspen.dns.stream")
 
@@ -38,7 +39,14 @@ _FINAL_BATCHES: Final = 8
 class TcpServer(MessageAnswers):
     """An asyncio DNS server for TCP and TLS."""
 
-    def __init__(self, view: View, *, defer: Defer | None = None, encrypted: bool = False) -> None:
+    def __init__(
+        self,
+        view: View,
+        *,
+        defer: Defer | None = None,
+        encrypted: bool = False,
+        proxies: Proxies | None = None,
+    ) -> None:
         """`defer` handles requests that can't be answered immediately, such as transfers and updates.
 
         Set `encrypted` if the connections use TLS. This enables padding, and makes EOF close the connection.
@@ -48,7 +56,7 @@ class TcpServer(MessageAnswers):
         self.connections: ConnectionPool[_Connection] = ConnectionPool(
             limits.DNS_TCP_CONNECTIONS, limits.DNS_TCP_CONNECTIONS_PER_CLIENT
         )
-        self._acceptor = Acceptor(self.new_connection)
+        self._acceptor = Acceptor(self.new_connection, proxies)
 
     async def start_on(self, sock: socket.socket) -> tuple[str, int]:
         """Listen on a bound socket and return its address. The server takes ownership of the socket."""

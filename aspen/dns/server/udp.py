@@ -253,13 +253,14 @@ class InProcessUdp:
         self.samples = create_sample_sockets(settings.log_every)
         self._sampler = None if self.samples is None else QuerySampler(self.samples[1], settings.log_every)
         self._cookies = cookies
+        self._proxy_from = settings.proxy_from
         self._ticker: asyncio.TimerHandle | None = None
 
     async def start(self) -> None:
         loop = asyncio.get_running_loop()
         for sock in self._sockets:
             sock.setblocking(False)
-            loop.add_reader(sock.fileno(), self._on_readable, sock, Datagrams(sock))
+            loop.add_reader(sock.fileno(), self._on_readable, sock, Datagrams(sock, self._proxy_from))
         self._tick()
 
     async def close(self) -> None:

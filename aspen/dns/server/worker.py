@@ -120,7 +120,7 @@ class Worker:
         timeout_us = int(_TICK_S * 1e6 / 2)
         timeout = _TIMEVAL.pack(0, timeout_us)
         self._socket.setsockopt(socket.SOL_SOCKET, socket.SO_RCVTIMEO, timeout)
-        self._datagrams = Datagrams(self._socket)
+        self._datagrams = Datagrams(self._socket, options.settings.proxy_from)
         self._sampler: QuerySampler | None = None
         if options.samples_descriptor >= 0:
             samples = socket.socket(fileno=options.samples_descriptor)

@@ -5,6 +5,9 @@ The public listener serves the unauthenticated routes: the pkarr relay, DoH and 
 If there is a separate admin listener, only that listener serves the admin routes. Otherwise the public
 listener serves them too, provided that it is bound to loopback or an admin token is set. The HTTPS listener
 is like the public listener, but serves the admin routes only if an admin token is set.
+
+Load balancers send a PROXY header to the public and HTTPS listeners. The admin listener never reads one, so
+it stays reachable from a balancer's machine.
 """
 
 from __future__ import annotations
@@ -51,6 +54,7 @@ from aspen.operations import JSON, Operation, Permission
 from aspen.operations.pkarr import INVALID_ITEM_SEQUENCE, STORED_NODES
 from aspen.tcp.acceptor import Acceptor
 from aspen.tcp.pool import ConnectionPool
+from aspen.tcp.proxies import Proxies
 from aspen.telemetry.slow_log import SlowLog
 from aspen.telemetry.tracing import CURRENT, HEADER, RequestIds, Trace
 from aspen.tls.listener import SelectChallenge, TlsListener
@@ -171,6 +175,7 @@ class Listener:
         *,
         admin: bool,
         pool: ConnectionPool[OpenConnection] | None = None,
+        proxies: Proxies | None = None,
     ) -> None:
         """The admin routes of `router` are served only if `admin` is true."""
         self._all_routes = router
@@ -181,11 +186,12 @@ class Listener:
         self._router.add({_DOCUMENT_OPERATION: self._get_document})
         self._guard = guard
         self.service = HttpService(self._answer, self._try_fast_put, limits, pool)
-        self._acceptor = Acceptor(self._create_protocol)
+        self._acceptor = Acceptor(self._create_protocol, proxies)
         self.tls: TlsListener | None = None
         if context is not None:
+            clients = self.service.clients
             self.tls = TlsListener(
-                partial(context, *_ALPN), self._create_protocol, select_challenge, self.service.clients
+                partial(context, *_ALPN), self._create_protocol, select_challenge, clients, proxies
             )
         self.address: Address = ("", 0)
 
@@ -389,6 +395,7 @@ class HttpServer:
         limits: HttpLimits,
         sockets: ActivatedSockets = NO_SOCKETS,
         slow: SlowLog,
+        proxies: Proxies | None = None,
     ) -> None:
         """Sockets passed by systemd (`sockets`) override the configured addresses.
 
@@ -415,20 +422,22 @@ class HttpServer:
         self.pool = create_pool(limits)
         """The connections of the public listeners. The admin listener has a separate pool."""
         self._sockets = sockets
+        self._proxies = proxies
         self.tracing = Tracing(slow)
         self._listeners: list[Listener] = []
 
     async def start(self) -> None:
         """Start all listeners. If any fails, close the others and raise `ConfigError`."""
         new_listener = partial(Listener, self.router, self.guard, self._limits, tracing=self.tracing)
-        listeners = [("http", self._listen, new_listener(admin=self._admin_on_public, pool=self.pool))]
+        new_public_listener = partial(new_listener, pool=self.pool, proxies=self._proxies)
+        listeners = [("http", self._listen, new_public_listener(admin=self._admin_on_public))]
         if self._admin_listen is not None:
             admin_pool = create_pool(replace(self._limits, connections=HTTP_CONNECTIONS))
             listeners.append(("admin", self._admin_listen, new_listener(admin=True, pool=admin_pool)))
         if (https := self._https) is not None:
             admin = self.admin_https_listen is not None
-            https_listener = new_listener(
-                https.context, select_challenge=https.select_challenge, admin=admin, pool=self.pool
+            https_listener = new_public_listener(
+                https.context, select_challenge=https.select_challenge, admin=admin
             )
             listeners.append(("https", https.address, https_listener))
         try:

@@ -71,8 +71,12 @@ def _lookup_uid(name: str) -> int:
 
 
 def client_uid(transport: BaseTransport | None) -> int:
-    """Return the ID of the user who owns the client's end of a connection, or `UNKNOWN_UID`."""
-    if transport is None:
+    """Return the ID of the user who owns the client's end of a connection, or `UNKNOWN_UID`.
+
+    Behind a load balancer, the user is always unknown. Its PROXY header could name the address and port of
+    any local connection, and the balancer itself often runs as root.
+    """
+    if transport is None or transport.get_extra_info("proxy") is not None:
         return UNKNOWN_UID
     client = _parse_endpoint(transport.get_extra_info("peername"))
     server = _parse_endpoint(transport.get_extra_info("sockname"))
