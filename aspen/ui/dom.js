@@ -180,7 +180,7 @@ export function truncatedId(text, href) {
 /** Create a Copy button. `text` may be a function, and `what` completes the button's accessible name. */
 export function copyButton(text, what, kind = "plain") {
   const onclick = async ({ currentTarget: button }) => {
-    const copied = await copy(typeof text === "function" ? text() : text, button);
+    const copied = await copyText(typeof text === "function" ? text() : text, button);
     button.textContent = copied ? "Copied" : "Copy failed";
     announce(`${button.textContent}: ${what}`);
     setTimeout(() => (button.textContent = "Copy"), 1_500);
@@ -188,7 +188,8 @@ export function copyButton(text, what, kind = "plain") {
   return h("button", { type: "button", class: kind, "aria-label": `Copy ${what}`, onclick }, "Copy");
 }
 
-async function copy(text, button) {
+/** Copy text to the clipboard, and return true if that worked. `button` keeps the focus. */
+export async function copyText(text, button) {
   try {
     await navigator.clipboard.writeText(text);
     return true;

@@ -18,11 +18,12 @@ import { input } from "../form.js";
 import { formatCount, pluralize, stripDot } from "../format.js";
 import { live } from "../live.js";
 import { mayRead, mayWrite, readableResources } from "../rights.js";
+import { naturalKey, SortOrder } from "../sorting.js";
 import { asciiName, zonePage, zoneRoute } from "./hosts.js";
 import * as newZone from "./new.js";
-import { toUnicode } from "./records/names.js";
+import { sortKey, toUnicode } from "./records/names.js";
 import * as registrar from "./registrar.js";
-import { formatRelativeTime, openUpdatesBadge } from "./wording.js";
+import { asciiAside, formatRelativeTime, openUpdatesBadge } from "./wording.js";
 import * as zone from "./zone.js";
 
 export const title = "Zones";
@@ -54,20 +55,36 @@ export async function allZones(signal) {
   return zones;
 }
 
-function statusBadge({ settings, secondary }) {
-  if (!settings.enabled) return badge("off", "disabled");
-  if (!secondary) return badge("well", "active");
-  if (secondary.expired) return badge("bad", "expired");
-  return secondary.error ? badge("warn", "secondary, refresh failed") : badge("well", "secondary");
+/** Return the kind and the text of a zone's status badge. */
+function status({ settings, secondary }) {
+  if (!settings.enabled) return ["off", "disabled"];
+  if (!secondary) return ["well", "active"];
+  if (secondary.expired) return ["bad", "expired"];
+  return secondary.error ? ["warn", "secondary, refresh failed"] : ["well", "secondary"];
 }
 
-function zoneTable(zones, samples) {
+/** Forward zones sort by name. Reverse zones follow them, in the order of their addresses. */
+function nameKey({ name }) {
+  if (/(^|\.)(in-addr|ip6)\.arpa\.$/.test(name)) return `2${sortKey(name)}`;
+  const withoutAccents = toUnicode(name).normalize("NFD").replace(/\p{M}/gu, "");
+  return `1${naturalKey(withoutAccents).replaceAll(".", "\x01")}\0${name}`;
+}
+
+/** Return this node's query counts by zone name. */
+function queryCounts() {
+  const samples = live.metrics?.get("aspen_dns_zone_queries_total") ?? [];
+  return new Map(samples.map(({ labels, value }) => [labels.zone, value]));
+}
+
+function zoneTable(zones, queries, order) {
   if (!zones.length)
     return emptyState("No matching zones", "To find records, use the search box at the top.");
-  const queries = new Map(samples.map(({ labels, value }) => [labels.zone, value]));
   const cells = (item) => [
-    h("a", { href: zonePage(item.name), "data-key": item.name }, toUnicode(stripDot(item.name))),
-    [statusBadge(item), " ", openUpdatesBadge(item)],
+    [
+      h("a", { href: zonePage(item.name), "data-key": item.name }, toUnicode(stripDot(item.name))),
+      asciiAside(item.name),
+    ],
+    [badge(...status(item)), " ", openUpdatesBadge(item)],
     item.signed ? "signed" : h("span", { class: "quiet" }, "unsigned"),
     formatCount(item.records),
     ...(queries.size ? [formatCount(queries.get(item.name) ?? 0)] : []),
@@ -76,7 +93,8 @@ function zoneTable(zones, samples) {
   const columns = [...COLUMNS, queries.size && ["Queries", "number"], ["Last modified", "number"]].filter(
     Boolean,
   );
-  const grid = table("Zones", columns, zones.slice(0, MAX_ROWS).map(cells));
+  const grid = table("Zones", columns, order.sorted(zones).slice(0, MAX_ROWS).map(cells));
+  order.attach(grid.querySelector("table"));
   rovingFocus(grid, "a");
   return [
     grid,
@@ -104,12 +122,24 @@ async function mountList(root, { signal, query, go }) {
   const results = h("div");
   const label = "Filter zones";
   const filter = input({ type: "search", "aria-label": label, placeholder: label, value: query.get("q") });
+  let queries = queryCounts();
+  const nameKeys = new Map(zones.map((item) => [item, nameKey(item)]));
+  const sortKeys = {
+    Zone: (item) => nameKeys.get(item),
+    Status: (item) => status(item).at(-1),
+    DNSSEC: (item) => Number(!item.signed),
+    Records: (item) => item.records,
+    Queries: (item) => queries.get(item.name) ?? 0,
+    "Last modified": (item) => item.changed_at_ms,
+  };
+  const order = new SortOrder(sortKeys, () => draw());
   const draw = () => {
     const term = asciiName(filter.value);
-    const samples = live.metrics?.get("aspen_dns_zone_queries_total");
+    queries = queryCounts();
     const matches = ({ name }) =>
-      toUnicode(name).includes(toUnicode(term)) || `${term}.`.endsWith(`.${name}`);
-    redraw(results, [term, samples], () => zoneTable(zones.filter(matches), samples ?? []));
+      name.includes(term) || toUnicode(name).includes(toUnicode(term)) || `${term}.`.endsWith(`.${name}`);
+    const state = [term, [...queries], order.column, order.isDescending];
+    redraw(results, state, () => zoneTable(zones.filter(matches), queries, order));
   };
   const onsubmit = (event) => {
     event.preventDefault();

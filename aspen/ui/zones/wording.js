@@ -1,7 +1,19 @@
 // Formatting of dates and of the node's messages for the zone pages.
 
-import { badge, h } from "../dom.js";
-import { toSentence } from "../format.js";
+import { aside, badge, h } from "../dom.js";
+import { stripDot, toSentence } from "../format.js";
+import { toUnicode } from "./records/names.js";
+
+/** Format a zone's name. An internationalized name also gets its xn-- form, because letters can look alike. */
+export function zoneLabel(name) {
+  const ascii = stripDot(name);
+  return toUnicode(ascii) === ascii ? ascii : `${toUnicode(ascii)} (${ascii})`;
+}
+
+/** Render the xn-- form of an internationalized name, to follow its Unicode form. Other names need none. */
+export function asciiAside(name) {
+  return toUnicode(name) !== name && aside(stripDot(name));
+}
 
 /** Turn a message from the node into a sentence, dropping a final clause that names a CLI command or flag. */
 export function withoutCliHint(reason) {

@@ -25,7 +25,7 @@ import { SaveController } from "./records/saving.js";
 import * as settings from "./settings.js";
 import * as signing from "./signing.js";
 import { needsRegistrar } from "./steps.js";
-import { openUpdatesBadge } from "./wording.js";
+import { asciiAside, openUpdatesBadge } from "./wording.js";
 
 const TABS = { "": "Records", history: "History", signing: "DNSSEC", settings: "Settings" };
 const REGISTRAR_STATUS = {
@@ -56,7 +56,7 @@ export async function mount(root, { signal: pageSignal, go, rest, query }) {
   const tab = Object.hasOwn(TABS, part) ? part : "";
   const path = zoneRoute(name);
   const href = (tabName) => `#/zones/${escaped}${tabName && `/${tabName}`}`;
-  const head = heading(toUnicode(stripDot(name)));
+  const head = heading([toUnicode(stripDot(name)), asciiAside(name)]);
   const state = head.querySelector(".state");
   const actions = head.querySelector(".buttons");
   const links = Object.entries(TABS).map(([tabName, text]) => [text, href(tabName)]);

@@ -9,7 +9,6 @@
 import { json } from "../../api.js";
 import { mayWriteIn } from "../../rights.js";
 import { zoneRoute } from "../hosts.js";
-import { sortKey } from "./names.js";
 import { fromApi, isDisabled } from "./values.js";
 
 const MAX_PAGES = 50; // A page has 1,000 names. Names beyond the last page are fetched on demand.
@@ -89,6 +88,8 @@ export function recordRows(set) {
  */
 export class Draft extends EventTarget {
   saved = new Map();
+  /** A number that changes whenever `saved` does. */
+  savedVersion = 0;
   /** The serial of `saved`, or null until the first records have loaded. */
   serial = null;
   /** The zone's `annotation_revision` when `saved` was loaded. Comments change it, but not the serial. */
@@ -109,7 +110,6 @@ export class Draft extends EventTarget {
   filteredName = null;
   #loadId = 0;
   #nextReloadAt = 0;
-  #order = new Map();
 
   constructor(zone, signal) {
     super();
@@ -164,13 +164,9 @@ export class Draft extends EventTarget {
     return this.changes.get(rrsetKey(target)) ?? this.stored(target);
   }
 
-  /** Return all RRsets sorted by name, with unsaved changes and then `overrides` applied. */
-  sets(overrides = []) {
-    const all = [...new Map([...this.saved, ...this.changes, ...overrides])];
-    for (const [key, { name, type }] of all)
-      if (!this.#order.has(key)) this.#order.set(key, `${sortKey(name)}\0${type === "SOA" ? "~" : type}`);
-    const ranked = all.map(([key, set]) => [this.#order.get(key), set]);
-    return ranked.sort(([a], [b]) => (a < b ? -1 : 1)).map(([, set]) => set);
+  /** Return all RRsets, with unsaved changes applied. */
+  sets() {
+    return [...new Map([...this.saved, ...this.changes]).values()];
   }
 
   /** Record new `data`, a new `ttl` or new `comments` for an RRset. Call `persist` afterwards. */
@@ -187,6 +183,7 @@ export class Draft extends EventTarget {
     this.#loadId++; // Invalidate any load in progress, which has older records.
     const set = { name, type, ttl: current.ttl, data: liveRecords(current), comments: liveComments(current) };
     this.saved.set(rrsetKey(set), set);
+    this.savedVersion++;
   }
 
   /** Load all records. On the first load, the first page is shown before the rest arrive. */
@@ -248,6 +245,7 @@ export class Draft extends EventTarget {
       if (!isDerived) saved.set(rrsetKey(set), isUnchanged ? old : set);
     }
     Object.assign(this, { saved, serial, isComplete: isWhole });
+    this.savedVersion++;
     this.persist();
   }
 }

@@ -74,8 +74,8 @@ export class Editor {
   originals = new Map();
 
   /**
-   * `record` is a row from `recordRows`, or a partial `{name, type}` for a new record. `actions` is the
-   * table.
+   * `record` is a row from `recordRows`, or a partial `{name, type, ttl, data}` for a new record.
+   * `actions` is the table.
    */
   constructor(draft, record, actions) {
     const zone = draft.zone.name;
@@ -89,7 +89,7 @@ export class Editor {
     this.name = input({ value, class: "mono", placeholder: "www or @", readonly: type === "SOA" });
     const typeOption = (item) => [item, TYPES[item] ? `${item}: ${TYPES[item][0]}` : item];
     this.type = selectOrInput("Type", [...new Set([...types, type])].map(typeOption), type, "Type");
-    this.ttl = ttlField(record.data ? record.set.ttl : draft.zone.settings.default_ttl_s);
+    this.ttl = ttlField(record.data ? (record.set ?? record).ttl : draft.zone.settings.default_ttl_s);
     this.comments = h("textarea", { rows: 1, placeholder: "Never sent in DNS answers" });
     this.disabled = input({ type: "checkbox", checked: isDisabled(record.data ?? "") });
     this.values = h("div", { class: "values" });
@@ -104,11 +104,12 @@ export class Editor {
         ["A", "AAAA"].includes(type) &&
         linkButton("Fail over…", () => actions.failOver(name)),
       this.addAnotherButton,
+      record.old !== undefined && type !== "SOA" && linkButton("Duplicate", () => actions.duplicate(record)),
       record.set &&
         type !== "SOA" &&
         linkButton("Delete", () => {
           this.revert();
-          actions.remove(record);
+          actions.remove([record]);
         }),
       record.old === undefined
         ? !record.set &&
@@ -123,7 +124,7 @@ export class Editor {
       h("button", { class: "small" }, "Done"),
     ];
     const listeners = {
-      oninput: (event) => this.#onInput(event.target),
+      oninput: (event) => this.#onInput(event),
       onsubmit: (event) => {
         event.preventDefault();
         actions.close();
@@ -157,7 +158,9 @@ export class Editor {
   }
 
   focus() {
-    const first = this.record.set || this.record.name ? this.controls.at(-1) : this.name;
+    const { set, name, data } = this.record;
+    const startsAtValue = set || (name && !data); // A duplicate has a value, but needs another name.
+    const first = startsAtValue ? this.controls.at(-1) : this.name;
     first.focus({ preventScroll: true });
     first.select();
     this.element.scrollIntoView({ block: "nearest" });
@@ -237,12 +240,13 @@ export class Editor {
       .map((content) => inherited.find((old) => old.content === content) ?? { content });
   }
 
-  #onInput(control) {
+  #onInput(event) {
     const { draft, record } = this;
     const type = this.type.control.value.trim().toUpperCase();
     if (type !== this.fieldsType) this.#drawFields(type);
-    this.hasChosenTtl ||= this.ttl.contains(control);
-    this.hasTypedComments ||= control === this.comments;
+    // Choosing "Other…" has already removed the drop-down from its label, so only the path still shows it.
+    this.hasChosenTtl ||= event.composedPath().includes(this.ttl);
+    this.hasTypedComments ||= event.target === this.comments;
     this.revert();
     this.#readFields();
     const base = this.#original(this.target);

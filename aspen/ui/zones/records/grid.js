@@ -7,7 +7,7 @@ const BLOCK_ROWS = 50; // Must match records.css.
 const MAX_EAGER_BLOCKS = 6; // A small table is rendered completely, so that find-in-page works.
 const KEY_STEPS = { ArrowUp: -1, ArrowDown: 1, PageUp: -15, PageDown: 15, Home: -Infinity, End: Infinity };
 
-const focusTarget = (row) => row.querySelector("[tabindex]") ?? row;
+const focusTarget = (row) => row.querySelector("button[tabindex]") ?? row;
 
 /** Set the children of `parent` without moving existing ones, which would lose the focus. */
 function syncChildren(parent, children) {
@@ -17,7 +17,10 @@ function syncChildren(parent, children) {
   );
 }
 
-/** Each item has an `id`. `renderRow(item)` must return a row with one element whose tabindex is -1. */
+/**
+ * Each item has an `id`. `renderRow(item)` is called once, and returns a row that has a tabindex of -1, either
+ * itself or on a button. `refreshRow(item)` is called on each redraw of a rendered row.
+ */
 export class Grid {
   items = [];
   /** The ID of the item that has the tab stop. */
@@ -26,8 +29,9 @@ export class Grid {
   #nearViewport = new Set();
   #tabStop = null;
 
-  constructor(caption, columns, renderRow, signal) {
+  constructor(caption, columns, { renderRow, refreshRow, signal }) {
     this.renderRow = renderRow;
+    this.refreshRow = refreshRow;
     this.element = table(caption, columns, [], { class: "records" });
     this.table = this.element.querySelector("table");
     this.table.tBodies[0].remove();
@@ -59,7 +63,7 @@ export class Grid {
     const hadFocus = this.table.contains(focused);
     const count = Math.ceil(items.length / BLOCK_ROWS);
     // If the current item is removed, the item now at this index takes over.
-    const previousIndex = this.items.findIndex(({ id }) => id === this.current);
+    const previousIndex = this.#currentIndex();
     this.items = items;
     this.table.setAttribute("aria-rowcount", items.length + 1);
     for (const block of blocks.splice(count)) {
@@ -77,9 +81,7 @@ export class Grid {
       if (shouldRender) this.#renderBlock(index);
       else if (block.firstChild) block.replaceChildren();
     });
-    this.#setCurrent(
-      items.find(({ id }) => id === this.current) ?? items[Math.max(previousIndex, 0)] ?? items.at(-1),
-    );
+    this.#setCurrent(items[this.#currentIndex()] ?? items[Math.max(previousIndex, 0)] ?? items.at(-1));
     if (hadFocus && document.activeElement !== focused)
       (focused.isConnected ? focused : this.#tabStop)?.focus({ preventScroll: true });
   }
@@ -90,6 +92,10 @@ export class Grid {
     this.#tabStop?.focus({ preventScroll: true });
     this.#tabStop?.scrollIntoView({ block: "nearest" });
     return this.items.length > 0;
+  }
+
+  #currentIndex() {
+    return this.current === null ? -1 : this.items.findIndex(({ id }) => id === this.current);
   }
 
   #setCurrent(item) {
@@ -108,6 +114,7 @@ export class Grid {
       .map((item, index) => {
         item.element ??= Object.assign(this.renderRow(item), { item });
         item.element.setAttribute("aria-rowindex", blockIndex * BLOCK_ROWS + index + 2);
+        this.refreshRow(item);
         return item.element;
       });
     syncChildren(this.#blocks[blockIndex], rows);

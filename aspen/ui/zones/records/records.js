@@ -1,7 +1,7 @@
 // The Records tab, which shows a zone's records in a filterable table with inline editing.
 
 import { attempt, button } from "../../changes.js";
-import { dialog, menuButton } from "../../dialog.js";
+import { menuButton } from "../../dialog.js";
 import {
   announce,
   aside,
@@ -16,14 +16,18 @@ import {
   show,
   update,
 } from "../../dom.js";
-import { fieldError, input } from "../../form.js";
+import { input } from "../../form.js";
 import { formatCount, pluralize, stripDot } from "../../format.js";
 import { identity } from "../../rights.js";
 import { checkPage, failOver } from "../../services/check_changes.js";
-import { recordRows, rrsetKey } from "./draft.js";
-import { Editor, readTtl, ttlField } from "./editor.js";
+import { copyRecords, setDisabled, setTtls } from "./bulk.js";
+import { rrsetKey } from "./draft.js";
+import { Editor } from "./editor.js";
+import { compileFilter } from "./filter.js";
 import { Grid } from "./grid.js";
 import { parseOwner, relativeName, toUnicode } from "./names.js";
+import { RowIndex } from "./rows.js";
+import { Selection } from "./selection.js";
 import { displayComments, displayRdata, formatTtl, isDisabled, plainRdata } from "./values.js";
 
 const COLUMNS = [["Name", "mono"], ["Type"], ["Value", "mono wrap"], ["TTL"], ["Actions", "act"]];
@@ -51,8 +55,8 @@ function commentLines(set) {
 
 export class Records {
   #editor = null;
-  /** The rows of each RRset, with their rendered elements. */
-  #rowCache = new WeakMap();
+  #index;
+  #selection = new Selection(() => this.#draw());
   /** Records edited since the filter last changed. They stay visible even if they no longer match. */
   #editedIds = new Set();
   #matching = [];
@@ -62,20 +66,24 @@ export class Records {
   constructor(root, draft, { query, signal, go }) {
     this.draft = draft;
     this.#go = go;
-    const hint = "Filter by name or value";
+    this.#index = new RowIndex(draft, () => this.#onSort());
+    const hint = "Filter by name, value or network";
     const value = query.get("q") ?? query.get("name");
     this.filter = input({ type: "search", placeholder: hint, "aria-label": hint, value });
     this.types = h("select", { "aria-label": "Filter by type" });
     this.count = h("span", { class: "quiet" });
     this.bulkLabel = h("span");
-    this.bulkMenu = menuButton(this.bulkLabel, [
-      ["Set TTL…", () => this.#setTtls()],
-      ["Delete", () => this.remove(...this.#editableMatches().filter(({ set }) => set.type !== "SOA"))],
-    ]);
+    this.bulkMenu = menuButton(this.bulkLabel, () => this.#bulkActions());
     const addLabel = ["Add record", h("kbd", { "aria-hidden": "true" }, "n")];
     this.addButton = button(addLabel, () => this.add(), { class: "end", "data-shortcut": "n" });
     this.notices = h("div");
-    this.grid = new Grid(`Records of ${draft.zone.name}`, COLUMNS, (record) => this.#row(record), signal);
+    this.grid = new Grid(`Records of ${draft.zone.name}`, COLUMNS, {
+      renderRow: (record) => this.#row(record),
+      refreshRow: (record) => this.#selection.sync(record),
+      signal,
+    });
+    this.#index.order.attach(this.grid.table);
+    this.grid.table.tHead.querySelector("th").prepend(this.#selection.allCheckbox);
     const controls = [this.filter, this.types, this.count, this.bulkMenu, this.addButton];
     const bar = h("div", { class: "filter", oninput: () => this.#onFilterInput() }, controls);
     show(root, bar, editRestriction(draft) && h("p", { class: "lead quiet" }, editRestriction(draft)));
@@ -90,6 +98,11 @@ export class Records {
     });
     this.grid.table.addEventListener("click", (event) => {
       const record = this.grid.itemAt(event);
+      if (record && event.target.matches(".pick")) {
+        this.#selection.toggle(record, event.shiftKey);
+        this.grid.focus(record.id);
+        return;
+      }
       const isSelectingText = !event.target.closest("button") && !getSelection().isCollapsed;
       if (!record || isSelectingText || !draft.mayChange(record.set)) return;
       if (record.state === "deleted") this.revertRecord(record);
@@ -97,9 +110,15 @@ export class Records {
     });
     this.grid.table.addEventListener("keydown", (event) => {
       const record = this.grid.itemAt(event);
-      if (!record || !draft.mayChange(record.set)) return;
+      if (!record) return;
+      const isSelectKey = event.key.toLowerCase() === "x" && !event.ctrlKey && !event.metaKey;
+      if (isSelectKey) this.#selection.toggle(record, event.shiftKey);
+      if (!draft.mayChange(record.set)) return;
       if (event.key === "Escape" && record.state) this.revertRecord(record);
-      if (["Delete", "Backspace"].includes(event.key) && record.set.type !== "SOA") this.remove(record);
+      if (["Delete", "Backspace"].includes(event.key)) {
+        const selected = this.#selection.rows;
+        this.remove(this.#editable(selected.includes(record) ? selected : [record]));
+      }
     });
     draft.addEventListener("change", () => this.#draw());
     draft.addEventListener("close", () => this.#closeEditor());
@@ -119,8 +138,18 @@ export class Records {
     this.#focus();
   }
 
-  remove(...records) {
+  /** Open an editor for a new record that starts as a copy of the given one. */
+  duplicate(record) {
+    const { set, data, id } = record;
+    this.add({ name: set.name, type: set.type, ttl: set.ttl, data }, id);
+  }
+
+  /** Delete records, except for the SOA record, which every zone needs. */
+  remove(chosen) {
+    const records = chosen.filter(({ set }) => set.type !== "SOA");
+    if (!records.length) return;
     this.#closeEditor();
+    this.#selection.clear();
     const fresh = records.map((record) => this.#currentRecord(record));
     for (const [set, removed] of Map.groupBy(fresh, (record) => record.set)) {
       const data = set.data.map((item, index) => (removed.some(({ at }) => at === index) ? null : item));
@@ -160,7 +189,7 @@ export class Records {
   #currentRecord(record) {
     if (!record.set.was && !this.draft.changes.has(rrsetKey(record.set))) return record;
     const isSameRecord = ({ data, old }) => old === record.old && (old !== undefined || data === record.data);
-    return this.#cachedRows(this.draft.get(record.set)).find(isSameRecord) ?? record;
+    return this.#index.rowsOf(this.draft.get(record.set)).find(isSameRecord) ?? record;
   }
 
   #openEditor(record, afterId) {
@@ -182,32 +211,46 @@ export class Records {
     if (!this.grid.focus()) refocus(this.filter);
   }
 
-  #editableMatches() {
-    return this.#matching.filter(({ set, state }) => state !== "deleted" && this.draft.mayChange(set));
+  #editable(records) {
+    const { draft } = this;
+    if (!draft.mayChange()) return [];
+    const isRestricted = identity.only.length > 0;
+    return records.filter(({ set, state }) => state !== "deleted" && (!isRestricted || draft.mayChange(set)));
   }
 
-  async #setTtls() {
+  /** Return the actions on the selected records or, if none are selected, on all that match the filter. */
+  #bulkActions() {
     const { draft } = this;
-    const records = this.#editableMatches();
-    const ttlInput = ttlField(draft.zone.settings.default_ttl_s);
-    const about = note(
-      "The TTL applies to all records with the same name and type. You can review the changes before saving.",
-    );
-    const run = () => {
-      if (readTtl(ttlInput) === null) throw fieldError(null, "enter the TTL in seconds");
+    const targets = this.#selection.rows.length ? this.#selection.rows : this.#matching;
+    const editable = this.#editable(targets);
+    const removable = editable.filter(({ type, data }) => type !== "SOA" && data);
+    const current = (records) => {
       this.#closeEditor();
-      for (const record of records) draft.put(this.#currentRecord(record).set, { ttl: readTtl(ttlInput) });
-      draft.persist();
+      return records.map((record) => this.#currentRecord(record));
     };
-    const title = `Set the TTL of ${pluralize(records.length, "record")}`;
-    await dialog(title, [h("div", { class: "editor" }, ttlInput), about], { action: "Set TTL", run });
+    const switchTo = (shouldDisable) => () => setDisabled(draft, current(removable), shouldDisable);
+    return [
+      editable.length > 0 && ["Set TTL…", () => setTtls(draft, () => current(editable))],
+      removable.some(({ data }) => !isDisabled(data)) && ["Disable", switchTo(true)],
+      removable.some(({ data }) => isDisabled(data)) && ["Enable", switchTo(false)],
+      ["Copy as text", () => copyRecords(draft, targets)],
+      editable.some(({ type }) => type !== "SOA") && ["Delete", () => this.remove(editable)],
+    ];
+  }
+
+  #onSort() {
+    this.#closeEditor();
+    this.grid.current = null;
+    this.draft.emit();
   }
 
   #onFilterInput() {
+    const wasEditing = this.#editor !== null;
     this.#closeEditor();
     this.#editedIds.clear();
     this.grid.current = null;
-    this.draft.emit();
+    if (wasEditing) this.draft.emit();
+    else this.#draw(); // The save bar doesn't depend on the filter.
     clearTimeout(this.#timer);
     this.#timer = setTimeout(() => {
       const q = this.filter.value.trim();
@@ -217,47 +260,26 @@ export class Records {
     }, FILTER_DEBOUNCE_MS);
   }
 
-  #cachedRows(set) {
-    if (this.#rowCache.has(set)) return this.#rowCache.get(set);
-    const name = relativeName(set.name, this.draft.zone.name);
-    const records = recordRows(set);
-    for (const record of records) {
-      const values = `${displayRdata(set.type, record.data)} ${record.data} ${record.old ?? ""}`;
-      record.text = `${name} ${toUnicode(name)} ${values} ${displayComments(set).join(" ")}`.toLowerCase();
-    }
-    this.#rowCache.set(set, records);
-    return records;
-  }
-
-  /**
-   * Build the filter predicate. Each word must occur in the name, the value or a comment, or equal the type
-   * or full name.
-   */
-  #buildMatcher() {
-    const words = this.filter.value.toLowerCase().split(/\s+/).filter(Boolean);
-    const terms = words.map((word) => [word, word.toUpperCase(), parseOwner(word, this.draft.zone.name)]);
-    return ({ set, text }) =>
-      (!this.types.value || set.type === this.types.value) &&
-      terms.every(([word, type, name]) => text.includes(word) || set.type === type || set.name === name);
-  }
-
   #draw() {
     const { draft, types } = this;
     const editor = this.#editor;
-    const all = draft.sets(editor?.originals).flatMap((set) => this.#cachedRows(set));
-    const counts = new Map(types.value ? [[types.value, 0]] : []);
-    for (const { set } of all) counts.set(set.type, (counts.get(set.type) ?? 0) + 1);
+    const { rows: all, typeCounts } = this.#index.current(editor?.originals);
     const selectedType = types.value;
-    const option = (value) => h("option", { value }, `${value} (${formatCount(counts.get(value))})`);
-    update(types, h("option", { value: "" }, "All types"), [...counts.keys()].sort().map(option));
+    const offeredTypes = [...typeCounts.keys()].filter((type) => typeCounts.get(type) || type === selectedType);
+    if (selectedType && !offeredTypes.includes(selectedType)) offeredTypes.push(selectedType);
+    const option = (value) => h("option", { value }, `${value} (${formatCount(typeCounts.get(value) ?? 0)})`);
+    update(types, h("option", { value: "" }, "All types"), offeredTypes.sort().map(option));
     types.value = selectedType;
 
-    const matches = this.#buildMatcher();
+    const filter = compileFilter(this.filter.value, selectedType, draft.zone.name, typeCounts);
     draft.filteredName = parseOwner(this.filter.value, draft.zone.name);
-    const isFiltered = Boolean(this.filter.value.trim() || selectedType);
-    this.#matching = all.filter(matches);
-    const isPinned = ({ id }) => this.#editedIds.has(id) || id === editor?.record.id;
-    const items = all.filter((record) => matches(record) || isPinned(record));
+    const isFiltered = !filter.isEmpty;
+    this.#matching = isFiltered ? all.filter(filter.matches) : all;
+    const pinnedIds = new Set([...this.#editedIds, editor?.record.id].filter(Boolean));
+    const isShown = (record) => pinnedIds.has(record.id) || filter.matches(record);
+    const shown = isFiltered && pinnedIds.size ? all.filter(isShown) : this.#matching;
+    this.#selection.restrictTo(shown);
+    const items = editor ? [...shown] : shown;
     if (editor) {
       const index = items.findIndex(({ id }) => id === (editor.record.id ?? editor.afterId));
       const item = { id: editor.record.id, element: editor.element };
@@ -272,9 +294,11 @@ export class Records {
     const total = pluralize(draft.isComplete ? all.length : draft.zone.records, "record");
     setText(this.count, isFiltered ? `${formatCount(this.#matching.length)} of ${total}` : total);
     this.count.setAttribute("aria-busy", Boolean(isLoading));
-    const changeable = isFiltered ? this.#editableMatches().length : 0;
-    setText(this.bulkLabel, `Edit all ${formatCount(changeable)}`);
-    this.bulkMenu.hidden = changeable < 2 || isLoading;
+    const selected = this.#selection.rows.length;
+    const changeable = isFiltered ? this.#editable(this.#matching).length : 0;
+    const bulkLabel = selected ? `${formatCount(selected)} selected` : `Edit all ${formatCount(changeable)}`;
+    setText(this.bulkLabel, bulkLabel);
+    this.bulkMenu.hidden = !selected && (changeable < 2 || isLoading);
     this.addButton.hidden = !draft.mayChange();
     const placeholder = isLoading
       ? loadingState()
@@ -285,6 +309,7 @@ export class Records {
     update(
       this.notices,
       !isLoading && !draft.isComplete && h("p", { class: "lead quiet" }, partialNotice),
+      filter.description && h("p", { class: "lead quiet" }, filter.description),
       !items.length && placeholder,
     );
   }
@@ -297,14 +322,23 @@ export class Records {
     const verb = state === "deleted" ? "Restore" : "Edit";
     const label = `${verb} ${displayName} ${set.type} ${value.slice(0, 60)}${state && `, ${state}`}`;
     const mayEdit = this.draft.mayChange(set);
+    const plainValue = displayRdata(set.type, plainRdata(data));
+    const hasUnicodeTarget = set.type !== "TXT" && plainValue !== plainRdata(data);
     const cells = [
-      [displayName, displayName !== name && aside(name), state && [" ", h("strong", null, state)]],
+      [
+        this.#selection.checkbox(`${displayName} ${set.type} ${plainValue.slice(0, 60)}`),
+        displayName,
+        displayName !== name && aside(name),
+        set.address && aside(set.address),
+        state && [" ", h("strong", null, state)],
+      ],
       set.type,
       [
         h(
           "span",
           { class: (!data || isDisabled(data)) && "quiet" },
-          data ? displayRdata(set.type, plainRdata(data)) : "no records",
+          data ? plainValue : "no records",
+          hasUnicodeTarget && aside(plainRdata(data)),
         ),
         isDisabled(data) && h("div", { class: "remark" }, badge("off", "disabled")),
         at === 0 && commentLines(set).map((text) => h("div", { class: "remark" }, text)),

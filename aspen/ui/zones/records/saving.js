@@ -4,7 +4,7 @@ import { send } from "../../api.js";
 import { button, diffList, notify, SaveBar } from "../../changes.js";
 import { badge, copyButton, note, refocus } from "../../dom.js";
 import { pluralize, stripDot } from "../../format.js";
-import { withoutCliHint } from "../wording.js";
+import { withoutCliHint, zoneLabel } from "../wording.js";
 import { conflictPrompt, findConflict, resolvedChanges } from "./conflicts.js";
 import { liveComments, liveRecords, recordRows, rrsetKey, sameContent, sameRecords } from "./draft.js";
 import { displayNameIn } from "./names.js";
@@ -247,7 +247,7 @@ export class SaveController {
       : state;
     const action = resolved.length ? `Save ${countChanges(resolved)}` : "Keep theirs";
     const focused = saveBar.content.contains(document.activeElement) && document.activeElement;
-    saveBar.show(title, content, maySave && changes.length ? action : null);
+    saveBar.show(`${title} in ${zoneLabel(draft.zone.name)}`, content, maySave && changes.length ? action : null);
     saveBar.problem.textContent = ""; // Any error referred to the previous changes.
     saveBar.buttons.firstChild.textContent = conflicts.length ? "Discard mine" : "Discard";
     const selector = `[data-key="${CSS.escape(focused.dataset?.key)}"]`;
