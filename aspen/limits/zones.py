@@ -412,6 +412,22 @@ HISTORY_ROW_CHARS: Final = 80
 # has `expected` records as a precondition.
 UNDO_RETRY_MS: Final = 30_000
 
+# A variant can store this many records and absent marks. An import computes them in memory.
+VARIANT_RECORDS: Final = 250_000
+
+# The changes to a variant travel in the command itself if they have at most this many names and bytes.
+# Otherwise the whole variant is uploaded in chunks.
+VARIANT_INLINE_NAMES: Final = 4_000
+VARIANT_INLINE_BYTES: Final = 500_000
+
+# A view's IXFR diff is computed when it is requested. Beyond this many journal records, AXFR is used instead.
+VARIANT_IXFR_RECORDS: Final = 20_000
+
+# Whether a name exists in a view can depend on many hidden names below it. Each process remembers this many
+# results for which it had to skip at least `VARIANT_LONG_SEARCH_NAMES` of them.
+VARIANT_LONG_SEARCHES: Final = 4_096
+VARIANT_LONG_SEARCH_NAMES: Final = 4
+
 # These relations must hold however the values above are tuned.
 assert DNS_UPDATES_REMEMBERED_MS >= 2_000 * TSIG_FUDGE_S  # Twice the fudge, in milliseconds.
 assert TSIG_KEY_NAME_CHARS + 8 < SETTING_NAME_BYTES

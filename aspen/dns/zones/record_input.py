@@ -23,6 +23,7 @@ from aspen.dns.zones.annotation import MAX_TIMESTAMP_S, Comment, record_id, reco
 from aspen.dns.zones.entry_checks import check_placement
 from aspen.dns.zones.rules import ZoneRecord, check_apex, check_record
 from aspen.dns.zones.update_rules import normalize_self_rule
+from aspen.dns.zones.variant_name import ZoneName, split_view
 from aspen.dns.zones.zone import ZoneSettings
 from aspen.errors import ConfigError, InputError, ZoneError, ZoneRuleError
 from aspen.limits import DNS_NEGATIVE_TTL_S, TTL_MAX_S, ZONE_BATCH_RECORDS
@@ -58,9 +59,12 @@ class RecordChange(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
     `disable` stops serving the records with the given data, or the whole RRset, and `enable` serves them
     again. `comment` changes only `comments`.
+
+    In a variant, `reset` discards what the variant has for the type, or for the whole name if `type` is
+    omitted, so that the view follows the zone again. Resets are applied before the other changes of a batch.
     """
 
-    op: Literal["set", "add", "delete", "comment", "disable", "enable"]
+    op: Literal["set", "add", "delete", "comment", "disable", "enable", "reset"]
     name: str
     type: str | None = None
     data: tuple[str, ...] = ()
@@ -101,12 +105,22 @@ def _to_zone_error(error: InputError, record: str = "", rule: str = SYNTAX) -> Z
 
 def apex_from_text(text: str) -> bytes:
     """Parse a zone name, whose trailing dot is optional. Raises `ZoneError.RuleBroken`."""
+    name = zone_name_from_text(text)
+    if name.view:
+        reason = f"{name} names a variant, but this applies only to a zone, such as {name_to_text(name.apex)}"
+        raise ZoneError.RuleBroken(reason, rule="name")
+    return name.apex
+
+
+def zone_name_from_text(text: str) -> ZoneName:
+    """Parse the name of a zone, or of a variant (`example.com..internal`). Raises `ZoneError.RuleBroken`."""
     try:
-        apex = parse_name(text if text.endswith(".") else text + ".", ROOT).lower()
+        name, view = split_view(text)
+        apex = parse_name(name if name.endswith(".") else name + ".", ROOT).lower()
         check_apex(apex)
     except InputError as error:
         raise _to_zone_error(error, rule="name") from None
-    return apex
+    return ZoneName(apex, view)
 
 
 def owner_from_text(text: str, apex: bytes) -> bytes:

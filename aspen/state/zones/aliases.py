@@ -1,5 +1,7 @@
 """The storage format of ALIAS records. Each is a setting named `alias/<zone> <name>`.
 
+For an ALIAS in a variant, the zone is written with its view, as in `example.com..internal`.
+
 `aspen.zones.edit.aliases` explains how they work.
 """
 
@@ -14,6 +16,7 @@ from aspen.base.files import DECODE_ERRORS
 from aspen.dns.wire.message import ALIAS
 from aspen.dns.wire.name import name_from_text, name_to_text
 from aspen.dns.zones.rules import ZoneRecord
+from aspen.dns.zones.variant_name import ZoneName, split_view
 
 PREFIX: Final = "alias/"
 
@@ -34,6 +37,12 @@ class Alias(msgspec.Struct, frozen=True):
     """The target as an absolute name."""
     ttl: int
     """The maximum TTL of the addresses."""
+    view: str = ""
+    """The view of the variant that has the alias, or empty if the zone itself has it."""
+
+    @property
+    def setting(self) -> str:
+        return alias_setting(self.apex, self.owner, self.view)
 
     @property
     def canonical_target(self) -> bytes:
@@ -49,12 +58,12 @@ class Alias(msgspec.Struct, frozen=True):
         return msgspec.json.encode(_StoredAlias(self.target, self.ttl))
 
 
-def alias_setting(apex: bytes, owner: bytes = b"") -> str:
+def alias_setting(apex: bytes, owner: bytes = b"", view: str = "") -> str:
     """Return the name of an alias's setting or, without `owner`, the prefix for all aliases of a zone.
 
     The space is an unambiguous separator, because a space in a name is escaped as `\\032`.
     """
-    return f"{PREFIX}{name_to_text(apex)} {name_to_text(owner) if owner else ''}"
+    return f"{PREFIX}{ZoneName(apex, view)} {name_to_text(owner) if owner else ''}"
 
 
 def read_aliases(settings: Iterable[tuple[str, bytes]]) -> Iterator[Alias]:
@@ -63,5 +72,6 @@ def read_aliases(settings: Iterable[tuple[str, bytes]]) -> Iterator[Alias]:
             stored = msgspec.json.decode(value, type=_StoredAlias)
         except DECODE_ERRORS:
             continue  # Skip an alias that a newer version has stored in a different format.
-        apex, _, owner = name[len(PREFIX) :].partition(" ")
-        yield Alias(name_from_text(apex), name_from_text(owner), stored.target, stored.ttl)
+        zone, _, owner = name[len(PREFIX) :].partition(" ")
+        apex, view = split_view(zone)
+        yield Alias(name_from_text(apex), name_from_text(owner), stored.target, stored.ttl, view)

@@ -19,7 +19,7 @@ import msgspec
 from aspen.dns.zones.rules import ZoneRecord, check_apex, check_record
 from aspen.dns.zones.zone import ZoneSettings
 from aspen.errors import ZoneRuleError
-from aspen.limits.format import ZONE_RECORDS, ZONE_STAGE_MS, ZONE_STAGES, ZONES
+from aspen.limits.format import ANNOTATION_ZONE_BYTES, ZONE_RECORDS, ZONE_STAGE_MS, ZONE_STAGES, ZONES
 from aspen.state.apply import ApplyContext
 from aspen.state.store.environment import pairs_under
 from aspen.state.zones.annotation_table import annotations_id
@@ -40,7 +40,14 @@ from aspen.state.zones.commands import (
 from aspen.state.zones.content import Content, content_prefix, count_records
 from aspen.state.zones.edit import with_records
 from aspen.state.zones.serving import advance_serial, serve_contents
-from aspen.state.zones.tables import AnnotationCounters, StageInfo, ZoneCounters, ZoneInfo, ZoneTables
+from aspen.state.zones.tables import (
+    AnnotationCounters,
+    StageInfo,
+    VariantCounters,
+    ZoneCounters,
+    ZoneInfo,
+    ZoneTables,
+)
 
 _SERVFAIL: Final = 2
 _REFUSED: Final = 5
@@ -91,6 +98,10 @@ EXISTS: Final = ZoneResult(ZoneStatus.EXISTS, reason="the zone already exists")
 TOO_MANY_ZONES: Final = ZoneResult(
     ZoneStatus.LIMIT, reason=f"the cluster has reached the limit of {ZONES} zones"
 )
+TOO_MANY_ANNOTATIONS: Final = ZoneResult(
+    ZoneStatus.LIMIT,
+    reason=f"a zone can have at most {ANNOTATION_ZONE_BYTES} bytes of comments and disabled records",
+)
 IMPORT_LOST: Final = ZoneResult(
     ZoneStatus.NO_STAGE, reason="the import was aborted, or one of its chunks is missing; start it again"
 )
@@ -127,6 +138,14 @@ def require_primary_zone(tables: ZoneTables, apex: bytes) -> ZoneInfo:
     if info.primaries:
         raise Refused(read_only_secondary(info.primaries))
     return info
+
+
+def check_no_variants(info: ZoneInfo | None) -> None:
+    """Check that another server may take over a zone's serial and keys. Raises `ZoneRuleError`."""
+    if info is not None and info.variants:
+        views = ", ".join(variant.view for variant in info.variants)
+        reason = f"a secondary or presigned zone can't have variants: first delete those for {views}"
+        raise ZoneRuleError("variants", reason)
 
 
 def check_can_create(tables: ZoneTables, apex: bytes, replace: bool) -> ZoneInfo | None:
@@ -283,6 +302,7 @@ def apply_zone_collect(context: ApplyContext, tables: ZoneTables, command: ZoneC
         if removed >= command.names:
             return ZoneResult(ZoneStatus.DONE, changed=removed, more=True)
         tables.put_annotation_counters(content_id, AnnotationCounters())
+        tables.put_variant_counters(content_id, VariantCounters())
         tables.delete_garbage(content_id)
     return ZoneResult(ZoneStatus.DONE, changed=removed)
 

@@ -13,8 +13,8 @@
   `ZoneSignedDiff` applies that server's incremental changes.
 - **The history** gets an entry for each command that is wrapped in a `ZoneAttributed`. `ZoneRestore` restores
   a deleted zone, and `ZoneTrimHistory` removes old entries.
-- **Layers** hold data beside a zone's records, such as comments and disabled records. They are changed by
-  `ZoneLayers`, which wraps a change or a chunk.
+- **Layers** hold data beside a zone's records: annotations, such as comments, and the variants for views.
+  They are changed by `ZoneLayers`, which wraps a change or a chunk.
 
 While a cluster is at feature level 1 (see `aspen.state.level`), `ZoneUpdate` and `ZoneStage` are used instead
 of `ZoneEdit` and `ZoneChunk`.
@@ -30,14 +30,17 @@ from typing import Final
 import msgspec
 
 from aspen.dns.wire.message import ALIAS
+from aspen.dns.wire.rrset import RRset
 from aspen.dns.zones.annotation import ANNOTATION, FINGERPRINT_BYTES
 from aspen.dns.zones.rules import ZoneRecord
-from aspen.dns.zones.zone import ZoneSettings
+from aspen.dns.zones.zone import Node, ZoneSettings
 from aspen.errors import CommandError, CommandTooLarge
 from aspen.limits import format
 from aspen.state.settings import SettingDelete, SettingPut, validate_setting_command
 
 STAGE_ID_BYTES: Final = 16
+_FIELD_BYTES: Final = 4
+"""The encoding of a command needs about this many bytes for a number, or for the length of a field."""
 UNSPECIFIED_TTL: Final = -1
 """Marks an `ADD` in a `ZoneEdit` that specifies no TTL. An existing RRset keeps its TTL, and a new RRset gets
 the zone's default."""
@@ -395,20 +398,95 @@ class AnnotationChanges(msgspec.Struct, frozen=True, tag=1, array_like=True, for
     revision is accepted, so that concurrent changes to different RRsets don't conflict."""
 
 
+class LayerNode(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
+    """All RRsets that a layer stores for one name."""
+
+    owner: bytes
+    rrsets: tuple[tuple[int, int, tuple[bytes, ...]], ...] = ()
+    """The type, TTL and RDATAs of each RRset. If there are none, the name is removed from the layer."""
+
+    @classmethod
+    def of(cls, owner: bytes, node: Node) -> LayerNode:
+        return cls(owner, tuple((rrtype, ttl, rdatas) for rrtype, (ttl, rdatas) in sorted(node.items())))
+
+    def node(self) -> Node:
+        return {rrtype: RRset(ttl, rdatas) for rrtype, ttl, rdatas in self.rrsets}
+
+    @property
+    def size(self) -> int:
+        """The approximate encoded size, in bytes."""
+        rdatas = (rdata for _, _, rdatas in self.rrsets for rdata in rdatas)
+        rdata_bytes = sum(len(rdata) + _FIELD_BYTES for rdata in rdatas)
+        return len(self.owner) + rdata_bytes + 3 * _FIELD_BYTES * (1 + len(self.rrsets))
+
+
+class LayerChanges(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
+    """Changes to one content of a variant."""
+
+    nodes: tuple[LayerNode, ...] = ()
+    staged: StagedContent | None = None
+    """An import that replaces the whole content."""
+
+
+class VariantAction(IntEnum):
+    RESIGN = 0
+    """Only the variant's DNSSEC records change, because the zone's do."""
+    EDIT = 1
+    IMPORT = 2
+    """Like `EDIT`, but the history lists the change as an import."""
+    DELETE = 3
+
+
+class VariantChanges(msgspec.Struct, frozen=True, tag=2, array_like=True, forbid_unknown_fields=True):
+    """Changes to a zone's variant for one view (see `aspen.dns.zones.variants`), which may create it."""
+
+    view: str
+    zone_id: int
+    action: VariantAction
+    revision: int = 0
+    """Except for `RESIGN`, the command fails with `CONFLICT` unless the variant has this revision."""
+    records: LayerChanges = LayerChanges()
+    annotations: tuple[ZoneRecord, ...] = ()
+    """See `AnnotationChanges.records`."""
+    chain: LayerChanges = LayerChanges()
+    """The changes to the DNSSEC records that differ from the zone's."""
+
+    @property
+    def size(self) -> int:
+        nodes = (*self.records.nodes, *self.chain.nodes)
+        return sum(node.size for node in nodes) + sum(map(_record_bytes, self.annotations))
+
+
 class ZoneLayers(msgspec.Struct, frozen=True, tag=74, array_like=True, forbid_unknown_fields=True):
     """Apply a command and change layers of the same zone atomically.
 
     A *layer* is data that is stored beside a zone's records, and shares their history. Each kind of layer has
     a tagged type for its changes. Another kind therefore needs no new command, only a new tag and a feature
-    level for that tag in `required_level`. So far, the only layer is that of annotations.
+    level for that tag in `required_level`.
 
     To change only annotations, wrap an empty `ZoneEdit`, which is then accepted for signed and secondary
     zones too. With a `ZoneChunk`, the changes join the import.
+
+    To change a variant, wrap an empty `ZoneEdit` or, for a signed zone, a `ZoneSignedDiff` that raises the
+    serial. The change is recorded in the variant's history, and not in the zone's. Every `ZoneSignedDiff` and
+    `ZoneSign` for a zone with variants must come with changes for all of them, or it fails with `CONFLICT`.
     """
 
-    command: ZoneAttributed | ZoneChunk
-    layers: tuple[AnnotationChanges, ...]
+    command: ZoneAttributed | ZoneChunk | ZoneEdit | ZoneSignedDiff | ZoneSign
+    layers: tuple[AnnotationChanges | VariantChanges, ...]
     """The changes, with one item for each layer."""
+
+    @property
+    def annotations(self) -> AnnotationChanges | None:
+        return next((layer for layer in self.layers if isinstance(layer, AnnotationChanges)), None)
+
+    @property
+    def variants(self) -> list[VariantChanges]:
+        return [layer for layer in self.layers if isinstance(layer, VariantChanges)]
+
+    @property
+    def innermost(self) -> AttributableCommand | ZoneChunk:
+        return self.command.command if isinstance(self.command, ZoneAttributed) else self.command
 
 
 class ZoneCatalogMember(msgspec.Struct, frozen=True, tag=79, array_like=True, forbid_unknown_fields=True):
@@ -530,11 +608,8 @@ def validate_zone_command(command: ZoneCommand) -> None:
             _check_catalog_member(command)
         case ZoneAttributed():
             _check_attributed(command)
-        case ZoneLayers(command=wrapped, layers=layers):
-            validate_zone_command(wrapped)
-            if len(layers) != 1:
-                raise CommandError("the command must change the layer of annotations exactly once")
-            _check_annotations(wrapped, layers[0])
+        case ZoneLayers():
+            _check_layers(command)
         case ZoneRestore(apex=apex, number=number):
             _check_history_numbers(apex, number)
         case ZoneTrimHistory(apex=apex):
@@ -573,6 +648,57 @@ def _check_catalog_member(member: ZoneCatalogMember) -> None:
         raise CommandError("a member of a catalog must have primaries")
 
 
+def _check_layers(wrapper: ZoneLayers) -> None:
+    validate_zone_command(wrapper.command)
+    variants = wrapper.variants
+    if not wrapper.layers or len(wrapper.layers) - len(variants) > 1:
+        raise CommandError("the command must change the layer of annotations exactly once")
+    if (annotations := wrapper.annotations) is not None:
+        if not isinstance(wrapper.command, ZoneAttributed | ZoneChunk):
+            raise CommandError("annotations can only accompany a chunk or an attributed command")
+        _check_annotations(wrapper.command, annotations)
+    if variants:
+        _check_variants(wrapper, variants)
+
+
+def _check_variants(wrapper: ZoneLayers, variants: list[VariantChanges]) -> None:
+    command = wrapper.innermost
+    views = {variant.view for variant in variants}
+    if len(views) < len(variants) or not all(1 <= len(view) <= format.DNS_LABEL_BYTES for view in views):
+        raise CommandError("the views of a command must be distinct and have valid names")
+    edited = [variant for variant in variants if variant.action is not VariantAction.RESIGN]
+    if edited:
+        is_plain_diff = isinstance(command, ZoneSignedDiff) and command.child is None
+        is_edit = is_plain_diff or isinstance(command, ZoneEdit)
+        if len(edited) > 1 or not is_edit or wrapper.annotations is not None:
+            raise CommandError("an edit of a variant must be the only change of its command")
+    elif not isinstance(command, ZoneSignedDiff | ZoneSign):
+        raise CommandError("the signatures of variants can only change together with the zone's")
+    stage_ids = [command.signatures.stage_id] if isinstance(command, ZoneSign) else []
+    if isinstance(command, ZoneSign) and command.content is not None:
+        stage_ids.append(command.content.stage_id)
+    for variant in variants:
+        has_records = variant.records != LayerChanges() or variant.annotations
+        if has_records and variant.action in (VariantAction.RESIGN, VariantAction.DELETE):
+            raise CommandError("only an edit or an import can change the records of a variant")
+        if variant.chain != LayerChanges() and isinstance(command, ZoneEdit):
+            raise CommandError("the signatures of variants can only change together with the zone's")
+        _check_annotation_records(variant.annotations)
+        stage_ids += [
+            changes.staged.stage_id for changes in (variant.records, variant.chain) if changes.staged
+        ]
+    if len(set(stage_ids)) < len(stage_ids):
+        raise CommandError("a command can use each import only once")
+    size = sum(variant.size for variant in variants)
+    if isinstance(command, ZoneSignedDiff | ZoneSign):
+        size += sum(map(_record_bytes, (*command.removed, *command.added)))
+    if size > format.ZONE_STEP_BYTES:
+        raise CommandTooLarge(
+            f"with the zone's variants, this change has more than {format.ZONE_STEP_BYTES} "
+            "bytes of records: change fewer records at a time"
+        )
+
+
 def _check_annotations(wrapped: ZoneAttributed | ZoneChunk, changes: AnnotationChanges) -> None:
     if len(changes.replaces) not in (0, FINGERPRINT_BYTES):
         raise CommandError(f"a fingerprint must be {FINGERPRINT_BYTES} bytes")
@@ -582,6 +708,10 @@ def _check_annotations(wrapped: ZoneAttributed | ZoneChunk, changes: AnnotationC
         command = command.child
     if records and not isinstance(command, ZoneChunk | ZoneCreate | ZoneEdit | ZoneSignedDiff):
         raise CommandError("annotations can only accompany a chunk, an edit or the creation of a zone")
+    _check_annotation_records(records)
+
+
+def _check_annotation_records(records: tuple[ZoneRecord, ...]) -> None:
     for _, rrtype, ttl, rdata in records:
         if not ANNOTATION < rrtype <= ANNOTATION | ALIAS or ttl:
             raise CommandError("an annotation has an invalid type or TTL")

@@ -8,6 +8,9 @@ which must be the same on members that run different versions. The keys are::
     0xFF "e" ‖ apex ‖ number u64  → Entry
     0xFF "k" ‖ apex ‖ number u64  → RetainedCopy: the copy of the zone that this entry replaced or deleted
 
+Each variant has a history of its own, which lists the changes to what the variant stores. In its keys, the
+result of `variant_history_name` takes the place of the apex.
+
 Only commands wrapped in a `ZoneAttributed` create entries. Automatic changes don't: signatures, ALIAS
 addresses, delegations, the catalog, and ACME challenges. That is why the serials of consecutive entries can
 have gaps.
@@ -15,7 +18,7 @@ have gaps.
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from contextlib import AbstractContextManager
 from enum import StrEnum
 from itertools import filterfalse
@@ -27,14 +30,16 @@ from msgspec.msgpack import decode, encode
 from aspen.dns.zones.placeholder import is_placeholder
 from aspen.dns.zones.rules import ZoneRecord
 from aspen.state.store.environment import TableStore, Txn, pairs_under
-from aspen.state.zones.aliases import read_aliases
+from aspen.state.zones.aliases import Alias, read_aliases
 from aspen.state.zones.commands import Author
 from aspen.state.zones.reader import LmdbZone
 from aspen.state.zones.tables import SecondaryState, ZoneInfo, ZoneTables
+from aspen.state.zones.variant_reader import in_view
 
 _SPAN: Final = b"\xffh"
 _ENTRY: Final = b"\xffe"
 _RETAINED_COPY: Final = b"\xffk"
+_VARIANT: Final = b"\xfe"
 _NUMBER_BYTES: Final = 8
 
 
@@ -107,6 +112,11 @@ class RetainedCopy(msgspec.Struct, frozen=True, array_like=True):
     """The refresh status, if it was a secondary zone."""
     delegation: tuple[ZoneRecord, ...] = ()
     """The records that a signed parent zone removed when the zone was deleted."""
+
+
+def variant_history_name(zone_id: int, view: str) -> bytes:
+    """Return the name of a variant's history. It starts with an octet that no domain name starts with."""
+    return _VARIANT + zone_id.to_bytes(_NUMBER_BYTES, "big") + view.encode() + b"\0"
 
 
 def _key(prefix: bytes, apex: bytes, number: int) -> bytes:
@@ -183,15 +193,18 @@ class ZoneHistory(AbstractContextManager["ZoneHistory"]):
     transaction. Don't use them in `with` blocks of their own, because that would end the transaction early.
     """
 
-    def __init__(self, store: TableStore, apex: bytes) -> None:
+    def __init__(self, store: TableStore, apex: bytes, view: str = "") -> None:
+        """With a `view`, this is the history of the zone's variant for that view."""
         self._store = store
         self._txn = store.read()
         self.apex = apex
+        self.view = view
         self._table = HistoryTable(store, self._txn)
-        self.span = self._table.span(apex)
         info = ZoneTables(store, self._txn).info(apex)
-        self.zone = None if info is None else LmdbZone(store, self._txn, apex, info)
-        """The current zone, or None if it doesn't exist."""
+        self._name = variant_history_name(0 if info is None else info.zone_id, view) if view else apex
+        self.span = self._table.span(self._name)
+        self.zone = None if info is None else in_view(LmdbZone(store, self._txn, apex, info), view)
+        """The current zone as the view sees it, or None if it doesn't exist."""
 
     def __exit__(self, kind: object, error: object, traceback: object) -> None:
         self._txn.abort()
@@ -203,16 +216,20 @@ class ZoneHistory(AbstractContextManager["ZoneHistory"]):
         """
         end = self.span.end if before is None else min(before, self.span.end)
         for number in range(end - 1, self.span.first - 1, -1):
-            entry = self._table.entry(self.apex, number)
+            entry = self._table.entry(self._name, number)
             old = read_aliases((name, value) for name, value, _ in entry.aliases if value)
             new = read_aliases((name, value) for name, _, value in entry.aliases if value)
-            removed = (*filterfalse(is_placeholder, entry.removed), *(alias.record for alias in old))
-            added = (*filterfalse(is_placeholder, entry.added), *(alias.record for alias in new))
+            removed = (*filterfalse(is_placeholder, entry.removed), *self._own_records(old))
+            added = (*filterfalse(is_placeholder, entry.added), *self._own_records(new))
             yield msgspec.structs.replace(entry, removed=removed, added=added)
+
+    def _own_records(self, aliases: Iterable[Alias]) -> list[ZoneRecord]:
+        """Omit the aliases of variants, which the deletion and restoration of their zone also lists."""
+        return [alias.record for alias in aliases if alias.view == self.view]
 
     def retained_copy(self, entry: Entry) -> RetainedCopy | None:
         """Return the copy of the zone that the entry replaced or deleted, if it is still retained."""
-        return self._table.retained_copy(self.apex, entry.number)
+        return self._table.retained_copy(self._name, entry.number)
 
     def before(self, entry: Entry) -> LmdbZone | None:
         """Return a reader for the entry's retained copy, if any. It supports only `node` and `walk`."""

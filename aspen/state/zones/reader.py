@@ -17,17 +17,27 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from contextlib import AbstractContextManager, nullcontext
-from itertools import islice
+from itertools import chain, islice
 from typing import Any, Final, NamedTuple
 
 from aspen.dns.dnssec.denial import hash_name
 from aspen.dns.wire.message import SOA
 from aspen.dns.wire.name import label_offsets, name_to_text, relative_to
 from aspen.dns.zones.annotation import merge_nodes
-from aspen.dns.zones.zone import NO_DATA, NO_NAME, EncodedRRset, Node, NotifyingZone, ZoneSettings, soa_timers
+from aspen.dns.zones.zone import (
+    NO_DATA,
+    NO_NAME,
+    EncodedRRset,
+    Node,
+    NotifyingZone,
+    ZoneSettings,
+    canonical_order,
+    soa_timers,
+)
 from aspen.errors import ZoneError
 from aspen.state.settings import LmdbSettings
-from aspen.state.store.environment import TableStore, Txn
+from aspen.state.store.environment import TableStore, Txn, pairs_under
+from aspen.state.zones.aliases import Alias, alias_setting, read_aliases
 from aspen.state.zones.annotation_table import annotations_id, as_annotations
 from aspen.state.zones.content import (
     Content,
@@ -46,9 +56,11 @@ from aspen.state.zones.tables import (
     SERIALS_VERSION,
     ZONES_VERSION,
     CatalogMembership,
+    LayeredDifference,
     Presigned,
     SecondaryState,
     StageInfo,
+    VariantInfo,
     ZoneCounters,
     ZoneDifference,
     ZoneInfo,
@@ -81,6 +93,9 @@ class LmdbZone:
         self.signatures_id = info.signatures_id
         """The ID under which the DNSSEC records are stored, or 0 if the zone is unsigned. Re-signing the
         whole zone assigns a new ID."""
+        self.variants = info.variants
+        self.view = ""
+        """The view whose records this reader shows, or empty for the zone itself."""
 
     def __enter__(self) -> LmdbZone:
         return self
@@ -94,6 +109,9 @@ class LmdbZone:
 
     def counters(self) -> ZoneCounters:
         return ZoneTables(self._store, self._txn).counters(self.zone_id)
+
+    def record_count(self) -> int:
+        return self.counters().records
 
     @property
     def edition(self) -> object:
@@ -157,6 +175,13 @@ class LmdbZone:
         if not self.annotation_revision:
             return self.walk(after)
         return merge_nodes(self.walk(after), self.walk_annotations(after))
+
+    def aliases(self) -> dict[bytes, Alias]:
+        """Return the ALIAS records by owner name."""
+        prefix = alias_setting(self.apex, view=self.view).encode()
+        pairs = pairs_under(self._txn, self._store.tables["settings"], prefix)
+        stored = read_aliases([(name.decode(), value) for name, value in pairs])
+        return {alias.owner: alias for alias in stored}
 
     # --- signatures ---------------------------------------------------------------------------
 
@@ -233,6 +258,11 @@ class LmdbZone:
         """Yield the names that have DNSSEC records, with those records, in canonical order."""
         return self._walk(self.signatures_id)
 
+    def walk_stored_dnssec(self) -> Iterator[tuple[bytes, Node]]:
+        """Like `walk_dnssec`, but go on with the DNSSEC records that the zone's variants store."""
+        variant_walks = [self._walk(variant.signatures_id) for variant in self.variants]
+        return chain(self.walk_dnssec(), *variant_walks)
+
     def walk_nsec3(self) -> Iterator[tuple[bytes, Node]]:
         """Yield the NSEC3 records with their signatures, ordered by owner."""
         return self._walk(self._info.nsec3_id)
@@ -269,7 +299,7 @@ class LmdbZone:
         """Return the IXFR diffs since `serial`, oldest first, or None if they are no longer stored."""
         return ZoneTables(self._store, self._txn).differences(self.zone_id, serial)
 
-    def journal_diffs(self) -> Iterator[ZoneDifference]:
+    def journal_diffs(self) -> Iterator[LayeredDifference]:
         """Yield all stored IXFR diffs, oldest first."""
         return ZoneTables(self._store, self._txn).journal_diffs(self.zone_id)
 
@@ -304,6 +334,7 @@ class ZoneSummary(NamedTuple):
     changed_at_ms: int
     secondary_status: SecondaryZone | None = None
     """None for a primary zone."""
+    variants: tuple[VariantInfo, ...] = ()
 
 
 class LmdbZones:
@@ -311,6 +342,8 @@ class LmdbZones:
 
     def __init__(self, store: TableStore) -> None:
         self.store = store
+        self.view = ""
+        """The view in which the zones are read (see `aspen.state.zones.variant_reader`), if any."""
         self._version = _NOT_LOADED
         self._zones_by_apex: dict[bytes, ZoneInfo] = {}
         # Few zones change between calls, so the previous results are cached and mostly reused.
@@ -325,7 +358,13 @@ class LmdbZones:
 
     def find(self, name: bytes) -> LmdbZone | None:
         """Return the closest enabled zone that contains `name`, if any."""
-        txn = self._begin_and_reload()
+        return self.find_in(self._begin_and_reload(), name)
+
+    def begin(self) -> Txn:
+        """Start a read transaction for `find_in`, `get_in` and `has_in`, which must follow at once."""
+        return self._begin_and_reload()
+
+    def find_in(self, txn: Txn, name: bytes) -> LmdbZone | None:
         zones_by_apex = self._zones_by_apex
         if not zones_by_apex:
             return None
@@ -336,9 +375,20 @@ class LmdbZones:
         return None
 
     def get(self, apex: bytes) -> LmdbZone | None:
-        txn = self._begin_and_reload()
+        return self.get_in(self._begin_and_reload(), apex)
+
+    def get_in(self, txn: Txn, apex: bytes) -> LmdbZone | None:
         info = self._zones_by_apex.get(apex)
         return None if info is None else LmdbZone(self.store, txn, apex, info)
+
+    def has_in(self, apex: bytes) -> bool:
+        return apex in self._zones_by_apex
+
+    def with_variant(self, view: str) -> list[bytes]:
+        """Return the apexes of the zones that have a variant for a view, in canonical order."""
+        self._begin_and_reload()
+        apexes = [apex for apex, info in self._zones_by_apex.items() if info.variant(view) is not None]
+        return sorted(apexes, key=canonical_order)
 
     def existing(self, apex: bytes) -> LmdbZone:
         """Return a zone. Raises `ZoneError.NotFound` if it doesn't exist."""
@@ -383,6 +433,7 @@ class LmdbZones:
                     counters.records,
                     counters.changed_at_ms,
                     secondary_status,
+                    info.variants,
                 )
                 summaries.append(summary)
         return summaries

@@ -2,7 +2,7 @@
 
 `ZoneAttributed` applies the wrapped command unchanged, then inspects its effect on the zone to build the
 history entry (see `aspen.state.zones.history`). `ZoneLayers` is applied here too, because its changes
-become part of the same entry.
+become part of the same entry, or of an entry in the history of a variant.
 
 No retention limit is enforced here. The leader decides what to expire (`aspen.zones.edit.history_expiry`), so
 that a later version can use different limits.
@@ -25,14 +25,18 @@ from aspen.state.zones.annotation_table import AnnotationUpdate, annotations_id,
 from aspen.state.zones.apply import (
     IMPORT_LOST,
     SIGNING_KEY_SETTING,
+    TOO_MANY_ANNOTATIONS,
     Refused,
     check_can_create,
     require_zone,
+    serial_conflict,
     wrap_handlers,
 )
 from aspen.state.zones.commands import (
     AnnotationChanges,
     AttributableCommand,
+    VariantAction,
+    VariantChanges,
     ZoneActivate,
     ZoneAttributed,
     ZoneChunk,
@@ -41,23 +45,26 @@ from aspen.state.zones.commands import (
     ZoneRefresh,
     ZoneRestore,
     ZoneResult,
+    ZoneSign,
     ZoneSignedDiff,
     ZoneStatus,
     ZoneTrimHistory,
 )
 from aspen.state.zones.content import walk_content
-from aspen.state.zones.history import Entry, HistoryTable, Kind, RetainedCopy
+from aspen.state.zones.history import Entry, HistoryTable, Kind, RetainedCopy, variant_history_name
 from aspen.state.zones.serving import advance_serial, diff_nodes, serve_changes, serve_contents
 from aspen.state.zones.tables import ZoneDifference, ZoneInfo, ZoneTables
+from aspen.state.zones.variant_table import VariantUpdate, write_variants
 
 _Records = tuple[ZoneRecord, ...]
 _SERIAL_BYTES: Final = 4
+_VARIANT_ENTRY_KINDS: Final = {
+    VariantAction.EDIT: Kind.CHANGED,
+    VariantAction.IMPORT: Kind.IMPORTED,
+    VariantAction.DELETE: Kind.DELETED,
+}
 ANNOTATIONS_CHANGED: Final = ZoneResult(
     ZoneStatus.PREREQUISITE, rule="revision", reason="comments or disabled records were changed concurrently"
-)
-_TOO_MANY_ANNOTATIONS: Final = ZoneResult(
-    ZoneStatus.LIMIT,
-    reason=f"a zone can have at most {ANNOTATION_ZONE_BYTES} bytes of comments and disabled records",
 )
 
 
@@ -67,11 +74,108 @@ def serial_mismatch(expected: int, serial: int) -> ZoneResult:
     return ZoneResult(ZoneStatus.PREREQUISITE, serial, rule="serial", reason=reason)
 
 
+def _apply_without_layers(
+    context: ApplyContext, tables: ZoneTables, command: ZoneAttributed | ZoneSignedDiff | ZoneSign
+) -> ZoneResult:
+    """Apply a command that may change signatures, which it mustn't do if that leaves variants behind."""
+    return apply_zone_layers(context, tables, ZoneLayers(command, layers=()))
+
+
 def apply_zone_layers(context: ApplyContext, tables: ZoneTables, wrapper: ZoneLayers) -> ZoneResult:
-    [annotations] = wrapper.layers
-    if isinstance(wrapper.command, ZoneChunk):
-        return _apply_annotated_chunk(context, tables, wrapper.command, annotations)
-    return apply_attributed_command(context, tables, wrapper.command, annotations)
+    wrapped = wrapper.command
+    command = wrapper.innermost
+    if isinstance(wrapped, ZoneChunk):
+        return _apply_annotated_chunk(context, tables, wrapped, wrapper.annotations or AnnotationChanges(()))
+    if not isinstance(command, ZoneEdit | ZoneSignedDiff | ZoneSign):
+        return _apply_wrapped(context, tables, wrapper)
+    updates = _prepare_variants(tables, command, wrapper.variants)
+    for edited in updates:
+        if edited.changes.action is not VariantAction.RESIGN:
+            return _apply_variant_edit(context, tables, wrapper, command.apex, edited, updates)
+    result = _apply_wrapped(context, tables, wrapper)
+    if updates and result.status is ZoneStatus.DONE:
+        write_variants(context, tables, command.apex, updates)
+    return result
+
+
+def _apply_wrapped(context: ApplyContext, tables: ZoneTables, wrapper: ZoneLayers) -> ZoneResult:
+    if isinstance(wrapper.command, ZoneAttributed):
+        return apply_attributed_command(context, tables, wrapper.command, wrapper.annotations)
+    return _INNER_HANDLERS[type(wrapper.command)](context, wrapper.command)
+
+
+def _prepare_variants(
+    tables: ZoneTables, command: ZoneEdit | ZoneSignedDiff | ZoneSign, variants: list[VariantChanges]
+) -> list[VariantUpdate]:
+    """Check the changes to variants without writing them. Raises `Refused` or `ZoneRuleError`."""
+    if isinstance(command, ZoneEdit) and not variants:
+        return []
+    zone = require_zone(tables, command.apex) if variants else tables.info(command.apex)
+    if zone is None:
+        return []
+    views = {changes.view for changes in variants}
+    if not isinstance(command, ZoneEdit) and any(variant.view not in views for variant in zone.variants):
+        raise Refused(serial_conflict(tables.counters(zone.zone_id)))
+    return [VariantUpdate(tables, command.apex, zone, changes) for changes in variants]
+
+
+def _apply_variant_edit(
+    context: ApplyContext,
+    tables: ZoneTables,
+    wrapper: ZoneLayers,
+    apex: bytes,
+    edited: VariantUpdate,
+    updates: list[VariantUpdate],
+) -> ZoneResult:
+    """Change one variant and raise the zone's serial. Record the change in the variant's history."""
+    command = wrapper.innermost
+    attributed = wrapper.command if isinstance(wrapper.command, ZoneAttributed) else None
+    zone = require_zone(tables, apex)
+    serial = tables.serial(zone.zone_id)
+    if attributed is not None and attributed.serial is not None and attributed.serial != serial:
+        return serial_mismatch(attributed.serial, serial)
+    has_aliases = attributed is not None and bool(attributed.aliases)
+    if edited.changes_answers or has_aliases or command != ZoneEdit(apex, ()):
+        result = _INNER_HANDLERS[type(command)](context, command)
+        if result.status is not ZoneStatus.DONE:
+            return result
+        if result.serial == serial:
+            _bump_serial(context, tables, apex, zone)
+    write_variants(context, tables, apex, updates)
+    if attributed is not None:
+        _record_variant_edit(context, tables, attributed, zone, edited)
+    return ZoneResult(ZoneStatus.DONE, tables.serial(zone.zone_id), len(edited.removed) + len(edited.added))
+
+
+def _record_variant_edit(
+    context: ApplyContext, tables: ZoneTables, wrapper: ZoneAttributed, zone: ZoneInfo, edited: VariantUpdate
+) -> None:
+    """Apply the ALIAS changes, and add an entry that lists what the variant stores differently now."""
+    kind = _VARIANT_ENTRY_KINDS[edited.changes.action] if edited.old is not None else Kind.CREATED
+    history = HistoryTable(context.store, context.txn)
+    name = variant_history_name(zone.zone_id, edited.changes.view)
+    span = history.span(name)
+    entry = Entry(
+        number=span.end,
+        serial=tables.serial(zone.zone_id),
+        at_ms=context.time_ms,
+        author=wrapper.author,
+        kind=kind,
+        records=edited.old_counters.records if kind is Kind.DELETED else edited.records,
+        listed=not edited.replaces_records,
+        removed=edited.removed + wrapper.displaced,
+        added=edited.added,
+        aliases=_change_aliases(context, wrapper),
+    )
+    history.append(name, span, entry)
+    if edited.replaces_records:
+        content_id = tables.allocate_id() if edited.old is None else edited.old.content_id
+        layer = ZoneInfo(zone.zone_id, content_id, zone.settings)
+        retained = RetainedCopy(
+            context.time_ms, layer, entry.serial, edited.old_counters.records, deleted=False
+        )
+        history.put_retained_copy(name, span.end, retained)
+        tables.delete_garbage(content_id)  # Cancel the pending deletion of the retained records.
 
 
 def _apply_annotated_chunk(
@@ -93,7 +197,7 @@ def _prepare_annotations(
     """Check the changes without writing them. Raises `Refused` or `ZoneRuleError`."""
     update = AnnotationUpdate(tables, content_id, apex, annotations.records)
     if update.size > ANNOTATION_ZONE_BYTES:
-        raise Refused(_TOO_MANY_ANNOTATIONS)
+        raise Refused(TOO_MANY_ANNOTATIONS)
     return update
 
 
@@ -137,7 +241,7 @@ def apply_attributed_command(
     if changes_only_annotations:
         result = ZoneResult(ZoneStatus.DONE, before.serial)
     else:
-        result = HANDLERS[type(wrapper.command)](context, wrapper.command)
+        result = _INNER_HANDLERS[type(wrapper.command)](context, wrapper.command)
     if result.status is not ZoneStatus.DONE:
         return result
 
@@ -334,13 +438,21 @@ def apply_trim_history(context: ApplyContext, tables: ZoneTables, command: ZoneT
     return ZoneResult(ZoneStatus.DONE)
 
 
-_HISTORY_HANDLERS: Final = wrap_handlers(
+_INNER_HANDLERS: Final = (
+    apply.HANDLERS
+    | update.HANDLERS
+    | signed.HANDLERS
+    | secondary.HANDLERS
+    | wrap_handlers({ZoneRestore: apply_zone_restore})
+)
+"""The handlers for a command inside a wrapper."""
+HANDLERS: Final = _INNER_HANDLERS | wrap_handlers(
     {
-        ZoneAttributed: apply_attributed_command,
+        ZoneAttributed: _apply_without_layers,
+        ZoneSignedDiff: _apply_without_layers,
+        ZoneSign: _apply_without_layers,
         ZoneLayers: apply_zone_layers,
-        ZoneRestore: apply_zone_restore,
         ZoneTrimHistory: apply_trim_history,
     }
 )
-HANDLERS: Final = apply.HANDLERS | update.HANDLERS | signed.HANDLERS | secondary.HANDLERS | _HISTORY_HANDLERS
 """The handlers of all zone commands."""

@@ -49,6 +49,7 @@ def apply_set_primaries(context: ApplyContext, tables: ZoneTables, command: Zone
     if old is not None and not old.primaries:
         if not command.replace:
             return apply.EXISTS
+        apply.check_no_variants(old)
         if old.signatures_id and old.presigned is None:
             raise ZoneRuleError("signed", "this cluster signs the zone: run `aspen zone unsecure` first")
     result = _apply_full_transfer(context, tables, apex, old, primaries, command.content)

@@ -12,6 +12,8 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 from typing import Final
 
+import msgspec
+
 from aspen.dns.dnssec.records import RRSIG, original_ttl
 from aspen.dns.wire.message import SOA
 from aspen.dns.wire.rrset import RRset
@@ -21,7 +23,15 @@ from aspen.limits.format import ZONE_DIFFERENCE_RECORDS
 from aspen.state.apply import ApplyContext
 from aspen.state.zones.commands import ZoneResult, ZoneStatus
 from aspen.state.zones.content import Content, walk_content
-from aspen.state.zones.tables import ZoneCounters, ZoneDifference, ZoneInfo, ZoneTables, is_newer, next_serial
+from aspen.state.zones.tables import (
+    VariantInfo,
+    ZoneCounters,
+    ZoneDifference,
+    ZoneInfo,
+    ZoneTables,
+    is_newer,
+    next_serial,
+)
 
 _new_tuple: Final = tuple.__new__
 _SERIAL_BYTES: Final = 4
@@ -49,6 +59,8 @@ def serve_contents(
     has. That command uses a different estimate for the size of the diff, and doesn't adjust RRSIG TTLs.
     """
     old = tables.info(apex)
+    if old is not None and old.variants:
+        new = _with_variants(new, old)
     before = tables.counters(new.zone_id)
     max_diff_records = before.records + records if plain_import else 2 * max(before.records, records)
     old_nodes = None  # This stays None if no diff is to be computed.
@@ -67,6 +79,8 @@ def serve_contents(
             added = tuple(map(with_served_ttl, added))
         context.zone_difference = ZoneDifference(before.serial, serial, removed, added)
         counters = tables.append_to_journal(new, counters, context.zone_difference)
+    if old is not None and old.variants != new.variants:  # The diff lacks the signatures of the variants.
+        counters = tables.clear_journal(new.zone_id, counters)
     for stage_id in stage_ids:
         tables.delete_stage(stage_id)
     if old is not None:
@@ -77,6 +91,14 @@ def serve_contents(
     tables.put_counters(new.zone_id, counters)
     context.dns_changed = True
     return ZoneResult(ZoneStatus.DONE, serial, records)
+
+
+def _with_variants(new: ZoneInfo, old: ZoneInfo) -> ZoneInfo:
+    """Carry a zone's variants over. They lose their signatures if the zone's own are replaced or removed."""
+    variants = old.variants
+    if new.signatures_id != old.signatures_id:
+        variants = tuple(VariantInfo(variant.view, variant.content_id) for variant in variants)
+    return msgspec.structs.replace(new, variants=variants)
 
 
 def serve_changes(
@@ -99,8 +121,7 @@ def serve_changes(
 def _load_nodes(context: ApplyContext, tables: ZoneTables, info: ZoneInfo) -> dict[bytes, Node]:
     """Load all records of a zone, including DNSSEC records, keyed by relative name."""
     nodes = dict(walk_content(context.txn, tables.rrsets, info.content_id))
-    _, *dnssec_content_ids = info.content_ids
-    for content_id in dnssec_content_ids:
+    for content_id in filter(None, (info.signatures_id, info.nsec3_id)):
         for relative, node in walk_content(context.txn, tables.rrsets, content_id):
             nodes[relative] = {**nodes.get(relative, {}), **node}
     return nodes

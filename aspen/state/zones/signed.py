@@ -110,6 +110,7 @@ def apply_zone_sign(context: ApplyContext, tables: ZoneTables, command: ZoneSign
 def apply_zone_presigned(context: ApplyContext, tables: ZoneTables, command: ZonePresigned) -> ZoneResult:
     apex = command.apex
     old = check_can_create(tables, apex, command.replace)
+    apply.check_no_variants(old)
     stage_ids, stages = find_stages(tables, apex, command.content, command.signatures, command.nsec3)
     record_stage, signature_stage, *nsec3_stages = stages
     content = tables.content(record_stage.content_id, apex)

@@ -5,6 +5,7 @@
                   "f" ‖ zone id u64        → SecondaryState: the refresh status of a secondary zone
                   "m" ‖ zone id u64        → CatalogMembership: only for a zone that a catalog created
                   "a" ‖ content id u64     → AnnotationCounters: only for a content that has annotations
+                  "w" ‖ content id u64     → VariantCounters: only for the records of a variant
                   "s" ‖ stage id           → StageInfo: an import in progress
                   "g" ‖ content id u64     → (empty): an unused content that awaits deletion
                   "v" ‖ version u64        → apex: the zone that changed at this recent `zones_version`
@@ -46,6 +47,7 @@ _U64: Final = struct.Struct(">Q")
 _CHANGE_KEY: Final = struct.Struct(">QQ")
 _COUNTERS_FORMAT: Final = struct.Struct(">IQQQQQ")
 _ANNOTATION_COUNTERS_FORMAT: Final = struct.Struct(">QQ")
+_VARIANT_COUNTERS_FORMAT: Final = struct.Struct(">QQ")
 ZONES_VERSION: Final = b"zones_version"
 SERIALS_VERSION: Final = b"zones_serials"
 SECONDARY_STATE_VERSION: Final = b"zones_follows"
@@ -56,6 +58,7 @@ _COUNTERS: Final = b"n"
 _SECONDARY_STATE: Final = b"f"
 _MEMBERSHIP: Final = b"m"
 _ANNOTATION_COUNTERS: Final = b"a"
+_VARIANT_COUNTERS: Final = b"w"
 _STAGE: Final = b"s"
 _GARBAGE: Final = b"g"
 _VERSION_LOG: Final = b"v"
@@ -75,6 +78,20 @@ class Presigned(msgspec.Struct, frozen=True, array_like=True):
     """The RDATA of the NSEC3PARAM record, which defines how names are hashed (RFC 5155 §4.2)."""
 
 
+class VariantInfo(msgspec.Struct, frozen=True, array_like=True):
+    """What a zone has for one view (see `aspen.dns.zones.variants`)."""
+
+    view: str
+    content_id: int
+    """The content ID of the variant's records and absent marks."""
+    signatures_id: int = 0
+    """The content ID of the DNSSEC records that differ from the zone's, or 0 if the zone is unsigned."""
+
+    @property
+    def content_ids(self) -> tuple[int, ...]:
+        return tuple(filter(None, (self.content_id, self.signatures_id)))
+
+
 class ZoneInfo(msgspec.Struct, frozen=True, array_like=True):
     zone_id: int
     """Never reused, not even for a zone of the same name."""
@@ -88,6 +105,14 @@ class ZoneInfo(msgspec.Struct, frozen=True, array_like=True):
     """The primaries of a secondary zone, which is read-only. Empty for a primary zone."""
     expired: bool = False
     """True if no refresh succeeded within the SOA's EXPIRE (RFC 1034 §4.3.5), so the zone isn't served."""
+    variants: tuple[VariantInfo, ...] = ()
+    """The zone's variants, sorted by view."""
+
+    def variant(self, view: str) -> VariantInfo | None:
+        for variant in self.variants:
+            if variant.view == view:
+                return variant
+        return None
 
     @property
     def nsec3_id(self) -> int:
@@ -95,8 +120,9 @@ class ZoneInfo(msgspec.Struct, frozen=True, array_like=True):
 
     @property
     def content_ids(self) -> tuple[int, ...]:
-        """The IDs of all contents that the zone uses."""
-        return tuple(filter(None, (self.content_id, self.signatures_id, self.nsec3_id)))
+        """The IDs of all contents that the zone and its variants use."""
+        of_variants = (content_id for variant in self.variants for content_id in variant.content_ids)
+        return tuple(filter(None, (self.content_id, self.signatures_id, self.nsec3_id, *of_variants)))
 
 
 class ZoneCounters(NamedTuple):
@@ -122,6 +148,15 @@ class AnnotationCounters(NamedTuple):
     """A number that changes whenever the annotations do, because the serial doesn't."""
     size: int = 0
     """The total size of the annotations and their owner names, in bytes."""
+
+
+class VariantCounters(NamedTuple):
+    """A summary of a variant. Both fields are 0 if it doesn't exist."""
+
+    revision: int = 0
+    """A number that changes whenever the variant's records or annotations do."""
+    records: int = 0
+    """The number of records and absent marks that the variant stores."""
 
 
 class SecondaryState(msgspec.Struct, frozen=True, array_like=True):
@@ -181,6 +216,20 @@ class ZoneDifference(msgspec.Struct, frozen=True, array_like=True):
     added: tuple[ZoneRecord, ...]
 
 
+class VariantDifference(msgspec.Struct, frozen=True, array_like=True):
+    """The changes to what one variant stores, including its DNSSEC records."""
+
+    view: str
+    removed: tuple[ZoneRecord, ...]
+    added: tuple[ZoneRecord, ...]
+
+
+class LayeredDifference(ZoneDifference, frozen=True, array_like=True):
+    """An entry of the journal. One that changed no variant is stored as a plain `ZoneDifference`."""
+
+    variants: tuple[VariantDifference, ...] = ()
+
+
 class _DiffHeader(msgspec.Struct, frozen=True, array_like=True):
     """The first field of a `ZoneDifference`, which can be decoded without its records."""
 
@@ -189,7 +238,7 @@ class _DiffHeader(msgspec.Struct, frozen=True, array_like=True):
 
 _ENCODER: Final = msgspec.msgpack.Encoder()
 _STAGE_DECODER: Final = msgspec.msgpack.Decoder(StageInfo)
-_DIFFERENCE_DECODER: Final = msgspec.msgpack.Decoder(ZoneDifference)
+_DIFFERENCE_DECODER: Final = msgspec.msgpack.Decoder(LayeredDifference)
 _DIFF_HEADER_DECODER: Final = msgspec.msgpack.Decoder(_DiffHeader)
 _INFO_DECODER: Final = msgspec.msgpack.Decoder(ZoneInfo)
 _MEMBERSHIP_DECODER: Final = msgspec.msgpack.Decoder(CatalogMembership)
@@ -313,6 +362,19 @@ class ZoneTables:
         else:
             self._txn.delete(key, db=self.zones)
 
+    def variant_counters(self, content_id: int) -> VariantCounters:
+        value = self._txn.get(_VARIANT_COUNTERS + _U64.pack(content_id), db=self.zones)
+        if value is None:
+            return VariantCounters()
+        return VariantCounters(*_VARIANT_COUNTERS_FORMAT.unpack(value))
+
+    def put_variant_counters(self, content_id: int, counters: VariantCounters) -> None:
+        key = _VARIANT_COUNTERS + _U64.pack(content_id)
+        if counters.revision:
+            self._txn.put(key, _VARIANT_COUNTERS_FORMAT.pack(*counters), db=self.zones)
+        else:
+            self._txn.delete(key, db=self.zones)
+
     def encoded_secondary_state(self, zone_id: int) -> bytes | None:
         """Return the encoded `SecondaryState` of a secondary zone, or None for a primary zone."""
         value: bytes | None = self._txn.get(_SECONDARY_STATE + _U64.pack(zone_id), None, self.zones)
@@ -390,13 +452,26 @@ class ZoneTables:
             first += 1
         return counters._replace(first_change=first, next_change=end, change_bytes=size)
 
+    def extend_last_diff(
+        self, info: ZoneInfo, counters: ZoneCounters, variants: tuple[VariantDifference, ...]
+    ) -> ZoneCounters:
+        """Add the changes of variants to the newest diff, if it is stored. Return the new counters."""
+        if counters.first_change == counters.next_change:
+            return counters
+        number = counters.next_change - 1
+        value = self._read_diff(info.zone_id, number)
+        self._txn.delete(_CHANGE_KEY.pack(info.zone_id, number), db=self.changes)
+        counters = counters._replace(next_change=number, change_bytes=counters.change_bytes - len(value))
+        extended = msgspec.structs.replace(_DIFFERENCE_DECODER.decode(value), variants=variants)
+        return self.append_to_journal(info, counters, extended)
+
     def clear_journal(self, zone_id: int, counters: ZoneCounters) -> ZoneCounters:
         """Clear a zone's journal. Secondaries with an earlier serial will need a full transfer."""
         for number in range(counters.first_change, counters.next_change):
             self._txn.delete(_CHANGE_KEY.pack(zone_id, number), db=self.changes)
         return counters._replace(first_change=counters.next_change, change_bytes=0)
 
-    def differences(self, zone_id: int, serial: int) -> Iterator[ZoneDifference] | None:
+    def differences(self, zone_id: int, serial: int) -> Iterator[LayeredDifference] | None:
         """Return the diffs from `serial` to the current serial, or None if they are no longer stored."""
         counters = self.counters(zone_id)
         oldest_serial = counters.serial
@@ -408,7 +483,7 @@ class ZoneTables:
             oldest_serial = _DIFF_HEADER_DECODER.decode(self._read_diff(zone_id, number)).from_serial
         return self.journal_diffs(zone_id, number)
 
-    def journal_diffs(self, zone_id: int, first: int | None = None) -> Iterator[ZoneDifference]:
+    def journal_diffs(self, zone_id: int, first: int | None = None) -> Iterator[LayeredDifference]:
         """Yield the diffs in the journal, oldest first, optionally starting at number `first`."""
         counters = self.counters(zone_id)
         diff_numbers = range(counters.first_change if first is None else first, counters.next_change)

@@ -1,0 +1,297 @@
+"""Reads a zone as one view sees it. The rules for combining records are in `aspen.dns.zones.variants`.
+
+**The NSEC chain.** A variant of a signed zone stores the DNSSEC records of a name only if they differ from
+the zone's. A name that the view lacks needs no mark: the name before it then has a different NSEC record,
+which the variant stores and which covers the missing name. So if the variant's closest preceding NSEC record
+covers a name, that record is the proof. Otherwise the zone's chain is correct at that point.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Final
+
+from aspen import limits
+from aspen.dns.dnssec.records import NSEC
+from aspen.dns.wire.message import ALIAS
+from aspen.dns.wire.name import relative_to, skip_name
+from aspen.dns.zones.annotation import is_annotation
+from aspen.dns.zones.variants import combine, combine_walks, dname_above, inherits, pair_walks, redirects
+from aspen.dns.zones.zone import NO_DATA, NO_NAME, EncodedRRset, Node
+from aspen.state.store.environment import Txn
+from aspen.state.zones.aliases import Alias
+from aspen.state.zones.content import (
+    content_prefix,
+    count_records,
+    decode_node,
+    encode_answer_rrset,
+    encode_node,
+    find_rrsig,
+    has_descendants,
+    key_to_name,
+    name_key,
+)
+from aspen.state.zones.reader import LmdbZone, LmdbZones
+from aspen.state.zones.tables import VariantInfo, ZoneDifference, ZoneInfo, ZoneTables
+from aspen.state.zones.variant_journal import condense_differences
+
+_ID_BYTES: Final = len(content_prefix(0))
+_NO_CONTENT: Final = 0
+"""No content has this ID, so it reads as empty."""
+_long_searches: Final[dict[object, bool]] = {}
+"""The results of `_shows_descendants` that took many reads, keyed by the name and the zone's edition."""
+
+
+def first_variant(zone: LmdbZone, views: tuple[str, ...]) -> LmdbZone:
+    """Return the zone as seen by the first of `views` that it has a variant for, or else the zone itself."""
+    for view in views:
+        for variant in zone.variants:
+            if variant.view == view:
+                return VariantZone(zone, view)
+    return zone
+
+
+def in_view(zone: LmdbZone, view: str) -> LmdbZone:
+    """Return the zone as a view sees it. Without a view, this is the zone itself."""
+    return VariantZone(zone, view) if view else zone
+
+
+class VariantZone(LmdbZone):
+    """A zone combined with its variant for one view. It shares the transaction of the zone's reader."""
+
+    def __init__(self, zone: LmdbZone, view: str) -> None:
+        super().__init__(zone._store, zone._txn, zone.apex, zone._info)
+        stored = zone._info.variant(view)
+        self.base = zone
+        self.view = view
+        self.exists = stored is not None
+        """False if the zone has no variant for the view, which then inherits everything."""
+        self.variant: VariantInfo = VariantInfo(view, _NO_CONTENT) if stored is None else stored
+        self._own_prefix = content_prefix(self.variant.content_id)
+        self._own_chain_prefix = content_prefix(self.variant.signatures_id)
+
+    @property
+    def own(self) -> LmdbZone:
+        """A reader for what the variant itself stores, including its absent marks. It has no SOA."""
+        info = ZoneInfo(self.zone_id, self.variant.content_id, self.settings, self.variant.signatures_id)
+        reader = LmdbZone(self._store, self._txn, self.apex, info)
+        reader.view = self.view
+        return reader
+
+    @property
+    def revision(self) -> int:
+        """A number that changes whenever the variant's records or annotations do. It starts at 0."""
+        return ZoneTables(self._store, self._txn).variant_counters(self.variant.content_id).revision
+
+    @property
+    def stored_records(self) -> int:
+        """The number of records and absent marks that the variant stores."""
+        return ZoneTables(self._store, self._txn).variant_counters(self.variant.content_id).records
+
+    @property
+    def edition(self) -> object:
+        return self.base.edition, self.view
+
+    def differing_names(self) -> Iterator[bytes]:
+        """Yield the names at which the variant has records or absent marks, in canonical order."""
+        return (owner for owner, _ in self.own.walk())
+
+    def record_count(self) -> int:
+        count = self.counters().records
+        for owner, own in self.own.walk():
+            base = self.base.node(owner) or {}
+            shown = combine(base, own, is_apex=owner == self.apex)
+            count += count_records([shown]) - count_records([base])
+        return count
+
+    # --- records ------------------------------------------------------------------------------
+
+    def node(self, owner: bytes) -> Node | None:
+        """Return a name's node. A name below a DNAME isn't hidden here, because lookups stop at the DNAME."""
+        relative = relative_to(owner, self.apex)
+        if relative is None:
+            return None
+        key = name_key(relative)
+        node = self._combined_node(key)
+        return node if node or self._shows_descendants(owner, key) else None
+
+    def ready(self, owner: bytes, rrtype: int) -> EncodedRRset | None:
+        key = name_key(owner[: len(owner) - len(self.apex)])
+        if self._txn.get(self._own_prefix + key, None, self._rrsets) is None:
+            value = self._txn.get(self._prefix + key, None, self._rrsets)
+        else:
+            value = encode_node(self._combined_node(key))
+        if value:
+            return encode_answer_rrset(value, rrtype)
+        return NO_DATA if self._shows_descendants(owner, key) else NO_NAME
+
+    def _combined_node(self, key: bytes) -> Node:
+        return combine(self._read(self._prefix + key), self._read(self._own_prefix + key), is_apex=not key)
+
+    def _read(self, key: bytes) -> Node:
+        value = self._txn.get(key, None, self._rrsets)
+        return {} if value is None else decode_node(value)
+
+    def _shows_descendants(self, owner: bytes, key: bytes) -> bool:
+        if not has_descendants(self._txn, self._rrsets, self._own_prefix + key):
+            return has_descendants(self._txn, self._rrsets, self._prefix + key)
+        counters = self.counters()
+        search = (self._rrsets, self._own_prefix + key, counters.serial, counters.changed_at_ms)
+        result = _long_searches.get(search)
+        if result is not None:
+            return result
+        result = False
+        skipped = 0
+        for name, base, own in pair_walks(self.base.walk(owner), self.own.walk(owner)):
+            if relative_to(name, owner) is None:
+                break
+            if combine(base, own, is_apex=False):
+                result = True
+                break
+            skipped += 1
+        # A variant may hide thousands of names in a row, which no query should have to step over again.
+        if skipped >= limits.VARIANT_LONG_SEARCH_NAMES:
+            if len(_long_searches) >= limits.VARIANT_LONG_SEARCHES:
+                _long_searches.clear()
+            _long_searches[search] = result
+        return result
+
+    def walk(self, after: bytes | None = None) -> Iterator[tuple[bytes, Node]]:
+        return combine_walks(self.apex, self.base.walk(after), self.own.walk(after), self._dname_at(after))
+
+    def _dname_at(self, owner: bytes | None) -> bytes | None:
+        """Return the owner of the DNAME that hides the names which directly follow `owner`, if any."""
+        if owner is None:
+            return None
+        above = dname_above(self.apex, owner, self.node)
+        if above is None and redirects(self.node(owner) or {}, is_apex=owner == self.apex):
+            return owner
+        return above
+
+    # --- annotations and aliases --------------------------------------------------------------
+
+    @property
+    def annotation_revision(self) -> int:
+        return self.base.annotation_revision + self.own.annotation_revision
+
+    def annotated_node(self, owner: bytes) -> Node:
+        base = self.base.annotated_node(owner)
+        return combine(base, self.own.annotated_node(owner), is_apex=owner == self.apex)
+
+    def walk_annotated(self, after: bytes | None = None) -> Iterator[tuple[bytes, Node]]:
+        base = self.base.walk_annotated(after)
+        return combine_walks(self.apex, base, self.own.walk_annotated(after), self._dname_at(after))
+
+    def walk_annotations(self, after: bytes | None = None) -> Iterator[tuple[bytes, Node]]:
+        return _shown_annotations(self, after)
+
+    def aliases(self) -> dict[bytes, Alias]:
+        own = self.own
+        shown: dict[bytes, Alias] = {}
+        for owner, alias in self.base.aliases().items():
+            if inherits(
+                self.base.node(owner) or {}, own.node(owner) or {}, ALIAS, is_apex=owner == self.apex
+            ):
+                shown[owner] = alias
+        shown.update(own.aliases())
+        return shown
+
+    # --- signatures ---------------------------------------------------------------------------
+
+    def dnssec_node(self, owner: bytes) -> Node:
+        key = name_key(owner[: len(owner) - len(self.apex)])
+        own = self._read(self._own_chain_prefix + key)
+        if own:
+            return own
+        if self._own_nsec_before(key, may_end_at_name=False) is not None:
+            return {}
+        return self.base.dnssec_node(owner)
+
+    def rrsig(self, owner: bytes, rrtype: int) -> bytes:
+        """Return the signature of an RRset, which the view must show."""
+        key = name_key(owner[: len(owner) - len(self.apex)])
+        value = self._txn.get(self._own_chain_prefix + key, None, self._rrsets)
+        return self.base.rrsig(owner, rrtype) if value is None else find_rrsig(value, rrtype)
+
+    def previous_in_chain(self, name: bytes) -> tuple[bytes, Node]:
+        own = self._own_nsec_before(name_key(name[: len(name) - len(self.apex)]), may_end_at_name=True)
+        if own is None:
+            return self.base.previous_in_chain(name)
+        key, node = own
+        return key_to_name(key[_ID_BYTES:]) + self.apex, node
+
+    def gap(self, name: bytes) -> bytes:
+        own = self._own_nsec_before(name_key(name[: len(name) - len(self.apex)]), may_end_at_name=True)
+        return self.base.gap(name) if own is None else own[0]
+
+    def _own_nsec_before(self, key: bytes, *, may_end_at_name: bool) -> tuple[bytes, Node] | None:
+        """Return the stored key and node of the variant's NSEC record that covers a name, if it has one."""
+        cursor = self._txn.cursor(self._rrsets)
+        has_entry = cursor.prev() if cursor.set_range(self._own_chain_prefix + key) else cursor.last()
+        if not has_entry or not cursor.key().startswith(self._own_chain_prefix):
+            return None
+        stored_key, value = cursor.item()
+        node = decode_node(value)
+        next_owner = next_in_chain(node)
+        next_key = name_key(next_owner[: len(next_owner) - len(self.apex)])
+        covers = next_owner == self.apex or next_key > key or (may_end_at_name and next_key == key)
+        return (stored_key, node) if covers else None
+
+    def walk_dnssec(self) -> Iterator[tuple[bytes, Node]]:
+        return _follow_chain(self)
+
+    def walk_stored_dnssec(self) -> Iterator[tuple[bytes, Node]]:
+        return self.own.walk_dnssec()
+
+    def differences(self, serial: int) -> Iterator[ZoneDifference] | None:
+        """Return a single diff from `serial` to the current serial, or None if it can't be computed."""
+        journal = ZoneTables(self._store, self._txn).differences(self.zone_id, serial)
+        if journal is None or not self.exists:
+            return journal
+        condensed = condense_differences(self, self.base, self.own, journal)
+        return None if condensed is None else iter(condensed)
+
+
+def next_in_chain(dnssec_node: Node) -> bytes:
+    """Return the name that follows a name in the NSEC chain, given the latter's DNSSEC records."""
+    nsec = dnssec_node[NSEC].rdatas[0]
+    return nsec[: skip_name(nsec, 0)]
+
+
+def _follow_chain(zone: VariantZone) -> Iterator[tuple[bytes, Node]]:
+    expected = zone.apex
+    for owner, base, own in pair_walks(zone.base.walk_dnssec(), zone.own.walk_dnssec()):
+        if owner == expected:
+            node = own or base
+            expected = next_in_chain(node)
+            yield owner, node
+
+
+def _shown_annotations(zone: VariantZone, after: bytes | None) -> Iterator[tuple[bytes, Node]]:
+    for owner, _, _ in pair_walks(zone.base.walk_annotations(after), zone.own.walk_annotations(after)):
+        node = zone.annotated_node(owner)
+        annotations = {rrtype: rrset for rrtype, rrset in node.items() if is_annotation(rrtype)}
+        if annotations:
+            yield owner, annotations
+
+
+class ZonesInView(LmdbZones):
+    """The zones of the local replica as one view sees them. It shares the zone cache of `zones`."""
+
+    def __init__(self, zones: LmdbZones, view: str) -> None:
+        super().__init__(zones.store)
+        self.view = view
+        self._zones = zones
+
+    def find_in(self, txn: Txn, name: bytes) -> LmdbZone | None:
+        zone = self._zones.find_in(txn, name)
+        return None if zone is None else VariantZone(zone, self.view)
+
+    def get_in(self, txn: Txn, apex: bytes) -> LmdbZone | None:
+        zone = self._zones.get_in(txn, apex)
+        return None if zone is None else VariantZone(zone, self.view)
+
+    def _begin_and_reload(self) -> Txn:
+        txn = self._zones.begin()
+        self._zones_by_apex = self._zones._zones_by_apex
+        return txn
