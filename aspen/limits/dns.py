@@ -88,6 +88,16 @@ DNS_TEMPLATES: Final = 1_024
 DNS_PROOFS: Final = 16_384
 # The maximum number of cached zone lookups. Names with the same parent share one entry.
 DNS_ZONE_LOOKUPS: Final = 16_384
+# A worker keeps templates and a reply cache for this many combinations of views, besides those for clients
+# without a view. The caches share `DNS_CACHE_ENTRIES`. Further combinations are answered by the pipeline.
+DNS_CACHED_VIEWS: Final = 16
+
+# The maximum number of views, and of the networks, TSIG keys and secondaries in all views together. Every
+# process that answers queries rebuilds its table of networks when a view changes.
+VIEWS: Final = 256
+VIEW_NETWORKS: Final = 4_096
+VIEW_KEYS: Final = 256
+VIEW_SECONDARIES: Final = 256
 
 # --- DNS cookies ---
 

@@ -30,6 +30,7 @@ from aspen.dns.answer.packet_zone import ZONE_BLOCK_VERSION, PacketZone
 from aspen.dns.answer.rotation import Rotation
 from aspen.dns.answer.service_names import Registry, ServiceNames, is_service_name
 from aspen.dns.answer.settings import DnsSettings, Policy, ViewStatus, compile_policy
+from aspen.dns.answer.views import NO_VIEWS, ViewNames, ViewSource, ViewTable
 from aspen.dns.dnssec.online import OnlineSigning, OnlineZone
 from aspen.dns.dnssec.proofs import Proofs
 from aspen.dns.dnssec.records import GENERATED_TYPES, NSEC, RRSIG, original_ttl
@@ -92,7 +93,10 @@ _SERVICE_TYPES: Final = frozenset({A, AAAA, SRV})
 
 
 class View(NamedTuple):
-    """All data and settings needed to answer queries. Copies of a view share its mutable fields."""
+    """All data and settings needed to answer queries. Copies of a view share its mutable fields.
+
+    The views of split-horizon DNS (see `aspen.dns.answer.views`) each get such a copy, from `seen_by`.
+    """
 
     packets: PacketSource
     zones: Zones
@@ -108,6 +112,8 @@ class View(NamedTuple):
     """The `kv.<origin>` subtrees, longest origin first. Empty unless `kv_prefix` is configured."""
     services: ServiceNames | None
     rotation: Rotation
+    view_source: ViewSource | None = None
+    """Chooses the zones that each client sees. If it is None, all clients see `zones`."""
 
     @classmethod
     def build(
@@ -119,6 +125,7 @@ class View(NamedTuple):
         kv_store: KvSource | None = None,
         online: OnlineSigning | None = None,
         registry: Registry | None = None,
+        view_source: ViewSource | None = None,
     ) -> View:
         """Create a view. `kv_store` reads the key-value store, and `registry` reads the registered services.
 
@@ -146,7 +153,22 @@ class View(NamedTuple):
             kv_subtrees,
             services,
             Rotation(),
+            view_source,
         )
+
+    def seen_by(self, views: ViewNames) -> View:
+        """Return a copy for the clients of `views`. Use it only while `view_source` holds a snapshot."""
+        if self.view_source is None:
+            return self
+        return self._replace(zones=self.view_source.zones_in(views), view_source=None)
+
+    def read_views(self) -> ViewTable:
+        """Return the current views. They may be outdated by the time that a zone is read."""
+        if self.view_source is None:
+            return NO_VIEWS
+        table = self.view_source.begin()
+        self.view_source.end()
+        return table
 
     def reload_origins(self) -> bool:
         """Reload the origins' SOA records in this view and its copies. Return True if any has changed."""

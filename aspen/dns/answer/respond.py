@@ -4,6 +4,9 @@
 address, class and type, in that order. It then finds the source of the data, looks up the name, and writes as
 much of the result as fits. No input makes it raise an exception or exceed the client's size limit.
 
+Before all that, it selects the zones that the client sees (see `aspen.dns.answer.views`). The rest of the
+pipeline doesn't know about views, so aliases and additional records always come from the same one.
+
 The resulting `Reply` tells the caller whether the message may be cached for other clients. It also says
 whether the zone requires consistent reads. In that case, the caller must wait for a read barrier and then
 call `answer` again. A read barrier ensures that the replica has applied all committed changes.
@@ -31,6 +34,7 @@ from aspen.dns.answer.lookup import (
 )
 from aspen.dns.answer.packet_answers import Outcome, PrecomputedAnswer
 from aspen.dns.answer.settings import Staleness
+from aspen.dns.answer.views import Subnet
 from aspen.dns.wire.message import (
     ANY,
     AXFR,
@@ -102,11 +106,13 @@ class Reply(NamedTuple):
     consistency: Consistency = "stale"
     """The zone's read mode. For any mode but `stale`, wait for a read barrier and answer again."""
     is_cacheable: bool = True
-    """True if the reply is valid for all clients and may be cached."""
+    """True if the reply is valid for all clients with the same views, and may be cached."""
     upstream_name: bytes = b""
     """The lower-cased name, if any, that is left for a resolver. `message` has the aliases leading there."""
     omits_instances: bool = False
     """True if `message` is the truncated answer for a service."""
+    scope_bits: int = 0
+    """If a subnet has selected the views, the length of its prefix for which the reply is valid."""
 
 
 # Indexes into the four section counts of a header.
@@ -137,6 +143,8 @@ def answer(
     *,
     has_upstream: bool = False,
     is_large: bool = False,
+    subnet: Subnet | None = None,
+    key: bytes = b"",
 ) -> Reply | None:
     """Answer a query from `client`, a packed IP address.
 
@@ -147,8 +155,35 @@ def answer(
 
     Set `is_large` to let a UDP reply have up to `DNS_UDP_LARGE_BYTES` (see `aspen.dns.server.large_replies`).
 
+    `subnet` selects the views in place of `client`, and so does `key`, the name of the TSIG key with which
+    the query was signed, if a view lists it. ACLs always apply to `client`.
+
     Return None if the message must be ignored because it is too short or is itself a response.
     """
+    source = view.view_source
+    if source is None:
+        return _answer(query_untrusted, view, transport, client, cookie_bytes, has_upstream, is_large)
+    table = source.begin()
+    try:
+        view = view.seen_by(table.for_query(client, subnet, key))
+        reply = _answer(query_untrusted, view, transport, client, cookie_bytes, has_upstream, is_large)
+    finally:
+        source.end()
+    if reply is None or subnet is None:
+        return reply
+    return reply._replace(scope_bits=table.scope_bits(subnet))
+
+
+def _answer(
+    query_untrusted: bytes,
+    view: View,
+    transport: DnsTransport,
+    client: bytes,
+    cookie_bytes: int,
+    has_upstream: bool,
+    is_large: bool,
+) -> Reply | None:
+    """Like `answer`, but `view` has the zones that the client sees."""
     message = query_untrusted
     if not _is_answerable(message):
         return None

@@ -11,14 +11,15 @@ import asyncio
 import time
 from collections.abc import Callable
 from enum import Enum
-from typing import Any
+from typing import Any, NamedTuple
 
 import structlog
 
 from aspen.dns.answer.respond import DnsTransport, View, answer, error_reply, servfail
 from aspen.dns.answer.response_stats import ResponseTally
+from aspen.dns.answer.views import Subnet
 from aspen.dns.server.dht_fallback import UnknownKey
-from aspen.dns.server.forward import Defer, Send, may_ask_upstream
+from aspen.dns.server.forward import Defer, Send, is_signed_query, may_ask_upstream
 from aspen.dns.server.upstream import UpstreamAnswers, UpstreamReply
 from aspen.dns.wire.cookies import Cookie, CookieMaker, add_cookie, extract_cookie
 from aspen.dns.wire.message import with_recursion_available
@@ -40,6 +41,22 @@ class Padding(Enum):
     """Pad the reply if the query was padded."""
     ALWAYS = 2
     """Pad every reply to an EDNS query (RFC 9250 §5.4)."""
+
+
+class ProxyPeer(NamedTuple):
+    """The socket address of a proxy that stands for an unknown client."""
+
+    host: str
+    port: int
+
+
+def unknown_client(proxy: bytes) -> Subnet:
+    """Return what selects the views for the unknown client of a proxy, given the proxy's packed address.
+
+    A proxy usually has an internal address, whose views its clients must not get. The client could be
+    anywhere, so it is only in a view that holds all addresses.
+    """
+    return Subnet(unmapped(proxy), prefix_bits=0)
 
 
 class MessageAnswers:
@@ -74,11 +91,12 @@ class MessageAnswers:
         Return None if the message must be ignored or deferred. `must_defer` distinguishes the two cases.
 
         `is_client_known` is False if `client` is a proxy that stands for an unknown client. Such a query is
-        never passed to a resolver.
+        never passed to a resolver, and doesn't get the proxy's views.
         """
         started_ns = time.perf_counter_ns()
         has_upstream = is_client_known and self._upstream_for(query_untrusted, client) is not None
-        reply = self._answer(query_untrusted, client, has_upstream)
+        subnet = None if is_client_known else unknown_client(client)
+        reply = self._answer(query_untrusted, client, has_upstream, subnet)
         if reply is None:
             return None
         if has_upstream:
@@ -104,18 +122,22 @@ class MessageAnswers:
             return None
         return extract_cookie(query_untrusted, unmapped(client), int(time.time()), maker)
 
-    def _answer(self, query_untrusted: bytes, client: bytes, has_upstream: bool) -> bytes | None:
+    def _answer(
+        self, query_untrusted: bytes, client: bytes, has_upstream: bool, subnet: Subnet | None
+    ) -> bytes | None:
         """Like `answer`, but without padding and metrics."""
         self.must_defer = False
         reply: bytes | None
         try:
             cookie = self._take_cookie(query_untrusted, client)
             if cookie is None:
-                reply = self._run_pipeline(query_untrusted, client, has_upstream)
+                reply = self._run_pipeline(query_untrusted, client, has_upstream, subnet)
             elif cookie.reply is not None:
                 reply = cookie.reply
-            elif (reply := self._run_pipeline(cookie.stripped_query, client, has_upstream)) is not None:
-                reply = add_cookie(reply, cookie.value, DNS_TCP_MESSAGE_BYTES)
+            else:
+                reply = self._run_pipeline(cookie.stripped_query, client, has_upstream, subnet)
+                if reply is not None:
+                    reply = add_cookie(reply, cookie.value, DNS_TCP_MESSAGE_BYTES)
         except DnsWireError as error:
             reply = error_reply(query_untrusted, error.rcode)
         except UnknownKey:
@@ -133,9 +155,13 @@ class MessageAnswers:
             reply = servfail(query_untrusted)
         return reply
 
-    def _run_pipeline(self, query_untrusted: bytes, client: bytes, has_upstream: bool) -> bytes | None:
+    def _run_pipeline(
+        self, query_untrusted: bytes, client: bytes, has_upstream: bool, subnet: Subnet | None
+    ) -> bytes | None:
         """Like `_answer`, but for a query whose cookie has been removed."""
-        result = answer(query_untrusted, self.view, DnsTransport.TCP, client, has_upstream=has_upstream)
+        result = answer(
+            query_untrusted, self.view, DnsTransport.TCP, client, has_upstream=has_upstream, subnet=subnet
+        )
         if result is None:
             return None
         needs_read_barrier = result.consistency != "stale"
@@ -148,9 +174,12 @@ class MessageAnswers:
         self, query_untrusted: bytes, client: bytes, peer: Any, *, is_client_known: bool = True
     ) -> bytes | None:
         """Like `answer`, but run the deferred handler if necessary. `peer` is the client's socket address."""
-        reply = self.answer(query_untrusted, client, is_client_known=is_client_known)
-        if reply is not None or not self.must_defer:
-            return reply
+        reply: bytes | None = None
+        # Only the deferred handler verifies TSIG, and the key may select a view.
+        if self.defer is None or not is_signed_query(query_untrusted):
+            reply = self.answer(query_untrusted, client, is_client_known=is_client_known)
+            if reply is not None or not self.must_defer:
+                return reply
 
         async def send(message: bytes) -> None:
             nonlocal reply
@@ -179,7 +208,7 @@ class MessageAnswers:
         upstream = self._upstream_for(query_untrusted, client) if is_client_known else None
         if upstream is None:
             assert self.defer is not None  # Without a handler, nothing is deferred.
-            await self.defer(query_untrusted, peer, pad_and_send)
+            await self.defer(query_untrusted, peer if is_client_known else ProxyPeer(*peer), pad_and_send)
             return
         reply = await upstream.answer(query_untrusted, client, peer, DnsTransport.TCP)
         cookie = self._take_cookie(query_untrusted, client)

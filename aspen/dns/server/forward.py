@@ -122,6 +122,14 @@ def _is_signed(query: bytes) -> bool:
         return True
 
 
+def is_signed_query(query_untrusted: bytes) -> bool:
+    """Return True for an ordinary query with a TSIG record, but not for a transfer, an update or a NOTIFY."""
+    query = query_untrusted
+    if len(query) < HEADER_BYTES or query[FLAGS_OFFSET] & OPCODE_MASK or _TSIG_PATTERN not in query:
+        return False
+    return _is_signed(query) and not (_has_qtype(query, AXFR) or _has_qtype(query, IXFR))
+
+
 def needs_deferring(query_untrusted: bytes) -> bool:
     """Like `needs_node`, but for stream transports, where AXFR requests must be deferred as well."""
     query = query_untrusted

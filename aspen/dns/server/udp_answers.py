@@ -12,8 +12,9 @@ disabled. A query is answered by the first of these stages that can handle it:
 through `UdpAnswers.reply_to`, which also handles cookies, rate limiting and errors. Replies in this module
 never include the two ID bytes, because a reply is written over its query and the ID stays in place.
 
-All clients share the cache and the templates. For the clients in `forward_for`, `reply_to` therefore sets the
-RA flag last of all, and a reply that a resolver could complete is never cached.
+Clients with the same views share a cache and templates (`_ViewAnswers`). For the clients in `forward_for`,
+`reply_to` therefore sets the RA flag last of all, and a reply that a resolver could complete is never cached.
+Clients with different views share neither, so no cache key has to include the view.
 
 The cache only pays off if queries repeat. When most names are new, filling it costs about a fifth of the
 throughput. A busy worker with a low hit rate therefore skips stage 1 for a while. If the hit rate is still
@@ -37,6 +38,7 @@ from aspen.dns.answer.response_stats import EXTENDED_RCODES, RESPONSE_WORDS, Res
 from aspen.dns.answer.rrl import RateDecision, ResponseRateLimiter, truncate_reply
 from aspen.dns.answer.settings import CookiePolicy, RrlSettings
 from aspen.dns.answer.templates import Templates
+from aspen.dns.answer.views import NO_VIEW, NO_VIEWS, Subnet
 from aspen.dns.server.datagrams import SLOT_BYTES, Datagrams
 from aspen.dns.server.dht_fallback import UnknownKey
 from aspen.dns.server.forward import EDE_UPSTREAM_BUSY, may_ask_upstream, needs_node, upstream_rate_limiter
@@ -83,7 +85,10 @@ _CLIENT_PREFIX_BYTES: Final = 8  # A client is identified by its IPv4 address or
 class ReplyCache:
     """Complete replies by query. Both are stored without their ID. A full cache is simply cleared."""
 
-    def __init__(self) -> None:
+    def __init__(self, group: list[ReplyCache]) -> None:
+        """The cache joins `group`, whose members share one capacity and are cleared together when full."""
+        self._group = group
+        group.append(self)
         self.replies: dict[bytes, bytes] = {}
         self.truncated: dict[bytes, bytes] = {}
         """Truncated replies from zones, by lower-cased query.
@@ -97,14 +102,21 @@ class ReplyCache:
 
     def is_thrashing(self) -> bool:
         """Return True if the cache has filled up with less than one hit per entry on average."""
-        return self.hits < limits.DNS_CACHE_ENTRIES <= len(self.replies)
+        return self._is_full() and sum([cache.hits for cache in self._group]) < limits.DNS_CACHE_ENTRIES
+
+    def _is_full(self) -> bool:
+        entries = 0
+        for cache in self._group:
+            entries += len(cache.replies)
+        return entries >= limits.DNS_CACHE_ENTRIES
 
     def put(self, query: bytes, reply: bytes, public_keys: Iterable[bytes]) -> None:
         """Cache a reply that depends on the packets of `public_keys`."""
         if len(query) + len(reply) > limits.DNS_CACHE_ENTRY_BYTES:
             return
-        if len(self.replies) >= limits.DNS_CACHE_ENTRIES:
-            self.clear()
+        if self._is_full():
+            for cache in self._group:
+                cache.clear()
         self.replies[query] = reply
         for public_key in public_keys:
             self._queries_by_key_prefix.setdefault(public_key[:KEY_PREFIX_BYTES], []).append(query)
@@ -181,6 +193,17 @@ class _TrackingPacketSource:
         return self._records.packet_answers(public_key)
 
 
+class _ViewAnswers:
+    """The data, templates and cached replies for the clients that have one combination of views."""
+
+    def __init__(self, view: View, tracked_packets: PacketSource, cache: ReplyCache, is_cached: bool) -> None:
+        self.view = view._replace(packets=tracked_packets)
+        self.templates = Templates(view)
+        self.cache = cache
+        self.is_cached = is_cached
+        """If False, `templates` and `cache` stay empty, and the pipeline answers every query."""
+
+
 def _lowercase_qname(query: bytes) -> tuple[bytes, bytes]:
     """Return the name in a query without ID, and a copy of the query with that name in lower case.
 
@@ -230,7 +253,12 @@ class UdpAnswers:
     ) -> None:
         self.event_counts = [0] * len(WorkerMetric)
         """Counters of infrequent events, indexed by `WorkerMetric`. Use `totals` to get all counters."""
-        self.cache = ReplyCache()
+        self._caches: list[ReplyCache] = []
+        self.cache = ReplyCache(self._caches)
+        """The cache for clients without a view."""
+        self._view_table = NO_VIEWS
+        self._by_number: dict[int, _ViewAnswers] = {}
+        """Keyed by the numbers that `_view_table` gives to the combinations of views."""
         self.limiter = ResponseRateLimiter(rrl, processes)
         self.must_forward = False
         """True if the last query must be forwarded to the node process."""
@@ -268,26 +296,80 @@ class UdpAnswers:
         self.replace_view(view)
 
     def replace_view(self, view: View) -> None:
-        self.cache.clear()
-        self._templates = Templates(view)
+        self._view = view
+        self._view_source = view.view_source
         self._has_upstream_clients = view.policy.upstream_clients is not None
-        self._view = view._replace(packets=_TrackingPacketSource(view.packets, self._keys_read))
+        self._tracked_packets = _TrackingPacketSource(view.packets, self._keys_read)
+        self._drop_view_answers()
 
     def invalidate_zones(self, *, origins_changed: bool) -> None:
         """Drop cached data that depends on zones. Set `origins_changed` if an origin has a new SOA."""
-        self.cache.clear()
-        self._templates.invalidate_zones(origins_changed=origins_changed)
+        self._clear_caches()
+        for answers in self._by_number.values():
+            answers.templates.invalidate_zones(origins_changed=origins_changed)
+
+    def invalidate_packets(self, key_prefixes: list[bytes]) -> None:
+        """Drop the cached replies that depend on a packet whose public key has one of these prefixes."""
+        for cache in self._caches:
+            cache.invalidate(key_prefixes)
+
+    def _clear_caches(self) -> None:
+        for cache in self._caches:
+            cache.clear()
 
     def use_cookies(self, maker: CookieMaker | None) -> None:
         """Switch to the cluster's current cookie secrets. If `maker` is None, cookies are ignored."""
         if maker is not self._cookie_maker and self._cookie_policy is not CookiePolicy.OFF:
             self._cookie_maker = maker
-            self.cache.clear()
+            self._clear_caches()
+
+    # --- views --------------------------------------------------------------------------------
+
+    def _begin_snapshot(self) -> None:
+        """Take the snapshot from which zones are read, and adopt its views."""
+        if self._view_source is not None:
+            table = self._view_source.begin()
+            if table is not self._view_table:
+                self._view_table = table
+                self._drop_view_answers()  # The numbers now stand for other views.
+
+    def _end_snapshot(self) -> None:
+        if self._view_source is not None:
+            self._view_source.end()
+
+    def _drop_view_answers(self) -> None:
+        self.cache.clear()
+        self._caches[:] = [self.cache]
+        without_view = _ViewAnswers(self._view.seen_by(()), self._tracked_packets, self.cache, is_cached=True)
+        self._by_number = {NO_VIEW: without_view}
+
+    def _answers_for(self, number: int) -> _ViewAnswers:
+        answers = self._by_number.get(number)
+        if answers is None:
+            view = self._view.seen_by(self._view_table.selections[number])
+            is_cached = len(self._caches) <= limits.DNS_CACHED_VIEWS
+            cache = ReplyCache(self._caches if is_cached else [])
+            answers = _ViewAnswers(view, self._tracked_packets, cache, is_cached)
+            self._by_number[number] = answers
+        return answers
 
     # --- batches ------------------------------------------------------------------------------
 
     def serve(self, datagrams: Datagrams, sizes: list[int]) -> list[int]:
         """Answer a batch from `Datagrams.receive`, and return the slots that must go to the node process."""
+        if not sizes:
+            return []  # An idle worker holds no snapshot, which would keep LMDB from reusing pages.
+        is_readable = True
+        try:
+            self._begin_snapshot()
+        except Exception:  # Each query will hit the same error in `_reply_to`, which handles it.
+            is_readable = False
+        try:
+            return self._serve(datagrams, sizes, is_readable)
+        finally:
+            self._end_snapshot()
+
+    def _serve(self, datagrams: Datagrams, sizes: list[int], is_readable: bool) -> list[int]:
         area = datagrams.area
         reply_sizes = datagrams.reply_sizes
         limiter = self.limiter
@@ -297,21 +379,27 @@ class UdpAnswers:
         slot = 0
         start = 0
         first_unsent = 0
-        # The fast path doesn't look at the client's address. The address matters while any network is rate
-        # limited and, if forwarding is enabled, for queries that ask for recursion.
-        is_same_for_all = not (limiter.watched or self._has_upstream_clients)
+        table = self._view_table
+        has_views = not table.is_empty
+        answers = self._answers_for(NO_VIEW)
+        # The fast path uses the client's address only to select the views. The address also matters while any
+        # network is rate limited and, if forwarding is enabled, for queries that ask for recursion.
+        has_fast_path = is_readable and not limiter.watched
+        has_upstream_clients = self._has_upstream_clients
         for size in sizes:
             query = area[start : start + size]
             reply = None
-            if is_same_for_all or not (limiter.watched or wants_recursion(query)):
+            if has_fast_path and not (has_upstream_clients and wants_recursion(query)):
+                if has_views:
+                    answers = self._answers_for(table.number_of(datagrams.client(slot)))
                 try:
-                    reply = self._try_fast_path(query)
+                    reply = self._try_fast_path(query, answers)
                 except Exception:  # noqa: S110 -- `reply_to` will hit the same error and handle it
                     pass
             if reply is not None:
                 pending_rcodes[reply[NO_ID_RCODE_OFFSET] & RCODE_MASK] += 1
             else:
-                reply = self.reply_to(query, datagrams.client(slot))
+                reply = self._reply_to(query, datagrams.client(slot))
             if reply is None:
                 if self.must_forward:
                     forwarded_slots.append(slot)
@@ -345,6 +433,13 @@ class UdpAnswers:
 
         Raises `UnknownKey` if this object was created with `raises_unknown_key`.
         """
+        try:
+            return self._reply_to(query_untrusted, client)
+        finally:
+            self._end_snapshot()
+
+    def _reply_to(self, query_untrusted: bytes, client: bytes) -> bytes | None:
+        """Like `reply_to`, but keep the snapshot for the rest of the batch."""
         query = query_untrusted
         self.must_forward = False
         cookie = None
@@ -411,28 +506,30 @@ class UdpAnswers:
             self._cookie_counts[cookie.status] += 1
         return cookie
 
-    def _try_fast_path(self, query: bytes) -> bytes | None:
+    def _try_fast_path(self, query: bytes, answers: _ViewAnswers) -> bytes | None:
         """Return a reply from the cache or a template, or None. Queries with EDNS options always get None.
 
         These replies never have an extended response code, so the caller can count them by their header.
         """
-        if has_options(query):
+        if has_options(query) or not answers.is_cached:
             return None
+        cache = answers.cache
         key = query[ID_BYTES:]
         if self._use_cache:
-            reply = self.cache.replies.get(key)
+            reply = cache.replies.get(key)
             if reply is not None:
                 self._hits += 1
-                self.cache.hits += 1
+                cache.hits += 1
                 return reply
-        reply = self._templates.answer(query)
+        templates = answers.templates
+        reply = templates.answer(query)
         if reply is not None:
             self._misses += 1
-            if self._use_cache and not self._templates.last_was_rotated:
-                if self.cache.is_thrashing():
+            if self._use_cache and not templates.last_was_rotated:
+                if cache.is_thrashing():
                     self._bypass_cache()
                 else:
-                    self.cache.put(key, reply, self._templates.last_public_keys)
+                    cache.put(key, reply, templates.last_public_keys)
         return reply
 
     def _bypass_cache(self) -> None:
@@ -441,22 +538,38 @@ class UdpAnswers:
         self._bypass_ticks = self._next_bypass_ticks
         self._next_bypass_ticks = min(2 * self._bypass_ticks, limits.DNS_CACHE_BYPASS_MAX_TICKS)
 
-    def _answer(self, query: bytes, client: bytes, has_upstream: bool, cookie_bytes: int = 0) -> bytes | None:
-        """Answer a query whose cookie, if any, has been removed. The result is the same as for `reply_to`."""
+    def _answer(
+        self,
+        query: bytes,
+        client: bytes,
+        has_upstream: bool,
+        cookie_bytes: int = 0,
+        subnet: Subnet | None = None,
+    ) -> bytes | None:
+        """Answer a query whose cookie, if any, has been removed. The result is the same as for `reply_to`.
+
+        `subnet` selects the views in place of `client`.
+        """
+        self._begin_snapshot()
+        table = self._view_table
+        answers = self._answers_for(
+            table.number_of(client) if subnet is None else table.number_of_subnet(subnet)
+        )
+        cache = answers.cache
         try:
-            reply = self._try_fast_path(query)
+            reply = self._try_fast_path(query, answers)
         except NetworkError:  # The pipeline turns this error into SERVFAIL.
             reply = None
         if reply is not None:
             return reply
         key = query[ID_BYTES:]
-        reply = self.cache.replies.get(key)
+        reply = cache.replies.get(key)
         if reply is not None:
             self._hits += 1
             return reply
         self._misses += 1
         name, lowercase_query = _lowercase_qname(key)
-        reply = self.cache.truncated.get(lowercase_query)
+        reply = cache.truncated.get(lowercase_query)
         if reply is not None:
             # Restore the client's letter case in the question.
             return reply[:NO_ID_QUESTION_OFFSET] + name + reply[NO_ID_QUESTION_OFFSET + len(name) :]
@@ -464,11 +577,12 @@ class UdpAnswers:
         if self._can_forward and needs_node(query):
             self.must_forward = True
             return None
-        result = answer(query, self._view, DnsTransport.UDP, client, cookie_bytes, has_upstream=has_upstream)
+        view = answers.view
+        result = answer(query, view, DnsTransport.UDP, client, cookie_bytes, has_upstream=has_upstream)
         # A client that sends cookies is a resolver or a tool like dig, and retries over TCP.
         needs_more_room = result is not None and result.omits_instances and not cookie_bytes
         if needs_more_room and self._large_replies.admit(query, client, self._monotonic_s()):
-            result = answer(query, self._view, DnsTransport.UDP, client, is_large=True)
+            result = answer(query, view, DnsTransport.UDP, client, is_large=True)
         if result is None:
             self.event_counts[WorkerMetric.IGNORED] += 1
             return None
@@ -479,11 +593,11 @@ class UdpAnswers:
             self.must_forward = True
             return None
         reply = result.message[ID_BYTES:]
-        if self._is_cache_enabled and result.is_cacheable and not needs_read_barrier:
+        if self._is_cache_enabled and answers.is_cached and result.is_cacheable and not needs_read_barrier:
             if not reply[NO_ID_FLAGS_OFFSET] & FLAG_TC:
-                self.cache.put(key, reply, self._keys_read)
+                cache.put(key, reply, self._keys_read)
             elif not self._keys_read:  # The reply came from a zone, not from a packet.
-                self.cache.put_truncated(lowercase_query, reply)
+                cache.put_truncated(lowercase_query, reply)
         return reply
 
     def _pass_upstream(self, query: bytes, client: bytes) -> bytes | None:
@@ -537,7 +651,7 @@ class UdpAnswers:
         self.limiter.tick()
         self._ticks += 1
         if self._ticks % self._cache_life_ticks == 0:
-            self.cache.clear()
+            self._clear_caches()
         hits = self._hits - self._hits_at_last_tick
         misses = self._misses - self._misses_at_last_tick
         self._hits_at_last_tick = self._hits
@@ -550,7 +664,7 @@ class UdpAnswers:
                 self._next_bypass_ticks = limits.DNS_CACHE_BYPASS_MIN_TICKS
             elif self._was_warm:
                 self._bypass_cache()
-        self._was_warm = bool(self.cache.replies)
+        self._was_warm = any(cache.replies for cache in self._caches)
 
     def totals(self) -> list[int]:
         """Return all counters: first those of `WorkerMetric`, then those of `ResponseTally`."""

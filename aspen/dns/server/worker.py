@@ -177,7 +177,7 @@ class Worker:
             self._update_signing_keys()
         else:
             self._answers.event_counts[WorkerMetric.PACKET_INVALIDATIONS] += len(key_prefixes)
-            self._answers.cache.invalidate(key_prefixes)
+            self._answers.invalidate_packets(key_prefixes)
 
     def _release_readers(self) -> None:
         """End the read transactions. The next query starts new ones."""

@@ -52,16 +52,16 @@ class TsigKeys:
     """Looks up the cluster's TSIG keys. Implements `KnownTsigKeys`."""
 
     def __init__(self, settings: ClusterSettings) -> None:
-        self._settings = settings
+        self.settings = settings
 
     def get(self, name: bytes) -> TsigKey | None:
         """Return the key with this lower-cased wire-format name, or None."""
-        value = self._settings.get(setting_name(name_to_text(name)))
+        value = self.settings.get(setting_name(name_to_text(name)))
         return None if value is None else decode_key(name, value)
 
     def all(self) -> list[TsigKey]:
         """Return all keys, ordered by name."""
-        stored = self._settings.under(PREFIX)
+        stored = self.settings.under(PREFIX)
         keys = ((name_from_text(name[len(PREFIX) :]), value) for name, value in stored.items())
         return [key for name, value in keys if (key := decode_key(name, value)) is not None]
 
@@ -73,7 +73,7 @@ class TsigKeys:
         names += keys_named_by_self_rules(settings)
         missing = []
         for name in dict.fromkeys(names):
-            value = self._settings.get(setting_name(name))
+            value = self.settings.get(setting_name(name))
             # A key with an unknown algorithm counts as missing. The decoded key is discarded, so its name can
             # be left empty.
             if value is None or decode_key(name=b"", value=value) is None:

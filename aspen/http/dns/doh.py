@@ -18,6 +18,7 @@ from collections.abc import Iterator, Sequence
 from functools import partial
 from typing import Any, Final
 
+import lmdb
 from aiohttp import web
 
 from aspen.dns.server.connection_answers import MessageAnswers
@@ -25,7 +26,7 @@ from aspen.dns.text.presentation import format_rdata, type_number
 from aspen.dns.wire import message as wire
 from aspen.dns.wire.name import HEADER_BYTES, name_from_text, name_to_text, read_name
 from aspen.dns.wire.networks import packed_address
-from aspen.errors import DnsWireError, HttpError, InputError
+from aspen.errors import DnsWireError, HttpError, InputError, StorageError
 from aspen.http.server.errors import json_response
 from aspen.http.server.forwarded import ClientAddressResolver
 from aspen.http.server.request import Query, bad_query, freshness_headers, read_body
@@ -59,7 +60,7 @@ _doh_operation: Final = partial(
     Operation,
     response_description="The DNS response, including DNS errors.",
     answer={DNS_MESSAGE: BINARY, DNS_JSON: {"type": "object"}, JSON: {"type": "object"}},
-    headers={"Cache-Control": "`max-age` is the lowest TTL in the response."},
+    headers={"Cache-Control": "`max-age` is the lowest TTL in the response. It is `private` if views exist."},
     right=Permission.PUBLIC,
     tag="dns",
 )
@@ -114,7 +115,7 @@ class DohRoutes:
             return await self.resolve(call)
         if "name" in call.query:
             raise bad_query("specify either dns or name, not both")
-        message = _from_base64url(call.query["dns"])
+        message = decode_dns_parameter(call.query["dns"])
         return await self._answer(call.request, message, (DNS_MESSAGE, DNS_JSON, JSON))
 
     async def post(self, call: Call) -> web.StreamResponse:
@@ -151,20 +152,27 @@ class DohRoutes:
             raise HttpError(406, "not_acceptable", f"supported response types: {', '.join(media_types)}")
         headers = freshness_headers(self._proposer)
         peer = (self._client.from_request(request), 0)  # The client's port is unknown.
-        # The headers need a closer look only if forwarding is enabled.
-        is_client_known = self._answers.upstream is not None and self._client.is_client_known(request)
+        had_views = self._has_views()
         reply = await self._answers.answer_with_wait(
-            message, packed_address(peer), peer, is_client_known=is_client_known
+            message, packed_address(peer), peer, is_client_known=self._client.is_client_known(request)
         )
         if reply is None:
             raise HttpError(400, "bad_message", "the message is not a DNS query")
-        headers |= {"Cache-Control": _cache_control(reply), "Vary": "Accept", "Content-Type": media_type}
+        # The first view may have been created, or the last one deleted, while the query was being answered.
+        cache_control = _cache_control(reply, has_views=had_views or self._has_views())
+        headers |= {"Cache-Control": cache_control, "Vary": "Accept", "Content-Type": media_type}
         if media_type == DNS_MESSAGE:
             return web.Response(body=reply, headers=headers)
         return json_response(response_to_json(reply, quote_txt=quote_txt), headers=headers)
 
+    def _has_views(self) -> bool:
+        try:
+            return not self._answers.view.read_views().is_empty
+        except (StorageError, lmdb.Error):
+            return True  # The replica is unreadable, so there may be views.
 
-def _from_base64url(text_untrusted: bytes) -> bytes:
+
+def decode_dns_parameter(text_untrusted: bytes) -> bytes:
     """Decode the `dns` parameter (RFC 8484 §6). Padding is unusual there, but is accepted."""
     text = text_untrusted.rstrip(b"=")
     # A final group of only one character is invalid, because a single byte already needs two characters.
@@ -213,12 +221,12 @@ def _parse_flag(parameters: Query, name: str) -> bool:
     return text in ("", "1", "true")
 
 
-def _cache_control(reply: bytes) -> str:
+def _cache_control(reply: bytes, *, has_views: bool) -> str:
     """Return the `Cache-Control` value for a DNS response (RFC 8484 §5.1).
 
     A positive answer is cacheable for the lowest TTL of its records, and a negative answer for the negative
     TTL (RFC 2308 §5). Failures are not cacheable. A response with RA is meant only for the clients in
-    `forward_for`, so shared caches must not store it.
+    `forward_for`, so shared caches must not store it. The same goes for every response while views exist.
     """
     rcode = reply[3] & _RCODE_MASK
     if rcode not in (wire.Rcode.NOERROR, wire.Rcode.NXDOMAIN):
@@ -235,7 +243,8 @@ def _cache_control(reply: bytes) -> str:
     if not ttls:
         return "no-store"
     max_age = f"max-age={min(*ttls, DOH_MAX_AGE_S)}"
-    return f"private, {max_age}" if reply[wire.RCODE_OFFSET] & wire.FLAG_RA else max_age
+    is_private = has_views or reply[wire.RCODE_OFFSET] & wire.FLAG_RA
+    return f"private, {max_age}" if is_private else max_age
 
 
 def negotiate_media_type(accept_untrusted: str | None, offers: Sequence[str]) -> str | None:

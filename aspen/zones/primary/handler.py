@@ -23,6 +23,8 @@ from aspen.dns.answer import transfer
 from aspen.dns.answer.respond import DnsTransport, Reply, View, answer, error_reply, size_limit
 from aspen.dns.answer.settings import Staleness
 from aspen.dns.answer.transfer import TransferKind, TransferZone
+from aspen.dns.answer.views import Subnet
+from aspen.dns.server.connection_answers import ProxyPeer, unknown_client
 from aspen.dns.wire import tsig
 from aspen.dns.wire.message import (
     AXFR,
@@ -194,16 +196,30 @@ class PrimaryHandler:
         if query.qtype in (AXFR, IXFR) and is_edns_supported:
             await self._handle_transfer(request, query, send)
             return
-        reply = await self.answer_query(request.message, request.transport, packed_address(request.client))
+        client = packed_address(request.client)
+        subnet = unknown_client(client) if isinstance(request.client, ProxyPeer) else None
+        reply = await self.answer_query(
+            request.message, request.transport, client, subnet=subnet, key=request.key_name
+        )
         await send(reply.message)
 
     async def answer_query(
-        self, query_untrusted: bytes, transport: DnsTransport, client: bytes, *, has_upstream: bool = False
+        self,
+        query_untrusted: bytes,
+        transport: DnsTransport,
+        client: bytes,
+        *,
+        has_upstream: bool = False,
+        subnet: Subnet | None = None,
+        key: bytes = b"",
     ) -> Reply:
         """Run the pipeline, with a read barrier if a zone requires one. The message must be a request."""
 
         def run_pipeline() -> Reply:
-            reply = answer(query_untrusted, self._view(), transport, client, has_upstream=has_upstream)
+            view = self._view()
+            reply = answer(
+                query_untrusted, view, transport, client, has_upstream=has_upstream, subnet=subnet, key=key
+            )
             assert reply is not None  # The pipeline ignores only responses and incomplete headers.
             return reply
 

@@ -1,0 +1,252 @@
+"""Decides which views a client is in (see `aspen.dns.zones.views`).
+
+Networks are either disjoint or nested, so they divide the address space into *ranges* whose addresses all
+have the same views. With `office` on 10.1.0.0/16 and `internal` on 10.0.0.0/8::
+
+    first address   0.0.0.0    10.0.0.0      10.1.0.0              10.2.0.0      11.0.0.0
+    views           ()         (internal,)   (office, internal)    (internal,)   ()
+
+One binary search therefore finds a client's views for all zones. Each zone is then served as its variant for
+the first of these views that it has one for. Each distinct tuple of views has a number, so that UDP workers
+can keep a separate cache for it. The number of the empty tuple is `NO_VIEW`.
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_right
+from collections.abc import Mapping
+from ipaddress import ip_address, ip_network
+from typing import Final, NamedTuple, Protocol
+
+from aspen.dns.wire.name import name_from_text
+from aspen.dns.wire.networks import unmapped
+from aspen.dns.zones.views import ViewDefinition
+from aspen.dns.zones.zone import Zones
+
+ViewNames = tuple[str, ...]
+"""The views that a client is in, starting with the one that has the longest matching network."""
+NO_VIEW: Final = 0
+
+_IPV4_BYTES: Final = 4
+_IPV6_BYTES: Final = 16
+_IPV4_MAPPED_BITS: Final = 96
+
+
+class Subnet(NamedTuple):
+    """A client of which only the first `prefix_bits` bits of the packed address are known."""
+
+    address: bytes
+    prefix_bits: int
+
+
+class ViewMatch(NamedTuple):
+    view: str
+    network: str
+
+
+class _Network:
+    def __init__(self, view: str, text: str) -> None:
+        network = ip_network(text)
+        self.view = view
+        self.text = text
+        self.address_bytes = len(network.network_address.packed)
+        self.prefix_bits: int = network.prefixlen
+        self.first = int(network.network_address)
+        self.end: int = self.first + network.num_addresses
+        """The first address after the network."""
+
+
+def _view_names(networks: list[_Network]) -> ViewNames:
+    """Return the views of nested networks, which are given from the outermost to the innermost."""
+    return tuple(dict.fromkeys([network.view for network in reversed(networks)]))
+
+
+class _Ranges:
+    """The ranges of one address family. Neighbouring ranges never have the same views."""
+
+    def __init__(self, address_bytes: int, networks: list[_Network], numbers: dict[ViewNames, int]) -> None:
+        """`numbers` maps each tuple of views to its number, and is extended with the tuples that occur."""
+        self.address_bits = 8 * address_bytes
+        self._address_bytes = address_bytes
+        own = [network for network in networks if network.address_bytes == address_bytes]
+        # Each network comes after those that contain it. The sort is stable.
+        self._networks = sorted(own, key=lambda network: (network.first, network.prefix_bits))
+        self.starts: list[bytes] = []
+        """The packed first address of each range, in ascending order."""
+        self.numbers: list[int] = []
+        for start, names in self._find_boundaries().items():
+            number = numbers.setdefault(names, len(numbers))
+            if not self.numbers or number != self.numbers[-1]:
+                self.starts.append(start.to_bytes(address_bytes, "big"))
+                self.numbers.append(number)
+
+    def _find_boundaries(self) -> dict[int, ViewNames]:
+        """Return the addresses at which a network starts or ends, in order, with the views from there on."""
+        edges = {0, *[network.first for network in self._networks]}
+        edges.update([network.end for network in self._networks])
+        edges.discard(1 << self.address_bits)
+        boundaries: dict[int, ViewNames] = {}
+        enclosing: list[_Network] = []
+        pending = self._networks[::-1]
+        for edge in sorted(edges):
+            while enclosing and enclosing[-1].end <= edge:
+                enclosing.pop()
+            while pending and pending[-1].first == edge:
+                enclosing.append(pending.pop())
+            boundaries[edge] = _view_names(enclosing)
+        return boundaries
+
+    def index_of(self, address: bytes) -> int:
+        return bisect_right(self.starts, address) - 1
+
+    def scope_bits(self, address: bytes) -> int:
+        """Return the length of the shortest prefix of an address that lies entirely within its range."""
+        index = self.index_of(address)
+        number = int.from_bytes(address, "big")
+        # The prefix must be long enough to tell the address from the nearest addresses outside the range.
+        neighbours: list[int] = []
+        if index > 0:
+            neighbours.append(int.from_bytes(self.starts[index], "big") - 1)
+        if index + 1 < len(self.starts):
+            neighbours.append(int.from_bytes(self.starts[index + 1], "big"))
+        scope_bits = 0
+        for neighbour in neighbours:
+            common_bits = self.address_bits - (number ^ neighbour).bit_length()
+            scope_bits = max(scope_bits, common_bits + 1)
+        return scope_bits
+
+    def containing(self, subnet: Subnet) -> list[_Network]:
+        """Return the networks that contain a whole subnet, from the outermost to the innermost."""
+        number = int.from_bytes(subnet.address, "big")
+        return [
+            network
+            for network in self._networks
+            if network.prefix_bits <= subnet.prefix_bits and network.first <= number < network.end
+        ]
+
+
+class ViewTable:
+    """Maps addresses, subnets and TSIG keys to views. Addresses are packed, and may be IPv4-mapped.
+
+    Two views can't normally list the same network, key or secondary. If concurrent changes on different nodes
+    have caused that, the view whose name sorts first wins on every node.
+    """
+
+    def __init__(self, views: Mapping[str, ViewDefinition]) -> None:
+        self.is_empty = not views
+        self._by_key: dict[bytes, ViewNames] = {}
+        self._by_secondary: dict[bytes, ViewNames] = {}
+        networks: list[_Network] = []
+        for name in sorted(views, reverse=True):
+            definition = views[name]
+            networks += [_Network(name, text) for text in definition.networks]
+            for key in definition.keys:
+                self._by_key[name_from_text(key)] = (name,)
+            for address in definition.secondaries:
+                self._by_secondary[ip_address(address).packed] = (name,)
+        self._numbers: dict[ViewNames, int] = {(): NO_VIEW}
+        self._ipv4 = _Ranges(_IPV4_BYTES, networks, self._numbers)
+        self._ipv6 = _Ranges(_IPV6_BYTES, networks, self._numbers)
+        self.selections: list[ViewNames] = list(self._numbers)
+        """The tuples of views that addresses can have, indexed by their number."""
+
+    def number_of(self, address: bytes) -> int:
+        """Return the number of an address's views. An unknown address has none."""
+        if self.is_empty or not address:
+            return NO_VIEW
+        address = unmapped(address)
+        ranges = self._ranges(address)
+        return ranges.numbers[ranges.index_of(address)]
+
+    def number_of_subnet(self, subnet: Subnet) -> int:
+        """Return the number of the views that hold a whole subnet."""
+        subnet = _unmapped_subnet(subnet)
+        if not subnet.address:
+            return NO_VIEW
+        ranges = self._ranges(subnet.address)
+        if ranges.scope_bits(subnet.address) <= subnet.prefix_bits:
+            return self.number_of(subnet.address)
+        names = _view_names(ranges.containing(subnet))
+        # No single address has these views if longer networks cover all of the subnet.
+        if names not in self._numbers:
+            self._numbers[names] = len(self.selections)
+            self.selections.append(names)
+        return self._numbers[names]
+
+    def for_address(self, address: bytes) -> ViewNames:
+        return self.selections[self.number_of(address)]
+
+    def for_subnet(self, subnet: Subnet) -> ViewNames:
+        number = self.number_of_subnet(subnet)
+        return self.selections[number]
+
+    def for_key(self, key: bytes) -> ViewNames:
+        """Return the view that lists a TSIG key, which is given by its lower-cased name in wire format."""
+        return self._by_key.get(key, ())
+
+    def for_query(self, client: bytes, subnet: Subnet | None = None, key: bytes = b"") -> ViewNames:
+        """Return the views for a query. A view's key takes precedence, and `subnet` replaces `client`."""
+        if self.is_empty:
+            return ()
+        return self.for_key(key) or (self.for_address(client) if subnet is None else self.for_subnet(subnet))
+
+    def for_transfer(self, client: bytes, key: bytes) -> ViewNames:
+        """Return the view, if any, for a transfer or an update. `key` is empty for an unsigned request.
+
+        Networks are ignored on purpose. A public secondary may well have an internal address, and would then
+        publish the internal names.
+        """
+        return self.for_key(key) or self._by_secondary.get(unmapped(client), ())
+
+    def scope_bits(self, subnet: Subnet) -> int:
+        """Return the shortest prefix around a subnet's address in which all addresses have the same views.
+
+        This is the scope of an answer (RFC 7871 §7.2.1). If it is longer than the subnet's own prefix, the
+        subnet spans several ranges, and a resolver must not reuse the answer for the clients within it.
+        """
+        plain = _unmapped_subnet(subnet)
+        if not plain.address:
+            return 0
+        scope_bits = self._ranges(plain.address).scope_bits(plain.address)
+        return scope_bits + subnet.prefix_bits - plain.prefix_bits
+
+    def matches(self, address: bytes) -> list[ViewMatch]:
+        """Return the views of an address, in order, each with its longest network that holds the address."""
+        address = unmapped(address)
+        if not address:
+            return []
+        ranges = self._ranges(address)
+        matches: dict[str, ViewMatch] = {}
+        for network in reversed(ranges.containing(Subnet(address, ranges.address_bits))):
+            matches.setdefault(network.view, ViewMatch(network.view, network.text))
+        return list(matches.values())
+
+    def _ranges(self, address: bytes) -> _Ranges:
+        return self._ipv4 if len(address) == _IPV4_BYTES else self._ipv6
+
+
+def _unmapped_subnet(subnet: Subnet) -> Subnet:
+    address = unmapped(subnet.address)
+    if len(address) == len(subnet.address) or subnet.prefix_bits < _IPV4_MAPPED_BITS:
+        return subnet
+    return Subnet(address, subnet.prefix_bits - _IPV4_MAPPED_BITS)
+
+
+NO_VIEWS: Final = ViewTable({})
+
+
+class ViewSource(Protocol):
+    """Reads the views and the zones from one snapshot, so that the choice of a view is never outdated."""
+
+    def begin(self) -> ViewTable:
+        """Take a snapshot, unless one is held already, and return its views.
+
+        The result is the same object until a view changes. Call `end` before yielding to the event loop.
+        """
+        ...
+
+    def end(self) -> None: ...
+
+    def zones_in(self, views: ViewNames) -> Zones:
+        """Return the zones as the clients of `views` see them. Read them only between `begin` and `end`."""
+        ...

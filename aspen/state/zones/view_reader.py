@@ -1,0 +1,109 @@
+"""Reads the views and the zones of the local replica in one read transaction.
+
+If the two were read separately, a client that has just been removed from a view could be shown a record that
+was added to that view afterwards.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from aspen.dns.answer.views import NO_VIEWS, ViewNames, ViewTable
+from aspen.dns.zones.views import PREFIX, decode_views
+from aspen.errors import invariant
+from aspen.state.store.environment import Txn, pairs_under
+from aspen.state.zones.reader import LmdbZone, LmdbZones
+from aspen.state.zones.variant_reader import first_variant
+
+_PREFIX: Final = PREFIX.encode()
+
+
+class ViewReader:
+    """Implements `aspen.dns.answer.views.ViewSource`.
+
+    With `is_shared`, many queries share a snapshot, which lasts until `release` instead of until `end`.
+    """
+
+    def __init__(self, zones: LmdbZones, *, is_shared: bool = False) -> None:
+        self.zones = zones
+        self._is_shared = is_shared
+        self._txn: Txn | None = None
+        self._readers: list[dict[bytes, LmdbZone]] = []
+        """The caches of zone readers that refer to the transaction."""
+        self._table = NO_VIEWS
+        self._settings: list[tuple[bytes, bytes]] = []
+        """The settings from which `_table` was built."""
+        self._environment: object = None
+        self._txn_id = 0
+        """Together with `_environment`, this identifies the snapshot in which `_settings` were last read."""
+
+    def begin(self) -> ViewTable:
+        if self._txn is None:
+            txn = self.zones.begin()
+            self._reload(txn)
+            self._txn = txn
+        return self._table
+
+    def end(self) -> None:
+        if not self._is_shared:
+            self.release()
+
+    def release(self) -> None:
+        """End the transaction, by dropping all references to it."""
+        self._txn = None
+        while self._readers:
+            self._readers.pop().clear()
+
+    def zones_in(self, views: ViewNames) -> ClientZones:
+        return ClientZones(self, views)
+
+    def transaction(self) -> Txn:
+        invariant(self._txn is not None, "zones are read in the snapshot in which their view was chosen")
+        return self._txn
+
+    def clear_on_release(self, readers: dict[bytes, LmdbZone]) -> None:
+        self._readers.append(readers)
+
+    def _reload(self, txn: Txn) -> None:
+        store = self.zones.store
+        txn_id: int = txn.id()
+        if txn_id == self._txn_id and store.environment is self._environment:
+            return
+        settings = list(pairs_under(txn, store.tables["settings"], _PREFIX))
+        if settings != self._settings:
+            self._table = ViewTable(decode_views([(name.decode(), value) for name, value in settings]))
+            self._settings = settings
+        self._environment = store.environment
+        self._txn_id = txn_id
+
+
+class ClientZones:
+    """The zones as the clients of some views see them. It implements `aspen.dns.zones.zone.Zones`."""
+
+    def __init__(self, source: ViewReader, views: ViewNames) -> None:
+        self._source = source
+        self._zones = source.zones
+        self._views = views
+        self._readers: dict[bytes, LmdbZone] = {}
+        """The zone readers for the current transaction, keyed by apex."""
+
+    def find(self, name: bytes) -> LmdbZone | None:
+        zone = self._zones.find_in(self._source.transaction(), name)
+        if zone is None or not self._views or not zone.variants:
+            return zone
+        return self.get(zone.apex)
+
+    def get(self, apex: bytes) -> LmdbZone | None:
+        zone = self._readers.get(apex)
+        if zone is None:
+            zone = self._zones.get_in(self._source.transaction(), apex)
+            if zone is None:
+                return None
+            zone = first_variant(zone, self._views)
+            if not self._readers:
+                self._source.clear_on_release(self._readers)
+            self._readers[apex] = zone
+        return zone
+
+    def has(self, apex: bytes) -> bool:
+        return self._zones.has_in(apex)

@@ -1,0 +1,182 @@
+"""The `/v1/views` routes, and `/v1/query-as`, which shows what the clients of a view see."""
+
+from __future__ import annotations
+
+from ipaddress import ip_address
+from typing import Annotated, Any
+
+import msgspec
+
+from aspen import limits
+from aspen.dns.answer.respond import DnsTransport
+from aspen.dns.answer.views import ViewTable
+from aspen.dns.server.connection_answers import MessageAnswers
+from aspen.dns.server.dht_fallback import answer_with_lookups
+from aspen.dns.server.forward import needs_deferring
+from aspen.dns.text.tokens import parse_name
+from aspen.dns.wire.message import FLAG_QR, FLAGS_OFFSET, OPCODE_MASK, parse_query
+from aspen.dns.wire.name import HEADER_BYTES, ROOT, name_to_text
+from aspen.dns.wire.networks import UNKNOWN_ADDRESS
+from aspen.dns.zones.tsig_keys import TsigKeys
+from aspen.dns.zones.views import ViewDefinition, parse_address
+from aspen.errors import DnsWireError, HttpError, InputError
+from aspen.http.dns.doh import build_query_from_parameters, decode_dns_parameter, response_to_json
+from aspen.http.server.request import Query, bad_query
+from aspen.http.server.routing import Call, Router
+from aspen.operations import views
+from aspen.state.ports import Proposer
+from aspen.zones.edit.views import ViewAdmin
+from aspen.zones.primary.handler import PrimaryHandler
+
+
+class ViewInput(msgspec.Struct, forbid_unknown_fields=True):
+    networks: Annotated[tuple[str, ...], msgspec.Meta(max_length=limits.VIEW_NETWORKS)] | None = None
+    """Queries from these networks are answered from the view."""
+    keys: Annotated[tuple[str, ...], msgspec.Meta(max_length=limits.VIEW_KEYS)] | None = None
+    """Queries, transfers and updates that are signed with one of these TSIG keys use the view."""
+    secondaries: Annotated[tuple[str, ...], msgspec.Meta(max_length=limits.VIEW_SECONDARIES)] | None = None
+    """Transfers and updates from these addresses use the view."""
+
+    def applied_to(self, old: ViewDefinition) -> ViewDefinition:
+        return ViewDefinition(
+            networks=old.networks if self.networks is None else self.networks,
+            keys=old.keys if self.keys is None else self.keys,
+            secondaries=old.secondaries if self.secondaries is None else self.secondaries,
+        )
+
+
+class ViewDetails(msgspec.Struct):
+    name: str
+    networks: tuple[str, ...]
+    keys: tuple[str, ...]
+    secondaries: tuple[str, ...]
+    zones: tuple[str, ...]
+    """The zones that have a variant for the view."""
+
+
+class ViewStored(ViewDetails):
+    created: bool
+    warnings: tuple[str, ...]
+
+
+class ViewList(msgspec.Struct):
+    views: list[ViewDetails]
+
+
+class ViewDeleted(msgspec.Struct):
+    name: str
+
+
+class MatchedView(msgspec.Struct):
+    view: str
+    network: str
+    """The view's longest network that holds the address. It is empty if the key has selected the view."""
+
+
+class QueryAnswered(msgspec.Struct):
+    views: list[MatchedView]
+    """The client's views. A zone is served as its variant for the first of them that it has one for."""
+    message: bytes
+    """The DNS response in wire format."""
+    response: dict[str, Any]
+    """The same response in the format of `/resolve`."""
+
+
+class ViewRoutes:
+    def __init__(self, admin: ViewAdmin, proposer: Proposer) -> None:
+        self._admin = admin
+        self._proposer = proposer
+
+    def add_routes(self, router: Router) -> None:
+        router.add({views.VIEWS: self.show_all, views.VIEW: self.show, views.DELETE_VIEW: self.delete})
+        router.add({views.SET_VIEW: self.replace, views.CHANGE_VIEW: self.change})
+
+    async def show_all(self, call: Call) -> ViewList:
+        await call.wait_for_consistency(self._proposer)
+        return ViewList([self._details(name, definition) for name, definition in self._admin.all().items()])
+
+    async def show(self, call: Call, name: str) -> ViewDetails:
+        await call.wait_for_consistency(self._proposer)
+        return self._details(name, self._admin.existing(name))
+
+    async def replace(self, call: Call, name: str, body: ViewInput) -> ViewStored:
+        complete = ViewInput(body.networks or (), body.keys or (), body.secondaries or ())
+        return await self.change(call, name, complete)
+
+    async def change(self, _call: Call, name: str, body: ViewInput) -> ViewStored:
+        change = await self._admin.change(name, body.applied_to)
+        details = msgspec.structs.asdict(self._details(name, change.definition))
+        return ViewStored(**details, created=change.created, warnings=change.warnings)
+
+    async def delete(self, _call: Call, name: str) -> ViewDeleted:
+        await self._admin.delete(name)
+        return ViewDeleted(name)
+
+    def _details(self, name: str, definition: ViewDefinition) -> ViewDetails:
+        zones = tuple(map(name_to_text, self._admin.zones(name)))
+        return ViewDetails(name, definition.networks, definition.keys, definition.secondaries, zones)
+
+
+class QueryAsRoute:
+    """Answers a query with the code that serves real clients, so that ACLs and forwarding apply too."""
+
+    def __init__(self, answers: MessageAnswers, primary: PrimaryHandler, keys: TsigKeys) -> None:
+        self._answers = answers
+        self._primary = primary
+        self._keys = keys
+
+    async def get(self, call: Call) -> QueryAnswered:
+        parameters = call.query
+        if "address" not in parameters and "key" not in parameters:
+            raise bad_query("either address or key is required")
+        query = _read_query(parameters)
+        key = self._existing_key(parameters["key"]) if "key" in parameters else b""
+        host = parse_address(parameters["address"]) if "address" in parameters else ""
+        client = ip_address(host).packed if host else UNKNOWN_ADDRESS
+        matches = _find_matches(self._answers.view.read_views(), client, key)
+        message = await self._answer(query, client, (host, 0), key)
+        return QueryAnswered(matches, message, response_to_json(message))
+
+    async def _answer(self, query: bytes, client: bytes, peer: tuple[str, int], key: bytes) -> bytes:
+        if key:
+            reply = await answer_with_lookups(
+                lambda: self._primary.answer_query(query, DnsTransport.TCP, client, key=key), peer
+            )
+            return reply.message
+        message = await self._answers.answer_with_wait(query, client, peer)
+        assert message is not None  # Only messages that aren't queries are ignored.
+        return message
+
+    def _existing_key(self, text: str) -> bytes:
+        name = parse_name(text, ROOT).lower()
+        if self._keys.get(name) is None:
+            raise HttpError(404, "not_found", f"there is no TSIG key {name_to_text(name)}")
+        return name
+
+
+async def refuse_query_as(_call: Call) -> QueryAnswered:
+    raise InputError("this node doesn't serve DNS: send the request to one that does")
+
+
+def _find_matches(table: ViewTable, client: bytes, key: bytes) -> list[MatchedView]:
+    by_key = [MatchedView(view, network="") for view in table.for_key(key)]
+    return by_key or [MatchedView(match.view, match.network) for match in table.matches(client)]
+
+
+def _read_query(parameters: Query) -> bytes:
+    """Return the ordinary, unsigned query that the parameters describe. Raises `HttpError` 400."""
+    if "dns" not in parameters:
+        query = build_query_from_parameters(parameters)
+    elif parameters.keys() & {"name", "type", "do"}:
+        raise bad_query("specify either dns or name, not both")
+    else:
+        query = decode_dns_parameter(parameters["dns"])
+    if len(query) < HEADER_BYTES or query[FLAGS_OFFSET] & (FLAG_QR | OPCODE_MASK):
+        raise HttpError(400, "bad_message", "the message is not a DNS query")
+    try:
+        parse_query(query)
+    except DnsWireError as error:
+        raise HttpError(400, "bad_message", str(error)) from None
+    if needs_deferring(query):
+        raise HttpError(400, "bad_message", "the query must be unsigned, and not a zone transfer")
+    return query
