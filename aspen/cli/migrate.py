@@ -22,7 +22,7 @@ from aspen.limits import MIGRATE_ZONE_LIST_BYTES, TSIG_FILE_BYTES
 
 if TYPE_CHECKING:
     from aspen.client import NodeClient
-    from aspen.migrate import MigrationReport, ServerDescription, ZoneReport
+    from aspen.migrate import MigrationReport, ServerDescription, ViewReport, ZoneReport
     from aspen.migrate.core.description import Progress
 
 app = Group("Move a whole BIND, PowerDNS, Knot or NSD server into the cluster.")
@@ -51,17 +51,19 @@ def bind(
     nodes: Nodes,
     named_conf: Annotated[Path, argument("FILE", "BIND's configuration, such as /etc/bind/named.conf.")],
     server: Server = None,
-    view: Annotated[str | None, option("NAME", "The view to move, if the server has several.")] = None,
+    view: Annotated[
+        str | None, option("NAME", "Move only this view, as plain zones for its clients.")
+    ] = None,
     zone: Zones = None,
     key_dir: KeyDirectory = None,
     replace: Replace = False,
     dry_run: DryRun = False,
 ) -> None:
-    """Move a BIND server's zones, DNSSEC keys, TSIG keys, access rules and secondaries.
+    """Move a BIND server's zones, views, DNSSEC keys, TSIG keys, access rules and secondaries.
 
     Run it on BIND's machine, as a user who can read its files. BIND keeps running and is not changed. The
-    command reports what it can't carry over, and ends by comparing every record with BIND. It is safe to
-    repeat. Exits 1 if a zone or TSIG key was not moved, or if a zone differs or can't be compared.
+    command reports what it can't carry over, and ends by comparing every record of every view with BIND. It
+    is safe to repeat. Exits 1 if a zone, view or key was not moved, or a zone differs or can't be compared.
     """
     from aspen.migrate import read_bind
 
@@ -208,11 +210,13 @@ def _print_report(report: MigrationReport) -> None:
     print_table(None, ("zone", "type", "records", "DNSSEC", "result"), rows)
     if report.dry_run:
         _print_list("Settings:", [line for zone in report.zones for line in _setting_lines(zone)])
+    _print_list("Views:", [_view_line(view) for view in report.views])
     key_counts = Counter(key.result for key in report.keys)
     print(f"TSIG keys: {', '.join(f'{count} {result}' for result, count in key_counts.items()) or 'none'}.")
     problems = [
         *report.problems,
         *(f"key {key.name}: {problem}" for key in report.keys for problem in key.problems),
+        *(f"view {view.name}: {problem}" for view in report.views for problem in view.problems),
         *(f"{zone.name}: {problem}" for zone in report.zones for problem in zone.problems),
     ]
     _print_list("Not carried over, or to be checked:", problems)
@@ -223,8 +227,20 @@ def _print_report(report: MigrationReport) -> None:
         print(*_comparison_lines(report), sep="\n")
 
 
+def _view_line(view: ViewReport) -> str:
+    keys = (f"key {key}" for key in view.keys)
+    secondaries = (f"secondary {address}" for address in view.secondaries)
+    return f"{view.name} ({view.result}): {', '.join((*view.networks, *keys, *secondaries)) or 'no clients'}"
+
+
 def _outcome(zone: ZoneReport) -> str:
     text = f"{zone.result} ({', '.join(zone.changes)})" if zone.result == "updated" else zone.result
+    if zone.type == "variant" and zone.result != "failed":
+        return (
+            f"{text}, differing RRsets: {zone.differing_rrsets}"
+            if zone.differing_rrsets
+            else "same as the zone"
+        )
     return text if zone.serial is None or zone.result == "failed" else f"{text}, serial {zone.serial}"
 
 
@@ -246,6 +262,8 @@ def _comparison_lines(report: MigrationReport) -> Iterator[str]:
         if comparison.different:
             yield f"{comparison.zone} differs (- only at {report.server}, + only in Aspen):"
             yield from (f"  {line}" for line in difference_lines(comparison))
+    if from_files := [comparison.zone for comparison in comparisons if comparison.method == "files"]:
+        yield f"Compared with the files, because BIND doesn't serve them to us: {', '.join(from_files)}"
     matching = sum(comparison.matching for comparison in comparisons)
     different = sum(comparison.different for comparison in comparisons)
     unchecked = sum(comparison.unchecked for comparison in comparisons)

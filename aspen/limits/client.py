@@ -76,6 +76,9 @@ MIGRATE_SERIAL_MARGIN: Final = 100
 # To find the address at which BIND serves the most zones to its own machine, this many are evaluated.
 MIGRATE_SERVER_ADDRESSES: Final = 8
 
+# If BIND lets at most this many adjacent addresses transfer or update a view, they become its secondaries.
+MIGRATE_SECONDARY_NETWORK_ADDRESSES: Final = 8
+
 # The maximum size of a file that lists zones.
 MIGRATE_ZONE_LIST_BYTES: Final = 16 << 20
 

@@ -12,9 +12,9 @@ from aspen.migrate.apply import migrate
 from aspen.migrate.axfr import read_axfr
 from aspen.migrate.bind import read_bind
 from aspen.migrate.comparison import Comparison, compare_zone
-from aspen.migrate.core.description import KeyDescription, ServerDescription, ZoneDescription
+from aspen.migrate.core.description import KeyDescription, ServerDescription, ViewDescription, ZoneDescription
 from aspen.migrate.powerdns import read_powerdns
-from aspen.migrate.report import KeyReport, MigrationReport, ZoneReport
+from aspen.migrate.report import KeyReport, MigrationReport, ViewReport, ZoneReport
 
 __all__ = [
     "Comparison",
@@ -22,6 +22,8 @@ __all__ = [
     "KeyReport",
     "MigrationReport",
     "ServerDescription",
+    "ViewDescription",
+    "ViewReport",
     "ZoneDescription",
     "ZoneReport",
     "compare_zone",

@@ -21,6 +21,7 @@ from aspen.migrate.core.description import Progress, ServerDescription, ZoneDesc
 from aspen.migrate.remote import RemoteServer
 from aspen.migrate.report import MigrationReport, ZoneReport
 from aspen.migrate.tsig import KeyMover
+from aspen.migrate.views import move_views
 from aspen.migrate.zone_mover import Migration, ZoneMover
 
 
@@ -32,7 +33,7 @@ async def migrate(
     replace: bool = False,
     progress: Progress = ignore_progress,
 ) -> MigrationReport:
-    """Move the zones and keys of `server` into the cluster, and compare each zone with the old server.
+    """Move the zones, views and keys of `server` into the cluster, and compare each zone with the old server.
 
     A zone that has its own data in the cluster is overwritten only if `replace` is set. The failure of a zone
     or a key is recorded in the report. Raises `ClientError` if the cluster becomes unavailable, or
@@ -43,6 +44,9 @@ async def migrate(
     existing = {zone["name"]: zone for zone in await NodeZones(client).list_all()}
     keys = KeyMover(client, server, dry_run=dry_run)
     key_reports = await keys.move_all(existing)
+    moved_keys = {report.name for report in key_reports if report.result != "failed"}
+    view_reports = await move_views(client, server, moved_keys, dry_run=dry_run, may_replace=replace)
+    failed_views = {report.name for report in view_reports if report.result == "failed"}
     migration = Migration(
         client,
         RemoteServer(server.address, server.keys),
@@ -55,35 +59,40 @@ async def migrate(
     ordered = sorted(server.zones, key=lambda zone: (-len(label_offsets(zone.apex)), zone.name))
     apexes = {*map(name_from_text, existing), *(zone.apex for zone in ordered)}
     children = children_by_parent(ordered)
-    reports = []
+    moved: list[tuple[ZoneDescription, ZoneReport]] = []
     for position, zone in enumerate(ordered, 1):
         progress(f"{'checking' if dry_run else 'moving'} {zone.name}", position, len(ordered))
         restricted = keys.restrict(zone)
         check_delegations(restricted, children[zone.apex])
+        for variant in zone.variants:
+            if variant.view in failed_views:  # Its clients would get the records of another view.
+                restricted.error = f"the view {variant.view} was not moved"
         mover = ZoneMover(migration, restricted, existing.get(zone.name))
         report = await mover.run()
         if not report.error:
             report.problems += await mover.alias_problems(set(external_aliases(zone, apexes)))
-        reports.append(report)
-    for position, (zone, report) in enumerate(zip(ordered, reports, strict=True), 1):
-        if not dry_run and not report.error:
-            progress(f"comparing {zone.name}", position, len(ordered))
+            moved += zip(zone.variants, mover.variant_reports, strict=True)
+        moved.append((zone, report))
+    for position, (zone, report) in enumerate(moved, 1):
+        if not dry_run and not report.error and zone.reference != "none":
+            progress(f"comparing {zone.name}", position, len(moved))
             await _compare(migration, zone, report)
+    reports = [report for _, report in moved]
+    has_failures = bool(failed_views) or any(key.result == "failed" for key in key_reports)
     return MigrationReport(
         str(migration.old_server),
         dry_run,
         sorted(reports, key=lambda report: report.name),
         key_reports,
         [*server.problems, *loopback_problems(ordered)],
-        ok=all(report.ok for report in reports) and all(key.result != "failed" for key in key_reports),
+        ok=all(report.ok for report in reports) and not has_failures,
+        views=view_reports,
     )
 
 
 async def _compare(migration: Migration, zone: ZoneDescription, report: ZoneReport) -> None:
     try:
-        comparison = await compare_with(
-            NodeZones(migration.client), zone.apex, migration.old_server, zone.credentials
-        )
+        comparison = await compare_with(NodeZones(migration.client), zone, migration.old_server)
     except (ClientUnavailable, ClientOutcomeUnknown):
         raise
     except AspenError as error:

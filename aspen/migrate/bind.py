@@ -12,7 +12,7 @@ import re
 import shutil
 import subprocess
 from collections import ChainMap
-from collections.abc import Collection, Iterator
+from collections.abc import Collection, Iterator, Sequence
 from contextlib import suppress
 from pathlib import Path
 from typing import Final
@@ -25,7 +25,15 @@ from aspen.limits import MIGRATE_READ_BYTES, MIGRATE_READ_MS, MIGRATE_SERVER_ADD
 from aspen.migrate import machine
 from aspen.migrate.core import content
 from aspen.migrate.core.access import Addresses
-from aspen.migrate.core.bind import BindHost, BindTranslation, BindZone, ZoneFiles, candidate_addresses
+from aspen.migrate.core.bind import (
+    BindHost,
+    BindTranslation,
+    BindZone,
+    ZoneFiles,
+    candidate_addresses,
+    translate_views,
+)
+from aspen.migrate.core.bind_views import merge_views
 from aspen.migrate.core.description import (
     Progress,
     ServerDescription,
@@ -57,30 +65,46 @@ async def read_bind(
 ) -> ServerDescription:
     """Describe a BIND server. Run this on its machine, as a user who can read its files.
 
-    `server` is its DNS address, which defaults to one in `listen-on`. `view` selects one of several views,
-    and `zones` selects zones. `key_directory` has DNSSEC keys that the configuration doesn't lead to. Raises
-    `ConfigError`, `InputError` or `OSError`.
+    `server` is its DNS address, which defaults to one in `listen-on`. `view` selects a single view instead of
+    all, and `zones` selects zones. `key_directory` has DNSSEC keys that the configuration doesn't lead to.
+    Raises `ConfigError`, `InputError` or `OSError`.
     """
     named_conf = await asyncio.to_thread(named_conf.resolve, strict=True)
     configuration = await _read_configuration(named_conf)
-    translation = await asyncio.to_thread(_translate, configuration, await _version(), server, view)
+    views = await asyncio.to_thread(_translate, configuration, await _version(), server, view)
+    selected = select_zones([zone.name for each in views for zone in each.server.zones], zones)
+    other_keys = await asyncio.to_thread(read_key_directory, key_directory)
+    for translation in views:
+        await _read_view(translation, selected, named_conf.parent, other_keys, progress)
+    description = (
+        views[0].server if len(views) == 1 else await asyncio.to_thread(merge_views, views, selected)
+    )
+    if zones:
+        description.drop_unused_keys()
+    return description
+
+
+async def _read_view(
+    translation: BindTranslation,
+    selected: Collection[str],
+    base: Path,
+    other_keys: content.PrivateKeys,
+    progress: Progress,
+) -> None:
+    """Read the content and the NOTIFY targets of a view's selected zones, and drop its other zones."""
     description = translation.server
-    selected = select_zones([zone.name for zone in description.zones], zones)
     bind_zones = [zone for zone in translation.zones if zone.description.name in selected]
     description.zones = [zone.description for zone in bind_zones]
     remote = RemoteServer(description.address, description.keys)
-    other_keys = await asyncio.to_thread(read_key_directory, key_directory)
+    suffix = f" in view {translation.name}" if translation.has_views else ""
     for position, zone in enumerate(bind_zones, 1):
-        progress(f"reading {zone.description.name}", position, len(bind_zones))
+        progress(f"reading {zone.description.name}{suffix}", position, len(bind_zones))
         # If there are views, only the files tell for certain which view the records belong to.
-        await _read_zone(zone, named_conf.parent, None if translation.has_views else remote, other_keys)
+        await _read_zone(zone, base, None if translation.has_views else remote, other_keys)
     hosts = {name for zone in bind_zones for name in translation.notified_hosts(zone)}
     addresses = await find_addresses(hosts, description.zones, remote)
     for zone in bind_zones:
         translation.set_notify(zone, addresses)
-    if zones:
-        description.drop_unused_keys()
-    return description
 
 
 async def _read_configuration(named_conf: Path) -> Statement:
@@ -104,7 +128,7 @@ async def _read_configuration(named_conf: Path) -> Statement:
 
 def _translate(
     configuration: Statement, version: tuple[int, int], server: str | None, view: str | None
-) -> BindTranslation:
+) -> list[BindTranslation]:
     """Translate the configuration for the address at which BIND shows this machine the most zones."""
     interfaces = machine.interfaces()
     builtin_acls = {
@@ -119,10 +143,14 @@ def _translate(
     for address in candidates:
         known_acls = builtin_acls if machine.is_local(address[0]) else {}
         host = BindHost(address, version, machine.source_address(address), known_acls)
-        translations.append(BindTranslation(configuration, host, view))
-        if not translations[-1].hidden_zones:
+        translations.append(translate_views(configuration, host, view))
+        if not _hidden_zones(translations[-1]):
             break
-    return min(translations, key=lambda translation: translation.hidden_zones)
+    return min(translations, key=_hidden_zones)
+
+
+def _hidden_zones(views: Sequence[BindTranslation]) -> int:
+    return sum(not zone.is_visible for view in views for zone in view.zones)
 
 
 async def _read_zone(

@@ -1,28 +1,34 @@
 """Compares a zone in the cluster with the same zone on another server.
 
 If the other server allows a zone transfer, all records of both are compared. Otherwise it is queried for each
-RRset that the cluster has, which can't reveal additional RRsets.
+RRset that the cluster has, which can't reveal additional RRsets. A view that the server doesn't show to this
+machine is compared with the server's files instead.
 """
 
 from __future__ import annotations
 
+from collections.abc import Collection
 from typing import Literal
 
 import msgspec
 
 from aspen.client import NodeClient
 from aspen.client.zones import NodeZones
+from aspen.dns.dnssec.keys import ZoneKey
 from aspen.dns.dnssec.records import DNSKEY
 from aspen.dns.text.presentation import parse_rdata
 from aspen.dns.wire.message import ALIAS, DS, NS
 from aspen.dns.wire.name import label_offsets, name_to_text
 from aspen.dns.zones.record_input import apex_from_text
 from aspen.dns.zones.rules import ZoneRecord
+from aspen.dns.zones.variant_name import split_view
 from aspen.errors import ZoneError
 from aspen.migrate.core import content
-from aspen.migrate.core.description import KeyDescription, RRsetKey, find_serial
+from aspen.migrate.core.description import KeyDescription, RRsetKey, ZoneDescription, find_serial
 from aspen.migrate.core.differences import Difference, compare_records, compared_records
 from aspen.migrate.remote import Credentials, RemoteServer, parse_address
+
+Method = Literal["transfer", "queries", "files"]
 
 
 class Comparison(msgspec.Struct, frozen=True):
@@ -30,7 +36,7 @@ class Comparison(msgspec.Struct, frozen=True):
 
     zone: str
     server: str
-    method: Literal["transfer", "queries"]
+    method: Method
     serial: int | None
     other_serial: int | None
     matching: int
@@ -50,34 +56,33 @@ async def compare_zone(
     Raises `ClientError`, `ConfigError`, or `NetworkError` if the other server doesn't serve the zone to us.
     """
     remote = RemoteServer(parse_address(server), {} if key is None else {key.name: key})
-    credentials = [None if key is None else key.name]
-    return await compare_with(NodeZones(client), apex_from_text(zone), remote, credentials)
+    name, view = split_view(zone)
+    credentials = (None if key is None else key.name,)
+    description = ZoneDescription(apex_from_text(name), credentials=credentials, view=view)
+    return await compare_with(NodeZones(client), description, remote)
 
 
-async def compare_with(
-    zones: NodeZones, apex: bytes, remote: RemoteServer, credentials: Credentials
-) -> Comparison:
-    name = name_to_text(apex)
-    view = await zones.show(name)
+async def compare_with(zones: NodeZones, zone: ZoneDescription, remote: RemoteServer) -> Comparison:
+    """Compare a zone or a variant in the cluster with the reference that its description names."""
+    apex = zone.apex
+    name = zone.name
+    view = await zones.show(name_to_text(apex))
     exported = content.read_zone_file(apex, await zones.export(name))
     aliases = {record.owner for record in exported if record.rrtype == ALIAS}
     ours = compared_records(apex, exported, aliases)
     # The API doesn't list the keys of a zone that another server signs.
     compares_keys = not view.get("presigned")
     if compares_keys and view.get("signed"):
-        for key in await zones.signing_keys(name):
+        for key in await zones.signing_keys(name_to_text(apex)):
             ours.append(ZoneRecord(apex, DNSKEY, 0, parse_rdata(DNSKEY, key["dnskey"].split(), apex)))
-    method: Literal["transfer", "queries"] = "transfer"
-    hidden: set[RRsetKey] = set()
-    try:
-        theirs = compared_records(apex, await remote.transfer(apex, credentials), aliases)
-    except ZoneError.TransferFailed:
-        method = "queries"
-        theirs, hidden = await _query_rrsets(apex, ours, remote, credentials)
+    method, theirs, hidden = await _read_reference(zone, remote, ours, aliases)
     if not compares_keys:
         theirs = [record for record in theirs if (record.owner, record.rrtype) != (apex, DNSKEY)]
+    known_to_differ = {(apex, rrtype) for rrtype in zone.uncompared}
+    hidden |= known_to_differ
     visible = [record for record in ours if (record.owner, record.rrtype) not in hidden]
-    matching, differences = compare_records(visible, theirs)
+    expected = [record for record in theirs if (record.owner, record.rrtype) not in known_to_differ]
+    matching, differences = compare_records(visible, expected)
     return Comparison(
         name,
         str(remote),
@@ -89,6 +94,25 @@ async def compare_with(
         different=len(differences),
         differences=differences,
     )
+
+
+async def _read_reference(
+    zone: ZoneDescription, remote: RemoteServer, ours: list[ZoneRecord], aliases: Collection[bytes]
+) -> tuple[Method, list[ZoneRecord], set[RRsetKey]]:
+    """Return how the other server's records were read, those records, and the RRsets that can't be read."""
+    apex = zone.apex
+    if zone.reference == "files":
+        keys = [ZoneRecord(apex, DNSKEY, 0, ZoneKey(key).dnskey) for key in zone.signing_keys]
+        return "files", compared_records(apex, (*zone.records, *keys), aliases), set()
+    try:
+        return (
+            "transfer",
+            compared_records(apex, await remote.transfer(apex, zone.credentials), aliases),
+            set(),
+        )
+    except ZoneError.TransferFailed:
+        theirs, hidden = await _query_rrsets(apex, ours, remote, zone.credentials)
+        return "queries", theirs, hidden
 
 
 async def _query_rrsets(

@@ -20,11 +20,22 @@ class KeyReport(msgspec.Struct):
     problems: list[str] = []
 
 
-class ZoneReport(msgspec.Struct):
-    """What happened to a zone, or what would happen in a dry run."""
+class ViewReport(msgspec.Struct):
+    """What happened to a view, or what would happen in a dry run."""
 
     name: str
-    type: Literal["primary", "secondary"]
+    result: Result
+    networks: tuple[str, ...]
+    keys: tuple[str, ...]
+    secondaries: tuple[str, ...]
+    problems: list[str] = []
+
+
+class ZoneReport(msgspec.Struct):
+    """What happened to a zone or a variant, or what would happen in a dry run."""
+
+    name: str
+    type: Literal["primary", "secondary", "variant"]
     source: str
     """Where the records were read: `transfer`, `files` or `api`."""
     records: int
@@ -40,6 +51,8 @@ class ZoneReport(msgspec.Struct):
     error: str = ""
     """Why the zone wasn't moved, or why it wasn't compared."""
     comparison: Comparison | None = None
+    differing_rrsets: int = 0
+    """For a variant, the number of RRsets in which it differs from its zone."""
 
     @property
     def ok(self) -> bool:
@@ -57,4 +70,5 @@ class MigrationReport(msgspec.Struct):
     problems: list[str]
     """What wasn't carried over, apart from the problems of the zones and keys."""
     ok: bool
-    """True if every zone and key was moved and, unless this is a dry run, every zone matches."""
+    """True if everything was moved and, unless this is a dry run, every zone and variant matches."""
+    views: list[ViewReport] = []

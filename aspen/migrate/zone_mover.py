@@ -1,7 +1,7 @@
 """Moves one zone into the cluster.
 
 A zone that is private or signed must never be served without its ACL or its signatures. A new zone is
-therefore imported disabled, and is enabled together with its settings once it is signed.
+therefore imported disabled, and is enabled together with its settings once it is signed and has its variants.
 """
 
 from __future__ import annotations
@@ -27,6 +27,7 @@ from aspen.migrate.core import serials
 from aspen.migrate.core.access import NO_CLIENT, shared_query_acl
 from aspen.migrate.core.content import apex_rdatas
 from aspen.migrate.core.description import ZoneDescription, key_of, settings_to_json
+from aspen.migrate.core.differences import differing_rrsets
 from aspen.migrate.remote import RemoteServer
 from aspen.migrate.report import DnssecState, ZoneReport
 
@@ -89,6 +90,7 @@ class ZoneMover:
             primaries=zone.primaries,
             problems=zone.problems,
         )
+        self.variant_reports = [_variant_report(variant, zone) for variant in zone.variants]
 
     async def run(self) -> ZoneReport:
         """Raises `ClientError` if the cluster becomes unavailable. Other errors are in the report."""
@@ -96,7 +98,9 @@ class ZoneMover:
         try:
             if self._zone.error:
                 raise InputError(self._zone.error)
+            await self._check_variants()
             await (self._move_secondary() if self._zone.primaries else self._move_primary())
+            await self._move_variants()
             await self._configure(self._settings)
         except (ClientUnavailable, ClientOutcomeUnknown):
             raise
@@ -223,14 +227,18 @@ class ZoneMover:
         await self._import(DryRunZones(self._migration.client, preview), serial)
         if view is None or not preview["rrsets"]:
             return view is None
-        history = await self._zones.history(self._name, limit=1)
-        if not any(change["kind"] in ("created", "imported") for change in history["changes"]):
+        if await self._was_edited(self._name):
             self._require_replace("it was edited in the cluster, and differs from the old server's")
         if 3 * preview["lost"] > preview["records"]:  # This is the limit of `aspen zone import`.
             self._require_replace(f"it would lose {preview['lost']} of its {preview['records']} records")
         if self._old_settings["enabled"] and self._old_settings["query_acl"] != self._settings["query_acl"]:
             self._require_replace("the cluster serves other records to other clients, as for another view")
         return True
+
+    async def _was_edited(self, name: str) -> bool:
+        """Return True unless the last change to a zone or a variant was an import."""
+        history = await self._zones.history(name, limit=1)
+        return not any(change["kind"] in ("created", "imported") for change in history["changes"])
 
     async def _create_primary(self, serial: int) -> None:
         await self._import(self._zones, serial, replace=False, disabled=True)
@@ -267,6 +275,42 @@ class ZoneMover:
         tags = {key["tag"] for key in await self._zones.signing_keys(self._name)}
         if not tags >= {ZoneKey(key).tag for key in self._zone.signing_keys}:
             self._report.problems.append("the cluster already signs the zone with other keys, and keeps them")
+
+    # --- variants -----------------------------------------------------------------------------
+
+    def _has_variant(self, variant: ZoneDescription) -> bool:
+        return self._view is not None and variant.view in self._view.get("variants", ())
+
+    async def _check_variants(self) -> None:
+        """Raise `InputError` if an import would overwrite edits, before anything has been changed."""
+        for variant in self._zone.variants:
+            if variant.error or not self._has_variant(variant):
+                continue
+            if await self._was_edited(variant.name) and await self._variant_differs(variant):
+                self._require_replace(f"its variant for {variant.view} was edited in the cluster")
+
+    async def _move_variants(self) -> None:
+        """Import all that each view shows. The cluster stores only what differs from the zone."""
+        for variant, report in zip(self._zone.variants, self.variant_reports, strict=True):
+            if variant.error:
+                continue
+            if self._has_variant(variant):
+                if await self._variant_differs(variant):
+                    report.result = "updated"
+                    report.changes.append("records")
+            elif report.differing_rrsets:
+                report.result = "created"
+            if report.result != "unchanged" and not self._migration.dry_run:
+                await self._import_variant(self._zones, variant)
+
+    async def _variant_differs(self, variant: ZoneDescription) -> bool:
+        preview: dict[str, Any] = {}
+        await self._import_variant(DryRunZones(self._migration.client, preview), variant)
+        return bool(preview["rrsets"])
+
+    async def _import_variant(self, zones: NodeZones, variant: ZoneDescription) -> None:
+        serial = (await self._zones.show(self._name))["serial"]
+        await zones.import_zone(variant.name, _chunks(variant.zone_file(serial)))
 
     # --- settings -----------------------------------------------------------------------------
 
@@ -318,6 +362,20 @@ class ZoneMover:
                 report.problems.append(f"{name} no longer has {', '.join(removed)}")
         warnings = self._view.get("warnings", ()) if self._view else ()
         report.problems += [warning["reason"] for warning in warnings if warning["rule"] == OPEN_UPDATES]
+
+
+def _variant_report(variant: ZoneDescription, zone: ZoneDescription) -> ZoneReport:
+    return ZoneReport(
+        variant.name,
+        "variant",
+        variant.source,
+        len(variant.records),
+        _dnssec_state(zone),
+        result="failed" if variant.error else "unchanged",
+        problems=variant.problems,
+        error=variant.error,
+        differing_rrsets=len(differing_rrsets(variant.records, zone.records)),
+    )
 
 
 def _dnssec_state(zone: ZoneDescription) -> DnssecState:

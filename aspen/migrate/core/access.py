@@ -20,6 +20,8 @@ _END: Final = _IPV6_START + (1 << 128)
 NO_CLIENT: Final = "0.0.0.0/32"
 """An ACL entry that matches no client, for settings in which an empty list has another meaning."""
 
+_NETWORKS_IN_SUMMARY: Final = 3
+
 _Range = tuple[int, int]
 _Network = IPv4Network | IPv6Network
 
@@ -72,6 +74,26 @@ class Addresses:
     def __contains__(self, address: str) -> bool:
         return bool(self & Addresses.parse(address))
 
+    @property
+    def size(self) -> int:
+        return sum(end - start for start, end in self.ranges)
+
+    @property
+    def is_most_of_internet(self) -> bool:
+        """Whether the set has more than half of all IPv4 addresses."""
+        return 2 * (self & Addresses(((0, _IPV6_START),))).size > _IPV6_START
+
+    def split(self) -> list[Addresses]:
+        """Return the contiguous parts of the set."""
+        return [Addresses((span,)) for span in self.ranges]
+
+    def summary(self) -> str:
+        """Name the first networks of the set, for a message."""
+        networks = self.networks()
+        shown = ", ".join(networks[:_NETWORKS_IN_SUMMARY])
+        omitted = len(networks) - _NETWORKS_IN_SUMMARY
+        return f"{shown} and {omitted} more" if omitted > 0 else shown
+
     def networks(self) -> list[str]:
         """Return the set in CIDR notation. The networks that matter least come last, for `bounded`."""
         return [str(network) for network in sorted(self._networks(), key=_importance)]
@@ -114,12 +136,29 @@ class Access:
         by_key = {key: self.addresses(key) & other.addresses(key) for key in keys}
         return Access(self.unsigned & other.unsigned, by_key)
 
+    def __or__(self, other: Access) -> Access:
+        return ~(~self & ~other)
+
     def __sub__(self, other: Access) -> Access:
         return self & ~other
 
+    def __bool__(self) -> bool:
+        return bool(self.unsigned) or any(self.by_key.values())
+
+    def summary(self) -> str:
+        """Describe some of the requests, as in `from 10.0.0.0/8` or `with the key a. from 10.0.0.0/8`."""
+        if self.unsigned:
+            return f"from {self.unsigned.summary()}"
+        keys = self.keys()
+        return f"with the key {', '.join(keys)} from {self.by_key[keys[0]].summary()}"
+
+    def needs_key(self, key: str) -> bool:
+        """Return True if the key allows more than an unsigned request does."""
+        return bool(self.addresses(key) - self.unsigned)
+
     def keys(self) -> list[str]:
         """Return the keys that allow more than an unsigned request does."""
-        return [key for key, addresses in self.by_key.items() if addresses - self.unsigned]
+        return list(filter(self.needs_key, self.by_key))
 
     def to_lists(self, what: str, problems: list[str]) -> tuple[tuple[str, ...], tuple[str, ...]]:
         """Return an ACL and a key list, as in the zone settings for transfers and updates.

@@ -1,7 +1,7 @@
 """Translates BIND's configuration into a `ServerDescription`, whose zones don't have their records yet.
 
-A zone inherits options from its view, and the view from the `options` block. Aspen has no views, so only one
-view can be moved. Its zones are restricted to the clients that BIND sends to that view.
+A zone inherits options from its view, and the view from the `options` block. Each view is translated on its
+own, and its zones are restricted to the clients that BIND sends to it. `bind_views` merges the results.
 """
 
 from __future__ import annotations
@@ -54,6 +54,9 @@ _LISTENER_FAMILIES: Final = {
     "listen-on": Addresses.parse("0.0.0.0/0"),
     "listen-on-v6": Addresses.parse("::/0"),
 }
+_RECURSION_ACLS: Final = ("allow-recursion", "allow-query-cache", "allow-query")
+"""The first of these options that is set decides who may use recursion."""
+_DEFAULT_RECURSION_ACL: Final = Statement(block=(Statement(("localnets",)), Statement(("localhost",))))
 _UNSUPPORTED_ZONE_OPTIONS: Final = {
     "allow-notify": "Aspen accepts NOTIFY only from the zone's primaries",
     "allow-update-forwarding": "Aspen doesn't forward updates to the primary",
@@ -84,12 +87,37 @@ class ZoneFiles(NamedTuple):
     """Whether BIND serves a signed copy of the file. None means that it does if the copy exists."""
 
 
+class ZoneAccess(NamedTuple):
+    """The requests that are allowed for a zone."""
+
+    queries: Access
+    transfers: Access
+    updates: Access = NOBODY
+
+    def apply_to(self, zone: ZoneDescription, problems: list[str]) -> None:
+        """Set the zone's ACLs and key lists, and report what they can't express."""
+        transfer_acl, transfer_keys = self.transfers.to_lists("allow-transfer", problems)
+        query_acl = self.queries.to_query_acl("allow-query", problems)
+        update_acl, update_keys = self.updates.to_lists("the list of who may update", problems)
+        zone.settings = replace(
+            zone.settings,
+            query_acl=query_acl,
+            transfer_acl=transfer_acl,
+            transfer_keys=transfer_keys,
+            update_acl=update_acl,
+            update_keys=update_keys,
+        )
+
+
 @dataclass
 class BindZone:
     description: ZoneDescription
     files: ZoneFiles
     scope: Scope
     """The blocks from which the zone takes its options."""
+    access: ZoneAccess
+    is_visible: bool = False
+    """True if BIND transfers or serves this view's copy of the zone to the host's `client_address`."""
     also_notify: list[str] = field(default_factory=list)
     notifies_name_servers: bool = False
 
@@ -119,11 +147,30 @@ def candidate_addresses(configuration: Statement, interfaces: Sequence[str]) -> 
     return local if has_local_ipv4 else [*named[:1], *local] or [("127.0.0.1", int(_DEFAULT_PORT))]
 
 
+def translate_views(configuration: Statement, host: BindHost, view: str | None) -> list[BindTranslation]:
+    """Translate the selected view, or else all views. Raises `ConfigError` or `InputError`."""
+    names = [each.value for each in configuration.find_all("view") if _is_class_in(each)]
+    if view is not None or len(names) <= 1:
+        return [BindTranslation(configuration, host, view)]
+    return [BindTranslation(configuration, host, name, will_be_merged=True) for name in names]
+
+
 class BindTranslation:
     """The translation of one view, or of a configuration without views."""
 
-    def __init__(self, configuration: Statement, host: BindHost, view: str | None = None) -> None:
-        """Raises `ConfigError`, or `InputError` if `view` doesn't select a view."""
+    def __init__(
+        self,
+        configuration: Statement,
+        host: BindHost,
+        view: str | None = None,
+        *,
+        will_be_merged: bool = False,
+    ) -> None:
+        """Set `will_be_merged` if the other views are moved too.
+
+        Raises `ConfigError`, or `InputError` if `view` doesn't select a view.
+        """
+        self._will_be_merged = will_be_merged
         self._configuration = configuration
         self._host = host
         self._options = configuration.find("options") or Statement()
@@ -136,10 +183,10 @@ class BindTranslation:
         self._server_lists = {found.value.lower(): found for found in configuration.find_all(*_SERVER_LISTS)}
         self.server = ServerDescription(host.address, keys=read_keys(configuration, self._view))
         self.has_views = len(self._views) > 1
-        self._clients = self._view_clients()
+        self.name = self._view.value
+        self.clients = self._view_clients()
+        """The requests that certainly reach the view."""
         self.zones: list[BindZone] = []
-        self.hidden_zones = 0
-        """The number of zones that BIND neither transfers nor serves to the host's `client_address`."""
         self._translate_zones()
         self._drop_control_keys()
         self.server.problems += server_problems(Scope((*self._scope.blocks, configuration)))
@@ -154,10 +201,7 @@ class BindTranslation:
         if name is not None:
             raise InputError(f"there is no view {name!r} (views: {', '.join(views) or 'none'})")
         if len(views) > 1:
-            raise InputError(
-                f"the server has the views {', '.join(views)}, but Aspen has no views, and merging them "
-                "would expose private records. Nothing was changed: select one view with --view"
-            )
+            raise InputError(f"the server has the views {', '.join(views)}: select one with --view")
         return self._views[0] if views else self._configuration
 
     def _view_clients(self) -> Access:
@@ -177,13 +221,30 @@ class BindTranslation:
             problems.append("match-recursive-only has no equivalent, so the zones are closed")
             clients = NOBODY
         for view in self._views:
-            if view is not self._view:
+            if view is not self._view and not self._will_be_merged:
                 count = len(view.find_all("zone"))
                 problems.append(
-                    f"view {view.value} was not moved (zones: {count}), because Aspen has no views. Its "
+                    f"view {view.value} was not moved (zones: {count}), because --view selects another. Its "
                     f"clients have no access to the zones of view {self._view.value}"
                 )
         return clients
+
+    def allows_updates_with(self, key: str) -> bool:
+        return any(zone.access.updates.needs_key(key) for zone in self.zones)
+
+    def recursion_clients(self) -> Addresses:
+        """Return the addresses for which the view resolves names outside its zones."""
+        if not self._scope.is_true("recursion", default=True):
+            return NOWHERE
+        options = (self._scope.find(keyword) for keyword in _RECURSION_ACLS)
+        option = next(filter(None, options), _DEFAULT_RECURSION_ACL)
+        return self.clients.unsigned & self._acls.evaluate(option.block).certain.unsigned
+
+    def forwarders(self) -> list[str]:
+        """Return the resolvers to which the view forwards queries, as `ADDRESS:PORT`."""
+        option = self._scope.find("forwarders") or Statement()
+        port = option.argument("port") or self._port
+        return [format_target(entry.words[0], int(entry.argument("port") or port)) for entry in option.block]
 
     # --- access -------------------------------------------------------------------------------
 
@@ -209,26 +270,23 @@ class BindTranslation:
         problems.append(f"{option.words[0]} has no equivalent, so queries are refused: set --query-acl")
         return NOBODY
 
-    def _translate_access(self, zone: ZoneDescription, scope: Scope) -> Access:
-        """Set who may query and transfer the zone, and return who may query it."""
+    def _read_access(self, zone: ZoneDescription, scope: Scope) -> ZoneAccess:
+        """Return who may query and transfer the zone."""
         problems = zone.problems
-        queries = self._clients & self._allowed(scope.find("allow-query"), EVERYONE, problems)
+        queries = self.clients & self._allowed(scope.find("allow-query"), EVERYONE, problems)
         queries &= self._allowed_on(scope.find("allow-query-on"), problems)
         is_open_by_default = self._host.version < _CLOSED_TRANSFERS_SINCE
         default = EVERYONE if is_open_by_default else NOBODY
-        transfers = self._clients & self._allowed(scope.find("allow-transfer"), default, problems)
-        transfer_acl, transfer_keys = transfers.to_lists("allow-transfer", problems)
-        zone.settings = replace(
-            zone.settings,
-            query_acl=queries.to_query_acl("allow-query", problems),
-            transfer_acl=transfer_acl,
-            transfer_keys=transfer_keys,
-        )
+        transfers = self.clients & self._allowed(scope.find("allow-transfer"), default, problems)
+        return ZoneAccess(queries, transfers)
+
+    def _find_credentials(self, zone: BindZone) -> None:
+        """Find out how we can read the zone from the running server."""
+        description = zone.description
+        queries, transfers, _ = zone.access
         credentials = dict.fromkeys((None, *transfers.keys(), *queries.keys()))
-        zone.credentials = tuple(filter(self._reaches_view, credentials))
-        if not (self._admits_us(queries, zone) or self._admits_us(transfers, zone)):
-            self.hidden_zones += 1
-        return queries
+        description.credentials = tuple(filter(self._reaches_view, credentials))
+        zone.is_visible = self._admits_us(queries, description) or self._admits_us(transfers, description)
 
     def _admits_us(self, access: Access, zone: ZoneDescription) -> bool:
         address = self._host.client_address
@@ -237,7 +295,7 @@ class BindTranslation:
     def _reaches_view(self, key: str | None) -> bool:
         """Return True if BIND answers our requests from the selected view when they use this key."""
         address = self._host.client_address
-        return not self.has_views or (address is not None and address in self._clients.addresses(key))
+        return not self.has_views or (address is not None and address in self.clients.addresses(key))
 
     def _read_updates(
         self, zone: ZoneDescription, scope: Scope, queries: Access
@@ -252,12 +310,13 @@ class BindTranslation:
         return policy, queries & Access(by_key=dict.fromkeys(policy.listed_keys, EVERYWHERE))
 
     @staticmethod
-    def _set_updates(zone: ZoneDescription, policy: UpdatePolicy, access: Access) -> None:
+    def _set_updates(bind_zone: BindZone, policy: UpdatePolicy, access: Access) -> None:
+        zone = bind_zone.description
         zone.problems += policy.problems
         listed = Access(access.unsigned, {key: access.addresses(key) for key in sorted(policy.listed_keys)})
-        update_acl, update_keys = listed.to_lists("the list of who may update", zone.problems)
+        bind_zone.access = bind_zone.access._replace(updates=listed)
         self_rules = {name: bounded(rules, name, zone.problems) for name, rules in policy.self_rules.items()}
-        zone.settings = replace(zone.settings, update_acl=update_acl, update_keys=update_keys, **self_rules)
+        zone.settings = replace(zone.settings, **self_rules)
 
     # --- zones --------------------------------------------------------------------------------
 
@@ -274,19 +333,24 @@ class BindTranslation:
                 self.server.problems.append(f"{name} was not moved, because Aspen has no {kind} zones")
                 continue
             zone = ZoneDescription(name_from_text(name))
-            queries = self._translate_access(zone, scope)
+            bind_zone = BindZone(zone, _zone_files(scope), scope, self._read_access(zone, scope))
+            self._find_credentials(bind_zone)
             if zone_type in _PRIMARY:
-                updates.append((zone, *self._read_updates(zone, scope, queries)))
+                updates.append((bind_zone, *self._read_updates(zone, scope, bind_zone.access.queries)))
             else:
                 self._translate_secondary(zone, scope)
             self._translate_other_options(zone, scope)
             zone.problems += ignored_options(scope.blocks[:1])
-            self.zones.append(self._with_notify(BindZone(zone, _zone_files(scope), scope)))
+            self.zones.append(self._with_notify(bind_zone))
             self.server.zones.append(zone)
         for key, rules in assign_rules([policy for _, policy, _ in updates]).items():
             self.server.keys[key].update_rules = rules
-        for zone, policy, access in updates:
-            self._set_updates(zone, policy, access)
+        for bind_zone, policy, access in updates:
+            self._set_updates(bind_zone, policy, access)
+        for bind_zone in self.zones:
+            # Merging replaces these lists, and reports what the merged ones can't express.
+            problems = [] if self._will_be_merged else bind_zone.description.problems
+            bind_zone.access.apply_to(bind_zone.description, problems)
 
     def _zone_scope(self, statement: Statement) -> Scope:
         in_view = statement.find("in-view")

@@ -5,7 +5,7 @@ from __future__ import annotations
 import base64
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
-from typing import Any
+from typing import Any, Literal
 
 from msgspec.structs import asdict, replace
 
@@ -55,8 +55,18 @@ class KeyDescription:
 
 
 @dataclass
+class ViewDescription:
+    """A view, with the lists that `aspen view set` takes."""
+
+    name: str
+    networks: tuple[str, ...] = ()
+    keys: tuple[str, ...] = ()
+    secondaries: tuple[str, ...] = ()
+
+
+@dataclass
 class ZoneDescription:
-    """A zone with its content and settings."""
+    """A zone with its content and settings, or all that one view shows of a zone."""
 
     apex: bytes
     settings: ZoneSettings = field(default_factory=ZoneSettings)
@@ -83,10 +93,18 @@ class ZoneDescription:
     """What can't be carried over."""
     error: str = ""
     """If set, the zone can't be moved at all, for this reason."""
+    view: str = ""
+    """The view, if this describes a variant. A variant has the settings of its zone."""
+    variants: list[ZoneDescription] = field(default_factory=list)
+    """What other views show of this zone, even if that is the same."""
+    reference: Literal["server", "files", "none"] = "server"
+    """What the result is compared with. `files` means `records`, for a view that we can't query."""
+    uncompared: tuple[int, ...] = ()
+    """The types at the apex that are known to differ from the old server's, as `problems` explains."""
 
     @property
     def name(self) -> str:
-        return name_to_text(self.apex)
+        return f"{name_to_text(self.apex)}.{self.view}" if self.view else name_to_text(self.apex)
 
     @property
     def serial(self) -> int | None:
@@ -116,10 +134,13 @@ class ServerDescription:
     """The TSIG keys by name."""
     problems: list[str] = field(default_factory=list)
     """What can't be carried over, apart from the problems of the zones that are moved."""
+    views: list[ViewDescription] = field(default_factory=list)
 
     def drop_unused_keys(self) -> None:
-        """Leave out the keys that none of the zones needs."""
+        """Leave out the keys that none of the zones and views needs."""
         used = {name for zone in self.zones for name in (*key_names(zone), *zone.credentials)}
+        used.update(name for zone in self.zones for variant in zone.variants for name in variant.credentials)
+        used.update(name for view in self.views for name in view.keys)
         for name in self.keys.keys() - used:
             if not any(has_self_access(zone.settings, zone.apex, name) for zone in self.zones):
                 del self.keys[name]

@@ -6,7 +6,7 @@ compared without their TTL, because validation fails if one server lacks a key o
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable
 from typing import Final, Literal, NamedTuple
 
 import msgspec
@@ -19,6 +19,7 @@ from aspen.dns.zones.placeholder import is_placeholder
 from aspen.dns.zones.rules import ZoneRecord
 from aspen.dns.zones.zone import SOA_NUMBERS_BYTES, canonical_order, canonical_rdata
 from aspen.migrate.core.content import is_from_signer
+from aspen.migrate.core.description import RRsetKey
 
 _POWERDNS_ALIAS: Final = 65_401
 """The private type as which PowerDNS transfers an ALIAS record."""
@@ -40,7 +41,9 @@ class Differences(NamedTuple):
     records: list[Difference]
 
 
-def compared_records(apex: bytes, records: Iterable[ZoneRecord], aliases: set[bytes]) -> list[ZoneRecord]:
+def compared_records(
+    apex: bytes, records: Iterable[ZoneRecord], aliases: Collection[bytes]
+) -> list[ZoneRecord]:
     """Select the records to compare. Servers represent `aliases` in different ways, so they are left out."""
     return [
         record
@@ -62,6 +65,12 @@ def compare_records(ours: Iterable[ZoneRecord], theirs: Iterable[ZoneRecord]) ->
         for key in different
     ]
     return Differences(len(our_records.keys() & their_records.keys()), differences)
+
+
+def differing_rrsets(first: Iterable[ZoneRecord], second: Iterable[ZoneRecord]) -> set[RRsetKey]:
+    """Return the RRsets that differ between two copies of a zone, or that only one of them has."""
+    different = set(map(_identity, first)) ^ set(map(_identity, second))
+    return {(record.owner, record.rrtype) for record in different}
 
 
 def _identity(record: ZoneRecord) -> ZoneRecord:

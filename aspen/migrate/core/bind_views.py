@@ -1,0 +1,346 @@
+"""Merges the translations of all of BIND's views into one `ServerDescription`.
+
+`view_clients` translates who is in each view. This module turns the copies that the views have of a zone into
+one zone and its variants:
+
+- The default view's copy becomes the zone. Each other copy becomes a variant, unless it is the same.
+- If the default view lacks the zone, and the copies differ, the zone has only what they have in common. No
+  view's own records can then reach a client of another view.
+- A zone and its variants share their ACLs. These allow what BIND allows in any view, provided that Aspen
+  serves the request from the right copy. The clients of a view that lacks the zone are refused.
+"""
+
+from __future__ import annotations
+
+import dataclasses
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
+from functools import reduce
+from operator import or_
+from typing import NamedTuple
+
+from msgspec.structs import replace
+
+from aspen.dns.dnssec.keys import StoredKey
+from aspen.dns.dnssec.records import DNSKEY
+from aspen.dns.wire.message import NS, SOA
+from aspen.dns.wire.name import label_offsets
+from aspen.dns.zones.rules import ZoneRecord
+from aspen.migrate.core import content
+from aspen.migrate.core.access import NOBODY, Access
+from aspen.migrate.core.bind import BindTranslation, BindZone, ZoneAccess
+from aspen.migrate.core.description import (
+    KeyDescription,
+    RRsetKey,
+    ServerDescription,
+    ViewDescription,
+    ZoneDescription,
+    bounded,
+)
+from aspen.migrate.core.differences import differing_rrsets
+from aspen.migrate.core.view_clients import default_view, describe_views, routed_requests
+
+
+class _Copy(NamedTuple):
+    """A zone as one of BIND's views has it."""
+
+    view: BindTranslation
+    zone: BindZone
+
+    @property
+    def description(self) -> ZoneDescription:
+        return self.zone.description
+
+    @property
+    def is_dynamic(self) -> bool:
+        return bool(self.zone.access.updates)
+
+    def shares_zone_with(self, other: _Copy) -> bool:
+        """Return True if BIND has a single zone for both views, as with `in-view`."""
+        return self.zone.scope.blocks[0] is other.zone.scope.blocks[0]
+
+
+def merge_views(views: Sequence[BindTranslation], selected: Collection[str]) -> ServerDescription:
+    """Describe a server with several views. The zones whose names are `selected` must have their records."""
+    server = ServerDescription(views[0].server.address)
+    server.problems += _labelled({view.name: view.server.problems for view in views})
+    server.problems += _forwarding_problems(views)
+    server.keys = _merge_keys(views, server.problems)
+    described = describe_views(views, server.problems)
+    for description in described.values():
+        description.keys = tuple(key for key in description.keys if key in server.keys)
+    default = default_view(views)
+    server.views = [
+        described[view.name] for view in views if view is not default or described[view.name].keys
+    ]
+    copies: dict[str, list[_Copy]] = {}
+    for view in views:
+        for zone in view.zones:
+            if zone.description.name in selected:
+                copies.setdefault(zone.description.name, []).append(_Copy(view, zone))
+    for zone_copies in copies.values():
+        server.zones.append(_ZoneMerger(zone_copies, views, described, server.keys).merge())
+    return server
+
+
+def _labelled(problems_by_view: Mapping[str, Sequence[str]]) -> Iterator[str]:
+    """Yield each problem once. Unless all these views have it, it starts with the names of those that do."""
+    for problem in dict.fromkeys(problem for problems in problems_by_view.values() for problem in problems):
+        names = [name for name, problems in problems_by_view.items() if problem in problems]
+        yield problem if len(names) == len(problems_by_view) else f"view {', '.join(names)}: {problem}"
+
+
+def _forwarding_problems(views: Sequence[BindTranslation]) -> Iterator[str]:
+    """Say how to replace each view's recursion. A migration can't do it, because it takes node settings."""
+    recursive = [view for view in views if view.recursion_clients()]
+    for view in recursive:
+        clients = view.recursion_clients()
+        if clients.is_most_of_internet:
+            yield f"view {view.name}: BIND resolves names for everyone, but Aspen only for your own networks"
+            continue
+        resolvers = ", ".join(view.forwarders()) or "your resolvers"
+        yield (
+            f"view {view.name}: to keep resolving other names for its clients, add "
+            f"{', '.join(clients.networks())} to each node's `forward_for`, with {resolvers} in `resolvers`"
+        )
+    if len({tuple(view.forwarders()) for view in recursive}) > 1:
+        names = ", ".join(view.name for view in recursive)
+        yield f"the views {names} use different forwarders, but a node has one list of `resolvers`"
+
+
+def _merge_keys(views: Sequence[BindTranslation], problems: list[str]) -> dict[str, KeyDescription]:
+    """Return the keys of all views. A key has the update rules of the first view in which it may update."""
+    definitions: dict[str, list[KeyDescription]] = {}
+    for view in views:
+        for name, key in view.server.keys.items():
+            definitions.setdefault(name, []).append(key)
+    keys = {}
+    for name, found in definitions.items():
+        if len({(key.algorithm, key.secret) for key in found}) > 1:
+            problems.append(
+                f"the key {name} was not moved, because the views have different keys of that name"
+            )
+            continue
+        updating = (view for view in views if view.allows_updates_with(name))
+        keys[name] = next((view.server.keys[name] for view in updating), found[0])
+    return keys
+
+
+class _ZoneMerger:
+    """Merges the copies of one zone."""
+
+    def __init__(
+        self,
+        copies: Sequence[_Copy],
+        views: Sequence[BindTranslation],
+        described: Mapping[str, ViewDescription],
+        keys: Mapping[str, KeyDescription],
+    ) -> None:
+        self._all_copies = copies
+        self._views = views
+        self._described = described
+        self._keys = keys
+        self._default = default_view(views)
+        self._main = next((copy for copy in copies if copy.view is self._default), copies[-1])
+        """The copy that supplies the SOA record, the DNSSEC keys and the settings that aren't merged."""
+        self._problems = list(_labelled({copy.view.name: copy.description.problems for copy in copies}))
+        self._errors = {copy.view.name: error for copy in copies if (error := self._error(copy))}
+        self._copies = [copy for copy in copies if copy.view.name not in self._errors]
+        """The copies that can be moved."""
+        self._separate = [copy for copy in self._copies if self._is_separate(copy)]
+        """The copies whose clients must be served from a variant."""
+        self._has_common_part = bool(self._separate) and self._main.view is not self._default
+        if self._has_common_part:
+            self._separate = self._copies
+
+    def merge(self) -> ZoneDescription:
+        main = self._main.description
+        zone = dataclasses.replace(main, problems=self._problems)
+        if self._has_common_part:
+            zone.records = self._common_records()
+            zone.comments = {}
+            zone.reference = "none"
+        else:
+            zone.reference = "server" if self._main.zone.is_visible else "files"
+        zone.variants = [
+            self._variant(copy)
+            for copy in self._all_copies
+            if copy is not self._main or self._has_common_part
+        ]
+        serials = (copy.description.serial for copy in self._copies)
+        zone.announced_serials = tuple(serial for serial in serials if serial is not None)
+        zone.is_exact_copy &= not self._separate
+        self._merge_settings(zone)
+        self._problems += self._absence_problems()
+        self._problems += self._update_problems()
+        return zone
+
+    # --- records ------------------------------------------------------------------------------
+
+    def _is_separate(self, copy: _Copy) -> bool:
+        """Return True if a copy differs from the main one, or if dynamic updates may make it differ."""
+        main = self._main
+        if copy.shares_zone_with(main):
+            return False
+        if copy.is_dynamic or main.is_dynamic or copy.description.primaries != main.description.primaries:
+            return True
+        return bool(differing_rrsets(copy.description.records, main.description.records))
+
+    def _error(self, copy: _Copy) -> str:
+        """Return the reason, if any, why a copy other than the main one can't be moved."""
+        main = self._main.description
+        own = copy.description
+        if copy.shares_zone_with(self._main):
+            return ""
+        if own.error:
+            return own.error
+        if _is_signed(own) and not _is_signed(main):
+            return f"it is signed, but in view {self._main.view.name} it isn't, and variants share their keys"
+        if not self._is_separate(copy):
+            return ""
+        if own.primaries or main.primaries:
+            return f"it differs from view {self._main.view.name}, and a secondary zone can't have variants"
+        if main.presigned:
+            return f"it differs from view {self._main.view.name}, whose DNSSEC keys can't be moved"
+        return ""
+
+    def _common_records(self) -> list[ZoneRecord]:
+        """Return the RRsets that all copies have, and the two that every zone needs."""
+        main = self._main.description
+        differing: set[RRsetKey] = set()
+        for copy in self._copies:
+            differing |= differing_rrsets(copy.description.records, main.records)
+        differing -= {(main.apex, SOA), (main.apex, NS)}
+        return [record for record in main.records if (record.owner, record.rrtype) not in differing]
+
+    def _variant(self, copy: _Copy) -> ZoneDescription:
+        main = self._main.description
+        variant = dataclasses.replace(
+            copy.description,
+            view=self._described[copy.view.name].name,
+            reference="server" if copy.zone.is_visible else "files",
+            error=self._errors.get(copy.view.name, ""),
+            problems=[],
+        )
+        if variant.error:
+            variant.error += ". The view's clients are refused"
+            return variant
+        if _signing_keys(variant) != _signing_keys(main):
+            variant.problems.append(
+                f"Aspen signs it with the keys of view {self._main.view.name}, but BIND "
+                + ("with others: replace the trust anchors" if _is_signed(variant) else "doesn't sign it")
+            )
+            variant.uncompared += (DNSKEY,)
+        if variant.records and (main.apex, SOA) in differing_rrsets(variant.records, main.records):
+            variant.problems.append(f"it gets the SOA record of view {self._main.view.name}")
+            variant.uncompared += (SOA,)
+        if not main.presigned and not main.primaries:
+            soa = [record for record in main.records if record.rrtype == SOA]
+            own = [record for record in variant.records if not content.is_from_signer(record, main.apex)]
+            variant.records = soa + [record for record in own if record.rrtype != SOA]
+        variant.signing_keys = main.signing_keys
+        variant.presigned = main.presigned
+        return variant
+
+    # --- access -------------------------------------------------------------------------------
+
+    def _merge_settings(self, zone: ZoneDescription) -> None:
+        queries = reduce(or_, (copy.zone.access.queries for copy in self._copies), NOBODY)
+        transfers = self._routable("transfers", lambda copy: copy.zone.access.transfers)
+        updates = self._routable("updates", self._updates)
+        access = ZoneAccess(queries, transfers, updates)
+        access.apply_to(zone, self._problems)
+        for copy in self._separate:
+            self._problems += self._key_problems(copy, access)
+        notify = [target for copy in self._copies for target in copy.description.settings.notify]
+        zone.settings = replace(zone.settings, notify=bounded(notify, "notify", self._problems))
+        if len({copy.description.settings.rotate_addresses for copy in self._copies}) > 1:
+            self._problems.append(f"all views get the rrset-order of view {self._main.view.name}")
+
+    def _updates(self, copy: _Copy) -> Access:
+        """Return who may update a copy, except for keys whose rules come from another view."""
+        updates = copy.zone.access.updates
+        by_key = dict(updates.by_key)
+        for name in filter(updates.needs_key, updates.by_key):
+            key = self._keys.get(name)
+            if key is not None and key.update_rules != copy.view.server.keys[name].update_rules:
+                del by_key[name]
+                self._problems.append(
+                    f"view {copy.view.name}: the key {name} may not update it, because the key has other "
+                    "update rules in another view"
+                )
+        return Access(updates.unsigned, by_key)
+
+    def _routable(self, kind: str, allowed_in: Callable[[_Copy], Access]) -> Access:
+        """Return the requests that BIND allows, and that Aspen serves from the same copy. Report the rest."""
+        to_variant = {
+            copy.view.name: routed_requests(self._described[copy.view.name], self._described)
+            for copy in self._separate
+        }
+        to_zone = ~reduce(or_, to_variant.values(), NOBODY)
+        routable = NOBODY
+        for copy in self._copies:
+            allowed = allowed_in(copy)
+            routed = to_variant.get(copy.view.name, to_zone)
+            routable |= allowed & routed
+            if refused := allowed - routed:
+                self._problems.append(
+                    f"view {copy.view.name}: {kind} {refused.summary()} are refused, because they would "
+                    "reach another view: give the view their key or their address with `aspen view set`, "
+                    "and then allow them"
+                )
+        return routable
+
+    def _key_problems(self, copy: _Copy, merged: ZoneAccess) -> Iterator[str]:
+        """Report where a view's key gets more than in BIND, because unsigned requests are allowed there."""
+        for key in self._described[copy.view.name].keys:
+            for kind, in_aspen, in_bind in zip(ZoneAccess._fields, merged, copy.zone.access, strict=True):
+                extra = (in_aspen.unsigned & copy.view.clients.addresses(key)) - in_bind.addresses(key)
+                if extra:
+                    yield (
+                        f"view {copy.view.name}: unlike BIND, Aspen allows {kind} with the key {key} from "
+                        f"{extra.summary()}, because it allows unsigned ones from there"
+                    )
+
+    # --- other differences --------------------------------------------------------------------
+
+    def _absence_problems(self) -> Iterator[str]:
+        """Report the views that lack the zone, but in which BIND doesn't simply refuse its names."""
+        apex = self._main.description.apex
+        ancestors = {apex[offset:] for offset in label_offsets(apex) if offset}
+        present = {copy.view.name for copy in self._all_copies}
+        for view in self._views:
+            if view.name in present or not view.clients:
+                continue
+            refused = f"view {view.name} lacks it, so its clients are refused"
+            if any(zone.description.apex in ancestors for zone in view.zones):
+                yield f"{refused}, but BIND answers them from a parent zone"
+            elif view.recursion_clients():
+                yield f"{refused}, but BIND resolves its names for them"
+
+    def _update_problems(self) -> Iterator[str]:
+        """Report the views that see other dynamic updates than in BIND."""
+        separate = {copy.view.name for copy in self._separate}
+        for copy in self._copies:
+            if not copy.is_dynamic:
+                continue
+            name = copy.view.name
+            others = [other for other in self._copies if other is not copy]
+            sharing = [other.view.name for other in others if other.shares_zone_with(copy)]
+            inheriting = [other.view.name for other in others if not other.shares_zone_with(copy)]
+            routed = routed_requests(self._described[name], self._described)
+            if copy.zone.access.updates & routed:
+                only_variant = f"view {name}: updates with its keys or from its secondaries go to its variant"
+                if sharing:
+                    yield f"{only_variant}, so unlike in BIND, they don't show in view {', '.join(sharing)}"
+                elif name not in separate and copy.zone.access.transfers - routed:
+                    yield f"{only_variant}, so all other secondaries miss them"
+            if inheriting and name not in separate:
+                yield f"view {name}: updates will also show in view {', '.join(inheriting)}, unlike in BIND"
+
+
+def _is_signed(zone: ZoneDescription) -> bool:
+    return bool(zone.signing_keys) or zone.presigned
+
+
+def _signing_keys(zone: ZoneDescription) -> tuple[set[StoredKey], bool]:
+    return set(zone.signing_keys), zone.presigned
