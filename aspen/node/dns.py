@@ -52,10 +52,12 @@ from aspen.node.upstream import NodeUpstream
 from aspen.state.kv.reader import LmdbKvSource
 from aspen.state.packets.table import LmdbRecords
 from aspen.state.store.status_page import HEARTBEAT_COUNTER
+from aspen.state.zones.view_reader import ViewReader
 from aspen.telemetry.metrics import ProcessCollector, counter, counters, cumulative, gauge, gauges
 from aspen.telemetry.slow_log import SlowLog
 from aspen.zones.primary.handler import PrimaryHandler
 from aspen.zones.primary.notify import Notifier
+from aspen.zones.routes.views import QueryAsRoute
 
 log = structlog.get_logger("aspen.dns")
 
@@ -93,6 +95,7 @@ class NodeDns(Part):
             self._member_records,
             kv_texts,
             registry=RegistryReader(kv_texts),
+            view_source=ViewReader(node.zones),
         )
         view.status.now_s = int(node.now_s())
         view.status.staleness = Staleness(self._page.dns_staleness)
@@ -193,6 +196,12 @@ class NodeDns(Part):
     def routes(self, http: HttpServer) -> None:
         clients = ClientAddressResolver(self.node.config.proxy_networks)
         DohRoutes(self._doh, self.node.proposer, clients).add_routes(http.router)
+
+    def query_as_route(self) -> QueryAsRoute:
+        """Return the route behind `aspen dig --as`, whose answers appear in no metrics and no query log."""
+        answers = MessageAnswers(self.view, defer=self.defer)
+        answers.upstream = None if self._upstream is None else self._upstream.answers
+        return QueryAsRoute(answers, self.primary, self.node.tsig_keys)
 
     def leader_tasks(self) -> Iterator[LeaderTask]:
         yield CookieSecretRotation(self.node.proposer, self.node.settings)

@@ -28,6 +28,7 @@ from aspen.node.base import NodeBase, Part
 from aspen.node.dns import NodeDns
 from aspen.node.search import Search
 from aspen.operations.admin import SEARCH
+from aspen.operations.views import QUERY_AS
 from aspen.state.settings import LmdbSettings
 from aspen.state.zones.reader import LmdbZones, SecondaryZone
 from aspen.telemetry.metrics import counters, gauge
@@ -37,6 +38,7 @@ from aspen.zones.edit.aliases import Aliases
 from aspen.zones.edit.author import ZoneAuthor
 from aspen.zones.edit.changes import ZoneChanges
 from aspen.zones.edit.history_expiry import HistoryExpiry
+from aspen.zones.edit.views import ViewAdmin
 from aspen.zones.powerdns.routes import PowerDnsRoutes
 from aspen.zones.primary.catalog import CatalogTask
 from aspen.zones.routes.defaults import ZoneDefaults
@@ -44,6 +46,7 @@ from aspen.zones.routes.dry_run import DryRunProposer, add_dry_runs
 from aspen.zones.routes.dyndns import UPDATE, UPDATE_BY_POST, DynDns
 from aspen.zones.routes.routes import ZoneRoutes
 from aspen.zones.routes.tsig_keys import add_tsig_keys
+from aspen.zones.routes.views import ViewRoutes, refuse_query_as
 from aspen.zones.secondary.catalog_consumer import CatalogConsumer
 from aspen.zones.secondary.catalog_state import ConsumedCatalogs
 from aspen.zones.secondary.refresh import ZoneRefresher
@@ -54,6 +57,7 @@ class Zones(Part):
     def __init__(self, node: NodeBase, dns: NodeDns | None) -> None:
         super().__init__(node)
         self._dns = dns
+        self.views = ViewAdmin(node.proposer, node.zones)
         folder = str(node.config.data_path)
         self._transfers = TransferClient(
             node.tsig_keys, node.now_s, lambda: dns.local_host if dns else None, folder
@@ -106,6 +110,8 @@ class Zones(Part):
         search = Search(node.proposer, powerdns.zone_search, node.zones, node.kv, node.packets)
         http.router.add({SEARCH: search.get})
         add_tsig_keys(http.router, node.proposer, node.tsig_keys)
+        ViewRoutes(self.views, node.proposer).add_routes(http.router)
+        http.router.add({QUERY_AS: refuse_query_as if self._dns is None else self._dns.query_as_route().get})
         add_dry_runs(http.router, self._start_dry_run)
         clients = ClientAddressResolver(node.config.proxy_networks)
         dyndns = DynDns(node.dnssec.changes, self._aliases, http.guard.find_scoped_token, clients)
@@ -182,6 +188,7 @@ class Zones(Part):
             node.dnssec.rollovers.waiting if node.consensus.is_leader else 0,
         )
         yield gauge("aspen_zones", "Zones, whether enabled or not.", node.zones.count())
+        yield gauge("aspen_views", "Views for split-horizon DNS.", len(self.views.all()))
         yield from _secondary_zone_metrics(node.zones.secondary_zones(), node.now_s())
         yield from _catalog_metrics(self._consumed_catalogs)
         help_text = "ALIAS records that the leader has been unable to update for five minutes."

@@ -60,6 +60,7 @@ from aspen.state.settings import LmdbSettings
 from aspen.state.store.environment import Store
 from aspen.state.store.status_page import CHANGES, EPOCH, HEARTBEAT_COUNTER, StatusPage
 from aspen.state.zones.reader import SharedSnapshotZones
+from aspen.state.zones.view_reader import ViewReader
 from aspen.telemetry.logs import configure
 
 log = structlog.get_logger("aspen.dns.worker")
@@ -103,7 +104,7 @@ class Worker:
         self._seen_changes = 0
         """The value of the status page's change counter when the cache was last invalidated."""
         self._store: Store | None = None
-        self._readers: tuple[SnapshotRecords | SharedSnapshotZones, ...] = ()
+        self._readers: tuple[SnapshotRecords | SharedSnapshotZones | ViewReader, ...] = ()
         """Readers that keep a read transaction open."""
         self._view: View
         self._members = MemberRecords()
@@ -202,22 +203,25 @@ class Worker:
         self._store = store
         self._cluster_settings = LmdbSettings(store)
         zones = SharedSnapshotZones(store)
+        views = ViewReader(zones, is_shared=True)
         settings = options.settings
         clock = PacketClock(self._status_page.wall_ms, lambda: self._status_page.packet_cutoff_ms)
         records: PacketSource
-        self._readers = (zones,)
+        self._readers = (zones, views)
         if settings.packet_ttl_strict:
             records = LmdbRecords(store, clock, strict_ttl=True)
         else:
             records = SnapshotRecords(store, clock)
-            self._readers = (zones, records)
+            self._readers = (zones, views, records)
         if settings.use_dht_fallback:
             records = ForwardingPacketSource(
                 records, OverduePackets(LmdbPackets(store), clock.wall_ms).claim_refresh
             )
         kv_store = LmdbKvSource(store)
         registry = RegistryReader(kv_store)
-        self._view = View.build(records, settings, zones, self._members, kv_store, self._online, registry)
+        self._view = View.build(
+            records, settings, zones, self._members, kv_store, self._online, registry, views
+        )
         self._view.status.staleness = Staleness(self._status_page.dns_staleness)
         self._view.status.now_s = self._status_page.wall_ms() // 1_000
         if old_store is None:

@@ -14,13 +14,14 @@ import msgspec
 
 from aspen.dns.text.tokens import parse_name
 from aspen.dns.wire.name import ROOT, name_to_text
+from aspen.dns.zones.variant_name import VIEW_SETTING
 from aspen.errors import InputError
 from aspen.limits import VIEW_KEYS, VIEW_NETWORKS, VIEW_SECONDARIES, VIEWS
 
 if TYPE_CHECKING:  # UDP workers import this module, and must not load dnspython.
     from aspen.dns.zones.tsig_keys import ClusterSettings
 
-PREFIX: Final = "view/"
+PREFIX: Final = VIEW_SETTING.format("")
 _IPV4_MAPPED_BITS: Final = 96
 _QUOTED_CHARS: Final = 60
 """How much of an invalid value an error message repeats."""

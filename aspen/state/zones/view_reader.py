@@ -6,6 +6,7 @@ was added to that view afterwards.
 
 from __future__ import annotations
 
+from contextlib import AbstractContextManager, nullcontext
 from typing import Final
 
 from aspen.dns.answer.views import NO_VIEWS, ViewNames, ViewTable
@@ -56,6 +57,26 @@ class ViewReader:
 
     def zones_in(self, views: ViewNames) -> ClientZones:
         return ClientZones(self, views)
+
+    def transfer_view(self, client: bytes, key: bytes) -> str:
+        """Return the view that a transfer or an update uses, or an empty string for the zone itself."""
+        views = self.begin().for_transfer(client, key)
+        self.end()
+        return views[0] if views else ""
+
+    def transferring(self, apex: bytes, client: bytes, key: bytes) -> AbstractContextManager[LmdbZone | None]:
+        """Like `LmdbZones.reading`, but give the zone as a secondary gets it. It outlasts the snapshot."""
+        views = self.begin().for_transfer(client, key)
+        try:
+            zone = self.zones.get_in(self.transaction(), apex)
+        finally:
+            self.end()
+        return nullcontext() if zone is None else first_variant(zone, views)
+
+    def has_views(self) -> bool:
+        table = self.begin()
+        self.end()
+        return not table.is_empty
 
     def transaction(self) -> Txn:
         invariant(self._txn is not None, "zones are read in the snapshot in which their view was chosen")

@@ -4,12 +4,12 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Mapping
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 import structlog
 
-from aspen.dns.wire.name import name_from_text, name_to_text
-from aspen.dns.zones.tsig_keys import TsigKeys
+from aspen.dns.wire.name import name_from_text
+from aspen.dns.zones.tsig_keys import TsigKeys, setting_name
 from aspen.dns.zones.variant_name import ZoneName, check_view_name
 from aspen.dns.zones.views import (
     ViewDefinition,
@@ -20,12 +20,16 @@ from aspen.dns.zones.views import (
     view_setting,
 )
 from aspen.errors import HttpError, InputError, LevelTooLow
-from aspen.state.level import VIEWS_LEVEL, cluster_level
+from aspen.state.level import LEVELS, cluster_level
 from aspen.state.ports import Consistency, Proposer, propose_setting
 from aspen.state.settings import LmdbSettings, SettingDelete, SettingPut
+from aspen.state.zones.commands import ZoneLayers
 from aspen.state.zones.reader import LmdbZones
 
 log = structlog.get_logger("aspen.zones.views")
+
+VIEWS_LEVEL: Final = LEVELS[ZoneLayers]
+"""The level of the command that writes variants. An older member would ignore views when it answers."""
 
 
 class ViewChange(NamedTuple):
@@ -105,15 +109,14 @@ class ViewAdmin:
                 raise InputError(f"there is no TSIG key {key}: add it first with `aspen zone key add`")
 
 
-async def require_key_unused(proposer: Proposer, keys: TsigKeys, key: bytes) -> None:
-    """Raise `HttpError` 409 if a view lists a TSIG key, which is given by its lower-cased name.
+async def require_key_unused(proposer: Proposer, keys: TsigKeys, key_name: str) -> None:
+    """Raise `HttpError` 409 if a view lists a TSIG key that is about to be removed.
 
     Otherwise, whoever later adds a key of the same name would get access to the view.
     """
     await proposer.barrier(Consistency.CONSISTENT)
-    text = name_to_text(key)
     for name, definition in read_views(keys.settings).items():
-        if text in definition.keys:
+        if setting_name(key_name) in map(setting_name, definition.keys):
             raise HttpError(409, "key_in_use", f"the view {name} uses this key: remove it from there first")
 
 

@@ -2,7 +2,8 @@
 
 This code runs in the node process. Datagrams are forwarded by the UDP workers, and other messages arrive on
 TCP, TLS and QUIC connections. A message with a TSIG record is verified first, and its response is signed.
-AXFR and IXFR are answered from the replica, while an UPDATE is proposed to the Raft log.
+AXFR and IXFR are answered from the replica, while an UPDATE is proposed to the Raft log. Both use the view
+that lists their key or their sender as a secondary, if any. The zone's settings still decide who has access.
 
 Responses are passed to a `send` callback one message at a time. The callback blocks while the client isn't
 reading, which provides backpressure for transfers.
@@ -22,7 +23,7 @@ from aspen.base.tasks import Pace
 from aspen.dns.answer import transfer
 from aspen.dns.answer.respond import DnsTransport, Reply, View, answer, error_reply, size_limit
 from aspen.dns.answer.settings import Staleness
-from aspen.dns.answer.transfer import TransferKind, TransferZone
+from aspen.dns.answer.transfer import TransferKind
 from aspen.dns.answer.views import Subnet
 from aspen.dns.server.connection_answers import ProxyPeer, unknown_client
 from aspen.dns.wire import tsig
@@ -50,10 +51,13 @@ from aspen.dns.wire.name import HEADER_BYTES, name_to_text
 from aspen.dns.wire.networks import packed_address
 from aspen.dns.wire.notification import parse_target
 from aspen.dns.wire.tsig import KnownTsigKeys, TsigRejection
+from aspen.dns.zones.variant_name import ZoneName
 from aspen.dns.zones.zone import seconds_until_expiry
 from aspen.errors import DnsWireError, ProposalError
 from aspen.state.ports import Consistency
+from aspen.state.zones.reader import LmdbZone
 from aspen.state.zones.tables import ZoneInfo
+from aspen.state.zones.view_reader import ViewReader
 from aspen.zones.edit.changes import ZoneChanges
 from aspen.zones.primary.notify import NotifyRecorder
 from aspen.zones.primary.request import (
@@ -94,7 +98,8 @@ class PrimaryHandler:
         self._now_s = now_s
         self._transfer_slots = asyncio.Semaphore(limits.DNS_TRANSFERS)
         self._refusals = RefusalLog(now_s)
-        self._updates = Updates(changes, now_s, self._refusals)
+        self._views = ViewReader(changes.zones)
+        self._updates = Updates(changes, self._views, now_s, self._refusals)
         self._notify_recorder = NotifyRecorder(changes.proposer, changes.zones)
         self.transfers: Counter[TransferKind] = Counter()
         """The number of completed transfers of each kind."""
@@ -287,7 +292,8 @@ class PrimaryHandler:
         try:
             serial = transfer.ixfr_serial(request.message, query) if query.qtype == IXFR else None
             failure = await self._transfer_failure(request, query)
-            with self._zones.reading(query.name) as zone:
+            client = packed_address(request.client)
+            with self._views.transferring(query.name, client, request.key_name) as zone:
                 if zone is None or failure is not None:
                     await send(
                         (failure or NOT_AUTHORITATIVE).reply(request.message, query.question_end, query.edns)
@@ -298,7 +304,7 @@ class PrimaryHandler:
             self._transfer_slots.release()
 
     async def _send_zone(
-        self, request: DnsRequest, query: Query, zone: TransferZone, serial: int | None, send: Send
+        self, request: DnsRequest, query: Query, zone: LmdbZone, serial: int | None, send: Send
     ) -> None:
         form, records = transfer.plan_transfer(zone, serial, request.transport)
         tsig_bytes = 0 if request.signer is None else request.signer.overhead_bytes
@@ -319,7 +325,7 @@ class PrimaryHandler:
         if form is not TransferKind.SOA:
             log.info(
                 "zone_transferred",
-                zone=name_to_text(zone.apex),
+                zone=str(ZoneName(zone.apex, zone.view)),
                 serial=zone.serial,
                 form=form.value,
                 client=request.client_text,

@@ -9,7 +9,6 @@ import structlog
 
 from aspen import limits
 from aspen.dns.answer.respond import DnsTransport
-from aspen.dns.answer.views import ViewNames, ViewTable
 from aspen.dns.wire.message import EDE_NOT_AUTHORITATIVE, OPCODE_MASK, Edns, Rcode, bare_reply, extended_error
 from aspen.dns.wire.name import name_to_text
 from aspen.dns.wire.networks import packed_address
@@ -81,10 +80,6 @@ class DnsRequest(NamedTuple):
     def key_name(self) -> bytes:
         """The name of the TSIG key that signed the message, or empty bytes if it is unsigned."""
         return b"" if self.signer is None else self.signer.key.name
-
-    def transfer_views(self, table: ViewTable) -> ViewNames:
-        """Return the view, if any, that this request transfers or updates."""
-        return table.for_transfer(packed_address(self.client), self.key_name)
 
     def is_allowed(self, acl: tuple[str, ...], keys: tuple[str, ...]) -> bool:
         """Return True if the message is signed with one of `keys`, or matches an entry of `acl`."""

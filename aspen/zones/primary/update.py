@@ -59,6 +59,7 @@ from aspen.state.zones.commands import (
     RecordUpdate,
     ZoneUpdate,
 )
+from aspen.state.zones.view_reader import ViewReader
 from aspen.zones.edit.alias_placeholders import placeholder_updates
 from aspen.zones.edit.changes import ZoneChanges
 from aspen.zones.edit.proposing import ChangeMetadata, NotApplied
@@ -207,8 +208,11 @@ class _RecentUpdate(NamedTuple):
 class Updates:
     """Handles UPDATE messages and deduplicates retransmissions. `now_s` returns Unix time."""
 
-    def __init__(self, changes: ZoneChanges, now_s: Callable[[], float], refusals: RefusalLog) -> None:
+    def __init__(
+        self, changes: ZoneChanges, views: ViewReader, now_s: Callable[[], float], refusals: RefusalLog
+    ) -> None:
         self._changes = changes
+        self._views = views
         self._now_s = now_s
         self._refusals = refusals
         self._recent: OrderedDict[bytes, _RecentUpdate] = OrderedDict()

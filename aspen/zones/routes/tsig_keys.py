@@ -27,6 +27,7 @@ from aspen.limits import TSIG_SECRET_MIN_BYTES
 from aspen.operations import zones
 from aspen.state.ports import Consistency, Proposer, propose_setting
 from aspen.state.settings import SettingDelete, SettingPut
+from aspen.zones.edit.views import require_key_unused
 
 
 class TsigKeyInput(msgspec.Struct, forbid_unknown_fields=True):
@@ -103,6 +104,7 @@ def add_tsig_keys(router: Router, proposer: Proposer, keys: TsigKeys) -> None:
         return KeyVerified(key.algorithm == algorithm and secrets.compare_digest(key.secret, body.secret))
 
     async def delete(_call: Call, name: str) -> KeyRemoved:
+        await require_key_unused(proposer, keys, name)
         if not await propose_setting(proposer, SettingDelete(setting_name(name))):
             raise HttpError(404, "not_found", "there is no such key")
         return KeyRemoved(name)
