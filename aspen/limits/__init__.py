@@ -22,6 +22,7 @@ from aspen.limits.net import *
 from aspen.limits.node import *
 from aspen.limits.pkarr import *
 from aspen.limits.raft import *
+from aspen.limits.records import *
 from aspen.limits.store import *
 from aspen.limits.tls import *
 from aspen.limits.zones import *

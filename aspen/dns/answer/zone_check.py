@@ -1,13 +1,17 @@
 """Checks a stored zone for invalid records and likely mistakes.
 
 A *problem* violates one of Aspen's current rules, or would make BIND reject the zone. A *warning* is anything
-else that `named-checkzone` or `kzonecheck` would report, or a name that seems to lack its trailing dot.
+else that `named-checkzone` or `kzonecheck` would report, a name that seems to lack its trailing dot, or one
+of the common mistakes in RFC 1912.
+
+`change_check` applies these checks to the names that a change can affect. If a new check reads any name
+besides the one that it reports, that module must know about it.
 """
 
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Mapping
 from functools import lru_cache, partial
 from typing import Final, Literal, NamedTuple
 
@@ -17,16 +21,26 @@ from aspen.dns.answer.lookup import Verdict, search
 from aspen.dns.dnssec.records import RRSIG
 from aspen.dns.dnssec.signer import check_soa_expire
 from aspen.dns.dnssec.verify import VerifiableZone, ZoneVerifier
-from aspen.dns.text.lint import lint_record, lint_txt_rrset
+from aspen.dns.text.lint import joined_text, lint_record, lint_txt_rrset
+from aspen.dns.text.lint_mail import forbids_all_senders, lint_policy_at_apex
+from aspen.dns.text.lint_types import NULL_MX
 from aspen.dns.text.presentation import FULLY_PARSED_TYPES, RDATA, format_rdata, type_name
-from aspen.dns.wire.message import AAAA, ANY, CNAME, DNAME, HTTPS, MX, NS, SOA, SRV, SVCB, TXT, A
+from aspen.dns.text.reverse import parse_address
+from aspen.dns.wire.message import AAAA, ANY, CNAME, DNAME, DS, HTTPS, MX, NS, SOA, SRV, SVCB, TXT, A
 from aspen.dns.wire.name import ROOT, ancestor_offsets, label_offsets, name_to_text, relative_to
 from aspen.dns.wire.rrset import RRset
-from aspen.dns.zones.entry_checks import DNSSEC_TYPES, PTR, ZONEMD, check_entry, check_placement
+from aspen.dns.zones.entry_checks import (
+    DNSSEC_TYPES,
+    PTR,
+    REVERSE_SUFFIX,
+    ZONEMD,
+    check_entry,
+    check_placement,
+)
 from aspen.dns.zones.rules import ZoneRecord, check_delegation, check_node, check_target
 from aspen.dns.zones.zone import Node, ZoneReader
 from aspen.errors import ZoneRuleError
-from aspen.limits import DNSSEC_WARN_S, ZONE_CHECK_DATA_CHARS, ZONE_CHECK_TARGETS
+from aspen.limits import DNSSEC_WARN_S, ZONE_CHECK_CNAMES, ZONE_CHECK_DATA_CHARS, ZONE_CHECK_TARGETS
 
 Level = Literal["problem", "warning"]
 
@@ -51,9 +65,25 @@ _NAME_OFFSETS: Final = {CNAME: 0, PTR: 0, DNAME: 0, SVCB: 2, HTTPS: 2}
 """Types that refer to another name, and the offset of that name in their RDATA."""
 _HOST_OFFSETS: Final = {NS: 0, MX: 2, SRV: 6}
 """Types that refer to a host, which needs an address, and the offset of the host name in their RDATA."""
+TARGET_OFFSETS: Final = _NAME_OFFSETS | _HOST_OFFSETS
+"""The types whose findings depend on another name in the zone, and the offset of that name."""
+_TYPES_AT_DELEGATION: Final = _GLUE_TYPES | DNSSEC_TYPES | {NS, DS, DNAME}
+"""The types that aren't reported as hidden by a delegation at their name. DNAME has a rule of its own."""
+_SPF_FOR_MAIL_SERVERS: Final = '"v=spf1 mx -all"'
+_ALIAS_MODE_PRIORITY: Final = bytes(2)
 
 
-class ZoneFinding(msgspec.Struct, frozen=True):
+class Fix(msgspec.Struct, frozen=True):
+    """A change to the RRset of a finding that would resolve the finding."""
+
+    label: str
+    """What the change does, as a short imperative."""
+    remove: tuple[str, ...]
+    """The data of the records to remove."""
+    add: tuple[str, ...] = ()
+
+
+class ZoneFinding(msgspec.Struct, frozen=True, omit_defaults=True):
     """A problem or warning about a name, or about its records of one type."""
 
     level: Level
@@ -64,6 +94,7 @@ class ZoneFinding(msgspec.Struct, frozen=True):
     rule: str
     """A short, machine-readable identifier of the check."""
     reason: str
+    fix: Fix | None = None
 
 
 def check_zone(zone: ZoneReader, single_name: bytes | None = None) -> Iterator[ZoneFinding | None]:
@@ -85,12 +116,15 @@ def check_zone(zone: ZoneReader, single_name: bytes | None = None) -> Iterator[Z
         for rrtype, rrset in sorted(node.items()):
             # A zone with DNSSEC records has them at every name, so report each such type only once.
             if rrtype not in reported_dnssec_types:
-                yield from _check_rules(owner, rrtype, rrset, apex)
+                problems = list(_check_rules(owner, rrtype, rrset, apex))
+                yield from problems
+                if not problems and rrtype in _RRSET_CHECKS:
+                    yield from _RRSET_CHECKS[rrtype](zone, owner, rrtype, node)
                 if rrtype in DNSSEC_TYPES:
                     reported_dnssec_types.add(rrtype)
             for rdata in rrset.rdatas:
                 if reason := lint_record(owner, rrtype, rdata):
-                    yield _record_finding("warning", owner, rrtype, rdata, _LINT_RULE, reason)
+                    yield _lint_finding(owner, rrtype, rdata, reason)
                 if repeated_apex is not None and repeated_apex in rdata.lower():
                     yield _record_finding(
                         "warning", owner, rrtype, rdata, "missing-dot", f"it {_REPEATED_APEX}"
@@ -135,6 +169,12 @@ def _check_owner(
         if has_non_glue or has_unused_glue:
             reason = f"the name is below the delegation of {name_to_text(cut)}, whose servers answer for it"
             yield ZoneFinding("warning", name_to_text(owner), "", "below-delegation", reason)
+    elif NS in node and owner != apex and (hidden := sorted(node.keys() - _TYPES_AT_DELEGATION)):
+        reason = f"the name is delegated, so its {type_name(hidden[0])} records are never served"
+        yield ZoneFinding("warning", name_to_text(owner), "", "below-delegation", reason)
+    if not owner.isascii():
+        reason = "the name is not ASCII, but clients will query its xn-- form (RFC 5890)"
+        yield ZoneFinding("warning", name_to_text(owner), "", "not-ascii", reason)
     relative_name = relative_to(owner, apex) or b""
     if _HOST_OWNER_TYPES & node.keys() and not _is_host_name(_strip_exempt_labels(relative_name)):
         yield ZoneFinding("warning", name_to_text(owner), "", _HOST_NAME_RULE, f"the name {_NOT_A_HOST_NAME}")
@@ -149,6 +189,100 @@ def _check_owner(
         yield ZoneFinding("warning", name_to_text(owner), type_name(ZONEMD), "zonemd", _STALE_DIGEST)
     if lint_warning := lint_txt_rrset(owner, texts):
         yield ZoneFinding("warning", name_to_text(owner), type_name(TXT), _LINT_RULE, lint_warning)
+
+
+def _check_mx(_zone: ZoneReader, owner: bytes, _rrtype: int, node: Node) -> Iterator[ZoneFinding]:
+    exchanges = node[MX].rdatas
+    if NULL_MX not in exchanges or len(exchanges) == 1:
+        return
+    spf_findings = list(check_spf_allows_sending(owner, node))
+    reason = "the null MX `0 .` says that the domain accepts no mail, so it must be the only MX (RFC 7505 §3)"
+    if spf_findings:
+        reason += "; replace the SPF text `v=spf1 -all` too"
+    fix = Fix("Remove the null MX", remove=(format_rdata(MX, NULL_MX),))
+    yield ZoneFinding("warning", name_to_text(owner), type_name(MX), "null-mx", reason, fix)
+    yield from spf_findings
+
+
+def check_spf_allows_sending(owner: bytes, node: Node) -> Iterator[ZoneFinding]:
+    """Report the SPF policy that accompanies a null MX, for a name that has now been given a mail server.
+
+    This is no general check, because a domain may well receive mail without ever sending any.
+    """
+    for rdata in _rdatas(node, TXT):
+        if forbids_all_senders(joined_text(rdata)):
+            reason = "the SPF text `v=spf1 -all` forbids all sending, but the domain now has a mail server"
+            fix = Fix("Let the mail servers send", (format_rdata(TXT, rdata),), (_SPF_FOR_MAIL_SERVERS,))
+            yield ZoneFinding("warning", name_to_text(owner), type_name(TXT), "spf-no-senders", reason, fix)
+
+
+def _check_txt(zone: ZoneReader, owner: bytes, _rrtype: int, node: Node) -> Iterator[ZoneFinding]:
+    # A zone may be delegated just for one policy, such as `_dmarc.example.com`.
+    if owner == zone.apex and _is_host_name(owner):
+        for rdata in node[TXT].rdatas:
+            if reason := lint_policy_at_apex(joined_text(rdata)):
+                yield _record_finding("warning", owner, TXT, rdata, "wrong-name", reason)
+
+
+def _check_ptr(zone: ZoneReader, owner: bytes, _rrtype: int, _node: Node) -> Iterator[ZoneFinding]:
+    if owner.endswith(REVERSE_SUFFIX):  # `lint_record` checks these names.
+        return
+    relative_name = name_to_text((relative_to(owner, zone.apex) or b"") + ROOT).removesuffix(".")
+    if parse_address(relative_name):
+        reason = f"the PTR record of {relative_name} belongs in the reverse zone of its network"
+        yield ZoneFinding("warning", name_to_text(owner), type_name(PTR), "wrong-name", reason)
+
+
+def _check_ds(_zone: ZoneReader, owner: bytes, _rrtype: int, node: Node) -> Iterator[ZoneFinding]:
+    if NS not in node:
+        reason = "a DS record needs a delegation, but the name has no NS records (RFC 4035 §2.4)"
+        yield ZoneFinding("warning", name_to_text(owner), type_name(DS), "no-delegation", reason)
+
+
+def _check_cname(zone: ZoneReader, owner: bytes, _rrtype: int, _node: Node) -> Iterator[ZoneFinding]:
+    if owner in follow_cnames(zone, owner):
+        reason = "the chain of CNAME records leads back to this name (RFC 1034 §3.6.2)"
+        yield ZoneFinding("warning", name_to_text(owner), type_name(CNAME), "cname-loop", reason)
+
+
+def follow_cnames(zone: ZoneReader, name: bytes) -> Iterator[bytes]:
+    """Yield the names to which the CNAME records of the zone lead from `name`, up to a limit."""
+    for _ in range(ZONE_CHECK_CNAMES):
+        targets = _rdatas(zone.node(name) or {}, CNAME)
+        if not targets:
+            return
+        name = targets[0].lower()
+        yield name
+
+
+def _check_svcb(_zone: ZoneReader, owner: bytes, rrtype: int, node: Node) -> Iterator[ZoneFinding]:
+    modes = {rdata.startswith(_ALIAS_MODE_PRIORITY) for rdata in node[rrtype].rdatas}
+    if len(modes) > 1:
+        reason = "clients ignore the other records if one has the priority 0 (RFC 9460 §2.4.1)"
+        yield ZoneFinding("warning", name_to_text(owner), type_name(rrtype), "alias-mode", reason)
+
+
+_RRSET_CHECKS: Final[Mapping[int, Callable[[ZoneReader, bytes, int, Node], Iterator[ZoneFinding]]]] = {
+    CNAME: _check_cname,
+    DS: _check_ds,
+    HTTPS: _check_svcb,
+    MX: _check_mx,
+    PTR: _check_ptr,
+    SVCB: _check_svcb,
+    TXT: _check_txt,
+}
+"""The checks that need more than one record."""
+
+
+def _lint_finding(owner: bytes, rrtype: int, rdata: bytes, reason: str) -> ZoneFinding:
+    if rrtype == SOA:  # Don't quote the record, or each new serial would make this a new finding.
+        return ZoneFinding("warning", name_to_text(owner), type_name(SOA), _LINT_RULE, reason)
+    finding = _record_finding("warning", owner, rrtype, rdata, _LINT_RULE, reason)
+    if rrtype == TXT and b"\\;" in rdata:
+        text = format_rdata(TXT, rdata)
+        fix = Fix("Remove the backslashes", (text,), (re.sub(r"(?:\\\\)+;", ";", text),))
+        return msgspec.structs.replace(finding, fix=fix)
+    return finding
 
 
 def _check_host_record(
@@ -198,12 +332,18 @@ def check_signatures(
         else:
             rrtype = type_name(fault.rrtype) if fault.rrtype else ""
             yield ZoneFinding("problem", name_to_text(fault.owner), rrtype, "dnssec", fault.reason)
-    if is_renewed_by_aspen and (reason := check_soa_expire(zone.apex, (zone.node(zone.apex) or {})[SOA])):
-        yield ZoneFinding("warning", name_to_text(zone.apex), type_name(SOA), "expire", reason)
+    if is_renewed_by_aspen:
+        yield from check_expire(zone.apex, zone.node(zone.apex) or {})
     remaining_s = verifier.expires_s - now_s
     if remaining_s < DNSSEC_WARN_S and not is_renewed_by_aspen:
         reason = f"the first signature expires in {remaining_s / 86_400:.1f} days: import the zone again"
         yield ZoneFinding("warning", name_to_text(zone.apex), type_name(RRSIG), "dnssec", reason)
+
+
+def check_expire(apex: bytes, node: Node) -> Iterator[ZoneFinding]:
+    """Check that the secondaries of a zone that Aspen signs can't serve expired signatures."""
+    if reason := check_soa_expire(apex, node[SOA]):
+        yield ZoneFinding("warning", name_to_text(apex), type_name(SOA), "expire", reason)
 
 
 def _check_rules(owner: bytes, rrtype: int, rrset: RRset, apex: bytes) -> Iterator[ZoneFinding]:
