@@ -49,6 +49,7 @@ from aspen.config import (
     DnsServerConfig,
     HttpsConfig,
     IrohConfig,
+    SsoConfig,
     expected,
 )
 from aspen.config.sections import PkarrConfig
@@ -154,6 +155,7 @@ document, `GET /openapi.json`, which also contains the full schemas of all reque
 
 Routes that are marked as **admin routes** require [authentication](../how-to/access-control.md). Either
 connect over loopback as a local administrator, or send a token in the header `Authorization: Bearer <token>`.
+If a proxy needs that header for itself, send `Aspen-Token: <token>` instead, which fails with 403, not 401.
 The other routes are public, unless their description says otherwise.
 
 Every GET route also supports HEAD. This page omits `/relay`, the WebSocket endpoint of the
@@ -188,6 +190,7 @@ HTTP_SECTIONS: Final = {
     "search": "Search",
     "cluster": "Cluster",
     "tokens": "Tokens",
+    "grants": "Users and groups",
     "health": "Health and metrics",
     "ui": "Dashboard",
 }
@@ -365,6 +368,7 @@ SECTIONS: Final[tuple[tuple[str, type[msgspec.Struct]], ...]] = (
     ("dns_server.https_config", HttpsConfig),
     ("iroh", IrohConfig),
     ("pkarr", PkarrConfig),
+    ("sso", SsoConfig),
 )
 """The sections of the configuration file, each with the struct that defines its settings."""
 

@@ -32,6 +32,7 @@ COMMANDS: Final = {
     "kv": "kv.commands:app",
     "service": "service:app",
     "token": "token:app",
+    "grant": "grant:app",
     "pkarr": "pkarr:app",
     "relay": "relay:relay",
 }

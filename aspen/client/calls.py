@@ -20,7 +20,7 @@ from aspen.base.aliases import renamed_keyword
 from aspen.base.files import DECODE_ERRORS
 from aspen.base.text import keys_to_bytes, pairs_to_bytes, to_bytes, to_optional_bytes
 from aspen.limits import CLIENT_REQUEST_MS, CONTROL_MS, KV_SCAN_DEFAULT, PROFILE_FETCH_TIMEOUT_MS
-from aspen.operations import Operation, admin, kv, kv_types, pkarr, zones
+from aspen.operations import Operation, admin, grants, kv, kv_types, pkarr, zones
 
 if TYPE_CHECKING:
     from yarl import URL
@@ -702,6 +702,24 @@ class NodeCalls(KvCalls):
     async def token_delete(self, name: str) -> dict[str, Any]:
         """Revoke an API token. Raises `ClientNotFound` if it doesn't exist."""
         return await self.perform(admin.REVOKE_TOKEN, Json, name)
+
+    async def grants(self) -> list[dict[str, Any]]:
+        """Return the permissions of single sign-on users and groups."""
+        return list((await self.perform(grants.GRANTS, Json))["grants"])
+
+    async def grant_put(
+        self, subject: str, *, read: Sequence[str] = (), write: Sequence[str] = (), admin: bool = False
+    ) -> dict[str, Any]:
+        """Set the permissions of `user:NAME` or `group:NAME`, replacing its earlier grant.
+
+        `read` and `write` list resources, as for a token. `admin` gives full access instead.
+        """
+        access = {"read": read, "write": write, "admin": admin}
+        return await self.perform(grants.SET_GRANT, Json, to_bytes(subject, "a subject"), body=access)
+
+    async def grant_delete(self, subject: str) -> dict[str, Any]:
+        """Revoke the grant of a user or group. Raises `ClientNotFound` if it has none."""
+        return await self.perform(grants.REVOKE_GRANT, Json, to_bytes(subject, "a subject"))
 
     async def pkarr_put(self, z32: str, payload: bytes) -> None:
         """Publish a signed packet. Raises `ClientError` with status 409 if a newer packet is stored."""

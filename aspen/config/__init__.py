@@ -15,6 +15,7 @@ from aspen.config.sections import DnsServerConfig as DnsServerConfig
 from aspen.config.sections import HttpsConfig as HttpsConfig
 from aspen.config.sections import IrohConfig as IrohConfig
 from aspen.config.sections import RelayMode as RelayMode
+from aspen.config.sso import SsoConfig as SsoConfig
 from aspen.config.values import RENAMED_SETTINGS as RENAMED_SETTINGS
 from aspen.config.values import SECRET_SETTINGS as SECRET_SETTINGS
 from aspen.config.values import ControlBackend as ControlBackend

@@ -31,6 +31,7 @@ from aspen.base.z32 import decode_key
 from aspen.config import sections
 from aspen.config.client_addresses import client_address_errors, proxy_warnings
 from aspen.config.forwarding import forwarding_errors, forwarding_warnings
+from aspen.config.sso import SsoConfig, sso_errors
 from aspen.config.values import (
     RENAMED_SETTINGS,
     SECRET_SETTINGS,
@@ -188,6 +189,7 @@ class ClusterBootstrapConfig(msgspec.Struct, kw_only=True):
     iroh: sections.IrohConfig = msgspec.field(default_factory=sections.IrohConfig)
     dns_server: sections.DnsServerConfig = msgspec.field(default_factory=sections.DnsServerConfig)
     pkarr: sections.PkarrConfig = msgspec.field(default_factory=sections.PkarrConfig)
+    sso: SsoConfig = msgspec.field(default_factory=SsoConfig)
 
     # The old names of renamed settings (see `RENAMED_SETTINGS`). They are declared as fields so that the
     # constructor still accepts them.
@@ -436,6 +438,7 @@ def _value_errors(config: ClusterBootstrapConfig) -> Iterator[str]:
     if config.control_backend is not ControlBackend.RAFT:
         yield "control_backend: only raft can run a node"
     yield from _address_errors(config)
+    yield from sso_errors(config.sso, has_admin_token=bool(config.admin_token))
     for origin in config.dns_server.all_origins:
         if not _is_domain_name(origin):
             yield f"dns_server.origins: {short_repr(origin)} is not a domain name"
@@ -651,6 +654,11 @@ def _admin_warnings(config: ClusterBootstrapConfig) -> Iterator[str]:
                 f"{name} uses a well-known port ({text}): binding it requires privileges, and another "
                 "program may already be using it"
             )
+    if config.sso.proxies and config.admin_addr is None:
+        yield (
+            "sso.proxies is set, and http_addr serves both public and admin routes: a proxy that forwards "
+            f"public requests could pass on a forged {config.sso.user_header}, so set admin_addr"
+        )
     if config.admin_addr is None and not config.admin_token:
         if not is_loopback(config.http_listen[0]):
             yield (

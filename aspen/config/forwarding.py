@@ -80,10 +80,10 @@ def _is_own_address(resolver: tuple[str, int], listen: tuple[str, int]) -> bool:
         return address == bound
     if address.version > bound.version:  # An IPv6 wildcard accepts IPv4 too, but not the other way round.
         return False
-    return address.is_loopback or _is_on_this_machine(address)
+    return address.is_loopback or is_on_this_machine(address)
 
 
-def _is_on_this_machine(address: IPv4Address | IPv6Address) -> bool:
+def is_on_this_machine(address: IPv4Address | IPv6Address) -> bool:
     """Return True if the kernel would reach an address from that same address. No packet is sent."""
     family = socket.AF_INET if address.version == 4 else socket.AF_INET6
     try:

@@ -10,6 +10,7 @@ from collections.abc import Callable
 
 from aspen.config.cluster import ClusterBootstrapConfig
 from aspen.config.forwarding import describe_forwarding
+from aspen.config.sso import describe_sso
 from aspen.config.values import is_loopback, shortened
 from aspen.limits import CONFIG_TEXT_CHARS
 
@@ -36,6 +37,7 @@ def security_report(config: ClusterBootstrapConfig, describe_source: DescribeSou
         "trust": _describe_cluster_secret(config, describe_source),
         "identity": _describe_identity(config, describe_source),
         "admin": _describe_admin_access(config),
+        "sso": describe_sso(config.sso),
         "publishing": _describe_publishing(config),
         "dns": _describe_dns(config),
         "forwarding": describe_forwarding(config.dns_server),

@@ -25,6 +25,7 @@ from aspen.base.files import describe_os_error, read_bounded
 from aspen.config.cluster import TIMINGS, ClusterBootstrapConfig, check, setting_types
 from aspen.config.joined import JOINED_FILE, JOINED_SETTINGS, with_joined
 from aspen.config.sections import DnsServerConfig, HttpsConfig, IrohConfig, PkarrConfig
+from aspen.config.sso import SsoConfig
 from aspen.config.values import RENAMED_SETTINGS, TomlError, read_toml, shortened, wrong_type_message
 from aspen.errors import ConfigError
 from aspen.limits import CONFIG_PROBLEMS_LISTED, CONFIG_SHOWN_CHARS, CONFIG_TEXT_CHARS, SECRET_FILE_BYTES
@@ -398,6 +399,7 @@ def _build_config(values: dict[str, Any]) -> ClusterBootstrapConfig:
         iroh=IrohConfig(**sections.get("iroh", {})),
         dns_server=DnsServerConfig(**dns_server),
         pkarr=PkarrConfig(**sections.get("pkarr", {})),
+        sso=SsoConfig(**sections.get("sso", {})),
     )
 
 

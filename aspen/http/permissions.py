@@ -86,7 +86,7 @@ def zone_resource(apex: bytes) -> str:
 
 
 class ScopedCaller(Caller):
-    """A caller with a scoped token. Failed checks raise `HttpError` 403."""
+    """A scoped token, or a user with limited permissions. Failed checks raise `HttpError` 403."""
 
     is_scoped = True
 
@@ -173,7 +173,7 @@ class ScopedCaller(Caller):
             raise self._forbidden(f"{_verb(write)} any {kind}")
 
     def _forbidden(self, action: str) -> HttpError:
-        return HttpError(403, "no_right", f"the token {self.name} may not {action}")
+        return HttpError(403, "no_right", f"the {self.author_name} may not {action}")
 
 
 def _includes(allowed: Collection[str], resource: str) -> bool:

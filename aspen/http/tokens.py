@@ -20,7 +20,7 @@ import structlog
 from aspen.base.files import DECODE_ERRORS
 from aspen.errors import HttpError, InputError
 from aspen.http.permissions import ScopedCaller, TokenPermissions, validate_permissions
-from aspen.http.server.routing import Call, Router
+from aspen.http.server.routing import Call, Caller, Router
 from aspen.limits import TOKEN_MAX_LIFETIME_S, TOKENS
 from aspen.operations import admin as operations
 from aspen.state.ports import Consistency, Proposer, propose_setting, require_data
@@ -52,6 +52,14 @@ class NewToken(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """Rules (`NAME TYPE,TYPE`) that restrict which records the token may change. Empty means all records."""
 
 
+class UserInfo(msgspec.Struct, frozen=True, omit_defaults=True):
+    """What a single sign-on proxy has said about the caller."""
+
+    groups: tuple[str, ...]
+    sign_out_url: str | None = None
+    """The page that ends the session at the proxy, if one is configured."""
+
+
 class TokenInfo(msgspec.Struct, frozen=True, omit_defaults=True):
     name: str
     read: tuple[str, ...]
@@ -62,6 +70,8 @@ class TokenInfo(msgspec.Struct, frozen=True, omit_defaults=True):
     """The token itself. It is returned only once, on creation."""
     only: tuple[str, ...] = ()
     admin: bool = False  # Set only by `/v1/tokens/self`, when the caller has full access.
+    user: UserInfo | None = None
+    """Set only by `/v1/tokens/self`, when the caller has used single sign-on instead of a token."""
 
 
 class TokenList(msgspec.Struct, frozen=True):
@@ -78,7 +88,10 @@ _decoder: Final = msgspec.json.Decoder(_StoredToken)
 class Tokens:
     """Validates scoped tokens against the local replica and serves the token routes."""
 
-    def __init__(self, proposer: Proposer, settings: LmdbSettings, now_s: Callable[[], float]) -> None:
+    def __init__(
+        self, proposer: Proposer, settings: LmdbSettings, now_s: Callable[[], float], sign_out_url: str | None
+    ) -> None:
+        self._sign_out_url = sign_out_url
         self._proposer = proposer
         self._now_s = now_s
         self._settings = settings
@@ -118,6 +131,8 @@ class Tokens:
 
     async def get_own(self, call: Call, name: str) -> TokenInfo:
         """Describe the caller's own token. `name` comes from the path, and must be `self`."""
+        if name == "self" and (user := call.caller.user) is not None:
+            return _user_info(call.caller, UserInfo(user.groups, self._sign_out_url))
         if name == "self" and not call.caller.is_scoped:
             return TokenInfo(call.caller.name, read=(), write=(), created_s=0, admin=True)
         stored = None
@@ -169,3 +184,10 @@ def _token_info(name: str, stored: _StoredToken, token: str = "") -> TokenInfo:
     rights = stored.rights
     write = rights.edit + rights.write
     return TokenInfo(name, rights.read, write, stored.created_s, stored.expires_s, token, rights.only)
+
+
+def _user_info(caller: Caller, user: UserInfo) -> TokenInfo:
+    rights = caller.rights if isinstance(caller, ScopedCaller) else TokenPermissions()
+    return TokenInfo(
+        caller.name, rights.read, rights.write, created_s=0, admin=not caller.is_scoped, user=user
+    )

@@ -26,7 +26,7 @@ class ManagedKeys(Protocol):
 def require_unmanaged(caller: Caller, managed: ManagedKeys, command: commands.KvPlainCommand) -> None:
     """Raise `HttpError` 403 if a scoped token's command would change a managed key, or prolong its life."""
     if caller.is_scoped and _touches(managed, command):
-        reason = f"the token {caller.name} may not change the keys of health-checked addresses"
+        reason = f"the {caller.author_name} may not change the keys of health-checked addresses"
         raise HttpError(403, "no_right", reason)
 
 

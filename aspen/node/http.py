@@ -1,4 +1,4 @@
-"""The HTTP and HTTPS listeners, which serve the routes of all parts, plus the token routes and dashboard."""
+"""The HTTP and HTTPS listeners, which serve the routes of all parts, plus tokens, grants and dashboard."""
 
 from __future__ import annotations
 
@@ -10,8 +10,10 @@ from prometheus_client.metrics_core import Metric
 from aspen import limits
 from aspen.errors import ConfigError
 from aspen.http.admin.ui import add_dashboard
+from aspen.http.grants import Grants
 from aspen.http.server.listeners import HttpServer
 from aspen.http.server.service import HttpLimits
+from aspen.http.server.sso import SsoHeaders
 from aspen.http.tokens import Tokens
 from aspen.node.base import NodeBase, Part
 from aspen.node.tls import Tls
@@ -62,8 +64,11 @@ class Http(Part):
         )
         self.certificates = tls.certificates
         self.server.guard.set_tokens(config.admin_tokens)
-        self._tokens = Tokens(node.proposer, node.settings, node.now_s)
+        self._tokens = Tokens(node.proposer, node.settings, node.now_s, config.sso.sign_out_url)
         self.server.guard.find_scoped_token = self._tokens.find
+        self._grants = Grants(node.proposer, node.settings, sso_enabled=bool(config.sso.proxies))
+        if config.sso.proxies:
+            self.server.guard.enable_sso(SsoHeaders(config.sso), self._grants.caller_for)
 
     async def start(self) -> None:
         for part in self.node.parts.all:
@@ -74,6 +79,7 @@ class Http(Part):
 
     def routes(self, http: HttpServer) -> None:
         self._tokens.add_routes(http.router)
+        self._grants.add_routes(http.router)
         add_dashboard(http.router)
 
     def metrics(self) -> Iterator[Metric]:

@@ -1,11 +1,12 @@
 """Authentication for the admin routes.
 
-The admin routes can read and change everything, so they require a token. If no admin token is configured,
-they are served only on loopback, only to local administrators (see `operators.py`), and never through a
-proxy.
+The admin routes can read and change everything, so they require a token, or a user whom a single sign-on
+proxy has authenticated (see `sso.py`). If no admin token is configured, they are served only on loopback,
+only to local administrators (see `operators.py`), and never through a proxy.
 
-An operator's browser can reach loopback too, so cross-origin requests are rejected based on `Origin` and
-`Sec-Fetch-Site`. Without an admin token, the `Host` must also be a loopback name, to prevent DNS rebinding.
+An operator's browser can reach loopback too, and it sends a proxy's session cookie on its own, so
+cross-origin requests are rejected. Without an admin token, the `Host` must also be a loopback name, to
+prevent DNS rebinding.
 """
 
 from __future__ import annotations
@@ -25,10 +26,11 @@ from structlog.contextvars import bound_contextvars
 from aspen.errors import ConfigError, HttpError
 from aspen.http.server.connection import Exchange, get_exchange
 from aspen.http.server.forwarded import find_proxy_header
-from aspen.http.server.operators import UNKNOWN_UID, Operators, client_uid
+from aspen.http.server.operators import UNKNOWN_UID, Operators, connection_uid
 from aspen.http.server.request import split_request_target
 from aspen.http.server.routing import Caller
 from aspen.http.server.service import Request
+from aspen.http.server.sso import SsoHeaders, User
 from aspen.limits import ADMIN_DENIALS_LOGGED, TOKEN_CHECK_S
 from aspen.operations import API_KEY, Operation, Permission
 
@@ -36,7 +38,8 @@ log = structlog.get_logger("aspen.http")
 
 _HOST_CACHE_SIZE: Final = 64
 _PORT: Final = re.compile(r":[0-9]*$")
-_ALLOWED_FETCH_SITES: Final = frozenset({"same-origin", "none"})
+_TOKEN_HEADER: Final = "Aspen-Token"  # noqa: S105
+"""An alternative to `Authorization`, for use behind a proxy that needs that header for its own sign-in."""
 _CHALLENGE: Final = {"WWW-Authenticate": 'Bearer realm="aspen"'}
 _SCOPED_TOKEN: Final = re.compile(rb"[a-z0-9][a-z0-9_-]{0,62}\.[A-Za-z0-9_-]{43}")
 """The format of a scoped token: a name, a dot, and a 32-byte secret in base64url."""
@@ -55,6 +58,7 @@ class AdminGuard:
         self._operators = Operators()
         self.find_scoped_token: Callable[[bytes], Caller | None] = lambda _: None
         """Looks up a scoped token. The default finds none, and is replaced on nodes that are members."""
+        self._sso: tuple[SsoHeaders, Callable[[User], Caller]] | None = None
         self._running_requests: dict[Exchange, Caller] = {}
         """Running requests that were authenticated with a token."""
         self._timer: asyncio.TimerHandle | None = None
@@ -76,6 +80,10 @@ class AdminGuard:
         self._tokens = [token.encode() for token in tokens]
         self._operators = Operators()
 
+    def enable_sso(self, headers: SsoHeaders, caller_for: Callable[[User], Caller]) -> None:
+        """Accept the users that `headers` finds, with the permissions that `caller_for` gives them."""
+        self._sso = (headers, caller_for)
+
     def check(self, request: Request, operation: Operation) -> Caller:
         """Identify the caller. The permissions of a scoped token are checked later, by `Caller.check`."""
         if operation.right is Permission.PUBLIC:
@@ -86,10 +94,7 @@ class AdminGuard:
         # Static pages contain no data, and other sites may link to them.
         if operation.right is Permission.PAGE:
             return _ANYONE
-        origin = request.headers.get("Origin")
-        fetch_site = request.headers.get("Sec-Fetch-Site", "none")
-        is_cross_origin = origin is not None and not _is_same_origin(origin, request_host(request))
-        if is_cross_origin or fetch_site not in _ALLOWED_FETCH_SITES:
+        if _is_cross_origin(request):
             raise HttpError(403, "cross_origin", "admin routes reject cross-origin requests")
         if operation.right is Permission.POWERDNS and (key := request.headers.get(API_KEY)):
             caller = self._check_token(key.encode("utf-8", "surrogateescape"))
@@ -97,27 +102,38 @@ class AdminGuard:
             if caller is None:
                 raise HttpError(401, "unauthorized", f"{API_KEY} is not a valid token", headers=_CHALLENGE)
             return caller
-        authorization = request.headers.get("Authorization", "")
-        scheme, _, credentials = authorization.partition(" ")
-        if scheme.lower() == "bearer":
-            token = credentials.strip().encode("utf-8", "surrogateescape")
-            if (caller := self._check_token(token)) is not None:
-                return caller
-            if not self._tokens and _SCOPED_TOKEN.fullmatch(token):
+        token = _sent_token(request)
+        if token and (caller := self._check_token(token)) is not None:
+            return caller
+        is_scoped_token = _SCOPED_TOKEN.fullmatch(token) is not None
+        if not self._tokens:
+            if is_scoped_token:
                 # The holder of an invalid scoped token must not fall back to full local access.
-                raise HttpError(
-                    403, "no_right", "the token is revoked, has expired, or belongs to another cluster"
-                )
-        if self._tokens:
-            if authorization:
-                reason = "the bearer token is not valid on this node"
-            elif operation.right is Permission.POWERDNS:
-                reason = f"a bearer token or {API_KEY} is required"
-            else:
-                reason = "a bearer token is required"
-            raise HttpError(401, "unauthorized", reason, headers=_CHALLENGE)
-        self._check_operator(request, operation)
-        return _LOCAL_ADMIN
+                reason = "the token is revoked, has expired, or belongs to another cluster"
+                raise HttpError(403, "no_right", reason)
+            self._check_operator(request, operation)
+            return _LOCAL_ADMIN
+        # Some proxies pass on their own bearer token. One that was meant for us must not be ignored, though.
+        is_token_for_us = is_scoped_token or bool(request.headers.get(_TOKEN_HEADER))
+        if self._sso is not None and not is_token_for_us:
+            sso_headers, caller_for = self._sso
+            if (user := sso_headers.read_user(request)) is not None:
+                return caller_for(user)
+        raise self._unauthorized(request, operation, has_token=bool(token))
+
+    def _unauthorized(self, request: Request, operation: Operation, *, has_token: bool) -> HttpError:
+        if has_token:
+            reason = "the bearer token is not valid on this node"
+        elif operation.right is Permission.POWERDNS:
+            reason = f"a bearer token or {API_KEY} is required"
+        elif self._sso is not None:
+            reason = "a bearer token is required, because no trusted single sign-on proxy has named a user"
+        else:
+            reason = "a bearer token is required"
+        if _TOKEN_HEADER in request.headers:
+            # A browser would take a 401 as a rejection of the proxy's password, and ask for it again.
+            return HttpError(403, "unauthorized", reason)
+        return HttpError(401, "unauthorized", reason, headers=_CHALLENGE)
 
     def is_host_allowed(self, request: Request) -> bool:
         return bool(self._tokens) or is_loopback_host(request_host(request))
@@ -134,10 +150,7 @@ class AdminGuard:
         if proxy_header is not None:
             self._log_denial(proxy_header[1].lower(), header=proxy_header[0])
         else:
-            exchange = get_exchange(request)
-            if exchange.client_uid is None:
-                exchange.client_uid = client_uid(exchange.transport)
-            uid = exchange.client_uid
+            uid = connection_uid(get_exchange(request))
             if self._operators.is_allowed(uid, monitored=operation.monitored):
                 return
             if uid != UNKNOWN_UID:
@@ -160,15 +173,15 @@ class AdminGuard:
     ) -> web.StreamResponse:
         """Await a response, aborting the request if its token becomes invalid in the meantime.
 
-        For a scoped token, log entries written during the request carry its name in the `access` field.
+        Log entries written during the request name its scoped token or its user in the `access` field.
         """
         self._running_requests[exchange] = caller
         if self._timer is None:
             self._timer = asyncio.get_running_loop().call_later(TOKEN_CHECK_S, self._revalidate_tokens)
         try:
-            if not caller.is_scoped:
+            if not caller.is_scoped and caller.user is None:
                 return await response
-            with bound_contextvars(access=caller.name):  # A field named `token` would be redacted.
+            with bound_contextvars(access=_logged_name(caller)):  # A field named `token` would be redacted.
                 return await response
         finally:
             self._running_requests.pop(exchange, None)
@@ -180,8 +193,39 @@ class AdminGuard:
             self._timer = asyncio.get_running_loop().call_later(TOKEN_CHECK_S, self._revalidate_tokens)
         for exchange, caller in tuple(self._running_requests.items()):
             if caller.is_valid is not None and not caller.is_valid():
-                log.info("request_aborted", reason="token revoked or expired", access=caller.name)
+                reason = "token revoked or expired" if caller.user is None else "grant changed or revoked"
+                log.info("request_aborted", reason=reason, access=_logged_name(caller))
                 exchange.abort()
+
+
+def _logged_name(caller: Caller) -> str:
+    return caller.name if caller.user is None else caller.author_name
+
+
+def _sent_token(request: Request) -> bytes:
+    """Return the token that the client has sent, which is empty if there is none."""
+    token = request.headers.get(_TOKEN_HEADER, "")
+    scheme, _, credentials = request.headers.get("Authorization", "").partition(" ")
+    if not token and scheme.lower() == "bearer":
+        token = credentials
+    return token.strip().encode("utf-8", "surrogateescape")
+
+
+def _is_cross_origin(request: Request) -> bool:
+    """Return True if a web page of another origin has sent the request.
+
+    A proxy may rewrite `Host` or drop its port, so comparing it with `Origin` is the last resort. Browsers
+    give their own verdict in `Sec-Fetch-Site`, but only over HTTPS and to loopback. Elsewhere, the dashboard
+    shows its origin by adding a header. A page of another origin could do that only after a CORS preflight
+    request, which the admin routes reject.
+    """
+    fetch_site = request.headers.get("Sec-Fetch-Site", "none")
+    if fetch_site != "none":
+        return fetch_site != "same-origin"
+    origin = request.headers.get("Origin")
+    if origin is None or request.headers.get("X-Requested-With") == "Aspen":
+        return False
+    return not _is_same_origin(origin, request_host(request))
 
 
 def request_host(request: Request) -> str:

@@ -16,6 +16,7 @@ from asyncio import BaseTransport
 from contextlib import suppress
 from typing import Final
 
+from aspen.http.server.connection import Exchange
 from aspen.http.server.forwarded import Address, parse_address
 
 UNKNOWN_UID: Final = -1
@@ -68,6 +69,13 @@ def _lookup_uid(name: str) -> int:
         return pwd.getpwnam(name).pw_uid
     except KeyError:
         return UNKNOWN_UID
+
+
+def connection_uid(exchange: Exchange) -> int:
+    """Return the `client_uid` of a connection, looking it up only once."""
+    if exchange.client_uid is None:
+        exchange.client_uid = client_uid(exchange.transport)
+    return exchange.client_uid
 
 
 def client_uid(transport: BaseTransport | None) -> int:

@@ -28,6 +28,7 @@ from aspen.http.server.request import (
     read_body,
 )
 from aspen.http.server.service import Request
+from aspen.http.server.sso import User
 from aspen.operations import READ_BY_HANDLER, Body, Operation, Permission
 from aspen.state.ports import Consistency, Proposer, require_data
 from aspen.telemetry.tracing import Trace
@@ -52,13 +53,17 @@ class Caller:
 
     def __init__(self, name: str, is_valid: Callable[[], bool] | None = None) -> None:
         self.name = name
-        """The name of the scoped token, or `admin_token`, `this machine` or (on public routes) `anyone`."""
+        """The name of the scoped token or user, `admin_token`, `this machine` or (if public) `anyone`."""
         self.is_valid = is_valid
-        """Returns whether the caller's token is still valid. None if no token was used."""
+        """Returns whether the caller's token or grants are still valid. None if neither was used."""
+        self.user: User | None = None
+        """The person, if a single sign-on proxy has authenticated the request."""
 
     @property
     def author_name(self) -> str:
         """The caller as recorded in zone history."""
+        if self.user is not None:
+            return f"user {self.name}"
         return f"token {self.name}" if self.is_scoped else self.name.replace("_", " ")
 
     def check(self, route: Route, request: Request, path_parameters: Sequence[str]) -> None:

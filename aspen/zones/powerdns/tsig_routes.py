@@ -38,7 +38,7 @@ class TsigRoutes:
 
     async def _as_admin(self, handler: Handler, call: Call, *args: object) -> object:
         if call.caller.is_scoped:
-            raise HttpError(403, "no_right", f"the token {call.caller.name} may not access TSIG keys")
+            raise HttpError(403, "no_right", f"the {call.caller.author_name} may not access TSIG keys")
         await call.wait_for_consistency(self._proposer)
         return await handler(*args)
 

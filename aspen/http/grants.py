@@ -1,0 +1,156 @@
+"""Grants, which give permissions to single sign-on users and groups, and the `/v1/grants` routes.
+
+The *subject* of a grant is `user:<name>` or `group:<name>`, and the grant is the replicated setting
+`grant/<subject>`. A user has the union of their own grant and those of their groups, and nothing by default.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Final
+
+import msgspec
+import structlog
+
+from aspen.base.files import DECODE_ERRORS
+from aspen.errors import HttpError, InputError
+from aspen.http.permissions import ScopedCaller, TokenPermissions, validate_permissions
+from aspen.http.server.request import unquote
+from aspen.http.server.routing import Call, Caller, Router
+from aspen.http.server.sso import User, is_valid_name
+from aspen.limits import GRANTS, SSO_NAME_BYTES, TOKEN_RESOURCES
+from aspen.operations import grants as operations
+from aspen.state.ports import Consistency, Proposer, propose_setting, require_data
+from aspen.state.settings import LmdbSettings, SettingDelete, SettingPut
+
+log = structlog.get_logger("aspen.http")
+
+PREFIX: Final = "grant/"
+
+
+class GrantedAccess(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """Either read or read-write access to the listed resources, or full access."""
+
+    read: tuple[str, ...] = ()
+    write: tuple[str, ...] = ()
+    admin: bool = False
+    """Full access, as with the admin token."""
+
+
+class Grant(msgspec.Struct, frozen=True):
+    subject: str
+    """`user:NAME` or `group:NAME`."""
+    read: tuple[str, ...]
+    write: tuple[str, ...]
+    admin: bool
+
+
+class GrantList(msgspec.Struct, frozen=True):
+    grants: tuple[Grant, ...]
+    sso_enabled: bool
+    """Whether single sign-on is configured on the node that answers."""
+
+
+class GrantRevoked(msgspec.Struct, frozen=True):
+    subject: str
+
+
+_decoder: Final = msgspec.json.Decoder(GrantedAccess)
+
+
+def parse_subject(path_untrusted: str) -> str:
+    """Parse a percent-encoded subject. Raises `InputError`."""
+    subject = unquote(path_untrusted).decode("utf-8", "surrogateescape")
+    kind, _, name = subject.partition(":")
+    if kind not in ("user", "group") or not name:
+        raise InputError(f"{subject[:100]!r} is not a subject: use user:NAME or group:NAME")
+    if not is_valid_name(name):
+        raise InputError(
+            f"the name of a {kind} must be at most {SSO_NAME_BYTES} bytes of printable UTF-8, "
+            "without spaces at either end"
+        )
+    return subject
+
+
+class Grants:
+    """Looks up the permissions of users in the local replica, and serves the grant routes."""
+
+    def __init__(self, proposer: Proposer, settings: LmdbSettings, *, sso_enabled: bool) -> None:
+        self._proposer = proposer
+        self._settings = settings
+        self._sso_enabled = sso_enabled
+
+    def caller_for(self, user: User) -> Caller:
+        """Return a caller with the user's permissions. Raises `NotReady` if this node has no data yet."""
+        require_data(self._proposer)
+        subjects = [f"user:{user.name}", *(f"group:{group}" for group in user.groups)]
+        stored = {
+            subject: value
+            for subject in subjects
+            if (value := self._settings.get(PREFIX + subject)) is not None
+        }
+
+        def is_valid() -> bool:
+            return all(self._settings.get(PREFIX + subject) == value for subject, value in stored.items())
+
+        granted = [access for access in map(_decode_access, stored.values()) if access is not None]
+        caller = _combine(user.name, granted, is_valid)
+        caller.user = user
+        return caller
+
+    def add_routes(self, router: Router) -> None:
+        router.add({operations.GRANTS: self.get_all})
+        router.add({operations.SET_GRANT: self.put, operations.REVOKE_GRANT: self.revoke})
+
+    async def get_all(self, call: Call) -> GrantList:
+        await self._proposer.barrier(Consistency.CONSISTENT)
+        grants = []
+        for setting, value in self._settings.under(PREFIX).items():
+            access = _decode_access(value)
+            if access is not None:
+                grants.append(Grant(setting.removeprefix(PREFIX), access.read, access.write, access.admin))
+        return GrantList(tuple(grants), self._sso_enabled)
+
+    async def put(self, call: Call, subject: str, body: GrantedAccess) -> Grant:
+        access = _validate_access(body)
+        existing = self._settings.under(PREFIX)
+        if len(existing) >= GRANTS and PREFIX + subject not in existing:
+            raise HttpError(409, "too_many", f"the limit of {GRANTS} grants is reached; revoke one first")
+        await propose_setting(self._proposer, SettingPut(PREFIX + subject, msgspec.json.encode(access)))
+        log.info("grant_set", subject=subject, read=access.read, write=access.write, admin=access.admin)
+        return Grant(subject, access.read, access.write, access.admin)
+
+    async def revoke(self, call: Call, subject: str) -> GrantRevoked:
+        if not await propose_setting(self._proposer, SettingDelete(PREFIX + subject)):
+            raise HttpError(404, "not_found", f"{subject} has no grant")
+        log.info("grant_revoked", subject=subject)
+        return GrantRevoked(subject)
+
+
+def _combine(name: str, granted: list[GrantedAccess], is_valid: Callable[[], bool]) -> Caller:
+    if any(access.admin for access in granted):
+        return Caller(name, is_valid)
+    read = dict.fromkeys(resource for access in granted for resource in access.read)
+    write = dict.fromkeys(resource for access in granted for resource in access.write)
+    return ScopedCaller(name, TokenPermissions(tuple(read), tuple(write)), is_valid)
+
+
+def _validate_access(access: GrantedAccess) -> GrantedAccess:
+    """Normalize the resources of a grant. Raises `InputError`."""
+    resource_count = len(access.read) + len(access.write)
+    if access.admin:
+        if resource_count:
+            raise InputError("admin access includes everything, so it can't be combined with read or write")
+        return access
+    if not 1 <= resource_count <= TOKEN_RESOURCES:
+        raise InputError(f"a grant must give admin access, or access to 1 to {TOKEN_RESOURCES} resources")
+    permissions = validate_permissions(access.read, access.write, only=())
+    return GrantedAccess(permissions.read, permissions.write)
+
+
+def _decode_access(value: bytes) -> GrantedAccess | None:
+    """Decode a stored grant. One with unknown fields gives nothing, because they might restrict it."""
+    try:
+        return _decoder.decode(value)
+    except DECODE_ERRORS:
+        return None
