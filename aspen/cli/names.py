@@ -9,6 +9,7 @@ from __future__ import annotations
 import re
 import sys
 from collections.abc import Callable, Sequence
+from functools import partial
 from typing import Final, NamedTuple, TypeVar
 
 import typer
@@ -17,6 +18,7 @@ from aspen.cli.durations import duration
 from aspen.dns.text import lenient
 from aspen.dns.text.lenient import ROUTE_53_STAR as ROUTE_53_STAR
 from aspen.dns.text.lenient import NameQualifier as NameQualifier
+from aspen.dns.zones.variant_name import check_view_name, split_view
 from aspen.errors import InputError
 
 _T = TypeVar("_T")
@@ -36,6 +38,27 @@ def _read_argument(rule: Callable[[str, lenient.Note], _T], text: str) -> _T:
         raise typer.BadParameter(str(error)) from None
 
 
+def with_view(name: str, view: str) -> str:
+    """Append `..VIEW` to a zone or record name, unless `view` is empty."""
+    return f"{name.removesuffix('.')}..{view}" if view else name
+
+
+def _keeping_view(rule: Callable[[str, lenient.Note], str], text: str, note: lenient.Note) -> str:
+    """Apply a rule to the name in `NAME[..VIEW]`."""
+    name, view = split_view(text.strip())
+    return with_view(rule(name, note), view) if view else rule(text, note)
+
+
+def view_argument(text: str) -> str:
+    """Parse the name of a view."""
+    return _read_argument(lambda name, _: check_view_name(name), text)
+
+
+def owner_argument(text: str) -> str:
+    """Parse the name of a record, which may end with `..VIEW`."""
+    return _read_argument(partial(_keeping_view, lenient.domain_name), text)
+
+
 def name_argument(text: str) -> str:
     """Parse a domain name argument."""
     return _read_argument(lenient.domain_name, text)
@@ -47,13 +70,23 @@ def mailbox_argument(text: str) -> str:
 
 
 def zone_argument(text: str) -> str:
-    """Parse a zone name. A network stands for its reverse zone, and a URL for its host."""
-    return _read_argument(lenient.zone_name, text)
+    """Parse a zone name, or `ZONE..VIEW`. A network stands for its reverse zone, and a URL for its host."""
+    return _read_argument(partial(_keeping_view, lenient.zone_name), text)
 
 
 def zones_argument(text: str) -> list[str]:
-    """Like `zone_argument`, but accept a network that has several reverse zones."""
-    return _read_argument(lenient.zone_names, text)
+    """Parse the name of a new zone, or a network that has one or more reverse zones."""
+    return _read_argument(_new_zone_names, text)
+
+
+def _new_zone_names(text: str, note: lenient.Note) -> list[str]:
+    _, view = split_view(text)
+    if view:
+        raise InputError(
+            f"a variant is created by its first change, such as `aspen record set NAME..{view} TYPE DATA` or "
+            f"`aspen zone import {text} FILE`"
+        )
+    return lenient.zone_names(text, note)
 
 
 def reverse_name(text: str) -> str:
