@@ -58,6 +58,8 @@ def _diff_lines(diff: dict[str, Any]) -> Iterator[str]:
 def record_lines(rrsets: Iterable[dict[str, Any]]) -> Iterator[str]:
     """Yield each record and comment of the given RRsets as a line in zone file format."""
     for rrset in rrsets:
+        if rrset.get("state") == "hidden":
+            yield printable(f"; hidden: {rrset['name']} {rrset['type']}")
         for comment in rrset.get("comments", ()):
             account = f" ({comment['account']})" if comment.get("account") else ""
             yield printable(f"; {rrset['name']} {rrset['type']}: {comment['content']}{account}")

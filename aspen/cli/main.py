@@ -27,6 +27,7 @@ COMMANDS: Final = {
     "config": "config:app",
     "zone": "zone.commands:app",
     "record": "record:app",
+    "view": "view:app",
     "migrate": "migrate:app",
     "dig": "dig.commands:dig",
     "kv": "kv.commands:app",

@@ -16,13 +16,15 @@ from aspen.cli.findings import lint_after_change, print_warnings
 from aspen.cli.names import (
     NameQualifier,
     ascii_data,
-    name_argument,
+    owner_argument,
     parse_ttl_and_class,
     reverse_name,
     ttl_argument,
     type_argument,
+    with_view,
     zone_argument,
 )
+from aspen.dns.zones.variant_name import split_view
 from aspen.errors import ClientNotFound, ConfigError
 
 if TYPE_CHECKING:
@@ -34,8 +36,9 @@ Owner = Annotated[
     str,
     argument(
         "NAME",
-        "The fully qualified name. With --zone, a name without a trailing dot is relative to the zone.",
-        parser=name_argument,
+        "The fully qualified name. With --zone, a name without a trailing dot is relative to the zone. "
+        "NAME..VIEW selects the name in a view.",
+        parser=owner_argument,
     ),
 ]
 Type = Annotated[str, argument("TYPE", "Record type, such as A, MX, TXT or TYPE65280.")]
@@ -109,6 +112,9 @@ def set_records(
     _print_changed(result, nodes)
     if not nodes.as_json:
         _print_alias_lookups(result.get("aliases", ()))
+    # `_print_changed` has already printed the warnings in the result.
+    printed = {warning["reason"] for warning in result.get("warnings", ())}
+    warnings = [warning for warning in warnings if warning["reason"] not in printed]
     print_warnings(warnings)
 
 
@@ -122,12 +128,13 @@ def delete(
 ) -> None:
     """Delete the records of NAME, optionally filtered by TYPE and DATA. Exits 3 if no records match.
 
-    Without DATA, their comments and disabled records are deleted too.
+    Without DATA, their comments and disabled records are deleted too. In a view, this hides the zone's
+    records until `aspen record reset`.
     """
     if rrtype is not None:
         _, rrtype, data = _parse_record_arguments([rrtype, *(data or ())], nodes)
 
-    async def action(zones: NodeZones) -> dict[str, Any]:
+    async def action(zones: NodeZones) -> tuple[dict[str, Any], str]:
         zone_name, owner = await _find_zone_and_owner(nodes, zones, zone, name, rrtype)
         change = {"op": "delete", "name": owner, "type": rrtype, "data": data or ()}
         if rrtype is not None and data:
@@ -136,9 +143,27 @@ def delete(
         if not result["changed"]:
             # The request itself succeeded, hence the HTTP status 200. The exception selects exit code 3.
             raise ClientNotFound(200, "not_found", "no matching records")
-        return result
+        return result, owner
 
-    _print_changed(nodes.call_zones(action), nodes)
+    result, owner = nodes.call_zones(action)
+    _print_changed(result, nodes, "" if data else f"{_describe_target(owner, rrtype)} is hidden")
+
+
+@app.command()
+def reset(nodes: DryRunNodes, name: Owner, rrtype: OnlyType = None, zone: Zone = None) -> None:
+    """Make NAME..VIEW inherit the zone's records again, optionally only those of TYPE.
+
+    This removes what the view overrides, adds or hides at that name.
+    """
+    if not any(split_view(text)[1] for text in (name, zone or name)):
+        raise ConfigError(f"only a name in a view can be reset: write {with_view(name, 'VIEW')}")
+
+    async def action(zones: NodeZones) -> tuple[dict[str, Any], str]:
+        zone_name, owner = await _find_zone_and_owner(nodes, zones, zone, name, rrtype)
+        return await zones.change(zone_name, [{"op": "reset", "name": owner, "type": rrtype}]), owner
+
+    result, owner = nodes.call_zones(action)
+    _print_changed(result, nodes, f"{_describe_target(owner, rrtype)} follows the zone again")
 
 
 @app.command(context_settings=_ALLOW_LEADING_DASH)
@@ -210,6 +235,8 @@ def get(
         if not any(rrset["data"] or rrset.get("disabled") for rrset in records):
             comments = " ".join(record_lines(records))
             remark = f", only comments: {comments}" if comments else ""
+            if any(rrset.get("state") == "hidden" for rrset in records):
+                remark = ": the view hides them"
             raise ClientNotFound(404, "not_found", f"no matching records at {name}{remark}")
         return records
 
@@ -220,7 +247,7 @@ def get(
 @app.command(name="list")
 def list_records(
     nodes: Nodes,
-    zone: Annotated[str, argument("ZONE", "Name of the zone.", parser=zone_argument)],
+    zone: Annotated[str, argument("ZONE", "Name of the zone, or ZONE..VIEW.", parser=zone_argument)],
     rrtype: Annotated[
         str | None, option("--type TYPE", "Only records of this type.", parser=type_argument)
     ] = None,
@@ -284,14 +311,20 @@ async def _find_zone_and_owner(
     """Return the zone and the owner name for a request.
 
     Without --zone, the zone is looked up by name. A DS record belongs to the parent zone (RFC 4035 §2.4).
+    If the name or the zone ends with `..VIEW`, the returned zone does, and the owner name doesn't.
     """
+    name, view = split_view(name)
     if zone is not None:
+        zone, zone_view = split_view(zone)
+        if view and zone_view and view != zone_view:
+            raise ConfigError(f"the name is in the view {view}, but --zone is in the view {zone_view}")
+        zone = with_view(zone, view or zone_view)
         return zone, _make_qualifier(output, zones, zone).qualify_owner(name)
     name = reverse_name(name)
     absolute = name if name.endswith(".") else name + "."
     parent = absolute.partition(".")[2] or "."
     is_ds = (rrtype or "").upper() == "DS"
-    return await zones.find_zone(parent if is_ds else absolute), absolute
+    return await zones.find_zone(with_view(parent if is_ds else absolute, view)), absolute
 
 
 async def _qualify_stored_data(
@@ -304,7 +337,8 @@ async def _qualify_stored_data(
     stored_words: set[str] = set()
     for rrset in await zones.records(zone, owner, rrtype, inactive=True):
         stored_words.update(" ".join((*rrset["data"], *rrset.get("disabled", ()))).lower().split())
-    qualifier = NameQualifier(zone, lambda target: target.lower() in stored_words, output.note)
+    apex, _ = split_view(zone)
+    qualifier = NameQualifier(apex, lambda target: target.lower() in stored_words, output.note)
     return [qualifier.qualify_data(rrtype, text) for text in data]
 
 
@@ -316,13 +350,26 @@ def _comment_objects(texts: Iterable[str]) -> list[dict[str, str]]:
 def _make_qualifier(output: Output, zones: NodeZones, zone: str) -> NameQualifier:
     from aspen.client.plain import finish
 
+    apex, _ = split_view(zone)
     # The callback is synchronous. `finish` runs the blocking client's coroutine and returns its result.
-    return NameQualifier(zone, lambda name: bool(finish(zones.records(zone, name))), output.note)
+    return NameQualifier(apex, lambda name: bool(finish(zones.records(zone, name))), output.note)
 
 
-def _print_changed(result: dict[str, Any], output: Output) -> None:
+def _describe_target(owner: str, rrtype: str | None) -> str:
+    return owner if rrtype is None else f"{owner} {rrtype.upper()}"
+
+
+def _print_changed(result: dict[str, Any], output: Output, effect_in_view: str = "") -> None:
+    """Print the result of a change. For a variant, `effect_in_view` replaces the number of records."""
     changed = f"{result['zone']} changed, serial {result['serial']}"
+    _, view = split_view(result["zone"])
+    if view:
+        records = "1 record" if result["changed"] == 1 else f"{result['changed']} records"
+        effect = effect_in_view or f"{records} changed"
+        changed = f"{result['zone']}: {effect}, serial {result['serial']}"
     output.show(result, changed if result["changed"] else "nothing to change")
+    for warning in result.get("warnings", ()):
+        output.note(f"warning: {warning['reason']}")
 
 
 def _print_alias_lookups(lookups: Iterable[dict[str, Any]]) -> None:

@@ -2,16 +2,39 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncGenerator, AsyncIterable, AsyncIterator, Callable, Iterable, Mapping
-from contextlib import suppress
-from typing import Any
+import base64
+import re
+from collections.abc import (
+    AsyncGenerator,
+    AsyncIterable,
+    AsyncIterator,
+    Callable,
+    Iterable,
+    Mapping,
+    Sequence,
+)
+from contextlib import aclosing, suppress
+from typing import Any, Final, NamedTuple
 
 import msgspec
 
 from aspen.client.calls import Json, NodeCalls, build_path, build_query
 from aspen.errors import ClientError, ClientNotFound, ClientOutcomeUnknown
 from aspen.limits import CLIENT_IDLE_TIMEOUT_MS, CLIENT_REQUEST_MS, DNSSEC_SIGN_MS, ZONE_CHECK_MS
-from aspen.operations import Operation, zones
+from aspen.operations import Operation, views, zones
+
+_VIEW_SUFFIX: Final = re.compile(r"(?<!\\)\.\.[\w-]+\.?$")
+_REJECTED_STATUSES: Final = (400, 404, 422)
+"""How a node that has no views responds to their routes, parameters and names."""
+
+
+class ViewAnswer(NamedTuple):
+    """What a node answers to a certain client."""
+
+    response: bytes
+    """The DNS response in wire format."""
+    views: list[dict[str, str]]
+    """The client's views in order of precedence, each with its name in `view` and the matching `network`."""
 
 
 class NodeZones:
@@ -19,14 +42,36 @@ class NodeZones:
 
     Arguments and results are the JSON objects of the HTTP API. Failures raise subclasses of `ClientError`:
     `ClientNotFound` if the zone doesn't exist, and status 422 with code `rule_broken` for invalid records.
+
+    In the methods for records, imports, exports and history, the zone name `example.com..internal` selects
+    the zone's variant for the view `internal`. A node that is too old for views causes the code `no_views`.
     """
 
     def __init__(self, client: NodeCalls) -> None:
         self._client = client
+        self._has_views = False
+        """True once the node is known to support views."""
 
     async def _call(self, operation: Operation, *zone: str, **options: Any) -> dict[str, Any]:
         """Send an operation. `zone` is empty for operations that have no zone name in their path."""
-        return await self._client.perform(operation, Json, *zone, **options)
+        try:
+            return await self._client.perform(operation, Json, *zone, **options)
+        except ClientError as error:
+            if error.status in _REJECTED_STATUSES and _uses_views(operation, zone, options):
+                await self._require_views()
+            raise
+
+    async def _has_route(self, operation: Operation) -> bool:
+        """Return True if the node's OpenAPI document lists the operation's path."""
+        with suppress(ClientNotFound):
+            return operation.path.encode() in (await self._client.call("GET", "/openapi.json")).body
+        return False
+
+    async def _require_views(self) -> None:
+        self._has_views = self._has_views or await self._has_route(views.VIEWS)
+        if not self._has_views:
+            reason = f"the version at {self._client.base} has no views: upgrade all members first"
+            raise ClientError(0, "no_views", reason)
 
     async def list_all(self, consistency: str = "consistent") -> list[dict[str, Any]]:
         """Return all zones, sorted by name."""
@@ -117,6 +162,15 @@ class NodeZones:
                 raise
             async for page in self._pages(zones.RECORDS, "records", zone, **query):
                 yield page
+
+    async def differences(self, variant: str, consistency: str = "consistent") -> list[dict[str, Any]]:
+        """Return the RRsets that a variant such as `example.com..internal` overrides, adds or hides.
+
+        Each has a `state`, and the zone's own records are in `zone_data` and `zone_ttl`. To make one follow
+        the zone again, `change` it with the operation `reset`.
+        """
+        pages = self._record_pages(variant, inactive=True, consistency=consistency, differences=True)
+        return [rrset async for page in pages for rrset in page]
 
     async def change(self, zone: str, changes: Iterable[Mapping[str, Any]]) -> dict[str, Any]:
         """Apply a list of record changes atomically. See `POST /v1/zones/{zone}/records` for their format."""
@@ -230,6 +284,8 @@ class NodeZones:
         """Send a long-running request, and wait for the response as long as the import makes progress."""
         import asyncio  # This import is slow, and the other methods don't need it.
 
+        if _is_variant(zone):  # Ask first, because an older node might reject the name in mid-upload.
+            await self._require_views()
         path = build_path(operation, zone)
         request = asyncio.ensure_future(
             self._client.request(operation.method, path, query, body=body, timeout_ms=0)  # no timeout
@@ -263,21 +319,40 @@ class NodeZones:
         imports: list[Any] = (await self._call(zones.IMPORTS, zone))["imports"]
         return imports
 
-    async def export(self, zone: str, consistency: str = "consistent") -> bytes:
-        """Return the zone as a zone file."""
-        return b"".join([chunk async for chunk in self.export_parts(zone, consistency)])
+    async def export(self, zone: str, consistency: str = "consistent", *, differences: bool = False) -> bytes:
+        """Return the zone as a zone file. With `differences`, a variant omits the records it inherits."""
+        chunks = self.export_parts(zone, consistency, differences=differences)
+        return b"".join([chunk async for chunk in chunks])
 
-    def export_parts(self, zone: str, consistency: str = "consistent") -> AsyncGenerator[bytes, None]:
+    async def export_parts(
+        self, zone: str, consistency: str = "consistent", *, differences: bool = False
+    ) -> AsyncGenerator[bytes, None]:
         """Yield the zone file in chunks. Raises `ClientUnavailable` if the connection breaks."""
-        return self._client.parts(
-            build_path(zones.EXPORT, zone), build_query(zones.EXPORT, consistency=consistency)
-        )
+        if differences or _is_variant(zone):
+            await self._require_views()
+        query = build_query(zones.EXPORT, consistency=consistency)
+        if differences:
+            query |= build_query(zones.EXPORT, differences=True)
+        async with aclosing(self._client.parts(build_path(zones.EXPORT, zone), query)) as chunks:
+            async for chunk in chunks:
+                yield chunk
 
     async def check(
-        self, zone: str, consistency: str = "consistent", name: str | None = None, *, signatures: bool = True
+        self,
+        zone: str,
+        consistency: str = "consistent",
+        name: str | None = None,
+        *,
+        signatures: bool = True,
+        address: str | None = None,
     ) -> dict[str, Any]:
-        """Check a zone, or a single name in it, and return the errors and lint warnings."""
-        query = {"consistency": consistency, "name": name, "signatures": signatures}
+        """Check a zone, or a single name in it, and return the errors and lint warnings.
+
+        With `address`, this checks the variant that a client at that address sees.
+        """
+        query: Json = {"consistency": consistency, "name": name, "signatures": signatures}
+        if address is not None:
+            query["as_"] = address
         timeout_ms = ZONE_CHECK_MS + CLIENT_REQUEST_MS
         return await self._call(zones.CHECK, zone, timeout_ms=timeout_ms, **query)
 
@@ -346,6 +421,41 @@ class NodeZones:
         """
         return await self._call(zones.IMPORT_KEYS, zone, body={"keys": list(keys)})
 
+    async def views(self) -> list[dict[str, Any]]:
+        """Return all views, each with its clients and the `zones` that have a variant for it."""
+        return list((await self._call(views.VIEWS))["views"])
+
+    async def view(self, name: str) -> dict[str, Any]:
+        """Return one view. Raises `ClientNotFound` if it doesn't exist."""
+        return await self._call(views.VIEW, name)
+
+    async def set_view(
+        self,
+        name: str,
+        *,
+        networks: Sequence[str] | None = None,
+        keys: Sequence[str] | None = None,
+        secondaries: Sequence[str] | None = None,
+    ) -> dict[str, Any]:
+        """Create a view, or replace the given lists of an existing one. The result may have `warnings`.
+
+        `networks` select the view for queries, `secondaries` for transfers and updates, and the TSIG `keys`
+        for all three.
+        """
+        lists = {"networks": networks, "keys": keys, "secondaries": secondaries}
+        body = {field: entries for field, entries in lists.items() if entries is not None}
+        return await self._call(views.CHANGE_VIEW, name, body=body)
+
+    async def delete_view(self, name: str) -> dict[str, Any]:
+        """Delete a view. Raises `ClientError` with code `view_in_use` while a zone has a variant for it."""
+        return await self._call(views.DELETE_VIEW, name)
+
+    async def query_as(self, address: str | None, query: bytes, *, key: str | None = None) -> ViewAnswer:
+        """Answer a DNS query in wire format as if it came from `address`, or were signed with `key`."""
+        encoded = base64.urlsafe_b64encode(query).decode().rstrip("=")
+        result = await self._call(views.QUERY_AS, address=address, key=key, dns=encoded)
+        return ViewAnswer(base64.b64decode(result["message"]), result["views"])
+
     # Aliases for backward compatibility.
     of = find_zone
     bring_in = import_zone
@@ -367,6 +477,17 @@ class NodeZones:
             if not (page["more"] and page[field]):
                 return
             after = page[field][-1]["name"]
+
+
+def _is_variant(name: str) -> bool:
+    return _VIEW_SUFFIX.search(name) is not None
+
+
+def _uses_views(operation: Operation, names: Iterable[str], query: Mapping[str, Any]) -> bool:
+    """Return True if a request needs a node that has views."""
+    if operation in (views.VIEWS, views.VIEW, views.CHANGE_VIEW, views.DELETE_VIEW, views.QUERY_AS):
+        return True
+    return "as_" in query or any(map(_is_variant, [*names, query.get("for_", "")]))
 
 
 def _nothing_uploaded() -> int:
@@ -399,9 +520,8 @@ class DryRunZones(NodeZones):
         # Look for the route in the node's OpenAPI document first. An older node would reject the request
         # without a useful reason, and might close the connection in the middle of an upload.
         dry_run = zones.DRY_RUNS[operation]
-        with suppress(ClientNotFound):
-            if dry_run.path.encode() in (await self._client.call("GET", "/openapi.json")).body:
-                return dry_run
+        if await self._has_route(dry_run):
+            return dry_run
         raise ClientError(0, "no_dry_run", f"the version at {self._client.base} has no dry runs")
 
     async def _call(self, operation: Operation, *zone: str, **options: Any) -> dict[str, Any]:

@@ -18,6 +18,7 @@ if TYPE_CHECKING:
     from aspen.cli.dig.question import Question
     from aspen.cli.dig.transports import Server
     from aspen.client.calls import NodeCalls
+    from aspen.dns.text.inspect import FormattedResponse
 
 _STANDARD_PORTS: Final = {"dns": 53, "tls": 853, "https": 443, "http": 80}
 _WILDCARD_HOSTS: Final = ("0.0.0.0", "::")  # noqa: S104 -- only used for comparisons
@@ -46,6 +47,13 @@ def dig(
     ipv6: Annotated[bool, option("-6", "Use only IPv6.")] = False,
     tcp: Annotated[bool, option("--tcp", "Use TCP instead of UDP.")] = False,
     short: Annotated[bool, option("--short", "Print only the data of the answer records.")] = False,
+    as_address: Annotated[
+        str | None,
+        option("--as ADDRESS", "Show the answer for a client at this address. Uses the admin API."),
+    ] = None,
+    as_key: Annotated[
+        str | None, option("--as-key KEY", "Like --as, for a client that signs with this TSIG key.")
+    ] = None,
 ) -> None:
     """Send a DNS query to a node.
 
@@ -86,6 +94,11 @@ def dig(
     hosts = [word.removeprefix("@") for word in words if _is_server(word)]
     if server is not None:
         hosts.append(server)
+    if as_address is not None or as_key is not None:
+        if hosts or port or ipv4 or ipv6:
+            raise InputError("--as asks the admin API: select the node with --addr, not a DNS server or port")
+        _query_as(nodes, question, options, as_address, as_key)
+        return
     host, port = _given_server(hosts, port, options) if hosts else _node_server(nodes, port, options)
     _query(nodes, _resolve(host, port, ipv4=ipv4, ipv6=ipv6), question, options)
 
@@ -109,6 +122,31 @@ def _query(nodes: Nodes, server: Server, question: Question, options: QueryOptio
         if "stats" in options.enabled:
             print(f";; Query time: {elapsed_ms} msec")
             print(f";; SERVER: {server.address}#{server.port}({server.host}) ({exchange.transport})")
+    _exit_for_status(nodes, response, options)
+
+
+def _query_as(
+    nodes: Nodes, question: Question, options: QueryOptions, address: str | None, key: str | None
+) -> None:
+    """Like `_query`, for the response that another client would get."""
+    from aspen.cli.dig.as_client import ask_as, describe_views
+    from aspen.cli.dig.output import format_response
+    from aspen.dns.text.inspect import decode_response
+
+    answer = ask_as(nodes, question, options, address, key)
+    response = decode_response(answer.response)
+    if nodes.as_json:
+        print_json({**response.as_json(), "views": answer.views})
+    else:
+        if "comments" in options.enabled:
+            print(f";; {describe_views(answer)}")
+        sys.stdout.writelines(f"{line}\n" for line in format_response(response, options))
+        if "stats" in options.enabled:
+            print(f";; MSG SIZE  rcvd: {len(answer.response)}")
+    _exit_for_status(nodes, response, options)
+
+
+def _exit_for_status(nodes: Nodes, response: FormattedResponse, options: QueryOptions) -> None:
     if response.rcode not in ("NOERROR", "NXDOMAIN"):
         if "comments" not in options.enabled:
             nodes.note("; ".join([f"the server answered {response.rcode}", *map(printable, response.notes)]))

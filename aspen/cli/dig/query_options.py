@@ -58,6 +58,7 @@ _ALTERNATIVES: Final = {
     "nssearch": "use dig, or query each server with @SERVER",
     "multiline": "use dig, or +split=N to split long fields",
     "quic": "use kdig, or +tls or +https",
+    "subnet": "use dig, or --as ADDRESS to see the answer for another client",
     **dict.fromkeys(("search", "showsearch", "defname", "domain", "ndots"), "give the fully qualified name"),
 }
 

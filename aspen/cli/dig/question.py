@@ -13,6 +13,7 @@ from aspen.dns.text.presentation import type_number
 from aspen.dns.text.tokens import parse_name
 from aspen.dns.wire import message
 from aspen.dns.wire.name import ROOT
+from aspen.dns.zones.variant_name import split_view
 from aspen.errors import InputError
 
 _QUERY_ONLY_TYPES: Final = {"ANY": message.ANY, "IXFR": message.IXFR, "AXFR": message.AXFR}
@@ -53,6 +54,9 @@ def read_question(
         else:
             rrtype = _only_one("type", rrtype, word)
 
+    _, view = split_view(name)
+    if view:
+        raise InputError(f"the client's address selects the view: remove ..{view}, and add --as ADDRESS")
     name = name_argument(name)
     if rrtype is None or rrtype.upper() == "PTR":
         pointer_name = reverse_name(name)

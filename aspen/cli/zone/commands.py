@@ -20,7 +20,7 @@ from aspen.cli.findings import (
     print_warnings,
 )
 from aspen.cli.names import mailbox_argument, name_argument, parse_new_records, ttl_argument
-from aspen.cli.zone import dnssec, history, tsig
+from aspen.cli.zone import dnssec, history, tsig, variants
 from aspen.cli.zone.compare import compare
 from aspen.cli.zone.importing import import_zone
 from aspen.cli.zone.options import Name, ZoneSettings
@@ -39,7 +39,8 @@ if TYPE_CHECKING:
     from aspen.client.zones import NodeZones
 
 app = Group(
-    "Manage DNS zones, DNSSEC and TSIG keys.",
+    "Manage DNS zones, DNSSEC and TSIG keys.\n\n"
+    "In the commands for records and history, ZONE..VIEW selects the zone's variant for a view.",
     aliases={"add": ["create"], "follow": ["secondary"], "unfollow": ["promote"]},
 )
 
@@ -191,7 +192,10 @@ def configure(
 
 @app.command()
 def delete(nodes: DryRunNodes, name: Name) -> None:
-    """Delete a zone and its records. Child zones are kept. Exits 3 if the zone does not exist."""
+    """Delete a zone with its records and variants. Child zones are kept. Exits 3 if the zone does not exist.
+
+    With ZONE..VIEW, only that variant is deleted, so the view's clients see the zone again.
+    """
     result = nodes.call_zones(lambda zones: zones.delete(name))
     nodes.show(result, f"deleted {result['zone']} and its {result['changed']} records")
 
@@ -202,6 +206,7 @@ app.command()(retransfer)
 app.command()(consume)
 app.command()(promote)
 app.command()(compare)
+app.command()(variants.diff)
 app.command()(history.log)
 app.command()(history.undo)
 
@@ -211,6 +216,9 @@ def export(
     nodes: Nodes,
     name: Name,
     file: Annotated[Path, argument("FILE", "The file to write, or - for standard output.")] = Path("-"),
+    differences: Annotated[
+        bool, option("--differences", "For ZONE..VIEW, export only what differs from the zone.")
+    ] = False,
     consistency: Consistency = "consistent",
 ) -> None:
     """Export a zone as a zone file. Exits 3 if the zone does not exist."""
@@ -220,7 +228,7 @@ def export(
         async def action(zones: NodeZones) -> None:
             download.seek(0)
             download.truncate()  # Discard any partial response from the previous node.
-            async for chunk in zones.export_parts(name, consistency):
+            async for chunk in zones.export_parts(name, consistency, differences=differences):
                 download.write(chunk)
 
         nodes.call_zones_async(action)
@@ -236,7 +244,14 @@ def export(
 
 
 @app.command()
-def check(nodes: Nodes, name: Name, consistency: Consistency = "consistent") -> None:
+def check(
+    nodes: Nodes,
+    name: Name,
+    address: Annotated[
+        str | None, option("--as ADDRESS", "Check the variant that a client at this address sees.")
+    ] = None,
+    consistency: Consistency = "consistent",
+) -> None:
     """Check a zone for problems and likely mistakes.
 
     A problem is a record that Aspen would now reject, or that would stop BIND from loading the zone. Exits 1
@@ -245,10 +260,12 @@ def check(nodes: Nodes, name: Name, consistency: Consistency = "consistent") -> 
     Warnings cover the other checks of named-checkzone and kzonecheck, names that seem to lack a trailing dot,
     and overly permissive ACLs.
     """
-    report = nodes.call_zones(lambda zones: zones.check(name, consistency))
+    report = nodes.call_zones(lambda zones: zones.check(name, consistency, address=address))
     if nodes.as_json:
         print_json(report)
     else:
+        if checked_view := variants.describe_checked_view(report, address):
+            print(checked_view)
         rows = [
             (MARKS[finding["level"]], finding["name"], finding["type"], finding["reason"], finding["rule"])
             for finding in report["findings"]
@@ -277,6 +294,7 @@ def _row(zone: dict[str, Any]) -> tuple[str, str, str, str]:
         notes.append("signed")
     if accepts_unsigned_updates(zone):
         notes.append("open to unsigned updates")
+    notes += [f"variant {view}" for view in zone.get("variants", ())]
     if "consumer" in zone:
         notes.append("consumed catalog")
     if "member_of" in zone:
@@ -299,6 +317,11 @@ def _print_zone(zone: dict[str, Any], output: Output, heading: str = "") -> None
         rows += secondary_rows(secondary_status).items()
         rows += expiry_rows(zone)
     rows += catalog_rows(zone)
+    if "view" in zone:
+        remark = "" if zone.get("exists", True) else " (no variant yet, so all records are the zone's)"
+        rows.append(("view", zone["view"] + remark))
+    elif "variants" in zone:
+        rows.append(("variants", ", ".join(zone["variants"])))
     for name, value in zone["settings"].items():
         if name == "powerdns_metadata" and not value:
             continue

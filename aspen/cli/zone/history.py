@@ -123,7 +123,7 @@ def _check_selection(serial: int | None, number: int | None) -> None:
 def _has_own_serial(change: dict[str, Any]) -> bool:
     """Return False for a change of only comments or disabled records, which repeats the previous serial."""
     return change["kind"] != "changed" or any(
-        rrset["data"] for rrset in (*change["removed"], *change["added"])
+        rrset["data"] or rrset.get("state") == "hidden" for rrset in (*change["removed"], *change["added"])
     )
 
 

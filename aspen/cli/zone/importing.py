@@ -22,6 +22,7 @@ from aspen.cli.failures import Exit
 from aspen.cli.findings import format_diagnostic, lint_after_change, print_warnings
 from aspen.cli.zone.includes import IncludeExpander
 from aspen.cli.zone.options import Name
+from aspen.cli.zone.variants import IMPORT_SCOPES
 from aspen.errors import ClientError, InputError
 from aspen.limits import CLIENT_PROGRESS_MS, ZONE_AUTO_CHECK_RECORDS
 
@@ -71,6 +72,9 @@ def import_zone(
 
     $INCLUDE may read files in the directory of FILE and its subdirectories, files directly in its parent
     directory, and files under any --include directory.
+
+    For ZONE..VIEW, a file with an SOA record is the whole view, and a file without one lists only what
+    differs from the zone.
     """
     options = {"replace": replace is not False, "drop_dnssec": drop_dnssec, "presigned": presigned}
     if source is not None and file is None:
@@ -193,6 +197,8 @@ def _show_import(nodes: Nodes, result: dict[str, Any]) -> None:
     nodes.show(
         result, f"imported {result['changed']} records into {result['zone']}, serial {result['serial']}"
     )
+    if "scope" in result and not nodes.as_json:
+        print(IMPORT_SCOPES[result["scope"]])
 
 
 def exit_if_rejected(result: dict[str, Any], as_json: bool) -> None:

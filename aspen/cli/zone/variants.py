@@ -1,0 +1,60 @@
+"""`aspen zone diff`, and the text with which other commands describe a variant."""
+
+from __future__ import annotations
+
+from typing import Annotated, Any, Final
+
+from aspen.cli.command import argument
+from aspen.cli.common import Consistency, Nodes
+from aspen.cli.names import with_view, zone_argument
+from aspen.dns.zones.variant_name import split_view
+from aspen.errors import InputError
+
+IMPORT_SCOPES: Final = {
+    "view": "The file has an SOA record, so it is the whole view: records that it lacks are hidden.",
+    "differences": "The file has no SOA record, so it lists only differences: other records are inherited.",
+}
+"""Explains the `scope` in the result of an import into a variant."""
+
+
+def diff(
+    nodes: Nodes,
+    name: Annotated[
+        str, argument("ZONE..VIEW", "The variant, such as example.com..internal.", parser=zone_argument)
+    ],
+    consistency: Consistency = "consistent",
+) -> None:
+    """Show how a view differs from the zone. Exits 3 if the zone or view does not exist."""
+    _, view = split_view(name)
+    if not view:
+        zone = nodes.call_zones(lambda zones: zones.show(name, consistency))
+        variants = [with_view(zone["name"], each) for each in zone.get("variants", ())]
+        if variants:
+            raise InputError(f"name the variant to compare with the zone: {', '.join(variants)}")
+        raise InputError(f"{zone['name']} has no variants. For its history, use `aspen zone log`")
+    rrsets = nodes.call_zones(lambda zones: zones.differences(name, consistency))
+    if rrsets or nodes.as_json:
+        nodes.show_table({"records": rrsets}, ("name", "type", view, "zone"), [*map(_diff_row, rrsets)])
+    else:
+        print(f"{name} has the same records as the zone")
+
+
+def _diff_row(rrset: dict[str, Any]) -> tuple[str, str, str, str]:
+    in_view = ", ".join([*rrset["data"], *(f"{data} (disabled)" for data in rrset.get("disabled", ()))])
+    in_zone = ", ".join(rrset.get("zone_data", ()))
+    if in_view and in_zone and rrset["ttl"] != rrset.get("zone_ttl", 0):
+        in_view += f" (TTL {rrset['ttl']})"
+        in_zone += f" (TTL {rrset.get('zone_ttl', 0)})"
+    without_records = "hidden" if rrset["state"] == "hidden" else "only comments"
+    return rrset["name"], rrset["type"], in_view or without_records, in_zone or "–"
+
+
+def describe_checked_view(report: dict[str, Any], address: str | None) -> str:
+    """Say which view a zone check has examined. Return "" for an ordinary check of the zone itself."""
+    if "view" not in report:
+        return f"{address} sees {report['zone']} itself: no variant applies to it" if address else ""
+    zone, _ = split_view(report["zone"])
+    count = report.get("differing_names", 0)
+    differences = "1 name differs" if count == 1 else f"{count} names differ"
+    summary = f"{with_view(zone, report['view'])}, {differences}"
+    return f"{address} is in {report['network']}: {summary}" if "network" in report else summary
