@@ -42,7 +42,7 @@ from aspen.zones.edit.views import ViewAdmin
 from aspen.zones.powerdns.routes import PowerDnsRoutes
 from aspen.zones.primary.catalog import CatalogTask
 from aspen.zones.routes.defaults import ZoneDefaults
-from aspen.zones.routes.dry_run import DryRunProposer, add_dry_runs
+from aspen.zones.routes.dry_run import DryRunParts, DryRunProposer, add_dry_runs
 from aspen.zones.routes.dyndns import UPDATE, UPDATE_BY_POST, DynDns
 from aspen.zones.routes.routes import ZoneRoutes
 from aspen.zones.routes.tsig_keys import add_tsig_keys
@@ -117,7 +117,7 @@ class Zones(Part):
         dyndns = DynDns(node.dnssec.changes, self._aliases, http.guard.find_scoped_token, clients)
         http.router.add({UPDATE: dyndns.update, UPDATE_BY_POST: dyndns.update})
 
-    def _start_dry_run(self) -> tuple[DryRunProposer, Router]:
+    def _start_dry_run(self) -> DryRunParts:
         """Create a dry run, and a router whose zone routes operate on it instead of on the real store."""
         node = self.node
         router = Router()
@@ -129,7 +129,7 @@ class Zones(Part):
         dnssec = DnssecAdmin(changes, {}, node.dnssec.server_checker)  # A dry run has no pkarr origins.
         aliases = Aliases(LmdbSettings(store), dry_run, self._aliases.view, self._aliases.resolver)
         ZoneRoutes(dry_run, zones, node.tsig_keys, self._transfers, dnssec, aliases).add_routes(router)
-        return dry_run, router
+        return DryRunParts(dry_run, router, aliases)
 
     def _notify(self, apex: bytes) -> None:
         if self._dns is None:

@@ -147,7 +147,8 @@ CHANGE: Final = _zone(
     'To make the request conditional, pass the current RRset as `expected`: `{"ttl": 300, "data": […]}`. '
     "Empty `data` there means that the RRset must not exist. "
     "The operations `disable` and `enable` stop and resume serving records, and `comment` replaces an "
-    "RRset's `comments`. A request that changes nothing that is served doesn't raise the serial.",
+    "RRset's `comments`. A request that changes nothing that is served doesn't raise the serial. "
+    'With `"ptr": true`, the PTR records of the addresses are changed too, and the response reports on each.',
 )
 IMPORTS: Final = _zone(
     "GET /v1/zones/{zone}/import",
@@ -375,6 +376,12 @@ SET_DEFAULTS: Final = _zones(
     repeatable=True,
 )
 
+_CHECK_RESULT: Final = Parameter(
+    "check",
+    "Include `check` in the response. This takes a while in a large zone, and `warnings` doesn't need it.",
+    bool,
+    default=True,
+)
 DRY_RUNS: Final = {
     operation: replace(
         operation,
@@ -384,6 +391,7 @@ DRY_RUNS: Final = {
         answer=_TYPES + "DryRun",
         status=200,
         description="",
+        parameters=(_CHECK_RESULT,) if operation is CHANGE else operation.parameters,
     )
     for operation in (CREATE, DELETE, CHANGE, IMPORT, MAKE_SECONDARY, RETRANSFER, UNDO)
 }

@@ -63,8 +63,15 @@ class Layer(AbstractContextManager["Layer"]):
             return False
         return self.put(key, None, db)
 
-    def cursor(self, db: Any) -> _Cursor:
+    def cursor(self, db: Any) -> Any:
         return _Cursor(self, db)
+
+
+class ReadOnlyLayer(Layer):
+    """A layer that is never written to, and can therefore use LMDB's own cursors, which are much faster."""
+
+    def cursor(self, db: Any) -> Any:
+        return self.base.cursor(db)
 
 
 class _Cursor:

@@ -22,13 +22,14 @@ import msgspec
 from aspen import limits
 from aspen.base.files import DECODE_ERRORS
 from aspen.base.tasks import Pace
-from aspen.dns.answer.lookup import Resolution, Upstream, View, resolve
+from aspen.dns.answer.lookup import Resolution, Upstream, Verdict, View, resolve, search
 from aspen.dns.answer.zone_check import ZoneFinding
 from aspen.dns.client import DnsClient
 from aspen.dns.server.dht_fallback import UnknownKey
-from aspen.dns.wire.message import A
+from aspen.dns.wire.message import AAAA, A
 from aspen.dns.wire.name import name_to_text, relative_to
 from aspen.dns.wire.networks import UNKNOWN_ADDRESS
+from aspen.dns.zones.zone import ZoneReader
 from aspen.state.ports import Proposer, propose_setting
 from aspen.state.settings import LmdbSettings, SettingDelete, SettingPut
 from aspen.state.zones.aliases import PREFIX, Alias, alias_setting, read_aliases
@@ -185,13 +186,34 @@ class Aliases:
         lookups = await self._probe(await self._external_names(apex, owners))
         return tuple(lookups.values())
 
-    async def findings(self, apex: bytes, owner: bytes | None) -> list[ZoneFinding]:
-        """Return the lint warnings about a zone's aliases, or about the one at `owner` (see `check_zone`)."""
-        external_names = await self._external_names(apex, None if owner is None else {owner})
+    def _lacks_addresses(self, zone: ZoneReader, target: bytes) -> bool:
+        """Return True if a target in one of the cluster's zones has no addresses.
+
+        In a dry run, `zone` has changes that the DNS server doesn't know.
+        """
+        view = self.view()
+        served = None if view is None else view.zones.find(target)
+        if view is None or served is None:
+            return False
+        if served.apex == zone.apex and _leads_to_addresses(zone, target):
+            return False
+        if served.apex == zone.apex and _leads_to_addresses(served, target):
+            return True
+        try:  # The name may also be synthesized, as those of services are.
+            answers = [resolve_locally(view, target, rrtype).answer for rrtype in (A, AAAA)]
+        except UnknownKey:
+            return False
+        return not any(answers)
+
+    async def findings(self, zone: ZoneReader, owners: Collection[bytes] | None) -> list[ZoneFinding]:
+        """Return the lint warnings about a zone's aliases, or about those at `owners` (see `check_zone`)."""
+        external_names = await self._external_names(zone.apex, owners)
+        # The leader may not have copied the addresses to a new ALIAS yet.
+        alias_owners = {alias.owner for alias in self.in_zone(zone.apex)}
         lookups = await self._probe(external_names)
         failures = {(failure.name, failure.target): failure for failure in self.failures().oldest}
         findings = []
-        for alias, external_name in external_names.items():
+        async for [(alias, external_name)] in Pace().batches(external_names.items(), 1):
             name = name_to_text(alias.owner)
             failure = failures.get((name, alias.target))
             lookup = lookups.get(alias)
@@ -199,7 +221,11 @@ class Aliases:
                 rule = "alias-failing"
                 reason = f"the leader {failure.describe()}; the name keeps its last addresses"
             elif not external_name:
-                continue
+                target = alias.canonical_target
+                if target in alias_owners or not self._lacks_addresses(zone, target):
+                    continue
+                rule = "no-address"
+                reason = f"{alias.target} has no addresses"
             elif lookup is None:
                 rule = "no-address"
                 reason = f"the cluster doesn't serve the name {name_to_text(external_name)}, so the ALIAS "
@@ -215,6 +241,12 @@ class Aliases:
                 continue
             findings.append(ZoneFinding("warning", name, TYPE, rule, reason))
         return findings
+
+
+def _leads_to_addresses(zone: ZoneReader, name: bytes) -> bool:
+    """Return True if a name has addresses in a zone, or if the zone refers to another name or server."""
+    verdicts = {search(zone, name, rrtype).verdict for rrtype in (A, AAAA)}
+    return bool(verdicts - {Verdict.NXDOMAIN, Verdict.NODATA})
 
 
 def _describe(alias: Alias, lookup: Lookup) -> AliasLookup:

@@ -12,12 +12,11 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable, Iterator
 from functools import partial
-from itertools import chain
-from typing import Any
+from typing import Any, NamedTuple
 
 from aspen import limits
 from aspen.base.tasks import Pace
-from aspen.dns.answer.zone_check import check_zone
+from aspen.dns.answer.change_check import check_change
 from aspen.dns.dnssec.records import KEY_TYPES
 from aspen.dns.wire.message import AAAA, A
 from aspen.dns.wire.name import name_to_text
@@ -36,13 +35,15 @@ from aspen.state.machine import Machine
 from aspen.state.ports import Consistency, Proposer
 from aspen.state.settings import LmdbSettings
 from aspen.state.store.environment import TableStore
-from aspen.state.store.overlay import Layer, Overlay
+from aspen.state.store.overlay import Layer, Overlay, ReadOnlyLayer
 from aspen.state.zones.aliases import Alias
 from aspen.state.zones.commands import StagedContent, ZoneAbandon, ZoneChunk, ZoneLayers, ZoneStage
 from aspen.state.zones.reader import LmdbZone, LmdbZones
 from aspen.zones.edit.aliases import TYPE as ALIAS
 from aspen.zones.edit.aliases import Aliases
+from aspen.zones.edit.ptr import served_addresses
 from aspen.zones.edit.staging import Stage
+from aspen.zones.routes.reverse import ptr_records
 from aspen.zones.routes.types import DryRun, RecordSetView, RRsetDifference, annotation_view, record_sets
 
 
@@ -59,6 +60,11 @@ class DryRunProposer:
         self._real = real
         self._check = check
         self._now_ms = now_ms
+
+    def original_store(self) -> Overlay:
+        """Return the snapshot of the replica that the dry run's changes are based on."""
+        self.store.layer = self.store.layer or Layer(self.store.read())
+        return Overlay(self.store.real, ReadOnlyLayer(self.store.layer.base))
 
     async def propose(self, command: Command) -> Result:
         inner = command.command if isinstance(command, ZoneLayers) else command
@@ -83,47 +89,50 @@ class DryRunProposer:
         return await self._real.propose(command)
 
 
-def add_dry_runs(router: Router, begin: Callable[[], tuple[DryRunProposer, Router]]) -> None:
-    """Add the dry-run routes.
+class DryRunParts(NamedTuple):
+    """The proposer of one dry run, and the routes and ALIAS records that work on its overlay."""
 
-    `begin` is called for each dry run. It returns a new proposer, and a router whose handlers use it.
-    """
+    proposer: DryRunProposer
+    routes: Router
+    aliases: Aliases
+
+
+def add_dry_runs(router: Router, begin: Callable[[], DryRunParts]) -> None:
+    """Add the dry-run routes. `begin` is called for each dry run."""
     for operation, dry_run_operation in operations.DRY_RUNS.items():
         router.add({dry_run_operation: partial(_run, begin, operation)})
 
 
-async def _run(
-    begin: Callable[[], tuple[DryRunProposer, Router]], operation: Operation, call: Call, *args: Any
-) -> DryRun:
+async def _run(begin: Callable[[], DryRunParts], operation: Operation, call: Call, *args: Any) -> DryRun:
     """Run the handler of `operation` against an overlay, and report what it changed.
 
     `args` are the handler's arguments: the apex, if the path has one, and then the request body.
     """
     apex = apex_from_text(args[0].name) if operation is operations.CREATE else args[0]
     call.caller.require_access(zone_resource(apex), write=False)  # The response reveals records.
-    proposer, routes = begin()
+    proposer, routes, aliases = begin()
     try:
         await proposer.barrier(Consistency.CONSISTENT)
         report = DryRun(await routes.handlers[operation](call, *args))
         changes = args[1].changes if operation is operations.CHANGE else ()
         names = [owner_from_text(change.name, apex) for change in changes]
         await _report_differences(report, proposer, apex, names)
-        zone = LmdbZones(proposer.store).get(apex)
-        if zone is not None:
-            if names:
-                with LmdbZones(proposer.store.real).existing(apex) as before:
-                    await _report_warnings(report, before, zone, names)
+        new_zones = LmdbZones(proposer.store)
+        zone = new_zones.get(apex)
+        if zone is not None and names:
+            old_zones = LmdbZones(proposer.original_store())
+            await _report_warnings(report, old_zones.existing(apex), zone, {*names}, aliases)
+            if not args[1].ptr:
+                old = served_addresses(old_zones, apex, {*names})
+                new = served_addresses(new_zones, apex, {*names})
+                offers = ptr_records(new_zones, call.caller).offers(removed=old - new, added=new - old)
+                report.ptr, report.more_ptr = await offers
+        if zone is not None and call.query.get("check", True):
             # Reuse the handler of the zone check. For a large zone, check only the apex.
             call.query = {"signatures": False}
             if len(names) == 1 or zone.counters().records > limits.ZONE_AUTO_CHECK_RECORDS:
                 call.query["name"] = name_to_text(names[0] if len(names) == 1 else apex)
             report.check = await routes.handlers[operations.CHECK](call, apex)
-            changed_names = set(map(name_to_text, names))
-            report.warnings += [
-                finding
-                for finding in report.check.findings
-                if finding.type == ALIAS and finding.name in changed_names
-            ]
         return report
     finally:
         proposer.store.layer = None
@@ -135,9 +144,7 @@ async def _report_differences(
     report: DryRun, proposer: DryRunProposer, apex: bytes, names: list[bytes]
 ) -> None:
     """Add the changed RRsets to the report. If `names` isn't empty, compare only those names."""
-    layer = proposer.store.layer or Layer(proposer.store.read())
-    proposer.store.layer = layer
-    old_store = Overlay(proposer.store.real, Layer(layer.base))
+    old_store = proposer.original_store()
     new_store = proposer.store
 
     def aliases_in(store: TableStore) -> dict[bytes, Alias]:
@@ -165,20 +172,21 @@ async def _report_differences(
             await stage.keep_alive()  # This also counts as progress for a client that polls the import.
 
 
-async def _report_warnings(report: DryRun, before: LmdbZone, zone: LmdbZone, names: list[bytes]) -> None:
-    """Add the lint warnings that the change would introduce to the report.
-
-    If the change removes records, the whole zone is checked, because any other name may refer to the removed
-    records. In all other cases, and in a large zone, only `names` are checked.
-    """
-    whole_zone = report.lost and zone.counters().records <= limits.ZONE_AUTO_CHECK_RECORDS
-    names_to_check = [None] if whole_zone else {*names}  # None stands for the whole zone.
-    findings = chain.from_iterable(check_zone(zone, name) for name in names_to_check)
+async def _report_warnings(
+    report: DryRun, before: LmdbZone, after: LmdbZone, names: set[bytes], aliases: Aliases
+) -> None:
+    """Add the findings of the zone check that the change of `names` would introduce to the report."""
+    may_scan = after.counters().records <= limits.ZONE_AUTO_CHECK_RECORDS
+    report.more_warnings = not may_scan and report.lost > 0
+    affected_aliases = {
+        alias.owner for alias in aliases.in_zone(after.apex) if names & {alias.owner, alias.canonical_target}
+    }
+    report.warnings += await aliases.findings(after, affected_aliases)
+    findings = check_change(before, after, names, is_signed=bool(after.signatures_id), may_scan=may_scan)
     async for batch in Pace().batches(findings, limits.ZONE_CHECK_NAMES):
-        for finding in filter(None, batch):
-            if finding not in check_zone(before, owner_from_text(finding.name, zone.apex)):
-                report.warnings.append(finding)
+        report.warnings += filter(None, batch)
         if len(report.warnings) >= limits.ZONE_CHECK_FINDINGS:
+            report.more_warnings = True
             break
 
 

@@ -22,6 +22,7 @@ from aspen import limits
 from aspen.base.tasks import Pace
 from aspen.dns.answer.zone_check import Level, ZoneFinding, check_signatures, check_zone
 from aspen.dns.dnssec.keys import Role, StoredKey
+from aspen.dns.text.lenient import is_network
 from aspen.dns.wire.message import ALIAS
 from aspen.dns.wire.name import label_offsets, name_to_text
 from aspen.dns.zones.acl import acl_warnings
@@ -49,10 +50,12 @@ from aspen.zones.edit.aliases import Aliases
 from aspen.zones.edit.author import ZoneAuthor
 from aspen.zones.edit.importing import ImportResult
 from aspen.zones.edit.proposing import retry_on_conflict
+from aspen.zones.edit.ptr import PtrOffer
 from aspen.zones.primary.catalog import create_catalog
 from aspen.zones.routes import types
 from aspen.zones.routes.conflicts import check_expected
 from aspen.zones.routes.history import HistoryRoutes
+from aspen.zones.routes.reverse import ReverseRoutes, ptr_records
 from aspen.zones.routes.search import alias_view
 from aspen.zones.routes.types import (
     RecordList,
@@ -95,6 +98,7 @@ class ZoneRoutes:
         self._dnssec_admin = dnssec_admin
 
     def add_routes(self, router: Router) -> None:
+        ReverseRoutes(self._proposer, self._zones, self._author).add_routes(router)
         history_routes = HistoryRoutes(self._proposer, self._zones, self._author)
         handlers: dict[Operation, Handler] = {
             operations.LIST: self.list_zones,
@@ -177,6 +181,9 @@ class ZoneRoutes:
         return ZoneList(tuple(views), more)
 
     async def create(self, call: Call, new: NewZone) -> ZoneView:
+        if is_network(new.name.removesuffix(".")):
+            reason = f"{new.name} is a network, not a domain name: use POST /v1/reverse-zones"
+            raise ZoneError.RuleBroken(reason, rule="name")
         await self._author.on_behalf_of(_request_author(call)).create(new)
         return self._zone_response(call, apex_from_text(new.name))
 
@@ -221,7 +228,8 @@ class ZoneRoutes:
                 if owner in aliases:
                     node = without_placeholder(node)
                     node = {kind: rrset for kind, rrset in node.items() if kind != ALIAS | ANNOTATION}
-                return [rrset for rrset in types.record_sets(owner, node, rrtype) if rrset.data or inactive]
+                views = map(types.with_address, types.record_sets(owner, node, rrtype))
+                return [rrset for rrset in views if rrset.data or inactive]
 
             if name is not None:
                 rrsets += listed(name, zone.annotated_node(name))
@@ -268,7 +276,17 @@ class ZoneRoutes:
             author = self._author.on_behalf_of(_request_author(call), call.caller.require_record_access)
             return await author.change(apex, body.changes, serial=serial, revision=revision, large=is_large)
 
-        result = await retry_on_conflict(attempt)
+        ptr_offers: list[PtrOffer] | msgspec.UnsetType = msgspec.UNSET
+        if body.ptr:
+            await self._proposer.barrier(Consistency.CONSISTENT)
+            result, ptr_offers = await ptr_records(self._zones, call.caller).along_with(
+                self._author.on_behalf_of(_request_author(call)),
+                apex,
+                body.changes,
+                partial(retry_on_conflict, attempt),
+            )
+        else:
+            result = await retry_on_conflict(attempt)
         # A change of a single ALIAS counts as one record, regardless of its addresses.
         is_single_alias = [(change.type or "").upper() for change in body.changes] == [ALIAS_TYPE]
         changed = min(result.changed, 1) if is_single_alias else result.changed
@@ -278,7 +296,7 @@ class ZoneRoutes:
             if (change.type or "").upper() == ALIAS_TYPE and change.op != "comment"
         }
         lookups = await self._aliases.probe(apex, aliased) if aliased else ()
-        return types.RecordsChanged(name_to_text(apex), result.serial, changed, lookups)
+        return types.RecordsChanged(name_to_text(apex), result.serial, changed, lookups, ptr=ptr_offers)
 
     # --- whole zones --------------------------------------------------------------------------
 
@@ -376,9 +394,9 @@ class ZoneRoutes:
         query = call.query
         name = _parse_owner(query["name"], apex) if "name" in query else None
         await call.wait_for_consistency(self._proposer)
-        alias_findings = await self._aliases.findings(apex, name)
         try:
             with self._zones.existing(apex) as zone:
+                alias_findings = await self._aliases.findings(zone, None if name is None else {name})
                 async with asyncio.timeout(limits.ZONE_CHECK_MS / 1_000):
                     signatures = query["signatures"] and name is None
                     now_s = int(self._dnssec_admin.changes.now_s())

@@ -11,6 +11,7 @@ from aspen.base.aliases import DEPRECATED, accept_old_fields, fill_old_fields
 from aspen.dns.answer.zone_check import ZoneFinding
 from aspen.dns.dnssec.rollover import PolicyChange
 from aspen.dns.text.presentation import format_rdata, type_name
+from aspen.dns.text.reverse import address_of
 from aspen.dns.wire.name import name_to_text
 from aspen.dns.wire.rrset import RRset
 from aspen.dns.zones.acl import AclWarning
@@ -21,6 +22,7 @@ from aspen.dns.zones.zone import Node, ZoneSettings
 from aspen.http.server.request import unquote
 from aspen.zones.dnssec.admin import KeyView
 from aspen.zones.edit.aliases import AliasLookup
+from aspen.zones.edit.ptr import PtrOffer
 from aspen.zones.secondary.catalog_state import ConsumerStatus
 
 
@@ -97,6 +99,8 @@ class RecordSetView(msgspec.Struct, frozen=True, omit_defaults=True):
     """The data of the records that are stored but not served."""
     as_sent: dict[str, str] = {}
     """Maps an item of `data` or `disabled` to the client's own text, if it was written with `verbatim`."""
+    address: str = ""
+    """The IP address that a reverse name stands for. Only a list of records has this field."""
 
 
 class RecordList(msgspec.Struct, frozen=True):
@@ -118,6 +122,8 @@ class ZoneChanged(msgspec.Struct, frozen=True):
 class RecordsChanged(ZoneChanged, frozen=True, omit_defaults=True):
     aliases: tuple[AliasLookup, ...] = ()
     """What the node's resolver says about the external targets of the ALIAS records that were set."""
+    ptr: list[PtrOffer] | msgspec.UnsetType = msgspec.UNSET
+    """If the request had `ptr`, what became of each PTR record that wasn't right already."""
 
 
 class ZoneImported(ZoneChanged, frozen=True, omit_defaults=True):
@@ -168,9 +174,16 @@ class DryRun(msgspec.Struct):
     """True if more RRsets would change than `rrsets` lists."""
     check: Any = None
     """The result of a zone check after the change, ignoring signatures. If only one name changes, only that
-    name is checked."""
+    name is checked. It is null with `check=false`."""
     warnings: list[ZoneFinding] = []
     """The new findings that a change of records would introduce."""
+    more_warnings: bool = False
+    """True if there may be more new findings, because there are too many or the zone is too large."""
+    ptr: list[PtrOffer] = []
+    """The PTR changes that would match the change of addresses. If the request has `ptr`, they are in
+    `answer` instead."""
+    more_ptr: bool = False
+    """True if more addresses would change than `ptr` covers."""
 
 
 class ExpectedRRset(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
@@ -197,6 +210,8 @@ class RecordChanges(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """Record changes that are applied atomically."""
 
     changes: tuple[Change, ...]
+    ptr: bool = False
+    """If true, the PTR records of the addresses are changed to match afterwards, in their own zones."""
 
 
 class SigningStep(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
@@ -262,6 +277,12 @@ def record_sets(owner: bytes, node: Node, rrtype: int | None = None) -> Iterable
             rrset = node[stored_type]
             data = tuple(format_rdata(stored_type, rdata) for rdata in rrset.rdatas)
             yield RecordSetView(name_to_text(owner), type_name(stored_type), rrset.ttl, data)
+
+
+def with_address(rrset: RecordSetView) -> RecordSetView:
+    """Add the address to an RRset at a reverse name."""
+    address = address_of(rrset.name) if rrset.name.endswith(".arpa.") else None
+    return rrset if address is None else msgspec.structs.replace(rrset, address=address)
 
 
 def annotated_view(owner: bytes, node: Node, rrtype: int) -> RecordSetView:

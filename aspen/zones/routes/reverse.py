@@ -1,0 +1,67 @@
+"""The `/v1/reverse-zones` routes, and the permissions for PTR changes."""
+
+from __future__ import annotations
+
+from functools import partial
+
+from aspen.errors import HttpError
+from aspen.http.permissions import zone_resource
+from aspen.http.server.request import bad_query
+from aspen.http.server.routing import Call, Caller, Router
+from aspen.operations import reverse as operations
+from aspen.state.ports import Proposer
+from aspen.state.zones.commands import Author, ChangeChannel
+from aspen.state.zones.reader import LmdbZones
+from aspen.zones.edit.author import ZoneAuthor
+from aspen.zones.edit.ptr import PtrRecords
+from aspen.zones.edit.reverse_zones import (
+    NewReverseZones,
+    ReverseZones,
+    ReverseZonesCreated,
+    create_reverse_zones,
+    find_reverse_zones,
+)
+from aspen.zones.routes.parse import parse
+
+
+class ReverseRoutes:
+    def __init__(self, proposer: Proposer, zones: LmdbZones, author: ZoneAuthor) -> None:
+        self._proposer = proposer
+        self._zones = zones
+        self._author = author
+
+    def add_routes(self, router: Router) -> None:
+        router.add(
+            {
+                operations.FIND_REVERSE_ZONES: self.find,
+                operations.CREATE_REVERSE_ZONES: self.create,
+                operations.PARSE: partial(parse, self._zones),
+            }
+        )
+
+    async def find(self, call: Call) -> ReverseZones:
+        if "network" not in call.query:
+            raise bad_query("the parameter network is required")
+        await call.wait_for_consistency(self._proposer)
+        return await find_reverse_zones(self._zones, call.query["network"], partial(_may_read, call.caller))
+
+    async def create(self, call: Call, new: NewReverseZones) -> ReverseZonesCreated:
+        author = self._author.on_behalf_of(Author(call.caller.author_name, ChangeChannel.HTTP))
+        return await create_reverse_zones(author, new)
+
+
+def ptr_records(zones: LmdbZones, caller: Caller) -> PtrRecords:
+    """Return the PTR records as far as the caller may read and change them."""
+    return PtrRecords(zones, partial(_may_read, caller), partial(_may_change_ptr, caller))
+
+
+def _may_read(caller: Caller, apex: bytes) -> bool:
+    return caller.may_read(zone_resource(apex))
+
+
+def _may_change_ptr(caller: Caller, apex: bytes, owner: bytes) -> bool:
+    try:
+        caller.require_record_access(apex, [(owner, "PTR")])
+    except HttpError:
+        return False
+    return True
