@@ -20,6 +20,7 @@ from __future__ import annotations
 from enum import Enum
 from typing import Final, NamedTuple
 
+from aspen.dns.answer.client_subnet import ClientSubnet, add_subnet, take_subnet
 from aspen.dns.answer.layers import ServedZone
 from aspen.dns.answer.lookup import (
     PacketLocation,
@@ -34,7 +35,7 @@ from aspen.dns.answer.lookup import (
 )
 from aspen.dns.answer.packet_answers import Outcome, PrecomputedAnswer
 from aspen.dns.answer.settings import Staleness
-from aspen.dns.answer.views import Subnet
+from aspen.dns.answer.views import NO_VIEWS, Subnet, ViewTable
 from aspen.dns.wire.message import (
     ANY,
     AXFR,
@@ -111,8 +112,8 @@ class Reply(NamedTuple):
     """The lower-cased name, if any, that is left for a resolver. `message` has the aliases leading there."""
     omits_instances: bool = False
     """True if `message` is the truncated answer for a service."""
-    scope_bits: int = 0
-    """If a subnet has selected the views, the length of its prefix for which the reply is valid."""
+    subnet_option: bytes = b""
+    """The query's encoded Client Subnet option, if that has selected the views."""
 
 
 # Indexes into the four section counts of a header.
@@ -156,22 +157,42 @@ def answer(
     Set `is_large` to let a UDP reply have up to `DNS_UDP_LARGE_BYTES` (see `aspen.dns.server.large_replies`).
 
     `subnet` selects the views in place of `client`, and so does `key`, the name of the TSIG key with which
-    the query was signed, if a view lists it. ACLs always apply to `client`.
+    the query was signed, if a view lists it. Without `subnet`, a trusted resolver's Client Subnet option is
+    used and echoed. ACLs always apply to `client`.
 
     Return None if the message must be ignored because it is too short or is itself a response.
     """
+    query = query_untrusted
+    client_subnet = None
+    if view.policy.subnet_clients is not None and subnet is None:
+        try:
+            client_subnet = take_subnet(view.policy, query, client)
+        except DnsWireError as error:
+            return Reply(error_reply(query, error.rcode), is_cacheable=False)
+    if client_subnet is not None:
+        query = client_subnet.stripped_query
+        subnet = client_subnet.subnet
+        cookie_bytes += len(client_subnet.encode())
     source = view.view_source
-    if source is None:
-        return _answer(query_untrusted, view, transport, client, cookie_bytes, has_upstream, is_large)
-    table = source.begin()
+    table = NO_VIEWS if source is None else source.begin()
     try:
         view = view.seen_by(table.for_query(client, subnet, key))
-        reply = _answer(query_untrusted, view, transport, client, cookie_bytes, has_upstream, is_large)
+        reply = _answer(query, view, transport, client, cookie_bytes, has_upstream, is_large)
     finally:
-        source.end()
-    if reply is None or subnet is None:
+        if source is not None:
+            source.end()
+    if reply is None or client_subnet is None:
         return reply
-    return reply._replace(scope_bits=table.scope_bits(subnet))
+    message = echo_subnet(reply.message, client_subnet, table, transport)
+    return reply._replace(message=message, is_cacheable=False, subnet_option=client_subnet.encode())
+
+
+def echo_subnet(
+    reply: bytes, client_subnet: ClientSubnet, table: ViewTable, transport: DnsTransport
+) -> bytes:
+    """Add the Client Subnet option to a reply whose views were selected from `table`."""
+    limit = size_limit(Edns(udp_bytes=client_subnet.udp_bytes, version=0, dnssec_ok=False), transport)
+    return add_subnet(reply, client_subnet, table.scope_bits(client_subnet.subnet), limit)
 
 
 def _answer(

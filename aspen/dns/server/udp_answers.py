@@ -31,9 +31,10 @@ from typing import Final
 import structlog
 
 from aspen import limits
+from aspen.dns.answer.client_subnet import SUBNET_PATTERN, ClientSubnet, take_subnet
 from aspen.dns.answer.cluster_records import PacketSource
 from aspen.dns.answer.lookup import View
-from aspen.dns.answer.respond import DnsTransport, answer, error_reply, servfail
+from aspen.dns.answer.respond import DnsTransport, answer, echo_subnet, error_reply, servfail
 from aspen.dns.answer.response_stats import EXTENDED_RCODES, RESPONSE_WORDS, ResponseTally, response_code
 from aspen.dns.answer.rrl import RateDecision, ResponseRateLimiter, truncate_reply
 from aspen.dns.answer.settings import CookiePolicy, RrlSettings
@@ -299,6 +300,7 @@ class UdpAnswers:
         self._view = view
         self._view_source = view.view_source
         self._has_upstream_clients = view.policy.upstream_clients is not None
+        self._has_subnet_clients = view.policy.subnet_clients is not None
         self._tracked_packets = _TrackingPacketSource(view.packets, self._keys_read)
         self._drop_view_answers()
 
@@ -383,13 +385,13 @@ class UdpAnswers:
         has_views = not table.is_empty
         answers = self._answers_for(NO_VIEW)
         # The fast path uses the client's address only to select the views. The address also matters while any
-        # network is rate limited and, if forwarding is enabled, for queries that ask for recursion.
+        # network is rate limited, and for the queries that `_depends_on_client`.
         has_fast_path = is_readable and not limiter.watched
-        has_upstream_clients = self._has_upstream_clients
+        is_same_for_all = not (self._has_upstream_clients or self._has_subnet_clients)
         for size in sizes:
             query = area[start : start + size]
             reply = None
-            if has_fast_path and not (has_upstream_clients and wants_recursion(query)):
+            if has_fast_path and (is_same_for_all or not self._depends_on_client(query)):
                 if has_views:
                     answers = self._answers_for(table.number_of(datagrams.client(slot)))
                 try:
@@ -418,6 +420,15 @@ class UdpAnswers:
             for slot in limiter.select_samples(len(sizes)):
                 limiter.sample(datagrams.client(slot))
         return forwarded_slots
+
+    def _depends_on_client(self, query: bytes) -> bool:
+        """Return True if a query may need a resolver, or may have a Client Subnet option that counts.
+
+        `has_options` isn't enough for the latter, because a subnet often ends with two zero bytes.
+        """
+        if self._has_upstream_clients and wants_recursion(query):
+            return True
+        return self._has_subnet_clients and SUBNET_PATTERN in query
 
     def _send(self, datagrams: Datagrams, first: int, end: int) -> None:
         if first < end:
@@ -550,6 +561,10 @@ class UdpAnswers:
 
         `subnet` selects the views in place of `client`.
         """
+        if self._has_subnet_clients and subnet is None:
+            client_subnet = take_subnet(self._view.policy, query, client)
+            if client_subnet is not None:
+                return self._answer_for_subnet(client_subnet, client, has_upstream, cookie_bytes)
         self._begin_snapshot()
         table = self._view_table
         answers = self._answers_for(
@@ -599,6 +614,19 @@ class UdpAnswers:
             elif not self._keys_read:  # The reply came from a zone, not from a packet.
                 cache.put_truncated(lowercase_query, reply)
         return reply
+
+    def _answer_for_subnet(
+        self, client_subnet: ClientSubnet, client: bytes, has_upstream: bool, cookie_bytes: int
+    ) -> bytes | None:
+        """Answer from the cache of the subnet's views, and only then add the option."""
+        query = client_subnet.stripped_query
+        reserved_bytes = cookie_bytes + len(client_subnet.encode())
+        reply = self._answer(query, client, has_upstream, reserved_bytes, client_subnet.subnet)
+        if reply is None:
+            return None
+        return echo_subnet(query[:ID_BYTES] + reply, client_subnet, self._view_table, DnsTransport.UDP)[
+            ID_BYTES:
+        ]
 
     def _pass_upstream(self, query: bytes, client: bytes) -> bytes | None:
         """Have the node process ask a resolver, or return SERVFAIL if there are too many such queries."""

@@ -48,6 +48,7 @@ from aspen.dns.wire.message import (
     ID_BYTES,
     RCODE_OFFSET,
     Rcode,
+    add_option,
     build_query,
     extended_error,
     parse_query,
@@ -120,7 +121,7 @@ class UpstreamAnswers:
         started_s = time.monotonic()
         try:
             with self._admitted(client_key(peer)):
-                response = await self._follow(_parse_own(local), question, client, peer)
+                response = await self._follow(_parse_own(local), question, client, peer, local.subnet_option)
         except _Failure as failure:
             self.results[failure.result] += 1
             response = Response(Rcode.SERVFAIL, options=failure.options)
@@ -143,8 +144,13 @@ class UpstreamAnswers:
         finally:
             self.waiting.release(slot)
 
-    async def _follow(self, response: Response, question: Question, client: bytes, peer: Any) -> Response:
-        """Complete `response`, whose aliases, if any, lead to the name in `question`. Raises `_Failure`."""
+    async def _follow(
+        self, response: Response, question: Question, client: bytes, peer: Any, subnet_option: bytes
+    ) -> Response:
+        """Complete `response`, whose aliases, if any, lead to the name in `question`. Raises `_Failure`.
+
+        `subnet_option` keeps a chain that returns to the cluster in the same views. Resolvers never get it.
+        """
         asked: set[bytes] = set()
         while question.name not in asked and len(asked) < limits.DNS_UPSTREAM_CROSSINGS:
             asked.add(question.name)
@@ -153,7 +159,9 @@ class UpstreamAnswers:
             except NetworkError as error:
                 options = extended_error(EDE_NO_REACHABLE_AUTHORITY, f"all resolvers failed: {error}")
                 raise _Failure(UpstreamResult.FAILED, options) from None
-            outside_names, local = await self._find_held_target(outside, question, client, peer)
+            outside_names, local = await self._find_held_target(
+                outside, question, client, peer, subnet_option
+            )
             if local is None:
                 return join(response, outside)
             response = join(response, only_aliases(outside, outside_names))
@@ -169,7 +177,7 @@ class UpstreamAnswers:
         raise _Failure(UpstreamResult.FAILED, _EDE_CHAIN_TOO_LONG)
 
     async def _find_held_target(
-        self, outside: Response, question: Question, client: bytes, peer: Any
+        self, outside: Response, question: Question, client: bytes, peer: Any, subnet_option: bytes
     ) -> tuple[list[bytes], Reply | None]:
         """Search a resolver's chain of aliases for the first name that the cluster holds.
 
@@ -182,7 +190,7 @@ class UpstreamAnswers:
             if len(outside_names) > limits.DNS_UPSTREAM_CNAME_CHAIN:
                 raise _Failure(UpstreamResult.FAILED, _EDE_CHAIN_TOO_LONG)
             query = build_query(0, target, question.rrtype, FLAG_RD, dnssec_ok=question.dnssec_ok)
-            local = await self._look_up(query, client, peer, DnsTransport.TCP)
+            local = await self._look_up(add_option(query, subnet_option), client, peer, DnsTransport.TCP)
             if local.upstream_name != target:
                 return outside_names, local
             outside_names.append(target)

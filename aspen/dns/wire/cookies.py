@@ -252,16 +252,21 @@ def add_cookie(reply: bytes, cookie: bytes, limit: int) -> bytes:
     If the result would exceed `limit`, the reply's records are dropped and TC is set.
     """
     if len(reply) + REPLY_OPTION_BYTES > limit:
-        opt_start, _, _ = find_opt(reply)
-        flags = bytes((reply[FLAGS_OFFSET] | FLAG_TC, reply[FLAGS_OFFSET + 1]))
-        question = reply[HEADER_BYTES : skip_name(reply, HEADER_BYTES) + QUESTION_FIXED_BYTES]
-        empty_opt = reply[opt_start : opt_start + OPT_FIXED_BYTES - RDLENGTH_BYTES] + _ZERO_RDLENGTH
-        reply = reply[:ID_BYTES] + flags + _QUESTION_AND_OPT_COUNTS + question + empty_opt
+        reply = without_records(reply)
     # The reply to a query with a cookie normally ends with an empty OPT record, which saves searching for it.
     owner_and_type = reply[-OPT_FIXED_BYTES : OPT_PAYLOAD_SIZE_OFFSET - OPT_FIXED_BYTES]
     if owner_and_type == _OPT_PREFIX and reply.endswith(_ZERO_RDLENGTH) and reply[ARCOUNT_LOW_OFFSET]:
         return reply[:-RDLENGTH_BYTES] + _COOKIE_ONLY_RDATA_HEAD + cookie
     return add_option(reply, _REPLY_OPTION_HEAD + cookie)
+
+
+def without_records(reply: bytes) -> bytes:
+    """Set TC in a reply that has an OPT record, and drop its other records and its options."""
+    opt_start, _, _ = find_opt(reply)
+    flags = bytes((reply[FLAGS_OFFSET] | FLAG_TC, reply[FLAGS_OFFSET + 1]))
+    question = reply[HEADER_BYTES : skip_name(reply, HEADER_BYTES) + QUESTION_FIXED_BYTES]
+    empty_opt = reply[opt_start : opt_start + OPT_FIXED_BYTES - RDLENGTH_BYTES] + _ZERO_RDLENGTH
+    return reply[:ID_BYTES] + flags + _QUESTION_AND_OPT_COUNTS + question + empty_opt
 
 
 def cookie_only_reply(query: bytes, cookie: bytes, rcode: Rcode = Rcode.BADCOOKIE) -> bytes:
