@@ -2,21 +2,25 @@
 // events.
 //
 // If the node requires a token, the user is prompted for one. The token is sent in a header, never in a URL.
-// It is kept in memory or, if the user chooses, in session storage.
+// Paths such as "/v1/zones" are relative to the node, which a proxy may serve under a sub-path.
 
+import { NODE_URL, hasSessionEnded, loadToken, storeToken } from "./session.js";
 import { promptForToken } from "./token.js";
 
-const TOKEN_STORAGE_KEY = "aspen-token";
 const READ_TIMEOUT_MS = 10_000;
 const WRITE_TIMEOUT_MS = 60_000;
 const RETRY_DELAY_MS = 500;
 // The request had no effect and may succeed soon.
 const RETRYABLE_CODES = ["no_leader", "not_leader", "overloaded"];
 const UNKNOWN_OUTCOME_HINT = "the change may or may not have been applied. Check before you try again";
+const PROXY_SESSION_ENDED = "your session at the proxy has ended, or the proxy has denied this request";
+const PROXY_BODY_LIMIT =
+  "this is larger than the proxy in front of the node allows. Raise its limit, such as nginx’s client_max_body_size";
 
 let token = loadToken();
 let pendingSignIn = null;
 let isSignInDeclined = false;
+let proxyCheck = null;
 
 /**
  * A failed request. `code` is the API's error code, `reason` its message, and `body` the whole response.
@@ -31,62 +35,89 @@ export class ApiError extends Error {
   }
 }
 
-function loadToken() {
-  try {
-    return sessionStorage.getItem(TOKEN_STORAGE_KEY);
-  } catch {
-    return null;
-  }
-}
-
 /** Return true if a token is in use. */
 export function hasToken() {
   return token !== null;
-}
-
-/** Use a token (or null for none) from now on. If `keep` is true, save it in session storage. */
-export function useToken(text, keep) {
-  token = text;
-  isSignInDeclined = false;
-  try {
-    if (keep) sessionStorage.setItem(TOKEN_STORAGE_KEY, text);
-    else sessionStorage.removeItem(TOKEN_STORAGE_KEY);
-  } catch {
-    // Storage is unavailable, so the token lasts until the page is reloaded.
-  }
 }
 
 /** Prompt for a token. Concurrent requests share a single dialog. */
 export function signIn(wasRejected = false) {
   pendingSignIn ??= promptForToken(wasRejected).then((answer) => {
     pendingSignIn = null;
-    if (answer) useToken(answer.token, answer.keep);
-    else isSignInDeclined = true;
+    isSignInDeclined = answer === null;
+    if (isSignInDeclined) return;
+    token = answer.token;
+    storeToken(token);
   });
   return pendingSignIn;
 }
 
+/** Resolve to true if a proxy requires its own sign-in, which shows when we ask for a file anonymously. */
+function isBehindSignInProxy() {
+  const options = { method: "HEAD", credentials: "omit", redirect: "manual", cache: "no-store" };
+  proxyCheck ??= fetch(`${NODE_URL}/ui/icon.svg`, { ...options, signal: AbortSignal.timeout(READ_TIMEOUT_MS) })
+    .then((response) => {
+      if (response.status >= 500) proxyCheck = null; // The node is down, so ask again next time.
+      return isProxyDenial(response);
+    })
+    .catch(() => {
+      proxyCheck = null;
+      return false;
+    });
+  return proxyCheck;
+}
+
+/** Return true if a response that isn't from the node redirects to a sign-in page or demands credentials. */
+function isProxyDenial({ type, status }) {
+  return type === "opaqueredirect" || status === 401 || status === 403;
+}
+
+/**
+ * Return the headers that authenticate a request. A proxy with its own sign-in may need `Authorization` for
+ * itself. Otherwise we prefer that header, because proxies know to keep it out of their logs.
+ */
+async function authenticationHeaders(usedToken) {
+  const sameOriginProof = { "X-Requested-With": "Aspen" };
+  if (await isBehindSignInProxy()) return { ...sameOriginProof, "Aspen-Token": usedToken ?? "" };
+  return usedToken === null ? sameOriginProof : { ...sameOriginProof, Authorization: `Bearer ${usedToken}` };
+}
+
+/** Convert a failed response to an `ApiError`. A response without an error code comes from a proxy. */
+async function responseError(response) {
+  const { status } = response;
+  const details = await response.json().catch(() => ({}));
+  if (details.error && details.reason !== undefined) {
+    // The node rejects `Aspen-Token` with 403, so that the browser keeps the proxy's password.
+    return new ApiError(details.error === "unauthorized" ? 401 : status, details.error, details.reason, details);
+  }
+  if (isProxyDenial(response)) return new ApiError(401, "proxy_denied", PROXY_SESSION_ENDED, details);
+  const reason = status === 413 ? PROXY_BODY_LIMIT : `the node responded with status ${status}`;
+  return new ApiError(status, details.error ?? "error", reason, details);
+}
+
 async function sendOnce(path, { signal, timeoutMs, headers, allowedStatuses = [], method, body }) {
   const usedToken = token;
+  const authentication = await authenticationHeaders(usedToken);
+  if (hasSessionEnded()) return new Promise(() => {}); // Nobody is left to receive a result or an error.
   const signals = [signal, timeoutMs && AbortSignal.timeout(timeoutMs)].filter(Boolean);
-  const response = await fetch(path, {
+  const response = await fetch(NODE_URL + path, {
     method,
     body,
     signal: AbortSignal.any(signals),
-    headers: usedToken === null ? headers : { ...headers, Authorization: `Bearer ${usedToken}` },
+    headers: { ...headers, ...authentication },
     cache: "no-store",
-    redirect: "error",
+    redirect: "manual",
   }).catch((error) => {
     signal?.throwIfAborted();
     const reason = error.name === "TimeoutError" ? "timed out" : "is unreachable";
     throw new ApiError(0, "unreachable", `the node ${reason}`);
   });
   if (response.ok || allowedStatuses.includes(response.status)) return response;
-  if (response.status === 401 && usedToken === token && !isSignInDeclined) await signIn(usedToken !== null);
-  if (response.status === 401 && usedToken !== token) return sendOnce(...arguments);
-  const details = await response.json().catch(() => ({}));
-  const reason = details.reason ?? `the node responded with status ${response.status}`;
-  throw new ApiError(response.status, details.error ?? "error", reason, details);
+  const error = await responseError(response);
+  if (error.code !== "unauthorized") throw error;
+  if (usedToken === token && !isSignInDeclined) await signIn(usedToken !== null);
+  if (usedToken === token) throw error;
+  return sendOnce(...arguments);
 }
 
 /** Retry a request until it succeeds, `shouldRetry(error)` returns false, or the timeout expires. */

@@ -11,6 +11,7 @@
 //
 // The page's h1 receives the focus and becomes the document title.
 
+import * as access from "./access/page.js";
 import * as cluster from "./cluster/cluster.js";
 import { emptyState, errorState, h, heading, show } from "./dom.js";
 import { startHeader } from "./header.js";
@@ -29,8 +30,13 @@ const PAGES = {
   keys: [keys, "#/keys/", () => readableResources("key").length > 0],
   packets: [packets, "#/packets", () => mayRead("packets")],
   cluster: [cluster, "#/cluster", () => mayRead("cluster")],
+  access: [access, "#/access", () => mayRead("admin")],
   search: [search, null, () => identity.name !== ""],
 };
+const MOVED_PAGES = new Map([
+  ["peers", "#/cluster/load"],
+  ["cluster/access", "#/access"],
+]);
 
 const main = document.querySelector("main");
 let pageController = new AbortController();
@@ -45,14 +51,12 @@ async function openPage(takesFocus) {
   const navPages = Object.values(PAGES).filter(([, href, mayOpen]) => href && mayOpen());
   const [, path, escaped = ""] = /^#?\/?([^?]*)(?:\?(.*))?$/.exec(location.hash);
   const [name, ...rest] = path.split("/");
-  const redirect = { "": navPages[0]?.[1], peers: "#/cluster/load" }[name];
+  const redirect = path === "" ? navPages[0]?.[1] : MOVED_PAGES.get(path);
   if (redirect) {
     history.replaceState(null, "", redirect);
     return openPage(takesFocus);
   }
   const [page, , mayOpen] = Object.hasOwn(PAGES, name) ? PAGES[name] : [];
-  const hasIdentityChanged = openedIdentity !== null && JSON.parse(openedIdentity).name !== identity.name;
-  if (hasIdentityChanged && page && !mayOpen() && navPages.length) return go(navPages[0][1]);
   const link = ([{ title }, href], index) =>
     h("a", { href, "aria-current": title === page?.title && "page", "data-shortcut": index + 1 }, title);
   show(document.getElementById("nav"), navPages.map(link));
@@ -78,9 +82,14 @@ async function openPage(takesFocus) {
 
   const showPlaceholder = (title, ...details) => show(root, heading(title), emptyState(...details));
   if (!identity.name) return showPlaceholder("Aspen", "Nothing to show yet", "See the message above.");
+  if (identity.user && !identity.admin && !identity.read.length && !identity.write.length) {
+    const groups = identity.user.groups.join(", ") || "none";
+    const advice = `Ask an administrator to grant access to you or to one of your groups (${groups}).`;
+    return showPlaceholder("No access", `You are signed in as ${identity.name}, without permissions`, advice);
+  }
   if (!page) return showPlaceholder("Page not found", "Choose a page from the navigation bar");
   if (!mayOpen())
-    return showPlaceholder(page.title, `The token ${identity.name} has no permission to view this page`);
+    return showPlaceholder(page.title, `The ${identity.principal} has no permission to view this page`);
   const query = new URLSearchParams(escaped);
   const goUnlessLeft = (hash) => signal.aborted || go(hash);
   try {
@@ -91,7 +100,7 @@ async function openPage(takesFocus) {
   }
 }
 
-/** Reopen the page for a new token. If the token has merely expired, keep the page and its unsaved input. */
+/** Reopen the page for new permissions. If the session has merely expired, keep the page and its input. */
 function reopenIfIdentityChanged() {
   if (openedIdentity === null || (identity.name && openedIdentity !== JSON.stringify(identity)))
     openPage(false);

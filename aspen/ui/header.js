@@ -1,16 +1,17 @@
 // The page header: search, cluster status, the user menu, and keyboard shortcuts.
 
-import { hasToken, signIn, useToken } from "./api.js";
+import { hasToken, signIn } from "./api.js";
 import { button } from "./changes.js";
 import { dialog, menuButton } from "./dialog.js";
 import { announce, detailList, h, redraw, setText, update } from "./dom.js";
 import { toSentence } from "./format.js";
 import { live } from "./live.js";
 import { identity, mayRead } from "./rights.js";
+import { NODE_URL, endSession, hasDrafts } from "./session.js";
 
 const SHORTCUTS = [
   ["/", "Search"],
-  ["1 … 5", "Switch pages"],
+  ["1 … 7", "Switch pages"],
   ["n", "Add a record"],
   ["↑ ↓", "Move between rows"],
   ["Enter", "Edit or open the row"],
@@ -28,6 +29,8 @@ const searchInput = document.getElementById("lookup-text");
 const statusBadge = h("a");
 const menuLabel = h("span", null, "Menu");
 let lastAnnounced = null;
+/** The single sign-on user, who can still sign out after their session has expired. */
+let signedOnUser = null;
 
 function setTheme(theme) {
   document.documentElement.dataset.theme = theme;
@@ -50,6 +53,13 @@ async function switchToken() {
   live.pollNow();
 }
 
+async function signOut() {
+  const warning = h("p", null, "You have unsaved changes. Signing out removes them from this browser.");
+  const options = { action: "Discard and sign out", danger: true };
+  if ((await hasDrafts()) && !(await dialog("Sign out?", warning, options))) return;
+  endSession(signedOnUser ? signedOnUser.sign_out_url : `${NODE_URL}/ui/`);
+}
+
 function menuItems() {
   const others = Object.keys(THEMES).filter(
     (item) => item !== (document.documentElement.dataset.theme ?? ""),
@@ -58,13 +68,7 @@ function menuItems() {
     ...others.map((theme) => [THEMES[theme], () => setTheme(theme)]),
     ["Keyboard shortcuts", showShortcuts],
     ["Sign in with a token…", switchToken],
-    hasToken() && [
-      "Sign out",
-      () => {
-        useToken(null);
-        location.reload();
-      },
-    ],
+    (hasToken() || signedOnUser) && ["Sign out", signOut],
   ];
 }
 
@@ -98,16 +102,19 @@ function draw() {
   );
   if (lastAnnounced !== null && lastAnnounced !== label) announce(`Cluster status: ${label}`);
   lastAnnounced = label;
-  setText(menuLabel, identity.admin ? "admin" : identity.name || "Menu");
+  if (identity.name) signedOnUser = identity.user;
+  setText(menuLabel, identity.admin && !identity.user ? "admin" : identity.name || "Menu");
 
-  const { status, message } = live.error ?? {};
+  const { status, code, message } = live.error ?? {};
   let text =
     label === "no leader" ? "The cluster has no leader. Changes will wait until one is elected." : "";
-  if (status === 401) text = hasToken() ? "This node rejected your token." : "This node requires a token.";
+  if (code === "unauthorized") text = hasToken() ? "This node rejected your token." : "This node requires a token.";
   else if (message)
     text = toSentence(message) + (status ? "" : " Retrying. The data shown may be out of date.");
   banner.hidden = !text;
-  redraw(banner, text, () => [text, [401, 403].includes(status) && button("Sign in", switchToken)]);
+  // A reload makes the proxy show its sign-in page.
+  const signInAgain = code === "proxy_denied" ? () => location.reload() : switchToken;
+  redraw(banner, text, () => [text, [401, 403].includes(status) && button("Sign in", signInAgain)]);
 }
 
 function onKeyDown(event) {

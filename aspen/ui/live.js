@@ -2,7 +2,8 @@
 // `live.status` and `live.metrics` are null if the token has no permission to read the cluster.
 
 import { get, json } from "./api.js";
-import { mayRead, setIdentity } from "./rights.js";
+import { identity, mayRead, setIdentity } from "./rights.js";
+import { startSession } from "./session.js";
 
 export const POLL_INTERVAL_MS = 2_000;
 export const HISTORY_MS = 300_000;
@@ -68,6 +69,7 @@ class Live {
   async #poll(isRetry = false) {
     try {
       setIdentity(await json("/v1/tokens/self"));
+      startSession(identity);
       const [health, status, metrics] = await Promise.all([
         json("/health", { allowedStatuses: [503] }),
         mayRead("cluster") ? json("/v1/cluster/status") : null,

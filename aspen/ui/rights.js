@@ -1,5 +1,5 @@
-// The permissions of the current token, from /v1/tokens/self. They only decide which pages and buttons are
-// shown. The node still authorizes every request.
+// The permissions of the current token or user, from /v1/tokens/self. They only decide which pages and
+// buttons are shown. The node still authorizes every request.
 //
 // `mayRead` and `mayWrite` take the same arguments:
 //
@@ -13,14 +13,23 @@
 
 import { keyFromText, stripDot } from "./format.js";
 
-const ANONYMOUS = { name: "", admin: false, read: [], write: [], only: [] };
+const ANONYMOUS = { name: "", principal: "", user: null, admin: false, read: [], write: [], only: [] };
 const SERVICES_PREFIX = "aspen/services/";
 
-/** The current user as `{name, admin, read, write, only}`. The name is empty if there is no valid token. */
+/**
+ * The caller as `{name, principal, user, admin, read, write, only}`. The name is empty if nobody is signed in.
+ * `principal` is the name in the history, and `user` is `{groups, sign_out_url}` after single sign-on.
+ */
 export let identity = ANONYMOUS;
 
 export function setIdentity(response) {
-  identity = { ...ANONYMOUS, ...response };
+  identity = response ? { ...ANONYMOUS, ...response, principal: principalOf(response) } : ANONYMOUS;
+}
+
+/** Mirrors `Caller.author_name` in aspen/http/server/routing.py. */
+function principalOf({ name, user, admin }) {
+  if (user) return `user ${name}`;
+  return admin ? name.replace("_", " ") : `token ${name}`;
 }
 
 export function mayRead(kind, ...args) {

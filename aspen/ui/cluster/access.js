@@ -1,4 +1,4 @@
-// The Access tab, which manages API tokens and TSIG keys.
+// The sections of the Access page that manage API tokens and TSIG keys.
 
 import { json, send } from "../api.js";
 import { attempt, button, notify } from "../changes.js";
@@ -17,6 +17,7 @@ import {
 } from "../dom.js";
 import { field, fieldError, input, select } from "../form.js";
 import { formatDateTime, stripDot } from "../format.js";
+import { NODE_URL } from "../session.js";
 import { allZones } from "../zones/list.js";
 import { describeResource, permissionsField, recordRulesField } from "./grants.js";
 
@@ -53,7 +54,7 @@ function usesKey({ settings, secondary: follows }, key) {
   return [...settings.transfer_keys, ...settings.update_keys, ...suffixes].map(stripDot).includes(key);
 }
 
-function section(title, purpose, add, content) {
+export function section(title, purpose, add, content) {
   const head = [h("h2", null, title), h("p", { class: "state" }, purpose), h("p", { class: "buttons" }, add)];
   return h("section", null, h("div", { class: "head" }, head), content);
 }
@@ -153,13 +154,14 @@ export function mount(root, { signal, query }) {
 
   async function newToken(zone) {
     const name = input();
-    const permissions = await permissionsField(zones, signal, zone);
+    const granted = { read: [], write: zone === undefined ? [] : [`zone:${zone}`] };
+    const permissions = await permissionsField(zones, signal, { granted });
     const lifetime = select(Object.keys(EXPIRY_DAYS));
     const hint = "Identifies the user or application, for example “office”.";
     const content = [field("Name", name, hint), permissions.content, field("Expires", lifetime)];
     const body = () => ({ ...permissions.getValue(), expires_in_s: EXPIRY_DAYS[lifetime.value] * 86_400 });
     const created = await create("New token", "/v1/tokens", name, content, body);
-    const purpose = `Pass this token to an application, or sign in with it at ${location.origin}/ui/:`;
+    const purpose = `Pass this token to an application, or sign in with it at ${NODE_URL}/ui/:`;
     if (created) await showSecret(`Token ${created.name}`, purpose, created.token, "the token");
   }
 
@@ -188,6 +190,6 @@ export function mount(root, { signal, query }) {
   }
 
   // A zone's menu links here with `?zone=`. Drop the query so that a reload doesn't reopen the dialog.
-  history.replaceState(null, "", "#/cluster/access");
+  history.replaceState(null, "", "#/access");
   load().then(() => query.has("zone") && attempt(() => newToken(query.get("zone"))));
 }

@@ -1,8 +1,6 @@
 // The Cluster page. Each tab exports `mount(element, context)` and may add buttons to `context.buttons`.
 
 import { h, heading, show, tabLinks } from "../dom.js";
-import { mayRead } from "../rights.js";
-import * as access from "./access.js";
 import * as load from "./load.js";
 import * as members from "./members.js";
 
@@ -11,7 +9,6 @@ export const title = "Cluster";
 export function mount(root, context) {
   const tabs = [
     ["Members", "#/cluster", members],
-    mayRead("admin") && ["Access", "#/cluster/access", access],
     ["Metrics", "#/cluster/load", load],
   ];
   const [, href, tab] = tabs.find((entry) => entry[1] === `#/cluster/${context.rest}`) ?? tabs[0];

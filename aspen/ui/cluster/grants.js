@@ -1,4 +1,4 @@
-// Form fields for a token's permissions: zones, key prefixes, other resources, and record restrictions.
+// Form fields for the permissions of a token, user or group: zones, key prefixes and other resources.
 
 import { button } from "../changes.js";
 import { h, rovingFocus } from "../dom.js";
@@ -8,6 +8,7 @@ import { listKeys } from "../keys/keys.js";
 
 const MAX_FOLDERS = 50; // Key folders offered as checkboxes.
 const MAX_UNFILTERED_ROWS = 7; // A longer list gets a filter and becomes a single tab stop.
+const OTHER_RESOURCES = ["keys:aspen/services/", "packets", "cluster"];
 const RESOURCE_LABELS = {
   "zone:*": "all zones",
   "keys:": "all keys and services",
@@ -36,16 +37,20 @@ export function recordRulesField() {
   return { content, getValue: () => textarea.value.split("\n").filter((line) => line.trim()) };
 }
 
-/** Create the fields for a token's permissions. `getValue()` returns `{read, write, only}`. */
-export async function permissionsField(zones, signal, preselectedZone) {
+/**
+ * Create the fields for permissions, starting from `granted`, which is `{read, write}`. `getValue()` returns
+ * `{read, write, only}`.
+ */
+export async function permissionsField(zones, signal, { granted, hasRecordRules = true }) {
+  const writable = granted?.write ?? [];
+  const readable = [...writable, ...(granted?.read ?? [])];
   const checkboxes = new Map();
   const only = recordRulesField();
   const line = (resource) => {
-    const checked = preselectedZone !== undefined && resource === `zone:${preselectedZone}`;
-    const box = (verb) =>
+    const box = (verb, checked) =>
       input({ type: "checkbox", "aria-label": `${verb} ${describeResource(resource)}`, checked });
-    const read = box("Read");
-    const write = box("Write");
+    const read = box("Read", readable.includes(resource));
+    const write = box("Write", writable.includes(resource));
     checkboxes.set(resource, { read, write });
     write.addEventListener("change", () => (read.checked ||= write.checked));
     read.addEventListener("change", () => (write.checked &&= read.checked));
@@ -86,11 +91,17 @@ export async function permissionsField(zones, signal, preselectedZone) {
     add();
   });
   const addRow = h("p", { class: "buttons" }, other, button("Add", add));
-  const keys = group("Key prefixes", ["keys:", ...folders], addRow);
+  // Granted resources are listed even if they don't exist, so that saving the form doesn't drop them.
+  const withGranted = (kind, resources) => {
+    const isOfKind = (resource) => resource.startsWith(kind) && !OTHER_RESOURCES.includes(resource);
+    return [...new Set([...resources, ...readable.filter(isOfKind)])];
+  };
+  const keys = group("Key prefixes", withGranted("keys:", ["keys:", ...folders]), addRow);
+  const zoneResources = withGranted("zone:", ["zone:*", ...zones.map(({ name }) => `zone:${stripDot(name)}`)]);
   const content = [
-    group("Zones", ["zone:*", ...zones.map(({ name }) => `zone:${stripDot(name)}`)], only.content),
+    group("Zones", zoneResources, hasRecordRules && only.content),
     keys,
-    group("Other resources", ["keys:aspen/services/", "packets", "cluster"]),
+    group("Other resources", OTHER_RESOURCES),
   ];
   const chosen = () => {
     if (other.value) throw new Error("Add the prefix that you entered, or clear the field");

@@ -4,29 +4,32 @@
 import { json, send } from "../api.js";
 import { notify } from "../changes.js";
 import { decodeBase64, keyPath, keyQuery, keyText } from "../format.js";
+import { ownedKey, session, warnBeforeUnload } from "../session.js";
 
-const DRAFTS_STORAGE_KEY = "aspen-values";
+const DRAFTS_STORAGE_KEY = "values";
 
 /**
  * Unsaved edits by key, as `{was, value}`: the original entry (null for a new key) and the new value. Values
  * may be secrets, so drafts use session storage, and the browser warns before closing the tab.
  */
 export const drafts = new Map();
-try {
-  for (const [key, draft] of JSON.parse(sessionStorage.getItem(DRAFTS_STORAGE_KEY)) ?? [])
-    drafts.set(key, draft);
-} catch {
-  // Storage is unavailable, so there are no drafts to restore.
-}
-window.addEventListener("beforeunload", (event) => drafts.size && event.preventDefault());
+session.addEventListener("start", () => {
+  try {
+    for (const [key, draft] of JSON.parse(sessionStorage.getItem(ownedKey(DRAFTS_STORAGE_KEY))) ?? [])
+      drafts.set(key, draft);
+  } catch {
+    // Storage is unavailable, so there are no drafts to restore.
+  }
+});
+warnBeforeUnload(() => drafts.size > 0);
 
 /** Store a draft, or delete it if `draft` is falsy. */
 export function setDraft(key, draft) {
   if (draft) drafts.set(key, draft);
   else drafts.delete(key);
   try {
-    sessionStorage.removeItem(DRAFTS_STORAGE_KEY);
-    if (drafts.size) sessionStorage.setItem(DRAFTS_STORAGE_KEY, JSON.stringify([...drafts]));
+    sessionStorage.removeItem(ownedKey(DRAFTS_STORAGE_KEY));
+    if (drafts.size) sessionStorage.setItem(ownedKey(DRAFTS_STORAGE_KEY), JSON.stringify([...drafts]));
   } catch {
     // Storage is unavailable or full. The drafts stay in memory, and the browser warns before unloading.
   }

@@ -94,8 +94,7 @@ function describeInstance({ registration, entry, lease, drained, ...names }) {
   const isRenewed = entry?.lease && !(lease?.remaining_ms < lease?.ttl_ms * (1 - STALE_FRACTION));
   const isStale = Boolean(registration) && !isChecked && !isRenewed;
   const ageMs = Date.now() - drained?.at_ms;
-  const isByCurrentUser =
-    drained?.by === (identity.admin ? identity.name.replace("_", " ") : `token ${identity.name}`);
+  const isByCurrentUser = drained?.by === identity.principal;
   const by = drained?.by && `drained by ${isByCurrentUser ? "you" : drained.by}`;
   const details = [
     registration ? output : "not registered",

@@ -1,8 +1,10 @@
 // Keeps unsubmitted form input in local storage.
 
+import { ownedKey } from "../session.js";
+
 export function loadFormDraft(key) {
   try {
-    return JSON.parse(localStorage.getItem(`aspen-${key}`)) ?? {};
+    return JSON.parse(localStorage.getItem(ownedKey(key))) ?? {};
   } catch {
     return {};
   }
@@ -11,8 +13,8 @@ export function loadFormDraft(key) {
 /** Save a form's values, or delete them if `values` is omitted. */
 export function saveFormDraft(key, values) {
   try {
-    if (values) localStorage.setItem(`aspen-${key}`, JSON.stringify(values));
-    else localStorage.removeItem(`aspen-${key}`);
+    if (values) localStorage.setItem(ownedKey(key), JSON.stringify(values));
+    else localStorage.removeItem(ownedKey(key));
   } catch {
     // Storage is unavailable, so the input lasts until the page is reloaded.
   }

@@ -25,7 +25,7 @@ export function zoneMenu(zone, { go, reload }) {
     notify(text, { undo: () => enable(!enabled) });
   };
   const label = "Actions";
-  const access = `#/cluster/access?zone=${encodeURIComponent(stripDot(zone.name))}`;
+  const access = `#/access?zone=${encodeURIComponent(stripDot(zone.name))}`;
   return menuButton(label, [
     mayChange && !zone.secondary && ["Import zone file…", () => importFile(zone, reload)],
     ["Export zone file", () => exportZone(zone)],

@@ -8,6 +8,7 @@
 
 import { json } from "../../api.js";
 import { mayWriteIn } from "../../rights.js";
+import { isOwnedKey, ownedKey, warnBeforeUnload } from "../../session.js";
 import { zoneRoute } from "../hosts.js";
 import { fromApi, isDisabled } from "./values.js";
 
@@ -23,14 +24,16 @@ const unpersistedZones = new Set();
 function loadChanges(path) {
   if (unpersistedZones.has(path)) return;
   try {
-    changesByZone.set(path, new Map(JSON.parse(localStorage.getItem(path))));
+    changesByZone.set(path, new Map(JSON.parse(localStorage.getItem(ownedKey(path)))));
   } catch {
     changesByZone.set(path, new Map()); // `persist` detects that storage is unavailable.
   }
 }
 
-window.addEventListener("storage", ({ key }) => changesByZone.has(key) && loadChanges(key));
-window.addEventListener("beforeunload", (event) => unpersistedZones.size && event.preventDefault());
+window.addEventListener("storage", ({ key }) => {
+  for (const path of changesByZone.keys()) if (isOwnedKey(key, path)) loadChanges(path);
+});
+warnBeforeUnload(() => unpersistedZones.size > 0);
 
 export const rrsetKey = ({ name, type }) => `${name} ${type}`;
 export const liveRecords = (set) => [...new Set(set.data)].filter((data) => data !== null);
@@ -116,7 +119,7 @@ export class Draft extends EventTarget {
     Object.assign(this, { zone, signal, path: zoneRoute(zone.name) });
     this.dryRunPath = this.path.replace("/v1/", "/v1/dry-run/");
     loadChanges(this.path);
-    window.addEventListener("storage", ({ key }) => key === this.path && this.emit(), { signal });
+    window.addEventListener("storage", ({ key }) => isOwnedKey(key, this.path) && this.emit(), { signal });
   }
 
   get changes() {
@@ -137,8 +140,9 @@ export class Draft extends EventTarget {
       if (this.isLoaded(key) && sameContent(change, this.stored(change))) this.changes.delete(key);
     unpersistedZones.delete(this.path);
     try {
-      if (this.changes.size) localStorage.setItem(this.path, JSON.stringify([...this.changes]));
-      else localStorage.removeItem(this.path);
+      const key = ownedKey(this.path);
+      if (this.changes.size) localStorage.setItem(key, JSON.stringify([...this.changes]));
+      else localStorage.removeItem(key);
     } catch {
       if (this.changes.size) unpersistedZones.add(this.path);
     }
