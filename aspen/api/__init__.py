@@ -10,11 +10,12 @@ The node comes from `aspen.node.bootstrap_node`. In tests, it can instead be a m
 `aspen.deterministic.DeterministicCluster`, which needs no network, disk or real time. Failures raise
 subclasses of `ControlPlaneError`, `KeyValueStoreError` and `ZoneError` from `aspen.errors`.
 
-`CheckClient` manages health-checked addresses, and needs a real node.
+`CheckClient` manages health-checked addresses, and `AuditClient` reads the audit log. Both need a real node.
 
 To talk to a cluster that runs in other processes, use `aspen.client`.
 """
 
+from aspen.api.audit import AuditClient as AuditClient
 from aspen.api.checks import CheckClient as CheckClient
 from aspen.api.control import AddLearnerRequest as AddLearnerRequest
 from aspen.api.control import ChangeMembershipRequest as ChangeMembershipRequest

@@ -6,6 +6,7 @@ from typing import Protocol
 
 from aspen.checks.admin import CheckAdmin
 from aspen.operations.checks import CheckConfig, CheckList, CheckRemoved, CheckStatus, CheckWritten
+from aspen.state.audit.actor import THIS_PROCESS, acting_as
 from aspen.state.ports import Consistency
 
 
@@ -29,11 +30,13 @@ class CheckClient:
 
         This replaces the service's previous list, and returns before the first probe.
         """
-        return await self._admin.put(service, config, dry_run=dry_run)
+        with acting_as(THIS_PROCESS):
+            return await self._admin.put(service, config, dry_run=dry_run)
 
     async def uncheck(self, service: str, *, dry_run: bool = False) -> CheckRemoved:
         """Stop checking a service's addresses, and remove them."""
-        return await self._admin.remove(service, dry_run=dry_run)
+        with acting_as(THIS_PROCESS):
+            return await self._admin.remove(service, dry_run=dry_run)
 
     async def check_status(
         self, service: str, *, wait_ms: int = 0, consistency: Consistency = Consistency.CONSISTENT

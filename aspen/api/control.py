@@ -11,6 +11,7 @@ from aspen.config import format_address
 from aspen.errors import ControlPlaneError, IdentityError
 from aspen.identity import parse_endpoint_id
 from aspen.limits import CONTROL_MS
+from aspen.state.audit.actor import THIS_PROCESS, acting_as
 
 # --- requests and results ---------------------------------------------------------------------
 
@@ -116,27 +117,32 @@ class RaftControlClient:
     async def add_learner(self, request: AddLearnerRequest) -> ClusterState:
         """Add a non-voting member that replicates the log. For an existing member, update its address."""
         node_id, endpoint_id, addresses = self._resolve_member(request.learner)
-        await self._control.add_learner(node_id, endpoint_id, addresses, request.timeout_ms)
+        with acting_as(THIS_PROCESS):
+            await self._control.add_learner(node_id, endpoint_id, addresses, request.timeout_ms)
         return await self.current_state()
 
     async def change_membership(self, request: ChangeMembershipRequest) -> ClusterState:
         """Replace the set of voters in one atomic change."""
-        await self._control.change_membership(frozenset(request.members), request.timeout_ms)
+        with acting_as(THIS_PROCESS):
+            await self._control.change_membership(frozenset(request.members), request.timeout_ms)
         return await self.current_state()
 
     async def promote(self, node_id: int) -> ClusterState:
         """Wait for a learner to catch up, and then make it a voter."""
-        await self._control.promote(node_id)
+        with acting_as(THIS_PROCESS):
+            await self._control.promote(node_id)
         return await self.current_state()
 
     async def remove(self, node_id: int) -> ClusterState:
         """Remove a member from the cluster."""
-        await self._control.remove(node_id)
+        with acting_as(THIS_PROCESS):
+            await self._control.remove(node_id)
         return await self.current_state()
 
     async def transfer_leader(self, node_id: int) -> ClusterState:
         """Transfer leadership to the given voter."""
-        await self._control.transfer_leader(node_id)
+        with acting_as(THIS_PROCESS):
+            await self._control.transfer_leader(node_id)
         return await self.current_state()
 
     async def current_state(self) -> ClusterState:

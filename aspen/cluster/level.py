@@ -7,7 +7,7 @@ and deletes the settings of removed members.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Mapping
+from collections.abc import Awaitable, Callable, Mapping
 from typing import Final
 
 import msgspec
@@ -52,16 +52,24 @@ def member_process(settings: LmdbSettings, node_id: int) -> Process:
 class MemberSettingsUpdater:
     """Keeps this member's published settings, and the cluster's feature level, up to date."""
 
-    def __init__(self, proposer: ClusterProposer, own_level: int, published: Mapping[str, bytes]) -> None:
+    def __init__(
+        self,
+        proposer: ClusterProposer,
+        own_level: int,
+        published: Mapping[str, bytes],
+        record_membership: Callable[[], Awaitable[None]] | None = None,
+    ) -> None:
         """`own_level` is this member's feature level.
 
         `published` maps setting name templates, such as `DASHBOARD_SETTING`, to this member's values.
+        `record_membership` brings the audit log up to date with the membership.
         """
         self._proposer = proposer
         self._consensus = proposer.consensus
         self._settings = proposer.settings
         self._own_level = own_level
         self._published = published
+        self._record_membership = record_membership
 
     async def update(self) -> None:
         """Propose changes to any settings that are out of date. Raises `ProposalError`."""
@@ -83,6 +91,8 @@ class MemberSettingsUpdater:
         if lowest_level > cluster_level(settings):
             await self._proposer.propose(SettingPut(CLUSTER_SETTING, b"%d" % lowest_level))
             log.info("feature_level_raised", level=lowest_level)
+        if self._record_membership is not None:
+            await self._record_membership()
         # Delete the settings of members that have been removed.
         for template in (MEMBER_SETTING, DASHBOARD_SETTING, PROCESS_SETTING):
             prefix = template.format("")

@@ -6,6 +6,7 @@ from collections.abc import Callable
 
 import structlog
 
+from aspen.audit.auditor import AUDITED_TYPES, Auditor
 from aspen.errors import CommandError, LevelTooLow, NotLeader, invariant
 from aspen.raft.core.admission import read_marker
 from aspen.raft.node.cluster import Consensus
@@ -23,15 +24,23 @@ log = structlog.get_logger("aspen.http")
 class ClusterProposer:
     """Implements `aspen.state.ports.Proposer` on top of this node's `Consensus`."""
 
-    def __init__(self, consensus: Consensus, has_data: Callable[[], bool] = lambda: True) -> None:
+    def __init__(
+        self,
+        consensus: Consensus,
+        has_data: Callable[[], bool] = lambda: True,
+        auditor: Auditor | None = None,
+    ) -> None:
         """`has_data` returns whether the node's initial sync is complete."""
         self.consensus = consensus
+        self._auditor = auditor
         self.settings = LmdbSettings(consensus.store)
         self._has_data = has_data
         self._check = ProposalCheck(consensus.store).check
 
     async def propose(self, command: Command) -> Result:
         self._check(command)
+        if type(command) in AUDITED_TYPES and self._auditor is not None:
+            command = await self._auditor.wrap(command)
         result = await self.consensus.propose(encode_command(command))
         if isinstance(result, bytes):  # The leader rejected the command, and logged this marker in its place.
             raise _rejection_error(result)

@@ -194,5 +194,16 @@ ZONE_REFRESH_ERROR_CHARS: Final = 400
 # if every octet is escaped.
 HISTORY_AUTHOR_CHARS: Final = 2_048
 
+# An entry of the audit log lists at most this many removed records, of at most this total size. The same
+# limits apply to the added records.
+AUDIT_ENTRY_RECORDS: Final = 100
+AUDIT_ENTRY_RECORD_BYTES: Final = 16_384
+
+# Maximum encoded size of everything that a command adds for the audit log.
+AUDIT_DESCRIPTION_BYTES: Final = 262_144
+
+# One command removes at most this many entries from the audit log.
+AUDIT_TRIM_ENTRIES: Final = 1_000
+
 # A new signature that expires sooner than this is rejected, because the signer's clock must have been wrong.
 DNSSEC_MIN_VALIDITY_S: Final = 86_400

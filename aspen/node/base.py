@@ -20,6 +20,8 @@ from typing import Any
 
 from prometheus_client.metrics_core import Metric
 
+from aspen.audit.auditor import Auditor
+from aspen.audit.membership import MembershipAudit
 from aspen.base.tasks import start_task
 from aspen.cluster.clock_file import load_clock
 from aspen.cluster.duties import LeaderTask, LeaderTaskRunner
@@ -201,15 +203,23 @@ class NodeBase:
         self.leader_task_runner = LeaderTaskRunner(consensus.leading_term, self.clock)
 
         # The write path.
-        self.cluster_proposer = ClusterProposer(consensus, lambda: not early_start.initial_sync.is_pending)
+        encryptor = KeyEncryptor(self.cluster_secrets)
+        auditor = Auditor(store, encryptor, consensus.read_barrier)
+        self.cluster_proposer = ClusterProposer(
+            consensus, lambda: not early_start.initial_sync.is_pending, auditor
+        )
         self.proposer: Proposer = self.cluster_proposer
         """`cluster_proposer`, typed as the narrower interface that the in-memory test node also provides."""
+        self.membership_audit = MembershipAudit(
+            consensus, store, self.proposer, auditor, self.clock.monotonic_ms
+        )
+        self.control.observer = self.membership_audit
 
         # Zone editing and DNSSEC.
         origins = {name: origin.zone for name, origin in compile_origins(dns_settings(config)).items()}
         resolvers = [parse_resolver(text) for text in config.dns_server.resolvers]
         server_checker = ServerChecker(PlainDns(resolvers))
-        changes = ZoneChanges(self.proposer, self.zones, KeyEncryptor(self.cluster_secrets), self.now_s)
+        changes = ZoneChanges(self.proposer, self.zones, encryptor, self.now_s)
         self.dnssec = DnssecAdmin(changes, origins, server_checker)
         """Manages DNSSEC for zones and pkarr origins."""
         self.zone_changes: UnsignedChanges = changes

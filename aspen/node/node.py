@@ -21,6 +21,7 @@ from aspen.deterministic import DeterministicCluster
 from aspen.errors import ControlPlaneError, StorageFull
 from aspen.http.admin.cluster import CheckReport
 from aspen.identity import Address, ClusterSecret, Identity
+from aspen.node.audit import NodeAudit
 from aspen.node.base import NodeBase, Parts
 from aspen.node.bootstrap import join_or_bootstrap, log_report
 from aspen.node.checks import NodeChecks
@@ -126,6 +127,7 @@ class Node(NodeBase):
             kv,
             checks,
             Zones(self, dns),
+            NodeAudit(self),
             tls,
             pkarr.dht,
             pkarr,

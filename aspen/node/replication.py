@@ -41,7 +41,9 @@ class Replication(Part):
         config = node.config
         dashboard = config.admin_addr if config.admin_addr is not None else config.http_addr
         published = {DASHBOARD_SETTING: dashboard.encode(), PROCESS_SETTING: msgspec.json.encode(process)}
-        self._level = MemberSettingsUpdater(node.cluster_proposer, LEVEL, published)
+        self._level = MemberSettingsUpdater(
+            node.cluster_proposer, LEVEL, published, node.membership_audit.catch_up
+        )
         self.divergence = Divergence(node.hashes, node.cluster_proposer)
         node.hashes.on_update = self.divergence.compare
         node.consensus.connected_keys = self._connected_keys

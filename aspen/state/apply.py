@@ -23,6 +23,7 @@ class ApplyContext:
         "store",
         "time_ms",
         "txn",
+        "zone_changes",
         "zone_difference",
     )
 
@@ -48,3 +49,5 @@ class ApplyContext:
         """
         self.zone_difference: Any = None
         """The `ZoneDifference` of the most recently changed zone, or None if it wasn't computed."""
+        self.zone_changes: Any = None
+        """The list of `AppliedChange` that the audit log collects, or None if the command isn't audited."""

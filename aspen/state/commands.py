@@ -14,6 +14,7 @@ type never change (see `aspen.state.level`). The tags are allocated as follows:
 | eviction | 67 to 70 |
 | leases | 71 to 73 |
 | zone history | 80 to 89 |
+| audit log | 90 to 92 |
 """
 
 from __future__ import annotations
@@ -25,6 +26,7 @@ import msgspec
 
 from aspen.base.files import DECODE_ERRORS
 from aspen.errors import CommandError, StorageError
+from aspen.state.audit.commands import AuditCommand, AuditResult, validate_audit_command
 from aspen.state.kv.commands import KvCommand, KvCommandResult, validate_kv_command
 from aspen.state.packets.commands import PacketCommand, PacketCommandResult, validate_packet_command
 from aspen.state.settings import SettingCommand, SettingResult, validate_setting_command
@@ -51,7 +53,9 @@ class ClockRewind(msgspec.Struct, frozen=True, tag=66, array_like=True, forbid_u
 
 
 CheckpointCommand = Checkpoint | CheckpointReport
-Command = PacketCommand | KvCommand | SettingCommand | ZoneCommand | CheckpointCommand | ClockRewind
+Command = (
+    PacketCommand | KvCommand | SettingCommand | ZoneCommand | CheckpointCommand | ClockRewind | AuditCommand
+)
 
 
 class CheckpointResult(msgspec.Struct, frozen=True):
@@ -77,6 +81,7 @@ Result = (
     | ZoneResult
     | CheckpointResult
     | ClockRewindResult
+    | AuditResult
     | Rejected
 )
 
@@ -130,6 +135,7 @@ _VALIDATORS: Final[dict[type, Callable[[Any], None]]] = {
         (KvCommand, validate_kv_command),
         (SettingCommand, validate_setting_command),
         (ZoneCommand, validate_zone_command),
+        (AuditCommand, validate_audit_command),
         (CheckpointCommand, _validate_checkpoint_command),
         (ClockRewind, lambda _command: None),  # The command has no fields to validate.
     )

@@ -18,6 +18,7 @@ from typing import Final
 
 from aspen.dns.zones.zone import SETTING_LEVELS, ZoneSettings
 from aspen.errors import StorageError
+from aspen.state.audit.commands import Audited, AuditMembership, AuditTrim
 from aspen.state.commands import ClockRewind, Command
 from aspen.state.kv.commands import LeaseCheckpoint
 from aspen.state.packets.commands import PacketReplace, PacketsEvict, PacketsFrom, PacketsPut
@@ -52,6 +53,9 @@ LEVELS: Final[dict[type[Command], int]] = {
     zones.ZoneReconfigure: 7,
     zones.ZoneConfirm: 7,
     zones.ZoneCatalogMember: 7,
+    Audited: 7,
+    AuditMembership: 7,
+    AuditTrim: 7,
 }
 """The feature level of each command type above the first level."""
 KEYED_ACL_LEVEL: Final = 6
@@ -68,6 +72,8 @@ CHECKED_ADDRESSES_LEVEL: Final = 7
 ALIAS_PLACEHOLDER_LEVEL: Final = 7
 """From this level on, a name whose ALIAS has no addresses gets a placeholder record. An older member would
 list it as an ordinary record, and leave it behind when it deletes the ALIAS."""
+AUDIT_LEVEL: Final = LEVELS[Audited]
+"""From this level on, changes are recorded in the audit log."""
 SIGNING_ALGORITHM_LEVELS: Final = {10: 7, 14: 7}
 """The level from which members can sign with a DNSSEC algorithm, if they couldn't from the start."""
 CLUSTER_SETTING: Final = "cluster-level"
@@ -78,7 +84,7 @@ def required_level(command: Command) -> int:
     """Return the feature level that the cluster must have before `command` may be proposed."""
     level = LEVELS.get(type(command), FIRST_LEVEL)
     match command:
-        case zones.ZoneLayers(command=wrapped):
+        case zones.ZoneLayers(command=wrapped) | Audited(command=wrapped) if wrapped is not None:
             return max(level, required_level(wrapped))
         case zones.ZoneAttributed(command=inner) | zones.ZoneSignedDiff(child=inner) if inner is not None:
             return max(level, required_level(inner))

@@ -20,6 +20,7 @@ from aspen.errors import CommandError, KeyValueStoreError, StorageError
 from aspen.limits import DNS_CHANGE_RING_SIZE, PROPOSAL_REASON_CHARS
 from aspen.state import settings
 from aspen.state.apply import ApplyContext
+from aspen.state.audit.apply import audit_handlers
 from aspen.state.commands import (
     Checkpoint,
     CheckpointReport,
@@ -48,6 +49,7 @@ _HANDLERS: Final[dict[type, Callable[[ApplyContext, Any], Result]]] = {
     **settings.HANDLERS,
     **recording.HANDLERS,
     **catalog_members.HANDLERS,
+    **audit_handlers(recording.HANDLERS | catalog_members.HANDLERS),
     ClockRewind: lambda context, _: apply_clock_rewind(context),
 }
 """The handler for each command type, except the state hash commands, which don't change the state."""

@@ -71,6 +71,10 @@ PINNED = {
     "ANNOTATION_ZONE_BYTES": 33_554_432,
     "ZONE_REFRESH_ERROR_CHARS": 400,
     "HISTORY_AUTHOR_CHARS": 2_048,
+    "AUDIT_ENTRY_RECORDS": 100,
+    "AUDIT_ENTRY_RECORD_BYTES": 16_384,
+    "AUDIT_DESCRIPTION_BYTES": 262_144,
+    "AUDIT_TRIM_ENTRIES": 1_000,
     "DNSSEC_MIN_VALIDITY_S": 86_400,
 }
 """Add a line for each new limit. Never change a line: released versions apply the log with these values."""

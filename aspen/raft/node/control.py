@@ -17,8 +17,8 @@ transfer is skipped if the change would be rejected anyway.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Sequence
-from typing import Final, NamedTuple
+from collections.abc import Awaitable, Callable, Collection, Sequence
+from typing import Final, NamedTuple, Protocol
 
 import structlog
 
@@ -39,7 +39,7 @@ from aspen.raft.core.admission import (
     predict_refusal,
     voters_after,
 )
-from aspen.raft.core.messages import ConfChangeV2
+from aspen.raft.core.messages import ConfChangeType, ConfChangeV2
 from aspen.raft.core.roster import Roster
 from aspen.raft.node.member import ClusterMember
 
@@ -87,6 +87,16 @@ class _UpdateAddresses(NamedTuple):
         return AddLearner(self.node_id, member.endpoint_id, self.choose(member.addresses)).change(roster)
 
 
+class MembershipObserver(Protocol):
+    """Is told about the changes that this node makes, in the task that requested them."""
+
+    async def before_change(self, *, removes_self: bool) -> None: ...
+
+    async def after_change(self) -> None: ...
+
+    async def after_transfer(self, leader_id: int) -> None: ...
+
+
 class MembershipControl:
     """Membership operations. Each returns once the requested membership has been applied on this node.
 
@@ -101,6 +111,7 @@ class MembershipControl:
         self.member = member
         self.unreachable_members: Callable[[], Collection[int]] = lambda: ()
         """A callback, set by the node, that returns the unreachable members."""
+        self.observer: MembershipObserver | None = None
 
     async def bootstrap(self, members: Sequence[InitialMember]) -> None:
         """Bootstrap a cluster of `members`, which must include this node, and wait until it has a leader.
@@ -179,6 +190,8 @@ class MembershipControl:
             raise ControlPlaneError.InvalidRequest(f"node {to} is not a voter")
         if to in self.member.driver.raw.raft.disk_faults:
             raise ControlPlaneError.Failed(f"node {to} can't lead: it is unable to write to disk")
+        if self.member.leader_id == to:
+            return
         deadline = self.member.driver.now_ms() + timeout_ms
         while not await self._try_transfer_to(to, deadline):
             await self.member.sleep_ms(CONTROL_BACKOFF_MIN_MS)
@@ -188,6 +201,8 @@ class MembershipControl:
                 raise ControlPlaneError.Timeout(
                     f"node {to} did not take over; {leader}. The node may be lagging or unreachable"
                 )
+        if self.observer is not None:
+            await self.observer.after_transfer(to)
 
     # --- executing a plan ---------------------------------------------------------------------
 
@@ -196,7 +211,15 @@ class MembershipControl:
         self._check_bootstrapped()
         deadline = member.driver.now_ms() + timeout_ms
         backoff_ms = CONTROL_BACKOFF_MIN_MS
-        while (refusal := await self._attempt(plan, deadline)) is not None:
+        is_proposed = False
+
+        async def before_proposing(removes_self: bool) -> None:
+            nonlocal is_proposed
+            if not is_proposed and self.observer is not None:
+                await self.observer.before_change(removes_self=removes_self)
+            is_proposed = True
+
+        while (refusal := await self._attempt(plan, deadline, before_proposing)) is not None:
             if refusal.code is RefusalCode.INVALID:
                 raise ControlPlaneError.InvalidRequest(refusal.reason)
             if member.driver.now_ms() + backoff_ms >= deadline:
@@ -216,8 +239,12 @@ class MembershipControl:
                 "the change is committed but not finished: the cluster is in a joint configuration, which it "
                 "will leave as soon as both the old and the new voters have a quorum"
             )
+        if is_proposed and self.observer is not None:
+            await self.observer.after_change()
 
-    async def _attempt(self, plan: Plan, deadline: int) -> ChangeRefusal | None:
+    async def _attempt(
+        self, plan: Plan, deadline: int, before_proposing: Callable[[bool], Awaitable[None]]
+    ) -> ChangeRefusal | None:
         """Make one attempt. Return None if the goal has been reached, or else the reason for failure."""
         member = self.member
         if _has_removed_self(plan, member):
@@ -236,6 +263,7 @@ class MembershipControl:
             )
             if refusal is not None:
                 return refusal
+        await before_proposing(_removes(change, member.node_id))
         await self._move_leadership_into(voters, self._extend_deadline(deadline))
         try:
             return await member.propose_change(change)
@@ -330,6 +358,12 @@ class MembershipControl:
                 return False
             await member.sleep_ms(CONTROL_POLL_MS)
         return True
+
+
+def _removes(change: ConfChangeV2, node_id: int) -> bool:
+    return any(
+        single.type is ConfChangeType.REMOVE_NODE and single.node_id == node_id for single in change.changes
+    )
 
 
 def _has_removed_self(plan: Plan, member: ClusterMember) -> bool:

@@ -22,7 +22,7 @@ from collections.abc import Iterable, Iterator
 from contextlib import AbstractContextManager
 from enum import StrEnum
 from itertools import filterfalse
-from typing import Final
+from typing import Final, NamedTuple
 
 import msgspec
 from msgspec.msgpack import decode, encode
@@ -112,6 +112,19 @@ class RetainedCopy(msgspec.Struct, frozen=True, array_like=True):
     """The refresh status, if it was a secondary zone."""
     delegation: tuple[ZoneRecord, ...] = ()
     """The records that a signed parent zone removed when the zone was deleted."""
+
+
+class AppliedChange(NamedTuple):
+    """A change to a zone or variant, as reported to the audit log. The fields are those of `Entry`."""
+
+    apex: bytes
+    view: str
+    kind: Kind
+    serial: int
+    records: int
+    removed: tuple[ZoneRecord, ...]
+    added: tuple[ZoneRecord, ...]
+    aliases: tuple[tuple[str, bytes, bytes], ...] = ()
 
 
 def variant_history_name(zone_id: int, view: str) -> bytes:

@@ -51,7 +51,14 @@ from aspen.state.zones.commands import (
     ZoneTrimHistory,
 )
 from aspen.state.zones.content import walk_content
-from aspen.state.zones.history import Entry, HistoryTable, Kind, RetainedCopy, variant_history_name
+from aspen.state.zones.history import (
+    AppliedChange,
+    Entry,
+    HistoryTable,
+    Kind,
+    RetainedCopy,
+    variant_history_name,
+)
 from aspen.state.zones.serving import advance_serial, diff_nodes, serve_changes, serve_contents
 from aspen.state.zones.tables import ZoneDifference, ZoneInfo, ZoneTables
 from aspen.state.zones.variant_table import VariantUpdate, write_variants
@@ -143,13 +150,27 @@ def _apply_variant_edit(
             _bump_serial(context, tables, apex, zone)
     write_variants(context, tables, apex, updates)
     if attributed is not None:
-        _record_variant_edit(context, tables, attributed, zone, edited)
+        entry = _record_variant_edit(context, tables, attributed, zone, edited)
+        _report_to_audit(context, apex, edited.changes.view, entry)
+    elif context.zone_changes is not None and (edited.removed or edited.added):
+        new_serial = tables.serial(zone.zone_id)
+        context.zone_changes.append(
+            AppliedChange(
+                apex,
+                edited.changes.view,
+                Kind.CHANGED,
+                new_serial,
+                edited.records,
+                edited.removed,
+                edited.added,
+            )
+        )
     return ZoneResult(ZoneStatus.DONE, tables.serial(zone.zone_id), len(edited.removed) + len(edited.added))
 
 
 def _record_variant_edit(
     context: ApplyContext, tables: ZoneTables, wrapper: ZoneAttributed, zone: ZoneInfo, edited: VariantUpdate
-) -> None:
+) -> Entry:
     """Apply the ALIAS changes, and add an entry that lists what the variant stores differently now."""
     kind = _VARIANT_ENTRY_KINDS[edited.changes.action] if edited.old is not None else Kind.CREATED
     history = HistoryTable(context.store, context.txn)
@@ -176,6 +197,16 @@ def _record_variant_edit(
         )
         history.put_retained_copy(name, span.end, retained)
         tables.delete_garbage(content_id)  # Cancel the pending deletion of the retained records.
+    return entry
+
+
+def _report_to_audit(context: ApplyContext, apex: bytes, view: str, entry: Entry) -> None:
+    if context.zone_changes is not None:
+        context.zone_changes.append(
+            AppliedChange(
+                apex, view, entry.kind, entry.serial, entry.records, entry.removed, entry.added, entry.aliases
+            )
+        )
 
 
 def _apply_annotated_chunk(
@@ -324,6 +355,7 @@ def apply_attributed_command(
         aliases=aliases,
     )
     history.append(apex, span, entry)
+    _report_to_audit(context, apex, "", entry)
     if retained_copy is not None:
         history.put_retained_copy(apex, span.end, retained_copy)
         for content_id in retained_copy.info.content_ids:

@@ -1,0 +1,140 @@
+"""Wraps zone and setting commands in `Audited` before they are proposed."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable, Iterator
+from typing import Any, Final, get_args
+
+from aspen import limits
+from aspen.audit.settings import describe_setting, find_described, is_bookkeeping
+from aspen.audit.signing_keys import SIGNING_PREFIXES, SigningKeyNotes
+from aspen.state.audit.actor import AUTOMATIC, current_actor
+from aspen.state.audit.commands import Actor, Audited, Note
+from aspen.state.commands import Command
+from aspen.state.level import AUDIT_LEVEL, MEMBER_SETTING, cluster_level
+from aspen.state.settings import LmdbSettings, SettingCommand, SettingDelete, SettingPut
+from aspen.state.store.environment import TableStore
+from aspen.state.zones import commands as zones
+from aspen.state.zones.tables import ZoneTables
+from aspen.zones.edit.signed_changes import Encryptor
+
+AUDITED_TYPES: Final = frozenset(get_args(zones.ZoneCommand | SettingCommand))
+"""The command types that `Auditor.wrap` accepts."""
+
+_Housekeeping = (
+    zones.ZoneStage
+    | zones.ZoneChunk
+    | zones.ZoneAbandon
+    | zones.ZoneCollect
+    | zones.ZoneTrimHistory
+    | zones.ZoneSecondaryStatus
+    | zones.ZoneConfirm
+)
+"""The zone commands that change neither the records that are served nor any setting."""
+
+
+class Auditor:
+    def __init__(
+        self, store: TableStore, encryptor: Encryptor, read_barrier: Callable[[], Awaitable[None]]
+    ) -> None:
+        self._store = store
+        self._settings = LmdbSettings(store)
+        self._signing_keys = SigningKeyNotes(store, encryptor)
+        self._read_barrier = read_barrier
+        self._is_enabled = False
+        self._has_waited = False
+
+    @property
+    def is_enabled(self) -> bool:
+        """True if all members support the audit log. The feature level never falls."""
+        self._is_enabled = self._is_enabled or cluster_level(self._settings) >= AUDIT_LEVEL
+        return self._is_enabled
+
+    async def wrap(self, command: Any) -> Command:
+        """Return the command to propose in place of one of the `AUDITED_TYPES`. Raises `ProposalError`."""
+        if isinstance(command, SettingPut | SettingDelete):
+            return await self._wrap_setting(command)
+        return await self._wrap_zone_command(command)
+
+    async def _wrap_setting(self, command: SettingCommand) -> Command:
+        actor = current_actor()
+        name = command.name
+        is_signing = name.startswith(SIGNING_PREFIXES)
+        is_requested = actor != AUTOMATIC and not is_bookkeeping(name)
+        if not (is_signing or is_requested or find_described(name)) or not await self.may_record(actor):
+            return command
+        if is_signing:
+            notes = self._signing_keys.for_setting(command)
+        else:
+            await self._read_barrier()  # The old value may have just been written through another node.
+            new_value = command.value if isinstance(command, SettingPut) else None
+            notes = (describe_setting(name, self._settings.get(name), new_value),)
+        return Audited(command, actor, notes=notes) if notes else command
+
+    async def _wrap_zone_command(self, command: zones.ZoneCommand) -> Command:
+        nested = list(_unwrap(command))
+        if isinstance(nested[-1], _Housekeeping) or _confirms_serial(command):
+            return command
+        actor = _actor_of(nested)
+        if not await self.may_record(actor):
+            return command
+        notes: list[Note] = []
+        for inner in nested:
+            if isinstance(inner, zones.ZoneSignedDiff | zones.ZoneSign) and inner.keys:
+                notes += self._signing_keys.for_zone(inner.apex, inner.zone_id, inner.keys)
+        apexes = dict.fromkeys(filter(None, map(self._apex_of, nested)))
+        return Audited(command, actor, tuple(apexes), tuple(notes))
+
+    def _apex_of(self, command: zones.ZoneCommand) -> bytes:
+        """Return the apex of the zone that a command changes, or nothing if it only wraps another command."""
+        if not isinstance(command, zones.ZoneActivate):
+            return getattr(command, "apex", b"")
+        with self._store.read() as txn:
+            stage = ZoneTables(self._store, txn).stage(command.stage_id)
+        return b"" if stage is None else stage.apex
+
+    async def may_record(self, actor: Actor) -> bool:
+        """Return True if the cluster's feature level allows recording a change.
+
+        A new cluster reaches its level a moment after it has started. The first requested change waits for
+        that, so that a script that sets up the cluster is recorded in full.
+        """
+        if self.is_enabled or self._has_waited or actor == AUTOMATIC:
+            return self.is_enabled
+        for _ in range(limits.AUDIT_LEVEL_WAIT_MS // limits.CLUSTER_LEVEL_FAST_CHECK_MS):
+            announced = self._settings.under(MEMBER_SETTING.format("")).values()
+            if self.is_enabled or any(int(level) < AUDIT_LEVEL for level in announced):
+                break
+            await asyncio.sleep(limits.CLUSTER_LEVEL_FAST_CHECK_MS / 1_000)
+        self._has_waited = True
+        return self.is_enabled
+
+
+def _unwrap(command: zones.ZoneCommand) -> Iterator[zones.ZoneCommand]:
+    """Yield a command and those that it wraps, outermost first."""
+    yield command
+    if isinstance(command, zones.ZoneLayers | zones.ZoneAttributed | zones.ZoneCatalogMember):
+        yield from _unwrap(command.command)
+    elif isinstance(command, zones.ZoneSignedDiff) and command.child is not None:
+        yield from _unwrap(command.child)
+
+
+def _confirms_serial(command: zones.ZoneCommand) -> bool:
+    """Return True for the refresh of a secondary zone that was up to date."""
+    return isinstance(command, zones.ZoneRefresh) and not (
+        command.content or command.removed or command.added
+    )
+
+
+def _actor_of(nested: list[zones.ZoneCommand]) -> Actor:
+    for command in nested:
+        if isinstance(command, zones.ZoneAttributed | zones.ZoneCatalogMember):
+            return Actor(command.author.who, command.author.way.value)
+    # A change of records that has no author is automatic, whichever task proposes it. For a signed zone, that
+    # is the task that drains the zone's queue, which some unrelated request may have started.
+    outermost = next(command for command in nested if not isinstance(command, zones.ZoneLayers))
+    is_signed_edit = isinstance(outermost, zones.ZoneSignedDiff) and not (outermost.keys or outermost.child)
+    if is_signed_edit or isinstance(outermost, zones.ZoneUpdate | zones.ZoneEdit):
+        return AUTOMATIC
+    return current_actor()

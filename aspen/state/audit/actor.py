@@ -1,0 +1,43 @@
+"""Tracks on whose behalf the current task changes the cluster, so that the audit log can name them."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import contextmanager
+from contextvars import ContextVar
+from dataclasses import dataclass
+from typing import Final
+
+from aspen.state.audit.commands import Actor
+from aspen.state.zones.commands import ChangeChannel
+
+AUTOMATIC: Final = Actor("cluster", "automatic")
+"""The actor of a change that nobody has requested, such as a scheduled key rollover."""
+THIS_PROCESS: Final = Actor("this process", ChangeChannel.PYTHON.value)
+"""The actor of a change that is made through `aspen.api`."""
+
+
+@dataclass(slots=True)
+class _Scope:
+    actor: Actor
+
+
+_SCOPE: Final[ContextVar[_Scope | None]] = ContextVar("aspen_actor", default=None)
+
+
+@contextmanager
+def acting_as(actor: Actor) -> Iterator[None]:
+    """Attribute the changes that are proposed inside the block to `actor`."""
+    scope = _Scope(actor)
+    token = _SCOPE.set(scope)
+    try:
+        yield
+    finally:
+        _SCOPE.reset(token)
+        # Tasks and timers that were started in the block have a copy of its context, and may outlive it.
+        scope.actor = AUTOMATIC
+
+
+def current_actor() -> Actor:
+    scope = _SCOPE.get()
+    return AUTOMATIC if scope is None else scope.actor
