@@ -72,6 +72,7 @@ nav:
           - Sign zones with DNSSEC: how-to/dnssec.md
           - Roll over DNSSEC keys: how-to/key-rollover.md
           - Fail over with health checks: how-to/failover.md
+          - Serve split-horizon DNS: how-to/split-horizon.md
           - Run as a hidden primary: how-to/hidden-primary.md
           - Serve secondary zones: how-to/secondary-zones.md
           - Accept dynamic updates: how-to/dynamic-updates.md

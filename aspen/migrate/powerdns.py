@@ -48,7 +48,7 @@ _WILDCARD_ADDRESSES: Final = ("0.0.0.0", "::")  # noqa: S104  They are recognize
 _UNSUPPORTED_SWITCHES: Final = {
     "autosecondary": "Aspen doesn't create zones on NOTIFY, but it can consume a catalog zone",
     "superslave": "Aspen doesn't create zones on NOTIFY, but it can consume a catalog zone",
-    "views": "Aspen has no views, so every client gets the zones' default variants",
+    "views": "views and their networks aren't moved: create them with `aspen view set`",
 }
 
 

@@ -1,0 +1,154 @@
+"""Tests `aspen view`, and the other commands on variants, against a real node."""
+
+import json
+import shlex
+from pathlib import Path
+
+import pytest
+from structlog.testing import capture_logs
+
+from tests.support.cli.documented import blocks_for
+from tests.support.cli.runner import aspen
+from tests.support.state.real_node import node_in_thread, set_limit, url_of
+
+VARIANT = "example.com..internal"
+SOA = "@ 300 SOA ns1 hostmaster 1 7200 900 1209600 300\n@ 3600 NS ns1\n"
+
+
+def sh(line: str, code: int = 0, says: str = "") -> str:
+    return aspen(*shlex.split(line), code=code, says=says).stdout
+
+
+def differences(variant: str = VARIANT) -> dict[str, str]:
+    rrsets = json.loads(sh(f"zone diff {variant} --json"))["records"]
+    return {f"{rrset['name'].partition('.')[0]} {rrset['type']}": rrset["state"] for rrset in rrsets}
+
+
+@pytest.fixture
+def empty_node(tmp_path_factory, monkeypatch):
+    with capture_logs(), node_in_thread(tmp_path_factory.mktemp("node")) as running:
+        monkeypatch.setenv("ASPEN_ADDR", url_of(running.node))
+        set_limit(monkeypatch, "NOTIFY_TRIES", 0)  # The secondaries in the guide don't exist.
+        yield running.node
+
+
+@pytest.fixture
+def variant(empty_node):
+    """Create a zone whose variant overrides the IPv4 address of `www`."""
+    records = ("ns1 A 192.0.2.53", "www A 192.0.2.1", "www AAAA 2001:db8::1", "old A 192.0.2.9")
+    sh("zone create example.com --ns ns1 " + " ".join(f"--record '{record}'" for record in records))
+    sh("view set internal --network 10.0.0.0/8")
+    sh("record set www.example.com..internal A 10.0.0.5")
+
+
+def test_guide_commands_succeed(request, empty_node):
+    (blocks,) = blocks_for(request).values()
+    for line in "".join(blocks).splitlines():
+        sh(line.removeprefix("aspen "))
+
+
+def test_view_set_keeps_the_lists_that_are_not_given(variant):
+    sh("zone key add inside")
+    assert sh("view set internal --key inside", says="transfer it anew") == (
+        "view internal: 10.0.0.0/8, key inside\n"
+    )
+    assert sh("view set internal --network ''") == "view internal: key inside\n"
+
+
+def test_listings_name_the_variants(variant):
+    assert "internal\t10.0.0.0/8\t–\t–\t1" in sh("view list")
+    assert f"variants\t{VARIANT}" in sh("view show internal")
+    assert "variant internal" in sh("zone list")
+    assert "variants\tinternal" in sh("zone show example.com")
+    assert "www.example.com. 3600 IN A 10.0.0.5" in sh(f"zone show {VARIANT}")
+
+
+def test_set_warns_once_about_the_inherited_family(variant):
+    result = aspen("record", "set", "www.example.com..internal", "A", "10.0.0.6")
+    assert result.stdout.startswith(f"{VARIANT}: ")
+    assert result.stderr.count("AAAA") == 1
+
+
+def test_delete_hides_until_reset(variant):
+    assert "old.example.com. is hidden" in sh("record delete old.example.com..internal")
+    assert "old.example.com.\tA\thidden\t192.0.2.9" in sh(f"zone diff {VARIANT}")
+    sh("record get old.example.com..internal", 3, "the view hides them")
+    assert "follows the zone again" in sh("record reset old.example.com..internal")
+    assert differences() == {"www A": "overridden"}
+
+
+@pytest.mark.parametrize(
+    "target", ["wiki.example.com..INTERNAL.", "wiki..internal --zone example.com", f"wiki --zone {VARIANT}"]
+)
+def test_view_may_follow_the_name_or_the_zone(variant, target):
+    sh(f"record set {target} CNAME www")
+    assert sh("record get wiki.example.com..internal").endswith("CNAME www.example.com.\n")
+    sh("record get wiki.example.com", 3)
+
+
+def test_view_may_follow_an_address_or_a_network(variant):
+    sh("zone create 10.0.0.0/8 --ns ns1.example.com")
+    sh("record set 10.0.0.5..internal PTR www.example.com")
+    assert differences("10.0.0.0/8..internal") == {"5 PTR": "added"}
+
+
+def test_import_says_how_it_read_the_file(variant):
+    Path("a.zone").write_text("www 300 A 10.0.0.6\n")
+    assert "only differences" in sh(f"zone import {VARIANT} a.zone")
+    assert differences() == {"www A": "overridden"}
+    Path("a.zone").write_text(SOA + "ns1 3600 A 192.0.2.53\nwww 300 A 10.0.0.6\n")
+    assert "whole view" in sh(f"zone import {VARIANT} a.zone --replace")
+    assert differences() == {"old A": "hidden", "www A": "overridden", "www AAAA": "hidden"}
+
+
+def test_export_of_differences_omits_inherited_records(variant):
+    assert "192.0.2.9" in sh(f"zone export {VARIANT}")
+    exported = sh(f"zone export {VARIANT} --differences")
+    assert "10.0.0.5" in exported
+    assert "192.0.2.9" not in exported
+
+
+def test_undo_reverts_hiding(variant):
+    sh("record delete old.example.com..internal A")
+    assert "+; hidden: old.example.com. A" in sh(f"zone log {VARIANT}")
+    sh(f"zone undo {VARIANT} --yes")
+    assert differences() == {"www A": "overridden"}
+
+
+def test_undo_restores_a_deleted_variant(variant):
+    sh(f"zone delete {VARIANT}")
+    sh(f"zone undo {VARIANT} --yes")
+    assert differences() == {"www A": "overridden"}
+
+
+def test_dig_answers_as_another_client(variant):
+    assert sh("dig www.example.com --as 10.0.0.7 +short") == "10.0.0.5\n"
+    assert sh("dig www.example.com --as 192.0.2.7 +short") == "192.0.2.1\n"
+    assert ";; view: internal (10.0.0.0/8)" in sh("dig missing.example.com --as 10.0.0.7", 3)
+
+
+def test_check_names_the_view_of_an_address(variant):
+    report = sh("zone check example.com --as 10.0.0.7")
+    assert report.startswith(f"10.0.0.7 is in 10.0.0.0/8: {VARIANT}, 1 name differs\n")
+    assert "no variant applies" in sh("zone check example.com --as 192.0.2.7")
+
+
+def test_mistakes_get_specific_errors(variant):
+    sh("record set www.example.com..typo A 10.0.0.5", 3, "typo")
+    sh("record set www.example.com..in!ternal A 10.0.0.5", 2, "view name")
+    sh(f"record set www..lab --zone {VARIANT} A 10.0.0.5", 2, "--zone is in the view internal")
+    sh("record reset www.example.com", 2, "www.example.com..VIEW")
+    sh("zone diff example.com", 2, VARIANT)
+    sh(f"zone secure {VARIANT}", 1, "applies")
+    sh("view delete internal", 1, VARIANT)
+    sh("view show typo", 3)
+    sh("dig www.example.com..internal", 2, "--as ADDRESS")
+    sh("dig www.example.com --as office", 2, "IPv4 or IPv6 address")
+    sh("dig www.example.com --as 10.0.0.7 +tcp", 2, "admin API")
+
+
+@pytest.mark.parametrize(
+    "line", ["view list", "record get www.example.com..internal", "dig example.com --as 10.0.0.7"]
+)
+def test_node_without_views_is_named_as_the_cause(node, line):
+    sh(f"{line} --addr {node.addr}", 1, "has no views: upgrade all members")
