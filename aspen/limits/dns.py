@@ -91,6 +91,12 @@ DNS_ZONE_LOOKUPS: Final = 16_384
 # A worker keeps templates and a reply cache for this many combinations of views, besides those for clients
 # without a view. The caches share `DNS_CACHE_ENTRIES`. Further combinations are answered by the pipeline.
 DNS_CACHED_VIEWS: Final = 16
+# A worker keeps the names of a variant in memory once it has had this many lookups for each of its records.
+DNS_INDEX_LOOKUPS_PER_RECORD: Final = 8
+# The maximum size of such a variant, because the worker answers nothing while it reads the names.
+DNS_INDEXED_VARIANT_RECORDS: Final = 10_000
+# The maximum size of all such variants together.
+DNS_INDEXED_RECORDS: Final = 50_000
 
 # The maximum number of views, and of the networks, TSIG keys and secondaries in all views together. Every
 # process that answers queries rebuilds its table of networks when a view changes.

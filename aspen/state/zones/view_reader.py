@@ -14,7 +14,8 @@ from aspen.dns.zones.views import PREFIX, decode_views
 from aspen.errors import invariant
 from aspen.state.store.environment import Txn, pairs_under
 from aspen.state.zones.reader import LmdbZone, LmdbZones
-from aspen.state.zones.variant_reader import first_variant
+from aspen.state.zones.variant_index import VariantIndexes
+from aspen.state.zones.variant_reader import VariantZone, first_variant
 
 _PREFIX: Final = PREFIX.encode()
 
@@ -28,6 +29,7 @@ class ViewReader:
     def __init__(self, zones: LmdbZones, *, is_shared: bool = False) -> None:
         self.zones = zones
         self._is_shared = is_shared
+        self.indexes = VariantIndexes() if is_shared else None
         self._txn: Txn | None = None
         self._readers: list[dict[bytes, LmdbZone]] = []
         """The caches of zone readers that refer to the transaction."""
@@ -121,6 +123,9 @@ class ClientZones:
             if zone is None:
                 return None
             zone = first_variant(zone, self._views)
+            indexes = self._source.indexes
+            if indexes is not None and isinstance(zone, VariantZone):
+                zone = indexes.indexed(zone)
             if not self._readers:
                 self._source.clear_on_release(self._readers)
             self._readers[apex] = zone
