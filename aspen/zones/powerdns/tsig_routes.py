@@ -16,6 +16,7 @@ from aspen.http.server.routing import Call, Handler
 from aspen.operations import Operation
 from aspen.state.ports import Proposer, propose_setting
 from aspen.state.settings import SettingDelete, SettingPut
+from aspen.zones.edit.views import require_key_unused
 from aspen.zones.powerdns import operations
 from aspen.zones.powerdns.representations import parse_key_id, tsig_key
 from aspen.zones.powerdns.requests import PowerDnsTsigKey, decode_body
@@ -69,13 +70,17 @@ class TsigRoutes:
             allow_short_secret=secret == old.secret,
         )
         is_renamed = key.name != old.name
+        if is_renamed:
+            await require_key_unused(self._proposer, self._keys, name_to_text(old.name))
         await self._store(key, is_new=is_renamed)
         if is_renamed:
             await self._remove(old)
         return tsig_key(key, with_secret=True)
 
     async def delete(self, key_id: str) -> None:
-        await self._remove(self._existing(key_id))
+        key = self._existing(key_id)
+        await require_key_unused(self._proposer, self._keys, name_to_text(key.name))
+        await self._remove(key)
 
     def _existing(self, key_id: str) -> TsigKey:
         name = parse_key_id(key_id)
