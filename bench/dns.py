@@ -21,6 +21,8 @@ The scenarios are:
 - `zone`: Queries random names in a primary zone of 100,000 names.
 - `signed_zone`: Queries existing and nonexistent names with the DO bit in a signed zone of 10,000 names. Knot
   serves the same signatures.
+- `views`: Compares Aspen with and without views, for the queries of `hot`, `zone` and `signed_zone`. There
+  are 10 views with 100 networks each, and the client's variant overrides every hundredth name.
 
 The server is pinned to core 0 and dnsperf to core 1. dnsperf is barely faster than the servers, so `cpu_us`
 (the server's user and system CPU time per answered query) is more meaningful than the query rate.
@@ -38,8 +40,12 @@ import tempfile
 import time
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager
+from dataclasses import replace
 from pathlib import Path
 from typing import Any, NamedTuple
+
+import dns.message
+import dns.query
 
 from aspen.base.z32 import encode_key
 from aspen.config import LogFormat, LogLevel
@@ -51,7 +57,9 @@ from aspen.telemetry.logs import configure
 from bench import dns_load as load
 from bench.dns_servers import (
     COOKIE_SECRET,
+    HOST,
     PEERS,
+    ZONE,
     Data,
     Server,
     apply,
@@ -65,6 +73,7 @@ from bench.dns_servers import (
     own_memory_mib,
     pin,
 )
+from bench.dns_views import OVERRIDE
 
 HOT = 10_000
 MILLION = 1_000_000
@@ -287,9 +296,43 @@ def signed_zone(bench: Bench) -> None:
             load.report_both(name, figures["aspen"], figures["knot"], "knot")
 
 
+def views(bench: Bench) -> None:
+    keys = make_keys(HOT)
+    unsigned_workloads = {
+        "dns_views_hot": load.hot_queries(bench.folder / "hot", keys),
+        "dns_views_zone": load.zone_queries(bench.folder / "zone", ZONE_NAMES, MILLION),
+    }
+    compare_views(bench, "unsigned", Data(keys, ZONE_NAMES), unsigned_workloads)
+    existing = load.zone_queries(bench.folder / "existing", SIGNED_NAMES, MILLION)
+    missing = load.missing_in_zone(bench.folder / "missing", MILLION)
+    signed_workloads = {
+        "dns_views_signed_zone": load.signed(existing),
+        "dns_views_signed_zone_nxdomain": load.signed(missing),
+    }
+    data = Data(make_keys(10), SIGNED_NAMES, zone_file=bench.folder / "signed.zone")
+    compare_views(bench, "signed", data, signed_workloads)
+
+
+def compare_views(bench: Bench, label: str, data: Data, workloads: dict[str, load.Load]) -> None:
+    """Measure the same data with and without views, and print the results."""
+    peer = "without views"
+    with (
+        aspen(bench.make(f"{label}-views"), replace(data, has_views=True)) as split,
+        aspen(bench.make(f"{label}-plain"), data) as plain,
+    ):
+        response = dns.query.udp(dns.message.make_query(f"h0.{ZONE}", "A"), HOST, timeout=5, port=split.port)
+        if response.answer[0][0].to_wire() != OVERRIDE:
+            raise RuntimeError("the client doesn't get the variant")
+        both = (split, replace(plain, name=peer))
+        pin_to_server_core(both)
+        for name, workload in workloads.items():
+            figures = load.rounds_of(both, workload, bench.seconds, bench.rounds)
+            load.report_both(name, figures["aspen"], figures[peer], peer)
+
+
 SCENARIOS: dict[str, Callable[[Bench], None]] = {
     scenario.__name__: scenario
-    for scenario in (hot, million, writes, flood, cookies, workers, signed, zone, signed_zone)
+    for scenario in (hot, million, writes, flood, cookies, workers, signed, zone, signed_zone, views)
 }
 
 

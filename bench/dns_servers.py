@@ -42,6 +42,7 @@ from aspen.state.store.preload import Preloader
 from aspen.state.store.status_page import StatusPage
 from aspen.state.zones.commands import ZoneActivate, ZoneResult, ZoneStage, ZoneStatus
 from bench.dns_signed import sign
+from bench.dns_views import add_views
 
 HOST = "127.0.0.1"
 ORIGIN = "aspen.local"
@@ -74,6 +75,8 @@ class Data:
     """Whether `ORIGIN` uses online signing."""
     zone_file: Path | None = None
     """If set, Aspen signs `ZONE` and exports it to this file for the other servers."""
+    has_views: bool = False
+    """Whether the client is in a view, for which `ZONE` has a variant. Only Aspen supports this."""
 
 
 def make_keys(count: int) -> list[bytes]:
@@ -111,6 +114,8 @@ def fill(store: Store, data: Data) -> None:
         _fill_zone(store, data.zone_names)
     if data.zone_file is not None:
         sign(store, wire_name(ZONE), data.zone_file)
+    if data.has_views:
+        asyncio.run(add_views(store, wire_name(ZONE), data.zone_names))
 
 
 def _fill_zone(store: Store, names: int) -> None:

@@ -44,14 +44,20 @@ class _Applier:
         return Freshness(self._index, 1, 0)
 
 
+async def zone_changes(store: Store) -> ZoneChanges:
+    """Return an object that changes the zones in a store as a node would."""
+    proposer = _Applier(store)
+    await proposer.propose(SettingPut(CLUSTER_SETTING, str(LEVEL).encode()))
+    encryptor = KeyEncryptor(ClusterSecrets.of(["a secret of the benchmark, long enough"]))
+    return ZoneChanges(proposer, LmdbZones(store), encryptor, time.time)
+
+
 def sign(store: Store, apex: bytes, file: Path) -> None:
     """Sign a zone as `aspen zone secure` does, and write its records to a file."""
 
     async def secure() -> None:
-        proposer = _Applier(store)
-        await proposer.propose(SettingPut(CLUSTER_SETTING, str(LEVEL).encode()))
-        encryptor = KeyEncryptor(ClusterSecrets.of(["a secret of the benchmark, long enough"]))
-        await ZoneChanges(proposer, LmdbZones(store), encryptor, time.time).sign(apex, UNCHANGED)
+        changes = await zone_changes(store)
+        await changes.sign(apex, UNCHANGED)
 
     asyncio.run(secure())
     zone = LmdbZones(store).get(apex)
