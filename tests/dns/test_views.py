@@ -1,0 +1,314 @@
+"""Views: how they are defined, and which one a query, a transfer or an update gets."""
+
+import asyncio
+import base64
+import random
+from ipaddress import ip_address, ip_network
+
+import dns.asyncquery
+import dns.message
+import dns.query
+import dns.rcode
+import dns.tsig
+import dns.update
+import dns.zone
+import pytest
+
+from aspen import limits
+from aspen.state.level import CLUSTER_SETTING
+from aspen.state.settings import SettingPut
+from tests.support.dns.encrypted import SECONDS
+from tests.support.dns.forwarding import INSIDE, forwarder
+from tests.support.dns.view_worker import ViewTemplates
+from tests.support.sizes import scaled
+from tests.support.state.zone_node import KEYRING, op, watched
+
+ZONE = "zone.example."
+WWW = "www.zone.example."
+VARIANT = "/v1/zones/zone.example..internal"
+KEY = "transfer.example."
+PUBLIC = ["192.0.2.9"]
+PRIVATE = ["10.0.0.5"]
+IN_NETWORK = "127.0.0.1"
+SECONDARY = "127.9.0.1"
+
+
+async def put_view(node, name="internal", **lists):
+    return await node.send("PUT", f"/v1/views/{name}", lists)
+
+
+async def set_www(node, view, *addresses):
+    answer = await node.change(op("set", "www", "A", *addresses), zone=f"/v1/zones/zone.example..{view}")
+    assert answer.status == 200, answer.body
+
+
+@pytest.fixture
+async def split(node):
+    """Create a zone whose `www` differs in the view `internal`."""
+    await node.add_key()
+    await node.load("www A 192.0.2.9")
+    await put_view(node, networks=["127.0.0.0/24"], keys=[KEY], secondaries=[SECONDARY])
+    await set_www(node, "internal", *PRIVATE)
+    return node
+
+
+def addresses(message):
+    return [rdata.to_text() for rrset in message.answer if rrset.rdtype == 1 for rdata in rrset]
+
+
+async def ask(node, source, key=None):
+    query = dns.message.make_query(WWW, "A")
+    if key is not None:
+        query.use_tsig(key)
+    host, port = node.address
+    return addresses(await dns.asyncquery.udp(query, host, SECONDS, port, source))
+
+
+async def query_as(node, parameters):
+    return await node.send("GET", f"/v1/query-as?name={WWW}&{parameters}")
+
+
+async def seen_by(node, address):
+    response = (await query_as(node, f"address={address}")).json["response"]
+    return [record["data"] for record in response.get("Answer", ())]
+
+
+async def transfer(node, source, key=None):
+    host, port = node.address
+    messages = dns.query.xfr(host, ZONE, port=port, source=source, keyring=key, lifetime=SECONDS)
+    zone = await asyncio.to_thread(dns.zone.from_xfr, messages)
+    return [rdata.to_text() for rdata in zone.find_rdataset("www", "A")]
+
+
+async def update(node, source, key=None):
+    message = dns.update.UpdateMessage(ZONE, keyring=key)
+    message.replace("www", 300, "A", "10.7.7.7")
+    host, port = node.address
+    return (await dns.asyncquery.tcp(message, host, SECONDS, port, source)).rcode()
+
+
+# --- definitions ------------------------------------------------------------------------------------
+
+
+async def test_entries_are_normalized(node):
+    lists = {
+        "networks": ["::ffff:10.0.0.0/104", "10.0.0.0/8", "2001:DB8:0::/32", "192.0.2.1"],
+        "keys": ["Transfer.Example"],
+        "secondaries": ["::ffff:192.0.2.53"],
+    }
+    await put_view(node, "Internal", **lists)
+    assert await node.get("/v1/views/internal") == {
+        "name": "internal",
+        "networks": ["10.0.0.0/8", "2001:db8::/32", "192.0.2.1/32"],
+        "keys": [KEY],
+        "secondaries": ["192.0.2.53"],
+        "zones": [],
+    }
+
+
+@pytest.mark.parametrize(
+    ("lists", "reason"),
+    [
+        ({"networks": ["10.0.0.0/33"]}, "not a valid IP address or network"),
+        ({"networks": ["10.1.2.3/8"]}, "write 10.0.0.0/8"),
+        ({"networks": ["fe80::1%eth0"]}, "names an interface"),
+        ({"secondaries": ["10.0.0.0/8"]}, "not a single IP address"),
+        ({"keys": ["unknown"]}, "there is no TSIG key unknown."),
+        ({"keys": ["a..b"]}, "not a valid key name"),
+    ],
+)
+async def test_invalid_entry_is_refused(node, lists, reason):
+    answer = await put_view(node, **lists)
+    assert 400 <= answer.status < 500
+    assert reason in answer.json["reason"]
+    assert await node.get("/v1/views") == {"views": []}
+
+
+async def test_networks_are_limited_in_total(node):
+    networks = [str(ip_address("10.0.0.0") + number) for number in range(limits.VIEW_NETWORKS)]
+    assert (await put_view(node, "large", networks=networks)).status == 200
+    assert "at most" in (await put_view(node, "small", networks=["192.0.2.0/24"])).json["reason"]
+
+
+async def test_views_need_their_feature_level(node):
+    await node.propose(SettingPut(CLUSTER_SETTING, b"6"))
+    assert (await put_view(node)).json["error"] == "level_too_low"
+
+
+async def test_selector_belongs_to_one_view(split):
+    for lists in ({"networks": ["127.0.0.0/24"]}, {"keys": [KEY]}, {"secondaries": [SECONDARY]}):
+        assert (await put_view(split, "other", **lists)).error == (409, "view_conflict")
+
+
+async def test_concurrent_patches_keep_each_other(node):
+    bodies = {"networks": ["10.0.0.0/8"]}, {"keys": [KEY]}
+    await asyncio.gather(*(node.send("PATCH", "/v1/views/internal", body) for body in bodies))
+    view = await node.get("/v1/views/internal")
+    assert view["networks"] == ["10.0.0.0/8"]
+    assert view["keys"] == [KEY]
+
+
+async def test_view_with_a_variant_is_not_deleted(split):
+    assert (await split.send("DELETE", "/v1/views/internal")).error == (409, "view_in_use")
+    await split.send("DELETE", VARIANT)
+    assert (await split.send("DELETE", "/v1/views/internal")).status == 200
+
+
+@pytest.mark.parametrize(
+    "path", ["/v1/tsig-keys/TRANSFER.example", f"/api/v1/servers/localhost/tsigkeys/{KEY}"]
+)
+async def test_key_of_a_view_is_not_removed(split, path):
+    assert (await split.send("DELETE", path)).status == 409
+    assert await split.knows(KEY, KEYRING.secret)
+
+
+async def test_moving_a_key_warns_about_secondaries(split):
+    answer = await split.send("PATCH", "/v1/views/internal", {"keys": []})
+    (warning,) = answer.json["warnings"]
+    assert "must transfer it anew" in warning
+
+
+# --- queries ----------------------------------------------------------------------------------------
+
+
+async def test_longest_network_with_a_variant_wins(split):
+    await put_view(split, "wide", networks=["127.0.0.0/8"])
+    await put_view(split, "narrow", networks=["127.0.0.2/32"])
+    await set_www(split, "wide", "10.0.0.8")
+    assert await ask(split, "127.5.0.1") == ["10.0.0.8"]
+    assert await ask(split, "127.0.0.2") == PRIVATE
+    await set_www(split, "narrow", "10.0.0.32")
+    assert await ask(split, "127.0.0.2") == ["10.0.0.32"]
+
+
+@pytest.mark.parametrize("whole", ["0.0.0.0/0", "::/0"])
+async def test_addresses_match_random_networks(split, whole):
+    rng = random.Random(whole)
+    networks = [ip_network(whole)]
+    for _ in range(30):
+        parent = rng.choice([network for network in networks if network.num_addresses > 4])
+        networks.append(rng.choice(list(parent.subnets(rng.randint(1, 2)))))
+    owners = {network: rng.choice("abc") for network in networks}
+    await put_view(split, "internal")
+    for view in "abc":
+        await put_view(split, view, networks=[str(network) for network in owners if owners[network] == view])
+        await set_www(split, view, f"10.0.0.{ord(view)}")
+    for address in {network[index] for network in owners for index in (0, -1)}:
+        longest = max((network for network in owners if address in network), key=lambda each: each.prefixlen)
+        assert await seen_by(split, address) == [f"10.0.0.{ord(owners[longest])}"]
+
+
+async def test_mapped_address_matches_ipv4_network(split):
+    query = dns.message.make_query(WWW, "A")
+    reply = await split.datagram(query.to_wire(), ("::ffff:127.0.0.7", 1))
+    assert addresses(dns.message.from_wire(reply)) == PRIVATE
+
+
+async def test_key_selects_its_view(split):
+    assert await ask(split, "127.5.0.1") == PUBLIC
+    assert await ask(split, "127.5.0.1", KEYRING) == PRIVATE
+
+
+async def test_secondary_address_does_not_select_for_queries(split):
+    assert await ask(split, SECONDARY) == PUBLIC
+
+
+async def test_views_beyond_the_cached_ones_are_answered(split):
+    numbers = range(1, limits.DNS_CACHED_VIEWS + 3)
+    for number in numbers:
+        await put_view(split, f"v{number}", networks=[f"127.1.0.{number}"])
+        await set_www(split, f"v{number}", f"10.1.0.{number}")
+    for number in numbers:
+        assert await ask(split, f"127.1.0.{number}") == [f"10.1.0.{number}"]
+
+
+async def test_templates_answer_as_the_pipeline_does_in_a_signed_view(split, monkeypatch):
+    monkeypatch.setattr(limits, "DNS_INDEX_LOOKUPS_PER_RECORD", 1)
+    rng = random.Random(1)
+    names = [*"bdfhk", "x.d", "x.g", "y.x.g", "z"]
+    asked = [f"{name}.{ZONE}" for name in (*names, *"acegijl", "w.d", "zz")]
+    queries = [dns.message.make_query(name, "A", want_dnssec=True).to_wire() for name in asked]
+    await split.send("POST", "/v1/zones/zone.example/dnssec", {})
+    templates = ViewTemplates(split.node, ip_address(IN_NETWORK).packed)
+    for number in range(scaled(20, full=200)):
+        name = rng.choice(names)
+        change = rng.choice((op("set", name, "A", f"10.0.0.{number}"), op("delete", name)))
+        templates.release()
+        await split.change(change, zone=rng.choice((VARIANT, "/v1/zones/zone.example")))
+        assert sum(map(templates.assert_matches_pipeline, 2 * queries)) > len(queries)
+    templates.release()
+
+
+async def test_doh_is_private_while_views_exist(node):
+    await node.load("www A 192.0.2.9")
+    assert (await node.send("GET", f"/resolve?name={WWW}")).headers["cache-control"] == "max-age=300"
+    await put_view(node)
+    assert (await node.send("GET", f"/resolve?name={WWW}")).headers["cache-control"] == "private, max-age=300"
+
+
+@pytest.mark.parametrize("consistency", ["stale", "consistent"])
+async def test_client_of_unlisted_proxy_does_not_get_its_view(split, consistency):
+    await split.zones.configure(ZONE, consistency=consistency)
+    direct = await split.send("GET", f"/resolve?name={WWW}")
+    assert [record["data"] for record in direct.json["Answer"]] == PRIVATE
+    proxied = await split.send("GET", f"/resolve?name={WWW}", X_Forwarded_For="198.51.100.1")
+    assert [record["data"] for record in proxied.json["Answer"]] == PUBLIC
+
+
+async def test_forwarded_alias_returns_into_the_view(tmp_path):
+    async with forwarder(tmp_path, forward_for=["127.0.0.0/8"]) as server:
+        node = await watched(server.node)
+        await put_view(node, networks=[INSIDE])
+        await node.change(op("set", "host", "A", *PRIVATE), zone="/v1/zones/corp..internal")
+        for tcp in (False, True):
+            assert addresses(await server.ask("back.public.", tcp=tcp)) == PRIVATE
+            assert addresses(await server.ask("back.public.", tcp=tcp, source="127.0.0.2")) == ["192.0.2.1"]
+
+
+async def test_query_as_names_the_views(split):
+    assert (await query_as(split, "address=127.0.0.7")).json["views"] == [
+        {"view": "internal", "network": "127.0.0.0/24"}
+    ]
+    assert (await query_as(split, f"key={KEY}")).json["views"] == [{"view": "internal", "network": ""}]
+    assert (await query_as(split, "address=192.0.2.7")).json["views"] == []
+
+
+async def test_query_as_refuses_anything_but_a_query(split):
+    deletion = dns.update.UpdateMessage(ZONE)
+    deletion.delete("www")
+    for wire in (deletion.to_wire(), dns.message.make_query(ZONE, "AXFR").to_wire(), b"short"):
+        encoded = base64.urlsafe_b64encode(wire).decode().rstrip("=")
+        answer = await split.send("GET", f"/v1/query-as?address=127.0.0.1&dns={encoded}")
+        assert answer.error == (400, "bad_message")
+
+
+# --- transfers and updates --------------------------------------------------------------------------
+
+
+async def test_transfer_selects_by_key_or_secondary(split):
+    assert await transfer(split, "127.5.0.1", KEYRING) == PRIVATE
+    assert await transfer(split, SECONDARY) == PRIVATE
+
+
+async def test_transfer_ignores_networks(split):
+    assert await transfer(split, IN_NETWORK) == PUBLIC
+
+
+async def test_view_does_not_permit_a_transfer(split):
+    await split.zones.configure(ZONE, transfer_acl=("192.0.2.0/24",))
+    with pytest.raises(dns.query.TransferError, match="REFUSED"):
+        await transfer(split, SECONDARY, KEYRING)
+
+
+@pytest.mark.parametrize(("source", "key"), [("127.5.0.1", KEYRING), (SECONDARY, None)])
+async def test_update_changes_only_its_view(split, source, key):
+    await split.send("DELETE", VARIANT)
+    assert await update(split, source, key) == dns.rcode.NOERROR
+    assert await ask(split, IN_NETWORK) == ["10.7.7.7"]
+    assert await ask(split, "127.5.0.1") == PUBLIC
+
+
+async def test_update_ignores_networks(split):
+    assert await update(split, IN_NETWORK) == dns.rcode.NOERROR
+    assert await ask(split, IN_NETWORK) == PRIVATE
+    assert await ask(split, "127.5.0.1") == ["10.7.7.7"]

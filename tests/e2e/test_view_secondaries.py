@@ -1,0 +1,58 @@
+"""Real secondaries follow the view of their key, or the zone if they have none, through NOTIFY and IXFR."""
+
+import asyncio
+
+import pytest
+
+from tests.support.e2e.secondaries import Bind, Knot, ValidatingKnot, contents_at
+from tests.support.e2e.zone_primary import KEY_NAME, ZONE
+from tests.support.sizes import scaled
+from tests.support.state.zone_node import OPEN, op, zone_node
+
+PLAIN = "/v1/zones/zone.example"
+VARIANT = "/v1/zones/zone.example..internal"
+CHANGES = (
+    (VARIANT, op("set", "secret", "A", "10.0.0.6", ttl=300)),
+    (PLAIN, op("set", "www", "A", "192.0.2.10")),
+    (VARIANT, op("delete", "old")),
+    (PLAIN, op("set", "new", "TXT", "for all")),
+    (VARIANT, op("reset", "www")),
+)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(
+    ("kind", "signed"),
+    scaled([(ValidatingKnot, True)], full=[(ValidatingKnot, True), (Knot, False), (Bind, True)]),
+)
+async def test_secondaries_follow_their_views(tmp_path, kind, signed):
+    async def assert_in_sync():
+        serial = (await node.get(PLAIN))["serial"]
+        for secondary in (inside, outside):
+            await asyncio.to_thread(secondary.wait_serial, serial)
+            expected = await asyncio.to_thread(contents_at, port, signed=secondary.key)
+            assert await asyncio.to_thread(contents_at, secondary.port) == expected
+
+    async with zone_node(tmp_path / "node") as node:
+        port = node.address[1]
+        with kind(tmp_path, port) as inside, kind(tmp_path, port, key=False) as outside:
+            await node.add_key()
+            await node.load(
+                "www A 192.0.2.9\nold A 192.0.2.8", notify=(inside.address, outside.address), **OPEN
+            )
+            await node.send("PUT", "/v1/views/internal", {"networks": ["127.0.0.0/8"], "keys": [KEY_NAME]})
+            await node.change(op("set", "www", "A", "10.0.0.5"), zone=VARIANT)
+            if signed:
+                assert (await node.send("POST", f"{PLAIN}/dnssec", {})).status < 300
+            inside.start()
+            outside.start()
+            await assert_in_sync()
+            for zone, change in CHANGES:
+                assert (await node.change(change, zone=zone)).status == 200
+                await assert_in_sync()
+
+            secret = f"secret.{ZONE} 300 in a 10.0.0.6"
+            assert secret in await asyncio.to_thread(contents_at, inside.port)
+            assert "10.0.0." not in str(await asyncio.to_thread(contents_at, outside.port))
+            transfers = {form.value: count for form, count in node.node.dns.primary.transfers.items()}
+            assert transfers["IXFR"] >= 2 * len(CHANGES)
