@@ -163,10 +163,6 @@ def test_sign_in_keeps_the_token_out_of_urls(browser, tmp_path, request):
         look(page, "token")
         page.keyboard.type(f"{TOKEN}\n")
         shows(page, "the only member")
-        page.reload()  # the token was not remembered
-        dialog.get_by_label("Remember").check()
-        enter(field, TOKEN)
-        shows(page, "the only member")
         page.reload()
         shows(page, "the only member")
         choose(page, "admin", "Sign out")

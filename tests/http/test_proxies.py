@@ -3,15 +3,10 @@
 Proxied requests never get admin access, and the configurations in the manual work as documented.
 """
 
-import http.client
 import os
 import select
-import shutil
 import socket
 import socketserver
-import ssl
-import subprocess
-import tempfile
 import threading
 import tomllib
 from collections.abc import Iterator
@@ -27,85 +22,27 @@ from tests.support.cli.documented import ROOT, blocks_for
 from tests.support.e2e.clients import HOST, Answer, http_request, sign
 from tests.support.e2e.cluster import NodeProcess
 from tests.support.e2e.ports import free_port
-from tests.support.e2e.processes import end_with_parent, wait_until
+from tests.support.e2e.processes import wait_until
+from tests.support.http.proxies import (
+    CADDY,
+    NAME,
+    PROXIES,
+    Https,
+    proxy,
+    send_request,
+    serves_https,
+    write_certificate,
+)
 
 pytestmark = [pytest.mark.long, pytest.mark.skipif(os.geteuid() != 0, reason="proxies run as other users")]
 
-NAME = "dns.example.com"
 THREADS = 2
-NGINX = """
-daemon off; user USER; pid FOLDER/pid; error_log stderr;
-events {}
-http { access_log off; include FOLDER/site.yml; }
-"""
-NGINX_SITE = "server { listen 127.0.0.1:PORT; location / { proxy_pass http://127.0.0.1:NODE; } }"
-CADDY = "{\nadmin off\nauto_https disable_redirects\nlocal_certs\nskip_install_trust\nhttps_port PORT\n}\n"
-CADDY_SITE = "http://:PORT {\nreverse_proxy 127.0.0.1:NODE\n}\n"
-HAPROXY = """
-defaults
-  mode http
-  timeout connect 5s
-  timeout client 50s
-  timeout server 50s
-listen site
-  bind 127.0.0.1:PORT
-  server node 127.0.0.1:NODE
-"""
-TRAEFIK = ["--entryPoints.web.address=127.0.0.1:PORT", "--providers.file.filename=FOLDER/site.yml"]
-TRAEFIK_SITE = """
-http:
-  routers: {all: {rule: 'PathPrefix(`/`)', service: node}}
-  services: {node: {loadBalancer: {servers: [{url: 'http://127.0.0.1:NODE'}]}}}
-"""
-PROXIES = {
-    "nginx": ("www-data", NGINX, NGINX_SITE, ["-c", "FOLDER/main"]),
-    "caddy": ("caddy", "", CADDY_SITE, ["run", "--adapter", "caddyfile", "--config", "FOLDER/site.yml"]),
-    "haproxy": ("haproxy", HAPROXY, "", ["-db", "-f", "FOLDER/main"]),
-    "traefik": ("nobody", "", TRAEFIK_SITE, TRAEFIK),
-}
-"""Maps each proxy to its packaged user, main config, default site config and arguments."""
 SHIPPED = {
     "nginx": ROOT / "deploy" / "nginx" / "nginx.conf",
     "haproxy": ROOT / "deploy" / "haproxy" / "haproxy.cfg",
 }
 CLIENT_ADDRESSES = (f"127.1.{number // 250}.{number % 250 + 1}" for number in count())
 """Each of these addresses may publish one packet to the `backend` node."""
-
-
-@contextmanager
-def proxy(name: str, user: str, node_port: int, site: str = "", main: str = "") -> Iterator[int]:
-    """Run a proxy as `user` and yield its port. `site` and `main` replace the default files."""
-    if shutil.which(name) is None:
-        pytest.skip(f"needs {name}")
-    _, default_main, default_site, arguments = PROXIES[name]
-    port = free_port()
-    with tempfile.TemporaryDirectory() as folder:
-        shutil.chown(folder, user)
-
-        def fill_placeholders(text: str) -> str:
-            for word, value in {"FOLDER": folder, "USER": user, "PORT": port, "NODE": node_port}.items():
-                text = text.replace(word, str(value))
-            return text
-
-        for file, text in (("main", main or default_main), ("site.yml", site or default_site)):
-            (Path(folder) / file).write_text(fill_placeholders(text))
-        process = subprocess.Popen(
-            [name, *map(fill_placeholders, arguments)],
-            env=os.environ | {"HOME": folder, "XDG_DATA_HOME": folder, "XDG_CONFIG_HOME": folder},
-            user="root" if name == "nginx" else user,  # nginx drops its root privileges itself.
-            preexec_fn=end_with_parent,
-        )
-        try:
-            wait_until(lambda: is_open(port) or process.poll() is not None, f"{name} listens")
-            yield port
-        finally:
-            process.terminate()
-            process.wait(30)
-
-
-def is_open(port: int) -> bool:
-    with socket.socket() as probe:
-        return probe.connect_ex((HOST, port)) == 0
 
 
 @contextmanager
@@ -157,33 +94,6 @@ def test_proxied_requests_never_get_admin_access(request, name, as_root):
             response = http_request(port, method, path, body, {"Host": "localhost"})
             expected = (404, "not_found") if looks_like_root else (403, "no_operator")
             assert (response.status, response.json["error"]) == expected, (method, path)
-
-
-class Https(http.client.HTTPSConnection):
-    """An HTTPS client for `NAME` that connects from the given loopback address."""
-
-    def __init__(self, port: int, address: str = HOST) -> None:
-        self.tls = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-        self.tls.check_hostname = False
-        self.tls.verify_mode = ssl.CERT_NONE
-        super().__init__(NAME, port, timeout=30, context=self.tls, source_address=(address, 0))
-
-    def connect(self) -> None:
-        plain = socket.create_connection((HOST, self.port), self.timeout, self.source_address)
-        self.sock = self.tls.wrap_socket(plain, server_hostname=NAME)
-
-
-def send_request(client: Https, method: str, path: str, body: bytes | None = None, **headers: str) -> Answer:
-    with closing(client):
-        client.request(method, path, body, {name.replace("_", "-"): text for name, text in headers.items()})
-        response = client.getresponse()
-        return Answer(response.status, {}, response.read())
-
-
-def serves_https(port: int) -> bool:
-    with suppress(ssl.SSLError):
-        return send_request(Https(port), "GET", "/healthz").status == 200
-    return False
 
 
 def publish(port: int, address: str = "", **headers: str) -> int:
@@ -243,11 +153,7 @@ def tap(backend):
 def certificates(tmp_path_factory):
     """A folder with a certificate in the files that nginx and HAProxy expect."""
     folder = tmp_path_factory.mktemp("certificates")
-    key = folder / "privkey.pem"
-    chain = folder / "fullchain.pem"
-    command = ["openssl", "req", "-x509", "-nodes", "-subj", f"/CN={NAME}", "-keyout", key, "-out", chain]
-    subprocess.run([*command, "-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:P-256"], check=True)
-    (folder / f"{NAME}.pem").write_text(chain.read_text() + key.read_text())
+    write_certificate(folder)
     return folder
 
 
