@@ -4,18 +4,22 @@ from __future__ import annotations
 
 from collections.abc import AsyncIterator, Awaitable, Mapping, Sequence
 from dataclasses import dataclass
+from functools import partial
 from typing import ClassVar, Protocol, TypeVar
 
 from msgspec.structs import replace
 
 from aspen.base.text import keys_to_bytes, pairs_to_bytes, to_bytes, to_optional_bytes
 from aspen.errors import CommandError, KeyValueStoreError, NoLeader, NotLeader, OutcomeUnknown, ProposalError
+from aspen.kv.folders import Folders
 from aspen.kv.lease_keeper import LeaseKeeper
 from aspen.limits import KV_SCAN_BYTES, KV_SCAN_DEFAULT, KV_SCAN_MAX, KV_WATCH_BYTES, KV_WATCH_EVENTS
+from aspen.operations.folders import FolderChanged, FolderCopy, FolderDelete, FolderPreview, run_steps
 from aspen.operations.kv_types import KvEntry
 from aspen.raft.node.control import MembershipControl
 from aspen.state.kv import commands
 from aspen.state.kv.commands import Compare, KvPlainCommand, KvResult, KvTxnResult, LeaseResult, TxnOp
+from aspen.state.kv.leases import LmdbLeases
 from aspen.state.kv.reader import KvEvent, KvPage, KvRange, LmdbKv, prefix_range
 from aspen.state.ports import Consistency, Proposer, propose_kv
 from aspen.state.zones.reader import LmdbZones
@@ -315,6 +319,52 @@ class KvClient:
             last_revision = events.complete_through
             if last_revision >= self._node.kv.revision():
                 await self._node.kv_beyond(last_revision)
+
+    # --- folders ------------------------------------------------------------------------------
+
+    async def preview_folder(
+        self, prefix: Text, to: Text | None = None, consistency: Consistency = Consistency.CONSISTENT
+    ) -> FolderPreview:
+        """Count the keys with a prefix, and list the first. With `to`, also find the conflicts of a copy.
+
+        Pass the result's `revision` to the other folder methods, to have them act on exactly these keys.
+        """
+        await self._read_barrier(consistency)
+        return await self._folders.preview(to_bytes(prefix, "a prefix"), to_optional_bytes(to, "a prefix"))
+
+    async def export_folder(self, prefix: Text, *, revision: int | None = None) -> AsyncIterator[bytes]:
+        """Yield one line for each key with a prefix, in the format of `aspen kv import`."""
+        await self._read_barrier(Consistency.CONSISTENT)
+        async for lines in self._folders.export(to_bytes(prefix, "a prefix"), revision):
+            for line in lines:
+                yield line
+
+    async def copy_folder(
+        self, prefix: Text, to: Text, *, overwrite: bool = False, revision: int | None = None
+    ) -> FolderChanged:
+        """Copy the keys that start with `prefix`, replacing that prefix with `to`.
+
+        Keys that exist at the destination are skipped, unless `overwrite` is set. A copy of a leased key gets
+        the same lease. A large folder takes several writes, so the copy as a whole is not atomic.
+        """
+        request = FolderCopy(
+            to_bytes(prefix, "a prefix"), revision, to=to_bytes(to, "a prefix"), overwrite=overwrite
+        )
+        await self._read_barrier(Consistency.CONSISTENT)
+        write = partial(self._propose, result_type=KvTxnResult)
+        return await run_steps(request, partial(self._folders.copy, write=write))
+
+    async def delete_folder(self, prefix: Text, *, revision: int | None = None) -> FolderChanged:
+        """Delete the keys with a prefix, except those that were written after `revision`."""
+        request = FolderDelete(to_bytes(prefix, "a prefix"), revision)
+        await self._read_barrier(Consistency.CONSISTENT)
+        write = partial(self._propose, result_type=KvTxnResult)
+        return await run_steps(request, partial(self._folders.delete, write=write))
+
+    @property
+    def _folders(self) -> Folders:
+        node = self._node
+        return Folders(node.kv, LmdbLeases(node.zones.store), node.lease_keeper)
 
     # --- leases -------------------------------------------------------------------------------
 

@@ -18,6 +18,7 @@ from aspen.dns.zones.zone import Node, ZoneSettings
 from aspen.dns.zones.zone_file import write_zone_file
 from aspen.errors import InputError, ZoneError
 from aspen.limits import CLIENT_IMPORT_BYTES
+from aspen.state.audit.actor import THIS_PROCESS, acting_as
 from aspen.state.ports import Consistency
 from aspen.state.zones.commands import Author, ChangeChannel, ZoneResult
 from aspen.state.zones.reader import LmdbZone, ZoneSummary
@@ -81,7 +82,8 @@ class ZoneClient:
 
     async def configure(self, name: str, **settings: Any) -> ZoneSettings:
         """Change the given settings, which are fields of `ZoneSettings`, and return all current settings."""
-        return await self._editor.configure(apex_from_text(name), settings)
+        with acting_as(THIS_PROCESS):
+            return await self._editor.configure(apex_from_text(name), settings)
 
     async def delete(self, name: str) -> ZoneResult:
         """Delete a zone and all of its records."""

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from base64 import b64encode
 from collections.abc import Iterable, Mapping
 
 
@@ -38,3 +39,12 @@ def pairs_to_bytes(pairs: Iterable[object]) -> list[tuple[bytes, bytes]]:
         key, value = pair
         converted.append((to_bytes(key, "a key"), to_bytes(value, "a value")))
     return converted
+
+
+def bytes_to_json(name: str, data: bytes) -> dict[str, str | None]:
+    """Return two JSON fields for `data`: `name` as text (null unless it is UTF-8), and `<name>_base64`."""
+    try:
+        text: str | None = data.decode()
+    except UnicodeDecodeError:
+        text = None
+    return {name: text, f"{name}_base64": b64encode(data).decode()}

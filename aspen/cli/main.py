@@ -34,6 +34,7 @@ COMMANDS: Final = {
     "service": "service:app",
     "token": "token:app",
     "grant": "grant:app",
+    "audit": "audit:audit",
     "pkarr": "pkarr:app",
     "relay": "relay:relay",
 }

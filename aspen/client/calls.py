@@ -19,8 +19,16 @@ from aspen import errors
 from aspen.base.aliases import renamed_keyword
 from aspen.base.files import DECODE_ERRORS
 from aspen.base.text import keys_to_bytes, pairs_to_bytes, to_bytes, to_optional_bytes
-from aspen.limits import CLIENT_REQUEST_MS, CONTROL_MS, KV_SCAN_DEFAULT, PROFILE_FETCH_TIMEOUT_MS
-from aspen.operations import Operation, admin, grants, kv, kv_types, pkarr, zones
+from aspen.limits import (
+    AUDIT_PAGE_DEFAULT,
+    AUDIT_PAGE_MAX,
+    CLIENT_REQUEST_MS,
+    CONTROL_MS,
+    KV_SCAN_DEFAULT,
+    PROFILE_FETCH_TIMEOUT_MS,
+)
+from aspen.operations import Operation, admin, folders, grants, kv, kv_types, pkarr, zones
+from aspen.operations import audit as audit_log
 
 if TYPE_CHECKING:
     from yarl import URL
@@ -316,6 +324,16 @@ class KvCalls:
         )
         return response.read(kind)
 
+    async def _perform_recent(self, operation: Operation, kind: type[T], **arguments: Any) -> T:
+        """Like `perform`, for an operation that older nodes lack, and that has no 404 response of its own."""
+        try:
+            return await self.perform(operation, kind, **arguments)
+        except errors.ClientNotFound as error:
+            if str(error) != "no such route":
+                raise
+            reason = f"the node runs a version that doesn't support `{operation.route}`: upgrade it"
+            raise errors.ClientError(error.status, "unsupported", reason) from None
+
     def kv_watch(
         self, prefix: str | bytes = b"", *, key: str | bytes | None = None, start: int | None = None
     ) -> AsyncGenerator[kv_types.Changes, None]:
@@ -488,6 +506,78 @@ class KvCalls:
         """
         request = {"compare": list(compares), "success": list(success), "failure": list(failure)}
         return await self.perform(kv.TXN, kv_types.TxnResult, body=request, idempotency_key=idempotency_key)
+
+    # --- folders ------------------------------------------------------------------------------
+
+    async def kv_preview_folder(
+        self, prefix: str | bytes, to: str | bytes | None = None, consistency: str = "consistent"
+    ) -> folders.FolderPreview:
+        """Count the keys with a prefix, and list the first. With `to`, also find the conflicts of a copy.
+
+        Pass the result's `revision` to the other folder methods, to have them act on exactly these keys.
+        """
+        query: Json = {"prefix": to_bytes(prefix, "a prefix"), "to": to_optional_bytes(to, "a prefix")}
+        return await self._perform_recent(
+            folders.PREVIEW, folders.FolderPreview, consistency=consistency, **query
+        )
+
+    async def kv_export_folder(
+        self, prefix: str | bytes, *, revision: int | None = None
+    ) -> AsyncGenerator[bytes, None]:
+        """Yield one line for each key with a prefix, in the format of `aspen kv import`.
+
+        All keys are read at one revision. Raises `ClientCompacted` if that is compacted before the end.
+        """
+        remaining_ms: dict[int, int] | None = None
+        page = await self.kv_scan(prefix, revision=revision)
+        while True:
+            if remaining_ms is None and any(entry.lease for entry in page.entries):
+                remaining_ms = await self._remaining_lease_times()
+            for entry in page.entries:
+                # A lease that is not listed has ended since the scan began.
+                yield folders.export_line(entry, (remaining_ms or {}).get(entry.lease, 0))
+            if page.cursor is None:
+                return
+            page = await self.kv_scan(cursor=page.cursor)
+
+    async def _remaining_lease_times(self) -> dict[int, int]:
+        remaining_ms: dict[int, int] = {}
+        while True:
+            page = await self.leases(after=max(remaining_ms, default=0))
+            remaining_ms |= {lease.lease: lease.remaining_ms for lease in page.leases}
+            if not page.more:
+                return remaining_ms
+
+    async def kv_copy_folder(
+        self, prefix: str | bytes, to: str | bytes, *, overwrite: bool = False, revision: int | None = None
+    ) -> folders.FolderChanged:
+        """Copy the keys that start with `prefix`, replacing that prefix with `to`.
+
+        Keys that exist at the destination are skipped, unless `overwrite` is set. A copy of a leased key gets
+        the same lease. A large folder takes several writes, so the copy as a whole is not atomic.
+        """
+        request = folders.FolderCopy(
+            to_bytes(prefix, "a prefix"), revision, to=to_bytes(to, "a prefix"), overwrite=overwrite
+        )
+        return await self._change_folder(folders.COPY, request)
+
+    async def kv_delete_folder(
+        self, prefix: str | bytes, *, revision: int | None = None
+    ) -> folders.FolderChanged:
+        """Delete the keys with a prefix, except those that were written after `revision`.
+
+        A large folder takes several writes, so the deletion as a whole is not atomic.
+        """
+        return await self._change_folder(
+            folders.DELETE, folders.FolderDelete(to_bytes(prefix, "a prefix"), revision)
+        )
+
+    async def _change_folder(
+        self, operation: Operation, request: folders.FolderDelete
+    ) -> folders.FolderChanged:
+        return await folders.run_steps(
+            request, lambda step: self._perform_recent(operation, folders.FolderChanged, body=step)
+        )
 
     # --- leases -------------------------------------------------------------------------------
 
@@ -720,6 +810,38 @@ class NodeCalls(KvCalls):
     async def grant_delete(self, subject: str) -> dict[str, Any]:
         """Revoke the grant of a user or group. Raises `ClientNotFound` if it has none."""
         return await self.perform(grants.REVOKE_GRANT, Json, to_bytes(subject, "a subject"))
+
+    async def audit(
+        self,
+        *,
+        by: str | None = None,
+        zone: str | None = None,
+        kind: str | None = None,
+        source: str | None = None,
+        since_ms: int | None = None,
+        until_ms: int | None = None,
+        text: str | None = None,
+        before: int | None = None,
+        limit: int = AUDIT_PAGE_DEFAULT,
+        consistency: str = "consistent",
+    ) -> audit_log.AuditPage:
+        """Return the newest `limit` entries of the audit log that match all filters.
+
+        To get older entries, pass the result's `next_before` as `before`. Raises `ClientUnavailable` with the
+        code `level_too_low` until all members support the audit log.
+        """
+        query: Json = {"by": by, "zone": zone, "kind": kind, "source": source, "text": text}
+        query |= {"since_ms": since_ms, "until_ms": until_ms, "consistency": consistency}
+        entries: list[audit_log.AuditEntry] = []
+        while True:
+            page_size = min(limit - len(entries), AUDIT_PAGE_MAX)
+            page = await self._perform_recent(
+                audit_log.AUDIT, audit_log.AuditPage, before=before, limit=page_size, **query
+            )
+            entries += page.entries
+            before = page.next_before
+            if before is None or len(entries) == limit:
+                return audit_log.AuditPage(tuple(entries), before)
 
     async def pkarr_put(self, z32: str, payload: bytes) -> None:
         """Publish a signed packet. Raises `ClientError` with status 409 if a newer packet is stored."""

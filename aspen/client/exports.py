@@ -16,8 +16,12 @@ from aspen.client.node import parse_addr as parse_addr
 from aspen.client.services import Services as Services
 from aspen.client.sync import SyncClient as SyncClient
 from aspen.client.zones import NodeZones as NodeZones
+from aspen.operations.audit import AuditEntry as AuditEntry
+from aspen.operations.audit import AuditPage as AuditPage
 from aspen.operations.checks import CheckConfig as CheckConfig
 from aspen.operations.checks import CheckStatus as CheckStatus
+from aspen.operations.folders import FolderChanged as FolderChanged
+from aspen.operations.folders import FolderPreview as FolderPreview
 from aspen.operations.kv_types import Change as Change
 from aspen.operations.kv_types import Changes as Changes
 from aspen.operations.kv_types import KvEntry as KvEntry

@@ -95,3 +95,11 @@ LEASE_GRACE_MS: Final = 60_000
 assert (6 + 4 / 3) * (KV_KEY_BYTES + KV_VALUE_BYTES) < KV_JSON_BYTES
 assert SERVICE_RRSET_BYTES <= ZONE_RRSET_BYTES  # An ALIAS can copy all addresses of a service into a zone.
 assert 4 * LEASE_CHECK_MS < LEASE_TTL_MIN_MS
+
+# The preview of a folder lists this many keys. It counts up to `KV_COUNT_MAX` keys, or this many bytes.
+KV_PREVIEW_KEYS: Final = 100
+KV_PREVIEW_BYTES: Final = 256 * 1_048_576
+# One request copies or deletes at most this many keys of a folder.
+KV_FOLDER_STEP_KEYS: Final = 1_000
+# Each of its transactions is tried this many times if it conflicts with other writes.
+KV_FOLDER_TRIES: Final = 10

@@ -117,3 +117,7 @@ ROTATION_MS: Final = 60_000
 IDENTITY_RETRY_MS: Final = 1_000
 # The restart is delayed by this long, so that the HTTP response can be sent first.
 RESTART_PAUSE_MS: Final = 500
+
+# For the dashboard's charts, a node samples a few metrics at this interval, and keeps five minutes of them.
+METRICS_HISTORY_INTERVAL_MS: Final = 2_000
+METRICS_HISTORY_SAMPLES: Final = 151

@@ -14,6 +14,8 @@ from aspen.checks.store import CheckStore
 from aspen.cluster.duties import LeaderTask
 from aspen.errors import StorageError
 from aspen.http.server.listeners import HttpServer
+from aspen.kv.folder_routes import FolderRoutes
+from aspen.kv.folders import Folders
 from aspen.kv.lease_keeper import LeaseKeeper
 from aspen.kv.lease_times import LEASE_FRAME
 from aspen.kv.routes import KvRoutes
@@ -79,6 +81,8 @@ class NodeKv(Part):
         KvRoutes(*common_arguments, self.check_store).add_routes(http.router)
         services = ServiceRoutes(*common_arguments, self.check_store, clock.monotonic_ms, clock.wall_ms)
         services.add_routes(http.router)
+        folders = Folders(self.node.kv, self._leases, self.lease_keeper)
+        FolderRoutes(self.node.proposer, folders, self.check_store).add_routes(http.router)
 
     def leader_tasks(self) -> Iterator[LeaderTask]:
         yield LeaseExpiry(self.node.consensus, self.lease_keeper)

@@ -19,6 +19,9 @@ from aspen.errors import NoLeader, NoRoom, OutcomeUnknown, Overloaded, StorageEr
 from aspen.http.admin.health import add_metrics
 from aspen.http.server.listeners import HttpServer
 from aspen.node.base import NodeBase, Part
+from aspen.node.metrics_history import MetricsHistory
+from aspen.operations.admin import METRICS_HISTORY
+from aspen.raft.core.progress import Progress, ReplicationState
 from aspen.raft.core.rawnode import RawNode, Role
 from aspen.raft.node.cluster import Consensus
 from aspen.state.store.environment import STATE_TABLES
@@ -29,12 +32,23 @@ _META_PAGES: Final = 2  # LMDB reserves the first two pages of the file.
 
 
 class NodeMetrics(Part, MetricsPage):
-    def __init__(self, node: NodeBase) -> None:
+    def __init__(self, node: NodeBase, dns: Part | None) -> None:
         Part.__init__(self, node)
         MetricsPage.__init__(self)
+        self._dns = dns
+        self._history = MetricsHistory(self._charted_metrics)
+
+    async def start(self) -> None:
+        self.run_in_background(self._history.run_forever(), "metrics history")
+
+    def _charted_metrics(self) -> Iterator[Metric]:
+        yield from _write_metrics(self.node.consensus)
+        if self._dns is not None:
+            yield from self._dns.metrics()
 
     def routes(self, http: HttpServer) -> None:
         add_metrics(http.router, self.render)
+        http.router.add({METRICS_HISTORY: self._history.get})
 
     def collect(self) -> Iterator[Metric]:
         info = Metric("aspen_node_info", "This node and its version; always 1.", "gauge")
@@ -97,7 +111,7 @@ def _raft_metrics(consensus: Consensus) -> Iterator[Metric]:
     yield gauge(
         "aspen_raft_commit_index", "Highest log index known to be committed.", driver.raw.commit_index
     )
-    yield gauge("aspen_raft_applied_index", "Highest log index applied to the store.", driver.applied_index)
+    yield from _write_metrics(consensus)
     yield gauge("aspen_raft_last_index", "Highest index in this node's log.", driver.raw.last_index)
     since_ms = consensus.since_contact_ms()
     help_text = "Time since the last message from a leader: 0 on the leader, -1 if there has been none."
@@ -110,8 +124,6 @@ def _raft_metrics(consensus: Consensus) -> Iterator[Metric]:
     yield counter("aspen_raft_leader_changes", help_text, driver.leaders.changes)
     help_text = "Time from losing a leader to learning of the next one."
     yield histogram("aspen_raft_leaderless_seconds", help_text, driver.leaders.without_seconds)
-    help_text = "Latency of writes proposed by this node, until they are applied locally."
-    yield histogram("aspen_raft_proposal_seconds", help_text, driver.proposals.seconds)
     help_text = "Failed writes proposed by this node."
     reasons = (error.code for error in (NoLeader, NoRoom, OutcomeUnknown, Overloaded))
     yield counters("aspen_raft_proposal_failures", help_text, "reason", driver.proposals.failures, reasons)
@@ -124,9 +136,24 @@ def _raft_metrics(consensus: Consensus) -> Iterator[Metric]:
     yield from _peer_metrics(driver.raw)
 
 
+def _write_metrics(consensus: Consensus) -> Iterator[Metric]:
+    driver = consensus.driver
+    yield gauge("aspen_raft_applied_index", "Highest log index applied to the store.", driver.applied_index)
+    help_text = "Latency of writes proposed by this node, until they are applied locally."
+    yield histogram("aspen_raft_proposal_seconds", help_text, driver.proposals.seconds)
+
+
+def _is_match_known(progress: Progress) -> bool:
+    """A new leader starts each member's match index at 0, and learns the real one only from a response.
+
+    A member that is being sent a snapshot has responded, and can use nothing of its own log.
+    """
+    return progress.match > 0 or progress.state is ReplicationState.SNAPSHOT
+
+
 def _peer_metrics(raw: RawNode) -> Iterator[Metric]:
     peers = {str(node_id): progress for node_id, progress in sorted(raw.followers.items())}
-    match_indexes = {peer: progress.match for peer, progress in peers.items()}
+    match_indexes = {peer: progress.match for peer, progress in peers.items() if _is_match_known(progress)}
     lag = {peer: max(0, raw.last_index - index) for peer, index in match_indexes.items()}
     inflight = {peer: len(progress.inflights) for peer, progress in peers.items()}
     name = "aspen_raft_peer_match_index"

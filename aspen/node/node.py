@@ -134,7 +134,7 @@ class Node(NodeBase):
             dns,
             None if dns is None else EncryptedDns(self, dns, tls),
             self.view,
-            NodeMetrics(self),
+            NodeMetrics(self, dns),
             self.rotation,
             http,
             # This binds late, so that a listener that is configured with the same TCP port gets it first.

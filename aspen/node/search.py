@@ -7,11 +7,11 @@ limit is reached.
 from __future__ import annotations
 
 import asyncio
-import ipaddress
 import re
 import sys
 from collections.abc import Iterator
 from contextlib import suppress
+from typing import Literal
 from urllib.parse import quote
 
 import msgspec
@@ -19,9 +19,9 @@ import msgspec
 from aspen import limits
 from aspen.base.tasks import Pace
 from aspen.base.z32 import encode_key
-from aspen.errors import InputError
 from aspen.http.permissions import ScopedCaller
 from aspen.http.server.routing import Call, Caller
+from aspen.http.text_query import compile_text_query
 from aspen.operations.registry import DRAINED, PREFIX, read_instances
 from aspen.pkarr.core.explain import explain
 from aspen.state.kv.reader import LmdbKv, prefix_range
@@ -29,6 +29,8 @@ from aspen.state.packets.table import LmdbPackets
 from aspen.state.ports import Proposer, require_data
 from aspen.state.zones.reader import LmdbZones
 from aspen.zones.routes.search import ZoneSearch, readable_zones
+
+StopReason = Literal["hits", "time"]
 
 
 class Hit(msgspec.Struct, frozen=True):
@@ -50,13 +52,17 @@ class Hit(msgspec.Struct, frozen=True):
 class SearchAnswer(msgspec.Struct, frozen=True):
     """The results of a search.
 
-    `searched` counts the items scanned, by kind. `stopped` lists which of `zones`, `keys` and `packets` were
-    not scanned completely and may contain more hits.
+    `searched` counts the items that were scanned to their end, by kind. `stopped` lists which of `zones`,
+    `keys` and `packets` were not scanned completely and may contain more hits.
     """
 
     hits: list[Hit]
     searched: dict[str, int]
     stopped: list[str]
+    stop_reasons: dict[str, StopReason]
+    """For each item of `stopped`, whether the scan had enough `hits` or ran out of `time`."""
+    readable_zones: int
+    """The number of zones that a complete search would scan."""
 
 
 class Search:
@@ -73,10 +79,10 @@ class Search:
 
     async def get(self, call: Call) -> SearchAnswer:
         require_data(self._proposer)
-        pattern = _compile_query(call.query.get("q", "").strip().lower())
+        pattern = compile_text_query(call.query.get("q", ""))
         max_hits = limits.SEARCH_HITS
         # Request one extra hit, to learn whether there are more.
-        matches, timed_out = await self._zone_search.find(
+        matches, timed_out, searched_zones = await self._zone_search.find(
             call.caller, pattern, max_hits + 1, zones=True, records=True, comments=True
         )
         hits = []
@@ -90,8 +96,12 @@ class Search:
                 hits.append(Hit("disabled", zone, record.name, record.type, record.disabled[0]))
             else:
                 hits.append(Hit("record", zone, record.name, record.type, record.data[0]))
-        searched = {"zone": len(await readable_zones(self._zones, call.caller))}
-        stopped = ["zones"] if timed_out or len(matches) > max_hits else []
+        searched = {"zone": searched_zones}
+        stop_reasons: dict[str, StopReason] = {}
+        if len(matches) > max_hits:
+            stop_reasons["zones"] = "hits"
+        elif timed_out:
+            stop_reasons["zones"] = "time"
         scans = {"keys": self._scan_keys(call.caller), "packets": self._scan_packets(call.caller)}
         for section, items in scans.items():
             hit_limit = len(hits) + max_hits
@@ -106,8 +116,9 @@ class Search:
                             break
             has_unscanned_items = next(items, None) is not None
             if has_unscanned_items:
-                stopped.append(section)
-        return SearchAnswer(hits, searched, stopped)
+                stop_reasons[section] = "hits" if len(hits) >= hit_limit else "time"
+        zone_count = len(await readable_zones(self._zones, call.caller))
+        return SearchAnswer(hits, searched, list(stop_reasons), stop_reasons, zone_count)
 
     def _scan_keys(self, caller: Caller) -> Iterator[tuple[str, list[Hit]]]:
         """Yield the kind and the candidate hit of each key that the caller may read."""
@@ -164,23 +175,6 @@ def _readable_prefixes(caller: Caller) -> list[bytes]:
         resource.removeprefix("keys:").encode() for resource in resources if resource.startswith("keys:")
     }
     return sorted(prefix for prefix in prefixes if not prefix.startswith(tuple(prefixes - {prefix})))
-
-
-def _compile_query(text: str) -> re.Pattern[str]:
-    """Compile a lower-case query into a pattern for lower-cased text.
-
-    IGNORECASE is avoided because it can take seconds on one long value. An IP address doesn't match inside a
-    longer address (10.0.0.1 doesn't match 10.0.0.12), but it does match the name of its PTR record.
-    """
-    if not 1 <= len(text) <= limits.ZONE_SEARCH_CHARS:
-        raise InputError(f"a search query must be 1 to {limits.ZONE_SEARCH_CHARS} characters")
-    with suppress(ValueError):
-        address = ipaddress.ip_address(text)
-        spellings = [text, str(address), address.reverse_pointer]
-        digit = r"\d" if "." in text else r"[\da-f]"
-        # Match any of the spellings, unless a digit comes directly before or after it.
-        return re.compile(rf"(?<!{digit})({'|'.join(map(re.escape, spellings))})(?!{digit})")
-    return re.compile(re.escape(text))
 
 
 def _match(pattern: re.Pattern[str], hit: Hit) -> Hit | None:

@@ -154,6 +154,15 @@ METRICS: Final = Operation(
     monitored=True,
 )
 
+METRICS_HISTORY: Final = Operation(
+    "GET /v1/metrics/history",
+    "Get the last five minutes of the metrics that the dashboard charts",
+    "Samples of the node's query and write counters, and of their latency histograms.",
+    answer="aspen.node.metrics_history:RecentMetrics",
+    right=Permission.CLUSTER,
+    tag="health",
+)
+
 _ACCESS_TYPES: Final = "aspen.http.tokens:"
 _token: Final = partial(
     Operation,
@@ -192,7 +201,7 @@ REVOKE_TOKEN: Final = _token(
 SEARCH: Final = Operation(
     "GET /v1/search",
     "Search all zones, services, keys and packets that the caller may read",
-    "The matches in this node's replica. `stopped` lists the sources that were not searched completely.",
+    "The matches in this node's replica. `stopped` lists the sources that weren't searched completely.",
     answer="aspen.node.search:SearchAnswer",
     parameters=(
         Parameter(

@@ -12,6 +12,7 @@
 // The page's h1 receives the focus and becomes the document title.
 
 import * as access from "./access/page.js";
+import * as audit from "./audit/audit.js";
 import * as cluster from "./cluster/cluster.js";
 import { emptyState, errorState, h, heading, show } from "./dom.js";
 import { startHeader } from "./header.js";
@@ -31,6 +32,7 @@ const PAGES = {
   packets: [packets, "#/packets", () => mayRead("packets")],
   cluster: [cluster, "#/cluster", () => mayRead("cluster")],
   access: [access, "#/access", () => mayRead("admin")],
+  audit: [audit, "#/audit", audit.mayOpen],
   search: [search, null, () => identity.name !== ""],
 };
 const MOVED_PAGES = new Map([

@@ -5,8 +5,7 @@ import { get, json } from "./api.js";
 import { identity, mayRead, setIdentity } from "./rights.js";
 import { startSession } from "./session.js";
 
-export const POLL_INTERVAL_MS = 2_000;
-export const HISTORY_MS = 300_000;
+const POLL_INTERVAL_MS = 2_000;
 
 /** Parse the subset of the Prometheus text format that Aspen emits. Maps each name to `[{labels, value}]`. */
 function parseMetrics(text) {
@@ -30,14 +29,13 @@ export function metricValue(metrics, name, where = () => true) {
   return samples?.length ? samples.reduce((sum, sample) => sum + sample.value, 0) : undefined;
 }
 
-/** The latest poll results, and the recent samples used for charts. */
+/** The latest poll results. */
 class Live {
   status = null;
   health = null;
   metrics = null;
   error = null;
   updatedAt = 0;
-  samples = [];
   #listeners = new Set();
   #timer = 0;
   #isPolling = false;
@@ -78,8 +76,6 @@ class Live {
           : null,
       ]);
       Object.assign(this, { status, health, metrics, error: null, updatedAt: Date.now() });
-      const at = performance.now();
-      this.samples = [...this.samples.filter((sample) => sample.at > at - HISTORY_MS), { at, metrics }];
     } catch (error) {
       // The user may have switched tokens between the requests.
       if (error.status === 403 && !isRetry) return this.#poll(true);

@@ -15,7 +15,7 @@ import {
   table,
   truncatedId,
 } from "./dom.js";
-import { keyFromText, keyFromUrl, keyText, pluralize, stripDot, visibleText } from "./format.js";
+import { formatCount, keyFromText, keyFromUrl, keyText, pluralize, stripDot, visibleText } from "./format.js";
 import { PUBLIC_KEY } from "./packets/packets.js";
 import { mayRead } from "./rights.js";
 import { zonePage } from "./zones/hosts.js";
@@ -29,6 +29,10 @@ const MAX_QUERY_CHARS = 255;
 const INITIAL_HITS = 10; // Per section, so that many records don't push the other sections out of view.
 const HEALTH_BADGES = { passing: "well", failing: "bad", drained: "off" };
 const NOUNS = { zone: "zone", service: "service instance", key: "key", packet: "packet" };
+const STOP_ADVICE = {
+  hits: "Try a more specific search.",
+  time: "The search ran out of time. Open a zone or folder to look through it on its own.",
+};
 const listFormat = new Intl.ListFormat("en-GB");
 
 const zoneLink = ({ within }) => zonePage(within);
@@ -61,8 +65,7 @@ export async function mount(root, { signal, query, go }) {
     const hits = new Map(
       responses.flatMap((response) => response.hits).map((hit) => [JSON.stringify(hit), hit]),
     );
-    const stopped = [...new Set(responses.flatMap((response) => response.stopped))];
-    return show(root, results(term, [...hits.values()], responses[0].searched, stopped));
+    return show(root, results(term, [...hits.values()], responses));
   } catch (error) {
     return show(
       root,
@@ -87,16 +90,34 @@ function spellings(text) {
   return [text, ...[escaped, name].filter((form) => form && form.length <= MAX_QUERY_CHARS)];
 }
 
-function results(term, hits, searched, stopped) {
-  const total = `${stopped.length ? "at least " : ""}${pluralize(hits.length, "result")}`;
-  const searchedCounts = Object.entries(searched).flatMap(([kind, number]) =>
-    number ? pluralize(number, NOUNS[kind]) : [],
-  );
+/** Describe what was searched for all spellings of the term, as in ["10 of 317 zones", "5 keys"]. */
+function describeSearched(responses) {
+  const zoneCount = responses[0].readable_zones;
+  return Object.entries(NOUNS).flatMap(([kind, noun]) => {
+    const number = Math.min(...responses.map(({ searched }) => searched[kind] ?? 0));
+    if (kind === "zone" && number < zoneCount) return `${formatCount(number)} of ${pluralize(zoneCount, noun)}`;
+    return number ? pluralize(number, noun) : [];
+  });
+}
+
+/** Return a warning for each reason why the search stopped early. */
+function stopWarnings(responses) {
+  const stops = responses.flatMap((response) => Object.entries(response.stop_reasons));
+  return [...Map.groupBy(stops, ([, reason]) => reason)].map(([reason, group]) => {
+    const sources = listFormat.format(new Set(group.map(([source]) => source)));
+    return `Results in ${sources} may be incomplete. ${STOP_ADVICE[reason]}`;
+  });
+}
+
+function results(term, hits, responses) {
+  const warnings = stopWarnings(responses);
+  const total = `${warnings.length ? "at least " : ""}${pluralize(hits.length, "result")}`;
+  const nothing = warnings.length ? ": no results so far" : ": no results";
+  const searchedCounts = describeSearched(responses);
   const key = mayRead("packets") && PUBLIC_KEY.exec(term.toLowerCase())?.[0];
-  const more = `Results in ${listFormat.format(stopped)} may be incomplete. Try a more specific search.`;
   return [
-    heading([h("mark", null, term), hits.length ? `: ${total}` : ": no results"]),
-    stopped.length > 0 && h("p", { class: "callout" }, badge("warn", more)),
+    heading([h("mark", null, term), hits.length ? `: ${total}` : nothing]),
+    warnings.map((text) => h("p", { class: "callout" }, badge("warn", text))),
     key && h("p", null, h("a", { href: `#/packets/${key}` }, "View this key’s packet")),
     Object.keys(KINDS).map((kind) =>
       section(
@@ -105,11 +126,8 @@ function results(term, hits, searched, stopped) {
         term,
       ),
     ),
-    note(
-      searchedCounts.length
-        ? `Searched ${listFormat.format(searchedCounts)}.`
-        : "There is no data to search yet.",
-    ),
+    searchedCounts.length > 0 && note(`Searched ${listFormat.format(searchedCounts)}.`),
+    !searchedCounts.length && !warnings.length && note("There is no data to search yet."),
   ];
 }
 

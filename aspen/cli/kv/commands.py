@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import math
 import os
 import sys
 import time
@@ -25,6 +24,7 @@ from aspen.cli.kv.arguments import (
     WatchCommand,
 )
 from aspen.cli.kv.formats import bytes_to_json, entry_json, json_to_bytes, read_batches
+from aspen.cli.kv.preview import show_preview
 from aspen.cli.table import print_table, printable, text_or_escaped, truncate_on_terminal
 from aspen.errors import InputError
 
@@ -57,7 +57,14 @@ def input_bytes(text: str) -> bytes:
 
 app = Group(
     "Read and write the replicated key-value store.",
-    aliases={"del": ["delete"], "list": ["scan"], "ls": ["scan"], "rm": ["delete"], "set": ["put"]},
+    aliases={
+        "cp": ["copy"],
+        "del": ["delete"],
+        "list": ["scan"],
+        "ls": ["scan"],
+        "rm": ["delete"],
+        "set": ["put"],
+    },
 )
 
 Key = Annotated[str, argument("KEY", "The key, up to 500 bytes.")]
@@ -182,6 +189,9 @@ async def delete(
     if_revision: IfRevision = None,
     all_keys: Annotated[bool, option("--all", "Allow an empty prefix, which deletes all keys.")] = False,
     idempotency_key: IdempotencyKey = None,
+    dry_run: Annotated[
+        bool, option("--dry-run", "With --prefix, list the keys without deleting them.")
+    ] = False,
 ) -> None:
     """Delete KEY. Exits 3 if the key does not exist."""
     key_bytes = os.fsencode(key)
@@ -191,6 +201,11 @@ async def delete(
         raise InputError("--idempotency-key can't be used with --prefix, which may take several writes")
     if prefix and if_revision is not None:
         raise InputError("--if-revision can't be used with --prefix, because each key has its own revision")
+    if dry_run and not prefix:
+        raise InputError("--dry-run needs --prefix. To see a single key, use `aspen kv get KEY`")
+    if dry_run:
+        show_preview(nodes, await nodes.kv.kv_preview_folder(key_bytes), "delete")
+        return
     if prefix:
         written = await nodes.kv.kv_delete_prefix(key_bytes)
     else:
@@ -201,6 +216,39 @@ async def delete(
     _show_write(
         nodes, key, f"{summary} {written.revision}", revision=written.revision, deleted=written.changed
     )
+
+
+@app.command(example="aspen kv copy app/staging/ app/production/ --dry-run")
+async def copy(
+    nodes: Nodes,
+    prefix: Annotated[str, argument("PREFIX", "Copy all keys that start with this prefix.")],
+    to: Annotated[str, argument("NEW_PREFIX", "The prefix that replaces it in the copies.")],
+    overwrite: Annotated[
+        bool, option("--overwrite", "Replace existing keys instead of skipping them.")
+    ] = False,
+    dry_run: Annotated[bool, option("--dry-run", "List the keys without copying them.")] = False,
+) -> None:
+    """Copy a folder of keys.
+
+    All keys are read at one revision, and written in atomic batches. If a copy fails, it is safe to run it
+    again. The copy of a key with a lease gets the same lease.
+    """
+    source = os.fsencode(prefix)
+    destination = os.fsencode(to)
+    if source.endswith(b"/") != destination.endswith(b"/") and source and destination:
+        warn(f"only one prefix ends with /, so a key such as {prefix + 'name'!r} becomes {to + 'name'!r}.")
+    preview = await nodes.kv.kv_preview_folder(source, destination)  # This checks all of the new keys.
+    if dry_run:
+        show_preview(nodes, preview, "copy", conflict="overwrite" if overwrite else "skip")
+        return
+    copied = await nodes.kv.kv_copy_folder(
+        source, destination, overwrite=overwrite, revision=preview.revision
+    )
+    text = f"copied {copied.changed} keys"
+    if copied.skipped:
+        reason = "whose lease has ended" if overwrite else "that already exist (see --overwrite)"
+        text += f", skipped {copied.skipped} {reason}"
+    nodes.show({"copied": copied.changed, "skipped": copied.skipped, "revision": copied.revision}, text)
 
 
 def _show_write(nodes: Nodes, key: str, text: str, **metadata: int) -> None:
@@ -511,6 +559,7 @@ def export(
     nodes: Nodes,
     file: File = "-",
     prefix: Annotated[str, option(help="Export only keys with this prefix.")] = "",
+    dry_run: Annotated[bool, option("--dry-run", "List the keys without exporting them.")] = False,
 ) -> None:
     """Export keys and values to a JSON Lines file.
 
@@ -521,33 +570,26 @@ def export(
     advice = "To export a prefix, use `aspen kv export --prefix PREFIX`."
     if file.endswith("/"):
         raise InputError(f"{file!r} is not the name of a file. {advice}")
+    if dry_run:
+        show_preview(
+            nodes, nodes.call(lambda client: client.kv_preview_folder(os.fsencode(prefix))), "export"
+        )
+        return
 
     async def action(client: KvCalls) -> int:
         may_be_prefix = file != "-" and not prefix and len(os.fsencode(file)) <= limits.KV_KEY_BYTES
         if may_be_prefix and (await client.kv_scan(os.fsencode(file), limit=1, keys_only=True)).entries:
             warn(f"exporting all keys to a file named {file!r}. {advice}")
         key_count = 0
-        # The seconds left on each lease, by lease ID. They are fetched at the first key that has a lease.
-        remaining_s: dict[int, int] = {}
         total = (await client.kv_scan(os.fsencode(prefix), count_only=True, limit=None)).count
-        page = await client.kv_scan(os.fsencode(prefix), limit=limits.KV_SCAN_DEFAULT)
         with open_output(file) as out, progress("exported", total) as advance:
-            while True:
-                for entry in page.entries:
-                    if entry.lease and not remaining_s:
-                        async for lease in _leases(client):
-                            remaining_s[lease.lease] = max(1, math.ceil(lease.remaining_ms / 1_000))
-                    item: dict[str, Any] = bytes_to_json("key", entry.key)
-                    item |= bytes_to_json("value", entry.value)
-                    if entry.lease:
-                        # A lease that is not listed has ended since the scan began. Give its key 1 second.
-                        item["ttl"] = remaining_s.get(entry.lease, 1)
-                    out.write(json.dumps(item, ensure_ascii=False).encode() + b"\n")
-                key_count += len(page.entries)
-                advance(len(page.entries), key_count)
-                if page.cursor is None:
-                    return key_count
-                page = await client.kv_scan(cursor=page.cursor, limit=limits.KV_SCAN_DEFAULT)
+            async for line in client.kv_export_folder(os.fsencode(prefix)):
+                out.write(line)
+                key_count += 1
+                if key_count % limits.KV_SCAN_DEFAULT == 0:
+                    advance(limits.KV_SCAN_DEFAULT, key_count)
+            advance(key_count % limits.KV_SCAN_DEFAULT, key_count)
+        return key_count
 
     key_count = nodes.call_kv_async(action)
     if file != "-":

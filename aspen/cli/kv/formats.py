@@ -12,20 +12,12 @@ from collections.abc import Iterator
 from typing import IO, TYPE_CHECKING, Any, Final
 
 from aspen import limits
+from aspen.base.text import bytes_to_json as bytes_to_json
 from aspen.cli.table import truncate
 from aspen.errors import InputError
 
 if TYPE_CHECKING:
     from aspen.operations.kv_types import Change, KvEntry
-
-
-def bytes_to_json(name: str, data: bytes) -> dict[str, str | None]:
-    """Return two JSON fields for `data`: `name` as text (null unless it is UTF-8), and `<name>_base64`."""
-    try:
-        text: str | None = data.decode()
-    except UnicodeDecodeError:
-        text = None
-    return {name: text, f"{name}_base64": base64.b64encode(data).decode()}
 
 
 def entry_json(entry: KvEntry | Change) -> dict[str, Any]:

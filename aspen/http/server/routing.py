@@ -30,10 +30,17 @@ from aspen.http.server.request import (
 from aspen.http.server.service import Request
 from aspen.http.server.sso import User
 from aspen.operations import READ_BY_HANDLER, Body, Operation, Permission
+from aspen.state.audit.actor import acting_as
+from aspen.state.audit.commands import Actor
 from aspen.state.ports import Consistency, Proposer, require_data
+from aspen.state.zones.commands import ChangeChannel
 from aspen.telemetry.tracing import Trace
 
 _CONSISTENCY: Final = {level.value: level for level in Consistency}
+_UNAUDITED: Final = frozenset(
+    {Permission.PUBLIC, Permission.KEY, Permission.KEY_RANGE, Permission.ANY_KEYS, Permission.SERVICE}
+)
+"""The permissions of the pkarr and key-value operations, which never write to the audit log."""
 
 Handler = Callable[..., Awaitable[object]]
 """A route handler. It is called with the `Call`, the path parameters and the request body, and returns a
@@ -117,13 +124,26 @@ def resolve_declared(kind: object) -> Any:
     return resolve_name(kind) if isinstance(kind, str) else kind
 
 
+def _attributed(operation: Operation, handler: Handler) -> Handler:
+    """Wrap a handler, so that the audit log attributes its changes to the caller."""
+    if operation.right in _UNAUDITED:
+        return handler
+    channel = ChangeChannel.POWERDNS if operation.right is Permission.POWERDNS else ChangeChannel.HTTP
+
+    async def handle(call: Call, *arguments: Any) -> object:
+        with acting_as(Actor(call.caller.author_name, channel.value)):
+            return await handler(call, *arguments)
+
+    return handle
+
+
 class Route:
     """An operation and its handler, with precomputed parsers for the parameters and the body."""
 
     def __init__(self, operation: Operation, handler: Handler) -> None:
         self.operation = operation
         self.answer_type = resolve_declared(operation.answer)
-        self._handler = handler
+        self._handler = _attributed(operation, handler)
         query_parameters = [param for param in operation.parameters if param.where == "query"]
         self._query_parsers = {param.name: parameter_parser(param) for param in query_parameters}
         self._defaults = {

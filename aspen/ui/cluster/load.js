@@ -5,7 +5,7 @@ import { aside, badge, detailList, emptyState, h, note, show, table, truncatedId
 import { formatCompact, formatCount, formatLatency, formatSize, toSentence } from "../format.js";
 import { live, metricValue } from "../live.js";
 import { memberName } from "./changes.js";
-import { quantiles, rates } from "./metrics.js";
+import { loadSamples, quantiles, rates } from "./metrics.js";
 import { Plot } from "./plot.js";
 
 const DNS_QUERIES = "aspen_dns_queries_total";
@@ -39,21 +39,24 @@ export function mount(root, { signal }) {
   ];
   const localPanel = h("div", { class: "halves" });
   const peers = h("div");
+  const plotProblem = h("div");
   const plotGrid = h(
     "div",
     { class: "halves" },
     plots.map(([plot]) => plot.element),
   );
-  show(root, plotGrid, h("section", null, localPanel), h("section", null, h("h2", null, "Peers"), peers));
+  const peerSection = h("section", null, h("h2", null, "Peers"), peers);
+  show(root, plotProblem, plotGrid, h("section", null, localPanel), peerSection);
   live.subscribe(async () => {
     if (!live.status || live.error) return;
+    const errorNote = (error) => note(toSentence(error.message));
+    update(plotProblem, await loadSamples(signal).then(() => null, errorNote));
     for (const [plot, series] of plots) plot.draw(series());
     update(
       localPanel,
       h("div", null, h("h2", null, "This node"), detailList(localFacts(live))),
       h("div", null, h("h2", null, "DNS by transport"), transportTable(live.metrics)),
     );
-    const errorNote = (error) => note(toSentence(error.message));
     update(peers, await json("/v1/peers", { signal }).then(peerTable, errorNote));
   }, signal);
 }

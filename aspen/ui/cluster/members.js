@@ -91,12 +91,20 @@ export function mount(root, { signal, buttons }) {
 function describeMember(member, status) {
   const isLocal = status.node_id === member.node_id;
   const isLeader = status.leader_id === member.node_id;
-  const lag = isLocal
-    ? Math.max(0, status.commit_index - status.applied_index)
-    : metricValue(live.metrics, "aspen_raft_peer_lag_entries", ({ peer }) => peer === String(member.node_id));
+  const lag = memberLag(member, status);
   const isOlder = status.members.some((other) => compareNatural(member.version, other.version) < 0);
   const health = memberHealth(member, isLocal, status);
   return { ...member, name: memberName(member), isLocal, isLeader, lag, isOlder, health };
+}
+
+/** Return the number of entries that a member lacks, "unknown", or null if only the leader could tell. */
+function memberLag({ node_id: nodeId }, status) {
+  // Without a leader, a node can't know what the others have committed.
+  if (nodeId === status.node_id)
+    return status.leader_id ? Math.max(0, status.commit_index - status.applied_index) : "unknown";
+  if (status.leader_id !== status.node_id) return null;
+  const isPeer = ({ peer }) => peer === String(nodeId);
+  return metricValue(live.metrics, "aspen_raft_peer_lag_entries", isPeer) ?? "unknown";
 }
 
 const isHealthy = (member) => isOperational(member) && !member.diverged;
@@ -126,6 +134,7 @@ function roleLabel({ isLeader, role }) {
 }
 
 function replicationLabel({ lag, reachable }) {
+  if (lag === "unknown") return lag;
   if (lag) return `${pluralize(lag, "entry", "entries")} behind`;
   return lag === 0 && reachable && "up to date";
 }

@@ -1,8 +1,22 @@
-// Computes rates and quantiles from successive scrapes of /metrics (see docs/reference/metrics.md).
+// Computes rates and quantiles from the samples of its metrics that the node keeps.
 
-import { live, metricValue, POLL_INTERVAL_MS } from "../live.js";
+import { json } from "../api.js";
+import { metricValue } from "../live.js";
 
 const LATENCY_WINDOW = 5; // Samples per latency estimate.
+
+let samples = []; // Each is `{at, metrics}`, with `metrics` in the same form as `live.metrics`.
+let intervalMs = 0;
+
+/** Fetch the samples that `rates` and `quantiles` work on. */
+export async function loadSamples(signal) {
+  const history = await json("/v1/metrics/history", { signal });
+  intervalMs = history.interval_ms;
+  samples = history.samples.map(({ age_ms: age, values }) => {
+    const named = values.map((value, index) => ({ ...history.series[index], value }));
+    return { at: -age, metrics: Map.groupBy(named, ({ name }) => name) };
+  });
+}
 
 /** Return a histogram's buckets as `[upper bound, cumulative count]`, summed over its labels. */
 function buckets(metrics, name, where = () => true) {
@@ -38,15 +52,15 @@ function quantile(before, after, q) {
 
 /**
  * Return a time series of `[time, compute(current, earlier, seconds)]`, where `earlier` is `window` samples
- * older. The value is undefined across a gap in polling.
+ * older. The value is undefined across a gap in sampling.
  */
 function series(compute, window) {
-  return live.samples.slice(1).map((now, index) => {
-    const before = live.samples[Math.max(0, index + 1 - window)];
+  return samples.slice(1).map((now, index) => {
+    const before = samples[Math.max(0, index + 1 - window)];
     const ms = now.at - before.at;
     return [
       now.at,
-      ms > window * 3 * POLL_INTERVAL_MS ? undefined : compute(now.metrics, before.metrics, ms / 1_000),
+      ms > window * 3 * intervalMs ? undefined : compute(now.metrics, before.metrics, ms / 1_000),
     ];
   });
 }

@@ -1,8 +1,8 @@
 // A line chart of the last five minutes. The pointer or the arrow keys select a sample to inspect.
 
 import { h, setText, show, svgElement } from "../dom.js";
-import { HISTORY_MS } from "../live.js";
 
+const HISTORY_MS = 300_000;
 const HEIGHT = 132;
 const TOP = 10;
 const BOTTOM = 18;

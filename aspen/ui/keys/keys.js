@@ -9,6 +9,7 @@ import { field, fieldError, input } from "../form.js";
 import { formatCount, keyFromText, keyFromUrl, keyQuery, keyText } from "../format.js";
 import { mayRead, mayWrite, readableResources } from "../rights.js";
 import { Feed } from "./feed.js";
+import { folderMenu } from "./folder.js";
 import { drafts, folderOf, keyLink, readKey, setDraft } from "./store.js";
 import { ValuePanel } from "./value.js";
 
@@ -136,7 +137,7 @@ export async function mount(root, { signal, go, rest, query, escaped }) {
   const halves = h("div", { class: "halves" }, listing, value.element);
   const changes = mayRead("key", prefix) && feed.element;
   const above = [
-    heading(title, state, add),
+    heading(title, state, mayRead("key", prefix) && folderMenu(prefix, separator, { signal, go }), add),
     unsaved,
     filter(prefix, separator, go),
     prefixBreadcrumbs(prefix, separator),

@@ -36,7 +36,9 @@ class SearchHit(NamedTuple):
 class SearchResults(NamedTuple):
     hits: list[SearchHit]
     timed_out: bool
-    """True if the search ended before it had scanned all zones."""
+    """True if the search ran out of time before it had scanned all zones."""
+    searched: int
+    """The number of zones that were scanned to their end."""
 
 
 class ZoneSearch:
@@ -87,6 +89,7 @@ class ZoneSearch:
                     yield msgspec.structs.replace(bare, comments=(comment,))
 
         hits: list[SearchHit] = []
+        searched = 0
         pace = Pace()
         try:
             async with asyncio.timeout(limits.ZONE_SEARCH_MS / 1_000), self.lock:
@@ -99,10 +102,11 @@ class ZoneSearch:
                         await self._search_zone(summary.apex, matching_parts, hits, limit, pace)
                     if len(hits) >= limit:
                         break
+                    searched += 1
                     await pace.throttle()
         except TimeoutError:
-            return SearchResults(hits[:limit], timed_out=True)
-        return SearchResults(hits[:limit], timed_out=False)
+            return SearchResults(hits[:limit], timed_out=True, searched=searched)
+        return SearchResults(hits[:limit], timed_out=False, searched=searched)
 
     async def _search_zone(
         self,

@@ -1,0 +1,86 @@
+"""Keeps the last few minutes of the metrics that the dashboard charts, so that no chart starts empty."""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections import deque
+from collections.abc import Callable, Iterable
+from contextlib import suppress
+from typing import Final
+
+import lmdb
+import msgspec
+from prometheus_client.metrics_core import Metric
+
+from aspen import limits
+from aspen.errors import StorageError
+from aspen.http.server.routing import Call
+
+_CHARTED: Final = frozenset(
+    {
+        "aspen_dns_queries_total",
+        "aspen_dns_response_seconds_bucket",
+        "aspen_raft_applied_index",
+        "aspen_raft_proposal_seconds_bucket",
+        "aspen_raft_proposal_seconds_count",
+    }
+)
+_KEPT_LABELS: Final = ("transport", "le")
+"""A series is summed over its other labels."""
+
+_SeriesKey = tuple[str, tuple[tuple[str, str], ...]]
+
+
+class Series(msgspec.Struct, frozen=True):
+    name: str
+    labels: dict[str, str]
+
+
+class HistorySample(msgspec.Struct, frozen=True):
+    age_ms: int
+    values: tuple[float, ...]
+    """The value of each item of `series`. Those that first appeared in a later sample are omitted."""
+
+
+class RecentMetrics(msgspec.Struct, frozen=True):
+    interval_ms: int
+    series: tuple[Series, ...]
+    samples: tuple[HistorySample, ...]
+    """The samples, oldest first."""
+
+
+class MetricsHistory:
+    def __init__(self, collect: Callable[[], Iterable[Metric]]) -> None:
+        """`collect` returns at least the charted metrics."""
+        self._collect = collect
+        self._series: dict[_SeriesKey, None] = {}
+        """All series so far, in order of appearance. Their labels have only a few possible values."""
+        self._samples: deque[tuple[float, tuple[float, ...]]] = deque(maxlen=limits.METRICS_HISTORY_SAMPLES)
+
+    async def run_forever(self) -> None:
+        while True:
+            with suppress(StorageError, lmdb.Error, OSError):  # The store is being replaced, or has failed.
+                self._sample()
+            await asyncio.sleep(limits.METRICS_HISTORY_INTERVAL_MS / 1_000)
+
+    def _sample(self) -> None:
+        values = dict.fromkeys(self._series, 0.0)
+        for family in self._collect():
+            for sample in family.samples:
+                if sample.name in _CHARTED:
+                    labels = tuple(
+                        (name, sample.labels[name]) for name in _KEPT_LABELS if name in sample.labels
+                    )
+                    key = (sample.name, labels)
+                    values[key] = values.get(key, 0.0) + sample.value
+        self._series = dict.fromkeys(values)
+        self._samples.append((time.monotonic(), tuple(values.values())))
+
+    async def get(self, call: Call) -> RecentMetrics:
+        now_s = time.monotonic()
+        series = tuple(Series(name, dict(labels)) for name, labels in self._series)
+        samples = tuple(
+            HistorySample(round((now_s - at_s) * 1_000), values) for at_s, values in self._samples
+        )
+        return RecentMetrics(limits.METRICS_HISTORY_INTERVAL_MS, series, samples)

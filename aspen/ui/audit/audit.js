@@ -1,0 +1,157 @@
+// The Audit log page, which lists who changed what. The filters are in the URL, so a search can be shared.
+
+import { json } from "../api.js";
+import { button, diffList } from "../changes.js";
+import { emptyState, errorState, h, heading, loadingState, note, refocus, show } from "../dom.js";
+import { input } from "../form.js";
+import { formatCount, formatDateTime, stripDot, toSentence, visibleText } from "../format.js";
+import { mayRead, readableResources } from "../rights.js";
+
+export const title = "Audit log";
+
+const PAGE_SIZE = 50;
+const MAX_REQUESTS_PER_PAGE = 10; // A request ends early if few entries match.
+const PREVIEW_LINES = 4; // Diff lines shown before an entry is expanded.
+const KINDS = {
+  records: "Records",
+  zone: "Zones",
+  settings: "Settings",
+  dnssec: "DNSSEC",
+  access: "Tokens and grants",
+  member: "Members",
+};
+const SOURCES = {
+  http: "Admin API",
+  powerdns: "PowerDNS API",
+  dyndns: "DynDNS",
+  update: "Dynamic update",
+  transfer: "Zone transfer",
+  python: "Python API",
+  automatic: "Automatic",
+};
+const TEXT_FILTERS = ["text", "by", "zone", "kind", "source"];
+const TIME_FILTERS = ["since", "until"];
+
+/** Return true if the user may read anything that the log records. */
+export const mayOpen = () => readableResources("zone").length > 0 || mayRead("cluster") || mayRead("packets");
+
+const pageLink = (query) => `#/audit${query.size ? `?${query}` : ""}`;
+
+function filterForm(query, go) {
+  const text = (name, type = "text") => input({ name, type, value: query.get(name) ?? "" });
+  const choice = (name, labels) => {
+    const option = ([value, label]) => h("option", { value, selected: value === query.get(name) }, label);
+    return h("select", { name }, Object.entries({ "": "Any", ...labels }).map(option));
+  };
+  const labelled = ([label, control]) => {
+    control.id = `audit-${control.name}`;
+    return h("div", null, h("label", { for: control.id }, label), control);
+  };
+  const controls = [
+    ["Text or address", text("text", "search")],
+    ["By", text("by")],
+    ["Zone", text("zone")],
+    ["Kind", choice("kind", KINDS)],
+    ["Source", choice("source", SOURCES)],
+    ["From", text("since", "datetime-local")],
+    ["Until", text("until", "datetime-local")],
+  ];
+  const onsubmit = (event) => {
+    event.preventDefault();
+    const values = [...new FormData(event.target)].map(([name, value]) => [name, value.trim()]);
+    go(pageLink(new URLSearchParams(values.filter(([, value]) => value))));
+  };
+  const clear = query.size > 0 && h("a", { href: "#/audit" }, "Clear");
+  const buttons = h("div", { class: "buttons" }, h("button", null, "Filter"), clear);
+  return h("form", { class: "audit-filter", "aria-label": "Filters", onsubmit }, controls.map(labelled), buttons);
+}
+
+/** Convert the page's query to that of the API. Times in the page's query are local. */
+function apiQuery(query) {
+  const parameters = new URLSearchParams({ consistency: "stale" });
+  for (const name of TEXT_FILTERS) if (query.get(name)) parameters.set(name, query.get(name));
+  for (const name of TIME_FILTERS)
+    if (query.get(name)) parameters.set(`${name}_ms`, Math.max(0, Date.parse(query.get(name))));
+  return parameters;
+}
+
+/** Read up to a page of entries that precede the number `before`, or the newest ones if that is null. */
+async function readPage(query, before, signal) {
+  const parameters = apiQuery(query);
+  const entries = [];
+  let next = before;
+  for (let requests = 0; requests < MAX_REQUESTS_PER_PAGE && entries.length < PAGE_SIZE; requests++) {
+    parameters.set("limit", PAGE_SIZE - entries.length);
+    if (next !== null) parameters.set("before", next);
+    const page = await json(`/v1/audit?${parameters}`, { signal });
+    entries.push(...page.entries);
+    next = page.next_before;
+    if (next === null) break;
+  }
+  return { entries, next };
+}
+
+function entryDiff({ number, removed, added, omitted }) {
+  const lines = [
+    ...removed.map((line) => ["-", visibleText(line)]),
+    ...added.map((line) => ["+", visibleText(line)]),
+    ...(omitted ? [[" ", `and ${formatCount(omitted)} more that the log doesn’t list`]] : []),
+  ];
+  const label = `Change ${number}`;
+  if (lines.length <= PREVIEW_LINES) return lines.length > 0 && diffList(lines, label);
+  const element = h("div");
+  const expand = () => show(element, diffList(lines, label)).firstChild.focus();
+  const more = button(`Show ${formatCount(lines.length - PREVIEW_LINES + 1)} more`, expand, { class: "plain" });
+  return show(element, diffList(lines.slice(0, PREVIEW_LINES - 1), label), more);
+}
+
+function entryItem(entry, query) {
+  const narrowTo = (name, value) => {
+    const narrowed = new URLSearchParams(query);
+    narrowed.set(name, value);
+    return h("a", { href: pageLink(narrowed) }, visibleText(value));
+  };
+  const summary = toSentence(visibleText(entry.summary)).replace(/\.$/, "");
+  const zone = entry.zone !== "" && [" in ", narrowTo("zone", stripDot(entry.zone))];
+  const source = SOURCES[entry.source] ?? entry.source;
+  return h(
+    "li",
+    { tabindex: "-1" },
+    h("p", { class: "quiet" }, formatDateTime(entry.at_ms), h("br"), narrowTo("by", entry.by), ` · ${source}`),
+    h("div", null, h("p", null, h("strong", null, summary), zone), entryDiff(entry)),
+  );
+}
+
+export async function mount(root, { signal, query, go }) {
+  const scope = mayRead("admin") ? "Newest first." : "Newest first. Only changes to what you may read are listed.";
+  const results = h("div", null, loadingState());
+  show(root, heading(title, scope), filterForm(query, go), results);
+  const list = h("ol", { class: "audit", "aria-label": "Changes" });
+
+  /** Append a page of entries, and return the first of them. */
+  async function load(before) {
+    const { entries, next } = await readPage(query, before, signal);
+    const items = entries.map((entry) => entryItem(entry, query));
+    list.append(...items);
+    const isEmpty = !list.children.length;
+    const older = button(items.length ? "Show older changes" : "Keep searching", async () =>
+      refocus(await load(next)),
+    );
+    const nothing = query.size ? "No changes match these filters" : "No changes have been recorded yet";
+    show(
+      results,
+      !isEmpty && list,
+      isEmpty && (next === null ? emptyState(nothing) : note("None of the most recent changes match.")),
+      next !== null && h("p", { class: "buttons" }, older),
+    );
+    return items[0];
+  }
+
+  try {
+    await load(null);
+  } catch (error) {
+    if (error.code === "level_too_low")
+      show(results, emptyState("The audit log is not available yet", toSentence(error.message)));
+    else show(results, errorState("Could not load the audit log", error, () => go(location.hash)));
+  }
+}
