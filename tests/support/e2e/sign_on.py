@@ -1,4 +1,4 @@
-"""The services behind a single sign-on proxy: a stand-in for its authorization endpoint, and an OIDC provider.
+"""The services behind a sign-on proxy: a stand-in for its authorization endpoint, and an OIDC provider.
 
 Both know the people in `GROUPS`, and sign in whoever chooses one of these names.
 """
