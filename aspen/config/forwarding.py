@@ -88,6 +88,9 @@ def is_on_this_machine(address: IPv4Address | IPv6Address) -> bool:
     family = socket.AF_INET if address.version == 4 else socket.AF_INET6
     try:
         with socket.socket(family, socket.SOCK_DGRAM) as probe:
+            if family == socket.AF_INET:
+                # The kernel would otherwise reach a secondary address from its interface's primary one.
+                probe.bind((str(address), 0))
             probe.connect((str(address), _DNS_PORT))
             source_host = probe.getsockname()[0]
     except OSError:
