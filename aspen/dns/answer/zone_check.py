@@ -212,7 +212,7 @@ def check_spf_allows_sending(owner: bytes, node: Node) -> Iterator[ZoneFinding]:
     for rdata in _rdatas(node, TXT):
         if forbids_all_senders(joined_text(rdata)):
             reason = "the SPF text `v=spf1 -all` forbids all sending, but the domain now has a mail server"
-            fix = Fix("Let the mail servers send", (format_rdata(TXT, rdata),), (_SPF_FOR_MAIL_SERVERS,))
+            fix = Fix("Use v=spf1 mx -all", (format_rdata(TXT, rdata),), (_SPF_FOR_MAIL_SERVERS,))
             yield ZoneFinding("warning", name_to_text(owner), type_name(TXT), "spf-no-senders", reason, fix)
 
 

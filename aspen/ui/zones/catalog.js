@@ -8,7 +8,8 @@ import { field, fieldError, form, input } from "../form.js";
 import { formatCount, pluralize, stripDot } from "../format.js";
 import { live } from "../live.js";
 import { mayWrite } from "../rights.js";
-import { addressType, asciiName, splitList, withoutPort, zonePage, zoneRoute } from "./hosts.js";
+import { addressType, splitList, withoutPort, zonePage, zoneRoute } from "./hosts.js";
+import { parseZone } from "./parse.js";
 import { transferKey } from "./tsig.js";
 import { callout } from "./wording.js";
 
@@ -30,7 +31,7 @@ export function fromCatalog({ go }) {
     if (!addresses.every((address) => addressType(withoutPort(address))))
       throw fieldError(servers, "Enter IP addresses, not host names.");
     const primaries = await key.primaries(addresses);
-    const route = zoneRoute(asciiName(domain.value), "/consumer");
+    const route = zoneRoute(await parseZone(domain.value, domain), "/consumer");
     const { name } = await send("POST", route, { primaries }, { timeoutMs: 0 });
     notify(`Consuming ${stripDot(name)}.`);
     return go(zonePage(name, "/settings"));

@@ -12,11 +12,16 @@ const encodeZoneName = (name) => (name === "." ? "..." : encodeURIComponent(name
 export const zoneRoute = (name, suffix = "") => `/v1/zones/${encodeZoneName(name)}${suffix}`;
 export const zoneFileName = (name) => `${stripDot(name).replace(/[^\w.-]/g, "_")}.zone`;
 
-/** Convert a domain name or URL to lower-case ASCII: "Bücher.example" becomes "xn--bcher-kva.example". */
+/**
+ * Convert a domain name or URL to lower-case ASCII: "Bücher.example" becomes "xn--bcher-kva.example". This is
+ * for finding zones. The name under which a zone is created comes from the node (parse.js).
+ */
 export function asciiName(text) {
   const name = stripDot(text.trim().replace(/^https?:\/\/([^/]*).*/i, "$1")).toLowerCase();
   return /[^ -~]/.test(name) && URL.canParse(`http://${name}`) ? new URL(`http://${name}`).hostname : name;
 }
+
+export const isReverseZone = (name) => /(^|\.)(in-addr|ip6)\.arpa\.?$/.test(name);
 
 export function isHostName(name) {
   return /^([\w-]{1,63}\.)+[a-z][\w-]{0,62}$/.test(name);

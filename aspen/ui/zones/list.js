@@ -19,7 +19,8 @@ import { formatCount, pluralize, stripDot } from "../format.js";
 import { live } from "../live.js";
 import { mayRead, mayWrite, readableResources } from "../rights.js";
 import { naturalKey, SortOrder } from "../sorting.js";
-import { asciiName, zonePage, zoneRoute } from "./hosts.js";
+import { asciiName, isReverseZone, zonePage, zoneRoute } from "./hosts.js";
+import { NetworkFilter } from "./networks.js";
 import * as newZone from "./new.js";
 import { sortKey, toUnicode } from "./records/names.js";
 import * as registrar from "./registrar.js";
@@ -65,7 +66,7 @@ function status({ settings, secondary }) {
 
 /** Forward zones sort by name. Reverse zones follow them, in the order of their addresses. */
 function nameKey({ name }) {
-  if (/(^|\.)(in-addr|ip6)\.arpa\.$/.test(name)) return `2${sortKey(name)}`;
+  if (isReverseZone(name)) return `2${sortKey(name)}`;
   const withoutAccents = toUnicode(name).normalize("NFD").replace(/\p{M}/gu, "");
   return `1${naturalKey(withoutAccents).replaceAll(".", "\x01")}\0${name}`;
 }
@@ -120,8 +121,9 @@ async function mountList(root, { signal, query, go }) {
   if (!zones.length) return show(root, top, emptyState("No zones yet", advice));
 
   const results = h("div");
-  const label = "Filter zones";
+  const label = "Filter zones by name or network";
   const filter = input({ type: "search", "aria-label": label, placeholder: label, value: query.get("q") });
+  const networks = new NetworkFilter(() => draw(), signal);
   let queries = queryCounts();
   const nameKeys = new Map(zones.map((item) => [item, nameKey(item)]));
   const sortKeys = {
@@ -136,14 +138,19 @@ async function mountList(root, { signal, query, go }) {
   const draw = () => {
     const term = asciiName(filter.value);
     queries = queryCounts();
-    const matches = ({ name }) =>
+    const found = networks.find(filter.value);
+    const matchesName = ({ name }) =>
       name.includes(term) || toUnicode(name).includes(toUnicode(term)) || `${term}.`.endsWith(`.${name}`);
-    const state = [term, [...queries], order.column, order.isDescending];
-    redraw(results, state, () => zoneTable(zones.filter(matches), queries, order));
+    const matches = (item) => matchesName(item) || found?.zones?.some(({ name }) => name === item.name);
+    const state = [term, found, [...queries], order.column, order.isDescending];
+    redraw(results, state, () => [
+      networks.notice(found, mayCreate),
+      zoneTable(zones.filter(matches), queries, order),
+    ]);
   };
   const onsubmit = (event) => {
     event.preventDefault();
-    results.querySelector("a")?.click();
+    results.querySelector("table a")?.click();
   };
   show(root, top, h("form", { class: "filter", oninput: draw, onsubmit }, filter), results);
   return live.subscribe(draw, signal);

@@ -8,10 +8,11 @@ import { field, fieldError, input } from "../form.js";
 import { formatCount, pluralize, stripDot } from "../format.js";
 import { mayWrite, mayWriteIn } from "../rights.js";
 import { asciiName, zoneFileName, zonePage, zoneRoute } from "./hosts.js";
+import { showZoneCheck } from "./records/findings.js";
 import { toUnicode } from "./records/names.js";
 import { ImportPreview, readZoneFile } from "./review.js";
 import { updateSettings } from "./secondaries.js";
-import { callout, rethrowWithoutCliHint } from "./wording.js";
+import { callout, delegationTitle, rethrowWithoutCliHint, wordedFor } from "./wording.js";
 
 // History stores a diff only up to this many records, old and new together. Half as many if signed.
 const MAX_HISTORY_DIFF_RECORDS = 5_000;
@@ -29,7 +30,8 @@ export function zoneMenu(zone, { go, reload }) {
   return menuButton(label, [
     mayChange && !zone.secondary && ["Import zone file…", () => importFile(zone, reload)],
     ["Export zone file", () => exportZone(zone)],
-    ["Registrar setup", () => go(zonePage(zone.name, "/registrar"))],
+    ["Check zone", () => showZoneCheck(zone)],
+    [delegationTitle(zone.name), () => go(zonePage(zone.name, "/registrar"))],
     mayWrite("admin") && ["Create access token…", () => go(access)],
     mayChange && [zone.settings.enabled ? "Disable" : "Enable", () => enable(!zone.settings.enabled)],
     mayChange && ["Delete…", () => deleteZone(zone, go)],
@@ -142,7 +144,8 @@ async function deleteZone(zone, go) {
   const risk = "Until you remove it, the domain won’t resolve, even at another provider.";
   const content = [
     h("p", null, "The zone stops being served immediately. An export is downloaded first."),
-    mayHaveDs(signing) && callout("warn", "Your registrar may still have a DS record for this zone.", risk),
+    mayHaveDs(signing) &&
+      callout("warn", wordedFor(zone.name, "Your registrar may still have a DS record for this zone."), risk),
     field(`Type ${name} to confirm`, confirmation),
   ];
   const run = async (dismissed) => {

@@ -7,8 +7,9 @@ import { field, fieldError, form, input, labelledCheck } from "../form.js";
 import { stripDot } from "../format.js";
 import { mayWrite } from "../rights.js";
 import { fromCatalog } from "./catalog.js";
-import { addressType, asciiName, withoutPort, zonePage } from "./hosts.js";
+import { addressType, withoutPort, zonePage } from "./hosts.js";
 import { loadFormDraft, saveFormDraft } from "./kept.js";
+import { parseZone } from "./parse.js";
 import { guidedSetup } from "./questions.js";
 import { ImportPreview, readZoneFile } from "./review.js";
 import { transferKey } from "./tsig.js";
@@ -36,7 +37,8 @@ export async function mount(root, context) {
  */
 function importForm(fields, source, go) {
   const submit = h("button", { type: "submit", class: "primary" });
-  const label = (result) => setText(submit, result ? `Create ${review.source.zone}` : "Preview records");
+  const label = (result) =>
+    setText(submit, result ? `Create ${stripDot(review.source.zone)}` : "Preview records");
   const review = new ImportPreview(label);
   const formElement = form(fields, submit, async () => {
     if (!review.result) return review.preview(await source());
@@ -67,7 +69,7 @@ function fromFile({ go }) {
   const fields = [field("Zone file", file, hint), field("Domain name", domain)];
   const source = async () => {
     const body = await readZoneFile(file.files[0]);
-    return { zone: asciiName(domain.value), part: "/import", query: { replace: false }, body };
+    return { zone: await parseZone(domain.value, domain), part: "/import", query: { replace: false }, body };
   };
   let guess = "";
   file.addEventListener("change", async () => {
@@ -101,7 +103,7 @@ function fromServer({ go }) {
       saveFormDraft("new-copy", { domain: domain.value, server: server.value }),
     );
   const source = async () => {
-    const zone = asciiName(domain.value);
+    const zone = await parseZone(domain.value, domain);
     const address = server.value.trim();
     if (!addressType(withoutPort(address))) throw fieldError(server, "Enter an IP address, not a host name.");
     const [from] = await key.primaries([address]);

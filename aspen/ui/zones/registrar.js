@@ -1,14 +1,16 @@
-// The Registrar setup page, which lists the name servers, glue records and DS record for a delegation.
+// The Registrar setup page, which lists the name servers, glue records and DS record for a delegation. A
+// reverse zone has no registrar: the provider of its addresses delegates it.
 
 import { json } from "../api.js";
 import { breadcrumbs, h, heading, note, show } from "../dom.js";
 import { stripDot } from "../format.js";
 import { live } from "../live.js";
 import { isPrivate, zonePage, zoneRoute } from "./hosts.js";
+import { parseInput } from "./parse.js";
 import { toUnicode } from "./records/names.js";
 import { mount as signing } from "./signing.js";
 import { copyableFields } from "./steps.js";
-import { callout, rethrowWithoutCliHint } from "./wording.js";
+import { callout, delegationTitle, rethrowWithoutCliHint } from "./wording.js";
 
 const IMPORTED_NS_WARNING = [
   "These name servers were imported.",
@@ -25,6 +27,22 @@ function delegationWarnings(servers, fields) {
     servers.length < 2 && "Most registrars require a second name server (a member or a secondary).",
   ].filter(Boolean);
   return problems.length > 0 && callout("warn", "Check with your administrator first.", problems.join(" "));
+}
+
+/** Explain how resolvers come to use the reverse zone of a network. */
+function reverseInstructions(network, fields) {
+  if (isPrivate(network.split("/")[0]))
+    return [
+      h("h2", null, "No delegation needed"),
+      h("p", null, `${network} is a private network. Have your resolvers forward this zone to the cluster.`),
+    ];
+  const isClassless = /\.\d+\/(2[5-9]|3\d)$/.test(network);
+  return [
+    h("h2", null, "Name servers"),
+    h("p", null, `Ask the provider or registry that assigned ${network} to delegate the zone to:`),
+    copyableFields(fields),
+    isClassless && note("The provider must also add a CNAME record for each address (RFC 2317)."),
+  ];
 }
 
 /** Return the name of the parent zone, if this cluster is its primary and the token may read it. */
@@ -57,8 +75,9 @@ export async function mount(root, zoneName, { signal, go, query }) {
   }
   const dnssecPanel = h("div");
   const parentZone = await findParentZone(zone.name, signal);
+  const [{ network }] = (await parseInput({ zone: zone.name }, signal)).zones;
   const parentNotice = () => [
-    h("h2", null, "No registrar setup needed"),
+    h("h2", null, network ? "No provider is involved" : "No registrar setup needed"),
     h(
       "p",
       null,
@@ -67,7 +86,7 @@ export async function mount(root, zoneName, { signal, go, query }) {
       ", which this cluster hosts.",
     ),
   ];
-  const instructions = [
+  const registrarInstructions = [
     h("h2", null, "Name servers"),
     query.has("imported") && callout("warn", ...IMPORTED_NS_WARNING),
     h("p", null, `Sign in to the registrar of ${name} and enter these name servers:`),
@@ -78,10 +97,11 @@ export async function mount(root, zoneName, { signal, go, query }) {
       note("If the registrar has a DS record from a previous provider, remove it two days beforehand."),
     delegationWarnings(servers, fields),
   ];
+  const instructions = network ? reverseInstructions(network, fields) : registrarInstructions;
   const recordsLink = h("a", { class: "button", href: page }, "View records");
   const top = [
     breadcrumbs(["Zones", "#/zones"], [name, page]),
-    heading("Registrar setup", null, recordsLink),
+    heading(delegationTitle(zone.name), null, recordsLink),
   ];
   show(
     root,

@@ -9,7 +9,7 @@ import { stripDot } from "../format.js";
 import { mayWriteIn } from "../rights.js";
 import { zonePage, zoneRoute } from "./hosts.js";
 import { describeSteps, dsFields, needsRegistrar } from "./steps.js";
-import { callout, formatDay, rethrowWithoutCliHint, withoutCliHint } from "./wording.js";
+import { callout, formatDay, rethrowWithoutCliHint, withoutCliHint, wordedFor } from "./wording.js";
 
 const POLL_INTERVAL_MS = 20_000;
 const SIGNING_TIMEOUT_MS = 1_800_000;
@@ -84,6 +84,7 @@ export async function sign({ name }) {
 export async function mount(root, { zone, signal, reload, isBrief }) {
   const name = stripDot(zone.name);
   const route = zoneRoute(zone.name, "/dnssec");
+  const advice = (text) => h("p", null, wordedFor(zone.name, text));
   let status;
   const currentStage = () => status?.steps.find(({ state }) => state === "now")?.stage;
   const change = (method, body, part = "") =>
@@ -110,7 +111,7 @@ export async function mount(root, { zone, signal, reload, isBrief }) {
     const options = { action, run: () => change(...request), danger: title === FORCE_DISABLE[0], signal };
     return button(
       `${title}…`,
-      async () => (await dialog(title, h("p", null, explanation), options)) && reload(),
+      async () => (await dialog(title, advice(explanation), options)) && reload(),
     );
   };
   const buttons = () => {
@@ -130,8 +131,8 @@ export async function mount(root, { zone, signal, reload, isBrief }) {
       ? h("p", { class: "buttons" }, buttons())
       : note("Read-only access. ", readOnlyReason);
     const block = (title, ...body) => h("div", { class: "step" }, h("h2", null, title), body);
-    if (!status.signed) return block("DNSSEC is disabled", h("p", null, INTRODUCTION), end);
-    const ds = status.ds && [h("p", null, "Add this DS record at your registrar:"), dsFields(status)];
+    if (!status.signed) return block("DNSSEC is disabled", advice(INTRODUCTION), end);
+    const ds = status.ds && [advice("Add this DS record at your registrar:"), dsFields(status)];
     if (!status.steps.length)
       return block("Signed", h("p", null, withoutCliHint(status.next)), ds, !isBrief && end);
     const steps = describeSteps(status, actions);

@@ -3,7 +3,8 @@
 import { button } from "../changes.js";
 import { aside, badge, copyButton, detailList, h, note } from "../dom.js";
 import { stripDot, toSentence } from "../format.js";
-import { formatRelativeTime } from "./wording.js";
+import { isReverseZone } from "./hosts.js";
+import { formatRelativeTime, wordedFor } from "./wording.js";
 
 const ALGORITHMS = {
   8: "RSA with SHA-256",
@@ -76,13 +77,15 @@ function describeCurrentStep(step, status, actions) {
   if (needsRegistrar(step, status)) {
     const title = PARENT_UNREACHABLE.test(waitsFor)
       ? "Can’t query the parent zone."
-      : "Waiting for your registrar.";
+      : wordedFor(status.zone, "Waiting for your registrar.");
     const [server, fault] = waitsFor.split(/\.? (.*)/);
     const problem = fault?.replace(/it$/, "the DS record").replace("'", "’");
     const finding =
       waitsFor &&
       (server === "its" ? "Its name servers can’t be found." : `The server ${server} ${problem}.`);
-    const intro = `Sign in to the registrar of ${stripDot(status.zone)}, open its DNSSEC settings, and `;
+    const intro = isReverseZone(status.zone)
+      ? "Ask the provider of these addresses to "
+      : `Sign in to the registrar of ${stripDot(status.zone)}, open its DNSSEC settings, and `;
     return [
       p(intro, REGISTRAR_INSTRUCTIONS[stage]),
       status.ds && dsFields(status),
@@ -110,7 +113,8 @@ function describeCurrentStep(step, status, actions) {
   if (status.keys.some((key) => !key.since_ms))
     return p(
       waitText,
-      `If your registrar already has a DS record for key ${status.key_tag}, leave it in place.`,
+      wordedFor(status.zone, `If your registrar already has a DS record for key ${status.key_tag}, `),
+      "leave it in place.",
     );
   const answer = actions.checkedAt
     ? "The parent zone was unreachable, or didn’t confirm that this domain is new."
@@ -128,7 +132,7 @@ function describeCurrentStep(step, status, actions) {
 export function describeSteps(status, actions) {
   const steps = status.steps.map((step) => ({
     state: step.state,
-    title: TITLES[step.stage].at(step.state === "done" ? -1 : 0),
+    title: wordedFor(status.zone, TITLES[step.stage].at(step.state === "done" ? -1 : 0)),
     body: step.state === "now" && describeCurrentStep(step, status, actions),
   }));
   const [{ stage }] = status.steps;

@@ -2,7 +2,15 @@
 
 import { aside, badge, h } from "../dom.js";
 import { stripDot, toSentence } from "../format.js";
+import { isReverseZone } from "./hosts.js";
 import { toUnicode } from "./records/names.js";
+
+export const delegationTitle = (zoneName) => (isReverseZone(zoneName) ? "Delegation" : "Registrar setup");
+
+/** Adapt advice to a zone. A reverse zone has no registrar, but a provider that assigned its addresses. */
+export function wordedFor(zoneName, text) {
+  return isReverseZone(zoneName) ? text.replace("registrar", "address provider") : text;
+}
 
 /** Format a zone's name. An internationalized name also gets its xn-- form, because letters can look alike. */
 export function zoneLabel(name) {

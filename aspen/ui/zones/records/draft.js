@@ -2,7 +2,8 @@
 //
 // An RRset (`set` in the code) is `{name, type, ttl, data, comments}`. A change is an RRset with an extra
 // field `was`, the `{ttl, data, comments}` on which the edit was based. `data[i]` replaces `was.data[i]`, or
-// is null if that record is deleted. New records are appended.
+// is null if that record is deleted. New records are appended. An RRset at a reverse name also has the
+// `address` that the name stands for, and a change lists in `typed` what the node has yet to read (reading.js).
 //
 // RRsets and changes are immutable, so views can cache rendered rows by object identity.
 
@@ -174,10 +175,10 @@ export class Draft extends EventTarget {
   }
 
   /** Record new `data`, a new `ttl` or new `comments` for an RRset. Call `persist` afterwards. */
-  put(set, { data = set.data, ttl = set.ttl, comments = set.comments } = {}) {
+  put(set, { data = set.data, ttl = set.ttl, comments = set.comments, typed = set.typed } = {}) {
     const was = set.was ?? { ttl: set.ttl, data: set.data, comments: set.comments };
     data = data.filter((item, index) => item !== null || index < was.data.length);
-    const change = { name: set.name, type: set.type, was, ttl, data, comments };
+    const change = { name: set.name, type: set.type, address: set.address, was, ttl, data, comments, typed };
     if (sameContent(change, was)) this.changes.delete(rrsetKey(set));
     else this.changes.set(rrsetKey(set), change);
   }
@@ -186,6 +187,7 @@ export class Draft extends EventTarget {
   updateSaved({ name, type }, current) {
     this.#loadId++; // Invalidate any load in progress, which has older records.
     const set = { name, type, ttl: current.ttl, data: liveRecords(current), comments: liveComments(current) };
+    set.address = current.address ?? this.stored(set).address;
     this.saved.set(rrsetKey(set), set);
     this.savedVersion++;
   }

@@ -6,8 +6,10 @@ import { stripDot } from "../../format.js";
 import { live } from "../../live.js";
 import { identity } from "../../rights.js";
 import { checkPage } from "../../services/check_changes.js";
+import { isReverseZone } from "../hosts.js";
 import { liveRecords, rrsetKey } from "./draft.js";
-import { displayNameIn, parseOwner, parseTarget, toUnicode } from "./names.js";
+import { displayNameIn, parseOwner, toUnicode } from "./names.js";
+import { readingKey, typedIn } from "./reading.js";
 import {
   disabledRdata,
   displayRdata,
@@ -72,6 +74,16 @@ function checkLink(target) {
 export class Editor {
   /** The original state of each edited RRset. The table shows these, so rows don't move during typing. */
   originals = new Map();
+  /** What the fields contain, as `{name, type, data}`, or null if the node has nothing new to read. */
+  #typed = null;
+  /** The node's latest readings, by `readingKey`. */
+  #readings = new Map();
+  #onRead = ({ detail: readings }) => {
+    if (!this.element.isConnected) return this.draft.removeEventListener("read", this.#onRead);
+    if (!this.#typed || !readings.has(readingKey(this.#typed))) return undefined;
+    this.#readings = readings;
+    return this.#updateDraft();
+  };
 
   /**
    * `record` is a row from `recordRows`, or a partial `{name, type, ttl, data}` for a new record.
@@ -80,13 +92,15 @@ export class Editor {
   constructor(draft, record, actions) {
     const zone = draft.zone.name;
     const types = offeredTypes();
-    const usual = zone.endsWith(".arpa.") && types.includes("PTR") ? "PTR" : types[0];
+    const usual = isReverseZone(zone) && types.includes("PTR") ? "PTR" : types[0];
     const { name, type = usual } = record.set ?? record;
     Object.assign(this, { draft, record, id: record.id });
     if (record.set) this.originals.set(rrsetKey(record.set), record.set);
 
-    const value = name ? displayNameIn(draft.zone, name) : "";
-    this.name = input({ value, class: "mono", placeholder: "www or @", readonly: type === "SOA" });
+    this.unread = record.set && typedIn(record.set).find(({ data }) => data === plainRdata(record.data));
+    const value = name ? displayNameIn(draft.zone, this.unread?.name ?? name) : "";
+    const placeholder = isReverseZone(zone) ? "IP address" : "www or @";
+    this.name = input({ value, class: "mono", placeholder, readonly: type === "SOA" });
     const typeOption = (item) => [item, TYPES[item] ? `${item}: ${TYPES[item][0]}` : item];
     this.type = selectOrInput("Type", [...new Set([...types, type])].map(typeOption), type, "Type");
     this.ttl = ttlField(record.data ? (record.set ?? record).ttl : draft.zone.settings.default_ttl_s);
@@ -198,20 +212,27 @@ export class Editor {
     return this.originals.get(rrsetKey(target)) ?? this.draft.get(target);
   }
 
-  /** Compute `target` (name and type) and `data` from the fields. */
+  /** Compute `target` (name and type) and `data` from the fields, and from the node's reading of them. */
   #readFields() {
     const { draft, record } = this;
     const zone = this.draft.zone.name;
     const entered = this.controls.map((control) => control.value);
-    const hasAddress = (name) => ["A", "AAAA", "CNAME"].some((type) => draft.get({ name, type }).data.length);
     const isUntouched = this.initialValues?.every((text, index) => text === entered[index]);
     // Don't reparse an unchanged name. The relative form of www.example.com.example.com would be taken for
     // www.example.com.
-    const unchangedName = this.name.value === this.name.defaultValue && (record.set ?? record).name;
-    this.target = { name: unchangedName || parseOwner(this.name.value, zone), type: this.fieldsType };
-    const plain = isUntouched
-      ? plainRdata(record.data)
-      : joinRdata(this.fields, entered, (name) => parseTarget(name, zone, hasAddress));
+    const isSameName = this.name.value === this.name.defaultValue && !this.unread;
+    const unchangedName = isSameName && (record.set ?? record).name;
+    const typed = {
+      name: unchangedName || this.name.value.trim() || "@",
+      type: this.fieldsType,
+      data: isUntouched ? plainRdata(record.data) : joinRdata(this.fields, entered),
+    };
+    this.#typed = unchangedName && isUntouched ? null : typed;
+    this.reading = this.#readings.get(readingKey(typed));
+    this.isRead = !this.#typed || Boolean(this.reading?.name);
+    const name = unchangedName || this.reading?.name || parseOwner(typed.name, zone);
+    this.target = { name, type: this.fieldsType };
+    const plain = this.reading?.name ? this.reading.data : typed.data;
     this.data = this.disabled.checked ? disabledRdata(plain) : plain;
     this.isEmpty = entered.every((text, index) => !text.trim() || text === this.fields[index].defaultValue);
     draft.editing = rrsetKey(this.target);
@@ -241,30 +262,45 @@ export class Editor {
   }
 
   #onInput(event) {
-    const { draft, record } = this;
     const type = this.type.control.value.trim().toUpperCase();
     if (type !== this.fieldsType) this.#drawFields(type);
     // Choosing "Other…" has already removed the drop-down from its label, so only the path still shows it.
     this.hasChosenTtl ||= event.composedPath().includes(this.ttl);
     this.hasTypedComments ||= event.target === this.comments;
+    this.#updateDraft();
+  }
+
+  /** Return the `typed` field for the RRset that gets the record (see reading.js). */
+  #typedEntries(set, ttl) {
+    const others = typedIn(set).filter(({ data }) => data !== plainRdata(this.data));
+    if (this.isRead) return others;
+    const { name, data } = this.#typed;
+    return [...others, { name, data, ttl: this.hasChosenTtl ? ttl : undefined, error: this.reading?.error }];
+  }
+
+  #updateDraft() {
+    const { draft, record, fieldsType: type } = this;
     this.revert();
     this.#readFields();
     const base = this.#original(this.target);
     const ttl = readTtl(this.ttl) ?? record.set?.ttl ?? draft.zone.settings.default_ttl_s;
     const comments = this.#readComments();
+    const typed = this.#typedEntries(base, ttl);
     const hasOnlyComments = record.set?.data.length === 0;
     if (base === record.set && hasOnlyComments && this.isEmpty) draft.put(base, { comments });
     else if (base === record.set)
-      draft.put(base, { ttl, data: base.data.toSpliced(record.at, 1, this.data), comments });
+      draft.put(base, { ttl, data: base.data.toSpliced(record.at, 1, this.data), comments, typed });
     else if (type && ((record.set && !hasOnlyComments) || !this.isEmpty)) {
       if (hasOnlyComments) draft.put(record.set, { comments: [] });
       else if (record.set) draft.put(record.set, { data: record.set.data.with(record.at, null) });
       this.originals.set(rrsetKey(base), base);
       const free = base.data.indexOf(null);
       const index = free < 0 ? base.data.length : free;
-      draft.put(base, { ttl, data: base.data.toSpliced(index, 1, this.data), comments });
+      const data = base.data.toSpliced(index, 1, this.data);
+      draft.put({ address: this.reading?.address, ...base }, { ttl, data, comments, typed });
       this.id = `${rrsetKey(base)} ${index}`;
     }
+    draft.addEventListener("read", this.#onRead);
     draft.pendingUndo = null;
     draft.persist();
   }

@@ -52,23 +52,15 @@ export function relativeName(name, zone) {
 /** Return the relative name in Unicode. `zone` is a zone object. */
 export const displayNameIn = (zone, name) => toUnicode(relativeName(name, zone.name));
 
-/** Convert an entered owner name, with or without the zone name, to an absolute name. */
+/**
+ * Convert a name, with or without the zone name, to an absolute name. This is for finding records. The name
+ * under which a record is saved comes from the node (reading.js).
+ */
 export function parseOwner(text, zone) {
   const name = text.trim().toLowerCase().replace(LABELS, encodeLabel);
   if (name === "" || name === "@") return zone;
   if (name === "." || name !== stripDot(name)) return name;
   return relativeName(`${name}.`, zone) === `${name}.` && zone !== "." ? `${name}.${zone}` : `${name}.`;
-}
-
-/**
- * Convert an entered target name to an absolute name. A trailing dot is optional: a name that contains a dot
- * is taken as fully qualified, unless it exists relative to the zone.
- */
-export function parseTarget(entered, zone, existsInZone) {
-  const text = entered.replace(/^https?:\/\/([^/]+)\/?$/i, "$1"); // Accept a pasted URL.
-  if (text === "" || text.endsWith(".")) return text.replace(LABELS, encodeLabel);
-  const inZone = parseOwner(text, zone);
-  return text.includes(".") && !existsInZone(inZone) ? `${text.replace(LABELS, encodeLabel)}.` : inZone;
 }
 
 /** Return a key that sorts names after their parents, and `host-2` before `host-10`. */

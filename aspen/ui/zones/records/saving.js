@@ -1,19 +1,22 @@
 // The save bar of a zone. It shows the diff of the unsaved changes, validates them, and saves them.
 
 import { send } from "../../api.js";
-import { button, diffList, notify, SaveBar } from "../../changes.js";
+import { diffList, notify, SaveBar } from "../../changes.js";
 import { badge, copyButton, note, refocus } from "../../dom.js";
-import { pluralize, stripDot } from "../../format.js";
+import { pluralize } from "../../format.js";
 import { withoutCliHint, zoneLabel } from "../wording.js";
 import { conflictPrompt, findConflict, resolvedChanges } from "./conflicts.js";
 import { liveComments, liveRecords, recordRows, rrsetKey, sameContent, sameRecords } from "./draft.js";
+import { toWarning, warningList } from "./findings.js";
 import { displayNameIn } from "./names.js";
+import { PtrOffers } from "./ptr.js";
+import { RecordReader, typedRecords } from "./reading.js";
 import { authorName, prepareUndo } from "./undo.js";
 import { displayComments, displayRdata, formatTtl, fromApi, toApi, TYPES } from "./values.js";
 
 const DRY_RUN_DELAY_MS = 500;
-const MAX_WARNINGS = 4;
-const NEEDS_ADDRESS = { MX: "receive mail", NS: "answer queries", SRV: "be reached" };
+const INCOMPLETE_CHECK = "This list may be incomplete. After saving, choose “Check zone” under Actions.";
+const INCOMPLETE_OFFERS = "More addresses change than PTR records can be offered for. Save them in parts.";
 const NO_PERMISSION = "You have no permission to save these changes. They are kept in this browser.";
 const NOT_PERSISTED = "The browser can’t store these changes. Save them before you leave.";
 
@@ -67,7 +70,9 @@ function diffLines(change, zone) {
 }
 
 export class SaveController {
-  #warnings = [];
+  /** The result of the latest successful dry run, and the `#dryRunState` that it is for. */
+  #review = { warnings: [], notes: [], state: null };
+  #ptrOffers = new PtrOffers(() => this.draw());
   #dryRunState = "";
   #dryRunController = new AbortController();
   #renderedState = "";
@@ -76,6 +81,7 @@ export class SaveController {
   constructor(draft, add) {
     Object.assign(this, { draft, add });
     this.saveBar = new SaveBar({ save: () => this.#save(), discard: () => this.#discard() });
+    this.reader = new RecordReader(draft);
     draft.addEventListener("change", () => this.draw());
     draft.signal.addEventListener("abort", () => this.#dryRunController.abort());
     this.draw();
@@ -84,7 +90,7 @@ export class SaveController {
   /** Record the conflicts or the validation error from a rejected request. */
   #handleRejection({ code, body, reason }) {
     const { draft } = this;
-    this.#warnings = [];
+    this.#setReview();
     for (const { now, by, at_ms, ...rrset } of body.conflicts ?? []) {
       const current = fromApi(now);
       draft.updateSaved(rrset, current);
@@ -106,26 +112,57 @@ export class SaveController {
     return draft.emit();
   }
 
-  /** Run a dry run once the changes stop changing. The response also names the authors of conflicts. */
+  #setReview({ warnings = [], more_warnings, ptr = [], more_ptr } = {}, state = null) {
+    const notes = [more_warnings && INCOMPLETE_CHECK, more_ptr && INCOMPLETE_OFFERS].filter(Boolean);
+    this.#review = { warnings, notes, state };
+    this.#ptrOffers.update(ptr);
+  }
+
+  /** Find out what the changes would bring. The response also names the authors of conflicts. */
+  async #dryRun(body, signal) {
+    const { draft } = this;
+    const state = this.#dryRunState;
+    const path = `${draft.dryRunPath}/records?check=false`;
+    try {
+      this.#setReview(await send("POST", path, body, { signal, repeatable: true }), state);
+      draft.emit();
+    } catch (error) {
+      if (!isRejection(error)) throw error;
+      this.#handleRejection(error);
+    }
+  }
+
+  /** Return true if a dry run of the changes finds a warning or an offer that the user hasn't seen yet. */
+  async #hasUnseenFindings(changes) {
+    if (!changes.length || this.#review.state === this.#dryRunState) return false;
+    const shown = () =>
+      [...this.#review.warnings, ...this.#ptrOffers.possible].map((item) => JSON.stringify(item));
+    const seen = new Set(shown());
+    await this.#dryRun(requestBody(changes), this.draft.signal);
+    return shown().some((item) => !seen.has(item));
+  }
+
+  /** Run a dry run once the changes stop changing, and the node has read all of them. */
   #scheduleDryRun(changes, theirs) {
     const { draft } = this;
     const body = requestBody(changes);
     const before = this.#dryRunState;
-    this.#dryRunState = JSON.stringify([body, theirs]);
+    const typed = typedRecords(draft);
+    this.#dryRunState = JSON.stringify([body, theirs, typed.map(({ name, error }) => [name, error])]);
     if (this.#dryRunState === before) return;
     this.#dryRunController.abort();
     const { signal } = (this.#dryRunController = new AbortController());
     draft.fault = null;
-    if (!changes.length) this.#warnings = [];
-    setTimeout(async () => {
-      if (signal.aborted || !changes.length || !draft.mayChange()) return;
-      try {
-        const result = await send("POST", `${draft.dryRunPath}/records`, body, { signal, repeatable: true });
-        this.#warnings = result.warnings;
-        draft.emit();
-      } catch (error) {
-        if (isRejection(error)) this.#handleRejection(error); // The header reports node failures.
-      }
+    const unreadable = typed.find(({ error }) => error);
+    if (unreadable) {
+      const { name, type, change, error } = unreadable;
+      const where = `${displayNameIn(draft.zone, name)} ${type}: `;
+      draft.fault = { key: rrsetKey(change), where, text: withoutCliHint(error) };
+    }
+    if (!changes.length || unreadable) this.#setReview();
+    setTimeout(() => {
+      if (signal.aborted || !changes.length || typed.length || !draft.mayChange()) return;
+      this.#dryRun(body, signal).catch(() => {}); // The header reports node failures.
     }, DRY_RUN_DELAY_MS);
   }
 
@@ -133,14 +170,18 @@ export class SaveController {
     const { draft, saveBar } = this;
     draft.emit("close");
     draft.emit();
+    await this.reader.finish();
+    if (typedRecords(draft).length) throw new Error("nothing was saved");
     const sent = [...draft.changes];
     const changes = resolvedChanges(draft);
-    const unresolvedInput = () => saveBar.content.querySelector("fieldset:not(:has(:checked)) input");
+    const unresolvedInput = () => saveBar.content.querySelector("fieldset:not(:has(:checked)) [type=radio]");
     if (unresolvedInput()) {
       refocus(unresolvedInput());
       throw new Error("choose which version to keep");
     }
     this.#dryRunController.abort();
+    if (await this.#hasUnseenFindings(changes)) throw new Error("not saved yet. Review this, then save again");
+    const ptrChanges = this.#ptrOffers.chosen;
     let response = null;
     try {
       // Retrying is safe: the `expected` precondition rejects a change that was already applied.
@@ -159,7 +200,9 @@ export class SaveController {
     const undo = response?.changed
       ? () => prepareUndo(draft, ({ serial }) => serial === response.serial)
       : null;
-    notify(changes.length ? `Saved ${countChanges(changes)}.` : "Kept the stored records.", { undo });
+    const saved = changes.length ? `Saved ${countChanges(changes)}.` : "Kept the stored records.";
+    const ptrReport = await this.#ptrOffers.save(ptrChanges);
+    notify(`${saved} ${ptrReport}`.trim(), { undo, kind: this.#ptrOffers.hasFailed ? "warn" : "well" });
     draft.load().catch(() => {}); // If this fails, the next poll reloads the records.
   }
 
@@ -183,20 +226,6 @@ export class SaveController {
     this.draft.emit("return");
   }
 
-  #formatWarning({ name, type, rule, reason }) {
-    const owner = displayNameIn(this.draft.zone, name);
-    const target = /(\S+): /.exec(reason)?.[1];
-    if (/no such name/.test(reason)) return [`${owner} points to ${stripDot(target)}, which doesn’t exist.`];
-    if (rule !== "no-address") return [`${owner}${type && ` ${type}`}: ${withoutCliHint(reason)}`];
-    const rrset = { name: target.toLowerCase(), type: "A" };
-    const fix = this.add && this.draft.mayChange(rrset) && (() => this.add(rrset));
-    return [
-      `${stripDot(target)} has no address record, so it can’t ${NEEDS_ADDRESS[type]}.`,
-      fix && "Add address record",
-      fix,
-    ];
-  }
-
   draw() {
     const { draft, saveBar } = this;
     const changes = [...draft.changes.values()];
@@ -211,7 +240,9 @@ export class SaveController {
     this.#renderedState = JSON.stringify([
       this.#dryRunState,
       conflicts,
-      this.#warnings,
+      this.#review.warnings,
+      this.#review.notes,
+      this.#ptrOffers,
       undoing,
       fault,
       maySave,
@@ -226,17 +257,15 @@ export class SaveController {
     const text = () =>
       changes.flatMap((change) => diffLines(change, draft.zone).map((line) => line.join(" ")));
     const copy = copyButton(() => text().join("\n"), "your changes");
-    const warnings = [...(undoing?.notes ?? []), ...this.#warnings.map((item) => this.#formatWarning(item))];
-    const warning = ([message, fix, work]) =>
-      remark("warn", message, fix && button(fix, work, { class: "plain" }));
+    const findings = this.#review.warnings.map((finding) => toWarning(draft, finding, this.add));
     const content = [
       conflicts.map((conflict) => conflictPrompt(draft, conflict)),
       lines.length > 0 && diffList(lines),
       fault && remark("bad", fault.where + fault.text),
       maySave ? !isKept && remark("warn", NOT_PERSISTED, copy) : remark("bad", NO_PERMISSION, copy),
-      warnings.slice(0, MAX_WARNINGS).map(warning),
-      warnings.length > MAX_WARNINGS &&
-        note(`And ${pluralize(warnings.length - MAX_WARNINGS, "more warning")}.`),
+      warningList([...(undoing?.notes ?? []), ...findings]),
+      this.#ptrOffers.render(),
+      this.#review.notes.map((text) => note(text)),
     ];
     const unsaved = undoing?.title
       ? undoing.title + countChanges(resolved)
@@ -245,7 +274,9 @@ export class SaveController {
     const title = conflicts.length
       ? `Conflict: ${authorName(conflicts[0].by ?? "someone else")} changed the same record`
       : state;
-    const action = resolved.length ? `Save ${countChanges(resolved)}` : "Keep theirs";
+    const ptrCount = this.#ptrOffers.chosen.length;
+    const andPtr = ptrCount ? ` and ${pluralize(ptrCount, "PTR record")}` : "";
+    const action = resolved.length ? `Save ${countChanges(resolved)}${andPtr}` : "Keep theirs";
     const focused = saveBar.content.contains(document.activeElement) && document.activeElement;
     saveBar.show(`${title} in ${zoneLabel(draft.zone.name)}`, content, maySave && changes.length ? action : null);
     saveBar.problem.textContent = ""; // Any error referred to the previous changes.

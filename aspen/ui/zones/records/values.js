@@ -60,7 +60,7 @@ export function toApi({ ttl, data, comments }) {
 
 /** Return the editor fields for a type. Data in the generic format of RFC 3597 gets a single field. */
 export function fieldsForType(type, data = "") {
-  if (type === "SOA") return [name("Primary name server"), name("Contact"), ...SOA_NUMBERS];
+  if (type === "SOA") return [name("Primary name server"), name("Contact", "dns@example.com"), ...SOA_NUMBERS];
   return (!data.startsWith("\\#") && TYPES[type]?.slice(1)) || [words("Data", "zone file syntax")];
 }
 
@@ -89,10 +89,9 @@ export function splitRdata(type, data) {
 }
 
 /** Join field values into record data. Text that starts with a quote is taken as zone file syntax. */
-export function joinRdata(fields, values, toAbsolute) {
+export function joinRdata(fields, values) {
   const part = ({ kind }, index) => {
     const value = values[index].trim();
-    if (kind === "name") return toAbsolute(value);
     if (kind !== "text" || /^(\(?\s*"|$)/.test(value)) return value.replaceAll("\n", " ");
     return quoteText(value.replaceAll("\n", ""));
   };
