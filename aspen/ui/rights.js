@@ -12,6 +12,7 @@
 //   ("admin")                  members, tokens and TSIG keys
 
 import { keyFromText, stripDot } from "./format.js";
+import { fullName, splitView } from "./zones/views/names.js";
 
 const ANONYMOUS = { name: "", principal: "", user: null, admin: false, read: [], write: [], only: [] };
 const SERVICES_PREFIX = "aspen/services/";
@@ -50,7 +51,7 @@ export function mayWrite(kind, ...args) {
 
 /** Like `mayWrite`, for a zone object from the API. A catalog zone requires permission for all zones. */
 export function mayWriteIn(zone, kind, ...args) {
-  return mayWrite(kind, zone.name, ...args) && (!zone.catalog || mayWrite("zone", "*"));
+  return mayWrite(kind, fullName(zone), ...args) && (!zone.catalog || mayWrite("zone", "*"));
 }
 
 /** List the readable zones, key prefixes or services. "*" means all zones, and "" all keys or services. */
@@ -69,10 +70,11 @@ function stripPrefix(resources, prefix) {
 }
 
 function covers(resources, kind, name = "") {
-  if (kind === "zone" || kind === "record")
-    return stripPrefix(resources, "zone:").some(
-      (zone) => zone === "*" || zone === stripDot(name).toLowerCase(),
-    );
+  if (kind === "zone" || kind === "record") {
+    // A permission for a zone includes its variants.
+    const names = ["*", ...[name, splitView(name).name].map((item) => stripDot(item).toLowerCase())];
+    return stripPrefix(resources, "zone:").some((zone) => names.includes(zone));
+  }
   if (kind === "service") return covers(resources, "key", SERVICES_PREFIX + (name && `${name}/`));
   if (kind === "key")
     return stripPrefix(resources, "keys:").some((prefix) => name.startsWith(keyFromText(prefix)));

@@ -21,6 +21,7 @@ import { mayRead } from "./rights.js";
 import { zonePage } from "./zones/hosts.js";
 import { displayNameIn, toUnicode } from "./zones/records/names.js";
 import { displayRdata } from "./zones/records/values.js";
+import { splitView } from "./zones/views/names.js";
 
 export const title = "Search";
 
@@ -36,7 +37,7 @@ const STOP_ADVICE = {
 const listFormat = new Intl.ListFormat("en-GB");
 
 const zoneLink = ({ within }) => zonePage(within);
-const hitName = ({ name, within }) => displayNameIn({ name: within }, name);
+const hitName = ({ name, within }) => displayNameIn(splitView(within), name);
 const recordLink = (hit) => `${zoneLink(hit)}?q=${encodeURIComponent(hitName(hit))}`;
 const displayName = (name) => toUnicode(stripDot(name));
 const folder = (key) => key.slice(0, key.lastIndexOf("/") + 1);

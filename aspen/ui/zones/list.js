@@ -2,6 +2,7 @@
 
 import { json } from "../api.js";
 import {
+  aside,
   badge,
   emptyState,
   errorState,
@@ -24,6 +25,9 @@ import { NetworkFilter } from "./networks.js";
 import * as newZone from "./new.js";
 import { sortKey, toUnicode } from "./records/names.js";
 import * as registrar from "./registrar.js";
+import { fullName } from "./views/names.js";
+import * as views from "./views/page.js";
+import { VIEWS_PAGE } from "./views/picker.js";
 import { asciiAside, formatRelativeTime, openUpdatesBadge } from "./wording.js";
 import * as zone from "./zone.js";
 
@@ -36,6 +40,7 @@ export function mount(root, context) {
   const [name, part] = context.rest.split("/");
   if (!name) return mountList(root, context);
   if (name === "new") return newZone.mount(root, { ...context, zones: () => allZones(context.signal) });
+  if (name === "views") return views.mount(root, context);
   if (part === "registrar") return registrar.mount(root, decodeURIComponent(name), context);
   return zone.mount(root, context);
 }
@@ -77,6 +82,15 @@ function queryCounts() {
   return new Map(samples.map(({ labels, value }) => [labels.zone, value]));
 }
 
+/** Render links to a zone's variants. An entry that is itself a variant has none. */
+function variantLinks({ name, view: ownView, variants = [] }) {
+  const link = (view) => {
+    const label = `${view} view of ${stripDot(name)}`;
+    return [" ", h("a", { href: zonePage(fullName({ name, view })), "aria-label": label }, view)];
+  };
+  return !ownView && variants.length > 0 && aside(["views:", variants.map(link)]);
+}
+
 function zoneTable(zones, queries, order) {
   if (!zones.length)
     return emptyState("No matching zones", "To find records, use the search box at the top.");
@@ -84,6 +98,7 @@ function zoneTable(zones, queries, order) {
     [
       h("a", { href: zonePage(item.name), "data-key": item.name }, toUnicode(stripDot(item.name))),
       asciiAside(item.name),
+      variantLinks(item),
     ],
     [badge(...status(item)), " ", openUpdatesBadge(item)],
     item.signed ? "signed" : h("span", { class: "quiet" }, "unsigned"),
@@ -106,9 +121,9 @@ function zoneTable(zones, queries, order) {
 async function mountList(root, { signal, query, go }) {
   const mayCreate = mayWrite("zone", "*");
   const create = mayCreate && h("a", { class: "button primary", href: "#/zones/new" }, "New zone");
-  const top = [
-    heading("Zones", !mayCreate && "Creating a zone requires write permission for all zones.", create),
-  ];
+  const viewsLink = mayRead("zone", "*") && h("a", { class: "button", href: VIEWS_PAGE }, "Views");
+  const restriction = !mayCreate && "Creating a zone requires write permission for all zones.";
+  const top = [heading("Zones", restriction, viewsLink, create)];
   show(root, top, loadingState());
   const zones = await allZones(signal).catch((error) => error);
   if (zones instanceof Error)

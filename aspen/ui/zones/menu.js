@@ -12,10 +12,15 @@ import { showZoneCheck } from "./records/findings.js";
 import { toUnicode } from "./records/names.js";
 import { ImportPreview, readZoneFile } from "./review.js";
 import { updateSettings } from "./secondaries.js";
+import { displayFullName, fullName } from "./views/names.js";
 import { callout, delegationTitle, rethrowWithoutCliHint, wordedFor } from "./wording.js";
 
 // History stores a diff only up to this many records, old and new together. Half as many if signed.
 const MAX_HISTORY_DIFF_RECORDS = 5_000;
+const IMPORT_SCOPES = {
+  view: "The file has an SOA record, so it is the whole view. Records that it lacks will be hidden.",
+  differences: "The file has no SOA record, so it lists only differences. Other records will be inherited.",
+};
 
 export function zoneMenu(zone, { go, reload }) {
   const name = toUnicode(stripDot(zone.name));
@@ -38,19 +43,43 @@ export function zoneMenu(zone, { go, reload }) {
   ]);
 }
 
-async function exportZone({ name }, consistency = "stale") {
-  const response = await get(zoneRoute(name, `/export?consistency=${consistency}`), { timeoutMs: 0 });
-  download(await response.arrayBuffer(), zoneFileName(name), "text/dns");
+export function variantMenu(zone, { reload }) {
+  const mayChange = mayWriteIn(zone, "zone");
+  const exists = zone.exists !== false;
+  return menuButton("Actions", [
+    mayChange && ["Import zone file…", () => importFile(zone, reload)],
+    ["Export whole view", () => exportZone(zone)],
+    exists && ["Export differences", () => exportZone(zone, "stale", { differences: true })],
+    ["Check zone", () => showZoneCheck(zone)],
+    mayChange && exists && ["Delete variant…", () => deleteVariant(zone, reload)],
+  ]);
 }
 
-function undo({ name }, { serial }) {
-  return send("POST", zoneRoute(name, "/undo"), { serial }).catch(rethrowWithoutCliHint);
+async function exportZone(zone, consistency = "stale", options = {}) {
+  const query = new URLSearchParams({ consistency, ...options });
+  const response = await get(zoneRoute(fullName(zone), `/export?${query}`), { timeoutMs: 0 });
+  const fileName = zoneFileName(fullName(zone) + (options.differences ? "-differences" : ""));
+  download(await response.arrayBuffer(), fileName, "text/dns");
+}
+
+function undo(zone, { serial }) {
+  return send("POST", zoneRoute(fullName(zone), "/undo"), { serial }).catch(rethrowWithoutCliHint);
+}
+
+async function deleteVariant(zone, reload) {
+  const name = displayFullName(zone);
+  const effect = h("p", null, `The clients of the view ${zone.view} lose its records, and see the zone again.`);
+  const run = () => send("DELETE", zoneRoute(fullName(zone))).catch(rethrowWithoutCliHint);
+  const outcome = await dialog(`Delete ${name}?`, effect, { action: "Delete variant", run, danger: true });
+  if (!outcome) return;
+  await reload();
+  notify(`Deleted ${name}.`, { undo: () => restoreZone(zone, outcome, reload) });
 }
 
 async function restoreZone(zone, deletion, open) {
   await undo(zone, deletion);
   await open();
-  notify(`Restored ${toUnicode(stripDot(zone.name))}.`);
+  notify(`Restored ${displayFullName(zone)}.`);
 }
 
 /**
@@ -79,6 +108,7 @@ async function importFile(zone, reload) {
     const isLarge = 2 * records + added - removed > MAX_HISTORY_DIFF_RECORDS / (zone.signed ? 2 : 1);
     const copy = button("Export the zone first", () => exportZone(zone, "consistent"), { class: "plain" });
     return [
+      result.answer.scope && callout("well", IMPORT_SCOPES[result.answer.scope]),
       3 * lost > records &&
         callout("warn", `This import removes ${formatCount(lost)} of ${pluralize(records, "record")}.`),
       isLarge &&
@@ -90,12 +120,12 @@ async function importFile(zone, reload) {
         ),
     ];
   });
-  const serial = async () => (await json(zoneRoute(zone.name))).serial;
+  const serial = async () => (await json(zoneRoute(fullName(zone)))).serial;
   let previewedSerial;
   const preview = async () => {
     previewedSerial = await serial();
     await review.preview({
-      zone: zone.name,
+      zone: fullName(zone),
       part: "/import",
       query: {},
       body: await readZoneFile(file.files[0]),
@@ -111,9 +141,10 @@ async function importFile(zone, reload) {
     await preview();
     throw new Error("The zone has changed since the preview. Review the new diff.");
   };
-  const hint = "The file replaces all records in the zone. You can review the diff first.";
+  const replaced = zone.view ? "everything in which the view differs" : "all records in the zone";
+  const hint = `The file replaces ${replaced}. You can review the diff first.`;
   const content = [field("Zone file", file, hint), review.element];
-  const outcome = await dialog(`Import into ${stripDot(zone.name)}`, content, {
+  const outcome = await dialog(`Import into ${stripDot(fullName(zone))}`, content, {
     action: "Import",
     run,
     wide: true,
@@ -144,6 +175,7 @@ async function deleteZone(zone, go) {
   const risk = "Until you remove it, the domain won’t resolve, even at another provider.";
   const content = [
     h("p", null, "The zone stops being served immediately. An export is downloaded first."),
+    zone.variants && callout("warn", `Its variants are deleted too: ${zone.variants.join(", ")}.`),
     mayHaveDs(signing) &&
       callout("warn", wordedFor(zone.name, "Your registrar may still have a DS record for this zone."), risk),
     field(`Type ${name} to confirm`, confirmation),

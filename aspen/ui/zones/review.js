@@ -7,6 +7,7 @@ import { formatCount, pluralize, stripDot } from "../format.js";
 import { zoneRoute } from "./hosts.js";
 import { relativeName } from "./records/names.js";
 import { displayComments } from "./records/values.js";
+import { splitView } from "./views/names.js";
 import { callout, rethrowWithoutCliHint, withoutCliHint } from "./wording.js";
 
 const IMPORT_TIMEOUT_MS = 1_800_000;
@@ -102,7 +103,7 @@ export class ImportPreview {
       h("p", null, rrsets.length ? summary : "The zone already has these records."),
       SIGNATURE_OPTIONS.map(([name, , explanation]) => name in source.query && callout("warn", explanation)),
       this.onResult(result),
-      rrsets.length > 0 && diffList(diffLines(rrsets, answer.zone ?? answer.name)),
+      rrsets.length > 0 && diffList(diffLines(rrsets, splitView(answer.zone ?? answer.name).name)),
       findingList("warn", [...warnings, ...(check?.findings ?? [])]),
     ];
   }

@@ -16,7 +16,7 @@ import {
 import { stripDot } from "../format.js";
 import { live } from "../live.js";
 import { zoneRoute } from "./hosts.js";
-import { restoreButton, zoneMenu } from "./menu.js";
+import { restoreButton, variantMenu, zoneMenu } from "./menu.js";
 import { Draft } from "./records/draft.js";
 import { mountHistory } from "./records/history.js";
 import { parseOwner, toUnicode } from "./records/names.js";
@@ -25,9 +25,13 @@ import { SaveController } from "./records/saving.js";
 import * as settings from "./settings.js";
 import * as signing from "./signing.js";
 import { needsRegistrar } from "./steps.js";
+import { fullName, splitView, zoneFromApi } from "./views/names.js";
+import { listViewNames, viewPicker } from "./views/picker.js";
 import { asciiAside, openUpdatesBadge } from "./wording.js";
 
 const TABS = { "": "Records", history: "History", signing: "DNSSEC", settings: "Settings" };
+/** A variant shares the keys and settings of its zone. */
+const VARIANT_TABS = { "": TABS[""], history: TABS.history };
 const REGISTRAR_STATUS = {
   join: "DS not yet published",
   submit: "new DS not yet published",
@@ -49,17 +53,19 @@ function badges(zone, status) {
   ];
 }
 
-/** Mount the page. `rest` has the form `NAME[/TAB]`. */
+/** Mount the page. `rest` has the form `NAME[..VIEW][/TAB]`. */
 export async function mount(root, { signal: pageSignal, go, rest, query }) {
   const [escaped, part = ""] = rest.split("/");
-  const name = parseOwner(decodeURIComponent(escaped), ".");
-  const tab = Object.hasOwn(TABS, part) ? part : "";
-  const path = zoneRoute(name);
+  const { name: entered, view } = splitView(decodeURIComponent(escaped));
+  const name = parseOwner(entered, ".");
+  const tabTitles = view ? VARIANT_TABS : TABS;
+  const tab = Object.hasOwn(tabTitles, part) ? part : "";
+  const path = zoneRoute(fullName({ name, view }));
   const href = (tabName) => `#/zones/${escaped}${tabName && `/${tabName}`}`;
-  const head = heading([toUnicode(stripDot(name)), asciiAside(name)]);
+  const head = heading([toUnicode(stripDot(name)), view && h("mark", null, `..${view}`), asciiAside(name)]);
   const state = head.querySelector(".state");
   const actions = head.querySelector(".buttons");
-  const links = Object.entries(TABS).map(([tabName, text]) => [text, href(tabName)]);
+  const links = Object.entries(tabTitles).map(([tabName, text]) => [text, href(tabName)]);
   const tabs = tabLinks(`Sections of ${stripDot(name)}`, links, href(tab));
   const body = h("div", null, loadingState());
   show(root, breadcrumbs(["Zones", "#/zones"]), head, tabs, body);
@@ -69,7 +75,7 @@ export async function mount(root, { signal: pageSignal, go, rest, query }) {
   async function reload() {
     tabController.abort();
     const signal = AbortSignal.any([pageSignal, (tabController = new AbortController()).signal]);
-    const read = () => json(`${path}?consistency=stale`, { signal });
+    const read = () => json(`${path}?consistency=stale`, { signal }).then(zoneFromApi);
     const element = h("div");
     const showBody = (...content) => {
       const hadFocus = body.contains(document.activeElement);
@@ -81,18 +87,21 @@ export async function mount(root, { signal: pageSignal, go, rest, query }) {
     let saveController;
     let status;
     let isPolling;
+    let viewNames = [];
     const drawHead = () => {
       show(state, badges(zone, status));
-      redraw(actions, [zone.settings, zone.signed, zone.secondary?.primaries], () =>
-        zoneMenu(zone, { go, reload }),
-      );
+      const menuState = [zone.settings, zone.signed, zone.secondary?.primaries, zone.variants, zone.exists];
+      redraw(actions, menuState, () => [
+        viewPicker(zone, viewNames, { go, suffix: tab === "history" ? "/history" : "" }),
+        view ? variantMenu(zone, { reload }) : zoneMenu(zone, { go, reload }),
+      ]);
     };
     const poll = async () => {
       saveController?.draw(); // The token may have lost a permission.
       if (isPolling) return;
       isPolling = true;
       try {
-        Object.assign(zone, await read());
+        Object.assign(zone, { variants: undefined, exists: undefined }, await read()); // The node may omit them.
         drawHead();
         await draft?.refresh(zone);
       } catch (error) {
@@ -101,11 +110,11 @@ export async function mount(root, { signal: pageSignal, go, rest, query }) {
       isPolling = false;
     };
     try {
-      zone = await read();
+      [zone, viewNames] = await Promise.all([read(), listViewNames(signal)]);
       tabs.hidden = false;
       drawHead();
       // If this request fails, the header just shows "signed".
-      if (zone.signed)
+      if (zone.signed && !view)
         json(`${path}/dnssec`, { signal }).then(
           (response) => {
             status = response;
@@ -127,12 +136,12 @@ export async function mount(root, { signal: pageSignal, go, rest, query }) {
       }
       live.subscribe(poll, signal);
     } catch (error) {
-      const restore = error.status === 404 && (await restoreButton(name, reload));
+      const restore = error.status === 404 && !view && (await restoreButton(name, reload));
       if (signal.aborted) return;
-      const missing =
-        error.status === 404 && emptyState("Zone not found", "It may have been deleted.", restore);
+      const missingTitle = view ? "Zone or view not found" : "Zone not found";
+      const missing = error.status === 404 && emptyState(missingTitle, "It may have been deleted.", restore);
       // Keep the save bar, so that unsaved changes can still be viewed, copied or discarded.
-      saveController ??= new SaveController(new Draft({ name, settings: {} }, signal));
+      saveController ??= new SaveController(new Draft({ name, view, settings: {} }, signal));
       tabs.hidden = !zone;
       actions.renderedState = null;
       if (!zone) {

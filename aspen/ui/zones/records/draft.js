@@ -5,12 +5,15 @@
 // is null if that record is deleted. New records are appended. An RRset at a reverse name also has the
 // `address` that the name stands for, and a change lists in `typed` what the node has yet to read (reading.js).
 //
+// In a variant, a change with `isReset` makes its RRset follow the zone again (see views/origins.js).
+//
 // RRsets and changes are immutable, so views can cache rendered rows by object identity.
 
 import { json } from "../../api.js";
 import { mayWriteIn } from "../../rights.js";
 import { isOwnedKey, ownedKey, warnBeforeUnload } from "../../session.js";
 import { zoneRoute } from "../hosts.js";
+import { fullName } from "../views/names.js";
 import { fromApi, isDisabled } from "./values.js";
 
 const MAX_PAGES = 50; // A page has 1,000 names. Names beyond the last page are fetched on demand.
@@ -53,7 +56,7 @@ export function liveComments(set) {
 }
 
 export const sameComments = (a, b) => JSON.stringify(liveComments(a)) === JSON.stringify(liveComments(b));
-export const sameContent = (a, b) => sameRecords(a, b) && sameComments(a, b);
+export const sameContent = (a, b) => sameRecords(a, b) && sameComments(a, b) && a.isReset === b.isReset;
 
 /** Order `data` so that unchanged records keep their index in `old` and new records fill the gaps. */
 export function alignRecords(old, data) {
@@ -63,11 +66,14 @@ export function alignRecords(old, data) {
 
 /**
  * Return a row for each record of an RRset or change. Its `state` is "", "new", "changed" or "deleted".
- * The first row stands for the comments too. An RRset that has only comments gets a row with empty data.
+ * The first row stands for the comments too. An RRset that has only comments, or that a view hides, gets a
+ * row with empty data.
  */
 export function recordRows(set) {
   const was = set.was ?? set;
   const hasSameComments = set === was || sameComments(set, was);
+  if (!set.data.length && set.state === "hidden")
+    return [{ id: `${rrsetKey(set)} 0`, set, at: 0, data: "", state: "" }];
   if (!set.data.length && (liveComments(set).length || !hasSameComments)) {
     let state = hasSameComments ? "" : "changed";
     if (!liveComments(set).length) state = "deleted";
@@ -76,7 +82,7 @@ export function recordRows(set) {
   return set.data.map((data, index) => {
     const old = was.data[index];
     const isUnchanged = data === old && set.ttl === was.ttl && (index > 0 || hasSameComments);
-    let state = isUnchanged ? "" : "changed";
+    let state = isUnchanged && !set.isReset ? "" : "changed";
     if (old === undefined) state = "new";
     if (data === null) state = "deleted";
     return { id: `${rrsetKey(set)} ${index}`, set, at: index, data: data ?? old, old, state };
@@ -117,7 +123,7 @@ export class Draft extends EventTarget {
 
   constructor(zone, signal) {
     super();
-    Object.assign(this, { zone, signal, path: zoneRoute(zone.name) });
+    Object.assign(this, { zone, signal, path: zoneRoute(fullName(zone)) });
     this.dryRunPath = this.path.replace("/v1/", "/v1/dry-run/");
     loadChanges(this.path);
     window.addEventListener("storage", ({ key }) => isOwnedKey(key, this.path) && this.emit(), { signal });
@@ -153,6 +159,7 @@ export class Draft extends EventTarget {
   /** Return true if the user may change this RRset or, without an argument, any RRset. */
   mayChange({ name, type } = {}) {
     const { zone } = this;
+    if (zone.view && type === "SOA") return false; // A variant has the SOA record of its zone.
     return !zone.secondary && !zone.presigned && mayWriteIn(zone, "record", name, type);
   }
 
@@ -181,6 +188,14 @@ export class Draft extends EventTarget {
     const change = { name: set.name, type: set.type, address: set.address, was, ttl, data, comments, typed };
     if (sameContent(change, was)) this.changes.delete(rrsetKey(set));
     else this.changes.set(rrsetKey(set), change);
+  }
+
+  /** Record that an RRset of a variant will follow the zone again. Call `persist` afterwards. */
+  reset(target) {
+    const { name, type, ttl, data, comments, zone_data: zoneData = [], zone_ttl: zoneTtl } = this.stored(target);
+    const was = { ttl, data, comments };
+    const inherited = { ttl: zoneData.length ? (zoneTtl ?? 0) : ttl, data: alignRecords(data, zoneData) };
+    this.changes.set(rrsetKey(target), { name, type, was, ...inherited, comments, isReset: true });
   }
 
   /** Update a saved RRset with the contents that the node reported. */
@@ -248,7 +263,8 @@ export class Draft extends EventTarget {
       const old = this.saved.get(rrsetKey(set));
       const isDerived = aliases.has(set.name) && ["A", "AAAA"].includes(set.type);
       const isUnchanged = old?.ttl === set.ttl && `${old.data}` === `${set.data}` && sameComments(old, set);
-      if (!isDerived) saved.set(rrsetKey(set), isUnchanged ? old : set);
+      const hasSameOrigin = old?.state === set.state && `${old?.zone_data}` === `${set.zone_data}`;
+      if (!isDerived) saved.set(rrsetKey(set), isUnchanged && hasSameOrigin ? old : set);
     }
     Object.assign(this, { saved, serial, isComplete: isWhole });
     this.savedVersion++;

@@ -7,6 +7,7 @@ import { live } from "../../live.js";
 import { identity } from "../../rights.js";
 import { checkPage } from "../../services/check_changes.js";
 import { isReverseZone } from "../hosts.js";
+import { mayReset } from "../views/origins.js";
 import { liveRecords, rrsetKey } from "./draft.js";
 import { displayNameIn, parseOwner, toUnicode } from "./names.js";
 import { readingKey, typedIn } from "./reading.js";
@@ -115,9 +116,16 @@ export class Editor {
     const buttons = [
       isSavedAndAdmin && type === "ALIAS" && checkLink(record.old),
       isSavedAndAdmin &&
+        !draft.zone.view &&
         ["A", "AAAA"].includes(type) &&
         linkButton("Fail over…", () => actions.failOver(name)),
       this.addAnotherButton,
+      record.set &&
+        mayReset(draft, record.set) &&
+        linkButton("Reset", () => {
+          this.revert();
+          actions.reset([record]);
+        }),
       record.old !== undefined && type !== "SOA" && linkButton("Duplicate", () => actions.duplicate(record)),
       record.set &&
         type !== "SOA" &&
@@ -182,7 +190,9 @@ export class Editor {
 
   /** Undo all changes that this editor made to the draft. */
   revert() {
-    for (const base of this.originals.values()) this.draft.put(base);
+    for (const base of this.originals.values())
+      if (base.isReset) this.draft.reset(base);
+      else this.draft.put(base);
     this.id = this.record.id;
   }
 

@@ -6,6 +6,7 @@ import { dialog } from "../../dialog.js";
 import { badge, h, note } from "../../dom.js";
 import { pluralize, stripDot } from "../../format.js";
 import { zoneRoute } from "../hosts.js";
+import { fullName } from "../views/names.js";
 import { withoutCliHint } from "../wording.js";
 import { displayNameIn } from "./names.js";
 
@@ -68,7 +69,7 @@ export function warningList(warnings) {
 
 /** Check the saved records of a zone, as `aspen zone check` does, and show the result. */
 export async function showZoneCheck(zone) {
-  const { findings, more } = await json(zoneRoute(zone.name, "/check"), { timeoutMs: CHECK_TIMEOUT_MS });
+  const { findings, more } = await json(zoneRoute(fullName(zone), "/check"), { timeoutMs: CHECK_TIMEOUT_MS });
   const render = (finding) =>
     note(badge(finding.level === "problem" ? "bad" : "warn", findingText(zone, finding)));
   const content = [

@@ -17,9 +17,9 @@ const SOURCE_LABELS = {
   python: "via the Python API",
 };
 
-function summary({ kind, records, removed, added, complete }) {
-  const zoneEvent = { created: "Zone created", deleted: "Zone deleted", restored: "Zone restored" }[kind];
-  if (zoneEvent) return `${zoneEvent} with ${pluralize(records, "record")}`;
+function summary({ kind, records, removed, added, complete }, { view }) {
+  if (["created", "deleted", "restored"].includes(kind))
+    return `${view ? "Variant" : "Zone"} ${kind} with ${pluralize(records, "record")}`;
   if (!complete) return `Many records ${kind} (${formatCount(records)} in the zone afterwards)`;
   const withoutComments = (sets) => sets.map((set) => ({ ...set, comments: [] }));
   const diff = entryDiff({ removed: withoutComments(removed), added: withoutComments(added) }, { name: "" });
@@ -44,7 +44,11 @@ function summary({ kind, records, removed, added, complete }) {
 
 export function mountHistory(root, draft) {
   const list = h("div", null, loadingState());
-  const lead = editRestriction(draft) || "Undo stages the reverse change for you to review and save.";
+  const { view } = draft.zone;
+  const purpose = view
+    ? "These changes apply only to the view. The zone has its own history."
+    : "Undo stages the reverse change for you to review and save.";
+  const lead = editRestriction(draft) || purpose;
   show(root, h("p", { class: "lead quiet" }, `Newest first. ${lead}`), list);
   const expanded = new Map(); // Complete entries by number.
   let entries = null;
@@ -87,11 +91,11 @@ export function mountHistory(root, draft) {
       "li",
       { class: isBeingUndone && "picked" },
       h("p", null, h("strong", null, toSentence(formatRelativeTime(at_ms)).slice(0, -1)), author),
-      isBeingUndone ? h("strong", null, "undoing") : mayUndo && isSinceCreation && isEdit && undo,
+      isBeingUndone ? h("strong", null, "undoing") : mayUndo && isSinceCreation && (isEdit || view) && undo,
       h(
         "div",
         null,
-        h("p", { class: "quiet" }, summary(entry)),
+        h("p", { class: "quiet" }, summary(entry, draft.zone)),
         lines.length > 0 && changes,
         isTruncated && button(moreLabel, open, { class: "plain", "data-key": `all ${number}` }),
         isEdit && !isTruncated && !entry.complete && note("Some records of this change can’t be shown."),

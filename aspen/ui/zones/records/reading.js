@@ -83,7 +83,8 @@ export class RecordReader {
       .map(({ name, type, data }) => ({ name, type, data }));
     const unsaved = [...draft.changes.values()].filter((change) => liveRecords(change).length);
     const names = unsaved.map(({ name }) => name).slice(-MAX_PARSED);
-    const parsed = await parseInput({ zone: draft.zone.name, records, unsaved_names: names }, draft.signal);
+    const { name: zone, view } = draft.zone;
+    const parsed = await parseInput({ zone, view, records, unsaved_names: names }, draft.signal);
     const readings = new Map(records.map((record, index) => [readingKey(record), parsed.records[index]]));
     draft.dispatchEvent(new CustomEvent("read", { detail: readings })); // The open editor takes its own.
     const isApplicable = (record) => {

@@ -16,10 +16,11 @@ import {
   show,
   update,
 } from "../../dom.js";
-import { input } from "../../form.js";
+import { input, labelledCheck } from "../../form.js";
 import { formatCount, pluralize, stripDot } from "../../format.js";
 import { identity } from "../../rights.js";
 import { checkPage, failOver } from "../../services/check_changes.js";
+import * as origins from "../views/origins.js";
 import { copyRecords, setDisabled, setTtls } from "./bulk.js";
 import { rrsetKey } from "./draft.js";
 import { Editor } from "./editor.js";
@@ -84,10 +85,16 @@ export class Records {
     });
     this.#index.order.attach(this.grid.table);
     this.grid.table.tHead.querySelector("th").prepend(this.#selection.allCheckbox);
-    const controls = [this.filter, this.types, this.count, this.bulkMenu, this.addButton];
+    const { view } = draft.zone;
+    this.grid.table.classList.toggle("in-view", Boolean(view));
+    this.onlyDifferences = input({ type: "checkbox" });
+    const originFilter = view && labelledCheck("Only differences", this.onlyDifferences);
+    const controls = [this.filter, this.types, originFilter, this.count, this.bulkMenu, this.addButton];
     const bar = h("div", { class: "filter", oninput: () => this.#onFilterInput() }, controls);
     show(root, bar, editRestriction(draft) && h("p", { class: "lead quiet" }, editRestriction(draft)));
     const apex = note(`@ is the zone apex, ${toUnicode(stripDot(draft.zone.name))}.`);
+    const scope = `You are editing the view ${view}. Changes here don’t affect the zone’s other clients.`;
+    if (view && draft.mayChange()) root.append(h("p", { class: "lead quiet" }, scope));
     root.append(this.notices, this.grid.element, apex);
 
     this.filter.addEventListener("keydown", (event) => {
@@ -105,7 +112,12 @@ export class Records {
       }
       const isSelectingText = !event.target.closest("button") && !getSelection().isCollapsed;
       if (!record || isSelectingText || !draft.mayChange(record.set)) return;
-      if (record.state === "deleted") this.revertRecord(record);
+      const { action } = event.target.dataset;
+      const isHidden = record.set.state === "hidden";
+      if (action === "Hide") this.remove([record]);
+      else if (action === "Reset") this.reset([record]);
+      else if (isHidden && !origins.mayReset(draft, record.set)) return;
+      else if (record.state === "deleted") this.revertRecord(record);
       else this.#openEditor(() => this.#currentRecord(record));
     });
     this.grid.table.addEventListener("keydown", (event) => {
@@ -161,6 +173,15 @@ export class Records {
     this.close();
   }
 
+  /** Make the RRsets of these records follow the zone again. */
+  reset(records) {
+    this.#closeEditor();
+    this.#selection.clear();
+    for (const { set } of records) this.draft.reset(set);
+    announce(`${pluralize(records.length, "record")} will follow the zone again when you save.`);
+    this.close();
+  }
+
   /** Ask how the addresses of a name should fail over, and then open the page of the new health check. */
   failOver(name) {
     const { draft } = this;
@@ -181,7 +202,8 @@ export class Records {
     const { set, at: index, old } = this.#currentRecord(record);
     const ttl = set.was?.data.length ? set.was.ttl : set.ttl;
     const { comments } = index === 0 ? (set.was ?? set) : set;
-    this.draft.put(set, { ttl, data: set.data.toSpliced(index, 1, old ?? null), comments });
+    if (set.isReset) this.draft.changes.delete(rrsetKey(set));
+    else this.draft.put(set, { ttl, data: set.data.toSpliced(index, 1, old ?? null), comments });
     this.close();
   }
 
@@ -229,7 +251,9 @@ export class Records {
       return records.map((record) => this.#currentRecord(record));
     };
     const switchTo = (shouldDisable) => () => setDisabled(draft, current(removable), shouldDisable);
+    const resettable = editable.filter(({ set }) => origins.mayReset(draft, set));
     return [
+      resettable.length > 0 && ["Reset", () => this.reset(resettable)],
       editable.length > 0 && ["Set TTL…", () => setTtls(draft, () => current(editable))],
       removable.some(({ data }) => !isDisabled(data)) && ["Disable", switchTo(true)],
       removable.some(({ data }) => isDisabled(data)) && ["Enable", switchTo(false)],
@@ -273,10 +297,14 @@ export class Records {
 
     const filter = compileFilter(this.filter.value, selectedType, draft.zone.name, typeCounts);
     draft.filteredName = parseOwner(this.filter.value, draft.zone.name);
-    const isFiltered = !filter.isEmpty;
-    this.#matching = isFiltered ? all.filter(filter.matches) : all;
+    const onlyDifferences = this.onlyDifferences.checked;
+    const isFiltered = !filter.isEmpty || onlyDifferences;
+    const matches = onlyDifferences
+      ? (record) => origins.differsFromZone(record) && filter.matches(record)
+      : filter.matches;
+    this.#matching = isFiltered ? all.filter(matches) : all;
     const pinnedIds = new Set([...this.#editedIds, editor?.record.id].filter(Boolean));
-    const isShown = (record) => pinnedIds.has(record.id) || filter.matches(record);
+    const isShown = (record) => pinnedIds.has(record.id) || matches(record);
     const shown = isFiltered && pinnedIds.size ? all.filter(isShown) : this.#matching;
     this.#selection.restrictTo(shown);
     const items = editor ? [...shown] : shown;
@@ -319,9 +347,15 @@ export class Records {
     const name = relativeName(set.name, zone.name);
     const displayName = toUnicode(name);
     const value = displayRdata(set.type, data);
-    const verb = state === "deleted" ? "Restore" : "Edit";
-    const label = `${verb} ${displayName} ${set.type} ${value.slice(0, 60)}${state && `, ${state}`}`;
+    const isHidden = set.state === "hidden";
+    const editVerb = set.state === "inherited" ? "Override" : "Edit";
+    const verb = state === "deleted" ? "Restore" : editVerb;
+    const description = `${displayName} ${set.type} ${value.slice(0, 60)}${state && `, ${state}`}`;
+    const label = `${verb} ${description}`;
     const mayEdit = this.draft.mayChange(set);
+    const originButton = mayEdit && zone.view && origins.originButton(this.draft, { set, state }, description);
+    const editButton = mayEdit && !isHidden && h("button", { class: "plain", tabindex: -1, "aria-label": label }, verb);
+    const withoutRecords = isHidden ? origins.hiddenValue(set) : "no records";
     const plainValue = displayRdata(set.type, plainRdata(data));
     const hasUnicodeTarget = set.type !== "TXT" && plainValue !== plainRdata(data);
     const cells = [
@@ -337,15 +371,17 @@ export class Records {
         h(
           "span",
           { class: (!data || isDisabled(data)) && "quiet" },
-          data ? plainValue : "no records",
+          data ? plainValue : withoutRecords,
           hasUnicodeTarget && aside(plainRdata(data)),
+          set.state === "inherited" && aside("inherited"),
         ),
+        zone.view && at === 0 && origins.originRemark(this.draft, set),
         isDisabled(data) && h("div", { class: "remark" }, badge("off", "disabled")),
         at === 0 && commentLines(set).map((text) => h("div", { class: "remark" }, text)),
       ],
       h("span", { class: set.ttl === zone.settings.default_ttl_s && "quiet" }, data && formatTtl(set.ttl)),
-      mayEdit && h("button", { class: "plain", tabindex: -1, "aria-label": label }, verb),
+      [editButton, originButton],
     ];
-    return row(COLUMNS, cells, { class: state, tabindex: !mayEdit && -1 });
+    return row(COLUMNS, cells, { class: state, tabindex: !editButton && !originButton && -1 });
   }
 }

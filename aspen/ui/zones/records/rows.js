@@ -36,7 +36,8 @@ function buildRows(set, zoneName) {
   const comments = displayComments(set).join(" ");
   const setRank = `${sortKey(set.name)}\0${set.type === "SOA" ? "~" : set.type}`;
   return recordRows(set).map(({ id, at, data, old, state }) => {
-    const values = [...new Set([data, old ?? data])].map(plainRdata);
+    const hidden = set.state === "hidden" && set.zone_data;
+    const values = hidden || [...new Set([data, old ?? data])].map(plainRdata);
     const addresses = addressesOf(set, values);
     return {
       id,

@@ -4,6 +4,7 @@ import { send } from "../../api.js";
 import { diffList, notify, SaveBar } from "../../changes.js";
 import { badge, copyButton, note, refocus } from "../../dom.js";
 import { pluralize } from "../../format.js";
+import { fullName } from "../views/names.js";
 import { withoutCliHint, zoneLabel } from "../wording.js";
 import { conflictPrompt, findConflict, resolvedChanges } from "./conflicts.js";
 import { liveComments, liveRecords, recordRows, rrsetKey, sameContent, sameRecords } from "./draft.js";
@@ -31,6 +32,7 @@ function requestBody(changes) {
     const data = liveRecords(change);
     const comments = liveComments(change);
     const target = { name, type, expected: toApi(was) };
+    if (change.isReset) return { op: "reset", ...target };
     if (sameRecords(change, was)) return { op: "comment", ...target, comments };
     if (!data.length && !comments.length) return { op: "delete", ...target };
     return { op: "set", ...target, ...toApi({ ttl, data, comments: change.comments && comments }) };
@@ -64,6 +66,7 @@ function diffLines(change, zone) {
       .map((text) => [sign, displayNameIn(zone, name), type, text]);
   return [
     ...recordLines,
+    ...(change.isReset ? [[" ", displayNameIn(zone, name), type, "follows the zone again"]] : []),
     ...commentLines("-", oldComments, newComments),
     ...commentLines("+", newComments, oldComments),
   ];
@@ -278,7 +281,7 @@ export class SaveController {
     const andPtr = ptrCount ? ` and ${pluralize(ptrCount, "PTR record")}` : "";
     const action = resolved.length ? `Save ${countChanges(resolved)}${andPtr}` : "Keep theirs";
     const focused = saveBar.content.contains(document.activeElement) && document.activeElement;
-    saveBar.show(`${title} in ${zoneLabel(draft.zone.name)}`, content, maySave && changes.length ? action : null);
+    saveBar.show(`${title} in ${zoneLabel(fullName(draft.zone))}`, content, maySave && changes.length ? action : null);
     saveBar.problem.textContent = ""; // Any error referred to the previous changes.
     saveBar.buttons.firstChild.textContent = conflicts.length ? "Discard mine" : "Discard";
     const selector = `[data-key="${CSS.escape(focused.dataset?.key)}"]`;

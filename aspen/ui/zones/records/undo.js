@@ -31,7 +31,7 @@ export async function loadFullEntry(draft, entry) {
 }
 
 /** Return true for the item of a history entry that lists an RRset's comments and disabled records. */
-export const isAnnotation = (set) => !set.data.length;
+export const isAnnotation = (set) => !set.data.length && set.state !== "hidden";
 
 /** Return the diff lines of `{removed, added}`, grouped by name. */
 export function entryDiff({ removed, added }, zone) {
@@ -45,6 +45,7 @@ export function entryDiff({ removed, added }, zone) {
       const hasOtherTtl = ([, other]) => other.type === type && other.data.length && other.ttl !== ttl;
       const ttlSuffix = sets.some(hasOtherTtl) ? `  (TTL ${formatTtl(ttl)})` : "";
       const texts = [...data.map((item) => displayRdata(type, item) + ttlSuffix), ...displayComments(set)];
+      if (set.state === "hidden") texts.push("(hidden in this view)");
       return texts.map((text) => [sign, displayNameIn(zone, name), type, text]);
     });
     // Both sides list all comments and disabled records of a changed RRset, including the unchanged ones.
@@ -94,6 +95,8 @@ export async function prepareUndo(draft, isTarget) {
     if (page && !page.more) throw new Error("this change is no longer in the history");
     page = await readHistory(draft, page ? { before: entries.at(-1).number } : {});
   }
+  // The history of a variant lists what it stores, not what its view shows, so only the node can revert it.
+  if (draft.zone.view) return undoOnServer(draft, entries.find(isTarget));
   const laterEntries = [];
   for (const item of entries.slice(0, entries.findIndex(isTarget) + 1))
     laterEntries.push(await loadFullEntry(draft, item));
