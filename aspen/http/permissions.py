@@ -1,6 +1,7 @@
 """The permissions of scoped tokens.
 
 A token grants access to resources: `zone:example.com`, `zone:*`, `keys:<prefix>`, `packets` or `cluster`.
+Access to a zone includes its variants, and `zone:example.com..internal` grants access to only one of them.
 Write access implies read access. Each operation declares the permission it requires as an
 `aspen.operations.Permission`. In the names of fields, *right* is a synonym of permission.
 
@@ -18,8 +19,9 @@ import msgspec
 
 from aspen.dns.wire.message import AAAA, ANY, A
 from aspen.dns.wire.name import name_to_text
-from aspen.dns.zones.record_input import apex_from_text, read_type
+from aspen.dns.zones.record_input import read_type, zone_name_from_text
 from aspen.dns.zones.update_rules import normalize_rule, permits
+from aspen.dns.zones.variant_name import ZoneName, split_view
 from aspen.errors import HttpError, InputError, ZoneError
 from aspen.http.key_ranges import parse_range, single_key_range
 from aspen.http.server.request import parse_query_string, unquote
@@ -73,7 +75,7 @@ def _parse_resource(text: str) -> str:
         return text
     if kind == "zone" and name:
         try:
-            return zone_resource(apex_from_text(name))
+            return zone_resource(*zone_name_from_text(name))
         except ZoneError as error:
             raise InputError(f"{text[:100]!r}: {error}") from None
     raise InputError(
@@ -81,8 +83,15 @@ def _parse_resource(text: str) -> str:
     )
 
 
-def zone_resource(apex: bytes) -> str:
+def zone_resource(apex: bytes, view: str = "") -> str:
+    if view:
+        return f"zone:{ZoneName(apex, view)}"
     return f"zone:{name_to_text(apex).removesuffix('.') or '.'}"
+
+
+def _zone_in_path(route: Route, path_parameters: Sequence[str]) -> ZoneName:
+    zone = route.path_values(path_parameters)[0]
+    return zone if isinstance(zone, ZoneName) else ZoneName(zone)
 
 
 class ScopedCaller(Caller):
@@ -122,10 +131,11 @@ class ScopedCaller(Caller):
                 )
                 self._require_ranges([prefix_range(SERVICES_PREFIX + service)], write=write)
             case Permission.ZONE:
-                self.require_access(zone_resource(route.path_values(path_parameters)[0]), write=write)
+                self.require_access(zone_resource(*_zone_in_path(route, path_parameters)), write=write)
             case Permission.RECORDS:
                 # Check only the zone here. The handler checks the individual records once it has parsed them.
-                self.require_record_access(route.path_values(path_parameters)[0], changed=())
+                apex, view = _zone_in_path(route, path_parameters)
+                self.require_record_access(apex, changed=(), view=view)
             case Permission.ANY_ZONE:
                 self._require_any("zone", write=write)
             case Permission.POWERDNS:
@@ -146,9 +156,11 @@ class ScopedCaller(Caller):
                 action += " as a whole, only some records"
             raise self._forbidden(action)
 
-    def require_record_access(self, apex: bytes, changed: Iterable[tuple[bytes, str | None]]) -> None:
-        if not _includes(self.rights.edit, zone_resource(apex)):
-            self.require_access(zone_resource(apex), write=True)
+    def require_record_access(
+        self, apex: bytes, changed: Iterable[tuple[bytes, str | None]], view: str = ""
+    ) -> None:
+        if not _includes(self.rights.edit, zone_resource(apex, view)):
+            self.require_access(zone_resource(apex, view), write=True)
             return
         for owner, type_name in changed:
             if not all(permits(self.rights.only, owner, rrtype) for rrtype in _affected_types(type_name)):
@@ -177,7 +189,10 @@ class ScopedCaller(Caller):
 
 
 def _includes(allowed: Collection[str], resource: str) -> bool:
-    return resource in allowed or (resource.startswith("zone:") and ALL_ZONES in allowed)
+    if resource in allowed or not resource.startswith("zone:"):
+        return resource in allowed
+    zone, view = split_view(resource.removeprefix("zone:"))
+    return ALL_ZONES in allowed or (bool(view) and f"zone:{zone}" in allowed)
 
 
 def _affected_types(type_name: str | None) -> tuple[int, ...]:

@@ -31,6 +31,11 @@ _ZONE: Final = PathParameter(
     reader=_TYPES + "apex_from_path",
     slashes=False,
 )
+ZONE_OR_VARIANT: Final = replace(
+    _ZONE,
+    description=_ZONE.description + " `example.com..internal` selects the variant for the view `internal`.",
+    reader=_TYPES + "zone_name_from_path",
+)
 _NAME: Final = PathParameter(
     "name", "The key's name, which is a domain name.", reader=_KEY_TYPES + "key_name_from_path"
 )
@@ -44,6 +49,7 @@ _ONLY_NAME: Final = Parameter("name", "Select one owner name. It is relative unl
 
 _zones: Final = partial(Operation, tag="zones", right=Permission.ALL_ZONES)
 _zone: Final = partial(_zones, in_path=(_ZONE,), right=Permission.ZONE)
+_zone_or_variant: Final = partial(_zone, in_path=(ZONE_OR_VARIANT,))
 _cluster_wide_zone: Final = partial(_zones, in_path=(_ZONE,))
 """Declares an operation on one zone that needs permission for all zones, because its effects reach further.
 
@@ -80,7 +86,7 @@ CREATE: Final = _zones(
     body=Body(_ROUTES + "NewZone"),
     status=201,
 )
-SHOW: Final = _zone(
+SHOW: Final = _zone_or_variant(
     "GET /v1/zones/{zone}",
     "Get a zone",
     "The zone.",
@@ -96,14 +102,14 @@ CONFIGURE: Final = _zone(
     errors={**_NO_ZONE, 422: "A setting is invalid."},
     body=Body(_TYPES + "SettingsChange"),
 )
-DELETE: Final = _zone(
+DELETE: Final = _zone_or_variant(
     "DELETE /v1/zones/{zone}",
     "Delete a zone and its records",
     "The zone was deleted.",
     answer=_TYPES + "ZoneChanged",
     errors=_NO_ZONE,
 )
-RECORDS: Final = _zone(
+RECORDS: Final = _zone_or_variant(
     "GET /v1/zones/{zone}/records",
     "List a zone's records",
     "One page of records, in canonical order.",
@@ -113,7 +119,16 @@ RECORDS: Final = _zone(
         _ONLY_NAME,
         Parameter("type", "Select one record type."),
         Parameter(
-            "inactive", "Also list RRsets that have only comments or disabled records.", bool, default=False
+            "inactive",
+            "Also list RRsets that have only comments or disabled records, or that a variant hides.",
+            bool,
+            default=False,
+        ),
+        Parameter(
+            "differences",
+            "In a variant, list only the RRsets that it overrides, adds or hides.",
+            bool,
+            default=False,
         ),
         Parameter("after", "Return only the owner names that sort after this name."),
         Parameter(
@@ -127,7 +142,7 @@ RECORDS: Final = _zone(
         CONSISTENCY,
     ),
 )
-CHANGE: Final = _zone(
+CHANGE: Final = _zone_or_variant(
     "POST /v1/zones/{zone}/records",
     "Set, add and delete records atomically",
     "The changes were committed.",
@@ -148,15 +163,16 @@ CHANGE: Final = _zone(
     "Empty `data` there means that the RRset must not exist. "
     "The operations `disable` and `enable` stop and resume serving records, and `comment` replaces an "
     "RRset's `comments`. A request that changes nothing that is served doesn't raise the serial. "
+    "In a variant, `reset` makes a name or one of its types follow the zone again. "
     'With `"ptr": true`, the PTR records of the addresses are changed too, and the response reports on each.',
 )
-IMPORTS: Final = _zone(
+IMPORTS: Final = _zone_or_variant(
     "GET /v1/zones/{zone}/import",
     "List a zone's running imports",
     "The progress of each import.",
     answer=_TYPES + "ImportList",
 )
-IMPORT: Final = _zone(
+IMPORT: Final = _zone_or_variant(
     "POST /v1/zones/{zone}/import",
     "Import a zone from a zone file or from another server",
     "The import is complete, and the zone has the new contents.",
@@ -185,7 +201,8 @@ IMPORT: Final = _zone(
         ),
     ),
     body=Body({ZONE_FILE_MEDIA_TYPE: TEXT}, max_bytes=READ_BY_HANDLER, required=False),
-    description="The body is streamed. The import is atomic: no record is visible until all are stored.",
+    description="The body is streamed. The import is atomic: no record is visible until all are stored. "
+    "For a variant, a file with an SOA record is the whole view, and any other file lists the differences.",
 )
 MAKE_SECONDARY: Final = _cluster_wide_zone(
     "POST /v1/zones/{zone}/primaries",
@@ -252,15 +269,18 @@ CATALOG: Final = _cluster_wide_zone(
     body=Body(_TYPES + "SettingsChange", required=False, empty=b'{"settings": {}}'),
     status=201,
 )
-EXPORT: Final = _zone(
+EXPORT: Final = _zone_or_variant(
     "GET /v1/zones/{zone}/export",
     "Export a zone as a zone file",
     "A consistent snapshot of all records.",
     answer={ZONE_FILE_MEDIA_TYPE: TEXT},
     errors=_NO_ZONE,
-    parameters=(CONSISTENCY,),
+    parameters=(
+        Parameter("differences", "For a variant, export only what it stores.", bool, default=False),
+        CONSISTENCY,
+    ),
 )
-CHECK: Final = _zone(
+CHECK: Final = _zone_or_variant(
     "GET /v1/zones/{zone}/check",
     "Check a zone for problems",
     "Violations of the current zone rules, and lint warnings.",
@@ -269,10 +289,11 @@ CHECK: Final = _zone(
     parameters=(
         _ONLY_NAME,
         Parameter("signatures", "Verify DNSSEC signatures. This is the slowest check.", bool, default=True),
+        Parameter("as", "Check the zone as a client at this address sees it.", right=Permission.ALL_ZONES),
         CONSISTENCY,
     ),
 )
-HISTORY: Final = _zone(
+HISTORY: Final = _zone_or_variant(
     "GET /v1/zones/{zone}/history",
     "List a zone's change history",
     "One page of changes, newest first.",
@@ -292,7 +313,7 @@ HISTORY: Final = _zone(
         CONSISTENCY,
     ),
 )
-UNDO: Final = _zone(
+UNDO: Final = _zone_or_variant(
     "POST /v1/zones/{zone}/undo",
     "Undo a change by applying its inverse as a new change",
     "The undo was committed.",

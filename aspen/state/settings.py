@@ -13,7 +13,7 @@ import msgspec
 from aspen.errors import CommandError
 from aspen.limits.format import SETTING_NAME_BYTES, SETTING_VALUE_BYTES
 from aspen.state.apply import ApplyContext
-from aspen.state.store.environment import StoreReader, pairs_under
+from aspen.state.store.environment import StoreReader, TableStore, pairs_under
 
 
 class SettingPut(msgspec.Struct, frozen=True, tag=60, array_like=True, forbid_unknown_fields=True):
@@ -61,6 +61,10 @@ class LmdbSettings(StoreReader):
         with self._store.read() as txn:
             value: bytes | None = txn.get(name.encode(), db=self._store.tables["settings"])
         return value
+
+    @property
+    def store(self) -> TableStore:
+        return self._store
 
     def under(self, prefix: str) -> dict[str, bytes]:
         """Return all settings whose names start with `prefix`, sorted by name."""

@@ -13,6 +13,7 @@ from __future__ import annotations
 
 from bisect import bisect_right
 from collections.abc import Callable, Iterable, Iterator
+from copy import copy
 from shlex import quote
 from typing import Final, Protocol
 from zlib import crc32
@@ -68,6 +69,7 @@ class ZoneSigner:
         self._apex = apex
         self._keys = keys
         self._now_s = now_s
+        self._shared: PreviousRecords | None = None
         self._key_records = dict(keys.apex_records(apex))
         is_going_unsigned = keys.ring.rollover_at(Stage.LEAVE) is not None
         for rrtype, rrset in foreign_keys.items():
@@ -75,6 +77,12 @@ class ZoneSigner:
                 continue  # A request to delete the DS must be the only record in its RRset (RFC 8078 §4).
             our_rrset = self._key_records.get(rrtype, RRset(limits.DNSSEC_DNSKEY_TTL_S, ()))
             self._key_records[rrtype] = make_rrset(rrtype, our_rrset.ttl, (*our_rrset.rdatas, *rrset.rdatas))
+
+    def sharing_with(self, zone: PreviousRecords) -> ZoneSigner:
+        """Return a signer for a variant of the zone. It copies the zone's signatures for equal RRsets."""
+        signer = copy(self)
+        signer._shared = zone
+        return signer
 
     def sign_name(
         self, owner: bytes, node: Node, next_owner: bytes, nsec_ttl: int, old_node: Node, old_dnssec: Node
@@ -99,8 +107,15 @@ class ZoneSigner:
         old_rrsigs = old_dnssec[RRSIG].rdatas if old_dnssec else ()
         fresh_rrsigs = (rrsig for rrsig in old_rrsigs if not needs_renewal(rrsig, self._now_s))
         reusable = {(type_covered(rrsig), rrsig_key_tag(rrsig)): rrsig for rrsig in fresh_rrsigs}
+        shared_node, shared_dnssec = self._shared(owner) if self._shared else (_EMPTY_NODE, _EMPTY_NODE)
+        shared_rrsigs = shared_dnssec[RRSIG].rdatas if shared_dnssec else ()
         rrsigs = []
         for rrtype, rrset in (*rrsets.items(), *dnssec.items()):
+            if shared_rrsigs and rrset == (shared_dnssec if rrtype in dnssec else shared_node).get(rrtype):
+                copied = [rrsig for rrsig in shared_rrsigs if type_covered(rrsig) == rrtype]
+                rrsigs += copied
+                if copied:  # The zone has none if the name is a delegation there, but not in the variant.
+                    continue
             old_rrsets = old_dnssec if rrtype in dnssec else old_node
             is_unchanged = rrset == old_rrsets.get(rrtype)
             keys = self._keys.signers(rrtype) if at_apex else self._keys.zone_signers

@@ -41,6 +41,11 @@ def compare(
         yield None
 
 
+def is_same_soa(first: RRset, second: RRset) -> bool:
+    """Return True if two SOA records differ at most in their serial."""
+    return _without_serial(SOA, first) == _without_serial(SOA, second)
+
+
 def _without_serial(rrtype: int, rrset: RRset | None) -> RRset | None:
     if rrtype != SOA or rrset is None:
         return rrset

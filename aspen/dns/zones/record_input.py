@@ -61,7 +61,7 @@ class RecordChange(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     again. `comment` changes only `comments`.
 
     In a variant, `reset` discards what the variant has for the type, or for the whole name if `type` is
-    omitted, so that the view follows the zone again. Resets are applied before the other changes of a batch.
+    omitted, so that the view follows the zone again. The same batch can't also change that name.
     """
 
     op: Literal["set", "add", "delete", "comment", "disable", "enable", "reset"]
@@ -217,6 +217,8 @@ class Edit(msgspec.Struct, frozen=True):
     disabled: tuple[ZoneRecord, ...] | None = None
     as_sent: dict[bytes, str] | None = None
     """For a verbatim change, the texts that differ from the standard format, by `record_id`."""
+    is_reset: bool = False
+    """True if a variant is to discard what it has for the type, or for the whole name if there is no type."""
 
     @property
     def needs_annotation(self) -> bool:
@@ -262,6 +264,11 @@ def read_change(change: RecordChange, apex: bytes, default_ttl_s: int) -> Edit:
     """Parse one change. Raises `ZoneError.RuleBroken`, or `InputError` for an invalid ALIAS."""
     text = " ".join(filter(None, (change.op, change.name, change.type, *change.data)))
     is_plain = change.comments is None and change.disabled is None and not change.verbatim
+    if change.op == "reset":
+        if not is_plain or change.data or change.ttl is not None:
+            raise ZoneError.RuleBroken("reset takes only a name and a type", rule=SYNTAX, record=text)
+        deletion = _read_served_records(RecordChange("delete", change.name, change.type), apex, 0, text)
+        return Edit(deletion.owner, deletion.rrtype, removes="nothing", records=(), text=text, is_reset=True)
     if is_plain and change.op in ("set", "add", "delete"):
         return _read_served_records(change, apex, default_ttl_s, text)
     try:

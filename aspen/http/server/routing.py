@@ -89,10 +89,12 @@ class Caller:
     def require_key_access(self, keys: Iterable[bytes], *, write: bool) -> None:
         """Require access to keys that the handler has determined."""
 
-    def require_record_access(self, apex: bytes, changed: Iterable[tuple[bytes, str | None]]) -> None:
+    def require_record_access(
+        self, apex: bytes, changed: Iterable[tuple[bytes, str | None]], view: str = ""
+    ) -> None:
         """Require permission to change records, given as (owner, type name) pairs.
 
-        The type name may be ALIAS, or None for all types.
+        The type name may be ALIAS, or None for all types. With a `view`, the records are in that variant.
         """
 
 

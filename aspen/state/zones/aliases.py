@@ -66,6 +66,17 @@ def alias_setting(apex: bytes, owner: bytes = b"", view: str = "") -> str:
     return f"{PREFIX}{ZoneName(apex, view)} {name_to_text(owner) if owner else ''}"
 
 
+def alias_owner(setting: str) -> bytes:
+    """Return the owner name of the alias that is stored in a setting."""
+    _, _, owner = setting.partition(" ")
+    return name_from_text(owner)
+
+
+def variant_aliases_prefix(apex: bytes) -> str:
+    """Return a prefix of the settings that hold the aliases in all variants of a zone."""
+    return f"{PREFIX}{name_to_text(apex)}."
+
+
 def read_aliases(settings: Iterable[tuple[str, bytes]]) -> Iterator[Alias]:
     for name, value in settings:
         try:

@@ -18,9 +18,10 @@ from aspen.dns.wire.name import relative_to, skip_name
 from aspen.dns.zones.annotation import is_annotation
 from aspen.dns.zones.variants import combine, combine_walks, dname_above, inherits, pair_walks, redirects
 from aspen.dns.zones.zone import NO_DATA, NO_NAME, EncodedRRset, Node
-from aspen.state.store.environment import Txn
+from aspen.state.store.environment import TableStore, Txn
 from aspen.state.zones.aliases import Alias
 from aspen.state.zones.content import (
+    Content,
     content_prefix,
     count_records,
     decode_node,
@@ -103,6 +104,10 @@ class VariantZone(LmdbZone):
             shown = combine(base, own, is_apex=owner == self.apex)
             count += count_records([shown]) - count_records([base])
         return count
+
+    def empty_draft(self) -> Content:
+        """Return an empty in-memory content for trying out changes. It must never be flushed."""
+        return Content(self._txn, self._rrsets, _NO_CONTENT, self.apex)
 
     # --- records ------------------------------------------------------------------------------
 
@@ -281,7 +286,7 @@ class ZonesInView(LmdbZones):
     def __init__(self, zones: LmdbZones, view: str) -> None:
         super().__init__(zones.store)
         self.view = view
-        self._zones = zones
+        self._zones: LmdbZones = zones._zones if isinstance(zones, ZonesInView) else zones
 
     def find_in(self, txn: Txn, name: bytes) -> LmdbZone | None:
         zone = self._zones.find_in(txn, name)
@@ -295,3 +300,23 @@ class ZonesInView(LmdbZones):
         txn = self._zones.begin()
         self._zones_by_apex = self._zones._zones_by_apex
         return txn
+
+
+class VariantsOfView(ZonesInView):
+    """Like `ZonesInView`, but each zone reader shows only what the variant stores."""
+
+    def get_in(self, txn: Txn, apex: bytes) -> LmdbZone | None:
+        zone = self._zones.get_in(txn, apex)
+        return None if zone is None else VariantZone(zone, self.view).own
+
+
+def zones_in_view(zones: LmdbZones, view: str) -> LmdbZones:
+    """Return the zones as a view sees them. Without a view, these are the zones themselves."""
+    return ZonesInView(zones, view) if view else zones
+
+
+def read_in_view(store: TableStore, apex: bytes, view: str) -> LmdbZone | None:
+    """Return one zone as a view sees it, without loading the list of zones."""
+    txn = store.read()
+    info = ZoneTables(store, txn).info(apex)
+    return None if info is None else in_view(LmdbZone(store, txn, apex, info), view)

@@ -12,6 +12,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Collection, Sequence
 from contextlib import nullcontext, suppress
+from itertools import chain
 from typing import ClassVar, Final, NamedTuple
 
 import msgspec
@@ -48,7 +49,7 @@ from aspen.errors import (
 )
 from aspen.state.zones.apply import SIGNING_KEY_SETTING
 from aspen.state.zones.reader import LmdbZone
-from aspen.state.zones.tables import ZoneDifference
+from aspen.state.zones.tables import LayeredDifference
 from aspen.zones.dnssec.parent_checks import ServerAnswer, ServerChecker
 from aspen.zones.dnssec.signers import Signer, Signers
 from aspen.zones.edit.changes import ZoneChanges, require_success
@@ -169,7 +170,7 @@ class SignatureRenewal:
         next_due_in_s = _EARLIEST_RENEWAL_S
         due: list[bytes] = []
         renewed = 0
-        async for batch in pace.batches(zone.walk_dnssec(), limits.DNSSEC_SCAN_NAMES):
+        async for batch in pace.batches(zone.walk_stored_dnssec(), limits.DNSSEC_SCAN_NAMES):
             for owner, node in batch:
                 rrsigs = node[RRSIG].rdatas
                 due_in_s = [seconds_left(rrsig, now_s) - limits.DNSSEC_REFRESH_S for rrsig in rrsigs]
@@ -670,7 +671,7 @@ class _ZoneVersion(NamedTuple):
     """The longest TTL among the replaced records that the rollover stage depends on."""
 
 
-def _replaced_version(difference: ZoneDifference, stage: Stage, now_s: int) -> _ZoneVersion:
+def _replaced_version(difference: LayeredDifference, stage: Stage, now_s: int) -> _ZoneVersion:
     """Describe the version of a zone that a diff replaced."""
     if stage in PARENT_STAGES:
         rrtype = DS
@@ -679,7 +680,8 @@ def _replaced_version(difference: ZoneDifference, stage: Stage, now_s: int) -> _
     else:
         rrtype = 0  # All types matter.
     (soa,) = [record.rdata for record in difference.removed if record.rrtype == SOA]
-    ttls_s = [record.ttl for record in difference.removed if rrtype in (0, record.rrtype)]
+    removed = chain(difference.removed, *(variant.removed for variant in difference.variants))
+    ttls_s = [record.ttl for record in removed if rrtype in (0, record.rrtype)]
     # A diff has no timestamp, so derive one from the inception of the new SOA's signatures.
     rrsigs = [
         record.rdata

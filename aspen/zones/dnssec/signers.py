@@ -263,7 +263,7 @@ class OfflineSigner(Signer):
         with self._zones.reading(self.apex) as zone:
             if zone is None:
                 return None
-            async for batch in Pace().batches(zone.walk_dnssec(), limits.DNSSEC_SCAN_NAMES):
+            async for batch in Pace().batches(zone.walk_stored_dnssec(), limits.DNSSEC_SCAN_NAMES):
                 if not all(keys.have_signed(node) for _, node in batch):
                     return None
                 ttls_s = (original_ttl(rrsig) for _, node in batch for rrsig in node[RRSIG].rdatas)

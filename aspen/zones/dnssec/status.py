@@ -133,7 +133,7 @@ async def _zone_status(signers: Signers, zone: LmdbZone) -> SigningStatus:
         )
     now_s = int(signers.changes.now_s())
     min_remaining_s = 1 << 31  # Longer than any signature can be valid.
-    async for batch in Pace().batches(zone.walk_dnssec(), DNSSEC_SCAN_NAMES):
+    async for batch in Pace().batches(zone.walk_stored_dnssec(), DNSSEC_SCAN_NAMES):
         rrsigs = (rrsig for _, node in batch for rrsig in node[RRSIG].rdatas)
         min_remaining_s = min(min_remaining_s, *(seconds_left(rrsig, now_s) for rrsig in rrsigs))
     expires_s = now_s + min_remaining_s

@@ -26,24 +26,35 @@ def deletes_alias(update: RecordUpdate) -> bool:
     return update.kind is ChangeKind.DELETE_NAME or (update.kind is ChangeKind.ADD and update.rrtype == CNAME)
 
 
+def current_aliases(zones: LmdbZones, apex: bytes) -> dict[bytes, Alias]:
+    """Return the ALIAS records of a zone by owner name. In a view, they include the inherited ones."""
+    if not zones.view:
+        stored = read_aliases(LmdbSettings(zones.store).under(alias_setting(apex)).items())
+        return {alias.owner: alias for alias in stored}
+    with zones.reading(apex) as zone:
+        return {} if zone is None else zone.aliases()
+
+
 class AliasEdit:
     """The ALIAS records of one zone, keyed by owner name, before and after an edit."""
 
     def __init__(self, zones: LmdbZones, apex: bytes) -> None:
         self._apex = apex
+        self._view = zones.view
         self._settings = LmdbSettings(zones.store)
-        stored = read_aliases(self._settings.under(alias_setting(apex)).items())
-        self.before = {alias.owner: alias for alias in stored}
+        self.before = current_aliases(zones, apex)
         self.after = dict(self.before)
         self._other_aliases: list[Alias] | None = None
-        """The aliases of all other zones, loaded on first use."""
+        """The aliases of all other zones and variants, loaded on first use."""
 
     def set(self, owner: bytes, target: bytes, ttl: int) -> None:
         """Add or replace an ALIAS. Raises `InputError` if it would form a loop or exceed a limit."""
         if self._other_aliases is None:
             all_aliases = read_aliases(self._settings.under(PREFIX).items())
-            self._other_aliases = [alias for alias in all_aliases if alias.apex != self._apex]
-        aliases = (*self._other_aliases, *self.after.values())
+            own = (self._apex, self._view)
+            self._other_aliases = [alias for alias in all_aliases if (alias.apex, alias.view) != own]
+        in_same_view = (alias for alias in self._other_aliases if alias.view in ("", self._view))
+        aliases = (*(alias for alias in in_same_view if alias.apex != self._apex), *self.after.values())
         targets = {name_to_text(alias.owner): alias.target for alias in aliases}
         name = name_to_text(owner)
         # Follow the chain of aliases from the target. Each link is removed once used, so this terminates.
@@ -52,13 +63,19 @@ class AliasEdit:
             next_name = targets.pop(next_name).lower()
         if next_name == name:
             raise InputError("an ALIAS can't point to itself, directly or through other ALIAS records")
-        if len(alias_setting(self._apex, owner).encode()) > limits.SETTING_NAME_BYTES:
+        if len(alias_setting(self._apex, owner, self._view).encode()) > limits.SETTING_NAME_BYTES:
             raise InputError("the name is too long for an ALIAS")
         if owner not in self.after and len(self._other_aliases) + len(self.after) >= limits.ALIASES:
             raise InputError(f"the cluster has reached the limit of {limits.ALIASES} ALIAS records")
         if ttl == UNSPECIFIED_TTL:
             ttl = limits.ALIAS_TTL_S
-        self.after[owner] = Alias(self._apex, owner, name_to_text(target), ttl)
+        self.after[owner] = Alias(self._apex, owner, name_to_text(target), ttl, self._view)
+
+    def inherit_unchanged(self) -> None:
+        """Let a variant go on inheriting the aliases that were set again with the same target and TTL."""
+        for owner, alias in self.before.items():
+            if owner in self.after and self.after[owner].record == alias.record:
+                self.after[owner] = alias
 
     def apply(self, update: RecordUpdate) -> None:
         """Apply the effect that an update of any record type has on the aliases. Raises `InputError`."""
@@ -107,8 +124,8 @@ class AliasEdit:
         """Return a copy of `metadata` that carries the setting changes of this edit."""
         deleted = [owner for owner in self.before if owner not in self.after]
         changed = [alias for owner, alias in self.after.items() if alias != self.before.get(owner)]
-        deletes = [SettingDelete(alias_setting(self._apex, owner)) for owner in deleted]
-        puts = [SettingPut(alias_setting(self._apex, alias.owner), alias.value) for alias in changed]
+        deletes = [SettingDelete(alias_setting(self._apex, owner, self._view)) for owner in deleted]
+        puts = [SettingPut(alias.setting, alias.value) for alias in changed]
         return metadata._replace(aliases=(*deletes, *puts))
 
 

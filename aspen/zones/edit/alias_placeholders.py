@@ -28,6 +28,7 @@ from aspen.state.settings import LmdbSettings
 from aspen.state.zones.aliases import alias_setting
 from aspen.state.zones.commands import ChangeKind, RecordUpdate
 from aspen.state.zones.reader import LmdbZones
+from aspen.zones.edit.alias_edit import current_aliases
 from aspen.zones.edit.proposing import UnsignedChanges
 
 
@@ -80,7 +81,9 @@ def _find_updates(
 ) -> PlaceholderUpdates:
     found = PlaceholderUpdates(removals=[], additions=[])
     settings = LmdbSettings(zones.store)
-    stored_aliases = settings.under(alias_setting(apex))
+    stored_aliases: Collection[str] = settings.under(alias_setting(apex))
+    if zones.view:
+        stored_aliases = {alias_setting(apex, owner) for owner in current_aliases(zones, apex)}
     if not (stored_aliases or aliased_after):
         return found
     by_owner: dict[bytes, list[RecordUpdate]] = {}

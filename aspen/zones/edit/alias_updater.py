@@ -28,13 +28,14 @@ from aspen.dns.wire.message import CNAME, SOA, A, Rcode
 from aspen.dns.wire.name import name_to_text
 from aspen.dns.wire.rrset import RRset
 from aspen.dns.zones.placeholder import ADDRESS_TYPES, has_addresses, has_placeholder, needs_placeholder
+from aspen.dns.zones.variant_name import ZoneName
 from aspen.dns.zones.zone import Node, ZoneReader, make_rrset, negative_ttl
 from aspen.errors import InputError, ZoneError
 from aspen.state.zones.aliases import Alias
 from aspen.state.zones.commands import ChangeKind, RecordUpdate
 from aspen.zones.edit.alias_placeholders import add_placeholder, may_write_placeholders, remove_placeholder
 from aspen.zones.edit.alias_targets import ExternalTargets
-from aspen.zones.edit.aliases import LOOP, Aliases, AliasFailure, AliasFailures, resolve_locally
+from aspen.zones.edit.aliases import LOOP, Aliases, AliasFailure, AliasFailures, resolve_locally, seen_in
 from aspen.zones.edit.author import ZoneAuthor
 
 log = structlog.get_logger("aspen.dns.aliases")
@@ -126,8 +127,8 @@ class AliasUpdater:
             self.targets = ExternalTargets(aliases.resolver, lambda: leading_term() is not None)
         self._term: int | None = None
         """The term to which the following attributes belong."""
-        self._tracked: dict[tuple[bytes, bytes], _Tracked] = {}
-        """All aliases, keyed by apex and owner name."""
+        self._tracked: dict[tuple[bytes, bytes, str], _Tracked] = {}
+        """All aliases, keyed by apex, owner name and view."""
         self._quiet_until_ms: dict[bytes, int] = {}
         """For each zone that external targets have changed recently, when they may change it again."""
         self._next_report_ms = 0
@@ -173,7 +174,7 @@ class AliasUpdater:
         known = self._tracked
         self._tracked = {}
         for alias in self._aliases.all():
-            key = (alias.apex, alias.owner)
+            key = (alias.apex, alias.owner, alias.view)
             tracked = known.get(key)
             if tracked is None or tracked.alias != alias:
                 tracked = _Tracked(alias, alias.canonical_target, is_new=not is_new_term)
@@ -198,24 +199,24 @@ class AliasUpdater:
         if view is None:
             return changed_zones
         pace = Pace()
-        pending: dict[bytes, list[_Change]] = {}
-        pending_counts = Counter[bytes]()
+        pending: dict[ZoneName, list[_Change]] = {}
+        pending_counts = Counter[ZoneName]()
         for tracked in selected:
             if now.led_for_ms < tracked.retry_at_ms:
                 continue
             await pace.throttle()
-            apex = tracked.alias.apex
+            zone = ZoneName(tracked.alias.apex, tracked.alias.view)
             with pace:
-                updates = self._plan(view, tracked, plan, now)
+                updates = self._plan(seen_in(view, zone.view), tracked, plan, now)
             if updates is None:
                 await self._aliases.delete(tracked.alias)
             elif updates:
-                changed_zones.add(apex)
-                pending.setdefault(apex, []).append((tracked, updates))
-                pending_counts[apex] += len(updates)
-                if pending_counts[apex] >= limits.ALIAS_CHANGES:
-                    del pending_counts[apex]
-                    await self._apply(pending.pop(apex), now)
+                changed_zones.add(zone.apex)
+                pending.setdefault(zone, []).append((tracked, updates))
+                pending_counts[zone] += len(updates)
+                if pending_counts[zone] >= limits.ALIAS_CHANGES:
+                    del pending_counts[zone]
+                    await self._apply(pending.pop(zone), now)
         for changes in pending.values():
             await self._apply(changes, now)
         return changed_zones
@@ -229,7 +230,7 @@ class AliasUpdater:
         first, _ = changes[0]
         try:
             # The author adds or removes the placeholder of a name whose addresses change.
-            await self._author.edit(
+            await self._author.in_view(first.alias.view).edit(
                 first.alias.apex, [update for _, updates in changes for update in updates]
             )
         except ZoneError as error:
@@ -364,7 +365,8 @@ class AliasUpdater:
                 name = lookup.chain[-1]
             if resolve_locally(view, name, A).upstream_name:
                 return False
-            tracked = self._tracked.get(_answering_owner(view, name))
+            apex, owner = _answering_owner(view, name)
+            tracked = self._tracked.get((apex, owner, start.alias.view))
         return tracked is not None
 
 

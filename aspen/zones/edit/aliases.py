@@ -13,6 +13,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable, Collection, Iterable, Iterator
 from contextlib import suppress
+from copy import copy
 from datetime import UTC, datetime
 from ipaddress import ip_address
 from typing import Final
@@ -33,6 +34,8 @@ from aspen.dns.zones.zone import ZoneReader
 from aspen.state.ports import Proposer, propose_setting
 from aspen.state.settings import LmdbSettings, SettingDelete, SettingPut
 from aspen.state.zones.aliases import PREFIX, Alias, alias_setting, read_aliases
+from aspen.state.zones.reader import LmdbZones
+from aspen.state.zones.variant_reader import ZonesInView, read_in_view
 from aspen.zones.edit.alias_targets import Lookup, look_up
 
 TYPE: Final = "ALIAS"
@@ -82,6 +85,13 @@ def resolve_locally(view: View, name: bytes, rrtype: int) -> Resolution:
     return resolve(view, name, rrtype, UNKNOWN_ADDRESS, upstream=Upstream.STOP)
 
 
+def seen_in(data: View, view_name: str) -> View:
+    """Return the data that the DNS server answers from, with the zones of a view if one is named."""
+    if view_name and isinstance(data.zones, LmdbZones):
+        return data._replace(zones=ZonesInView(data.zones, view_name))
+    return data
+
+
 class Aliases:
     """Access to the ALIAS records of all zones."""
 
@@ -101,6 +111,16 @@ class Aliases:
         self.view = view
         self.resolver = resolver
         self._lookup_slots = asyncio.Semaphore(limits.ALIAS_LOOKUPS)
+        self._view_name = ""
+
+    def in_view(self, name: str) -> Aliases:
+        """Return a copy that lists and resolves the aliases as the view with this name sees them."""
+        if not name:
+            return self
+        aliases = copy(self)
+        aliases._view_name = name
+        aliases.view = lambda: None if (data := self.view()) is None else seen_in(data, name)
+        return aliases
 
     def all(self) -> Iterator[Alias]:
         return self._with_prefix(PREFIX)
@@ -110,17 +130,24 @@ class Aliases:
 
     def in_zone(self, apex: bytes) -> list[Alias]:
         """Return the aliases of a zone, sorted by name."""
-        return list(self._with_prefix(alias_setting(apex)))
+        if not self._view_name:
+            return list(self._with_prefix(alias_setting(apex)))
+        zone = read_in_view(self.settings.store, apex, self._view_name)
+        return (
+            []
+            if zone is None
+            else sorted(zone.aliases().values(), key=lambda alias: name_to_text(alias.owner))
+        )
 
     def has(self, alias: Alias) -> bool:
         """Return True if the alias still exists unchanged."""
-        return alias in self._with_prefix(alias_setting(alias.apex, alias.owner))
+        return alias in self._with_prefix(alias.setting)
 
     def _with_prefix(self, prefix: str) -> Iterator[Alias]:
         return read_aliases(self.settings.under(prefix).items())
 
     async def delete(self, alias: Alias) -> None:
-        await propose_setting(self._proposer, SettingDelete(alias_setting(alias.apex, alias.owner)))
+        await propose_setting(self._proposer, SettingDelete(alias.setting))
 
     # --- the leader's failures ----------------------------------------------------------------
 

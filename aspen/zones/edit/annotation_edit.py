@@ -160,7 +160,9 @@ class AnnotationEdit:
         """Return the edits of served records, and the changes to annotations, if any. Raises `ZoneError`."""
         served_edits = []
         for edit in edits:
-            if edit.rrtype is None:
+            if edit.is_reset:  # A reset discards the variant's annotations by itself.
+                served_edits.append(edit)
+            elif edit.rrtype is None:
                 self._delete_name(edit.owner)
                 served_edits.append(edit)
             else:

@@ -17,11 +17,12 @@ import structlog
 
 from aspen import limits
 from aspen.base.tasks import Pace
-from aspen.dns.wire.message import ALIAS, CNAME, NS
+from aspen.dns.wire.message import ALIAS, CNAME, NS, SOA
 from aspen.dns.wire.name import name_from_text, name_to_text
 from aspen.dns.wire.rrset import RRset
 from aspen.dns.zones.acl import stored_acl
 from aspen.dns.zones.annotation import is_annotation
+from aspen.dns.zones.diff import is_same_soa
 from aspen.dns.zones.import_checks import ImportRemark, ImportValidator
 from aspen.dns.zones.placeholder import is_placeholder
 from aspen.dns.zones.record_input import (
@@ -37,12 +38,15 @@ from aspen.dns.zones.record_input import (
     validate_zone_settings,
 )
 from aspen.dns.zones.rules import ZoneRecord
+from aspen.dns.zones.variant_name import ZoneName
+from aspen.dns.zones.variants import WHOLE_NAME
 from aspen.dns.zones.zone import Node, ZoneReader, ZoneSettings
 from aspen.dns.zones.zone_file import ZoneFileRecord, record_text
 from aspen.errors import CommandTooLarge, InputError, LevelTooLow, Overloaded, ZoneError
 from aspen.state.level import LEVELS, cluster_level, required_level, settings_level
 from aspen.state.ports import Consistency
-from aspen.state.settings import LmdbSettings
+from aspen.state.settings import LmdbSettings, SettingDelete, SettingPut
+from aspen.state.zones.aliases import variant_aliases_prefix
 from aspen.state.zones.commands import (
     UNSPECIFIED_TTL,
     AnnotationChanges,
@@ -64,27 +68,29 @@ from aspen.state.zones.commands import (
 )
 from aspen.state.zones.content import Content
 from aspen.state.zones.history import Entry, ZoneHistory
-from aspen.state.zones.reader import LmdbZone
+from aspen.state.zones.reader import LmdbZone, LmdbZones
 from aspen.state.zones.recording import ANNOTATIONS_CHANGED
 from aspen.state.zones.update import compute_update
+from aspen.state.zones.variant_table import NOT_OUR_ZONE
 from aspen.zones.edit.alias_edit import AliasEdit, deletes_alias
 from aspen.zones.edit.alias_placeholders import placeholder_updates, records_to_stage
 from aspen.zones.edit.annotation_edit import AnnotationEdit
 from aspen.zones.edit.attributes import ZoneAttributes
 from aspen.zones.edit.delegation import local_parent
 from aspen.zones.edit.full_signing import with_zonemd_removed
-from aspen.zones.edit.importing import ImportResult, ZoneImport
+from aspen.zones.edit.importing import ImportResult, ImportScope, ZoneImport
 from aspen.zones.edit.proposing import (
     ChangeMetadata,
     UnsignedChanges,
     check_editable,
     check_result,
-    propose_zone,
     retry_on_conflict,
     wait_for_level,
     wait_until_all_can_annotate,
 )
-from aspen.zones.edit.staging import Stage
+from aspen.zones.edit.staging import Stage, stage_nodes
+from aspen.zones.edit.variant_plans import RESET
+from aspen.zones.edit.variants import VariantEditor, changes_in_view, require_view
 
 log = structlog.get_logger("aspen.dns.updates")
 
@@ -120,6 +126,26 @@ class ZoneAuthor:
     def on_behalf_of(self, author: Author, check_permissions: PermissionCheck | None = None) -> ZoneAuthor:
         """Return a copy that acts on behalf of `author`."""
         return ZoneAuthor(self._changes, author, check_permissions)
+
+    def in_view(self, view: str) -> ZoneAuthor:
+        """Return a copy whose edits, imports and deletions apply to a view's variants, if one is named."""
+        return self._with_changes(changes_in_view(self._changes, view))
+
+    def _with_changes(self, changes: UnsignedChanges) -> ZoneAuthor:
+        return ZoneAuthor(changes, self._metadata.author, self._check_permissions)
+
+    @property
+    def zones(self) -> LmdbZones:
+        """The zones as this author's view sees them."""
+        return self._zones
+
+    @property
+    def changes(self) -> UnsignedChanges:
+        return self._changes
+
+    @property
+    def metadata(self) -> ChangeMetadata:
+        return self._metadata
 
     def attributes(self, apex: bytes) -> ZoneAttributes:
         return ZoneAttributes(self._changes, apex)
@@ -179,12 +205,17 @@ class ZoneAuthor:
         return result
 
     async def delete(self, apex: bytes, *, serial: int | None = None) -> ZoneResult:
+        """Delete a zone with its variants or, in a view, only that variant."""
+        if self._zones.view:
+            return await self._propose(ZoneDelete(apex), self._metadata._replace(serial=serial))
         await self._proposer.barrier(Consistency.CONSISTENT)
         aliases = AliasEdit(self._zones, apex)
         # Deleting the zone deletes all of its ALIAS records too.
         aliases.after.clear()
         attributes = self.attributes(apex)
         metadata = aliases.attach_to(self._metadata._replace(serial=serial))
+        in_variants = LmdbSettings(self._zones.store).under(variant_aliases_prefix(apex))
+        metadata = metadata._replace(aliases=(*metadata.aliases, *map(SettingDelete, in_variants)))
         result = await self._propose(ZoneDelete(apex), metadata)
         await attributes.delete()
         return result
@@ -196,7 +227,13 @@ class ZoneAuthor:
             aliases.set(record.owner, record.rdata, record.ttl)
         with ZoneHistory(self._zones.store, apex) as history:
             retained = history.retained_copy(deletion)
-        result = await self._propose(ZoneRestore(apex, deletion.number), aliases.attach_to(self._metadata))
+        metadata = aliases.attach_to(self._metadata)
+        prefix = variant_aliases_prefix(apex)
+        in_variants = (
+            SettingPut(name, value) for name, value, _ in deletion.aliases if name.startswith(prefix)
+        )
+        metadata = metadata._replace(aliases=(*metadata.aliases, *in_variants))
+        result = await self._propose(ZoneRestore(apex, deletion.number), metadata)
         if retained is not None:
             edit = self._delegation_edit(apex, retained.delegation)
             if edit is not None:
@@ -233,6 +270,9 @@ class ZoneAuthor:
             has_annotations = zone.annotation_revision != 0
         max_records = limits.ZONE_DIFF_COMMAND_RECORDS if large else limits.ZONE_BATCH_RECORDS
         edits = await _compute(large, read_changes, changes, apex, default_ttl_s, max_records)
+        if not self._zones.view and any(edit.is_reset for edit in edits):
+            reason = f"reset applies only to a variant, such as {ZoneName(apex, 'internal')}"
+            raise ZoneError.RuleBroken(reason, rule="reset")
         change_annotated = partial(self._change_annotated, apex, edits, serial, revision, large)
         if any(edit.needs_annotation for edit in edits):
             return await self._at_annotation_level(change_annotated)
@@ -339,10 +379,10 @@ class ZoneAuthor:
         try:
             if updates or metadata.aliases or annotations is None:
                 result = check_result(await self._changes.submit(command, metadata), record_texts)
-            else:  # Nothing that is served changes, so there is nothing to sign.
-                result = check_result(await propose_zone(self._proposer, command, metadata))
+            else:
+                result = check_result(await self._changes.annotate(apex, metadata))
         except CommandTooLarge as error:
-            if not large:
+            if not large or self._zones.view:  # A variant has already tried to stage its large changes.
                 raise ZoneError.Limit(str(error)) from None
             result = await self._rewrite(command, metadata, record_texts)
         except LevelTooLow:  # Some members are too old to apply `ZoneEdit`.
@@ -417,10 +457,7 @@ class ZoneAuthor:
     ) -> ZoneResult:
         """`aliased` are the names with an ALIAS, which get a placeholder if `nodes` lacks their addresses."""
         async with Stage(self._proposer, apex, Pace()) as stage:
-            async for batch in Pace().batches(nodes, limits.ZONE_SLICE):
-                for owner, node in batch:
-                    await stage.add_node(owner, node)
-            await stage.flush()
+            await stage_nodes(stage, nodes)
             await self._stage_alias_records(stage, apex, aliased, keeps_addresses=False)
             return await self._propose(ZoneActivate(stage.staged.stage_id, stage.staged.chunks), metadata)
 
@@ -469,12 +506,33 @@ class ZoneAuthor:
             await self._proposer.barrier(Consistency.CONSISTENT)
             if check_aliases is not None:
                 check_aliases(aliases or ())
-            metadata, remarks = await self._import_aliases(zone_import, apex, aliases or (), exact)
+            author, scope, remarks = self._import_scope(zone_import, apex)
+            metadata, alias_remarks = await author._import_aliases(zone_import, apex, aliases or (), exact)
+            remarks += alias_remarks
             if annotate is not None:
                 await asyncio.to_thread(zone_import.annotations.add_changes, annotate)
-            remarks += await zone_import.annotations.stage(self._zones)
+            remarks += await zone_import.annotations.stage(author.zones)
             result = await zone_import.activate(self._changes, settings, replace, metadata)
-        return msgspec.structs.replace(result, warnings=(*result.warnings, *remarks))
+        return msgspec.structs.replace(result, warnings=(*result.warnings, *remarks), scope=scope)
+
+    def _import_scope(
+        self, zone_import: ZoneImport, apex: bytes
+    ) -> tuple[ZoneAuthor, ImportScope | None, list[ImportRemark]]:
+        """Return an author that reads what an import replaces, the scope of the import, and warnings."""
+        if not isinstance(self._changes, VariantEditor):
+            return self, None, []
+        staged = self._zones.staged(zone_import.record_stage.staged.stage_id, apex) or {}
+        if SOA not in staged:
+            return self._with_changes(self._changes.for_differences()), "differences", []
+        with self._zones.existing(apex) as zone:
+            soa = (zone.node(apex) or {})[SOA]
+        if is_same_soa(staged[SOA], soa):
+            return self, "view", []
+        return (
+            self,
+            "view",
+            [ImportRemark(0, "the file's SOA was skipped, because a variant shares its zone's")],
+        )
 
     async def _import_aliases(
         self, zone_import: ZoneImport, apex: bytes, aliases: Sequence[RecordChange], exact: bool
@@ -529,6 +587,7 @@ class ZoneAuthor:
                 if exact:
                     raise
                 warnings.append(ImportRemark(0, f"the ALIAS at {alias.name} was skipped: {error}"))
+        edit.inherit_unchanged()
         return edit, warnings
 
     async def transfer(
@@ -545,19 +604,31 @@ class ZoneAuthor:
         async with await self._start_import(apex, replace, validator, settings=None) as zone_import:
             await zone_import.receive(batches)
             await self._proposer.barrier(Consistency.CONSISTENT)
-            metadata, remarks = await self._import_aliases(zone_import, apex, aliases=(), exact=False)
+            _, scope, remarks = self._import_scope(zone_import, apex)
+            metadata, alias_remarks = await self._import_aliases(zone_import, apex, aliases=(), exact=False)
+            remarks += alias_remarks
             remarks += await zone_import.annotations.stage(self._zones)
             result = await zone_import.activate(
                 self._changes, settings=None, replace=replace, metadata=metadata
             )
-        return msgspec.structs.replace(result, warnings=(*result.warnings, *remarks))
+        return msgspec.structs.replace(result, warnings=(*result.warnings, *remarks), scope=scope)
 
     async def _start_import(
         self, apex: bytes, replace: bool, validator: ImportValidator, settings: ZoneSettings | None
     ) -> ZoneImport:
         await self._proposer.barrier(Consistency.CONSISTENT)
         existing = self._zones.get(apex)
-        if existing is not None:
+        if self._zones.view:
+            if validator.presigned or settings is not None:
+                reason = "a variant shares the keys and settings of its zone"
+                raise ZoneError.RuleBroken(reason, rule="variants")
+            require_view(self._zones, apex, self._zones.view)
+            zone = self._zones.existing(apex)
+            if zone.primaries or zone.presigned is not None:
+                check_result(NOT_OUR_ZONE)  # Always raises the `ZoneError` for this failed result.
+            settings = zone.settings
+            validator.requires_soa = False
+        elif existing is not None:
             if not replace:
                 raise ZoneError.Exists(f"there is a zone {name_to_text(apex)} already")
             check_editable(existing)
@@ -606,7 +677,11 @@ def _to_updates(edits: Sequence[Edit]) -> tuple[list[RecordUpdate], list[str]]:
     record_texts: list[str] = []
     for edit in edits:
         start = len(updates)
-        if edit.removes == "name":
+        if edit.is_reset:
+            updates.append(
+                RecordUpdate(ChangeKind.DELETE_RRSET, edit.owner, RESET | (edit.rrtype or WHOLE_NAME))
+            )
+        elif edit.removes == "name":
             updates.append(RecordUpdate(ChangeKind.DELETE_NAME, edit.owner))
         elif edit.removes == "rrset":
             updates.append(RecordUpdate(ChangeKind.DELETE_RRSET, edit.owner, edit.rrtype or 0))

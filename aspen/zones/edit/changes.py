@@ -11,7 +11,6 @@ same author are batched into the next command.
 from __future__ import annotations
 
 import asyncio
-import random
 from collections import deque
 from collections.abc import Callable, Iterable, Sequence
 from typing import Final, NamedTuple
@@ -39,7 +38,6 @@ from aspen.state.zones.commands import (
     ZoneEdit,
     ZonePresigned,
     ZoneResult,
-    ZoneSignedDiff,
     ZoneStatus,
     ZoneUpdate,
 )
@@ -48,8 +46,10 @@ from aspen.state.zones.recording import serial_mismatch
 from aspen.state.zones.tables import ZoneTables
 from aspen.zones.edit.delegation import parent_edit
 from aspen.zones.edit.full_signing import PRESIGNED_READ_ONLY, FullZoneSigner, with_zonemd_removed
-from aspen.zones.edit.proposing import AUTOMATIC, ChangeMetadata, UnsignedChanges, propose_zone
+from aspen.zones.edit.proposing import AUTOMATIC, ChangeMetadata, UnsignedChanges, back_off, propose_zone
 from aspen.zones.edit.signed_changes import ChangeSigner, Encryptor, KeyRingUpdate, KeyStore, SignedChange
+from aspen.zones.edit.variant_signing import SignedVariant, VariantDraft
+from aspen.zones.edit.variants import changes_in_view
 
 _DNSKEY_IN_UNSIGNED_ZONE: Final = ZoneResult(
     ZoneStatus.REFUSED,
@@ -99,7 +99,21 @@ class ZoneChanges(UnsignedChanges):
             elif outcome.status is not ZoneStatus.CONFLICT:
                 return outcome
             conflicts += 1
-            await _back_off(conflicts)
+            await back_off(conflicts)
+
+    def in_view(self, view: str) -> UnsignedChanges:
+        """Return the object that applies commands to a view's variants or, without a view, to zones."""
+        return changes_in_view(self, view)
+
+    async def sign_variant(
+        self, apex: bytes, draft: VariantDraft, *, in_thread: bool
+    ) -> SignedVariant | None:
+        if in_thread:
+            return await asyncio.to_thread(self._change_signer.variant, apex, draft)
+        return self._change_signer.variant(apex, draft)
+
+    async def _propose_signed(self, signed: SignedChange, metadata: ChangeMetadata = AUTOMATIC) -> ZoneResult:
+        return await propose_zone(self.proposer, signed.command, metadata._replace(variants=signed.variants))
 
     async def sign(self, apex: bytes, policy: PolicyChange) -> ZoneResult:
         """Sign a zone, unless Aspen signs it already."""
@@ -118,12 +132,12 @@ class ZoneChanges(UnsignedChanges):
         """
         conflicts = 0
         while (diff := await asyncio.to_thread(self._change_signer.renewal, apex, due, change)) is not None:
-            result = await propose_zone(self.proposer, diff)
+            result = await self._propose_signed(diff)
             if result.status is not ZoneStatus.CONFLICT:
                 require_success(result)
                 return True
             conflicts += 1
-            await _back_off(conflicts)
+            await back_off(conflicts)
         return False
 
     async def _attempt(self, command: ZoneCommand, metadata: ChangeMetadata) -> ZoneResult | ZoneActivate:
@@ -132,7 +146,7 @@ class ZoneChanges(UnsignedChanges):
             return await self._change_records(command, metadata)
         diff = await self._parent_diff(command)
         if diff is not None:
-            return await propose_zone(self.proposer, diff, metadata)
+            return await self._propose_signed(diff, metadata)
         result = await propose_zone(self.proposer, command, metadata)
         if not isinstance(command, ZoneActivate) or result.status is not ZoneStatus.CONFLICT:
             return result
@@ -144,7 +158,7 @@ class ZoneChanges(UnsignedChanges):
             return PRESIGNED_READ_ONLY
         return result if apex is None else await self._full_signer.replace(apex, command, metadata)
 
-    async def _parent_diff(self, command: ZoneCommand) -> ZoneSignedDiff | None:
+    async def _parent_diff(self, command: ZoneCommand) -> SignedChange | None:
         """Combine the creation or deletion of a zone with the change of its delegation in a signed parent.
 
         Returns None if no signed parent zone is affected.
@@ -159,7 +173,9 @@ class ZoneChanges(UnsignedChanges):
         if isinstance(signed, ZoneResult):
             reason = f"{name_to_text(edit.apex)} can't delegate the zone: {signed.reason}"
             raise ZoneError.RuleBroken(reason, rule=signed.rule)
-        return None if signed is None else msgspec.structs.replace(signed.command, child=command)
+        if signed is None:
+            return None
+        return signed._replace(command=msgspec.structs.replace(signed.command, child=command))
 
     def _staged_apex(self, command: ZoneActivate) -> bytes | None:
         with self._store.read() as txn:
@@ -207,11 +223,15 @@ class ZoneChanges(UnsignedChanges):
     async def _process_batch(self, changes: Sequence[_QueuedChange]) -> None:
         """Apply a batch of changes and resolve their futures, skipping changes that were cancelled."""
         changes = [change for change in changes if not change.result.done()]
+        if not changes:
+            return
+        first = changes[0]
         try:
-            if len(changes) > 1:
-                results = await self._apply_batch([change.command for change in changes], changes[0].metadata)
-            else:
-                results = [await self._apply_single(change.command, change.metadata) for change in changes]
+            async with self.exclusive(first.command.apex):
+                if len(changes) > 1:
+                    results = await self._apply_batch([change.command for change in changes], first.metadata)
+                else:
+                    results = [await self._apply_single(first.command, first.metadata)]
         except Exception as error:
             for change in changes:
                 if not change.result.done():
@@ -232,7 +252,7 @@ class ZoneChanges(UnsignedChanges):
             signed = await self._sign_change(msgspec.structs.replace(commands[0], changes=updates))
             if not isinstance(signed, SignedChange):
                 return None  # One of the changes breaks a rule, or there is nothing to do.
-            result = await propose_zone(self.proposer, signed.command, metadata)
+            result = await self._propose_signed(signed, metadata)
         except CommandTooLarge:
             return None
         if result.status is not ZoneStatus.DONE:
@@ -263,9 +283,12 @@ class ZoneChanges(UnsignedChanges):
                 return await self._annotate_only(command.apex, signed.serial, metadata)
             # No record changes, but some ALIAS does. Attach the aliases to a diff that only bumps the serial.
             diff = self._change_signer.renewal(command.apex, due=(), change=None)
-            result = await propose_zone(self.proposer, diff or command, metadata)
+            if diff is None:
+                result = await propose_zone(self.proposer, command, metadata)
+            else:
+                result = await self._propose_signed(diff, metadata)
             return msgspec.structs.replace(result, changed=0)
-        result = await propose_zone(self.proposer, signed.command, metadata)
+        result = await self._propose_signed(signed, metadata)
         return signed.result if result.status is ZoneStatus.DONE else result
 
     async def _annotate_only(self, apex: bytes, serial: int, metadata: ChangeMetadata) -> ZoneResult:
@@ -287,14 +310,6 @@ def require_success(result: ZoneResult) -> ZoneResult:
     if result.status is not ZoneStatus.DONE:
         raise ZoneError.RuleBroken(result.reason, rule=result.rule)
     return result
-
-
-async def _back_off(conflicts: int) -> None:
-    """Sleep for a random time before retrying a signed change. Raises `Overloaded` after the last attempt."""
-    if conflicts >= limits.DNSSEC_TRIES:
-        raise Overloaded("this zone or its parent is being changed too often: try again")
-    delay_ms = random.uniform(0, conflicts * limits.DNSSEC_CONFLICT_MS)  # noqa: S311  Jitter, not a secret.
-    await asyncio.sleep(delay_ms / 1_000)
 
 
 def _pop_batch(queue: deque[_QueuedChange]) -> list[_QueuedChange]:

@@ -15,7 +15,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncIterator, Iterable, Iterator
-from contextlib import ExitStack
+from contextlib import AsyncExitStack, ExitStack
 from itertools import islice
 from typing import Final, NamedTuple, TypeVar
 
@@ -38,8 +38,11 @@ from aspen.state.settings import LmdbSettings
 from aspen.state.store.environment import TableStore, Txn
 from aspen.state.zones.commands import (
     ChangeKind,
+    LayerChanges,
     RecordUpdate,
     StagedContent,
+    VariantAction,
+    VariantChanges,
     ZoneActivate,
     ZoneEdit,
     ZonePresigned,
@@ -52,9 +55,11 @@ from aspen.state.zones.content import Content, changed_names, content_prefix, re
 from aspen.state.zones.reader import LmdbZone
 from aspen.state.zones.serving import advance_serial, diff_nodes, put_serial
 from aspen.state.zones.tables import Presigned, ZoneInfo, ZoneTables, next_serial
+from aspen.state.zones.variant_reader import VariantZone
 from aspen.zones.edit.proposing import AUTOMATIC, ChangeMetadata, propose_zone, wait_until_all_can_sign
 from aspen.zones.edit.signed_changes import ChangeSigner, dnssec_difference
-from aspen.zones.edit.staging import Stage
+from aspen.zones.edit.staging import Stage, stage_nodes
+from aspen.zones.edit.variant_signing import Nodes, fits_in_command, layer_changes
 
 # Chunks are small because concurrent writes have to wait while a chunk is applied.
 _CHUNK_RECORDS: Final = limits.ZONE_STAGE_RECORDS // 8
@@ -242,21 +247,46 @@ class FullZoneSigner:
     ) -> ZoneResult | None:
         """Activate the staged signatures. Return None if the zone has changed too much to use them."""
         for _ in range(limits.DNSSEC_TRIES):
-            command = await asyncio.to_thread(self._build_command, job, staged)
-            if command is None:
+            built = await asyncio.to_thread(self._build_command, job, staged)
+            if built is None:
                 return None
             try:
-                result = await propose_zone(self._proposer, command, metadata)
+                result = await self._propose_with_variants(*built, metadata)
             except CommandTooLarge:
                 return None
             if result.status is not ZoneStatus.CONFLICT:
                 return result
         return None
 
-    def _build_command(self, job: _SigningJob, staged: StagedContent) -> ZoneSign | None:
+    async def _propose_with_variants(
+        self, command: ZoneSign, chains: dict[str, Nodes], metadata: ChangeMetadata
+    ) -> ZoneResult:
+        """Propose a command with the new DNSSEC records of the variants. Stage those that don't fit in it."""
+        variants: list[VariantChanges] = []
+        inline: list[Nodes] = []
+        async with AsyncExitStack() as stack:
+            for view in sorted(chains, key=lambda view: len(chains[view])):
+                chain = chains[view]
+                if fits_in_command(*inline, chain):
+                    inline.append(chain)
+                    changes = layer_changes(chain)
+                else:
+                    stage = Stage(self._proposer, command.apex, Pace(), chunk_records=_CHUNK_RECORDS)
+                    stack.push_async_callback(stage.abandon)
+                    await stage_nodes(stage, chain.items())
+                    changes = LayerChanges(staged=stage.staged)
+                variants.append(VariantChanges(view, command.zone_id, VariantAction.RESIGN, chain=changes))
+            result = await propose_zone(self._proposer, command, metadata._replace(variants=tuple(variants)))
+            if result.status is ZoneStatus.DONE:
+                stack.pop_all()  # The command has used the stages up.
+            return result
+
+    def _build_command(
+        self, job: _SigningJob, staged: StagedContent
+    ) -> tuple[ZoneSign, dict[str, Nodes]] | None:
         """Build the command that activates the staged signatures and signs the changes since the snapshot.
 
-        Returns None if the staged signatures are obsolete.
+        Also return all DNSSEC records of each variant. Return None if the staged signatures are obsolete.
         """
         apex = job.apex
         zone = job.zone
@@ -271,7 +301,8 @@ class FullZoneSigner:
             if activate is not None and self._change_signer.keys.of(zone.zone_id) is not job.keys:
                 return None  # A key rollover has changed the keys.
             numbers = tables.counters(zone.zone_id)
-            dnssec_content = tables.content(self._staged_content_id(txn, staged), apex)
+            signatures_id = self._staged_content_id(txn, staged)
+            dnssec_content = tables.content(signatures_id, apex)
             changed: Iterable[bytes] = ()
             if activate is None:
                 content = tables.content(current.content_id, apex)
@@ -287,15 +318,23 @@ class FullZoneSigner:
             signer = self._change_signer.signer(apex, job.keys, self._foreign_keys(job, txn, current))
             # This diff holds the new SOA. The empty relative name stands for the apex.
             removed, added = diff_nodes(apex, {b"": content.stored(apex)}, {b"": content.get(apex)})
-            dnssec_removed, dnssec_added = dnssec_difference(
-                _ChangesSinceSnapshot(content, signed_content), dnssec_content, changed, signer
+            reader = LmdbZone(
+                self._store, txn, apex, msgspec.structs.replace(current, signatures_id=signatures_id)
             )
+            dnssec_removed, dnssec_added, variant_signer = dnssec_difference(
+                reader, _ChangesSinceSnapshot(content, signed_content), dnssec_content, changed, signer
+            )
+            chains = {
+                variant.view: variant_signer.new_chain(dict(VariantZone(reader, variant.view).own.walk()))
+                for variant in current.variants
+            }
         removed += dnssec_removed
         added += dnssec_added
         settings = None if activate is None else activate.settings
-        return ZoneSign(
+        command = ZoneSign(
             apex, zone.zone_id, numbers.serial, staged, removed, added, job.sealed_keys, imported, settings
         )
+        return command, chains
 
     def _changed_owners(self, job: _SigningJob, current_txn: Txn) -> set[bytes]:
         """Return the names whose records have changed between the snapshot and `current_txn`."""

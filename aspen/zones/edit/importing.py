@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import AsyncIterable, Iterator, Sequence
 from contextlib import AbstractAsyncContextManager
 from itertools import islice
-from typing import Final
+from typing import Final, Literal
 
 import msgspec
 
@@ -34,8 +34,13 @@ _MAX_TIMESTAMP_S: Final = (1 << 32) - 1
 _NSEC3PARAM_FLAGS_OFFSET: Final = 1
 
 
+ImportScope = Literal["view", "differences"]
+
+
 class ImportResult(ZoneResult, frozen=True):
     warnings: tuple[ImportRemark, ...] = ()
+    scope: ImportScope | None = None
+    """For a variant, whether the file described the whole view or only its differences from the zone."""
 
 
 class ZoneImport(AbstractAsyncContextManager["ZoneImport"]):

@@ -36,7 +36,7 @@ def _describe(apex: bytes, dnskey: bytes) -> PreviousKey:
 
 async def remember_previous_keys(changes: UnsignedChanges, apex: bytes, dnskeys: Sequence[bytes]) -> None:
     """Store the DNSKEY records that an import has dropped, unless Aspen already signs the zone."""
-    info = changes.zones.info(apex) if dnskeys else None
+    info = changes.zones.info(apex) if dnskeys and not changes.zones.view else None
     if info is not None and not info.signatures_id:
         keys = [_describe(apex, dnskey) for dnskey in dict.fromkeys(dnskeys)]
         await ZoneAttributes(changes, apex).put(_ATTRIBUTE, msgspec.msgpack.encode(keys))

@@ -3,8 +3,11 @@
 from __future__ import annotations
 
 import asyncio
+import random
 import time
-from collections.abc import Awaitable, Callable, Sequence
+from collections import Counter
+from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
+from contextlib import asynccontextmanager
 from typing import Final, NamedTuple
 
 from aspen import limits
@@ -20,14 +23,18 @@ from aspen.state.zones.commands import (
     AnnotationChanges,
     AttributableCommand,
     Author,
+    VariantChanges,
     ZoneAttributed,
     ZoneCommand,
+    ZoneEdit,
     ZoneLayers,
     ZoneResult,
     ZoneSign,
+    ZoneSignedDiff,
     ZoneStatus,
 )
 from aspen.state.zones.reader import LmdbZones
+from aspen.zones.edit.variant_signing import SignedVariant, VariantDraft
 
 _ERRORS: Final = {
     ZoneStatus.NO_ZONE: ZoneError.NotFound,
@@ -59,13 +66,18 @@ class ChangeMetadata(NamedTuple):
     then rejected. If False, the bare command is proposed first, and the alias changes follow separately."""
     annotations: AnnotationChanges | None = None
     """Changes to comments and disabled records, which are committed together with the command."""
+    variants: tuple[VariantChanges, ...] = ()
+    """Changes to the zone's variants, which are committed together with the command."""
 
     def wrap(self, command: ZoneCommand) -> ZoneCommand:
-        """Wrap the command in a `ZoneAttributed`, or return it unchanged if it needs no history entry."""
+        """Wrap the command in a `ZoneAttributed` and a `ZoneLayers`, as far as it needs them."""
         if self.author is None or not isinstance(command, AttributableCommand):
+            if self.variants and isinstance(command, ZoneEdit | ZoneSignedDiff | ZoneSign):
+                return ZoneLayers(command, self.variants)
             return command
         attributed = ZoneAttributed(command, self.author, self.serial, self.aliases, self.displaced)
-        return attributed if self.annotations is None else ZoneLayers(attributed, (self.annotations,))
+        layers = self.variants if self.annotations is None else (self.annotations, *self.variants)
+        return ZoneLayers(attributed, layers) if layers else attributed
 
 
 AUTOMATIC: Final = ChangeMetadata()
@@ -82,9 +94,44 @@ class UnsignedChanges:
     def __init__(self, proposer: Proposer, zones: LmdbZones) -> None:
         self.proposer = proposer
         self.zones = zones
+        self._locks: dict[bytes, asyncio.Lock] = {}
+        self._lock_users = Counter[bytes]()
 
     async def submit(self, command: ZoneCommand, metadata: ChangeMetadata = AUTOMATIC) -> ZoneResult:
         return await propose_zone(self.proposer, command, metadata)
+
+    async def annotate(self, apex: bytes, metadata: ChangeMetadata) -> ZoneResult:
+        """Change only annotations. Nothing that is served changes, so there is nothing to sign."""
+        return await propose_zone(self.proposer, ZoneEdit(apex, ()), metadata)
+
+    async def sign_variant(
+        self, apex: bytes, draft: VariantDraft, *, in_thread: bool
+    ) -> SignedVariant | None:
+        """Sign a change to a variant, or return None if the zone is unsigned."""
+        return None
+
+    @asynccontextmanager
+    async def exclusive(self, apex: bytes) -> AsyncIterator[None]:
+        """Take turns with this node's other changes to a zone that would conflict. Raises `Overloaded`."""
+        if self._lock_users[apex] > limits.DNSSEC_QUEUED_CHANGES:
+            raise Overloaded("too many changes to this zone are queued: try again")
+        self._lock_users[apex] += 1
+        try:
+            async with self._locks.setdefault(apex, asyncio.Lock()):
+                yield
+        finally:
+            self._lock_users[apex] -= 1
+            if not self._lock_users[apex]:
+                del self._lock_users[apex]
+                del self._locks[apex]
+
+
+async def back_off(conflicts: int) -> None:
+    """Sleep for a random time after a conflict. Raises `Overloaded` after the last attempt."""
+    if conflicts >= limits.DNSSEC_TRIES:
+        raise Overloaded("this zone or its parent is being changed too often: try again")
+    delay_ms = random.uniform(0, conflicts * limits.DNSSEC_CONFLICT_MS)  # noqa: S311  Jitter, not a secret.
+    await asyncio.sleep(delay_ms / 1_000)
 
 
 async def propose_zone(
@@ -99,7 +146,7 @@ async def propose_zone(
         try:
             return await _propose(proposer, wrapped)
         except LevelTooLow:  # Some members don't know `ZoneAttributed`, so try the bare command.
-            if metadata.must_be_atomic or metadata.serial is not None or metadata.annotations is not None:
+            if metadata.must_be_atomic or metadata.serial is not None or isinstance(wrapped, ZoneLayers):
                 raise
     result = await _propose(proposer, command)
     if result.status is ZoneStatus.DONE:

@@ -33,11 +33,20 @@ from aspen.errors import CertificateError, SigningKeyUnusable
 from aspen.state.settings import LmdbSettings, SettingPut
 from aspen.state.store.environment import TableStore, Txn
 from aspen.state.zones.apply import SIGNING_KEY_SETTING
-from aspen.state.zones.commands import ZoneEdit, ZoneResult, ZoneSignedDiff, ZoneStatus, ZoneUpdate
+from aspen.state.zones.commands import (
+    VariantChanges,
+    ZoneEdit,
+    ZoneResult,
+    ZoneSignedDiff,
+    ZoneStatus,
+    ZoneUpdate,
+)
 from aspen.state.zones.content import Content
+from aspen.state.zones.reader import LmdbZone
 from aspen.state.zones.serving import diff_nodes, put_serial, with_served_ttl
 from aspen.state.zones.tables import ZoneCounters, ZoneInfo, ZoneTables, next_serial
 from aspen.state.zones.update import compute_update
+from aspen.zones.edit.variant_signing import SignedVariant, VariantDraft, VariantSigner
 
 
 class Encryptor(Protocol):
@@ -156,6 +165,8 @@ class SignedChange(NamedTuple):
     command: ZoneSignedDiff
     result: ZoneResult
     """The result to report to the author once the command is applied."""
+    variants: tuple[VariantChanges, ...] = ()
+    """The changes to the DNSSEC records of the zone's variants, which must accompany the command."""
 
 
 class _SignedZone(NamedTuple):
@@ -201,19 +212,20 @@ class ChangeSigner:
                 rrtype: rrset for rrtype, rrset in content.get(apex).items() if rrtype in KEY_TYPES
             }
             _check_keys(dnssec_content, keys)
-            dnssec_removed, dnssec_added = dnssec_difference(
-                content, dnssec_content, content.changed_owners(), self.signer(apex, keys, foreign_keys)
+            reader = LmdbZone(self._store, txn, apex, info)
+            signer = self.signer(apex, keys, foreign_keys)
+            dnssec_removed, dnssec_added, variant_signer = dnssec_difference(
+                reader, content, dnssec_content, content.changed_owners(), signer
             )
+            variants = tuple(variant_signer.follow(variant.view) for variant in info.variants)
         removed = tuple([record for record in update.removed if zone_part(record, apex) is ZonePart.RECORDS])
         added = tuple([record for record in update.added if zone_part(record, apex) is ZonePart.RECORDS])
         diff = ZoneSignedDiff(
             apex, info.zone_id, counters.serial, removed + dnssec_removed, added + dnssec_added
         )
-        return SignedChange(diff, ZoneResult(ZoneStatus.DONE, update.serial, update.changed))
+        return SignedChange(diff, ZoneResult(ZoneStatus.DONE, update.serial, update.changed), variants)
 
-    def renewal(
-        self, apex: bytes, due: Iterable[bytes], change: KeyRingUpdate | None
-    ) -> ZoneSignedDiff | None:
+    def renewal(self, apex: bytes, due: Iterable[bytes], change: KeyRingUpdate | None) -> SignedChange | None:
         """Build a diff that renews the signatures of the names in `due` and applies `change` to the keys.
 
         Returns None if the zone is no longer signed, or if `change` returns None.
@@ -222,21 +234,44 @@ class ChangeSigner:
             zone = self._load_signed_zone(txn, apex)
             if zone is None:
                 return None
-            info, counters, content, dnssec_content, keys = zone
-            ring = None if change is None else change(keys)
+            ring = None if change is None else change(zone.keys)
             if change is not None and ring is None:
                 return None
-            put_serial(content, next_serial(counters.serial))
-            # Only the SOA has changed. The empty relative name stands for the apex.
-            removed, added = diff_nodes(apex, {b"": content.stored(apex)}, {b"": content.get(apex)})
-            _check_keys(dnssec_content, keys)
-            foreign_keys = foreign_key_records(apex, dnssec_content.get(apex), keys)
-            signer = self.signer(apex, keys if ring is None else ZoneKeys(ring), foreign_keys)
-            dnssec_removed, dnssec_added = dnssec_difference(content, dnssec_content, due, signer)
+            diff, variant_signer = self._raise_serial(txn, zone, due, ring)
+            variants = tuple(variant_signer.follow(variant.view) for variant in zone.info.variants)
+        return SignedChange(diff, ZoneResult(ZoneStatus.DONE, next_serial(diff.serial)), variants)
+
+    def variant(self, apex: bytes, draft: VariantDraft) -> SignedVariant | None:
+        """Sign a change to a variant, which raises the zone's serial. Return None if the zone is unsigned."""
+        with self._store.read() as txn:
+            zone = self._load_signed_zone(txn, apex)
+            if zone is None:
+                return None
+            diff, variant_signer = self._raise_serial(txn, zone, due=(), ring=None)
+            other_views = (variant.view for variant in zone.info.variants if variant.view != draft.view)
+            others = tuple(map(variant_signer.follow, other_views))
+            return SignedVariant(diff, others, variant_signer.sign_draft(draft))
+
+    def _raise_serial(
+        self, txn: Txn, zone: _SignedZone, due: Iterable[bytes], ring: KeyRing | None
+    ) -> tuple[ZoneSignedDiff, VariantSigner]:
+        """Build a diff that changes only the serial, the signatures of `due` and, with a `ring`, the keys."""
+        info, counters, content, dnssec_content, keys = zone
+        apex = content.apex
+        put_serial(content, next_serial(counters.serial))
+        # Only the SOA has changed. The empty relative name stands for the apex.
+        removed, added = diff_nodes(apex, {b"": content.stored(apex)}, {b"": content.get(apex)})
+        _check_keys(dnssec_content, keys)
+        foreign_keys = foreign_key_records(apex, dnssec_content.get(apex), keys)
+        signer = self.signer(apex, keys if ring is None else ZoneKeys(ring), foreign_keys)
+        dnssec_removed, dnssec_added, variant_signer = dnssec_difference(
+            LmdbZone(self._store, txn, apex, info), content, dnssec_content, due, signer
+        )
         sealed = b"" if ring is None else self.keys.sealed(info.zone_id, ring)
-        return ZoneSignedDiff(
+        diff = ZoneSignedDiff(
             apex, info.zone_id, counters.serial, removed + dnssec_removed, added + dnssec_added, sealed
         )
+        return diff, variant_signer
 
     def _load_signed_zone(self, txn: Txn, apex: bytes) -> _SignedZone | None:
         tables = ZoneTables(self._store, txn)
@@ -257,13 +292,22 @@ def _check_keys(dnssec_content: Content, keys: ZoneKeys) -> None:
 
 
 def dnssec_difference(
-    content: ChangedZone, dnssec_content: Content, changed: Iterable[bytes], signer: ZoneSigner
-) -> tuple[tuple[ZoneRecord, ...], tuple[ZoneRecord, ...]]:
-    """Return the DNSSEC records to remove and to add after the names in `changed` have changed."""
+    zone: LmdbZone,
+    content: ChangedZone,
+    dnssec_content: Content,
+    changed: Iterable[bytes],
+    signer: ZoneSigner,
+) -> tuple[tuple[ZoneRecord, ...], tuple[ZoneRecord, ...], VariantSigner]:
+    """Return the DNSSEC records to remove and to add after the names in `changed` have changed.
+
+    The third result carries the change over to the variants of `zone`, which must read `dnssec_content`.
+    """
+    changed = tuple(changed)
     apex = content.apex
     relative_end = -len(apex)  # `diff_nodes` takes names relative to the apex.
     nodes = resign(content, dnssec_content, changed, signer)
     old_nodes = {owner[:relative_end]: dnssec_content.get(owner) for owner in nodes}
     new_nodes = {owner[:relative_end]: node for owner, node in nodes.items()}
     removed, added = diff_nodes(apex, old_nodes, new_nodes)
-    return tuple(map(with_served_ttl, removed)), tuple(map(with_served_ttl, added))
+    variant_signer = VariantSigner(zone, content, changed, nodes, signer)
+    return tuple(map(with_served_ttl, removed)), tuple(map(with_served_ttl, added)), variant_signer

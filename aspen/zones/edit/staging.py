@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 import os
 import time
+from collections.abc import Iterable
 from contextlib import AbstractAsyncContextManager, suppress
 from dataclasses import dataclass, field
 
@@ -173,6 +174,14 @@ class Stage(AbstractAsyncContextManager["Stage"]):
             return msgspec.structs.replace(
                 await propose_zone(self._proposer, fallback), other_ttls=other_ttls
             )
+
+
+async def stage_nodes(stage: Stage, nodes: Iterable[tuple[bytes, Node]]) -> None:
+    """Upload nodes, which may include annotations."""
+    async for batch in Pace().batches(nodes, limits.ZONE_SLICE):
+        for owner, node in batch:
+            await stage.add_node(owner, node)
+    await stage.flush()
 
 
 def with_lowest_ttls(records: tuple[ZoneRecord, ...]) -> tuple[tuple[ZoneRecord, ...], tuple[int, ...]]:

@@ -77,6 +77,9 @@ def _current_zone_entries(history: ZoneHistory) -> Iterator[Entry]:
     """Yield the current zone's entries, newest first, skipping those of deleted zones with the same name."""
     if history.zone is None:
         return
+    if history.view:  # A variant's history belongs to one zone, and continues after the variant's deletion.
+        yield from history.entries()
+        return
     # Between a deletion and its restoration, other zones of this name may have existed. After a `RESTORED`
     # entry, which `restored` remembers, skip all entries up to and including the matching deletion.
     # That deletion has the same serial and no retained copy, because restoring a zone consumes the copy.
@@ -286,10 +289,10 @@ class PastChange:
         self._after = now
         for owner, alias in AliasEdit(zones, zone.apex).before.items():
             now.nodes[owner] = {**now.node(owner), ALIAS: RRset(alias.ttl, (alias.record.rdata,))}
-        apex_dnssec = zone.dnssec_node(zone.apex)
+        apex_dnssec = {} if history.view else zone.dnssec_node(zone.apex)
         keys = {rrtype: rrset for rrtype, rrset in apex_dnssec.items() if rrtype in KEY_TYPES}
         now.nodes[zone.apex] = {**now.node(zone.apex), **keys}
-        self._children = set(zones.below(zone.apex) if zone.signatures_id else ())
+        self._children = set(zones.below(zone.apex) if zone.signatures_id and not history.view else ())
         """The child zones whose delegations the cluster maintains in this zone."""
         self._affected_owners: set[bytes] | None = set()
         """The names that the change affects, or None if it may affect any name."""
@@ -314,7 +317,7 @@ class PastChange:
                 continue
             if entry.number == target.number and not since:
                 self._after = _Version(version.stored, dict(version.nodes))
-            if entry.kind is Kind.IMPORTED and not entry.listed:
+            if not entry.listed and (entry.kind is Kind.IMPORTED or self._history.view):
                 version = self._before_import(entry, version, must_preserve)
             if not must_preserve:
                 _check_still_present(entry, version)
@@ -395,6 +398,12 @@ class PastChange:
                 removed += addresses
         updates = [RecordUpdate(ChangeKind.DELETE_RECORD, *record._replace(ttl=0)) for record in added]
         return updates + [RecordUpdate(ChangeKind.ADD, *record) for record in removed]
+
+    def earlier_addresses(self, owner: bytes) -> Node:
+        """Return the address records that a name had before the change."""
+        return {
+            rrtype: rrset for rrtype, rrset in self._before.node(owner).items() if rrtype in _ADDRESS_TYPES
+        }
 
     def reverted_nodes(self) -> Iterator[tuple[bytes, Node]]:
         """Yield the current zone's nodes with the change undone."""

@@ -52,7 +52,7 @@ async def check_expected(
         return serial, revision
     # Attribute each conflict to the latest history entry that changed the RRset. Entries come newest first.
     # The right-hand side of `|` takes precedence, so an older entry never overwrites the author and time.
-    with ZoneHistory(zones.store, apex) as history:
+    with ZoneHistory(zones.store, apex, zones.view) as history:
         async for [entry] in Pace().batches(islice(history.entries(), limits.HISTORY_PAGE), 1):
             records = entry.removed + entry.added
             changed = {(record.owner, type_name(annotated_type(record.rrtype))) for record in records}

@@ -12,6 +12,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable, Iterator
 from functools import partial
+from itertools import chain
 from typing import Any, NamedTuple
 
 from aspen import limits
@@ -25,6 +26,7 @@ from aspen.dns.zones.annotation import is_annotation
 from aspen.dns.zones.diff import compare
 from aspen.dns.zones.placeholder import has_placeholder, without_derived_records
 from aspen.dns.zones.record_input import apex_from_text, owner_from_text
+from aspen.dns.zones.variant_name import ZoneName
 from aspen.dns.zones.zone import Node, canonical_order
 from aspen.http.permissions import zone_resource
 from aspen.http.server.routing import Call, Router
@@ -33,18 +35,19 @@ from aspen.operations import zones as operations
 from aspen.state.commands import Command, Result, encode_command
 from aspen.state.machine import Machine
 from aspen.state.ports import Consistency, Proposer
-from aspen.state.settings import LmdbSettings
 from aspen.state.store.environment import TableStore
 from aspen.state.store.overlay import Layer, Overlay, ReadOnlyLayer
 from aspen.state.zones.aliases import Alias
 from aspen.state.zones.commands import StagedContent, ZoneAbandon, ZoneChunk, ZoneLayers, ZoneStage
 from aspen.state.zones.reader import LmdbZone, LmdbZones
+from aspen.state.zones.variant_reader import read_in_view, zones_in_view
 from aspen.zones.edit.aliases import TYPE as ALIAS
 from aspen.zones.edit.aliases import Aliases
 from aspen.zones.edit.ptr import served_addresses
 from aspen.zones.edit.staging import Stage
 from aspen.zones.routes.reverse import ptr_records
 from aspen.zones.routes.types import DryRun, RecordSetView, RRsetDifference, annotation_view, record_sets
+from aspen.zones.routes.variants import variant_findings
 
 
 class DryRunProposer:
@@ -106,23 +109,25 @@ def add_dry_runs(router: Router, begin: Callable[[], DryRunParts]) -> None:
 async def _run(begin: Callable[[], DryRunParts], operation: Operation, call: Call, *args: Any) -> DryRun:
     """Run the handler of `operation` against an overlay, and report what it changed.
 
-    `args` are the handler's arguments: the apex, if the path has one, and then the request body.
+    `args` are the handler's arguments: the zone, if the path has one, and then the request body.
     """
-    apex = apex_from_text(args[0].name) if operation is operations.CREATE else args[0]
-    call.caller.require_access(zone_resource(apex), write=False)  # The response reveals records.
+    subject = apex_from_text(args[0].name) if operation is operations.CREATE else args[0]
+    zone_name = subject if isinstance(subject, ZoneName) else ZoneName(subject)
+    apex, view = zone_name
+    call.caller.require_access(zone_resource(apex, view), write=False)  # The response reveals records.
     proposer, routes, aliases = begin()
     try:
         await proposer.barrier(Consistency.CONSISTENT)
         report = DryRun(await routes.handlers[operation](call, *args))
         changes = args[1].changes if operation is operations.CHANGE else ()
         names = [owner_from_text(change.name, apex) for change in changes]
-        await _report_differences(report, proposer, apex, names)
-        new_zones = LmdbZones(proposer.store)
+        await _report_differences(report, proposer, zone_name, names)
+        new_zones = zones_in_view(LmdbZones(proposer.store), view)
         zone = new_zones.get(apex)
         if zone is not None and names:
-            old_zones = LmdbZones(proposer.original_store())
-            await _report_warnings(report, old_zones.existing(apex), zone, {*names}, aliases)
-            if not args[1].ptr:
+            old_zones = zones_in_view(LmdbZones(proposer.original_store()), view)
+            await _report_warnings(report, old_zones.existing(apex), zone, {*names}, aliases.in_view(view))
+            if not (args[1].ptr or view):  # A variant's names must stay out of the public reverse zone.
                 old = served_addresses(old_zones, apex, {*names})
                 new = served_addresses(new_zones, apex, {*names})
                 offers = ptr_records(new_zones, call.caller).offers(removed=old - new, added=new - old)
@@ -132,7 +137,7 @@ async def _run(begin: Callable[[], DryRunParts], operation: Operation, call: Cal
             call.query = {"signatures": False}
             if len(names) == 1 or zone.counters().records > limits.ZONE_AUTO_CHECK_RECORDS:
                 call.query["name"] = name_to_text(names[0] if len(names) == 1 else apex)
-            report.check = await routes.handlers[operations.CHECK](call, apex)
+            report.check = await routes.handlers[operations.CHECK](call, zone_name)
         return report
     finally:
         proposer.store.layer = None
@@ -141,30 +146,22 @@ async def _run(begin: Callable[[], DryRunParts], operation: Operation, call: Cal
 
 
 async def _report_differences(
-    report: DryRun, proposer: DryRunProposer, apex: bytes, names: list[bytes]
+    report: DryRun, proposer: DryRunProposer, zone_name: ZoneName, names: list[bytes]
 ) -> None:
     """Add the changed RRsets to the report. If `names` isn't empty, compare only those names."""
-    old_store = proposer.original_store()
-    new_store = proposer.store
-
-    def aliases_in(store: TableStore) -> dict[bytes, Alias]:
-        aliases = Aliases(LmdbSettings(store), proposer, view=lambda: None)
-        return {alias.owner: alias for alias in aliases.in_zone(apex)}
-
-    old_aliases = aliases_in(old_store)
-    new_aliases = aliases_in(new_store)
-    zone = LmdbZones(old_store).get(apex)
+    zone = read_in_view(proposer.original_store(), *zone_name)
+    new_zone = read_in_view(proposer.store, *zone_name)
+    old_aliases = {} if zone is None else zone.aliases()
+    new_aliases = {} if new_zone is None else new_zone.aliases()
     if zone is not None:
         # Count each ALIAS as one record, instead of counting its addresses or its placeholder.
         nodes = [zone.node(owner) or {} for owner in old_aliases]
         addresses = (node[rrtype] for node in nodes for rrtype in (A, AAAA) if rrtype in node)
         derived_count = sum(len(rrset.rdatas) for rrset in addresses) + sum(map(has_placeholder, nodes))
-        report.records = zone.counters().records + len(old_aliases) - derived_count
+        report.records = zone.record_count() + len(old_aliases) - derived_count
     for owner in sorted({*old_aliases, *new_aliases}, key=canonical_order):
         _add_difference(report, _alias_view(old_aliases.get(owner)), _alias_view(new_aliases.get(owner)))
-    changes = compare(
-        _user_nodes(old_store, apex, names, old_aliases), _user_nodes(new_store, apex, names, new_aliases)
-    )
+    changes = compare(_user_nodes(zone, names, old_aliases), _user_nodes(new_zone, names, new_aliases))
     async for batch in Pace().batches(changes, limits.ZONE_SLICE):
         for owner, rrtype, before, after in filter(None, batch):
             _add_difference(report, _rrset_view(owner, rrtype, before), _rrset_view(owner, rrtype, after))
@@ -183,7 +180,9 @@ async def _report_warnings(
     }
     report.warnings += await aliases.findings(after, affected_aliases)
     findings = check_change(before, after, names, is_signed=bool(after.signatures_id), may_scan=may_scan)
-    async for batch in Pace().batches(findings, limits.ZONE_CHECK_NAMES):
+    async for batch in Pace().batches(
+        chain(findings, variant_findings(after, names)), limits.ZONE_CHECK_NAMES
+    ):
         report.warnings += filter(None, batch)
         if len(report.warnings) >= limits.ZONE_CHECK_FINDINGS:
             report.more_warnings = True
@@ -191,16 +190,16 @@ async def _report_warnings(
 
 
 def _user_nodes(
-    store: TableStore, apex: bytes, names: list[bytes], aliases: dict[bytes, Alias]
+    zone: LmdbZone | None, names: list[bytes], aliases: dict[bytes, Alias]
 ) -> Iterator[tuple[bytes, Node]]:
     """Yield the records that users manage at `names`, or in the whole zone if `names` is empty.
 
     The addresses and placeholders of aliases are omitted. If `names` is given, the apex includes its DNSSEC
     key records, because users may add and remove the keys of other DNS providers.
     """
-    zone = LmdbZones(store).get(apex)
     if zone is None:
         return
+    apex = zone.apex
     selected = ((name, zone.annotated_node(name)) for name in sorted({apex, *names}, key=canonical_order))
     for owner, node in selected if names else zone.walk_annotated():
         if owner == apex and names:

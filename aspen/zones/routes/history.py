@@ -17,6 +17,8 @@ from aspen.dns.wire.rrset import RRset
 from aspen.dns.zones.annotation import is_annotation
 from aspen.dns.zones.diff import compare
 from aspen.dns.zones.rules import ZoneRecord
+from aspen.dns.zones.variant_name import ZoneName
+from aspen.dns.zones.variants import ABSENT, hidden_type
 from aspen.errors import InputError, LevelTooLow, ZoneError
 from aspen.http.permissions import ALL_ZONES
 from aspen.http.server.routing import Call
@@ -26,9 +28,12 @@ from aspen.state.settings import LmdbSettings
 from aspen.state.zones.commands import Author, ChangeChannel, ZoneAttributed
 from aspen.state.zones.history import Entry, Kind, ZoneHistory
 from aspen.state.zones.reader import LmdbZones
+from aspen.state.zones.variant_reader import VariantsOfView, VariantZone
 from aspen.zones.edit.author import ZoneAuthor
 from aspen.zones.edit.undo import PastChange, changed_records, find_entry, undo
+from aspen.zones.edit.variant_undo import undo_in_variant
 from aspen.zones.routes.types import RecordSetView, ZoneChanged, annotation_view
+from aspen.zones.routes.variants import hidden_view
 
 
 class ChangeView(msgspec.Struct, frozen=True):
@@ -79,29 +84,32 @@ class HistoryRoutes:
         self._proposer = proposer
         self._zones = zones
         self._author = author
+        self._view = zones.view
 
     async def history(self, call: Call, apex: bytes) -> ChangeList:
         await call.wait_for_consistency(self._proposer)
         query = call.query
         views: list[ChangeView] = []
-        with ZoneHistory(self._zones.store, apex) as history:
+        with ZoneHistory(self._zones.store, apex, self._view) as history:
             self._check_available(history)
             if "serial" in query:
                 entry = find_entry(history, query["serial"], number=None)
                 entry = await self._with_records(history, entry)
-                view = await _change_view(entry, limits.ZONE_PAGE_RECORDS)
-                return ChangeList(name_to_text(apex), (view,), more=False)
+                view = await _change_view(entry, limits.ZONE_PAGE_RECORDS, self._view)
+                return ChangeList(str(ZoneName(apex, self._view)), (view,), more=False)
             entries = history.entries(query.get("before"))
             # Batches of one entry let the event loop run between entries.
             async for [entry] in Pace().batches(islice(entries, query["limit"]), 1):
-                views.append(await _change_view(entry, limits.HISTORY_SHOWN_RECORDS))
-            return ChangeList(name_to_text(apex), tuple(views), more=next(entries, None) is not None)
+                views.append(await _change_view(entry, limits.HISTORY_SHOWN_RECORDS, self._view))
+            return ChangeList(
+                str(ZoneName(apex, self._view)), tuple(views), more=next(entries, None) is not None
+            )
 
     async def undo(self, call: Call, apex: bytes, body: Undo) -> Undone:
         if body.serial is not None and body.number is not None:
             raise InputError("select a change either by its serial or by its number")
         await self._proposer.barrier(Consistency.CONSISTENT)
-        with ZoneHistory(self._zones.store, apex) as history:
+        with ZoneHistory(self._zones.store, apex, self._view) as history:
             self._check_available(history)
             entry = find_entry(history, body.serial, body.number)
             retained = history.retained_copy(entry)
@@ -111,9 +119,12 @@ class HistoryRoutes:
             if contacts_other_servers:
                 call.caller.require_access(ALL_ZONES, write=True)
         author = self._author.on_behalf_of(Author(call.caller.author_name, ChangeChannel.HTTP))
-        result = await undo(author, self._zones, apex, entry, since=body.since)
-        view = await _change_view(entry, limits.HISTORY_SHOWN_RECORDS)
-        return Undone(name_to_text(apex), result.serial, result.changed, view)
+        if self._view:
+            result = await undo_in_variant(author, apex, entry, since=body.since)
+        else:
+            result = await undo(author, self._zones, apex, entry, since=body.since)
+        view = await _change_view(entry, limits.HISTORY_SHOWN_RECORDS, self._view)
+        return Undone(str(ZoneName(apex, self._view)), result.serial, result.changed, view)
 
     def _check_available(self, history: ZoneHistory) -> None:
         if cluster_level(LmdbSettings(self._zones.store)) < LEVELS[ZoneAttributed]:
@@ -136,7 +147,10 @@ class HistoryRoutes:
             rrsets = compare(earlier_zone.walk_annotated(), ())
             removed += entry.removed
         elif earlier_zone is not None and history.zone is not None:
-            change = PastChange(self._zones, history, history.zone)
+            if isinstance(history.zone, VariantZone):  # Its history lists what the variant stores.
+                change = PastChange(VariantsOfView(self._zones, self._view), history, history.zone.own)
+            else:
+                change = PastChange(self._zones, history, history.zone)
             await change.read(entry)
             rrsets = change.rrsets()
         else:
@@ -151,9 +165,9 @@ class HistoryRoutes:
         return msgspec.structs.replace(entry, listed=True, removed=tuple(removed), added=tuple(added))
 
 
-async def _change_view(entry: Entry, max_records: int) -> ChangeView:
-    removed = await _record_sets(entry.removed[:max_records])
-    added = await _record_sets(entry.added[:max_records])
+async def _change_view(entry: Entry, max_records: int, view: str) -> ChangeView:
+    removed = await _record_sets(entry.removed[:max_records], in_variant=bool(view))
+    added = await _record_sets(entry.added[:max_records], in_variant=bool(view))
     has_records = entry.listed  # An entry for a deletion or a large import doesn't list its records.
     return ChangeView(
         number=entry.number,
@@ -169,7 +183,9 @@ async def _change_view(entry: Entry, max_records: int) -> ChangeView:
     )
 
 
-async def _record_sets(records: Sequence[ZoneRecord]) -> tuple[RecordSetView, ...]:
+async def _record_sets(
+    records: Sequence[ZoneRecord], *, in_variant: bool = False
+) -> tuple[RecordSetView, ...]:
     views: list[RecordSetView] = []
     groups = groupby(records, lambda record: (record.owner, record.rrtype, record.ttl))
     # Batches of one RRset let the event loop run between RRsets.
@@ -178,6 +194,8 @@ async def _record_sets(records: Sequence[ZoneRecord]) -> tuple[RecordSetView, ..
         rdatas = tuple(record.rdata for record in group)
         if is_annotation(rrtype):
             views.append(annotation_view(owner, rrtype, RRset(ttl, rdatas)))
+        elif rrtype == ABSENT and in_variant:
+            views += [hidden_view(owner, hidden_type(mark)) for mark in rdatas]
         else:
             data = tuple(format_rdata(rrtype, rdata) for rdata in rdatas)
             views.append(RecordSetView(name_to_text(owner), type_name(rrtype), ttl, data))

@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 from collections import Counter
 from collections.abc import Iterable
+from copy import copy
 from functools import partial
 from itertools import chain, islice
 from typing import Final
@@ -28,8 +29,16 @@ from aspen.dns.wire.name import label_offsets, name_to_text
 from aspen.dns.zones.acl import acl_warnings
 from aspen.dns.zones.annotation import ANNOTATION
 from aspen.dns.zones.placeholder import without_placeholder
-from aspen.dns.zones.record_input import NewZone, apex_from_text, count_records, owner_from_text, read_type
+from aspen.dns.zones.record_input import (
+    NewZone,
+    apex_from_text,
+    count_records,
+    owner_from_text,
+    read_type,
+    zone_name_from_text,
+)
 from aspen.dns.zones.tsig_keys import TsigKeys
+from aspen.dns.zones.variant_name import ZoneName
 from aspen.dns.zones.zone import Node, ZoneSettings
 from aspen.dns.zones.zone_file import write_zone_file
 from aspen.errors import HttpError, InputError, ZoneError
@@ -43,6 +52,7 @@ from aspen.state.ports import Consistency, Proposer
 from aspen.state.zones.commands import Author, ChangeChannel, ZoneResult
 from aspen.state.zones.reader import LmdbZone, LmdbZones, SecondaryZone, ZoneSummary
 from aspen.state.zones.tables import ZoneCounters
+from aspen.state.zones.variant_reader import VariantZone, zones_in_view
 from aspen.zones.dnssec.admin import DnssecAdmin, ImportedKeys
 from aspen.zones.dnssec.status import SigningStatus
 from aspen.zones.edit.aliases import TYPE as ALIAS_TYPE
@@ -51,10 +61,11 @@ from aspen.zones.edit.author import ZoneAuthor
 from aspen.zones.edit.importing import ImportResult
 from aspen.zones.edit.proposing import retry_on_conflict
 from aspen.zones.edit.ptr import PtrOffer
+from aspen.zones.edit.variants import require_view
 from aspen.zones.primary.catalog import create_catalog
 from aspen.zones.routes import types
 from aspen.zones.routes.conflicts import check_expected
-from aspen.zones.routes.history import HistoryRoutes
+from aspen.zones.routes.history import ChangeList, HistoryRoutes, Undo, Undone
 from aspen.zones.routes.reverse import ReverseRoutes, ptr_records
 from aspen.zones.routes.search import alias_view
 from aspen.zones.routes.types import (
@@ -65,6 +76,7 @@ from aspen.zones.routes.types import (
     ZoneList,
     ZoneView,
 )
+from aspen.zones.routes.variants import VariantListing, match_client, variant_findings
 from aspen.zones.secondary.admin import SecondaryZoneAdmin
 from aspen.zones.secondary.catalog_admin import CatalogAdmin
 from aspen.zones.secondary.catalog_state import ConsumedCatalogs
@@ -99,17 +111,24 @@ class ZoneRoutes:
 
     def add_routes(self, router: Router) -> None:
         ReverseRoutes(self._proposer, self._zones, self._author).add_routes(router)
-        history_routes = HistoryRoutes(self._proposer, self._zones, self._author)
+        # These operations also work on variants. Their handlers run on a copy that is bound to the view.
+        in_view: dict[Operation, Handler] = {
+            operations.SHOW: ZoneRoutes.show,
+            operations.DELETE: ZoneRoutes.delete,
+            operations.RECORDS: ZoneRoutes.records,
+            operations.CHANGE: ZoneRoutes.change,
+            operations.IMPORTS: ZoneRoutes.imports,
+            operations.IMPORT: ZoneRoutes.import_zone,
+            operations.EXPORT: ZoneRoutes.export,
+            operations.CHECK: ZoneRoutes.check,
+            operations.HISTORY: ZoneRoutes.history,
+            operations.UNDO: ZoneRoutes.undo,
+        }
         handlers: dict[Operation, Handler] = {
             operations.LIST: self.list_zones,
             operations.CREATE: self.create,
-            operations.SHOW: self.show,
+            **{operation: partial(self._call_in_view, method) for operation, method in in_view.items()},
             operations.CONFIGURE: self.configure,
-            operations.DELETE: self.delete,
-            operations.RECORDS: self.records,
-            operations.CHANGE: self.change,
-            operations.IMPORTS: self.imports,
-            operations.IMPORT: self.import_zone,
             operations.MAKE_SECONDARY: self.make_secondary,
             operations.PROMOTE_SECONDARY: self.promote,
             operations.RETRANSFER: self.retransfer,
@@ -117,10 +136,6 @@ class ZoneRoutes:
             operations.STOP_CONSUMING: self.stop_consuming,
             operations.CONFIRM_REMOVALS: self.confirm_removals,
             operations.CATALOG: self.create_catalog,
-            operations.EXPORT: self.export,
-            operations.CHECK: self.check,
-            operations.HISTORY: history_routes.history,
-            operations.UNDO: history_routes.undo,
             operations.DNSSEC: self.dnssec,
             operations.SECURE: self.secure,
             operations.UNSECURE: self.unsecure,
@@ -133,13 +148,41 @@ class ZoneRoutes:
             )
             router.add({operation: partial(self._guard_catalog, handler) if changes_zone else handler})
 
-    async def _guard_catalog(self, handler: Handler, call: Call, apex: bytes, *body: object) -> object:
-        """Call `handler`, but require write permission for all zones if `apex` is the catalog zone."""
+    async def _call_in_view(self, method: Handler, call: Call, name: ZoneName, *body: object) -> object:
+        try:
+            require_view(self._zones, *name)
+        except ZoneError.NotFound:  # The view may be so new that this replica doesn't have it yet.
+            await self._proposer.barrier(Consistency.CONSISTENT)
+            require_view(self._zones, *name)
+        return await method(self._in_view(name.view), call, name.apex, *body)
+
+    def _in_view(self, view: str) -> ZoneRoutes:
+        """Return a copy that reads and changes the variants for a view, if one is named."""
+        if not view:
+            return self
+        routes = copy(self)
+        routes._author = self._author.in_view(view)
+        routes._zones = routes._author.zones
+        routes._aliases = self._aliases.in_view(view)
+        return routes
+
+    def _name(self, apex: bytes) -> str:
+        return str(ZoneName(apex, self._zones.view))
+
+    def _require_variant(self, parameter: str, apex: bytes) -> None:
+        if not self._zones.view:
+            raise bad_query(f"{parameter} applies only to a variant, such as {ZoneName(apex, 'internal')}")
+
+    async def _guard_catalog(
+        self, handler: Handler, call: Call, zone: bytes | ZoneName, *body: object
+    ) -> object:
+        """Call `handler`, but require write permission for all zones if `zone` is the catalog zone."""
+        apex = zone.apex if isinstance(zone, ZoneName) else zone
         # Protect the catalog's name even if the catalog zone has been deleted.
         if apex == self._zones.catalog(existing=False):
             # The catalog's settings and records affect all zones and their secondaries.
             call.caller.require_access(ALL_ZONES, write=True)
-        return await handler(call, apex, *body)
+        return await handler(call, zone, *body)
 
     # --- zones --------------------------------------------------------------------------------
 
@@ -149,11 +192,13 @@ class ZoneRoutes:
         after = apex_from_text(query["after"]) if "after" in query else None
         await call.wait_for_consistency(self._proposer)
         if "for" in query:  # Return only the closest zone that encloses this name.
-            name = apex_from_text(query["for"])
+            name, view_name = zone_name_from_text(query["for"])
+            zones = zones_in_view(self._zones, view_name)
             for offset in label_offsets(name):
-                with self._zones.reading(name[offset:]) as zone:  # This includes disabled zones.
+                with zones.reading(name[offset:]) as zone:  # This includes disabled zones.
                     if zone is not None:
-                        call.caller.require_access(zone_resource(zone.apex), write=False)
+                        call.caller.require_access(zone_resource(zone.apex, view_name), write=False)
+                        require_view(zones, zone.apex, view_name)
                         return ZoneList((self._view_zone(zone),), more=False)
             return ZoneList((), more=False)
         presigned = self._zones.presigned()
@@ -201,7 +246,13 @@ class ZoneRoutes:
 
     async def delete(self, call: Call, apex: bytes) -> ZoneChanged:
         deleted = await self._author.on_behalf_of(_request_author(call)).delete(apex)
-        return ZoneChanged(name_to_text(apex), deleted.serial, deleted.changed)
+        return ZoneChanged(self._name(apex), deleted.serial, deleted.changed)
+
+    async def history(self, call: Call, apex: bytes) -> ChangeList:
+        return await HistoryRoutes(self._proposer, self._zones, self._author).history(call, apex)
+
+    async def undo(self, call: Call, apex: bytes, body: Undo) -> Undone:
+        return await HistoryRoutes(self._proposer, self._zones, self._author).undo(call, apex, body)
 
     # --- records ------------------------------------------------------------------------------
 
@@ -209,6 +260,9 @@ class ZoneRoutes:
         query = call.query
         limit = query["limit"]
         inactive = query["inactive"]
+        differences = query["differences"]
+        if differences:
+            self._require_variant("differences", apex)
         rrtype = None
         if "type" in query:
             rrtype = ALIAS if query["type"].upper() == ALIAS_TYPE else read_type(query["type"])
@@ -219,17 +273,23 @@ class ZoneRoutes:
             rrsets: list[types.RecordSetView] = []
             more = False
             aliases = {alias.owner: alias for alias in self._aliases.in_zone(apex)}
+            variant = None
+            if isinstance(zone, VariantZone):
+                variant = VariantListing(zone, rrtype, hidden=inactive, only_differences=differences)
             if after is None and rrtype in (None, ALIAS):  # ALIAS records are all listed on the first page.
                 rrsets += [
                     alias_view(zone, alias) for owner, alias in aliases.items() if name in (None, owner)
                 ]
+                if variant is not None:
+                    rrsets = variant.describe_aliases(rrsets, name)
 
             def listed(owner: bytes, node: Node) -> list[types.RecordSetView]:
                 if owner in aliases:
                     node = without_placeholder(node)
                     node = {kind: rrset for kind, rrset in node.items() if kind != ALIAS | ANNOTATION}
                 views = map(types.with_address, types.record_sets(owner, node, rrtype))
-                return [rrset for rrset in views if rrset.data or inactive]
+                shown = [rrset for rrset in views if rrset.data or inactive]
+                return shown if variant is None else variant.describe(owner, shown)
 
             if name is not None:
                 rrsets += listed(name, zone.annotated_node(name))
@@ -239,7 +299,10 @@ class ZoneRoutes:
                 size_bytes = 0
                 pace = Pace()
                 # The ALIAS records that remain to be listed are inactive, so they exist only as annotations.
-                nodes = zone.walk_annotations(after) if rrtype == ALIAS else zone.walk_annotated(after)
+                if rrtype == ALIAS:
+                    nodes = zone.walk_annotations(after)
+                else:
+                    nodes = zone.walk_annotated(after) if variant is None else variant.nodes(after)
                 for owner, node in nodes:
                     more = (
                         name_count == limit
@@ -259,12 +322,15 @@ class ZoneRoutes:
                                 size_bytes += sum(map(len, rdatas))
                     if not found or name_count % _NAMES_PER_YIELD == 0:
                         await pace.throttle()
-            return RecordList(name_to_text(apex), zone.serial, tuple(rrsets), more)
+            return RecordList(self._name(apex), zone.serial, tuple(rrsets), more)
 
     async def change(self, call: Call, apex: bytes, body: types.RecordChanges) -> types.RecordsChanged:
-        call.caller.require_record_access(
-            apex, ((_parse_owner(change.name, apex), change.type) for change in body.changes)
-        )
+        require_access = partial(call.caller.require_record_access, view=self._zones.view)
+        require_access(apex, ((_parse_owner(change.name, apex), change.type) for change in body.changes))
+        if body.ptr and self._zones.view:
+            raise InputError(
+                "`ptr` doesn't apply to a variant: set the PTR record in the reverse zone's variant"
+            )
         is_large = count_records(body.changes) > limits.ZONE_BATCH_RECORDS
 
         async def attempt() -> ZoneResult:
@@ -273,7 +339,7 @@ class ZoneRoutes:
             if any(change.expected for change in body.changes):
                 await self._proposer.barrier(Consistency.CONSISTENT)
                 serial, revision = await check_expected(self._zones, self._aliases, apex, body.changes)
-            author = self._author.on_behalf_of(_request_author(call), call.caller.require_record_access)
+            author = self._author.on_behalf_of(_request_author(call), require_access)
             return await author.change(apex, body.changes, serial=serial, revision=revision, large=is_large)
 
         ptr_offers: list[PtrOffer] | msgspec.UnsetType = msgspec.UNSET
@@ -296,7 +362,19 @@ class ZoneRoutes:
             if (change.type or "").upper() == ALIAS_TYPE and change.op != "comment"
         }
         lookups = await self._aliases.probe(apex, aliased) if aliased else ()
-        return types.RecordsChanged(name_to_text(apex), result.serial, changed, lookups, ptr=ptr_offers)
+        warnings = await self._variant_warnings(apex, body.changes) if self._zones.view else ()
+        return types.RecordsChanged(self._name(apex), result.serial, changed, lookups, ptr_offers, warnings)
+
+    async def _variant_warnings(
+        self, apex: bytes, changes: Iterable[types.Change]
+    ) -> tuple[ZoneFinding, ...]:
+        names = (_parse_owner(change.name, apex) for change in changes)
+        warnings: list[ZoneFinding] = []
+        with self._zones.reading(apex) as zone:
+            findings = () if zone is None else variant_findings(zone, names)
+            async for batch in Pace().batches(findings, limits.ZONE_CHECK_NAMES):
+                warnings += filter(None, batch)
+        return tuple(warnings[: limits.ZONE_CHECK_FINDINGS])
 
     # --- whole zones --------------------------------------------------------------------------
 
@@ -324,7 +402,7 @@ class ZoneRoutes:
                 result = await self._author.on_behalf_of(_request_author(call)).transfer(
                     apex, transfer.batches(), replace=replace, drop_dnssec=drop_dnssec, presigned=presigned
                 )
-            return _import_response(apex, result)
+            return _import_response(self._name(apex), result)
         chunks = iter_body(call.request, limits.ZONE_IMPORT_BYTES, limits.ZONE_IMPORT_IDLE_MS)
         try:
             result = await self._author.on_behalf_of(_request_author(call)).import_zone(
@@ -341,7 +419,7 @@ class ZoneRoutes:
             async for _ in chunks:
                 pass
             raise
-        return _import_response(apex, result)
+        return _import_response(self._name(apex), result)
 
     async def make_secondary(self, call: Call, apex: bytes, body: types.Primaries) -> ZoneView:
         await self._secondary_zones.make_secondary(
@@ -376,10 +454,14 @@ class ZoneRoutes:
         return self._zone_response(call, apex)
 
     async def export(self, call: Call, apex: bytes) -> web.StreamResponse:
+        differences = call.query["differences"]
+        if differences:
+            self._require_variant("differences", apex)
         await call.wait_for_consistency(self._proposer)
-        with self._zones.existing(apex) as zone:
-            call.headers["Aspen-Zone-Serial"] = str(zone.serial)
-            aliases = [(alias.owner, alias.ttl, alias.target) for alias in self._aliases.in_zone(apex)]
+        with self._zones.existing(apex) as shown:
+            call.headers["Aspen-Zone-Serial"] = str(shown.serial)
+            zone = shown.own if differences and isinstance(shown, VariantZone) else shown
+            aliases = [(alias.owner, alias.ttl, alias.target) for alias in zone.aliases().values()]
             aliased = {owner for owner, _, _ in aliases}
             nodes = (
                 (owner, without_placeholder(node) if owner in aliased else node)
@@ -393,14 +475,33 @@ class ZoneRoutes:
     async def check(self, call: Call, apex: bytes) -> ZoneChecked:
         query = call.query
         name = _parse_owner(query["name"], apex) if "name" in query else None
+        if "as" in query and self._zones.view:
+            raise bad_query(
+                f"`as` selects the view itself, so it applies only to the zone {name_to_text(apex)}"
+            )
         await call.wait_for_consistency(self._proposer)
+        match = None
+        if "as" in query:
+            with self._zones.existing(apex) as zone:
+                match = match_client(self._aliases.settings, zone, query["as"])
+        if match is None:
+            return await self._check(apex, name, query["signatures"])
+        checked = await self._in_view(match.view)._check(apex, name, query["signatures"])
+        return msgspec.structs.replace(checked, network=match.network)
+
+    async def _check(self, apex: bytes, name: bytes | None, signatures: bool) -> ZoneChecked:
+        data = self._aliases.view()
+        trusts_subnets = data is not None and data.policy.subnet_clients is not None
+        subnet_settings = self._aliases.settings if trusts_subnets else None
+        names = None if name is None else {name}
         try:
             with self._zones.existing(apex) as zone:
-                alias_findings = await self._aliases.findings(zone, None if name is None else {name})
+                alias_findings = await self._aliases.findings(zone, names)
+                others = chain(alias_findings, variant_findings(zone, names, subnet_settings))
                 async with asyncio.timeout(limits.ZONE_CHECK_MS / 1_000):
-                    signatures = query["signatures"] and name is None
+                    signatures = signatures and name is None
                     now_s = int(self._dnssec_admin.changes.now_s())
-                    return await _run_checks(zone, name, alias_findings, now_s, signatures=signatures)
+                    return await _run_checks(zone, name, others, now_s, signatures=signatures)
         except TimeoutError:
             reason = f"the zone check didn't finish within {limits.ZONE_CHECK_MS // 1_000} seconds"
             raise HttpError(503, "timeout", reason) from None
@@ -447,6 +548,11 @@ class ZoneRoutes:
         signed = zone.signed is not None
         presigned = zone.presigned is not None
         view = self._view(zone, zone.counters(), self._zones.catalog(), signed=signed, presigned=presigned)
+        if isinstance(zone, VariantZone):
+            name = str(ZoneName(zone.apex, zone.view))
+            view = msgspec.structs.replace(
+                view, name=name, records=zone.record_count(), view=zone.view, exists=zone.exists
+            )
         return msgspec.structs.replace(
             view,
             annotation_revision=zone.annotation_revision or msgspec.UNSET,
@@ -474,6 +580,7 @@ class ZoneRoutes:
             presigned,
             zone.apex == catalog,
             acl_warnings(zone.settings),
+            variants=tuple(variant.view for variant in zone.variants) or msgspec.UNSET,
         )
         consumer = self._consumed_catalogs.status(zone.zone_id) or msgspec.UNSET
         return msgspec.structs.replace(
@@ -523,8 +630,8 @@ def _request_author(call: Call) -> Author:
     return Author(call.caller.author_name, ChangeChannel.HTTP)
 
 
-def _import_response(apex: bytes, result: ImportResult) -> types.ZoneImported:
-    return types.ZoneImported(name_to_text(apex), result.serial, result.changed, result.warnings)
+def _import_response(name: str, result: ImportResult) -> types.ZoneImported:
+    return types.ZoneImported(name, result.serial, result.changed, result.warnings, result.scope)
 
 
 def _parse_owner(text: str, apex: bytes) -> bytes:
@@ -543,12 +650,12 @@ def _acl_findings(zone: LmdbZone) -> list[ZoneFinding]:
 
 
 async def _run_checks(
-    zone: LmdbZone, name: bytes | None, alias_findings: Iterable[ZoneFinding], now_s: int, *, signatures: bool
+    zone: LmdbZone, name: bytes | None, others: Iterable[ZoneFinding | None], now_s: int, *, signatures: bool
 ) -> ZoneChecked:
-    """Check a zone or one name in it, and merge the findings with `alias_findings`."""
+    """Check a zone or one name in it, and merge the findings with `others`."""
     counts: Counter[Level] = Counter()
     by_level: dict[Level, list[ZoneFinding]] = {"problem": [], "warning": []}
-    findings = chain(_acl_findings(zone) if name is None else (), check_zone(zone, name), alias_findings)
+    findings = chain(_acl_findings(zone) if name is None else (), check_zone(zone, name), others)
     if signatures and zone.signatures_id:
         is_renewed_by_aspen = zone.presigned is None
         findings = chain(findings, check_signatures(zone, now_s, is_renewed_by_aspen=is_renewed_by_aspen))
@@ -559,6 +666,11 @@ async def _run_checks(
                 by_level[finding.level].append(finding)
     listed = tuple(chain(*by_level.values()))[: limits.ZONE_CHECK_FINDINGS]
     omitted = counts.total() - len(listed)
-    return ZoneChecked(
-        name_to_text(zone.apex), zone.serial, counts["problem"], counts["warning"], listed, omitted
-    )
+    zone_name = str(ZoneName(zone.apex, zone.view))
+    checked = ZoneChecked(zone_name, zone.serial, counts["problem"], counts["warning"], listed, omitted)
+    if not isinstance(zone, VariantZone):
+        return checked
+    differing_names = 0
+    async for names in Pace().batches(zone.differing_names(), limits.ZONE_SLICE):
+        differing_names += len(names)
+    return msgspec.structs.replace(checked, view=zone.view, differing_names=differing_names)

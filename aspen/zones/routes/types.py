@@ -17,7 +17,9 @@ from aspen.dns.wire.rrset import RRset
 from aspen.dns.zones.acl import AclWarning
 from aspen.dns.zones.annotation import ANNOTATION, Comment, annotated_type, read_annotation, record_id
 from aspen.dns.zones.import_checks import ImportRemark
-from aspen.dns.zones.record_input import RecordChange, apex_from_text
+from aspen.dns.zones.record_input import RecordChange, apex_from_text, zone_name_from_text
+from aspen.dns.zones.variant_name import ZoneName
+from aspen.dns.zones.variants import RRsetState
 from aspen.dns.zones.zone import Node, ZoneSettings
 from aspen.http.server.request import unquote
 from aspen.zones.dnssec.admin import KeyView
@@ -73,6 +75,12 @@ class ZoneView(msgspec.Struct, frozen=True):
     """The status of a catalog zone that this cluster consumes. It is omitted for other zones."""
     member_of: str | msgspec.UnsetType = msgspec.UNSET
     """The consumed catalog that manages the zone. It is omitted if there is none."""
+    variants: tuple[str, ...] | msgspec.UnsetType = msgspec.UNSET
+    """The views for which the zone has a variant. It is omitted if there are none."""
+    view: str | msgspec.UnsetType = msgspec.UNSET
+    """The view, if this is a variant. `records` then counts what the view shows."""
+    exists: bool | msgspec.UnsetType = msgspec.UNSET
+    """For a variant, false until its first change. The view then shows the zone's records."""
     follows: Annotated[SecondaryStatusView | None, DEPRECATED] = None
 
     def __post_init__(self) -> None:
@@ -101,6 +109,11 @@ class RecordSetView(msgspec.Struct, frozen=True, omit_defaults=True):
     """Maps an item of `data` or `disabled` to the client's own text, if it was written with `verbatim`."""
     address: str = ""
     """The IP address that a reverse name stands for. Only a list of records has this field."""
+    state: RRsetState | None = None
+    """In a variant, how the RRset relates to the zone. A hidden RRset has no `data`."""
+    zone_data: tuple[str, ...] = ()
+    """The data of the zone's RRset that a variant overrides or hides."""
+    zone_ttl: int | None = None
 
 
 class RecordList(msgspec.Struct, frozen=True):
@@ -124,11 +137,15 @@ class RecordsChanged(ZoneChanged, frozen=True, omit_defaults=True):
     """What the node's resolver says about the external targets of the ALIAS records that were set."""
     ptr: list[PtrOffer] | msgspec.UnsetType = msgspec.UNSET
     """If the request had `ptr`, what became of each PTR record that wasn't right already."""
+    warnings: tuple[ZoneFinding, ...] = ()
+    """For a variant, likely mistakes in the way that the changed names combine with the zone."""
 
 
 class ZoneImported(ZoneChanged, frozen=True, omit_defaults=True):
     warnings: tuple[ImportRemark, ...] = ()
     """Possible mistakes in the imported file. A `line` of 0 refers to the whole file."""
+    scope: Literal["view", "differences"] | None = None
+    """For a variant, whether the file was read as the whole view or as its differences from the zone."""
 
 
 class ImportProgress(msgspec.Struct, frozen=True):
@@ -151,6 +168,12 @@ class ZoneChecked(msgspec.Struct, frozen=True):
     """The first findings, with problems before warnings."""
     more: int
     """The number of findings that aren't listed."""
+    view: str | msgspec.UnsetType = msgspec.UNSET
+    """The view whose variant was checked. It is omitted if the zone itself was."""
+    network: str | msgspec.UnsetType = msgspec.UNSET
+    """The view's network that contains the address in `as`."""
+    differing_names: int | msgspec.UnsetType = msgspec.UNSET
+    """The number of names at which the variant stores something."""
 
 
 class RRsetDifference(msgspec.Struct, frozen=True):
@@ -309,6 +332,15 @@ def annotation_view(owner: bytes, annotation_type: int, annotation: RRset) -> Re
 
 def apex_from_path(raw_untrusted: str) -> bytes:
     """Parse a zone name from a URL path. Raises `HttpError` or `ZoneError.RuleBroken`."""
+    return apex_from_text(_name_in_path(raw_untrusted))
+
+
+def zone_name_from_path(raw_untrusted: str) -> ZoneName:
+    """Like `apex_from_path`, but also accept the name of a variant."""
+    return zone_name_from_text(_name_in_path(raw_untrusted))
+
+
+def _name_in_path(raw_untrusted: str) -> str:
     text = unquote(raw_untrusted).decode("utf-8", "replace")
     # The root zone is written `...`, because browsers remove `.` and `%2E` from a path.
-    return apex_from_text("." if text == "..." else text)
+    return "." if text == "..." else text

@@ -1,0 +1,170 @@
+"""Signs the variants of a zone, so that each view has the NSEC chain that signing it anew would give.
+
+The ordinary incremental signer runs over the combined zone. It copies the zone's signatures for equal RRsets,
+so most names come out exactly as the zone has them. A variant stores the DNSSEC records of the others.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Mapping
+from dataclasses import dataclass, field
+from functools import cache
+from typing import NamedTuple
+
+from aspen import limits
+from aspen.dns.dnssec.signer import ChangedZone, ZoneSigner, resign
+from aspen.dns.zones.variants import combine, dname_above, redirects
+from aspen.dns.zones.zone import Node
+from aspen.state.zones.commands import LayerChanges, LayerNode, VariantAction, VariantChanges, ZoneSignedDiff
+from aspen.state.zones.reader import LmdbZone
+from aspen.state.zones.variant_reader import VariantZone, next_in_chain
+
+Nodes = Mapping[bytes, Node]
+"""Nodes by owner name. In a set of changes, an empty node removes the name."""
+
+
+@dataclass(frozen=True, slots=True)
+class VariantDraft:
+    """A change to a variant that hasn't been signed yet."""
+
+    view: str
+    records: Nodes
+    """The changed nodes, or all nodes if `is_whole` is set. They have no annotations."""
+    is_whole: bool = False
+    annotated: Nodes = field(default_factory=dict)
+    """If `is_whole` is set, all nodes with their annotations."""
+    deletes: bool = False
+
+
+class SignedVariant(NamedTuple):
+    """The signatures for a `VariantDraft`."""
+
+    command: ZoneSignedDiff
+    """Raises the serial of the zone."""
+    others: tuple[VariantChanges, ...]
+    """What the new serial changes in the zone's other variants."""
+    chain: Nodes
+    """The changes to the variant's DNSSEC records or, for a whole variant, all of them."""
+
+
+def fits_in_command(*layers: Nodes) -> bool:
+    """Return True if these nodes are few enough to be sent in a command, and don't need to be staged."""
+    if sum(map(len, layers)) > limits.VARIANT_INLINE_NAMES:
+        return False
+    size = sum(LayerNode.of(owner, node).size for nodes in layers for owner, node in nodes.items())
+    return size <= limits.VARIANT_INLINE_BYTES
+
+
+def layer_changes(nodes: Nodes) -> LayerChanges:
+    return LayerChanges(tuple(LayerNode.of(owner, node) for owner, node in nodes.items()))
+
+
+class _Chain:
+    """Presents the DNSSEC records of a zone or a view as an `aspen.dns.dnssec.signer.Chain`."""
+
+    def __init__(self, zone: LmdbZone) -> None:
+        self._zone = zone
+
+    def get(self, owner: bytes) -> Node:
+        return self._zone.dnssec_node(owner)
+
+    def before(self, owner: bytes) -> bytes | None:
+        name, _ = self._zone.previous_in_chain(owner)
+        return name
+
+    def after(self, owner: bytes) -> bytes | None:
+        name = next_in_chain(self.get(owner) or self._zone.previous_in_chain(owner)[1])
+        return None if name == self._zone.apex else name
+
+
+class _ChangedView:
+    """Presents the changes to a zone and its variant as one `aspen.dns.dnssec.signer.ChangedZone`."""
+
+    def __init__(
+        self,
+        base: ChangedZone,
+        old_own: Callable[[bytes], Node],
+        new_own: Callable[[bytes], Node],
+        own_below: Callable[[bytes], Iterable[bytes]],
+    ) -> None:
+        apex = base.apex
+        self.apex = apex
+        self._base = base
+        self._own_below = own_below
+        self._old = cache(lambda owner: combine(base.stored(owner), old_own(owner), is_apex=owner == apex))
+        self._new = cache(lambda owner: combine(base.get(owner), new_own(owner), is_apex=owner == apex))
+
+    def get(self, owner: bytes) -> Node:
+        return self._new(owner) if dname_above(self.apex, owner, self._new) is None else {}
+
+    def stored(self, owner: bytes) -> Node:
+        return self._old(owner)
+
+    def below(self, owner: bytes) -> Iterable[bytes]:
+        return {*self._base.below(owner), *self._own_below(owner)}
+
+    def affected_by(self, changed: Iterable[bytes]) -> set[bytes]:
+        """Return the changed names, and those that a new or removed DNAME hides or exposes."""
+        affected = set(changed)
+        for owner in tuple(affected):
+            is_apex = owner == self.apex
+            if redirects(self._old(owner), is_apex=is_apex) != redirects(self._new(owner), is_apex=is_apex):
+                affected.update(self.below(owner))
+        return affected
+
+
+class VariantSigner:
+    """Carries one signed change of a zone over to its variants."""
+
+    def __init__(
+        self, zone: LmdbZone, base: ChangedZone, changed: Iterable[bytes], dnssec: Nodes, signer: ZoneSigner
+    ) -> None:
+        """`zone` has the DNSSEC records before the change, and `dnssec` is the result of `resign`."""
+        self._zone = zone
+        self._base = base
+        self._dnssec = dnssec
+        self._changed = {*changed, *dnssec}
+        self._signer = signer.sharing_with(lambda owner: (base.get(owner), self._new_dnssec(owner)))
+
+    def _new_dnssec(self, owner: bytes) -> Node:
+        node = self._dnssec.get(owner)
+        return self._zone.dnssec_node(owner) if node is None else node
+
+    def follow(self, view: str) -> VariantChanges:
+        """Return the changes that a variant needs if only the zone changes."""
+        chain = layer_changes(self.update_chain(view, records={}))
+        return VariantChanges(view, self._zone.zone_id, VariantAction.RESIGN, chain=chain)
+
+    def sign_draft(self, draft: VariantDraft) -> Nodes:
+        if draft.deletes:
+            return {}
+        return (
+            self.new_chain(draft.records) if draft.is_whole else self.update_chain(draft.view, draft.records)
+        )
+
+    def update_chain(self, view: str, records: Nodes) -> Nodes:
+        """Return the changes to a variant's DNSSEC records, given the changes to its other `records`."""
+        variant = VariantZone(self._zone, view)
+        own = variant.own
+        content = own.draft()
+        for owner, node in records.items():
+            content.put(owner, node)
+        shown = _ChangedView(self._base, content.stored, content.get, content.below)
+        differing = self._resign(shown, variant, records)
+        return {owner: node for owner, node in differing.items() if node != own.dnssec_node(owner)}
+
+    def new_chain(self, records: Nodes) -> Nodes:
+        """Return all DNSSEC records of a variant that stores `records`, as if it were added to the zone."""
+        shown = _ChangedView(
+            self._base,
+            old_own=lambda owner: {},
+            new_own=lambda owner: records.get(owner, {}),
+            own_below=lambda owner: (),  # All of the variant's names count as changed anyway.
+        )
+        return {owner: node for owner, node in self._resign(shown, self._zone, records).items() if node}
+
+    def _resign(self, shown: _ChangedView, old: LmdbZone, changed: Iterable[bytes]) -> Nodes:
+        """Sign the affected names. Map each to what the variant must store, which may be nothing."""
+        affected = shown.affected_by({*self._changed, *changed})
+        dnssec = resign(shown, _Chain(old), affected, self._signer)
+        return {owner: {} if node == self._new_dnssec(owner) else node for owner, node in dnssec.items()}

@@ -1,0 +1,143 @@
+"""What the zone routes add for a variant: how its RRsets relate to the zone, and the warnings about it."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+from ipaddress import ip_address
+
+from msgspec.structs import replace
+
+from aspen.dns.answer.variant_check import Layers, check_inherited_alias, check_subnet_lengths, check_variant
+from aspen.dns.answer.views import ViewMatch, ViewTable
+from aspen.dns.answer.zone_check import ZoneFinding
+from aspen.dns.text.presentation import format_rdata, type_name
+from aspen.dns.wire.name import name_to_text
+from aspen.dns.wire.rrset import RRset
+from aspen.dns.zones.annotation import annotated_type
+from aspen.dns.zones.placeholder import ADDRESS_TYPES, has_addresses, without_placeholder
+from aspen.dns.zones.variants import WHOLE_NAME, RRsetState, hidden_types, pair_walks, rrset_state
+from aspen.dns.zones.views import parse_address, read_views
+from aspen.dns.zones.zone import Node
+from aspen.state.settings import LmdbSettings
+from aspen.state.zones.aliases import Alias
+from aspen.state.zones.reader import LmdbZone
+from aspen.state.zones.variant_reader import VariantZone
+from aspen.zones.edit.aliases import TYPE as ALIAS_TYPE
+from aspen.zones.routes.types import RecordSetView
+
+
+def hidden_view(owner: bytes, rrtype: int) -> RecordSetView:
+    """Return an absent mark in its API form. A mark for the whole name has the type ANY."""
+    type_text = "ANY" if rrtype == WHOLE_NAME else type_name(rrtype)
+    return RecordSetView(name_to_text(owner), type_text, ttl=0, data=(), state=RRsetState.HIDDEN)
+
+
+class VariantListing:
+    """Adds the relation to the zone to a listing of a view's records."""
+
+    def __init__(
+        self, zone: VariantZone, rrtype: int | None, *, hidden: bool, only_differences: bool
+    ) -> None:
+        """With `hidden`, the listing includes the zone's RRsets that the view lacks."""
+        self._zone = zone
+        self._own = zone.own
+        self._rrtype = rrtype
+        self._lists_hidden = hidden or only_differences
+        self._only_differences = only_differences
+        self._own_aliases = self._own.aliases()
+
+    def nodes(self, after: bytes | None) -> Iterator[tuple[bytes, Node]]:
+        """Yield the names to list, with what the view shows there."""
+        zone = self._zone
+        if not self._lists_hidden:
+            return zone.walk_annotated(after)
+        base = () if self._only_differences else zone.base.walk_annotated(after)
+        pairs = pair_walks(base, self._own.walk_annotated(after))
+        return ((owner, zone.annotated_node(owner) if own else node) for owner, node, own in pairs)
+
+    def describe(self, owner: bytes, shown: Iterable[RecordSetView]) -> list[RecordSetView]:
+        """Return the RRsets to list for a name, given those that the view shows."""
+        own = self._own.annotated_node(owner)
+        if not own:
+            inherited = () if self._only_differences else shown
+            return [replace(rrset, state=RRsetState.INHERITED) for rrset in inherited]
+        base = without_placeholder(self._zone.base.node(owner) or {})
+        by_type = {rrset.type: rrset for rrset in shown}
+        rrtypes = {*map(annotated_type, self._zone.annotated_node(owner)), *base}
+        if self._only_differences:  # A mark is listed even if the zone has nothing to hide at the moment.
+            marks = hidden_types(own) - ({WHOLE_NAME} if base else set())
+            rrtypes |= marks - set(ADDRESS_TYPES if owner in self._own_aliases else ())
+        listed = []
+        for rrtype in sorted(rrtype for rrtype in rrtypes if self._rrtype in (None, rrtype)):
+            state = rrset_state(base, own, rrtype, is_apex=owner == self._zone.apex)
+            rrset = by_type.get(type_name(rrtype))
+            if rrset is None and state is RRsetState.HIDDEN and self._lists_hidden:
+                rrset = replace(hidden_view(owner, rrtype), ttl=base[rrtype].ttl if rrtype in base else 0)
+            elif rrset is not None and rrtype not in base and rrtype not in own:  # It has only an annotation.
+                state = RRsetState.ADDED if rrtype in map(annotated_type, own) else RRsetState.INHERITED
+            if rrset is not None and not (self._only_differences and state is RRsetState.INHERITED):
+                listed.append(_with_state(rrset, state, rrtype, base.get(rrtype)))
+        return listed
+
+    def describe_aliases(self, shown: Iterable[RecordSetView], name: bytes | None) -> list[RecordSetView]:
+        """Return the ALIAS records to list, given those that the view shows."""
+        by_name = {rrset.name: rrset for rrset in shown}
+        base_aliases = self._zone.base.aliases()
+        listed = []
+        for owner in {**base_aliases, **self._own_aliases}:
+            rrset = by_name.get(name_to_text(owner))
+            base_alias = base_aliases.get(owner)
+            if rrset is None:
+                if base_alias is not None and self._lists_hidden and name in (None, owner):
+                    hidden = RecordSetView(name_to_text(owner), ALIAS_TYPE, base_alias.ttl, data=())
+                    listed.append(_with_zone_alias(hidden, RRsetState.HIDDEN, base_alias))
+            elif owner in self._own_aliases:
+                overrides = base_alias is not None or has_addresses(self._zone.base.node(owner) or {})
+                state = RRsetState.OVERRIDDEN if overrides else RRsetState.ADDED
+                listed.append(_with_zone_alias(rrset, state, base_alias))
+            elif not self._only_differences:
+                listed.append(replace(rrset, state=RRsetState.INHERITED))
+        return listed
+
+
+def _with_state(rrset: RecordSetView, state: RRsetState, rrtype: int, base: RRset | None) -> RecordSetView:
+    if base is None or state is RRsetState.INHERITED:
+        return replace(rrset, state=state)
+    zone_data = tuple(format_rdata(rrtype, rdata) for rdata in base.rdatas)
+    return replace(rrset, state=state, zone_data=zone_data, zone_ttl=base.ttl)
+
+
+def _with_zone_alias(rrset: RecordSetView, state: RRsetState, base: Alias | None) -> RecordSetView:
+    if base is None:
+        return replace(rrset, state=state)
+    return replace(rrset, state=state, zone_data=(base.target,), zone_ttl=base.ttl)
+
+
+def variant_findings(
+    zone: LmdbZone, names: Iterable[bytes] | None, subnet_settings: LmdbSettings | None = None
+) -> Iterator[ZoneFinding | None]:
+    """Yield the warnings about how a variant combines with its zone, at some names or at all.
+
+    Pass `subnet_settings` to include the warnings for resolvers that send EDNS Client Subnet.
+    """
+    if not isinstance(zone, VariantZone):
+        return
+    layers = Layers(zone.base, zone.own, zone)
+    selected = None if names is None else set(names)
+    owners = zone.differing_names() if selected is None else sorted(selected)
+    yield from check_variant(layers, owners, trusts_subnets=subnet_settings is not None)
+    for owner, alias in zone.aliases().items():
+        is_selected = selected is None or not selected.isdisjoint((owner, alias.canonical_target))
+        if is_selected and not alias.view:
+            yield from check_inherited_alias(layers, owner, alias.canonical_target)
+    if subnet_settings is not None and selected is None:
+        definition = read_views(subnet_settings).get(zone.view)
+        yield from check_subnet_lengths(zone.apex, () if definition is None else definition.networks)
+
+
+def match_client(settings: LmdbSettings, zone: LmdbZone, address_untrusted: str) -> ViewMatch | None:
+    """Return the view whose variant of the zone a client sees, if there is one. Raises `InputError`."""
+    address = ip_address(parse_address(address_untrusted)).packed
+    views = {variant.view for variant in zone.variants}
+    matches = ViewTable(read_views(settings)).matches(address)
+    return next((match for match in matches if match.view in views), None)
