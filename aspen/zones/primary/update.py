@@ -45,11 +45,14 @@ from aspen.dns.wire.message import (
     uncompressed_rdata,
 )
 from aspen.dns.wire.name import HEADER_BYTES, name_to_text, read_name, relative_to
+from aspen.dns.wire.networks import packed_address
 from aspen.dns.zones.entry_checks import check_entry
 from aspen.dns.zones.rules import ZoneRecord
 from aspen.dns.zones.update_rules import UpdatePolicy
+from aspen.dns.zones.variant_name import ZoneName
 from aspen.dns.zones.zone_file import record_text
 from aspen.errors import CommandError, DnsWireError, OutcomeUnknown, ProposalError, ZoneError, ZoneRuleError
+from aspen.state.ports import Consistency
 from aspen.state.zones.commands import (
     Author,
     ChangeChannel,
@@ -280,14 +283,19 @@ class Updates:
 
     async def _propose(self, request: DnsRequest, sections: UpdateSections, policy: UpdatePolicy) -> Outcome:
         command = parse_update(request.message, sections)
-        apex = name_to_text(sections.apex)
+        try:
+            view = await self._select_view(request)
+        except ProposalError as error:
+            return _not_ready(error)
+        changes = self._changes.in_view(view)
+        apex = str(ZoneName(sections.apex, view))
         client = request.client_text
         if not policy.is_unrestricted:
             try:
-                command = await narrow_name_deletions(self._changes, command, policy)
+                command = await narrow_name_deletions(changes, command, policy)
             except ProposalError as error:
                 return _not_ready(error)
-            forbidden = find_forbidden_name(self._changes.zones, command, policy)
+            forbidden = find_forbidden_name(changes.zones, command, policy)
             if forbidden is not None:
                 key = name_to_text(policy.key_name)
                 self._refusals.record("update_refused", zone=apex, client=client, key=key)
@@ -301,12 +309,10 @@ class Updates:
         else:
             author_name = client.rsplit(":", 1)[0]  # The address without the port.
         try:
-            placeholders = await placeholder_updates(self._changes, command.apex, command.changes)
+            placeholders = await placeholder_updates(changes, command.apex, command.changes)
             updates = (*placeholders.removals, *command.changes, *placeholders.additions)
             command = msgspec.structs.replace(command, changes=updates)
-            result = await self._changes.submit(
-                command, ChangeMetadata(Author(author_name, ChangeChannel.UPDATE))
-            )
+            result = await changes.submit(command, ChangeMetadata(Author(author_name, ChangeChannel.UPDATE)))
         except OutcomeUnknown:
             log.warning("update_outcome_unknown", zone=apex)
             return Outcome(Rcode.SERVFAIL, EDE_OTHER, "it is not known whether the update was applied")
@@ -314,10 +320,20 @@ class Updates:
             return _not_ready(error)
         except NotApplied:
             return Outcome(Rcode.SERVFAIL)
-        except (CommandError, ZoneError.Limit) as error:
+        except (CommandError, ZoneError.Limit, ZoneError.NotFound) as error:
             return Outcome(Rcode.REFUSED, EDE_OTHER, str(error))
         log.info("zone_updated", zone=apex, client=client, serial=result.serial, status=result.status.value)
         return Outcome(Rcode(result.rcode), EDE_OTHER if result.reason else None, result.reason)
+
+    async def _select_view(self, request: DnsRequest) -> str:
+        """Return the view that an update changes, or an empty string for the zone itself.
+
+        The update creates the zone's variant if there is none, so its names never become public. For the same
+        reason, a replica that lags must first learn whether the key has just been added to a view.
+        """
+        if self._views.has_views():
+            await self._changes.proposer.barrier(Consistency.CONSISTENT)
+        return self._views.transfer_view(packed_address(request.client), request.key_name)
 
 
 def _not_ready(error: ProposalError) -> Outcome:
