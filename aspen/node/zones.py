@@ -105,7 +105,9 @@ class Zones(Part):
         zones.add_routes(http.router)
         defaults = ZoneDefaults(node.proposer, node.settings)
         defaults.add_routes(http.router)
-        powerdns = PowerDnsRoutes(node.dnssec, self._transfers, self._aliases, defaults, self._notify)
+        powerdns = PowerDnsRoutes(
+            node.dnssec, self._transfers, self._aliases, defaults, self.views, self._notify
+        )
         powerdns.add_routes(http.router)
         search = Search(node.proposer, powerdns.zone_search, node.zones, node.kv, node.packets)
         http.router.add({SEARCH: search.get})

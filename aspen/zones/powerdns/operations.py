@@ -5,6 +5,8 @@ from __future__ import annotations
 from functools import partial
 from typing import Final
 
+from msgspec.structs import replace
+
 from aspen import limits
 from aspen.operations import JSON, TEXT, Body, Operation, Parameter, PathParameter, Permission
 from aspen.zones.powerdns.representations import SERVER_PATH
@@ -12,7 +14,9 @@ from aspen.zones.powerdns.requests import (
     PowerDnsChanges,
     PowerDnsKey,
     PowerDnsMetadata,
+    PowerDnsNetwork,
     PowerDnsTsigKey,
+    PowerDnsViewMember,
     PowerDnsZone,
 )
 
@@ -23,8 +27,17 @@ _ZONE: Final = _ZONES + "/{zone}"
 _KEY: Final = _ZONE + "/cryptokeys/{key}"
 _METADATA: Final = _ZONE + "/metadata"
 _TSIG_KEYS: Final = SERVER_PATH + "/tsigkeys"
+_VIEWS: Final = SERVER_PATH + "/views"
+_NETWORKS: Final = SERVER_PATH + "/networks"
+_NETWORK: Final = _NETWORKS + "/{ip}/{prefixlen}"
 _ZONE_ID: Final = PathParameter(
-    "zone", "The zone's name.", reader="aspen.zones.powerdns.representations:parse_zone_id", slashes=False
+    "zone",
+    "The zone's name, or `ZONE..VIEW` for a variant.",
+    reader="aspen.zones.powerdns.representations:parse_zone_id",
+    slashes=False,
+)
+_VIEW_NAME: Final = PathParameter(
+    "view", "The view's name.", reader="aspen.dns.zones.variant_name:check_view_name", slashes=False
 )
 _INVALID_REQUEST: Final = {422: "The request is invalid, breaks a rule, or exceeds the token's permissions."}
 # The handlers decode the bodies themselves, so that an unknown zone gives 404 even if the body is invalid.
@@ -50,6 +63,17 @@ _tsig_key_operation: Final = partial(
     _operation,
     errors={404: "There is no such key.", **_INVALID_REQUEST},
     in_path=(PathParameter("name", "The key's name.", slashes=False),),
+)
+_view_operation: Final = partial(
+    _operation, errors={404: "There is no such view or zone.", **_INVALID_REQUEST}, in_path=(_VIEW_NAME,)
+)
+_network_operation: Final = partial(
+    _operation,
+    errors={404: "No view has this network.", **_INVALID_REQUEST},
+    in_path=(
+        PathParameter("ip", "The network's first address.", slashes=False),
+        PathParameter("prefixlen", "The length of the network's prefix.", slashes=False),
+    ),
 )
 
 VERSIONS: Final = _operation("GET /api", "List API versions", "Only version 1 is listed.", _LIST)
@@ -197,3 +221,51 @@ CHANGE_TSIG_KEY: Final = _tsig_key_operation(
 DELETE_TSIG_KEY: Final = _tsig_key_operation(
     f"DELETE {_TSIG_KEYS}/{{name}}", "Delete a TSIG key", "The key was deleted.", status=204
 )
+VIEWS: Final = _operation(f"GET {_VIEWS}", "List views", "The names of the views.", _OBJECT)
+VIEW: Final = _view_operation(f"GET {_VIEWS}/{{view}}", "List a view's variants", "Their names.", _OBJECT)
+ADD_TO_VIEW: Final = _view_operation(
+    f"POST {_VIEWS}/{{view}}",
+    "Add a variant to its view",
+    "The view and the variant exist.",
+    body=Body({JSON: PowerDnsViewMember}, limits.HTTP_CONTROL_BYTES),
+    status=204,
+)
+DELETE_VIEW: Final = _view_operation(
+    f"DELETE {_VIEWS}/{{view}}", "Delete a view that has no variants", "The view was deleted.", status=204
+)
+REMOVE_FROM_VIEW: Final = _view_operation(
+    f"DELETE {_VIEWS}/{{view}}/{{zone}}",
+    "Remove a variant from its view",
+    "The variant was deleted.",
+    in_path=(_VIEW_NAME, _ZONE_ID),
+    status=204,
+)
+NETWORKS: Final = _operation(f"GET {_NETWORKS}", "List networks", "Each network with its view.", _OBJECT)
+NETWORK: Final = _network_operation(f"GET {_NETWORK}", "Get a network", "The network's view.", _OBJECT)
+SET_NETWORK: Final = _network_operation(
+    f"PUT {_NETWORK}",
+    "Set a network's view",
+    "The network has this view, or none if the name is empty.",
+    body=Body({JSON: PowerDnsNetwork}, limits.HTTP_CONTROL_BYTES),
+    status=204,
+)
+
+
+def _in_view(operation: Operation) -> Operation:
+    return replace(
+        operation,
+        route=operation.route.replace(SERVER_PATH, SERVER_PATH + "..{view}"),
+        summary=f"{operation.summary} in a view",
+        errors={**operation.errors, 404: "There is no such view or zone."},
+        in_path=(_VIEW_NAME, *operation.in_path),
+    )
+
+
+IN_VIEW: Final = {
+    operation: _in_view(operation)
+    for operation in (SERVER, CONFIG, LIST, SHOW, CHANGE, NOTIFY, RECTIFY, EXPORT)
+}
+"""The operations of the server `localhost..VIEW`, on which each zone's own name stands for its variant.
+
+It serves clients such as octoDNS, which reject zone names that have two dots in a row.
+"""

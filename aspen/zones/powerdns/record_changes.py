@@ -242,6 +242,12 @@ async def to_zone_file(
     yield "".join(chunks).encode()
 
 
+def nameserver_lines(servers: Sequence[str], apex: bytes, ttl: int) -> str:
+    """Format the NS records of an apex for a zone file."""
+    change = RecordChange("set", name_to_text(apex), "NS", ttl=ttl)
+    return "".join(_format_line(change, _require_absolute(server), apex) for server in servers)
+
+
 def _format_line(change: RecordChange, data: str, apex: bytes) -> str:
     """Format one record. The data is parsed and reformatted, because the client's text may span lines."""
     if change.type == ALIAS:

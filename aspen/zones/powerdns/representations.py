@@ -17,10 +17,11 @@ from aspen.dns.wire.message import DS
 from aspen.dns.wire.name import name_to_text
 from aspen.dns.wire.tsig import TsigKey
 from aspen.dns.zones import powerdns_metadata as metadata
+from aspen.dns.zones.variant_name import ZoneName
 from aspen.dns.zones.zone import ZoneSettings
 from aspen.http.server.request import unquote
 from aspen.state.zones.reader import LmdbZone, ZoneSummary
-from aspen.zones.routes.types import RecordSetView, apex_from_path
+from aspen.zones.routes.types import RecordSetView, zone_name_from_path
 
 SERVER_PATH: Final = "/api/v1/servers/localhost"
 SERVER: Final = {
@@ -51,9 +52,23 @@ def _to_url_escapes(raw_untrusted: str) -> str:
     return re.sub(r"(?:=|%3[Dd])(?=[0-9A-Fa-f]{2})", "%", raw_untrusted)
 
 
-def parse_zone_id(raw_untrusted: str) -> bytes:
+def parse_zone_id(raw_untrusted: str) -> ZoneName:
     """Parse a zone ID from a URL path. Raises `HttpError` or `ZoneError.RuleBroken`."""
-    return apex_from_path(_to_url_escapes(raw_untrusted))
+    return zone_name_from_path(_to_url_escapes(raw_untrusted))
+
+
+def view_server(view: str) -> dict[str, str]:
+    """Describe the server on which all zones appear as a view sees them."""
+    path = f"{SERVER_PATH}..{view}"
+    urls = {field: url.replace(SERVER_PATH, path) for field, url in SERVER.items() if field.endswith("url")}
+    return {**SERVER, **urls, "id": f"{SERVER['id']}..{view}"}
+
+
+def zone_identity(name: ZoneName, *, on_view_server: bool = False) -> dict[str, object]:
+    """Return the fields that name a zone or variant. On its view's server, a variant has the zone's name."""
+    text = name_to_text(name.apex) if on_view_server else str(name)
+    server_path = f"{SERVER_PATH}..{name.view}" if on_view_server else SERVER_PATH
+    return {"id": zone_id(text), "name": text, "url": f"{server_path}/zones/{zone_id(text)}"}
 
 
 def key_name_as_sent(key_id_untrusted: str) -> str:

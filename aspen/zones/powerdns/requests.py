@@ -96,6 +96,16 @@ class PowerDnsMetadata(msgspec.Struct, frozen=True):
     kind: str | None = None
 
 
+class PowerDnsViewMember(msgspec.Struct, frozen=True):
+    name: str
+    """The name of a variant."""
+
+
+class PowerDnsNetwork(msgspec.Struct, frozen=True):
+    view: str
+    """The network's view, or empty for none."""
+
+
 class PowerDnsTsigKey(msgspec.Struct, frozen=True):
     name: str | None = None
     algorithm: str | None = None

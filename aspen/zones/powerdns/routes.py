@@ -9,6 +9,7 @@ from __future__ import annotations
 import time
 from collections.abc import Callable, Iterable
 from functools import partial
+from typing import Any, Final
 
 import msgspec
 from aiohttp import web
@@ -17,28 +18,38 @@ from aspen import limits
 from aspen.base.tasks import Pace
 from aspen.dns.text.tokens import parse_name
 from aspen.dns.wire.name import ROOT, name_to_text
-from aspen.dns.zones.record_input import apex_from_text
+from aspen.dns.zones.record_input import zone_name_from_text
 from aspen.dns.zones.tsig_keys import TsigKeys
-from aspen.errors import HttpError, ZoneError
+from aspen.dns.zones.variant_name import ZoneName
+from aspen.errors import HttpError, InputError, ZoneError
 from aspen.http.permissions import ALL_ZONES, zone_resource
 from aspen.http.server.routing import Call, Handler, Router
 from aspen.operations import JSON, Operation
 from aspen.state.settings import LmdbSettings
-from aspen.state.zones.reader import LmdbZone
+from aspen.state.zones.reader import LmdbZone, ZoneSummary
+from aspen.state.zones.variant_reader import in_view
 from aspen.zones.dnssec.admin import DnssecAdmin
 from aspen.zones.edit.aliases import Aliases
 from aspen.zones.edit.author import ZoneAuthor
+from aspen.zones.edit.views import ViewAdmin
 from aspen.zones.powerdns import apex_records, operations, representations, swagger
 from aspen.zones.powerdns.dnssec_routes import DnssecRoutes
 from aspen.zones.powerdns.metadata_routes import MetadataRoutes
+from aspen.zones.powerdns.requests import PowerDnsZone, decode_body
 from aspen.zones.powerdns.rrset_routes import RRsetRoutes
 from aspen.zones.powerdns.tsig_routes import TsigRoutes
+from aspen.zones.powerdns.variant_routes import VariantRoutes
+from aspen.zones.powerdns.view_routes import ViewRoutes
 from aspen.zones.powerdns.zone_routes import ZoneRoutes
 from aspen.zones.routes.defaults import ZoneDefaults
 from aspen.zones.routes.routes import send_zone
-from aspen.zones.routes.search import ZoneSearch, readable_zones, user_rrsets
+from aspen.zones.routes.search import ZoneSearch, all_zones, readable_names, user_rrsets
 from aspen.zones.routes.types import RecordSetView
 from aspen.zones.secondary.transfer_client import TransferClient
+
+_RECORD_OPERATIONS: Final = (operations.CHANGE, operations.NOTIFY, operations.RECTIFY)
+"""The writes that require only the permission to change some records. PowerDNS clients send NOTIFY and
+RECTIFY after each change."""
 
 
 class PowerDnsRoutes:
@@ -48,6 +59,7 @@ class PowerDnsRoutes:
         transfers: TransferClient,
         aliases: Aliases,
         defaults: ZoneDefaults,
+        views: ViewAdmin,
         notify: Callable[[bytes], None],
     ) -> None:
         """`notify` sends NOTIFY to the secondaries of a zone."""
@@ -59,6 +71,9 @@ class PowerDnsRoutes:
         self._dnssec = DnssecRoutes(dnssec_admin)
         self._zone_routes = ZoneRoutes(changes, self._dnssec, transfers, aliases, defaults)
         self._rrset_routes = RRsetRoutes(changes, aliases, defaults)
+        self._views = views
+        self._variant_routes = VariantRoutes(changes, views, self._dnssec, aliases)
+        self._view_routes = ViewRoutes(changes.proposer, views, self._variant_routes)
         self._metadata_routes = MetadataRoutes(changes.zones, ZoneAuthor(changes))
         self._tsig_routes = TsigRoutes(changes.proposer, TsigKeys(LmdbSettings(changes.zones.store)))
         self.zone_search = ZoneSearch(changes.zones, aliases)
@@ -77,37 +92,70 @@ class PowerDnsRoutes:
             operations.LIST: self.list_zones,
             operations.CREATE: self.create,
             **self._tsig_routes.handlers(),
+            **self._view_routes.handlers(),
+            operations.IN_VIEW[operations.SERVER]: self.view_server,
+            operations.IN_VIEW[operations.CONFIG]: partial(_constant_response, []),
+            operations.IN_VIEW[operations.LIST]: self.list_zones,
         }
+        apex_handlers = (
+            self._zone_routes.handlers() | self._dnssec.handlers() | self._metadata_routes.handlers()
+        )
         zone_handlers: dict[Operation, Handler] = {
             operations.SHOW: self.show,
-            **self._rrset_routes.handlers(),
-            **self._zone_routes.handlers(),
+            operations.CHANGE: self._rrset_routes.change,
             operations.NOTIFY: self.notify,
             operations.RECTIFY: partial(_constant_response, {"result": "Rectified"}),
             operations.EXPORT: self.export,
-            **self._dnssec.handlers(),
-            **self._metadata_routes.handlers(),
+            **{operation: partial(self._with_apex, handler) for operation, handler in apex_handlers.items()},
         }
+        for operation, handler in zone_handlers.items():
+            guarded = partial(self._with_zone_access, operation, handler)
+            server_handlers[operation] = guarded
+            if operation in operations.IN_VIEW:
+                server_handlers[operations.IN_VIEW[operation]] = partial(_with_server_view, guarded)
         for operation, handler in server_handlers.items():
             router.add({operation: partial(_respond, handler)})
-        for operation, handler in zone_handlers.items():
-            router.add({operation: partial(_respond, partial(self._with_zone_access, handler))})
 
-    async def _with_zone_access(self, handler: Handler, call: Call, apex: bytes, *args: object) -> object:
-        """Check that the zone exists and that the caller may access it, then call the handler."""
+    async def _with_zone_access(
+        self, operation: Operation, handler: Handler, call: Call, name: ZoneName, *args: object
+    ) -> object:
+        """Check that the zone or variant exists and that the caller may access it, then call the handler."""
         await call.wait_for_consistency(self._proposer)
-        if not (call.caller.may_read(zone_resource(apex)) and self._zones.has(apex)):
-            raise ZoneError.NotFound(f"there is no zone {name_to_text(apex)}")
-        if call.route.operation.method != "GET":
-            # PowerDNS clients send NOTIFY and RECTIFY after changing records. These two operations therefore
-            # require only the permission to change some records, like the change itself.
-            if call.route.operation in (operations.CHANGE, operations.NOTIFY, operations.RECTIFY):
-                call.caller.require_record_access(apex, ())
+        if not name.view:
+            exists = self._zones.has(name.apex)
+        elif operation is operations.CHANGE or _is_on_view_server(call):
+            exists = self._variant_routes.can_exist(name)
+        else:
+            exists = self._variant_routes.exists(name)
+        if not (exists and call.caller.may_read(zone_resource(name.apex, name.view))):
+            raise ZoneError.NotFound(f"there is no zone {name}")
+        if operation.method != "GET":
+            if operation in _RECORD_OPERATIONS:
+                call.caller.require_record_access(name.apex, (), name.view)
             else:
-                call.caller.require_access(zone_resource(apex), write=True)
-            if apex == self._zones.catalog():  # The catalog affects all zones and their secondaries.
+                call.caller.require_access(zone_resource(name.apex, name.view), write=True)
+            if name.apex == self._zones.catalog():  # The catalog affects all zones and their secondaries.
                 call.caller.require_access(ALL_ZONES, write=True)
-        return await handler(call, apex, *args)
+        return await handler(call, name, *args)
+
+    async def _with_apex(self, handler: Handler, call: Call, name: ZoneName, *args: Any) -> object:
+        """Call a handler that knows only zones. A variant can read its zone's keys and metadata."""
+        operation = call.route.operation
+        if not name.view:
+            return await handler(call, name.apex, *args)
+        if operation is operations.CONFIGURE:
+            return await self._variant_routes.configure(call, name, *args)
+        if operation is operations.DELETE:
+            return await self._variant_routes.delete(call, name)
+        if operation.method != "GET":
+            raise InputError(f"this applies to the zone {name_to_text(name.apex)}, not to its variants")
+        call.caller.require_access(zone_resource(name.apex), write=False)
+        return await handler(call, name.apex, *args)
+
+    async def view_server(self, call: Call, view: str) -> object:
+        await call.wait_for_consistency(self._proposer)
+        self._views.existing(view)
+        return representations.view_server(view)
 
     async def statistics(self, _call: Call) -> object:
         uptime_s = int(time.monotonic() - self._started_s)
@@ -129,37 +177,46 @@ class PowerDnsRoutes:
             raise HttpError(503, "timeout", f"the search took over {limits.ZONE_SEARCH_MS // 1_000} seconds")
         return [representations.search_result(hit.zone, hit.record) for hit in results.hits]
 
-    async def list_zones(self, call: Call) -> object:
+    async def list_zones(self, call: Call, view: str = "") -> object:
+        """List the zones and their variants or, on a view's server, the zones as that view sees them."""
         await call.wait_for_consistency(self._proposer)
+        if view:
+            self._views.existing(view)
         catalog = self._zones.catalog()
-        name = call.query.get("zone")
-        if name:
-            apex = apex_from_text(name)
-            with self._zones.reading(apex) as zone:
-                if zone is None or not call.caller.may_read(zone_resource(apex)):
-                    return []
-                return [
-                    representations.zone_fields(zone, signed=self._dnssec.stays_signed(apex), catalog=catalog)
-                ]
-        batches = Pace().batches(await readable_zones(self._zones, call.caller), limits.ZONE_SLICE)
-        return [
-            representations.zone_fields(
-                summary, signed=self._dnssec.stays_signed(summary.apex), catalog=catalog
-            )
-            async for batch in batches
-            for summary in batch
-        ]
 
-    async def show(self, call: Call, apex: bytes) -> object:
+        def entries(zone: LmdbZone | ZoneSummary, only: ZoneName | None = None) -> list[dict[str, object]]:
+            names = readable_names(zone, call.caller, [view] if view else None)
+            return [self._zone_fields(call, zone, name, catalog) for name in names if only in (None, name)]
+
+        if text := call.query.get("zone"):
+            wanted = zone_name_from_text(text)
+            with self._zones.reading(wanted.apex) as zone:
+                return [] if zone is None else entries(zone, ZoneName(wanted.apex, wanted.view or view))
+        batches = Pace().batches(await all_zones(self._zones), limits.ZONE_SLICE)
+        return [entry async for batch in batches for summary in batch for entry in entries(summary)]
+
+    def _zone_fields(
+        self, call: Call, zone: LmdbZone | ZoneSummary, name: ZoneName, catalog: bytes | None
+    ) -> dict[str, object]:
+        fields = representations.zone_fields(
+            zone, signed=self._dnssec.stays_signed(name.apex), catalog=catalog
+        )
+        return fields | representations.zone_identity(name, on_view_server=_is_on_view_server(call))
+
+    async def show(self, call: Call, zone_name: ZoneName) -> object:
+        apex = zone_name.apex
         name = call.query.get("rrset_name")
         rrset_type = call.query.get("rrset_type", "").upper()
-        signed = self._dnssec.stays_signed(apex)
-        with self._zones.existing(apex) as zone:
-            fields = representations.zone_fields(zone, signed=signed, catalog=self._zones.catalog())
+        with self._zones.existing(apex) as base:
+            zone = in_view(base, zone_name.view)
+            fields = self._zone_fields(call, base, zone_name, self._zones.catalog())
             fields |= representations.zone_details(zone.settings)
             if not call.query["rrsets"]:
                 return fields
-            deleted = {(fields["name"], type_text) for type_text in apex_records.hidden_types(zone)}
+            hidden_types = apex_records.hidden_types(base)
+            if zone_name.view:
+                hidden_types.discard("NS")  # A client must be able to read the variant's own NS records.
+            deleted = {(name_to_text(apex), type_text) for type_text in hidden_types}
 
             def if_listed(rrset: RecordSetView) -> RecordSetView | None:
                 if rrset_type not in ("", rrset.type):
@@ -175,24 +232,42 @@ class PowerDnsRoutes:
             )
             return await send_zone(call, apex, JSON, chunks)
 
-    async def export(self, call: Call, apex: bytes) -> web.StreamResponse:
+    async def export(self, call: Call, name: ZoneName) -> web.StreamResponse:
+        apex = name.apex
         as_json = JSON in call.request.headers.get("Accept", "")
         with self._zones.existing(apex) as zone:
-            lines = representations.export(self._rrsets(zone), as_json=as_json)
+            lines = representations.export(self._rrsets(in_view(zone, name.view)), as_json=as_json)
             return await send_zone(call, apex, JSON if as_json else "text/plain; charset=us-ascii", lines)
 
     def _rrsets(self, zone: LmdbZone, only_owner: bytes | None = None) -> Iterable[RecordSetView]:
         if zone.secondary_status and zone.secondary_status.awaits_first_transfer:
             return ()  # The zone has only placeholders.
-        return user_rrsets(zone, self._aliases.in_zone(zone.apex), only_owner)
+        return user_rrsets(zone, self._aliases.in_view(zone.view).in_zone(zone.apex), only_owner)
 
     async def create(self, call: Call, body: bytes) -> object:
-        apex = await self._zone_routes.create(call, body)
-        return await self.show(call, apex)
+        new = decode_body(body, PowerDnsZone)
+        name = zone_name_from_text(new.name) if new.name else None
+        if name is not None and name.view:
+            await call.wait_for_consistency(self._proposer)
+            await self._variant_routes.create(call, name, new)
+        else:
+            name = ZoneName(await self._zone_routes.create(call, new))
+        return await self.show(call, name)
 
-    async def notify(self, _call: Call, apex: bytes) -> object:
-        self._notify(apex)
+    async def notify(self, _call: Call, name: ZoneName) -> object:
+        self._notify(name.apex)
         return {"result": "Notification queued"}
+
+
+def _is_on_view_server(call: Call) -> bool:
+    return call.route.operation in operations.IN_VIEW.values()
+
+
+async def _with_server_view(handler: Handler, call: Call, view: str, name: ZoneName, *args: object) -> object:
+    """Call a handler with the variant that a zone's name stands for on a view's server."""
+    if name.view:
+        raise InputError(f"the server ID has already selected a view: write {name_to_text(name.apex)}")
+    return await handler(call, ZoneName(name.apex, view), *args)
 
 
 async def _respond(handler: Handler, call: Call, *args: object) -> object:

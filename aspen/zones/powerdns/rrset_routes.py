@@ -7,20 +7,24 @@ from functools import partial
 
 from aspen import limits
 from aspen.base.tasks import Pace
+from aspen.dns.text.presentation import format_rdata
 from aspen.dns.text.tokens import parse_name
+from aspen.dns.wire.message import SOA
 from aspen.dns.wire.name import ROOT, name_to_text
 from aspen.dns.zones.record_input import RecordChange
-from aspen.http.server.routing import Call, Handler
-from aspen.operations import Operation
+from aspen.dns.zones.variant_name import ZoneName
+from aspen.errors import InputError
+from aspen.http.server.routing import Call
 from aspen.state.settings import LmdbSettings
 from aspen.state.zones.commands import ZoneResult
 from aspen.state.zones.reader import LmdbZone
 from aspen.state.zones.tables import next_serial
+from aspen.state.zones.variant_reader import in_view
 from aspen.zones.edit.aliases import Aliases
 from aspen.zones.edit.author import ZoneAuthor
 from aspen.zones.edit.changes import ZoneChanges
 from aspen.zones.edit.proposing import retry_on_conflict
-from aspen.zones.powerdns import apex_records, operations, record_changes, serials, zone_settings
+from aspen.zones.powerdns import apex_records, record_changes, serials, zone_settings
 from aspen.zones.powerdns.representations import content_as_sent
 from aspen.zones.powerdns.requests import PowerDnsChanges, decode_body, request_author
 from aspen.zones.routes.defaults import ZoneDefaults
@@ -38,20 +42,22 @@ class RRsetRoutes:
         self._aliases = aliases
         self._defaults = defaults
 
-    def handlers(self) -> dict[Operation, Handler]:
-        return {operations.CHANGE: self.change}
-
-    async def change(self, call: Call, apex: bytes, body: bytes) -> None:
+    async def change(self, call: Call, name: ZoneName, body: bytes) -> None:
+        apex = name.apex
         rrsets = decode_body(body, PowerDnsChanges).rrsets
         changes = await record_changes.to_record_changes(rrsets, apex, int(self._now_s()))
         call.caller.require_record_access(
-            apex, ((parse_name(change.name, ROOT), change.type) for change in changes)
+            apex, ((parse_name(change.name, ROOT), change.type) for change in changes), name.view
         )
-        record_changes.check_alias_targets(self._aliases, apex, changes)
-        aliased = {name_to_text(alias.owner) for alias in self._aliases.in_zone(apex)}
+        aliases = self._aliases.in_view(name.view)
+        record_changes.check_alias_targets(aliases, apex, changes)
+        aliased = {name_to_text(alias.owner) for alias in aliases.in_zone(apex)}
         with self._zones.existing(apex) as zone:
-            changes = record_changes.adapt_to_zone(changes, zone, aliased)
+            changes = record_changes.adapt_to_zone(changes, in_view(zone, name.view), aliased)
             is_secondary = bool(zone.primaries)
+        if name.view:
+            await self._change_variant(call, name, changes)
+            return
         written = apex_records.required_rrsets(changes, apex, "set")
         deleted = apex_records.required_rrsets(changes, apex, "delete") - written
         if deleted and not is_secondary:
@@ -63,6 +69,24 @@ class RRsetRoutes:
         await retry_on_conflict(partial(self._apply, author, apex, changes))
         if written or deleted:
             await apex_records.update_hidden_types(self._author, self._zones, apex, written, deleted)
+
+    async def _change_variant(self, call: Call, name: ZoneName, changes: Sequence[RecordChange]) -> None:
+        """Apply the changes to a variant, and then raise the shared serial if the zone's policy says so."""
+        with self._zones.existing(name.apex) as zone:
+            changes = [change for change in changes if not _repeats_soa(zone, change)]
+            old_serial = zone.serial
+            settings = zone.settings
+        if any(change.type == "SOA" and change.op != "comment" for change in changes):
+            raise InputError(f"a variant has the SOA record of its zone: change {name_to_text(name.apex)}")
+        if not changes:
+            return
+        check_access = partial(call.caller.require_record_access, view=name.view)
+        author = self._author.in_view(name.view).on_behalf_of(request_author(call), check_access)
+        result = await author.change(name.apex, changes, large=True)
+        if result.serial != old_serial:
+            zone_author = self._author.on_behalf_of(request_author(call))
+            bounds = serials.policy_serials(settings, self._now_s())
+            await serials.raise_serial(zone_author, self._zones, name.apex, bounds)
 
     async def _apply(self, author: ZoneAuthor, apex: bytes, changes: Sequence[RecordChange]) -> ZoneResult:
         """Apply the changes. If the serial lags behind the zone's policy, raise it in the same command."""
@@ -86,6 +110,20 @@ class RRsetRoutes:
                 if change.op != "comment" and not _serves(current, change):
                     return True
         return False
+
+
+def _repeats_soa(zone: LmdbZone, change: RecordChange) -> bool:
+    """Return True if a change only sets the zone's SOA record to what it is, apart from the serial."""
+    if (change.op, change.name, change.type) != ("set", name_to_text(zone.apex), "SOA") or change.comments:
+        return False
+    soa = (zone.node(zone.apex) or {})[SOA]
+    current = _without_serial(format_rdata(SOA, soa.rdatas[0]))
+    return change.ttl == soa.ttl and [*map(_without_serial, change.data)] == [current]
+
+
+def _without_serial(soa_text: str) -> list[str]:
+    primary, mailbox, _serial, *timers = soa_text.split()
+    return [primary, mailbox, *timers]
 
 
 def _serves(rrset: RecordSetView | None, change: RecordChange) -> bool:

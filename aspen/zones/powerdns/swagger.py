@@ -19,6 +19,9 @@ _PATH_PARAMETERS: Final = {
     "key": "cryptokey_id",
     "kind": "metadata_kind",
     "name": "tsigkey_id",
+    "view": "view",
+    "ip": "ip",
+    "prefixlen": "prefixlen",
 }
 
 
@@ -58,6 +61,13 @@ _NAMES: Final = {
     operations.TSIG_KEY: _Names("tsigkey", "getTSIGKey"),
     operations.CHANGE_TSIG_KEY: _Names("tsigkey", "putTSIGKey", "tsigkey"),
     operations.DELETE_TSIG_KEY: _Names("tsigkey", "deleteTSIGKey"),
+    operations.VIEWS: _Names("views", "listViews"),
+    operations.VIEW: _Names("views", "listView"),
+    operations.ADD_TO_VIEW: _Names("views", "addToView", "name"),
+    operations.REMOVE_FROM_VIEW: _Names("views", "deleteFromView"),
+    operations.NETWORKS: _Names("networks", "listNetworks"),
+    operations.NETWORK: _Names("networks", "getNetwork"),
+    operations.SET_NETWORK: _Names("networks", "setNetwork", "view"),
 }
 
 

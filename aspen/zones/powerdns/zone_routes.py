@@ -82,10 +82,9 @@ class ZoneRoutes:
 
     # --- creating a zone ----------------------------------------------------------------------
 
-    async def create(self, call: Call, body: bytes) -> bytes:
+    async def create(self, call: Call, new: PowerDnsZone) -> bytes:
         """Create a zone and return its name."""
         call.caller.require_access(ALL_ZONES, write=True)
-        new = decode_body(body, PowerDnsZone)
         if not (new.name and new.kind):
             raise InputError("a new zone needs `name` and `kind`")
         apex = apex_from_text(new.name)

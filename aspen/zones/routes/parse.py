@@ -23,10 +23,12 @@ from aspen.dns.zones.record_input import (
     read_record,
     read_type,
 )
+from aspen.dns.zones.variant_name import check_view_name
 from aspen.errors import InputError, ZoneError
 from aspen.http.permissions import zone_resource
 from aspen.http.server.routing import Call
 from aspen.state.zones.reader import LmdbZones
+from aspen.state.zones.variant_reader import in_view
 
 _Name = Annotated[str, msgspec.Meta(max_length=limits.PARSE_NAME_CHARS)]
 
@@ -44,6 +46,8 @@ class Typed(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """Records for the zone. If a network has several zones, they are read for the first."""
     unsaved_names: Annotated[tuple[_Name, ...], msgspec.Meta(max_length=limits.PARSE_RECORDS)] = ()
     """Absolute names that count as existing in the zone, in addition to its stored names."""
+    view: _Name = ""
+    """The view whose names count as existing, if the records are for a variant."""
 
 
 class ParsedZone(msgspec.Struct, frozen=True):
@@ -74,13 +78,14 @@ async def parse(zones: LmdbZones, call: Call, typed: Typed) -> Parsed:
     except InputError as error:
         raise ZoneError.RuleBroken(str(error), rule="name") from None
     apex = apexes[0]
-    if typed.records:
-        call.caller.require_access(zone_resource(apex), write=False)  # The result reveals which names exist.
+    view = typed.view and check_view_name(typed.view)
+    if typed.records:  # The result reveals which names exist.
+        call.caller.require_access(zone_resource(apex, view), write=False)
     unsaved_names = {name.lower() for name in typed.unsaved_names}
 
     def exists(name: str) -> bool:
         with suppress(InputError), zones.reading(apex) as zone:
-            if zone is not None and zone.node(owner_from_text(name, apex)):
+            if zone is not None and in_view(zone, view).node(owner_from_text(name, apex)):
                 return True
         return name.lower() in unsaved_names
 

@@ -13,22 +13,24 @@ import msgspec
 from aspen import limits
 from aspen.base.tasks import Pace
 from aspen.dns.wire.message import ALIAS
-from aspen.dns.wire.name import name_to_text
 from aspen.dns.wire.rrset import RRset
 from aspen.dns.zones.annotation import ANNOTATION
 from aspen.dns.zones.placeholder import without_derived_records
+from aspen.dns.zones.variant_name import ZoneName
 from aspen.dns.zones.zone import Node
 from aspen.errors import InputError
 from aspen.http.permissions import zone_resource
 from aspen.http.server.routing import Caller
 from aspen.state.zones.aliases import Alias
 from aspen.state.zones.reader import LmdbZone, LmdbZones, ZoneSummary
+from aspen.state.zones.variant_reader import VariantZone, in_view
 from aspen.zones.edit.aliases import Aliases
 from aspen.zones.routes.types import RecordSetView, annotated_view, record_sets
 
 
 class SearchHit(NamedTuple):
     zone: str
+    """The name of a zone or variant."""
     record: RecordSetView | None
     """An RRset with only the matching record or comment, or None if the zone's name matched."""
 
@@ -63,6 +65,8 @@ class ZoneSearch:
         If `pattern` is a string, it may contain the wildcards `*` and `?`, and must match a whole name or a
         record's whole data. If it is a regular expression, it may match anywhere in the lower-cased text.
         In both cases, a final dot in the text is optional.
+
+        A variant is searched only for what differs from its zone, unless the caller may not read the zone.
         """
         if isinstance(pattern, str) and not 1 <= len(pattern) <= limits.ZONE_SEARCH_CHARS:
             raise InputError(f"a search pattern must have 1 to {limits.ZONE_SEARCH_CHARS} characters")
@@ -93,13 +97,15 @@ class ZoneSearch:
         pace = Pace()
         try:
             async with asyncio.timeout(limits.ZONE_SEARCH_MS / 1_000), self.lock:
-                for summary in await readable_zones(self._zones, caller):
-                    name = name_to_text(summary.apex)
+                names: list[ZoneName] = []
+                async for batch in pace.batches(await all_zones(self._zones), limits.ZONE_SLICE):
+                    names += [name for summary in batch for name in readable_names(summary, caller)]
+                for name in names:
                     with pace:
-                        if zones and matches(name):
-                            hits.append(SearchHit(name, None))
+                        if zones and matches(str(name)):
+                            hits.append(SearchHit(str(name), None))
                     if records or comments:
-                        await self._search_zone(summary.apex, matching_parts, hits, limit, pace)
+                        await self._search_zone(caller, name, matching_parts, hits, limit, pace)
                     if len(hits) >= limit:
                         break
                     searched += 1
@@ -110,31 +116,65 @@ class ZoneSearch:
 
     async def _search_zone(
         self,
-        apex: bytes,
+        caller: Caller,
+        name: ZoneName,
         matching_parts: Callable[[RecordSetView], Iterable[RecordSetView]],
         hits: list[SearchHit],
         limit: int,
         pace: Pace,
     ) -> None:
-        with self._zones.reading(apex) as zone:
-            rrsets = () if zone is None else user_rrsets(zone, self._aliases.in_zone(apex))
+        with self._zones.reading(name.apex) as zone:
+            if zone is None:
+                return
+            if name.view and caller.may_read(zone_resource(name.apex)):
+                rrsets = _differing_rrsets(VariantZone(zone, name.view))
+            else:
+                aliases = self._aliases.in_view(name.view).in_zone(name.apex)
+                rrsets = user_rrsets(in_view(zone, name.view), aliases)
             async for [rrset] in pace.batches(rrsets, 1):
-                hits += [SearchHit(name_to_text(apex), part) for part in matching_parts(rrset)]
+                if rrset is not None:
+                    hits += [SearchHit(str(name), part) for part in matching_parts(rrset)]
                 if len(hits) >= limit:
                     return
 
 
+def _differing_rrsets(variant: VariantZone) -> Iterator[RecordSetView | None]:
+    """Yield the RRsets that a view has and its zone doesn't. None follows each name, to allow for pacing."""
+    shown_aliases = variant.aliases()
+    zone_aliases = variant.base.aliases()
+    for owner, _ in variant.own.walk_annotated():
+        in_zone = list(user_rrsets(variant.base, filter(None, [zone_aliases.get(owner)]), owner))
+        shown = user_rrsets(variant, filter(None, [shown_aliases.get(owner)]), owner)
+        yield from (rrset for rrset in shown if rrset not in in_zone)
+        yield None
+
+
+def readable_names(
+    zone: LmdbZone | ZoneSummary, caller: Caller, views: Iterable[str] | None = None
+) -> list[ZoneName]:
+    """Return the names of a zone and its variants that the caller may read, or only those for `views`."""
+    if views is None:
+        views = ["", *(variant.view for variant in zone.variants)]
+    return [ZoneName(zone.apex, view) for view in views if caller.may_read(zone_resource(zone.apex, view))]
+
+
 async def readable_zones(zones: LmdbZones, caller: Caller) -> list[ZoneSummary]:
     """Return the zones that the caller may read, sorted by name."""
-    readable: list[ZoneSummary] = []
+    batches = Pace().batches(await all_zones(zones), limits.ZONE_SLICE)
+    return [zone async for batch in batches for zone in batch if caller.may_read(zone_resource(zone.apex))]
+
+
+async def all_zones(zones: LmdbZones) -> list[ZoneSummary]:
+    """Return all zones, sorted by name."""
+    summaries: list[ZoneSummary] = []
     pace = Pace()
     after = None
     while True:
         with pace:
             page = zones.summaries(after, limits.ZONE_SLICE)
-            readable += [summary for summary in page if caller.may_read(zone_resource(summary.apex))]
+            summaries += page
         if not page:
-            return readable
+            return summaries
         after = page[-1].apex
         await pace.throttle()
 
