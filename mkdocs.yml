@@ -65,6 +65,7 @@ nav:
           - Control access: how-to/access-control.md
           - Rotate secrets: how-to/rotate-secrets.md
           - Run behind a reverse proxy: how-to/reverse-proxy.md
+          - Keep client addresses behind a load balancer: how-to/load-balancer.md
           - Dashboard proxies and single sign-on: how-to/dashboard-proxy.md
           - Serve encrypted DNS: how-to/encrypted-dns.md
       - Manage DNS zones:

@@ -6,7 +6,7 @@ set -euo pipefail
 packages=(make python3 python3-venv git bind9-dnsutils bind9-utils knot-dnssecutils knot knot-dnsutils nsd bind9 unbound
   pebble lego curl ca-certificates procps openssl systemd dbus iproute2 mount util-linux nftables prometheus jq
   chromium-headless-shell etcd-server etcd-client pdns-server pdns-backend-sqlite3 nginx caddy haproxy ddclient inadyn
-  kea-dhcp-ddns-server dnsperf util-linux-extra)
+  kea-dhcp-ddns-server dnsperf dnsdist util-linux-extra)
 packages+=(man-db zsh fish "$@")
 command -v npm >/dev/null || packages+=(nodejs npm)
 [[ -z ${FULL_SIZE:-} ]] || packages+=(postgresql patroni python3-etcd)
@@ -39,7 +39,7 @@ apt-get install -y -qq --no-install-recommends "${missing[@]}" </dev/null >/dev/
   echo "Some packages could not be installed; tests that need them are skipped."
 for package in "${missing[@]}"; do
   case "$package" in
-    nginx | caddy | haproxy | ddclient | inadyn | kea-dhcp-ddns-server | postgresql | patroni)
+    nginx | caddy | haproxy | dnsdist | ddclient | inadyn | kea-dhcp-ddns-server | postgresql | patroni)
       systemctl --quiet disable "$package" 2>/dev/null || true
       ;;
   esac

@@ -93,9 +93,9 @@ class Http(Part):
         yield counter("aspen_http_connections_evicted", help_text, sum(pool.evicted for pool in pools))
         help_text = "HTTP connections rejected because the limit was reached and none could be evicted."
         yield counter("aspen_http_connections_refused", help_text, sum(pool.refused for pool in pools))
-        if (proxies := self.node.proxies) is not None:
-            help_text = "HTTP and DNS connections from a load balancer that had no valid PROXY header."
-            yield counter("aspen_proxy_headers_rejected", help_text, proxies.rejected)
+        proxies = self.node.proxies
+        help_text = "HTTP and DNS connections from a load balancer that had no valid PROXY header."
+        yield counter("aspen_proxy_headers_rejected", help_text, 0 if proxies is None else proxies.rejected)
         if (tls := self.server.tls) is not None:
             help_text = "HTTPS handshakes that are queued or in progress."
             yield gauge("aspen_http_tls_handshakes", help_text, len(tls.handshakes))

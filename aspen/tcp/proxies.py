@@ -14,21 +14,17 @@ import asyncio
 import time
 from collections.abc import Callable, Container
 from ipaddress import IPv4Address, IPv6Address, ip_address
-from typing import Any, Final, cast
+from typing import Any, cast
 
 import structlog
 
 from aspen import limits
 from aspen.base.ratelimit import ConcurrencyLimiter, Rate, RateLimiter
 from aspen.errors import ProxyHeaderError
-from aspen.tcp.proxy_header import ProxyHeader, parse_header
+from aspen.tcp.proxy_header import ProxyHeader, client_address, parse_header
 from aspen.tcp.transport import TcpTransport
 
 log = structlog.get_logger("aspen.tcp")
-
-_LOOPBACK_NETWORK: Final = 127
-_IPV6_LOOPBACK: Final = IPv6Address("::1").packed
-_IPV4_MAPPED_PREFIX: Final = bytes(10) + b"\xff\xff"
 
 
 class Proxies:
@@ -46,27 +42,6 @@ class Proxies:
         self.rejected += 1
         if self._log_limiter.take(None, time.monotonic()) == 0:
             log.warning("proxy_header_rejected", proxy=str(ip_address(proxy)), reason=reason)
-
-
-def client_address(header: ProxyHeader, proxy: bytes) -> bytes:
-    """Return the packed address that counts as the client of a header from the packed address `proxy`.
-
-    A loopback address in a header means the proxy's machine. Unless that is also this machine, the client
-    must not get the exemptions and permissions that loopback has here, so it counts as the proxy.
-    """
-    proxy = _unmapped(proxy)
-    address = _unmapped(header.address)
-    if not address or (_is_loopback(address) and not _is_loopback(proxy)):
-        return proxy
-    return address
-
-
-def _unmapped(address: bytes) -> bytes:
-    return address.removeprefix(_IPV4_MAPPED_PREFIX)
-
-
-def _is_loopback(address: bytes) -> bool:
-    return address[0] == _LOOPBACK_NETWORK if len(address) == 4 else address == _IPV6_LOOPBACK
 
 
 def socket_address(address: bytes, port: int) -> tuple[str, int]:

@@ -24,6 +24,9 @@ _PROXY: Final = 0x21
 _ADDRESS_BYTES: Final = {0x11: 4, 0x12: 4, 0x21: 16, 0x22: 16}
 """The size of an address for TCP and UDP over IPv4, and for TCP and UDP over IPv6."""
 _PORT_BYTES: Final = 2
+_IPV4_LOOPBACK_NETWORK: Final = 127
+_IPV6_LOOPBACK: Final = bytes(15) + b"\x01"
+_IPV4_MAPPED_PREFIX: Final = bytes(10) + b"\xff\xff"
 
 
 class ProxyHeader(NamedTuple):
@@ -65,3 +68,24 @@ def parse_header(data_untrusted: bytes) -> ProxyHeader | None:
     port_offset = _FIXED.size + 2 * address_bytes
     port = int.from_bytes(data[port_offset : port_offset + _PORT_BYTES], "big")
     return ProxyHeader(size, address, port)
+
+
+def client_address(header: ProxyHeader, proxy: bytes) -> bytes:
+    """Return the packed address that counts as the client of a header from the packed address `proxy`.
+
+    A loopback address in a header means the proxy's machine. Unless that is also this machine, the client
+    must not get the exemptions and permissions that loopback has here, so it counts as the proxy.
+    """
+    proxy = _unmapped(proxy)
+    address = _unmapped(header.address)
+    if not address or (_is_loopback(address) and not _is_loopback(proxy)):
+        return proxy
+    return address
+
+
+def _unmapped(address: bytes) -> bytes:
+    return address.removeprefix(_IPV4_MAPPED_PREFIX)
+
+
+def _is_loopback(address: bytes) -> bool:
+    return address[0] == _IPV4_LOOPBACK_NETWORK if len(address) == 4 else address == _IPV6_LOOPBACK

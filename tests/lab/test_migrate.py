@@ -299,8 +299,8 @@ def views(world):
 
 
 class TestViews:
-    def test_a_view_must_be_selected(self, world, views):
-        assert "internal, external" in world.json(BIND, *views, code=2)["reason"]
+    def test_unknown_view_is_an_error(self, world, views):
+        assert "internal, external" in world.json(BIND, *views, "--view", "other", code=2)["reason"]
 
     def test_only_the_clients_of_the_view_get_its_zones(self, world, views):
         world.json(BIND, *views, "--view", "internal")

@@ -13,7 +13,7 @@ ALLOWED = {
         cli.main migrate node pkarr.client""",
     "the translation of other servers' configurations": "migrate.core.*",
     "wire formats": """dns.wire.* pkarr.core.* discovery.core.* net.handshake net.records net.streams
-        nat_relay.core raft.node.snapshots pkarr.dht pkarr.dht_network""",
+        nat_relay.core raft.node.snapshots pkarr.dht pkarr.dht_network tcp.proxy_header""",
     "the Raft core, and the order of its writes and messages": """raft.core.* telemetry.tracing
         raft.node.writer
         raft.node.commit_notices raft.node.transport""",

@@ -33,8 +33,8 @@ from aspen.dns.server.sockets import IP_PKTINFO, Ancillary, is_wildcard
 from aspen.dns.wire.networks import Networks, unmapped
 from aspen.errors import ProxyHeaderError
 from aspen.limits import DNS_QUERY_BYTES, DNS_UDP_BATCH, DNS_UDP_LARGE_BYTES, PROXY_HEADER_BYTES
-from aspen.tcp.proxies import Proxies, client_address, socket_address
-from aspen.tcp.proxy_header import parse_header
+from aspen.tcp.proxies import Proxies, socket_address
+from aspen.tcp.proxy_header import client_address, parse_header
 
 SLOT_BYTES: Final = 8_256
 """The size of a payload slot. It holds any reply, and reveals a datagram that is too large to be a query."""

@@ -1,0 +1,273 @@
+"""After `aspen migrate bind`, every client gets the same answers from Aspen as from BIND with its views.
+
+With `FULL_SIZE=1`, every client sends every query, and `-s` shows the counts.
+"""
+
+import json
+import random
+import socket
+from collections import Counter
+from contextlib import ExitStack, closing, suppress
+from dataclasses import dataclass
+from itertools import product
+from pathlib import Path
+
+import dns.exception
+import dns.flags
+import dns.message
+import dns.query
+import dns.rcode
+import dns.rdatatype
+import dns.tsig
+import dns.xfr
+import pytest
+
+from aspen.dns.wire.message import NS, SOA, TSIG
+from tests.support.cli.runner import aspen
+from tests.support.dns.knot_peer import Sections, process, sections_of
+from tests.support.dns.signed_world import found
+from tests.support.dns.split_zone import admin_url, view_of
+from tests.support.dns.validators import SERVER, stub
+from tests.support.e2e.processes import wait_until
+from tests.support.lab import bind_views
+from tests.support.lab.bind_views import CLIENTS, KEYS, QUERY_NAMES, QUERY_TYPES, SIGNED, UNSIGNED, VIEWS
+from tests.support.lab.inside import inside
+from tests.support.lab.lab import DNS_PORT, Host, Lab
+from tests.support.sizes import scaled
+from tests.support.state.real_node import level_raised, node_in_thread
+
+pytestmark = [
+    pytest.mark.long,
+    pytest.mark.skipif(not found("named") or not found("unbound"), reason="needs named and unbound"),
+]
+
+BIND_PORT = bind_views.PORT
+RESOLVER_PORT = 5454
+TIMEOUT_S = 30
+SOA_TIMERS_BYTES = 16
+
+
+@dataclass
+class Site:
+    """BIND and a node on one host, which also has the addresses of all clients."""
+
+    host: Host
+    folder: Path
+    url: str
+    dnskey: str
+    report: dict
+
+    def aspen(self, *arguments, code=0):
+        return aspen(*arguments, "--addr", self.url, code=code)
+
+    def migrate(self, *options, code=0) -> dict:
+        result = self.aspen("migrate", "bind", self.folder / "named.conf", "--json", *options, code=code)
+        return json.loads(result.stdout)
+
+
+def make_query(name: str, zone: str, rrtype: str, key: str | None = None, **options) -> dns.message.Message:
+    query = dns.message.make_query(zone if name == "@" else f"{name}.{zone}", rrtype, use_edns=0, **options)
+    if key is not None:
+        query.use_tsig(dns.tsig.Key(key, bind_views.SECRET))
+    return query
+
+
+def exchange(wire: bytes, client: str, port: int, timeout_s: float = TIMEOUT_S) -> bytes:
+    family, server = (socket.AF_INET6, "::1") if ":" in client else (socket.AF_INET, "127.0.0.1")
+    with socket.socket(family, socket.SOCK_DGRAM) as sock:
+        sock.bind((client, 0))
+        sock.settimeout(timeout_s)
+        sock.sendto(wire, (server, port))
+        return sock.recv(65_535)
+
+
+def is_serving(port: int, zone: str, client: str = "127.0.0.1") -> bool:
+    with suppress(OSError):
+        return bool(sections_of(exchange(make_query("@", zone, "SOA").to_wire(), client, port, 0.05)).answer)
+    return False
+
+
+@pytest.fixture(scope="module", params=scaled([1], full=[1, 2, 3]))
+def migrated(request, tmp_path_factory):
+    folder = tmp_path_factory.mktemp("bind")
+    dnskey = bind_views.write_server(folder, seed=request.param)
+    with closing(Lab(folder / "lab")) as lab, ExitStack() as stack:
+        host = lab.host("site")
+        host.ip(*(f"addr add {client} dev lo" for client in CLIENTS))
+        with inside(host):
+            log = str(folder / "named.log")
+            stack.enter_context(
+                process(found("named"), "-f", "-n1", "-L", log, "-c", str(folder / "named.conf"))
+            )
+            settings = {"host": "::", "dns_port": DNS_PORT, "workers": scaled(0, full=1)}
+            thread = stack.enter_context(node_in_thread(folder / "node", dns=settings))
+            thread.run(level_raised(thread.node))
+            wait_until(
+                lambda: Path(log).exists() and "all zones loaded" in Path(log).read_text(), "BIND runs"
+            )
+            site = Site(host, folder, admin_url(thread.node), dnskey, {})
+            site.report = site.migrate()
+        yield site
+
+
+@pytest.fixture
+def site(migrated):
+    with inside(migrated.host):
+        yield migrated
+
+
+def essence(reply: bytes) -> Sections:
+    """Drop what may differ between correct servers: the serial and optional additional records."""
+    sections = sections_of(reply)
+
+    def without_serial(records):
+        return frozenset(
+            (owner, rrtype, ttl, rdata[-SOA_TIMERS_BYTES:] if rrtype == SOA else rdata)
+            for owner, rrtype, ttl, rdata in records
+        )
+
+    is_referral = any(rrtype == NS for _, rrtype, _, _ in sections.authority)
+    glue = frozenset(record for record in sections.additional if is_referral and record[1] != TSIG)
+    return sections._replace(
+        answer=without_serial(sections.answer), authority=without_serial(sections.authority), additional=glue
+    )
+
+
+def kind_of(sections: Sections) -> str:
+    if sections.rcode:
+        return dns.rcode.to_text(sections.rcode)
+    return "answer" if sections.answer else "referral" if sections.additional else "NODATA"
+
+
+def compare(cases) -> None:
+    """Send each query from its client to both servers."""
+    kinds = Counter()
+    for query, client in cases:
+        wire = query.to_wire()
+        theirs = essence(exchange(wire, client, BIND_PORT))
+        assert essence(exchange(wire, client, DNS_PORT)) == theirs, f"{query.question[0]} from {client}"
+        kinds[kind_of(theirs)] += 1
+    print(f"\n{kinds.total()} equal responses: {dict(kinds)}")
+
+
+def sample(items, count: int) -> list:
+    items = list(items)
+    return scaled(random.Random(45).sample(items, count), full=items)
+
+
+def test_each_client_gets_its_view(site):
+    wire = make_query("view", UNSIGNED, "TXT").to_wire()
+    for port in (BIND_PORT, DNS_PORT):
+        assert {
+            client: view_of(dns.message.from_wire(exchange(wire, client, port))) for client in CLIENTS
+        } == CLIENTS
+
+
+def test_answers_are_the_same(site):
+    cases = sample(product(QUERY_NAMES, (SIGNED, UNSIGNED), QUERY_TYPES, CLIENTS), 1_200)
+    compare((make_query(name, zone, rrtype), client) for name, zone, rrtype, client in cases)
+
+
+def test_answers_with_keys_are_the_same(site):
+    cases = sample(product(QUERY_NAMES, QUERY_TYPES, KEYS, CLIENTS), 150)
+    compare((make_query(name, UNSIGNED, rrtype, key), client) for name, rrtype, key, client in cases)
+
+
+def test_zone_stays_in_its_views(site):
+    cases = product(("view", "www", "added", "hidden"), bind_views.PARTIAL_ZONES, ("A", "TXT"), CLIENTS)
+    compare((make_query(name, zone, rrtype), client) for name, zone, rrtype, client in cases)
+
+
+def transferred_view(port: int, client: str, key: str | None) -> str | None:
+    keyring = None if key is None else dns.tsig.Key(key, bind_views.SECRET)
+    try:
+        messages = list(dns.query.xfr("127.0.0.1", UNSIGNED, port=port, source=client, keyring=keyring))
+    except dns.xfr.TransferError:
+        return None
+    (text,) = [rrset[0] for message in messages for rrset in message.answer if str(rrset.name) == "view"]
+    return text.strings[0].decode()
+
+
+@pytest.mark.parametrize(
+    ("client", "key", "view"),
+    [
+        ("11.0.0.0", "inside", "internal"),
+        ("10.1.0.7", "outside", "external"),
+        ("10.1.0.7", None, "internal"),
+        ("10.0.0.0", None, None),
+        ("11.0.0.0", None, None),
+    ],
+)
+def test_secondary_gets_its_view(site, client, key, view):
+    assert [transferred_view(port, client, key) for port in (BIND_PORT, DNS_PORT)] == [view, view]
+
+
+@pytest.mark.parametrize("view", VIEWS)
+def test_unbound_validates_each_view(site, view, tmp_path):
+    """Unbound also derives negative answers from cached NSEC records, so a wrong chain would show."""
+    client = next(client for client, its_view in CLIENTS.items() if its_view == view)
+    server = SERVER.format(folder=tmp_path, port=RESOLVER_PORT)
+    lines = [
+        server.replace("outgoing-interface: 127.0.0.1", f"outgoing-interface: {client}"),
+        '  module-config: "validator iterator"\n  aggressive-nsec: yes\n  harden-below-nxdomain: yes',
+        f'  trust-anchor: "{site.dnskey}"',
+        stub(SIGNED, DNS_PORT),
+    ]
+    (tmp_path / "unbound.conf").write_text("\n".join(lines) + "\n")
+    kinds = Counter()
+    with process(found("unbound"), "-d", "-c", str(tmp_path / "unbound.conf")):
+        wait_until(lambda: is_serving(RESOLVER_PORT, SIGNED), "Unbound answers")
+        for name, rrtype in sample(product(QUERY_NAMES, QUERY_TYPES), 100):
+            expected = essence(exchange(make_query(name, SIGNED, rrtype).to_wire(), client, BIND_PORT))
+            if kind_of(expected) == "referral":
+                continue  # The child zone has no server.
+            query = make_query(name, SIGNED, rrtype, flags=dns.flags.RD | dns.flags.AD)
+            resolved = essence(exchange(query.to_wire(), "127.0.0.1", RESOLVER_PORT))
+            assert resolved.flags & dns.flags.AD, query.question
+            assert resolved.rcode == expected.rcode, query.question
+            assert without_ttl(resolved.answer) == without_ttl(expected.answer), query.question
+            kinds[kind_of(expected)] += 1
+    print(f"\n{kinds.total()} validated responses in {view}: {dict(kinds)}")
+    assert kinds.keys() == {"answer", "NODATA", "NXDOMAIN"}
+
+
+def without_ttl(records) -> set:
+    return {(owner, rrtype, rdata) for owner, rrtype, _, rdata in records}
+
+
+# --- the migration ------------------------------------------------------------------------------
+
+
+def by_name(report: dict) -> dict[str, dict]:
+    return {zone["name"]: zone for zone in report["zones"]}
+
+
+def test_each_view_is_compared(site):
+    zones = by_name(site.report)
+    methods = [
+        zones[f"{UNSIGNED}{suffix}"]["comparison"]["method"] for suffix in (".", "..internal", "..lab")
+    ]
+    assert methods == ["transfer", "transfer", "files"]
+
+
+def test_variant_holds_only_what_differs(site):
+    stored = site.aspen("zone", "export", f"{UNSIGNED}..internal", "--differences").stdout
+    assert "10.0.0.3" in stored
+    assert "192.0.2." not in stored.replace("192.0.2.4", "").replace("192.0.2.16", "")
+
+
+def test_shared_zone_has_no_variants(site):
+    assert "variants" not in json.loads(site.aspen("zone", "show", "shared.test", "--json").stdout)
+
+
+def test_second_run_changes_nothing(site):
+    report = site.migrate()
+    assert {item["result"] for item in (*report["zones"], *report["views"])} == {"unchanged"}
+
+
+def test_edited_variant_is_overwritten_only_on_request(site):
+    site.aspen("record", "set", "new.staff.test..lab", "A", "10.0.0.99")
+    assert "was edited" in by_name(site.migrate("--zone", "staff.test", code=1))["staff.test."]["error"]
+    assert (
+        by_name(site.migrate("--zone", "staff.test", "--replace"))["staff.test..lab"]["result"] == "updated"
+    )

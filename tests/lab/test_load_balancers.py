@@ -1,0 +1,145 @@
+"""The manual's configurations for HAProxy, dnsdist and Unbound tell a node who the client is."""
+
+import csv
+import http.client
+import socket
+import ssl
+import tomllib
+from contextlib import ExitStack, closing, contextmanager, suppress
+
+import dns.edns
+import dns.exception
+import dns.message
+import dns.query
+import pytest
+
+from aspen.config import HttpsConfig
+from tests.support.cli.documented import blocks_for
+from tests.support.dns.knot_peer import process
+from tests.support.dns.signed_world import found
+from tests.support.dns.split_zone import WWW, add_split_zone, view_of
+from tests.support.e2e.processes import wait_until
+from tests.support.lab.inside import inside
+from tests.support.lab.lab import Lab
+from tests.support.state.real_node import node_in_thread
+
+PAGE = "how-to/load-balancer.md"
+FRONT = "192.0.2.10"
+PROXY_FROM = ["10.0.0.10"]
+SUBNET_FROM = ["10.0.0.53"]
+VIEWS = {"172.16.0.7": "internal", "203.0.113.7": "public", "172.16.9.7": "internal", "172.17.0.7": "public"}
+"""The view of each client. The balancer and the resolver are in `internal` too."""
+TIMEOUT_S = 30
+UNVERIFIED = ssl.create_default_context()
+UNVERIFIED.check_hostname = False
+UNVERIFIED.verify_mode = ssl.CERT_NONE
+
+
+@pytest.fixture(scope="module")
+def hosts(tmp_path_factory):
+    """Yield the hosts of the balancer and the resolver, which also have the clients' addresses."""
+    folder = tmp_path_factory.mktemp("lab")
+    with closing(Lab(folder)) as lab, ExitStack() as stack:
+        lan = lab.network("lan")
+        nodes = lab.host("nodes").plug(lan, "10.0.0.1/24")
+        nodes.ip("addr add 10.0.0.2/24 dev lan")
+        hosts = {"balancer": lab.host("balancer").plug(lan, "10.0.0.10/24")}
+        hosts["resolver"] = lab.host("resolver").plug(lan, "10.0.0.53/24")
+        for host in hosts.values():
+            host.ip(*(f"addr add {address} dev lo" for address in (FRONT, *VIEWS)))
+        https = HttpsConfig(port=8443, dot_port=8853, doq_port=8853)
+        settings = {"host": "0.0.0.0", "http_addr": "0.0.0.0:8080", "admin_addr": "127.0.0.1:8081"}
+        settings["dns"] = {"dns_port": 5300, "https_config": https, "subnet_from": SUBNET_FROM}
+        with inside(nodes):
+            thread = stack.enter_context(node_in_thread(folder / "node", proxy_from=PROXY_FROM, **settings))
+        thread.run(add_split_zone(thread.node, ["10.0.0.0/24", "172.16.0.0/16"]))
+        yield hosts
+
+
+@contextmanager
+def running(host, program: str, *arguments: str):
+    path = found(program)
+    if path is None:
+        pytest.skip(f"{program} is not installed")
+    with inside(host), process(path, *arguments):
+        yield
+
+
+def recipe(request) -> str:
+    (text,) = blocks_for(request)[PAGE]
+    return text
+
+
+def views_by(send, **options) -> dict[str, str]:
+    query = dns.message.make_query(WWW, "TXT")
+    return {
+        client: view_of(send(query, FRONT, timeout=TIMEOUT_S, source=client, **options)) for client in VIEWS
+    }
+
+
+def over_http(query, where, *, timeout, source, tls=False):
+    options = {"timeout": timeout, "source_address": (source, 0)}
+    if tls:
+        connection = http.client.HTTPSConnection(where, context=UNVERIFIED, **options)
+    else:
+        connection = http.client.HTTPConnection(where, **options)
+    with closing(connection):
+        connection.request("POST", "/dns-query", query.to_wire(), {"Content-Type": "application/dns-message"})
+        return dns.message.from_wire(connection.getresponse().read())
+
+
+def is_answering() -> bool:
+    with suppress(OSError, dns.exception.Timeout):
+        return bool(dns.query.udp(dns.message.make_query("example.com", "SOA"), FRONT, timeout=0.1).answer)
+    return False
+
+
+def check_results(stats_socket) -> set[str]:
+    """Return the results of HAProxy's latest health checks."""
+    with suppress(OSError), socket.socket(socket.AF_UNIX) as sock:
+        sock.connect(str(stats_socket))
+        sock.sendall(b"show stat\n")
+        with sock.makefile() as lines:
+            return {row["check_status"] for row in csv.DictReader(lines) if row["svname"].startswith("node")}
+    return set()
+
+
+def test_node_settings_are_the_documented_ones(request):
+    documented = tomllib.loads("".join(blocks_for(request)[PAGE]))
+    assert documented == {"proxy_from": PROXY_FROM, "dns_server": {"subnet_from": SUBNET_FROM}}
+
+
+def test_haproxy(request, hosts, tmp_path):
+    stats = tmp_path / "stats"
+    (tmp_path / "haproxy.cfg").write_text(
+        f"global\n stats socket {stats}\n maxconn 50\n max-spread-checks 10\n{recipe(request)}"
+    )
+    with running(hosts["balancer"], "haproxy", "-db", "-f", str(tmp_path / "haproxy.cfg")):
+        wait_until(lambda: check_results(stats) == {"L7OK"}, "all health checks pass", poll_s=0.02)
+        assert views_by(dns.query.tcp) == VIEWS
+        assert views_by(dns.query.tls, ssl_context=UNVERIFIED) == VIEWS
+        assert views_by(over_http) == VIEWS
+        assert views_by(over_http, tls=True) == VIEWS
+
+
+def test_dnsdist(request, hosts, tmp_path):
+    """dnsdist answers only after its health check has passed."""
+    (tmp_path / "dnsdist.conf").write_text(f'setSecurityPollSuffix("")\n{recipe(request)}')
+    with running(hosts["balancer"], "dnsdist", "--supervised", "-C", str(tmp_path / "dnsdist.conf")):
+        wait_until(is_answering, "dnsdist answers", poll_s=0.02)
+        assert views_by(dns.query.udp) == VIEWS
+        assert views_by(dns.query.tcp) == VIEWS
+
+
+def test_unbound(request, hosts, tmp_path):
+    """The second round is answered from Unbound's cache."""
+    own = f'server:\n interface: {FRONT}\n access-control: 0.0.0.0/0 allow\n directory: "{tmp_path}"\n'
+    own += ' chroot: ""\n username: ""\n pidfile: ""\n use-syslog: no\n'
+    (tmp_path / "unbound.conf").write_text(own + recipe(request))
+    with running(hosts["resolver"], "unbound", "-d", "-c", str(tmp_path / "unbound.conf")):
+        wait_until(is_answering, "Unbound answers", poll_s=0.02)
+        assert views_by(dns.query.udp) == VIEWS
+        assert views_by(dns.query.udp) == VIEWS
+        private = dns.message.make_query(WWW, "TXT", options=[dns.edns.ECSOption("0.0.0.0", 0)])
+        assert view_of(dns.query.udp(private, FRONT, TIMEOUT_S, source="172.16.0.7")) == "public"
+        assert views_by(dns.query.udp) == VIEWS
