@@ -25,6 +25,15 @@ from aspen.state.zones.reader import LmdbZone, ZoneSummary
 from aspen.zones.edit.author import ZoneAuthor
 from aspen.zones.edit.importing import ImportResult
 from aspen.zones.edit.proposing import UnsignedChanges
+from aspen.zones.edit.ptr import PtrOffer as PtrOffer
+from aspen.zones.edit.ptr import PtrRecords
+from aspen.zones.edit.reverse_zones import NewReverseZones as NewReverseZones
+from aspen.zones.edit.reverse_zones import (
+    ReverseZones,
+    ReverseZonesCreated,
+    create_reverse_zones,
+    find_reverse_zones,
+)
 
 
 class ZoneStore(Protocol):
@@ -92,6 +101,30 @@ class ZoneClient:
     async def change(self, name: str, changes: Iterable[RecordChange]) -> ZoneResult:
         """Apply a list of record changes atomically."""
         return await self._editor.change(apex_from_text(name), tuple(changes))
+
+    async def change_with_ptr(
+        self, name: str, changes: Iterable[RecordChange]
+    ) -> tuple[ZoneResult, list[PtrOffer]]:
+        """Like `change`, but then change the PTR records of the addresses to match.
+
+        The list says what became of each PTR record that wasn't right already. Those of other names are kept.
+        """
+        apex = apex_from_text(name)
+        changes = tuple(changes)
+        await self._node.proposer.barrier(Consistency.CONSISTENT)
+        ptr_records = PtrRecords(self._node.zones)
+        return await ptr_records.along_with(self._editor, apex, changes, lambda: self.change(name, changes))
+
+    async def reverse_zones(
+        self, network: str, consistency: Consistency = Consistency.CONSISTENT
+    ) -> ReverseZones:
+        """Return the reverse zones of a network or an address, and those that are missing."""
+        await self._node.proposer.barrier(consistency)
+        return await find_reverse_zones(self._node.zones, network)
+
+    async def create_reverse_zones(self, zones: NewReverseZones) -> ReverseZonesCreated:
+        """Create the missing reverse zones of a network. For example, a /22 has four."""
+        return await create_reverse_zones(self._editor, zones)
 
     async def records(
         self,

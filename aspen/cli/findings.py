@@ -59,16 +59,21 @@ async def lint_after_change(
     except ClientError:  # Older nodes cannot lint. Ignore the error, because the change itself succeeded.
         return []
     return [
-        {
-            "line": 0,  # The finding doesn't come from a file.
-            "reason": finding["reason"],
-            "rule": finding["rule"],
-            "record": f"{finding['name']} {finding['type']}".rstrip(),
-        }
+        finding_as_warning(finding)
         for finding in findings
         # A finding without a type concerns the name as a whole.
         if rrtype is None or finding["type"] in ("", rrtype.upper())
     ]
+
+
+def finding_as_warning(finding: dict[str, Any]) -> dict[str, Any]:
+    """Convert a finding of the zone check to the format of an import's warnings."""
+    return {
+        "line": 0,  # The finding doesn't come from a file.
+        "reason": finding["reason"],
+        "rule": finding["rule"],
+        "record": f"{finding['name']} {finding['type']}".rstrip(),
+    }
 
 
 def print_warnings(warnings: Iterable[dict[str, Any]]) -> None:

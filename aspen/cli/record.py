@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Annotated, Any, Final
 from aspen.cli.command import Group, argument, option
 from aspen.cli.common import Consistency, JsonList, Nodes, Output, printable
 from aspen.cli.dry_run import DryRunNodes, record_lines
-from aspen.cli.findings import lint_after_change, print_warnings
+from aspen.cli.findings import finding_as_warning, lint_after_change, print_warnings
 from aspen.cli.names import (
     NameQualifier,
     ascii_data,
@@ -24,6 +24,7 @@ from aspen.cli.names import (
     with_view,
     zone_argument,
 )
+from aspen.cli.ptr import Ptr, check_ptr_applies, exit_if_ptr_failed, find_classless_owner, print_ptr_results
 from aspen.dns.zones.variant_name import split_view
 from aspen.errors import ClientNotFound, ConfigError
 
@@ -84,6 +85,7 @@ def set_records(
     disabled: Annotated[
         bool, option("--disabled", "Store the records without serving them. Implies --add.")
     ] = False,
+    ptr: Ptr = False,
     zone: Zone = None,
 ) -> None:
     """Replace the records of NAME and TYPE with DATA. Returns once a quorum has stored them.
@@ -91,6 +93,8 @@ def set_records(
     Existing comments and disabled records are kept.
     """
     inline_ttl, rrtype, data = _parse_record_arguments([rrtype, *data], nodes)
+    if ptr:
+        check_ptr_applies(rrtype)
     change: dict[str, Any] = {
         "op": "add" if add or disabled else "set",
         "type": rrtype,
@@ -104,7 +108,7 @@ def set_records(
         qualifier = _make_qualifier(nodes, zones, zone_name)
         qualified = [qualifier.qualify_data(rrtype, text) for text in data]
         field = "disabled" if disabled else "data"
-        result = await zones.change(zone_name, [{**change, "name": owner, field: qualified}])
+        result = await zones.change(zone_name, [{**change, "name": owner, field: qualified}], ptr=ptr)
         warnings = [] if nodes.as_json else await lint_after_change(zones, zone_name, owner, rrtype)
         return result, warnings
 
@@ -113,7 +117,7 @@ def set_records(
     if not nodes.as_json:
         _print_alias_lookups(result.get("aliases", ()))
     # `_print_changed` has already printed the warnings in the result.
-    printed = {warning["reason"] for warning in result.get("warnings", ())}
+    printed = {warning["reason"] for report in (result, nodes.diff) for warning in report.get("warnings", ())}
     warnings = [warning for warning in warnings if warning["reason"] not in printed]
     print_warnings(warnings)
 
@@ -124,6 +128,7 @@ def delete(
     name: Owner,
     rrtype: OnlyType = None,
     data: OnlyData = None,
+    ptr: Ptr = False,
     zone: Zone = None,
 ) -> None:
     """Delete the records of NAME, optionally filtered by TYPE and DATA. Exits 3 if no records match.
@@ -133,14 +138,16 @@ def delete(
     """
     if rrtype is not None:
         _, rrtype, data = _parse_record_arguments([rrtype, *(data or ())], nodes)
+    if ptr:
+        check_ptr_applies(rrtype)
 
     async def action(zones: NodeZones) -> tuple[dict[str, Any], str]:
         zone_name, owner = await _find_zone_and_owner(nodes, zones, zone, name, rrtype)
         change = {"op": "delete", "name": owner, "type": rrtype, "data": data or ()}
         if rrtype is not None and data:
             change["data"] = await _qualify_stored_data(nodes, zones, zone_name, owner, rrtype, data)
-        result = await zones.change(zone_name, [change])
-        if not result["changed"]:
+        result = await zones.change(zone_name, [change], ptr=ptr)
+        if not (result["changed"] or result.get("ptr")):
             # The request itself succeeded, hence the HTTP status 200. The exception selects exit code 3.
             raise ClientNotFound(200, "not_found", "no matching records")
         return result, owner
@@ -167,24 +174,33 @@ def reset(nodes: DryRunNodes, name: Owner, rrtype: OnlyType = None, zone: Zone =
 
 
 @app.command(context_settings=_ALLOW_LEADING_DASH)
-def disable(nodes: DryRunNodes, name: Owner, rrtype: Type, data: OnlyData = None, zone: Zone = None) -> None:
+def disable(
+    nodes: DryRunNodes, name: Owner, rrtype: Type, data: OnlyData = None, ptr: Ptr = False, zone: Zone = None
+) -> None:
     """Stop serving the records of NAME and TYPE, but keep them so that they can be enabled again."""
-    _switch_records("disable", nodes, name, [rrtype, *(data or ())], zone)
+    _switch_records("disable", nodes, name, [rrtype, *(data or ())], zone, ptr=ptr)
 
 
 @app.command(context_settings=_ALLOW_LEADING_DASH)
-def enable(nodes: DryRunNodes, name: Owner, rrtype: Type, data: OnlyData = None, zone: Zone = None) -> None:
+def enable(
+    nodes: DryRunNodes, name: Owner, rrtype: Type, data: OnlyData = None, ptr: Ptr = False, zone: Zone = None
+) -> None:
     """Serve the disabled records of NAME and TYPE again."""
-    _switch_records("enable", nodes, name, [rrtype, *(data or ())], zone)
+    _switch_records("enable", nodes, name, [rrtype, *(data or ())], zone, ptr=ptr)
 
 
-def _switch_records(op: str, nodes: DryRunNodes, name: str, words: list[str], zone: str | None) -> None:
+def _switch_records(
+    op: str, nodes: DryRunNodes, name: str, words: list[str], zone: str | None, *, ptr: bool
+) -> None:
     _, rrtype, data = _parse_record_arguments(words, nodes)
+    if ptr:
+        check_ptr_applies(rrtype)
 
     async def action(zones: NodeZones) -> dict[str, Any]:
         zone_name, owner = await _find_zone_and_owner(nodes, zones, zone, name, rrtype)
         qualified = await _qualify_stored_data(nodes, zones, zone_name, owner, rrtype, data)
-        return await zones.change(zone_name, [{"op": op, "name": owner, "type": rrtype, "data": qualified}])
+        change = {"op": op, "name": owner, "type": rrtype, "data": qualified}
+        return await zones.change(zone_name, [change], ptr=ptr)
 
     _print_changed(nodes.call_zones(action), nodes)
 
@@ -319,12 +335,31 @@ async def _find_zone_and_owner(
         if view and zone_view and view != zone_view:
             raise ConfigError(f"the name is in the view {view}, but --zone is in the view {zone_view}")
         zone = with_view(zone, view or zone_view)
-        return zone, _make_qualifier(output, zones, zone).qualify_owner(name)
+        return zone, _make_qualifier(output, zones, zone).qualify_owner(name, rrtype)
+    typed_name = name
     name = reverse_name(name)
     absolute = name if name.endswith(".") else name + "."
     parent = absolute.partition(".")[2] or "."
     is_ds = (rrtype or "").upper() == "DS"
+    if name != typed_name and not view:
+        return await _find_reverse_owner(zones, typed_name, absolute, rrtype)
     return await zones.find_zone(with_view(parent if is_ds else absolute, view)), absolute
+
+
+async def _find_reverse_owner(
+    zones: NodeZones, address: str, name: str, rrtype: str | None
+) -> tuple[str, str]:
+    """Return the zone and the owner for an address. A PTR record may be in a classless zone (RFC 2317)."""
+    try:
+        zone = await zones.find_zone(name)
+    except ClientNotFound:
+        classless = await find_classless_owner(zones, address)
+        if classless is None:
+            raise
+        return classless
+    if (rrtype or "").upper() == "PTR" and await zones.records(zone, name, "CNAME"):
+        return await find_classless_owner(zones, address) or (zone, name)
+    return zone, name
 
 
 async def _qualify_stored_data(
@@ -359,7 +394,7 @@ def _describe_target(owner: str, rrtype: str | None) -> str:
     return owner if rrtype is None else f"{owner} {rrtype.upper()}"
 
 
-def _print_changed(result: dict[str, Any], output: Output, effect_in_view: str = "") -> None:
+def _print_changed(result: dict[str, Any], output: DryRunNodes, effect_in_view: str = "") -> None:
     """Print the result of a change. For a variant, `effect_in_view` replaces the number of records."""
     changed = f"{result['zone']} changed, serial {result['serial']}"
     _, view = split_view(result["zone"])
@@ -367,9 +402,15 @@ def _print_changed(result: dict[str, Any], output: Output, effect_in_view: str =
         records = "1 record" if result["changed"] == 1 else f"{result['changed']} records"
         effect = effect_in_view or f"{records} changed"
         changed = f"{result['zone']}: {effect}, serial {result['serial']}"
-    output.show(result, changed if result["changed"] else "nothing to change")
+    ptr_offers = result.get("ptr", ())
+    unchanged = f"nothing to change in {result['zone']}" if ptr_offers else "nothing to change"
+    output.show(result, changed if result["changed"] else unchanged)
     for warning in result.get("warnings", ()):
         output.note(f"warning: {warning['reason']}")
+    if not output.as_json:
+        print_warnings(map(finding_as_warning, output.diff.get("warnings", ())))
+        print_ptr_results(ptr_offers, dry_run=output.dry_run)
+    exit_if_ptr_failed(ptr_offers)
 
 
 def _print_alias_lookups(lookups: Iterable[dict[str, Any]]) -> None:

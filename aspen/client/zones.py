@@ -21,7 +21,7 @@ import msgspec
 from aspen.client.calls import Json, NodeCalls, build_path, build_query
 from aspen.errors import ClientError, ClientNotFound, ClientOutcomeUnknown
 from aspen.limits import CLIENT_IDLE_TIMEOUT_MS, CLIENT_REQUEST_MS, DNSSEC_SIGN_MS, ZONE_CHECK_MS
-from aspen.operations import Operation, views, zones
+from aspen.operations import Operation, reverse, views, zones
 
 _VIEW_SUFFIX: Final = re.compile(r"(?<!\\)\.\.[\w-]+\.?$")
 _REJECTED_STATUSES: Final = (400, 404, 422)
@@ -172,10 +172,35 @@ class NodeZones:
         pages = self._record_pages(variant, inactive=True, consistency=consistency, differences=True)
         return [rrset async for page in pages for rrset in page]
 
-    async def change(self, zone: str, changes: Iterable[Mapping[str, Any]]) -> dict[str, Any]:
-        """Apply a list of record changes atomically. See `POST /v1/zones/{zone}/records` for their format."""
-        body = {"changes": [_with_old_field_name(change) for change in changes]}
-        return await self._call(zones.CHANGE, zone, body=body)
+    async def change(
+        self, zone: str, changes: Iterable[Mapping[str, Any]], *, ptr: bool = False
+    ) -> dict[str, Any]:
+        """Apply a list of record changes atomically. See `POST /v1/zones/{zone}/records` for their format.
+
+        With `ptr`, the PTR records of the addresses are changed afterwards. The result's field `ptr` says
+        what became of each.
+        """
+        body: Json = {"changes": [_with_old_field_name(change) for change in changes]}
+        if ptr:
+            body["ptr"] = True
+        try:
+            return await self._call(zones.CHANGE, zone, body=body)
+        except ClientError as error:
+            if error.code == "bad_json" and "unknown field `ptr`" in str(error):
+                reason = f"the version at {self._client.base} can't change PTR records along with addresses"
+                raise ClientError(0, "no_ptr", reason) from None
+            raise
+
+    async def reverse_zones(self, network: str, consistency: str = "consistent") -> dict[str, Any]:
+        """Return the reverse `zones` of a network or an address, and those that are `missing`."""
+        return await self._call(reverse.FIND_REVERSE_ZONES, network=network, consistency=consistency)
+
+    async def create_reverse_zones(
+        self, network: str, nameservers: Iterable[str], **fields: Any
+    ) -> dict[str, Any]:
+        """Create the missing reverse zones of a network. `fields` may be `responsible` and `settings`."""
+        body = {"network": network, "nameservers": [*nameservers], **fields}
+        return await self._call(reverse.CREATE_REVERSE_ZONES, body=body)
 
     async def import_zone(
         self,

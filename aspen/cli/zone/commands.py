@@ -19,7 +19,7 @@ from aspen.cli.findings import (
     lint_after_change,
     print_warnings,
 )
-from aspen.cli.names import mailbox_argument, name_argument, parse_new_records, ttl_argument
+from aspen.cli.names import mailbox_argument, name_argument, parse_new_records, ttl_argument, zones_argument
 from aspen.cli.zone import dnssec, history, tsig, variants
 from aspen.cli.zone.compare import compare
 from aspen.cli.zone.importing import import_zone
@@ -33,6 +33,7 @@ from aspen.cli.zone.secondary import (
     secondary,
     secondary_rows,
 )
+from aspen.errors import ClientError, ConfigError
 from aspen.limits import ZONE_SHOWN_RECORDS, ZONE_TTL_DEFAULT_S
 
 if TYPE_CHECKING:
@@ -51,7 +52,10 @@ _RECORD_HELP = "Initial record in zone file syntax, such as 'www 300 A 192.0.2.1
 def create(
     settings: ZoneSettings,
     nodes: DryRunNodes,
-    name: Name,
+    name: Annotated[
+        str,
+        argument("ZONE", "Name of the zone, such as example.com, or a network, such as 198.51.100.0/22."),
+    ],
     nameserver: Annotated[
         list[str],
         option(
@@ -73,7 +77,15 @@ def create(
         ),
     ] = None,
 ) -> None:
-    """Create a primary zone with SOA and NS records, plus any given with --record."""
+    """Create a primary zone with SOA and NS records, plus any given with --record.
+
+    A network stands for its reverse zone. If it has several, as a /22 does, the missing ones are created.
+    """
+    name, *other_names = zones_argument(name)
+    if other_names and record:
+        raise ConfigError("--record needs a single zone, but this network has several")
+    if other_names and any("." not in host for host in _split_names(nameserver)):
+        raise ConfigError("the name servers of reverse zones need full names, such as ns1.example.com")
     qualifier, records = parse_new_records(record or (), name, nodes.note)
     servers = [qualifier.qualify(host) for host in _split_names(nameserver)]
     if "." in responsible:
@@ -91,13 +103,42 @@ def create(
     }
     if negative_ttl is not None:  # Older nodes don't know the field.
         request["negative_ttl_s"] = negative_ttl
-    zone = nodes.call_zones(lambda zones: zones.create({**request, "settings": settings.values}))
+    request["settings"] = settings.values
+    if other_names:
+        _create_missing_zones(nodes, [name, *other_names], request)
+        return
+    zone = nodes.call_zones(lambda zones: zones.create(request))
     nodes.show(zone, lambda: _print_zone(zone, nodes, f"created {zone['name']}"))
     if not nodes.as_json:
         # `_print_zone` has already printed the zone's own warnings, except in a dry run.
         printed = set() if nodes.dry_run else {warning["reason"] for warning in zone.get("warnings", ())}
         warnings = nodes.call_zones(lambda zones: lint_after_change(zones, name))
         print_warnings(warning for warning in warnings if warning["reason"] not in printed)
+
+
+def _create_missing_zones(nodes: DryRunNodes, names: list[str], request: dict[str, Any]) -> None:
+    """Create zones that differ only in their names. One request for each also works with older nodes."""
+    outcomes: dict[str, list[str]] = {"created": [], "existing": []}
+
+    async def action(zones: NodeZones) -> None:
+        for name in names[sum(map(len, outcomes.values())) :]:  # After a failover, this resumes.
+            try:
+                await zones.create({**request, "name": name})
+            except ClientError as error:
+                if error.code != "zone_exists":
+                    raise
+                outcome = "existing"
+                line = f"{name}. already exists"
+            else:
+                outcome = "created"
+                line = f"{'would create' if nodes.dry_run else 'created'} {name}."
+            outcomes[outcome].append(f"{name}.")
+            if not nodes.as_json:
+                print(line)
+
+    nodes.call_zones(action)
+    if nodes.as_json:
+        print_json({**outcomes, "dry_run": nodes.dry_run})
 
 
 def _split_names(values: list[str]) -> list[str]:
@@ -130,8 +171,17 @@ def defaults(
 
 
 @app.command(name="list")
-def list_zones(nodes: Nodes, consistency: Consistency = "consistent") -> None:
+def list_zones(
+    nodes: Nodes,
+    network: Annotated[
+        str | None, option("--network NET", "List only the reverse zones of this network or address.")
+    ] = None,
+    consistency: Consistency = "consistent",
+) -> None:
     """List all zones."""
+    if network is not None:
+        _list_reverse_zones(nodes, network, consistency)
+        return
     document = JsonList("zones")
     rows: list[tuple[str, str, str, str]] = []
     last_name = ""
@@ -150,6 +200,15 @@ def list_zones(nodes: Nodes, consistency: Consistency = "consistent") -> None:
         document.end()
     else:
         print_table(None, ("zone", "serial", "records", ""), rows)
+
+
+def _list_reverse_zones(nodes: Nodes, network: str, consistency: str) -> None:
+    found = nodes.call_zones(lambda zones: zones.reverse_zones(network, consistency))
+    rows = [(zone["name"], zone["network"], "") for zone in found["zones"]]
+    rows += [(zone["name"], zone["network"], "missing") for zone in found["missing"]]
+    nodes.show_table(found, ("zone", "network", ""), rows)
+    if found["more"]:
+        nodes.note("there are more zones: give a smaller network")
 
 
 @app.command()
