@@ -108,7 +108,8 @@ class ZoneSearch:
                         await self._search_zone(caller, name, matching_parts, hits, limit, pace)
                     if len(hits) >= limit:
                         break
-                    searched += 1
+                    if not name.view:
+                        searched += 1
                     await pace.throttle()
         except TimeoutError:
             return SearchResults(hits[:limit], timed_out=True, searched=searched)

@@ -24,7 +24,7 @@ export function mayReset(draft, set) {
   return Object.hasOwn(BADGE_KINDS, stored.state) && !set.isReset && !isDisplaced(draft, stored);
 }
 
-const zoneValues = ({ type, zone_data: data }) => data.map((item) => displayRdata(type, item)).join(", ");
+const zoneValues = ({ type, zone_data: data = [] }) => data.map((item) => displayRdata(type, item)).join(", ");
 
 /** Render the value of a hidden RRset, which is what the zone has. */
 export const hiddenValue = (set) => h("s", null, zoneValues(set));
@@ -37,7 +37,7 @@ export function originRemark(draft, set) {
   if (set.was || !Object.hasOwn(BADGE_KINDS, stored.state)) return null;
   const label = badge(BADGE_KINDS[stored.state], stored.state);
   if (isDisplaced(draft, stored)) return remark(label, " A CNAME can’t share its name with other records.");
-  return remark(label, stored.state === "overridden" && ` The zone has ${zoneValues(stored)}`);
+  return remark(label, stored.state === "overridden" && stored.zone_data && ` The zone has ${zoneValues(stored)}`);
 }
 
 /** Return the second button of a row: Hide for an inherited record, and Reset for any other saved one. */
