@@ -2,14 +2,17 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Mapping
-from typing import Any
+from collections.abc import Collection, Iterator, Mapping
+from contextlib import contextmanager
+from typing import Any, Final
 
 from aspen.client import NodeClient
 from aspen.client.zones import NodeZones
 from aspen.errors import ClientError, ClientOutcomeUnknown, ClientUnavailable, InputError
-from aspen.migrate.core.description import ServerDescription, ViewDescription
+from aspen.migrate.core.description import ServerDescription
 from aspen.migrate.report import ViewReport
+
+_LISTS: Final = ("networks", "keys", "secondaries")
 
 
 async def move_views(
@@ -26,38 +29,48 @@ async def move_views(
     zones = NodeZones(client)
     existing = {view["name"]: view for view in await zones.views()}
     migrated = {zone.name for zone in server.zones}
-    reports = []
-    for view in server.views:
-        report = ViewReport(view.name, "created", view.networks, view.keys, view.secondaries)
-        reports.append(report)
-        try:
-            if missing := [key for key in view.keys if key not in moved_keys]:
+    reports = [
+        ViewReport(view.name, "created", view.networks, view.keys, view.secondaries) for view in server.views
+    ]
+    for report in reports:
+        with _recording_failure(report):
+            if missing := [key for key in report.keys if key not in moved_keys]:
                 raise InputError(f"its key {missing[0]} was not moved")
-            if view.name in existing:
-                _plan_update(view, existing[view.name], migrated, report, may_replace=may_replace)
-            if report.result != "unchanged" and not dry_run:
-                await zones.set_view(
-                    view.name, networks=view.networks, keys=view.keys, secondaries=view.secondaries
-                )
-        except (ClientUnavailable, ClientOutcomeUnknown):
-            raise
-        except (ClientError, InputError) as error:
-            report.result = "failed"
-            report.problems.append(str(error))
+            if report.name in existing:
+                _plan_update(report, existing[report.name], migrated, may_replace=may_replace)
+    if dry_run:
+        return reports
+    # A client can be in only one view, so it must leave its old view before it joins another.
+    for report in reports:
+        if report.result == "updated":
+            old = existing[report.name]
+            kept = {name: [entry for entry in getattr(report, name) if entry in old[name]] for name in _LISTS}
+            with _recording_failure(report):
+                await zones.set_view(report.name, **kept)
+    for report in reports:
+        if report.result in ("created", "updated"):
+            with _recording_failure(report):
+                await zones.set_view(report.name, **{name: getattr(report, name) for name in _LISTS})
     return reports
 
 
+@contextmanager
+def _recording_failure(report: ViewReport) -> Iterator[None]:
+    try:
+        yield
+    except (ClientUnavailable, ClientOutcomeUnknown):
+        raise
+    except (ClientError, InputError) as error:
+        report.result = "failed"
+        report.problems.append(str(error))
+
+
 def _plan_update(
-    view: ViewDescription,
-    existing: Mapping[str, Any],
-    migrated: Collection[str],
-    report: ViewReport,
-    *,
-    may_replace: bool,
+    report: ViewReport, existing: Mapping[str, Any], migrated: Collection[str], *, may_replace: bool
 ) -> None:
     """Report what changes in an existing view. Raises `InputError` if that would affect other zones."""
-    old = {*existing["networks"], *existing["keys"], *existing["secondaries"]}
-    new = {*view.networks, *view.keys, *view.secondaries}
+    old = {entry for name in _LISTS for entry in existing[name]}
+    new = {entry for name in _LISTS for entry in getattr(report, name)}
     report.result = "unchanged" if old == new else "updated"
     other_zones = [zone for zone in existing["zones"] if zone not in migrated]
     if old != new and other_zones and not may_replace:

@@ -23,6 +23,7 @@ from aspen.config import HttpsConfig
 from aspen.errors import ConfigError
 from tests.support.dns.split_zone import WWW, ZONE, add_split_zone, admin_url, chunks, view_of
 from tests.support.e2e.ports import free_port
+from tests.support.e2e.processes import wait_until
 from tests.support.net.proxy_headers import LOCAL_HEADER, proxy_header
 from tests.support.state.real_node import HOST, config_of, node_in_thread, real_node, set_limit
 
@@ -95,6 +96,7 @@ def served(tmp_path_factory):
     port = free_port()
     https = HttpsConfig(host=HOST, port=0, dot_port=port, doq_port=port)
     settings = {"workers": 1, "https_config": https, "subnet_from": [RESOLVER, "198.51.100.53"]}
+    settings |= {"query_log": "queries.log", "query_log_every": 1}
     folder = tmp_path_factory.mktemp("node")
     with node_in_thread(folder, dns=settings, proxy_from=[PROXY], trusted_proxies=[PROXY]) as thread:
         thread.run(add_split_zone(thread.node, NETWORKS))
@@ -154,6 +156,14 @@ def test_cookie_belongs_to_the_client(served):
     cookie = server_cookie(INSIDE)
     assert server_cookie(INSIDE, cookie) == cookie
     assert server_cookie(OUTSIDE, cookie) != cookie
+
+
+@pytest.mark.parametrize("transport", TRANSPORTS)
+def test_query_log_names_the_client(served, transport):
+    client = f"192.0.2.{100 + TRANSPORTS.index(transport)}"
+    served.ask(query_for(), transport, header=proxy_header(client))
+    log = served.node.config.data_path / "queries.log"
+    wait_until(lambda: log.exists() and client in log.read_text(), "the query is logged", poll_s=0.02)
 
 
 def test_header_may_arrive_in_pieces(served):

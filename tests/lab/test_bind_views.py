@@ -271,3 +271,12 @@ def test_edited_variant_is_overwritten_only_on_request(site):
     assert (
         by_name(site.migrate("--zone", "staff.test", "--replace"))["staff.test..lab"]["result"] == "updated"
     )
+
+
+def test_network_returns_to_its_view(site):
+    site.aspen("view", "set", "guest", "--network", "fd09::/16")
+    site.aspen("view", "set", "lab", "--network", "10.9.0.0/16")
+    failed = by_name(site.migrate("--zone", "staff.test", code=1))["staff.test."]
+    assert failed["error"] == "the view lab was not moved"
+    views = site.migrate()["views"]
+    assert [view["name"] for view in views if view["result"] == "updated"] == ["guest", "lab"]
