@@ -443,7 +443,14 @@ CLIENT_CLASSES: Final = (
 )
 """The main classes of `aspen.client`, in the order of the page. Its other names follow them."""
 
-API_CLASSES: Final = ("KvClient", "WriteCommand", "ZoneClient", "CheckClient", "RaftControlClient")
+API_CLASSES: Final = (
+    "KvClient",
+    "WriteCommand",
+    "ZoneClient",
+    "ViewClient",
+    "CheckClient",
+    "RaftControlClient",
+)
 """The main classes of `aspen.api`, in the order of the page. Its other names follow them."""
 
 SESSION_INTERNALS: Final = ("leave", "retry", "scan", "take", "wait_changed", "wait_deleted", "while_alive")

@@ -11,6 +11,7 @@ The node comes from `aspen.node.bootstrap_node`. In tests, it can instead be a m
 subclasses of `ControlPlaneError`, `KeyValueStoreError` and `ZoneError` from `aspen.errors`.
 
 `CheckClient` manages health-checked addresses, and `AuditClient` reads the audit log. Both need a real node.
+`ViewClient` manages views.
 
 To talk to a cluster that runs in other processes, use `aspen.client`.
 """
@@ -28,6 +29,7 @@ from aspen.api.kv import Handle as Handle
 from aspen.api.kv import KeyValueStore as KeyValueStore
 from aspen.api.kv import KvClient as KvClient
 from aspen.api.kv import WriteCommand as WriteCommand
+from aspen.api.views import ViewClient as ViewClient
 from aspen.api.zones import Comment as Comment
 from aspen.api.zones import NewZone as NewZone
 from aspen.api.zones import RecordChange as RecordChange

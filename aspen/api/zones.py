@@ -13,7 +13,8 @@ from aspen.dns.zones.annotation import annotated_type, read_annotation
 from aspen.dns.zones.record_input import NewZone as NewZone
 from aspen.dns.zones.record_input import RecordChange as RecordChange
 from aspen.dns.zones.record_input import RecordSet as RecordSet
-from aspen.dns.zones.record_input import apex_from_text, owner_from_text
+from aspen.dns.zones.record_input import apex_from_text, owner_from_text, zone_name_from_text
+from aspen.dns.zones.variant_name import ZoneName
 from aspen.dns.zones.zone import Node, ZoneSettings
 from aspen.dns.zones.zone_file import write_zone_file
 from aspen.errors import InputError, ZoneError
@@ -22,6 +23,7 @@ from aspen.state.audit.actor import THIS_PROCESS, acting_as
 from aspen.state.ports import Consistency
 from aspen.state.zones.commands import Author, ChangeChannel, ZoneResult
 from aspen.state.zones.reader import LmdbZone, ZoneSummary
+from aspen.state.zones.variant_reader import in_view
 from aspen.zones.edit.author import ZoneAuthor
 from aspen.zones.edit.importing import ImportResult
 from aspen.zones.edit.proposing import UnsignedChanges
@@ -34,6 +36,7 @@ from aspen.zones.edit.reverse_zones import (
     create_reverse_zones,
     find_reverse_zones,
 )
+from aspen.zones.edit.variants import require_view
 
 
 class ZoneStore(Protocol):
@@ -73,7 +76,8 @@ class ZoneClient:
     """The `ZoneStore` of a node in this process.
 
     Zone names may be written with or without the trailing dot. An owner name is relative to its zone unless
-    it ends with a dot.
+    it ends with a dot. In the methods that read, change, import, export or delete records, the name
+    `example.com..internal` selects the zone's variant for the view `internal`.
     """
 
     def __init__(self, node: Handle) -> None:
@@ -95,12 +99,14 @@ class ZoneClient:
             return await self._editor.configure(apex_from_text(name), settings)
 
     async def delete(self, name: str) -> ZoneResult:
-        """Delete a zone and all of its records."""
-        return await self._editor.delete(apex_from_text(name))
+        """Delete a zone with its records and variants, or only one variant."""
+        apex, view = zone_name_from_text(name)
+        return await self._editor.in_view(view).delete(apex)
 
     async def change(self, name: str, changes: Iterable[RecordChange]) -> ZoneResult:
         """Apply a list of record changes atomically."""
-        return await self._editor.change(apex_from_text(name), tuple(changes))
+        apex, view = zone_name_from_text(name)
+        return await self._editor.in_view(view).change(apex, tuple(changes))
 
     async def change_with_ptr(
         self, name: str, changes: Iterable[RecordChange]
@@ -139,13 +145,14 @@ class ZoneClient:
 
         With `inactive`, the result includes RRsets that have only comments or disabled records.
         """
-        apex = apex_from_text(name)
+        zone_name = zone_name_from_text(name)
+        apex = zone_name.apex
         try:
             type_filter = None if rrtype is None else type_number(rrtype)
             owner_filter = None if owner is None else owner_from_text(owner, apex)
         except InputError as error:
             raise ZoneError.RuleBroken(str(error), rule="syntax") from None
-        zone = await self._read_zone(apex, consistency)
+        zone = await self._read_zone(zone_name, consistency)
         # Below, a "node" is a node of the DNS tree: an owner name with its RRsets, keyed by type.
         if owner_filter is None:
             nodes: Iterable[tuple[bytes, Any]] = zone.walk_annotated()
@@ -176,24 +183,25 @@ class ZoneClient:
         serve them.
         """
         chunks = _split_into_chunks(master_file) if isinstance(master_file, bytes) else master_file
-        return await self._editor.import_zone(
-            apex_from_text(name), chunks, replace=replace, drop_dnssec=drop_dnssec, presigned=presigned
+        apex, view = zone_name_from_text(name)
+        return await self._editor.in_view(view).import_zone(
+            apex, chunks, replace=replace, drop_dnssec=drop_dnssec, presigned=presigned
         )
 
     async def export_zone(self, name: str, consistency: Consistency = Consistency.CONSISTENT) -> str:
         """Return the zone as a zone file."""
-        apex = apex_from_text(name)
-        with await self._read_zone(apex, consistency) as zone:
-            return "".join(write_zone_file(apex, zone.walk_annotated()))
+        with await self._read_zone(zone_name_from_text(name), consistency) as zone:
+            return "".join(write_zone_file(zone.apex, zone.walk_annotated()))
 
     async def list_zones(self, consistency: Consistency = Consistency.CONSISTENT) -> list[ZoneSummary]:
         """Return a summary of every zone, sorted by name."""
         await self._node.proposer.barrier(consistency)
         return self._node.zones.summaries()
 
-    async def _read_zone(self, apex: bytes, consistency: Consistency) -> LmdbZone:
+    async def _read_zone(self, name: ZoneName, consistency: Consistency) -> LmdbZone:
         await self._node.proposer.barrier(consistency)
-        return self._node.zones.existing(apex)
+        require_view(self._node.zones, name.apex, name.view)
+        return in_view(self._node.zones.existing(name.apex), name.view)
 
 
 def _record_set(owner: bytes, node: Node, rrtype: int) -> RecordSet:

@@ -4,7 +4,7 @@ from collections.abc import AsyncIterator
 
 import pytest
 
-from aspen.api import Consistency, NewZone, RecordChange, RecordSet, ZoneClient
+from aspen.api import Consistency, NewZone, RecordChange, RecordSet, ViewClient, ZoneClient
 from aspen.errors import ZoneError
 
 NEW = NewZone("example.com", ("ns1",), records=(RecordSet("ns1", "A", 300, ("192.0.2.53",)),))
@@ -76,3 +76,14 @@ async def test_zone_file_import_and_export(new_cluster):
             await store.import_zone("example.com", wrong)
         assert (caught.value.line, caught.value.rule) == (line, rule)
     assert len(await store.records("example.com")) == 4
+
+
+async def test_variant_overrides_and_inherits(new_cluster):
+    ((zones, views),) = await new_cluster(1, lambda node: (ZoneClient(node), ViewClient(node)))
+    await zones.import_zone("example.com", FILE)
+    await views.set_view("internal", networks=["10.0.0.0/8"])
+    await zones.change("example.com..internal", [RecordChange("set", "www", "A", ("10.0.0.5",))])
+    addresses = {rrset.name: rrset.data for rrset in await zones.records("example.com..internal", rrtype="A")}
+    assert addresses == {"ns1.example.com.": ("192.0.2.53",), "www.example.com.": ("10.0.0.5",)}
+    assert "10.0.0.5" not in await zones.export_zone("example.com")
+    assert (await views.views())["internal"].networks == ("10.0.0.0/8",)

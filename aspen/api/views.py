@@ -1,0 +1,49 @@
+"""The API for views, for a node in this process. `ZoneClient` edits their variants."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+import msgspec
+
+from aspen.api.kv import Handle
+from aspen.dns.zones.views import ViewDefinition
+from aspen.state.audit.actor import THIS_PROCESS, acting_as
+from aspen.state.ports import Consistency
+from aspen.zones.edit.views import ViewAdmin, ViewChange
+
+
+class ViewClient:
+    """Manages the views of split-horizon DNS.
+
+    Invalid arguments raise `InputError`. An unknown view, or a conflict with another view, raises
+    `HttpError`, and a failure of the cluster raises a subclass of `ProposalError`.
+    """
+
+    def __init__(self, node: Handle) -> None:
+        self._proposer = node.proposer
+        self._admin = ViewAdmin(node.proposer, node.zones)
+
+    async def set_view(
+        self,
+        name: str,
+        *,
+        networks: Sequence[str] | None = None,
+        keys: Sequence[str] | None = None,
+        secondaries: Sequence[str] | None = None,
+    ) -> ViewChange:
+        """Create a view, or replace the given lists of an existing one."""
+        lists = {"networks": networks, "keys": keys, "secondaries": secondaries}
+        given = {field: tuple(entries) for field, entries in lists.items() if entries is not None}
+        with acting_as(THIS_PROCESS):
+            return await self._admin.change(name, lambda old: msgspec.structs.replace(old, **given))
+
+    async def delete_view(self, name: str) -> None:
+        """Delete a view that no zone has a variant for."""
+        with acting_as(THIS_PROCESS):
+            await self._admin.delete(name)
+
+    async def views(self, consistency: Consistency = Consistency.CONSISTENT) -> dict[str, ViewDefinition]:
+        """Return all views by name."""
+        await self._proposer.barrier(consistency)
+        return self._admin.all()
