@@ -71,6 +71,7 @@ nav:
       - Manage DNS zones:
           - Create and edit zones: how-to/zones.md
           - Review and undo changes: how-to/zone-history.md
+          - Read the audit log: how-to/audit-log.md
           - Sign zones with DNSSEC: how-to/dnssec.md
           - Roll over DNSSEC keys: how-to/key-rollover.md
           - Fail over with health checks: how-to/failover.md

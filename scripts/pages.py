@@ -449,6 +449,7 @@ API_CLASSES: Final = (
     "ZoneClient",
     "ViewClient",
     "CheckClient",
+    "AuditClient",
     "RaftControlClient",
 )
 """The main classes of `aspen.api`, in the order of the page. Its other names follow them."""

@@ -116,9 +116,10 @@ class AuditReader:
         def may_read(topic: str, apex: bytes, view: str) -> bool:
             resource = find_topic(topic).resource
             if resource == ITS_ZONE and apex:
-                resource = zone_resource(apex)
-                return caller.may_read(resource) or (bool(view) and caller.may_read(f"{resource}..{view}"))
-            return not caller.is_scoped if resource in (None, ITS_ZONE) else caller.may_read(str(resource))
+                return caller.may_read(zone_resource(apex, view))
+            if resource is None or resource == ITS_ZONE:
+                return not caller.is_scoped
+            return caller.may_read(resource)
 
         entries: list[AuditEntry] = []
         line_count = 0

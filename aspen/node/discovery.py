@@ -170,7 +170,7 @@ class Discovery(Part):
             self.run_in_background(mdns.run(), "multicast DNS")
 
     def routes(self, http: HttpServer) -> None:
-        add_peers(http.router, self)
+        add_peers(http.router, self, self.node.proposer)
 
     def metrics(self) -> Iterator[Metric]:
         core = self.gossip

@@ -16,6 +16,8 @@ from aiohttp import web
 
 from aspen import errors, limits
 from aspen.base.aliases import DEPRECATED, fill_old_fields
+from aspen.dns.dnssec.rollover import format_utc_time
+from aspen.http.disclosures import record_disclosure
 from aspen.http.server.admin_access import request_host
 from aspen.http.server.connection import get_exchange, streaming
 from aspen.http.server.request import bad_query
@@ -25,6 +27,8 @@ from aspen.identity import Address, parse_endpoint_id
 from aspen.operations import OCTETS
 from aspen.operations import admin as operations
 from aspen.operations.registry import TargetGroup
+from aspen.state.audit.commands import Note
+from aspen.state.ports import Proposer
 from aspen.telemetry.profiler import Profile
 
 log = structlog.get_logger("aspen.http")
@@ -436,18 +440,21 @@ class PeersView(Protocol):
         ...
 
 
-def add_peers(router: Router, view: PeersView) -> None:
+def add_peers(router: Router, view: PeersView, proposer: Proposer) -> None:
     async def ticket(call: Call) -> TicketResponse:
         lifetime_s = call.query.get("ttl")
         signed = call.query.get("signed")
         if lifetime_s is not None and not signed:
             raise bad_query("ttl applies only to signed tickets; a plain ticket doesn't expire")
         try:
-            if signed:
-                return TicketResponse(*view.signed_ticket(lifetime_s or limits.TICKET_LIFETIME_S))
-            return TicketResponse(view.ticket())
+            if not signed:
+                return TicketResponse(view.ticket())
+            text, expires_at_s = view.signed_ticket(lifetime_s or limits.TICKET_LIFETIME_S)
         except errors.TicketError as error:
             raise errors.HttpError(409, "no_cluster", str(error)) from None
+        expiry = f"expires: {format_utc_time(expires_at_s)}"
+        await record_disclosure(proposer, Note("ticket", "created", added=(expiry,)))
+        return TicketResponse(text, expires_at_s)
 
     async def peers(call: Call) -> PeersStatus:
         return view.peers()

@@ -42,12 +42,14 @@ from aspen.dns.zones.variant_name import ZoneName
 from aspen.dns.zones.zone import Node, ZoneSettings
 from aspen.dns.zones.zone_file import write_zone_file
 from aspen.errors import HttpError, InputError, ZoneError
+from aspen.http.disclosures import record_disclosure
 from aspen.http.permissions import ALL_ZONES, zone_resource
 from aspen.http.server.connection import get_exchange
 from aspen.http.server.request import bad_query, freshness_headers, iter_body
 from aspen.http.server.routing import Call, Handler, Router
 from aspen.operations import Operation, Permission
 from aspen.operations import zones as operations
+from aspen.state.audit.commands import DNSSEC, Note
 from aspen.state.ports import Consistency, Proposer
 from aspen.state.zones.commands import Author, ChangeChannel, ZoneResult
 from aspen.state.zones.reader import LmdbZone, LmdbZones, SecondaryZone, ZoneSummary
@@ -531,7 +533,10 @@ class ZoneRoutes:
         if private and call.caller.is_scoped:
             raise HttpError(403, "no_right", "a token with limited permissions may not read private keys")
         await call.wait_for_consistency(self._proposer)
-        return types.KeyList(self._dnssec_admin.list_keys(apex, private=private))
+        keys = self._dnssec_admin.list_keys(apex, private=private)
+        if private and keys:
+            await record_disclosure(self._proposer, Note(DNSSEC, "keys_exported", apex=apex))
+        return types.KeyList(keys)
 
     async def import_keys(self, call: Call, apex: bytes, body: types.KeyImport) -> ImportedKeys:
         keys = [StoredKey(key.private_key, key.algorithm, Role[key.role.upper()]) for key in body.keys]
