@@ -101,6 +101,7 @@ nav:
   - Explanation:
       - Consistency: explanation/consistency.md
       - Health checks: explanation/health-checks.md
+      - Variants: explanation/variants.md
       - Security model: explanation/security.md
       - Performance: explanation/performance.md
       - Architecture: explanation/architecture.md
