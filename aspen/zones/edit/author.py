@@ -556,12 +556,13 @@ class ZoneAuthor:
         """Return the effect of an imported file on the zone's aliases, and any warnings.
 
         The file's aliases replace the zone's. If the file has none and `exact` is False, the zone keeps its
-        aliases, except at names where the file has a CNAME.
+        aliases, except at names where the file has a CNAME. A view inherits only those that the file has.
         """
         edit = AliasEdit(self._zones, apex)
         warnings: list[ImportRemark] = []
-        for owner in edit.before:
-            if aliases or exact or CNAME in (self._zones.staged(stage_id, owner) or ()):
+        for owner, existing in edit.before.items():
+            is_inherited = existing.view != self._zones.view
+            if aliases or exact or is_inherited or CNAME in (self._zones.staged(stage_id, owner) or ()):
                 del edit.after[owner]
         if edit.after:
             names = ", ".join(map(name_to_text, sorted(edit.after)))

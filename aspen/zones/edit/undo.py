@@ -137,6 +137,11 @@ async def _try_undo(
                 "the zone was signed or reconfigured later, which can't be undone: undoing this change would "
                 "delete the whole zone. Add --since if you want that"
             )
+        if not since and entry.kind is Kind.CREATED and zone.variants:
+            raise ZoneError.ChangedSince(
+                "the zone has variants now, and undoing this change would delete them with it. Add --since if "
+                "you want that"
+            )
         return await author.delete(apex, serial=zone.serial)
     if since or not changes_only_annotations(entry):
         check_editable(zone)
