@@ -139,8 +139,8 @@ async def _try_undo(
             )
         if not since and entry.kind is Kind.CREATED and zone.variants:
             raise ZoneError.ChangedSince(
-                "the zone has variants now, and undoing this change would delete them with it. Add --since if "
-                "you want that"
+                "the zone has variants now, and undoing this change would delete them with it. Add --since "
+                "if you want that"
             )
         return await author.delete(apex, serial=zone.serial)
     if since or not changes_only_annotations(entry):
