@@ -70,6 +70,7 @@ nav:
           - Serve encrypted DNS: how-to/encrypted-dns.md
       - Manage DNS zones:
           - Create and edit zones: how-to/zones.md
+          - Manage reverse DNS: how-to/reverse-dns.md
           - Review and undo changes: how-to/zone-history.md
           - Read the audit log: how-to/audit-log.md
           - Sign zones with DNSSEC: how-to/dnssec.md

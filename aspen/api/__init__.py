@@ -31,7 +31,9 @@ from aspen.api.kv import KvClient as KvClient
 from aspen.api.kv import WriteCommand as WriteCommand
 from aspen.api.views import ViewClient as ViewClient
 from aspen.api.zones import Comment as Comment
+from aspen.api.zones import NewReverseZones as NewReverseZones
 from aspen.api.zones import NewZone as NewZone
+from aspen.api.zones import PtrOffer as PtrOffer
 from aspen.api.zones import RecordChange as RecordChange
 from aspen.api.zones import RecordSet as RecordSet
 from aspen.api.zones import ZoneClient as ZoneClient

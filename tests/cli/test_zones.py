@@ -283,7 +283,7 @@ def test_names_without_a_trailing_dot_are_inferred(sh):
     ],
 )
 def test_network_with_several_reverse_zones(network, zones):
-    message = aspen("zone", "create", network, "--ns", "ns1.example.", code=2).stderr
+    message = aspen("zone", "show", network, code=2).stderr
     assert all(zone in message for zone in zones)
     assert "RFC 2317" not in message
 
@@ -301,6 +301,32 @@ def test_address_is_converted_to_its_reverse_name(server, sh):
     assert sh(f"dig 192.0.2.5 PTR --short --server {server.dns}").stdout == "host.example.com.\n"
     sh("record set 2.0.0.127 A 127.0.0.2 --zone 192.0.2.0/24")  # the form used by DNS blocklists
     assert sh.records("192.0.2.0/24", "A") == ["2.0.0.127.2.0.192.in-addr.arpa. 127.0.0.2"]
+
+
+def test_address_is_a_name_in_its_reverse_zone(sh):
+    sh("zone create 192.0.2.0/24 --ns ns1.example.net.")
+    sh("record set 192.0.2.5 PTR host.example.com --zone 192.0.2.0/24")
+    sh("record set 192.0.3.5 PTR host.example.com --zone 192.0.2.0/24", 2, "is not in 192.0.2.0/24")
+    assert sh.records("192.0.2.0/24", "PTR") == ["5.2.0.192.in-addr.arpa. host.example.com."]
+
+
+def test_missing_reverse_zones_are_created(sh):
+    sh("zone create 10.0.1.0/24 --ns ns1.example.net")
+    assert len(sh.json("zone create 10.0.0.0/22 --ns ns1.example.net --dry-run")["created"]) == 3
+    assert sh("zone list --network 10.0.0.0/22").stdout.count("missing") == 3
+    assert sh.json("zone create 10.0.0.0/22 --ns ns1.example.net")["existing"] == ["1.0.10.in-addr.arpa."]
+    assert len(sh.json("zone list --network 10.0.0.0/22")["zones"]) == 4
+
+
+def test_ptr_option_prints_the_ptr_changes(sh):
+    sh(CREATE)
+    sh("zone create 192.0.2.0/24 --ns ns1.example.com")
+    record = "1.2.0.192.in-addr.arpa. 3600 IN PTR www.example.com."
+    assert f"would change:\n+{record}" in sh("record set www.example.com A 192.0.2.1 --ptr --dry-run").stdout
+    assert f"changed:\n+{record}" in sh("record set www.example.com A 192.0.2.1 --ptr").stdout
+    sh("record set web.example.com A 192.0.2.1 --ptr", says="it points to www.example.com.")
+    sh("record set web.example.com TXT t --ptr", 2, "A and AAAA")
+    assert f"changed:\n-{record}" in sh("record delete www.example.com --ptr").stdout
 
 
 def test_unquoted_arguments_form_one_record(sh):

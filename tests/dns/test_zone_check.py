@@ -24,7 +24,7 @@ DIGEST = "ab" * 32
 # Records, and the findings: level, name in the zone, type and rule.
 TOLD_BY_BIND = {
     "": "",
-    "*.w A 192.0.2.1\n@ NS ns.w\n@ MX 10 mail.w\n@ MX 0 .\nt TXT t": "",
+    "*.w A 192.0.2.1\n@ NS ns.w\n@ MX 10 mail.w\nt MX 0 .\nt TXT t": "",
     "@ NS ns2": "problem @ NS no-address",
     "@ NS a\na CNAME ns1": "problem @ NS target-alias",
     "d DNAME foo.example.\n@ NS m.d": "problem @ NS target-alias",

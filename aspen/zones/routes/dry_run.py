@@ -124,12 +124,18 @@ async def _run(begin: Callable[[], DryRunParts], operation: Operation, call: Cal
         await _report_differences(report, proposer, zone_name, names)
         new_zones = zones_in_view(LmdbZones(proposer.store), view)
         zone = new_zones.get(apex)
-        if zone is not None and names:
-            old_zones = zones_in_view(LmdbZones(proposer.original_store()), view)
-            await _report_warnings(report, old_zones.existing(apex), zone, {*names}, aliases.in_view(view))
-            if not (args[1].ptr or view):  # A variant's names must stay out of the public reverse zone.
-                old = served_addresses(old_zones, apex, {*names})
-                new = served_addresses(new_zones, apex, {*names})
+        old_zones = zones_in_view(LmdbZones(proposer.original_store()), view)
+        changed = {*names}
+        if operation is operations.UNDO:  # Only the diff tells which names it changes, and it may be cut off.
+            changed = _changed_names(report, apex)
+            report.more_warnings = report.more
+        if zone is not None and changed and old_zones.has(apex):
+            await _report_warnings(report, old_zones.existing(apex), zone, changed, aliases.in_view(view))
+            has_made_ptr_changes = operation is operations.CHANGE and args[1].ptr
+            # A variant's names must stay out of the public reverse zone.
+            if not (has_made_ptr_changes or view):
+                old = served_addresses(old_zones, apex, changed)
+                new = served_addresses(new_zones, apex, changed)
                 offers = ptr_records(new_zones, call.caller).offers(removed=old - new, added=new - old)
                 report.ptr, report.more_ptr = await offers
         if zone is not None and call.query.get("check", True):
@@ -143,6 +149,11 @@ async def _run(begin: Callable[[], DryRunParts], operation: Operation, call: Cal
         proposer.store.layer = None
         for stage in proposer.stages.values():
             await stage.abandon()
+
+
+def _changed_names(report: DryRun, apex: bytes) -> set[bytes]:
+    rrsets = (difference.after or difference.before for difference in report.rrsets)
+    return {owner_from_text(rrset.name, apex) for rrset in rrsets if rrset is not None}
 
 
 async def _report_differences(
@@ -174,7 +185,7 @@ async def _report_warnings(
 ) -> None:
     """Add the findings of the zone check that the change of `names` would introduce to the report."""
     may_scan = after.counters().records <= limits.ZONE_AUTO_CHECK_RECORDS
-    report.more_warnings = not may_scan and report.lost > 0
+    report.more_warnings |= not may_scan and report.lost > 0
     affected_aliases = {
         alias.owner for alias in aliases.in_zone(after.apex) if names & {alias.owner, alias.canonical_target}
     }

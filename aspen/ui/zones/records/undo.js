@@ -8,7 +8,9 @@ import { announce, h, refocus } from "../../dom.js";
 import { pluralize } from "../../format.js";
 import { formatRelativeTime } from "../wording.js";
 import { alignRecords, liveRecords, rrsetKey, sameRecords } from "./draft.js";
+import { findingText, warningList } from "./findings.js";
 import { displayNameIn } from "./names.js";
+import { PtrOffers } from "./ptr.js";
 import { displayComments, displayRdata, formatTtl, fromApi } from "./values.js";
 
 /** Return an author's name as the header would show it. */
@@ -72,7 +74,14 @@ async function undoOnServer(draft, { number, at_ms }) {
   const added = preview.rrsets.flatMap((rrset) => rrset.after ?? []);
   const counts = `removes ${pluralize(preview.removed, "record")} and adds ${pluralize(preview.added, "record")}`;
   const summary = `This immediately ${preview.removed || preview.added ? counts : "makes these changes"}.`;
-  const content = [h("p", null, summary), diffList(entryDiff({ removed, added }, draft.zone))];
+  const ptrOffers = new PtrOffers();
+  ptrOffers.update(preview.ptr);
+  const content = [
+    h("p", null, summary),
+    diffList(entryDiff({ removed, added }, draft.zone)),
+    warningList(preview.warnings.map((finding) => [findingText(draft.zone, finding)])),
+    ptrOffers.render(),
+  ];
   const run = () => send("POST", `${draft.path}/undo`, { number });
   if (
     !(await dialog(`Undo the change made ${formatRelativeTime(at_ms)}?`, content, {
@@ -82,7 +91,8 @@ async function undoOnServer(draft, { number, at_ms }) {
     }))
   )
     return;
-  notify("Undid the change.");
+  const ptrReport = await ptrOffers.save();
+  notify(`Undid the change. ${ptrReport}`.trim(), { kind: ptrOffers.hasFailed ? "warn" : "well" });
   await draft.load();
 }
 
