@@ -139,7 +139,7 @@ async def test_impossible_ptr_changes_are_explained(node):
         op("add", "1", "CNAME", "1.rev.example.net."), op("add", "2", "NS", "ns.example.net."), zone=REVERSE
     )
     secondary = n("100.51.198.in-addr.arpa.")
-    await node.propose(ZoneChunk(secondary, STAGE, 0, basics(secondary)))
+    await node.propose(ZoneChunk(STAGE, secondary, 0, tuple(basics("100.51.198.in-addr.arpa."))))
     await node.propose(ZoneSetPrimaries(secondary, ("127.0.0.1:1",), StagedZone(StagedContent(STAGE, 1))))
     expected = {
         "192.0.2.1": "delegated",
