@@ -18,7 +18,7 @@ from itertools import count
 from typing import Final
 
 from aspen.dns.wire.notification import parse_target
-from aspen.limits import MIGRATE_SECONDARY_NETWORK_ADDRESSES, VIEW_NAME_CHARS
+from aspen.limits import DNS_LABEL_BYTES, MIGRATE_SECONDARY_NETWORK_ADDRESSES
 from aspen.migrate.core.access import EVERYWHERE, NOWHERE, Access, Addresses
 from aspen.migrate.core.bind import BindTranslation
 from aspen.migrate.core.description import ViewDescription, key_of
@@ -50,7 +50,7 @@ def describe_views(views: Sequence[BindTranslation], problems: list[str]) -> dic
 
 
 def _unique_name(text: str, taken: Collection[str]) -> str:
-    name = _INVALID_IN_NAME.sub("-", text.lower()).strip("_-")[: VIEW_NAME_CHARS - _NUMBER_CHARS] or "view"
+    name = _INVALID_IN_NAME.sub("-", text.lower()).strip("_-")[: DNS_LABEL_BYTES - _NUMBER_CHARS] or "view"
     if name not in taken:
         return name
     return next(candidate for number in count(2) if (candidate := f"{name}-{number}") not in taken)
