@@ -46,7 +46,9 @@ def main() -> int:
     here = Path(__file__).parent
     parser = argparse.ArgumentParser(prog="python -m bench")
     parser.add_argument("--json", type=Path, metavar="FILE", help="also save the results as JSON")
-    parser.add_argument("names", nargs="*", metavar="NAME", help=", ".join([*NAMES, "endpoints"]))
+    parser.add_argument(
+        "names", nargs="*", metavar="NAME", help=", ".join([*NAMES, "endpoints", "dashboard"])
+    )
     options, extra_options = parser.parse_known_args()
     if extra_options and not options.names:
         parser.error(f"{extra_options[0]}: name the benchmark that this option applies to")

@@ -13,19 +13,22 @@ from aspen.dns.zones.annotation import annotated_type, read_annotation
 from aspen.dns.zones.record_input import NewZone as NewZone
 from aspen.dns.zones.record_input import RecordChange as RecordChange
 from aspen.dns.zones.record_input import RecordSet as RecordSet
-from aspen.dns.zones.record_input import apex_from_text, owner_from_text, zone_name_from_text
+from aspen.dns.zones.record_input import apex_from_text, count_records, owner_from_text, zone_name_from_text
 from aspen.dns.zones.variant_name import ZoneName
 from aspen.dns.zones.zone import Node, ZoneSettings
 from aspen.dns.zones.zone_file import write_zone_file
 from aspen.errors import InputError, ZoneError
-from aspen.limits import CLIENT_IMPORT_BYTES
+from aspen.limits import CLIENT_IMPORT_BYTES, ZONE_BATCH_RECORDS
 from aspen.state.audit.actor import THIS_PROCESS, acting_as
 from aspen.state.ports import Consistency
 from aspen.state.zones.commands import Author, ChangeChannel, ZoneResult
 from aspen.state.zones.reader import LmdbZone, ZoneSummary
 from aspen.state.zones.variant_reader import in_view
+from aspen.zones.edit.address_replacement import Access, AddressChange, AddressReplaced, AddressReplacement
 from aspen.zones.edit.author import ZoneAuthor
+from aspen.zones.edit.copying import copy_zone
 from aspen.zones.edit.importing import ImportResult
+from aspen.zones.edit.pasting import Paste, read_paste
 from aspen.zones.edit.proposing import UnsignedChanges
 from aspen.zones.edit.ptr import PtrOffer as PtrOffer
 from aspen.zones.edit.ptr import PtrRecords
@@ -120,6 +123,46 @@ class ZoneClient:
         await self._node.proposer.barrier(Consistency.CONSISTENT)
         ptr_records = PtrRecords(self._node.zones)
         return await ptr_records.along_with(self._editor, apex, changes, lambda: self.change(name, changes))
+
+    async def paste(
+        self, name: str, text: str | bytes, *, replace: bool = False, dry_run: bool = False
+    ) -> Paste:
+        """Add the records in a text to a zone atomically, and return the `changes` that this takes.
+
+        With `replace`, they replace the records that have the same name and type. With `dry_run`, the text is
+        only parsed.
+        """
+        apex, view = zone_name_from_text(name)
+        data = text.encode() if isinstance(text, str) else text
+        await self._node.proposer.barrier(Consistency.CONSISTENT)
+        require_view(self._node.zones, apex, view)
+        with self._node.zones.existing(apex) as zone:
+            paste = await read_paste(in_view(zone, view), data, replace=replace)
+        if not dry_run:
+            is_large = count_records(paste.changes) > ZONE_BATCH_RECORDS
+            await self._editor.in_view(view).change(apex, paste.changes, large=is_large)
+        return paste
+
+    async def copy(self, source: str, name: str, *, keep_targets: bool = False) -> ImportResult:
+        """Create the zone `name` with the records of `source`.
+
+        Records that point to a name of the source point to its copy, unless `keep_targets` is set.
+        """
+        await self._node.proposer.barrier(Consistency.CONSISTENT)
+        source_name = zone_name_from_text(source)
+        return await copy_zone(self._editor, source_name, apex_from_text(name), keep_targets=keep_targets)
+
+    async def replace_address(
+        self, old: str, new: str, *, zones: Iterable[str] = (), ptr: bool = False, dry_run: bool = False
+    ) -> AddressReplaced:
+        """Replace an address in the A or AAAA records of the given zones, or of all zones.
+
+        Each zone changes independently, so check `complete` in the result. `ptr` changes PTR records too.
+        """
+        request = AddressChange(old, new, tuple(zones), ptr=ptr)
+        replacement = AddressReplacement(self._node.zones, request, PtrRecords(self._node.zones), Access())
+        await self._node.proposer.barrier(Consistency.CONSISTENT)
+        return await replacement.dry_run() if dry_run else await replacement.run(self._editor)
 
     async def reverse_zones(
         self, network: str, consistency: Consistency = Consistency.CONSISTENT

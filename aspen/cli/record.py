@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import TYPE_CHECKING, Annotated, Any, Final
 
+from aspen.cli import bulk
 from aspen.cli.command import Group, argument, option
 from aspen.cli.common import Consistency, JsonList, Nodes, Output, printable
 from aspen.cli.dry_run import DryRunNodes, record_lines
@@ -287,6 +288,9 @@ def list_records(
     if nodes.as_json:
         document.end()
 
+
+app.command()(bulk.paste)
+app.command(name="replace-address")(bulk.replace_address)
 
 _SINGLE_WORD_TYPES: Final = frozenset(("A", "AAAA", "ALIAS", "CNAME", "DNAME", "EUI48", "EUI64", "NS", "PTR"))
 """Types whose data is a single word, so that each argument is always a separate record."""

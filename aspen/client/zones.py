@@ -20,8 +20,14 @@ import msgspec
 
 from aspen.client.calls import Json, NodeCalls, build_path, build_query
 from aspen.errors import ClientError, ClientNotFound, ClientOutcomeUnknown
-from aspen.limits import CLIENT_IDLE_TIMEOUT_MS, CLIENT_REQUEST_MS, DNSSEC_SIGN_MS, ZONE_CHECK_MS
-from aspen.operations import Operation, reverse, views, zones
+from aspen.limits import (
+    CLIENT_IDLE_TIMEOUT_MS,
+    CLIENT_REQUEST_MS,
+    DNSSEC_SIGN_MS,
+    REPLACE_ADDRESS_MS,
+    ZONE_CHECK_MS,
+)
+from aspen.operations import Operation, bulk, reverse, views, zones
 
 _VIEW_SUFFIX: Final = re.compile(r"(?<!\\)\.\.[\w-]+\.?$")
 _REJECTED_STATUSES: Final = (400, 404, 422)
@@ -201,6 +207,53 @@ class NodeZones:
         """Create the missing reverse zones of a network. `fields` may be `responsible` and `settings`."""
         body = {"network": network, "nameservers": [*nameservers], **fields}
         return await self._call(reverse.CREATE_REVERSE_ZONES, body=body)
+
+    async def paste(
+        self, zone: str, text: str | bytes, *, replace: bool = False, ptr: bool = False
+    ) -> dict[str, Any]:
+        """Add the records in a text to a zone atomically. `ClientError.mistakes` lists any invalid lines.
+
+        With `replace`, they replace the records that have the same name and type. With `ptr`, the PTR records
+        of their addresses are changed too.
+        """
+        await self._require_bulk_routes()
+        body = text.encode() if isinstance(text, str) else text
+        return await self._call_signing(bulk.PASTE, zone, body=body, replace=replace, ptr=ptr)
+
+    async def copy(self, source: str, zone: str, *, keep_targets: bool = False) -> dict[str, Any]:
+        """Create `zone` with the records of `source`.
+
+        Records that point to a name of the source point to its copy, unless `keep_targets` is set.
+        """
+        await self._require_bulk_routes()
+        query = build_query(bulk.COPY, source=source, keep_targets=keep_targets)
+        return await self._import(bulk.COPY, zone, query, None, _nothing_uploaded)
+
+    async def replace_address(
+        self,
+        old: str,
+        new: str,
+        *,
+        zones: Iterable[str] = (),
+        expected: Mapping[str, str] | None = None,
+        ptr: bool = False,
+        dry_run: bool = False,
+    ) -> dict[str, Any]:
+        """Replace an address in the A or AAAA records of the given zones, or of all zones.
+
+        Each zone changes independently, so check `complete` in the result. To change only what a dry run has
+        reported, pass its zones and their `digest` as `expected`. With `ptr`, the PTR records follow.
+        """
+        await self._require_bulk_routes()
+        operation = bulk.DRY_RUNS[bulk.REPLACE_ADDRESS] if dry_run else bulk.REPLACE_ADDRESS
+        body = {"old": old, "new": new, "zones": list(zones), "expected": expected, "ptr": ptr}
+        timeout_ms = REPLACE_ADDRESS_MS + CLIENT_REQUEST_MS
+        return await self._client.perform(operation, Json, body=body, timeout_ms=timeout_ms)
+
+    async def _require_bulk_routes(self) -> None:
+        if not await self._has_route(bulk.REPLACE_ADDRESS):
+            reason = f"the version at {self._client.base} can't paste, copy or replace: upgrade it first"
+            raise ClientError(0, "no_bulk_changes", reason)
 
     async def import_zone(
         self,
@@ -544,7 +597,7 @@ class DryRunZones(NodeZones):
     async def _get_dry_run_variant(self, operation: Operation) -> Operation:
         # Look for the route in the node's OpenAPI document first. An older node would reject the request
         # without a useful reason, and might close the connection in the middle of an upload.
-        dry_run = zones.DRY_RUNS[operation]
+        dry_run = (zones.DRY_RUNS | bulk.DRY_RUNS)[operation]
         if await self._has_route(dry_run):
             return dry_run
         raise ClientError(0, "no_dry_run", f"the version at {self._client.base} has no dry runs")
@@ -559,6 +612,9 @@ class DryRunZones(NodeZones):
     async def _import(self, operation: Operation, *arguments: Any) -> dict[str, Any]:
         self.found |= await super()._import(await self._get_dry_run_variant(operation), *arguments)
         return dict(self.found["answer"])
+
+    async def replace_address(self, old: str, new: str, **options: Any) -> dict[str, Any]:
+        return await super().replace_address(old, new, **(options | {"dry_run": True}))
 
     async def check(self, *_: Any, **__: Any) -> dict[str, Any]:
         """Return the check result that came with the last dry run, without sending a request."""

@@ -10,6 +10,7 @@ The values in `format.py` are not tunable. They are part of the replicated forma
 # ruff: noqa: F403, F405
 
 from aspen.limits.audit import *
+from aspen.limits.bulk import *
 from aspen.limits.checks import *
 from aspen.limits.client import *
 from aspen.limits.cluster import *

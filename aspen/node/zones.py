@@ -41,6 +41,7 @@ from aspen.zones.edit.history_expiry import HistoryExpiry
 from aspen.zones.edit.views import ViewAdmin
 from aspen.zones.powerdns.routes import PowerDnsRoutes
 from aspen.zones.primary.catalog import CatalogTask
+from aspen.zones.routes.bulk import BulkRoutes
 from aspen.zones.routes.defaults import ZoneDefaults
 from aspen.zones.routes.dry_run import DryRunParts, DryRunProposer, add_dry_runs
 from aspen.zones.routes.dyndns import UPDATE, UPDATE_BY_POST, DynDns
@@ -115,6 +116,8 @@ class Zones(Part):
         ViewRoutes(self.views, node.proposer).add_routes(http.router)
         http.router.add({QUERY_AS: refuse_query_as if self._dns is None else self._dns.query_as_route().get})
         add_dry_runs(http.router, self._start_dry_run)
+        bulk = BulkRoutes(node.proposer, node.zones, ZoneAuthor(node.dnssec.changes), http.router)
+        bulk.add_routes(http.router)
         clients = ClientAddressResolver(node.config.proxy_networks)
         dyndns = DynDns(node.dnssec.changes, self._aliases, http.guard.find_scoped_token, clients)
         http.router.add({UPDATE: dyndns.update, UPDATE_BY_POST: dyndns.update})

@@ -403,8 +403,11 @@ _CHECK_RESULT: Final = Parameter(
     bool,
     default=True,
 )
-DRY_RUNS: Final = {
-    operation: replace(
+
+
+def dry_run_of(operation: Operation) -> Operation:
+    """Declare the dry run of an operation."""
+    return replace(
         operation,
         route=operation.route.replace("/v1/", "/v1/dry-run/"),
         summary=f"Preview the effect of `{operation.route}`",
@@ -414,6 +417,10 @@ DRY_RUNS: Final = {
         description="",
         parameters=(_CHECK_RESULT,) if operation is CHANGE else operation.parameters,
     )
+
+
+DRY_RUNS: Final = {
+    operation: dry_run_of(operation)
     for operation in (CREATE, DELETE, CHANGE, IMPORT, MAKE_SECONDARY, RETRANSFER, UNDO)
 }
 """Maps an operation to its dry run.

@@ -15,6 +15,7 @@ const SHORTCUTS = [
   ["n", "Add a record"],
   ["↑ ↓", "Move between rows"],
   ["Enter", "Edit or open the row"],
+  ["x", "Select the record"],
   ["Esc", "Revert the row"],
   ["Del", "Delete the record"],
   ["Ctrl+S", "Save"],

@@ -15,13 +15,14 @@ import {
   table,
   truncatedId,
 } from "./dom.js";
-import { formatCount, keyFromText, keyFromUrl, keyText, pluralize, stripDot, visibleText } from "./format.js";
+import { formatCount, keyFromText, keyFromUrl, keyText, pluralize, visibleText } from "./format.js";
 import { PUBLIC_KEY } from "./packets/packets.js";
 import { mayRead } from "./rights.js";
 import { zonePage } from "./zones/hosts.js";
-import { displayNameIn, toUnicode } from "./zones/records/names.js";
+import { displayNameIn } from "./zones/records/names.js";
 import { displayRdata } from "./zones/records/values.js";
 import { splitView } from "./zones/views/names.js";
+import { zoneLabel } from "./zones/wording.js";
 
 export const title = "Search";
 
@@ -39,7 +40,6 @@ const listFormat = new Intl.ListFormat("en-GB");
 const zoneLink = ({ within }) => zonePage(within);
 const hitName = ({ name, within }) => displayNameIn(splitView(within), name);
 const recordLink = (hit) => `${zoneLink(hit)}?q=${encodeURIComponent(hitName(hit))}`;
-const displayName = (name) => toUnicode(stripDot(name));
 const folder = (key) => key.slice(0, key.lastIndexOf("/") + 1);
 
 /** For each kind of hit: the section title, the column titles, and a function that returns the hit's link. */
@@ -141,14 +141,14 @@ function section(kind, hits, term) {
   const cells = (hit) => {
     const label =
       { key: keyText(keyFromUrl(hit.within)), packet: hit.name.replace(/\.?[^.]+\.$/, "") || "@" }[kind] ??
-      displayName(hit.name);
+      zoneLabel(hit.name);
     const isText = ["key", "comment"].includes(kind);
     const value = isText ? visibleText(hit.value) : displayRdata(hit.type, hit.value);
     const all = [
       h("a", { href: href(hit) }, highlight(label, term)),
       kind === "service" ? badge(HEALTH_BADGES[hit.type], hit.type) : hit.type,
       highlight(value.replace(/[\0-\x08\x0e-\x1f\x7f\ufffd]+/g, "·"), term),
-      kind === "packet" ? truncatedId(hit.within) : displayName(hit.within),
+      kind === "packet" ? truncatedId(hit.within) : zoneLabel(hit.within),
     ];
     return all.filter((_, index) => titles[index]);
   };

@@ -8,6 +8,7 @@ import tempfile
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Any
 
+from aspen.cli import bulk
 from aspen.cli.command import Group, argument, option
 from aspen.cli.common import Consistency, JsonList, Nodes, Output, open_output, print_json, print_table
 from aspen.cli.dry_run import DryRunNodes, record_lines
@@ -260,6 +261,7 @@ def delete(nodes: DryRunNodes, name: Name) -> None:
 
 
 app.command(name="import")(import_zone)
+app.command()(bulk.copy)
 app.command()(secondary)
 app.command()(retransfer)
 app.command()(consume)

@@ -1,6 +1,7 @@
 // The zone list, and the routing of the pages under #/zones.
 
 import { json } from "../api.js";
+import { button } from "../changes.js";
 import {
   aside,
   badge,
@@ -18,8 +19,9 @@ import {
 import { input } from "../form.js";
 import { formatCount, pluralize, stripDot } from "../format.js";
 import { live } from "../live.js";
-import { mayRead, mayWrite, readableResources } from "../rights.js";
+import { identity, mayRead, mayWrite, readableResources } from "../rights.js";
 import { naturalKey, SortOrder } from "../sorting.js";
+import { replaceAddress } from "./bulk.js";
 import { asciiName, isReverseZone, zonePage, zoneRoute } from "./hosts.js";
 import { NetworkFilter } from "./networks.js";
 import * as newZone from "./new.js";
@@ -123,7 +125,9 @@ async function mountList(root, { signal, query, go }) {
   const create = mayCreate && h("a", { class: "button primary", href: "#/zones/new" }, "New zone");
   const viewsLink = mayRead("zone", "*") && h("a", { class: "button", href: VIEWS_PAGE }, "Views");
   const restriction = !mayCreate && "Creating a zone requires write permission for all zones.";
-  const top = [heading("Zones", restriction, viewsLink, create)];
+  const mayEditAnyZone = identity.admin || identity.write.some((resource) => resource.startsWith("zone:"));
+  const replace = mayEditAnyZone && button("Replace address…", () => replaceAddress(() => go(location.hash)));
+  const top = [heading("Zones", restriction, replace, viewsLink, create)];
   show(root, top, loadingState());
   const zones = await allZones(signal).catch((error) => error);
   if (zones instanceof Error)

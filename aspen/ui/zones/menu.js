@@ -1,4 +1,4 @@
-// The actions menu of a zone: import, export, disable and delete.
+// The actions menu of a zone: paste, import, export, copy, disable and delete.
 
 import { get, json, send } from "../api.js";
 import { button, notify } from "../changes.js";
@@ -7,13 +7,14 @@ import { download, h, note } from "../dom.js";
 import { field, fieldError, input } from "../form.js";
 import { formatCount, pluralize, stripDot } from "../format.js";
 import { mayWrite, mayWriteIn } from "../rights.js";
+import { copyZone, pasteRecords } from "./bulk.js";
 import { asciiName, zoneFileName, zonePage, zoneRoute } from "./hosts.js";
 import { showZoneCheck } from "./records/findings.js";
 import { toUnicode } from "./records/names.js";
 import { ImportPreview, readZoneFile } from "./review.js";
 import { updateSettings } from "./secondaries.js";
 import { displayFullName, fullName } from "./views/names.js";
-import { callout, delegationTitle, rethrowWithoutCliHint, wordedFor } from "./wording.js";
+import { callout, delegationTitle, rethrowWithoutCliHint, wordedFor, zoneLabel } from "./wording.js";
 
 // History stores a diff only up to this many records, old and new together. Half as many if signed.
 const MAX_HISTORY_DIFF_RECORDS = 5_000;
@@ -22,8 +23,10 @@ const IMPORT_SCOPES = {
   differences: "The file has no SOA record, so it lists only differences. Other records will be inherited.",
 };
 
+const mayPaste = (zone) => !zone.secondary && !zone.presigned && mayWriteIn(zone, "record");
+
 export function zoneMenu(zone, { go, reload }) {
-  const name = toUnicode(stripDot(zone.name));
+  const name = zoneLabel(zone.name);
   const mayChange = mayWriteIn(zone, "zone");
   const enable = async (enabled) => {
     await updateSettings(zone, { enabled }).then(reload);
@@ -33,8 +36,10 @@ export function zoneMenu(zone, { go, reload }) {
   const label = "Actions";
   const access = `#/access?zone=${encodeURIComponent(stripDot(zone.name))}`;
   return menuButton(label, [
+    mayPaste(zone) && ["Paste records…", () => pasteRecords(zone, reload)],
     mayChange && !zone.secondary && ["Import zone file…", () => importFile(zone, reload)],
     ["Export zone file", () => exportZone(zone)],
+    mayWrite("zone", "*") && ["Copy zone…", () => copyZone(zone, go)],
     ["Check zone", () => showZoneCheck(zone)],
     [delegationTitle(zone.name), () => go(zonePage(zone.name, "/registrar"))],
     mayWrite("admin") && ["Create access token…", () => go(access)],
@@ -47,6 +52,7 @@ export function variantMenu(zone, { reload }) {
   const mayChange = mayWriteIn(zone, "zone");
   const exists = zone.exists !== false;
   return menuButton("Actions", [
+    mayPaste(zone) && ["Paste records…", () => pasteRecords(zone, reload)],
     mayChange && ["Import zone file…", () => importFile(zone, reload)],
     ["Export whole view", () => exportZone(zone)],
     exists && ["Export differences", () => exportZone(zone, "stale", { differences: true })],
@@ -187,7 +193,7 @@ async function deleteZone(zone, go) {
     if (dismissed.aborted) throw new Error(`${name} was not deleted`);
     return send("DELETE", zoneRoute(zone.name)).catch(rethrowWithoutCliHint);
   };
-  const outcome = await dialog(`Delete ${name}?`, content, { action: "Delete zone", run, danger: true });
+  const outcome = await dialog(`Delete ${zoneLabel(zone.name)}?`, content, { action: "Delete zone", run, danger: true });
   if (!outcome) return;
   go("#/zones");
   const undoAction = () => restoreZone(zone, outcome, () => (location.hash = zonePage(zone.name)));

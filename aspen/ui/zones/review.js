@@ -28,7 +28,7 @@ export async function readZoneFile(file) {
 }
 
 function findingList(kind, findings) {
-  const prefix = ({ line, name }) => {
+  const prefix = ({ line, record, name = record?.split(" ")[0] }) => {
     if (line) return `Line ${line}: `;
     return name ? `${stripDot(name)}: ` : "";
   };
@@ -66,8 +66,10 @@ export class ImportPreview {
 
   /**
    * `onResult(result)` is called when the result changes, and returns extra content to show above the diff.
+   * `rejection` introduces the list of errors.
    */
-  constructor(onResult) {
+  constructor(onResult, rejection = "The zone can’t be imported.") {
+    this.rejection = rejection;
     this.onResult = onResult;
   }
 
@@ -127,10 +129,11 @@ export class ImportPreview {
     };
     if (
       mistakes.some(({ rule }) => rule === "signed") &&
+      source.part === "/import" &&
       !SIGNATURE_OPTIONS.some(([name]) => source.query[name])
     )
       return [callout("warn", "This zone was signed by another server."), SIGNATURE_OPTIONS.map(option)];
-    if (mistakes.length) return [callout("bad", "The zone can’t be imported."), findingList("bad", mistakes)];
+    if (mistakes.length) return [callout("bad", this.rejection), findingList("bad", mistakes)];
     const reason = status ? withoutCliHint(message) : "The node didn’t respond.";
     return callout(
       "bad",

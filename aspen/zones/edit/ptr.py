@@ -139,7 +139,13 @@ class PtrRecords:
             )
         result = await change_records()
         after = served_addresses(self._zones, apex, owners)
-        moves = _moves((before | mentioned) - after, (after - before) | (after & mentioned))
+        removed = (before | mentioned) - after
+        added = (after - before) | (after & mentioned)
+        return result, await self.make(author, removed, added)
+
+    async def make(self, author: ZoneAuthor, removed: Addresses, added: Addresses) -> list[PtrOffer]:
+        """Make the PTR changes that are ready for a change of addresses, and return what became of each."""
+        moves = _moves(removed, added)
         offers = await self._plan(moves)
         moves_by_zone: dict[str, list[_Move]] = defaultdict(list)
         for move in moves:
@@ -149,7 +155,7 @@ class PtrRecords:
         for zone_name, zone_moves in moves_by_zone.items():
             planned = {move.address: offers.pop(move.address) for move in zone_moves}
             offers |= await self._change_zone(author, zone_name, zone_moves, planned)
-        return result, [offers[move.address] for move in moves if move.address in offers]
+        return [offers[move.address] for move in moves if move.address in offers]
 
     async def _change_zone(
         self, author: ZoneAuthor, zone_name: str, moves: list[_Move], offers: dict[Address, PtrOffer]

@@ -30,7 +30,7 @@ from aspen.dns.zones.variant_name import ZoneName
 from aspen.dns.zones.zone import Node, canonical_order
 from aspen.http.permissions import zone_resource
 from aspen.http.server.routing import Call, Router
-from aspen.operations import Operation
+from aspen.operations import Operation, bulk
 from aspen.operations import zones as operations
 from aspen.state.commands import Command, Result, encode_command
 from aspen.state.machine import Machine
@@ -102,7 +102,7 @@ class DryRunParts(NamedTuple):
 
 def add_dry_runs(router: Router, begin: Callable[[], DryRunParts]) -> None:
     """Add the dry-run routes. `begin` is called for each dry run."""
-    for operation, dry_run_operation in operations.DRY_RUNS.items():
+    for operation, dry_run_operation in (operations.DRY_RUNS | {bulk.COPY: bulk.DRY_RUNS[bulk.COPY]}).items():
         router.add({dry_run_operation: partial(_run, begin, operation)})
 
 

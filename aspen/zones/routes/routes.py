@@ -47,7 +47,7 @@ from aspen.http.permissions import ALL_ZONES, zone_resource
 from aspen.http.server.connection import get_exchange
 from aspen.http.server.request import bad_query, freshness_headers, iter_body
 from aspen.http.server.routing import Call, Handler, Router
-from aspen.operations import Operation, Permission
+from aspen.operations import Operation, Permission, bulk
 from aspen.operations import zones as operations
 from aspen.state.audit.commands import DNSSEC, Note
 from aspen.state.ports import Consistency, Proposer
@@ -60,6 +60,7 @@ from aspen.zones.dnssec.status import SigningStatus
 from aspen.zones.edit.aliases import TYPE as ALIAS_TYPE
 from aspen.zones.edit.aliases import Aliases
 from aspen.zones.edit.author import ZoneAuthor
+from aspen.zones.edit.copying import copy_zone
 from aspen.zones.edit.importing import ImportResult
 from aspen.zones.edit.proposing import retry_on_conflict
 from aspen.zones.edit.ptr import PtrOffer
@@ -131,6 +132,7 @@ class ZoneRoutes:
             operations.CREATE: self.create,
             **{operation: partial(self._call_in_view, method) for operation, method in in_view.items()},
             operations.CONFIGURE: self.configure,
+            bulk.COPY: self.create_copy,
             operations.MAKE_SECONDARY: self.make_secondary,
             operations.PROMOTE_SECONDARY: self.promote,
             operations.RETRANSFER: self.retransfer,
@@ -422,6 +424,16 @@ class ZoneRoutes:
                 pass
             raise
         return _import_response(self._name(apex), result)
+
+    async def create_copy(self, call: Call, apex: bytes) -> types.ZoneImported:
+        if "source" not in call.query:
+            raise bad_query("the parameter source is required")
+        source = zone_name_from_text(call.query["source"])
+        call.caller.require_access(zone_resource(*source), write=False)
+        await self._proposer.barrier(Consistency.CONSISTENT)
+        author = self._author.on_behalf_of(_request_author(call))
+        result = await copy_zone(author, source, apex, keep_targets=call.query["keep_targets"])
+        return types.ZoneImported(name_to_text(apex), result.serial, result.changed, result.warnings)
 
     async def make_secondary(self, call: Call, apex: bytes, body: types.Primaries) -> ZoneView:
         await self._secondary_zones.make_secondary(
