@@ -71,6 +71,7 @@ nav:
       - Manage DNS zones:
           - Create and edit zones: how-to/zones.md
           - Manage reverse DNS: how-to/reverse-dns.md
+          - Change many records at once: how-to/bulk-changes.md
           - Review and undo changes: how-to/zone-history.md
           - Read the audit log: how-to/audit-log.md
           - Sign zones with DNSSEC: how-to/dnssec.md

@@ -1,7 +1,7 @@
 """Benchmarks that compare Aspen with other servers, called peers.
 
 `python -m bench` runs them one after another, and `python -m bench.relay` runs a single one.
-`bench.endpoints` takes ten minutes, so it runs only on request.
+`bench.endpoints` takes ten minutes and `bench.dashboard` needs Chromium, so they run only on request.
 
 Each result is printed as one line: `bench: <name> aspen=<x> peer=<y> (<peer>) ratio=<x/y>`. Rounds alternate
 between Aspen and the peer, so that noise affects both equally, and the results are medians. If `bench.size`
