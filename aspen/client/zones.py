@@ -10,10 +10,11 @@ from collections.abc import (
     AsyncIterator,
     Callable,
     Iterable,
+    Iterator,
     Mapping,
     Sequence,
 )
-from contextlib import aclosing, suppress
+from contextlib import aclosing, contextmanager, suppress
 from typing import Any, Final, NamedTuple
 
 import msgspec
@@ -216,18 +217,18 @@ class NodeZones:
         With `replace`, they replace the records that have the same name and type. With `ptr`, the PTR records
         of their addresses are changed too.
         """
-        await self._require_bulk_routes()
         body = text.encode() if isinstance(text, str) else text
-        return await self._call_signing(bulk.PASTE, zone, body=body, replace=replace, ptr=ptr)
+        with self._explaining_old_node():
+            return await self._call_signing(bulk.PASTE, zone, body=body, replace=replace, ptr=ptr)
 
     async def copy(self, source: str, zone: str, *, keep_targets: bool = False) -> dict[str, Any]:
         """Create `zone` with the records of `source`.
 
         Records that point to a name of the source point to its copy, unless `keep_targets` is set.
         """
-        await self._require_bulk_routes()
         query = build_query(bulk.COPY, source=source, keep_targets=keep_targets)
-        return await self._import(bulk.COPY, zone, query, None, _nothing_uploaded)
+        with self._explaining_old_node():
+            return await self._import(bulk.COPY, zone, query, None, _nothing_uploaded)
 
     async def replace_address(
         self,
@@ -244,16 +245,22 @@ class NodeZones:
         Each zone changes independently, so check `complete` in the result. To change only what a dry run has
         reported, pass its zones and their `digest` as `expected`. With `ptr`, the PTR records follow.
         """
-        await self._require_bulk_routes()
         operation = bulk.DRY_RUNS[bulk.REPLACE_ADDRESS] if dry_run else bulk.REPLACE_ADDRESS
         body = {"old": old, "new": new, "zones": list(zones), "expected": expected, "ptr": ptr}
         timeout_ms = REPLACE_ADDRESS_MS + CLIENT_REQUEST_MS
-        return await self._client.perform(operation, Json, body=body, timeout_ms=timeout_ms)
+        with self._explaining_old_node():
+            return await self._client.perform(operation, Json, body=body, timeout_ms=timeout_ms)
 
-    async def _require_bulk_routes(self) -> None:
-        if not await self._has_route(bulk.REPLACE_ADDRESS):
+    @contextmanager
+    def _explaining_old_node(self) -> Iterator[None]:
+        """Turn the error for an unknown route into advice. An unknown zone has another code."""
+        try:
+            yield
+        except ClientNotFound as error:
+            if error.code != "not_found":
+                raise
             reason = f"the version at {self._client.base} can't paste, copy or replace: upgrade it first"
-            raise ClientError(0, "no_bulk_changes", reason)
+            raise ClientError(0, "no_bulk_changes", reason) from None
 
     async def import_zone(
         self,

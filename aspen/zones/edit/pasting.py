@@ -114,7 +114,9 @@ class _PasteParser:
         except InputError as error:
             raise ZoneError.RuleBroken(str(error), rule=SYNTAX) from None
         for name in _first_words(lines):
-            self._pasted_names.update((qualifier.append_zone(name), name.rstrip(".") + "."))
+            absolute = name.removesuffix(".") + "."
+            is_full_name = f".{absolute}".endswith(f".{name_to_text(apex)}")
+            self._pasted_names.add(absolute if is_full_name else qualifier.append_zone(name))
         try:
             for line in lines:
                 for entry in reader.feed(f"{line}\n".encode()):
