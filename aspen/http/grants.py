@@ -18,7 +18,7 @@ from aspen.http.permissions import ScopedCaller, TokenPermissions, validate_perm
 from aspen.http.server.request import unquote
 from aspen.http.server.routing import Call, Caller, Router
 from aspen.http.server.sso import User, is_valid_name
-from aspen.limits import GRANTS, SSO_NAME_BYTES, TOKEN_RESOURCES
+from aspen.limits import SSO_GRANTS, SSO_NAME_BYTES, TOKEN_RESOURCES
 from aspen.operations import grants as operations
 from aspen.state.ports import Consistency, Proposer, propose_setting, require_data
 from aspen.state.settings import LmdbSettings, SettingDelete, SettingPut
@@ -114,8 +114,8 @@ class Grants:
     async def put(self, call: Call, subject: str, body: GrantedAccess) -> Grant:
         access = _validate_access(body)
         existing = self._settings.under(PREFIX)
-        if len(existing) >= GRANTS and PREFIX + subject not in existing:
-            raise HttpError(409, "too_many", f"the limit of {GRANTS} grants is reached; revoke one first")
+        if len(existing) >= SSO_GRANTS and PREFIX + subject not in existing:
+            raise HttpError(409, "too_many", f"the limit of {SSO_GRANTS} grants is reached; revoke one first")
         await propose_setting(self._proposer, SettingPut(PREFIX + subject, msgspec.json.encode(access)))
         log.info("grant_set", subject=subject, read=access.read, write=access.write, admin=access.admin)
         return Grant(subject, access.read, access.write, access.admin)

@@ -16,7 +16,7 @@ TOKEN_CHECK_S: Final = 1
 # proxy header. After this many senders, further denials are not logged.
 ADMIN_DENIALS_LOGGED: Final = 100
 # Maximum number of single sign-on users and groups that have a grant.
-GRANTS: Final = 1_000
+SSO_GRANTS: Final = 1_000
 # Maximum length of the name of a single sign-on user or group, in UTF-8.
 SSO_NAME_BYTES: Final = 256
 # Maximum number of groups that a single sign-on proxy may list for one user.

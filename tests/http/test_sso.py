@@ -196,7 +196,7 @@ async def test_invalid_grants_are_rejected(node, subject, access, message):
 
 
 async def test_number_of_grants_is_limited(nodes):
-    node = await start(nodes, GRANTS=1)
+    node = await start(nodes, SSO_GRANTS=1)
     await grant(node, "group:admins", read=["cluster"])
     with pytest.raises(ClientError, match="limit of 1 grants"):
         await grant(node, "user:bob", read=["cluster"])
