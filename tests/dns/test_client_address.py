@@ -20,6 +20,7 @@ import pytest
 from aspen.client import NodeClient
 from aspen.client.zones import NodeZones
 from aspen.config import HttpsConfig
+from aspen.dns.wire.message import FLAG_TC, FLAGS_OFFSET
 from aspen.errors import ConfigError
 from tests.support.dns.split_zone import WWW, ZONE, add_split_zone, admin_url, chunks, view_of
 from tests.support.e2e.ports import free_port
@@ -36,6 +37,16 @@ NETWORKS = ["10.0.0.0/8", "2001:db8:1::/48", "127.0.0.0/30"]
 SECRET = "c2VjcmV0IG9mIHNpeHRlZW4gYnl0ZXM="
 KEY = dns.tsig.Key("plain.", SECRET)
 TIMEOUT_S = 30
+
+
+def ask_by_udp(port: int, source: str, *datagrams: bytes) -> bytes:
+    """Send datagrams, and return the first reply."""
+    with socket.socket(type=socket.SOCK_DGRAM) as sock:
+        sock.bind((source, 0))
+        sock.settimeout(TIMEOUT_S)
+        for datagram in datagrams:
+            sock.sendto(datagram, (HOST, port))
+        return sock.recv(65_535)
 
 
 class Served:
@@ -66,11 +77,7 @@ class Served:
     def ask(self, query, transport="udp", source=PROXY, header=b"") -> dns.message.Message:
         wire = query.to_wire()
         if transport == "udp":
-            with socket.socket(type=socket.SOCK_DGRAM) as sock:
-                sock.bind((source, 0))
-                sock.settimeout(TIMEOUT_S)
-                sock.sendto(header + wire, (HOST, self.ports["udp"]))
-                reply = sock.recv(65_535)
+            reply = ask_by_udp(self.ports["udp"], source, header + wire)
         elif transport in ("http", "https"):
             content_type = {"Content-Type": "application/dns-message"}
             _, reply = self.request(transport, source, header, "/dns-query", wire, content_type)
@@ -182,21 +189,16 @@ def test_proxy_must_send_a_header(served, transport):
 
 
 def test_proxys_datagram_needs_a_header(served):
-    bare = query_for()
-    with socket.socket(type=socket.SOCK_DGRAM) as sock:
-        sock.bind((PROXY, 0))
-        sock.settimeout(TIMEOUT_S)
-        for datagram in (bare.to_wire(), proxy_header(INSIDE)[:20], proxy_header(OUTSIDE) + bare.to_wire()):
-            sock.sendto(datagram, (HOST, served.ports["udp"]))
-        assert view_of(dns.message.from_wire(sock.recv(65_535))) == "public"
+    bare = query_for().to_wire()
+    reply = ask_by_udp(
+        served.ports["udp"], PROXY, bare, proxy_header(INSIDE)[:20], proxy_header(OUTSIDE) + bare
+    )
+    assert view_of(dns.message.from_wire(reply)) == "public"
 
 
 def test_strangers_header_is_not_read(served):
-    with socket.socket(type=socket.SOCK_DGRAM) as sock:
-        sock.bind((STRANGER, 0))
-        sock.settimeout(TIMEOUT_S)
-        sock.sendto(proxy_header(INSIDE) + query_for().to_wire(), (HOST, served.ports["udp"]))
-        assert b"internal" not in sock.recv(65_535)
+    datagram = proxy_header(INSIDE) + query_for().to_wire()
+    assert b"internal" not in ask_by_udp(served.ports["udp"], STRANGER, datagram)
     assert served.request("http", STRANGER, proxy_header(INSIDE), "/readyz")[0] == 400
 
 
@@ -228,6 +230,20 @@ def test_wait_for_a_header_is_bounded(tmp_path, monkeypatch, limit, value):
             socket.create_connection(address, TIMEOUT_S, (PROXY, 0)),
         ):
             assert is_closed(first)
+
+
+def test_rate_limit_applies_to_the_client(tmp_path):
+    with node_in_thread(tmp_path, dns={"rrl_rate": 1, "rrl_slip": 1}, proxy_from=[PROXY]) as thread:
+        port = thread.node.dns.address[1]
+
+        def is_limited(client: str) -> bool:
+            query = dns.message.make_query("aspen.local", "SOA")
+            return bool(
+                ask_by_udp(port, PROXY, proxy_header(client) + query.to_wire())[FLAGS_OFFSET] & FLAG_TC
+            )
+
+        wait_until(lambda: is_limited(OUTSIDE), "the client is limited")
+        assert not is_limited(INSIDE)
 
 
 async def test_admin_listener_takes_no_header(tmp_path):

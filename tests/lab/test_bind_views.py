@@ -3,12 +3,14 @@
 With `FULL_SIZE=1`, every client sends every query, and `-s` shows the counts.
 """
 
+import asyncio
+import dataclasses
 import json
 import random
+import re
 import socket
 from collections import Counter
 from contextlib import ExitStack, closing, suppress
-from dataclasses import dataclass
 from itertools import product
 from pathlib import Path
 
@@ -20,9 +22,12 @@ import dns.rcode
 import dns.rdatatype
 import dns.tsig
 import dns.xfr
+import msgspec
 import pytest
 
+from aspen.client import NodeClient
 from aspen.dns.wire.message import NS, SOA, TSIG
+from aspen.migrate import migrate, read_bind
 from tests.support.cli.runner import aspen
 from tests.support.dns.knot_peer import Sections, process, sections_of
 from tests.support.dns.signed_world import found
@@ -47,7 +52,7 @@ TIMEOUT_S = 30
 SOA_TIMERS_BYTES = 16
 
 
-@dataclass
+@dataclasses.dataclass
 class Site:
     """BIND and a node on one host, which also has the addresses of all clients."""
 
@@ -60,9 +65,15 @@ class Site:
     def aspen(self, *arguments, code=0):
         return aspen(*arguments, "--addr", self.url, code=code)
 
-    def migrate(self, *options, code=0) -> dict:
-        result = self.aspen("migrate", "bind", self.folder / "named.conf", "--json", *options, code=code)
-        return json.loads(result.stdout)
+    def migrate(self, *zones: str, replace: bool = False, ok: bool = True) -> dict:
+        async def run():
+            server = await read_bind(self.folder / "named.conf", zones=zones)
+            async with NodeClient(self.url) as client:
+                return await migrate(client, server, replace=replace)
+
+        report = asyncio.run(run())
+        assert report.ok == ok, [zone for zone in report.zones if not zone.ok]
+        return msgspec.to_builtins(report)
 
 
 def make_query(name: str, zone: str, rrtype: str, key: str | None = None, **options) -> dns.message.Message:
@@ -219,8 +230,8 @@ def test_unbound_validates_each_view(site, view, tmp_path):
         wait_until(lambda: is_serving(RESOLVER_PORT, SIGNED), "Unbound answers")
         for name, rrtype in sample(product(QUERY_NAMES, QUERY_TYPES), 100):
             expected = essence(exchange(make_query(name, SIGNED, rrtype).to_wire(), client, BIND_PORT))
-            if kind_of(expected) == "referral":
-                continue  # The child zone has no server.
+            if kind_of(expected) == "referral" or (name, rrtype) == ("@", "DS"):
+                continue  # The answer belongs to a child or the parent, which have no server.
             query = make_query(name, SIGNED, rrtype, flags=dns.flags.RD | dns.flags.AD)
             resolved = essence(exchange(query.to_wire(), "127.0.0.1", RESOLVER_PORT))
             assert resolved.flags & dns.flags.AD, query.question
@@ -261,22 +272,46 @@ def test_shared_zone_has_no_variants(site):
 
 
 def test_second_run_changes_nothing(site):
-    report = site.migrate()
-    assert {item["result"] for item in (*report["zones"], *report["views"])} == {"unchanged"}
+    selection = scaled(("--zone", UNSIGNED), full=())
+    printed = site.aspen("migrate", "bind", site.folder / "named.conf", *selection).stdout
+    assert "internal (unchanged)" in printed
+    assert not re.search("created|updated|failed", printed)
 
 
+@pytest.mark.full_size
 def test_edited_variant_is_overwritten_only_on_request(site):
     site.aspen("record", "set", "new.staff.test..lab", "A", "10.0.0.99")
-    assert "was edited" in by_name(site.migrate("--zone", "staff.test", code=1))["staff.test."]["error"]
-    assert (
-        by_name(site.migrate("--zone", "staff.test", "--replace"))["staff.test..lab"]["result"] == "updated"
-    )
+    assert "was edited" in by_name(site.migrate("staff.test", ok=False))["staff.test."]["error"]
+    assert by_name(site.migrate("staff.test", replace=True))["staff.test..lab"]["result"] == "updated"
 
 
+@pytest.mark.full_size
 def test_network_returns_to_its_view(site):
     site.aspen("view", "set", "guest", "--network", "fd09::/16")
     site.aspen("view", "set", "lab", "--network", "10.9.0.0/16")
-    failed = by_name(site.migrate("--zone", "staff.test", code=1))["staff.test."]
+    failed = by_name(site.migrate("staff.test", ok=False))["staff.test."]
     assert failed["error"] == "the view lab was not moved"
     views = site.migrate()["views"]
     assert [view["name"] for view in views if view["result"] == "updated"] == ["guest", "lab"]
+
+
+@pytest.fixture
+def empty_site(site, tmp_path):
+    """Yield the same BIND beside a new node."""
+    with node_in_thread(tmp_path) as thread:
+        thread.run(level_raised(thread.node))
+        yield dataclasses.replace(site, url=admin_url(thread.node))
+
+
+@pytest.mark.full_size
+def test_dry_run_creates_no_view(empty_site):
+    printed = empty_site.aspen("migrate", "bind", empty_site.folder / "named.conf", "--dry-run").stdout
+    assert "internal (created)" in printed
+    assert "internal" not in empty_site.aspen("view", "list").stdout
+
+
+@pytest.mark.full_size
+def test_single_view_is_replaced_only_on_request(empty_site):
+    empty_site.aspen("migrate", "bind", empty_site.folder / "named.conf", "--view", "internal")
+    assert "--replace" in by_name(empty_site.migrate(ok=False))[f"{SIGNED}."]["error"]
+    empty_site.migrate(replace=True)

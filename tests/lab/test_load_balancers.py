@@ -28,7 +28,7 @@ FRONT = "192.0.2.10"
 PROXY_FROM = ["10.0.0.10"]
 SUBNET_FROM = ["10.0.0.53"]
 VIEWS = {"172.16.0.7": "internal", "203.0.113.7": "public", "172.16.9.7": "internal", "172.17.0.7": "public"}
-"""The view of each client. The balancer and the resolver are in `internal` too."""
+"""The view of each client. The balancer is in `internal` too, and the resolver in no view."""
 TIMEOUT_S = 30
 UNVERIFIED = ssl.create_default_context()
 UNVERIFIED.check_hostname = False
@@ -52,7 +52,7 @@ def hosts(tmp_path_factory):
         settings["dns"] = {"dns_port": 5300, "https_config": https, "subnet_from": SUBNET_FROM}
         with inside(nodes):
             thread = stack.enter_context(node_in_thread(folder / "node", proxy_from=PROXY_FROM, **settings))
-        thread.run(add_split_zone(thread.node, ["10.0.0.0/24", "172.16.0.0/16"]))
+        thread.run(add_split_zone(thread.node, ["10.0.0.0/28", "172.16.0.0/16"]))
         yield hosts
 
 
@@ -132,14 +132,13 @@ def test_dnsdist(request, hosts, tmp_path):
 
 
 def test_unbound(request, hosts, tmp_path):
-    """The second round is answered from Unbound's cache."""
+    """One client withholds its subnet. The second round is answered from Unbound's cache."""
     own = f'server:\n interface: {FRONT}\n access-control: 0.0.0.0/0 allow\n directory: "{tmp_path}"\n'
     own += ' chroot: ""\n username: ""\n pidfile: ""\n use-syslog: no\n'
     (tmp_path / "unbound.conf").write_text(own + recipe(request))
     with running(hosts["resolver"], "unbound", "-d", "-c", str(tmp_path / "unbound.conf")):
         wait_until(is_answering, "Unbound answers", poll_s=0.02)
-        assert views_by(dns.query.udp) == VIEWS
-        assert views_by(dns.query.udp) == VIEWS
         private = dns.message.make_query(WWW, "TXT", options=[dns.edns.ECSOption("0.0.0.0", 0)])
         assert view_of(dns.query.udp(private, FRONT, TIMEOUT_S, source="172.16.0.7")) == "public"
+        assert views_by(dns.query.udp) == VIEWS
         assert views_by(dns.query.udp) == VIEWS

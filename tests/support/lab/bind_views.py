@@ -36,7 +36,7 @@ controls { };
 options {
   directory "FOLDER"; pid-file none; session-keyfile none; dnssec-validation no; recursion no; notify no;
   listen-on port 5353 { 127.0.0.1; }; listen-on-v6 port 5353 { ::1; };
-  minimal-responses yes; allow-transfer { none; };
+  minimal-responses yes; zero-no-soa-ttl no; allow-transfer { none; };
 };
 view guest {
   match-clients { !view-keys; 10.9.0.0/16; fd09::/16; };
