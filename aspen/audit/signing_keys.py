@@ -93,9 +93,9 @@ def _compare(apex: bytes, old: KeyRing, new: KeyRing) -> tuple[Note, ...]:
 
 def _action(old: KeyRing, new: KeyRing) -> str:
     """Name the most significant difference between two rings."""
-    old_incoming = {key for rollover in old.rollovers for key in rollover.new_keys}
-    new_incoming = {key for rollover in new.rollovers for key in rollover.new_keys}
-    if set(new.keys) - set(old.keys) - old_incoming:
+    old_incoming = {_describe_key(key) for rollover in old.rollovers for key in rollover.new_keys}
+    new_incoming = {_describe_key(key) for rollover in new.rollovers for key in rollover.new_keys}
+    if set(map(_describe_key, new.keys)) - set(map(_describe_key, old.keys)) - old_incoming:
         return "keys_imported" if new.has_imported_keys else "keys_created"
     if new_incoming - old_incoming:
         return "rollover_started"

@@ -153,7 +153,7 @@ async def test_tokens_and_grants_are_recorded(node):
 async def test_dnssec_actions_are_recorded(zone_node, name):
     path = f"/v1/zones/{name}/dnssec"
     await call(zone_node, "POST", path, {})
-    await call(zone_node, "POST", path, {"action": "rollover"})
+    await call(zone_node, "POST", path, {"step": "rollover"})
     await call(zone_node, "GET", f"{path}/keys?private=true")
     await call(zone_node, "DELETE", f"{path}?force=true")
     actions = {entry["action"] for entry in await entries(zone_node, f"kind=dnssec&by=machine&zone={name}")}
