@@ -3,12 +3,15 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable, Iterator
+from collections.abc import Awaitable, Callable, Coroutine, Iterator
+from contextlib import suppress
+from contextvars import Context
 from typing import Any, Final, get_args
 
 from aspen import limits
 from aspen.audit.settings import describe_setting, find_described, is_bookkeeping
 from aspen.audit.signing_keys import SIGNING_PREFIXES, SigningKeyNotes
+from aspen.errors import ProposalError
 from aspen.state.audit.actor import AUTOMATIC, current_actor
 from aspen.state.audit.commands import Actor, Audited, Note
 from aspen.state.commands import Command
@@ -42,6 +45,8 @@ class Auditor:
         self._settings = LmdbSettings(store)
         self._signing_keys = SigningKeyNotes(store, encryptor)
         self._read_barrier = read_barrier
+        self.update_level: Callable[[], Coroutine[Any, Any, None]] | None = None
+        """Set by the node. It publishes this member's feature level, and on the leader raises the cluster's."""
         self._is_enabled = False
         self._has_waited = False
 
@@ -102,6 +107,10 @@ class Auditor:
         """
         if self.is_enabled or self._has_waited or actor == AUTOMATIC:
             return self.is_enabled
+        if self.update_level is not None:
+            # Use an empty context, because this is the cluster's own write and not a part of the request.
+            with suppress(ProposalError):  # The change itself will report that the cluster is unavailable.
+                await asyncio.create_task(self.update_level(), context=Context())
         for _ in range(limits.AUDIT_LEVEL_WAIT_MS // limits.CLUSTER_LEVEL_FAST_CHECK_MS):
             announced = self._settings.under(MEMBER_SETTING.format("")).values()
             if self.is_enabled or any(int(level) < AUDIT_LEVEL for level in announced):

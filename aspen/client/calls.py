@@ -324,15 +324,21 @@ class KvCalls:
         )
         return response.read(kind)
 
-    async def _perform_recent(self, operation: Operation, kind: type[T], **arguments: Any) -> T:
+    async def _perform_recent(
+        self, operation: Operation, kind: type[T], /, *, body: Any = None, **query: object
+    ) -> T:
         """Like `perform`, for an operation that older nodes lack, and that has no 404 response of its own."""
         try:
-            return await self.perform(operation, kind, **arguments)
+            encoded = None if body is None else msgspec.json.encode(body)
+            response = await self.call(
+                operation.method, operation.path, build_query(operation, **query), body=encoded
+            )
         except errors.ClientNotFound as error:
             if str(error) != "no such route":
                 raise
             reason = f"the node runs a version that doesn't support `{operation.route}`: upgrade it"
             raise errors.ClientError(error.status, "unsupported", reason) from None
+        return response.read(kind)
 
     def kv_watch(
         self, prefix: str | bytes = b"", *, key: str | bytes | None = None, start: int | None = None

@@ -204,7 +204,7 @@ class NodeBase:
 
         # The write path.
         encryptor = KeyEncryptor(self.cluster_secrets)
-        auditor = Auditor(store, encryptor, consensus.read_barrier)
+        self.auditor = auditor = Auditor(store, encryptor, consensus.read_barrier)
         self.cluster_proposer = ClusterProposer(
             consensus, lambda: not early_start.initial_sync.is_pending, auditor
         )

@@ -37,7 +37,12 @@ def keys(node, prefix: str) -> int:
 def test_audit_log_is_filtered_and_paged(page, node, own):
     name = f"{own}.example"
     zone(node, name, *[(f"host{number}", "A", f"192.0.2.{number}") for number in range(50)])
-    api(node, "PATCH", f"/v1/zones/{name}", {"transfer_acl": [f"198.51.100.{last}" for last in range(6)]})
+    api(
+        node,
+        "PATCH",
+        f"/v1/zones/{name}",
+        {"settings": {"transfer_acl": [f"198.51.100.{last}" for last in range(6)]}},
+    )
     token(node, f"deploy-{own}", write=[f"zone:{name}"])
     visit(page, "audit")
     changes = page.get_by_role("list", name="Changes").locator("> li")

@@ -11,6 +11,7 @@ import pytest
 from aspen.api import AuditClient, ZoneClient
 from aspen.client import NodeClient
 from aspen.errors import ClientUnavailable
+from tests.support.state.real_node import level_raised
 
 ZONE = "/v1/zones/example.com"
 POWERDNS = "/api/v1/servers/localhost"
@@ -92,11 +93,14 @@ async def test_each_channel_is_named(zone_node):
     await ZoneClient(zone_node.inside).configure("example.com", update_acl=("127.0.0.0/8",))
     await send_update(zone_node, "laptop", "192.0.2.7")
     await call(
-        zone_node, "PUT", f"{POWERDNS}/zones/example.com./metadata/ALSO-NOTIFY", {"metadata": ["127.0.0.1:9"]}
+        zone_node,
+        "PUT",
+        f"{POWERDNS}/zones/example.com./metadata/ALLOW-AXFR-FROM",
+        {"metadata": ["192.0.2.0/24"]},
     )
     seen = [(entry["by"], entry["source"], entry["added"]) for entry in await entries(zone_node, "limit=3")]
     assert seen == [
-        ("this machine", "powerdns", ["notify: 127.0.0.1:9"]),
+        ("this machine", "powerdns", ["transfer_acl: 192.0.2.0/24"]),
         ("127.0.0.1", "update", ["laptop.example.com. 300 IN A 192.0.2.7"]),
         ("this process", "python", ["update_acl: 127.0.0.0/8"]),
     ]
@@ -129,6 +133,7 @@ async def test_cluster_settings_are_recorded(node):
 
 
 async def test_setting_change_lists_only_differences(node):
+    await level_raised(node.inside)
     await call(node, "PUT", "/v1/views/internal", {"networks": ["10.0.0.0/8", "192.168.0.0/16"]})
     await call(node, "PUT", "/v1/views/internal", {"networks": ["10.0.0.0/8", "172.16.0.0/12"]})
     latest = (await entries(node))[0]
@@ -172,18 +177,19 @@ async def test_variant_changes_are_recorded(zone_node):
 
 
 async def test_log_stores_no_secret(nodes):
-    node = await nodes.start()
+    node = await nodes.start(check_local=True)
     await create_zone(node)
     token = (await bearer(node, "deploy", read=["cluster"]))["Authorization"].partition(".")[2]
     await call(node, "PUT", "/v1/tsig-keys/transfer", {"algorithm": "hmac-sha256", "secret": SECRET})
     await call(node, "PUT", "/v1/tsig-keys/transfer?replace=true", {"algorithm": "hmac-sha256"})
-    await call(node, "PUT", "/v1/checks/web", {"check": "http://web.example/up?password=hunter2"})
+    check = {"check": f"{node.url}/healthz?password=hunter2", "addresses": ["127.0.0.1"]}
+    await call(node, "PUT", "/v1/checks/web", check)
     await call(node, "PUT", f"{POWERDNS}/zones/example.com./metadata/X-KEY", {"metadata": ["hunter2"]})
     await call(node, "POST", f"{ZONE}/dnssec", {})
     [key] = (await call(node, "GET", f"{ZONE}/dnssec/keys?private=true"))["keys"]
     ticket = (await call(node, "GET", "/cluster-ticket?signed=true"))["ticket"]
     log = json.dumps(await entries(node))
-    for shown in ("secret: replaced", "http://web.example/up?", "X-KEY", "signed ticket created"):
+    for shown in ("secret: replaced", "/healthz?", "X-KEY", "signed ticket created"):
         assert shown in log
     for secret in (token, SECRET, "never shows", "hunter2", key["private_key"], ticket):
         assert secret not in log
@@ -261,7 +267,7 @@ async def test_large_change_is_truncated(zone_node):
 async def test_busy_clients_displace_only_their_own_entries(nodes):
     node = await nodes.start()
     await create_zone(node)
-    await call(node, "PATCH", ZONE, {"update_acl": ["127.0.0.0/8"]})
+    await call(node, "PATCH", ZONE, {"settings": {"update_acl": ["127.0.0.0/8"]}})
     script = await bearer(node, "script", write=["zone:*"])
     await set_address(node, "www", "192.0.2.1")
     kept = await entries(node)
