@@ -28,3 +28,9 @@ if ! command -v helm >/dev/null && command -v micromamba >/dev/null; then
   micromamba create --quiet --yes --prefix "$(realpath "$folder")/helm" --channel conda-forge kubernetes-helm
   ln -s ../helm/bin/helm "$folder/programs/"
 fi
+
+# Nor has it one for oauth2-proxy, which only a test at full size needs.
+if [[ -n ${FULL_SIZE:-} ]] && ! command -v oauth2-proxy >/dev/null && command -v micromamba >/dev/null; then
+  micromamba create --quiet --yes --prefix "$(realpath "$folder")/oauth2-proxy" --channel conda-forge oauth2-proxy
+  ln -s ../oauth2-proxy/bin/oauth2-proxy "$folder/programs/"
+fi

@@ -85,8 +85,8 @@ async function openPage(takesFocus) {
   const showPlaceholder = (title, ...details) => show(root, heading(title), emptyState(...details));
   if (!identity.name) return showPlaceholder("Aspen", "Nothing to show yet", "See the message above.");
   if (identity.user && !identity.admin && !identity.read.length && !identity.write.length) {
-    const groups = identity.user.groups.join(", ") || "none";
-    const advice = `Ask an administrator to grant access to you or to one of your groups (${groups}).`;
+    const groups = identity.user.groups.join(", ");
+    const advice = `Ask an administrator for access.${groups && ` Your groups are: ${groups}.`}`;
     return showPlaceholder("No access", `You are signed in as ${identity.name}, without permissions`, advice);
   }
   if (!page) return showPlaceholder("Page not found", "Choose a page from the navigation bar");
