@@ -46,7 +46,6 @@ MISTAKES = {
     '@ CAA 1 issue "ca.example"': "0 or 128",
     '@ CAA 0 issue "https://ca.example"': "domain of one CA",
     '@ CAA 0 iodef "me@x.test"': "mailto:",
-    f"a SSHFP 4 2 {SHA_1}": "20 bytes",
     f"_25._tcp TLSA 3 1 2 {SHA_256}": "32 bytes",
     '@ NAPTR 1 1 "u" "E2U+sip" "!^.*$!sip:a@x.test!" b.example.': "replacement",
     '@ TXT "v=spf1 inlcude:spf.example.net -all"': "not a valid SPF term",

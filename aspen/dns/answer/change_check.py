@@ -55,17 +55,21 @@ def check_change(
                 yield None
     for name in sorted(affected, key=canonical_order):
         if after.node(name):
-            yield from _new_findings(before, after, name)
+            yield from _new_findings(before, after, name, is_changed=name in names)
         yield None
     if is_signed and not any(check_expire(before.apex, before.node(before.apex) or {})):
         yield from check_expire(after.apex, after.node(after.apex) or {})
 
 
-def _new_findings(before: ZoneReader, after: ZoneReader, name: bytes) -> Iterator[ZoneFinding]:
+def _new_findings(
+    before: ZoneReader, after: ZoneReader, name: bytes, *, is_changed: bool
+) -> Iterator[ZoneFinding]:
     findings = dict.fromkeys(filter(None, check_zone(after, name)))
     if findings:
         for old in filter(None, check_zone(before, name)):
-            findings.pop(old, None)
+            # A change to a name that a delegation hides has no effect, even if it was hidden before.
+            if not (is_changed and old.rule == "below-delegation"):
+                findings.pop(old, None)
     node = after.node(name) or {}
     if _has_null_mx(before.node(name) or {}) and MX in node and not _has_null_mx(node):
         findings |= dict.fromkeys(check_spf_allows_sending(name, node))

@@ -377,8 +377,8 @@ def _is_host_name(name: bytes) -> bool:
 
 
 def _cut_above(zone: ZoneReader, owner: bytes) -> bytes | None:
-    """Return the nearest delegation above a name, or None."""
-    for offset in ancestor_offsets(owner, zone.apex):
+    """Return the highest delegation above a name, which is the one that resolvers follow, or None."""
+    for offset in reversed(ancestor_offsets(owner, zone.apex)):
         ancestor = owner[offset:]
         if NS in (zone.node(ancestor) or {}):
             return ancestor

@@ -18,7 +18,6 @@ NULL_MX: Final = b"\0\0" + ROOT
 """The RDATA of `MX 0 .`, which declares that a domain accepts no mail (RFC 7505)."""
 _PTR: Final = 12
 _NAPTR: Final = 35
-_SSHFP: Final = 44
 _TLSA: Final = 52
 _CAA: Final = 257
 
@@ -29,7 +28,6 @@ _URL_PART: Final = re.compile(rb"[:@,]|(?<!\d)/|/(?!\d)")
 """A character of a URL, an email address or a list. A slash is allowed between digits (RFC 2317)."""
 _LOCALHOST: Final = b"\x09localhost\0"
 _MAX_NEGATIVE_TTL_S: Final = 86_400
-_SSHFP_DIGEST_BYTES: Final = {1: 20, 2: 32}
 _TLSA_DIGEST_BYTES: Final = {1: 32, 2: 64}
 _OBSOLETE_DS_DIGESTS: Final = {1: "SHA-1", 3: "GOST"}
 _OBSOLETE_ALGORITHMS: Final = {1: "RSAMD5", 3: "DSA", 6: "DSA-NSEC3-SHA1", 12: "ECC-GOST"}
@@ -90,8 +88,10 @@ def _lint_dname(owner: bytes, rdata: bytes) -> str:
     return _lint_target(rdata)
 
 
-def _lint_ns(_owner: bytes, rdata: bytes) -> str:
-    return "the root is not a name server" if rdata == ROOT else _lint_host(rdata)
+def _lint_ns(owner: bytes, rdata: bytes) -> str:
+    if rdata == ROOT:
+        return "the root is not a name server"
+    return "" if owner == ROOT else _lint_host(rdata)
 
 
 def _lint_mx(_owner: bytes, rdata: bytes) -> str:
@@ -106,7 +106,7 @@ def _lint_mx(_owner: bytes, rdata: bytes) -> str:
 def _lint_srv(owner: bytes, rdata: bytes) -> str:
     port = int.from_bytes(rdata[4:6])  # It follows the priority and the weight.
     target = rdata[6:]
-    if not split_labels(owner)[0].startswith((b"_", b"*")):
+    if not any(label.startswith((b"_", b"*")) for label in split_labels(owner)):
         return "clients look for SRV records at a name such as _sip._tcp (RFC 2782)"
     if port == 0 and target != ROOT:
         return "the port is 0; the fields are priority, weight, port and target"
@@ -164,23 +164,15 @@ def _lint_ds(_owner: bytes, rdata: bytes) -> str:
     return ""
 
 
-def _lint_digest(digest: bytes, expected_bytes: int | None) -> str:
-    if expected_bytes in (None, len(digest)):
-        return ""
-    return f"the digest has {len(digest)} bytes, but one of its type has {expected_bytes}"
-
-
-def _lint_sshfp(_owner: bytes, rdata: bytes) -> str:
-    digest_type = rdata[1]
-    return _lint_digest(rdata[2:], _SSHFP_DIGEST_BYTES.get(digest_type))
-
-
 def _lint_tlsa(_owner: bytes, rdata: bytes) -> str:
     usage, selector, matching_type = rdata[:3]
     if usage > 3 or selector > 1 or matching_type > 2:
         return "clients only know usages 0 to 3, selectors 0 and 1, and matching types 0 to 2 (RFC 6698 §2.1)"
-    # The name isn't checked, because several services often share one record through CNAMEs (RFC 7671 §6).
-    return _lint_digest(rdata[3:], _TLSA_DIGEST_BYTES.get(matching_type))
+    digest_bytes = len(rdata[3:])
+    expected_bytes = _TLSA_DIGEST_BYTES.get(matching_type, digest_bytes)
+    if digest_bytes != expected_bytes:
+        return f"the digest has {digest_bytes} bytes, but one of its matching type has {expected_bytes}"
+    return ""  # The name isn't checked, because services often share one record through CNAMEs (RFC 7671 §6).
 
 
 def _lint_caa(_owner: bytes, rdata: bytes) -> str:
@@ -214,6 +206,5 @@ _CHECKS: Final[Mapping[int, Callable[[bytes, bytes], str]]] = {
     _CAA: _lint_caa,
     _NAPTR: _lint_naptr,
     _PTR: _lint_ptr,
-    _SSHFP: _lint_sshfp,
     _TLSA: _lint_tlsa,
 }
