@@ -46,7 +46,7 @@ class Auditor:
         self._signing_keys = SigningKeyNotes(store, encryptor)
         self._read_barrier = read_barrier
         self.update_level: Callable[[], Coroutine[Any, Any, None]] | None = None
-        """Set by the node. It publishes this member's feature level, and on the leader raises the cluster's."""
+        """Set by the node. It publishes this member's level and, on the leader, raises the cluster's."""
         self._is_enabled = False
         self._has_waited = False
 

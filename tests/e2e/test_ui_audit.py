@@ -88,7 +88,9 @@ def test_folder_is_exported_copied_and_deleted(page, node, own):
 
 
 def test_search_says_how_far_it_got(page, node, own):
-    records = [{"name": f"{own}-{number}", "type": "A", "data": ["192.0.2.1"]} for number in range(201)]
+    records = [
+        {"name": f"{own}-{number}", "type": "A", "ttl": 60, "data": ["192.0.2.1"]} for number in range(201)
+    ]
     api(node, "POST", "/v1/zones", {"name": f"{own}.aaa", "nameservers": ["ns.example."], "records": records})
     visit(page, f"search?q={own}-")
     expect(page.get_by_text(re.compile(r"Searched \d+ of \d+ zones?"))).to_be_visible()

@@ -121,7 +121,7 @@ async def test_cluster_settings_are_recorded(node):
     await call(node, "PUT", "/v1/tsig-keys/transfer", {"algorithm": "hmac-sha256"})
     await call(node, "PUT", "/v1/views/internal", {"networks": ["10.0.0.0/8"]})
     await call(node, "PUT", "/v1/zone-defaults", {"nameservers": ["ns.example.net."]})
-    await call(node, "POST", "/v1/zones/catalog.example/catalog", {})
+    await call(node, "POST", "/v1/zones/catalog.example/catalog", {"settings": {}})
     await call(node, "DELETE", "/v1/tsig-keys/transfer")
     assert await summaries(node, "kind=settings") == [
         "TSIG key transfer created",
