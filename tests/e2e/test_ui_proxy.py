@@ -9,6 +9,7 @@ from base64 import b64decode, b64encode
 from collections.abc import Iterator
 from contextlib import ExitStack, closing, contextmanager, suppress
 from functools import cache
+from http.client import HTTPConnection
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
@@ -58,11 +59,16 @@ RECIPES = {
     "nginx-sso": NGINX_SSO,
     "caddy-sso": CADDY_SSO,
 }
+CARELESS = NGINX.replace("client_max_body_size 512m;", "").replace(
+    "location /aspen/ {\n", "location /aspen/ {\nproxy_set_header Host $host;\n" + PASSWORD
+)
+"""A common configuration, which drops the port from `Host` and limits bodies to 1 MB."""
 SITE_NAME = "dns.localhost"  # Chromium resolves such names to loopback by itself.
 TOKEN = "a token that only tests know"
 BASIC = {"username": "team", "password": "a password"}
 FORGED = {"Remote-User": "alice@example.com", "Remote-Groups": "dns-admins"}
 ZONE = "$TTL 300\n@ SOA ns1 hostmaster 1 7200 900 1209600 300\n@ NS ns1\nns1 A 192.0.2.53\napi A 192.0.2.17\n"
+LARGE_ZONE = (ZONE + f"; {'x' * 1_000}\n" * 1_500).encode()
 
 
 class Site:
@@ -93,7 +99,7 @@ class Site:
     @contextmanager
     def proxy(self, recipe: str, authorizer_port: int, port: int = 0) -> Iterator[int]:
         program = recipe.partition("-")[0]
-        text = RECIPES[recipe].replace("listen 8443", f"listen {HOST}:PORT")
+        text = {**RECIPES, "nginx-careless": CARELESS}[recipe].replace("listen 8443", f"listen {HOST}:PORT")
         text = text.replace(":8443 {", f":PORT {{\nbind {HOST}")
         text = text.replace(":4180", ":NODE").replace(":9091", ":NODE")
         site = (CADDY if program == "caddy" else "") + self.adapt(text)
@@ -186,9 +192,8 @@ def test_every_block_is_used(request):
 
 @pytest.mark.parametrize("recipe", RECIPES)
 def test_large_zone_file_is_imported(site, recipe):
-    file = ZONE + f"; {'x' * 1_000}\n" * 1_500
     path = f"/aspen/v1/zones/large.{recipe}.example/import"
-    response = send_request(connect(site.port(recipe)), "POST", path, file.encode(), **admin_headers(recipe))
+    response = send_request(connect(site.port(recipe)), "POST", path, LARGE_ZONE, **admin_headers(recipe))
     assert response.status in (200, 201), response.body
 
 
@@ -223,7 +228,7 @@ def test_forged_headers_are_replaced(site, recipe):
     assert "admin" not in caller
 
 
-@pytest.mark.parametrize("recipe", ["nginx-password", "caddy"])
+@pytest.mark.parametrize("recipe", ["nginx-careless", "caddy"])
 def test_record_is_saved_under_a_sub_path(browser, site, recipe):
     zone = site.create_zone(f"saved.{recipe}.example")
     with opened(
@@ -270,9 +275,9 @@ def test_next_token_sees_no_drafts(editing, site, width):
     assert "192.0.2.66" not in page.content()
 
 
-def test_next_user_sees_no_drafts(browser, site):
-    zone = site.create_zone("expired.example")
-    with opened(browser, address(site.port("nginx-sso")), ignore_https_errors=True) as page:
+def test_next_user_sees_no_drafts(browser, site, width):
+    zone = site.create_zone(f"expired-{width}.example")
+    with opened(browser, address(site.port("nginx-sso")), width, ignore_https_errors=True) as page:
         link(page, "alice").click()
         stage_edit(page, zone)
         page.context.clear_cookies()
@@ -317,6 +322,67 @@ def test_users_sign_on_under_their_names(browser, site, width):
         delegate_and_edit(page, site, zone, lambda name: link(page, name).click())
 
 
+@pytest.mark.full_size
+def test_editing_a_grant_keeps_resources_that_do_not_exist(browser, site):
+    site.api("PUT", "/v1/grants/user:dave", {"read": ["keys:a/b/"], "write": ["zone:future.example"]})
+    with opened(browser, address(site.port("nginx-sso")), ignore_https_errors=True) as page:
+        link(page, "alice").click()
+        link(page, "Access").click()
+        choose(page, "Actions for user dave", "Edit")
+        page.get_by_label("Read packets").check()
+        button(page, "Save").click()
+        shows(page, "Read: keys a/b/…, packets")
+        shows(page, "Write: future.example")
+        choose(page, "Actions for user dave", "Revoke")
+        page.get_by_role("dialog").get_by_role("button", name="Revoke").click()
+        shows(page, "Revoked the grant of dave")
+
+
+@pytest.mark.full_size
+def test_password_is_asked_for_once(browser, site):
+    challenges = []
+
+    def answer(event: dict) -> None:
+        challenges.append(event["request"]["url"])
+        credentials = {"response": "ProvideCredentials", **BASIC}
+        devtools.send(
+            "Fetch.continueWithAuth", {"requestId": event["requestId"], "authChallengeResponse": credentials}
+        )
+
+    with closing(browser.new_context(ignore_https_errors=True)) as context:
+        page = context.new_page()
+        devtools = context.new_cdp_session(page)
+        devtools.on("Fetch.authRequired", answer)
+        devtools.on(
+            "Fetch.requestPaused",
+            lambda event: devtools.send("Fetch.continueRequest", {"requestId": event["requestId"]}),
+        )
+        devtools.send("Fetch.enable", {"handleAuthRequests": True})
+        page.goto(address(site.port("nginx-password")) + "/ui/")
+        enter(page.get_by_role("dialog").get_by_label("Token", exact=True), "a wrong one")
+        shows(page, "The token was rejected")
+        sign_in_with_token(page, TOKEN)
+        expect(page.locator("h1")).to_have_text("Zones")
+        devtools.send("Fetch.disable")
+    assert len(challenges) == 1
+
+
+@pytest.mark.full_size
+def test_size_limit_of_a_proxy_is_explained(browser, site):
+    file = {
+        "name": "large.zone",
+        "mimeType": "text/plain",
+        "buffer": b"$ORIGIN large.example.\n" + LARGE_ZONE,
+    }
+    with opened(
+        browser, address(site.port("nginx-careless")), ignore_https_errors=True, http_credentials=BASIC
+    ) as page:
+        sign_in_with_token(page, TOKEN)
+        visit(page, "zones/new/file")
+        page.get_by_label("Zone file").set_input_files(file)
+        shows(page, "larger than the proxy in front of the node allows")
+
+
 @contextmanager
 def oauth2_proxy(site: Site, site_port: int) -> Iterator[int]:
     """Run the real oauth2-proxy with the manual's configuration, and yield its port."""
@@ -357,3 +423,6 @@ def test_sign_on_through_oauth2_proxy(browser, site):
         page.goto(address(port))
         delegate_and_edit(page, site, zone, sign_in)
         shows(page, "You are signed in as bob@example.com, without permissions")
+    with closing(HTTPConnection(HOST, site.admin_port, source_address=("127.0.0.2", 0))) as elsewhere:
+        elsewhere.request("GET", "/v1/zones", headers=FORGED)
+        assert elsewhere.getresponse().status == 401
