@@ -534,7 +534,7 @@ def test_lint_warnings(sh):
     }.items():
         assert sh.import_text(f"{HEAD}{line}\n", says=reason).stderr.count("warning: ") == 1
         sh("zone delete example")
-    fine = '@ TXT "v=spf1 mx" " -all"\n@ TXT "v=DKIM1; k=rsa; " "p="\nt TXT v=spf1\n@ TXT "größer"\n'
+    fine = '@ TXT "v=spf1 mx" " -all"\nk TXT "v=DKIM1; k=rsa; " "p="\nt TXT v=spf1\n@ TXT "größer"\n'
     assert sh.import_text(HEAD + fine).stderr == ""
     output = json.loads(sh.import_text(HEAD + "@ MX 10 mail\n", to="example --json --replace").stdout)
     assert [each["rule"] for each in output["warnings"]] == ["no-address"]

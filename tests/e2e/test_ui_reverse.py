@@ -40,6 +40,7 @@ def test_reverse_dns_from_network_to_ptr(page, node):
     shows(page, "ns.provider.example.")
     look(page, "rules-network")
     button(page, "Create 4 reverse zones").click()
+    expect(page.get_by_role("heading", name="Zones", exact=True)).to_be_visible()
     expect(rows(page, "Zones")).to_have_count(4)
     assert stored(node, reverse, "MX") == {}
 
