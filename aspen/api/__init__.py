@@ -10,8 +10,8 @@ The node comes from `aspen.node.bootstrap_node`. In tests, it can instead be a m
 `aspen.deterministic.DeterministicCluster`, which needs no network, disk or real time. Failures raise
 subclasses of `ControlPlaneError`, `KeyValueStoreError` and `ZoneError` from `aspen.errors`.
 
-`CheckClient` manages health-checked addresses, and `AuditClient` reads the audit log. Both need a real node.
-`ViewClient` manages views.
+`CheckClient` manages health-checked addresses, `ViewClient` manages views, and `AuditClient` reads the audit
+log. These need a real node.
 
 To talk to a cluster that runs in other processes, use `aspen.client`.
 """

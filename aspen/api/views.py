@@ -9,12 +9,15 @@ import msgspec
 from aspen.api.kv import Handle
 from aspen.dns.zones.views import ViewDefinition
 from aspen.state.audit.actor import THIS_PROCESS, acting_as
+from aspen.state.level import VIEWS_LEVEL
 from aspen.state.ports import Consistency
+from aspen.state.settings import LmdbSettings
+from aspen.zones.edit.proposing import wait_for_level
 from aspen.zones.edit.views import ViewAdmin, ViewChange
 
 
 class ViewClient:
-    """Manages the views of split-horizon DNS.
+    """Manages the views of split-horizon DNS. It needs a real node.
 
     Invalid arguments raise `InputError`. An unknown view, or a conflict with another view, raises
     `HttpError`, and a failure of the cluster raises a subclass of `ProposalError`.
@@ -22,6 +25,7 @@ class ViewClient:
 
     def __init__(self, node: Handle) -> None:
         self._proposer = node.proposer
+        self._settings = LmdbSettings(node.zones.store)
         self._admin = ViewAdmin(node.proposer, node.zones)
 
     async def set_view(
@@ -35,6 +39,7 @@ class ViewClient:
         """Create a view, or replace the given lists of an existing one."""
         lists = {"networks": networks, "keys": keys, "secondaries": secondaries}
         given = {field: tuple(entries) for field, entries in lists.items() if entries is not None}
+        await wait_for_level(self._settings, VIEWS_LEVEL, "has views")  # The cluster may have just started.
         with acting_as(THIS_PROCESS):
             return await self._admin.change(name, lambda old: msgspec.structs.replace(old, **given))
 

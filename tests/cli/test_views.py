@@ -9,7 +9,7 @@ from structlog.testing import capture_logs
 
 from tests.support.cli.documented import blocks_for
 from tests.support.cli.runner import aspen
-from tests.support.state.real_node import node_in_thread, set_limit, url_of
+from tests.support.state.real_node import level_raised, node_in_thread, set_limit, url_of
 
 VARIANT = "example.com..internal"
 SOA = "@ 300 SOA ns1 hostmaster 1 7200 900 1209600 300\n@ 3600 NS ns1\n"
@@ -24,19 +24,34 @@ def differences(variant: str = VARIANT) -> dict[str, str]:
     return {f"{rrset['name'].partition('.')[0]} {rrset['type']}": rrset["state"] for rrset in rrsets}
 
 
-@pytest.fixture
-def empty_node(tmp_path_factory, monkeypatch):
+@pytest.fixture(scope="module")
+def shared_node(tmp_path_factory):
     with capture_logs(), node_in_thread(tmp_path_factory.mktemp("node")) as running:
-        monkeypatch.setenv("ASPEN_ADDR", url_of(running.node))
-        set_limit(monkeypatch, "NOTIFY_TRIES", 0)  # The secondaries in the guide don't exist.
+        running.run(level_raised(running.node))
         yield running.node
+
+
+@pytest.fixture
+def empty_node(shared_node, monkeypatch):
+    """Make the commands use the shared node, and remove the zones, views and keys that a test leaves."""
+    monkeypatch.setenv("ASPEN_ADDR", url_of(shared_node))
+    set_limit(monkeypatch, "NOTIFY_TRIES", 0)  # The secondaries in the guide don't exist.
+    yield
+    for group, field, verb in (
+        ("zone", "zones", "delete"),
+        ("view", "views", "delete"),
+        ("zone key", "keys", "remove"),
+    ):
+        for item in json.loads(sh(f"{group} list --json"))[field]:
+            sh(f"{group} {verb} {item['name']}")
 
 
 @pytest.fixture
 def variant(empty_node):
     """Create a zone whose variant overrides the IPv4 address of `www`."""
-    records = ("ns1 A 192.0.2.53", "www A 192.0.2.1", "www AAAA 2001:db8::1", "old A 192.0.2.9")
-    sh("zone create example.com --ns ns1 " + " ".join(f"--record '{record}'" for record in records))
+    records = "$TTL 3600\nns1 A 192.0.2.53\nwww A 192.0.2.1\nwww AAAA 2001:db8::1\nold A 192.0.2.9\n"
+    Path("public.zone").write_text(SOA + records)
+    sh("zone import example.com public.zone --replace")
     sh("view set internal --network 10.0.0.0/8")
     sh("record set www.example.com..internal A 10.0.0.5")
 

@@ -78,6 +78,7 @@ async def test_zone_file_import_and_export(new_cluster):
     assert len(await store.records("example.com")) == 4
 
 
+@pytest.mark.parametrize("backend", ["raft"], indirect=True)  # A deterministic cluster has no views.
 async def test_variant_overrides_and_inherits(new_cluster):
     ((zones, views),) = await new_cluster(1, lambda node: (ZoneClient(node), ViewClient(node)))
     await zones.import_zone("example.com", FILE)

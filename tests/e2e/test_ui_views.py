@@ -37,7 +37,7 @@ def override_and_hide(page: Page) -> None:
     expect(page.get_by_role("list", name="Diff").get_by_role("listitem")).to_have_count(3)
     look(page, "views-review")
     save(page, "2 changes")
-    shows(page, "The zone has 192.0.2.1")
+    shows(page, "the zone has 192.0.2.1")
 
 
 def test_variant_is_edited_in_one_table(page, node):

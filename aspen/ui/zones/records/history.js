@@ -18,8 +18,10 @@ const SOURCE_LABELS = {
 };
 
 function summary({ kind, records, removed, added, complete }, { view }) {
+  // A variant's history lists what it stores, in which hiding a record is an addition.
+  const noun = view ? "difference" : "record";
   if (["created", "deleted", "restored"].includes(kind))
-    return `${view ? "Variant" : "Zone"} ${kind} with ${pluralize(records, "record")}`;
+    return `${view ? "Variant" : "Zone"} ${kind} with ${pluralize(records, noun)}`;
   if (!complete) return `Many records ${kind} (${formatCount(records)} in the zone afterwards)`;
   const withoutComments = (sets) => sets.map((set) => ({ ...set, comments: [] }));
   const diff = entryDiff({ removed: withoutComments(removed), added: withoutComments(added) }, { name: "" });
@@ -34,7 +36,7 @@ function summary({ kind, records, removed, added, complete }, { view }) {
   }
   const parts = Object.entries(sums).filter(([, total]) => total);
   const text = parts
-    .map(([verb, total], index) => `${index ? formatCount(total) : pluralize(total, "record")} ${verb}`)
+    .map(([verb, total], index) => `${index ? formatCount(total) : pluralize(total, noun)} ${verb}`)
     .join(", ");
   const other = [...removed, ...added].some(isAnnotation)
     ? "Comments changed"

@@ -6,7 +6,7 @@
 import { badge, h } from "../../dom.js";
 import { displayRdata } from "../records/values.js";
 
-const BADGE_KINDS = { overridden: "warn", added: "well", hidden: "off" };
+const BADGE_KINDS = { overridden: "well", added: "well", hidden: "off" };
 
 
 /** Return true if a row is, or will be, more than a copy of the zone's record. */
@@ -36,8 +36,8 @@ export function originRemark(draft, set) {
   if (set.isReset) return remark("Will follow the zone again.");
   if (set.was || !Object.hasOwn(BADGE_KINDS, stored.state)) return null;
   const label = badge(BADGE_KINDS[stored.state], stored.state);
-  if (isDisplaced(draft, stored)) return remark(label, " A CNAME can’t share its name with other records.");
-  return remark(label, stored.state === "overridden" && stored.zone_data && ` The zone has ${zoneValues(stored)}`);
+  if (isDisplaced(draft, stored)) return remark(label, " (a CNAME can’t share its name with other records)");
+  return remark(label, stored.state === "overridden" && stored.zone_data && ` (the zone has ${zoneValues(stored)})`);
 }
 
 /** Return the second button of a row: Hide for an inherited record, and Reset for any other saved one. */
