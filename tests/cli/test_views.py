@@ -107,6 +107,11 @@ def test_view_may_follow_an_address_or_a_network(variant):
     assert differences("10.0.0.0/8..internal") == {"5 PTR": "added"}
 
 
+def test_commented_alias_is_listed_once(variant):
+    sh("record set app.example.com..internal ALIAS www --comment intranet")
+    assert differences()["app ALIAS"] == "added"
+
+
 def test_import_says_how_it_read_the_file(variant):
     Path("a.zone").write_text("www 300 A 10.0.0.6\n")
     assert "only differences" in sh(f"zone import {VARIANT} a.zone")

@@ -11,6 +11,7 @@ from aspen.dns.answer.variant_check import Layers, check_inherited_alias, check_
 from aspen.dns.answer.views import ViewMatch, ViewTable
 from aspen.dns.answer.zone_check import ZoneFinding
 from aspen.dns.text.presentation import format_rdata, type_name
+from aspen.dns.wire.message import ALIAS
 from aspen.dns.wire.name import name_to_text
 from aspen.dns.wire.rrset import RRset
 from aspen.dns.zones.annotation import annotated_type
@@ -64,6 +65,8 @@ class VariantListing:
         base = without_placeholder(self._zone.base.node(owner) or {})
         by_type = {rrset.type: rrset for rrset in shown}
         rrtypes = {*map(annotated_type, self._zone.annotated_node(owner)), *base}
+        if ALIAS_TYPE not in by_type:  # The annotation belongs to an ALIAS that `describe_aliases` lists.
+            rrtypes.discard(ALIAS)
         if self._only_differences:  # A mark is listed even if the zone has nothing to hide at the moment.
             marks = hidden_types(own) - ({WHOLE_NAME} if base else set())
             rrtypes |= marks - set(ADDRESS_TYPES if owner in self._own_aliases else ())
