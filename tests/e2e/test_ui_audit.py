@@ -87,6 +87,7 @@ def test_folder_is_exported_copied_and_deleted(page, node, own):
     assert (keys(node, f"{own}/from/"), keys(node, f"{own}/to/")) == (2, 1)
 
 
+@pytest.mark.full_size
 def test_search_says_how_far_it_got(page, node, own):
     records = [
         {"name": f"{own}-{number}", "type": "A", "ttl": 60, "data": ["192.0.2.1"]} for number in range(201)

@@ -35,3 +35,23 @@ async def test_token_reads_its_own_permissions_and_may_be_named_self(node):
     assert (await node.request("DELETE", "/v1/tokens/self", Authorization=limited)).status == 403
     assert (await node.request("DELETE", "/v1/tokens/self", Origin="https://a.test")).status == 403
     assert (await node.request("DELETE", "/v1/tokens/self")).status == 200
+
+
+async def test_search_counts_only_the_zones_that_it_finished(nodes):
+    node = await nodes.start(SEARCH_HITS=2)
+    for name, count in (("a.test", 1), ("b.test", 3), ("c.test", 1)):
+        records = [
+            {"name": f"h{index}", "type": "A", "ttl": 60, "data": ["192.0.2.1"]} for index in range(count)
+        ]
+        await node.post("/v1/zones", {"name": name, "nameservers": ["ns.example."], "records": records})
+    results = (await node.get("/v1/search?q=192.0.2.1")).json
+    assert (results["searched"]["zone"], results["readable_zones"]) == (1, 3)
+    assert results["stop_reasons"] == {"zones": "hits"}
+
+
+async def test_search_says_that_it_ran_out_of_time(nodes):
+    node = await nodes.start(ZONE_SEARCH_MS=0)
+    nodes.limit(PACE_SLICE_MS=0)
+    await node.post("/v1/zones", {"name": "a.test", "nameservers": ["ns.example."]})
+    results = (await node.get("/v1/search?q=needle")).json
+    assert (results["searched"]["zone"], results["stop_reasons"]) == (0, {"zones": "time"})
