@@ -178,10 +178,18 @@ def combine_walks(
     apex: bytes, base: Walk, own: Walk, dname: bytes | None = None
 ) -> Iterator[tuple[bytes, Node]]:
     """Yield the names that a view shows. If the walks start below a DNAME, `dname` must be its owner."""
-    for owner, base_node, own_node in pair_walks(base, own):
+    combined = (
+        (owner, combine(base_node, own_node, is_apex=owner == apex))
+        for owner, base_node, own_node in pair_walks(base, own)
+    )
+    return skip_below_dnames(apex, combined, dname)
+
+
+def skip_below_dnames(apex: bytes, walk: Walk, dname: bytes | None = None) -> Iterator[tuple[bytes, Node]]:
+    """Omit empty nodes, and the names that a DNAME hides. An import wouldn't accept those."""
+    for owner, node in walk:
         if dname is not None and relative_to(owner, dname) is not None:
             continue
-        node = combine(base_node, own_node, is_apex=owner == apex)
         dname = owner if redirects(node, is_apex=owner == apex) else None
         if node:
             yield owner, node

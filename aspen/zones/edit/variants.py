@@ -27,8 +27,8 @@ from aspen.dns.wire.name import name_to_text
 from aspen.dns.zones.annotation import is_annotation
 from aspen.dns.zones.rules import ZoneRecord
 from aspen.dns.zones.variant_name import VIEW_SETTING
-from aspen.dns.zones.variants import dname_above
-from aspen.dns.zones.zone import Node
+from aspen.dns.zones.variants import skip_below_dnames
+from aspen.dns.zones.zone import Node, canonical_order
 from aspen.errors import ZoneError
 from aspen.state.ports import Consistency
 from aspen.state.settings import LmdbSettings
@@ -64,7 +64,7 @@ from aspen.zones.edit.variant_plans import (
     plan_import,
     records_of,
 )
-from aspen.zones.edit.variant_signing import Nodes, VariantDraft, fits_in_command, layer_changes
+from aspen.zones.edit.variant_signing import VariantDraft, fits_in_command, layer_changes
 
 Planner = Callable[[VariantZone], Plan]
 """Plans a change from the current state of a view. It may be called again, and may raise `Refused`."""
@@ -257,13 +257,10 @@ def _split(zone: VariantZone, plan: Plan) -> tuple[VariantDraft, tuple[ZoneRecor
     deletes = plan.action is VariantAction.DELETE
     if fits_in_command(plan.nodes):
         return VariantDraft(zone.view, records, deletes=deletes), tuple(annotations)
-    whole: Nodes = {**dict(own.walk_annotated()), **plan.nodes}
-    # A stage accepts no names below a DNAME. The view doesn't show them anyway.
-    whole = {
-        owner: node
-        for owner, node in whole.items()
-        if node and dname_above(zone.apex, owner, whole.get) is None
-    }
+    nodes = {**dict(own.walk_annotated()), **plan.nodes}
+    whole = dict(
+        skip_below_dnames(zone.apex, sorted(nodes.items(), key=lambda item: canonical_order(item[0])))
+    )
     all_records = {owner: records_of(node) for owner, node in whole.items()}
     return VariantDraft(zone.view, all_records, is_whole=True, annotated=whole), ()
 

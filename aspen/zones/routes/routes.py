@@ -39,6 +39,7 @@ from aspen.dns.zones.record_input import (
 )
 from aspen.dns.zones.tsig_keys import TsigKeys
 from aspen.dns.zones.variant_name import ZoneName
+from aspen.dns.zones.variants import skip_below_dnames
 from aspen.dns.zones.zone import Node, ZoneSettings
 from aspen.dns.zones.zone_file import write_zone_file
 from aspen.errors import HttpError, InputError, ZoneError
@@ -477,9 +478,10 @@ class ZoneRoutes:
             zone = shown.own if differences and isinstance(shown, VariantZone) else shown
             aliases = [(alias.owner, alias.ttl, alias.target) for alias in zone.aliases().values()]
             aliased = {owner for owner, _, _ in aliases}
+            walk = zone.walk_annotated()
             nodes = (
                 (owner, without_placeholder(node) if owner in aliased else node)
-                for owner, node in zone.walk_annotated()
+                for owner, node in (skip_below_dnames(apex, walk) if differences else walk)
             )
             lines = write_zone_file(apex, nodes, aliases)
             # Only comments need more than ASCII.

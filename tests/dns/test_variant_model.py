@@ -1,0 +1,182 @@
+"""Random changes to a zone and its variants, checked against a naive model and against signing anew."""
+
+import random
+
+import pytest
+
+from aspen.dns.dnssec.records import CDS, RRSIG, rrsig_key_tag
+from aspen.dns.wire.message import DNAME, NS
+from aspen.state.zones.commands import ChangeKind, RecordUpdate, ZoneCollect, ZoneEdit, ZoneStatus
+from tests.support.dns.signed_world import APEX, DAY_S, FILE_HEAD, hosts
+from tests.support.dns.variant_world import OWNERS, VIEWS, VariantWorld, ViewSecondary, random_change
+from tests.support.sizes import scaled
+from tests.support.state.real_node import set_limit
+
+
+@pytest.fixture
+async def world(tmp_path):
+    world = VariantWorld(tmp_path / "store")
+    world.add_views()
+    await world.create("a A 192.0.2.1", "a TXT one", "a.b A 192.0.2.1", "z CNAME ns1")
+    yield world
+    world.store.close()
+
+
+@pytest.fixture
+async def signed(world):
+    """A signed zone with a variant that overrides, adds and hides a name."""
+    with world.in_view("red"):
+        await world.change("set a A 10.0.0.1", "set b A 10.0.0.2", "delete z")
+    await world.secure()
+    return world
+
+
+def check_views(world):
+    for view in VIEWS:
+        world.check_view(view)
+
+
+@pytest.mark.parametrize("is_signed", [False, True])
+@pytest.mark.parametrize("seed", scaled([1], full=range(30)))
+async def test_views_match_the_model(world, seed, is_signed):
+    rng = random.Random(seed)
+    if is_signed:
+        await world.secure()
+    secondaries = [ViewSecondary(world, view) for view in VIEWS]
+    for _ in range(80):
+        view = rng.choice(("", *VIEWS))
+        await world.try_change(view, random_change(rng, may_reset=bool(view)))
+        check_views(world)
+        rng.choice(secondaries).follow()
+    assert all(secondary.incremental_transfers for secondary in secondaries)
+
+
+@pytest.mark.parametrize("seed", scaled([1], full=range(30)))
+async def test_edit_changes_only_its_rrset_in_its_view(world, seed):
+    rng = random.Random(seed)
+    for _ in range(100):
+        await world.try_change("", random_change(rng, may_reset=False))
+        line = random_change(rng, may_reset=False)
+        operation, label, *record = line.split()
+        owner = OWNERS[label]
+        before = {view: world.shown(view) for view in ("", *VIEWS)}
+        if not await world.try_change("red", line):
+            continue
+        after = {view: world.shown(view) for view in before}
+        old = before.pop("red")
+        new = after.pop("red")
+        assert after == before
+        old_node = old.pop(owner, {})
+        new_node = new.pop(owner, {})
+        if DNAME not in {*old_node, *new_node}:
+            assert new == old
+        changed_types = {
+            rrtype for rrtype in {*old_node, *new_node} if old_node.get(rrtype) != new_node.get(rrtype)
+        }
+        if not record:
+            assert new_node.keys() <= ({NS} if label == "@" else set())
+        else:
+            assert len(changed_types) <= 1
+            assert operation == "delete" or new_node
+
+
+@pytest.mark.parametrize("is_staged", [False, True])
+@pytest.mark.parametrize("seed", scaled([1], full=range(15)))
+async def test_exports_can_be_imported_as_another_variant(signed, seed, is_staged, monkeypatch):
+    rng = random.Random(seed)
+    for _ in range(30):
+        view = rng.choice(("", "red"))
+        await signed.try_change(view, random_change(rng, may_reset=False))
+    if is_staged:
+        set_limit(monkeypatch, "VARIANT_INLINE_NAMES", 1)
+    for differences in (False, True):
+        with signed.in_view("blue"):
+            await signed.bring_in(signed.export("red", differences=differences))
+            assert signed.shown("blue") == signed.shown("red")
+            check_views(signed)
+            await signed.delete()
+    assert not signed.imports()
+
+
+@pytest.mark.parametrize("seed", scaled([1], full=range(15)))
+async def test_undo_restores_what_the_variant_stored(signed, seed):
+    rng = random.Random(seed)
+    for _ in range(30):
+        before = signed.stored("red")
+        await signed.try_change("red", random_change(rng, may_reset=True))
+        await signed.try_change("", random_change(rng, may_reset=False))
+        if signed.stored("red") != before and rng.random() < 0.5:
+            await signed.undo("red")
+            assert signed.stored("red") == before
+            check_views(signed)
+
+
+async def test_knot_accepts_a_signed_view(signed):
+    with signed.in_view("red"):
+        await signed.change("set * TXT any", "set sub NS ns.sub", "set ns.sub A 10.0.0.3", "delete a.b")
+    signed.verify_view("red")
+
+
+async def test_variant_stores_few_signatures(world):
+    await world.change(*(f"set {host}" for host in hosts(50)))
+    await world.secure()
+    with world.in_view("red"):
+        await world.change("set h7 A 10.0.0.7", "delete h20", "delete h21")
+    stored = [owner[1 : 1 + owner[0]] for owner, _ in world.variant("red").own.walk_dnssec()]
+    assert stored == [b"h2", b"h7"]
+
+
+@pytest.mark.parametrize("is_staged", [False, True])
+async def test_import_of_a_signed_zone_keeps_its_variants(signed, is_staged, monkeypatch):
+    if is_staged:
+        set_limit(monkeypatch, "VARIANT_INLINE_NAMES", 1)
+    before = signed.stored("red")
+    await signed.bring_in(FILE_HEAD + "a CNAME z\nb NS ns1\nz TXT new\n")
+    assert signed.stored("red") == before
+    check_views(signed)
+
+
+async def test_renewal_covers_the_variants(signed):
+    for _ in range(8):
+        await signed.renew(5 * DAY_S)
+        check_views(signed)
+
+
+async def test_rollover_signs_the_variants_with_the_new_key(signed):
+    await signed.renew(2 * DAY_S, times=3)
+    await signed.ds_seen()
+    await signed.renew(2 * DAY_S, times=3)
+    [old_key] = signed.keys().zone_signers
+    await signed.roll_over()
+    for _ in range(12):
+        signed.parent.put(*signed.published(CDS))
+        await signed.renew(DAY_S)
+        check_views(signed)
+    [new_key] = signed.keys().zone_signers
+    tags = {rrsig_key_tag(record.rdata) for record in signed.transferred("red") if record.rrtype == RRSIG}
+    assert tags == {new_key.tag} != {old_key.tag}
+
+
+async def test_unsigning_removes_the_variants_signatures(signed):
+    await signed.unsecure(force=True)
+    assert not any(record.rrtype == RRSIG for record in signed.transferred("red"))
+    await signed.secure()
+    check_views(signed)
+
+
+async def test_delegation_of_a_child_zone_reaches_the_variants(signed):
+    await signed.create(zone="c.example.com")
+    assert any(NS in node for owner, node in signed.shown("red").items() if owner.startswith(b"\1c"))
+    check_views(signed)
+
+
+async def test_signed_change_without_the_variants_conflicts(signed):
+    edit = ZoneEdit(APEX, (RecordUpdate(ChangeKind.DELETE_NAME, OWNERS["a"]),))
+    assert signed.apply(signed.signed_step(edit)).status is ZoneStatus.CONFLICT
+
+
+async def test_deleted_zone_leaves_no_records_of_its_variants(signed):
+    await signed.delete()
+    signed.apply(ZoneCollect())
+    with signed.store.read() as txn:
+        assert txn.stat(signed.store.tables["rrsets"])["entries"] == 0
