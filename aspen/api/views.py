@@ -9,11 +9,10 @@ import msgspec
 from aspen.api.kv import Handle
 from aspen.dns.zones.views import ViewDefinition
 from aspen.state.audit.actor import THIS_PROCESS, acting_as
-from aspen.state.level import VIEWS_LEVEL
 from aspen.state.ports import Consistency
 from aspen.state.settings import LmdbSettings
 from aspen.zones.edit.proposing import wait_for_level
-from aspen.zones.edit.views import ViewAdmin, ViewChange
+from aspen.zones.edit.views import VIEWS_LEVEL, ViewAdmin, ViewChange
 
 
 class ViewClient:
