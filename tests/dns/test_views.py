@@ -106,21 +106,18 @@ async def test_entries_are_normalized(node):
     }
 
 
-@pytest.mark.parametrize(
-    ("lists", "reason"),
-    [
+async def test_invalid_entry_is_refused(node):
+    for lists, reason in (
         ({"networks": ["10.0.0.0/33"]}, "not a valid IP address or network"),
         ({"networks": ["10.1.2.3/8"]}, "write 10.0.0.0/8"),
         ({"networks": ["fe80::1%eth0"]}, "names an interface"),
         ({"secondaries": ["10.0.0.0/8"]}, "not a single IP address"),
         ({"keys": ["unknown"]}, "there is no TSIG key unknown."),
         ({"keys": ["a..b"]}, "not a valid key name"),
-    ],
-)
-async def test_invalid_entry_is_refused(node, lists, reason):
-    answer = await put_view(node, **lists)
-    assert 400 <= answer.status < 500
-    assert reason in answer.json["reason"]
+    ):
+        answer = await put_view(node, **lists)
+        assert answer.status == 400
+        assert reason in answer.json["reason"]
     assert await node.get("/v1/views") == {"views": []}
 
 

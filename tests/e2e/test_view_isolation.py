@@ -39,7 +39,7 @@ FAULTS = {
     "views_older_than_the_transaction": Fault(
         "state/zones/view_reader.py",
         "self._reload(txn)",
-        "self._reload(getattr(self, 'previous', txn)); self.previous = txn",
+        "self._reload(getattr(self, 'previous', txn) if self._is_shared else txn); self.previous = txn",
         "udp",
     ),
     "subnet_from_anybody": Fault(

@@ -4,6 +4,7 @@ Several clients run at once. An answer is correct if the model gives it for some
 that was acknowledged before the query and the last one that was sent before the response.
 """
 
+import asyncio
 import base64
 import http.client
 import json
@@ -18,6 +19,7 @@ from contextlib import closing, contextmanager
 from pathlib import Path
 from typing import NamedTuple
 
+import dns.asyncquery
 import dns.edns
 import dns.message
 import dns.query
@@ -176,8 +178,10 @@ class Transports:
         return self._exchange(dns.query.tls, question.message(), question.client, port, ssl_context=self._tls)
 
     def quic(self, question: Question) -> Outcome:
-        port = self._encrypted["doq_port"]
-        return self._exchange(dns.query.quic, question.message(), question.client, port, verify=False)
+        port = int(self._encrypted["doq_port"])
+        # dnspython's blocking QUIC client leaves sockets open.
+        sent = dns.asyncquery.quic(question.message(), HOST, TIMEOUT_S, port, question.client, verify=False)
+        return _read(asyncio.run(sent))
 
     def https(self, question: Question) -> Outcome:
         query = question.message()
