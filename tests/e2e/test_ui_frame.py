@@ -55,7 +55,7 @@ def test_search_finds_an_address_in_all_data(page, node):
 
     visit(page, f"search?q={address}", token(node, f"shop{width}", read=[f"zone:{name}"]))
     shows(page, "Searched 1 zone.")
-    expect(page.locator("#nav a")).to_have_text(["Zones"])
+    expect(page.locator("#nav a")).to_have_text(["Zones", "Audit log"])
     visit(page, "cluster")
     shows(page, f"The token shop{width} has no permission to view this page")
     api(node, "DELETE", f"/v1/tokens/shop{width}")
