@@ -12,9 +12,9 @@ from __future__ import annotations
 
 import asyncio
 import time
-from collections.abc import Callable, Container
+from collections.abc import Callable
 from ipaddress import IPv4Address, IPv6Address, ip_address
-from typing import Any, cast
+from typing import Any, Protocol, cast
 
 import structlog
 
@@ -27,10 +27,14 @@ from aspen.tcp.transport import TcpTransport
 log = structlog.get_logger("aspen.tcp")
 
 
+class AddressSet(Protocol):
+    def __contains__(self, address: bytes, /) -> bool: ...
+
+
 class Proxies:
     """The load balancers that send a PROXY header. All listeners of a process can share this object."""
 
-    def __init__(self, networks: Container[bytes]) -> None:
+    def __init__(self, networks: AddressSet) -> None:
         """`networks` contains the packed addresses of the balancers."""
         self.networks = networks
         self.rejected = 0
