@@ -64,7 +64,8 @@ def condense_differences(
     size = 0
     for entry in journal:
         entries.append(entry)
-        size += sum(len(layer.removed) + len(layer.added) for layer in (entry, *entry.variants))
+        size += len(entry.removed) + len(entry.added)
+        size += sum(len(variant.removed) + len(variant.added) for variant in entry.variants)
         if size > limits.VARIANT_IXFR_RECORDS:
             return None
     if not entries:

@@ -76,8 +76,9 @@ class ChangeMetadata(NamedTuple):
                 return ZoneLayers(command, self.variants)
             return command
         attributed = ZoneAttributed(command, self.author, self.serial, self.aliases, self.displaced)
-        layers = self.variants if self.annotations is None else (self.annotations, *self.variants)
-        return ZoneLayers(attributed, layers) if layers else attributed
+        if self.annotations is not None:
+            return ZoneLayers(attributed, (self.annotations, *self.variants))
+        return ZoneLayers(attributed, self.variants) if self.variants else attributed
 
 
 AUTOMATIC: Final = ChangeMetadata()

@@ -115,7 +115,8 @@ def plan_edit(zone: VariantZone, command: ZoneUpdate | ZoneEdit, metadata: Chang
     annotations = metadata.annotations or AnnotationChanges((), zone.annotation_revision)
     _check_annotations(zone, annotations)
     aliases = _AliasOwners(zone, metadata.aliases)
-    owners = {change.owner for change in (*updates, *annotations.records)} | aliases.changed
+    owners = {update.owner for update in updates} | {record.owner for record in annotations.records}
+    owners |= aliases.changed
     if not owners.isdisjoint(reset.owner for reset in resets):
         raise _refusal("reset", "one batch can't both reset a name and change it in another way")
 
