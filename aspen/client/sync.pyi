@@ -3,7 +3,7 @@ from asyncio import Event
 from collections.abc import Coroutine, Generator, Iterable, Iterator, Mapping, Sequence
 from typing import Any, Self, TypeVar
 
-from aspen.client.calls import HttpResponse, Query
+from aspen.client.calls import HttpResponse, Query, folders
 from aspen.client.cluster import Client
 from aspen.operations.kv_types import (
     Changes,
@@ -88,6 +88,14 @@ class SyncClient:
         idempotency_key: str | None = None,
     ) -> KvWritten:
         """Set the keys in `pairs` and delete the keys in `deletes`, atomically."""
+    def kv_copy_folder(
+        self, prefix: str | bytes, to: str | bytes, *, overwrite: bool = False, revision: int | None = None
+    ) -> folders.FolderChanged:
+        """Copy the keys that start with `prefix`, replacing that prefix with `to`.
+
+        Keys that exist at the destination are skipped, unless `overwrite` is set. A copy of a leased key gets
+        the same lease. A large folder takes several writes, so the copy as a whole is not atomic.
+        """
     def kv_delete(
         self,
         key: str | bytes,
@@ -101,10 +109,20 @@ class SyncClient:
         Raises `ClientNotFound` if it doesn't exist, and `ClientCompareFailed` if it doesn't match `if_value`
         or `if_mod_revision`.
         """
+    def kv_delete_folder(self, prefix: str | bytes, *, revision: int | None = None) -> folders.FolderChanged:
+        """Delete the keys with a prefix, except those that were written after `revision`.
+
+        A large folder takes several writes, so the deletion as a whole is not atomic.
+        """
     def kv_delete_prefix(self, prefix: str | bytes) -> KvWritten:
         """Delete all keys with the given prefix. `changed` in the result is the number of deleted keys.
 
         A large range takes several requests, so the deletion as a whole is not atomic.
+        """
+    def kv_export_folder(self, prefix: str | bytes, *, revision: int | None = None) -> Generator[bytes]:
+        """Yield one line for each key with a prefix, in the format of `aspen kv import`.
+
+        All keys are read at one revision. Raises `ClientCompacted` if that is compacted before the end.
         """
     def kv_get(
         self, key: str | bytes, consistency: str = "consistent", *, revision: int | None = None
@@ -119,6 +137,13 @@ class SyncClient:
         self, key: str | bytes, delta: int = 1, *, idempotency_key: str | None = None
     ) -> KvIncremented:
         """Atomically add `delta` to a key whose value is a decimal integer."""
+    def kv_preview_folder(
+        self, prefix: str | bytes, to: str | bytes | None = None, consistency: str = "consistent"
+    ) -> folders.FolderPreview:
+        """Count the keys with a prefix, and list the first. With `to`, also find the conflicts of a copy.
+
+        Pass the result's `revision` to the other folder methods, to have them act on exactly these keys.
+        """
     def kv_put(
         self,
         key: str | bytes,
