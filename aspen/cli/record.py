@@ -409,8 +409,9 @@ def _print_changed(result: dict[str, Any], output: DryRunNodes, effect_in_view: 
     ptr_offers = result.get("ptr", ())
     unchanged = f"nothing to change in {result['zone']}" if ptr_offers else "nothing to change"
     output.show(result, changed if result["changed"] else unchanged)
-    for warning in result.get("warnings", ()):
-        output.note(f"warning: {warning['reason']}")
+    if not output.dry_run:  # The warnings of a dry run include these.
+        for warning in result.get("warnings", ()):
+            output.note(f"warning: {warning['reason']}")
     if not output.as_json:
         print_warnings(map(finding_as_warning, output.diff.get("warnings", ())))
         print_ptr_results(ptr_offers, dry_run=output.dry_run)
