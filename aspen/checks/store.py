@@ -25,6 +25,7 @@ from aspen.checks.core.config import ServiceCheck
 from aspen.checks.core.decision import Decision
 from aspen.checks.core.verdicts import Ballot, Votes
 from aspen.dns.wire.name import name_to_text
+from aspen.dns.zones.variant_name import ZoneName
 from aspen.operations import registry
 from aspen.operations.checks import CheckConfig, ServiceAlias
 from aspen.operations.kv_types import KvEntry
@@ -156,7 +157,9 @@ class CheckStore:
         """Return the ALIAS records whose target is one of these absolute names."""
         targets = {name.lower() for name in names}
         return tuple(
-            ServiceAlias(name_to_text(alias.apex), name_to_text(alias.owner), alias.target, alias.ttl)
+            ServiceAlias(
+                str(ZoneName(alias.apex, alias.view)), name_to_text(alias.owner), alias.target, alias.ttl
+            )
             for alias in aliases.read_aliases(self._settings.under(aliases.PREFIX).items())
             if alias.target.lower() in targets
         )

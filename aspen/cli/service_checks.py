@@ -17,7 +17,8 @@ from aspen.cli.command import argument, option
 from aspen.cli.common import Nodes, Output, print_table, printable, progress, warn
 from aspen.cli.dry_run import DryRun
 from aspen.cli.durations import duration
-from aspen.cli.names import name_argument
+from aspen.cli.names import owner_argument, with_view
+from aspen.dns.zones.variant_name import split_view
 from aspen.errors import AspenError, ClientError, InputError
 
 if TYPE_CHECKING:
@@ -63,8 +64,9 @@ def check(
         list[str] | None,
         option(
             "--name NAME",
-            "Make NAME an ALIAS of the service, in place of its A, AAAA or CNAME records. Repeatable.",
-            parser=name_argument,
+            "Make NAME, or NAME..VIEW, an ALIAS of the service, in place of its A, AAAA or CNAME records. "
+            "Repeatable.",
+            parser=owner_argument,
         ),
     ] = None,
     every: Annotated[
@@ -190,9 +192,10 @@ async def _plan_alias(name: str, preview: CheckWritten, client: NodeCalls) -> _N
 
     if not preview.names:
         raise AspenError("the service has no DNS name for an ALIAS, because dns_server.origins is empty")
+    name, view = split_view(name)
     owner = name.lower() if name.endswith(".") else f"{name.lower()}."
     zones = DryRunZones(client, {})
-    zone = await zones.find_zone(owner)
+    zone = await zones.find_zone(with_view(owner, view))
     config = preview.config
     rrsets = {rrset["type"]: rrset["data"] for rrset in await zones.records(zone, owner)}
     cname = next(iter(rrsets.get("CNAME", ())), "")
@@ -294,7 +297,7 @@ def _result_lines(status: CheckStatus, written: CheckWritten) -> Iterator[str]:
         yield f"removed {_list_addresses(written.removed)}"
     yield f"{status.service}: {_count_passing(status)}; {_describe_schedule(status.config, status.voters)}"
     for alias in status.aliases:
-        yield f"{alias.name} is an ALIAS of {alias.target}, TTL {min(alias.ttl, status.config.ttl_s)}"
+        yield f"{_name_in_view(alias)} is an ALIAS of {alias.target}, TTL {min(alias.ttl, status.config.ttl_s)}"
     if status.names and not status.aliases:
         yield f"the addresses are served as {status.names[0]}; use --name to serve them under your own name"
     yield _describe_failover_time(status.config, status.failover_ms)
@@ -376,7 +379,7 @@ async def uncheck(
         fate = f"stays an ALIAS of {service}, and follows the instances that register themselves"
     else:
         fate = f"stays an ALIAS of {service}, which has no addresses left"
-    lines += [f"{alias.name} {fate}" for alias in status.aliases]
+    lines += [f"{_name_in_view(alias)} {fate}" for alias in status.aliases]
     if status.names and not status.aliases:
         remainder = "only the instances that register themselves" if has_registered else "no addresses left"
         lines.append(f"{status.names[0]} has {remainder}; no ALIAS points to it")
@@ -384,6 +387,11 @@ async def uncheck(
         lines.append("dry run, nothing was changed")
     aliases = [{"zone": alias.zone, "name": alias.name, "replaced_by": kept} for alias in status.aliases]
     nodes.show({**msgspec.to_builtins(result), "aliases": aliases}, "\n".join(lines))
+
+
+def _name_in_view(alias: ServiceAlias) -> str:
+    _, view = split_view(alias.zone)
+    return with_view(alias.name, view)
 
 
 def _replace_alias(alias: ServiceAlias, addresses: Sequence[str], ttl_s: int) -> list[dict[str, Any]]:

@@ -125,6 +125,7 @@ class ServiceAlias(msgspec.Struct, frozen=True):
     """An ALIAS record whose target is a service."""
 
     zone: str
+    """The zone that has the record, or `ZONE..VIEW` for a variant."""
     name: str
     target: str
     ttl: int

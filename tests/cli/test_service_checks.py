@@ -64,6 +64,14 @@ def test_name_follows_the_passing_addresses(check, servers):
     wait_until(lambda: records().get("A") == [SECOND], "the name has only the second address")
 
 
+def test_check_in_a_view_never_changes_the_zone(check):
+    sh("view set internal --network 10.0.0.0/8")
+    assert f"{NAME}..internal is an ALIAS" in check(f"{SECOND} --name {NAME}..internal").stdout
+    sh("service uncheck web")
+    assert sh(f"record get {NAME}..internal").stdout.split()[-2:] == ["A", SECOND]
+    assert records() == {"A": [FIRST]}
+
+
 @pytest.mark.parametrize("has_cname", [False, True])
 def test_name_without_addresses_gets_them_with_the_alias(check, has_cname):
     sh(f"record delete {NAME} A")

@@ -12,6 +12,7 @@ import { pluralize, stripDot, visibleText } from "../format.js";
 import { addressType, zoneRoute } from "../zones/hosts.js";
 import { relativeName, toUnicode } from "../zones/records/names.js";
 import { formatTtl } from "../zones/records/values.js";
+import { splitView } from "../zones/views/names.js";
 import { callout, rethrowWithoutCliHint } from "../zones/wording.js";
 import { CheckForm, WHEN_ALL_FAIL } from "./check_form.js";
 
@@ -152,7 +153,7 @@ export async function failOver(zone, name, rrsets, signal) {
 
   const review = async (result) => {
     const { service, config, names } = result;
-    const owner = toUnicode(relativeName(name, zone));
+    const owner = toUnicode(relativeName(name, splitView(zone).name));
     const removed = rrsets.flatMap(({ type, data }) => data.map((address) => ["-", owner, type, address]));
     const longestTtl = Math.max(...rrsets.map(({ ttl }) => ttl));
     const progress = h("p", { class: "quiet", role: "status" });
