@@ -231,8 +231,10 @@ def test_bulk_edit_in_a_large_zone(wide, node):
     visit(wide, shop.place)
     expect(wide.get_by_role("table")).to_have_attribute("aria-rowcount", "5014")
     assert rows(wide, "Records of").count() < 400
-    wide.locator("tbody").nth(50).evaluate("block => block.scrollIntoView()")
-    expect(button(wide, "Edit host-2520 A")).to_be_attached()
+    wide.locator("tbody").evaluate("body => body.scrollIntoView({block: 'center'})")
+    expect(button(wide, "Edit host-2500 A")).to_be_in_viewport()
+    wide.locator("table [tabindex='0']").press("End")
+    expect(button(wide, "Edit bücher A")).to_be_in_viewport()
     wide.get_by_label("Filter by name").fill("10.0.7.")
     choose(wide, "Edit all 250", "Delete")
     save(wide, "250 changes")

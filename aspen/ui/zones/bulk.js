@@ -9,11 +9,11 @@ import { field, fieldError, input, labelledCheck, setFieldError } from "../form.
 import { pluralize, stripDot } from "../format.js";
 import { addressType, zonePage, zoneRoute } from "./hosts.js";
 import { parseZone } from "./parse.js";
-import { toUnicode } from "./records/names.js";
+import { displayNameIn } from "./records/names.js";
 import { PtrOffers } from "./records/ptr.js";
 import { displayRdata } from "./records/values.js";
 import { ImportPreview } from "./review.js";
-import { fullName } from "./views/names.js";
+import { fullName, splitView } from "./views/names.js";
 import { callout, rethrowWithoutCliHint, withoutCliHint, zoneLabel } from "./wording.js";
 
 const PREVIEW_DELAY_MS = 500;
@@ -60,7 +60,8 @@ export async function pasteRecords(zone, reload) {
     const outcome = await review.run();
     return { ...outcome, added, removed, ptrText: await offers.save() };
   };
-  const hint = "One record per line: name, optional TTL, type and value. A zone file or dig’s output works too.";
+  const hint =
+    "One record per line: name, optional TTL, type and value. A zone file or dig’s output works too.";
   const content = [
     field("Records", text, hint),
     labelledCheck("Replace the records that have the same name and type", replaces),
@@ -71,7 +72,9 @@ export async function pasteRecords(zone, reload) {
   if (!outcome) return;
   await reload();
   const undo = async () => {
-    await send("POST", zoneRoute(fullName(zone), "/undo"), { serial: outcome.serial }).catch(rethrowWithoutCliHint);
+    await send("POST", zoneRoute(fullName(zone), "/undo"), { serial: outcome.serial }).catch(
+      rethrowWithoutCliHint,
+    );
     await reload();
     notify("Undid the paste.");
   };
@@ -98,7 +101,11 @@ export async function copyZone(zone, go) {
       setFieldError(name, error.message);
     }
   };
-  previewOnInput([name, keepsTargets], () => review.clear(name.value.trim() !== "" && loadingState()), preview);
+  previewOnInput(
+    [name, keepsTargets],
+    () => review.clear(name.value.trim() !== "" && loadingState()),
+    preview,
+  );
   const run = () => {
     if (!review.result) throw fieldError(name, "Enter the name of a new zone and wait for the preview.");
     return review.run();
@@ -122,7 +129,7 @@ function replacementDiff(report, zones) {
     [" ", zoneLabel(zone)],
     ...records.flatMap(({ name, type, disabled }) => {
       const suffix = disabled ? " (disabled)" : "";
-      const line = (sign, address) => [sign, toUnicode(stripDot(name)), type, address + suffix];
+      const line = (sign, address) => [sign, displayNameIn(splitView(zone), name), type, address + suffix];
       return [line("-", report.old), line("+", report.new)];
     }),
   ];
@@ -135,10 +142,15 @@ function leftovers({ zones, mentions, more_mentions }) {
   const zoneItems = ({ zone, status, reason, warnings }) => {
     const outcome = status === "unknown" ? "may not have been changed" : "can’t be changed";
     if (reason) return [item("bad", `${zoneLabel(zone)} ${outcome}. ${withoutCliHint(reason)}`)];
-    return warnings.map((finding) => item("warn", `${stripDot(finding.name)}: ${withoutCliHint(finding.reason)}`));
+    return warnings.map((finding) =>
+      item("warn", `${stripDot(finding.name)}: ${withoutCliHint(finding.reason)}`),
+    );
   };
   const mention = ({ name, type, data }) =>
-    item("warn", `${stripDot(name)} ${type} has the address too, and stays as it is: ${displayRdata(type, data)}`);
+    item(
+      "warn",
+      `${stripDot(name)} ${type} has the address too, and stays as it is: ${displayRdata(type, data)}`,
+    );
   const items = [...zones.flatMap(zoneItems), ...mentions.map(mention)];
   return items.length > 0 && h("ul", null, items, more_mentions && item("warn", "More records mention it."));
 }
@@ -163,7 +175,9 @@ export async function replaceAddress(reload) {
   const preview = async (signal) => {
     if (!isComplete()) return;
     const options = { signal, timeoutMs: REPLACE_TIMEOUT_MS, repeatable: true };
-    const report = await send("POST", "/v1/dry-run/replace-address", addresses(), options).catch((error) => error);
+    const report = await send("POST", "/v1/dry-run/replace-address", addresses(), options).catch(
+      (error) => error,
+    );
     if (signal.aborted) return;
     if (report instanceof Error) return show(result, callout("bad", withoutCliHint(report.message)));
     reviewed = report;

@@ -51,7 +51,10 @@ function parseTerm(entered, zoneName, typeCounts) {
   }
   const type = entered.toUpperCase();
   if (typeCounts.get(type) || Object.hasOwn(TYPES, entered))
-    return { matches: (row) => row.type === type, description: `the type ${type} (for names, use name:${text})` };
+    return {
+      matches: (row) => row.type === type,
+      description: `the type ${type} (for names, use name:${text})`,
+    };
   const owner = parseOwner(text, zoneName);
   if (text === "@") return { matches: (row) => row.set.name === owner };
   const isFullName = `.${parseOwner(text, ".")}`.endsWith(`.${zoneName}`);
@@ -68,10 +71,7 @@ export function compileFilter(text, selectedType, zoneName, typeCounts) {
   const terms = (text.match(TERM) ?? []).map((term) => parseTerm(term, zoneName, typeCounts));
   if (selectedType) terms.unshift({ matches: (row) => row.type === selectedType });
   const descriptions = terms.flatMap(({ description }) => description ?? []);
-  const matches = (row) => {
-    for (const term of terms) if (!term.matches(row)) return false;
-    return true;
-  };
+  const matches = terms.length === 1 ? terms[0].matches : (row) => terms.every((term) => term.matches(row));
   const description = descriptions.length ? `Matching ${descriptions.join(", and ")}.` : "";
   return { matches, isEmpty: !terms.length, description };
 }

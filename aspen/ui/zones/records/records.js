@@ -33,6 +33,7 @@ import { displayComments, displayRdata, formatTtl, isDisabled, plainRdata } from
 
 const COLUMNS = [["Name", "mono"], ["Type"], ["Value", "mono wrap"], ["TTL"], ["Actions", "act"]];
 const FILTER_DEBOUNCE_MS = 600;
+const MAX_RENDERED_ROWS = 300; // A zone up to this size is rendered completely.
 
 /** Return the reason why some or all records can't be edited, or false if all can. */
 export function editRestriction(draft) {
@@ -61,6 +62,8 @@ export class Records {
   /** Records edited since the filter last changed. They stay visible even if they no longer match. */
   #editedIds = new Set();
   #matching = [];
+  /** The rows to show, and what they were computed from. */
+  #filtered = { all: null, state: "", shown: [] };
   #timer = 0;
   #go;
 
@@ -90,8 +93,8 @@ export class Records {
     this.onlyDifferences = input({ type: "checkbox" });
     const originFilter = view && labelledCheck("Only differences", this.onlyDifferences);
     const controls = [this.filter, this.types, originFilter, this.count, this.bulkMenu, this.addButton];
-    const bar = h("div", { class: "filter", oninput: () => this.#onFilterInput() }, controls);
-    show(root, bar, editRestriction(draft) && h("p", { class: "lead quiet" }, editRestriction(draft)));
+    this.bar = h("div", { class: "filter", oninput: () => this.#onFilterInput() }, controls);
+    show(root, this.bar, editRestriction(draft) && h("p", { class: "lead quiet" }, editRestriction(draft)));
     const apex = note(`@ is the zone apex, ${toUnicode(stripDot(draft.zone.name))}.`);
     const scope = `You are editing the view ${view}. Changes here don’t affect the zone’s other clients.`;
     if (view && draft.mayChange()) root.append(h("p", { class: "lead quiet" }, scope));
@@ -237,6 +240,7 @@ export class Records {
     const { draft } = this;
     if (!draft.mayChange()) return [];
     const isRestricted = identity.only.length > 0;
+    if (!isRestricted && !draft.changes.size) return records;
     return records.filter(({ set, state }) => state !== "deleted" && (!isRestricted || draft.mayChange(set)));
   }
 
@@ -284,12 +288,31 @@ export class Records {
     }, FILTER_DEBOUNCE_MS);
   }
 
+  /** Update `#matching`, and return the rows to show. They include those that the user has just edited. */
+  #applyFilter(all, filter) {
+    const onlyDifferences = this.onlyDifferences.checked;
+    const pinnedIds = new Set([...this.#editedIds, this.#editor?.record.id].filter(Boolean));
+    const state = JSON.stringify([this.filter.value, this.types.value, onlyDifferences, ...pinnedIds]);
+    if (all === this.#filtered.all && state === this.#filtered.state) return this.#filtered.shown;
+    const isFiltered = !filter.isEmpty || onlyDifferences;
+    const matches = onlyDifferences
+      ? (record) => origins.differsFromZone(record) && filter.matches(record)
+      : filter.matches;
+    this.#matching = isFiltered ? all.filter(matches) : all;
+    const isShown = (record) => pinnedIds.has(record.id) || matches(record);
+    const shown = isFiltered && pinnedIds.size ? all.filter(isShown) : this.#matching;
+    this.#filtered = { all, state, shown };
+    return shown;
+  }
+
   #draw() {
     const { draft, types } = this;
     const editor = this.#editor;
     const { rows: all, typeCounts } = this.#index.current(editor?.originals);
     const selectedType = types.value;
-    const offeredTypes = [...typeCounts.keys()].filter((type) => typeCounts.get(type) || type === selectedType);
+    const offeredTypes = [...typeCounts.keys()].filter(
+      (type) => typeCounts.get(type) || type === selectedType,
+    );
     if (selectedType && !offeredTypes.includes(selectedType)) offeredTypes.push(selectedType);
     const option = (value) => h("option", { value }, `${value} (${formatCount(typeCounts.get(value) ?? 0)})`);
     update(types, h("option", { value: "" }, "All types"), offeredTypes.sort().map(option));
@@ -297,15 +320,8 @@ export class Records {
 
     const filter = compileFilter(this.filter.value, selectedType, draft.zone.name, typeCounts);
     draft.filteredName = parseOwner(this.filter.value, draft.zone.name);
-    const onlyDifferences = this.onlyDifferences.checked;
-    const isFiltered = !filter.isEmpty || onlyDifferences;
-    const matches = onlyDifferences
-      ? (record) => origins.differsFromZone(record) && filter.matches(record)
-      : filter.matches;
-    this.#matching = isFiltered ? all.filter(matches) : all;
-    const pinnedIds = new Set([...this.#editedIds, editor?.record.id].filter(Boolean));
-    const isShown = (record) => pinnedIds.has(record.id) || matches(record);
-    const shown = isFiltered && pinnedIds.size ? all.filter(isShown) : this.#matching;
+    const isFiltered = !filter.isEmpty || this.onlyDifferences.checked;
+    const shown = this.#applyFilter(all, filter);
     this.#selection.restrictTo(shown);
     const items = editor ? [...shown] : shown;
     if (editor) {
@@ -316,7 +332,7 @@ export class Records {
       editor.showHints();
     }
     this.grid.element.hidden = !items.length;
-    this.grid.show(items);
+    this.grid.show(items, all.length > MAX_RENDERED_ROWS);
 
     const isLoading = draft.serial === null || (draft.isLoading && !draft.isComplete);
     const total = pluralize(draft.isComplete ? all.length : draft.zone.records, "record");
@@ -326,6 +342,7 @@ export class Records {
     const changeable = isFiltered ? this.#editable(this.#matching).length : 0;
     const bulkLabel = selected ? `${formatCount(selected)} selected` : `Edit all ${formatCount(changeable)}`;
     setText(this.bulkLabel, bulkLabel);
+    this.bar.classList.toggle("has-selection", selected > 0);
     this.bulkMenu.hidden = !selected && (changeable < 2 || isLoading);
     this.addButton.hidden = !draft.mayChange();
     const placeholder = isLoading
@@ -353,8 +370,10 @@ export class Records {
     const description = `${displayName} ${set.type} ${value.slice(0, 60)}${state && `, ${state}`}`;
     const label = `${verb} ${description}`;
     const mayEdit = this.draft.mayChange(set);
-    const originButton = mayEdit && zone.view && origins.originButton(this.draft, { set, state }, description);
-    const editButton = mayEdit && !isHidden && h("button", { class: "plain", tabindex: -1, "aria-label": label }, verb);
+    const originButton =
+      mayEdit && zone.view && origins.originButton(this.draft, { set, state }, description);
+    const editButton =
+      mayEdit && !isHidden && h("button", { class: "plain", tabindex: -1, "aria-label": label }, verb);
     const withoutRecords = isHidden ? origins.hiddenValue(set) : "no records";
     const plainValue = displayRdata(set.type, plainRdata(data));
     const hasUnicodeTarget = set.type !== "TXT" && plainValue !== plainRdata(data);

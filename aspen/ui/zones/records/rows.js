@@ -56,7 +56,9 @@ function buildRows(set, zoneName) {
       values,
       address: ADDRESS_TYPES.includes(set.type) ? addresses[0] : undefined,
       addresses,
-      text: [...new Set([...names, displayRdata(set.type, data), ...values, comments])].join(" ").toLowerCase(),
+      text: [...new Set([...names, displayRdata(set.type, data), ...values, comments])]
+        .join(" ")
+        .toLowerCase(),
       element: null,
     };
   });
@@ -69,6 +71,7 @@ function countTypes(counts, rows, step) {
 export class RowIndex {
   /** The rows of each RRset, with their rendered elements. */
   #cache = new WeakMap();
+  #merged = { parts: [], rows: [], typeCounts: new Map() };
   #saved = { state: null, rows: [], typeCounts: new Map() };
 
   constructor(draft, onSort) {
@@ -92,11 +95,17 @@ export class RowIndex {
     const added = [...unsaved.values()].flatMap((set) => this.rowsOf(set));
     const replacedSets = [...unsaved.keys()].flatMap((key) => this.draft.saved.get(key) ?? []);
     const replaced = new Set(replacedSets.flatMap((set) => this.rowsOf(set)));
+    // While the user types in the editor, its overrides keep the result the same.
+    const parts = [saved, ...added, ...replacedSets];
+    const previous = this.#merged.parts;
+    if (parts.length === previous.length && parts.every((part, index) => part === previous[index]))
+      return this.#merged;
     const typeCounts = new Map(saved.typeCounts);
     countTypes(typeCounts, replaced, -1);
     countTypes(typeCounts, added, 1);
     const kept = saved.rows.filter(({ key }) => !unsaved.has(key));
-    return { rows: this.order.merged(kept, added), typeCounts };
+    this.#merged = { parts, rows: this.order.merged(kept, added), typeCounts };
+    return this.#merged;
   }
 
   #savedRows() {
