@@ -297,7 +297,8 @@ def _result_lines(status: CheckStatus, written: CheckWritten) -> Iterator[str]:
         yield f"removed {_list_addresses(written.removed)}"
     yield f"{status.service}: {_count_passing(status)}; {_describe_schedule(status.config, status.voters)}"
     for alias in status.aliases:
-        yield f"{_name_in_view(alias)} is an ALIAS of {alias.target}, TTL {min(alias.ttl, status.config.ttl_s)}"
+        ttl_s = min(alias.ttl, status.config.ttl_s)
+        yield f"{_name_in_view(alias)} is an ALIAS of {alias.target}, TTL {ttl_s}"
     if status.names and not status.aliases:
         yield f"the addresses are served as {status.names[0]}; use --name to serve them under your own name"
     yield _describe_failover_time(status.config, status.failover_ms)

@@ -116,7 +116,6 @@ export class Editor {
     const buttons = [
       isSavedAndAdmin && type === "ALIAS" && checkLink(record.old),
       isSavedAndAdmin &&
-        !draft.zone.view &&
         ["A", "AAAA"].includes(type) &&
         linkButton("Fail over…", () => actions.failOver(name)),
       this.addAnotherButton,

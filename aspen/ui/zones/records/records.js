@@ -20,6 +20,7 @@ import { input, labelledCheck } from "../../form.js";
 import { formatCount, pluralize, stripDot } from "../../format.js";
 import { identity } from "../../rights.js";
 import { checkPage, failOver } from "../../services/check_changes.js";
+import { fullName } from "../views/names.js";
 import * as origins from "../views/origins.js";
 import { copyRecords, setDisabled, setTtls } from "./bulk.js";
 import { rrsetKey } from "./draft.js";
@@ -195,7 +196,7 @@ export class Records {
       if (targets.some((target) => draft.changes.has(rrsetKey(target))))
         throw new Error("save or discard your changes to the addresses of this name first");
       const rrsets = targets.map((target) => served(draft.stored(target)));
-      const service = await failOver(draft.zone.name, name, rrsets, draft.signal);
+      const service = await failOver(fullName(draft.zone), name, rrsets, draft.signal);
       if (service) this.#go(checkPage(service));
     });
   }
