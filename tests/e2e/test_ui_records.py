@@ -170,7 +170,7 @@ def test_only_the_same_record_is_a_conflict(page, shop):
     expect(button(page, "Save 1 change")).to_be_visible()
     page.get_by_label("your version").check()
     page.keyboard.press("Control+s")
-    shows(page, "Saved")
+    shows(page, "Saved 3 changes.")
     assert shop.answers("api") + shop.answers("mail") == ["192.0.2.18", "192.0.2.47", "192.0.2.26"]
 
 

@@ -56,7 +56,7 @@ def test_reverse_dns_from_network_to_ptr(page, node):
     add_record(page, "camera", "A", "IPv4 address", f"{prefix}.1.7")
     button(page, "Edit nas A").click()
     page.keyboard.insert_text(f"{prefix}.1.6")
-    page.get_by_label("All 2 changes").check()
+    page.get_by_label("All that don’t affect").check()
     look(page, "rules-ptr")
     button(page, "Save 3 changes and 2 PTR records").click()
     shows(page, "Updated 2 PTR records.")
@@ -80,7 +80,7 @@ def test_warnings_are_shown_and_fixed_before_saving(page, node):
     button(page, "Use v=spf1 mx -all").click()
     expect(page.get_by_text("forbids all sending")).to_have_count(0)
     button(page, "Save").click()
-    shows(page, "Saved")
+    shows(page, "Saved 4 changes.")
     assert stored(node, name, "MX") == {f"{name}.": ["10 mx.provider.example."]}
     assert stored(node, name, "TXT") == {f"{name}.": ['"v=spf1 mx -all"']}
     assert stored(node, name, "SOA")[f"{name}."][0].split()[1] == f"dns.{name}."

@@ -86,12 +86,12 @@ export class PtrOffers {
       return labelledCheck(label, box);
     };
     const ready = possible.filter(({ status }) => status === "ready");
-    const but = ready.length < possible.length ? " that leave other names alone" : "";
+    const all = ready.length < possible.length ? "All that don’t affect another name" : "All";
     return h(
       "fieldset",
       { class: "ptr-offers" },
       h("legend", null, "Also update reverse DNS"),
-      ready.length > 1 && checkbox(h("strong", null, `All ${ready.length} changes${but}`), ready, "all PTR"),
+      ready.length > 1 && checkbox(all, ready, "all PTR"),
       possible.map((offer) => checkbox(describe(offer), [offer], `${offer.address} PTR`)),
       notes,
     );
