@@ -4,7 +4,7 @@
 // If the node requires a token, the user is prompted for one. The token is sent in a header, never in a URL.
 // Paths such as "/v1/zones" are relative to the node, which a proxy may serve under a sub-path.
 
-import { NODE_URL, hasSessionEnded, loadToken, storeToken } from "./session.js";
+import { NODE_URL, hasSessionEnded, loadToken, noteRejectedToken, storeToken } from "./session.js";
 import { promptForToken } from "./token.js";
 
 const READ_TIMEOUT_MS = 10_000;
@@ -55,7 +55,10 @@ export function signIn(wasRejected = false) {
 /** Resolve to true if a proxy requires its own sign-in, which shows when we ask for a file anonymously. */
 function isBehindSignInProxy() {
   const options = { method: "HEAD", credentials: "omit", redirect: "manual", cache: "no-store" };
-  proxyCheck ??= fetch(`${NODE_URL}/ui/icon.svg`, { ...options, signal: AbortSignal.timeout(READ_TIMEOUT_MS) })
+  proxyCheck ??= fetch(`${NODE_URL}/ui/icon.svg`, {
+    ...options,
+    signal: AbortSignal.timeout(READ_TIMEOUT_MS),
+  })
     .then((response) => {
       if (response.status >= 500) proxyCheck = null; // The node is down, so ask again next time.
       return isProxyDenial(response);
@@ -88,7 +91,12 @@ async function responseError(response) {
   const details = await response.json().catch(() => ({}));
   if (details.error && details.reason !== undefined) {
     // The node rejects `Aspen-Token` with 403, so that the browser keeps the proxy's password.
-    return new ApiError(details.error === "unauthorized" ? 401 : status, details.error, details.reason, details);
+    return new ApiError(
+      details.error === "unauthorized" ? 401 : status,
+      details.error,
+      details.reason,
+      details,
+    );
   }
   if (isProxyDenial(response)) return new ApiError(401, "proxy_denied", PROXY_SESSION_ENDED, details);
   const reason = status === 413 ? PROXY_BODY_LIMIT : `the node responded with status ${status}`;
@@ -114,6 +122,9 @@ async function sendOnce(path, { signal, timeoutMs, headers, allowedStatuses = []
   });
   if (response.ok || allowedStatuses.includes(response.status)) return response;
   const error = await responseError(response);
+  // A node without an admin token rejects a revoked token with `no_right`, even on the route that any may use.
+  const isRevoked = error.code === "no_right" && path === "/v1/tokens/self";
+  if (isRevoked || error.code === "unauthorized") noteRejectedToken(usedToken);
   if (error.code !== "unauthorized") throw error;
   if (usedToken === token && !isSignInDeclined) await signIn(usedToken !== null);
   if (usedToken === token) throw error;

@@ -21,9 +21,15 @@ const TAB_REPLY_MS = 200;
 const otherTabs = new BroadcastChannel(`aspen${SUB_PATH}`);
 const unsavedChecks = [];
 let ownerPrefix = null;
+let ownerToken = null;
+let isOwnerTokenRejected = false;
 let isLeaving = false;
 
-/** Dispatches "start" once the user is known, and their drafts can be read. */
+/**
+ * Dispatches "start" once the user is known, and their drafts can be read. It dispatches "renew" if the page's
+ * token has expired and is replaced. The old token's drafts are then gone, and an editor that is on the screen
+ * stores its draft again if the new token may save it.
+ */
 export const session = new EventTarget();
 
 /** Call `work` with each storage area that the browser allows. */
@@ -84,14 +90,32 @@ function isUnsavedInTab() {
 export function startSession({ principal, user, admin, created_s: createdS }) {
   // A revoked token's name can be given to someone else, so its creation time is part of the owner.
   const prefix = `${DRAFT_PREFIX}${JSON.stringify([principal, createdS])} `;
+  const isRenewal = isOwnerTokenRejected;
+  if (ownerPrefix === null || isRenewal) ownerToken = loadToken();
+  isOwnerTokenRejected = false;
   if (prefix === ownerPrefix) return;
-  if (ownerPrefix !== null) return leave();
+  if (ownerPrefix !== null) {
+    if (isRenewal) renewSession(prefix);
+    leave();
+    return;
+  }
   ownerPrefix = prefix;
   if (user) {
     // A browser has one session with the proxy, so any earlier user has left without using our Sign out.
     removeKeys((key) => key.startsWith(`${DRAFT_PREFIX}["user `) && !key.startsWith(prefix));
   } else if (admin && !SUB_PATH) adoptUnownedDrafts();
   session.dispatchEvent(new Event("start"));
+}
+
+/** Record that the node no longer accepts a token. */
+export function noteRejectedToken(token) {
+  isOwnerTokenRejected ||= token !== null && token === ownerToken;
+}
+
+function renewSession(prefix) {
+  removeKeys(isOwnDraft);
+  ownerPrefix = prefix;
+  session.dispatchEvent(new Event("renew"));
 }
 
 function adoptUnownedDrafts() {
@@ -137,7 +161,11 @@ function showSignedOut(advice) {
   document.title = "Signed out · Aspen";
   history.replaceState(null, "", location.pathname);
   const signIn = h("a", { href: location.pathname }, "Sign in again");
-  const notice = emptyState("Your unsaved changes were removed from this browser", h("p", null, advice), signIn);
+  const notice = emptyState(
+    "Your unsaved changes were removed from this browser",
+    h("p", null, advice),
+    signIn,
+  );
   show(document.body, h("main", null, heading("Signed out"), notice));
 }
 

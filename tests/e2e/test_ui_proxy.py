@@ -45,7 +45,7 @@ from tests.support.http.proxies import (
     send_request,
     write_certificate,
 )
-from tests.support.sizes import scaled
+from tests.support.sizes import FULL_SIZE, scaled
 
 pytestmark = [pytest.mark.long, pytest.mark.skipif(os.geteuid() != 0, reason="proxies run as other users")]
 
@@ -160,6 +160,12 @@ def width(request):
     return request.param
 
 
+def review(page: Page, name: str) -> None:
+    """Check the layout and accessibility, but only at full size, because axe is slow."""
+    if FULL_SIZE:
+        look(page, name)
+
+
 def sign_in_with_token(page: Page, token: str) -> None:
     enter(page.get_by_role("dialog").get_by_label("Token", exact=True), token)
     expect(page.get_by_role("dialog")).to_be_hidden()
@@ -228,7 +234,7 @@ def test_forged_headers_are_replaced(site, recipe):
     assert "admin" not in caller
 
 
-@pytest.mark.parametrize("recipe", ["nginx-careless", "caddy"])
+@pytest.mark.parametrize("recipe", scaled(["nginx-careless"], full=["nginx-careless", "caddy"]))
 def test_record_is_saved_under_a_sub_path(browser, site, recipe):
     zone = site.create_zone(f"saved.{recipe}.example")
     with opened(
@@ -257,11 +263,11 @@ def test_sign_out_leaves_nothing_in_any_tab(editing):
     sign_in_with_token(other_tab, TOKEN)
     shows(other_tab, "192.0.2.66")
     sign_out(page)
-    look(page, "sign-out")
+    review(page, "sign-out")
     button(page, "Discard and sign out").click()
     expect(page.get_by_role("dialog", name="Sign in with a token")).to_be_visible()
     expect(other_tab.locator("h1")).to_have_text("Signed out")
-    look(other_tab, "signed-out")
+    review(other_tab, "signed-out")
     assert stored_keys(page) == stored_keys(other_tab) == []
 
 
@@ -275,6 +281,23 @@ def test_next_token_sees_no_drafts(editing, site, width):
     assert "192.0.2.66" not in page.content()
 
 
+@pytest.mark.full_size
+@pytest.mark.parametrize("access", ["read", "write"])
+def test_replacement_token_keeps_only_what_it_may_save(browser, site, access):
+    zone = site.create_zone(f"renewed-{access}.example")
+    old = site.api("PUT", f"/v1/tokens/old-{access}", {"write": [f"zone:{zone}"]}).json["token"]
+    new = site.api("PUT", f"/v1/tokens/new-{access}", {access: [f"zone:{zone}"]}).json["token"]
+    with opened(browser, address(site.port("nginx")), ignore_https_errors=True) as page:
+        sign_in_with_token(page, old)
+        stage_edit(page, zone)
+        site.api("DELETE", f"/v1/tokens/old-{access}")
+        with page.expect_event("load"):
+            enter(page.get_by_role("dialog").get_by_label("Token", exact=True), new)
+        shows(page, "192.0.2.53")
+        assert ("192.0.2.66" in page.content()) == (access == "write")
+        assert not [key for key in stored_keys(page) if "token old" in key]
+
+
 def test_next_user_sees_no_drafts(browser, site, width):
     zone = site.create_zone(f"expired-{width}.example")
     with opened(browser, address(site.port("nginx-sso")), width, ignore_https_errors=True) as page:
@@ -286,7 +309,7 @@ def test_next_user_sees_no_drafts(browser, site, width):
         button(page, "Sign in").click()
         link(page, "carol").click()
         shows(page, "You are signed in as carol@example.com, without permissions")
-        look(page, "no-access")
+        review(page, "no-access")
         assert stored_keys(page) == []
 
 
@@ -302,7 +325,7 @@ def delegate_and_edit(page: Page, site: Site, zone: str, sign_in) -> None:
     button(page, "Save").click()
     shows(page, "Saved the permissions of wéb")
     assert ["wéb", "group", f"Write: {zone}", "Actions"] in cells(page, "Users and groups")
-    look(page, "access")
+    review(page, "access")
     sign_out(page)
 
     sign_in("bob")
@@ -311,7 +334,7 @@ def delegate_and_edit(page: Page, site: Site, zone: str, sign_in) -> None:
     save_edit(page)
     link(page, "History").click()
     shows(page, "user bob@example.com")
-    look(page, "history")
+    review(page, "history")
     assert site.last_author(zone) == "user bob@example.com"
     site.api("DELETE", "/v1/grants/group:w%C3%A9b")
 

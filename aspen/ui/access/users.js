@@ -17,7 +17,8 @@ const COLUMNS = [
   ["Actions", "act"],
 ];
 const PURPOSE = "People who sign in through a single sign-on proxy get these permissions.";
-const SSO_OFF = "Single sign-on is off on this node. To turn it on, add an [sso] section to its configuration.";
+const SSO_OFF =
+  "Single sign-on is off on this node. To turn it on, add an [sso] section to its configuration.";
 
 const grantPath = (subject) => `/v1/grants/${encodeURIComponent(subject)}`;
 
@@ -107,7 +108,8 @@ export function mount(root, { signal }) {
 
   async function revoke({ subject }) {
     const { name } = parseSubject(subject);
-    const run = () => send("DELETE", grantPath(subject), undefined, { allowedStatuses: [404], repeatable: true });
+    const run = () =>
+      send("DELETE", grantPath(subject), undefined, { allowedStatuses: [404], repeatable: true });
     const content = [h("p", null, "These permissions end immediately."), ownAccessWarning(subject)];
     const options = { action: "Revoke", danger: true, run, signal };
     if (!(await dialog(`Revoke the grant of ${name}?`, content, options))) return;

@@ -5,6 +5,7 @@ import { aside, badge, copyButton, h, note, show } from "../dom.js";
 import { field, input, labelledCheck } from "../form.js";
 import { asText, decodeBase64, formatSize, keyText } from "../format.js";
 import { mayWrite } from "../rights.js";
+import { session } from "../session.js";
 import { diffValues, valueLines } from "./lines.js";
 import { changeKey, drafts, readKey, setDraft } from "./store.js";
 
@@ -13,6 +14,8 @@ const MAX_VALUE_BYTES = 2 ** 20;
 const DEBOUNCE_MIN_CHARS = 20_000;
 const DEBOUNCE_MS = 300;
 const EXCERPT_CHARS = 80;
+
+let openEditorController = new AbortController();
 
 const base64 = (bytes) => btoa(Array.from(bytes, (octet) => String.fromCharCode(octet)).join(""));
 const valueOf = (entry) => entry?.value ?? null;
@@ -52,6 +55,11 @@ export function openEditor({ element, below, key, refresh }, { was, value }, don
   const upload = field("Or upload a file", file, "Unsaved changes are kept in this tab only.");
   show(element, title, text, binaryNote, upload, h("p", { class: "buttons" }, buttons));
   show(below, saveBar.element);
+
+  // The listener is held by the session, so it must go when another editor opens.
+  openEditorController.abort();
+  const { signal } = (openEditorController = new AbortController());
+  session.addEventListener("renew", () => title.isConnected && mayWrite("key", key) && draw(), { signal });
 
   let lineEnd, timer;
   function fill() {

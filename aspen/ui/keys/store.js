@@ -21,6 +21,7 @@ session.addEventListener("start", () => {
     // Storage is unavailable, so there are no drafts to restore.
   }
 });
+session.addEventListener("renew", () => drafts.clear());
 warnBeforeUnload(() => drafts.size > 0);
 
 /** Store a draft, or delete it if `draft` is falsy. */

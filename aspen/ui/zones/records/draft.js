@@ -11,7 +11,7 @@
 
 import { json } from "../../api.js";
 import { mayWriteIn } from "../../rights.js";
-import { isOwnedKey, ownedKey, warnBeforeUnload } from "../../session.js";
+import { isOwnedKey, ownedKey, session, warnBeforeUnload } from "../../session.js";
 import { zoneRoute } from "../hosts.js";
 import { fullName } from "../views/names.js";
 import { fromApi, isDisabled } from "./values.js";
@@ -127,6 +127,9 @@ export class Draft extends EventTarget {
     this.dryRunPath = this.path.replace("/v1/", "/v1/dry-run/");
     loadChanges(this.path);
     window.addEventListener("storage", ({ key }) => isOwnedKey(key, this.path) && this.emit(), { signal });
+    session.addEventListener("renew", () => this.changes.size && this.mayChange() && this.persist(), {
+      signal,
+    });
   }
 
   get changes() {
@@ -192,7 +195,15 @@ export class Draft extends EventTarget {
 
   /** Record that an RRset of a variant will follow the zone again. Call `persist` afterwards. */
   reset(target) {
-    const { name, type, ttl, data, comments, zone_data: zoneData = [], zone_ttl: zoneTtl } = this.stored(target);
+    const {
+      name,
+      type,
+      ttl,
+      data,
+      comments,
+      zone_data: zoneData = [],
+      zone_ttl: zoneTtl,
+    } = this.stored(target);
     const was = { ttl, data, comments };
     const inherited = { ttl: zoneData.length ? (zoneTtl ?? 0) : ttl, data: alignRecords(data, zoneData) };
     this.changes.set(rrsetKey(target), { name, type, was, ...inherited, comments, isReset: true });
