@@ -14,6 +14,8 @@ from tests.support.cli.documented import blocks_for
 from tests.support.cli.runner import aspen
 from tests.support.state.real_node import level_raised, node_in_thread, set_limit, url_of
 
+pytestmark = pytest.mark.long
+
 HEAD = "$TTL 300\n@ SOA ns1 hostmaster 7 7200 900 1209600 300\n@ NS ns1\nns1 A 203.0.113.53\n"
 
 
@@ -60,7 +62,7 @@ def test_paste_reads_lines_as_the_command_line_does(server):
     create("a.test", "www A 192.0.2.1\n")
     text = """
         ;; ANSWER SECTION:
-        www.a.test A 192.0.2.2
+        \x1b[32mwww.a.test\x1b[0m A 192.0.2.2
         shop\u00a060 IN CNAME shops.hosting.example
         @ MX 10 mx.eu
         mx.eu AAAA 2001:db8::25

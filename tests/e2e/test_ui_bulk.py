@@ -105,6 +105,7 @@ def test_pasted_records_are_previewed(page, node, zone):
     assert listed(node, zone, "db") == [(3600, ["192.0.2.7"])]
 
 
+@pytest.mark.full_size
 def test_copied_zone_is_previewed(page, node, zone):
     visit(page, f"zones/{zone}")
     choose(page, "Actions", "Copy zone…")

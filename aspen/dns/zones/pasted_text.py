@@ -36,18 +36,20 @@ _UNQUOTED_TEXT: Final = re.compile(
 """Matches a TXT record without quotes. Group 1 is everything before the text, and group 2 is the text."""
 _STRING_OR_UNICODE_SPACE: Final = re.compile(r'("(?:[^"\\\n]|\\.)*+"|;.*)|[^\S\x00-\x7f]')
 """Matches a Unicode space. Group 1 matches a quoted string or a comment, whose spaces must be kept."""
+_TERMINAL_COLOR: Final = re.compile(r"\x1b\[[\d;]*m")
 _TYPOGRAPHIC_QUOTES: Final = ("\u201c", "\u201d", "\u201e", "\u2018", "\u2019", "\u00ab")
 
 
 def pasted_lines(data_untrusted: bytes, warn: Note) -> list[str]:
     """Decode pasted text into lines. Raises `InputError`.
 
-    This removes what copying from a document adds: a common indentation, and no-break spaces between fields.
+    This removes what copying can add: a common indentation, no-break spaces between fields, and colors.
     """
     text = ZoneFileDecoder().decode(data_untrusted, final=True)
     if has_invalid_utf8(text):
         warn("the text is not UTF-8, so it was read as Windows-1252")
         text = read_as_windows_1252(text)
+    text = _TERMINAL_COLOR.sub("", text)
     text = _STRING_OR_UNICODE_SPACE.sub(lambda match: match[1] or " ", text)
     return textwrap.dedent(text).split("\n")
 
