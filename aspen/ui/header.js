@@ -109,7 +109,8 @@ function draw() {
   const { status, code, message } = live.error ?? {};
   let text =
     label === "no leader" ? "The cluster has no leader. Changes will wait until one is elected." : "";
-  if (code === "unauthorized") text = hasToken() ? "This node rejected your token." : "This node requires a token.";
+  if (code === "unauthorized")
+    text = hasToken() ? "This node rejected your token." : "This node requires a token.";
   else if (message)
     text = toSentence(message) + (status ? "" : " Retrying. The data shown may be out of date.");
   banner.hidden = !text;

@@ -97,7 +97,10 @@ export async function permissionsField(zones, signal, { granted, hasRecordRules 
     return [...new Set([...resources, ...readable.filter(isOfKind)])];
   };
   const keys = group("Key prefixes", withGranted("keys:", ["keys:", ...folders]), addRow);
-  const zoneResources = withGranted("zone:", ["zone:*", ...zones.map(({ name }) => `zone:${stripDot(name)}`)]);
+  const zoneResources = withGranted("zone:", [
+    "zone:*",
+    ...zones.map(({ name }) => `zone:${stripDot(name)}`),
+  ]);
   const content = [
     group("Zones", zoneResources, hasRecordRules && only.content),
     keys,
