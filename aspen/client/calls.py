@@ -29,6 +29,7 @@ from aspen.limits import (
 )
 from aspen.operations import Operation, admin, folders, grants, kv, kv_types, pkarr, zones
 from aspen.operations import audit as audit_log
+from aspen.operations.folders import FolderChanged, FolderPreview
 
 if TYPE_CHECKING:
     from yarl import URL
@@ -327,14 +328,15 @@ class KvCalls:
     async def _perform_recent(
         self, operation: Operation, kind: type[T], /, *, body: Any = None, **query: object
     ) -> T:
-        """Like `perform`, for an operation that older nodes lack, and that has no 404 response of its own."""
+        """Like `perform`, for an operation without path parameters that older nodes lack."""
         try:
             encoded = None if body is None else msgspec.json.encode(body)
             response = await self.call(
                 operation.method, operation.path, build_query(operation, **query), body=encoded
             )
-        except errors.ClientNotFound as error:
-            if str(error) != "no such route":
+        except errors.ClientError as error:
+            # An older node may mistake the path for the key of a pkarr packet.
+            if error.status != 405 and not str(error).startswith(("no such route", "unknown path")):
                 raise
             reason = f"the node runs a version that doesn't support `{operation.route}`: upgrade it"
             raise errors.ClientError(error.status, "unsupported", reason) from None
@@ -517,15 +519,13 @@ class KvCalls:
 
     async def kv_preview_folder(
         self, prefix: str | bytes, to: str | bytes | None = None, consistency: str = "consistent"
-    ) -> folders.FolderPreview:
+    ) -> FolderPreview:
         """Count the keys with a prefix, and list the first. With `to`, also find the conflicts of a copy.
 
         Pass the result's `revision` to the other folder methods, to have them act on exactly these keys.
         """
         query: Json = {"prefix": to_bytes(prefix, "a prefix"), "to": to_optional_bytes(to, "a prefix")}
-        return await self._perform_recent(
-            folders.PREVIEW, folders.FolderPreview, consistency=consistency, **query
-        )
+        return await self._perform_recent(folders.PREVIEW, FolderPreview, consistency=consistency, **query)
 
     async def kv_export_folder(
         self, prefix: str | bytes, *, revision: int | None = None
@@ -556,7 +556,7 @@ class KvCalls:
 
     async def kv_copy_folder(
         self, prefix: str | bytes, to: str | bytes, *, overwrite: bool = False, revision: int | None = None
-    ) -> folders.FolderChanged:
+    ) -> FolderChanged:
         """Copy the keys that start with `prefix`, replacing that prefix with `to`.
 
         Keys that exist at the destination are skipped, unless `overwrite` is set. A copy of a leased key gets
@@ -567,9 +567,7 @@ class KvCalls:
         )
         return await self._change_folder(folders.COPY, request)
 
-    async def kv_delete_folder(
-        self, prefix: str | bytes, *, revision: int | None = None
-    ) -> folders.FolderChanged:
+    async def kv_delete_folder(self, prefix: str | bytes, *, revision: int | None = None) -> FolderChanged:
         """Delete the keys with a prefix, except those that were written after `revision`.
 
         A large folder takes several writes, so the deletion as a whole is not atomic.
@@ -578,11 +576,9 @@ class KvCalls:
             folders.DELETE, folders.FolderDelete(to_bytes(prefix, "a prefix"), revision)
         )
 
-    async def _change_folder(
-        self, operation: Operation, request: folders.FolderDelete
-    ) -> folders.FolderChanged:
+    async def _change_folder(self, operation: Operation, request: folders.FolderDelete) -> FolderChanged:
         return await folders.run_steps(
-            request, lambda step: self._perform_recent(operation, folders.FolderChanged, body=step)
+            request, lambda step: self._perform_recent(operation, FolderChanged, body=step)
         )
 
     # --- leases -------------------------------------------------------------------------------

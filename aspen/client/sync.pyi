@@ -3,8 +3,9 @@ from asyncio import Event
 from collections.abc import Coroutine, Generator, Iterable, Iterator, Mapping, Sequence
 from typing import Any, Self, TypeVar
 
-from aspen.client.calls import HttpResponse, Query, folders
+from aspen.client.calls import HttpResponse, Query
 from aspen.client.cluster import Client
+from aspen.operations.folders import FolderChanged, FolderPreview
 from aspen.operations.kv_types import (
     Changes,
     KvEntry,
@@ -90,7 +91,7 @@ class SyncClient:
         """Set the keys in `pairs` and delete the keys in `deletes`, atomically."""
     def kv_copy_folder(
         self, prefix: str | bytes, to: str | bytes, *, overwrite: bool = False, revision: int | None = None
-    ) -> folders.FolderChanged:
+    ) -> FolderChanged:
         """Copy the keys that start with `prefix`, replacing that prefix with `to`.
 
         Keys that exist at the destination are skipped, unless `overwrite` is set. A copy of a leased key gets
@@ -109,7 +110,7 @@ class SyncClient:
         Raises `ClientNotFound` if it doesn't exist, and `ClientCompareFailed` if it doesn't match `if_value`
         or `if_mod_revision`.
         """
-    def kv_delete_folder(self, prefix: str | bytes, *, revision: int | None = None) -> folders.FolderChanged:
+    def kv_delete_folder(self, prefix: str | bytes, *, revision: int | None = None) -> FolderChanged:
         """Delete the keys with a prefix, except those that were written after `revision`.
 
         A large folder takes several writes, so the deletion as a whole is not atomic.
@@ -139,7 +140,7 @@ class SyncClient:
         """Atomically add `delta` to a key whose value is a decimal integer."""
     def kv_preview_folder(
         self, prefix: str | bytes, to: str | bytes | None = None, consistency: str = "consistent"
-    ) -> folders.FolderPreview:
+    ) -> FolderPreview:
         """Count the keys with a prefix, and list the first. With `to`, also find the conflicts of a copy.
 
         Pass the result's `revision` to the other folder methods, to have them act on exactly these keys.

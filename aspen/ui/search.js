@@ -96,7 +96,8 @@ function describeSearched(responses) {
   const zoneCount = responses[0].readable_zones;
   return Object.entries(NOUNS).flatMap(([kind, noun]) => {
     const number = Math.min(...responses.map(({ searched }) => searched[kind] ?? 0));
-    if (kind === "zone" && number < zoneCount) return `${formatCount(number)} of ${pluralize(zoneCount, noun)}`;
+    if (kind === "zone" && number < zoneCount)
+      return `${formatCount(number)} of ${pluralize(zoneCount, noun)}`;
     return number ? pluralize(number, noun) : [];
   });
 }

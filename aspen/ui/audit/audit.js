@@ -63,7 +63,12 @@ function filterForm(query, go) {
   };
   const clear = query.size > 0 && h("a", { href: "#/audit" }, "Clear");
   const buttons = h("div", { class: "buttons" }, h("button", null, "Filter"), clear);
-  return h("form", { class: "audit-filter", "aria-label": "Filters", onsubmit }, controls.map(labelled), buttons);
+  return h(
+    "form",
+    { class: "audit-filter", "aria-label": "Filters", onsubmit },
+    controls.map(labelled),
+    buttons,
+  );
 }
 
 /** Convert the page's query to that of the API. Times in the page's query are local. */
@@ -101,7 +106,9 @@ function entryDiff({ number, removed, added, omitted }) {
   if (lines.length <= PREVIEW_LINES) return lines.length > 0 && diffList(lines, label);
   const element = h("div");
   const expand = () => show(element, diffList(lines, label)).firstChild.focus();
-  const more = button(`Show ${formatCount(lines.length - PREVIEW_LINES + 1)} more`, expand, { class: "plain" });
+  const more = button(`Show ${formatCount(lines.length - PREVIEW_LINES + 1)} more`, expand, {
+    class: "plain",
+  });
   return show(element, diffList(lines.slice(0, PREVIEW_LINES - 1), label), more);
 }
 
@@ -117,13 +124,22 @@ function entryItem(entry, query) {
   return h(
     "li",
     { tabindex: "-1" },
-    h("p", { class: "quiet" }, formatDateTime(entry.at_ms), h("br"), narrowTo("by", entry.by), ` · ${source}`),
+    h(
+      "p",
+      { class: "quiet" },
+      formatDateTime(entry.at_ms),
+      h("br"),
+      narrowTo("by", entry.by),
+      ` · ${source}`,
+    ),
     h("div", null, h("p", null, h("strong", null, summary), zone), entryDiff(entry)),
   );
 }
 
 export async function mount(root, { signal, query, go }) {
-  const scope = mayRead("admin") ? "Newest first." : "Newest first. Only changes to what you may read are listed.";
+  const scope = mayRead("admin")
+    ? "Newest first."
+    : "Newest first. Only changes to what you may read are listed.";
   const results = h("div", null, loadingState());
   show(root, heading(title, scope), filterForm(query, go), results);
   const list = h("ol", { class: "audit", "aria-label": "Changes" });
@@ -152,6 +168,10 @@ export async function mount(root, { signal, query, go }) {
   } catch (error) {
     if (error.code === "level_too_low")
       show(results, emptyState("The audit log is not available yet", toSentence(error.message)));
-    else show(results, errorState("Could not load the audit log", error, () => go(location.hash)));
+    else
+      show(
+        results,
+        errorState("Could not load the audit log", error, () => go(location.hash)),
+      );
   }
 }

@@ -52,7 +52,8 @@ async function runSteps(path, request) {
   let after = null;
   do {
     const step = await send("POST", path, { ...request, after }).catch((error) => {
-      if (totals.changed) error.message += ` (${pluralize(totals.changed, "key was", "keys were")} done before)`;
+      if (totals.changed)
+        error.message += ` (${pluralize(totals.changed, "key was", "keys were")} done before)`;
       throw error;
     });
     totals.changed += step.changed;
@@ -72,7 +73,10 @@ async function exportFolder(prefix, signal) {
   const run = async (dismissed) => {
     const path = `/v1/folders/export?prefix=${keyQuery(prefix)}&revision=${preview.revision}`;
     const response = await get(path, { signal: dismissed, timeoutMs: EXPORT_TIMEOUT_MS });
-    const name = keyText(prefix).match(/[\p{L}\p{N}]+/gu)?.join("-") ?? "keys";
+    const name =
+      keyText(prefix)
+        .match(/[\p{L}\p{N}]+/gu)
+        ?.join("-") ?? "keys";
     download(await response.blob(), `${name}.jsonl`, "application/jsonl");
   };
   await dialog(`Export ${folderName(prefix)}`, content, { action: "Download", run, signal });
@@ -117,7 +121,12 @@ async function copyFolder(prefix, separator, signal, open) {
   const request = { prefix: btoa(prefix), to: btoa(to), overwrite, revision };
   const title = `Copy ${folderName(prefix)} to ${to ? keyText(to) : "the top level"}`;
   const run = () => runSteps("/v1/folders/copy", request);
-  const result = await dialog(title, content, { action: "Copy", run, danger: overwrite && conflicts > 0, signal });
+  const result = await dialog(title, content, {
+    action: "Copy",
+    run,
+    danger: overwrite && conflicts > 0,
+    signal,
+  });
   if (!result) return;
   const skipped = result.skipped ? ` Skipped ${formatCount(result.skipped)}.` : "";
   notify(`Copied ${pluralize(result.changed, "key")}.${skipped}`);
