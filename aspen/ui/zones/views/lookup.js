@@ -21,12 +21,15 @@ const COLUMNS = [["Name", "mono"], ["Type"], ["Value", "mono wrap"], ["TTL", "mi
 function describeViews(address, views) {
   if (!views.length) return `${address} is in no view, so it sees the zones themselves.`;
   const [first, ...others] = views.map(({ view, network }) => `${view} (${network})`);
-  const fallback = others.length ? ` For zones without a variant there, it gets ${others.join(", then ")}.` : "";
+  const fallback = others.length
+    ? ` For zones without a variant there, it gets ${others.join(", then ")}.`
+    : "";
   return `${address} is in the view ${first}.${fallback}`;
 }
 
 function answerTable({ Status: status, Answer: records = [] }) {
-  if (!records.length) return note(WITHOUT_RECORDS[status] ?? `The query fails with response code ${status}.`);
+  if (!records.length)
+    return note(WITHOUT_RECORDS[status] ?? `The query fails with response code ${status}.`);
   const cells = ({ name, type, data, TTL: ttl }) => [
     toUnicode(stripDot(name)),
     TYPE_NAMES.get(type) ?? `TYPE${type}`,
@@ -46,7 +49,11 @@ export function lookupSection(signal) {
     const client = address.value.trim();
     if (!addressType(client)) throw fieldError(address, "Enter an IPv4 or IPv6 address");
     if (!name.value.trim()) throw fieldError(name, "Enter a domain name");
-    const query = new URLSearchParams({ address: client, name: `${asciiName(name.value)}.`, type: type.value });
+    const query = new URLSearchParams({
+      address: client,
+      name: `${asciiName(name.value)}.`,
+      type: type.value,
+    });
     const { views, response } = await json(`/v1/query-as?${query}`, { signal });
     show(result, h("p", { class: "lead" }, describeViews(client, views)), answerTable(response));
     announce(result.textContent);

@@ -8,7 +8,6 @@ import { displayRdata } from "../records/values.js";
 
 const BADGE_KINDS = { overridden: "well", added: "well", hidden: "off" };
 
-
 /** Return true if a row is, or will be, more than a copy of the zone's record. */
 export const differsFromZone = ({ set }) => set.state !== "inherited";
 
@@ -24,7 +23,8 @@ export function mayReset(draft, set) {
   return Object.hasOwn(BADGE_KINDS, stored.state) && !set.isReset && !isDisplaced(draft, stored);
 }
 
-const zoneValues = ({ type, zone_data: data = [] }) => data.map((item) => displayRdata(type, item)).join(", ");
+const zoneValues = ({ type, zone_data: data = [] }) =>
+  data.map((item) => displayRdata(type, item)).join(", ");
 
 /** Render the value of a hidden RRset, which is what the zone has. */
 export const hiddenValue = (set) => h("s", null, zoneValues(set));
@@ -37,13 +37,21 @@ export function originRemark(draft, set) {
   if (set.was || !Object.hasOwn(BADGE_KINDS, stored.state)) return null;
   const label = badge(BADGE_KINDS[stored.state], stored.state);
   if (isDisplaced(draft, stored)) return remark(label, " (a CNAME can’t share its name with other records)");
-  return remark(label, stored.state === "overridden" && stored.zone_data && ` (the zone has ${zoneValues(stored)})`);
+  return remark(
+    label,
+    stored.state === "overridden" && stored.zone_data && ` (the zone has ${zoneValues(stored)})`,
+  );
 }
 
 /** Return the second button of a row: Hide for an inherited record, and Reset for any other saved one. */
 export function originButton(draft, { set, state }, label) {
   const button = (verb) => {
-    const properties = { class: "plain", tabindex: -1, "data-action": verb, "aria-label": `${verb} ${label}` };
+    const properties = {
+      class: "plain",
+      tabindex: -1,
+      "data-action": verb,
+      "aria-label": `${verb} ${label}`,
+    };
     return h("button", properties, verb);
   };
   if (set.state === "inherited") return button("Hide");

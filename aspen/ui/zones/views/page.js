@@ -14,7 +14,12 @@ import { lookupSection } from "./lookup.js";
 import { fullName } from "./names.js";
 
 const MAX_LISTED = 8;
-const COLUMNS = [["View", "strong"], ["Clients", "wrap"], ["Variants", "wrap"], ["Actions", "act"]];
+const COLUMNS = [
+  ["View", "strong"],
+  ["Clients", "wrap"],
+  ["Variants", "wrap"],
+  ["Actions", "act"],
+];
 const PURPOSE = "A view gives some clients other answers. To edit them, open a zone and choose the view.";
 /** The label and hint of each list in a view. */
 const LISTS = {
@@ -41,14 +46,22 @@ function clientLines(view) {
 
 function variantLinks({ name: view, zones }) {
   const link = (name) => h("a", { href: zonePage(fullName({ name, view })) }, toUnicode(stripDot(name)));
-  return zones.length ? h("p", null, shortList(zones.map(link))) : h("span", { class: "quiet" }, "no variants");
+  return zones.length
+    ? h("p", null, shortList(zones.map(link)))
+    : h("span", { class: "quiet" }, "no variants");
 }
 
 export async function mount(root, { signal }) {
   const mayChange = mayWrite("zone", "*");
   const list = h("div", null, loadingState());
   const create = mayChange && button("New view…", () => edit(), { class: "primary" });
-  show(root, breadcrumbs(["Zones", "#/zones"]), heading("Views", PURPOSE, create), list, lookupSection(signal));
+  show(
+    root,
+    breadcrumbs(["Zones", "#/zones"]),
+    heading("Views", PURPOSE, create),
+    list,
+    lookupSection(signal),
+  );
 
   async function load() {
     const { views } = await json("/v1/views", { signal });

@@ -42,7 +42,11 @@ async function openAsAddress(zone, open) {
     const query = new URLSearchParams({ as: address, name: "@", signatures: false, consistency: "stale" });
     return json(zoneRoute(zone.name, `/check?${query}`));
   };
-  const content = field("Client address", control, "For clients of a resolver, enter the resolver’s address.");
+  const content = field(
+    "Client address",
+    control,
+    "For clients of a resolver, enter the resolver’s address.",
+  );
   const match = await dialog("Show the zone as a client sees it", content, { action: "Show", run });
   if (!match) return;
   const address = control.value.trim();
