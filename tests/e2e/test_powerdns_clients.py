@@ -146,7 +146,8 @@ def test_octodns_converges_on_a_variant(request, node, tmp_path):
     records = {"mail": {"type": "A", "value": "192.0.2.5"}, "www": {"type": "CNAME", "value": "web.test."}}
     (tmp_path / "internal").mkdir()
     (tmp_path / "internal" / "example.org.yaml").write_text(json.dumps(records))
-    sync = f"cat >octodns.yaml <<END\n{settings}END\nASPEN_KEY={token} octodns-sync --config-file octodns.yaml --doit"
+    command = f"ASPEN_KEY={token} octodns-sync --config-file octodns.yaml --doit"
+    sync = f"cat >octodns.yaml <<END\n{settings}END\n{command}"
 
     shell(node, tmp_path, sync)
     assert "No changes were planned" in shell(node, tmp_path, sync)

@@ -24,7 +24,6 @@ def create_view(page: Page, view: str, network: str) -> None:
     button(page, "New view…").click()
     page.get_by_role("dialog").get_by_label("Name").fill(view)
     page.get_by_label("Networks").fill(network)
-    look(page, "views-new")
     button(page, "Create").click()
     shows(page, f"Saved the view {view}.")
 
@@ -35,7 +34,6 @@ def override_and_hide(page: Page) -> None:
     page.keyboard.press("Enter")
     button(page, "Hide old A").click()
     expect(page.get_by_role("list", name="Diff").get_by_role("listitem")).to_have_count(3)
-    look(page, "views-review")
     save(page, "2 changes")
     shows(page, "the zone has 192.0.2.1")
 
@@ -69,7 +67,6 @@ def test_variant_is_edited_in_one_table(page, node):
     assert differences(node, variant) == {"old": "hidden", "www": "overridden"}
     link(page, "History").click()
     shows(page, "(hidden in this view)")
-    look(page, "views-history")
 
     visit(page, "zones/views")
     page.get_by_label("Client address").fill(client)

@@ -47,16 +47,22 @@ def address(label: str, content: str | None = None) -> dict:
     }
 
 
+@pytest.fixture(scope="module")
+def url(tmp_path_factory):
+    with pdns.one_node(tmp_path_factory.mktemp("node")) as url:
+        yield url
+
+
 @pytest.fixture
-def api(tmp_path):
-    with pdns.one_node(tmp_path / "node") as url:
-        api = Api(url)
-        rrsets = [address("www", "192.0.2.1"), address("old", "192.0.2.9")]
-        api(
-            "POST /zones",
-            {"name": "example.com.", "kind": "Native", "nameservers": [pdns.NS], "rrsets": rrsets},
-        )
-        yield api
+def api(url):
+    """Create the zone, and afterwards delete it and all views."""
+    api = Api(url)
+    rrsets = [address("www", "192.0.2.1"), address("old", "192.0.2.9")]
+    api("POST /zones", {"name": "example.com.", "kind": "Native", "nameservers": [pdns.NS], "rrsets": rrsets})
+    yield api
+    api(f"DELETE {ZONE}")
+    for view in api("GET /views")["views"]:
+        api(f"DELETE /views/{view}")
 
 
 @pytest.fixture

@@ -99,7 +99,9 @@ class GlobalSettings:
 def reason_to_skip(zone: ApiZone) -> str:
     """Return why a zone can't be moved, or an empty string."""
     if ".." in zone.name:
-        return "it is a variant: create its view with `aspen view set`, and use `aspen zone import ZONE..VIEW`"
+        return (
+            "it is a variant: create its view with `aspen view set`, and use `aspen zone import ZONE..VIEW`"
+        )
     if zone.kind not in ("Native", *_PRIMARY, *_SECONDARY):
         return f"it is of kind {zone.kind}: {_CATALOG_HINTS.get(zone.kind, 'Aspen has no such zones')}"
     return ""

@@ -144,9 +144,11 @@ class PowerDnsRoutes:
         if not name.view:
             return await handler(call, name.apex, *args)
         if operation is operations.CONFIGURE:
-            return await self._variant_routes.configure(call, name, *args)
+            await self._variant_routes.configure(call, name, *args)
+            return None
         if operation is operations.DELETE:
-            return await self._variant_routes.delete(call, name)
+            await self._variant_routes.delete(call, name)
+            return None
         if operation.method != "GET":
             raise InputError(f"this applies to the zone {name_to_text(name.apex)}, not to its variants")
         call.caller.require_access(zone_resource(name.apex), write=False)

@@ -1,7 +1,7 @@
 // The parts of the record table that only a variant has: where each record comes from, and how to reset it.
 //
-// A saved RRset of a variant has a `state`, which is called its origin here because rows have a state of their
-// own. It is inherited, overridden, added or hidden. `zone_data` and `zone_ttl` are the zone's own records.
+// A saved RRset of a variant has a `state`, which is called its origin here because rows have a state of
+// their own. It is inherited, overridden, added or hidden. `zone_data` and `zone_ttl` are the zone's records.
 
 import { badge, h } from "../../dom.js";
 import { displayRdata } from "../records/values.js";
