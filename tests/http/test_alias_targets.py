@@ -465,3 +465,12 @@ async def test_migration_reports_aliases_that_are_not_followed(node, problem_cou
 async def test_apex_cname_from_elsewhere_is_an_error(node):
     response = await node.send("POST", ZONE + "/import", (HEAD + "@ CNAME lb.test.").encode())
     assert response.json["rule"] == "cname-at-apex"
+
+
+async def test_variant_follows_an_external_target(node):
+    await node.send("PUT", "/v1/views/internal", {})
+    await node.change(op("set", "app", "ALIAS", "lb.test."), zone=ZONE + "..internal")
+    await node.follow_aliases()
+    [addresses] = (await node.get(ZONE + "..internal/records?name=app&type=A"))["records"]
+    assert addresses["data"] == [ONE]
+    assert (await node.get(ZONE + "/records?name=app"))["records"] == []

@@ -136,6 +136,16 @@ def _key(prefix: bytes, apex: bytes, number: int) -> bytes:
     return prefix + apex + number.to_bytes(_NUMBER_BYTES, "big")
 
 
+def _encode_copy(kept: RetainedCopy) -> bytes:
+    """Encode a copy. Without variants, it must have the same bytes as in older versions."""
+    fields = msgspec.structs.asdict(kept)
+    info = msgspec.structs.asdict(kept.info)
+    if not kept.info.variants:
+        del info["variants"]
+    fields["info"] = list(info.values())
+    return encode(list(fields.values()))
+
+
 class HistoryTable:
     """Reads and writes the history within one transaction."""
 
@@ -196,7 +206,7 @@ class HistoryTable:
         if kept is None:
             self._txn.delete(_key(_RETAINED_COPY, apex, number), db=self._table)
         else:
-            self._txn.put(_key(_RETAINED_COPY, apex, number), encode(kept), db=self._table)
+            self._txn.put(_key(_RETAINED_COPY, apex, number), _encode_copy(kept), db=self._table)
 
 
 class ZoneHistory(AbstractContextManager["ZoneHistory"]):
