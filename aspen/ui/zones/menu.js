@@ -74,7 +74,11 @@ function undo(zone, { serial }) {
 
 async function deleteVariant(zone, reload) {
   const name = displayFullName(zone);
-  const effect = h("p", null, `The clients of the view ${zone.view} lose its records, and see the zone again.`);
+  const effect = h(
+    "p",
+    null,
+    `The clients of the view ${zone.view} lose its records, and see the zone again.`,
+  );
   const run = () => send("DELETE", zoneRoute(fullName(zone))).catch(rethrowWithoutCliHint);
   const outcome = await dialog(`Delete ${name}?`, effect, { action: "Delete variant", run, danger: true });
   if (!outcome) return;
@@ -193,7 +197,11 @@ async function deleteZone(zone, go) {
     if (dismissed.aborted) throw new Error(`${name} was not deleted`);
     return send("DELETE", zoneRoute(zone.name)).catch(rethrowWithoutCliHint);
   };
-  const outcome = await dialog(`Delete ${zoneLabel(zone.name)}?`, content, { action: "Delete zone", run, danger: true });
+  const outcome = await dialog(`Delete ${zoneLabel(zone.name)}?`, content, {
+    action: "Delete zone",
+    run,
+    danger: true,
+  });
   if (!outcome) return;
   go("#/zones");
   const undoAction = () => restoreZone(zone, outcome, () => (location.hash = zonePage(zone.name)));
