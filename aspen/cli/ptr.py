@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Annotated, Any
 
 from aspen.cli.command import option
 from aspen.cli.failures import Exit
-from aspen.errors import ClientNotFound, ConfigError
+from aspen.errors import ClientError, ConfigError
 
 if TYPE_CHECKING:
     from aspen.client.zones import NodeZones
@@ -54,8 +54,10 @@ async def find_classless_owner(zones: NodeZones, text: str) -> tuple[str, str] |
         return None
     try:
         found = await zones.reverse_zones(text)
-    except ClientNotFound:  # Older nodes don't have the route.
-        return None
+    except ClientError as error:
+        if error.code != "no_reverse_zones":
+            raise
+        return None  # With an older node, an address stands only for its ordinary reverse name.
     for zone in found["zones"]:
         owner = name_in_zone(address, zone["name"])
         if owner is not None and is_classless(parse_network(zone["network"])):

@@ -200,14 +200,21 @@ class NodeZones:
 
     async def reverse_zones(self, network: str, consistency: str = "consistent") -> dict[str, Any]:
         """Return the reverse `zones` of a network or an address, and those that are `missing`."""
-        return await self._call(reverse.FIND_REVERSE_ZONES, network=network, consistency=consistency)
+        return await self._call_reverse(reverse.FIND_REVERSE_ZONES, network=network, consistency=consistency)
 
     async def create_reverse_zones(
         self, network: str, nameservers: Iterable[str], **fields: Any
     ) -> dict[str, Any]:
         """Create the missing reverse zones of a network. `fields` may be `responsible` and `settings`."""
         body = {"network": network, "nameservers": [*nameservers], **fields}
-        return await self._call(reverse.CREATE_REVERSE_ZONES, body=body)
+        return await self._call_reverse(reverse.CREATE_REVERSE_ZONES, body=body)
+
+    async def _call_reverse(self, operation: Operation, **options: Any) -> dict[str, Any]:
+        try:
+            return await self._call(operation, **options)
+        except ClientNotFound:  # These routes never respond with 404 themselves.
+            reason = f"the version at {self._client.base} can't look up reverse zones by network"
+            raise ClientError(0, "no_reverse_zones", reason) from None
 
     async def paste(
         self, zone: str, text: str | bytes, *, replace: bool = False, ptr: bool = False

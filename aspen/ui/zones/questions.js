@@ -17,7 +17,10 @@ import { rethrowWithoutCliHint } from "./wording.js";
 
 const TTL_S = 3_600;
 const COLUMNS = [["Name", "mono"], ["Type"], ["Value", "mono wrap"]];
-const ZONE_COLUMNS = [["Reverse zone", "mono wrap"], ["Network", "mono"]];
+const ZONE_COLUMNS = [
+  ["Reverse zone", "mono wrap"],
+  ["Network", "mono"],
+];
 const PREVIEW_DELAY_MS = 200;
 const EXAMPLE_DOMAIN = "your-domain.example";
 const HINTS = {
@@ -241,7 +244,8 @@ export async function guidedSetup({ signal, go, zones: allZones, query }) {
     const names = created.map(({ name }) => toUnicode(stripDot(name)));
     notify(`Created ${names.length === 1 ? names[0] : `${names.length} reverse zones`}.`);
     for (const zone of sign.checked ? created : []) {
-      const warn = ({ message }) => notify(`Could not sign ${stripDot(zone.name)}. ${message}`, { kind: "warn" });
+      const warn = ({ message }) =>
+        notify(`Could not sign ${stripDot(zone.name)}. ${message}`, { kind: "warn" });
       await signZone(zone).catch(warn);
     }
     const list = `#/zones?q=${encodeURIComponent(controls.domain.value.trim())}`;

@@ -109,10 +109,7 @@ export async function mount(root, { zone, signal, reload, isBrief }) {
   const enableSigning = () => sign(zone).then(() => done(`Signed ${name}.`));
   const confirmButton = ([title, explanation, action, request]) => {
     const options = { action, run: () => change(...request), danger: title === FORCE_DISABLE[0], signal };
-    return button(
-      `${title}…`,
-      async () => (await dialog(title, advice(explanation), options)) && reload(),
-    );
+    return button(`${title}…`, async () => (await dialog(title, advice(explanation), options)) && reload());
   };
   const buttons = () => {
     if (!status.signed) return button("Enable DNSSEC", enableSigning, { class: "primary" });

@@ -197,7 +197,7 @@ class PtrRecords:
         }
 
     async def _plan(self, moves: Iterable[_Move]) -> dict[Address, PtrOffer]:
-        offers = {}
+        offers: dict[Address, PtrOffer] = {}
         async for batch in Pace().batches(moves, limits.ZONE_CHECK_NAMES):
             offers |= {move.address: offer for move in batch if (offer := self._offer(move))}
         return offers

@@ -3,7 +3,7 @@
 // An RRset (`set` in the code) is `{name, type, ttl, data, comments}`. A change is an RRset with an extra
 // field `was`, the `{ttl, data, comments}` on which the edit was based. `data[i]` replaces `was.data[i]`, or
 // is null if that record is deleted. New records are appended. An RRset at a reverse name also has the
-// `address` that the name stands for, and a change lists in `typed` what the node has yet to read (reading.js).
+// `address` that the name stands for, and a change lists what the node has yet to read (reading.js).
 //
 // In a variant, a change with `isReset` makes its RRset follow the zone again (see views/origins.js).
 //

@@ -26,7 +26,9 @@ function describe({ address, status, before, after }) {
 /** The change is conditional, so it never overwrites a PTR record that the user hasn't seen. */
 function recordChange({ name, ttl, before, after }) {
   const target = { name, type: "PTR", expected: { ttl, data: before } };
-  return after.length ? { op: "set", ...target, ttl, data: after } : { op: "delete", ...target, data: before };
+  return after.length
+    ? { op: "set", ...target, ttl, data: after }
+    : { op: "delete", ...target, data: before };
 }
 
 export class PtrOffers {
@@ -62,14 +64,17 @@ export class PtrOffers {
   render() {
     const { possible } = this;
     // Most clusters host no reverse zone for their addresses, which is only worth a note beside an offer.
-    const isWorthNoting = (offer) => !isPossible(offer) && (offer.status !== "no-zone" || possible.length > 0);
+    const isWorthNoting = (offer) =>
+      !isPossible(offer) && (offer.status !== "no-zone" || possible.length > 0);
     const impossible = this.#offers.filter(isWorthNoting);
     const notes = [
       impossible
         .slice(0, MAX_NOTES)
         .map(({ address, reason }) => note(`The PTR record of ${address} stays as it is: ${reason}.`)),
       impossible.length > MAX_NOTES &&
-        note(`The same goes for ${pluralize(impossible.length - MAX_NOTES, "more address", "more addresses")}.`),
+        note(
+          `The same goes for ${pluralize(impossible.length - MAX_NOTES, "more address", "more addresses")}.`,
+        ),
     ];
     if (!possible.length) return notes;
     const boxes = [];
@@ -97,7 +102,7 @@ export class PtrOffers {
     );
   }
 
-  /** Make the chosen changes, one request for each zone. Returns a report, which is empty if none are chosen. */
+  /** Make the chosen changes, one request for each zone. Returns a report, empty if none are chosen. */
   async save(offers = this.chosen) {
     const failures = [];
     let savedCount = 0;

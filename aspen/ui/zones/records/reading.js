@@ -21,7 +21,7 @@ export function typedIn(set) {
   return (set.typed ?? []).filter(({ data }) => indexOfRecord(set, data) >= 0);
 }
 
-/** Return the records of a draft that the node hasn't read or can't read, each with its `type` and `change`. */
+/** Return the records that the node hasn't read or can't read, each with its `type` and `change`. */
 export function typedRecords(draft) {
   return [...draft.changes.values()].flatMap((change) =>
     typedIn(change).map((entry) => ({ ...entry, type: change.type, change })),

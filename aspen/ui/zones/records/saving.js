@@ -183,7 +183,8 @@ export class SaveController {
       throw new Error("choose which version to keep");
     }
     this.#dryRunController.abort();
-    if (await this.#hasUnseenFindings(changes)) throw new Error("not saved yet. Review this, then save again");
+    if (await this.#hasUnseenFindings(changes))
+      throw new Error("not saved yet. Review this, then save again");
     const ptrChanges = this.#ptrOffers.chosen;
     let response = null;
     try {
@@ -281,7 +282,11 @@ export class SaveController {
     const andPtr = ptrCount ? ` and ${pluralize(ptrCount, "PTR record")}` : "";
     const action = resolved.length ? `Save ${countChanges(resolved)}${andPtr}` : "Keep theirs";
     const focused = saveBar.content.contains(document.activeElement) && document.activeElement;
-    saveBar.show(`${title} in ${zoneLabel(fullName(draft.zone))}`, content, maySave && changes.length ? action : null);
+    saveBar.show(
+      `${title} in ${zoneLabel(fullName(draft.zone))}`,
+      content,
+      maySave && changes.length ? action : null,
+    );
     saveBar.problem.textContent = ""; // Any error referred to the previous changes.
     saveBar.buttons.firstChild.textContent = conflicts.length ? "Discard mine" : "Discard";
     const selector = `[data-key="${CSS.escape(focused.dataset?.key)}"]`;

@@ -60,7 +60,8 @@ export function toApi({ ttl, data, comments }) {
 
 /** Return the editor fields for a type. Data in the generic format of RFC 3597 gets a single field. */
 export function fieldsForType(type, data = "") {
-  if (type === "SOA") return [name("Primary name server"), name("Contact", "dns@example.com"), ...SOA_NUMBERS];
+  if (type === "SOA")
+    return [name("Primary name server"), name("Contact", "dns@example.com"), ...SOA_NUMBERS];
   return (!data.startsWith("\\#") && TYPES[type]?.slice(1)) || [words("Data", "zone file syntax")];
 }
 
