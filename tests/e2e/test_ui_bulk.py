@@ -129,7 +129,7 @@ def test_replaced_address_is_previewed(page, node):
     page.get_by_label("Old address").fill(old)
     page.get_by_label("New address").fill("203.0.113.200")
     shows(page, "2 records in 2 zones to change.")
-    page.get_by_label("All 2 changes").check()
+    page.get_by_label("All", exact=True).check()
     look(page, "replace")
     page.get_by_role("button", name="Replace", exact=True).click()
     shows(page, "Changed 2 records in 2 zones. Updated 2 PTR records.")

@@ -35,10 +35,11 @@ function previewOnInput(controls, clear, preview) {
 export async function pasteRecords(zone, reload) {
   const text = h("textarea", { class: "mono pasted", spellcheck: "false", placeholder: PASTE_EXAMPLE });
   const replaces = input({ type: "checkbox" });
-  const offers = new PtrOffers(() => {});
+  const offers = new PtrOffers();
   const review = new ImportPreview((result) => {
     if (result) offers.update(result.ptr);
-    return result && offers.render();
+    const more = result?.more_ptr && note("There are too many addresses to offer all their PTR records.");
+    return result && [offers.render(), more];
   }, "These records can’t be added.");
   const preview = () =>
     review.preview({
@@ -164,7 +165,7 @@ export async function replaceAddress(reload) {
   const oldAddress = input({ class: "mono" });
   const newAddress = input({ class: "mono" });
   const result = h("div", { class: "review" });
-  const offers = new PtrOffers(() => {});
+  const offers = new PtrOffers();
   const addresses = () => ({ old: oldAddress.value.trim(), new: newAddress.value.trim() });
   const isComplete = () => Object.values(addresses()).every(addressType);
   let reviewed = null;

@@ -184,6 +184,14 @@ class AddressReplacement:
                     await self._scan_zone(apex, only_view)
         except TimeoutError:
             raise Overloaded("searching all zones took too long: name the zones to search") from None
+        # An ALIAS of a name that is changed follows it, so it needs no attention.
+        ready = (zone for zone in self._report.zones if zone.status == "ready")
+        changed = {record.name for zone in ready for record in zone.records}
+        self._report.mentions = [
+            mention
+            for mention in self._report.mentions
+            if mention.type != "ALIAS" or mention.data.lower() not in changed
+        ]
 
     def _zones_to_search(self) -> Iterator[ZoneName]:
         if self._request.zones:
