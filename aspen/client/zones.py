@@ -15,6 +15,7 @@ from collections.abc import (
     Sequence,
 )
 from contextlib import aclosing, contextmanager, suppress
+from http import HTTPStatus
 from typing import Any, Final, NamedTuple
 
 import msgspec
@@ -263,8 +264,8 @@ class NodeZones:
         """Turn the error for an unknown route into advice. An unknown zone has another code."""
         try:
             yield
-        except ClientNotFound as error:
-            if error.code != "not_found":
+        except ClientError as error:
+            if error.code != "not_found" and error.status != HTTPStatus.METHOD_NOT_ALLOWED:
                 raise
             reason = f"the version at {self._client.base} can't paste, copy or replace: upgrade it first"
             raise ClientError(0, "no_bulk_changes", reason) from None
