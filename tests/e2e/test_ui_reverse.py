@@ -102,3 +102,18 @@ def test_quick_save_stops_at_an_unseen_warning(page, node):
     shows(page, "the ALIAS gets no addresses")
     button(page, "Save 1 change").click()
     shows(page, "Saved 1 change.")
+
+
+@pytest.mark.full_size
+def test_reverse_zone_gets_no_registrar_advice(page, node):
+    octet = page.viewport_size["width"] % 256
+    visit(page, "zones/new")
+    page.get_by_label("Name servers").fill("ns.provider.example")
+    page.get_by_label("Domain name").fill(f"198.51.{octet}.64/26")
+    shows(page, "RFC 2317")
+    page.get_by_label("Domain name").fill(f"198.51.{octet}.0/24")
+    page.get_by_label("Enable DNSSEC").uncheck()
+    button(page, f"Create {octet}.51.198.in-addr.arpa").click()
+    shows(page, "Ask the provider or registry")
+    look(page, "rules-delegation")
+    expect(page.locator("main")).not_to_contain_text("registrar")
