@@ -62,6 +62,12 @@ _NOT_FOUND_CODES: Final = frozenset(
 
 # A host name or IPv4 address, or an IPv6 address with an optional scope.
 _HOST: Final = re.compile(r"[\w.-]+|[0-9a-f:.]+(%\w+)?")
+# Path segments that need no normalization, so that all clients send the same path.
+_SUB_PATH: Final = re.compile(r"(/(?!\.\.?(/|$))([\w.~+@:=-]|%[0-9A-F]{2})+)*", re.ASCII | re.IGNORECASE)
+# The ends of URLs that people copy from the dashboard or from other clients. They belong to the node itself.
+_OWN_PATH: Final = re.compile(r"/(ui|v1|pkarr|dns-query)$")
+# The reasons with which a node answers 404 for a route that it lacks. It may take the path for a pkarr key.
+_UNKNOWN_ROUTE: Final = ("no such route", "unknown path")
 _SHOWN_CHARS: Final = 300  # The maximum length of an invalid address when it is quoted in an error message.
 
 
@@ -71,21 +77,28 @@ class NodeUrl(NamedTuple):
     scheme: str
     host: str
     port: int | None
+    path: str = ""
+    """The sub-path under which a proxy serves the node, such as `/aspen`. It has no final slash."""
+
+    @property
+    def authority(self) -> str:
+        host = f"[{self.host}]" if ":" in self.host else self.host
+        return host if self.port is None else f"{host}:{self.port}"
 
     def __str__(self) -> str:
-        host = f"[{self.host}]" if ":" in self.host else self.host
-        return f"{self.scheme}://{host}" + ("" if self.port is None else f":{self.port}")
+        return f"{self.scheme}://{self.authority}{self.path}"
 
 
 def parse_url(text: str) -> NodeUrl:
     """Parse a node's base URL. A bare `host:port` means HTTP. Raises `ConfigError` if it is invalid."""
     try:
         parts = urlsplit(text if "://" in text else f"http://{text}")
-        url = NodeUrl(parts.scheme, parts.hostname or "", parts.port)
+        path = _OWN_PATH.sub("", parts.path.rstrip("/"))
+        url = NodeUrl(parts.scheme, parts.hostname or "", parts.port, path)
         url.host.encode("idna")  # rejects labels longer than 63 bytes, which the resolver would fail on
     except ValueError:
         url = NodeUrl(scheme="", host="", port=None)  # This is rejected below.
-    if url.scheme not in ("http", "https") or not _HOST.fullmatch(url.host):
+    if not (url.scheme in ("http", "https") and _HOST.fullmatch(url.host) and _SUB_PATH.fullmatch(url.path)):
         raise errors.ConfigError(f"invalid node address: {text[:_SHOWN_CHARS]!r} (example: {DEFAULT_ADDR})")
     return url
 
@@ -124,6 +137,8 @@ def response_error(status: int, body: bytes, is_write: bool, path: str = "") -> 
         details = msgspec.json.decode(body, type=_ErrorBody)
     except DECODE_ERRORS:
         details = _ErrorBody(f"http_{status}", f"HTTP status {status}, not a response from an Aspen node")
+        if 300 <= status < 400:
+            details.reason += ". The client doesn't follow redirects, such as a proxy's to its sign-in page"
         if status == 404 and path.startswith("/v1/"):
             # An Aspen node would have sent JSON. Another server's 404 doesn't mean that the key or zone is
             # missing, so treat the node as unavailable.
@@ -326,17 +341,17 @@ class KvCalls:
         return response.read(kind)
 
     async def _perform_recent(
-        self, operation: Operation, kind: type[T], /, *, body: Any = None, **query: object
+        self, operation: Operation, kind: type[T], /, *names: bytes, body: Any = None, **query: object
     ) -> T:
-        """Like `perform`, for an operation without path parameters that older nodes lack."""
+        """Like `perform`, for an operation that older nodes lack."""
         try:
             encoded = None if body is None else msgspec.json.encode(body)
             response = await self.call(
-                operation.method, operation.path, build_query(operation, **query), body=encoded
+                operation.method, build_path(operation, *names), build_query(operation, **query), body=encoded
             )
         except errors.ClientError as error:
             # An older node may mistake the path for the key of a pkarr packet.
-            if error.status != 405 and not str(error).startswith(("no such route", "unknown path")):
+            if error.status != 405 and not str(error).startswith(_UNKNOWN_ROUTE):
                 raise
             reason = f"the node runs a version that doesn't support `{operation.route}`: upgrade it"
             raise errors.ClientError(error.status, "unsupported", reason) from None
@@ -660,7 +675,13 @@ class NodeCalls(KvCalls):
                 raise response_error(status, content, is_write, path)
         except errors.ClientUnavailable:
             raise  # The request had no effect, so `has_written` stays unchanged.
-        except errors.ClientError:
+        except errors.ClientError as error:
+            if self.base.path.strip("/") and str(error).startswith(_UNKNOWN_ROUTE):
+                # As `ClientNotFound`, a mistyped sub-path would make every key and zone seem to be missing.
+                reason = (
+                    f"{self.base} has no route {path}: the address has a wrong path, or the node is too old"
+                )
+                raise errors.ClientError(error.status, "unknown_route", reason) from None
             self.has_written |= is_write
             raise
         self.has_written |= is_write
@@ -797,7 +818,7 @@ class NodeCalls(KvCalls):
 
     async def grants(self) -> list[dict[str, Any]]:
         """Return the permissions of single sign-on users and groups."""
-        return list((await self.perform(grants.GRANTS, Json))["grants"])
+        return list((await self._perform_recent(grants.GRANTS, Json))["grants"])
 
     async def grant_put(
         self, subject: str, *, read: Sequence[str] = (), write: Sequence[str] = (), admin: bool = False
@@ -807,11 +828,11 @@ class NodeCalls(KvCalls):
         `read` and `write` list resources, as for a token. `admin` gives full access instead.
         """
         access = {"read": read, "write": write, "admin": admin}
-        return await self.perform(grants.SET_GRANT, Json, to_bytes(subject, "a subject"), body=access)
+        return await self._perform_recent(grants.SET_GRANT, Json, to_bytes(subject, "a subject"), body=access)
 
     async def grant_delete(self, subject: str) -> dict[str, Any]:
         """Revoke the grant of a user or group. Raises `ClientNotFound` if it has none."""
-        return await self.perform(grants.REVOKE_GRANT, Json, to_bytes(subject, "a subject"))
+        return await self._perform_recent(grants.REVOKE_GRANT, Json, to_bytes(subject, "a subject"))
 
     async def audit(
         self,

@@ -79,7 +79,7 @@ class BlockingNodeClient(NodeCalls):
         timer.start()
         assert not isinstance(body, AsyncIterable)  # for the type checker
         try:
-            connection.request(method, request_target(path, query), body, encoded_headers)
+            connection.request(method, self.base.path + request_target(path, query), body, encoded_headers)
             with connection.getresponse() as response:
                 content = _read_bounded(response)
             if time.monotonic() >= deadline:
@@ -97,7 +97,7 @@ class BlockingNodeClient(NodeCalls):
         return response.status, content, response.headers.get("Aspen-Revision", "")
 
     def _connect(self, path: str, timeout_s: float) -> HTTPConnection:
-        netloc = str(self.base).partition("//")[2]
+        netloc = self.base.authority
         tls = ssl.create_default_context() if self.base.scheme == "https" else None
         connection = HTTPConnection(netloc) if tls is None else HTTPSConnection(netloc, context=tls)
         try:

@@ -31,7 +31,8 @@ from tests.support.e2e.browser import (
     visit,
 )
 from tests.support.e2e.clients import HOST, Answer, http_request
-from tests.support.e2e.cluster import NodeProcess
+from tests.support.e2e.cluster import NodeProcess, environment_without_aspen
+from tests.support.e2e.forked import run_aspen
 from tests.support.e2e.ports import free_port
 from tests.support.e2e.processes import end_with_parent, wait_until
 from tests.support.e2e.sign_on import Authorizer, OidcProvider, serving
@@ -221,6 +222,13 @@ def test_escapes_in_paths_arrive_unchanged(site, recipe):
     assert b64decode(entry["key"]).decode() == f"escaped.{recipe}//a?b% ü"
 
 
+def test_command_works_under_a_sub_path(site):
+    options = ["--addr", f"https://{HOST}:{site.port('nginx')}/aspen/ui/", "--token", TOKEN]
+    environment = environment_without_aspen() | {"SSL_CERT_FILE": str(site.folder / "fullchain.pem")}
+    run_aspen("kv", "put", "command/a b", "proxied", *options, environment=environment, check=True)
+    assert run_aspen("kv", "get", "command/a b", *options, environment=environment).stdout == "proxied\n"
+
+
 @pytest.mark.parametrize("recipe", ["nginx", "caddy", "nginx-sso", "caddy-sso"])
 def test_forged_headers_sign_nobody_in(site, recipe):
     assert send_request(connect(site.port(recipe)), "GET", "/aspen/v1/zones", **FORGED).status in (302, 401)
@@ -271,6 +279,7 @@ def test_sign_out_leaves_nothing_in_any_tab(editing):
     assert stored_keys(page) == stored_keys(other_tab) == []
 
 
+@pytest.mark.full_size
 def test_next_token_sees_no_drafts(editing, site, width):
     page, zone = editing
     token = site.api("PUT", f"/v1/tokens/next-{width}", {"write": [f"zone:{zone}"]}).json["token"]
@@ -298,6 +307,7 @@ def test_replacement_token_keeps_only_what_it_may_save(browser, site, access):
         assert not [key for key in stored_keys(page) if "token old" in key]
 
 
+@pytest.mark.full_size
 def test_next_user_sees_no_drafts(browser, site, width):
     zone = site.create_zone(f"expired-{width}.example")
     with opened(browser, address(site.port("nginx-sso")), width, ignore_https_errors=True) as page:
@@ -321,7 +331,7 @@ def delegate_and_edit(page: Page, site: Site, zone: str, sign_in) -> None:
     button(page, "Grant access…").click()
     page.get_by_label("Name", exact=True).fill("wéb")
     page.get_by_label(f"Write {zone}").check()
-    look(page, "grant")
+    review(page, "grant")
     button(page, "Save").click()
     shows(page, "Saved the permissions of wéb")
     assert ["wéb", "group", f"Write: {zone}", "Actions"] in cells(page, "Users and groups")

@@ -190,11 +190,41 @@ def test_node_address_parsing(read):
         assert str(read(url)) == url
     for address in ("127.0.0.1:8080", "[::1]:8080"):
         assert str(read(address)) == f"http://{address}"
-    assert str(read("https://Node-1.example:8443/path")) == "https://node-1.example:8443"
+    assert str(read("https://Node-1.example:8443/")) == "https://node-1.example:8443"
     assert str(read("http://user@node:8080")) == "http://node:8080"
     for wrong in ("http://a:70000", f"http://{'a' * 64}:1", "http://a..b:1", "http://a b:1", "ftp://a", ""):
         with pytest.raises(ConfigError, match="invalid node address"):
             read(wrong)
+
+
+@pytest.mark.parametrize(
+    ("path", "prefix"),
+    [("/dns/aspen/", b"/dns/aspen"), ("/aspen/ui/#/zones", b"/aspen"), ("/ui/", b""), ("/pkarr", b"")],
+)
+async def test_requests_go_to_the_sub_path(run_client, path, prefix):
+    async with fake_node(http_response(200, b'{"revision": 7}')) as node:
+        await run_client(node.address + path, put)
+    assert node.received[0].split()[1] == prefix + b"/v1/kv/k"
+
+
+@pytest.mark.parametrize("path", ["/a/../b", "/a b", "/a//b", "/%"])
+def test_ambiguous_sub_path_is_rejected(path):
+    with pytest.raises(ConfigError, match="invalid node address"):
+        parse_url(f"http://node{path}")
+
+
+@pytest.mark.parametrize("action", [methodcaller("grants"), methodcaller("audit")], ids=["grants", "audit"])
+async def test_older_node_is_told_apart(run_client, action):
+    unknown = b'{"error": "not_found", "reason": "unknown path (a pkarr key has 52 characters)"}'
+    async with fake_node(http_response(404, unknown)) as node:
+        with pytest.raises(ClientError, match="upgrade it"):
+            await run_client(node.address, action)
+
+
+async def test_wrong_sub_path_is_not_a_missing_key(run_client, node):
+    with pytest.raises(ClientError, match="wrong path") as caught:
+        await run_client(f"{node.url}/aspen", get)
+    assert not isinstance(caught.value, errors.ClientNotFound)
 
 
 @pytest.mark.parametrize("kind", errors.ProposalError.__subclasses__())

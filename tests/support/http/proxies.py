@@ -121,5 +121,6 @@ def write_certificate(folder: Path) -> None:
     key = folder / "privkey.pem"
     chain = folder / "fullchain.pem"
     command = ["openssl", "req", "-x509", "-nodes", "-subj", f"/CN={NAME}", "-keyout", key, "-out", chain]
+    command += ["-addext", f"subjectAltName=DNS:{NAME},IP:{HOST}"]
     subprocess.run([*command, "-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:P-256"], check=True)
     (folder / f"{NAME}.pem").write_text(chain.read_text() + key.read_text())
