@@ -63,6 +63,7 @@ _SUMMARIES: Final = {
     (MEMBER, "listed"): "node {name} was a member when the audit log began",
     (MEMBER, "removal_requested"): "removal of node {name} requested",
     ("token", "deleted"): "token {name} revoked",
+    ("grant", "deleted"): "grant for {name} revoked",
 }
 """The summaries that don't follow the pattern `LABEL NAME ACTION`."""
 _DEFAULT_CONFIG: Final = ZoneConfig(ZoneSettings(), primaries=())

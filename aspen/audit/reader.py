@@ -80,6 +80,9 @@ class AuditFilter:
 def _compile_author(words: str) -> re.Pattern[str]:
     if not 1 <= len(words) <= limits.HISTORY_AUTHOR_CHARS:
         raise InputError(f"an author must be 1 to {limits.HISTORY_AUTHOR_CHARS} characters")
+    if "@" in words.strip("@"):
+        # An e-mail address is one word, so `bob@example.com` must not match `jim.bob@example.com`.
+        return re.compile(rf"(?<!\S){re.escape(words)}(?!\S)", re.IGNORECASE)
     return re.compile(rf"(?<![\w-]){re.escape(words)}(?![\w-])", re.IGNORECASE)
 
 

@@ -80,6 +80,14 @@ async def test_history_and_audit_log_name_the_user(node):
     assert "user Zoë Müller" in (await node.get("/v1/audit", **ADMIN)).body.decode()
 
 
+async def test_audit_filter_matches_a_whole_email_address(node):
+    await level_raised(node.inside)
+    for name in ("bob@example.com", "jim.bob@example.com", "bob@example.com.au"):
+        await node.put(f"/v1/grants/user:{name}", b'{"admin": true}', **ALICE | {"Remote-User": name})
+    page = (await node.get("/v1/audit?by=bob@example.com", **ADMIN)).json
+    assert [entry["by"] for entry in page["entries"]] == ["user bob@example.com"]
+
+
 async def test_off_by_default(nodes):
     node = await start(nodes, sso=SsoConfig())
     assert (await node.get(SELF, **ALICE)).error == (401, "unauthorized")
