@@ -14,6 +14,7 @@ from aspen.cli.failures import Exit
 from aspen.cli.findings import finding_as_warning, format_diagnostic, print_warnings
 from aspen.cli.names import zone_argument
 from aspen.cli.ptr import Ptr, exit_if_ptr_failed, print_ptr_results
+from aspen.cli.table import pluralize
 from aspen.errors import ClientError, InputError
 from aspen.limits import PASTE_BYTES
 
@@ -111,7 +112,7 @@ def replace_address(
         if not nodes.as_json:
             _print_report(report, is_preview=True, has_ptr=ptr)
             sys.stdout.flush()
-        nodes.confirm(f"This changes {_count(len(ready), 'zone')}.", "Replace the address?", "--yes")
+        nodes.confirm(f"This changes {pluralize(len(ready), 'zone')}.", "Replace the address?", "--yes")
         report = send(dry_run=False, expected=ready)
         is_preview = False
     if nodes.as_json:
@@ -132,9 +133,8 @@ def _print_report(report: dict[str, Any], *, is_preview: bool, has_ptr: bool) ->
             print(f"{zone['zone']}:", *_diff_lines(report, zone), sep="\n")
             print_warnings(map(finding_as_warning, zone["warnings"]))
         elif zone["status"] == "done":
-            print(
-                f"{zone['zone']} changed, serial {zone['serial']}: {_count(len(zone['records']), 'record')}"
-            )
+            records = pluralize(len(zone["records"]), "record")
+            print(f"{zone['zone']} changed, serial {zone['serial']}: {records}")
         else:
             outcome = "may not have been changed" if zone["status"] == "unknown" else "not changed"
             print(printable(f"{zone['zone']} {outcome}: {zone['reason']}"), file=sys.stderr)
@@ -161,11 +161,7 @@ def _diff_lines(report: dict[str, Any], zone: dict[str, Any]) -> Iterator[str]:
 
 def _summary(report: dict[str, Any], *, is_preview: bool) -> str:
     if not report["zones"]:
-        return f"no A or AAAA record has {report['old']}; searched {_count(report['searched'], 'zone')}"
+        return f"no A or AAAA record has {report['old']}; searched {pluralize(report['searched'], 'zone')}"
     changed = sum(zone["status"] in ("ready", "done") for zone in report["zones"])
-    share = f"{changed} of {_count(len(report['zones']), 'zone')} with {report['old']}"
+    share = f"{changed} of {pluralize(len(report['zones']), 'zone')} with {report['old']}"
     return f"nothing was changed: {share} can be changed" if is_preview else f"changed {share}"
-
-
-def _count(number: int, noun: str) -> str:
-    return f"{number} {noun}{'' if number == 1 else 's'}"

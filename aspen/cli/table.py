@@ -204,6 +204,10 @@ def printable(text: str) -> str:
     return "".join(c if c.isprintable() else c.encode("unicode_escape").decode() for c in text)
 
 
+def pluralize(number: int, noun: str) -> str:
+    return f"{number} {noun}{'' if number == 1 else 's'}"
+
+
 def truncate(text: str, chars: int = 120) -> str:
     return text if len(text) <= chars else text[: chars - 1] + "…"
 

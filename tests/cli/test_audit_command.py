@@ -71,4 +71,4 @@ def test_dry_run_lists_the_keys(run, command):
 
 def test_copy_reports_skipped_keys(run):
     run("kv", "put", "new/a", "old")
-    assert run("kv", "copy", "app/", "new/").stdout.startswith("copied 1 keys, skipped 1 that already exist")
+    assert run("kv", "copy", "app/", "new/").stdout.startswith("copied 1 key, skipped 1 whose copy already")

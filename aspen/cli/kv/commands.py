@@ -25,7 +25,7 @@ from aspen.cli.kv.arguments import (
 )
 from aspen.cli.kv.formats import bytes_to_json, entry_json, json_to_bytes, read_batches
 from aspen.cli.kv.preview import show_preview
-from aspen.cli.table import print_table, printable, text_or_escaped, truncate_on_terminal
+from aspen.cli.table import pluralize, print_table, printable, text_or_escaped, truncate_on_terminal
 from aspen.errors import InputError
 
 if TYPE_CHECKING:
@@ -244,10 +244,10 @@ async def copy(
     copied = await nodes.kv.kv_copy_folder(
         source, destination, overwrite=overwrite, revision=preview.revision
     )
-    text = f"copied {copied.changed} keys"
+    text = f"copied {pluralize(copied.changed, 'key')}"
     if copied.skipped:
-        reason = "whose lease has ended" if overwrite else "that already exist (see --overwrite)"
-        text += f", skipped {copied.skipped} {reason}"
+        reason = "lease has ended" if overwrite else "copy already exists (see --overwrite)"
+        text += f", skipped {copied.skipped} whose {reason}"
     nodes.show({"copied": copied.changed, "skipped": copied.skipped, "revision": copied.revision}, text)
 
 

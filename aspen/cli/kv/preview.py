@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING, Any
 
 from aspen.base.text import bytes_to_json
 from aspen.cli.common import Output
-from aspen.cli.table import printable, text_or_escaped
+from aspen.cli.table import pluralize, printable, text_or_escaped
 
 if TYPE_CHECKING:
     from aspen.operations.folders import FolderKey, FolderPreview
@@ -23,11 +23,11 @@ def show_preview(output: Output, preview: FolderPreview, action: str, conflict: 
     at_least = "" if preview.complete else "at least "
     if unlisted := preview.keys - len(preview.first_keys):
         lines.append(f"… and {at_least}{unlisted} more")
-    summary = f"{at_least}{preview.keys} keys with {preview.size} bytes"
+    summary = f"{at_least}{pluralize(preview.keys, 'key')} with {pluralize(preview.size, 'byte')}"
     if preview.leased:
         summary += f", {preview.leased} with a lease"
     if preview.conflicts:
-        summary += f", {preview.conflicts} to {conflict} because they exist at the destination"
+        summary += f", {preview.conflicts} to {conflict} at the destination"
     lines.append(f"dry run, nothing was changed: {summary}")
     document = asdict(preview) | {"first_keys": list(map(_key_json, preview.first_keys))}
     output.show({"dry_run": document}, "\n".join(lines))
