@@ -16,7 +16,7 @@ from aspen.state.audit.actor import AUTOMATIC, current_actor
 from aspen.state.audit.commands import Actor, Audited, Note
 from aspen.state.commands import Command
 from aspen.state.level import AUDIT_LEVEL, MEMBER_SETTING, cluster_level
-from aspen.state.settings import LmdbSettings, SettingCommand, SettingDelete, SettingPut
+from aspen.state.settings import LmdbSettings, SettingCommand, SettingDelete, SettingPut, SettingsSwap
 from aspen.state.store.environment import TableStore
 from aspen.state.zones import commands as zones
 from aspen.state.zones.tables import ZoneTables
@@ -60,9 +60,11 @@ class Auditor:
         """Return the command to propose in place of one of the `AUDITED_TYPES`. Raises `ProposalError`."""
         if isinstance(command, SettingPut | SettingDelete):
             return await self._wrap_setting(command)
+        if isinstance(command, SettingsSwap):
+            return self._wrap_swap(command)
         return await self._wrap_zone_command(command)
 
-    async def _wrap_setting(self, command: SettingCommand) -> Command:
+    async def _wrap_setting(self, command: SettingPut | SettingDelete) -> Command:
         actor = current_actor()
         name = command.name
         is_signing = name.startswith(SIGNING_PREFIXES)
@@ -76,6 +78,11 @@ class Auditor:
             new_value = command.value if isinstance(command, SettingPut) else None
             notes = (describe_setting(name, self._settings.get(name), new_value),)
         return Audited(command, actor, notes=notes) if notes else command
+
+    def _wrap_swap(self, command: SettingsSwap) -> Command:
+        """The old values need no read barrier, because the command has no effect if they are outdated."""
+        notes = [describe_setting(name, self._settings.get(name), value) for name, value in command.values]
+        return Audited(command, current_actor(), notes=tuple(notes))
 
     async def _wrap_zone_command(self, command: zones.ZoneCommand) -> Command:
         nested = list(_unwrap(command))

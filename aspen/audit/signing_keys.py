@@ -19,7 +19,7 @@ from aspen.dns.server.origin_keys import SIGNED_ORIGIN
 from aspen.dns.wire.name import name_from_text
 from aspen.errors import CertificateError
 from aspen.state.audit.commands import DNSSEC, Note
-from aspen.state.settings import LmdbSettings, SettingCommand, SettingPut
+from aspen.state.settings import LmdbSettings, SettingDelete, SettingPut
 from aspen.state.store.environment import TableStore
 from aspen.state.zones.apply import SIGNING_KEY_SETTING
 from aspen.state.zones.tables import ZoneTables
@@ -51,7 +51,7 @@ class SigningKeyNotes:
         setting = SIGNING_KEY_SETTING.format(zone_id)
         return _compare(apex, self._stored_ring(setting), self._open(setting, sealed))
 
-    def for_setting(self, command: SettingCommand) -> tuple[Note, ...]:
+    def for_setting(self, command: SettingPut | SettingDelete) -> tuple[Note, ...]:
         if command.name.startswith(_ORIGIN_PREFIX):
             apex = name_from_text(command.name.removeprefix(_ORIGIN_PREFIX))
             return (Note(DNSSEC, "signed" if isinstance(command, SettingPut) else "unsigned", apex=apex),)

@@ -104,6 +104,8 @@ VIEWS: Final = 256
 VIEW_NETWORKS: Final = 4_096
 VIEW_KEYS: Final = 256
 VIEW_SECONDARIES: Final = 256
+# How often a node tries to store a change of views while other nodes keep changing them.
+VIEW_CHANGE_ATTEMPTS: Final = 20
 
 # --- DNS cookies ---
 

@@ -22,7 +22,7 @@ from aspen.state.audit.commands import Audited, AuditMembership, AuditTrim
 from aspen.state.commands import ClockRewind, Command
 from aspen.state.kv.commands import LeaseCheckpoint
 from aspen.state.packets.commands import PacketReplace, PacketsEvict, PacketsFrom, PacketsPut
-from aspen.state.settings import LmdbSettings
+from aspen.state.settings import LmdbSettings, SettingsSwap
 from aspen.state.store.environment import TableStore, Txn
 from aspen.state.zones import commands as zones
 
@@ -56,6 +56,7 @@ LEVELS: Final[dict[type[Command], int]] = {
     Audited: 7,
     AuditMembership: 7,
     AuditTrim: 7,
+    SettingsSwap: 7,
 }
 """The feature level of each command type above the first level."""
 KEYED_ACL_LEVEL: Final = 6

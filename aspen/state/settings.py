@@ -6,6 +6,8 @@ The format of each value is defined by the module that owns its name.
 
 from __future__ import annotations
 
+import hashlib
+from collections.abc import Mapping
 from typing import Any, Final
 
 import msgspec
@@ -13,7 +15,7 @@ import msgspec
 from aspen.errors import CommandError
 from aspen.limits.format import SETTING_NAME_BYTES, SETTING_VALUE_BYTES
 from aspen.state.apply import ApplyContext
-from aspen.state.store.environment import StoreReader, TableStore, pairs_under
+from aspen.state.store.environment import StoreReader, TableStore, Txn, pairs_under
 
 
 class SettingPut(msgspec.Struct, frozen=True, tag=60, array_like=True, forbid_unknown_fields=True):
@@ -27,22 +29,53 @@ class SettingDelete(msgspec.Struct, frozen=True, tag=61, array_like=True, forbid
     name: str
 
 
-SettingCommand = SettingPut | SettingDelete
+class SettingsSwap(msgspec.Struct, frozen=True, tag=62, array_like=True, forbid_unknown_fields=True):
+    """Compare-and-swap: store several settings at once, unless any setting under `prefix` has changed.
+
+    The result's `changed` is false if one has. The command needs feature level 7.
+    """
+
+    prefix: str
+    expected_digest: bytes
+    """The `settings_digest` of the settings under `prefix`, as the proposer has read them."""
+    values: tuple[tuple[str, bytes], ...]
+    """The names and new values."""
+
+    def puts(self) -> list[SettingPut]:
+        return [SettingPut(name, value) for name, value in self.values]
+
+
+SettingCommand = SettingPut | SettingDelete | SettingsSwap
 
 
 class SettingResult(msgspec.Struct, frozen=True):
     changed: bool
 
 
+def settings_digest(settings: Mapping[str, bytes]) -> bytes:
+    """Return the hash of some settings. It is part of the replicated format."""
+    digest = hashlib.sha256()
+    for name in sorted(settings):
+        digest.update(hashlib.sha256(name.encode()).digest())
+        digest.update(hashlib.sha256(settings[name]).digest())
+    return digest.digest()
+
+
 def validate_setting_command(command: SettingCommand) -> None:
     """Check a command against the limits. Raises `CommandError`."""
-    if not 1 <= len(command.name.encode()) <= SETTING_NAME_BYTES:
+    name = command.prefix if isinstance(command, SettingsSwap) else command.name
+    if not 1 <= len(name.encode()) <= SETTING_NAME_BYTES:
         raise CommandError(f"a setting's name must be 1 to {SETTING_NAME_BYTES} bytes")
+    if isinstance(command, SettingsSwap):
+        for put in command.puts():
+            validate_setting_command(put)
     if isinstance(command, SettingPut) and len(command.value) > SETTING_VALUE_BYTES:
         raise CommandError(f"a setting's value must be at most {SETTING_VALUE_BYTES} bytes")
 
 
 def apply_setting(context: ApplyContext, command: SettingCommand) -> SettingResult:
+    if isinstance(command, SettingsSwap):
+        return _apply_swap(context, command)
     name = command.name.encode()
     table = context.store.tables["settings"]
     if isinstance(command, SettingPut):
@@ -53,7 +86,20 @@ def apply_setting(context: ApplyContext, command: SettingCommand) -> SettingResu
     return SettingResult(changed)
 
 
-HANDLERS: Final[dict[type, Any]] = {SettingPut: apply_setting, SettingDelete: apply_setting}
+def _apply_swap(context: ApplyContext, command: SettingsSwap) -> SettingResult:
+    if settings_digest(_read_under(context.store, context.txn, command.prefix)) != command.expected_digest:
+        return SettingResult(changed=False)
+    for put in command.puts():
+        apply_setting(context, put)
+    return SettingResult(changed=True)
+
+
+def _read_under(store: TableStore, txn: Txn, prefix: str) -> dict[str, bytes]:
+    pairs = pairs_under(txn, store.tables["settings"], prefix.encode())
+    return {name.decode(): value for name, value in pairs}
+
+
+HANDLERS: Final[dict[type, Any]] = dict.fromkeys((SettingPut, SettingDelete, SettingsSwap), apply_setting)
 
 
 class LmdbSettings(StoreReader):
@@ -69,8 +115,7 @@ class LmdbSettings(StoreReader):
     def under(self, prefix: str) -> dict[str, bytes]:
         """Return all settings whose names start with `prefix`, sorted by name."""
         with self._store.read() as txn:
-            pairs = pairs_under(txn, self._store.tables["settings"], prefix.encode())
-            return {name.decode(): value for name, value in pairs}
+            return _read_under(self._store, txn, prefix)
 
     def any_under(self, prefix: str) -> bool:
         """Return True if any setting's name starts with `prefix`."""

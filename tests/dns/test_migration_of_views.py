@@ -119,6 +119,15 @@ def test_single_machine_becomes_a_secondary_of_its_view():
     assert server.zones[0].settings.transfer_acl == ("10.0.0.2/31",)
 
 
+def test_public_key_of_an_internal_machine_never_gets_the_variant():
+    private = zone("in", "allow-transfer { 10.0.0.2; };")
+    public = zone("out", "allow-transfer { key b; }; allow-update { key b; };")
+    server = merge(view("in", f"!key b; {INSIDE}", private), view("out", body=public))
+    assert server.views[0].secondaries == ()
+    assert server.zones[0].settings.transfer_keys == ("b.",)
+    assert reports(server.zones[0].problems, "view in: transfers from 10.0.0.2")
+
+
 @pytest.mark.parametrize("file", ["in", "out"])
 @pytest.mark.parametrize("allowed", [INSIDE, "key a;"])
 def test_internal_update_never_reaches_the_public_zone(file, allowed):

@@ -2,6 +2,7 @@
 
 import asyncio
 import base64
+import json
 import random
 from ipaddress import ip_address, ip_network
 
@@ -15,8 +16,9 @@ import dns.zone
 import pytest
 
 from aspen import limits
+from aspen.errors import NotLeader
 from aspen.state.level import CLUSTER_SETTING
-from aspen.state.settings import SettingPut
+from aspen.state.settings import SettingPut, SettingsSwap
 from tests.support.dns.encrypted import SECONDS
 from tests.support.dns.forwarding import INSIDE, forwarder
 from tests.support.dns.view_worker import ViewTemplates
@@ -137,12 +139,30 @@ async def test_selector_belongs_to_one_view(split):
         assert (await put_view(split, "other", **lists)).error == (409, "view_conflict")
 
 
-async def test_concurrent_patches_keep_each_other(node):
-    bodies = {"networks": ["10.0.0.0/8"]}, {"keys": [KEY]}
-    await asyncio.gather(*(node.send("PATCH", "/v1/views/internal", body) for body in bodies))
-    view = await node.get("/v1/views/internal")
+def preempt(node, monkeypatch, view, definition):
+    """Store a view just before the node's next change of views, as another node might."""
+    proposer = node.node.cluster_proposer
+    propose = proposer.propose
+    pending = [SettingPut(f"view/{view}", json.dumps(definition).encode())]
+
+    async def propose_second(command):
+        if isinstance(command, SettingsSwap) and pending:
+            await propose(pending.pop())
+        return await propose(command)
+
+    monkeypatch.setattr(proposer, "propose", propose_second)
+
+
+async def test_concurrent_patches_keep_each_other(node, monkeypatch):
+    preempt(node, monkeypatch, "internal", {"networks": ["10.0.0.0/8"]})
+    view = (await node.send("PATCH", "/v1/views/internal", {"keys": [KEY]})).json
     assert view["networks"] == ["10.0.0.0/8"]
     assert view["keys"] == [KEY]
+
+
+async def test_concurrent_views_cannot_share_a_network(node, monkeypatch):
+    preempt(node, monkeypatch, "other", {"networks": ["10.0.0.0/8"]})
+    assert (await put_view(node, networks=["10.0.0.0/8"])).error == (409, "view_conflict")
 
 
 async def test_view_with_a_variant_is_not_deleted(split):
@@ -303,6 +323,19 @@ async def test_update_changes_only_its_view(split, source, key):
     assert await update(split, source, key) == dns.rcode.NOERROR
     assert await ask(split, IN_NETWORK) == ["10.7.7.7"]
     assert await ask(split, "127.5.0.1") == PUBLIC
+
+
+async def test_lagging_follower_learns_of_the_first_view_before_an_update(node, monkeypatch):
+    async def catch_up(consistency):
+        if consistency == "leader":
+            raise NotLeader(2)
+        monkeypatch.undo()
+        await put_view(node, keys=[KEY])
+
+    await node.load("www A 192.0.2.9")
+    monkeypatch.setattr(node.node.cluster_proposer, "barrier", catch_up)
+    assert await update(node, IN_NETWORK, KEYRING) == dns.rcode.NOERROR
+    assert await ask(node, IN_NETWORK) == PUBLIC
 
 
 async def test_update_ignores_networks(split):

@@ -8,7 +8,7 @@ import pytest
 
 import aspen
 from tests.support.dns.encrypted import needs
-from tests.support.e2e.view_isolation import run_campaign
+from tests.support.e2e.view_isolation import campaign
 from tests.support.sizes import scaled
 
 pytestmark = [pytest.mark.long, needs("nginx")]
@@ -62,9 +62,26 @@ FAULTS = {
 
 @pytest.mark.parametrize(("workers", "queries"), scaled([(1, 400)], full=[(2, 10_000), (0, 2_000)]))
 def test_no_answer_comes_from_the_wrong_view(tmp_path, workers, queries):
-    report = run_campaign(tmp_path, queries, workers=workers)
+    with campaign(tmp_path, workers=workers) as clients:
+        report = clients.run(queries)
     print(report)
     assert report.wrong == []
+
+
+@pytest.mark.full_size
+def test_views_stay_apart_while_nodes_fail_and_return(tmp_path):
+    with campaign(tmp_path, size=3) as clients:
+        cluster = clients.cluster
+        reports = [clients.run(2_000)]
+        for choose_victim in (lambda: cluster.followers()[0], cluster.leader):
+            choose_victim().kill_all_processes()
+            cluster.leader()
+            reports.append(clients.run(2_000))
+            cluster.restore()
+            reports.append(clients.run(2_000))
+        cluster.wait_same_state()
+    print(*reports, sep="\n")
+    assert [wrong for report in reports for wrong in report.wrong] == []
 
 
 @pytest.mark.full_size
@@ -76,6 +93,7 @@ def test_planted_fault_is_caught(tmp_path, name):
     source = (package / fault.module).read_text()
     assert fault.correct in source
     (package / fault.module).write_text(source.replace(fault.correct, fault.faulty))
-    report = run_campaign(tmp_path, 1_500, tree=package.parent)
+    with campaign(tmp_path, tree=package.parent) as clients:
+        report = clients.run(1_500)
     print(f"{name}: {len(report.wrong)} wrong answers")
     assert fault.transport in {wrong.transport for wrong in report.wrong}

@@ -126,19 +126,14 @@ class _Ranges:
 
 
 class ViewTable:
-    """Maps addresses, subnets and TSIG keys to views. Addresses are packed, and may be IPv4-mapped.
-
-    Two views can't normally list the same network, key or secondary. If concurrent changes on different nodes
-    have caused that, the view whose name sorts first wins on every node.
-    """
+    """Maps addresses, subnets and TSIG keys to views. Addresses are packed, and may be IPv4-mapped."""
 
     def __init__(self, views: Mapping[str, ViewDefinition]) -> None:
         self.is_empty = not views
         self._by_key: dict[bytes, ViewNames] = {}
         self._by_secondary: dict[bytes, ViewNames] = {}
         networks: list[_Network] = []
-        for name in sorted(views, reverse=True):
-            definition = views[name]
+        for name, definition in views.items():
             networks += [_Network(name, text) for text in definition.networks]
             for key in definition.keys:
                 self._by_key[name_from_text(key)] = (name,)

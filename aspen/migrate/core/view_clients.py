@@ -42,7 +42,8 @@ def describe_views(views: Sequence[BindTranslation], problems: list[str]) -> dic
         description = ViewDescription(name, keys=tuple(keys[view.name]))
         if view is not default:
             description.networks = tuple(view.clients.unsigned.networks())
-            description.secondaries = tuple(dict.fromkeys(_secondaries(view, description.keys)))
+            candidates = dict.fromkeys(_secondaries(view, description.keys))
+            description.secondaries = tuple(host for host in candidates if _always_gets(host, view, keys))
         if name != view.name.lower():
             problems.append(f"view {view.name} is called {name} in Aspen")
         described[view.name] = description
@@ -97,6 +98,15 @@ def _secondaries(view: BindTranslation, view_keys: Collection[str]) -> Iterator[
                 for addresses in (access.addresses(key) & view.clients.unsigned).split():
                     if addresses.size <= MIGRATE_SECONDARY_NETWORK_ADDRESSES:
                         yield from (str(host) for text in addresses.networks() for host in ip_network(text))
+
+
+def _always_gets(host: str, view: BindTranslation, assigned_keys: Mapping[str, Collection[str]]) -> bool:
+    """Return False if a key that selects no view in Aspen takes a machine to another view in BIND.
+
+    As a secondary of `view`, the machine would get that view with this key too, and might publish it.
+    """
+    unassigned = set(view.clients.by_key).difference(*assigned_keys.values())
+    return all(host in view.clients.addresses(key) for key in unassigned)
 
 
 def routed_requests(view: ViewDescription, views: Mapping[str, ViewDescription]) -> Access:

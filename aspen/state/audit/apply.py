@@ -33,7 +33,7 @@ from aspen.state.audit.commands import (
     Note,
 )
 from aspen.state.audit.table import AuditTable, Entry, ZoneConfig, ZoneEffect
-from aspen.state.settings import SettingCommand, SettingDelete, SettingPut, SettingResult, apply_setting
+from aspen.state.settings import SettingCommand, SettingResult, SettingsSwap, apply_setting
 from aspen.state.zones.commands import ZoneCommand, ZoneResult, ZoneStatus
 from aspen.state.zones.history import AppliedChange, Kind
 from aspen.state.zones.tables import ZoneCounters, ZoneDifference, ZoneInfo, ZoneTables
@@ -65,7 +65,7 @@ def audit_handlers(zone_handlers: Handlers) -> Handlers:
         if command is None:
             _append_notes(context, audited.actor, audited.notes)
             return AuditResult(len(audited.notes))
-        if isinstance(command, SettingPut | SettingDelete):
+        if isinstance(command, SettingCommand):
             return _apply_setting_command(context, audited, command)
         return _apply_zone_command(context, audited, command, zone_handlers)
 
@@ -80,11 +80,14 @@ def _append_notes(context: ApplyContext, actor: Actor, notes: tuple[Note, ...]) 
 
 
 def _apply_setting_command(context: ApplyContext, audited: Audited, command: SettingCommand) -> SettingResult:
-    name = command.name.encode()
-    settings = context.store.tables["settings"]
-    old_value = context.txn.get(name, db=settings)
+    names = [name for name, _ in command.values] if isinstance(command, SettingsSwap) else [command.name]
+
+    def read_values() -> list[bytes | None]:
+        return [context.txn.get(name.encode(), db=context.store.tables["settings"]) for name in names]
+
+    old_values = read_values()
     result = apply_setting(context, command)
-    if context.txn.get(name, db=settings) != old_value:
+    if read_values() != old_values:
         _append_notes(context, audited.actor, audited.notes)
     return result
 

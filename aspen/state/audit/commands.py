@@ -8,7 +8,7 @@ import msgspec
 
 from aspen.errors import CommandError
 from aspen.limits import format
-from aspen.state.settings import SettingCommand, SettingDelete, SettingPut, validate_setting_command
+from aspen.state.settings import SettingCommand, validate_setting_command
 from aspen.state.zones.commands import ZoneCommand, validate_zone_command
 
 # The topics of the entries that the state machine derives itself. A `Note` may have any other topic too.
@@ -113,7 +113,7 @@ def validate_audit_command(command: AuditCommand) -> None:
     _check_description_size((command.actor, command.zones, command.notes))
     if not all(1 <= len(apex) <= format.DNS_NAME_BYTES for apex in command.zones):
         raise CommandError("invalid zone name")
-    if isinstance(command.command, SettingPut | SettingDelete):
+    if isinstance(command.command, SettingCommand):
         validate_setting_command(command.command)
     elif command.command is not None:
         validate_zone_command(command.command)

@@ -75,11 +75,6 @@ class ViewReader:
             self.end()
         return nullcontext() if zone is None else first_variant(zone, views)
 
-    def has_views(self) -> bool:
-        table = self.begin()
-        self.end()
-        return not table.is_empty
-
     def transaction(self) -> Txn:
         invariant(self._txn is not None, "zones are read in the snapshot in which their view was chosen")
         return self._txn

@@ -7,13 +7,17 @@ from collections.abc import Callable, Mapping
 from typing import Final, NamedTuple
 
 import structlog
+from msgspec.structs import replace
 
+from aspen import limits
 from aspen.dns.wire.name import name_from_text
 from aspen.dns.zones.tsig_keys import TsigKeys, setting_name
 from aspen.dns.zones.variant_name import ZoneName, check_view_name
 from aspen.dns.zones.views import (
+    PREFIX,
     ViewDefinition,
     check_totals,
+    decode_views,
     encode_view,
     normalize_view,
     read_views,
@@ -22,7 +26,7 @@ from aspen.dns.zones.views import (
 from aspen.errors import HttpError, InputError, LevelTooLow
 from aspen.state.level import LEVELS, cluster_level
 from aspen.state.ports import Consistency, Proposer, propose_setting
-from aspen.state.settings import LmdbSettings, SettingDelete, SettingPut
+from aspen.state.settings import LmdbSettings, SettingDelete, SettingsSwap, settings_digest
 from aspen.state.zones.commands import ZoneLayers
 from aspen.state.zones.reader import LmdbZones
 
@@ -30,6 +34,8 @@ log = structlog.get_logger("aspen.zones.views")
 
 VIEWS_LEVEL: Final = LEVELS[ZoneLayers]
 """The level of the command that writes variants. An older member would ignore views when it answers."""
+
+Views = Mapping[str, ViewDefinition]
 
 
 class ViewChange(NamedTuple):
@@ -46,7 +52,7 @@ class ViewAdmin:
         self._zones = zones
         self._settings = LmdbSettings(zones.store)
         self._lock = asyncio.Lock()
-        """Keeps concurrent requests to this node from overwriting each other's changes."""
+        """Queues the requests to this node, so that they don't make each other start over."""
 
     def all(self) -> dict[str, ViewDefinition]:
         """Return all views, sorted by name."""
@@ -65,21 +71,68 @@ class ViewAdmin:
     async def change(self, name: str, edit: Callable[[ViewDefinition], ViewDefinition]) -> ViewChange:
         """Store the definition that `edit` makes of a view's current one, which is empty for a new view."""
         name = check_view_name(name)
+
+        def edit_one(views: Views) -> Views:
+            return {name: edit(views.get(name, ViewDefinition()))}
+
+        before, after = await self._change_views(edit_one)
+        old = before.get(name, ViewDefinition())
+        warnings = _transfer_warnings(old, after[name]) if self.zones(name) else ()
+        return ViewChange(after[name], created=name not in before, warnings=warnings)
+
+    async def move_network(self, network: str, target: str | None) -> None:
+        """Take a normalized network out of its view, and put it into `target`, which is created if necessary.
+
+        This is one step, because in between, its clients would get the view of an enclosing network.
+        """
+
+        def move(views: Views) -> Views:
+            edited = {
+                name: replace(view, networks=tuple(other for other in view.networks if other != network))
+                for name, view in views.items()
+                if name != target and network in view.networks
+            }
+            if target is not None:
+                old = views.get(target, ViewDefinition())
+                edited[target] = replace(old, networks=(*old.networks, network))
+            return edited
+
+        await self._change_views(move)
+
+    async def _change_views(self, edit: Callable[[Views], Views]) -> tuple[Views, Views]:
+        """Store the definitions that `edit` returns, and return all views before and after that.
+
+        If another node has changed any view in the meantime, `edit` is called again with the new ones.
+        """
         async with self._lock:
-            await self._proposer.barrier(Consistency.CONSISTENT)
-            self._require_level()
-            others = self.all()
-            previous = others.pop(name, None)
-            old = previous or ViewDefinition()
-            new = normalize_view(edit(old))
-            check_totals({**others, name: new})
-            _check_conflicts(new, others)
-            self._require_keys(new)
-            if new != previous:
-                await propose_setting(self._proposer, SettingPut(view_setting(name), encode_view(new)))
-                log.info("view_configured", view=name, networks=len(new.networks), keys=len(new.keys))
-        warnings = _transfer_warnings(old, new) if self.zones(name) else ()
-        return ViewChange(new, created=previous is None, warnings=warnings)
+            for _ in range(limits.VIEW_CHANGE_ATTEMPTS):
+                await self._proposer.barrier(Consistency.CONSISTENT)
+                self._require_level()
+                stored = self._settings.under(PREFIX)
+                before = decode_views(stored.items())
+                edited = {name: normalize_view(view) for name, view in edit(before).items()}
+                after = before | edited
+                self._check(edited, after)
+                changed = {name: view for name, view in edited.items() if view != before.get(name)}
+                if not changed or await self._swap(stored, changed):
+                    return before, after
+        raise HttpError(409, "view_conflict", "other clients keep changing the views: try again")
+
+    def _check(self, edited: Views, views: Views) -> None:
+        """Check the `edited` views, which are among `views`."""
+        check_totals(views)
+        for name, definition in edited.items():
+            _check_conflicts(definition, {other: views[other] for other in views if other != name})
+            self._require_keys(definition)
+
+    async def _swap(self, stored: Mapping[str, bytes], changed: Views) -> bool:
+        """Store the `changed` views. Return False if the settings are no longer those in `stored`."""
+        values = tuple((view_setting(name), encode_view(view)) for name, view in changed.items())
+        if not await propose_setting(self._proposer, SettingsSwap(PREFIX, settings_digest(stored), values)):
+            return False
+        for name, view in changed.items():
+            log.info("view_configured", view=name, networks=len(view.networks), keys=len(view.keys))
+        return True
 
     async def delete(self, name: str) -> None:
         name = check_view_name(name)
@@ -120,7 +173,7 @@ async def require_key_unused(proposer: Proposer, keys: TsigKeys, key_name: str) 
             raise HttpError(409, "key_in_use", f"the view {name} uses this key: remove it from there first")
 
 
-def _check_conflicts(definition: ViewDefinition, others: Mapping[str, ViewDefinition]) -> None:
+def _check_conflicts(definition: ViewDefinition, others: Views) -> None:
     own = set(definition.selectors())
     for name, other in others.items():
         for selector in other.selectors():

@@ -9,11 +9,9 @@ from __future__ import annotations
 
 from functools import partial
 
-from msgspec.structs import replace
-
 from aspen.dns.zones.record_input import zone_name_from_text
 from aspen.dns.zones.variant_name import ZoneName, check_view_name
-from aspen.dns.zones.views import ViewDefinition, parse_network
+from aspen.dns.zones.views import parse_network
 from aspen.errors import HttpError, InputError
 from aspen.http.permissions import ALL_ZONES
 from aspen.http.server.request import unquote
@@ -103,27 +101,9 @@ class ViewRoutes:
         """Move a network to a view, which is created if necessary. An empty name removes the network."""
         network = _network_from_path(address, prefix_bits)
         requested = decode_body(body, PowerDnsNetwork).view
-        new_view = check_view_name(requested) if requested else None
-        old_view = self._views_by_network().get(network)
-        if new_view == old_view:
-            return
-        if old_view is not None:
-            if new_view is not None:
-                # Create the view first, so that a limit on views can't leave the network without one.
-                await self._views.change(new_view, lambda unchanged: unchanged)
-            await self._views.change(old_view, partial(_without_network, network))
-        if new_view is not None:
-            await self._views.change(new_view, partial(_with_network, network))
+        await self._views.move_network(network, check_view_name(requested) if requested else None)
 
 
 def _network_from_path(address_untrusted: str, prefix_bits_untrusted: str) -> str:
     text = unquote(f"{address_untrusted}/{prefix_bits_untrusted}").decode(errors="replace")
     return str(parse_network(text))
-
-
-def _with_network(network: str, view: ViewDefinition) -> ViewDefinition:
-    return replace(view, networks=(*view.networks, network))
-
-
-def _without_network(network: str, view: ViewDefinition) -> ViewDefinition:
-    return replace(view, networks=tuple(other for other in view.networks if other != network))

@@ -51,7 +51,15 @@ from aspen.dns.zones.rules import ZoneRecord
 from aspen.dns.zones.update_rules import UpdatePolicy
 from aspen.dns.zones.variant_name import ZoneName
 from aspen.dns.zones.zone_file import record_text
-from aspen.errors import CommandError, DnsWireError, OutcomeUnknown, ProposalError, ZoneError, ZoneRuleError
+from aspen.errors import (
+    CommandError,
+    DnsWireError,
+    NotLeader,
+    OutcomeUnknown,
+    ProposalError,
+    ZoneError,
+    ZoneRuleError,
+)
 from aspen.state.ports import Consistency
 from aspen.state.zones.commands import (
     Author,
@@ -329,10 +337,14 @@ class Updates:
         """Return the view that an update changes, or an empty string for the zone itself.
 
         The update creates the zone's variant if there is none, so its names never become public. For the same
-        reason, a replica that lags must first learn whether the key has just been added to a view.
+        reason, a replica that lags must first learn whether the key has just been added to a view, which may
+        be the cluster's first.
         """
-        if self._views.has_views():
-            await self._changes.proposer.barrier(Consistency.CONSISTENT)
+        proposer = self._changes.proposer
+        try:
+            await proposer.barrier(Consistency.LEADER)  # The leader's lease saves a round trip.
+        except NotLeader:
+            await proposer.barrier(Consistency.CONSISTENT)
         return self._views.transfer_view(packed_address(request.client), request.key_name)
 
 

@@ -1,7 +1,7 @@
-"""Queries a real node over every transport while its views and variants change, and checks each answer.
+"""Queries real nodes over every transport while their views and variants change, and checks each answer.
 
 Several clients run at once. An answer is correct if the model gives it for some state between the last change
-that was acknowledged before the query and the last one that was sent before the response.
+that the node had acknowledged before the query and the last one that was sent before the response.
 """
 
 import asyncio
@@ -15,7 +15,7 @@ import threading
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import closing, contextmanager
+from contextlib import ExitStack, closing, contextmanager
 from pathlib import Path
 from typing import NamedTuple
 
@@ -44,7 +44,7 @@ from tests.support.dns.view_model import (
     State,
 )
 from tests.support.e2e.clients import HOST
-from tests.support.e2e.cluster import NodeProcess, https_settings
+from tests.support.e2e.cluster import Cluster, NodeProcess, https_settings, started
 from tests.support.e2e.ports import free_port
 from tests.support.e2e.processes import wait_until
 from tests.support.e2e.secondaries import spawn
@@ -103,7 +103,7 @@ class Report(NamedTuple):
     queries: Counter[str]
     changes: int
     overlapping: int
-    """The number of queries during which a change was in progress."""
+    """The number of queries during which the node may have applied a change."""
     wrong: list[WrongAnswer]
 
 
@@ -254,22 +254,25 @@ WEIGHTS = {
 
 
 class Campaign:
-    def __init__(self, node: NodeProcess, transports: Transports, seed: int) -> None:
-        self._node = node
+    def __init__(self, cluster: Cluster, transports: dict[NodeProcess, Transports], seed: int) -> None:
+        self.cluster = cluster
         self._transports = transports
         self._seed = seed
+        self._steps = 0
         self._states = [self._populate(random.Random(seed))]
         """The initial state, and the state after each change that has been sent."""
-        self._acknowledged = 0
+        self._acknowledged = dict.fromkeys(cluster, 0)
+        """For each node, the index of the latest state that it is known to have reached."""
         self._changing = threading.Lock()
+        cluster.wait_caught_up()
 
-    def _send(self, change: Change) -> None:
-        answer = self._node.request(*change, timeout_s=TIMEOUT_S)
+    def _send(self, change: Change, node: NodeProcess | None = None) -> None:
+        answer = (node or self.cluster.nodes[0]).request(*change, timeout_s=TIMEOUT_S)
         assert answer.status < 300, (change, answer.body)
 
     def _populate(self, rng: random.Random) -> State:
         def create_view() -> bool:
-            return self._node.request("PUT", f"/v1/views/{VIEWS[0]}", {}).status == 200
+            return self.cluster.nodes[0].request("PUT", f"/v1/views/{VIEWS[0]}", {}).status == 200
 
         wait_until(create_view, "the cluster has raised its feature level")
         state = State()
@@ -293,24 +296,26 @@ class Campaign:
         """Send at least one query over each transport, and `queries` in all."""
         rng = random.Random(self._seed)
         plan = [*WEIGHTS, *rng.choices(list(WEIGHTS), list(WEIGHTS.values()), k=queries - len(WEIGHTS))]
+        numbers = range(self._steps, self._steps + queries)
+        self._steps += queries
         with ThreadPoolExecutor(THREADS) as pool:
-            results = list(pool.map(self._step, range(queries), plan))
+            results = list(pool.map(self._step, numbers, plan))
         overlapping = sum(overlaps for overlaps, _ in results)
-        return Report(
-            Counter(plan), self._acknowledged, overlapping, [wrong for _, wrong in results if wrong]
-        )
+        changes = len(self._states) - 1
+        return Report(Counter(plan), changes, overlapping, [wrong for _, wrong in results if wrong])
 
     def _step(self, number: int, transport: str) -> tuple[bool, WrongAnswer | None]:
         rng = random.Random(f"{self._seed} {number}")
+        node = rng.choice(self.cluster.running_nodes)
         if number % QUERIES_PER_CHANGE == 0:
             with self._changing:
                 state, change = self._states[-1].changed(rng)
                 self._states.append(state)
-                self._send(change)
-                self._acknowledged += 1
+                self._send(change, node)
+                self._acknowledged[node] = len(self._states) - 1
         question = _random_question(transport, rng)
-        first = self._acknowledged
-        outcome = getattr(self._transports, transport)(question)
+        first = self._acknowledged[node]
+        outcome = getattr(self._transports[node], transport)(question)
         allowed = [_expected(state, question) for state in self._states[first:]]
         wrong = None if outcome in allowed else WrongAnswer(transport, question, outcome, allowed)
         return len(allowed) > 1, wrong
@@ -356,19 +361,23 @@ def _http_cache(folder: Path, node_port: int) -> Iterator[int]:
         process.wait(TIMEOUT_S)
 
 
-def run_campaign(folder: Path, queries: int, *, workers=1, seed=1, tree: Path | None = None) -> Report:
-    """Run a campaign against a new node. `tree` is the source tree to run in place of the current one."""
-    node = NodeProcess(1, folder / "node", workers=workers)
-    node.init = True
-    node.tree = tree
-    encrypted = https_settings(node, host=HOST)
-    node.settings |= {
-        "ASPEN_DNS_SERVER_HOST": HOST,
-        "ASPEN_IROH_ENABLE_MDNS": "false",
-        "ASPEN_TRUSTED_PROXIES": HTTP_CACHE,
-        "ASPEN_PROXY_FROM": BALANCER,
-        "ASPEN_DNS_SERVER_SUBNET_FROM": RESOLVER,
-    }
-    with node, _http_cache(folder / "nginx", node.http_port) as cache_port:
-        node.wait_ready()
-        return Campaign(node, Transports(node, encrypted, cache_port), seed).run(queries)
+@contextmanager
+def campaign(folder: Path, *, size=1, workers=1, seed=1, tree: Path | None = None) -> Iterator[Campaign]:
+    """Start a new cluster. `tree` is the source tree to run in place of the current one."""
+    cluster = Cluster(folder, size, workers=workers)
+    transports = {}
+    with ExitStack() as stack:
+        for node in cluster:
+            node.tree = tree
+            encrypted = https_settings(node, host=HOST)
+            node.settings |= {
+                "ASPEN_DNS_SERVER_HOST": HOST,
+                "ASPEN_IROH_ENABLE_MDNS": "false",
+                "ASPEN_TRUSTED_PROXIES": HTTP_CACHE,
+                "ASPEN_PROXY_FROM": BALANCER,
+                "ASPEN_DNS_SERVER_SUBNET_FROM": RESOLVER,
+            }
+            cache_port = stack.enter_context(_http_cache(folder / f"nginx-{node.node_id}", node.http_port))
+            transports[node] = Transports(node, encrypted, cache_port)
+        stack.enter_context(started(cluster))
+        yield Campaign(cluster, transports, seed)

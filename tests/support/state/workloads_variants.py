@@ -4,7 +4,8 @@ from dataclasses import dataclass
 from typing import Any
 
 from aspen.dns.zones.rules import ZoneRecord
-from aspen.state.settings import SettingPut
+from aspen.state.audit.commands import Actor, Audited, Note
+from aspen.state.settings import SettingPut, SettingsSwap, settings_digest
 from aspen.state.zones import commands as zones
 from aspen.state.zones.commands import LayerChanges, LayerNode, VariantAction, VariantChanges
 from aspen.state.zones.tables import ZoneTables
@@ -132,3 +133,18 @@ def signed_variants(log: Log) -> None:
     assert zone.apply(blue, zone.changes("red", VariantAction.RESIGN, chain=chain), command=step)
     log.apply(zones.ZoneUnsign(APEX))
     log.apply(zones.ZoneCollect())
+
+
+@golden
+def swapped_settings(log: Log) -> None:
+    first = {"view/a": b"1", "view/b": b"2"}
+    creation = SettingsSwap("view/", settings_digest({}), tuple(first.items()))
+    assert log.apply(creation).changed
+    assert not log.apply(creation).changed
+    log.apply(SettingPut("viewless", b""))
+    change = SettingsSwap("view/", settings_digest(first), (("view/b", b"3"),))
+    audited = Audited(change, Actor("a test", "python"), notes=(Note("view", "changed", "b"),))
+    assert log.apply(audited).changed
+    assert not log.apply(audited).changed
+    log.apply(SettingsSwap("", b"", ()))
+    log.apply(SettingsSwap("view/", b"", (("", b""),)))
