@@ -283,6 +283,6 @@ class EncryptedDns(Part):
         # Derive a separate key. With the node's own key, this port could be used to obtain the stateless
         # reset tokens of node-to-node connections (RFC 9000 §21.11).
         seed = blake3.blake3(self.node.identity.seed, derive_key_context=_RESET_CONTEXT).digest()
-        doq = DoqServer(answers, certificates, Identity.from_seed(seed))
+        doq = DoqServer(answers, certificates, Identity.from_seed(seed), self.node.proxies)
         self.resources.callback(doq.stop)
         doq.listen(sock)

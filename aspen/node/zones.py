@@ -222,7 +222,10 @@ def check_aliases(aliases: Aliases) -> Iterator[Check]:
         yield Check(name)
         return
     first = failures.oldest[0]
-    reason = f"the ALIAS at {first.name} {first.describe()}"
+    if first.view:  # Anyone may read the reason, so it must not reveal a variant's names.
+        reason = "an ALIAS in a variant is failing (see `alias_update_failed` in the leader's log)"
+    else:
+        reason = f"the ALIAS at {first.name} {first.describe()}"
     if failures.persistent_count > 1:
         reason += f", and {failures.persistent_count - 1} more are failing (see `aspen zone check`)"
     yield Check(name, HealthState.DEGRADED, reason)

@@ -33,6 +33,7 @@ from aspen.identity import Identity
 from aspen.net.driver import Ancillary, Connection, Driver, State
 from aspen.net.quic_internals import ExtendedQuicConnection, configuration
 from aspen.net.udp import SocketAddress
+from aspen.tcp.proxies import Proxies
 from aspen.tls.certificates import Certificates
 
 log = structlog.get_logger("aspen.dns.doq")
@@ -63,6 +64,7 @@ class DoqConnection(Connection):
         """Set when datagrams arrive, because their acknowledgements may have freed send buffer space."""
         self._answers = server.answers
         self._mark_dirty = server.mark_dirty
+        self._proxies = server.proxies
         self._client = UNKNOWN_ADDRESS
         """The client's packed address, as last validated. Access control must use no other address."""
         self._last_query_at = now
@@ -149,7 +151,10 @@ class DoqConnection(Connection):
         answers = self._answers
         self._responding_streams.add(stream_id)
         is_deferred = answers.defer is not None and needs_deferring(query_untrusted)
-        reply = None if is_deferred else answers.answer(query_untrusted, self._client)
+        reply = None
+        if not is_deferred:
+            is_known = self._is_client_known(self._client)
+            reply = answers.answer(query_untrusted, self._client, is_client_known=is_known)
         # `answer` sets `must_defer` if it could not answer the query right away.
         if is_deferred or answers.must_defer:
             task = asyncio.create_task(self._answer_later(stream_id, query_untrusted, self._client))
@@ -162,6 +167,10 @@ class DoqConnection(Connection):
         else:
             with suppress(*_STREAM_CLOSED_ERRORS):  # The client has cancelled the query.
                 self.quic.send_stream_data(stream_id, _framed(reply), end_stream=True)
+
+    def _is_client_known(self, client: bytes) -> bool:
+        """Return False for a load balancer, which can't name its client because QUIC has no PROXY header."""
+        return self._proxies is None or client not in self._proxies.networks
 
     @property
     def _unacknowledged_bytes(self) -> int:
@@ -179,8 +188,9 @@ class DoqConnection(Connection):
                 raise ConnectionResetError("the client cancelled the query") from None
             self._mark_dirty(self)
 
+        is_known = self._is_client_known(client)
         try:
-            await self._answers.answer_deferred(query, client, self.address, send)
+            await self._answers.answer_deferred(query, client, self.address, send, is_client_known=is_known)
         except Exception as error:
             # A ConnectionError only means that the client disconnected or cancelled the query.
             if not isinstance(error, ConnectionError):
@@ -210,7 +220,13 @@ def _framed(message: bytes) -> bytes:
 
 
 class DoqServer(Driver[DoqConnection]):
-    def __init__(self, answers: MessageAnswers, certificates: Certificates, identity: Identity) -> None:
+    def __init__(
+        self,
+        answers: MessageAnswers,
+        certificates: Certificates,
+        identity: Identity,
+        proxies: Proxies | None = None,
+    ) -> None:
         super().__init__(
             identity,
             max_connections=limits.DOQ_CONNECTIONS,
@@ -219,6 +235,7 @@ class DoqServer(Driver[DoqConnection]):
             retry_above=limits.DOQ_RETRY_ABOVE,
         )
         self.answers = answers
+        self.proxies = proxies
         self._certificates = certificates
 
     def _accept(self, address: SocketAddress, now: float, ids: tuple[bytes, bytes | None]) -> DoqConnection:

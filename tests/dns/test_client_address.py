@@ -9,6 +9,7 @@ import socket
 import ssl
 from contextlib import closing
 
+import dns.asyncquery
 import dns.edns
 import dns.flags
 import dns.message
@@ -153,6 +154,14 @@ def test_health_check_is_the_proxys_own(served, transport):
 
 def test_datagram_keeps_its_client_in_the_node_process(served):
     assert view_of(served.ask(signed(query_for()), header=proxy_header(OUTSIDE))) == "public"
+
+
+@pytest.mark.parametrize("is_signed", [False, True])
+@pytest.mark.parametrize(("source", "view"), [(PROXY, "public"), (RESOLVER, "internal")])
+async def test_quic_client_of_a_proxy_does_not_get_its_view(served, source, view, is_signed):
+    query = signed(query_for()) if is_signed else query_for()
+    reply = await dns.asyncquery.quic(query, HOST, TIMEOUT_S, served.ports["tls"], source, verify=False)
+    assert view_of(reply) == view
 
 
 def test_cookie_belongs_to_the_client(served):

@@ -212,6 +212,25 @@ async def test_failure_is_reported_after_five_minutes(node, resolver):
     assert (await health(node))["status"] == "healthy"
 
 
+async def test_public_health_check_hides_a_variants_alias(node, resolver):
+    await node.send("PUT", "/v1/views/internal", {})
+    await node.change(op("set", "secret", "ALIAS", "lb.test."), zone=f"{ZONE}..internal")
+    resolver.rcode = dns.rcode.SERVFAIL
+    for at_s in (0, 30, 330):
+        await node.follow_aliases(at_s)
+    assert (await health(node))["reason"].startswith("an ALIAS in a variant is failing")
+    assert "can't follow lb.test. since" in str(await node.get(f"{ZONE}..internal/check"))
+
+
+async def test_resolvers_view_never_reaches_the_zone(node, resolver):
+    await node.send("PUT", "/v1/views/internal", {})
+    await node.change(op("set", "www", "A", ONE))
+    await node.change(op("set", "www", "A", "10.0.0.5"), zone=f"{ZONE}..internal")
+    resolver.publish("lb.test. CNAME www.example.com.\nwww.example.com. A 10.0.0.5")
+    await alias(node)
+    assert await served(node) == [ONE]
+
+
 async def test_new_alias_keeps_old_addresses_until_a_lookup_succeeds(node, resolver):
     await node.change(op("set", "app", "A", TWO))
     resolver.rcode = dns.rcode.SERVFAIL

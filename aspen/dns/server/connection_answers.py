@@ -208,7 +208,8 @@ class MessageAnswers:
         upstream = self._upstream_for(query_untrusted, client) if is_client_known else None
         if upstream is None:
             assert self.defer is not None  # Without a handler, nothing is deferred.
-            await self.defer(query_untrusted, peer if is_client_known else ProxyPeer(*peer), pad_and_send)
+            sender = peer if is_client_known else ProxyPeer(host=peer[0], port=peer[1])
+            await self.defer(query_untrusted, sender, pad_and_send)
             return
         reply = await upstream.answer(query_untrusted, client, peer, DnsTransport.TCP)
         cookie = self._take_cookie(query_untrusted, client)

@@ -33,8 +33,9 @@ from aspen.dns.zones.zone import Node, ZoneReader, make_rrset, negative_ttl
 from aspen.errors import InputError, ZoneError
 from aspen.state.zones.aliases import Alias
 from aspen.state.zones.commands import ChangeKind, RecordUpdate
+from aspen.state.zones.reader import LmdbZone
 from aspen.zones.edit.alias_placeholders import add_placeholder, may_write_placeholders, remove_placeholder
-from aspen.zones.edit.alias_targets import ExternalTargets
+from aspen.zones.edit.alias_targets import ExternalTargets, Lookup
 from aspen.zones.edit.aliases import LOOP, Aliases, AliasFailure, AliasFailures, resolve_locally, seen_in
 from aspen.zones.edit.author import ZoneAuthor
 
@@ -72,9 +73,8 @@ class _Tracked:
         if self.failing_since is None:
             self.failing_since = now
             alias = self.alias
-            log.warning(
-                "alias_update_failed", name=name_to_text(alias.owner), target=alias.target, reason=reason
-            )
+            name = str(ZoneName(alias.owner, alias.view))
+            log.warning("alias_update_failed", name=name, target=alias.target, reason=reason)
         self.reason = reason
 
     def fail_and_back_off(self, reason: str, now: _Now) -> None:
@@ -84,7 +84,8 @@ class _Tracked:
     def recover(self) -> None:
         if self.failing_since is not None:
             self.failing_since = None
-            log.info("alias_recovered", name=name_to_text(self.alias.owner), target=self.alias.target)
+            name = str(ZoneName(self.alias.owner, self.alias.view))
+            log.info("alias_recovered", name=name, target=self.alias.target)
 
 
 _Change = tuple[_Tracked, list[RecordUpdate]]
@@ -290,7 +291,7 @@ class AliasUpdater:
         lookup = None if self.targets is None else self.targets.results.get(tracked.external_name)
         if lookup is None:
             return self._repair_placeholder(alias, node)
-        wanted = {rrtype: RRset(alias.ttl, rdatas) for rrtype, rdatas in lookup.addresses.items()}
+        wanted = _external_addresses(view, lookup, alias.ttl)
         updates = self._address_updates(zone, node, tracked, wanted, now)
         # Without a CNAME in the resolver's answer, the lookup can't have led back to the cluster.
         if alias.owner in lookup.chain or (updates and lookup.chain and self._leads_into_loop(view, tracked)):
@@ -383,6 +384,22 @@ def _answering_owner(view: View, name: bytes) -> tuple[bytes, bytes]:
     return zone.apex, b"\x01*" + name
 
 
+def _external_addresses(view: View, lookup: Lookup, ttl: int) -> dict[int, RRset]:
+    """Return the addresses of an external target, by record type.
+
+    Its CNAME records may lead back into a zone that has variants. The resolver has then seen the view of its
+    own address, which must not end up in another view, so the rest of the chain is resolved here.
+    """
+    for name in lookup.chain:
+        zone = view.zones.find(name)
+        if not isinstance(zone, LmdbZone) or not zone.variants:
+            continue
+        resolutions = {rrtype: resolve_locally(view, name, rrtype) for rrtype in lookup.addresses}
+        if not any(resolution.upstream_name for resolution in resolutions.values()):
+            return {rrtype: _local_addresses(found, rrtype, ttl) for rrtype, found in resolutions.items()}
+    return {rrtype: RRset(ttl, rdatas) for rrtype, rdatas in lookup.addresses.items()}
+
+
 def _local_addresses(resolution: Resolution, rrtype: int, max_ttl: int) -> RRset:
     """Return the addresses of a local target, which may be an empty RRset."""
     rrsets = [records for records in resolution.answer if records.rrtype == rrtype]
@@ -405,6 +422,7 @@ def _summarize_failures(aliases: Iterable[_Tracked], now: _Now) -> AliasFailures
             tracked.alias.target,
             since.wall_ms // 1_000,
             tracked.reason[: limits.ALIAS_REASON_CHARS],
+            tracked.alias.view,
         )
         for since, tracked in failing[: limits.ALIAS_REPORTED_FAILURES]
     )

@@ -52,6 +52,8 @@ class AliasFailure(msgspec.Struct, frozen=True):
     since_s: int
     """The Unix time of the first of the consecutive failures."""
     reason: str
+    view: str = ""
+    """The view of the variant that has the alias, or empty if the zone itself has it."""
 
     def describe(self) -> str:
         since = datetime.fromtimestamp(self.since_s, UTC)
@@ -238,11 +240,11 @@ class Aliases:
         # The leader may not have copied the addresses to a new ALIAS yet.
         alias_owners = {alias.owner for alias in self.in_zone(zone.apex)}
         lookups = await self._probe(external_names)
-        failures = {(failure.name, failure.target): failure for failure in self.failures().oldest}
+        failures = {(each.name, each.view, each.target): each for each in self.failures().oldest}
         findings = []
         async for [(alias, external_name)] in Pace().batches(external_names.items(), 1):
             name = name_to_text(alias.owner)
-            failure = failures.get((name, alias.target))
+            failure = failures.get((name, alias.view, alias.target))
             lookup = lookups.get(alias)
             if failure is not None:
                 rule = "alias-failing"

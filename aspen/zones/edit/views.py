@@ -188,6 +188,6 @@ def _transfer_warnings(old: ViewDefinition, new: ViewDefinition) -> tuple[str, .
     if not moved:
         return ()
     return (
-        f"transfers now get another view for {', '.join(sorted(moved))}. Secondaries that already hold "
+        f"transfers with {', '.join(sorted(moved))} now get another view, so a secondary that already has "
         "a zone must transfer it anew, in full (`rndc retransfer`, `knotc zone-retransfer`)",
     )
