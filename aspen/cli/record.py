@@ -154,7 +154,9 @@ def delete(
         return result, owner
 
     result, owner = nodes.call_zones(action)
-    _print_changed(result, nodes, "" if data else f"{_describe_target(owner, rrtype)} is hidden")
+    _print_changed(
+        result, nodes, "" if data else f"{_describe_target(owner, rrtype)} is absent from the view"
+    )
 
 
 @app.command()

@@ -256,6 +256,8 @@ OPTION_HINTS: Final = {
         "domain": "Use --origin.",
         "server": "Every node is a server. For one that doesn't vote, use --learner.",
     },
+    "record": {"view": "Write the view after the name, as in www.example.com..internal."},
+    "zone": {"view": "Write the view after the zone, as in example.com..internal."},
     "cluster status": {"cluster": "The status already lists all members."},
     "health": {"cluster": "This checks one node. For all members, use `aspen cluster status`."},
     "service": {
@@ -266,6 +268,7 @@ OPTION_HINTS: Final = {
     "service list": {"tags": "The list already shows the tags. To filter by one, use --tag."},
     "dig": {
         "y|k": "`aspen dig` can't sign queries with TSIG. Use dig, or `aspen zone export ZONE`.",
+        "view": "The client selects the view: use --as ADDRESS or --as-key KEY.",
         "f": "Send one query per command, for example with `xargs -L 1`.",
         "b|m|u": "`aspen dig` doesn't support this option. Use dig.",
         "r": "Leave it out: `aspen dig` never reads ~/.digrc.",

@@ -85,7 +85,7 @@ def test_set_warns_once_about_the_inherited_family(variant):
 
 
 def test_delete_hides_until_reset(variant):
-    assert "old.example.com. is hidden" in sh("record delete old.example.com..internal")
+    assert "old.example.com. is absent" in sh("record delete old.example.com..internal")
     assert "old.example.com.\tA\thidden\t192.0.2.9" in sh(f"zone diff {VARIANT}")
     sh("record get old.example.com..internal", 3, "the view hides them")
     assert "follows the zone again" in sh("record reset old.example.com..internal")

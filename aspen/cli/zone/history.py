@@ -143,7 +143,10 @@ def _diff_lines(removed: list[dict[str, Any]], added: list[dict[str, Any]]) -> l
 
 def _zone_event(change: dict[str, Any]) -> str:
     """Describe a change to the zone as a whole, such as its creation. Return "" for a change of records."""
-    return "" if change["kind"] == "changed" else f"{change['kind']} with {change['records']} records"
+    if change["kind"] == "changed":
+        return ""
+    records = "1 record" if change["records"] == 1 else f"{change['records']} records"
+    return f"{change['kind']} with {records}"
 
 
 def _summary(change: dict[str, Any]) -> str:
