@@ -234,7 +234,7 @@ class ZoneClient:
     async def export_zone(self, name: str, consistency: Consistency = Consistency.CONSISTENT) -> str:
         """Return the zone as a zone file."""
         with await self._read_zone(zone_name_from_text(name), consistency) as zone:
-            return "".join(write_zone_file(zone.apex, zone.walk_annotated()))
+            return "".join(write_zone_file(zone.apex, zone.walk_annotated(), view=zone.view))
 
     async def list_zones(self, consistency: Consistency = Consistency.CONSISTENT) -> list[ZoneSummary]:
         """Return a summary of every zone, sorted by name."""

@@ -165,6 +165,22 @@ async def test_import_without_soa_replaces_the_differences(node):
     assert after | {"example.com. SOA": None} == before | {"example.com. SOA": None}
 
 
+@pytest.mark.parametrize("route", ["import", "paste"])
+async def test_export_of_a_variant_is_refused_by_the_zone(node, route):
+    await change(node, op("set", "wiki", "A", "10.0.0.6"))
+    exported = await export(node, "differences=true" if route == "paste" else "")
+    answer = await node.send("POST", f"{ZONE}/{route}", exported)
+    assert b"use example.com..internal" in answer.body
+    assert await data(node, "wiki A", ZONE) is None
+    await call(node, "POST", f"{VARIANT}/{route}", exported)
+
+
+async def test_setting_the_zones_records_is_a_warning(node):
+    [warning] = (await change(node, op("set", "web", "A", "192.0.2.80", ttl=300)))["warnings"]
+    assert warning["rule"] == "same-as-zone"
+    assert not (await change(node, op("set", "web", "A", "192.0.2.80", ttl=77))).get("warnings")
+
+
 async def test_differences_with_a_dname_can_be_imported_again(node):
     await change(node, op("set", "host.lab", "A", "192.0.2.7"), zone=ZONE)
     await change(node, op("delete", "host.lab"))
@@ -303,6 +319,24 @@ async def test_conflicting_edit_starts_over(node):
     node.instead = overtaken
     await change(node, op("add", "www", "A", "10.0.0.6"))
     assert await data(node, "www A") == ["10.0.0.6", "10.0.0.7"]
+
+
+async def test_view_keeps_the_delegation_of_a_child_zone(node):
+    await call(node, "POST", ZONE + "/dnssec", {})
+    await node.create("lab.example.com")
+    delegation = await data(node, "lab NS", ZONE)
+    await call(node, "POST", VARIANT + "/import", HEAD.format(1).encode())
+    answer = await node.change(op("delete", "lab"), zone=VARIANT)
+    assert "needs its delegation" in answer.json["reason"]
+    assert await data(node, "lab NS") == delegation
+
+
+async def test_delegation_at_a_hidden_name_is_a_warning(node):
+    await call(node, "POST", ZONE + "/dnssec", {})
+    await change(node, op("delete", "old"))
+    await node.create("old.example.com")
+    findings = (await node.get(VARIANT + "/check"))["findings"]
+    assert "hidden-delegation" in [finding["rule"] for finding in findings]
 
 
 async def test_concurrent_edits_of_a_signed_zone_all_succeed(node):

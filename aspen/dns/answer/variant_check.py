@@ -5,13 +5,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from ipaddress import ip_network
 from typing import Final, NamedTuple
 
 from aspen.dns.answer.zone_check import ZoneFinding
 from aspen.dns.text.presentation import type_name
-from aspen.dns.wire.message import AAAA, CNAME, A
+from aspen.dns.wire.message import AAAA, CNAME, NS, A
 from aspen.dns.wire.name import name_to_text
 from aspen.dns.zones.variants import ABSENT, combine, dname_above, inherits, redirects
 from aspen.dns.zones.zone import Node, ZoneReader
@@ -26,6 +26,8 @@ class Layers(NamedTuple):
     own: ZoneReader
     """What the variant stores."""
     shown: ZoneReader
+    must_delegate: Callable[[bytes], bool]
+    """Returns True for the name of a child zone that can't be validated without its delegation."""
 
 
 def check_variant(
@@ -43,6 +45,7 @@ def check_variant(
             yield from _check_addresses(owner, base, own, is_apex)
             yield from _check_cname(owner, base, own)
             yield from _check_dname(layers, owner, base, own)
+            yield from _check_delegation(layers, owner)
             if trusts_subnets:
                 yield from _check_negative_answers(owner, base, combine(base, own, is_apex=is_apex))
         yield None
@@ -78,6 +81,15 @@ def _check_dname(layers: Layers, owner: bytes, base: Node, own: Node) -> Iterato
         yield _warning(owner, None, "below-dname", "the variant's DNAME hides the zone's names below it")
 
 
+def _check_delegation(layers: Layers, owner: bytes) -> Iterator[ZoneFinding]:
+    if layers.must_delegate(owner) and NS not in (layers.shown.node(owner) or {}):
+        reason = (
+            f"the variant hides the delegation of {name_to_text(owner)}, so validating resolvers in this "
+            "view reject that zone: reset the name"
+        )
+        yield _warning(owner, NS, "hidden-delegation", reason)
+
+
 def _check_negative_answers(owner: bytes, base: Node, shown: Node) -> Iterator[ZoneFinding]:
     rrtypes = base.keys() ^ shown.keys()
     if rrtypes:
@@ -97,6 +109,14 @@ def check_inherited_alias(layers: Layers, owner: bytes, target: bytes) -> Iterat
             "set the ALIAS in the variant too"
         )
         yield ZoneFinding("warning", name_to_text(owner), "ALIAS", "inherited-alias", reason)
+
+
+def same_as_zone(owner: bytes, rrtype: int) -> ZoneFinding:
+    reason = (
+        f"the zone has the same {type_name(rrtype)} records at {name_to_text(owner)}, so the view inherits "
+        "them and follows later changes to the zone: to override them, give them another TTL"
+    )
+    return _warning(owner, rrtype, "same-as-zone", reason)
 
 
 def check_subnet_lengths(apex: bytes, networks: Iterable[str]) -> Iterator[ZoneFinding]:

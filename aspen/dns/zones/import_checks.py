@@ -73,8 +73,8 @@ class ImportValidator:
         self._drop_dnssec = drop_dnssec
         self.presigned = presigned
         self._exact = exact
-        self.requires_soa = True
-        """False for a variant, whose file may hold only the differences from its zone."""
+        self.is_variant = False
+        """True for a variant, whose file may hold only the differences from its zone."""
         self._in_zone_count = 0
         self._out_of_zone_count = 0
         self._soa: ZoneFileRecord | None = None
@@ -118,7 +118,7 @@ class ImportValidator:
             self.reject(
                 self._foreign_soa, "soa", f"this SOA record is for {other}, and there is none for {zone}"
             )
-        elif self._in_zone_count and not self._errors and self._soa is None and self.requires_soa:
+        elif self._in_zone_count and not self._errors and self._soa is None and not self.is_variant:
             reason = "the file has no SOA: add `@ SOA ns1.example.net. hostmaster 1 7200 900 1209600 300`"
             self._add_error(ImportRemark(_WHOLE_FILE, reason, "soa"))
         elif self._soa is not None and not self._errors and not self._has_ns:

@@ -13,7 +13,7 @@ from typing import Final
 
 from aspen import limits
 from aspen.dns.dnssec.records import NSEC
-from aspen.dns.wire.message import ALIAS
+from aspen.dns.wire.message import ALIAS, NS
 from aspen.dns.wire.name import relative_to, skip_name
 from aspen.dns.zones.annotation import is_annotation
 from aspen.dns.zones.variants import combine, combine_walks, dname_above, inherits, pair_walks, redirects
@@ -104,6 +104,16 @@ class VariantZone(LmdbZone):
             shown = combine(base, own, is_apex=owner == self.apex)
             count += count_records([shown]) - count_records([base])
         return count
+
+    def must_delegate(self, owner: bytes) -> bool:
+        """Return True if the zone is signed, and delegates `owner` to another zone of this cluster.
+
+        The view needs this delegation too. Otherwise it would prove that the child zone doesn't exist, and
+        validating resolvers would reject the child's answers.
+        """
+        if not self.signatures_id or owner == self.apex or NS not in (self.base.node(owner) or {}):
+            return False
+        return ZoneTables(self._store, self._txn).info(owner) is not None
 
     def empty_draft(self) -> Content:
         """Return an empty in-memory content for trying out changes. It must never be flushed."""

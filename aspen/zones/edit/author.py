@@ -628,7 +628,7 @@ class ZoneAuthor:
             if zone.primaries or zone.presigned is not None:
                 check_result(NOT_OUR_ZONE)  # Always raises the `ZoneError` for this failed result.
             settings = zone.settings
-            validator.requires_soa = False
+            validator.is_variant = True
         elif existing is not None:
             if not replace:
                 raise ZoneError.Exists(f"there is a zone {name_to_text(apex)} already")

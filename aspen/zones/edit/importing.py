@@ -59,6 +59,7 @@ class ZoneImport(AbstractAsyncContextManager["ZoneImport"]):
         self._parsed_annotations: list[ZoneFileAnnotation] = []
         self._reader.annotations = self._parsed_annotations
         self._reader.on_warning = validator.add_parse_warning
+        self._reader.rejects_variants = not validator.is_variant
         self._pace = Pace()
         self._stages = {part: Stage(proposer, apex, self._pace, validator=validator) for part in ZonePart}
         self.record_stage = self._stages[ZonePart.RECORDS]

@@ -107,6 +107,7 @@ class _PasteParser:
         qualifier = NameQualifier(name_to_text(apex), self._exists, self._note)
         reader = PastedTextReader(apex, qualifier, self._add_parse_error)
         reader.on_warning = self._warn
+        reader.rejects_variants = not self._zone.view
         aliases = reader.aliases = []
         annotations = reader.annotations = []
         try:

@@ -13,7 +13,7 @@ from typing import Final
 from aspen import limits
 from aspen.dns.dnssec.records import KEY_TYPES
 from aspen.dns.text.presentation import type_name
-from aspen.dns.wire.message import ALIAS, NS, SOA, Rcode
+from aspen.dns.wire.message import ALIAS, CNAME, DS, NS, SOA, Rcode
 from aspen.dns.wire.name import ancestor_offsets, name_to_text, relative_to
 from aspen.dns.wire.rrset import RRset
 from aspen.dns.zones.annotation import ANNOTATION, fingerprint, is_annotation
@@ -142,6 +142,9 @@ def plan_edit(zone: VariantZone, command: ZoneUpdate | ZoneEdit, metadata: Chang
         own = zone.own.annotated_node(owner)
         if owner == apex and not is_same_soa(base[SOA], node[SOA]):
             raise _refusal("soa", f"a variant shares the SOA of its zone: change it in {name_to_text(apex)}")
+        if NS not in node and NS in (zone.node(owner) or {}) and zone.must_delegate(owner):
+            reason = f"{name_to_text(owner)} is a zone of this cluster, so every view needs its delegation"
+            raise _refusal("signed", reason)
         hidden = aliases.hidden_types(owner)
         new = _differences(apex, owner, base, own, node, hidden, hides_name=owner in deleted_names)
         if new != own:
@@ -268,6 +271,9 @@ def _compare_view(
             user_types = without_derived_records(base)
             derived = {rrtype: rrset for rrtype, rrset in base.items() if rrtype not in user_types}
             wanted = {**without_derived_records(wanted), **derived}
+        if NS in base and wanted.keys().isdisjoint((NS, CNAME)) and zone.must_delegate(owner):
+            # The cluster adds this delegation itself, so the user's file may lack it.
+            wanted = {**{rrtype: base[rrtype] for rrtype in (NS, DS) if rrtype in base}, **wanted}
         own = old.get(owner, {})
         hidden = aliases.hidden_types(owner)
         if own or hidden or wanted != base:

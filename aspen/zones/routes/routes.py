@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import asyncio
 from collections import Counter
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from copy import copy
 from functools import partial
 from itertools import chain, islice
@@ -80,7 +80,7 @@ from aspen.zones.routes.types import (
     ZoneList,
     ZoneView,
 )
-from aspen.zones.routes.variants import VariantListing, match_client, variant_findings
+from aspen.zones.routes.variants import VariantListing, match_client, still_inherited, variant_findings
 from aspen.zones.secondary.admin import SecondaryZoneAdmin
 from aspen.zones.secondary.catalog_admin import CatalogAdmin
 from aspen.zones.secondary.catalog_state import ConsumedCatalogs
@@ -371,12 +371,14 @@ class ZoneRoutes:
         return types.RecordsChanged(self._name(apex), result.serial, changed, lookups, ptr_offers, warnings)
 
     async def _variant_warnings(
-        self, apex: bytes, changes: Iterable[types.Change]
+        self, apex: bytes, changes: Sequence[types.Change]
     ) -> tuple[ZoneFinding, ...]:
         names = (_parse_owner(change.name, apex) for change in changes)
         warnings: list[ZoneFinding] = []
         with self._zones.reading(apex) as zone:
-            findings = () if zone is None else variant_findings(zone, names)
+            if not isinstance(zone, VariantZone):
+                return ()
+            findings = chain(still_inherited(zone, changes), variant_findings(zone, names))
             async for batch in Pace().batches(findings, limits.ZONE_CHECK_NAMES):
                 warnings += filter(None, batch)
         return tuple(warnings[: limits.ZONE_CHECK_FINDINGS])
@@ -483,7 +485,7 @@ class ZoneRoutes:
                 (owner, without_placeholder(node) if owner in aliased else node)
                 for owner, node in (skip_below_dnames(apex, walk) if differences else walk)
             )
-            lines = write_zone_file(apex, nodes, aliases)
+            lines = write_zone_file(apex, nodes, aliases, shown.view)
             # Only comments need more than ASCII.
             charset = "utf-8" if zone.annotation_revision else "us-ascii"
             return await send_zone(call, apex, f"{operations.ZONE_FILE_MEDIA_TYPE}; charset={charset}", lines)

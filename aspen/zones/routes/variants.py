@@ -7,7 +7,13 @@ from ipaddress import ip_address
 
 from msgspec.structs import replace
 
-from aspen.dns.answer.variant_check import Layers, check_inherited_alias, check_subnet_lengths, check_variant
+from aspen.dns.answer.variant_check import (
+    Layers,
+    check_inherited_alias,
+    check_subnet_lengths,
+    check_variant,
+    same_as_zone,
+)
 from aspen.dns.answer.views import ViewMatch, ViewTable
 from aspen.dns.answer.zone_check import ZoneFinding
 from aspen.dns.text.presentation import format_rdata, type_name
@@ -16,6 +22,7 @@ from aspen.dns.wire.name import name_to_text
 from aspen.dns.wire.rrset import RRset
 from aspen.dns.zones.annotation import annotated_type
 from aspen.dns.zones.placeholder import ADDRESS_TYPES, has_addresses, without_placeholder
+from aspen.dns.zones.record_input import owner_from_text, read_type
 from aspen.dns.zones.variants import WHOLE_NAME, RRsetState, hidden_types, pair_walks, rrset_state
 from aspen.dns.zones.views import parse_address, read_views
 from aspen.dns.zones.zone import Node
@@ -24,7 +31,7 @@ from aspen.state.zones.aliases import Alias
 from aspen.state.zones.reader import LmdbZone
 from aspen.state.zones.variant_reader import VariantZone
 from aspen.zones.edit.aliases import TYPE as ALIAS_TYPE
-from aspen.zones.routes.types import RecordSetView
+from aspen.zones.routes.types import Change, RecordSetView
 
 
 def hidden_view(owner: bytes, rrtype: int) -> RecordSetView:
@@ -125,7 +132,7 @@ def variant_findings(
     """
     if not isinstance(zone, VariantZone):
         return
-    layers = Layers(zone.base, zone.own, zone)
+    layers = Layers(zone.base, zone.own, zone, zone.must_delegate)
     selected = None if names is None else set(names)
     owners = zone.differing_names() if selected is None else sorted(selected)
     yield from check_variant(layers, owners, trusts_subnets=subnet_settings is not None)
@@ -136,6 +143,24 @@ def variant_findings(
     if subnet_settings is not None and selected is None:
         definition = read_views(subnet_settings).get(zone.view)
         yield from check_subnet_lengths(zone.apex, () if definition is None else definition.networks)
+
+
+def still_inherited(zone: VariantZone, changes: Iterable[Change]) -> Iterator[ZoneFinding | None]:
+    """Yield a warning for each RRset that was set to the zone's records, and None for other changes.
+
+    The variant doesn't store such an RRset. A user who then removes it from the zone, to make it private,
+    would remove it from the view too.
+    """
+    own = zone.own
+    for change in changes:
+        is_annotated = change.comments is not None or change.disabled is not None
+        if change.op not in ("set", "add") or is_annotated or (change.type or "").upper() == ALIAS_TYPE:
+            yield None
+            continue
+        owner = owner_from_text(change.name, zone.apex)
+        rrtype = read_type(change.type or "")
+        is_inherited = rrtype in (zone.node(owner) or {}) and rrtype not in (own.node(owner) or {})
+        yield same_as_zone(owner, rrtype) if is_inherited else None
 
 
 def match_client(settings: LmdbSettings, zone: LmdbZone, address_untrusted: str) -> ViewMatch | None:
