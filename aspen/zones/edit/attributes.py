@@ -13,7 +13,7 @@ import structlog
 
 from aspen.errors import ProposalError
 from aspen.state.ports import propose_setting
-from aspen.state.settings import LmdbSettings, SettingCommand, SettingDelete, SettingPut
+from aspen.state.settings import LmdbSettings, SettingDelete, SettingPut
 from aspen.state.zones.history import Entry, Kind, ZoneHistory
 from aspen.zones.edit.proposing import UnsignedChanges
 
@@ -62,7 +62,7 @@ class ZoneAttributes:
     def was_reconfigured_after(self, creation: Entry) -> bool:
         return self.get(_RECONFIGURED_AFTER) == b"%d" % creation.number
 
-    async def _propose(self, command: SettingCommand) -> None:
+    async def _propose(self, command: SettingPut | SettingDelete) -> None:
         try:
             await propose_setting(self._proposer, command)
         except ProposalError as error:
