@@ -166,9 +166,10 @@ def check(
                 changes = changes + _set_addresses(alias.name, served, config.ttl_s)
             nodes.call_zones(partial(_change_zone, alias.zone, changes))
             if alias.cname:
-                nodes.note(f"{alias.name} is no longer a CNAME of {alias.cname}")
+                nodes.note(f"{_name_in_view(alias)} is no longer a CNAME of {alias.cname}")
             if alias.dropped:
-                nodes.note(f"{alias.name} loses {', '.join(alias.dropped)}, which the service doesn't have")
+                dropped = ", ".join(alias.dropped)
+                nodes.note(f"{_name_in_view(alias)} loses {dropped}, which the service doesn't have")
         status = finish(services.check_status(service))
     effect = {"changed": written.changed, "added": written.added, "removed": written.removed}
     nodes.show(msgspec.to_builtins(status) | effect, "\n".join(_result_lines(status, written)))
@@ -266,8 +267,8 @@ def _explain_mode(status: CheckStatus) -> str:
 
 def _confirm_if_nothing_passes(output: Output, status: CheckStatus, aliases: Sequence[_NewAlias]) -> None:
     """Ask before pointing a name at addresses of which none passes. Raises `AspenError` on a refusal."""
-    linked = {alias.name for alias in status.aliases}
-    names = ", ".join(alias.name for alias in aliases if alias.name not in linked)
+    linked = {_name_in_view(alias) for alias in status.aliases}
+    names = ", ".join(name for name in map(_name_in_view, aliases) if name not in linked)
     if not names or any(address.state == "passing" for address in status.addresses):
         return
     explanation = f"No address of {status.service} passes ({_describe_problem(status.addresses[0])})."
@@ -285,9 +286,9 @@ def _preview_lines(preview: CheckWritten, aliases: Sequence[_NewAlias]) -> Itera
     yield f"{preview.service} {effect} {_describe_schedule(config, preview.voters)}"
     for alias in aliases:
         loss = f", and lose {', '.join(alias.dropped)}" if alias.dropped else ""
-        yield f"{alias.name} would be an ALIAS of {preview.names[0]}, TTL {config.ttl_s}{loss}"
+        yield f"{_name_in_view(alias)} would be an ALIAS of {preview.names[0]}, TTL {config.ttl_s}{loss}"
         if alias.cname:
-            yield f"{alias.name} would no longer be a CNAME of {alias.cname}"
+            yield f"{_name_in_view(alias)} would no longer be a CNAME of {alias.cname}"
     yield _describe_failover_time(config, preview.failover_ms)
     yield "dry run, nothing was changed"
 
@@ -390,7 +391,7 @@ async def uncheck(
     nodes.show({**msgspec.to_builtins(result), "aliases": aliases}, "\n".join(lines))
 
 
-def _name_in_view(alias: ServiceAlias) -> str:
+def _name_in_view(alias: ServiceAlias | _NewAlias) -> str:
     _, view = split_view(alias.zone)
     return with_view(alias.name, view)
 

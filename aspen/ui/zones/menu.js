@@ -185,7 +185,8 @@ async function deleteZone(zone, go) {
   const risk = "Until you remove it, the domain won’t resolve, even at another provider.";
   const content = [
     h("p", null, "The zone stops being served immediately. An export is downloaded first."),
-    zone.variants && callout("warn", `Its variants are deleted too: ${zone.variants.join(", ")}.`),
+    zone.variants &&
+      callout("warn", `Its variants are deleted too, and aren’t in the export: ${zone.variants.join(", ")}.`),
     mayHaveDs(signing) &&
       callout("warn", wordedFor(zone.name, "Your registrar may still have a DS record for this zone."), risk),
     field(`Type ${name} to confirm`, confirmation),
