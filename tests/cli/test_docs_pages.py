@@ -43,9 +43,10 @@ def test_python_api_page_omits_old_names():
 
 
 def test_every_setting_is_documented():
+    sections = {"iroh", "dns_server", "pkarr", "sso"}
     for _prefix, struct in pages.SECTIONS:
         names = {field.name for field in msgspec.structs.fields(struct)}
-        assert names <= {"iroh", "dns_server", "pkarr", *RENAMED_SETTINGS, *pages.field_docs(struct)}
+        assert names <= {*sections, *RENAMED_SETTINGS, *pages.field_docs(struct)}
 
 
 def test_menu_and_index_list_every_page():

@@ -9,8 +9,6 @@ import pytest
 from structlog.testing import capture_logs
 
 from aspen import limits
-from aspen.state.level import CLUSTER_SETTING
-from aspen.state.settings import SettingPut
 from tests.support.cli.runner import aspen
 from tests.support.dns.signed_world import run
 from tests.support.dns.validators import resolved, strict_unbound, stub
@@ -69,7 +67,7 @@ def test_bind_signs_with_exported_keys(algorithm, server, tmp_path):
 def test_new_algorithms_need_their_feature_level(server, tmp_path, monkeypatch):
     keys = import_signed_zone(tmp_path, 14)
     set_limit(monkeypatch, "CLUSTER_LEVEL_WAIT_MS", limits.CLUSTER_LEVEL_FAST_CHECK_MS)
-    server.run(server.propose(SettingPut(CLUSTER_SETTING, b"6")))
+    server.run(server.lower_level(6))
     assert aspen(*IMPORT, *keys, code=None, says="can sign with ECDSAP384SHA384").exit_code
 
 

@@ -17,7 +17,6 @@ import pytest
 
 from aspen import limits
 from aspen.errors import NotLeader
-from aspen.state.level import CLUSTER_SETTING
 from aspen.state.settings import SettingPut, SettingsSwap
 from tests.support.dns.encrypted import SECONDS
 from tests.support.dns.forwarding import INSIDE, forwarder
@@ -130,7 +129,7 @@ async def test_networks_are_limited_in_total(node):
 
 
 async def test_views_need_their_feature_level(node):
-    await node.propose(SettingPut(CLUSTER_SETTING, b"6"))
+    await node.lower_level(6)
     assert (await put_view(node)).json["error"] == "level_too_low"
 
 

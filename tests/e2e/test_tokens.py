@@ -177,9 +177,9 @@ def test_tokens_are_listed_without_their_secrets(node):
     assert ask(node, token[:-1] + "x" * 2, "GET", "/metrics").status == 401
     assert ask(node, create(node, "metrics", read=["cluster"]), "GET", "/metrics").status == 200
     assert ask(node, token, "GET", "/cluster-ticket").status == 403
-    for wrong in ({"read": ["zones:x"]}, {}, {"reads": ["cluster"]}, {"read": ["zone:a..b"]}):
+    for wrong in ({"read": ["zones:x"]}, {}, {"reads": ["cluster"]}, {"read": ["zone:a..b.c"]}):
         assert (refused := ask(node, ADMIN, "PUT", "/v1/tokens/wrong", wrong)).status == 400
-    assert "a..b" in refused.json["reason"]
+    assert "b.c" in refused.json["reason"]
     assert ask(node, ADMIN, "PUT", "/v1/tokens/No.Name", {"read": ["cluster"]}).status == 400
 
 

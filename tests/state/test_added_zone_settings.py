@@ -3,8 +3,6 @@
 import pytest
 
 from aspen.errors import LevelTooLow
-from aspen.state.level import CLUSTER_SETTING
-from aspen.state.settings import SettingPut
 from tests.support.state.real_node import set_limit
 from tests.support.state.zone_node import zone_node
 
@@ -14,7 +12,7 @@ async def mixed(tmp_path, monkeypatch):
     """A node with a zone, whose cluster has the feature level of version 0.2.0."""
     set_limit(monkeypatch, "CLUSTER_LEVEL_WAIT_MS", 0)
     async with zone_node(tmp_path) as node:
-        await node.propose(SettingPut(CLUSTER_SETTING, b"6"))
+        await node.lower_level(6)
         await node.create()
         yield node
 

@@ -7,8 +7,6 @@ from dns.rcode import NOERROR, REFUSED
 from structlog.testing import capture_logs
 
 from aspen.errors import LevelTooLow, ZoneError
-from aspen.state.level import CLUSTER_SETTING
-from aspen.state.settings import SettingPut
 from tests.support.state.real_node import set_limit
 from tests.support.state.zone_node import KEYRING, ZONE, zone_node
 
@@ -73,8 +71,7 @@ async def test_missing_key_of_an_entry_is_reported(node):
 async def test_keyed_entry_needs_all_members_upgraded(tmp_path, monkeypatch):
     set_limit(monkeypatch, "CLUSTER_LEVEL_WAIT_MS", 0)
     async with zone_node(tmp_path) as node:
-        # This comes first, because a node caches the highest feature level that it has seen.
-        await node.propose(SettingPut(CLUSTER_SETTING, b"5"))
+        await node.lower_level(5)
         await node.create()
         with pytest.raises(LevelTooLow, match="NETWORK#KEY"):
             await node.zones.configure("example.com", transfer_acl=[KEYED])

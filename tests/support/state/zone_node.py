@@ -16,11 +16,12 @@ import dns.tsig
 
 from aspen.api import ZoneClient
 from aspen.base.tasks import Pace
+from aspen.cluster.proposer import ProposalCheck
 from aspen.errors import LevelTooLow
 from aspen.node import Node
 from aspen.node.zones import alias_resolver
-from aspen.state.level import LEVEL, LEVELS
-from aspen.state.settings import LmdbSettings
+from aspen.state.level import CLUSTER_SETTING, LEVEL, LEVELS, MEMBER_SETTING
+from aspen.state.settings import LmdbSettings, SettingPut
 from aspen.state.zones.commands import Author, ChangeChannel, ZoneAttributed
 from aspen.state.zones.history import ZoneHistory
 from aspen.zones.edit.alias_updater import AliasUpdater
@@ -71,6 +72,14 @@ class ZoneNode:
         result = await (self.instead or self.propose)(command)
         self.commands.append(command.command if isinstance(command, ZoneAttributed) else command)
         return result
+
+    async def lower_level(self, level: int) -> None:
+        """Imitate a cluster with an older member."""
+        # Nodes cache the highest level that they have seen, and raise the cluster's level when they can.
+        self.node.cluster_proposer._check = ProposalCheck(self.node.consensus.store).check
+        self.node.auditor.update_level = None
+        for name in (MEMBER_SETTING.format(self.node.config.node_id), CLUSTER_SETTING):
+            await self.propose(SettingPut(name, b"%d" % level))
 
     def before_next(self, kind: type, *changes: dict[str, Any]) -> None:
         """Make a competing change just before the next command of this type is proposed."""
