@@ -186,7 +186,8 @@ async def test_a_token_with_rules_changes_only_its_records(node):
         path = route.path.format_map({part.name: "dyn.test" for part in route.in_path} | {"view": "lan"})
         is_allowed = f"{route.method} {path.replace('..lan', '')}" in ALLOWED
         if route.method != "GET" and "/zones" in path and not is_allowed:
-            assert "may not" in (await node.request(route.method, path, b"{}", **bearer)).body.decode(), path
+            body = b"other A 192.0.2.9" if path.endswith("/paste") else b"{}"
+            assert "may not" in (await node.request(route.method, path, body, **bearer)).body.decode(), path
     assert not node.commands
     assert await request_status("PUT", API + "/notify") == 200
     assert await request_status("GET", ZONE + "/export") == 200
