@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from bisect import bisect_left, insort
 from collections import defaultdict
+from collections.abc import Callable
 from contextlib import AbstractContextManager
 from typing import Any
 
@@ -39,7 +40,10 @@ class Layer(AbstractContextManager["Layer"]):
         self.written: dict[tuple[Any, bytes], bytes | None] = {}
         """The buffered values by (table, key). None marks a deletion."""
         self.keys: dict[Any, list[bytes]] = defaultdict(list)
-        """The sorted keys in `written`, for each table."""
+        """The sorted keys in `written` that aren't deleted, for each table."""
+        self.forward_skips: dict[Any, dict[bytes, bytes]] = defaultdict(dict)
+        """For each table, where cursors can resume after a stored key that is in `written`."""
+        self.backward_skips: dict[Any, dict[bytes, bytes]] = defaultdict(dict)
 
     def abort(self, *_: object) -> None:
         pass
@@ -53,8 +57,12 @@ class Layer(AbstractContextManager["Layer"]):
     def put(self, key: bytes, value: bytes | None, db: Any, overwrite: bool = True) -> bool:
         if not overwrite and self.get(key, None, db) is not None:
             return False
-        if (db, key) not in self.written:
-            insort(self.keys[db], key)
+        keys = self.keys[db]
+        is_listed = self.written.get((db, key)) is not None
+        if value is not None and not is_listed:
+            insort(keys, key)
+        elif value is None and is_listed:
+            del keys[bisect_left(keys, key)]
         self.written[db, key] = value
         return True
 
@@ -75,7 +83,10 @@ class ReadOnlyLayer(Layer):
 
 
 class _Cursor:
-    """A cursor that merges the stored keys with the buffered keys, and skips buffered deletions."""
+    """A cursor that merges the stored keys with the buffered keys, and skips buffered deletions.
+
+    The empty key means that there is none.
+    """
 
     def __init__(self, layer: Layer, db: Any) -> None:
         self._layer = layer
@@ -90,38 +101,50 @@ class _Cursor:
         return self._key, self._layer.get(self._key, None, self._db)
 
     def set_range(self, key: bytes) -> bool:
-        written = self._layer.keys[self._db]
-        while True:
-            # The next key is the smaller of the next stored key and the next buffered key.
-            candidates = [self._base.key()] if self._base.set_range(key) else []
-            position = bisect_left(written, key)
-            if position < len(written):
-                candidates.append(written[position])
-            self._key = min(candidates, default=b"")
-            if not self._is_deleted():
-                return bool(self._key)
-            key = self._key + b"\0"
+        skips = self._layer.forward_skips[self._db]
+        stored = self._skip_written(self._stored_from(key), self._stored_after, skips)
+        keys = self._layer.keys[self._db]
+        position = bisect_left(keys, key)
+        buffered = keys[position] if position < len(keys) else b""
+        self._key = min(filter(None, (stored, buffered)), default=b"")
+        return bool(self._key)
 
     def next(self) -> bool:
         return self.set_range(self._key + b"\0")
 
     def prev(self) -> bool:
-        written = self._layer.keys[self._db]
-        base = self._base
-        while True:
-            # The previous key is the larger of the previous stored key and the previous buffered key.
-            has_stored = base.prev() if base.set_range(self._key) else base.last()
-            candidates = [base.key()] if has_stored else []
-            position = bisect_left(written, self._key)
-            if position > 0:
-                candidates.append(written[position - 1])
-            self._key = max(candidates, default=b"")
-            if not self._is_deleted():
-                return bool(self._key)
+        skips = self._layer.backward_skips[self._db]
+        stored = self._skip_written(self._stored_before(self._key), self._stored_before, skips)
+        keys = self._layer.keys[self._db]
+        position = bisect_left(keys, self._key)
+        buffered = keys[position - 1] if position > 0 else b""
+        self._key = max(stored, buffered)
+        return bool(self._key)
 
     def last(self) -> bool:
         self._key = b"\xff" * LMDB_KEY_BYTES  # This is the highest possible key.
         return self.prev()
 
-    def _is_deleted(self) -> bool:
-        return self._layer.written.get((self._db, self._key), b"") is None
+    def _skip_written(self, key: bytes, step: Callable[[bytes], bytes], skips: dict[bytes, bytes]) -> bytes:
+        """Step through the stored keys from `key`, and return the first that the layer hasn't written.
+
+        `skips` remembers the result for each key on the way. Without it, looking up each of many adjacent
+        deleted keys would take quadratic time. It never goes stale, because no key ever leaves `written`.
+        """
+        passed = []
+        while (self._db, key) in self._layer.written:
+            passed.append(key)
+            key = skips[key] if key in skips else step(key)
+        skips.update(dict.fromkeys(passed, key))
+        return key
+
+    def _stored_from(self, key: bytes) -> bytes:
+        return self._base.key() if self._base.set_range(key) else b""
+
+    def _stored_after(self, key: bytes) -> bytes:
+        return self._stored_from(key + b"\0")
+
+    def _stored_before(self, key: bytes) -> bytes:
+        base = self._base
+        is_found = base.prev() if base.set_range(key) else base.last()
+        return base.key() if is_found else b""

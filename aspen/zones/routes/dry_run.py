@@ -43,7 +43,7 @@ from aspen.state.zones.reader import LmdbZone, LmdbZones
 from aspen.state.zones.variant_reader import read_in_view, zones_in_view
 from aspen.zones.edit.aliases import TYPE as ALIAS
 from aspen.zones.edit.aliases import Aliases
-from aspen.zones.edit.ptr import served_addresses
+from aspen.zones.edit.ptr import Addresses, served_addresses
 from aspen.zones.edit.staging import Stage
 from aspen.zones.routes.reverse import ptr_records
 from aspen.zones.routes.types import DryRun, RecordSetView, RRsetDifference, annotation_view, record_sets
@@ -134,8 +134,8 @@ async def _run(begin: Callable[[], DryRunParts], operation: Operation, call: Cal
             has_made_ptr_changes = operation is operations.CHANGE and args[1].ptr
             # A variant's names must stay out of the public reverse zone.
             if not (has_made_ptr_changes or view):
-                old = served_addresses(old_zones, apex, changed)
-                new = served_addresses(new_zones, apex, changed)
+                old = await _served_addresses(old_zones, apex, changed)
+                new = await _served_addresses(new_zones, apex, changed)
                 offers = ptr_records(new_zones, call.caller).offers(removed=old - new, added=new - old)
                 report.ptr, report.more_ptr = await offers
         if zone is not None and call.query.get("check", True):
@@ -149,6 +149,14 @@ async def _run(begin: Callable[[], DryRunParts], operation: Operation, call: Cal
         proposer.store.layer = None
         for stage in proposer.stages.values():
             await stage.abandon()
+
+
+async def _served_addresses(zones: LmdbZones, apex: bytes, names: set[bytes]) -> Addresses:
+    """Like `served_addresses`, but yield to the event loop, because a change may have thousands of names."""
+    addresses: Addresses = set()
+    async for batch in Pace().batches(names, limits.PTR_OFFERS):
+        addresses |= served_addresses(zones, apex, batch)
+    return addresses
 
 
 def _changed_names(report: DryRun, apex: bytes) -> set[bytes]:
