@@ -88,6 +88,9 @@ export class SaveBar {
     this.buttons = h("div", { class: "buttons" }, button("Discard", discard), this.save);
     const properties = { class: "dock", "aria-label": "Unsaved changes", hidden: true };
     this.element = h("section", properties, this.title, this.content, this.problem, this.buttons);
+    const { style } = document.documentElement;
+    const publishHeight = () => style.setProperty("--dock-height", `${this.element.offsetHeight}px`);
+    new ResizeObserver(publishHeight).observe(this.element);
   }
 
   /** Show the bar. `action` is the label of the save button, or null to hide the button. */

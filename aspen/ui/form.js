@@ -62,7 +62,10 @@ export function form(content, buttons, run) {
     event.preventDefault();
     setText(problem, "");
     runBusy(event.submitter ?? event.target, run).catch(({ control, message }) => {
-      if (!control) return setText(problem, toSentence(message));
+      if (!control) {
+        setText(problem, toSentence(message));
+        return problem.scrollIntoView({ block: "nearest" });
+      }
       setFieldError(control, message);
       return control.focus();
     });

@@ -12,6 +12,8 @@ const KEY_STEPS = { ArrowUp: -1, ArrowDown: 1, PageUp: -15, PageDown: 15, Home: 
 
 const focusTarget = (row) => row.querySelector("button[tabindex]") ?? row;
 const clamp = (number, max) => Math.max(0, Math.min(number, max));
+/** Shift alone starts a range selection with the mouse, and the other modifiers belong to shortcuts. */
+const actsOnRow = ({ key, ctrlKey, metaKey, altKey }) => key !== "Shift" && !ctrlKey && !metaKey && !altKey;
 
 /** Set the children of `parent` without moving existing ones, which would lose the focus. */
 function syncChildren(parent, children) {
@@ -55,7 +57,10 @@ export class Grid {
     };
     window.addEventListener("scroll", () => this.#followViewport(), { signal });
     window.addEventListener("resize", onResize, { signal });
-    this.body.addEventListener("beforeinput", () => this.#returnToCurrent());
+    // A key must never act on a row that is out of sight. Tab brings the focus here only after its keydown.
+    this.body.addEventListener("keydown", (event) => actsOnRow(event) && this.revealCurrent());
+    this.body.addEventListener("keyup", ({ key }) => key === "Tab" && this.revealCurrent());
+    this.body.addEventListener("beforeinput", () => this.revealCurrent());
     this.table.addEventListener("focusin", (event) => {
       const index = this.items.indexOf(this.itemAt(event));
       if (index >= 0) this.#setCurrent(index);
@@ -102,6 +107,14 @@ export class Grid {
     return true;
   }
 
+  /** Bring the current row back if the user has scrolled far away from it. */
+  revealCurrent() {
+    if (this.#currentIndex < 0 || this.#isInWindow(this.#currentIndex)) return;
+    this.#start = this.#currentIndex - MARGIN_ROWS;
+    this.#render();
+    this.items[this.#currentIndex].element.scrollIntoView({ block: "center" });
+  }
+
   /** The number of rows in the window. */
   get #size() {
     if (!this.#isWindowed) return this.items.length;
@@ -113,14 +126,6 @@ export class Grid {
 
   #isInWindow(index) {
     return index >= this.#start && index < this.#start + this.#size;
-  }
-
-  /** Bring the current row back if the user has scrolled far away from it. */
-  #returnToCurrent() {
-    if (this.#currentIndex < 0 || this.#isInWindow(this.#currentIndex)) return;
-    this.#start = this.#currentIndex - MARGIN_ROWS;
-    this.#render();
-    this.items[this.#currentIndex].element.scrollIntoView({ block: "center" });
   }
 
   #indexOf(id) {

@@ -222,6 +222,7 @@ export class Records {
     this.#closeEditor();
     this.#editor = Object.assign(new Editor(this.draft, record(), this), { afterId });
     this.#draw();
+    this.grid.revealCurrent();
     this.#editor.focus();
   }
 
