@@ -163,7 +163,7 @@ def _only_reverse_zone(text: str) -> str:
 
 
 def _join_names(names: list[str]) -> str:
-    return ", ".join(names) if len(names) <= _LISTED_ZONES else f"from {names[0]} to {names[-1]}"
+    return ", ".join(names) if len(names) <= _LISTED_ZONES else f"the zones {names[0]} to {names[-1]}"
 
 
 def ascii_data(rrtype: str, data: str, note: Note) -> str:
