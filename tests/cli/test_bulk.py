@@ -10,6 +10,7 @@ from structlog.testing import capture_logs
 from aspen.api.zones import ZoneClient
 from aspen.client import NodeClient
 from aspen.client.zones import NodeZones
+from aspen.dns.wire.name import name_to_text
 from tests.support.cli.documented import blocks_for
 from tests.support.cli.runner import aspen
 from tests.support.state.real_node import level_raised, node_in_thread, set_limit, url_of
@@ -19,12 +20,21 @@ pytestmark = pytest.mark.long
 HEAD = "$TTL 300\n@ SOA ns1 hostmaster 7 7200 900 1209600 300\n@ NS ns1\nns1 A 203.0.113.53\n"
 
 
-@pytest.fixture
-def server(tmp_path, monkeypatch):
-    with capture_logs(), node_in_thread(tmp_path / "node") as thread:
+@pytest.fixture(scope="module")
+def shared_server(tmp_path_factory):
+    with capture_logs(), node_in_thread(tmp_path_factory.mktemp("node")) as thread:
         thread.run(level_raised(thread.node))
-        monkeypatch.setenv("ASPEN_ADDR", url_of(thread.node))
         yield thread
+
+
+@pytest.fixture
+def server(shared_server, monkeypatch):
+    """Make the commands use the shared node, and delete the zones that a test leaves."""
+    monkeypatch.setenv("ASPEN_ADDR", url_of(shared_server.node))
+    yield shared_server
+    zones = ZoneClient(shared_server.node)
+    for zone in shared_server.run(zones.list_zones()):
+        shared_server.run(zones.delete(name_to_text(zone.apex)))
 
 
 def sh(line, text=b"", **expected):
@@ -195,7 +205,7 @@ def test_copy_never_overwrites(server):
 
 def test_copy_needs_to_read_the_source(server):
     create("a.test")
-    limited = token("b", "--write zone:b.test")
+    limited = token("copier", "--write zone:b.test")
     sh(f"zone copy a.test b.test --token {limited}", code=1, says="may not read zone:a.test")
 
 

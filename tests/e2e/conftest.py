@@ -64,18 +64,50 @@ def node(single):
     return single.nodes[0]
 
 
-@pytest.fixture(params=scaled(["either"], full=[1400, 390]))
+WIDTHS = scaled(["either"], full=[1400, 390])
+
+
+def _width(request) -> int:
+    from tests.support.e2e.browser import NARROW, WIDE
+
+    if request.param != "either":
+        return request.param
+    return (WIDE, NARROW)[crc32(request.node.originalname.encode()) % 2]
+
+
+@pytest.fixture(params=WIDTHS)
 def page(browser, node, request):
     """Yield the dashboard of `node`, at desktop width for half of the tests and at phone width for the rest.
 
     At full size, each test runs at both widths. These runs share the node, so a test should include
     `page.viewport_size["width"]` in the names it creates.
     """
-    from tests.support.e2e.browser import NARROW, WIDE, opened, ui
+    from tests.support.e2e.browser import opened, ui
 
-    width = request.param
-    if width == "either":
-        width = (WIDE, NARROW)[crc32(request.node.originalname.encode()) % 2]
-    with opened(browser, ui(node), width) as one:
+    with opened(browser, ui(node), _width(request)) as one:
         one.locator("h1").wait_for()
         yield one
+
+
+@pytest.fixture(scope="module")
+def _module_page(browser, _one):
+    from tests.support.e2e.browser import opened, ui
+
+    with opened(browser, ui(_one.nodes[0])) as one:
+        one.locator("h1").wait_for()
+        yield one
+
+
+@pytest.fixture(params=WIDTHS)
+def shared_page(_module_page, request):
+    """Like `page`, but the tests of a module share it, so the dashboard and axe are loaded only once.
+
+    A test that changes the token or the clock needs a page of its own.
+    """
+    from tests.support.e2e.browser import visit
+
+    visit(_module_page, "keys")  # Leave the previous test's page, so that a visit to it starts afresh.
+    _module_page.get_by_role("heading", name="Key-value", exact=True).wait_for()
+    _module_page.set_viewport_size({**_module_page.viewport_size, "width": _width(request)})
+    _module_page.locator("#toast").evaluate("toast => { toast.hidden = true }")
+    return _module_page

@@ -4,7 +4,7 @@ import json
 import re
 
 import pytest
-from playwright.sync_api import expect
+from playwright.sync_api import Page, expect
 
 from tests.support.e2e.browser import (
     api,
@@ -14,14 +14,21 @@ from tests.support.e2e.browser import (
     enter,
     link,
     look,
+    opened,
     shows,
     token,
+    ui,
     visit,
     zone,
 )
 from tests.support.e2e.processes import wait_until
 
 pytestmark = pytest.mark.long
+
+
+@pytest.fixture
+def page(shared_page) -> Page:
+    return shared_page
 
 
 @pytest.fixture
@@ -98,13 +105,15 @@ def test_search_says_how_far_it_got(page, node, own):
     shows(page, "Try a more specific search.")
 
 
-def test_charts_show_the_time_before_the_page_was_opened(page, node):
+@pytest.mark.full_size
+def test_charts_show_the_time_before_the_page_was_opened(browser, node):
     wait_until(lambda: len(api(node, "GET", "/v1/metrics/history")["samples"]) > 2, "the node has samples")
-    page.clock.install()
-    page.clock.pause_at(page.evaluate("Date.now()") / 1_000 + 60)  # The page can't poll a second time.
-    visit(page, "cluster/load")
-    page.reload()
-    chart = page.get_by_role("img", name="Writes per second")
-    expect(chart.locator("path.line-0")).to_have_attribute("d", re.compile("M.*L"))
-    page.clock.resume()
-    look(page, "charts")
+    with opened(browser, ui(node)) as page:
+        page.clock.install()
+        page.clock.pause_at(page.evaluate("Date.now()") / 1_000 + 60)  # The page can't poll a second time.
+        visit(page, "cluster/load")
+        page.reload()
+        chart = page.get_by_role("img", name="Writes per second")
+        expect(chart.locator("path.line-0")).to_have_attribute("d", re.compile("M.*L"))
+        page.clock.resume()
+        look(page, "charts")

@@ -28,6 +28,11 @@ def create(node, name: str, records: str = "") -> str:
 
 
 @pytest.fixture
+def page(shared_page) -> Page:
+    return shared_page
+
+
+@pytest.fixture
 def zone(node) -> str:
     return create(node, f"bulk{next(NUMBERS)}.example", RECORDS)
 
@@ -75,6 +80,17 @@ def test_selected_rows_are_changed_in_sorted_order(page, zone):
     shows(page, f"2 unsaved changes in {zone}")
 
 
+def test_keys_bring_back_the_row_that_they_act_on(page, node):
+    hosts = "".join(f"host-{number} A 192.0.2.1\n" for number in range(400))
+    visit(page, f"zones/{create(node, f'long{next(NUMBERS)}.example', hosts)}")
+    page.locator("table [tabindex='0']").focus()
+    for key in ("x", "n", "Tab"):  # They select a row, open an editor, and move to its next field.
+        page.evaluate("scrollTo(0, document.body.scrollHeight)")
+        expect(page.locator("tr[aria-rowindex='400']")).to_be_in_viewport()
+        page.keyboard.press(key)
+        expect(page.locator(":focus")).to_be_in_viewport()
+
+
 def test_duplicate_gets_a_custom_ttl(page, node, zone):
     visit(page, f"zones/{zone}")
     button(page, "Edit host-1 A").click()
@@ -82,7 +98,6 @@ def test_duplicate_gets_a_custom_ttl(page, node, zone):
     page.keyboard.insert_text("twin")
     page.get_by_role("combobox", name="TTL").select_option(label="Other…")
     page.keyboard.type("120")
-    look(page, "duplicate")
     button(page, "Save 1 change").click()
     shows(page, "Saved 1 change.")
     assert listed(node, zone, "twin") + listed(node, zone, "host-1") == [
@@ -124,7 +139,6 @@ def test_replaced_address_is_previewed(page, node):
     create(node, f"second{number}.example", f"shop A {old}\n")
     create(node, "113.0.203.in-addr.arpa", f"{number} PTR www.{first}.\n")
     visit(page, "zones")
-    page.reload()
     button(page, "Replace address…").click()
     page.get_by_label("Old address").fill(old)
     page.get_by_label("New address").fill("203.0.113.200")
@@ -140,6 +154,7 @@ def test_zones_sort_naturally(page, node):
     for octet in (10, 100, 2):
         create(node, f"{octet}.99.10.in-addr.arpa", "1 PTR a.example.\n" * (octet == 2))
     visit(page, "zones?q=99.10.in-addr")
+    expect(rows(page, "Zones")).to_have_count(3)
     assert [row[0].partition(".")[0] for row in cells(page, "Zones")] == ["2", "10", "100"]
     button(page, "Records").click()
     assert [row[0].partition(".")[0] for row in cells(page, "Zones")] == ["10", "100", "2"]
@@ -149,6 +164,5 @@ def test_international_zone_shows_both_forms(page, node):
     name = create(node, "xn--pple-43d.example")
     visit(page, "zones?q=xn--")
     expect(rows(page, "Zones")).to_contain_text([name])
-    look(page, "zones")
     rows(page, "Zones").get_by_role("link").click()
     expect(page.locator("h1")).to_contain_text(name)

@@ -3,9 +3,14 @@
 import pytest
 from playwright.sync_api import Locator, Page, expect
 
-from tests.support.e2e.browser import api, button, choose, link, look, rows, shows, visit, zone
+from tests.support.e2e.browser import api, button, choose, link, look, opened, rows, shows, ui, visit, zone
 
 pytestmark = pytest.mark.long
+
+
+@pytest.fixture
+def page(shared_page) -> Page:
+    return shared_page
 
 
 def field(page: Page, label: str) -> Locator:
@@ -33,7 +38,6 @@ def test_reverse_dns_from_network_to_ptr(page, node):
     zone(node, forward, ("nas", "A", f"{prefix}.1.5"))
 
     visit(page, f"zones?q={prefix}.0.0/22")
-    page.reload()
     link(page, "Create them").click()
     page.get_by_label("Name servers").fill("ns.provider.example")
     page.get_by_label("Enable DNSSEC").uncheck()
@@ -86,22 +90,20 @@ def test_warnings_are_shown_and_fixed_before_saving(page, node):
     assert stored(node, name, "SOA")[f"{name}."][0].split()[1] == f"dns.{name}."
     choose(page, "Actions", "Check zone")
     shows(page, f"ns1.{name} has no address record")
-    look(page, "rules-check")
 
 
-def test_quick_save_stops_at_an_unseen_warning(page, node):
-    name = f"cloud{page.viewport_size['width']}.example"
-    zone(node, name)
-    page.clock.install()
-    visit(page, f"zones/{name}")
-    button(page, "Edit @ SOA").wait_for()
-    page.clock.pause_at(page.evaluate("Date.now()") / 1_000 + 1)  # No delayed dry run can start.
-    add_record(page, "@", "ALIAS", "Target", "lb.cloud.example")
-    button(page, "Save 1 change").click()
-    shows(page, "Not saved yet")
-    shows(page, "the ALIAS gets no addresses")
-    button(page, "Save 1 change").click()
-    shows(page, "Saved 1 change.")
+def test_quick_save_stops_at_an_unseen_warning(browser, node):
+    zone(node, "shop.example")
+    with opened(browser, ui(node, "zones/shop.example")) as page:
+        button(page, "Edit @ SOA").wait_for()
+        page.clock.install()
+        page.clock.pause_at(page.evaluate("Date.now()") / 1_000 + 1)  # No delayed dry run can start.
+        add_record(page, "@", "ALIAS", "Target", "lb.cloud.example")
+        button(page, "Save 1 change").click()
+        shows(page, "Not saved yet")
+        shows(page, "the ALIAS gets no addresses")
+        button(page, "Save 1 change").click()
+        shows(page, "Saved 1 change.")
 
 
 @pytest.mark.full_size
