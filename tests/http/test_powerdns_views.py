@@ -78,6 +78,11 @@ def test_variant_reads_as_a_whole_zone(api, variant):
     assert [zone["id"] for zone in api("GET /zones")] == ["example.com.", "example.com..internal"]
 
 
+def test_export_of_a_variant_is_marked(api, variant):
+    assert api(f"GET {VARIANT}/export").startswith(";aspen-view internal\n")
+    assert ";aspen-view" not in api(f"GET {ZONE}/export")
+
+
 def test_deleting_an_inherited_rrset_hides_it(api, variant):
     api(f"PATCH {VARIANT}", {"rrsets": [address("old")]})
     assert api.addresses(VARIANT) == {"www": "10.0.0.5"}

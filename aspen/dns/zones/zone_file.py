@@ -519,6 +519,11 @@ def _format_counter(modifier: str, number: int) -> str:
 # --- writing ------------------------------------------------------------------------------------
 
 
+def view_marker(view: str) -> str:
+    """Return the line that marks a zone file as the export of a variant."""
+    return f"{_VIEW_PREFIX}{view}\n"
+
+
 def write_zone_file(
     apex: bytes,
     nodes: Iterable[tuple[bytes, Node]],
@@ -532,7 +537,7 @@ def write_zone_file(
     """
     yield f"$ORIGIN {name_to_text(apex)}\n"
     if view:
-        yield f"{_VIEW_PREFIX}{view}\n"
+        yield view_marker(view)
     for owner, node in nodes:
         name = owner_text(owner, apex)
         for rrtype in sorted(set(map(annotated_type, node)), key=lambda rrtype: (rrtype != SOA, rrtype)):

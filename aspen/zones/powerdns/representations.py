@@ -19,6 +19,7 @@ from aspen.dns.wire.tsig import TsigKey
 from aspen.dns.zones import powerdns_metadata as metadata
 from aspen.dns.zones.variant_name import ZoneName
 from aspen.dns.zones.zone import ZoneSettings
+from aspen.dns.zones.zone_file import view_marker
 from aspen.http.server.request import unquote
 from aspen.state.zones.reader import LmdbZone, ZoneSummary
 from aspen.zones.routes.types import RecordSetView, zone_name_from_path
@@ -195,14 +196,20 @@ def zone_json(
     yield "]}"
 
 
-def export(rrsets: Iterable[RecordSetView], *, as_json: bool) -> Iterator[str]:
+def export(rrsets: Iterable[RecordSetView], view: str, *, as_json: bool) -> Iterator[str]:
     """Yield a zone export in chunks, as plain text or as a string inside a JSON object."""
     yield '{"zone": "' if as_json else ""
+    for line in _export_lines(rrsets, view):
+        yield to_json(line)[1:-1] if as_json else line  # The slice removes the quotes around the string.
+    yield '"}' if as_json else ""
+
+
+def _export_lines(rrsets: Iterable[RecordSetView], view: str) -> Iterator[str]:
+    if view:
+        yield view_marker(view)
     for rrset in rrsets:
         for data in rrset.data:
-            line = f"{rrset.name}\t{rrset.ttl}\tIN\t{rrset.type}\t{record_content(rrset.type, data)}\n"
-            yield to_json(line)[1:-1] if as_json else line  # The slice removes the quotes around the string.
-    yield '"}' if as_json else ""
+            yield f"{rrset.name}\t{rrset.ttl}\tIN\t{rrset.type}\t{record_content(rrset.type, data)}\n"
 
 
 def to_json(value: object) -> str:

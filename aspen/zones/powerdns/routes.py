@@ -238,7 +238,7 @@ class PowerDnsRoutes:
         apex = name.apex
         as_json = JSON in call.request.headers.get("Accept", "")
         with self._zones.existing(apex) as zone:
-            lines = representations.export(self._rrsets(in_view(zone, name.view)), as_json=as_json)
+            lines = representations.export(self._rrsets(in_view(zone, name.view)), name.view, as_json=as_json)
             return await send_zone(call, apex, JSON if as_json else "text/plain; charset=us-ascii", lines)
 
     def _rrsets(self, zone: LmdbZone, only_owner: bytes | None = None) -> Iterable[RecordSetView]:
