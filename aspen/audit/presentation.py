@@ -79,7 +79,7 @@ def present(entry: Entry) -> AuditEntry:
     added = list(entry.added)
     effect = entry.zone_effect
     if effect is not None:
-        removed, added = _effect_lines(effect)
+        removed, added = _effect_lines(effect, entry.view)
     return AuditEntry(
         number=entry.number,
         at_ms=entry.at_ms,
@@ -109,11 +109,11 @@ def _summary(entry: Entry) -> str:
     return summary
 
 
-def _effect_lines(effect: ZoneEffect) -> tuple[list[str], list[str]]:
+def _effect_lines(effect: ZoneEffect, view: str) -> tuple[list[str], list[str]]:
     old_aliases = [(name, value) for name, value, _ in effect.aliases if value]
     new_aliases = [(name, value) for name, _, value in effect.aliases if value]
-    old_lines = [*_record_lines(effect.removed), *_alias_lines(old_aliases)]
-    new_lines = [*_record_lines(effect.added), *_alias_lines(new_aliases)]
+    old_lines = [*_record_lines(effect.removed), *_alias_lines(old_aliases, view)]
+    new_lines = [*_record_lines(effect.added), *_alias_lines(new_aliases, view)]
     removed, added = diff_lines(old_lines, new_lines)
     if effect.new_config is not None:
         old_config = _config_lines(effect.old_config or _DEFAULT_CONFIG)
@@ -133,8 +133,12 @@ def _config_lines(config: ZoneConfig) -> Iterator[str]:
     return property_lines(msgspec.structs.asdict(config.settings) | {"primaries": config.primaries})
 
 
-def _alias_lines(settings: Iterable[tuple[str, bytes]]) -> Iterator[str]:
-    return _record_lines(alias.record for alias in read_aliases(settings))
+def _alias_lines(settings: Iterable[tuple[str, bytes]], view: str) -> Iterator[str]:
+    """Yield a line for each ALIAS. Deleting or restoring a zone also affects those of its variants."""
+    for alias in read_aliases(settings):
+        prefix = "" if alias.view == view else f"; in {ZoneName(alias.apex, alias.view)}: "
+        for line in _record_lines([alias.record]):
+            yield prefix + line
 
 
 def _record_lines(records: Iterable[ZoneRecord]) -> Iterator[str]:

@@ -176,6 +176,19 @@ async def test_variant_changes_are_recorded(zone_node):
     assert len(await entries(zone_node, "zone=example.com")) == 4
 
 
+async def test_deleted_zone_names_the_variant_of_an_alias(zone_node):
+    await call(zone_node, "PUT", "/v1/views/internal", {})
+    await set_address(zone_node, "www", "192.0.2.1")
+    alias = {"op": "set", "name": "app", "type": "ALIAS", "ttl": 300, "data": ["www.example.com."]}
+    await call(zone_node, "POST", f"{ZONE}..internal/records", {"changes": [alias]})
+    await call(zone_node, "DELETE", ZONE)
+    deletion = (await entries(zone_node, "kind=zone"))[0]
+    assert deletion["removed"] == [
+        "; in example.com..internal: app.example.com. 300 IN ALIAS www.example.com."
+    ]
+    assert "ALIAS" not in json.dumps(await call(zone_node, "GET", f"{ZONE}/history"))
+
+
 async def test_log_stores_no_secret(nodes):
     node = await nodes.start(check_local=True)
     await create_zone(node)
