@@ -16,7 +16,7 @@ from aspen.dns.wire.message import DS
 from aspen.dns.wire.name import name_from_text
 from aspen.dns.zones.record_input import NewZone, RecordSet
 from aspen.dns.zones.rules import ZoneRecord
-from aspen.errors import LevelTooLow, SigningKeyUnusable, ZoneError
+from aspen.errors import LevelTooLow, Overloaded, SigningKeyUnusable, ZoneError
 from aspen.state.commands import encode_command
 from aspen.state.level import CLUSTER_SETTING
 from aspen.state.settings import SettingPut
@@ -219,6 +219,34 @@ async def test_zone_changes_during_signing(conflicts, world):
     assert not world.imports()
     await world.change("set last 300 A 192.0.2.1")
     world.check()
+
+
+def reject_as_conflicts(world, count):
+    """Make the next `count` proposals lose against a concurrent change."""
+    propose = world.propose
+    conflicts = [ZoneResult(commands.ZoneStatus.CONFLICT)] * count
+
+    async def lose_or_propose(command):
+        return conflicts.pop() if conflicts else await propose(command)
+
+    world.propose = lose_or_propose
+
+
+async def test_change_outlasts_many_quick_conflicts(world, monkeypatch):
+    await world.signed()
+    set_limit(monkeypatch, "DNSSEC_CONFLICT_MAX_MS", 0)
+    set_limit(monkeypatch, "DNSSEC_RETRY_MS", 60_000)
+    reject_as_conflicts(world, 2 * limits.DNSSEC_TRIES)
+    assert (await world.submit(ZoneEdit(APEX, (add("late", 3),)))).status == "done"
+
+
+async def test_change_gives_up_after_its_deadline(world, monkeypatch):
+    await world.signed()
+    set_limit(monkeypatch, "DNSSEC_CONFLICT_MAX_MS", 0)
+    set_limit(monkeypatch, "DNSSEC_RETRY_MS", 0)
+    reject_as_conflicts(world, limits.DNSSEC_TRIES)
+    with pytest.raises(Overloaded):
+        await world.submit(ZoneEdit(APEX, (add("late", 3),)))
 
 
 async def test_signer_with_wrong_clock_is_rejected(world):

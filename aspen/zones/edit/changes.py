@@ -46,7 +46,13 @@ from aspen.state.zones.recording import serial_mismatch
 from aspen.state.zones.tables import ZoneTables
 from aspen.zones.edit.delegation import parent_edit
 from aspen.zones.edit.full_signing import PRESIGNED_READ_ONLY, FullZoneSigner, with_zonemd_removed
-from aspen.zones.edit.proposing import AUTOMATIC, ChangeMetadata, UnsignedChanges, back_off, propose_zone
+from aspen.zones.edit.proposing import (
+    AUTOMATIC,
+    ChangeMetadata,
+    ConflictBackoff,
+    UnsignedChanges,
+    propose_zone,
+)
 from aspen.zones.edit.signed_changes import ChangeSigner, Encryptor, KeyRingUpdate, KeyStore, SignedChange
 from aspen.zones.edit.variant_signing import SignedVariant, VariantDraft
 from aspen.zones.edit.variants import changes_in_view
@@ -91,15 +97,14 @@ class ZoneChanges(UnsignedChanges):
             return await self._full_signer.serve_presigned(command, metadata)
         if isinstance(command, ZoneUpdate | ZoneEdit):
             command = with_zonemd_removed(self._store, command)
-        conflicts = 0
+        backoff = ConflictBackoff()
         while True:
             outcome = await self._attempt(command, metadata)
             if isinstance(outcome, ZoneActivate):  # The import has to be retried with this updated command.
                 command = outcome
             elif outcome.status is not ZoneStatus.CONFLICT:
                 return outcome
-            conflicts += 1
-            await back_off(conflicts)
+            await backoff.wait()
 
     def in_view(self, view: str) -> UnsignedChanges:
         """Return the object that applies commands to a view's variants or, without a view, to zones."""
@@ -130,14 +135,13 @@ class ZoneChanges(UnsignedChanges):
 
         Returns True if the zone changed. May also raise `CommandTooLarge`.
         """
-        conflicts = 0
+        backoff = ConflictBackoff()
         while (diff := await asyncio.to_thread(self._change_signer.renewal, apex, due, change)) is not None:
             result = await self._propose_signed(diff)
             if result.status is not ZoneStatus.CONFLICT:
                 require_success(result)
                 return True
-            conflicts += 1
-            await back_off(conflicts)
+            await backoff.wait()
         return False
 
     async def _attempt(self, command: ZoneCommand, metadata: ChangeMetadata) -> ZoneResult | ZoneActivate:

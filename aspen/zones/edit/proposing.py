@@ -127,12 +127,26 @@ class UnsignedChanges:
                 del self._locks[apex]
 
 
-async def back_off(conflicts: int) -> None:
-    """Sleep for a random time after a conflict. Raises `Overloaded` after the last attempt."""
-    if conflicts >= limits.DNSSEC_TRIES:
-        raise Overloaded("this zone or its parent is being changed too often: try again")
-    delay_ms = random.uniform(0, conflicts * limits.DNSSEC_CONFLICT_MS)  # noqa: S311  Jitter, not a secret.
-    await asyncio.sleep(delay_ms / 1_000)
+class ConflictBackoff:
+    """Spaces out the attempts of one change, with exponential backoff and full jitter.
+
+    Nodes that write to the same zone race for its next serial, and a follower can lose many times in a row.
+    A quick change therefore keeps trying for a fixed time, however many attempts that takes.
+    """
+
+    def __init__(self) -> None:
+        self._conflicts = 0
+        self._window_ms = limits.DNSSEC_CONFLICT_MS
+        self._deadline_s = time.monotonic() + limits.DNSSEC_RETRY_MS / 1_000
+
+    async def wait(self) -> None:
+        """Sleep after a conflict. Raises `Overloaded` once both the attempts and the time are used up."""
+        self._conflicts += 1
+        if self._conflicts >= limits.DNSSEC_TRIES and time.monotonic() >= self._deadline_s:
+            raise Overloaded("this zone or its parent is being changed too often: try again")
+        delay_ms = random.uniform(0, self._window_ms)  # noqa: S311  Jitter, not a secret.
+        self._window_ms = min(2 * self._window_ms, limits.DNSSEC_CONFLICT_MAX_MS)
+        await asyncio.sleep(delay_ms / 1_000)
 
 
 async def propose_zone(

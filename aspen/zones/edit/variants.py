@@ -54,7 +54,13 @@ from aspen.state.zones.tables import ZoneInfo, ZoneTables
 from aspen.state.zones.variant_reader import VariantsOfView, VariantZone, ZonesInView
 from aspen.state.zones.variant_table import NOT_OUR_ZONE
 from aspen.zones.edit.full_signing import with_zonemd_removed
-from aspen.zones.edit.proposing import AUTOMATIC, ChangeMetadata, UnsignedChanges, back_off, propose_zone
+from aspen.zones.edit.proposing import (
+    AUTOMATIC,
+    ChangeMetadata,
+    ConflictBackoff,
+    UnsignedChanges,
+    propose_zone,
+)
 from aspen.zones.edit.staging import Stage, stage_nodes
 from aspen.zones.edit.variant_plans import (
     TOO_MANY_RECORDS,
@@ -146,7 +152,7 @@ class VariantEditor(UnsignedChanges):
         A `strict` one also starts over if the zone itself changes.
         """
         await self.proposer.barrier(Consistency.CONSISTENT)
-        conflicts = 0
+        backoff = ConflictBackoff()
         while True:
             try:
                 async with nullcontext() if large else self._changes.exclusive(apex):
@@ -156,8 +162,7 @@ class VariantEditor(UnsignedChanges):
             is_own_condition = result.rule == "serial" and metadata.serial is None
             if result.status is not ZoneStatus.CONFLICT and not is_own_condition:
                 return result
-            conflicts += 1
-            await back_off(conflicts)
+            await backoff.wait()
 
     async def _attempt(
         self, apex: bytes, planner: Planner, metadata: ChangeMetadata, large: bool, strict: bool
