@@ -139,8 +139,7 @@ def _print_report(report: dict[str, Any], *, is_preview: bool, has_ptr: bool) ->
             outcome = "may not have been changed" if zone["status"] == "unknown" else "not changed"
             print(printable(f"{zone['zone']} {outcome}: {zone['reason']}"), file=sys.stderr)
     for mention in report["mentions"]:
-        record = f"{mention['name']} {mention['type']} {mention['data']}"
-        print(printable(f"warning: `{record}` has the address too, and is left as it is"), file=sys.stderr)
+        print(printable(f"warning: {_describe_mention(mention)}"), file=sys.stderr)
     if report["more_mentions"]:
         print("warning: more records mention the address", file=sys.stderr)
     if has_ptr:
@@ -148,8 +147,18 @@ def _print_report(report: dict[str, Any], *, is_preview: bool, has_ptr: bool) ->
             {**offer, "status": "done"} if offer["status"] == "ready" else offer for offer in report["ptr"]
         ]
         print_ptr_results(offers, dry_run=is_preview)
+        for variant in report["variants_without_ptr"]:
+            advice = "set its PTR records in the reverse zone's variant"
+            print(f"warning: --ptr doesn't apply to the variant {variant}: {advice}", file=sys.stderr)
     elif is_preview and any(offer["status"] == "ready" for offer in report["ptr"]):
         print("note: --ptr would change the PTR records too", file=sys.stderr)
+
+
+def _describe_mention(mention: dict[str, Any]) -> str:
+    record = f"{mention['name']} {mention['type']} {mention['data']}"
+    if mention["inherited"]:
+        return f"{mention['zone']} inherits `{record}`: change it in the zone, or override it in the variant"
+    return f"`{record}` has the address too, and is left as it is"
 
 
 def _diff_lines(report: dict[str, Any], zone: dict[str, Any]) -> Iterator[str]:
@@ -161,7 +170,9 @@ def _diff_lines(report: dict[str, Any], zone: dict[str, Any]) -> Iterator[str]:
 
 def _summary(report: dict[str, Any], *, is_preview: bool) -> str:
     if not report["zones"]:
-        return f"no A or AAAA record has {report['old']}; searched {pluralize(report['searched'], 'zone')}"
+        has_inherited = any(mention["inherited"] for mention in report["mentions"])
+        subject = "apart from inherited ones, no A or AAAA record" if has_inherited else "no A or AAAA record"
+        return f"{subject} has {report['old']}; searched {pluralize(report['searched'], 'zone')}"
     changed = sum(zone["status"] in ("ready", "done") for zone in report["zones"])
     share = f"{changed} of {pluralize(len(report['zones']), 'zone')} with {report['old']}"
     return f"nothing was changed: {share} can be changed" if is_preview else f"changed {share}"

@@ -174,8 +174,9 @@ class NodeZones:
     async def differences(self, variant: str, consistency: str = "consistent") -> list[dict[str, Any]]:
         """Return the RRsets that a variant such as `example.com..internal` overrides, adds or hides.
 
-        Each has a `state`, and the zone's own records are in `zone_data` and `zone_ttl`. To make one follow
-        the zone again, `change` it with the operation `reset`.
+        Each has a `state`, which is `inherited` if only its comments or disabled records differ. The zone's
+        own RRset is in `zone_data`, `zone_ttl`, `zone_comments` and `zone_disabled`. To make one follow the
+        zone again, `change` it with the operation `reset`.
         """
         pages = self._record_pages(variant, inactive=True, consistency=consistency, differences=True)
         return [rrset async for page in pages for rrset in page]
@@ -441,7 +442,8 @@ class NodeZones:
     ) -> dict[str, Any]:
         """Check a zone, or a single name in it, and return the errors and lint warnings.
 
-        With `address`, this checks the variant that a client at that address sees.
+        With `address`, this checks the variant that a client at that address sees. Otherwise the result names
+        the zone's variants in `unchecked_variants`.
         """
         query: Json = {"consistency": consistency, "name": name, "signatures": signatures}
         if address is not None:

@@ -126,7 +126,7 @@ RECORDS: Final = _zone_or_variant(
         ),
         Parameter(
             "differences",
-            "In a variant, list only the RRsets that it overrides, adds or hides.",
+            "In a variant, list only the RRsets that it overrides, adds, hides or annotates.",
             bool,
             default=False,
         ),

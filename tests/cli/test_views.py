@@ -153,6 +153,46 @@ def test_check_names_the_view_of_an_address(variant):
     assert "no variant applies" in sh("zone check example.com --as 192.0.2.7")
 
 
+def test_check_includes_the_variants(variant):
+    sh("record set example.com MX '10 nowhere'")
+    of_zone, of_variant = sh("zone check example.com").split(f"{VARIANT}, 1 name differs\n")
+    assert "nowhere" in of_zone
+    assert "nowhere" not in of_variant
+    assert "inherited-address" in of_variant
+    assert [each["zone"] for each in json.loads(sh("zone check example.com --json"))["variants"]] == [VARIANT]
+
+
+def test_diff_lists_comments(variant):
+    sh("record set app.example.com ALIAS old")
+    sh("record comment old.example.com A public")
+    sh("record comment old.example.com..internal A private")
+    sh("record comment app.example.com..internal ALIAS intranet")
+    assert "A\t192.0.2.9 ; private\t192.0.2.9 ; public\n" in sh(f"zone diff {VARIANT}")
+    assert differences() == {"www A": "overridden", "old A": "inherited", "app ALIAS": "inherited"}
+
+
+def test_diff_lists_disabled_records(variant):
+    Path("spare.zone").write_text(";aspen-disabled spare 3600 A 192.0.2.7\n")
+    sh("record paste example.com spare.zone")
+    sh("record add old.example.com..internal A 10.0.0.9")
+    sh("record disable old.example.com..internal A 10.0.0.9")
+    sh("record delete spare.example.com..internal A 192.0.2.7")
+    listed = sh(f"zone diff {VARIANT}")
+    assert "A\t192.0.2.9, 10.0.0.9 (disabled)\t192.0.2.9\n" in listed
+    assert "spare.example.com.\tA\thidden\t192.0.2.7 (disabled)\n" in listed
+
+
+def test_replacement_says_that_ptr_skips_variants(variant):
+    sh("record replace-address 10.0.0.5 10.0.0.6 --ptr --yes", says=f"doesn't apply to the variant {VARIANT}")
+
+
+def test_replacement_in_a_variant_reports_inherited_records(variant):
+    replace = f"record replace-address --zone {VARIANT} --yes"
+    sh(f"{replace} 192.0.2.9 10.0.0.9", 3, "inherits `old.example.com. A 192.0.2.9`")
+    overridden = aspen(*f"{replace} 192.0.2.1 10.0.0.1".split(), code=3)
+    assert "inherits" not in overridden.stderr
+
+
 def test_mistakes_get_specific_errors(variant):
     sh("record set www.example.com..typo A 10.0.0.5", 3, "typo")
     sh("record set www.example.com..in!ternal A 10.0.0.5", 2, "view name")

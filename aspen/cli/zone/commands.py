@@ -313,7 +313,7 @@ def check(
     ] = None,
     consistency: Consistency = "consistent",
 ) -> None:
-    """Check a zone for problems and likely mistakes.
+    """Check a zone and its variants for problems and likely mistakes.
 
     A problem is a record that Aspen would now reject, or that would stop BIND from loading the zone. Exits 1
     if there is a problem.
@@ -321,24 +321,36 @@ def check(
     Warnings cover the other checks of named-checkzone and kzonecheck, names that seem to lack a trailing dot,
     and overly permissive ACLs.
     """
-    report = nodes.call_zones(lambda zones: zones.check(name, consistency, address=address))
+
+    def check_one(zone: str) -> dict[str, Any]:
+        return nodes.call_zones(lambda zones: zones.check(zone, consistency, address=address))
+
+    report = check_one(name)
+    variant_reports = [check_one(variant) for variant in report.pop("unchecked_variants", ())]
     if nodes.as_json:
-        print_json(report)
+        print_json({**report, "variants": variant_reports} if variant_reports else report)
     else:
-        if checked_view := variants.describe_checked_view(report, address):
-            print(checked_view)
-        rows = [
-            (MARKS[finding["level"]], finding["name"], finding["type"], finding["reason"], finding["rule"])
-            for finding in report["findings"]
-        ]
-        if rows:
-            # The first column marks the severity, and the column "found" describes what the check found.
-            print_table(None, ("", "name", "type", "found", "rule"), rows)
-        if report["more"]:
-            print(f"… and {report['more']} more")
-        print(format_counts(report["problems"], report["warnings"]))
-    if report["problems"]:
+        _print_check(report, address)
+        for variant_report in variant_reports:
+            print()
+            _print_check(variants.without_inherited_findings(variant_report, report), address)
+    if any(each["problems"] for each in (report, *variant_reports)):
         raise SystemExit(Exit.FAILED)
+
+
+def _print_check(report: dict[str, Any], address: str | None) -> None:
+    if checked_view := variants.describe_checked_view(report, address):
+        print(checked_view)
+    rows = [
+        (MARKS[finding["level"]], finding["name"], finding["type"], finding["reason"], finding["rule"])
+        for finding in report["findings"]
+    ]
+    if rows:
+        # The first column marks the severity, and the column "found" describes what the check found.
+        print_table(None, ("", "name", "type", "found", "rule"), rows)
+    if report["more"]:
+        print(f"… and {report['more']} more")
+    print(format_counts(report["problems"], report["warnings"]))
 
 
 for command in dnssec.COMMANDS:

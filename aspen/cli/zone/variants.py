@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections import Counter
+from collections.abc import Iterable
 from typing import Annotated, Any, Final
 
 from aspen.cli.command import argument
@@ -40,13 +42,29 @@ def diff(
 
 
 def _diff_row(rrset: dict[str, Any]) -> tuple[str, str, str, str]:
-    in_view = ", ".join([*rrset["data"], *(f"{data} (disabled)" for data in rrset.get("disabled", ()))])
-    in_zone = ", ".join(rrset.get("zone_data", ()))
-    if in_view and in_zone and rrset["ttl"] != rrset.get("zone_ttl", 0):
+    is_inherited = rrset["state"] == "inherited"  # Only its comments or disabled records differ.
+    zone_data = rrset["data"] if is_inherited else rrset.get("zone_data", ())
+    in_view = _records_text(rrset["data"], rrset.get("disabled", ()))
+    in_zone = _records_text(zone_data, rrset.get("zone_disabled", ()))
+    if in_view and rrset.get("zone_ttl", rrset["ttl"]) != rrset["ttl"]:
         in_view += f" (TTL {rrset['ttl']})"
-        in_zone += f" (TTL {rrset.get('zone_ttl', 0)})"
-    without_records = "hidden" if rrset["state"] == "hidden" else "only comments"
-    return rrset["name"], rrset["type"], in_view or without_records, in_zone or "–"
+        in_zone += f" (TTL {rrset['zone_ttl']})"
+    in_view = in_view or ("hidden" if rrset["state"] == "hidden" else "–")
+    in_zone = in_zone or "–"
+    comments = rrset.get("comments", ())
+    zone_comments = rrset.get("zone_comments", ())
+    if comments != zone_comments:
+        in_view += _comments_text(comments)
+        in_zone += _comments_text(zone_comments)
+    return rrset["name"], rrset["type"], in_view, in_zone
+
+
+def _records_text(served: Iterable[str], disabled: Iterable[str]) -> str:
+    return ", ".join([*served, *(f"{data} (disabled)" for data in disabled)])
+
+
+def _comments_text(comments: Iterable[dict[str, Any]]) -> str:
+    return "".join(f" ; {comment['content']}" for comment in comments)
 
 
 def describe_checked_view(report: dict[str, Any], address: str | None) -> str:
@@ -58,3 +76,14 @@ def describe_checked_view(report: dict[str, Any], address: str | None) -> str:
     differences = "1 name differs" if count == 1 else f"{count} names differ"
     summary = f"{with_view(zone, report['view'])}, {differences}"
     return f"{address} is in {report['network']}: {summary}" if "network" in report else summary
+
+
+def without_inherited_findings(report: dict[str, Any], zone_report: dict[str, Any]) -> dict[str, Any]:
+    """Return the report on a variant without the findings that the report on its zone already lists."""
+    listed = zone_report["findings"]
+    inherited = Counter(finding["level"] for finding in report["findings"] if finding in listed)
+    return report | {
+        "findings": [finding for finding in report["findings"] if finding not in listed],
+        "problems": report["problems"] - inherited["problem"],
+        "warnings": report["warnings"] - inherited["warning"],
+    }

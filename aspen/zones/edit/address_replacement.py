@@ -3,7 +3,8 @@
 All zones are scanned before any is changed. Each zone then changes atomically, but independently of the
 others, so the result reports on each. Repeating a request completes it, as it finds only what is left.
 
-Other records that contain the address, such as an SPF policy, are reported but not changed.
+Other records that contain the address, such as an SPF policy, are reported but not changed. So are the
+records that a variant inherits, if only the variant is searched.
 """
 
 from __future__ import annotations
@@ -94,6 +95,8 @@ class AddressMention(msgspec.Struct, frozen=True):
     type: str
     data: str
     """The record's data. For an ALIAS, which has copied the address, this is its target."""
+    inherited: bool = False
+    """True if `zone` is a variant that inherits the record from a zone which wasn't searched."""
 
 
 class AddressReplaced(msgspec.Struct):
@@ -109,6 +112,8 @@ class AddressReplaced(msgspec.Struct):
     more_mentions: bool = False
     ptr: list[PtrOffer] = []
     """The PTR changes that match the replacement. They are made only if the request has `ptr`."""
+    variants_without_ptr: list[str] = []
+    """The variants among `zones` that are `ready` or `done`. Their names never get PTR changes."""
 
 
 class Access(NamedTuple):
@@ -219,6 +224,30 @@ class AddressReplacement:
             for name in readable:
                 if records := await self._find_records(name, _stored_in(zone, name.view)):
                     self._add_zone(name, zone, records)
+            if only_view:
+                await self._mention_inherited(VariantZone(zone, only_view))
+
+    async def _mention_inherited(self, variant: VariantZone) -> None:
+        zone_name = str(ZoneName(variant.apex, variant.view))
+        own = variant.own
+        async for batch in Pace().batches(variant.walk_annotated(), limits.ZONE_SLICE):
+            for owner, node in batch:
+                found = self._occurrences(owner, node)
+                if not found:
+                    continue
+                for rrtype, data in sorted(found - self._occurrences(owner, own.annotated_node(owner))):
+                    self._add_mention(
+                        AddressMention(
+                            zone_name, name_to_text(owner), type_name(rrtype), data, inherited=True
+                        )
+                    )
+
+    def _occurrences(self, owner: bytes, node: Node) -> set[tuple[int, str]]:
+        """Return the type and data of each record in a node that has or mentions the old address."""
+        found = set(self._mentions(node))
+        if self._record_at(owner, node) is not None:
+            found.add((self._rrtype, str(self._old)))
+        return found
 
     async def _find_records(self, name: ZoneName, stored: LmdbZone) -> tuple[AddressRecord, ...]:
         aliases = stored.aliases()
@@ -304,7 +333,9 @@ class AddressReplacement:
             except (ZoneError, ProposalError, InputError) as error:
                 replacement.status = "unknown" if isinstance(error, OutcomeUnknown) else "failed"
                 replacement.reason = str(error)
-        self._report.complete = all(zone.status in ("ready", "done") for zone in self._report.zones)
+        changed = [zone.zone for zone in self._report.zones if zone.status in ("ready", "done")]
+        self._report.complete = len(changed) == len(self._report.zones)
+        self._report.variants_without_ptr = [name for name in changed if zone_name_from_text(name).view]
 
     async def _attempt(self, author: ZoneAuthor, replacement: ZoneReplacement) -> ZoneResult:
         """Change the RRsets as they are now, on condition that the zone doesn't change in the meantime."""

@@ -293,7 +293,7 @@ class ZoneRoutes:
                     node = without_placeholder(node)
                     node = {kind: rrset for kind, rrset in node.items() if kind != ALIAS | ANNOTATION}
                 views = map(types.with_address, types.record_sets(owner, node, rrtype))
-                shown = [rrset for rrset in views if rrset.data or inactive]
+                shown = [rrset for rrset in views if rrset.data or inactive or differences]
                 return shown if variant is None else variant.describe(owner, shown)
 
             if name is not None:
@@ -499,11 +499,15 @@ class ZoneRoutes:
             )
         await call.wait_for_consistency(self._proposer)
         match = None
-        if "as" in query:
-            with self._zones.existing(apex) as zone:
+        variants: tuple[str, ...] = ()
+        with self._zones.existing(apex) as zone:
+            if "as" in query:
                 match = match_client(self._aliases.settings, zone, query["as"])
+            elif not zone.view:
+                variants = tuple(str(ZoneName(apex, variant.view)) for variant in zone.variants)
         if match is None:
-            return await self._check(apex, name, query["signatures"])
+            checked = await self._check(apex, name, query["signatures"])
+            return msgspec.structs.replace(checked, unchecked_variants=variants or msgspec.UNSET)
         checked = await self._in_view(match.view)._check(apex, name, query["signatures"])
         return msgspec.structs.replace(checked, network=match.network)
 

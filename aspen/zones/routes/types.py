@@ -114,6 +114,10 @@ class RecordSetView(msgspec.Struct, frozen=True, omit_defaults=True):
     zone_data: tuple[str, ...] = ()
     """The data of the zone's RRset that a variant overrides or hides."""
     zone_ttl: int | None = None
+    zone_comments: tuple[Comment, ...] = ()
+    """In a list of differences, the comments on the zone's RRset."""
+    zone_disabled: tuple[str, ...] = ()
+    """In a list of differences, the data of the zone's disabled records."""
 
 
 class RecordList(msgspec.Struct, frozen=True):
@@ -174,6 +178,8 @@ class ZoneChecked(msgspec.Struct, frozen=True):
     """The view's network that contains the address in `as`."""
     differing_names: int | msgspec.UnsetType = msgspec.UNSET
     """The number of names at which the variant stores something."""
+    unchecked_variants: tuple[str, ...] | msgspec.UnsetType = msgspec.UNSET
+    """The zone's variants, which need their own checks. It is omitted with `as`, or if there are none."""
 
 
 class RRsetDifference(msgspec.Struct, frozen=True):

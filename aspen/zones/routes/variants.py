@@ -18,12 +18,19 @@ from aspen.dns.answer.views import ViewMatch, ViewTable
 from aspen.dns.answer.zone_check import ZoneFinding
 from aspen.dns.text.presentation import format_rdata, type_name
 from aspen.dns.wire.message import ALIAS
-from aspen.dns.wire.name import name_to_text
+from aspen.dns.wire.name import name_from_text, name_to_text
 from aspen.dns.wire.rrset import RRset
-from aspen.dns.zones.annotation import annotated_type
+from aspen.dns.zones.annotation import annotated_type, is_annotation
 from aspen.dns.zones.placeholder import ADDRESS_TYPES, has_addresses, without_placeholder
 from aspen.dns.zones.record_input import owner_from_text, read_type
-from aspen.dns.zones.variants import WHOLE_NAME, RRsetState, hidden_types, pair_walks, rrset_state
+from aspen.dns.zones.variants import (
+    NO_ANNOTATION,
+    WHOLE_NAME,
+    RRsetState,
+    hidden_types,
+    pair_walks,
+    rrset_state,
+)
 from aspen.dns.zones.views import parse_address, read_views
 from aspen.dns.zones.zone import Node
 from aspen.state.settings import LmdbSettings
@@ -31,7 +38,7 @@ from aspen.state.zones.aliases import Alias
 from aspen.state.zones.reader import LmdbZone
 from aspen.state.zones.variant_reader import VariantZone
 from aspen.zones.edit.aliases import TYPE as ALIAS_TYPE
-from aspen.zones.routes.types import Change, RecordSetView
+from aspen.zones.routes.types import Change, RecordSetView, annotated_view
 
 
 def hidden_view(owner: bytes, rrtype: int) -> RecordSetView:
@@ -53,6 +60,7 @@ class VariantListing:
         self._lists_hidden = hidden or only_differences
         self._only_differences = only_differences
         self._own_aliases = self._own.aliases()
+        self._base_aliases = zone.base.aliases()
 
     def nodes(self, after: bytes | None) -> Iterator[tuple[bytes, Node]]:
         """Yield the names to list, with what the view shows there."""
@@ -85,18 +93,50 @@ class VariantListing:
                 rrset = replace(hidden_view(owner, rrtype), ttl=base[rrtype].ttl if rrtype in base else 0)
             elif rrset is not None and rrtype not in base and rrtype not in own:  # It has only an annotation.
                 state = RRsetState.ADDED if rrtype in map(annotated_type, own) else RRsetState.INHERITED
-            if rrset is not None and not (self._only_differences and state is RRsetState.INHERITED):
+            if rrset is not None:
                 listed.append(_with_state(rrset, state, rrtype, base.get(rrtype)))
-        return listed
+        if not self._only_differences:
+            return listed
+        return self._differences(owner, [*listed, *self._hidden_annotations(owner, rrtypes)])
+
+    def _hidden_annotations(self, owner: bytes, shown_types: set[int]) -> Iterator[RecordSetView]:
+        """Yield the RRsets that consist of an annotation in the zone, which the variant has removed."""
+        for kind, rrset in sorted(self._own.annotated_node(owner).items()):
+            rrtype = annotated_type(kind)
+            if rrset != NO_ANNOTATION or rrtype in shown_types or self._rrtype not in (None, rrtype):
+                continue
+            if rrtype != ALIAS or owner not in self._base_aliases:
+                yield hidden_view(owner, rrtype)
+
+    def _differences(self, owner: bytes, rrsets: Iterable[RecordSetView]) -> list[RecordSetView]:
+        """Return those of a name's RRsets that differ in any way, with the zone's annotation of each."""
+        base = self._zone.base.annotated_node(owner)
+        own = self._own.annotated_node(owner)
+        base_annotations = {
+            type_name(rrtype): annotated_view(owner, base, rrtype)
+            for rrtype in map(annotated_type, filter(is_annotation, base))
+        }
+        annotated_by_variant = {type_name(annotated_type(kind)) for kind in filter(is_annotation, own)}
+        differing = []
+        for rrset in rrsets:
+            if rrset.state is RRsetState.INHERITED and rrset.type not in annotated_by_variant:
+                continue
+            in_zone = base_annotations.get(rrset.type)
+            if in_zone is None:
+                differing.append(rrset)
+            else:
+                differing.append(
+                    replace(rrset, zone_comments=in_zone.comments, zone_disabled=in_zone.disabled)
+                )
+        return differing
 
     def describe_aliases(self, shown: Iterable[RecordSetView], name: bytes | None) -> list[RecordSetView]:
         """Return the ALIAS records to list, given those that the view shows."""
         by_name = {rrset.name: rrset for rrset in shown}
-        base_aliases = self._zone.base.aliases()
         listed = []
-        for owner in {**base_aliases, **self._own_aliases}:
+        for owner in {**self._base_aliases, **self._own_aliases}:
             rrset = by_name.get(name_to_text(owner))
-            base_alias = base_aliases.get(owner)
+            base_alias = self._base_aliases.get(owner)
             if rrset is None:
                 if base_alias is not None and self._lists_hidden and name in (None, owner):
                     hidden = RecordSetView(name_to_text(owner), ALIAS_TYPE, base_alias.ttl, data=())
@@ -105,9 +145,11 @@ class VariantListing:
                 overrides = base_alias is not None or has_addresses(self._zone.base.node(owner) or {})
                 state = RRsetState.OVERRIDDEN if overrides else RRsetState.ADDED
                 listed.append(_with_zone_alias(rrset, state, base_alias))
-            elif not self._only_differences:
+            else:
                 listed.append(replace(rrset, state=RRsetState.INHERITED))
-        return listed
+        if not self._only_differences:
+            return listed
+        return [each for rrset in listed for each in self._differences(name_from_text(rrset.name), [rrset])]
 
 
 def _with_state(rrset: RecordSetView, state: RRsetState, rrtype: int, base: RRset | None) -> RecordSetView:

@@ -67,14 +67,16 @@ export function warningList(warnings) {
   ];
 }
 
-/** Check the saved records of a zone, as `aspen zone check` does, and show the result. */
+/** Check the saved records of a zone or variant, and show the result. */
 export async function showZoneCheck(zone) {
-  const { findings, more } = await json(zoneRoute(fullName(zone), "/check"), { timeoutMs: CHECK_TIMEOUT_MS });
+  const report = await json(zoneRoute(fullName(zone), "/check"), { timeoutMs: CHECK_TIMEOUT_MS });
+  const { findings, more, unchecked_variants: variants } = report;
   const render = (finding) =>
     note(badge(finding.level === "problem" ? "bad" : "warn", findingText(zone, finding)));
   const content = [
     findings.length ? findings.map(render) : h("p", null, badge("well", "The check found nothing wrong.")),
     more > 0 && note(`And ${pluralize(more, "more finding")}.`),
+    variants && note(`This check doesn’t include ${variants.join(", ")}. Select a view to check its variant.`),
   ];
   await dialog("Zone check", content, { wide: true });
 }
