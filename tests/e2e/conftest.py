@@ -106,6 +106,7 @@ def shared_page(_module_page, request):
     """
     from tests.support.e2e.browser import visit
 
+    _module_page.keyboard.press("Escape")  # Close a dialog that the previous test has left open.
     visit(_module_page, "keys")  # Leave the previous test's page, so that a visit to it starts afresh.
     _module_page.get_by_role("heading", name="Key-value", exact=True).wait_for()
     _module_page.set_viewport_size({**_module_page.viewport_size, "width": _width(request)})

@@ -3,7 +3,7 @@
 import { send } from "../../api.js";
 import { diffList, notify, SaveBar } from "../../changes.js";
 import { badge, copyButton, note, refocus } from "../../dom.js";
-import { pluralize, toSentence } from "../../format.js";
+import { pluralize } from "../../format.js";
 import { fullName } from "../views/names.js";
 import { withoutCliHint, zoneLabel } from "../wording.js";
 import { conflictPrompt, findConflict, resolvedChanges } from "./conflicts.js";
@@ -110,7 +110,7 @@ export class SaveController {
       text = `Not a valid ${label}, such as ${example}. Use A for IPv4, AAAA for IPv6, CNAME for a name.`;
     if (body.rule === "cname-at-apex") text = "A CNAME is not allowed at the zone apex. Use ALIAS instead.";
     if (body.rule === "cname-alone") text = "A CNAME must be the only record with its name.";
-    if (status === 413 && !change) text = `${toSentence(text)} Save fewer changes, or import a zone file.`;
+    if (status === 413 && !change) text += " Save fewer changes, or import a zone file.";
     const where = change ? `${displayNameIn(draft.zone, change.name)} ${change.type}: ` : "";
     draft.fault = { key: change && rrsetKey(change), where, text };
     return draft.emit();
