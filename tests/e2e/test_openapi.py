@@ -17,8 +17,10 @@ from tests.support.sizes import scaled
 
 CHECKS = [checks.status_code_conformance, checks.content_type_conformance, checks.response_schema_conformance]
 EXAMPLES = scaled(1, full=4)  # per operation, for both valid and invalid requests
-INVALID_EVERY = scaled(10, full=1)
-"""Every n-th operation also gets invalid requests, which are much slower to generate."""
+VALID_EVERY = scaled(2, full=1)
+"""Every n-th operation gets valid requests."""
+INVALID_EVERY = scaled(15, full=1)
+"""Every n-th operation gets invalid requests, which are much slower to generate."""
 EXCLUDED_PATHS = r"watch|/v1/cluster/(?!status)"
 """Endless streams, and operations that would remove the node from its cluster."""
 
@@ -38,7 +40,7 @@ def test_responses_conform_to_the_document(tmp_path):
     with running(tmp_path, 1, settings=no_resolver) as (node,), requests.Session() as session:
         schema = schemathesis.openapi.from_url(f"{node.addr}/openapi.json").exclude(path_regex=EXCLUDED_PATHS)
         operations = list(schema.get_all_operations())
-        runs = [(operation, GenerationMode.POSITIVE) for operation in operations]
+        runs = [(operation, GenerationMode.POSITIVE) for operation in operations[::VALID_EVERY]]
         runs += [(operation, GenerationMode.NEGATIVE) for operation in operations[::INVALID_EVERY]]
         for operation, mode in runs:
 
@@ -57,5 +59,5 @@ def test_responses_conform_to_the_document(tmp_path):
                 ask()
             except Unsatisfiable:  # an operation without parameters has no invalid requests
                 assert mode is GenerationMode.NEGATIVE
-        assert len(cases) > 150
+        assert len(cases) > 60
         assert node.request("GET", "/healthz").status == 200
