@@ -49,7 +49,7 @@ def test_search_finds_an_address_in_all_data(page, node):
     link(page, f"grün/{width}").press("Enter")
     shows(page, "x" * 900)
     enter(page.get_by_label("Search all data"), f"Müller.{name}")
-    assert cells(page, "Records") == [[f"müller.{name}", "TXT", "<b>", name]]
+    assert cells(page, "Records") == [[f"müller.{name} (xn--mller-kva.{name})", "TXT", "<b>", name]]
     rows(page, "Records").get_by_role("link").click()
     expect(rows(page, "Records of")).to_contain_text(["müller"])
 

@@ -198,7 +198,7 @@ async def test_invalid_requests_are_rejected(node, zone):
     assert (await node.change({**A, "operation": 1})).json["error"] == "bad_json"
     assert (await node.send("POST", ZONE + "/records", b"nonsense")).json["error"] == "bad_json"
     assert (await node.get(ZONE + "/records?nme=x"))["error"] == "bad_query"
-    for below, status in {"/records?limit=0": 400, "/nothing": 404, "%ff..x": 422}.items():
+    for below, status in {"/records?limit=0": 400, "/nothing": 404, "%ff..x.y": 422}.items():
         assert (await node.send("GET", ZONE + below)).status == status
     assert (await node.get("/v1/zones/a..b"))["rule"] == "name"
     assert (await node.send("PUT", ZONE, b"")).status == 405
@@ -216,6 +216,7 @@ async def test_zone_routes_are_in_the_openapi_document(node):
     below = {"": "get patch delete", "/primaries": "post delete", "/catalog": "post", "/export": "get"}
     below |= {"/check": "get", "/dnssec": "get post delete", "/history": "get", "/undo": "post"}
     below |= {"/retransfer": "post", "/consumer": "post delete", "/consumer/removals": "post"}
+    below |= {"/copy": "post", "/paste": "post"}
     below |= dict.fromkeys(("/records", "/import", "/dnssec/keys"), "get post")
     assert shown.pop("/v1/zones") == {"get", "post"}
     expected = {"/v1/zones/{zone}" + path: set(methods.split()) for path, methods in below.items()}

@@ -8,7 +8,7 @@ from contextlib import asynccontextmanager, suppress
 from json import dumps
 from pathlib import Path
 from typing import Any
-from unittest.mock import AsyncMock
+from unittest.mock import AsyncMock, Mock
 
 import dns.asyncquery
 import dns.message
@@ -200,6 +200,7 @@ def hook_transfer_yields(monkeypatch: Any) -> AsyncMock:
 def without_dry_runs(monkeypatch: Any) -> None:
     """Disable dry runs on nodes that start from now on, to mimic released versions."""
     monkeypatch.setattr("aspen.node.zones.add_dry_runs", lambda *_: None)
+    monkeypatch.setattr("aspen.node.zones.BulkRoutes", Mock())  # These are built on dry runs.
 
 
 def break_exports(monkeypatch: Any) -> None:
