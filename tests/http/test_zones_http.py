@@ -200,7 +200,7 @@ async def test_invalid_requests_are_rejected(node, zone):
     assert (await node.get(ZONE + "/records?nme=x"))["error"] == "bad_query"
     for below, status in {"/records?limit=0": 400, "/nothing": 404, "%ff..x.y": 422}.items():
         assert (await node.send("GET", ZONE + below)).status == status
-    assert (await node.get("/v1/zones/a..b"))["rule"] == "name"
+    assert (await node.get("/v1/zones/a..b.c"))["rule"] == "name"
     assert (await node.send("PUT", ZONE, b"")).status == 405
     assert (await node.send("POST", ZONE, b"")).headers["allow"] == "DELETE, GET, HEAD, PATCH"
     settings = {"nope": 1, "enabled": "yes", "transfer_acl": ["x"], "notify": ["x:y"], "default_ttl_s": -1}
