@@ -428,6 +428,9 @@ VARIANT_IXFR_RECORDS: Final = 20_000
 VARIANT_LONG_SEARCHES: Final = 4_096
 VARIANT_LONG_SEARCH_NAMES: Final = 4
 
+# Each process keeps this many NSEC records of variants decoded, for signed negative answers.
+VARIANT_CACHED_NSECS: Final = 4_096
+
 # These relations must hold however the values above are tuned.
 assert DNS_UPDATES_REMEMBERED_MS >= 2_000 * TSIG_FUDGE_S  # Twice the fudge, in milliseconds.
 assert TSIG_KEY_NAME_CHARS + 8 < SETTING_NAME_BYTES

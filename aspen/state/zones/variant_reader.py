@@ -9,6 +9,7 @@ covers a name, that record is the proof. Otherwise the zone's chain is correct a
 from __future__ import annotations
 
 from collections.abc import Iterator
+from functools import lru_cache
 from typing import Final
 
 from aspen import limits
@@ -55,6 +56,13 @@ def first_variant(zone: LmdbZone, views: tuple[str, ...]) -> LmdbZone:
 def in_view(zone: LmdbZone, view: str) -> LmdbZone:
     """Return the zone as a view sees it. Without a view, this is the zone itself."""
     return VariantZone(zone, view) if view else zone
+
+
+@lru_cache(maxsize=limits.VARIANT_CACHED_NSECS)
+def _next_key(chain_value: bytes, apex: bytes) -> bytes:
+    """Return the key of the name at which a stored NSEC record ends. Every negative answer needs this."""
+    next_owner = next_in_chain(decode_node(chain_value))
+    return name_key(next_owner[: len(next_owner) - len(apex)])
 
 
 class VariantZone(LmdbZone):
@@ -232,25 +240,24 @@ class VariantZone(LmdbZone):
         own = self._own_nsec_before(name_key(name[: len(name) - len(self.apex)]), may_end_at_name=True)
         if own is None:
             return self.base.previous_in_chain(name)
-        key, node = own
-        return key_to_name(key[_ID_BYTES:]) + self.apex, node
+        key, value = own
+        return key_to_name(key[_ID_BYTES:]) + self.apex, decode_node(value)
 
     def gap(self, name: bytes) -> bytes:
         own = self._own_nsec_before(name_key(name[: len(name) - len(self.apex)]), may_end_at_name=True)
         return self.base.gap(name) if own is None else own[0]
 
-    def _own_nsec_before(self, key: bytes, *, may_end_at_name: bool) -> tuple[bytes, Node] | None:
-        """Return the stored key and node of the variant's NSEC record that covers a name, if it has one."""
+    def _own_nsec_before(self, key: bytes, *, may_end_at_name: bool) -> tuple[bytes, bytes] | None:
+        """Return the stored key and value of the variant's NSEC record that covers a name, if it has one."""
         cursor = self._txn.cursor(self._rrsets)
         has_entry = cursor.prev() if cursor.set_range(self._own_chain_prefix + key) else cursor.last()
         if not has_entry or not cursor.key().startswith(self._own_chain_prefix):
             return None
         stored_key, value = cursor.item()
-        node = decode_node(value)
-        next_owner = next_in_chain(node)
-        next_key = name_key(next_owner[: len(next_owner) - len(self.apex)])
-        covers = next_owner == self.apex or next_key > key or (may_end_at_name and next_key == key)
-        return (stored_key, node) if covers else None
+        next_key = _next_key(value, self.apex)
+        is_last = not next_key  # The chain wraps around to the apex, whose key is empty.
+        covers = is_last or next_key > key or (may_end_at_name and next_key == key)
+        return (stored_key, value) if covers else None
 
     def walk_dnssec(self) -> Iterator[tuple[bytes, Node]]:
         return _follow_chain(self)
