@@ -278,7 +278,7 @@ def test_names_without_a_trailing_dot_are_inferred(sh):
     ("network", "zones"),
     [
         ("192.168.4.0/22", [f"192.168.{octet}.0/24 ({octet}.168.192.in-addr.arpa)" for octet in range(4, 8)]),
-        ("172.16.0.0/12", ["16 reverse zones", "from 172.16.0.0/16", "to 172.31.0.0/16"]),
+        ("172.16.0.0/12", ["16 reverse zones", "zones 172.16.0.0/16", "to 172.31.0.0/16"]),
         ("2001:db8::/31", ["(8.b.d.0.1.0.0.2.ip6.arpa)", "(9.b.d.0.1.0.0.2.ip6.arpa)"]),
     ],
 )
