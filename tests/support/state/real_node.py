@@ -14,6 +14,7 @@ from typing import Any
 from aspen.api import KvClient
 from aspen.config import ClusterBootstrapConfig, DnsServerConfig, IrohConfig
 from aspen.node import Node, bootstrap_node
+from aspen.state.audit.table import AuditTable
 from aspen.state.level import LEVEL, cluster_level
 from tests.support.http.http_fakes import within
 from tests.support.raft_timings import RAFT_TIMINGS
@@ -41,8 +42,13 @@ async def real_node(folder: Path, **settings: Any) -> AsyncIterator[Node]:
 
 
 async def level_raised(node: Node) -> None:
-    """Wait until a new cluster has raised its feature level and accepts all commands."""
-    await within(30, lambda: cluster_level(node.settings) == LEVEL)
+    """Wait until a new cluster has raised its feature level and has finished its startup writes."""
+
+    def is_membership_audited() -> bool:
+        with node.store.read() as txn:
+            return AuditTable(node.store, txn).membership() is not None
+
+    await within(30, lambda: cluster_level(node.settings) == LEVEL and is_membership_audited())
     await KvClient(node).scan("")  # the store has the entry a moment before the node counts it as applied
 
 
