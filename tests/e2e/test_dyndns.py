@@ -13,7 +13,7 @@ import pytest
 from tests.support.cli.documented import blocks_for
 from tests.support.e2e.clients import texts
 from tests.support.e2e.cluster import Cluster, started
-from tests.support.e2e.releases import WITH_ROOT, extract_source_tree, released
+from tests.support.releases import releases_with
 
 pytestmark = pytest.mark.long
 NAME = "home.example.com"
@@ -67,7 +67,7 @@ def test_missing_leader_is_reported_as_911(cluster):
 def test_earlier_release_denies_tokens_with_update_rules(tmp_path):
     cluster = Cluster(tmp_path, 2)
     new, old = cluster
-    _, old.tree = extract_source_tree(tmp_path / "old", lambda: released(WITH_ROOT))
+    old.tree = releases_with(level=4)[0].tree()
     with started(cluster):
         bearer = {"Authorization": f"Bearer {create_token(new)}"}
         cluster.wait_caught_up()

@@ -16,7 +16,7 @@ from tests.support.e2e.clients import HOST, dns_query, http_request, sign, texts
 from tests.support.e2e.cluster import COOKIE, environment_without_aspen
 from tests.support.e2e.ports import free_port
 from tests.support.e2e.processes import children, dns_workers
-from tests.support.e2e.releases import extract_source_tree, released
+from tests.support.releases import FIRST_RELEASE
 
 EXAMPLES = sorted((Path(__file__).parents[2] / "examples").glob("*.py"))
 
@@ -67,7 +67,6 @@ def test_example(example):
 
 @pytest.mark.long
 @pytest.mark.parametrize("name", ["pkarr_dns.py", "iroh_discovery.py"])
-def test_example_of_the_first_release(name, tmp_path):
+def test_example_of_the_first_release(name):
     """These two examples import modules that have moved since the first release."""
-    extract_source_tree(tmp_path, released, "examples")
-    run_example(tmp_path / "examples" / name)
+    run_example(FIRST_RELEASE.tree() / "examples" / name)

@@ -6,15 +6,14 @@ import time
 import pytest
 
 from aspen.client import Client, Lock, Session
-from aspen.state.level import CLUSTER_SETTING, LEVEL
+from aspen.state.level import CLUSTER_SETTING, LEVEL, RENEWAL_JOURNAL_LEVEL
 from tests.support.e2e.cluster import Cluster, NodeProcess, running, started
 from tests.support.e2e.processes import wait_until
-from tests.support.e2e.releases import extract_source_tree, released
+from tests.support.releases import releases_with
 
 pytestmark = pytest.mark.long
 
 INSTANCE = {"addresses": ["192.0.2.7"], "port": 80}
-RELEASE_0_2_0 = "e57ab89b"
 TTL_MS = 60_000
 
 
@@ -92,7 +91,7 @@ def test_owner_that_renews_elsewhere_keeps_its_instance(cluster):
 def test_renewals_are_logged_until_all_members_are_upgraded(tmp_path):
     cluster = Cluster(tmp_path, 3, workers=0)
     old = cluster.nodes[0]
-    _, old.tree = extract_source_tree(tmp_path / "old", lambda: released(RELEASE_0_2_0))
+    old.tree = releases_with(level=RENEWAL_JOURNAL_LEVEL)[0].tree()
 
     def is_logged(node: NodeProcess) -> bool:
         before = stored_leases(cluster)

@@ -21,9 +21,11 @@ from aspen.state.commands import encode_command
 from aspen.state.kv.commands import KvSet
 from aspen.state.store.environment import Store
 from tests.support.cli.runner import aspen
-from tests.support.e2e.releases import REPOSITORY, WITH_ROOT, extract_source_tree, released
+from tests.support.releases import FIRST_RELEASE, REPOSITORY, releases_with
 from tests.support.state.state_member import Member as State
 
+WITH_ROOT = releases_with(schema=3)[0]
+"""The first release that stores the Raft log in files."""
 KEY = b"k" * 32
 START = 511
 APPLIED = 700
@@ -109,19 +111,22 @@ def run(tree, program, data_dir, code=0):
     return done
 
 
+@pytest.fixture
+def release():
+    return FIRST_RELEASE.tree()
+
+
 @pytest.fixture(scope="module")
-def release(tmp_path_factory):
-    """Return the source tree of 0.1.0. Its subdirectory `node` is a data directory written by that
-    version.
-    """
-    _, tree = extract_source_tree(tmp_path_factory.mktemp("released"), released)
-    run(tree, WRITE, tree / "node")
-    return tree
+def written(tmp_path_factory):
+    """A data directory that 0.1.0 wrote. Tests work on copies of it."""
+    data_dir = tmp_path_factory.mktemp("released") / "node"
+    run(FIRST_RELEASE.tree(), WRITE, data_dir)
+    return data_dir
 
 
 @pytest.fixture
-def data_dir(release, tmp_path):
-    return shutil.copytree(release / "node", tmp_path / "node")
+def data_dir(written, tmp_path):
+    return shutil.copytree(written, tmp_path / "node")
 
 
 def check(data_dir):
@@ -154,14 +159,16 @@ def test_unmigrated_node_can_be_recovered(data_dir):
         assert RaftStorage(store).applied_index > LAST
 
 
-@pytest.mark.parametrize("newer", ["this version", pytest.param(WITH_ROOT, marks=pytest.mark.long)])
-def test_writes_after_a_downgrade_are_kept(release, data_dir, tmp_path, newer):
+@pytest.mark.parametrize(
+    "newer",
+    [
+        pytest.param(None, id="this version"),
+        pytest.param(WITH_ROOT, id=WITH_ROOT.name, marks=pytest.mark.long),
+    ],
+)
+def test_writes_after_a_downgrade_are_kept(release, data_dir, newer):
     """Upgrade and downgrade twice. `WITH_ROOT` leaves a `root` file that refers to pages reused since."""
-    tree = (
-        extract_source_tree(tmp_path / "tree", partial(released, newer))[1]
-        if newer == WITH_ROOT
-        else REPOSITORY
-    )
+    tree = newer.tree() if newer else REPOSITORY
     for leave in (CRASH_IN_MIGRATION, COMPACT):
         run(tree, leave, data_dir)
         run(release, WRITE_MORE, data_dir)
@@ -177,7 +184,7 @@ class Interrupted(Exception):
     pass
 
 
-def test_interrupted_migration_restarts(release, tmp_path, monkeypatch):
+def test_interrupted_migration_restarts(written, tmp_path, monkeypatch):
     """The migration is interrupted before each of its writes in turn."""
 
     def interruptible(call, *arguments, **more):
@@ -188,7 +195,7 @@ def test_interrupted_migration_restarts(release, tmp_path, monkeypatch):
     changing = {log_files: ("_write", "sync_directory"), storage: ("write_to", "put_schema")}
     for step in itertools.count(1):
         calls = itertools.count(1)
-        data_dir = shutil.copytree(release / "node", tmp_path / str(step))
+        data_dir = shutil.copytree(written, tmp_path / str(step))
         with closing(Store.open(data_dir)) as store, monkeypatch.context() as patch, suppress(Interrupted):
             patch.setattr("aspen.limits.RAFT_LOG_RECORD_BYTES", 20_000)
             patch.setattr(storage, "RAFT_LOG_RECORD_BYTES", 20_000)

@@ -8,7 +8,7 @@ from aspen.limits import GOSSIP_NODE_TTL_MS
 from tests.support.e2e.cluster import Cluster, NodeProcess, started
 from tests.support.e2e.forked import run_aspen
 from tests.support.e2e.processes import wait_until
-from tests.support.e2e.releases import extract_source_tree, released
+from tests.support.releases import FIRST_RELEASE
 
 
 def peers_of(node: NodeProcess) -> dict:
@@ -30,7 +30,7 @@ def test_gossip_spreads_from_one_known_peer(tmp_path, with_released):
     newcomer.peers = [two.as_peer]
     everyone = [*cluster, newcomer]
     if with_released:
-        one.tree = newcomer.tree = extract_source_tree(tmp_path / "old", released)[1]
+        one.tree = newcomer.tree = FIRST_RELEASE.tree()
     with newcomer, started(cluster):
         newcomer.wait_responding()
         wait_until(

@@ -13,7 +13,7 @@ from tests.support.e2e.clients import sign
 from tests.support.e2e.cluster import Cluster, running, started
 from tests.support.e2e.load import in_background, publish
 from tests.support.e2e.processes import wait_until
-from tests.support.e2e.releases import extract_source_tree, previous_commit, released
+from tests.support.releases import FIRST_RELEASE, previous_tree
 
 ZONE = "/v1/zones/up.example"
 ZONE_HEADER = "$TTL 300\n@ SOA ns1 host 1 7200 900 1209600 300\n@ NS ns1\nns1 A 192.0.2.1\n"
@@ -22,9 +22,9 @@ ZONE_HEADER = "$TTL 300\n@ SOA ns1 host 1 7200 900 1209600 300\n@ NS ns1\nns1 A 
 class OldCluster(Cluster):
     """Three nodes of an earlier build, with a record of the writes that they have acknowledged."""
 
-    def __init__(self, base, find):
+    def __init__(self, base, tree):
         super().__init__(base, 3)
-        _, self.tree = extract_source_tree(base / "old", find)
+        self.tree = tree
         for node in self:
             node.tree = self.tree
         self.acknowledged = []
@@ -80,7 +80,7 @@ class OldCluster(Cluster):
 @pytest.mark.long
 @pytest.mark.full_size
 def test_rolling_upgrade_from_the_previous_build(tmp_path):
-    cluster = OldCluster(tmp_path, previous_commit)
+    cluster = OldCluster(tmp_path, previous_tree())
     with started(cluster), cluster.under_load():
         for node in cluster:
             cluster.replace(node)
@@ -112,7 +112,7 @@ def replace_packet(node):
 
 @pytest.mark.long
 def test_rolling_upgrade_from_the_release_raises_the_feature_level(tmp_path):
-    first, second, last = cluster = OldCluster(tmp_path, released)
+    first, second, last = cluster = OldCluster(tmp_path, FIRST_RELEASE.tree())
     with started(cluster):
         import_zone(first, 90, 90)
         with cluster.under_load():

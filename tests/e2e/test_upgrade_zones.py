@@ -13,7 +13,7 @@ from aspen.state.level import CLUSTER_SETTING, LEVEL
 from tests.support.e2e.clients import HOST, texts
 from tests.support.e2e.cluster import Cluster, NodeProcess, started
 from tests.support.e2e.processes import wait_until
-from tests.support.e2e.releases import WITH_HISTORY, WITH_ROOT, extract_source_tree, released
+from tests.support.releases import releases_with
 
 ADMIN_TOKEN = "admin-token-of-this-test"
 SIGNED = "signed.example"
@@ -58,9 +58,9 @@ def history(node, zone):
 class Upgrade:
     """Three members of a release, with data that they wrote, and a primary server outside the cluster."""
 
-    def __init__(self, stack, base, commit):
+    def __init__(self, stack, base, release):
         self.cluster = Cluster(base, 3, workers=0, settings={"ASPEN_ADMIN_TOKEN": ADMIN_TOKEN})
-        _, tree = extract_source_tree(base / "old", partial(released, commit))
+        tree = release.tree()
         for node in self.cluster:
             node.tree = tree
             node.request = partial(as_admin, node.request)
@@ -145,8 +145,8 @@ def upgrade_from(tmp_path):
 
 
 @pytest.mark.long
-def test_upgrade_from_0a5793d_starts_the_history(upgrade_from):
-    upgrade = upgrade_from(WITH_ROOT)
+def test_upgrade_from_level_4_starts_the_history(upgrade_from):
+    upgrade = upgrade_from(releases_with(level=4)[0])
     upgrade.roll()
     node = upgrade.cluster.leader()
     assert [entry["by"] for entry in history(node, SIGNED)] == ["token editor"] * 3
@@ -155,8 +155,8 @@ def test_upgrade_from_0a5793d_starts_the_history(upgrade_from):
 
 
 @pytest.mark.long
-def test_upgrade_from_f23540b_keeps_the_history(upgrade_from):
-    upgrade = upgrade_from(WITH_HISTORY)
+def test_upgrade_from_level_5_keeps_the_history(upgrade_from):
+    upgrade = upgrade_from(releases_with(level=5)[0])
     node = upgrade.cluster.leader()
     before = history(node, SIGNED)
     upgrade.roll()

@@ -19,7 +19,7 @@ from aspen.state.kv.commands import KvSet
 OCTETS = "application/octet-stream"
 A = "YQ=="
 
-# Requests and responses, byte for byte as the released version (commit 2ed70e5) gave them.
+# Requests and responses, byte for byte as version 0.1.0 gave them.
 # `$A` and `$B` stand for lease IDs.
 TRANSCRIPT = """\
 PUT /v1/kv/a 1 → 200 {"revision":1,"changed":1}

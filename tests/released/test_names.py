@@ -1,10 +1,10 @@
 """Every released name that programs, scripts and alerts rely on still exists with the same meaning.
 
-Each text file in this directory lists what one release added. A line has a name followed by its parts, such
-as options, parameters, fields, labels, types and defaults. Required parts start with `*`. Before a release,
-run:
+Each release has a text file in this directory, which lists what it added. A line has a name followed by its
+parts, such as options, parameters, fields, labels, types and defaults. Required parts start with `*`. This
+command writes the file of the newest release in `RELEASES`, and must run on that release's code:
 
-    python tests/released/test_names.py 1.2.3
+    python -m tests.released.test_names
 """
 
 import ast
@@ -24,9 +24,11 @@ import aspen
 from aspen.cli.main import app
 from aspen.config import ClusterBootstrapConfig, DnsServerConfig, HttpsConfig, expected, setting_types
 from aspen.config.sources import variable_of
+from tests.support.releases import RELEASES
 
 SOURCE = Path(aspen.__file__).parent
 FOLDER = Path(__file__).parent
+FILES = [FOLDER / f"{release.name}.txt" for release in RELEASES]
 MISSING = FOLDER / "missing.txt"
 INTERFACES = {
     "aspen.api": ".",
@@ -47,7 +49,7 @@ Names = dict[str, set[str]]
 def test_every_released_name_exists_with_its_parts():
     now = present()
     lost = set()
-    for name, parts in read(file for file in FOLDER.glob("*.txt") if file != MISSING).items():
+    for name, parts in read(FILES).items():
         if name in now:
             gone = {part for part in parts if not {part, part.lstrip("*")} & now[name]}
             demanded = {part for part in now[name] - parts if part[0] == "*"}
@@ -157,7 +159,7 @@ def interfaces() -> Found:
 
 def imports() -> Found:
     """Yield what the manual and the examples of this or a released version import, if it can be imported."""
-    recorded = read(FOLDER.glob("*.txt"))
+    recorded = read(filter(Path.exists, FILES))
     released = {name.removeprefix("import ") for name in recorded if name.startswith("import ")}
     used = {name.rpartition(".")[2] for name in recorded if name.startswith("member ")}
     used.update(ATTRIBUTE.findall(documented_code()))
@@ -276,7 +278,7 @@ def routes() -> Found:
 
 
 if __name__ == "__main__":
-    known = read(FOLDER.glob("*.txt"))
+    known = read(FILES[:-1])
     new = {name: parts - known.get(name, set()) for name, parts in present().items()}
     lines = [" | ".join([name, *sorted(parts)]) for name, parts in new.items() if parts or name not in known]
-    (FOLDER / f"{sys.argv[1]}.txt").write_text("\n".join(sorted(lines)) + "\n", "utf-8")
+    FILES[-1].write_text("\n".join(sorted(lines)) + "\n", "utf-8")

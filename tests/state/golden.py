@@ -16,13 +16,12 @@ from pathlib import Path
 from typing import NamedTuple
 
 from tests.support import SUPPORT
+from tests.support.releases import Release, extract, releases_with
 from tests.support.state.golden_log import WORKLOADS, Digests, Log
 
 FOLDER = Path(__file__).parent
 DIGESTS = FOLDER / "golden_digests.txt"
 HEADING = "# Made by golden.py: log, release, digests of commands, states and results, command tags.\n"
-RELEASES = {"2ed70e5": 1, "0a5793d": 4, "f23540b": 5, "e57ab89": 6}
-"""Each released commit and its feature level, oldest first. After a release, add it and run this script."""
 UNRELEASED = "unreleased"
 
 for module in sorted(SUPPORT.glob("state/workloads_*.py")):
@@ -32,10 +31,6 @@ for module in sorted(SUPPORT.glob("state/workloads_*.py")):
 class Golden(NamedTuple):
     release: str
     digests: Digests
-
-
-def releases_with(level: int) -> list[str]:
-    return [commit for commit, highest in RELEASES.items() if highest >= level]
 
 
 def read_digests() -> dict[str, Golden]:
@@ -48,17 +43,15 @@ def write_digests(made: dict[str, Golden]) -> None:
     DIGESTS.write_text(HEADING + "".join(rows))
 
 
-def replay_with(commit: str, entries: Path) -> tuple[str, str]:
-    """Replay a log with the code of a commit, and return the digests of the states and results."""
-    tree = entries.with_name(commit)
+def replay_with(release: Release, entries: Path) -> tuple[str, str]:
+    """Replay a log with the code of a release, and return the digests of the states and results."""
+    tree = entries.with_name(release.name)
     if not tree.exists():
-        tree.mkdir()
-        archive = subprocess.check_output(["git", "archive", commit, "aspen"], cwd=FOLDER.parents[1])
-        subprocess.run(["tar", "-x"], input=archive, cwd=tree, check=True)
+        extract(release.commit, tree)
     command = [sys.executable, SUPPORT / "state/golden_replay.py", entries]
     printed = subprocess.check_output(command, env=os.environ | {"PYTHONPATH": str(tree)}, text=True)
     states, results, source = printed.split(maxsplit=2)
-    assert source.startswith(str(tree)), f"{source} ran instead of {commit}"
+    assert source.startswith(str(tree)), f"{source} ran instead of {release}"
     return states, results
 
 
@@ -68,14 +61,14 @@ def make(name: str, scratch: Path) -> Golden:
         log = Log(copy)
         WORKLOADS[name](log)
     own = log.finish()
-    releases = releases_with(log.level)
+    releases = releases_with(level=log.level)
     if not releases:
         return Golden(UNRELEASED, own)
-    made = {commit: replay_with(commit, entries) for commit in releases}
+    made = {release.name: replay_with(release, entries) for release in releases}
     if len(set(made.values())) > 1:
         sys.exit(f"The releases disagree about {name}: {made}")
-    states, results = made[releases[0]]
-    return Golden(releases[0], own._replace(states=states, results=results))
+    states, results = made[releases[0].name]
+    return Golden(releases[0].name, own._replace(states=states, results=results))
 
 
 def main(names: list[str]) -> None:

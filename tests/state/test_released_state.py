@@ -17,7 +17,8 @@ from aspen.errors import DnsWireError
 from aspen.state.commands import Command
 from aspen.state.level import FIRST_LEVEL, LEVEL, LEVELS
 from aspen.state.state_hash import hash_state
-from tests.state.golden import RELEASES, UNRELEASED, read_digests, releases_with
+from tests.state.golden import UNRELEASED, read_digests
+from tests.support.releases import RELEASES, releases_with
 from tests.support.state.golden_log import WORKLOADS, Log, tag_of
 from tests.support.state.workloads_random import mixed_commands
 
@@ -41,7 +42,8 @@ def test_every_digest_has_a_log():
 
 @pytest.mark.parametrize("kind", get_args(Command), ids=lambda kind: kind.__name__)
 def test_command_type_has_a_digest_of_its_release(kind):
-    release, *_ = [*releases_with(LEVELS.get(kind, FIRST_LEVEL)), UNRELEASED]
+    releases = releases_with(level=LEVELS.get(kind, FIRST_LEVEL))
+    release = releases[0].name if releases else UNRELEASED
     tags = {
         tag for each in GOLDEN.values() if each.release == release for tag in each.digests.tags.split(",")
     }
@@ -49,11 +51,11 @@ def test_command_type_has_a_digest_of_its_release(kind):
 
 
 def test_at_most_one_level_is_unreleased():
-    assert LEVEL - max(RELEASES.values()) in (0, 1), "Add the last release to RELEASES in golden.py."
+    assert LEVEL - RELEASES[-1].level in (0, 1), "Add the last release to tests/support/releases.py."
 
 
 def test_state_hash_matches_the_first_release():
-    """Members of different versions compare this hash. The expected value comes from 2ed70e5."""
+    """Members of different versions compare this hash. The expected value comes from 0.1.0."""
     log = Log()
     log.hash_every = 0
     mixed_commands(log, seed=1)

@@ -13,9 +13,8 @@ from random import Random
 from types import SimpleNamespace
 
 from aspen.discovery.core import gossip
-from tests.support.e2e.releases import extract_source_tree
+from tests.support.releases import FIRST_RELEASE
 
-RELEASED = "2ed70e5"
 RELEASED_MODULES = (
     *("decoding", "errors", "limits", "ratelimit"),
     *(f"discovery/{name}" for name in ("announcement", "broadcast", "gossip", "messages", "overlay")),
@@ -28,8 +27,8 @@ CURRENT = SimpleNamespace(gossip=gossip, messages=gossip)
 
 def released(folder: Path) -> SimpleNamespace:
     """Import the gossip modules of version 0.1.0 under a separate package name."""
-    package = f"aspen_{RELEASED}"
-    _, tree = extract_source_tree(folder / "tree", lambda: RELEASED)
+    package = "aspen_first_release"
+    tree = FIRST_RELEASE.tree()
     for name in RELEASED_MODULES:
         file = folder / package / f"{name}.py"
         file.parent.mkdir(parents=True, exist_ok=True)

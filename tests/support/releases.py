@@ -1,0 +1,92 @@
+"""The list of releases, from which all compatibility tests derive, and their source trees."""
+
+import compileall
+import io
+import subprocess
+import tarfile
+from collections.abc import Iterator
+from contextlib import contextmanager
+from dataclasses import dataclass
+from functools import partial
+from pathlib import Path
+
+import pytest
+
+from tests.support.shared_folders import built_once
+
+REPOSITORY = Path(__file__).parents[2]
+
+
+@dataclass(frozen=True)
+class Release:
+    commit: str
+    name: str
+    """The version, or the abbreviated commit if the release has no version of its own."""
+    level: int
+    """The highest feature level that it supports."""
+    schema: int
+    """The highest store schema that it reads."""
+
+    def __str__(self) -> str:
+        return self.name
+
+    def tree(self) -> Path:
+        """Return its source tree, which tests share and must not modify. Skip if git doesn't have it."""
+        return _shared_tree(self.commit)
+
+
+RELEASES = [
+    Release("2ed70e5122cc0b07ce213e95b94cff934e26de2b", "0.1.0", level=1, schema=2),
+    Release("0a5793dbe8487be01f4d47dbed62ce6ad3edc4e7", "0a5793d", level=4, schema=3),
+    Release("f23540bd7e30560c6fa7b905891d870ce4c19d6c", "f23540b", level=5, schema=3),
+    Release("e57ab89b4aa7da2fa46b1b76b483f2e86c13813e", "0.2.0", level=6, schema=4),
+    Release("714f73847549c54493b4fda4e50961d08c314e4d", "714f7384", level=7, schema=4),
+]
+"""Oldest first. See "Make a release" in docs/contributing.md."""
+FIRST_RELEASE = RELEASES[0]
+
+
+def releases_with(*, level: int = 0, schema: int = 0) -> list[Release]:
+    """Return the releases that support a feature level and a store schema, oldest first."""
+    return [release for release in RELEASES if release.level >= level and release.schema >= schema]
+
+
+def previous_tree() -> Path:
+    """Return the source tree from before the last commit that changed `aspen/`."""
+    with _history_or_skip():
+        _fetch_history()
+        last = _git("rev-list", "-1", "HEAD", "--", "aspen").decode().strip()
+        return _shared_tree(_git("rev-parse", f"{last}~1").decode().strip())
+
+
+def extract(commit: str, into: Path) -> None:
+    """Write the source tree of a commit to a folder."""
+    _fetch_history()
+    with tarfile.open(fileobj=io.BytesIO(_git("archive", commit, "--", ":!tests"))) as tar:
+        options = {"filter": "data"} if hasattr(tarfile, "data_filter") else {}  # missing in Python 3.11.2
+        tar.extractall(into, **options)
+    compileall.compile_dir(into / "aspen", quiet=1)  # otherwise, each node that starts would compile it
+
+
+def _shared_tree(commit: str) -> Path:
+    with _history_or_skip():
+        return built_once(commit, partial(extract, commit))
+
+
+@contextmanager
+def _history_or_skip() -> Iterator[None]:
+    try:
+        yield
+    except (OSError, subprocess.SubprocessError) as error:
+        reason = error.stderr.decode().strip() if isinstance(error, subprocess.CalledProcessError) else error
+        pytest.skip(f"no earlier build to upgrade from: {reason}")
+
+
+def _fetch_history() -> None:
+    if _git("rev-parse", "--is-shallow-repository").strip() == b"true":
+        _git("fetch", "--quiet", "--unshallow")
+
+
+def _git(*arguments: str) -> bytes:
+    command = ["git", "-C", str(REPOSITORY), *arguments]
+    return subprocess.run(command, capture_output=True, timeout=120, check=True).stdout
