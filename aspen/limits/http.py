@@ -70,6 +70,10 @@ HTTP_HEAD_BYTES: Final = 65_536
 # Maximum number of headers and of query parameters in a request.
 HTTP_HEADERS: Final = 100
 HTTP_QUERY_PARAMETERS: Final = 16
+
+# The rate limit for one caller's `input_ignored` log entries. Routers repeat the same request indefinitely.
+IGNORED_INPUT_LOG_PER_S: Final = 1 / 60
+IGNORED_INPUT_LOG_BURST: Final = 10
 # Up to this much of a request body is buffered before the handler reads it.
 HTTP_READ_BUFFER_BYTES: Final = 65_536
 # The body of a rejected request is drained within these limits, so that the client receives the response.

@@ -4,6 +4,7 @@ import base64
 import json
 
 import pytest
+from structlog.testing import capture_logs
 
 ZONE = "/v1/zones/dyn.test"
 HOME = "hostname=home.dyn.test"
@@ -49,9 +50,7 @@ async def node(nodes):
         ),
         ("offline=YES&myip=192.0.2.2", "good", ""),
         ("hostname=a.lan.dyn.test,other.dyn.test&offline=YES", "nochg\nnohost", "192.0.2.1 ::1:1"),
-        ("myip=192.0.2.2&wildcard=ON", "nohost", "192.0.2.1 ::1:1"),
-        ("myip=192.0.2.2&mx=mail.test", "nohost", "192.0.2.1 ::1:1"),
-        ("myip=192.0.2.2&system=other", "badsys", "192.0.2.1 ::1:1"),
+        ("ipv4=auto", "good 198.51.100.7", "198.51.100.7 ::1:1"),
         (f"{HOME}&myip=::1:2,192.0.2.2", "good 192.0.2.2,::1:2", "192.0.2.2 ::1:2"),
         (f"{HOME}&myip=", "good 198.51.100.7", "198.51.100.7 ::1:1"),
         ("myipv6=", "good 198.51.100.7", "198.51.100.7"),
@@ -111,8 +110,19 @@ async def test_wildcard_is_switched_on_and_off(node, update):
 async def test_wildcard_leaves_other_records_alone(node, update):
     change = {"op": "set", "name": "*.home", "type": "CNAME", "data": ["other.test."]}
     await node.request("POST", ZONE + "/records", json.dumps({"changes": [change]}).encode())
-    assert await update("wildcard=ON") == "dnserr"
+    assert await update("wildcard=ON&ttl=120") == "good"
     assert await update("wildcard=OFF") == "nochg"
+    assert await stored(node, "home", "A") == ["120 192.0.2.1"]
+    assert [record.split()[1] for record in await stored(node, "*.home", "CNAME")] == ["other.test."]
+
+
+async def test_address_is_set_although_the_wildcard_breaks_a_zone_rule(node, update):
+    change = {"op": "set", "name": "home", "type": "DNAME", "data": ["other.test."]}
+    await node.request("POST", ZONE + "/records", json.dumps({"changes": [change]}).encode())
+    assert await update("wildcard=ON") == "nochg"
+    assert await update("wildcard=ON&ttl=120") == "good"
+    assert await stored(node, "home", "A") == ["120 192.0.2.1"]
+    assert await stored(node, "*.home", "CNAME") == []
 
 
 async def test_wildcard_off_ignores_a_wildcard_that_is_not_the_tokens(node, update):
@@ -134,16 +144,42 @@ async def test_ttl_takes_effect(node, update):
     assert await stored(node, "home", "A") == ["120 192.0.2.1"]
 
 
-@pytest.mark.parametrize("query", ["txt=hello", "wildcard=maybe", "backmx=YES", "mx=mail", "ttl=-1"])
-async def test_parameter_that_cannot_take_effect_is_refused(node, query):
-    refused = await node.update(f"myip=192.0.2.2&{query}")
-    assert (refused.status, refused.body) == (400, b"badagent\n")
-    assert query.partition("=")[0] in refused.headers["aspen-reason"]
+@pytest.mark.parametrize(
+    "query",
+    [
+        *("wildcard=ON", "mx=mail.test", "mx=mail.test&backmx=YES"),  # The token may not change these.
+        *("myip6prefix=2001:db8::/56", "username=router", "dualstack=1", "_=1700000000", "system=noip"),
+        *("wildcard=maybe", "offline=maybe", "backmx=YES", "mx=mail", "ttl=-1", "ttl=1&ttl=2"),
+        *("ipv4=", "ipv4=preserve"),
+    ],
+)
+async def test_parameter_that_cannot_take_effect_is_logged_and_the_address_is_set(node, query):
+    with capture_logs() as logs:
+        response = await node.update(f"myip=192.0.2.2&{query}")
+    assert (response.status, response.body) == (200, b"good 192.0.2.2\n")
+    assert await stored(node, "home", "A") == ["60 192.0.2.2"]
+    assert await stored(node, "home", "MX") == await stored(node, "*.home", "CNAME") == []
+    [[reason]] = [entry["ignored"] for entry in logs if entry["event"] == "input_ignored"]
+    assert query.partition("=")[0] in reason
+    assert response.headers["aspen-reason"] == reason
 
 
 async def test_misplaced_token_is_not_repeated(node):
-    refused = await node.update(node.token)
-    assert refused.headers["aspen-reason"] == "the name of a parameter is malformed"
+    query = "&".join(f"{name}{node.token}" for name in ("", "pass=", "system=", "ttl=", "wildcard="))
+    with capture_logs() as logs:
+        response = await node.update(f"myip=192.0.2.2&{query}")
+    assert response.body == b"good 192.0.2.2\n"
+    assert "the name of a parameter is malformed" in response.headers["aspen-reason"]
+    assert node.token[-12:].lower() not in f"{logs} {response.headers}".lower()
+
+
+async def test_ignored_parameters_are_logged_at_a_limited_rate_for_each_token(node, update, turn_clock):
+    with turn_clock.stopped(), capture_logs() as logs:
+        for client in range(12):
+            await node.update(f"myip=192.0.2.1&extra{client}=1", X_Forwarded_For=f"198.51.100.{client}")
+        await update("extra=1")
+    tokens = [entry["access"] for entry in logs if entry["event"] == "input_ignored"]
+    assert [tokens.count(token) for token in dict.fromkeys(tokens)] == [10, 1]
 
 
 async def test_post_takes_parameters_from_query_and_body(node):

@@ -3,6 +3,9 @@
 The route is on the public listener and accepts only tokens with limited permissions. The admin token is too
 powerful to store in a home router. Accepting it would also let anyone on the internet try to guess it.
 
+A client stops for good after most errors, and its name then points at an address that somebody else gets. So
+the addresses are set even if the wildcard or the MX records can't be, and the log says what was left out.
+
 An exception becomes the response `911` or `badagent` (see `aspen.http.server.errors.to_dyndns_error`).
 """
 
@@ -11,7 +14,7 @@ from __future__ import annotations
 import base64
 import time
 from collections.abc import Callable, Collection, Mapping
-from typing import Final
+from typing import Final, NamedTuple
 
 import msgspec
 import structlog
@@ -25,6 +28,7 @@ from aspen.dns.wire.name import label_offsets, name_to_text
 from aspen.dns.zones.record_input import RecordChange
 from aspen.dns.zones.zone import WILDCARD, Node, ZoneReader
 from aspen.errors import HttpError, InputError, ZoneError
+from aspen.http.ignored import IgnoredInputLog
 from aspen.http.permissions import ALL_ZONES
 from aspen.http.server.errors import DYNDNS_PATH, REASON_HEADER
 from aspen.http.server.forwarded import ClientAddressResolver
@@ -38,7 +42,6 @@ from aspen.zones.edit.author import ZoneAuthor
 from aspen.zones.edit.proposing import UnsignedChanges, check_editable
 from aspen.zones.routes.dyndns_request import (
     PARAMETERS,
-    SYSTEMS,
     DynDnsRequest,
     parse_host_name,
     parse_request,
@@ -50,10 +53,10 @@ UPDATE: Final = Operation(
     f"GET {DYNDNS_PATH}",
     "Set the addresses of names (dyndns2)",
     "One line for each name: `good` or `nochg` with the addresses, `notfqdn`, `nohost` or `dnserr`. "
-    "Or the single line `numhost` or `badsys`.",
+    "Or the single line `numhost`.",
     {"text/plain": TEXT},
     {
-        400: "`badagent`: a parameter is unknown or invalid.",
+        400: "`badagent`: the request has no usable address, or too many parameters.",
         401: "`badauth`: the token isn't valid.",
         403: "`badagent`: the request came from a web page.",
         405: "HEAD is not allowed.",
@@ -79,6 +82,14 @@ _RRsets = dict[tuple[bytes, int], list[bytes]]
 """The requested RDATA by owner and type. An empty list deletes the RRset."""
 
 
+class _NameChanges(NamedTuple):
+    """The changes that one name needs."""
+
+    addresses: list[RecordChange]
+    extras: list[RecordChange]
+    """The changes of its wildcard and MX records."""
+
+
 class DynDns:
     """Handles dyndns2 requests.
 
@@ -99,6 +110,7 @@ class DynDns:
         self._find_token = find_token
         self._client_addresses = clients
         self._limiter = RateLimiter(Rate(limits.DYNDNS_PER_S, limits.DYNDNS_BURST))
+        self._ignored_log = IgnoredInputLog("dyndns")
 
     async def update(self, call: Call, body_untrusted: bytes = b"") -> web.Response:
         def respond(*lines: str, status: int = 200) -> web.Response:
@@ -122,13 +134,14 @@ class DynDns:
         except HttpError as error:
             log.info("dyndns_update_rejected", access=caller.name, reason=str(error))
             raise
-        if request.system not in SYSTEMS:
-            return respond("badsys")
         if len(request.names) > limits.DYNDNS_NAMES:
             return respond("numhost")
-        if request.unusable:
-            call.headers[REASON_HEADER] = f"an unusable address in {', '.join(request.unusable)} was skipped"
-        return respond(*await self._update_names(caller, request))
+        ignored = list(request.ignored)
+        lines = await self._update_names(caller, request, ignored)
+        if ignored:
+            call.headers[REASON_HEADER] = "; ".join(dict.fromkeys(ignored))
+            self._ignored_log.record(caller, ignored)
+        return respond(*lines)
 
     def _admit(self, call: Call, client: str) -> None:
         """Raise `HttpError` for a request that isn't worth authenticating."""
@@ -144,96 +157,151 @@ class DynDns:
             reason = f"too many updates from your address: the limit is {limits.DYNDNS_PER_S} per second"
             raise HttpError(503, "rate_limited", reason, headers={"Retry-After": retry_after(wait_s)})
 
-    async def _update_names(self, caller: Caller, request: DynDnsRequest) -> list[str]:
-        """Update the names, using one atomic change for each zone. Return the response line for each name."""
+    async def _update_names(self, caller: Caller, request: DynDnsRequest, ignored: list[str]) -> list[str]:
+        """Update the names, using one atomic change for each zone. Return the response line for each name.
+
+        The reasons for leaving out any records are appended to `ignored`.
+        """
         addresses = request.addresses
         address_list = ",".join(str(address) for rrtype in sorted(addresses) for address in addresses[rrtype])
         lines = [f"nochg {address_list}".rstrip()] * len(request.names)
-        changes_by_zone: dict[bytes, dict[int, list[RecordChange]]] = {}
+        changes_by_zone: dict[bytes, dict[int, _NameChanges]] = {}
         for index, name in enumerate(request.names):
             try:
-                apex, changes = self._changes_for_name(caller, parse_host_name(name.strip()), request)
+                apex, changes = self._changes_for_name(
+                    caller, parse_host_name(name.strip()), request, ignored
+                )
             except InputError:
                 lines[index] = "notfqdn"
             except (HttpError, ZoneError) as error:
                 lines[index] = _reject(caller, error)
             else:
-                if changes:
+                if changes.addresses or changes.extras:
                     changes_by_zone.setdefault(apex, {})[index] = changes
         author = ZoneAuthor(self._changes, Author(caller.author_name, ChangeChannel.DYNDNS))
         for apex, changes_by_index in changes_by_zone.items():
             try:
-                await author.change(
-                    apex, [change for changes in changes_by_index.values() for change in changes]
-                )
+                indexes = await _change_zone(author, apex, changes_by_index, ignored)
                 line = f"good {address_list}".rstrip()
             except ZoneError as error:
+                indexes = list(changes_by_index)
                 line = _reject(caller, error)
-            for index in changes_by_index:
+            for index in indexes:
                 lines[index] = line
         return lines
 
     def _changes_for_name(
-        self, caller: Caller, owner: bytes, request: DynDnsRequest
-    ) -> tuple[bytes, list[RecordChange]]:
+        self, caller: Caller, owner: bytes, request: DynDnsRequest, ignored: list[str]
+    ) -> tuple[bytes, _NameChanges]:
         """Return a name's zone and the changes it needs. Raises `HttpError` or `ZoneError`."""
         enclosing_names = (owner[offset:] for offset in label_offsets(owner))
         apex = next(filter(self._zones.has, enclosing_names), None)
         if apex is None:  # Keep the name out of the log: it may be a token entered in the wrong field.
             raise ZoneError.NotFound("no zone contains the name")
+        alias_owners = {alias.owner for alias in self._aliases.in_zone(apex)}
         with self._zones.existing(apex) as zone:
-            rrsets = _requested_rrsets(zone, owner, request)
-            if request.wildcard is False and _has_removable_wildcard(caller, zone, owner):
-                rrsets[WILDCARD + owner, CNAME] = []
-            caller.require_record_access(apex, [(name, type_name(rrtype)) for name, rrtype in rrsets])
+            node = zone.node(owner) or {}
+            addresses = _address_rrsets(node, owner, request)
+            caller.require_record_access(apex, [(name, type_name(rrtype)) for name, rrtype in addresses])
             if request.is_offline and not _may_change(caller, apex, owner, "A"):
                 caller.require_record_access(apex, [(owner, "AAAA")])  # Either family is enough.
             if apex == self._zones.catalog():
                 # The catalog's records affect all zones and their secondaries.
                 caller.require_access(ALL_ZONES, write=True)
             check_editable(zone)
-            names = {owner, *(name for name, _ in rrsets)}
-            nodes = {name: zone.node(name) or {} for name in names}
-        _check_no_conflict(owner, rrsets, nodes, {alias.owner for alias in self._aliases.in_zone(apex)})
-        changes = []
-        for (name, rrtype), rdatas in rrsets.items():
-            current_ttl, current = nodes[name].get(rrtype, (None, ()))
-            has_other_ttl = bool(rdatas) and request.ttl not in (None, current_ttl)
-            if has_other_ttl or set(rdatas) != set(current):
-                data = tuple(format_rdata(rrtype, rdata) for rdata in rdatas)
-                ttl = limits.DYNDNS_TTL_S if request.ttl is None else request.ttl
-                changes.append(
-                    RecordChange(
-                        "set" if data else "delete", name_to_text(name), type_name(rrtype), data, ttl
-                    )
+            if CNAME in node or owner in alias_owners:
+                raise ZoneError.RuleBroken(
+                    f"{name_to_text(owner)} has a CNAME or an ALIAS", rule="cname-alone"
                 )
-        return apex, changes
+            extras = _mx_rrsets(caller, zone, owner, request, ignored)
+            if request.wildcard is False and _has_removable_wildcard(caller, zone, owner):
+                extras[WILDCARD + owner, CNAME] = []
+            elif request.wildcard and (obstacle := _wildcard_obstacle(caller, zone, owner, alias_owners)):
+                ignored.append(f"wildcard: {obstacle}")
+            elif request.wildcard:
+                # The wildcard is a CNAME, so that it follows later updates that don't mention it.
+                extras[WILDCARD + owner, CNAME] = [owner]
+            return apex, _NameChanges(
+                _record_changes(zone, addresses, request.ttl), _record_changes(zone, extras, request.ttl)
+            )
 
 
-def _requested_rrsets(zone: ZoneReader, owner: bytes, request: DynDnsRequest) -> _RRsets:
-    """Return the RRsets that a request sets for one name. The token needs permission for all of them."""
-    node = zone.node(owner) or {}
-    rrsets: _RRsets = {}
-    for rrtype, addresses in request.addresses.items():
-        rrsets[owner, rrtype] = [address.packed for address in addresses]
+async def _change_zone(
+    author: ZoneAuthor, apex: bytes, changes_by_index: Mapping[int, _NameChanges], ignored: list[str]
+) -> list[int]:
+    """Apply the changes, and return the indexes of the names that have changed. Raises `ZoneError`."""
+    addresses = [change for changes in changes_by_index.values() for change in changes.addresses]
+    extras = [change for changes in changes_by_index.values() for change in changes.extras]
+    if extras:
+        try:
+            await author.change(apex, [*addresses, *extras])
+        except ZoneError.RuleBroken as error:
+            ignored.append(f"wildcard and mx: the change would break the zone rule {error.rule}")
+        else:
+            return list(changes_by_index)
+    if addresses:
+        await author.change(apex, addresses)
+    return [index for index, changes in changes_by_index.items() if changes.addresses]
+
+
+def _record_changes(zone: ZoneReader, rrsets: _RRsets, ttl: int | None) -> list[RecordChange]:
+    """Return a change for each RRset that the zone doesn't have yet."""
+    changes = []
+    for (name, rrtype), rdatas in rrsets.items():
+        current_ttl, current = (zone.node(name) or {}).get(rrtype, (None, ()))
+        has_other_ttl = bool(rdatas) and ttl not in (None, current_ttl)
+        if has_other_ttl or set(rdatas) != set(current):
+            data = tuple(format_rdata(rrtype, rdata) for rdata in rdatas)
+            new_ttl = limits.DYNDNS_TTL_S if ttl is None else ttl
+            changes.append(
+                RecordChange(
+                    "set" if data else "delete", name_to_text(name), type_name(rrtype), data, new_ttl
+                )
+            )
+    return changes
+
+
+def _address_rrsets(node: Node, owner: bytes, request: DynDnsRequest) -> _RRsets:
+    """Return the address RRsets that a request sets. The token needs permission for all of them."""
     if request.is_offline:
         # Only the families that exist are deleted, so that a token for one family is enough.
-        for rrtype in (A, AAAA):
-            if rrtype in node:
-                rrsets[owner, rrtype] = []
-    if request.mx is not None:
-        own_mx = _OWN_MX_PREFERENCE + owner
-        is_backup = request.is_backup_mx
-        if is_backup is None:
-            is_backup = MX in node and own_mx in node[MX].rdatas
-        rrsets[owner, MX] = [_MX_PREFERENCE + request.mx, *([own_mx] if is_backup else [])]
-    # The wildcard is a CNAME, so that it follows later updates that don't mention it.
-    if request.wildcard:
-        wildcard = WILDCARD + owner
-        if len(wildcard) > limits.DNS_NAME_BYTES:
-            raise ZoneError.RuleBroken("the name is too long to have a wildcard", rule="name")
-        rrsets[wildcard, CNAME] = [owner]
-    return rrsets
+        return {(owner, rrtype): [] for rrtype in (A, AAAA) if rrtype in node}
+    return {
+        (owner, rrtype): [address.packed for address in addresses]
+        for rrtype, addresses in request.addresses.items()
+    }
+
+
+def _mx_rrsets(
+    caller: Caller, zone: ZoneReader, owner: bytes, request: DynDnsRequest, ignored: list[str]
+) -> _RRsets:
+    """Return the MX RRset that a request sets, if the token may change it."""
+    if request.mx is None:
+        return {}
+    if not _may_change(caller, zone.apex, owner, "MX"):
+        ignored.append("mx: the token may not change the MX records")
+        return {}
+    own_mx = _OWN_MX_PREFERENCE + owner
+    is_backup = request.is_backup_mx
+    if is_backup is None:
+        node = zone.node(owner) or {}
+        is_backup = MX in node and own_mx in node[MX].rdatas
+    return {(owner, MX): [_MX_PREFERENCE + request.mx, *([own_mx] if is_backup else [])]}
+
+
+def _wildcard_obstacle(
+    caller: Caller, zone: ZoneReader, owner: bytes, alias_owners: Collection[bytes]
+) -> str:
+    """Return the reason why the name can't get a wildcard, or an empty string if it can."""
+    wildcard = WILDCARD + owner
+    if len(wildcard) > limits.DNS_NAME_BYTES:
+        return "the name is too long"
+    if not _may_change(caller, zone.apex, wildcard, "CNAME"):
+        return "the token may not change the wildcard's CNAME record"
+    node = zone.node(wildcard) or {}
+    if wildcard in alias_owners or (node and not _is_cname_for(node, owner)):
+        return "the wildcard has other records"
+    return ""
 
 
 def _has_removable_wildcard(caller: Caller, zone: ZoneReader, owner: bytes) -> bool:
@@ -258,19 +326,6 @@ def _may_change(caller: Caller, apex: bytes, owner: bytes, rrtype: str) -> bool:
 
 def _is_cname_for(node: Node, target: bytes) -> bool:
     return CNAME in node and node[CNAME].rdatas[0].lower() == target
-
-
-def _check_no_conflict(
-    owner: bytes, rrsets: _RRsets, nodes: Mapping[bytes, Node], alias_owners: Collection[bytes]
-) -> None:
-    """Raise `ZoneError.RuleBroken` if the name or its wildcard has records that the update would displace."""
-    if CNAME in nodes[owner] or owner in alias_owners:
-        raise ZoneError.RuleBroken(f"{name_to_text(owner)} has a CNAME or an ALIAS", rule="cname-alone")
-    wildcard = WILDCARD + owner
-    if rrsets.get((wildcard, CNAME)):
-        node = nodes[wildcard]
-        if wildcard in alias_owners or (node and not _is_cname_for(node, owner)):
-            raise ZoneError.RuleBroken(f"{name_to_text(wildcard)} has other records", rule="cname-alone")
 
 
 def _reject(caller: Caller, error: HttpError | ZoneError) -> str:

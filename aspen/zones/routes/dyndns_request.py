@@ -1,22 +1,23 @@
 """Parses the parameters of a dyndns2 request.
 
-Every parameter either takes effect or makes the request fail. The exception is an unusable address next to a
-usable one. Routers fill in the placeholder of a missing address family with zeros, a prefix or nothing at
-all, and that must not keep the other family from being updated.
+Only the lack of a usable address makes a request fail. Any other parameter that is unknown or invalid is
+skipped and reported. A router's parameters often can't be changed, and it stops updating after an error.
+Routers also fill in the placeholder of a missing address family with zeros, a prefix or nothing at all, and
+that must not keep the other family from being updated.
 """
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from ipaddress import ip_address
-from typing import Final, NamedTuple
+from typing import Final, NamedTuple, TypeVar
 from urllib.parse import parse_qsl
 
 from aspen import limits
 from aspen.dns.text.tokens import parse_name
 from aspen.dns.wire.message import AAAA, A
 from aspen.dns.wire.name import ROOT
-from aspen.errors import InputError
+from aspen.errors import HttpError, InputError
 from aspen.http.server.forwarded import Address
 from aspen.http.server.request import bad_query, read_number
 from aspen.operations import Parameter
@@ -38,19 +39,21 @@ PARAMETERS: Final = (
     Parameter("ttl", f"The TTL of the records, in seconds. Defaults to {limits.DYNDNS_TTL_S}."),
     Parameter("system", "`dyndns`, `statdns` or `custom`, which all mean the same."),
 )
-SYSTEMS: Final = frozenset({"dyndns", "statdns", "custom"})
 
+_SYSTEMS: Final = frozenset({"dyndns", "statdns", "custom"})
 _NAMES: Final = frozenset(parameter.name for parameter in PARAMETERS)
 _ANY_FAMILY: Final = ("myip", "ip")
 _SINGLE_FAMILY: Final = {A: ("myipv4", "ipv4"), AAAA: ("myipv6", "ipv6")}
 _RRTYPE_BY_VERSION: Final = {4: A, 6: AAAA}
 _PRESERVE: Final = "preserve"
+_NO_CHANGE: Final = frozenset({"", "nochg"})
 _SWITCH_VALUES: Final = {
     **dict.fromkeys(("on", "yes", "true", "1"), True),
     **dict.fromkeys(("off", "no", "false", "0"), False),
 }
 _QUOTED_CHARS: Final = 40
 
+_T = TypeVar("_T")
 _Form = Mapping[str, list[str]]
 """The values of each parameter, which may be repeated."""
 RequestedAddresses = dict[int, list[Address]]
@@ -67,36 +70,49 @@ class DynDnsRequest(NamedTuple):
     mx: bytes | None
     is_backup_mx: bool | None
     ttl: int | None
-    system: str
-    unusable: tuple[str, ...]
-    """The parameters that contained an address that was skipped."""
+    ignored: tuple[str, ...]
+    """The reason for each parameter that was skipped. It never contains the value, which may be a secret."""
 
 
 def parse_request(form_untrusted: str, user: str, client: str) -> DynDnsRequest:
     """Parse form-encoded parameters. `client` is the client's address. Raises `HttpError` 400."""
-    form = _parse_form(form_untrusted)
-    is_offline = bool(_switch(form, "offline"))
-    unusable: list[str] = []
-    addresses: RequestedAddresses = {} if is_offline else _requested_addresses(form, client, unusable)
-    mx_text = _single_value(form, "mx")
-    is_backup_mx = _switch(form, "backmx")
-    if is_backup_mx and not mx_text:
-        raise bad_query("backmx needs mx")
-    try:
-        mx = parse_host_name(mx_text) if mx_text else None
-    except InputError:
-        raise bad_query("mx is not a fully qualified host name") from None
-    ttl_text = _single_value(form, "ttl")
+    ignored: list[str] = []
+    form = _parse_form(form_untrusted, ignored)
+
+    def optional(name: str, parse: Callable[[str], _T], expected: str) -> _T | None:
+        """Return a parameter's value, or None if it asks for no change or can't be used."""
+        values = {value.lower() for value in form.get(name, ())} - _NO_CHANGE
+        if len(values) > 1:
+            ignored.append(f"{name} is given twice, with different values")
+        elif values:
+            try:
+                return parse(values.pop())
+            except (HttpError, InputError, KeyError):
+                ignored.append(f"{name} is not {expected}")
+        return None
+
+    def switch(name: str) -> bool | None:
+        return optional(name, _SWITCH_VALUES.__getitem__, "YES, NO, ON, OFF or NOCHG")
+
+    is_offline = bool(switch("offline"))
+    addresses: RequestedAddresses = {} if is_offline else _requested_addresses(form, client, ignored)
+    wildcard = switch("wildcard")
+    mx = optional("mx", parse_host_name, "a fully qualified host name")
+    is_backup_mx = switch("backmx")
+    if is_backup_mx and mx is None:
+        ignored.append("backmx needs mx")
+    ttl = optional("ttl", _parse_ttl, "a valid number of seconds")
+    if {value.lower() for value in form.get("system", ())} - _SYSTEMS - _NO_CHANGE:
+        ignored.append("system is not dyndns, statdns or custom")
     return DynDnsRequest(
         names=_items(form, "hostname") if "hostname" in form else user.split(","),
         addresses=addresses,
         is_offline=is_offline,
-        wildcard=_switch(form, "wildcard"),
+        wildcard=wildcard,
         mx=mx,
         is_backup_mx=is_backup_mx,
-        ttl=read_number("ttl", 0, limits.TTL_MAX_S, ttl_text.encode()) if ttl_text else None,
-        system=_single_value(form, "system") or "dyndns",
-        unusable=tuple(dict.fromkeys(unusable)),
+        ttl=ttl,
+        ignored=tuple(dict.fromkeys(ignored)),
     )
 
 
@@ -107,7 +123,11 @@ def parse_host_name(text: str) -> bytes:
     return parse_name(text, ROOT).lower()
 
 
-def _parse_form(form_untrusted: str) -> _Form:
+def _parse_ttl(text: str) -> int:
+    return read_number("ttl", 0, limits.TTL_MAX_S, text.encode())
+
+
+def _parse_form(form_untrusted: str, ignored: list[str]) -> _Form:
     try:
         pairs = parse_qsl(form_untrusted, keep_blank_values=True, max_num_fields=limits.HTTP_QUERY_PARAMETERS)
     except ValueError:
@@ -117,9 +137,9 @@ def _parse_form(form_untrusted: str) -> _Form:
         if name in _NAMES:
             form.setdefault(name, []).append(value.strip())
         elif not name.isidentifier():  # Keep it out of the log: it may be a token in the wrong place.
-            raise bad_query("the name of a parameter is malformed")
-        elif value.lower() not in ("", "nochg"):
-            raise bad_query(f"unknown parameter {name[:_QUOTED_CHARS]!a}")
+            ignored.append("the name of a parameter is malformed")
+        elif value.lower() not in _NO_CHANGE:
+            ignored.append(f"unknown parameter {name[:_QUOTED_CHARS]!a}")
     return form
 
 
@@ -129,23 +149,9 @@ def _items(form: _Form, *names: str) -> list[str]:
     return [item.strip() for value in values for item in value.split(",")]
 
 
-def _single_value(form: _Form, name: str) -> str:
-    """Return a parameter's lower-cased value, or "" if it asks for no change."""
-    values = {value.lower() for value in form.get(name, ())} - {"", "nochg"}
-    if len(values) > 1:
-        raise bad_query(f"{name} is given twice, with different values")
-    return values.pop() if values else ""
-
-
-def _switch(form: _Form, name: str) -> bool | None:
-    value = _single_value(form, name)
-    if value and value not in _SWITCH_VALUES:
-        raise bad_query(f"{name} must be YES, NO, ON, OFF or NOCHG")
-    return _SWITCH_VALUES.get(value)
-
-
-def _requested_addresses(form: _Form, client: str, unusable: list[str]) -> RequestedAddresses:
-    """Determine the addresses to set. The parameters with unusable addresses are appended to `unusable`."""
+def _requested_addresses(form: _Form, client: str, ignored: list[str]) -> RequestedAddresses:
+    """Determine the addresses to set. The reasons for skipping any are appended to `ignored`."""
+    unusable: list[str] = []
 
     def parse(names: tuple[str, ...], rrtypes: tuple[int, ...]) -> list[Address]:
         addresses = []
@@ -166,15 +172,20 @@ def _requested_addresses(form: _Form, client: str, unusable: list[str]) -> Reque
         items = _items(form, *names)
         if addresses := parse(names, (rrtype,)):
             requested[rrtype] = addresses
+        elif rrtype == A and A in requested and items and "myipv4" not in form:
+            # Routers send an empty `ipv4` next to `myip`, and don't mean to withdraw that address.
+            ignored.append("ipv4 has no address, so the one in myip is used")
         elif _PRESERVE in items:
             preserved.add(rrtype)
             requested.pop(rrtype, None)
         elif items and not any(items):
             requested[rrtype] = []
+    ignored += (f"an unusable address in {name} was skipped" for name in unusable)
     if any(requested.values()):
         return requested
-    if unusable:
-        raise bad_query(f"{unusable[0]} contains no usable address")
+    # Some routers put other text in `ipv4`, and rely on their source address.
+    if essential := [name for name in unusable if name != "ipv4"]:
+        raise bad_query(f"{essential[0]} contains no usable address")
     # The request has no address, so use the client's, unless that family is to be preserved or deleted.
     client_address = _usable_address(client)
     if client_address is None:
