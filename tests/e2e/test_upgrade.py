@@ -1,89 +1,99 @@
-"""Tests rolling upgrades under write load, following docs/how-to/upgrade.md."""
+"""Tests upgrades from every release with real processes, following docs/how-to/upgrade.md."""
 
-from contextlib import closing, contextmanager
-from functools import partial
-from http.client import HTTPException
+from contextlib import closing
 
 import pytest
 
-from aspen.state.level import CLUSTER_SETTING, LEVEL
+from aspen.state.level import CLUSTER_SETTING, FIRST_LEVEL, LEVEL
 from aspen.state.store.environment import Store
 from tests.support.cli.runner import aspen
-from tests.support.e2e.clients import sign
-from tests.support.e2e.cluster import Cluster, running, started
-from tests.support.e2e.load import in_background, publish
+from tests.support.e2e.clients import HOST, sign
+from tests.support.e2e.cluster import running
+from tests.support.e2e.old_cluster import DELETED, EDITED, OldCluster, call, history, level_of
 from tests.support.e2e.processes import wait_until
-from tests.support.releases import FIRST_RELEASE, previous_tree
+from tests.support.releases import RELEASES, previous_build
 
 ZONE = "/v1/zones/up.example"
 ZONE_HEADER = "$TTL 300\n@ SOA ns1 host 1 7200 900 1209600 300\n@ NS ns1\nns1 A 192.0.2.1\n"
 
 
-class OldCluster(Cluster):
-    """Three nodes of an earlier build, with a record of the writes that they have acknowledged."""
-
-    def __init__(self, base, tree):
-        super().__init__(base, 3)
-        self.tree = tree
-        for node in self:
-            node.tree = self.tree
-        self.acknowledged = []
-        self.counted = 0
-        self.unknown = 0
-
-    def _count(self):
-        for node in self:
-            try:
-                answer = node.request("POST", "/v1/kv/counter", b'{"delta": 1}')
-            except ConnectionRefusedError:
-                continue
-            except (OSError, HTTPException):  # the node stopped before it responded
-                self.unknown += 1
-                continue
-            self.counted += answer.status == 200
-            self.unknown += answer.status == 503 and answer.json["error"] == "outcome_unknown"
-            return
-
-    @contextmanager
-    def under_load(self):
-        """Write in the background, and check afterwards that no acknowledged write was lost."""
-        publishers = [partial(publish, node, self.acknowledged) for node in self]
-        with in_background(self._count, *publishers, pause_s=0.05):
-            self.wait_written()
-            yield
-        self.wait_same_state()
-        for node in self:
-            assert all(map(node.stored, self.acknowledged))
-            assert self.counted <= int(node.read("counter")[1]) <= self.counted + self.unknown
-
-    def wait_written(self):
-        count = self.counted + 5
-        packets = len(self.acknowledged) + 15
-        wait_until(
-            lambda: self.counted >= count and len(self.acknowledged) >= packets, "writes make progress", 60
-        )
-
-    def replace(self, node, *, back=False):
-        """Move leadership away, restart the node with the other version, and wait until it has caught up."""
-        if self.leader() is node:
-            node.request("POST", "/v1/cluster/transfer-leader", b'{"node_id": %d}' % (node.node_id % 3 + 1))
-        assert node.stop() == 0
-        if back:
-            aspen("node", "compact", "--data-dir", node.data_dir)
-        node.tree = self.tree if back else None
-        node.start()
-        node.wait_ready()
-        self.wait_written()
-        assert node.resolves(self.acknowledged[0])
+@pytest.mark.long
+@pytest.mark.parametrize("release", RELEASES, ids=str)
+def test_rolling_upgrade_with_a_rollback(tmp_path, release):
+    roll(OldCluster(tmp_path, 3, release))
 
 
 @pytest.mark.long
 @pytest.mark.full_size
 def test_rolling_upgrade_from_the_previous_build(tmp_path):
-    cluster = OldCluster(tmp_path, previous_tree())
-    with started(cluster), cluster.under_load():
-        for node in cluster:
-            cluster.replace(node)
+    roll(OldCluster(tmp_path, 3, previous_build()))
+
+
+def roll(cluster):
+    first, second, last = cluster
+    release = cluster.release
+    with cluster.filled():
+        with cluster.under_load():
+            # One member tries the new version, also as the leader, and goes back.
+            cluster.upgrade(last)
+            cluster.make_leader(last)
+            cluster.check_changes()
+            cluster.roll_back(last)
+
+            # That member has announced the new level once, but must still hold the cluster back.
+            cluster.upgrade(first)
+            cluster.upgrade(second)
+            for leader in (last, first):
+                cluster.make_leader(leader)
+                cluster.check_changes()
+            if release.level == FIRST_LEVEL:
+                check_first_level(cluster)
+            assert {level_of(node) for node in cluster} == {release.level}
+
+            cluster.upgrade(last)
+            cluster.wait_level(LEVEL)
+            cluster.check_changes()
+        cluster.check_nothing_lost()
+        check_raised_level(cluster)
+
+
+def check_first_level(cluster):
+    """Check that upgraded members fall back to the commands of 0.1.0, and refuse what those can't express."""
+    first, second, last = cluster
+    versions = [first.status_field("version")] * 2 + [""]
+    wait_until(
+        lambda: [each["version"] for each in first.status_field("members")] == versions,
+        "the status lists the members' versions",
+    )
+    for node in (first, second):
+        replace_packet(node)
+        import_zone(node, 90, 120)
+        assert change(node, f"192.0.2.{node.node_id}").status == 200
+        assert ttls(last) == [90]
+        for refused in (change(node, "192.0.2.3", ttl=5), node.request("POST", ZONE + "/dnssec")):
+            assert (refused.status, refused.json["error"]) == (503, "level_too_low")
+    assert change(last, "192.0.2.9", ttl=100).status == 200
+
+
+def check_raised_level(cluster):
+    """Check that features of higher levels work, also on the data that the release wrote."""
+    for node in cluster:
+        import_zone(node, 90, 1)
+        assert ttls(node) == [1]
+        assert change(node, "192.0.2.4", ttl=5).status == 200
+        assert change(node, f"192.0.2.{10 + node.node_id}").status == 200
+        assert ttls(node) == [5]
+        replace_packet(node)
+    assert node.request("POST", ZONE + "/dnssec").json["signed"]
+    assert change(node, "192.0.2.20").status == 200
+    if cluster.has_history:
+        call(node, "POST", f"zones/{DELETED}/undo", {})
+        cluster.wait_served(DELETED, "first")
+    else:
+        assert len(history(node)) == len(cluster.nodes), "only the edits since the level rose are recorded"
+    call(node, "POST", f"zones/{EDITED}/undo", {})
+    cluster.wait_served(EDITED, cluster.edits[-2])
+    cluster.wait_same_state()
 
 
 def change(node, address, **more):
@@ -111,45 +121,29 @@ def replace_packet(node):
 
 
 @pytest.mark.long
-def test_rolling_upgrade_from_the_release_raises_the_feature_level(tmp_path):
-    first, second, last = cluster = OldCluster(tmp_path, FIRST_RELEASE.tree())
-    with started(cluster):
-        import_zone(first, 90, 90)
+@pytest.mark.parametrize("release", RELEASES, ids=str)
+def test_data_directory_and_backup_of_a_release_open_whole(tmp_path, release):
+    (node,) = cluster = OldCluster(tmp_path, 1, release)
+    backup = tmp_path / "aspen.backup"
+    with cluster.filled():
         with cluster.under_load():
-            cluster.replace(last)
-            cluster.replace(last, back=True)
-            cluster.replace(first)
-            cluster.replace(second)
-        versions = [first.status_field("version")] * 2 + [""]
-        wait_until(
-            lambda: [each["version"] for each in first.status_field("members")] == versions,
-            "the status lists the members' versions",
-        )
-        for node in (first, second):
-            replace_packet(node)
-            import_zone(node, 90, 120)
-            assert change(node, f"192.0.2.{node.node_id}").status == 200
-            assert ttls(last) == [90]
-            for refused in (change(node, "192.0.2.3", ttl=5), node.request("POST", ZONE + "/dnssec")):
-                assert (refused.status, refused.json["error"]) == (503, "level_too_low")
-        assert change(last, "192.0.2.9", ttl=100).status == 200
-        cluster.wait_same_state()
-        with cluster.under_load():
-            cluster.replace(last)
-        for node in cluster:
-            wait_until(
-                lambda node=node: change(node, "192.0.2.4", ttl=5).status == 200,
-                "the feature level is raised",
-                60,
-            )
-            assert change(node, f"192.0.2.{10 + node.node_id}").status == 200
-            assert ttls(node) == [5]
-            import_zone(node, 90, 1)
-            assert ttls(node) == [1]
-            replace_packet(node)
-        assert last.request("POST", ZONE + "/dnssec").json["signed"]
-        assert change(first, "192.0.2.20").status == 200
-        cluster.wait_same_state()
+            cluster.check_changes()
+        backup.write_bytes(node.request("GET", "/v1/cluster/backup").body)
+        node.kill_all_processes()  # so that this version also has to replay the release's log
+        node.tree = None
+        cluster.restore()
+        cluster.check_nothing_lost()
+
+        assert node.stop() == 0
+        node.data_dir = tmp_path / "restored"
+        node.init = False
+        aspen("cluster", "verify", backup)
+        place = ["--data-dir", node.data_dir, "--node-id", "1", "--address", f"{HOST}:{node.quic_port}"]
+        aspen("cluster", "restore", backup, *place)
+        cluster.restore()
+        cluster.check_nothing_lost()
+        cluster.wait_level(LEVEL)
+        cluster.check_changes()
 
 
 def test_outdated_version_does_not_start(tmp_path):

@@ -2,6 +2,7 @@
 
 import compileall
 import io
+import re
 import subprocess
 import tarfile
 from collections.abc import Iterator
@@ -32,7 +33,8 @@ class Release:
 
     def tree(self) -> Path:
         """Return its source tree, which tests share and must not modify. Skip if git doesn't have it."""
-        return _shared_tree(self.commit)
+        with _history_or_skip():
+            return built_once(self.commit, partial(extract, self.commit))
 
 
 RELEASES = [
@@ -51,12 +53,15 @@ def releases_with(*, level: int = 0, schema: int = 0) -> list[Release]:
     return [release for release in RELEASES if release.level >= level and release.schema >= schema]
 
 
-def previous_tree() -> Path:
-    """Return the source tree from before the last commit that changed `aspen/`."""
+def previous_build() -> Release:
+    """Describe the build from before the last commit that changed `aspen/` as if it were a release."""
     with _history_or_skip():
         _fetch_history()
         last = _git("rev-list", "-1", "HEAD", "--", "aspen").decode().strip()
-        return _shared_tree(_git("rev-parse", f"{last}~1").decode().strip())
+        commit = _git("rev-parse", f"{last}~1").decode().strip()
+        source = _git("show", f"{commit}:aspen/state/level.py").decode()
+    (level,) = re.findall(r"^LEVEL: Final = (\d+)$", source, re.M)
+    return Release(commit, commit[:8], int(level), RELEASES[-1].schema)
 
 
 def extract(commit: str, into: Path) -> None:
@@ -66,11 +71,6 @@ def extract(commit: str, into: Path) -> None:
         options = {"filter": "data"} if hasattr(tarfile, "data_filter") else {}  # missing in Python 3.11.2
         tar.extractall(into, **options)
     compileall.compile_dir(into / "aspen", quiet=1)  # otherwise, each node that starts would compile it
-
-
-def _shared_tree(commit: str) -> Path:
-    with _history_or_skip():
-        return built_once(commit, partial(extract, commit))
 
 
 @contextmanager
