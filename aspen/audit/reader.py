@@ -17,13 +17,13 @@ from aspen import limits
 from aspen.audit.presentation import ITS_ZONE, find_topic, present
 from aspen.base.tasks import Pace
 from aspen.dns.zones.record_input import zone_name_from_text
-from aspen.errors import InputError, LevelTooLow, ZoneError
+from aspen.errors import InputError, ZoneError
 from aspen.http.permissions import zone_resource
 from aspen.http.server.routing import Call, Caller
 from aspen.http.text_query import compile_text_query
 from aspen.operations.audit import AuditEntry, AuditKind, AuditPage, AuditSource
 from aspen.state.audit.table import AuditTable, EntryHeader, decode_entry, decode_header
-from aspen.state.level import AUDIT_LEVEL, cluster_level
+from aspen.state.level import AUDIT_LEVEL, cluster_level, level_too_low
 from aspen.state.ports import Proposer
 from aspen.state.settings import LmdbSettings
 from aspen.state.store.environment import TableStore
@@ -108,12 +108,9 @@ class AuditReader:
 
     async def page(self, caller: Caller, selection: AuditFilter, before: int | None, limit: int) -> AuditPage:
         """Return up to `limit` matching entries that the caller may read. Raises `LevelTooLow`."""
-        level = cluster_level(LmdbSettings(self._store))
-        if level < AUDIT_LEVEL:
-            raise LevelTooLow(
-                f"the audit log needs feature level {AUDIT_LEVEL}, but the cluster is at level {level}, so "
-                "no changes are being recorded: upgrade all members"
-            )
+        settings = LmdbSettings(self._store)
+        if cluster_level(settings) < AUDIT_LEVEL:
+            raise level_too_low(settings, AUDIT_LEVEL, "has the audit log, so no changes are being recorded")
 
         @cache
         def may_read(topic: str, apex: bytes, view: str) -> bool:

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable, Mapping
-from typing import Final
 
 import msgspec
 import structlog
@@ -16,15 +15,12 @@ import structlog
 from aspen.cluster.proposer import ClusterProposer
 from aspen.errors import ProposalError
 from aspen.limits import CLUSTER_LEVEL_CHECK_MS, CLUSTER_LEVEL_FAST_CHECK_MS
-from aspen.state.level import CLUSTER_SETTING, MEMBER_SETTING, cluster_level, member_level
+from aspen.state.level import CLUSTER_SETTING, MEMBER_SETTING, MEMBER_SETTINGS, cluster_level, member_level
+from aspen.state.level import DASHBOARD_SETTING as DASHBOARD_SETTING
+from aspen.state.level import PROCESS_SETTING as PROCESS_SETTING
 from aspen.state.settings import LmdbSettings, SettingDelete, SettingPut
 from aspen.telemetry.logs import set_member_names
 from aspen.tls.order_selection import CertificateRequest
-
-DASHBOARD_SETTING: Final = "dashboard/{}"
-"""The setting with the address of a member's admin listener, as configured (`0.0.0.0:8080`)."""
-PROCESS_SETTING: Final = "member/{}"
-"""The setting with a member's `Process`, as JSON. Members that run an early release don't have one."""
 
 log = structlog.get_logger("aspen.level")
 
@@ -94,7 +90,7 @@ class MemberSettingsUpdater:
         if self._record_membership is not None:
             await self._record_membership()
         # Delete the settings of members that have been removed.
-        for template in (MEMBER_SETTING, DASHBOARD_SETTING, PROCESS_SETTING):
+        for template in MEMBER_SETTINGS:
             prefix = template.format("")
             current_names = {template.format(node_id) for node_id in members}
             for name in settings.under(prefix).keys() - current_names:

@@ -7,11 +7,11 @@ from collections.abc import Callable
 import structlog
 
 from aspen.audit.auditor import AUDITED_TYPES, Auditor
-from aspen.errors import CommandError, LevelTooLow, NotLeader, invariant
+from aspen.errors import CommandError, NotLeader, invariant
 from aspen.raft.core.admission import read_marker
 from aspen.raft.node.cluster import Consensus
 from aspen.state.commands import Command, Result, encode_command, validate_command
-from aspen.state.level import FIRST_LEVEL, cluster_level, required_level
+from aspen.state.level import FIRST_LEVEL, cluster_level, level_too_low, required_level
 from aspen.state.ports import Consistency, Freshness, require_data
 from aspen.state.settings import LmdbSettings
 from aspen.state.store.environment import TableStore
@@ -119,7 +119,4 @@ class ProposalCheck:
         if needed_level > self._level:
             self._level = cluster_level(self._settings)
         if needed_level > self._level:
-            raise LevelTooLow(
-                f"this needs feature level {needed_level}, but the cluster is at level {self._level}: "
-                "some members run a version that is too old"
-            )
+            raise level_too_low(self._settings, needed_level, "supports this change")

@@ -16,8 +16,10 @@ from __future__ import annotations
 
 from typing import Final
 
+import msgspec
+
 from aspen.dns.zones.zone import SETTING_LEVELS, ZoneSettings
-from aspen.errors import StorageError
+from aspen.errors import LevelTooLow, StorageError
 from aspen.state.audit.commands import Audited, AuditMembership, AuditTrim
 from aspen.state.commands import ClockRewind, Command
 from aspen.state.kv.commands import LeaseCheckpoint
@@ -79,6 +81,12 @@ SIGNING_ALGORITHM_LEVELS: Final = {10: 7, 14: 7}
 """The level from which members can sign with a DNSSEC algorithm, if they couldn't from the start."""
 CLUSTER_SETTING: Final = "cluster-level"
 MEMBER_SETTING: Final = "cluster-level/{}"
+DASHBOARD_SETTING: Final = "dashboard/{}"
+"""The setting with the address of a member's admin listener, as configured (`0.0.0.0:8080`)."""
+PROCESS_SETTING: Final = "member/{}"
+"""The setting that describes a member's process, as JSON. Members of an early release don't have one."""
+MEMBER_SETTINGS: Final = (MEMBER_SETTING, DASHBOARD_SETTING, PROCESS_SETTING)
+"""The settings that each member publishes. Format them with its node ID."""
 
 
 def required_level(command: Command) -> int:
@@ -118,6 +126,32 @@ def read_cluster_level(store: TableStore, txn: Txn) -> int:
 def member_level(settings: LmdbSettings, node_id: int) -> int:
     """Return the feature level that a member has announced."""
     return _parse_level(settings.get(MEMBER_SETTING.format(node_id)))
+
+
+def level_too_low(settings: LmdbSettings, level: int, feature: str) -> LevelTooLow:
+    """Return the error for a feature that needs a higher level. It names the members to upgrade.
+
+    `feature` completes the message "… runs a version that …".
+    """
+    prefixes = [template.format("") for template in MEMBER_SETTINGS]
+    node_ids = {int(name.removeprefix(prefix)) for prefix in prefixes for name in settings.under(prefix)}
+    old_members = [
+        _describe_member(settings, node_id)
+        for node_id in sorted(node_ids)
+        if member_level(settings, node_id) < level
+    ]
+    # A member that has published nothing yet is missing from the settings.
+    advice = ", ".join(old_members) or "all members (see `aspen cluster status`)"
+    return LevelTooLow(
+        f"not every member of the cluster runs a version that {feature}. This needs feature level {level}, "
+        f"but the cluster is at level {cluster_level(settings)}: upgrade {advice} first"
+    )
+
+
+def _describe_member(settings: LmdbSettings, node_id: int) -> str:
+    process = msgspec.json.decode(settings.get(PROCESS_SETTING.format(node_id)) or b"{}")
+    details = ", ".join(filter(None, (process.get("name"), process.get("version"))))
+    return f"node {node_id} ({details})" if details else f"node {node_id}"
 
 
 def check_level(settings: LmdbSettings, own: int = LEVEL) -> None:

@@ -326,7 +326,7 @@ async def test_signing_preconditions(world, monkeypatch):
     with monkeypatch.context() as patch:
         patch.setattr("aspen.limits.CLUSTER_LEVEL_FAST_CHECK_MS", 10)
         patch.setattr("aspen.limits.CLUSTER_LEVEL_WAIT_MS", 20)
-        with pytest.raises(LevelTooLow, match="upgrade all first"):
+        with pytest.raises(LevelTooLow, match="upgrade all members"):
             await world.secure()
     assert (await world.status()).signed is False
     signing = asyncio.ensure_future(world.secure())

@@ -146,7 +146,10 @@ def test_metadata_needs_write_access_to_the_zone(api):
 def test_outgoing_messages_need_access_to_all_zones(api, key):
     token = api.token(write=[f"zone:{NAME}"])
     assert "zone:*" in token.refused("PUT", f"{ZONE}/metadata/ALSO-NOTIFY", {"metadata": [f"{HOST}:1"]})
-    assert "zone:*" in token.refused("PUT", ZONE, {"slave_tsig_key_ids": ["k."]})
+    token.ok("PUT", ZONE, {"slave_tsig_key_ids": ["k."]})
+    assert api.zone()["slave_tsig_key_ids"] == []
+    api.ok("PUT", ZONE, {"slave_tsig_key_ids": ["k."]})
+    assert api.zone()["slave_tsig_key_ids"] == ["k."]
 
 
 def test_tsig_keys_need_the_admin_token(api, key):

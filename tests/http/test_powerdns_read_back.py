@@ -1,4 +1,4 @@
-"""The PowerDNS API returns what was written, or rejects it."""
+"""The PowerDNS API returns what was written, or else rejects it or logs that it has no effect."""
 
 import time
 from concurrent.futures import ThreadPoolExecutor
@@ -6,6 +6,7 @@ from concurrent.futures import ThreadPoolExecutor
 import dns.message
 import dns.query
 import pytest
+from structlog.testing import capture_logs
 
 from tests.support.e2e.processes import wait_until
 from tests.support.http.powerdns_client import api_in_thread
@@ -52,22 +53,53 @@ def test_zone_fields_are_stored(api):
     assert api.zone().items() >= (created | changed).items()
 
 
-def test_unsupported_zone_fields_change_nothing(api):
-    before = api.create()
-    for fields in (
-        {"soa_edit_api": "WEEKLY"},
-        {"account": "x" * 300},
-        {"catalog": "catalog.test."},
-        {"kind": "Producer"},
-        {"masters": ["192.0.2.1"]},
-        {"master_tsig_key_ids": ["missing."]},
-        {"name": "other.test."},
-        {"nameservers": ["other.example.net."]},
-        {"nsec3narrow": True},
-        {"presigned": True},
-    ):
-        api.refused("PUT", ZONE, {"account": "never", **fields})
+UNUSABLE_FIELDS = {
+    "soa_edit": "WEEKLY",
+    "account": "x" * 300,
+    "catalog": "catalog.test.",
+    "masters": ["192.0.2.1"],
+    "master_tsig_key_ids": ["missing."],
+    "slave_tsig_key_ids": ["missing."],
+    "nsec3narrow": True,
+    "presigned": True,
+    "api_rectify": "perhaps",
+    "serial": -1,
+}
+
+
+def ignored_fields(logs) -> set[str]:
+    entries = [entry for entry in logs if entry["event"] == "input_ignored"]
+    return {reason.partition(":")[0] for entry in entries for reason in entry["ignored"]}
+
+
+def test_zone_is_created_without_its_unusable_fields(api):
+    with capture_logs() as logs:
+        zone = api.create(**UNUSABLE_FIELDS, soa_edit_api="EPOCH")
+    assert ignored_fields(logs) == UNUSABLE_FIELDS.keys()
+    assert zone["soa_edit_api"] == "EPOCH"
+    assert [name for name in UNUSABLE_FIELDS if zone.get(name)] == ["serial"]
+
+
+def test_unusable_zone_fields_change_nothing(api):
+    before = api.create(master_tsig_key_ids=[api.add_key("transfer")["id"]])
+    fields = UNUSABLE_FIELDS | {"name": "other.test.", "nameservers": ["other.example.net."]}
+    with capture_logs() as logs:
+        api.ok("PUT", ZONE, fields)
+    assert ignored_fields(logs) == fields.keys()
+    api.refused("PUT", ZONE, {"account": "never", "kind": "Producer"})
     assert api.zone() == before
+
+
+def test_known_transfer_keys_apply_beside_an_unknown_one(api):
+    key_id = api.add_key("transfer")["id"]
+    assert api.create(master_tsig_key_ids=["missing.", key_id])["master_tsig_key_ids"] == [key_id]
+
+
+def test_secondary_zone_is_created_without_content(api):
+    with capture_logs() as logs:
+        zone = api.create(kind="Slave", masters=[CLOSED_PORT], rrsets=[WWW], dnssec=True, serial=5)
+    assert ignored_fields(logs) == {"nameservers", "rrsets", "dnssec", "serial"}
+    assert (zone["rrsets"], zone["dnssec"]) == ([], False)
 
 
 def test_zone_can_be_sent_back_unchanged(api):
@@ -304,9 +336,10 @@ def test_secondary_zone_is_not_served_before_its_transfer(api):
     assert api.ok("GET", f"{ZONE}/export").text == ""
 
 
-def test_secondary_zone_needs_masters(api):
+def test_secondary_zone_keeps_its_last_masters(api):
     api.create(kind="Slave", nameservers=[], masters=[CLOSED_PORT])
-    assert "masters" in api.refused("PUT", ZONE, {"masters": []})
+    api.ok("PUT", ZONE, {"masters": []})
+    assert api.zone()["masters"] == [CLOSED_PORT]
 
 
 def test_secondary_zone_is_not_promoted_before_its_transfer(api):

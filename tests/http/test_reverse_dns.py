@@ -1,6 +1,7 @@
 """Reverse zones by network, and the PTR changes that follow A and AAAA records."""
 
 import pytest
+from structlog.testing import capture_logs
 
 from aspen.api import NewReverseZones, RecordChange
 from aspen.limits import PTR_OFFERS
@@ -61,7 +62,9 @@ async def test_invalid_networks_are_refused_with_the_reason(node):
 
 
 async def test_network_is_refused_as_a_zone_name(node):
-    assert (await node.create("198.51.100.0/24")).json["rule"] == "name"
+    with capture_logs() as logs:
+        assert (await node.create("198.51.100.0/24")).json["name"] == "198.51.100.0/24."
+    assert "zone_named_like_network" in [entry["event"] for entry in logs]
 
 
 async def test_zones_are_found_by_network(node):

@@ -27,7 +27,7 @@ from aspen.dns.zones.rules import check_record
 from aspen.dns.zones.zone import Node
 from aspen.dns.zones.zone_file import ZoneFileAnnotation
 from aspen.errors import LevelTooLow, MasterFileError, ZoneRuleError
-from aspen.state.level import FIRST_LEVEL, LEVELS, cluster_level
+from aspen.state.level import FIRST_LEVEL, LEVELS, cluster_level, level_too_low
 from aspen.state.settings import LmdbSettings
 from aspen.state.zones.commands import ZoneLayers
 from aspen.state.zones.reader import LmdbZone, LmdbZones
@@ -38,10 +38,6 @@ _HEADER_BYTES: Final = 13
 """An upper bound on the encoded size of an annotation, not counting its comments and disabled records."""
 _RRSET_SURCHARGE_BYTES: Final = 48
 """Each RRset counts this much more towards the limit for the zone, to bound the memory of the import."""
-_LEVEL_TOO_LOW: Final = (
-    "not every member of the cluster runs a version that supports comments and disabled records: "
-    "upgrade all first"
-)
 _RRsetKey = tuple[bytes, int]
 
 
@@ -164,7 +160,7 @@ class ImportedAnnotations:
             await self._stage.flush()
         except LevelTooLow:
             if self._is_explicit:
-                raise LevelTooLow(_LEVEL_TOO_LOW) from None
+                raise _level_error(zones) from None
             reason = "comments and disabled records were skipped: import the file again once every member "
             warnings.append(ImportRemark(0, reason + "has been upgraded to a version that supports them"))
         return warnings
@@ -232,13 +228,18 @@ class ImportedAnnotations:
             new.texts = old.texts
 
 
+def _level_error(zones: LmdbZones) -> LevelTooLow:
+    feature = "supports comments and disabled records"
+    return level_too_low(LmdbSettings(zones.store), LEVELS[ZoneLayers], feature)
+
+
 def _check_level(zones: LmdbZones) -> None:
     """Raise `LevelTooLow` without delay if the cluster has an older member.
 
     The first level proves nothing, because a new cluster starts there. Staging then retries for a while.
     """
     if FIRST_LEVEL < cluster_level(LmdbSettings(zones.store)) < LEVELS[ZoneLayers]:
-        raise LevelTooLow(_LEVEL_TOO_LOW)
+        raise _level_error(zones)
 
 
 def _items(annotation: Annotation) -> set[object]:

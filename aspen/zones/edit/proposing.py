@@ -15,7 +15,7 @@ from aspen.dns.zones.rules import ZoneRecord
 from aspen.dns.zones.zone import ZoneReader
 from aspen.errors import CommandError, CommandTooLarge, InvariantViolation, LevelTooLow, Overloaded, ZoneError
 from aspen.state.commands import Rejected
-from aspen.state.level import LEVELS, cluster_level
+from aspen.state.level import LEVELS, cluster_level, level_too_low
 from aspen.state.ports import Proposer, propose_setting
 from aspen.state.settings import LmdbSettings, SettingDelete, SettingPut
 from aspen.state.zones.apply import read_only_secondary
@@ -231,7 +231,7 @@ async def wait_for_level(settings: LmdbSettings, level: int, feature: str) -> No
         if cluster_level(settings) >= level:
             return
         await asyncio.sleep(limits.CLUSTER_LEVEL_FAST_CHECK_MS / 1_000)
-    raise LevelTooLow(f"not every member of the cluster runs a version that {feature}: upgrade all first")
+    raise level_too_low(settings, level, feature)
 
 
 def check_editable(zone: ZoneReader) -> None:

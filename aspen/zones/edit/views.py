@@ -23,8 +23,8 @@ from aspen.dns.zones.views import (
     read_views,
     view_setting,
 )
-from aspen.errors import HttpError, InputError, LevelTooLow
-from aspen.state.level import LEVELS, cluster_level
+from aspen.errors import HttpError, InputError
+from aspen.state.level import LEVELS, cluster_level, level_too_low
 from aspen.state.ports import Consistency, Proposer, propose_setting
 from aspen.state.settings import LmdbSettings, SettingDelete, SettingsSwap, settings_digest
 from aspen.state.zones.commands import ZoneLayers
@@ -148,12 +148,8 @@ class ViewAdmin:
             log.info("view_deleted", view=name)
 
     def _require_level(self) -> None:
-        level = cluster_level(self._settings)
-        if level < VIEWS_LEVEL:
-            raise LevelTooLow(
-                f"views need feature level {VIEWS_LEVEL}, but the cluster is at level {level}: "
-                "upgrade all members first"
-            )
+        if cluster_level(self._settings) < VIEWS_LEVEL:
+            raise level_too_low(self._settings, VIEWS_LEVEL, "has views")
 
     def _require_keys(self, definition: ViewDefinition) -> None:
         keys = TsigKeys(self._settings)

@@ -1,7 +1,8 @@
 """The request bodies of PowerDNS clients.
 
-Every field that PowerDNS acts on is declared here, so that it is either translated or rejected. Clients also
-send read-only and unknown fields, and `null` for fields that they omit. Those are ignored.
+Every field that PowerDNS acts on is declared here, so that it is translated, rejected or logged (see
+`zone_fields.py`). Clients also send read-only and unknown fields, and `null` for fields that they omit.
+Those are ignored.
 """
 
 from __future__ import annotations
@@ -77,8 +78,8 @@ class PowerDnsZone(msgspec.Struct, frozen=True):
     def __post_init__(self) -> None:
         if self.kind and self.kind.lower() not in (*_IS_SECONDARY, "producer"):
             raise ValueError("`kind` must be Native, Master or Slave; use `aspen zone consume` for a catalog")
-        if self.nsec3param or self.nsec3narrow:
-            raise ValueError("Aspen signs with NSEC: leave `nsec3param` and `nsec3narrow` empty")
+        if self.nsec3param:
+            raise ValueError("Aspen signs with NSEC: leave `nsec3param` empty")
         if self.zone and (self.rrsets or self.nameservers):
             raise ValueError("`zone` contains all records: omit `rrsets` and `nameservers`")
 

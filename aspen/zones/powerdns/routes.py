@@ -40,6 +40,7 @@ from aspen.zones.powerdns.rrset_routes import RRsetRoutes
 from aspen.zones.powerdns.tsig_routes import TsigRoutes
 from aspen.zones.powerdns.variant_routes import VariantRoutes
 from aspen.zones.powerdns.view_routes import ViewRoutes
+from aspen.zones.powerdns.zone_fields import decode_zone
 from aspen.zones.powerdns.zone_routes import ZoneRoutes
 from aspen.zones.routes.defaults import ZoneDefaults
 from aspen.zones.routes.routes import send_zone
@@ -247,13 +248,14 @@ class PowerDnsRoutes:
         return user_rrsets(zone, self._aliases.in_view(zone.view).in_zone(zone.apex), only_owner)
 
     async def create(self, call: Call, body: bytes) -> object:
-        new = decode_body(body, PowerDnsZone)
+        ignored: list[str] = []
+        new = decode_zone(body, ignored)
         name = zone_name_from_text(new.name) if new.name else None
         if name is not None and name.view:
             await call.wait_for_consistency(self._proposer)
-            await self._variant_routes.create(call, name, new)
+            await self._variant_routes.create(call, name, decode_body(body, PowerDnsZone))
         else:
-            name = ZoneName(await self._zone_routes.create(call, new))
+            name = ZoneName(await self._zone_routes.create(call, new, ignored))
         return await self.show(call, name)
 
     async def notify(self, _call: Call, name: ZoneName) -> object:

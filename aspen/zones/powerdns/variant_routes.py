@@ -101,6 +101,7 @@ class VariantRoutes:
             serial = zone.serial
         differs = {
             "`kind` and `masters`": requested.is_secondary or requested.masters or requested.presigned,
+            "`nsec3narrow`": requested.nsec3narrow,
             "`dnssec`": signed not in (None, self._dnssec.stays_signed(name.apex)),
             "`serial`": (requested.serial or 0) > _PLACEHOLDER_SERIAL
             and is_newer(requested.serial or 0, serial),

@@ -11,14 +11,12 @@ from functools import partial
 from typing import Final
 
 from aspen import limits
-from aspen.dns.text.tokens import parse_name
-from aspen.dns.wire.message import NS
-from aspen.dns.wire.name import ROOT, name_from_text, name_to_text
+from aspen.dns.wire.name import name_to_text
 from aspen.dns.zones.powerdns_metadata import SOA_EDIT_API, with_stored_values
 from aspen.dns.zones.record_input import apex_from_text, validate_zone_settings
-from aspen.dns.zones.tsig_keys import TsigKeys
 from aspen.dns.zones.zone import ZoneSettings
 from aspen.errors import InputError, ZoneError
+from aspen.http.ignored import IgnoredInputLog
 from aspen.http.permissions import ALL_ZONES
 from aspen.http.server.routing import Call, Handler
 from aspen.operations import Operation
@@ -36,7 +34,8 @@ from aspen.zones.powerdns import (
     zone_settings,
 )
 from aspen.zones.powerdns.dnssec_routes import DnssecRoutes
-from aspen.zones.powerdns.requests import PowerDnsZone, decode_body, request_author
+from aspen.zones.powerdns.requests import PowerDnsZone, request_author
+from aspen.zones.powerdns.zone_fields import FieldFilter, decode_zone
 from aspen.zones.routes.defaults import ZoneDefaults
 from aspen.zones.secondary.admin import SecondaryZoneAdmin
 from aspen.zones.secondary.transfer_client import TransferClient
@@ -60,7 +59,7 @@ class ZoneRoutes:
         self._now_s = changes.now_s
         self._author = ZoneAuthor(changes)
         self._cluster_settings = LmdbSettings(changes.zones.store)
-        self._tsig_keys = TsigKeys(self._cluster_settings)
+        self._ignored_log = IgnoredInputLog("powerdns")
         self._secondary_zones = SecondaryZoneAdmin(changes.proposer, changes.zones, transfers)
         self._dnssec = dnssec
         self._aliases = aliases
@@ -82,20 +81,17 @@ class ZoneRoutes:
 
     # --- creating a zone ----------------------------------------------------------------------
 
-    async def create(self, call: Call, new: PowerDnsZone) -> bytes:
-        """Create a zone and return its name."""
+    async def create(self, call: Call, new: PowerDnsZone, ignored: list[str]) -> bytes:
+        """Create a zone and return its name. `ignored` is the list that `decode_zone` has filled."""
         call.caller.require_access(ALL_ZONES, write=True)
         if not (new.name and new.kind):
             raise InputError("a new zone needs `name` and `kind`")
         apex = apex_from_text(new.name)
-        record_changes.require_same_spelling(new.name, apex)
         await call.wait_for_consistency(self._proposer)
         if self._zones.has(apex):
             raise ZoneError.Exists(f"there is a zone {name_to_text(apex)} already")
-        self._check_fields(apex, new, is_secondary=bool(new.is_secondary))
+        new = await self._usable_fields(call, apex, new, ignored, is_secondary=bool(new.is_secondary))
         settings = validate_zone_settings(zone_settings.requested_settings(ZoneSettings(), new))
-        if settings.powerdns_metadata:
-            await zone_settings.wait_until_storable(self._cluster_settings)
         if new.is_secondary:
             await self._create_secondary(call, apex, new, settings)
         else:
@@ -136,8 +132,6 @@ class ZoneRoutes:
     async def _create_secondary(
         self, call: Call, apex: bytes, new: PowerDnsZone, settings: ZoneSettings
     ) -> None:
-        if new.nameservers or new.dnssec or new.serial:
-            raise InputError("the primary determines a secondary zone's `nameservers`, `dnssec` and `serial`")
         primaries = zone_settings.signed_primaries(new.masters or (), settings)
         if not self._is_upgraded:
             await self._secondary_zones.make_secondary(apex, primaries, request_author(call))
@@ -155,14 +149,14 @@ class ZoneRoutes:
     # --- modifying a zone ---------------------------------------------------------------------
 
     async def configure(self, call: Call, apex: bytes, body: bytes) -> None:
-        requested = decode_body(body, PowerDnsZone)
+        ignored: list[str] = []
+        requested = decode_zone(body, ignored)
         with self._zones.existing(apex) as zone:
             old_primaries = zone.primaries
             old_settings = zone.settings
         is_secondary = bool(old_primaries) if requested.is_secondary is None else requested.is_secondary
         changes_role = is_secondary != bool(old_primaries)
-        self._check_unchanged_fields(apex, requested)
-        self._check_fields(apex, requested, is_secondary=is_secondary)
+        requested = await self._usable_fields(call, apex, requested, ignored, is_secondary=is_secondary)
 
         def change_settings(old: ZoneSettings) -> ZoneSettings:
             new = zone_settings.requested_settings(old, requested)
@@ -173,8 +167,6 @@ class ZoneRoutes:
 
         # Check the settings now, but store them last, because the other steps are more likely to fail.
         settings = change_settings(old_settings)
-        if settings.powerdns_metadata:
-            await zone_settings.wait_until_storable(self._cluster_settings)
         if changes_role or requested.masters or requested.slave_tsig_key_ids is not None:
             masters = requested.masters or representations.masters(old_primaries, old_settings)
             primaries = zone_settings.signed_primaries(masters, settings) if is_secondary else ()
@@ -192,16 +184,6 @@ class ZoneRoutes:
         if not is_secondary:
             await self._raise_serial(call, apex, bounds)
 
-    def _check_unchanged_fields(self, apex: bytes, requested: PowerDnsZone) -> None:
-        """Reject changes to the fields that apply only to a new zone. Clients may send them back."""
-        if requested.name and apex_from_text(requested.name) != apex:
-            raise InputError("a zone can't be renamed")
-        if requested.nameservers:
-            with self._zones.existing(apex) as zone:
-                nameservers = {rdata.lower() for rdata in (zone.node(apex) or {})[NS].rdatas}
-            if {parse_name(name, ROOT).lower() for name in requested.nameservers} != nameservers:
-                raise InputError("`nameservers` applies only to a new zone: replace the NS RRset instead")
-
     async def _set_primaries(self, call: Call, apex: bytes, primaries: Sequence[str] | None) -> None:
         """Make the zone a secondary zone, or a primary zone if `primaries` is None."""
         # Whoever sets the primaries can make the node connect to any address.
@@ -213,28 +195,20 @@ class ZoneRoutes:
 
     # --- steps of both requests ---------------------------------------------------------------
 
-    def _check_fields(self, apex: bytes, requested: PowerDnsZone, *, is_secondary: bool) -> None:
-        """Reject fields that could neither take effect nor be read back. The zone may not exist yet."""
-        info = self._zones.info(apex)
-        catalog = self._zones.catalog()
-        if requested.kind and (requested.kind.lower() == "producer") != (apex == catalog):
+    async def _usable_fields(
+        self, call: Call, apex: bytes, requested: PowerDnsZone, ignored: list[str], *, is_secondary: bool
+    ) -> PowerDnsZone:
+        """Return the fields that can take effect, and log the others. Raises `InputError`."""
+        field_filter = FieldFilter(self._zones, apex, requested, ignored)
+        usable = await field_filter.usable_fields(call.caller, is_secondary=is_secondary)
+        if usable.kind and (usable.kind.lower() == "producer") != (apex == self._zones.catalog()):
             raise InputError("only the catalog zone has the `kind` Producer: see `aspen zone catalog`")
-        if requested.catalog and apex_from_text(requested.catalog) != catalog:
-            raise InputError("`catalog` must be empty or name the cluster's catalog zone")
-        if requested.presigned and (info is None or info.presigned is None):
-            raise InputError("use `aspen zone import --presigned` for a zone that another server signs")
-        if is_secondary and requested.has_records:
+        if is_secondary and usable.has_records:
             raise InputError("a secondary zone gets its records from its primary")
-        if is_secondary and requested.masters == ():
+        if is_secondary and usable.masters == ():
             raise InputError("a secondary zone needs at least one address in `masters`")
-        # A client that promotes a zone may send back the primaries that it has read.
-        old_masters = () if info is None else representations.masters(info.primaries, info.settings)
-        if not is_secondary and requested.masters and requested.masters != old_masters:
-            raise InputError("only a zone of the `kind` Slave has `masters`")
-        for key_id in (*(requested.master_tsig_key_ids or ()), *(requested.slave_tsig_key_ids or ())):
-            name = representations.parse_key_id(key_id)
-            if self._tsig_keys.get(name_from_text(name)) is None:
-                raise InputError(f"there is no TSIG key {name}")
+        self._ignored_log.record(call.caller, ignored, zone=name_to_text(apex))
+        return usable
 
     async def _import_records(
         self,

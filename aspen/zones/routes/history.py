@@ -19,10 +19,10 @@ from aspen.dns.zones.diff import compare
 from aspen.dns.zones.rules import ZoneRecord
 from aspen.dns.zones.variant_name import ZoneName
 from aspen.dns.zones.variants import ABSENT, hidden_type
-from aspen.errors import InputError, LevelTooLow, ZoneError
+from aspen.errors import InputError, ZoneError
 from aspen.http.permissions import ALL_ZONES
 from aspen.http.server.routing import Call
-from aspen.state.level import LEVELS, cluster_level
+from aspen.state.level import LEVELS, cluster_level, level_too_low
 from aspen.state.ports import Consistency, Proposer
 from aspen.state.settings import LmdbSettings
 from aspen.state.zones.commands import Author, ChangeChannel, ZoneAttributed
@@ -127,10 +127,9 @@ class HistoryRoutes:
         return Undone(str(ZoneName(apex, self._view)), result.serial, result.changed, view)
 
     def _check_available(self, history: ZoneHistory) -> None:
-        if cluster_level(LmdbSettings(self._zones.store)) < LEVELS[ZoneAttributed]:
-            raise LevelTooLow(
-                "not every member runs a version that supports zone history; upgrade all members first"
-            )
+        settings = LmdbSettings(self._zones.store)
+        if cluster_level(settings) < LEVELS[ZoneAttributed]:
+            raise level_too_low(settings, LEVELS[ZoneAttributed], "supports zone history")
         if history.zone is None and next(history.entries(), None) is None:
             raise ZoneError.NotFound(f"there is no zone {name_to_text(history.apex)}")
 

@@ -231,10 +231,10 @@ class ZoneRoutes:
         return ZoneList(tuple(views), more)
 
     async def create(self, call: Call, new: NewZone) -> ZoneView:
-        if is_network(new.name.removesuffix(".")):
-            reason = f"{new.name} is a network, not a domain name: use POST /v1/reverse-zones"
-            raise ZoneError.RuleBroken(reason, rule="name")
         await self._author.on_behalf_of(_request_author(call)).create(new)
+        if is_network(new.name.removesuffix(".")):
+            # It is a valid domain name, although the client has probably meant a reverse zone.
+            log.warning("zone_named_like_network", zone=new.name, advice="use POST /v1/reverse-zones")
         return self._zone_response(call, apex_from_text(new.name))
 
     async def show(self, call: Call, apex: bytes) -> ZoneView:
