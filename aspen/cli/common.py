@@ -10,6 +10,7 @@ Heavy modules such as aiohttp and rich are imported where they are used, to keep
 from __future__ import annotations
 
 import json
+import logging
 import sys
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
 from contextlib import AbstractAsyncContextManager, contextmanager, nullcontext
@@ -50,6 +51,9 @@ Addrs = Annotated[
 Token = Annotated[
     str | None,
     option("--token", "Bearer token for the admin API.", envvar="ASPEN_ADMIN_TOKEN", show_envvar=True),
+]
+WithComments = Annotated[
+    bool, option("--comments", "In a pipe, print the lines that start with ; to standard output too.")
 ]
 DataDir = Annotated[Path, option("DIR", "The node's data directory.")]
 Consistency = Annotated[
@@ -112,6 +116,7 @@ class Nodes(Output):
 
     def __init__(self, as_json: Json = False, addr: Addrs = None, token: Token = None) -> None:
         super().__init__(as_json)
+        logging.getLogger("aspen.client").disabled = as_json  # Its messages are notes for people.
         self.explicit_token = token
         """The token from --token or ASPEN_ADMIN_TOKEN."""
         entries = [entry.strip() for text in addr or () for entry in text.split(",")]

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import sys
 from collections.abc import Iterable, Iterator
+from functools import partial
 from typing import TYPE_CHECKING, Annotated, Any
 
 from aspen.cli.command import option
@@ -39,7 +41,7 @@ class DryRunNodes(Nodes):
             # Leave out `answer` and `check`, because the command has already received them as call results.
             diff = {key: value for key, value in self.diff.items() if key not in ("answer", "check")}
             document = {**document, "dry_run": diff}
-            text = "\n".join(_diff_lines(diff))
+            text = partial(print_record_lines, _diff_lines(diff))
         super().show(document, text)
 
 
@@ -53,6 +55,18 @@ def _diff_lines(diff: dict[str, Any]) -> Iterator[str]:
     if is_truncated:
         yield "… and more"
     yield f"dry run, nothing was changed: {diff['removed']} to remove, {diff['added']} to add"
+
+
+def is_comment(line: str) -> bool:
+    """Return True for a line of `record_lines`, or of a diff of them, that isn't a served record."""
+    return line.startswith((";", "+;", "-;"))
+
+
+def print_record_lines(lines: Iterable[str], *, with_comments: bool = False) -> None:
+    """Print lines. In a pipe, comments go to standard error, because a script would take them for records."""
+    comment_file = sys.stdout if with_comments or sys.stdout.isatty() else sys.stderr
+    for line in lines:
+        print(line, file=comment_file if is_comment(line) else sys.stdout)
 
 
 def record_lines(rrsets: Iterable[dict[str, Any]]) -> Iterator[str]:

@@ -132,8 +132,6 @@ def _hint(error: AspenError) -> str:
     match error:
         case ClientError(code="unreachable"):
             return "Start a node with `aspen dev`, or select another one with --addr or ASPEN_ADDR."
-        case ClientError(code="not_found") if str(error) == "no such route":
-            return "The node may be too old for this command. Upgrade it, or select another one with --addr."
         case ClientError(code="key_exists"):
             return "Add --replace to overwrite it."
         case ClientError(code="bad_json") if any(phrase in str(error) for phrase in _UNKNOWN_TO_NODE):

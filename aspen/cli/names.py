@@ -19,7 +19,7 @@ from aspen.dns.text import lenient
 from aspen.dns.text.lenient import ROUTE_53_STAR as ROUTE_53_STAR
 from aspen.dns.text.lenient import NameQualifier as NameQualifier
 from aspen.dns.zones.variant_name import check_view_name, split_view
-from aspen.errors import InputError
+from aspen.errors import ClientError, InputError
 
 _T = TypeVar("_T")
 _TTL: Final = re.compile(r"\d+(?:[wdhms]\d*)*", re.IGNORECASE | re.ASCII)
@@ -43,9 +43,17 @@ def with_view(name: str, view: str) -> str:
     return f"{name.removesuffix('.')}..{view}" if view else name
 
 
+def _split_view(text: str) -> tuple[str, str]:
+    """Split off a valid view. Otherwise the text is a name with an empty label, which the node rejects."""
+    try:
+        return split_view(text)
+    except InputError:
+        return text, ""
+
+
 def _keeping_view(rule: Callable[[str, lenient.Note], str], text: str, note: lenient.Note) -> str:
     """Apply a rule to the name in `NAME[..VIEW]`."""
-    name, view = split_view(text.strip())
+    name, view = _split_view(text.strip())
     return with_view(rule(name, note), view) if view else rule(text, note)
 
 
@@ -76,17 +84,14 @@ def zone_argument(text: str) -> str:
 
 def zones_argument(text: str) -> list[str]:
     """Parse the name of a new zone, or a network that has one or more reverse zones."""
-    return _read_argument(_new_zone_names, text)
-
-
-def _new_zone_names(text: str, note: lenient.Note) -> list[str]:
-    _, view = split_view(text)
-    if view:
-        raise InputError(
-            f"a variant is created by its first change, such as `aspen record set NAME..{view} TYPE DATA` or "
-            f"`aspen zone import {text} FILE`"
+    _, view = _split_view(text)
+    if view:  # Scripts expect the same failure as for any other name that the node rejects.
+        reason = (
+            f"{text!r} has an empty label. If it names a variant, create that by its first change, such as "
+            f"`aspen record set NAME..{view} TYPE DATA` or `aspen zone import {text} FILE`"
         )
-    return lenient.zone_names(text, note)
+        raise ClientError(422, "rule_broken", reason)
+    return _read_argument(lenient.zone_names, text)
 
 
 def reverse_name(text: str) -> str:

@@ -11,8 +11,8 @@ from typing import TYPE_CHECKING, Annotated, Any, Final
 
 from aspen.cli import bulk
 from aspen.cli.command import Group, argument, option
-from aspen.cli.common import Consistency, JsonList, Nodes, Output, printable
-from aspen.cli.dry_run import DryRunNodes, record_lines
+from aspen.cli.common import Consistency, JsonList, Nodes, Output, WithComments, printable
+from aspen.cli.dry_run import DryRunNodes, print_record_lines, record_lines
 from aspen.cli.findings import finding_as_warning, lint_after_change, print_warnings
 from aspen.cli.names import (
     NameQualifier,
@@ -244,6 +244,7 @@ def get(
     name: Owner,
     rrtype: OnlyType = None,
     zone: Zone = None,
+    with_comments: WithComments = False,
     consistency: Consistency = "consistent",
 ) -> None:
     """Print the records of NAME, with comments and disabled records. Exits 3 if there are no records."""
@@ -260,7 +261,9 @@ def get(
         return records
 
     records = nodes.call_zones(action)
-    nodes.show({"records": records}, lambda: _print_records(records))
+    nodes.show(
+        {"records": records}, lambda: print_record_lines(record_lines(records), with_comments=with_comments)
+    )
 
 
 @app.command(name="list")
@@ -270,6 +273,7 @@ def list_records(
     rrtype: Annotated[
         str | None, option("--type TYPE", "Only records of this type.", parser=type_argument)
     ] = None,
+    with_comments: WithComments = False,
     consistency: Consistency = "consistent",
 ) -> None:
     """List all records in a zone. Exits 3 if the zone does not exist."""
@@ -283,7 +287,7 @@ def list_records(
             if nodes.as_json:
                 document.add(page)
             else:
-                _print_records(page)
+                print_record_lines(record_lines(page), with_comments=with_comments)
             last_name = page[-1]["name"] if page else last_name
 
     nodes.call_zones(action)
@@ -426,8 +430,3 @@ def _print_alias_lookups(lookups: Iterable[dict[str, Any]]) -> None:
         if lookup["addresses"]:
             addresses = ", ".join(lookup["addresses"])
             print(f"{lookup['target']} has {addresses}; it is looked up about every {lookup['interval_s']} s")
-
-
-def _print_records(rrsets: Iterable[dict[str, Any]]) -> None:
-    for line in record_lines(rrsets):
-        print(line)

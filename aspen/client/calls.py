@@ -7,9 +7,11 @@ from one of the two classes and supplies the transport. The zone operations are 
 
 from __future__ import annotations
 
+import logging
 import os
 import re
-from collections.abc import AsyncGenerator, AsyncIterable, Collection, Iterable, Mapping, Sequence
+from collections.abc import AsyncGenerator, AsyncIterable, Collection, Iterable, Iterator, Mapping, Sequence
+from contextlib import contextmanager
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeVar
 from urllib.parse import quote, urlsplit
 
@@ -27,12 +29,14 @@ from aspen.limits import (
     KV_SCAN_DEFAULT,
     PROFILE_FETCH_TIMEOUT_MS,
 )
-from aspen.operations import Operation, admin, folders, grants, kv, kv_types, pkarr, zones
+from aspen.operations import Operation, admin, bulk, folders, grants, kv, kv_types, pkarr, reverse, zones
 from aspen.operations import audit as audit_log
 from aspen.operations.folders import FolderChanged, FolderPreview
 
 if TYPE_CHECKING:
     from yarl import URL
+
+log = logging.getLogger("aspen.client")
 
 T = TypeVar("T")
 Query = Mapping[str, str | bytes]
@@ -67,7 +71,15 @@ _SUB_PATH: Final = re.compile(r"(/(?!\.\.?(/|$))([\w.~+@:=-]|%[0-9A-F]{2})+)*", 
 # The ends of URLs that people copy from the dashboard or from other clients. They belong to the node itself.
 _OWN_PATH: Final = re.compile(r"/(ui|v1|pkarr|dns-query)$")
 # The reasons with which a node answers 404 for a route that it lacks. It may take the path for a pkarr key.
-_UNKNOWN_ROUTE: Final = ("no such route", "unknown path")
+_UNKNOWN_ROUTE: Final = ("no such route", "unknown path", "there is nothing at this path")
+# The error codes for operations that a node is too old for, by route. All others have the code `unsupported`.
+_TOO_OLD_CODES: Final = {
+    **dict.fromkeys((bulk.PASTE.route, bulk.COPY.route, bulk.REPLACE_ADDRESS.route), "no_bulk_changes"),
+    bulk.DRY_RUNS[bulk.REPLACE_ADDRESS].route: "no_bulk_changes",
+    **dict.fromkeys(
+        (reverse.FIND_REVERSE_ZONES.route, reverse.CREATE_REVERSE_ZONES.route), "no_reverse_zones"
+    ),
+}
 _SHOWN_CHARS: Final = 300  # The maximum length of an invalid address when it is quoted in an error message.
 
 
@@ -93,7 +105,7 @@ def parse_url(text: str) -> NodeUrl:
     """Parse a node's base URL. A bare `host:port` means HTTP. Raises `ConfigError` if it is invalid."""
     try:
         parts = urlsplit(text if "://" in text else f"http://{text}")
-        path = _OWN_PATH.sub("", parts.path.rstrip("/"))
+        path = _OWN_PATH.sub("", parts.path.rstrip("/")).rstrip("/")
         url = NodeUrl(parts.scheme, parts.hostname or "", parts.port, path)
         url.host.encode("idna")  # rejects labels longer than 63 bytes, which the resolver would fail on
     except ValueError:
@@ -163,6 +175,35 @@ def response_error(status: int, body: bytes, is_write: bool, path: str = "") -> 
         error_class = errors.ClientOutcomeUnknown if is_write else errors.ClientUnavailable
         return error_class(status, code, reason)
     return errors.ClientError(status, code, reason, mistakes=details.mistakes)
+
+
+def too_old_error(base: object, missing: str, code: str, status: int = 0) -> errors.ClientError:
+    """Return the exception for a node that lacks a feature. `missing` completes the message "… has no …"."""
+    return errors.ClientError(
+        status, code, f"the version at {base} has no {missing}: upgrade all members first"
+    )
+
+
+@contextmanager
+def explaining_old_node(client: KvCalls, operation: Operation) -> Iterator[None]:
+    """Turn the error of a node that lacks an operation into advice, which is not a `ClientNotFound`."""
+    try:
+        yield
+    except errors.ClientError as error:
+        # If an older node mistakes the path for the key of a pkarr packet, it may reject the method.
+        if error.code != "method_not_allowed" and not str(error).startswith(_UNKNOWN_ROUTE):
+            raise
+        base = client.base if isinstance(client, NodeCalls) else "one of the addresses"
+        code = _TOO_OLD_CODES.get(operation.route, "unsupported")
+        raise too_old_error(base, f"`{operation.route}`", code, error.status) from None
+
+
+def _json_object(body: bytes) -> Json:
+    """Decode a JSON object. Return an empty one if the body is anything else."""
+    try:
+        return msgspec.json.decode(body, type=Json)
+    except DECODE_ERRORS:
+        return {}
 
 
 def check_header_value(description: str, text: str) -> str:
@@ -329,32 +370,16 @@ class KvCalls:
         if idempotency_key is not None:
             header_value = to_bytes(idempotency_key, "an idempotency key").decode()
             headers = {**(headers or {}), kv.IDEMPOTENCY_KEY.name: header_value}
-        response = await self.call(
-            operation.method,
-            build_path(operation, *names),
-            build_query(operation, **query),
-            body=body,
-            headers=headers,
-            repeat=operation.repeatable,
-            timeout_ms=timeout_ms,
-        )
-        return response.read(kind)
-
-    async def _perform_recent(
-        self, operation: Operation, kind: type[T], /, *names: bytes, body: Any = None, **query: object
-    ) -> T:
-        """Like `perform`, for an operation that older nodes lack."""
-        try:
-            encoded = None if body is None else msgspec.json.encode(body)
+        with explaining_old_node(self, operation):
             response = await self.call(
-                operation.method, build_path(operation, *names), build_query(operation, **query), body=encoded
+                operation.method,
+                build_path(operation, *names),
+                build_query(operation, **query),
+                body=body,
+                headers=headers,
+                repeat=operation.repeatable,
+                timeout_ms=timeout_ms,
             )
-        except errors.ClientError as error:
-            # An older node may mistake the path for the key of a pkarr packet.
-            if error.status != 405 and not str(error).startswith(_UNKNOWN_ROUTE):
-                raise
-            reason = f"the node runs a version that doesn't support `{operation.route}`: upgrade it"
-            raise errors.ClientError(error.status, "unsupported", reason) from None
         return response.read(kind)
 
     def kv_watch(
@@ -540,7 +565,7 @@ class KvCalls:
         Pass the result's `revision` to the other folder methods, to have them act on exactly these keys.
         """
         query: Json = {"prefix": to_bytes(prefix, "a prefix"), "to": to_optional_bytes(to, "a prefix")}
-        return await self._perform_recent(folders.PREVIEW, FolderPreview, consistency=consistency, **query)
+        return await self.perform(folders.PREVIEW, FolderPreview, consistency=consistency, **query)
 
     async def kv_export_folder(
         self, prefix: str | bytes, *, revision: int | None = None
@@ -593,7 +618,7 @@ class KvCalls:
 
     async def _change_folder(self, operation: Operation, request: folders.FolderDelete) -> FolderChanged:
         return await folders.run_steps(
-            request, lambda step: self._perform_recent(operation, FolderChanged, body=step)
+            request, lambda step: self.perform(operation, FolderChanged, body=step)
         )
 
     # --- leases -------------------------------------------------------------------------------
@@ -639,6 +664,7 @@ class NodeCalls(KvCalls):
     base: NodeUrl | URL
     has_written = False
     """Whether this client has sent a write that may have been applied."""
+    _sub_path: str | None = None
 
     async def exchange(
         self,
@@ -649,8 +675,33 @@ class NodeCalls(KvCalls):
         headers: Mapping[str, str] | None,
         timeout_ms: int | None,
     ) -> tuple[int, bytes, str]:
-        """Send a request once. Return the response's status, its body and its `Aspen-Revision` header."""
+        """Send a request once. Return the response's status, its body and its `Aspen-Revision` header.
+
+        `path` includes the sub-path, if there is one.
+        """
         raise NotImplementedError
+
+    async def _find_sub_path(self) -> str:
+        """Return the sub-path that precedes the path of each request. It is determined only once.
+
+        The path in an address may be the sub-path of a proxy, or the rest of a URL that was copied from
+        elsewhere, such as `/api/v1` or `/health`. The text can't tell them apart, so the server is asked. The
+        path is dropped if a node finds no probe below it, and a node answers that probe at the root.
+        """
+        if self._sub_path is None:
+            path = parse_url(str(self.base)).path
+            if path and await self._is_superfluous(path):
+                log.warning("the path in %s is ignored, because the node is served without it", self.base)
+                path = ""
+            self._sub_path = path
+        return self._sub_path
+
+    async def _is_superfluous(self, path: str) -> bool:
+        status, body, _ = await self.exchange("GET", path + admin.READYZ.path, None, None, None, None)
+        if status not in (400, 404, 405) or "error" not in _json_object(body):
+            return False
+        status, body, _ = await self.exchange("GET", admin.READYZ.path, None, None, None, None)
+        return status in (200, 503) and bool(_json_object(body))
 
     async def request(
         self,
@@ -669,14 +720,17 @@ class NodeCalls(KvCalls):
         `timeout_ms` applies to the whole request, and 0 disables it.
         """
         is_write = method not in ("GET", "HEAD")
+        sub_path = await self._find_sub_path()
         try:
-            status, content, revision = await self.exchange(method, path, query, body, headers, timeout_ms)
+            status, content, revision = await self.exchange(
+                method, sub_path + path, query, body, headers, timeout_ms
+            )
             if not (200 <= status < 300 or status in accept):
                 raise response_error(status, content, is_write, path)
         except errors.ClientUnavailable:
             raise  # The request had no effect, so `has_written` stays unchanged.
         except errors.ClientError as error:
-            if self.base.path.strip("/") and str(error).startswith(_UNKNOWN_ROUTE):
+            if sub_path and str(error).startswith(_UNKNOWN_ROUTE):
                 # As `ClientNotFound`, a mistyped sub-path would make every key and zone seem to be missing.
                 reason = (
                     f"{self.base} has no route {path}: the address has a wrong path, or the node is too old"
@@ -818,7 +872,7 @@ class NodeCalls(KvCalls):
 
     async def grants(self) -> list[dict[str, Any]]:
         """Return the permissions of single sign-on users and groups."""
-        return list((await self._perform_recent(grants.GRANTS, Json))["grants"])
+        return list((await self.perform(grants.GRANTS, Json))["grants"])
 
     async def grant_put(
         self, subject: str, *, read: Sequence[str] = (), write: Sequence[str] = (), admin: bool = False
@@ -828,11 +882,11 @@ class NodeCalls(KvCalls):
         `read` and `write` list resources, as for a token. `admin` gives full access instead.
         """
         access = {"read": read, "write": write, "admin": admin}
-        return await self._perform_recent(grants.SET_GRANT, Json, to_bytes(subject, "a subject"), body=access)
+        return await self.perform(grants.SET_GRANT, Json, to_bytes(subject, "a subject"), body=access)
 
     async def grant_delete(self, subject: str) -> dict[str, Any]:
         """Revoke the grant of a user or group. Raises `ClientNotFound` if it has none."""
-        return await self._perform_recent(grants.REVOKE_GRANT, Json, to_bytes(subject, "a subject"))
+        return await self.perform(grants.REVOKE_GRANT, Json, to_bytes(subject, "a subject"))
 
     async def audit(
         self,
@@ -853,12 +907,12 @@ class NodeCalls(KvCalls):
         To get older entries, pass the result's `next_before` as `before`. Raises `ClientUnavailable` with the
         code `level_too_low` until all members support the audit log.
         """
-        query: Json = {"by": by, "zone": zone, "kind": kind, "source": source, "text": text}
+        query: Json = {"by": by, "zone": zone, "kind_": kind, "source": source, "text": text}
         query |= {"since_ms": since_ms, "until_ms": until_ms, "consistency": consistency}
         entries: list[audit_log.AuditEntry] = []
         while True:
             page_size = min(limit - len(entries), AUDIT_PAGE_MAX)
-            page = await self._perform_recent(
+            page = await self.perform(
                 audit_log.AUDIT, audit_log.AuditPage, before=before, limit=page_size, **query
             )
             entries += page.entries

@@ -50,7 +50,7 @@ class NodeClient(NodeCalls):
     def __init__(
         self, addr: str = DEFAULT_ADDR, *, token: str | None = None, timeout_ms: int = CLIENT_REQUEST_MS
     ) -> None:
-        self.base = parse_addr(addr)
+        self.base: URL = parse_addr(addr)
         self._headers = {"Authorization": f"Bearer {check_header_value('the token', token)}"} if token else {}
         self._timeout = aiohttp.ClientTimeout(
             total=timeout_ms / 1_000, sock_connect=min(CLIENT_CONNECT_MS, timeout_ms) / 1_000
@@ -132,7 +132,7 @@ class NodeClient(NodeCalls):
         """
         idle_timeout_s = (silence_ms or CLIENT_IDLE_TIMEOUT_MS) / 1_000
         timeout = aiohttp.ClientTimeout(sock_connect=self._timeout.sock_connect, sock_read=idle_timeout_s)
-        target = request_target(path, query)
+        target = request_target(await self._find_sub_path() + path, query)
         async with self._send(
             self._stream_session, "GET", target, body=None, headers=headers, timeouts=timeout
         ) as response:
@@ -201,7 +201,7 @@ class NodeClient(NodeCalls):
         """Send a request and yield its response. Errors of aiohttp are translated into `ClientError`."""
         if session is None:
             raise RuntimeError("use the client as an async context manager")
-        url = URL(str(self.base) + path_and_query, encoded=True)
+        url = URL(str(self.base.origin()) + path_and_query, encoded=True)
         all_headers = {"Accept": "*/*"}
         for name, text in (headers or {}).items():
             all_headers[name] = check_header_value(name, text)

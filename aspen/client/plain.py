@@ -33,6 +33,7 @@ from typing import TypeVar
 from aspen.base.happy_eyeballs import connect
 from aspen.client.calls import (
     NodeCalls,
+    NodeUrl,
     Query,
     check_header_value,
     connect_error,
@@ -52,7 +53,7 @@ class BlockingNodeClient(NodeCalls):
     """A blocking client for one node. Run its calls with `finish`. Each request opens a new connection."""
 
     def __init__(self, addr: str, *, token: str | None = None, timeout_ms: int = CLIENT_REQUEST_MS) -> None:
-        self.base = parse_url(addr)
+        self.base: NodeUrl = parse_url(addr)
         self._headers = {"Authorization": f"Bearer {check_header_value('the token', token)}"} if token else {}
         self._timeout_s = timeout_ms / 1_000
 
@@ -79,7 +80,7 @@ class BlockingNodeClient(NodeCalls):
         timer.start()
         assert not isinstance(body, AsyncIterable)  # for the type checker
         try:
-            connection.request(method, self.base.path + request_target(path, query), body, encoded_headers)
+            connection.request(method, request_target(path, query), body, encoded_headers)
             with connection.getresponse() as response:
                 content = _read_bounded(response)
             if time.monotonic() >= deadline:
@@ -107,7 +108,7 @@ class BlockingNodeClient(NodeCalls):
         except ssl.SSLError as error:
             raise tls_error(self.base, error) from None
         except TimeoutError:
-            message = f"Connection timeout to host {self.base}{path}"
+            message = f"Connection timeout to host {self.base._replace(path=path)}"
             raise connect_error(self.base, OSError(message)) from None
         except OSError as error:
             raise connect_error(self.base, error) from None

@@ -10,17 +10,15 @@ from collections.abc import (
     AsyncIterator,
     Callable,
     Iterable,
-    Iterator,
     Mapping,
     Sequence,
 )
-from contextlib import aclosing, contextmanager, suppress
-from http import HTTPStatus
+from contextlib import aclosing, suppress
 from typing import Any, Final, NamedTuple
 
 import msgspec
 
-from aspen.client.calls import Json, NodeCalls, build_path, build_query
+from aspen.client.calls import Json, NodeCalls, build_path, build_query, explaining_old_node, too_old_error
 from aspen.errors import ClientError, ClientNotFound, ClientOutcomeUnknown
 from aspen.limits import (
     CLIENT_IDLE_TIMEOUT_MS,
@@ -78,8 +76,7 @@ class NodeZones:
     async def _require_views(self) -> None:
         self._has_views = self._has_views or await self._has_route(views.VIEWS)
         if not self._has_views:
-            reason = f"the version at {self._client.base} has no views: upgrade all members first"
-            raise ClientError(0, "no_views", reason)
+            raise too_old_error(self._client.base, "views", "no_views")
 
     async def list_all(self, consistency: str = "consistent") -> list[dict[str, Any]]:
         """Return all zones, sorted by name."""
@@ -202,21 +199,14 @@ class NodeZones:
 
     async def reverse_zones(self, network: str, consistency: str = "consistent") -> dict[str, Any]:
         """Return the reverse `zones` of a network or an address, and those that are `missing`."""
-        return await self._call_reverse(reverse.FIND_REVERSE_ZONES, network=network, consistency=consistency)
+        return await self._call(reverse.FIND_REVERSE_ZONES, network=network, consistency=consistency)
 
     async def create_reverse_zones(
         self, network: str, nameservers: Iterable[str], **fields: Any
     ) -> dict[str, Any]:
         """Create the missing reverse zones of a network. `fields` may be `responsible` and `settings`."""
         body = {"network": network, "nameservers": [*nameservers], **fields}
-        return await self._call_reverse(reverse.CREATE_REVERSE_ZONES, body=body)
-
-    async def _call_reverse(self, operation: Operation, **options: Any) -> dict[str, Any]:
-        try:
-            return await self._call(operation, **options)
-        except ClientNotFound:  # These routes never respond with 404 themselves.
-            reason = f"the version at {self._client.base} can't look up reverse zones by network"
-            raise ClientError(0, "no_reverse_zones", reason) from None
+        return await self._call(reverse.CREATE_REVERSE_ZONES, body=body)
 
     async def paste(
         self, zone: str, text: str | bytes, *, replace: bool = False, ptr: bool = False
@@ -227,8 +217,7 @@ class NodeZones:
         of their addresses are changed too.
         """
         body = text.encode() if isinstance(text, str) else text
-        with self._explaining_old_node():
-            return await self._call_signing(bulk.PASTE, zone, body=body, replace=replace, ptr=ptr)
+        return await self._call_signing(bulk.PASTE, zone, body=body, replace=replace, ptr=ptr)
 
     async def copy(self, source: str, zone: str, *, keep_targets: bool = False) -> dict[str, Any]:
         """Create `zone` with the records of `source`.
@@ -236,8 +225,7 @@ class NodeZones:
         Records that point to a name of the source point to its copy, unless `keep_targets` is set.
         """
         query = build_query(bulk.COPY, source=source, keep_targets=keep_targets)
-        with self._explaining_old_node():
-            return await self._import(bulk.COPY, zone, query, None, _nothing_uploaded)
+        return await self._import(bulk.COPY, zone, query, None, _nothing_uploaded)
 
     async def replace_address(
         self,
@@ -257,19 +245,7 @@ class NodeZones:
         operation = bulk.DRY_RUNS[bulk.REPLACE_ADDRESS] if dry_run else bulk.REPLACE_ADDRESS
         body = {"old": old, "new": new, "zones": list(zones), "expected": expected, "ptr": ptr}
         timeout_ms = REPLACE_ADDRESS_MS + CLIENT_REQUEST_MS
-        with self._explaining_old_node():
-            return await self._client.perform(operation, Json, body=body, timeout_ms=timeout_ms)
-
-    @contextmanager
-    def _explaining_old_node(self) -> Iterator[None]:
-        """Turn the error for an unknown route into advice. An unknown zone has another code."""
-        try:
-            yield
-        except ClientError as error:
-            if error.code != "not_found" and error.status != HTTPStatus.METHOD_NOT_ALLOWED:
-                raise
-            reason = f"the version at {self._client.base} can't paste, copy or replace: upgrade it first"
-            raise ClientError(0, "no_bulk_changes", reason) from None
+        return await self._client.perform(operation, Json, body=body, timeout_ms=timeout_ms)
 
     async def import_zone(
         self,
@@ -389,7 +365,8 @@ class NodeZones:
             while True:
                 done, _ = await asyncio.wait({request}, timeout=CLIENT_IDLE_TIMEOUT_MS / 1_000)
                 if done:
-                    return request.result().read(dict[str, Any])
+                    with explaining_old_node(self._client, operation):
+                        return request.result().read(dict[str, Any])
                 try:
                     progress = (bytes_sent(), await self._running_imports(zone))
                 except ClientError:
@@ -617,7 +594,7 @@ class DryRunZones(NodeZones):
         dry_run = (zones.DRY_RUNS | bulk.DRY_RUNS)[operation]
         if await self._has_route(dry_run):
             return dry_run
-        raise ClientError(0, "no_dry_run", f"the version at {self._client.base} has no dry runs")
+        raise too_old_error(self._client.base, "dry runs", "no_dry_run")
 
     async def _call(self, operation: Operation, *zone: str, **options: Any) -> dict[str, Any]:
         if operation.method == "GET":

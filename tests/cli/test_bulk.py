@@ -48,7 +48,7 @@ def create(zone, records=""):
 
 def records(zone):
     """Return the lines of a zone, without those of `HEAD`."""
-    lines = sh(f"record list {zone}").stdout.splitlines()
+    lines = sh(f"record list {zone} --comments").stdout.splitlines()
     return {line for line in lines if "ns1." not in line}
 
 

@@ -71,6 +71,10 @@ def test_pipe_gets_tab_separated_lines(node):
     assert lines == ["zone\tserial\trecords", "\t".join(rows[0]), "tab\\there\t\t2"]
 
 
+def test_pipe_gets_only_the_header_of_an_empty_table(node):
+    assert aspen(*list_zones(node, [])).stdout == "zone\tserial\trecords\n"
+
+
 def test_column_without_room_is_empty(node):
     zone = {"name": "", "serial": "", "records": "", "settings": {"enabled": False}}
     node.documents["/v1/zones"] = {"zones": [zone], "more": False}

@@ -745,11 +745,38 @@ def test_record_get_shows_annotations(sh):
     sh(CREATE)
     sh("record set example.com MX '10 a' '20 b' --ttl 60 --comment 'Büro\x1b'")
     sh("record disable example.com MX 20 b")
-    assert sh("record get example.com MX").stdout.splitlines() == [
+    assert sh("record get example.com MX --comments").stdout.splitlines() == [
         "; example.com. MX: Büro\\x1b",
         "example.com. 60 IN MX 10 a.example.com.",
         "; disabled: example.com. 60 IN MX 20 b.example.com.",
     ]
+
+
+def test_comments_stay_out_of_a_pipe(sh):
+    sh(CREATE)
+    sh("record set www.example.com A 192.0.2.1 --comment 'the web server'")
+    serial = sh.json("zone show example.com")["serial"]
+    for line in (
+        "record get www.example.com",
+        "record list example.com",
+        "zone show example.com",
+        "record delete www.example.com A --dry-run",
+        f"zone log example.com {serial}",
+    ):
+        result = sh(line)
+        assert "192.0.2.1" in result.stdout, line
+        assert "web server" not in result.stdout, line
+        assert "web server" in result.stderr, line
+    assert "web server" not in sh("zone log example.com").stdout
+    assert "web server" in sh("zone show example.com --comments").stdout
+    assert "web server" in sh("zone export example.com").stdout
+
+
+@pytest.mark.parametrize(
+    "line", ["zone create bad..test --ns a.test", "zone create bad..t+st --ns a.test", "zone show bad..t+st"]
+)
+def test_name_with_an_empty_label_is_rejected_in_json(sh, line):
+    assert json.loads(sh(f"{line} --json", 1).stderr)["error"] == "rule_broken"
 
 
 def test_comment_needs_text_or_clear(sh):
@@ -766,14 +793,14 @@ def test_field_unknown_to_the_node_gets_a_hint(sh, monkeypatch):
 def test_unquoted_comment_is_joined(sh):
     sh(CREATE)
     sh("record comment ns1.example.com A in rack 7", says="read as one comment")
-    assert "A: in rack 7\n" in sh("record get ns1.example.com").stdout
+    assert "A: in rack 7\n" in sh("record get ns1.example.com").stderr
 
 
 def test_comment_alone_is_not_a_record(sh):
     sh(CREATE)
     sh("record comment www.example.com A reserved", says="has no A records")
     sh("record get www.example.com", 3, "reserved")
-    assert "; www.example.com. A: reserved" in sh("record list example.com").stdout
+    assert "; www.example.com. A: reserved" in sh("record list example.com --comments").stdout
 
 
 def test_comment_is_undone_by_its_number(sh):
@@ -781,7 +808,7 @@ def test_comment_is_undone_by_its_number(sh):
     sh("record comment ns1.example.com A kept")
     sh("record comment ns1.example.com A kept 'added later'")
     assert "number 3, +; ns1.example.com. A: added later\n" in sh("zone log example.com").stdout
-    assert sh("zone log example.com --number 2").stdout.endswith("+; ns1.example.com. A: kept\n")
+    assert sh("zone log example.com --number 2").stderr.endswith("+; ns1.example.com. A: kept\n")
     sh("zone log example.com --number 9", 3)
     assert "undid change 3" in sh("zone undo example.com --number 3").stdout
-    assert "added" not in sh("record get ns1.example.com").stdout
+    assert "added" not in sh("record get ns1.example.com --comments").stdout

@@ -202,9 +202,9 @@ def test_node_address_parsing(read):
     [("/dns/aspen/", b"/dns/aspen"), ("/aspen/ui/#/zones", b"/aspen"), ("/ui/", b""), ("/pkarr", b"")],
 )
 async def test_requests_go_to_the_sub_path(run_client, path, prefix):
-    async with fake_node(http_response(200, b'{"revision": 7}')) as node:
+    async with fake_node(http_response(200, b'{"revision": 7}', "Connection: close\r\n")) as node:
         await run_client(node.address + path, put)
-    assert node.received[0].split()[1] == prefix + b"/v1/kv/k"
+    assert node.received[-1].split()[1] == prefix + b"/v1/kv/k"
 
 
 @pytest.mark.parametrize("path", ["/a/../b", "/a b", "/a//b", "/%"])
@@ -213,17 +213,27 @@ def test_ambiguous_sub_path_is_rejected(path):
         parse_url(f"http://node{path}")
 
 
-@pytest.mark.parametrize("action", [methodcaller("grants"), methodcaller("audit")], ids=["grants", "audit"])
-async def test_older_node_is_told_apart(run_client, action):
-    unknown = b'{"error": "not_found", "reason": "unknown path (a pkarr key has 52 characters)"}'
-    async with fake_node(http_response(404, unknown)) as node:
-        with pytest.raises(ClientError, match="upgrade it"):
-            await run_client(node.address, action)
+@pytest.mark.parametrize("call", ["grants", "audit", "tsig_keys"])
+@pytest.mark.parametrize(
+    "reason",
+    [
+        b"no such route",
+        b"unknown path (a pkarr key has 52 characters)",
+        b"there is nothing at this path (a key has 52 characters)",
+    ],
+)
+async def test_older_node_is_told_apart(run_client, call, reason):
+    async with fake_node(http_response(404, b'{"error": "not_found", "reason": "%s"}' % reason)) as node:
+        with pytest.raises(ClientError, match=r"has no `GET /v1/.*`: upgrade all members") as caught:
+            await run_client(node.address, methodcaller(call))
+    assert caught.value.code == "unsupported"
 
 
-async def test_wrong_sub_path_is_not_a_missing_key(run_client, node):
-    with pytest.raises(ClientError, match="wrong path") as caught:
-        await run_client(f"{node.url}/aspen", get)
+async def test_wrong_sub_path_is_not_a_missing_key(run_client):
+    unknown = b'{"error": "not_found", "reason": "no such route"}'
+    async with fake_node(http_response(404, unknown, "Connection: close\r\n")) as node:
+        with pytest.raises(ClientError, match="wrong path") as caught:
+            await run_client(f"{node.address}/aspen/typo", get)
     assert not isinstance(caught.value, errors.ClientNotFound)
 
 

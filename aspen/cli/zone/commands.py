@@ -10,8 +10,17 @@ from typing import TYPE_CHECKING, Annotated, Any
 
 from aspen.cli import bulk
 from aspen.cli.command import Group, argument, option
-from aspen.cli.common import Consistency, JsonList, Nodes, Output, open_output, print_json, print_table
-from aspen.cli.dry_run import DryRunNodes, record_lines
+from aspen.cli.common import (
+    Consistency,
+    JsonList,
+    Nodes,
+    Output,
+    WithComments,
+    open_output,
+    print_json,
+    print_table,
+)
+from aspen.cli.dry_run import DryRunNodes, print_record_lines, record_lines
 from aspen.cli.failures import Exit
 from aspen.cli.findings import (
     MARKS,
@@ -213,7 +222,9 @@ def _list_reverse_zones(nodes: Nodes, network: str, consistency: str) -> None:
 
 
 @app.command()
-def show(nodes: Nodes, name: Name, consistency: Consistency = "consistent") -> None:
+def show(
+    nodes: Nodes, name: Name, with_comments: WithComments = False, consistency: Consistency = "consistent"
+) -> None:
     """Show a zone's settings and its first records. Exits 3 if the zone does not exist."""
 
     async def action(zones: NodeZones) -> tuple[dict[str, Any], list[dict[str, Any]]]:
@@ -230,7 +241,7 @@ def show(nodes: Nodes, name: Name, consistency: Consistency = "consistent") -> N
         if number == ZONE_SHOWN_RECORDS:
             print(f"There are more records. To list them all, run `aspen record list {zone['name']}`.")
             break
-        print(line)
+        print_record_lines([line], with_comments=with_comments)
 
 
 @app.command()

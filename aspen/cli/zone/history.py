@@ -11,12 +11,13 @@ The node returns each change in a zone's history as a JSON object with these fie
 
 from __future__ import annotations
 
+import sys
 import time
 from typing import Annotated, Any
 
 from aspen.cli.command import argument, option
 from aspen.cli.common import Consistency, Nodes, printable
-from aspen.cli.dry_run import DryRunNodes, record_lines
+from aspen.cli.dry_run import DryRunNodes, is_comment, print_record_lines, record_lines
 from aspen.cli.table import truncate_on_terminal
 from aspen.cli.zone.options import Name
 from aspen.errors import AspenError, ClientNotFound, ConfigError
@@ -49,7 +50,7 @@ def log(
             raise ClientNotFound(
                 404, "no_such_change", f"the history of {name} has no change with number {number}"
             )
-        nodes.show(found, _describe_change(found["changes"][0]))
+        nodes.show(found, lambda: print_record_lines(_describe_change(found["changes"][0])))
         return
     changes: list[dict[str, Any]] = []
     page: dict[str, Any] = {"more": True}
@@ -60,7 +61,7 @@ def log(
         page = nodes.call_zones(lambda zones: zones.history(name, consistency, **query))  # noqa: B023
         changes += page["changes"]
     if serial is not None:
-        nodes.show(page, _describe_change(changes[0]))
+        nodes.show(page, lambda: print_record_lines(_describe_change(changes[0])))
         return
     rows = [
         (str(change["serial"]), _format_time(change), change["by"], change["way"], _summary(change))
@@ -91,7 +92,7 @@ def undo(
         if not changes:
             raise AspenError(f"the history of {name} is empty")
         latest = changes[0]
-        explanation = [_describe_change(latest)]
+        explanation = _describe_change(latest)
         if latest["kind"] in ("created", "restored"):
             explanation.append("Undoing it deletes the zone.")
         explanation.append("This is the latest change.")
@@ -112,7 +113,7 @@ def undo(
         if since:
             undone += " and all later changes"
         lines.append(f"undid {undone}: {result['changed']} changed, serial {result['serial']}")
-    nodes.show(result, "\n".join(lines))
+    nodes.show(result, lambda: print_record_lines(lines))
 
 
 def _check_selection(serial: int | None, number: int | None) -> None:
@@ -153,10 +154,12 @@ def _summary(change: dict[str, Any]) -> str:
     lines = _diff_lines(change["removed"], change["added"])
     if not _has_own_serial(change):
         lines.insert(0, f"number {change['number']}")
+    elif not sys.stdout.isatty():  # A script would take comments for records.
+        lines = [line for line in lines if not is_comment(line)] or lines
     return _zone_event(change) or truncate_on_terminal(", ".join(lines), HISTORY_ROW_CHARS)
 
 
-def _describe_change(change: dict[str, Any]) -> str:
+def _describe_change(change: dict[str, Any]) -> list[str]:
     author = printable(change["by"])
     head = f"serial {change['serial']}, {_format_time(change)} UTC, by {author} ({change['way']})"
     if zone_event := _zone_event(change):
@@ -164,4 +167,4 @@ def _describe_change(change: dict[str, Any]) -> str:
     lines = _diff_lines(change["removed"], change["added"])
     if lines and not change["complete"]:
         lines.append("… and more")
-    return "\n".join([head, *lines])
+    return [head, *lines]
