@@ -278,15 +278,14 @@ def test_apex_rrsets_can_be_written_concurrently(api):
     assert {each["type"] for each in api.zone()["rrsets"]} == {"NS", "SOA"}
 
 
-def test_zone_file_that_needs_corrections_is_refused(api):
-    for lines in (
-        "outside.example. 60 A 192.0.2.1",
-        "www 60 A 192.0.2.1\nwww 90 A 192.0.2.2",
-        "www 60 HTTPS 1 . ipv4hint=auto",
-    ):
-        assert "correction" in api.refused(
-            "POST", ZONES, {"name": NAME, "kind": "Native", "zone": TEXT + lines}
-        )
+def test_corrections_of_a_zone_file_are_logged(api):
+    lines = "outside.example. 60 A 192.0.2.1\nnew 60 A 192.0.2.1\nnew 90 A 192.0.2.2"
+    with capture_logs() as logs:
+        api.ok("POST", ZONES, {"name": NAME, "kind": "Native", "zone": TEXT + lines})
+    assert sorted(api.contents("new", "A")) == ["192.0.2.1", "192.0.2.2"]
+    [reasons] = [" ".join(entry["ignored"]) for entry in logs if entry["event"] == "input_ignored"]
+    assert "outside" in reasons
+    assert "TTL" in reasons
 
 
 def test_deleted_soa_stays_hidden_after_signing(api):

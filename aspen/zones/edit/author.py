@@ -492,15 +492,16 @@ class ZoneAuthor:
         ALIAS records in the file are errors unless `allow_aliases` is set.
 
         If `check_aliases` is given, it is called with the file's ALIAS records and may reject them. Passing
-        it also makes the import strict: it fails instead of skipping or correcting a record or alias, and the
-        zone keeps none of its existing aliases.
+        it also makes the import strict: it fails instead of skipping an alias, and the zone keeps none of its
+        existing aliases. A variant's import then also fails instead of skipping or correcting a record.
 
         `annotate` provides comments, disabled records and verbatim texts for the records in the file. If it
         is given, the zone keeps none of its existing disabled records.
         """
         aliases: list[RecordChange] | None = [] if allow_aliases else None  # The parser fills this list.
         exact = check_aliases is not None
-        validator = ImportValidator(apex, drop_dnssec=drop_dnssec, presigned=presigned, exact=exact)
+        exact_records = exact and isinstance(self._changes, VariantEditor)
+        validator = ImportValidator(apex, drop_dnssec=drop_dnssec, presigned=presigned, exact=exact_records)
         async with await self._start_import(apex, replace, validator, settings) as zone_import:
             await zone_import.read(chunks, aliases)
             await self._proposer.barrier(Consistency.CONSISTENT)

@@ -227,7 +227,7 @@ class ZoneRoutes:
         default_nameservers = None if zone_exists else self._defaults.nameservers()
         text = record_changes.to_zone_file(requested, changes, apex, default_nameservers, first_serial)
         try:
-            await self._author.on_behalf_of(request_author(call)).import_zone(
+            result = await self._author.on_behalf_of(request_author(call)).import_zone(
                 apex,
                 text,
                 replace=zone_exists,
@@ -241,6 +241,9 @@ class ZoneRoutes:
                 raise
             # The client sent RRsets rather than a file, so a line number would be meaningless.
             raise InputError(str(error).removeprefix(f"line {error.line}: ")) from None
+        if requested.zone:  # The warnings say which records were skipped or corrected.
+            reasons = (f"zone: line {warning.line}: {warning.reason}" for warning in result.warnings)
+            self._ignored_log.record(call.caller, reasons, zone=name_to_text(apex))
 
     async def _raise_serial(self, call: Call, apex: bytes, bounds: Sequence[int]) -> None:
         await serials.raise_serial(self._author.on_behalf_of(request_author(call)), self._zones, apex, bounds)
