@@ -60,10 +60,10 @@ PYTEST := python -m pytest --numprocesses auto --maxprocesses 8 --dist loadfile 
 # Tests start hundreds of processes. Enable bytecode caching so that each one doesn't recompile every module.
 test test-quick test-installed mutants lowest: export PYTHONDONTWRITEBYTECODE :=
 test: $(VENV)/.installed-test $(VENV)/.test-programs
-	$(BIN)/$(PYTEST) -m "not long" $(ARGS)
+	$(BIN)/$(PYTEST) -m "not slow" $(ARGS)
 
 test-quick: $(VENV)/.installed-test
-	$(BIN)/$(PYTEST) -m "not long" --quick $(ARGS)
+	$(BIN)/$(PYTEST) -m "not slow" --quick $(ARGS)
 
 test-installed: export PYTHONSAFEPATH := 1
 test-installed: wheel $(VENV)/.test-programs build/clients/.installed

@@ -5,7 +5,8 @@ from __future__ import annotations
 from tests.support.e2e.clients import HOST, Published, dns_query, http_request, now_us, sign, texts
 from tests.support.e2e.cluster import Cluster, NodeProcess, running, started
 from tests.support.e2e.ports import free_port
-from tests.support.e2e.processes import end_with_parent, wait_until
+from tests.support.e2e.processes import end_with_parent
+from tests.support.waiting import wait_until
 
 __all__ = [
     "HOST",

@@ -1,14 +1,13 @@
-"""Suite-wide settings: test order, parallelism, the selection of quick tests, and shared fixtures.
+"""Suite-wide settings: tiers, time limits, test order, parallelism and shared fixtures (see README.md).
 
 A parallel run starts the slowest files first, so that no worker is left alone with one at the end. A serial
-run starts with the fastest files for quick feedback. `costs.txt` lists the duration of each file. Update it
-with `make test ARGS="--costs -m ''"`.
+run starts with the fastest files for quick feedback. `costs.txt` lists the duration of each file for this
+purpose only. Update it with `make test-installed ARGS=--costs`.
 """
 
 import asyncio
 import gc
 import os
-import signal
 import socket
 import tempfile
 import time
@@ -23,24 +22,25 @@ import pytest
 import uvloop
 from hypothesis import HealthCheck, settings
 
+import aspen
 from tests.support import REPOSITORY
 from tests.support.shared_folders import RUN_FOLDER_VARIABLE
-from tests.support.sizes import FULL_SIZE
 from tests.support.skips import StrictSkips
+from tests.support.tiers import RUN
 
-CLIENT_PROGRAMS = REPOSITORY / "build/clients/programs"
-"""Where scripts/test-clients.sh puts certbot, octoDNS, Ansible and dnsviz."""
+pytest_plugins = ["tests.support.process_fixtures"]
+
+PROGRAM_FOLDERS = [REPOSITORY / "build/clients/programs", REPOSITORY / "build/nightly/programs"]
+"""Where scripts/test-clients.sh and scripts/nightly-programs.sh put the programs that they install."""
 COSTS = Path(__file__).with_name("costs.txt")
-LOOPS = {"uvloop": uvloop.new_event_loop, "asyncio": asyncio.new_event_loop}
-INSTALLED = ("cli", "dns", "raft", "state", "http", "net")
-"""The tests of commands, compiled modules, and code that depends on the event loop.
-
-Complete nodes run from the wheel in the `long` tests, which are most of `e2e`.
-"""
-SLOW_FILE_S = 5.0
-"""A file in those folders that takes this long runs only against the wheel. The others run twice."""
 MIN_LISTED_COST_S = 3.0
 """Files that take less time than this aren't listed, and count as zero."""
+TIME_LIMIT_S = 300
+SLOW_TIME_LIMIT_S = 600
+NIGHTLY_TIME_LIMIT_S = 1_800
+"""Each limit includes the test's fixtures. The limits only end a test that hangs, so they are generous."""
+IS_WHEEL = Path(aspen.__file__).parents[1] != REPOSITORY
+FOLDERS_FOR_BOTH_LOOPS = ("dns", "http", "net")
 COLLECTION_GC_THRESHOLD = 1_000_000
 """Importing the tests allocates millions of objects, and few of them are garbage."""
 
@@ -48,48 +48,52 @@ _took_s: Counter[str] = Counter()
 
 
 # An example's duration depends more on the machine's load than on the code.
-settings.register_profile("random", deadline=None, suppress_health_check=[HealthCheck.too_slow])
-# Each run tries the same examples; `--hypothesis-profile random` tries new ones.
-settings.register_profile("aspen", settings.get_profile("random"), derandomize=True)
-settings.load_profile("aspen")
+settings.register_profile("seeded", deadline=None, suppress_health_check=[HealthCheck.too_slow])
+settings.register_profile("fixed", settings.get_profile("seeded"), derandomize=True)
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
-    parser.addoption("--costs", action="store_true", help=f"write what each file took into {COSTS.name}")
-    parser.addoption("--quick", action="store_true", help=f"leave out the files that {COSTS.name} lists")
-    parser.addoption("--loop", choices=LOOPS, default="uvloop", help="the event loop in http/ and net/")
+    group = parser.getgroup("aspen")
+    group.addoption("--nightly", action="store_true", help="add the nightly tests, and use larger sizes")
+    group.addoption("--seed", type=int, default=0, help="generate other cases than the usual ones")
+    group.addoption("--strict-skips", action="store_true", help="fail on a skip that skips.toml doesn't list")
+    group.addoption("--costs", action="store_true", help=f"write what each file took into {COSTS.name}")
 
 
+@pytest.hookimpl(tryfirst=True)  # before Hypothesis reads its options
 def pytest_configure(config: pytest.Config) -> None:
     gc.set_threshold(COLLECTION_GC_THRESHOLD)
+    RUN.is_nightly = config.option.nightly
+    RUN.seed = config.option.seed
+    settings.load_profile("seeded" if RUN.seed else "fixed")
+    if RUN.seed:
+        config.option.hypothesis_seed = RUN.seed
     if hasattr(config, "workerinput"):
         return
-    os.environ["PATH"] = f"{CLIENT_PROGRAMS}{os.pathsep}{os.environ['PATH']}"
+    os.environ["PATH"] = os.pathsep.join([*map(str, PROGRAM_FOLDERS), os.environ["PATH"]])
     run_folder = tempfile.TemporaryDirectory(prefix="aspen-tests-")
     config.add_cleanup(run_folder.cleanup)
     os.environ[RUN_FOLDER_VARIABLE] = run_folder.name
-    if os.environ.get("STRICT_SKIPS"):
+    if config.option.strict_skips:
         config.pluginmanager.register(StrictSkips())
 
 
+def pytest_terminal_summary(terminalreporter: Any) -> None:
+    if RUN.seed:
+        options = f"--nightly --seed {RUN.seed}" if RUN.is_nightly else f"--seed {RUN.seed}"
+        terminalreporter.write_line(f"To repeat a test with the same cases, pass {options}.")
+
+
 @pytest.hookimpl(optionalhook=True)
-def pytest_asyncio_loop_factories(config: pytest.Config, item: pytest.Item) -> dict[str, Any]:
-    """Select the event loops. Nodes run on uvloop, but an embedded node may run on any loop."""
+def pytest_asyncio_loop_factories(item: pytest.Item) -> dict[str, Any]:
+    """Nodes run on uvloop, but an embedded node may run on any loop.
+
+    The tests of network code therefore use uvloop against the wheel, and asyncio's own loop from source.
+    """
     turns_clock = "turn_clock" in getattr(item, "fixturenames", ())  # uvloop has a clock of its own
-    if turns_clock or item.path.parent.name not in ("http", "net"):
-        name = "asyncio"
-    elif _is_in_slow_file(item):
-        name = "uvloop"
-    else:
-        name = config.option.loop
-    return {name: LOOPS[name]}
-
-
-def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:
-    """Return True to skip the file, or None to let other hooks decide."""
-    if not config.option.quick or collection_path.suffix != ".py":
-        return None
-    return collection_path.relative_to(config.rootpath).as_posix() in _known_costs_s() or None
+    if IS_WHEEL and item.path.parent.name in FOLDERS_FOR_BOTH_LOOPS and not turns_clock:
+        return {"uvloop": uvloop.new_event_loop}
+    return {"asyncio": asyncio.new_event_loop}
 
 
 @pytest.hookimpl(optionalhook=True)
@@ -102,19 +106,19 @@ def pytest_xdist_auto_num_workers() -> int | None:
 
 
 def pytest_itemcollected(item: pytest.Item) -> None:
-    if item.path.parent.name not in INSTALLED:
-        return
-    item.add_marker("installed")
-    is_whole_suite = item.config.args_source is not pytest.Config.ArgsSource.ARGS
-    if is_whole_suite and _is_in_slow_file(item) and not item.get_closest_marker("source"):
-        item.add_marker("long")
+    """Set the time limit. A `timeout` marker on the test itself takes precedence."""
+    if RUN.is_nightly:
+        limit_s = NIGHTLY_TIME_LIMIT_S
+    else:
+        limit_s = SLOW_TIME_LIMIT_S if item.get_closest_marker("slow") else TIME_LIMIT_S
+    item.add_marker(pytest.mark.timeout(limit_s))
 
 
 @pytest.hookimpl(trylast=True)
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
-    if not FULL_SIZE:
-        config.hook.pytest_deselected(items=[item for item in items if item.get_closest_marker("full_size")])
-        items[:] = [item for item in items if not item.get_closest_marker("full_size")]
+    if not RUN.is_nightly:
+        config.hook.pytest_deselected(items=[item for item in items if item.get_closest_marker("nightly")])
+        items[:] = [item for item in items if not item.get_closest_marker("nightly")]
     costs_s = _known_costs_s()
     sign = -1 if hasattr(config, "workerinput") else 1
     items.sort(key=lambda item: sign * costs_s.get(_file(item.nodeid), 0))
@@ -151,10 +155,6 @@ def _known_costs_s() -> dict[str, float]:
     return {file: float(seconds) for seconds, file in lines}
 
 
-def _is_in_slow_file(item: pytest.Item) -> bool:
-    return _known_costs_s().get(_file(item.nodeid), 0) >= SLOW_FILE_S
-
-
 def _file(nodeid: str) -> str:
     return nodeid.partition("::")[0]
 
@@ -187,19 +187,23 @@ class Clock:
         """
         self._stopped_ns = {clock: read() for clock, read in self._real.items()}
         self._ahead_ns.update({clock: -self._read_ns(clock) % 10**9 for clock in self._real})
-        handler = signal.signal(signal.SIGALRM, lambda *_: pytest.fail("it waits while the clock is stopped"))
-        signal.alarm(120)  # event loop timeouts can't fire while time is frozen
         try:
             yield
         finally:
-            signal.alarm(0)
-            signal.signal(signal.SIGALRM, handler)
             self._stopped_ns = {}
 
 
 @pytest.fixture
 def turn_clock(monkeypatch: pytest.MonkeyPatch) -> Clock:
     return Clock(monkeypatch)
+
+
+@pytest.fixture
+def empty_folder_and_environment(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Run in an empty directory, without any of Aspen's environment variables."""
+    monkeypatch.chdir(tmp_path)
+    for name in [name for name in os.environ if name.startswith("ASPEN_")]:
+        monkeypatch.delenv(name)
 
 
 @pytest.fixture

@@ -4,13 +4,13 @@ import pytest
 
 from aspen.checks.core.verdicts import VerdictTracker, Votes
 from tests.support.checks.simulation import simulate
-from tests.support.sizes import scaled
+from tests.support.tiers import scaled, seeds
 
-DURATION_MS = scaled(60_000, full=120_000)
+DURATION_MS = scaled(60_000, nightly=120_000)
 
 
-@pytest.mark.parametrize("seed", range(scaled(1, full=10)))
-@pytest.mark.parametrize("size", scaled([3], full=[3, 4, 5]))
+@pytest.mark.parametrize("seed", seeds(1, nightly=10))
+@pytest.mark.parametrize("size", scaled([3], nightly=[3, 4, 5]))
 async def test_decisions_follow_the_majority(seed, size):
     counts = await simulate(seed, size, DURATION_MS)
     assert counts["state changes"] >= 3
@@ -36,14 +36,12 @@ async def test_a_minority_decision_is_detected(monkeypatch):
         await simulate_seeds()
 
 
-@pytest.mark.full_size
 async def test_waiting_for_all_voters_is_detected(monkeypatch):
     decide_by(monkeypatch, 3)
     with pytest.raises(AssertionError, match="liveness"):
         await simulate_seeds()
 
 
-@pytest.mark.full_size
 async def test_an_ignored_threshold_is_detected(monkeypatch):
     monkeypatch.setattr(VerdictTracker, "_threshold", lambda *_: 1)
     with pytest.raises(AssertionError, match="safety"):

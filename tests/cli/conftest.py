@@ -1,4 +1,3 @@
-import os
 import shutil
 import socket
 from types import SimpleNamespace
@@ -38,7 +37,5 @@ def fill_disk(monkeypatch):
 
 
 @pytest.fixture(autouse=True)
-def _in_an_empty_folder_and_environment(tmp_path, monkeypatch):
-    monkeypatch.chdir(tmp_path)
-    for name in [name for name in os.environ if name.startswith("ASPEN_")]:
-        monkeypatch.delenv(name)
+def _isolated(empty_folder_and_environment):
+    """Keep the commands away from the files and settings of whoever runs the tests."""

@@ -6,7 +6,7 @@ from functools import partial
 import pytest
 
 from tests.support.cli.runner import Exit, aspen
-from tests.support.state.real_node import node_in_thread, url_of
+from tests.support.real_node import node_in_thread, url_of
 
 
 @pytest.fixture(scope="module")

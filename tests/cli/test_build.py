@@ -1,22 +1,20 @@
 """Tests for build versions and pinned dependencies."""
 
 import re
-import shutil
 import subprocess
 import sys
 import tomllib
 from importlib.resources import files
 from pathlib import Path
 
-import pytest
-
 from tests.support.cli.documented import ROOT
+from tests.support.programs import needs
 
 SCRIPT = files("aspen").joinpath("build.py").read_text()
 RELEASE = re.search(r'^RELEASE\b.* = "(.+)"', SCRIPT, re.MULTILINE)[1]
 
 
-@pytest.mark.skipif(shutil.which("git") is None, reason="no git")
+@needs("git")
 def test_version_includes_commit_count_and_hash(tmp_path):
     def git(words: str) -> str:
         command = ["git", "-c", "user.name=a", "-c", "user.email=a@example.org", *words.split()]

@@ -13,9 +13,7 @@ from aspen.client.zones import NodeZones
 from aspen.dns.wire.name import name_to_text
 from tests.support.cli.documented import blocks_for
 from tests.support.cli.runner import aspen
-from tests.support.state.real_node import level_raised, node_in_thread, set_limit, url_of
-
-pytestmark = pytest.mark.long
+from tests.support.real_node import level_raised, node_in_thread, set_limit, url_of
 
 HEAD = "$TTL 300\n@ SOA ns1 hostmaster 7 7200 900 1209600 300\n@ NS ns1\nns1 A 203.0.113.53\n"
 

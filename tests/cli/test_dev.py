@@ -17,7 +17,7 @@ from aspen.config.sources import load_config
 from aspen.identity import Identity
 from tests.support.cli.documented import allocate_port_ranges
 from tests.support.cli.runner import Exit, aspen
-from tests.support.e2e.processes import wait_until
+from tests.support.waiting import wait_until
 
 
 @pytest.fixture(autouse=True)

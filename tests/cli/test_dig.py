@@ -2,7 +2,6 @@
 
 import json
 import shlex
-import shutil
 import socket
 import subprocess
 from concurrent.futures import ThreadPoolExecutor
@@ -18,9 +17,10 @@ from aspen.config import HttpsConfig
 from tests.support.cli.documented import blocks_for
 from tests.support.cli.runner import Exit, aspen
 from tests.support.e2e.ports import free_port
-from tests.support.state.real_node import node_in_thread, url_of
+from tests.support.programs import needs
+from tests.support.real_node import node_in_thread, url_of
 
-needs_dig = pytest.mark.skipif(not shutil.which("dig"), reason="needs dig")
+needs_dig = needs("dig")
 
 RECORDS = {
     "A": "192.0.2.1",

@@ -12,7 +12,7 @@ from aspen import limits
 from tests.support.cli.runner import aspen
 from tests.support.dns.signed_world import run
 from tests.support.dns.validators import resolved, strict_unbound, stub
-from tests.support.state.real_node import node_in_thread, set_limit, url_of
+from tests.support.real_node import node_in_thread, set_limit, url_of
 from tests.support.state.zone_node import HEAD, watched
 
 ZONE = "example.com."

@@ -6,7 +6,7 @@ import xml.etree.ElementTree as ET
 
 from tests.support.cli.runner import aspen
 from tests.support.http.http_fakes import Client
-from tests.support.state.real_node import real_node, set_limit
+from tests.support.real_node import real_node, set_limit
 
 PROFILE = "/v1/cluster/profile"
 

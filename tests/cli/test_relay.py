@@ -9,7 +9,7 @@ from aspen.identity import Identity
 from tests.support.cli.runner import aspen
 from tests.support.e2e.ports import free_port
 from tests.support.nat_relay.peers import RelayPeer
-from tests.support.net.peers import until
+from tests.support.waiting import eventually
 
 
 @pytest.mark.parametrize(
@@ -39,7 +39,7 @@ async def test_allow_accepts_z32_and_hex_endpoint_ids():
     relay = await asyncio.create_subprocess_exec(sys.executable, "-m", "aspen.cli.main", *command.split())
     lines = [RelayPeer(f"http://{address}", key, None) for key in (one, two, Identity.generate())]
     try:
-        await until(lambda: lines[0].client.connected and lines[1].client.connected)
+        await eventually(lambda: lines[0].client.connected and lines[1].client.connected)
         await lines[2].fails("has no valid cluster secret")
     finally:
         relay.terminate()

@@ -9,8 +9,8 @@ from structlog.testing import capture_logs
 
 from tests.support.cli.listeners import listening
 from tests.support.cli.runner import Exit, aspen
-from tests.support.e2e.processes import wait_until
-from tests.support.state.real_node import level_raised, node_in_thread, url_of
+from tests.support.real_node import level_raised, node_in_thread, url_of
+from tests.support.waiting import wait_until
 
 FIRST = "127.0.43.1"
 SECOND = "127.0.43.2"

@@ -23,7 +23,8 @@ from aspen.base.systemd import ActivatedSockets, ServiceManager, passed_descript
 from aspen.errors import ConfigError
 from tests.support.e2e.clients import http_request
 from tests.support.e2e.ports import free_port
-from tests.support.e2e.processes import children, wait_until
+from tests.support.e2e.processes import children
+from tests.support.waiting import wait_until
 
 AS_THE_MANAGER = """
 import os, sys
@@ -134,7 +135,7 @@ def service(request, tmp_path):
         yield start
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_socket_activation_and_status_notifications(service, bound):
     port = free_port()
     query = dns.message.make_query("version.bind", "TXT", "CH")
@@ -200,7 +201,7 @@ def drop_short_datagrams(sock: socket.socket, below_bytes: int) -> None:
     )
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_watchdog_follows_answers_when_probes_are_lost(service, bound, capfd):
     port = free_port()
     udp = bound(SOCK_DGRAM, port)

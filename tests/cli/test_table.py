@@ -13,8 +13,8 @@ from rich.text import Text
 
 from aspen.cli.main import app
 from tests.support.cli.runner import aspen
-from tests.support.sizes import scaled
-from tests.support.state.real_node import set_limit
+from tests.support.real_node import set_limit
+from tests.support.tiers import scaled
 
 COMMAND = typer.main.get_command(app)
 LONG = ("x" * 30, "y" * 90, "some words and more " * 4)
@@ -40,7 +40,7 @@ def list_zones(node, rows: list[tuple[str, str, str]]) -> list[str]:
 
 @example(title=None, rows=[("", "", "")], width=10, encoding="utf-8")
 @example(title="a.example.", rows=[("a", "z" * 250, "")], width=10, encoding="utf-8")
-@settings(max_examples=scaled(50, full=150), suppress_health_check=list(HealthCheck))
+@settings(max_examples=scaled(50, nightly=150), suppress_health_check=list(HealthCheck))
 @given(
     title=st.sampled_from((None, "a.example.")),
     rows=st.lists(st.tuples(CELLS, CELLS, CELLS), max_size=4),

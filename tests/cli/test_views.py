@@ -9,7 +9,7 @@ from structlog.testing import capture_logs
 
 from tests.support.cli.documented import blocks_for
 from tests.support.cli.runner import aspen
-from tests.support.state.real_node import level_raised, node_in_thread, set_limit, url_of
+from tests.support.real_node import level_raised, node_in_thread, set_limit, url_of
 
 VARIANT = "example.com..internal"
 SOA = "@ 300 SOA ns1 hostmaster 1 7200 900 1209600 300\n@ 3600 NS ns1\n"

@@ -26,13 +26,14 @@ from aspen.state.zones.commands import (
 from tests.support.cli.documented import blocks_for
 from tests.support.cli.runner import aspen
 from tests.support.dns.dns_zones import read_master_file
-from tests.support.state.real_node import node_in_thread, set_limit, url_of
+from tests.support.outside_files import outside_folder
+from tests.support.real_node import node_in_thread, set_limit, url_of
 from tests.support.state.zone_node import break_exports, watched, without_dry_runs
 from tests.support.state.zone_world import STAGE, basics, n
 
 CREATE = "zone create example.com --ns ns1 --record 'ns1 300 A 192.0.2.53'"
 HEAD = "$TTL 300\n@ SOA ns1 hostmaster 1 7200 900 1209600 300\n@ NS ns1\nns1 A 192.0.2.1\n"
-SHARED = Path(__file__).parents[3] / "shared" / "inputs"
+INPUTS, needs_inputs = outside_folder("inputs")
 
 
 class Shell:
@@ -569,13 +570,13 @@ def test_unambiguous_provider_exports_are_accepted(sh):
         assert line in listed
 
 
-@pytest.mark.skipif(not SHARED.exists(), reason="needs ../shared")
+@needs_inputs
 def test_real_world_zone_files(sh):
     failure = ("ds-apex", "many-mistakes", "mnemonics")
     warned = ("cloudflare", "missing-dot", "rrset-ttls")
     for name in (*failure, *warned, "generate", "loc", "ttl-windows", "txt-equals", "utf16"):
         zone = "dot.example" if name == "missing-dot" else "example"
-        result = sh(f"zone import {zone} '{SHARED / name}.zone' --replace", int(name in failure))
+        result = sh(f"zone import {zone} '{INPUTS / name}.zone' --replace", int(name in failure))
         assert ("warning" in result.stderr) == (name in warned), name
         if name not in failure:
             sh(f"zone delete {zone}")  # The next import would warn that it replaces this file's comments.

@@ -13,8 +13,8 @@ from aspen.config import IrohConfig
 from aspen.deterministic import DeterministicCluster
 from aspen.identity import Identity
 from aspen.node import bootstrap_node
-from tests.support.http.http_fakes import within
-from tests.support.state.real_node import config_of
+from tests.support.real_node import config_of
+from tests.support.waiting import eventually
 
 
 class Deterministic:
@@ -61,7 +61,7 @@ class Raft:
         await node.shutdown()
 
     async def until(self, condition: Callable[[], bool]) -> None:
-        await within(30, condition)
+        await eventually(condition)
 
 
 @pytest.fixture(params=["deterministic", "raft"])

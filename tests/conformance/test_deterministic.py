@@ -13,6 +13,7 @@ from aspen.config import ClusterBootstrapConfig, ControlBackend
 from aspen.deterministic import DeterministicCluster
 from aspen.errors import ControlPlaneError, KeyValueStoreError
 from aspen.node import bootstrap_node
+from tests.support.tiers import seeds
 
 TTL_MS = 3_000
 LATE_MS = 1_000
@@ -172,7 +173,7 @@ async def test_clock_step_does_not_expire_a_lease_early(step_ms):
     assert cluster.time.now_ms() >= written + TTL_MS - 10
 
 
-@pytest.mark.parametrize("seed", range(20))
+@pytest.mark.parametrize("seed", seeds(20))
 async def test_lease_expiry_under_faults(seed):
     """Renew a lease while members crash, are partitioned and restart, and while their clocks step.
 

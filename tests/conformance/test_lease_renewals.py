@@ -8,7 +8,7 @@ from aspen.api import KvClient, WriteCommand
 from aspen.deterministic import DeterministicCluster
 from aspen.errors import KeyValueStoreError
 from aspen.limits import LEASE_CHECK_MS, LEASE_READ_BATCH, LEASE_REQUEST_MS
-from tests.support.sizes import scaled
+from tests.support.tiers import seeds
 
 TTL_MS = 3_000
 LATE_MS = 1_000
@@ -287,7 +287,7 @@ async def test_restarted_follower_learns_of_many_renewals(story):
     assert min(remaining) > DAY_MS - 1_000
 
 
-@pytest.mark.parametrize("seed", range(scaled(8, full=20)))
+@pytest.mark.parametrize("seed", seeds(8, nightly=20))
 async def test_acknowledged_renewal_holds_under_faults(seed):
     """Renewals come late, so that they race with checkpoints and expiries."""
     rng = random.Random(seed)

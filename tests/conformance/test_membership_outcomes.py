@@ -16,7 +16,7 @@ from aspen.identity import Identity
 from aspen.raft.core.admission import AddLearner
 from aspen.raft.core.ports import MARKER, ApplyJob, WriteJob
 from aspen.state.store.environment import STATE_TABLES
-from tests.support.sizes import scaled
+from tests.support.tiers import seeds
 
 DONE = "done"
 REFUSED = "refused"
@@ -166,7 +166,7 @@ async def test_reported_outcomes_are_accurate(monkeypatch):
     monkeypatch.setattr("aspen.limits.RAFT_PROPOSE_MS", 600)
     monkeypatch.setattr("aspen.limits.RAFT_READ_MS", 600)
     outcomes = set()
-    for seed in range(scaled(8, full=25)):
+    for seed in seeds(8, nightly=25):
         print("seed", seed)
         scenario = Scenario(seed)
         await scenario.cluster[1].control.bootstrap(scenario.cluster.founders())

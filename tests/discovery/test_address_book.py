@@ -10,8 +10,9 @@ from aspen.discovery.core import gossip
 from aspen.identity import Identity
 from aspen.limits import ADDRESSES_PER_PEER
 from tests.support.discovery.whole_nodes import tracked_peers
-from tests.support.net.peers import until, visitor
-from tests.support.state.real_node import COOKIE, set_limit, url_of
+from tests.support.net.peers import visitor
+from tests.support.real_node import COOKIE, set_limit, url_of
+from tests.support.waiting import eventually
 
 PEER, *OTHERS = (Identity.from_seed(bytes([number]) * 32) for number in range(6))
 
@@ -45,7 +46,7 @@ class Book:
         assert self.gossiper.channel.send(
             self.node.identity.endpoint_id, [*map(gossip.encode_message, messages)]
         )
-        await until(
+        await eventually(
             lambda: peer.endpoint_id in known and known[peer.endpoint_id].announcement == announcement
         )
 

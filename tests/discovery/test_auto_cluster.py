@@ -12,8 +12,8 @@ from aspen.errors import ControlPlaneError, JoinError
 from aspen.identity import Identity
 from tests.support.discovery.whole_nodes import crash_before_join_is_saved, voters
 from tests.support.e2e.ports import free_port
-from tests.support.net.peers import until
-from tests.support.state.real_node import COOKIE, HOST
+from tests.support.real_node import COOKIE, HOST
+from tests.support.waiting import eventually
 
 RECORD_FILE = "founding.json"
 
@@ -34,7 +34,7 @@ def start(nodes, monkeypatch):
 
 async def wait_for_cluster(starting, node_ids):
     members = await asyncio.gather(*starting)
-    await until(lambda: all(voters(node) == node_ids for node in members), "every node knows all voters")
+    await eventually(lambda: all(voters(node) == node_ids for node in members), "every node knows all voters")
     assert len({node.consensus.cluster_id for node in members}) == 1
     return members
 
@@ -44,7 +44,6 @@ async def cancel(task):
     await asyncio.gather(task, return_exceptions=True)
 
 
-@pytest.mark.long
 async def test_late_nodes_wait_as_learners_and_fill_vacancies(nodes, start, tmp_path):
     """Node IDs follow key order, regardless of `peers`. One node restarts while it waits."""
     keys = [Identity.load_or_create(tmp_path / str(i) / "identity.key").endpoint_id for i in range(3)]
@@ -61,7 +60,7 @@ async def test_late_nodes_wait_as_learners_and_fill_vacancies(nodes, start, tmp_
         await nodes.wait_for_progress(name, "learner in a cluster of 3 voters")
     await members[order[1]].shutdown()
     await late[0].control.remove(2)
-    await until(lambda: len({*voters(late[0])} - {2}) == 3, "a learner replaces the removed voter")
+    await eventually(lambda: len({*voters(late[0])} - {2}) == 3, "a learner replaces the removed voter")
     (waiting,) = (node for node in late if node.node_id not in voters(late[0]))
     with pytest.raises(ControlPlaneError.InvalidRequest, match="already has 3 voters"):
         await waiting.control.promote_into_vacancy(
@@ -69,11 +68,10 @@ async def test_late_nodes_wait_as_learners_and_fill_vacancies(nodes, start, tmp_
         )  # Both learners competed for the vacancy.
 
 
-@pytest.mark.long
 async def test_unreachable_voter_is_replaced_by_a_spare(start, fast_replacement):
     members = await wait_for_cluster([start(i, 3, replace_after_secs=4) for i in range(3)], (1, 2, 3))
     replica = await start(3, 0, learner=True, ticket=members[0].discovery.ticket())
-    await until(lambda: voters(replica) == (1, 2, 3), "the replica knows all voters")
+    await eventually(lambda: voters(replica) == (1, 2, 3), "the replica knows all voters")
     stopped = next(node for node in members if not node.consensus.is_leader)
     await stopped.shutdown()
 
@@ -81,16 +79,16 @@ async def test_unreachable_voter_is_replaced_by_a_spare(start, fast_replacement)
         assert len(voters(replica)) == 3
         return replica.view.status().replacement
 
-    await until(
+    await eventually(
         lambda: plan() and (plan().node_id, plan().by) == (stopped.node_id, 0), "no spare is available"
     )
     replacement = plan()
     assert "a new node can replace it after " in replacement.says
-    await until(lambda: time.time() > replacement.at_s + 1, "the replacement deadline has passed")
+    await eventually(lambda: time.time() > replacement.at_s + 1, "the replacement deadline has passed")
     assert stopped.node_id in voters(replica)  # A node configured as a learner is never promoted.
     newcomer = await start(4, 3)
-    await until(lambda: newcomer.node_id in voters(replica), "the new node is a voter")
-    await until(lambda: replica.view.status().replacement is None, "no replacement is pending")
+    await eventually(lambda: newcomer.node_id in voters(replica), "the new node is a voter")
+    await eventually(lambda: replica.view.status().replacement is None, "no replacement is pending")
     assert set(voters(replica)) == {1, 2, 3, newcomer.node_id} - {stopped.node_id}
 
 
@@ -102,7 +100,6 @@ async def test_node_with_a_taken_id_joins_under_another(start):
     assert (await start(2, 2, node_id=2)).node_id == 3
 
 
-@pytest.mark.long
 async def test_lost_spare_is_removed_but_a_lost_read_replica_is_not(start, fast_replacement):
     voter, _ = await wait_for_cluster([start(i, 2, replace_after_secs=2) for i in range(2)], (1, 2))
     replica = await start(2, 0, learner=True, ticket=voter.discovery.ticket())
@@ -110,7 +107,7 @@ async def test_lost_spare_is_removed_but_a_lost_read_replica_is_not(start, fast_
     spare = await start(3, 2)
     await spare.shutdown()
     await voter.consensus.read_barrier()
-    await until(lambda: voter.consensus.roster.member(spare.node_id) is None, "the spare is removed")
+    await eventually(lambda: voter.consensus.roster.member(spare.node_id) is None, "the spare is removed")
     assert voter.consensus.roster.conf_state.learners == (replica.node_id,)
 
 
@@ -118,13 +115,12 @@ async def test_configured_ids_are_kept_and_a_wiped_voter_is_rejected(nodes, star
     members = await wait_for_cluster([start(0, 2, node_id=8), start(1, 2)], (1, 8))
     assert [node.node_id for node in members] == [8, 1]
     assert not list(tmp_path.glob(f"*/{RECORD_FILE}"))  # No promise is outstanding.
-    await until(lambda: all(node.consensus.leader_id for node in members), "they have a leader")
+    await eventually(lambda: all(node.consensus.leader_id for node in members), "they have a leader")
     nodes.copy_key("0", "2")
     with pytest.raises(JoinError, match="belongs to voter 8, whose data is missing"):
         await start(2, 2)
 
 
-@pytest.mark.long
 async def test_absent_configured_peers_do_not_become_members(start, nowhere):
     """`peers` only lists addresses to try. The nodes that respond form the cluster."""
     absent = [f"{2 + i}@{Identity.generate().z32}@{HOST}:{nowhere[1]}" for i in range(70)]

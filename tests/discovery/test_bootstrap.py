@@ -18,6 +18,7 @@ from aspen.discovery.core.gossip import Peer
 from aspen.errors import InputError
 from aspen.limits import BOOTSTRAP_CONTACTS, BOOTSTRAP_MAX_BALLOT, HOST_CHARS, RAFT_MEMBERS, RAFT_NODE_ID
 from tests.support.discovery.bootstrap_world import World, key_of
+from tests.support.tiers import seeds
 
 
 @pytest.mark.parametrize("size", [1, 2, 3, 5])
@@ -67,7 +68,7 @@ def run_with_faults(seed: int, core_factory=BootstrapCore) -> World:
     return world
 
 
-@pytest.mark.parametrize("seed", range(80))
+@pytest.mark.parametrize("seed", seeds(80))
 def test_exactly_one_cluster_forms_under_faults(seed):
     world = run_with_faults(seed)
     assert len(world.founded) == 1

@@ -6,8 +6,8 @@ import aiohttp
 import pytest
 
 from aspen.node import Node
-from tests.support.net.peers import until
-from tests.support.state.real_node import COOKIE, url_of
+from tests.support.real_node import COOKIE, url_of
+from tests.support.waiting import eventually
 
 SETTINGS = {"cookie": COOKIE, "hash_check_interval_secs": 1, "dns": {"workers": 0}}
 
@@ -26,7 +26,7 @@ async def start_cluster(nodes, size: int) -> list[Node]:
         await members[0].control.add_learner(node_id, node.identity.endpoint_id, (node.quic_address,))
         await members[0].control.promote(node_id)
         members.append(node)
-    await until(lambda: all(node.health.health().ready for node in members), "all are ready")
+    await eventually(lambda: all(node.health.health().ready for node in members), "all are ready")
     return members
 
 
@@ -45,7 +45,7 @@ def state_check(node: Node):
 
 
 async def states_become(members: list[Node], *states: str) -> None:
-    await until(
+    await eventually(
         lambda: tuple(state_check(node).status for node in members) == states, f"the states are {states}"
     )
 
@@ -57,7 +57,7 @@ async def test_a_diverged_member_is_not_ready(nodes):
     health = three.health.health()
     assert (health.alive, health.ready, health.answers) == (True, False, False)
     assert two.health.health().ready
-    await until(lambda: "node 3" in state_check(one).reason, "the leader reports node 3")
+    await eventually(lambda: "node 3" in state_check(one).reason, "the leader reports node 3")
     metrics = [metric for part in one.parts.all for metric in part.metrics()]
     [diverged] = [metric for metric in metrics if metric.name == "aspen_state_diverged"]
     assert [sample.labels for sample in diverged.samples if sample.value] == [{"member": "3"}]
@@ -86,7 +86,7 @@ async def test_a_diverged_leader_transfers_leadership(nodes):
     one, two, _ = await start_cluster(nodes, 3)
     damage(one)
     await one.check(30_000)
-    await until(lambda: two.consensus.leader_id in (2, 3), "another member leads")
+    await eventually(lambda: two.consensus.leader_id in (2, 3), "another member leads")
 
 
 async def test_the_verdict_clears_when_hashes_agree(nodes):

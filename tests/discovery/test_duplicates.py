@@ -6,8 +6,9 @@ from structlog.testing import capture_logs
 
 from aspen.errors import DuplicateNodeError
 from aspen.state.kv.commands import KvSet
-from tests.support.net.peers import soon, until
-from tests.support.state.real_node import COOKIE
+from tests.support.net.peers import soon
+from tests.support.real_node import COOKIE
+from tests.support.waiting import eventually
 
 
 async def leader_and_learner(nodes):
@@ -16,7 +17,7 @@ async def leader_and_learner(nodes):
     settings = {"node_id": 2, "cookie": COOKIE}
     learner = await nodes.start("learner", **settings)
     await leader.control.add_learner(2, learner.identity.endpoint_id, (learner.quic_address,))
-    await until(lambda: learner.health.health().ready, "the learner is ready")
+    await eventually(lambda: learner.health.health().ready, "the learner is ready")
     await learner.shutdown()
     shutil.copytree(nodes.base / "learner", nodes.base / "copy")
     learner = await nodes.start("learner", **settings)
@@ -42,7 +43,7 @@ async def test_a_member_that_died_may_return_at_another_address(nodes, monkeypat
     _, first = await leader_and_learner(nodes)
     await crash(first)
     second = await nodes.start("learner", node_id=2, cookie=COOKIE)
-    await until(lambda: second.consensus.leader_id, "the restarted node knows the leader")
+    await eventually(lambda: second.consensus.leader_id, "the restarted node knows the leader")
 
 
 async def crash(node) -> None:

@@ -32,7 +32,6 @@ def test_cluster_forms_a_full_mesh_in_seconds(size):
     assert all(len(node.core.peers) == size - 1 for node in world.alive)
 
 
-@pytest.mark.long
 def test_gossip_converges_beyond_the_peer_limit():
     world = make_world(GOSSIP_PEERS + 6, for_s=20)
     assert all(len(node.core.peers) <= GOSSIP_PEERS for node in world.alive)
@@ -117,7 +116,7 @@ def test_simulation_is_deterministic():
 # --- Mixed with the released version ----------------------------------------------------------------
 
 
-@pytest.mark.parametrize("size", [3, 7, pytest.param(RAFT_MEMBERS, marks=pytest.mark.long)])
+@pytest.mark.parametrize("size", [3, 7, RAFT_MEMBERS])
 def test_gossip_stays_converged_during_a_rolling_upgrade(old, size):
     """Each node in turn restarts with the current version and the same key."""
     world = make_world(size, seed=8, versions=[old], for_s=40)

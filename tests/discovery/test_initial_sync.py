@@ -14,8 +14,8 @@ from aiohttp import ClientSession
 
 from aspen.identity import Identity
 from aspen.state.kv.commands import KvSet
-from tests.support.net.peers import until
-from tests.support.state.real_node import COOKIE, HOST, url_of
+from tests.support.real_node import COOKIE, HOST, url_of
+from tests.support.waiting import eventually
 
 KEY = Identity.from_seed(bytes(32)).z32
 NAME = f"{KEY}.aspen.test."
@@ -89,7 +89,7 @@ async def test_workers_answer_as_soon_as_the_node_is_ready(nodes):
     node = await start_alone(nodes, workers=1)
     assert await rcode(node) == "SERVFAIL"
     await add_learner(leader, node)
-    await until(lambda: node.health.health().answers, "it is ready for DNS")
+    await eventually(lambda: node.health.health().answers, "it is ready for DNS")
     assert await rcode(node) == "NXDOMAIN"
 
 
@@ -99,7 +99,7 @@ async def test_a_partial_replica_stays_closed_after_a_restart(nodes, monkeypatch
     node = await start_alone(nodes)
     await add_learner(leader, node)
     await leader.proposer.propose(KvSet(((b"a", b"1"),)))
-    await until(lambda: node.kv.revision(), "it has applied entries")
+    await eventually(lambda: node.kv.revision(), "it has applied entries")
     assert await rcode(node) == "SERVFAIL"
     await leader.shutdown()
     await node.shutdown()
@@ -112,7 +112,7 @@ async def test_a_member_with_data_answers_without_a_leader(nodes, workers):
     leader = await nodes.bootstrap("leader")
     node = await start_alone(nodes)
     await add_learner(leader, node)
-    await until(lambda: node.health.health().answers, "it is ready for DNS")
+    await eventually(lambda: node.health.health().answers, "it is ready for DNS")
     await leader.shutdown()
     await node.shutdown()
     node = await start_alone(nodes, workers=workers)

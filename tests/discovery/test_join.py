@@ -26,8 +26,9 @@ from tests.support.discovery.whole_nodes import (
     tracked_peers,
     voters,
 )
-from tests.support.net.peers import soon, until, visitor
-from tests.support.state.real_node import COOKIE, url_of
+from tests.support.net.peers import soon, visitor
+from tests.support.real_node import COOKIE, url_of
+from tests.support.waiting import eventually
 
 STRANGER = Identity.from_seed(b"s" * 32)
 OTHER_COOKIE = "another-cookie-entirely"
@@ -69,7 +70,7 @@ def ticket_with_forged_expiry(member) -> str:
 
 
 async def wait_until_voter(node) -> None:
-    await until(lambda: node.node_id in voters(node), f"node {node.node_id} votes")
+    await eventually(lambda: node.node_id in voters(node), f"node {node.node_id} votes")
 
 
 # --- Admission --------------------------------------------------------------------------------------
@@ -100,7 +101,7 @@ async def test_a_signed_ticket_is_all_a_new_node_needs(nodes, member, assert_joi
         await nodes.started[-1].shutdown()
         again = await nodes.start("new", **settings)
         assert (again.node_id, again.config.cookie) == (2, COOKIE)
-    await until(lambda: again.consensus.leader_id, "the node has rejoined")
+    await eventually(lambda: again.consensus.leader_id, "the node has rejoined")
 
     await again.shutdown()  # After recovery, the old cluster's joined file must not prevent a start.
     await member.shutdown()
@@ -129,11 +130,10 @@ async def test_plain_ticket_suffices_with_the_cluster_secret(nodes, member, tmp_
     await nodes.start("new", cookie=COOKIE)
 
 
-@pytest.mark.long
 async def test_concurrent_joins_get_distinct_ids_and_tickets_outlive_the_issuer(nodes, member):
     new = await asyncio.gather(*(nodes.start(name, ticket=signed(member)) for name in "abc"))
     assert sorted(node.node_id for node in new) == [2, 3, 4]
-    await until(lambda: all(voters(node) == (1, 2, 3, 4) for node in new), "all nodes are voters")
+    await eventually(lambda: all(voters(node) == (1, 2, 3, 4) for node in new), "all nodes are voters")
     ticket = signed(new[0])
     await new[0].shutdown()
     last = await nodes.start("last", ticket=ticket)
@@ -150,7 +150,7 @@ async def test_wiped_learner_rejoins_with_the_same_command(nodes, member, assert
         async with await nodes.start(name, ticket=ticket, learner=True) as new:
             assert new.node_id == 2
             await nodes.wait_for_progress(name, "learner in a cluster of 1 voters")
-            await until(lambda new=new: new.kv.get(b"k") is not None, "the write has replicated")
+            await eventually(lambda new=new: new.kv.get(b"k") is not None, "the write has replicated")
         nodes.copy_key(name, next_name)
         shutil.rmtree(tmp_path / name)
     assert member.consensus.driver.raw.term == term  # The leader that tracked its progress still leads.
@@ -244,7 +244,7 @@ async def test_join_fails_if_no_member_is_reachable(assert_join_fails, nowhere, 
 
 async def test_removal_invalidates_the_node_and_tickets_it_may_have_seen(nodes, member, assert_join_fails):
     two = await nodes.start("two", ticket=signed(member), learner=True)
-    await until(lambda: two.consensus.roster.members, "it knows the members")
+    await eventually(lambda: two.consensus.roster.members, "it knows the members")
     own_ticket = signed(two)
     seen = signed(member)
     key = two.identity.endpoint_id
@@ -253,7 +253,7 @@ async def test_removal_invalidates_the_node_and_tickets_it_may_have_seen(nodes, 
     await member.control.remove(2)
     assert not member.discovery.peers().peers
     assert key not in member.address_book.peers()
-    await until(
+    await eventually(
         lambda: "removed" in member.view.status().refusals, "the removed node's reconnection is rejected"
     )
     assert not member.discovery.peers().peers
@@ -325,7 +325,7 @@ async def test_ticket_clients_are_limited_and_time_out_independently(member, str
     """One client's timeout doesn't disconnect clients that connected at another time."""
     monkeypatch.setattr(limits, "JOIN_REQUEST_TIMEOUT_MS", 120_000)
     waiting = [await stranger() for _ in range(limits.JOIN_TICKET_CLIENTS - 1)]
-    await until(lambda: all(client.paths() for client in waiting))
+    await eventually(lambda: all(client.paths() for client in waiting))
     monkeypatch.setattr(limits, "JOIN_REQUEST_TIMEOUT_MS", 500)
     silent = await stranger()
     await silent.wait_for_refusal("timeout")  # A client that sends no request is disconnected.
@@ -333,12 +333,14 @@ async def test_ticket_clients_are_limited_and_time_out_independently(member, str
     idle_stream = await waiting[0].channel.open_stream(silent.member_key)
     assert "could not handle the request in time" in decode_answer(await soon(idle_stream.receive())).reason
     assert (await request_join(waiting[0])).code == "malformed"
-    await until(lambda: not waiting[0].paths())  # The client got its response but stayed connected too long.
+    await eventually(
+        lambda: not waiting[0].paths()
+    )  # The client got its response but stayed connected too long.
     assert tracked_peers(member)[1] == len(waiting) - 1
 
     monkeypatch.setattr(limits, "JOIN_REQUEST_TIMEOUT_MS", 120_000)
     for _ in range(2):
-        await until((await stranger()).paths)
+        await eventually((await stranger()).paths)
     await (await stranger()).wait_for_refusal("too_many")
     assert member.view.status().refusals["too_many"] == 1
     assert not set(member.address_book.peers()) & {client.id for client in waiting}
@@ -356,4 +358,4 @@ async def test_repeated_requests_do_not_extend_the_deadline(stranger, monkeypatc
     with pytest.raises((ConnectionError, InputError)):  # The member closed the stream or the connection.
         await soon(request_forever())
     assert len(answers) > 1
-    await until(lambda: not client.paths())
+    await eventually(lambda: not client.paths())

@@ -20,8 +20,8 @@ from aspen.identity import Identity
 from aspen.pkarr.client import DnsSource
 from tests.support.discovery.address_sources import Beacon, Discovered, dns_server, polling, remembered
 from tests.support.dns.name_servers import NameServer
-from tests.support.net.peers import until
-from tests.support.state.real_node import set_limit, url_of
+from tests.support.real_node import set_limit, url_of
+from tests.support.waiting import eventually
 
 KEYS = [Identity.generate() for _ in range(2)]
 ORIGIN = "cluster.test"
@@ -147,7 +147,7 @@ async def test_dead_or_failing_source_does_not_block_others(monkeypatch):
     effects = (asyncio.Event().wait, RuntimeError("a bug"), UNREACHABLE, lambda: True)
     dead, *others = (AsyncMock(side_effect=effect) for effect in effects)
     async with polling([dead, *others], lambda: True, found := Mock()):
-        await until(lambda: all(source.call_count > 1 for source in others))
+        await eventually(lambda: all(source.call_count > 1 for source in others))
     assert (dead.call_count, found.called) == (1, True)
 
 
@@ -155,11 +155,11 @@ async def test_sources_are_polled_only_while_a_member_is_missing(turn_clock):
     source = AsyncMock()
     is_missing = Mock(return_value=False)
     async with polling([source], is_missing):
-        await until(lambda: turn_clock(0.5) or is_missing.call_count > 2)
+        await eventually(lambda: turn_clock(0.5) or is_missing.call_count > 2)
         assert source.call_count == 1
         is_missing.return_value = True
         turn_clock(0.5)
-        await until(lambda: source.call_count > 1)
+        await eventually(lambda: source.call_count > 1)
 
 
 async def test_unresolvable_or_unresponsive_bootstrap_host(no_such_host, nowhere):
@@ -217,7 +217,7 @@ async def test_missing_multicast_support_is_not_fatal(monkeypatch, stack):
     failing_init = Mock(side_effect=OSError("no such device"))
     monkeypatch.setattr("zeroconf.asyncio.AsyncZeroconf.__init__", failing_init)
     Beacon(stack, 17_001, b"a" * 32)
-    await until(lambda: failing_init.called)
+    await eventually(lambda: failing_init.called)
 
 
 @pytest.mark.parametrize(

@@ -1,24 +1,10 @@
-"""Fixtures for the DNS tests: a server without sockets, an on-disk store, and both event loops."""
-
-import asyncio
+"""Fixtures for the DNS tests: a server without sockets and an on-disk store."""
 
 import pytest
-import uvloop
 
 from tests.support.dns.dns_servers import IROH_AND_OTHERS, WITH_A_SERVICE, Replica, Served
 from tests.support.dns.signed_world import SignedWorld
 from tests.support.state.zone_node import zone_node
-
-
-def pytest_configure(config):
-    config.addinivalue_line("markers", "both_loops: runs on asyncio's event loop and on uvloop")
-
-
-@pytest.hookimpl(optionalhook=True, tryfirst=True)
-def pytest_asyncio_loop_factories(item):
-    if item.get_closest_marker("both_loops"):
-        return {"asyncio": asyncio.new_event_loop, "uvloop": uvloop.new_event_loop}
-    return None
 
 
 @pytest.fixture

@@ -10,7 +10,7 @@ import pytest
 
 from aspen.api import Comment, NewZone, RecordChange, RecordSet
 from aspen.state.zones.commands import ZoneCollect, ZoneLayers
-from tests.support.state.real_node import set_limit
+from tests.support.real_node import set_limit
 from tests.support.state.zone_node import HEAD, OPEN, ZONE, op, zone_node
 
 NAME = "example.com."

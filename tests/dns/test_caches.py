@@ -34,8 +34,8 @@ from tests.support.dns.dns_servers import (
 )
 from tests.support.dns.dns_zones import configuration, creation, wire
 from tests.support.dns.loopback import exchange
-from tests.support.sizes import scaled
 from tests.support.state.one_member import OneMember
+from tests.support.tiers import seeds
 
 LIFE_TICKS = DNS_CACHE_LIFE_MS // DNS_TICK_MS
 
@@ -206,7 +206,7 @@ def random_command(rng):
     return add(apex, owner, *rng.choice([*data, *names, (15, b"\x00\x0a" + wire("www.test."))]))
 
 
-@pytest.mark.parametrize("seed", range(scaled(1, full=4)))
+@pytest.mark.parametrize("seed", seeds(1, nightly=4))
 def test_cache_matches_pipeline_after_random_changes(seed):
     """Nested zones are created, deleted, disabled and restricted, and their records change."""
     rng = random.Random(seed)

@@ -11,7 +11,7 @@ import pytest
 from aspen.limits import CATALOG_TRANSFERS_IN_ALL
 from aspen.state.zones.commands import ZoneCatalogMember, ZoneDelete
 from tests.support.dns.scripted_primary import SOA, answer_with, scripted
-from tests.support.state.real_node import level_raised, real_node, set_limit
+from tests.support.real_node import level_raised, real_node, set_limit
 from tests.support.state.zone_node import ZoneNode, op
 
 CATALOG = "catalog.example."

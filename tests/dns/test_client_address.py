@@ -25,9 +25,9 @@ from aspen.dns.wire.message import FLAG_TC, FLAGS_OFFSET
 from aspen.errors import ConfigError
 from tests.support.dns.split_zone import WWW, ZONE, add_split_zone, admin_url, chunks, view_of
 from tests.support.e2e.ports import free_port
-from tests.support.e2e.processes import wait_until
 from tests.support.net.proxy_headers import LOCAL_HEADER, proxy_header
-from tests.support.state.real_node import HOST, config_of, node_in_thread, real_node, set_limit
+from tests.support.real_node import HOST, config_of, node_in_thread, real_node, set_limit
+from tests.support.waiting import wait_until
 
 PROXY = "127.0.0.2"
 RESOLVER = "127.0.0.3"
@@ -227,7 +227,6 @@ def test_header_gives_no_local_admin_access(served):
             assert served.request("http", PROXY, header, "/v1/zones")[0] == 403
 
 
-@pytest.mark.source
 @pytest.mark.parametrize(("limit", "value"), [("PROXY_HEADER_MS", 1), ("PROXY_HEADERS_WAITING", 1)])
 def test_wait_for_a_header_is_bounded(tmp_path, monkeypatch, limit, value):
     set_limit(monkeypatch, "PROXY_HEADER_MS", 3_600_000)

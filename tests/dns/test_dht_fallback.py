@@ -14,8 +14,9 @@ from aspen.limits import DNS_CNAME_CHAIN
 from tests.support.dns.dns_servers import KEY_NAME, Served, lines, outline, query_for
 from tests.support.dns.doq_peers import Doq
 from tests.support.dns.external_source import WAIT, FakePacketSource
-from tests.support.dns.loopback import eventually, framed
+from tests.support.dns.loopback import framed
 from tests.support.dns.packets import KEY, OTHER_Z32
+from tests.support.waiting import eventually
 
 OTHER = bytes(32)
 EXISTING, MISSING = (query_for(name, id=0, use_edns=0) for name in (KEY_NAME, f"{OTHER_Z32}.aspen.local"))

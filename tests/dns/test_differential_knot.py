@@ -9,12 +9,12 @@ import pytest
 from tests.support.dns.differential import compare, generate, known_difference
 from tests.support.dns.dns_zones import SOA_AND_NS
 from tests.support.dns.knot_peer import KNOTD, knot_serving
-from tests.support.sizes import scaled
+from tests.support.tiers import scaled, seeded
 
 
 @pytest.mark.skipif(KNOTD is None, reason="knotd is not installed")
 def test_answers_match_knot(tmp_path):
-    zones = generate(scaled(60, full=120), seed=7)
+    zones = generate(scaled(60, nightly=120), seed=seeded(7))
     with knot_serving(tmp_path / "knot", [(zone.apex, SOA_AND_NS + zone.text()) for zone in zones]) as knot:
         asked, exceptions, differences = compare(zones, knot, 25, decode=True)
     assert not differences, "\n".join(map(str, differences[:3]))

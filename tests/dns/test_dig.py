@@ -7,8 +7,9 @@ from dns.edns import GenericOption
 
 from tests.support.dns.dns_nodes import encrypted_node, node_with
 from tests.support.dns.dns_servers import IROH, IROH_AND_OTHERS, KEY_NAME, long_texts, query_for
-from tests.support.dns.encrypted import V4_AND_V6, ask_by_tls, needs, run
+from tests.support.dns.encrypted import V4_AND_V6, ask_by_tls, run
 from tests.support.dns.loopback import exchange
+from tests.support.programs import needs
 
 RELAY = "relay=https://relay.example./"
 BIG = f"big.{KEY_NAME} TXT"

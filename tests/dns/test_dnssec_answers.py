@@ -25,9 +25,10 @@ from aspen.limits import DNSSEC_SIGNATURE_S
 from aspen.state.zones.commands import ZoneSignedDiff, ZoneStatus
 from tests.support.dns.answerer import TRANSPORTS, query_of, unsigned
 from tests.support.dns.knot_peer import KNOTD, knot_serving, sections_of
-from tests.support.dns.signed_world import APEX, DAY_S, ZONE, SignedWorld, found, master_file, refused, run
+from tests.support.dns.signed_world import APEX, DAY_S, ZONE, SignedWorld, master_file, refused, run
 from tests.support.dns.validators import delv, outline, resolved, strict_unbound, stub
-from tests.support.state.real_node import set_limit
+from tests.support.programs import found
+from tests.support.real_node import set_limit
 
 RECORDS = """
 a A 192.0.2.1
@@ -231,7 +232,7 @@ def test_proofs_match_knot(signer, world, dnskey, bind, tmp_path):
             assert ours == theirs, (name, rrtype)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @each_signer
 async def test_delv_validates_every_answer(signer, world, dnskey, tmp_path):
     async with world.server().serving() as port:
@@ -327,7 +328,7 @@ async def test_import_detects_changes_after_signing(chain, world, bind):
     assert f"sub.example.com. {chain}: its type bitmap doesn't match the types at the name" in shown
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize("chain", ["NSEC", "NSEC3"])
 async def test_missing_record_detection_matches_dnssec_verify(chain, world, bind):
     lines = lines_of(bind().sign(chain))

@@ -14,7 +14,7 @@ from aspen.cli.main import app
 from aspen.client.node import NodeClient
 from aspen.client.zones import NodeZones
 from tests.support.dns.name_servers import NameServer
-from tests.support.state.real_node import real_node, url_of
+from tests.support.real_node import real_node, url_of
 
 ZONE = "example.com"
 DAY_S = 86_400

@@ -279,7 +279,7 @@ def mixed_case(name: str) -> str:
     return "".join(each.upper() if place % 3 else each for place, each in enumerate(name))
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize("with_primary_zone", [False, True])
 async def test_delv_validates_every_answer(with_primary_zone, tmp_path):
     async with origin(with_primary_zone, now_s=time.time()).serving() as port:
@@ -288,7 +288,7 @@ async def test_delv_validates_every_answer(with_primary_zone, tmp_path):
             assert "fully validated" in await delv(tmp_path, port, ORIGIN, ANCHORS, *asked), asked
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize("with_primary_zone", [False, True])
 async def test_unbound_validates_every_answer_and_finds_new_keys(with_primary_zone, tmp_path):
     server = origin(with_primary_zone, now_s=int(time.time()))

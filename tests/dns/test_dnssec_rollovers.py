@@ -28,7 +28,7 @@ from tests.support.dns.rollover_model import (
 )
 from tests.support.dns.rollover_model import world as world
 from tests.support.dns.signed_world import DAY_S, FILE_HEAD, HOUR_S, SPREAD_S, ZONE, ds_for, refused
-from tests.support.sizes import scaled
+from tests.support.tiers import seeds
 
 DONE = "no action is needed."
 
@@ -40,7 +40,7 @@ async def create_local_parent(world: RolloverWorld) -> None:
     await world.create(*HOSTS)
 
 
-@pytest.mark.parametrize("seed", scaled([1], full=range(3)))
+@pytest.mark.parametrize("seed", seeds(1, nightly=3, first=1))
 async def test_sign_roll_over_and_unsign(seed, world):
     assert await world.trusted(seed=seed) == {Stage.SETTLE, Stage.JOIN}
     before = await world.status()
@@ -205,7 +205,7 @@ async def test_unsigning_can_be_cancelled(world):
     assert world.published(CDS) == ds
 
 
-@pytest.mark.parametrize("seed", scaled([1], full=range(3)))
+@pytest.mark.parametrize("seed", seeds(1, nightly=3, first=1))
 async def test_local_parent_is_updated_automatically(seed, world):
     """The leader changes the DS in the parent zone without any operator action."""
 

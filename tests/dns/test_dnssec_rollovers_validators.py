@@ -30,7 +30,7 @@ SECONDARIES = [(ValidatingKnot, kind) for kind in (*KINDS, "KSK and ZSK to CSK")
 SECONDARIES += [(Nsd, "CSK"), (Bind, "CSK")]
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", KINDS)
 async def test_resolvers_validate_at_each_stage(kind, world, tmp_path):
     folders = []
@@ -55,7 +55,7 @@ async def test_resolvers_validate_at_each_stage(kind, world, tmp_path):
     assert len(folders) >= 3
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize(("server", "kind"), SECONDARIES)
 async def test_secondary_receives_each_version_by_ixfr(server, kind, world, tmp_path):
     before, change, _ = ROLLOVERS[kind]

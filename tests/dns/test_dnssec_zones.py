@@ -35,8 +35,8 @@ from tests.support.dns.signed_world import (
     hosts,
     refused,
 )
-from tests.support.sizes import scaled
-from tests.support.state.real_node import set_limit
+from tests.support.real_node import set_limit
+from tests.support.tiers import seeds
 
 A = 1
 NS = 2
@@ -145,7 +145,7 @@ async def test_change_signs_only_affected_and_due_records(world):
         assert [rrtype for _, rrtype in fresh].count(A) == renewed
 
 
-@pytest.mark.parametrize("seed", range(scaled(2, full=8)))
+@pytest.mark.parametrize("seed", seeds(2, nightly=8))
 async def test_incremental_signing_matches_full_signing(seed, world):
     await world.signed()
     rng = random.Random(seed)
@@ -160,7 +160,7 @@ async def test_incremental_signing_matches_full_signing(seed, world):
     world.check()
 
 
-@pytest.mark.parametrize("seed", range(scaled(1, full=4)))
+@pytest.mark.parametrize("seed", seeds(1, nightly=4))
 async def test_random_changes_give_a_valid_zone_and_exact_diffs(seed, world):
     await world.signed()
     rng = random.Random(seed)

@@ -13,8 +13,10 @@ from dns.flags import AA, TC
 
 from tests.support.dns.dns_nodes import encrypted_node, node_with
 from tests.support.dns.dns_servers import KEY_NAME, lines, long_texts, outline, query_for
-from tests.support.dns.encrypted import V4_AND_V6, ca_file, client_context, needs, run
-from tests.support.state.real_node import real_node, url_of
+from tests.support.dns.encrypted import V4_AND_V6, ca_file, client_context, run
+from tests.support.programs import needs
+from tests.support.real_node import real_node, url_of
+from tests.support.tiers import seeded
 
 RECORDS = """
 @ 300 A 192.0.2.1
@@ -135,7 +137,7 @@ async def test_invalid_requests_are_rejected_with_a_reason(doh):
     assert await refusal(doh.post(b"")) == (400, "bad_message")
     assert await refusal(doh.post(bytes(65_536))) == (413, "too_large")
     assert await refusal(doh.post(QUERY, Content_Encoding="gzip")) == (415, "content_encoding")
-    rng = random.Random(8484)
+    rng = random.Random(seeded(8484))
     for _ in range(60):
         assert (await doh.post(rng.randbytes(rng.randrange(0, 80))))[0] in (200, 400)
         text = "".join(chr(rng.randrange(33, 127)) for _ in range(20)).replace("#", "_")

@@ -16,7 +16,9 @@ from aspen.limits import DOQ_STREAMS
 from tests.support.dns.dns_servers import KEY_NAME, Served, long_texts, query_for
 from tests.support.dns.doq_peers import QUERY, Doq
 from tests.support.dns.encrypted import SECONDS, V4_AND_V6, ca_file
-from tests.support.dns.loopback import eventually, framed
+from tests.support.dns.loopback import framed
+from tests.support.tiers import seeded
+from tests.support.waiting import eventually
 
 NO_ERROR, INTERNAL_ERROR, PROTOCOL_ERROR, REQUEST_CANCELLED, EXCESSIVE_LOAD = range(5)  # §8.4
 SERVED = Served("@ 30 A 192.0.2.1" + long_texts("big", 40, 250))
@@ -45,7 +47,6 @@ async def test_dnspython_queries_and_verifies(start):
     gc.collect()  # collect the leaked socket while the warning is ignored
 
 
-@pytest.mark.both_loops
 async def test_4_2_streams_are_independent(start, monkeypatch):
     monkeypatch.setattr("aspen.limits.DNS_TCP_READ_MS", 60_000)  # the first query is incomplete until the end
     doq = start()
@@ -63,7 +64,6 @@ async def test_4_2_streams_are_independent(start, monkeypatch):
         assert client.octets_allowed <= 400 * len(QUERY) + 262_144
 
 
-@pytest.mark.both_loops
 async def test_many_concurrent_large_answers(start):
     async with start().client() as client:
         for number in range(DOQ_STREAMS):
@@ -94,7 +94,6 @@ async def test_connection_lifecycle(start):
     assert tickets == [], "§4.5: so there is no 0-RTT"
 
 
-@pytest.mark.both_loops
 async def test_4_3_3_protocol_errors_close_the_connection(start):
     doq = start()
     breaches = {
@@ -202,10 +201,9 @@ async def test_client_disconnect_cancels_the_answer(start):
     await eventually(answering[0].done)
 
 
-@pytest.mark.both_loops
 async def test_garbage_is_ignored(start):
     doq = start()
-    rng = random.Random(9250)
+    rng = random.Random(seeded(9250))
     with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as sock:
         for _ in range(200):
             garbage = bytearray(rng.randbytes(rng.choice((1, 20, 100, 1_200, 1_400))))

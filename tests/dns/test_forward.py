@@ -16,9 +16,10 @@ from hypothesis import strategies as st
 
 from tests.support.dns.dns_servers import Served, Worker, query_for
 from tests.support.dns.dns_zones import creation
-from tests.support.dns.loopback import eventually, exchange
+from tests.support.dns.loopback import exchange
 from tests.support.dns.transports import StreamListener
-from tests.support.state.real_node import real_node, url_of
+from tests.support.real_node import real_node, url_of
+from tests.support.waiting import eventually
 
 NOTIFY = query_for("zone.example.", "SOA", flags=4 << 11)
 UPDATE = dns.update.UpdateMessage("zone.example.")

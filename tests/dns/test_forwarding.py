@@ -40,10 +40,10 @@ from tests.support.dns.forwarding import (
     send_from_another_port,
     summary,
 )
-from tests.support.dns.loopback import eventually
 from tests.support.dns.packets import Z32
 from tests.support.e2e.ports import free_port
-from tests.support.state.real_node import COOKIE, config_of, set_limit, url_of
+from tests.support.real_node import COOKIE, config_of, set_limit, url_of
+from tests.support.waiting import eventually
 
 PUBLIC = "NOERROR RA 198.51.100.1"
 

@@ -24,7 +24,7 @@ from tests.support.dns.dns_servers import (
 from tests.support.dns.dns_zones import zone_from_text
 from tests.support.dns.fuzz import CORPUS, check, make_queries, make_served, mutate, run
 from tests.support.dns.packets import Z32
-from tests.support.sizes import scaled
+from tests.support.tiers import scaled, seeded
 
 FORMS = {}, {"use_edns": 0, "payload": 600}, {"want_dnssec": True, "flags": 0}
 ZONE = """
@@ -61,10 +61,10 @@ def test_seed_queries_and_corpus(served):
 
 @pytest.mark.parametrize("signed", [False, True])
 def test_mutated_queries(signed):
-    assert len(run(12_000, seed=20_241_121, signed=signed)) > 40
+    assert len(run(12_000, seed=seeded(20_241_121), signed=signed)) > 40
 
 
-@settings(max_examples=scaled(60, full=200))
+@settings(max_examples=scaled(60, nightly=200))
 @given(st.integers(0, 2**32), st.binary(min_size=10, max_size=10), st.binary(max_size=120))
 def test_queries_mutated_by_hypothesis(served, seed, header, tail):
     rng = random.Random(seed)
@@ -129,7 +129,7 @@ def test_missing_name_is_denied_by_template():
 @pytest.mark.parametrize("world", [under_keys, in_zones])
 def test_garbage_does_not_leak_memory(world):
     (served, queries) = world()
-    rng = random.Random(20_240_601)
+    rng = random.Random(seeded(20_240_601))
     rcodes = set()
     blocks = []
     for _ in range(2):

@@ -11,6 +11,7 @@ from hypothesis import strategies as st
 from aspen.dns.wire.message import validate_message
 from aspen.errors import DnsWireError
 from tests.support.dns.packets import Z32, make_packet
+from tests.support.tiers import seeded
 
 ALL_TYPES = """
 @ 300 A 192.0.2.1
@@ -111,7 +112,7 @@ def test_any_octets_validate_or_raise(data):
 
 
 def test_mutated_messages_validate_or_raise():
-    rng = random.Random(1035)
+    rng = random.Random(seeded(1035))
     good = make_packet(ALL_TYPES)
     for _ in range(1_000):
         message = bytearray(good)

@@ -1,7 +1,6 @@
 """Reads BIND's configuration and zone files as distributions and operators write them, with BIND stopped."""
 
 import asyncio
-import shutil
 import socket
 import subprocess
 from pathlib import Path
@@ -10,8 +9,9 @@ import pytest
 
 from aspen.errors import ConfigError
 from aspen.migrate import ServerDescription, read_bind
+from tests.support.programs import needs
 
-pytestmark = pytest.mark.skipif(not shutil.which("named-checkconf"), reason="needs named-checkconf")
+pytestmark = needs("named-checkconf")
 
 SECRET = "c2VjcmV0IG9mIHNpeHRlZW4gYnl0ZXM="
 ZONE = """$TTL 1D

@@ -25,7 +25,7 @@ from tests.support.dns.dns_zones import configuration, creation, wire, zone_from
 from tests.support.dns.encrypted import SECONDS
 from tests.support.dns.loopback import exchange
 from tests.support.dns.packets import OTHER_Z32
-from tests.support.state.real_node import COOKIE, config_of, real_node, url_of
+from tests.support.real_node import COOKIE, config_of, real_node, url_of
 
 KINDS = ("stale", "consistent", "leader")
 TEXT = "a A 192.0.2.1\n*.w TXT wild\nto CNAME a.leader."

@@ -13,11 +13,11 @@ import pytest
 from aspen.dns.wire.notification import NotifyTarget, parse_target
 from aspen.errors import ConfigError
 from aspen.state.zones.commands import ZoneConfigure, ZoneSettings
-from tests.support.dns.loopback import eventually
 from tests.support.dns.scripted_primary import KEY
 from tests.support.dns.zone_parts import NotifyingLeader
 from tests.support.state.zone_node import KEYRING
 from tests.support.state.zone_world import WWW, ZONE, add, n, txt
+from tests.support.waiting import eventually
 
 
 class Secondary(asyncio.DatagramProtocol):

@@ -9,7 +9,7 @@ from aspen.dns.answer.packet_answers import NO_SUCH_NAME, Outcome, SplitRRset, f
 from aspen.dns.answer.packet_zone import ZONE_BLOCK_VERSION, build_answer_block
 from aspen.limits import DNS_PRECOMPUTED_BYTES
 from tests.support.dns.packets import Z32, make_packet
-from tests.support.sizes import scaled
+from tests.support.tiers import scaled
 
 TXT = 16
 APEX = b"\x34" + Z32.encode() + b"\x00"
@@ -121,7 +121,7 @@ def ancestors(name):
     return [name, *ancestors(name[1 + name[0] :])] if name else [b""]
 
 
-@settings(max_examples=scaled(100, full=300))
+@settings(max_examples=scaled(100, nightly=300))
 @given(st.dictionaries(owners, st.dictionaries(types, rdatas, max_size=3), max_size=6), owners, types)
 def test_lookup_is_correct_for_arbitrary_octets(data, other, rrtype):
     names = {owner: {kind: SplitRRset(60, list(of[kind])) for kind in of} for owner, of in data.items()}

@@ -5,12 +5,10 @@ Data typed by users must never be truncated or split silently.
 
 import random
 import re
-import shutil
 import string
 import struct
 import subprocess
 from collections.abc import Callable
-from pathlib import Path
 
 import pytest
 from hypothesis import given
@@ -24,13 +22,14 @@ from aspen.errors import InputError
 from aspen.identity import Identity
 from aspen.pkarr.core.records import build_message, format_message
 from tests.support.dns.record_generator import generate
-from tests.support.sizes import scaled
+from tests.support.outside_files import outside_folder
+from tests.support.programs import needs
+from tests.support.tiers import scaled
 
 ORIGIN = b"\7example\0"
-SHARED = Path(__file__).parents[3] / "shared" / "inputs"
+INPUTS, needs_inputs = outside_folder("inputs")
 OCTETS = re.compile(r"TYPE(\d+)\s+\\# (\d+)\s*([0-9A-F ]*)")
-needs_judge = pytest.mark.skipif(not shutil.which("named-rrchecker"), reason="needs named-rrchecker")
-needs_inputs = pytest.mark.skipif(not SHARED.exists(), reason="needs ../shared")
+needs_judge = needs("named-rrchecker")
 TXT = 16
 CAA = 257
 HEAD = ["$TTL 60", "@ SOA a a 1 1 1 1 1", "@ NS a", "a A 192.0.2.1"]
@@ -86,7 +85,7 @@ def typed(rrtype: int, data: str) -> bytes:
 
 @needs_judge
 def test_all_types_match_bind():
-    lines = [" ".join(record) for record in generate(scaled(600, full=2_000), seed=2026)]
+    lines = [" ".join(record) for record in generate(scaled(600, nightly=2_000), seed=2026)]
     ours = list(map(read, lines))
     written = [f"{type_name(number)} {format_rdata(number, rdata)}" for number, rdata in ours]
     for texts in (lines, written):
@@ -165,7 +164,7 @@ def test_any_token_parses_or_is_rejected():
 
 @needs_inputs
 def test_real_world_records_parse_correctly_or_are_rejected():
-    texts = [(SHARED / name).read_text("utf-8") for name in ("record-types.txt", "malformed-records.txt")]
+    texts = [(INPUTS / name).read_text("utf-8") for name in ("record-types.txt", "malformed-records.txt")]
     good, bad = ([line for line in text.splitlines() if line and line[0] != "#"] for text in texts)
     assert good
     for line, right in zip(good[::2], good[1::2], strict=True):

@@ -15,7 +15,7 @@ from aspen.limits import QUERY_LOG_FLUSH_MS
 from tests.support.dns.dns_servers import query_for
 from tests.support.dns.loopback import exchange, framed, next_message
 from tests.support.http.http_fakes import Client
-from tests.support.state.real_node import real_node, set_limit
+from tests.support.real_node import real_node, set_limit
 
 
 class Logging:

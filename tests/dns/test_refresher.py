@@ -20,9 +20,9 @@ from aspen.state.zones.commands import ZoneChunk, ZoneRefresh, ZoneSecondaryStat
 from tests.support.dns.loopback import exchange
 from tests.support.dns.scripted_primary import SOA, ZONE, answer_with, scripted
 from tests.support.dns.zone_parts import APEX, RefreshingLeader
-from tests.support.http.http_fakes import within
-from tests.support.state.real_node import set_limit
+from tests.support.real_node import set_limit
 from tests.support.state.zone_node import OPEN, op, zone_node
+from tests.support.waiting import eventually
 
 REFRESH_S = 3_600
 RETRY_S = 600
@@ -460,7 +460,7 @@ async def test_transfer_is_not_stored_on_a_full_disk(server, node, monkeypatch, 
     server.serial = 6
     server.ixfr = ixfr
     await notify(node, 6)
-    await within(30, lambda: "MiB free" in node.node.zones.secondary_zones()[0].state.error)
+    await eventually(lambda: "MiB free" in node.node.zones.secondary_zones()[0].state.error)
     assert (await node.get(PATH))["serial"] == 5
 
 

@@ -20,7 +20,7 @@ from aspen.errors import OutcomeUnknown, ZoneError
 from aspen.limits import DNSSEC_MAX_CACHE_TTL_S
 from tests.support.dns.rollover_model import HOSTS, NONE, Answer, RolloverWorld, ds_answers
 from tests.support.dns.signed_world import APEX, DAY_S, ZONE, ds_for
-from tests.support.sizes import scaled
+from tests.support.tiers import seeds
 
 ABOVE = "com"
 SECONDARY = "192.0.2.9"
@@ -169,7 +169,7 @@ class Walk:
             notified[0].is_cut_off = not notified[0].is_cut_off
 
 
-@pytest.mark.parametrize("seed", [*range(scaled(2, full=6)), 2062, 3016])
+@pytest.mark.parametrize("seed", [*seeds(2, nightly=6), 2062, 3016])
 async def test_no_walk_makes_a_zone_bogus(seed, tmp_path):
     world = RolloverWorld(
         tmp_path / "store", now_s=1_800_000_000

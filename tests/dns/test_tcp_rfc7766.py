@@ -14,13 +14,13 @@ from dns.message import make_query
 from aspen.limits import DNS_TCP_PIPELINE
 from tests.support.dns.dns_servers import KEY_NAME, query_for, unreadable
 from tests.support.dns.encrypted import SECONDS, V4_AND_V6, client_context
-from tests.support.dns.loopback import eventually, exchange, framed, receive, serving
+from tests.support.dns.loopback import exchange, framed, receive, serving
 from tests.support.dns.transports import StreamListener
 from tests.support.http.http_fakes import turns_until
+from tests.support.waiting import eventually
 
 QUERY = framed(query_for())
 BIG = f"big.{KEY_NAME}"
-both_loops = pytest.mark.both_loops
 with_and_without_tls = pytest.mark.parametrize("tls", [False, True], ids=["tcp", "tls"])
 
 
@@ -55,7 +55,6 @@ async def trickle(reader, writer, octets):
     pytest.fail("the server waited for all of it")
 
 
-@both_loops
 @with_and_without_tls
 async def test_6_2_1_1_pipelined_queries_are_all_answered(listener, tls):
     await listener.open(tls=tls)
@@ -78,7 +77,6 @@ async def test_8_fragmented_query_and_large_answer(listener):
     assert [len((await receive(reader)).answer[0]) for _ in range(2)] == [1, 9]
 
 
-@both_loops
 async def test_6_2_4_a_half_closed_client_gets_its_answers(listener):
     await listener.open()
     reader, writer = await listener.connect()
@@ -90,7 +88,6 @@ async def test_6_2_4_a_half_closed_client_gets_its_answers(listener):
     assert listener.connections == 0
 
 
-@both_loops
 @with_and_without_tls
 async def test_6_2_3_an_idle_connection_is_closed(listener, tls):
     await listener.open(tls=tls)
@@ -103,7 +100,6 @@ async def test_6_2_3_an_idle_connection_is_closed(listener, tls):
     await eventually(lambda: listener.connections == 0)
 
 
-@both_loops
 async def test_trickled_octets_do_not_reset_the_timeout(listener):
     await listener.open(read_ms=200)
     started = time.monotonic()
@@ -111,7 +107,6 @@ async def test_trickled_octets_do_not_reset_the_timeout(listener):
     assert time.monotonic() - started > 0.15
 
 
-@both_loops
 async def test_client_that_does_not_read_is_disconnected(listener):
     await listener.open(write_ms=100)
     reader, writer = await listener.connect()
@@ -126,7 +121,6 @@ async def test_client_that_does_not_read_is_disconnected(listener):
             await asyncio.sleep(0.002)
 
 
-@both_loops
 @with_and_without_tls
 @pytest.mark.parametrize("limit", ["connections_max", "connections_per_client"])
 async def test_longest_idle_connection_is_evicted(listener, tls, limit):
@@ -140,7 +134,6 @@ async def test_longest_idle_connection_is_evicted(listener, tls, limit):
     assert (listener.refused, listener.connections) == (0, 2)
 
 
-@both_loops
 async def test_a_client_cannot_exceed_its_limit_with_new_connections(listener):
     await listener.open(connections_per_client=1)
     await listener.connect()
@@ -159,7 +152,6 @@ async def test_malformed_query_is_formerr_and_non_query_closes(listener, junk):
     assert await rest_of(reader) == b""
 
 
-@both_loops
 @with_and_without_tls
 async def test_garbage_breaks_nothing(listener, tls):
     await listener.open(tls=tls)
@@ -194,7 +186,6 @@ async def test_missing_or_unknown_alpn_is_accepted(listener, alpn):
     await assert_answered(*await listener.connect(ssl=client_context(listener.folder, *alpn)))
 
 
-@both_loops
 async def test_stalled_handshake_times_out(listener, monkeypatch):
     monkeypatch.setattr("aspen.limits.TLS_HANDSHAKE_MS", 100)
     await listener.open(tls=True)
@@ -205,7 +196,6 @@ async def test_stalled_handshake_times_out(listener, monkeypatch):
     assert (listener.connections, listener.refused_handshakes) == (0, 0)
 
 
-@both_loops
 async def test_oldest_handshake_is_evicted(listener, monkeypatch):
     monkeypatch.setattr("aspen.limits.TLS_HANDSHAKES", 4)
     await listener.open(tls=True)
@@ -219,7 +209,6 @@ async def test_oldest_handshake_is_evicted(listener, monkeypatch):
     assert (listener.refused_handshakes, listener.handshakes) == (9, 3)
 
 
-@both_loops
 async def test_handshakes_per_client_are_limited(listener, monkeypatch):
     monkeypatch.setattr("aspen.limits.TLS_HANDSHAKES_PER_CLIENT", 3)
     await listener.open(tls=True)
@@ -232,7 +221,6 @@ async def test_handshakes_per_client_are_limited(listener, monkeypatch):
     await eventually(lambda: listener.handshakes == 0)
 
 
-@both_loops
 async def test_closing_ends_handshakes_and_connections(listener):
     await listener.open(tls=True)
     connections = [await listener.connect(ssl=None), await listener.connect()]

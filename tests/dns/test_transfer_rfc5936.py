@@ -24,10 +24,11 @@ from aspen.errors import NoLeader
 from aspen.limits import DNS_TRANSFER_MESSAGE_BYTES, DNS_TRANSFER_RECORDS, DNS_TRANSFERS
 from aspen.state.zones.commands import ChangeKind, RecordUpdate, ZoneEdit
 from tests.support.dns.encrypted import SECONDS, ca_file, client_context, run
-from tests.support.dns.loopback import eventually, next_message
+from tests.support.dns.loopback import next_message
 from tests.support.dns.scripted_primary import ZONE, records_in, records_of
 from tests.support.dns.zone_parts import APEX, transfer_of
 from tests.support.state.zone_node import HEAD, KEYRING, OPEN, ZoneNode, hook_transfer_yields, zone_node
+from tests.support.waiting import eventually
 
 ODD_TYPES = r"""
 alias 60 CNAME www.zone.example.

@@ -15,7 +15,8 @@ from dns.flags import TC
 
 from tests.support.dns.dns_servers import IROH, KEY_NAME, lines, outline, query_for, unreadable
 from tests.support.dns.encrypted import SECONDS
-from tests.support.dns.loopback import eventually, exchange, in_process
+from tests.support.dns.loopback import exchange, in_process
+from tests.support.waiting import eventually
 
 QUERY = query_for()
 OF_A_WHOLE_NODE = "aspen.node aspen.http aspen.raft aspen.net"
@@ -111,7 +112,6 @@ async def test_workers_count_queries_track_the_store_and_stop(replica):
     socket_at(port).close()
 
 
-@pytest.mark.both_loops
 async def test_killed_worker_releases_pages_and_is_restarted(replica):
     async with replica.workers(count=2, on_crash=replica.store.forget_dead_readers) as (udp, port):
         pids = udp.pids

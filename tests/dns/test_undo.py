@@ -8,7 +8,7 @@ import pytest
 
 from aspen.state.zones.commands import ZoneAttributed
 from tests.support.dns.validators import resolved, strict_unbound, stub
-from tests.support.state.real_node import set_limit
+from tests.support.real_node import set_limit
 from tests.support.state.zone_node import HEAD, OPEN, ZONE, op, zone_node
 
 NAME = "example.com."
@@ -85,7 +85,7 @@ KINDS = [
 ]
 
 
-@pytest.mark.parametrize("signed", [False, pytest.param(True, marks=pytest.mark.long)])
+@pytest.mark.parametrize("signed", [False, True])
 async def test_every_change_can_be_undone_and_redone(node, signed, tmp_path):
     ds = (await node.send("POST", f"{ZONE}/dnssec", {})).json["ds"].split(" DS ")[-1] if signed else None
     await node.change(op("set", "@", "ALIAS", "ns1"))

@@ -29,9 +29,11 @@ from aspen.errors import CommandError, NoLeader, OutcomeUnknown
 from aspen.limits import DNS_UDP_EDNS_BYTES
 from aspen.state.commands import Rejected
 from aspen.state.zones import commands as c
-from tests.support.dns.loopback import eventually, framed, receive
+from tests.support.dns.loopback import framed, receive
 from tests.support.dns.scripted_primary import KEY, ZONE
 from tests.support.state.zone_node import KEYRING, ZoneNode, op
+from tests.support.tiers import seeded
+from tests.support.waiting import eventually
 
 WWW = name_from_text("www.zone.example.")
 A = dns.rdata.from_text("IN", "A", "192.0.2.1").to_wire()
@@ -378,7 +380,7 @@ def mutated(rng: random.Random, message: bytes) -> bytes:
 
 async def test_mutated_messages_get_valid_replies_or_none(turn_clock, node):
     turn_clock(2_000_000_000 - time.time(), timers=False)
-    rng = random.Random(20_260)
+    rng = random.Random(seeded(20_260))
     messages = corpus(2_000_000_000)
     commands = node.commands
     for _ in range(6_000):

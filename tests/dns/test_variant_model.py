@@ -9,8 +9,8 @@ from aspen.dns.wire.message import DNAME, NS
 from aspen.state.zones.commands import ChangeKind, RecordUpdate, ZoneCollect, ZoneEdit, ZoneStatus
 from tests.support.dns.signed_world import APEX, DAY_S, FILE_HEAD, hosts
 from tests.support.dns.variant_world import OWNERS, VIEWS, VariantWorld, ViewSecondary, random_change
-from tests.support.sizes import scaled
-from tests.support.state.real_node import set_limit
+from tests.support.real_node import set_limit
+from tests.support.tiers import seeds
 
 
 @pytest.fixture
@@ -37,7 +37,7 @@ def check_views(world):
 
 
 @pytest.mark.parametrize("is_signed", [False, True])
-@pytest.mark.parametrize("seed", scaled([1], full=range(30)))
+@pytest.mark.parametrize("seed", seeds(1, nightly=30, first=1))
 async def test_views_match_the_model(world, seed, is_signed):
     rng = random.Random(seed)
     if is_signed:
@@ -51,7 +51,7 @@ async def test_views_match_the_model(world, seed, is_signed):
     assert all(secondary.incremental_transfers for secondary in secondaries)
 
 
-@pytest.mark.parametrize("seed", scaled([1], full=range(30)))
+@pytest.mark.parametrize("seed", seeds(1, nightly=30, first=1))
 async def test_edit_changes_only_its_rrset_in_its_view(world, seed):
     rng = random.Random(seed)
     for _ in range(100):
@@ -81,7 +81,7 @@ async def test_edit_changes_only_its_rrset_in_its_view(world, seed):
 
 
 @pytest.mark.parametrize("is_staged", [False, True])
-@pytest.mark.parametrize("seed", scaled([1], full=range(15)))
+@pytest.mark.parametrize("seed", seeds(1, nightly=15, first=1))
 async def test_exports_can_be_imported_as_another_variant(signed, seed, is_staged, monkeypatch):
     rng = random.Random(seed)
     for _ in range(30):
@@ -98,7 +98,7 @@ async def test_exports_can_be_imported_as_another_variant(signed, seed, is_stage
     assert not signed.imports()
 
 
-@pytest.mark.parametrize("seed", scaled([1], full=range(15)))
+@pytest.mark.parametrize("seed", seeds(1, nightly=15, first=1))
 async def test_undo_restores_what_the_variant_stored(signed, seed):
     rng = random.Random(seed)
     for _ in range(30):

@@ -5,7 +5,7 @@ import asyncio
 import pytest
 
 from aspen.state.zones.commands import ZoneLayers
-from tests.support.state.real_node import set_limit
+from tests.support.real_node import set_limit
 from tests.support.state.zone_node import HEAD, OPEN, ZONE, op, zone_node
 
 VARIANT = ZONE + "..internal"

@@ -21,8 +21,8 @@ from aspen.state.settings import SettingPut, SettingsSwap
 from tests.support.dns.encrypted import SECONDS
 from tests.support.dns.forwarding import INSIDE, forwarder
 from tests.support.dns.view_worker import ViewTemplates
-from tests.support.sizes import scaled
 from tests.support.state.zone_node import KEYRING, op, watched
+from tests.support.tiers import scaled, seeded
 
 ZONE = "zone.example."
 WWW = "www.zone.example."
@@ -240,13 +240,13 @@ async def test_views_beyond_the_cached_ones_are_answered(split):
 
 async def test_templates_answer_as_the_pipeline_does_in_a_signed_view(split, monkeypatch):
     monkeypatch.setattr(limits, "DNS_INDEX_LOOKUPS_PER_RECORD", 1)
-    rng = random.Random(1)
+    rng = random.Random(seeded(1))
     names = [*"bdfhk", "x.d", "x.g", "y.x.g", "z"]
     asked = [f"{name}.{ZONE}" for name in (*names, *"acegijl", "w.d", "zz")]
     queries = [dns.message.make_query(name, "A", want_dnssec=True).to_wire() for name in asked]
     await split.send("POST", "/v1/zones/zone.example/dnssec", {})
     templates = ViewTemplates(split.node, ip_address(IN_NETWORK).packed)
-    for number in range(scaled(20, full=200)):
+    for number in range(scaled(20, nightly=200)):
         name = rng.choice(names)
         change = rng.choice((op("set", name, "A", f"10.0.0.{number}"), op("delete", name)))
         templates.release()

@@ -9,7 +9,7 @@ from aspen.errors import DnsWireError
 from tests.support.dns.differential import generate, query_bytes
 from tests.support.dns.dns_servers import Served, outline
 from tests.support.dns.dns_zones import creation, records_in, wire, zone_from_text, zone_of
-from tests.support.state.real_node import real_node
+from tests.support.real_node import real_node
 
 
 def zone(apex, *owners, rrtype=1, rdatas=(b"\1\2\3\4",)):

@@ -23,11 +23,12 @@ from aspen.dns.zones.zone_file import ZoneFileReader, record_text, write_zone_fi
 from aspen.errors import DnsWireError, InputError, MasterFileError
 from aspen.limits import ZONE_FILE_ENTRY_BYTES
 from tests.support.dns.dns_zones import raising, read_master_file
-from tests.support.dns.encrypted import needs
-from tests.support.sizes import scaled
+from tests.support.outside_files import outside_folder
+from tests.support.programs import needs
+from tests.support.tiers import scaled
 
 ORIGIN = name_from_text("example.com.")
-PUBLIC = Path(__file__).parents[3] / "shared" / "zonefiles"
+PUBLIC, needs_public_files = outside_folder("zonefiles")
 HEAD = "$TTL 60\n@ SOA ns1 host 1 3600 900 86400 300\n@ NS ns1\nns1 A 192.0.2.53\n"
 needs_judge = needs("named-compilezone")
 
@@ -217,7 +218,7 @@ def test_omitted_ttls_and_generate_match_bind(text, tmp_path):
 
 
 @needs_judge
-@pytest.mark.skipif(not PUBLIC.exists(), reason="needs ../shared")
+@needs_public_files
 def test_public_zone_files_match_bind():
     compared = 0
     for name, zone in map(str.split, (PUBLIC / "origins.txt").read_text().splitlines()):
@@ -330,7 +331,7 @@ PIECES = st.sampled_from(
 
 
 @given(st.binary(max_size=300), st.lists(PIECES, max_size=40).map("".join))
-@settings(max_examples=scaled(100, full=300))
+@settings(max_examples=scaled(100, nightly=300))
 def test_arbitrary_input_parses_or_raises_one_error_type(octets, text):
     for data in (octets, text.encode()):
         try:
@@ -375,7 +376,7 @@ RDATA = st.one_of(
 
 
 @given(RDATA)
-@settings(max_examples=scaled(150, full=500))
+@settings(max_examples=scaled(150, nightly=500))
 def test_rdata_round_trips_or_is_rejected(typed):
     rrtype, rdata = typed
     try:

@@ -8,7 +8,7 @@ from aspen.node import bootstrap_node
 from aspen.raft.core.messages import ConfState
 from aspen.raft.core.roster import Member
 from aspen.raft.node.storage import RaftStorage
-from tests.support.state.real_node import COOKIE, config_of, real_node, url_of
+from tests.support.real_node import COOKIE, config_of, real_node, url_of
 from tests.support.state.stores import opened
 
 

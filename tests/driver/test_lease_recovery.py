@@ -3,7 +3,7 @@
 from aspen.api import KvClient
 from aspen.state.kv.commands import LeaseCheckpoint
 from tests.support.cli.runner import aspen
-from tests.support.state.real_node import level_raised, node_in_thread, url_of
+from tests.support.real_node import level_raised, node_in_thread, url_of
 from tests.support.state.state_member import Member
 from tests.support.state.stores import opened
 

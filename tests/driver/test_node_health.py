@@ -11,7 +11,7 @@ import pytest
 from aspen import limits
 from aspen.errors import StorageError, StorageFull
 from tests.support.driver.fake_health import verdict
-from tests.support.state.real_node import real_node, url_of
+from tests.support.real_node import real_node, url_of
 from tests.support.state.stores import opened, put
 
 WELL = "healthy: "

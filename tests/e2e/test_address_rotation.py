@@ -6,9 +6,11 @@ import dns.query
 import pytest
 
 from tests.support.e2e.clients import HOST, texts
-from tests.support.e2e.processes import wait_until
 from tests.support.e2e.secondaries import Knot
 from tests.support.e2e.zone_primary import ZONE
+from tests.support.waiting import wait_until
+
+pytestmark = pytest.mark.slow
 
 ADDRESSES = {
     "A": ["192.0.2.1", "192.0.2.2", "192.0.2.3"],

@@ -6,9 +6,9 @@ import pytest
 
 from tests.support.e2e.clients import sign
 from tests.support.e2e.cluster import NodeProcess
-from tests.support.e2e.processes import wait_until
+from tests.support.waiting import wait_until
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.slow
 
 
 def refusals(node: NodeProcess, code: str) -> int:

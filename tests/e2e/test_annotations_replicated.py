@@ -5,12 +5,13 @@ import pytest
 from tests.support.cli.runner import aspen
 from tests.support.e2e.cluster import NodeProcess, running
 from tests.support.e2e.forked import with_limits
-from tests.support.e2e.processes import wait_until
+from tests.support.waiting import wait_until
+
+pytestmark = pytest.mark.slow
 
 WWW = "www.kept.example"
 
 
-@pytest.mark.long
 def test_snapshot_and_backup_include_annotations(tmp_path):
     settings = {"ASPEN_LOG_KEEP_ENTRIES": "20"}
     limits = with_limits(RAFT_COMPACT_ENTRIES=32)

@@ -3,9 +3,9 @@
 import pytest
 
 from tests.support.e2e.cluster import running
-from tests.support.e2e.processes import wait_until
+from tests.support.waiting import wait_until
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.slow
 
 
 @pytest.fixture(scope="module")
@@ -56,7 +56,6 @@ def test_membership_changes_name_their_author(failed_over):
     ]
 
 
-@pytest.mark.full_size
 def test_leader_records_a_node_that_removed_itself(tmp_path):
     with running(tmp_path, 2, workers=0) as cluster:
         [follower] = cluster.followers()

@@ -12,7 +12,9 @@ from tests.support.e2e.clients import sign
 from tests.support.e2e.cluster import Cluster, NodeProcess, running, started
 from tests.support.e2e.forked import with_limits
 from tests.support.e2e.load import put_all
-from tests.support.e2e.processes import wait_until
+from tests.support.waiting import wait_until
+
+pytestmark = pytest.mark.slow
 
 PACKETS = [sign(f"n={n}") for n in range(60)]
 
@@ -21,7 +23,6 @@ def cluster_command(*arguments):
     return json.loads(aspen("cluster", *arguments, "--json").stdout)
 
 
-@pytest.mark.long
 def test_snapshot_and_backup_include_history_and_deleted_zones(tmp_path):
     path = "/v1/zones/kept.example"
     settings = {"ASPEN_LOG_KEEP_ENTRIES": "20"}

@@ -1,16 +1,15 @@
 """The benchmarks' load generator, against real nodes."""
 
-import shutil
 import sys
 
 import pytest
 
 from bench.traffic import Certificate, Generator, aspen_program, https_cluster, https_port
+from tests.support.programs import needs
 
 pytestmark = [
-    pytest.mark.long,
-    pytest.mark.full_size,
-    pytest.mark.skipif(shutil.which("go") is None, reason="needs Go"),
+    pytest.mark.nightly,
+    needs("go"),
 ]
 
 

@@ -13,8 +13,10 @@ import pytest
 from tests.support.cli.runner import aspen
 from tests.support.e2e.clients import HOST, sign
 from tests.support.e2e.cluster import Cluster, NodeProcess, started
-from tests.support.e2e.processes import wait_until
 from tests.support.e2e.wall_clock import WallClock
+from tests.support.waiting import wait_until
+
+pytestmark = pytest.mark.slow
 
 MONTH_S = 30 * 86_400
 ZONE = "clock.example"
@@ -109,7 +111,6 @@ def restart(node):
     node.wait_ready()
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("error_s", [MONTH_S, -MONTH_S])
 def test_leader_with_a_wrong_clock_transfers_leadership(three, error_s):
     cluster, clocks = three
@@ -125,7 +126,6 @@ def test_leader_with_a_wrong_clock_transfers_leadership(three, error_s):
     cluster.wait_each(lambda node: validates(node, "www"), "has a valid signature")
 
 
-@pytest.mark.long
 def test_member_starting_with_a_wrong_clock_uses_the_majority_time(three):
     cluster, clocks = three
     packet = published(cluster.leader())

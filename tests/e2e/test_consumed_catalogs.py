@@ -8,11 +8,11 @@ from dns.edns import GenericOption
 from tests.support.cli.documented import blocks_for, run
 from tests.support.e2e.catalog_producers import BindProducer, KnotProducer
 from tests.support.e2e.cluster import NodeProcess
-from tests.support.e2e.processes import wait_until
 from tests.support.e2e.secondaries import CATALOG, HOST, KEY_ARGUMENT, Bind, Knot, serial_at
 from tests.support.e2e.zone_primary import KEY_NAME, ZONE
+from tests.support.waiting import wait_until
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.slow
 
 FIRST, SECOND, THIRD = (f"{name}.example." for name in ("first", "second", "third"))
 EXPIRE_OPTION = 9

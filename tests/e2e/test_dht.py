@@ -9,8 +9,8 @@ from aspen.identity import Identity
 from aspen.pkarr.core.records import build_message
 from tests.support.e2e.clients import sign, texts
 from tests.support.e2e.cluster import running
-from tests.support.e2e.processes import wait_until
 from tests.support.pkarr import dht_nodes
+from tests.support.waiting import wait_until
 
 ABSENT = dns.rcode.NXDOMAIN
 

@@ -7,8 +7,10 @@ import pytest
 
 from tests.support.e2e.clients import sign
 from tests.support.e2e.cluster import running
-from tests.support.e2e.processes import wait_until
 from tests.support.pkarr import small_dht
+from tests.support.waiting import wait_until
+
+pytestmark = pytest.mark.slow
 
 PACKETS = 120
 
@@ -33,7 +35,6 @@ def republish_across_failover(tmp_path, dht: small_dht.Node) -> None:
         wait_until(lambda: len(set(dht.keys)) == PACKETS, "all packets are republished", 60)
 
 
-@pytest.mark.long
 async def test_new_leader_finishes_the_round(tmp_path):
     async with small_dht.running(small_dht.HOST) as (_, (dht,)):
         await asyncio.to_thread(republish_across_failover, tmp_path, dht)

@@ -23,8 +23,10 @@ from tests.support.dns.validators import delv
 from tests.support.e2e.clients import HOST, sign
 from tests.support.e2e.cluster import COOKIE, Cluster, NodeProcess, https_settings, running, started
 from tests.support.e2e.forked import with_limits
-from tests.support.e2e.processes import wait_until
 from tests.support.e2e.zone_primary import shift_clock
+from tests.support.waiting import wait_until
+
+pytestmark = pytest.mark.slow
 
 ORIGIN = "example.test"
 ZONE = "zone.example"
@@ -85,7 +87,6 @@ def test_all_nodes_and_transports_give_the_same_signed_answer(tmp_path):
             wait_until(partial(agree, *question), f"all agree on {question}")  # gossip takes a moment
 
 
-@pytest.mark.long
 def test_keys_survive_worker_loss_secret_rotation_and_restart(tmp_path):
     cluster = Cluster(tmp_path, 1)
     (node,) = cluster
@@ -148,7 +149,6 @@ def enter_shifted(hours: int) -> None:
     with_limits(DNSSEC_FIRST_SCAN_MS=1_000)()
 
 
-@pytest.mark.long
 def test_rollover_survives_leader_failures(tmp_path):
     """The leader is killed at every stage, and the clocks are shifted to skip the waiting periods."""
 

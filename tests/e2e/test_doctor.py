@@ -8,7 +8,9 @@ import pytest
 
 from tests.support.e2e.cluster import NodeProcess
 from tests.support.e2e.forked import run_aspen
-from tests.support.e2e.processes import wait_until
+from tests.support.waiting import wait_until
+
+pytestmark = pytest.mark.slow
 
 
 def doctor(node: NodeProcess, level: str) -> dict[str, str]:
@@ -29,7 +31,6 @@ def doctor(node: NodeProcess, level: str) -> dict[str, str]:
     return {f["topic"]: f"{f['says']} → {f['do']}" for f in findings if f["level"] == level}
 
 
-@pytest.mark.long
 def test_cluster_faults_are_reported(cluster, tmp_path, request):
     node = cluster.nodes[0]
     healthy = doctor(node, "ok")

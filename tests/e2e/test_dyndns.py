@@ -15,7 +15,7 @@ from tests.support.e2e.clients import texts
 from tests.support.e2e.cluster import Cluster, started
 from tests.support.releases import releases_with
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.slow
 NAME = "home.example.com"
 
 

@@ -18,6 +18,8 @@ from tests.support.e2e.ports import free_port
 from tests.support.e2e.processes import children, dns_workers
 from tests.support.releases import FIRST_RELEASE
 
+pytestmark = pytest.mark.slow
+
 EXAMPLES = sorted((Path(__file__).parents[2] / "examples").glob("*.py"))
 
 
@@ -59,13 +61,11 @@ def run_example(example):
     assert done.stdout.strip()
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("example", EXAMPLES, ids=[path.stem for path in EXAMPLES])
 def test_example(example):
     run_example(example)
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("name", ["pkarr_dns.py", "iroh_discovery.py"])
 def test_example_of_the_first_release(name):
     """These two examples import modules that have moved since the first release."""

@@ -7,7 +7,9 @@ import pytest
 from aspen.state.level import CLUSTER_SETTING, LEVEL
 from tests.support.e2e.clients import Published, sign
 from tests.support.e2e.cluster import NodeProcess, running
-from tests.support.e2e.processes import wait_until
+from tests.support.waiting import wait_until
+
+pytestmark = pytest.mark.slow
 
 MAX_PACKETS = 40
 SETTINGS = {
@@ -28,7 +30,6 @@ def has_level(node: NodeProcess) -> bool:
     return node.tables()["settings"].get(CLUSTER_SETTING.encode()) == b"%d" % LEVEL
 
 
-@pytest.mark.long
 def test_new_leader_evicts_an_earlier_flood(tmp_path):
     with running(tmp_path, 3, settings=SETTINGS) as cluster:
         cluster.wait_each(has_level, "has the current level")

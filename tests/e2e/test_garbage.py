@@ -10,9 +10,10 @@ import pytest
 
 from tests.support.e2e.clients import HOST, dns_query, sign, texts
 from tests.support.e2e.garbage import bodies, datagrams, dns_queries, http_requests, quic_datagrams
-from tests.support.e2e.processes import open_files, wait_until
+from tests.support.e2e.processes import open_files
+from tests.support.waiting import wait_until
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.slow
 
 COUNT = 10_000
 GROWTH_KIB = 16 * 1_024

@@ -12,7 +12,9 @@ import pytest
 from tests.support.e2e.clients import HOST
 from tests.support.e2e.cluster import running
 from tests.support.e2e.forked import run_aspen, with_limits
-from tests.support.e2e.processes import wait_until
+from tests.support.waiting import wait_until
+
+pytestmark = pytest.mark.slow
 
 ZONE = "updates.example."
 RECORDS = 3_900
@@ -41,7 +43,6 @@ def fill(node, name):
     wait_until(lambda: not dns.query.tcp(message, HOST, 30, node.dns_port).rcode(), f"{name} is there", 60)
 
 
-@pytest.mark.long
 def test_concurrent_large_updates_do_not_starve_the_watchdog(tmp_path):
     settings = {"NOTIFY_SOCKET": str(tmp_path / "notify"), "WATCHDOG_USEC": "3000000"}
     with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as manager:
@@ -63,7 +64,6 @@ def test_concurrent_large_updates_do_not_starve_the_watchdog(tmp_path):
                 assert len(node.dig(f"{name}.{ZONE}", "A", tcp=True).answer[0]) == RECORDS
 
 
-@pytest.mark.long
 def test_one_stuck_worker_stops_the_watchdog(tmp_path):
     settings = {"NOTIFY_SOCKET": str(tmp_path / "notify"), "WATCHDOG_USEC": "900000"}
     impatient = with_limits(DNS_WORKER_STUCK_MS=2_000)

@@ -19,9 +19,10 @@ from tests.support import SUPPORT
 from tests.support.e2e import npm
 from tests.support.e2e.cluster import NodeProcess
 from tests.support.e2e.forked import ASPEN
-from tests.support.e2e.processes import end_with_parent, wait_until
+from tests.support.e2e.processes import end_with_parent
+from tests.support.waiting import wait_until
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.slow
 HERE = SUPPORT / "e2e"
 INSIDE = 'ip link set lo up && mount --bind "$0" /etc/resolv.conf && echo ready && exec cat'
 

@@ -10,12 +10,14 @@ import pytest
 from bench import peers
 from tests.support.e2e.clients import dns_query, http_request, sign
 from tests.support.e2e.cluster import running
+from tests.support.programs import needs
 
 PAGE = Path(__file__).parents[2] / "docs" / "how-to/migrate.md"
 ORIGIN = "dns.example"
 
 
-@pytest.mark.skipif(not peers.iroh_available(), reason="needs iroh-dns-server (cargo install)")
+@pytest.mark.nightly
+@needs("iroh-dns-server")
 def test_packets_and_answers_are_the_same(tmp_path, tmp_path_factory):
     (copy,) = re.findall(r"^curl .*/pkarr/\$KEY$", PAGE.read_text("utf-8"), re.MULTILINE)
     server = peers.iroh_dns_server(tmp_path_factory.mktemp("iroh"), ORIGIN)

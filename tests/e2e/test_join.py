@@ -9,9 +9,9 @@ from aspen.limits import RAFT_COMPACT_ENTRIES
 from tests.support.e2e.clients import sign
 from tests.support.e2e.cluster import COOKIE, Cluster, NodeProcess, running
 from tests.support.e2e.forked import ASPEN, run_aspen
-from tests.support.e2e.processes import wait_until
+from tests.support.waiting import wait_until
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.slow
 
 
 class Newcomer(NodeProcess):

@@ -2,7 +2,6 @@
 
 import asyncio
 import itertools
-import os
 import time
 from contextlib import aclosing
 
@@ -14,11 +13,12 @@ from aspen.errors import ClientError, ClientOutcomeUnknown
 from tests.support.e2e.clients import texts
 from tests.support.e2e.cluster import Cluster, NodeProcess, running
 from tests.support.e2e.kv_history import PRESENT, KvHistoryRecorder, KvOperation, check_kv_history
-from tests.support.e2e.processes import wait_until
+from tests.support.tiers import scaled, seeded
+from tests.support.waiting import wait_until
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.slow
 
-SECONDS = float(os.environ.get("ASPEN_TEST_KV_SECONDS", "5"))
+SECONDS = scaled(5, nightly=20)
 END = b"the end"
 
 
@@ -71,7 +71,7 @@ async def collect_changes(client: Client, start: int) -> list[Changes]:
 
 
 async def test_history_is_linearizable_and_watches_are_exactly_once(cluster, client):
-    history = KvHistoryRecorder([node.addr for node in cluster], seed=7)
+    history = KvHistoryRecorder([node.addr for node in cluster], seed=seeded(7))
     until = asyncio.Event()
     first = (await client.kv_scan(count_only=True, limit=None)).revision
     numbers = itertools.count()

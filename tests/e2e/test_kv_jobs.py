@@ -15,7 +15,10 @@ from aspen.client.sync import Lock, Session, SyncClient
 from tests.support.cli.runner import Exit
 from tests.support.e2e.cluster import environment_without_aspen
 from tests.support.e2e.forked import ForkedAspen
-from tests.support.e2e.processes import command_line, wait_until
+from tests.support.e2e.processes import command_line
+from tests.support.waiting import wait_until
+
+pytestmark = pytest.mark.slow
 
 STUBBORN = "trap 'echo term' TERM; (trap '' TERM; exec sleep 600) & echo $$ $!; while :; do wait; done"
 """A script that survives SIGTERM, as does its child. It prints both process IDs."""
@@ -158,7 +161,6 @@ def test_deleted_lock_stops_the_process_group(kv, client, name):
     wait_until(lambda: not alive(pids), "the process group ends")
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("fault", [signal.SIGKILL, signal.SIGSTOP])
 def test_command_ends_before_the_next_holder_starts(kv, client, name, fault):
     holder = kv("lock", name, "--ttl", "3", "--", "sh", "-c", STUBBORN)
@@ -168,7 +170,6 @@ def test_command_ends_before_the_next_holder_starts(kv, client, name, fault):
         assert (alive(pids), holder.lines()[1:]) == ([], ["term"])
 
 
-@pytest.mark.long
 def test_unreachable_cluster_stops_the_command(kv, node, name):
     holder = kv("lock", name, "--ttl", "2", "--", "sh", "-c", STUBBORN)
     pids = holder.pids()
@@ -177,7 +178,6 @@ def test_unreachable_cluster_stops_the_command(kv, node, name):
     assert alive(pids) == []
 
 
-@pytest.mark.long
 def test_lock_excludes_across_a_failover(start, cluster, tmp_path):
     log = tmp_path / "log"
     gate = tmp_path / "gate"
@@ -229,7 +229,6 @@ def interactive_shell(addr: str):
             os.close(controller)
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("redirection", ["", "| cat"])
 def test_lock_supports_job_control(node, redirection):
     with interactive_shell(node.addr) as shell:
@@ -300,7 +299,6 @@ def test_command_ends_with_the_watch(kv, client, name, number):
     wait_until(lambda: not alive(pids), "the process group ends")
 
 
-@pytest.mark.long
 def test_watch_misses_nothing_across_a_failover(start, cluster):
     leader = cluster.leader()
     nodes = [leader, *cluster.followers()]

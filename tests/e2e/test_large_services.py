@@ -1,7 +1,6 @@
 """A service with 200 instances, as seen by HAProxy, BIND, a validator and the listings."""
 
 import csv
-import shutil
 import socket
 from contextlib import suppress
 from pathlib import Path
@@ -17,8 +16,11 @@ import pytest
 
 from tests.support.cli.documented import blocks_for
 from tests.support.e2e.clients import HOST, dns_query, texts
-from tests.support.e2e.processes import wait_until
 from tests.support.e2e.secondaries import Server, spawn
+from tests.support.programs import needs
+from tests.support.waiting import wait_until
+
+pytestmark = pytest.mark.slow
 
 ORIGIN = "aspen.local."
 WEB = f"web.service.{ORIGIN}"
@@ -64,7 +66,7 @@ def valid_responses(folder: Path) -> int:
     return sum(int(line.split()[1]) for line in lines if line.split()[:1] == ["valid:"])
 
 
-@pytest.mark.skipif(shutil.which("haproxy") is None, reason="haproxy is not installed")
+@needs("haproxy")
 @pytest.mark.parametrize("transport", ["tcp", "udp"])
 def test_haproxy_holds_every_instance(node, tmp_path_factory, request, transport):
     """HAProxy uses the configuration from the manual, but resolves the service more often."""

@@ -8,10 +8,10 @@ import pytest
 from aspen.client import Client, Lock, Session
 from aspen.state.level import CLUSTER_SETTING, LEVEL, RENEWAL_JOURNAL_LEVEL
 from tests.support.e2e.cluster import Cluster, NodeProcess, running, started
-from tests.support.e2e.processes import wait_until
 from tests.support.releases import releases_with
+from tests.support.waiting import wait_until
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.slow
 
 INSTANCE = {"addresses": ["192.0.2.7"], "port": 80}
 TTL_MS = 60_000

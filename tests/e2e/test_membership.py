@@ -16,7 +16,9 @@ from tests.support.cli.runner import Exit
 from tests.support.e2e.cluster import NodeProcess, running
 from tests.support.e2e.forked import with_limits
 from tests.support.e2e.load import in_background
-from tests.support.e2e.processes import wait_until
+from tests.support.waiting import wait_until
+
+pytestmark = pytest.mark.slow
 
 THREE_VOTERS = dict.fromkeys((1, 2, 3), "voter")
 short_removal_grace = with_limits(NODE_REMOVED_MS=200)
@@ -45,7 +47,6 @@ def stranger(tmp_path):
         yield start
 
 
-@pytest.mark.long
 def test_resizing_from_1_to_3_to_5_to_3_under_load(tmp_path, stranger):
     """No acknowledged write is lost, and no write waits for an election, which would take a minute here."""
     settings = {"ASPEN_ELECTION_TIMEOUT_MIN_MS": "50000", "ASPEN_ELECTION_TIMEOUT_MAX_MS": "60000"}
@@ -95,7 +96,6 @@ def test_resizing_from_1_to_3_to_5_to_3_under_load(tmp_path, stranger):
             assert node.request("PUT", "/v1/kv/k", b"v").status == 503
 
 
-@pytest.mark.long
 def test_rolled_back_member_is_removed_and_replaced(tmp_path, stranger):
     settings = {"ASPEN_ELECTION_TIMEOUT_MIN_MS": "1000", "ASPEN_ELECTION_TIMEOUT_MAX_MS": "1200"}
     with running(tmp_path, 3, workers=0, settings=settings) as cluster:
@@ -194,7 +194,6 @@ def crash_while_archiving():
     os.replace = killed
 
 
-@pytest.mark.long
 def test_voter_removed_while_down_rejoins_with_a_new_identity(tmp_path):
     settings = {"ASPEN_AUTO_CLUSTER": "3", "ASPEN_REPLACE_AFTER_SECS": "1800"}
     with running(tmp_path, 3, workers=0, found=False, settings=settings) as cluster:

@@ -20,8 +20,11 @@ from aspen.config import HttpsConfig
 from tests.support.cli.runner import is_listening, running_relay
 from tests.support.e2e.clients import HOST, http_request, sign, texts
 from tests.support.e2e.ports import free_port
-from tests.support.e2e.processes import wait_until
-from tests.support.state.real_node import real_node
+from tests.support.programs import needs
+from tests.support.real_node import real_node
+from tests.support.waiting import wait_until
+
+pytestmark = pytest.mark.slow
 
 ROOT = Path(__file__).parents[2]
 ALERTS = ROOT / "deploy/prometheus/alerts.yml"
@@ -131,7 +134,7 @@ async def test_queries_are_counted_per_transport(tmp_path):
         await asyncio.to_thread(check_counters, node.http.address[1], dns_port, https)
 
 
-@pytest.mark.skipif(shutil.which("openssl") is None, reason="no openssl")
+@needs("openssl")
 def test_standalone_nat_relay_exports_the_documented_metrics(tmp_path):
     chain = tmp_path / "chain"
     key = tmp_path / "key"
@@ -208,7 +211,6 @@ def test_dashboard_is_fresh_and_panels_do_not_overlap():
     assert len(squares) == len(set(squares))
 
 
-@pytest.mark.long
 def test_every_alert_is_annotated_and_fires():
     groups = yaml.safe_load(ALERT_TESTS.read_text())["tests"]
     tests = [each for group in groups for each in group["promql_expr_test"]]

@@ -10,6 +10,8 @@ from tests.support import SUPPORT
 from tests.support.e2e import npm
 from tests.support.e2e.clients import texts
 
+pytestmark = pytest.mark.slow
+
 SCRIPT = SUPPORT / "e2e/js/publish.mjs"
 
 
@@ -19,7 +21,6 @@ def client(relay: str, *arguments: str) -> dict:
     return json.loads(subprocess.check_output(command, timeout=60))
 
 
-@pytest.mark.long
 def test_the_npm_client_publishes_at_both_paths_and_reads_back(node):
     owner = Identity.generate()
     for prefix in ("", "/pkarr"):

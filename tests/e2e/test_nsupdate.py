@@ -9,11 +9,14 @@ import dns.query
 import dns.rcode
 import pytest
 
-from tests.support.e2e.processes import wait_until
 from tests.support.e2e.secondaries import HOST, KEY_ARGUMENT, KEYRING, ZONE, ZonePrimary, nsupdate, serial_at
 from tests.support.e2e.zone_primary import KEY_NAME
+from tests.support.waiting import wait_until
 
-pytestmark = pytest.mark.skipif(not shutil.which("nsupdate") or not shutil.which("dig"), reason="needs both")
+pytestmark = [
+    pytest.mark.slow,
+    pytest.mark.skipif(not shutil.which("nsupdate") or not shutil.which("dig"), reason="needs both"),
+]
 
 
 @pytest.fixture(scope="module")
@@ -108,7 +111,6 @@ def test_dig_transfers_by_axfr_and_ixfr_with_a_key(port):
     assert "Transfer failed" in dig("AXFR", key=KEY_ARGUMENT[:-4] + "AAA=")
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("port", [600], ids=["its clock is ahead"], indirect=True)
 def test_clock_skew_gives_badtime_rfc8945_5_2_3(port):
     assert update(port, "add late.@ A 192.0.2.1", fails="BADTIME") == 0

@@ -13,13 +13,15 @@ from schemathesis.checks import not_a_server_error
 from schemathesis.specs.openapi import checks
 
 from tests.support.e2e.cluster import running
-from tests.support.sizes import scaled
+from tests.support.tiers import scaled
+
+pytestmark = pytest.mark.slow
 
 CHECKS = [checks.status_code_conformance, checks.content_type_conformance, checks.response_schema_conformance]
-EXAMPLES = scaled(1, full=4)  # per operation, for both valid and invalid requests
-VALID_EVERY = scaled(2, full=1)
+EXAMPLES = scaled(1, nightly=4)  # per operation, for both valid and invalid requests
+VALID_EVERY = scaled(2, nightly=1)
 """Every n-th operation gets valid requests."""
-INVALID_EVERY = scaled(15, full=1)
+INVALID_EVERY = scaled(15, nightly=1)
 """Every n-th operation gets invalid requests, which are much slower to generate."""
 EXCLUDED_PATHS = r"watch|/v1/cluster/(?!status)"
 """Endless streams, and operations that would remove the node from its cluster."""
@@ -31,7 +33,6 @@ def octets(_context: object, value: object) -> object:
     return getattr(value, "data", value)
 
 
-@pytest.mark.long
 @pytest.mark.filterwarnings("ignore::DeprecationWarning")  # raised by schemathesis's dependencies
 def test_responses_conform_to_the_document(tmp_path):
     few = settings(max_examples=EXAMPLES, phases=[Phase.generate], suppress_health_check=list(HealthCheck))

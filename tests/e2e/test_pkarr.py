@@ -16,7 +16,9 @@ from aspen.pkarr.core.packet import SignedPacket
 from aspen.pkarr.core.records import EndpointInfo, build_message
 from tests.support.e2e.clients import HOST, Published, now_us, sign, texts
 from tests.support.e2e.cluster import Cluster, NodeProcess, running
-from tests.support.e2e.processes import wait_until
+from tests.support.waiting import wait_until
+
+pytestmark = pytest.mark.slow
 
 
 def published(owner: Identity, *records: str) -> Published:
@@ -115,7 +117,6 @@ class Watcher(threading.Thread):
         assert indexes == sorted(set(indexes))  # in order and without duplicates
 
 
-@pytest.mark.long
 def test_packets_and_tombstones_expire(tmp_path):
     settings = {"ASPEN_PKARR_RETENTION_SECS": "3", "ASPEN_PKARR_TOMBSTONE_SECS": "4"}
     with running(tmp_path, 1, settings=settings) as (node,):
@@ -143,7 +144,6 @@ def test_packets_and_tombstones_expire(tmp_path):
         watcher.stop()
 
 
-@pytest.mark.long
 def test_watch_is_exactly_once_across_node_kills(cluster):
     mine = Identity.generate()
     other = Identity.generate()

@@ -11,8 +11,10 @@ import pytest
 from tests.support.e2e.cluster import running
 from tests.support.e2e.forked import with_limits
 from tests.support.e2e.load import in_background, publish
-from tests.support.e2e.processes import wait_until
 from tests.support.e2e.renewing import SMALL_JOURNAL, Renewer
+from tests.support.waiting import wait_until
+
+pytestmark = pytest.mark.slow
 
 EXT4_IOC_SHUTDOWN = 0x8004587D
 WITHOUT_FLUSH = struct.pack("I", 2)
@@ -59,7 +61,6 @@ def disk(tmp_path):
     disk.unmount()
 
 
-@pytest.mark.long
 def test_acknowledged_packets_survive_a_power_cut(disk):
     acknowledged = []
     with running(disk.path, 1) as (node,):

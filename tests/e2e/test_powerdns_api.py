@@ -6,9 +6,9 @@ import re
 
 from tests.support.cli.runner import is_listening
 from tests.support.e2e.ports import free_port
-from tests.support.e2e.processes import wait_until
 from tests.support.e2e.secondaries import HOST, PowerDns
 from tests.support.http.powerdns_requests import ROWS, TOKEN, ask, one_node
+from tests.support.waiting import wait_until
 
 DIFFERENT = {
     r"\.version$": "Aspen names itself",

@@ -4,7 +4,6 @@ Each client talks to the leader of three nodes and, once the leader has been kil
 """
 
 import json
-import shutil
 from pathlib import Path
 
 import pytest
@@ -14,14 +13,11 @@ from tests.support.e2e.clients import texts
 from tests.support.e2e.cluster import Cluster, NodeProcess
 from tests.support.e2e.forked import run_aspen
 from tests.support.http.powerdns_requests import FORMS, NAME, ROWS, TSIG_KEYS, ask, check
+from tests.support.programs import needs
 from tests.support.tls.pebble import needs_pebble, running_pebble
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.slow
 NS = "ns.example.test."
-
-
-def needs(program: str) -> pytest.MarkDecorator:
-    return pytest.mark.skipif(not shutil.which(program), reason=f"{program} is not installed")
 
 
 def shell(node: NodeProcess, folder: Path, script: str) -> str:

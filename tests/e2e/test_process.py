@@ -12,7 +12,10 @@ from tests.support.cli.documented import allocate_port_ranges
 from tests.support.e2e.clients import http_request, sign
 from tests.support.e2e.cluster import COOKIE, environment_without_aspen, running
 from tests.support.e2e.forked import ASPEN
-from tests.support.e2e.processes import session_members, wait_until
+from tests.support.e2e.processes import session_members
+from tests.support.waiting import wait_until
+
+pytestmark = pytest.mark.slow
 
 TOKEN = "e2e-token-0b1946ac92492d23"
 
@@ -40,7 +43,6 @@ def test_node_locks_its_data_stops_cleanly_and_restarts(single, node):
     assert node.read("kept") == (200, b"yes")
 
 
-@pytest.mark.long
 def test_stopping_leader_transfers_leadership(tmp_path):
     """Without the transfer, the others would start a pre-vote (Raft §9.6) after an election timeout."""
     with running(tmp_path, 3, profile="default") as cluster:  # `lan` causes elections on a busy machine
@@ -64,7 +66,6 @@ def test_a_killed_worker_is_replaced(node):
     assert len(node.workers_alive()) == 1
 
 
-@pytest.mark.long
 def test_ctrl_c_stops_the_dev_cluster(tmp_path):
     ports = allocate_port_ranges()
     log_path = tmp_path / "dev.log"

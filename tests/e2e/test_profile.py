@@ -12,9 +12,11 @@ import pytest
 
 from tests.support.cli.runner import aspen
 from tests.support.e2e.cluster import NodeProcess
-from tests.support.e2e.processes import wait_until
-from tests.support.net.peers import until, visitor
-from tests.support.state.real_node import COOKIE, real_node
+from tests.support.net.peers import visitor
+from tests.support.real_node import COOKIE, real_node
+from tests.support.waiting import eventually, wait_until
+
+pytestmark = pytest.mark.slow
 
 
 def profile(node: NodeProcess, options: str, code: int = 0) -> str:
@@ -35,7 +37,6 @@ def take(node: NodeProcess, **body: float) -> int:
     return node.request("POST", "/v1/cluster/profile", body, timeout_s=60).status
 
 
-@pytest.mark.long
 def test_busy_node_is_profiled(cluster, tmp_path):
     node = cluster.leader()
     report = json.loads(while_busy(node, node, f"--seconds 2 --json --flame {tmp_path}/node.svg"))
@@ -49,7 +50,6 @@ def test_busy_node_is_profiled(cluster, tmp_path):
     assert take(node, seconds=61) == 400
 
 
-@pytest.mark.long
 def test_member_is_profiled_through_another_member(cluster):
     entry_node, other, _ = cluster.nodes
 
@@ -87,7 +87,7 @@ async def test_non_members_cannot_request_a_profile(tmp_path):
             assert other.endpoint.refusals["not_admitted"] == 1
 
             await node.consensus.control.add_learner(2, other.id, (), 60_000)
-            await until(lambda: other.channel.dial(key))
+            await eventually(lambda: other.channel.dial(key))
             stream = await other.channel.open_stream(key)
             await node.control.remove(2)
             with contextlib.suppress(ConnectionError):  # removal also applies to an open connection

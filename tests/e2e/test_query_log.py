@@ -6,7 +6,7 @@ import pytest
 
 from tests.support.e2e.clients import dns_query
 from tests.support.e2e.cluster import running
-from tests.support.e2e.processes import wait_until
+from tests.support.waiting import wait_until
 
 
 @pytest.mark.parametrize("workers", [0, 1])

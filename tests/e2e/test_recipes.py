@@ -16,7 +16,9 @@ from aspen.client import Barrier, Client, Election, Lock, Session
 from aspen.errors import ClientUnavailable
 from tests.support import SUPPORT
 from tests.support.e2e.processes import end_with_parent
-from tests.support.state.real_node import real_node, url_of
+from tests.support.real_node import real_node, url_of
+
+pytestmark = pytest.mark.slow
 
 TTL_MS = 60_000
 
@@ -89,7 +91,6 @@ class Holders:
         return found()[0]
 
 
-@pytest.mark.long
 async def test_mutual_exclusion_holds_under_pauses_and_kills(cluster):
     nodes = [node.addr for node in cluster]
     holders = Holders()
@@ -133,7 +134,6 @@ async def test_mutual_exclusion_holds_under_pauses_and_kills(cluster):
         )
 
 
-@pytest.mark.long
 async def test_barrier_releases_full_groups_only(cluster):
     arrivals = []
     addrs = [node.addr for node in cluster]

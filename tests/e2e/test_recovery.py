@@ -5,7 +5,9 @@ import pytest
 from tests.support.cli.runner import Exit, aspen
 from tests.support.e2e.cluster import running
 from tests.support.e2e.forked import with_limits
-from tests.support.e2e.processes import wait_until
+from tests.support.waiting import wait_until
+
+pytestmark = pytest.mark.slow
 
 
 def recover(node, **expected) -> None:
@@ -40,7 +42,6 @@ def split(tmp_path):
             yield cluster
 
 
-@pytest.mark.long
 def test_a_majority_outlasts_a_leader_outage(split):
     leader = split.leader()
     [follower] = split.followers()
@@ -51,7 +52,6 @@ def test_a_majority_outlasts_a_leader_outage(split):
     assert follower.read("kept") == (200, b"1")
 
 
-@pytest.mark.long
 def test_a_majority_resumes_when_its_members_return_one_by_one(split):
     first, second = split.nodes
     first.stop()

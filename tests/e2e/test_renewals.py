@@ -8,8 +8,10 @@ from tests.support.cli.runner import aspen
 from tests.support.e2e.clients import sign
 from tests.support.e2e.cluster import NodeProcess, running
 from tests.support.e2e.forked import with_limits
-from tests.support.e2e.processes import wait_until
 from tests.support.e2e.renewing import SMALL_JOURNAL, Renewer, journal_rows, renewed, wait_deferring
+from tests.support.waiting import wait_until
+
+pytestmark = pytest.mark.slow
 
 
 @pytest.fixture(scope="module")
@@ -63,7 +65,6 @@ def test_backup_has_the_renewal(node, tmp_path):
     assert tables["packets_by_age"] == node.tables()["packets_by_age"]
 
 
-@pytest.mark.long
 def test_worker_answers_beyond_the_first_retention(tmp_path):
     retention_s = 3
     settings = {"ASPEN_PKARR_RETENTION_SECS": str(retention_s)}

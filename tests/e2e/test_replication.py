@@ -1,6 +1,5 @@
 """Tests that packets and keys written at any node can be read at every node."""
 
-import shutil
 import subprocess
 import time
 from functools import partial
@@ -13,7 +12,8 @@ import pytest
 from aspen.identity import Identity
 from tests.support.e2e.clients import HOST, sign, texts
 from tests.support.e2e.forked import run_aspen
-from tests.support.e2e.processes import wait_until
+from tests.support.programs import needs
+from tests.support.waiting import wait_until
 
 RELAY = '"relay=https://relay.example./"'
 RECORDS = {
@@ -105,7 +105,7 @@ def test_an_independent_decoder_accepts_every_answer(cluster, packet, tcp):
     assert dig("elsewhere.example.", "A").rcode() == dns.rcode.REFUSED
 
 
-@pytest.mark.skipif(shutil.which("dig") is None, reason="dig is not installed")
+@needs("dig")
 @pytest.mark.parametrize("transport", ["+notcp", "+tcp"])
 def test_dig_prints_the_record(cluster, packet, transport):
     for node in cluster:

@@ -11,7 +11,9 @@ from aspen.identity import Identity
 from tests.support.e2e.cluster import Cluster, NodeProcess, started
 from tests.support.e2e.forked import run_aspen
 from tests.support.e2e.load import repeated
-from tests.support.e2e.processes import wait_until
+from tests.support.waiting import wait_until
+
+pytestmark = pytest.mark.slow
 
 # Unique to this run, because other clusters on this machine are reachable by multicast.
 COOKIE, NEW_COOKIE = (f"e2e-{which}-{os.urandom(8).hex()}" for which in ("old", "new"))
@@ -48,7 +50,6 @@ def reload(node: NodeProcess, says: str = "configuration_reloaded") -> None:
     wait_until(lambda: node.log().count(says) > before, f"{node} logs {says}")
 
 
-@pytest.mark.long
 def test_cluster_secret_is_rotated_under_load(tmp_path):
     # Avoid the `lan` timeouts, which cause unrelated elections on a busy machine.
     cluster = Cluster(tmp_path, 3, profile="default")
@@ -143,7 +144,6 @@ def wait_for_new_key(cluster: Cluster, node: NodeProcess, key: str) -> None:
     )
 
 
-@pytest.mark.long
 def test_identity_keys_rotate_online_and_old_keys_are_rejected(cluster, tmp_path):
     (first, second) = cluster.followers()
     leader = cluster.leader()

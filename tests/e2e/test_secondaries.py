@@ -14,7 +14,6 @@ import pytest
 
 from tests.support.e2e.clients import http_request
 from tests.support.e2e.forked import ASPEN
-from tests.support.e2e.processes import wait_until
 from tests.support.e2e.secondaries import (
     HOST,
     Bind,
@@ -27,6 +26,9 @@ from tests.support.e2e.secondaries import (
     run,
 )
 from tests.support.e2e.zone_primary import ZONE
+from tests.support.waiting import wait_until
+
+pytestmark = pytest.mark.slow
 
 OTHER_RECORDS = 29  # records other than the hosts and the SOA
 
@@ -88,7 +90,6 @@ def test_secondaries_sync_by_axfr_notify_and_ixfr(primary, hosts, stack, tmp_pat
     assert len(replicate(primary, secondaries, 1, changes)) >= hosts + OTHER_RECORDS
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("hosts", [100])
 def test_signed_zone_is_transferred_and_resigned_after_a_month_of_downtime(primary, stack, tmp_path):
     secondaries = [stack.enter_context(kind(tmp_path, primary.port)) for kind in (ValidatingKnot, Nsd, Bind)]
@@ -119,7 +120,6 @@ def test_signed_zone_is_transferred_and_resigned_after_a_month_of_downtime(prima
     assert (after["serial"] > before["serial"], after["ds"]) == (True, before["ds"])
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("hosts", [20])
 def test_zone_signed_by_bind_is_migrated(primary, stack, tmp_path):
     """Import the zone presigned, then take over its keys. A Knot secondary validates every version."""
@@ -182,7 +182,6 @@ class CuttingProxy(socketserver.ThreadingTCPServer):
                     return
 
 
-@pytest.mark.long
 @pytest.mark.parametrize(("kind", "hosts"), [(Knot, 100), (Nsd, 100)])
 def test_interrupted_transfer_leaves_the_secondary_intact(kind, primary, stack, tmp_path):
     """After a partial IXFR, the secondary keeps serving the old version and catches up later."""

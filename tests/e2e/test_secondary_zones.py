@@ -13,10 +13,12 @@ import pytest
 from tests.support.e2e import secondaries as others
 from tests.support.e2e.clients import Answer, dns_query, texts
 from tests.support.e2e.cluster import NodeProcess
-from tests.support.e2e.processes import wait_until
 from tests.support.e2e.secondaries import CATALOG, HOST, KEY_ARGUMENT, Bind, Knot, Nsd, contents_at, serial_at
 from tests.support.e2e.zone_primary import KEY_NAME, ZONE
-from tests.support.sizes import scaled
+from tests.support.tiers import scaled
+from tests.support.waiting import wait_until
+
+pytestmark = pytest.mark.slow
 
 
 def call(node: NodeProcess, method: str, path: str = "", body: object = None, zone: str = ZONE) -> Answer:
@@ -47,7 +49,7 @@ def node(single):
 
 
 @pytest.mark.parametrize(
-    ("server_class", "hosts"), [(Bind, 2_000), (Knot, scaled(5_000, full=20_000)), (Nsd, 2_000)]
+    ("server_class", "hosts"), [(Bind, 2_000), (Knot, scaled(5_000, nightly=20_000)), (Nsd, 2_000)]
 )
 def test_large_zone_is_imported_by_transfer(server_class, hosts, node, tmp_path):
     def import_from(address: str) -> Answer:
@@ -68,7 +70,6 @@ def test_large_zone_is_imported_by_transfer(server_class, hosts, node, tmp_path)
         assert call(node, "DELETE").status == 200
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("server_class", [Bind, Knot, Nsd])
 def test_secondary_zone_stays_in_sync_across_a_failover(cluster, server_class, tmp_path):
     def wait_for(serial: int) -> None:
@@ -123,7 +124,6 @@ def denial(port: int, name: str) -> set[str]:
     return {line.lower() for rrset in answer.authority for line in rrset.to_text().splitlines()}
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("server_class", [others.SigningBind, others.SigningKnot, others.HashingKnot])
 def test_signed_secondary_zone_keeps_its_signatures(server_class, node, tmp_path):
     """A signing primary manages its own serial, so the test compares contents instead."""
@@ -157,7 +157,6 @@ def test_signed_secondary_zone_keeps_its_signatures(server_class, node, tmp_path
     assert transfer_types(node).count("IXFR") > ixfr_count
 
 
-@pytest.mark.long
 @pytest.mark.parametrize(
     "server_class", [Bind, others.CatalogKnot, others.CatalogNsd, others.CatalogPowerDns]
 )

@@ -8,7 +8,8 @@ from contextlib import contextmanager
 import pytest
 
 from tests.support.e2e.cluster import HOST, NodeProcess
-from tests.support.net.peers import PROTOCOLS, until, visitor
+from tests.support.net.peers import PROTOCOLS, visitor
+from tests.support.waiting import eventually
 
 TOKEN = "a-token-for-the-operators-of-this-test"
 OPERATOR = {"Authorization": f"Bearer {TOKEN}"}
@@ -53,7 +54,7 @@ def test_every_protocol_is_covered():
 async def test_peer_protocols_reject_a_wrong_cluster_secret(node, alpn):
     key = node.identity.endpoint_id
     async with visitor(key, (HOST, node.quic_port), alpn, 7, cookie="not their cookie") as stranger:
-        await until(lambda: stranger.channel.send(key, [b"listen"]) and stranger.refused_by)
+        await eventually(lambda: stranger.channel.send(key, [b"listen"]) and stranger.refused_by)
         assert stranger.endpoint.refusals["wrong_cookie"]
         assert stranger.endpoint.connections() == []
     assert stranger.identity.z32 not in peers(node)
@@ -74,9 +75,11 @@ async def test_replayed_handshake_is_rejected(node):
 
     tap, _ = await asyncio.get_running_loop().create_datagram_endpoint(Tap, local_addr=(HOST, 0))
     async with visitor(key, tap.get_extra_info("sockname"), "aspen-gossip/1", cookie=node.cookie) as friend:
-        await until(lambda: friend.channel.dial(key) and friend.paths(), "the authorized peer is connected")
+        await eventually(
+            lambda: friend.channel.dial(key) and friend.paths(), "the authorized peer is connected"
+        )
     z32 = friend.identity.z32
-    await until(lambda: not peers(node).get(z32), "the authorized peer has disconnected")
+    await eventually(lambda: not peers(node).get(z32), "the authorized peer has disconnected")
     tap.close()
     with socket.socket(type=socket.SOCK_DGRAM) as elsewhere:
         elsewhere.connect(target)

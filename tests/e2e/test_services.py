@@ -19,7 +19,10 @@ from tests.support.cli.documented import blocks_for
 from tests.support.e2e.clients import HOST, http_request, texts
 from tests.support.e2e.forked import ForkedAspen, run_aspen
 from tests.support.e2e.ports import free_port
-from tests.support.e2e.processes import wait_until
+from tests.support.programs import needs
+from tests.support.waiting import wait_until
+
+pytestmark = pytest.mark.slow
 
 SERVICE_DOMAIN = "service.aspen.local."
 DEPLOYED = Path(__file__).parents[2] / "deploy" / "prometheus"
@@ -136,7 +139,6 @@ def test_answers_rotate_and_are_the_same_by_tcp(node):
     assert {reply.answer[0][0].to_text() for reply in replies} == set(addresses)
 
 
-@pytest.mark.long
 def test_restarted_process_takes_over_its_instance_and_dead_one_expires(single, register):
     twins = [register(single, f"twin --address {address}") for address in (ONE, TWO)]
     assert str(twins[0].pid) in twins[0].next_line()["id"], "the default instance ID is unique per process"
@@ -183,7 +185,6 @@ def test_stopped_successor_does_not_take_over(single, node, register):
     assert node.request("GET", "/v1/services/aborted").json["instances"] == []
 
 
-@pytest.mark.long
 def test_instances_survive_an_unreachable_node_and_a_failover(cluster, register):
     leader = cluster.leader()
     (paused, other) = cluster.followers()
@@ -195,8 +196,7 @@ def test_instances_survive_an_unreachable_node_and_a_failover(cluster, register)
     assert_stays([paused, other], "api", ONE)
 
 
-@pytest.mark.long
-@pytest.mark.skipif(shutil.which("prometheus") is None, reason="needs prometheus")
+@needs("prometheus")
 def test_prometheus_finds_members_and_services(cluster, tmp_path, request):
     """Prometheus uses the configuration in `deploy` plus the snippet from the manual."""
     first, second, third = cluster

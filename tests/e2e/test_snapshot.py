@@ -13,7 +13,9 @@ from tests.support.e2e.clients import sign, texts
 from tests.support.e2e.cluster import running
 from tests.support.e2e.forked import with_limits
 from tests.support.e2e.load import in_background
-from tests.support.e2e.processes import wait_until
+from tests.support.waiting import wait_until
+
+pytestmark = pytest.mark.slow
 
 MEGABYTES_IN_FLIGHT = 3 * RAFT_INFLIGHT_BYTES // 2 // 1_000_000
 """More data than the leader keeps in flight to an unresponsive member."""
@@ -89,7 +91,6 @@ def test_lagging_node_receives_a_snapshot(short_log_cluster):
     assert lag.node.put(sign("from=snapshot")).status == 204
 
 
-@pytest.mark.long
 def test_dns_is_uninterrupted_by_a_snapshot_install(short_log_cluster):
     lag = LaggingFollower(short_log_cluster)
     answers = []
@@ -105,7 +106,6 @@ def test_dns_is_uninterrupted_by_a_snapshot_install(short_log_cluster):
     assert lag.node.workers_alive() == workers
 
 
-@pytest.mark.long
 def test_snapshot_install_is_atomic_under_crashes(short_log_cluster):
     lag = LaggingFollower(short_log_cluster)
     assert lag.node.stop() == 0

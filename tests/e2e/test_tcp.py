@@ -9,10 +9,10 @@ import pytest
 from tests.support.e2e.clients import HOST, sign
 from tests.support.e2e.cluster import Cluster, NodeProcess, started
 from tests.support.e2e.load import repeated
-from tests.support.e2e.processes import wait_until
 from tests.support.e2e.tcp_wire import TcpProxy, redirect_tcp_offers
+from tests.support.waiting import wait_until
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.slow
 
 
 def reached_by_tcp(node: NodeProcess) -> set[int]:

@@ -4,7 +4,7 @@ import pytest
 
 from aspen.api import Compare, CompareTarget, Comparison, KvClient, TxnGet, TxnPut, WriteCommand
 from aspen.client import Client, Counter, Lock, Session, compare, op_delete, op_get, op_put
-from tests.support.state.real_node import real_node, url_of
+from tests.support.real_node import real_node, url_of
 
 
 @pytest.fixture

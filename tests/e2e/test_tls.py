@@ -1,7 +1,6 @@
 """Tests every transport over IPv4 and IPv6, and certificate issuance by ACME."""
 
 import json
-import shutil
 import ssl
 import subprocess
 import urllib.request
@@ -15,8 +14,11 @@ from tests.support.e2e.clients import sign, texts
 from tests.support.e2e.cluster import Cluster, NodeProcess, https_settings, started
 from tests.support.e2e.forked import with_limits
 from tests.support.e2e.ports import free_port
-from tests.support.e2e.processes import wait_until
+from tests.support.programs import needs
 from tests.support.tls.pebble import needs_pebble, running_pebble
+from tests.support.waiting import wait_until
+
+pytestmark = pytest.mark.slow
 
 FAMILIES = ["127.0.0.1", "::1"]
 
@@ -55,7 +57,7 @@ def test_every_transport_answers(encrypted, address):
         assert [answer["data"] for answer in json.load(response)["Answer"]] == expected
 
 
-@pytest.mark.skipif(shutil.which("kdig") is None, reason="kdig is not installed")
+@needs("kdig")
 @pytest.mark.parametrize("address", FAMILIES)
 def test_transfers_and_consistent_reads_on_every_transport(encrypted, address):
     """See RFC 9103 for transfers over TLS, and RFC 9250 §5.3.3 for transfers over QUIC."""
@@ -107,7 +109,6 @@ def is_issued(port: str) -> bool:
 
 
 @needs_pebble
-@pytest.mark.long
 def test_a_cluster_gets_one_certificate_by_acme(tmp_path):
     """The leader orders the certificate, any node can answer the challenge, and all nodes serve it."""
     cluster = Cluster(tmp_path, 3)
@@ -126,7 +127,6 @@ def test_a_cluster_gets_one_certificate_by_acme(tmp_path):
 
 
 @needs_pebble
-@pytest.mark.long
 def test_members_with_different_names_share_a_certificate(tmp_path):
     cluster = Cluster(tmp_path, 2)
     with running_pebble(tmp_path, cluster.nodes[0].http_port) as pebble:
@@ -144,7 +144,6 @@ def test_members_with_different_names_share_a_certificate(tmp_path):
 
 
 @needs_pebble
-@pytest.mark.long
 def test_port_443_is_enough_for_acme(tmp_path):
     """With TLS-ALPN-01 (RFC 8737), the CA connects to the HTTPS listener."""
     cluster = Cluster(tmp_path, 1)
@@ -156,7 +155,6 @@ def test_port_443_is_enough_for_acme(tmp_path):
 
 
 @needs_pebble
-@pytest.mark.long
 def test_dns_01_issues_a_wildcard_certificate(tmp_path):
     """The CA queries the cluster for the challenge records (RFC 8555 §8.4), which are then removed."""
     cluster = Cluster(tmp_path, 1)

@@ -17,7 +17,7 @@ import pytest
 from tests.support.e2e.clients import HOST, Answer
 from tests.support.e2e.cluster import NodeProcess
 from tests.support.e2e.forked import run_aspen
-from tests.support.e2e.processes import wait_until
+from tests.support.waiting import wait_until
 
 ADMIN = "admin-token-of-this-test"
 

@@ -9,7 +9,7 @@ import pytest
 
 from tests.support.e2e.clients import sign
 from tests.support.e2e.cluster import NodeProcess, running
-from tests.support.e2e.processes import wait_until
+from tests.support.waiting import wait_until
 
 
 @pytest.fixture(scope="module")

@@ -14,7 +14,10 @@ from tests.support.e2e.clients import texts
 from tests.support.e2e.cluster import NodeProcess
 from tests.support.e2e.forked import run_aspen
 from tests.support.e2e.ports import free_port
+from tests.support.programs import needs
 from tests.support.tls.pebble import Pebble, needs_pebble, running_pebble
+
+pytestmark = pytest.mark.slow
 
 ZONE = "clients.example"
 
@@ -99,7 +102,6 @@ def lego(node: NodeProcess, pebble: Pebble, secret: str, folder: Path) -> tuple[
     }
 
 
-@pytest.mark.long
 @needs_pebble
 @pytest.mark.parametrize("client", [certbot, lego])
 def test_an_acme_client_gets_a_certificate(node, tmp_path, client):
@@ -115,8 +117,7 @@ def test_an_acme_client_gets_a_certificate(node, tmp_path, client):
 # --- other Python and Debian programs -----------------------------------------------------------
 
 
-@pytest.mark.long
-@pytest.mark.skipif(not shutil.which("octodns-sync"), reason="needs octodns and octodns-bind")
+@needs("octodns-sync")
 def test_octodns_brings_a_zone_up_to_date(node, tmp_path):
     server = {"host": "127.0.0.1", "port": node.dns_port, "key_name": "k", "key_secret": create_key(node)}
     source = {"class": "octodns.provider.yaml.YamlProvider", "directory": str(tmp_path)}
@@ -148,8 +149,7 @@ def test_octodns_brings_a_zone_up_to_date(node, tmp_path):
     } <= set(aspen(node, "record", "list", ZONE).splitlines())
 
 
-@pytest.mark.long
-@pytest.mark.skipif(not shutil.which("ansible"), reason="needs ansible")
+@needs("ansible")
 def test_ansible_sets_a_record_once(node):
     arguments = {"server": "127.0.0.1", "port": node.dns_port, "zone": ZONE, "record": "www"}
     arguments |= {"key_name": "k", "key_secret": create_key(node), "key_algorithm": "hmac-sha256"}
@@ -161,8 +161,7 @@ def test_ansible_sets_a_record_once(node):
     assert texts(node.dig(f"www.{ZONE}.", "A"), "A") == arguments["value"]
 
 
-@pytest.mark.long
-@pytest.mark.skipif(not shutil.which("kea-dhcp-ddns"), reason="needs kea-dhcp-ddns-server")
+@needs("kea-dhcp-ddns")
 def test_kea_registers_a_lease(node, tmp_path):
     host = f"host.{ZONE}."
     port = free_port()

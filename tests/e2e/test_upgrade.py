@@ -10,21 +10,20 @@ from tests.support.cli.runner import aspen
 from tests.support.e2e.clients import HOST, sign
 from tests.support.e2e.cluster import running
 from tests.support.e2e.old_cluster import DELETED, EDITED, OldCluster, call, history, level_of
-from tests.support.e2e.processes import wait_until
 from tests.support.releases import RELEASES, previous_build
+from tests.support.waiting import wait_until
 
 ZONE = "/v1/zones/up.example"
 ZONE_HEADER = "$TTL 300\n@ SOA ns1 host 1 7200 900 1209600 300\n@ NS ns1\nns1 A 192.0.2.1\n"
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize("release", RELEASES, ids=str)
 def test_rolling_upgrade_with_a_rollback(tmp_path, release):
     roll(OldCluster(tmp_path, 3, release))
 
 
-@pytest.mark.long
-@pytest.mark.full_size
+@pytest.mark.nightly
 def test_rolling_upgrade_from_the_previous_build(tmp_path):
     roll(OldCluster(tmp_path, 3, previous_build()))
 
@@ -120,7 +119,7 @@ def replace_packet(node):
     assert [node.request("PUT", each.path, each.payload, name).status for each in others] == [204, 412]
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize("release", RELEASES, ids=str)
 def test_data_directory_and_backup_of_a_release_open_whole(tmp_path, release):
     (node,) = cluster = OldCluster(tmp_path, 1, release)

@@ -5,7 +5,9 @@ import pytest
 from tests.support.cli.runner import aspen
 from tests.support.e2e.cluster import NodeProcess, running
 from tests.support.e2e.forked import with_limits
-from tests.support.e2e.processes import wait_until
+from tests.support.waiting import wait_until
+
+pytestmark = pytest.mark.slow
 
 VARIANT = "kept.example..internal"
 
@@ -14,8 +16,6 @@ def addresses(node, name):
     return [str(record) for rrset in node.dig(name, "A").answer for record in rrset]
 
 
-@pytest.mark.long
-@pytest.mark.full_size
 def test_snapshot_and_backup_include_variants(tmp_path):
     settings = {"ASPEN_LOG_KEEP_ENTRIES": "20"}
     limits = with_limits(RAFT_COMPACT_ENTRIES=32)

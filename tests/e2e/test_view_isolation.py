@@ -7,11 +7,11 @@ from typing import NamedTuple
 import pytest
 
 import aspen
-from tests.support.dns.encrypted import needs
 from tests.support.e2e.view_isolation import campaign
-from tests.support.sizes import scaled
+from tests.support.programs import needs
+from tests.support.tiers import scaled
 
-pytestmark = [pytest.mark.long, needs("nginx")]
+pytestmark = [pytest.mark.slow, needs("nginx")]
 
 
 class Fault(NamedTuple):
@@ -60,7 +60,7 @@ FAULTS = {
 }
 
 
-@pytest.mark.parametrize(("workers", "queries"), scaled([(1, 400)], full=[(2, 10_000), (0, 2_000)]))
+@pytest.mark.parametrize(("workers", "queries"), scaled([(1, 400)], nightly=[(2, 10_000), (0, 2_000)]))
 def test_no_answer_comes_from_the_wrong_view(tmp_path, workers, queries):
     with campaign(tmp_path, workers=workers) as clients:
         report = clients.run(queries)
@@ -68,23 +68,22 @@ def test_no_answer_comes_from_the_wrong_view(tmp_path, workers, queries):
     assert report.wrong == []
 
 
-@pytest.mark.full_size
 def test_views_stay_apart_while_nodes_fail_and_return(tmp_path):
+    queries = scaled(600, nightly=2_000)
     with campaign(tmp_path, size=3) as clients:
         cluster = clients.cluster
-        reports = [clients.run(2_000)]
+        reports = [clients.run(queries)]
         for choose_victim in (lambda: cluster.followers()[0], cluster.leader):
             choose_victim().kill_all_processes()
             cluster.leader()
-            reports.append(clients.run(2_000))
+            reports.append(clients.run(queries))
             cluster.restore()
-            reports.append(clients.run(2_000))
+            reports.append(clients.run(queries))
         cluster.wait_same_state()
     print(*reports, sep="\n")
     assert [wrong for report in reports for wrong in report.wrong] == []
 
 
-@pytest.mark.full_size
 @pytest.mark.parametrize("name", FAULTS)
 def test_planted_fault_is_caught(tmp_path, name):
     fault = FAULTS[name]

@@ -6,8 +6,10 @@ import pytest
 
 from tests.support.e2e.secondaries import Bind, Knot, ValidatingKnot, contents_at
 from tests.support.e2e.zone_primary import KEY_NAME, ZONE
-from tests.support.sizes import scaled
 from tests.support.state.zone_node import OPEN, op, zone_node
+from tests.support.tiers import scaled
+
+pytestmark = pytest.mark.slow
 
 PLAIN = "/v1/zones/zone.example"
 VARIANT = "/v1/zones/zone.example..internal"
@@ -20,10 +22,9 @@ CHANGES = (
 )
 
 
-@pytest.mark.long
 @pytest.mark.parametrize(
     ("kind", "signed"),
-    scaled([(ValidatingKnot, True)], full=[(ValidatingKnot, True), (Knot, False), (Bind, True)]),
+    scaled([(ValidatingKnot, True)], nightly=[(ValidatingKnot, True), (Knot, False), (Bind, True)]),
 )
 async def test_secondaries_follow_their_views(tmp_path, kind, signed):
     async def assert_in_sync():

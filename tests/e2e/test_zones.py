@@ -1,7 +1,6 @@
 """Tests zone changes, dynamic updates, imports and ALIAS on three real nodes, including node failures."""
 
 import random
-import shutil
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from functools import partial
@@ -17,13 +16,16 @@ import pytest
 from aspen.identity import Identity
 from tests.support.e2e.clients import Answer, sign, texts
 from tests.support.e2e.cluster import Cluster, NodeProcess, started
-from tests.support.e2e.processes import wait_until
 from tests.support.e2e.secondaries import KEY_ARGUMENT, ZONE, contents_at, nsupdate
+from tests.support.programs import needs
+from tests.support.waiting import wait_until
+
+pytestmark = pytest.mark.slow
 
 PATH = f"/v1/zones/{ZONE}"
 NAMES = {1: 1_000, 2: 1_500, 3: 6_000}
 """The number of names in each version of the zone file."""
-needs_nsupdate = pytest.mark.skipif(not shutil.which("nsupdate"), reason="needs nsupdate and dig")
+needs_nsupdate = needs("nsupdate")
 
 
 def set_record(node: NodeProcess, name: str, rrtype: str, data: str) -> Answer:
@@ -88,7 +90,6 @@ def test_zone_at_a_pkarr_origin_coexists_with_packets(cluster):
     wait_for_soa("hostmaster.aspen.local.")
 
 
-@pytest.mark.long
 def test_apex_alias_tracks_a_pkarr_key_across_failover_and_signing(cluster):
     key = Identity.generate()
     leader = cluster.leader()
@@ -148,7 +149,6 @@ def test_concurrent_conditional_updates_have_one_winner(cluster):
     assert {record for record in contents if " txt " in record} == owners
 
 
-@pytest.mark.long
 @needs_nsupdate
 def test_update_without_a_quorum_is_servfail(cluster):
     leader = cluster.leader()
@@ -182,7 +182,6 @@ def version_at(node: NodeProcess) -> int:
     return versions[0]
 
 
-@pytest.mark.long
 def test_import_is_atomic_and_monotonic(cluster):
     (one, *others) = cluster
     rng = random.Random(4)
@@ -201,7 +200,6 @@ def test_import_is_atomic_and_monotonic(cluster):
     assert [version_at(node) for node in cluster] == [3] * 3
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("who", ["the node that imports", "the leader"])
 def test_kill_during_import_leaves_the_old_or_the_new_zone(cluster, who):
     leader = cluster.leader()

@@ -21,10 +21,10 @@ from pathlib import Path
 
 from aspen.cli.failures import Exit
 from tests.support.e2e.cluster import Cluster, started
-from tests.support.e2e.processes import wait_until
 from tests.support.faults import checker
 from tests.support.faults.testbed import TOKEN, FaultyNode
 from tests.support.faults.workload import Workload
+from tests.support.waiting import wait_until
 
 BACK_S = 120
 PAUSE_S = 0.05

@@ -5,7 +5,6 @@ machine doesn't permit, and prints the reason for each.
 """
 
 import asyncio
-import os
 import subprocess
 import sys
 from pathlib import Path
@@ -13,7 +12,6 @@ from types import SimpleNamespace
 
 import pytest
 
-from tests.support.e2e.processes import wait_until
 from tests.support.faults import service_checks, testbed
 from tests.support.faults.availability import Outages
 from tests.support.faults.checker import linearizable, no_ack_without_sync, revisions_in_order
@@ -21,27 +19,28 @@ from tests.support.faults.leases import LONG_KEY
 from tests.support.faults.nemesis import NoSync
 from tests.support.faults.workload import Acknowledged
 from tests.support.sim.history import History, Kind, Operation, Outcome
+from tests.support.tiers import scaled, seeded
+from tests.support.waiting import wait_until
 
 RUN = Path(__file__).with_name("run.py")
-SECONDS = os.environ.get("ASPEN_TEST_FAULT_SECONDS", "6")
-KEY_SECONDS = os.environ.get("ASPEN_TEST_KV_SECONDS", "6")
 RUNS = {
     # Some scenarios assert that there is no election, so a busy machine must not cause one. The clock
     # scenario runs last: a Python without sem_clockwait(3) adds the shim's hour to its timed waits.
     "stories": "--seconds 0 --election-ms 700 --stories full_disk,failing_fsync,one_way_link,stepping_clocks",
-    "all faults": f"--seconds {SECONDS}",
-    "every command on few keys": f"--seconds {KEY_SECONDS} --workload keys --faults kill,stop,partition",
+    "all faults": f"--seconds {scaled(60, nightly=180)} --seed {seeded(1)}",
+    "every command on few keys": (
+        f"--seconds {scaled(20, nightly=60)} --seed {seeded(1)} --workload keys --faults kill,stop,partition"
+    ),
     "stale reads": "--seconds 4 --faults stop --reads stale",
 }
-MARKS = dict.fromkeys(["every command on few keys", "stale reads"], pytest.mark.full_size)
 
 
-@pytest.mark.long
-@pytest.mark.parametrize("name", [pytest.param(name, marks=MARKS.get(name, ())) for name in RUNS])
+@pytest.mark.slow
+@pytest.mark.parametrize("name", RUNS)
 def test_client_histories_are_correct_under_faults(tmp_path, name):
     """Reads that may be stale must be caught by the checker, or a pass would prove nothing."""
     command = [sys.executable, RUN, "--keep", tmp_path, *RUNS[name].split()]
-    done = subprocess.run(command, stdout=subprocess.PIPE, text=True, timeout=300)
+    done = subprocess.run(command, stdout=subprocess.PIPE, text=True)
     lied = "FAILED linearizable" in done.stdout or "FAILED revisions follow time" in done.stdout
     expected = (1, True, False) if name == "stale reads" else (0, False, True)
     assert (done.returncode, lied, "verdict: ok\n" in done.stdout) == expected, done.stdout
@@ -58,7 +57,7 @@ def bed(tmp_path):
         bed.end()
 
 
-@pytest.mark.long
+@pytest.mark.slow
 async def test_checker_detects_lost_data(bed):
     (node,) = bed
     checks = service_checks.ServiceChecks(bed, seed=1)

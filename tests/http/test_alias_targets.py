@@ -18,7 +18,7 @@ from aspen.migrate.core.description import ServerDescription, ZoneDescription
 from aspen.state.level import CLUSTER_SETTING
 from aspen.state.settings import SettingPut
 from tests.support.dns.forwarding import ScriptedResolver
-from tests.support.state.real_node import set_limit, url_of
+from tests.support.real_node import set_limit, url_of
 from tests.support.state.zone_node import OPEN, ZONE, ZoneNode, op, zone_node
 
 NEGATIVE_TTL_S = 300

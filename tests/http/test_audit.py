@@ -11,7 +11,7 @@ import pytest
 from aspen.api import AuditClient, ZoneClient
 from aspen.client import NodeClient
 from aspen.errors import ClientUnavailable
-from tests.support.state.real_node import level_raised
+from tests.support.real_node import level_raised
 
 ZONE = "/v1/zones/example.com"
 POWERDNS = "/api/v1/servers/localhost"

@@ -15,8 +15,8 @@ from aspen.api import CheckClient, CheckConfig, KvClient, WriteCommand
 from aspen.client import NodeClient, Services
 from aspen.errors import ClientError, ClientNotFound
 from tests.support.e2e.load import in_background
-from tests.support.http.http_fakes import within
 from tests.support.lab.failover import make_certificate
+from tests.support.waiting import eventually
 
 A = "127.0.0.1"
 B = "127.0.0.2"
@@ -97,7 +97,7 @@ async def let_probes_run(services, site) -> None:
     """Wait for three probes of another service."""
     await services.check("clock", CheckConfig(site.url("/clock"), (A,), **FAST))
     enough = site.hits["/clock"] + 3
-    await within(30, lambda: site.hits["/clock"] >= enough)
+    await eventually(lambda: site.hits["/clock"] >= enough)
 
 
 async def test_addresses_fail_over_and_return(services, site):
@@ -250,7 +250,7 @@ async def test_steady_verdicts_write_nothing(node, services, site):
     await services.check_status("web", wait_ms=30_000)
     revision = node.inside.kv.revision()
     enough = site.hits["/"] + 6
-    await within(30, lambda: site.hits["/"] >= enough)
+    await eventually(lambda: site.hits["/"] >= enough)
     assert node.inside.kv.revision() == revision
 
 
@@ -265,8 +265,8 @@ async def test_a_voter_without_check_local_abstains(nodes, node, services, site)
     await node.stop()
     site.hits.clear()
     restarted = await nodes.start("first")
-    await within(
-        30, lambda: any("too few voters" in reason for reason in restarted.inside.health.health().reasons)
+    await eventually(
+        lambda: any("too few voters" in reason for reason in restarted.inside.health.health().reasons)
     )
     (address,) = (await CheckClient(restarted.inside).check_status("web")).addresses
     assert (address.votes[0].verdict, address.in_dns) == ("abstaining", True)

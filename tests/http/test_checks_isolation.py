@@ -7,7 +7,7 @@ import pytest
 
 from aspen.api import CheckClient, CheckConfig, KvClient, WriteCommand
 from tests.support.cli.listeners import listening
-from tests.support.http.http_fakes import within
+from tests.support.waiting import eventually
 
 ADDRESS = "127.0.43.1"
 
@@ -38,7 +38,7 @@ async def test_nothing_is_polled_without_checks(node, check):
         assert (await check()).mode == "primary"
         assert task.interval_ms < idle_ms
         await CheckClient(node.inside).uncheck("web")
-        await within(30, lambda: task.interval_ms == idle_ms)
+        await eventually(lambda: task.interval_ms == idle_ms)
 
 
 async def test_other_keys_dont_hide_a_checked_address(nodes, node, check):

@@ -7,7 +7,7 @@ import struct
 import pytest
 import structlog
 
-from tests.support.http.http_fakes import within
+from tests.support.waiting import eventually
 
 TOKEN = "whose socket it was, nobody knows once it is closed"
 PUT = "PUT /v1/kv/k HTTP/{}\r\nHost: 127.0.0.1\r\nAuthorization: Bearer {}\r\nContent-Length: 1\r\n\r\nv"
@@ -34,7 +34,7 @@ async def test_write_is_dropped_after_the_client_disconnects(node, how):
             client.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, RESET)
         client.close()
         assert (await node.get("/healthz")).status == 200  # This connection is accepted after the closed one.
-        await within(30, lambda: (bool(node.commands) or how == "reset") and node.connections == 1)
+        await eventually(lambda: (bool(node.commands) or how == "reset") and node.connections == 1)
     assert [entry for entry in logs if entry["log_level"] == "error" or "request" in entry["event"]] == []
     assert (await node.get("/v1/kv/k", Authorization=f"Bearer {TOKEN}")).status == 404
 

@@ -22,7 +22,7 @@ from aspen.client.calls import HttpResponse, NodeCalls, parse_url, response_erro
 from aspen.client.plain import BlockingNodeClient, finish
 from aspen.errors import ClientError, ClientOutcomeUnknown, ClientUnavailable, ConfigError
 from aspen.limits import CLIENT_CONNECT_MS
-from tests.support.http.http_fakes import within
+from tests.support.waiting import eventually
 
 OK = b"HTTP/1.1 200 OK\r\n"
 CHUNKED = OK + b"Transfer-Encoding: chunked\r\n\r\n"
@@ -345,7 +345,6 @@ async def test_lock_waiter_retries_until_the_cluster_responds(node):
         assert (await Lock(session, b"lock").acquire(), failures) == (1, [])
 
 
-@pytest.mark.long
 async def test_session_survives_timeouts_during_grant_and_renewal(node, monkeypatch):
     # Send renewals through the log, where `node` can count and delay them.
     monkeypatch.setattr(node.inside.lease_keeper, "_is_enabled", lambda: False)
@@ -354,8 +353,8 @@ async def test_session_survives_timeouts_during_grant_and_renewal(node, monkeypa
         async with Session(client, 3_000) as session:
             assert len(node.commands) == 2, "a slow grant is followed by an immediate renewal"
             node.held = held = asyncio.Event()
-            await within(30, lambda: len(node.commands) == 3)
+            await eventually(lambda: len(node.commands) == 3)
             node.held = None
-            await within(30, lambda: len(node.commands) == 5)
+            await eventually(lambda: len(node.commands) == 5)
             assert session.valid
         held.set()

@@ -14,9 +14,10 @@ from pathlib import Path
 import pytest
 
 from aspen.errors import ConfigError
-from tests.support.http.http_fakes import Client, Connection, within
+from tests.support.http.http_fakes import Client, Connection
 from tests.support.http.served_node import get
 from tests.support.state.signed_packets import PATH, PAYLOAD
+from tests.support.waiting import eventually
 
 GET = b"GET / HTTP/1.1\r\nHost: a\r\n"
 HEALTH = get("/healthz")
@@ -44,11 +45,11 @@ async def test_ipv6_wildcard_listener_accepts_ipv4(nodes):
 async def test_reset_after_data_closes_the_connection(nodes):
     node = await nodes.start(HTTP_HEAD_MS=600_000)
     with socket.create_connection(node.address) as client:
-        await within(30, lambda: node.connections == 1)
+        await eventually(lambda: node.connections == 1)
         # Close with a TCP reset.
         client.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
         client.sendall(GET)
-    await within(5, lambda: node.connections == 0)
+    await eventually(lambda: node.connections == 0)
 
 
 async def test_absolute_targets_upgrades_and_http_1_0_are_served(node):
@@ -98,7 +99,6 @@ async def test_malformed_or_ambiguous_requests_get_400_and_close(node):
         )
 
 
-@pytest.mark.source
 async def test_rfc9110_5_5_response_header_allows_tabs_but_not_line_breaks(node, monkeypatch):
     for value, status, sent in (("a\tb", 404, "a\tb"), ("a\r\nb: c", 500, None)):
         monkeypatch.setattr("aspen.pkarr.relay.routes.freshness_headers", lambda _, v=value: {"X": v})
@@ -226,7 +226,7 @@ async def test_half_closed_client_gets_its_response(nodes):
     conn = await node.connect(FULL_PUT)
     conn.writer.write_eof()
     assert (await node.exchange(b"")).status == 503  # By now the server has seen the EOF.
-    await within(30, lambda: bool(node.commands))
+    await eventually(lambda: bool(node.commands))
     node.held.set()
     assert (await conn.response()).status == 204
     await node.wait_for_admission()
@@ -247,7 +247,7 @@ async def test_client_reset_releases_the_connection(nodes, body):
     node.held = asyncio.Event()
     conn = await start_put(node, LENGTH + b"\r\n")
     await conn.send(body)
-    await within(30, lambda: len(node.commands) == (body == PAYLOAD))
+    await eventually(lambda: len(node.commands) == (body == PAYLOAD))
     raw = conn.writer.get_extra_info("socket")
     raw.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, b"\1\0\0\0\0\0\0\0")  # Close with RST, not FIN.
     await conn.close()
@@ -337,7 +337,6 @@ async def test_longest_idle_connection_is_evicted(nodes):
 
 
 @pytest.mark.parametrize("sent", [b"", GET, PUT + LENGTH + b"\r\nx"], ids=["silent", "head", "body"])
-@pytest.mark.source
 async def test_stalled_connection_is_evicted(nodes, sent):
     node = await nodes.start(http_max_connections=1, HTTP_HEAD_MS=600_000, HTTP_BODY_MS=600_000)
     nodes.limit(TCP_EVICTION_GRACE_MS=0)
@@ -346,7 +345,6 @@ async def test_stalled_connection_is_evicted(nodes, sent):
     assert await stalled.wait_closed()
 
 
-@pytest.mark.source
 async def test_a_connection_that_is_being_served_is_not_evicted(nodes):
     node = await nodes.start(http_max_connections=1, TCP_EVICTION_GRACE_MS=0)
     served = await node.send_and_hold(FULL_PUT)
@@ -357,7 +355,6 @@ async def test_a_connection_that_is_being_served_is_not_evicted(nodes):
     assert (await served.response()).status == 204
 
 
-@pytest.mark.source
 async def test_active_connections_have_a_separate_limit(nodes):
     node = await nodes.start(TCP_ACTIVE_CONNECTIONS=2, HTTP_BODY_MS=600_000)
     oldest, *_ = [await start_put(node, LENGTH + b"\r\n") for _ in range(3)]
@@ -379,7 +376,7 @@ async def test_connections_have_tcp_keepalive(node):
         rows = [row.split() for row in Path("/proc/net/tcp").read_text().splitlines()]
         return next(row[5][:2] for row in rows if [row[1][-4:], row[2][-4:]] == ports)
 
-    await within(30, lambda: server_timer() == "02")  # The keepalive timer is running; see proc(5).
+    await eventually(lambda: server_timer() == "02")  # The keepalive timer is running; see proc(5).
 
 
 async def test_loopback_and_proxies_have_no_limit_per_client(nodes):
@@ -423,7 +420,7 @@ async def test_in_flight_limit_excludes_requests_awaiting_their_body(nodes):
         await start_put(node, LENGTH + b"\r\nx")
     node.held = asyncio.Event()
     waiting = [await node.connect(b"PUT /v1/kv/k HTTP/1.1\r\nHost: localhost\r\n\r\n") for _ in range(2)]
-    await within(30, lambda: len(node.commands) == 2)
+    await eventually(lambda: len(node.commands) == 2)
     response = await node.exchange(get(PATH))
     assert response.error == (503, "overloaded")
     assert (response.headers["retry-after"], response.headers["access-control-allow-origin"]) == ("1", "*")

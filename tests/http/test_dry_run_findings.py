@@ -4,8 +4,8 @@ import random
 
 import pytest
 
-from tests.support.sizes import scaled
 from tests.support.state.zone_node import ZONE, op, zone_node
+from tests.support.tiers import scaled, seeds
 
 DRY_RUN = "/v1/dry-run/zones/example.com"
 NAMES = ["a", "b", "c.a", "d.c.a", "*", "*.a", "e.b"]
@@ -30,11 +30,11 @@ def random_change(rng: random.Random) -> dict:
     return op("delete", name) if rrtype is None else op("set", name, rrtype, data[rrtype])
 
 
-@pytest.mark.parametrize("seed", range(scaled(1, full=10)))
+@pytest.mark.parametrize("seed", seeds(1, nightly=10))
 async def test_dry_run_foresees_the_zone_check(node, seed):
     rng = random.Random(seed)
     before = []
-    for _ in range(scaled(80, full=300)):
+    for _ in range(scaled(80, nightly=300)):
         change = random_change(rng)
         dry_run = await node.send("POST", f"{DRY_RUN}/records?check=false", {"changes": [change]})
         if dry_run.status != 200:

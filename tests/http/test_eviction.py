@@ -8,7 +8,7 @@ from structlog.testing import capture_logs
 from aspen.identity import Identity
 from aspen.state.packets.commands import PacketPut, PacketsEvict, PacketsFrom, PacketsPut
 from tests.support.http.relay_node import RelayNode
-from tests.support.state.real_node import set_limit
+from tests.support.real_node import set_limit
 from tests.support.state.signed_packets import NOW_US, A, packet, signed, somebody
 
 MAX_PACKETS = 40

@@ -7,14 +7,15 @@ import re
 from collections.abc import Iterator
 
 from aspen.config.sections import PkarrConfig
-from tests.support.http.http_fakes import Client, Connection, within
-from tests.support.sizes import scaled
+from tests.support.http.http_fakes import Client, Connection
 from tests.support.state.signed_packets import ALICE, MESSAGE, PACKET, PATH, PAYLOAD, signed
+from tests.support.tiers import scaled, seeded
+from tests.support.waiting import eventually
 
-SEED = 20_261_121
+SEED = seeded(20_261_121)
 WORKERS = 20
-BODIES = scaled(1_200, full=3_000)
-REQUESTS = scaled(800, full=2_000)
+BODIES = scaled(1_200, nightly=3_000)
+REQUESTS = scaled(800, nightly=2_000)
 HOST = b"Host: localhost\r\n"
 JSON = b'{"pairs": [{"key": "YQ==", "value": "YQ=="}]}'
 DATE = b"Tue, 14 Nov 2023 22:13:20 GMT"
@@ -72,7 +73,7 @@ async def test_fuzzed_packet_bodies(nodes):
         await client.close()
 
     await asyncio.gather(*(worker(Client(node.address)) for _ in range(WORKERS)))
-    await within(30, lambda: node.connections == 0)
+    await eventually(lambda: node.connections == 0)
 
 
 async def test_fuzzed_requests(nodes):
@@ -97,7 +98,7 @@ async def test_fuzzed_requests(nodes):
                 assert int(status) < 500, (data, responses)
 
     await asyncio.gather(*(worker() for _ in range(WORKERS)))
-    await within(30, lambda: node.connections == 0)
+    await eventually(lambda: node.connections == 0)
     assert {200, 204, 400, 404} <= statuses
     gc.collect()
     assert len(asyncio.all_tasks()) < tasks + 9

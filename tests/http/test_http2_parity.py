@@ -6,14 +6,12 @@ Requests are generated from the node's own `/openapi.json`, so new routes are co
 
 import asyncio
 import json
-import os
 import random
 import re
 from dataclasses import dataclass, field
 from typing import Any, NamedTuple
 
 import dns.message
-import pytest
 from h2.errors import ErrorCodes
 
 from aspen.config.sections import PkarrConfig
@@ -28,9 +26,10 @@ from aspen.limits import (
 from tests.support.http.http2_client import TOKEN, Http2, connect_tls, http2
 from tests.support.http.http_fakes import Connection
 from tests.support.state.signed_packets import ALICE, BOB, PATH, PAYLOAD, later
+from tests.support.tiers import scaled, seeded
 
-REQUESTS = int(os.environ.get("ASPEN_PARITY_REQUESTS", "250"))
-SEED = int(os.environ.get("ASPEN_PARITY_SEED", "9113"))
+REQUESTS = scaled(250, nightly=1_000)
+SEED = seeded(9113)
 
 # Requests to these paths get no token, because they would change the cluster or contact other servers.
 WITHOUT_TOKEN = re.compile(
@@ -332,7 +331,6 @@ async def over_http2(peer: Http2, request: Request) -> Response:
     return Response.normalized(stream.status, stream.fields, stream.body)
 
 
-@pytest.mark.long
 async def test_generated_requests_get_the_same_response(nodes):
     """Send each request three times, alternating the protocols.
 

@@ -38,9 +38,10 @@ from tests.support.http.http2_client import (
     http2,
     pseudo_headers,
 )
-from tests.support.http.http_fakes import within
 from tests.support.http.served_node import get
 from tests.support.state.signed_packets import PATH, PAYLOAD
+from tests.support.tiers import seeded
+from tests.support.waiting import eventually
 
 LARGE = bytes(range(256)) * 2_000
 METHOD, SCHEME, AUTHORITY, TARGET = HEALTH = pseudo_headers("/healthz")
@@ -137,7 +138,6 @@ async def test_frames_may_be_split_anywhere(peer):
     assert (await peer.response(stream)).status == 200
 
 
-@pytest.mark.source
 async def test_long_response_headers_use_continuation(peer, monkeypatch):
     monkeypatch.setattr("aspen.pkarr.relay.routes.freshness_headers", lambda _: {"X": "y" * 20_000})
     await peer.request(PATH, "PUT", PAYLOAD)
@@ -302,7 +302,7 @@ async def test_cancelled_request_starts_no_write(peer, node):
     cancelled = peer.put(b"gone", "/v1/kv/gone")
     kept = peer.put(b"there")
     peer.flush()
-    await within(30, lambda: len(node.commands) == 2)
+    await eventually(lambda: len(node.commands) == 2)
     peer.h2.reset_stream(cancelled.id, ErrorCodes.CANCEL)
     await peer.request("/healthz")  # This request is processed after the reset.
     node.held.set()
@@ -459,7 +459,7 @@ async def test_random_frames_do_not_break_the_connection(nodes, node, peer, capl
     await node.set(large=LARGE[:100_000])
     await peer.request("/healthz")
     peer.flush()
-    rng = random.Random(9113)
+    rng = random.Random(seeded(9113))
     stream_ids = [1]
     with capture_logs() as logs:
         for _ in range(600):
@@ -470,6 +470,6 @@ async def test_random_frames_do_not_break_the_connection(nodes, node, peer, capl
                 frame_type = (await peer.read_raw())[3]
                 assert frame_type != GOAWAY
         await peer.conn.close()
-        await within(30, lambda: node.connections == 0)
+        await eventually(lambda: node.connections == 0)
     assert not [entry for entry in logs if entry["log_level"] == "error"]
     assert not caplog.records  # The event loop would log exceptions raised in callbacks.

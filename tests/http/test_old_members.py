@@ -8,7 +8,7 @@ from aspen.client.plain import BlockingNodeClient, finish
 from aspen.state.settings import SettingPut
 from tests.support.http.powerdns_client import Api
 from tests.support.http.powerdns_requests import TOKEN, ZONE
-from tests.support.state.real_node import level_raised, node_in_thread, url_of
+from tests.support.real_node import level_raised, node_in_thread, url_of
 
 
 @pytest.fixture

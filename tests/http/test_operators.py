@@ -9,7 +9,8 @@ import struct
 import pytest
 import structlog
 
-from tests.support.http.http_fakes import Client, within
+from tests.support.http.http_fakes import Client
+from tests.support.waiting import eventually
 
 pytestmark = pytest.mark.skipif(os.geteuid() != 0, reason="only root can open sockets of other users")
 
@@ -84,7 +85,7 @@ async def test_the_log_names_each_refused_user_once(node):
 
 async def test_port_reuse_does_not_inherit_permissions(node):
     other = await Client.of_user(OTHER, node.address, ADDRESS)
-    await within(30, lambda: node.connections == 1)
+    await eventually(lambda: node.connections == 1)
     client_socket = other.conn.writer.get_extra_info("socket")
     with socket.socket() as root:
         os.write(client_socket.fileno(), PUT)

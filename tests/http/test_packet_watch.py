@@ -9,9 +9,10 @@ from aspen.limits import HTTP_HEARTBEAT_MS, PKARR_WATCHES_PER_CLIENT
 from aspen.state.commands import encode_command
 from aspen.state.kv.commands import KvSet
 from aspen.state.packets.commands import PacketDelete, PacketsExpire, PacketsPut
-from tests.support.http.http_fakes import EventStream, ServerSentEvent, within
-from tests.support.state.real_node import set_limit
+from tests.support.http.http_fakes import EventStream, ServerSentEvent
+from tests.support.real_node import set_limit
 from tests.support.state.signed_packets import ALICE, BOB, KEY, A, put, somebody
+from tests.support.waiting import eventually
 
 ONE = f"/v1/packets/watch?key={ALICE.z32}"
 ALL = "/v1/packets/watch/all"
@@ -169,11 +170,11 @@ async def test_watches_are_limited_per_address_and_cleaned_up(member):
     assert (await member.open(target, **same_client)).head.error == (429, "rate_limited")
     watches.append(await member.open(target, X_Forwarded_For="192.0.2.2"))
     assert {await watch.event() == progress(0) for watch in watches} == {True}
-    await within(30, is_remembered)
+    await eventually(is_remembered)
     await watches[0].close()
     async with asyncio.timeout(30):  # The watch ends shortly after its connection.
         while (retried := await member.open(target, **same_client)).head.status != 200:
             await retried.close()
     for watch in (*watches, retried):
         await watch.close()
-    await within(30, lambda: not is_remembered())
+    await eventually(lambda: not is_remembered())

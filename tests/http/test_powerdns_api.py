@@ -25,7 +25,7 @@ from tests.support.http.powerdns_requests import (
     refused,
     rrset,
 )
-from tests.support.state.real_node import HOST, node_in_thread, url_of
+from tests.support.real_node import HOST, node_in_thread, url_of
 
 BEARER = {"Authorization": f"Bearer {TOKEN}"}
 OWN = f"/v1/zones/{NAME}"
@@ -163,7 +163,6 @@ def test_secondary_zone_is_transferred_promoted_and_notifies(url, tmp_path):
             send(url, Row("", f"PUT {ZONE}/notify"))
 
 
-@pytest.mark.long
 def test_large_patch_is_atomic_and_search_is_limited(url, monkeypatch):
     many = [rrset(f"host{number}", "A", "192.0.2.1", "192.0.2.2") for number in range(5_000)]
     send(url, CREATE, refused("the last is wrong", *many, rrset("host0", "CNAME", NS), has="host0"))

@@ -11,7 +11,7 @@ import pytest
 
 from tests.support.http.powerdns_client import api_in_thread
 from tests.support.http.powerdns_requests import NAME, SERVER, ZONE
-from tests.support.state.real_node import HOST
+from tests.support.real_node import HOST
 
 KEYS = f"{SERVER}/tsigkeys"
 NATIVE_ZONE = f"/v1/zones/{NAME}"

@@ -8,10 +8,10 @@ import dns.query
 import pytest
 from structlog.testing import capture_logs
 
-from tests.support.e2e.processes import wait_until
 from tests.support.http.powerdns_client import api_in_thread
 from tests.support.http.powerdns_requests import ALIAS, DELETE, NAME, NS, SOA, TEXT, WWW, ZONE, ZONES, rrset
-from tests.support.state.real_node import HOST
+from tests.support.real_node import HOST
+from tests.support.waiting import wait_until
 
 CLOSED_PORT = f"{HOST}:1"
 

@@ -22,7 +22,6 @@ from tests.support.cli.documented import ROOT, blocks_for
 from tests.support.e2e.clients import HOST, Answer, http_request, sign
 from tests.support.e2e.cluster import NodeProcess
 from tests.support.e2e.ports import free_port
-from tests.support.e2e.processes import wait_until
 from tests.support.http.proxies import (
     CADDY,
     NAME,
@@ -33,8 +32,9 @@ from tests.support.http.proxies import (
     serves_https,
     write_certificate,
 )
+from tests.support.waiting import wait_until
 
-pytestmark = [pytest.mark.long, pytest.mark.skipif(os.geteuid() != 0, reason="proxies run as other users")]
+pytestmark = [pytest.mark.slow, pytest.mark.skipif(os.geteuid() != 0, reason="proxies run as other users")]
 
 THREADS = 2
 SHIPPED = {

@@ -16,11 +16,13 @@ from structlog.testing import capture_logs
 from aspen.errors import LevelTooLow, StorageError
 from aspen.limits import PKARR_PUT_BATCH
 from aspen.state.packets.commands import PacketsPut
-from tests.support.http.http_fakes import Connection, within
+from tests.support.http.http_fakes import Connection
 from tests.support.http.relay_node import put, relays, without_sources
 from tests.support.http.served_node import get
-from tests.support.state.real_node import set_limit
+from tests.support.real_node import set_limit
 from tests.support.state.signed_packets import BOB, PATH, PAYLOAD, edited, later, packet, signed, somebody
+from tests.support.tiers import seeds
+from tests.support.waiting import eventually
 
 RESET_ON_CLOSE = (socket.SOL_SOCKET, socket.SO_LINGER, b"\1\0\0\0\0\0\0\0")
 
@@ -120,15 +122,15 @@ async def test_verifying_process_starts_under_load_and_is_restarted(start, monke
     client = await start(dns={"workers": 1})
     with capture_logs() as logged:
         await publish(1)
-        await within(30, lambda: count_logged("put_workers_ready"))
+        await eventually(lambda: count_logged("put_workers_ready"))
         await publish(10)
         assert (await client.get(f"/pkarr/{somebody(18).z32}")).body == packet(by=somebody(18)).payload
         set_limit(monkeypatch, "PKARR_VERIFIER_TIMEOUT_MS", 50)
         os.kill(verifying_process(), signal_number)
         await publish(20)
-        await within(30, lambda: count_logged("put_worker_ended"))
+        await eventually(lambda: count_logged("put_worker_ended"))
         await publish(30)
-        await within(30, lambda: count_logged("put_workers_ready") == 2)
+        await eventually(lambda: count_logged("put_workers_ready") == 2)
 
 
 @pytest.mark.skipif(os.cpu_count() == 1, reason="a single processor verifies in place")
@@ -140,9 +142,9 @@ def test_verifying_process_may_die_while_idle(tmp_path, monkeypatch):
             client = await start(dns={"workers": 1})
             with capture_logs() as logged:
                 await client.send_together(*map(put_request, range(10)))
-                await within(30, lambda: any(entry["event"] == "put_workers_ready" for entry in logged))
+                await eventually(lambda: any(entry["event"] == "put_workers_ready" for entry in logged))
             os.kill(pid := verifying_process(), signal.SIGKILL)
-            await within(30, lambda: not Path(f"/proc/{pid}").exists())
+            await eventually(lambda: not Path(f"/proc/{pid}").exists())
             responses = await client.send_together(*map(put_request, range(10, 20)))
             return [response.status for response in responses]
 
@@ -156,7 +158,7 @@ async def test_stray_subprocess_output_is_not_taken_as_a_result(start, monkeypat
     client = await start(dns={"workers": 1})
     with capture_logs() as logged:
         await client.send_together(*map(put_request, range(10)))
-        await within(30, lambda: any(entry["event"] == "put_workers_ready" for entry in logged))
+        await eventually(lambda: any(entry["event"] == "put_workers_ready" for entry in logged))
     forged = put(edited(71, b"\1"))
     responses = await client.send_together(*[forged] * 10)
     assert {response.status for response in responses} == {400}
@@ -172,7 +174,6 @@ async def test_large_batches_are_split_into_several_entries(client):
     assert 2 <= client.entries - before < 20
 
 
-@pytest.mark.source
 async def test_failure_is_reported_to_every_put_in_the_batch(client, monkeypatch):
     disk = StorageError("the disk is gone"), "state.settings.LmdbSettings.any_under", 503
     bug = RuntimeError("a bug"), "pkarr.relay.verifier.check_answers", 500
@@ -284,14 +285,14 @@ async def run_random_client(node, number: int, rng: random.Random) -> None:
         await conn.close()
 
 
-@pytest.mark.parametrize("seed", range(3))
+@pytest.mark.parametrize("seed", seeds(3))
 async def test_each_request_is_answered_once_and_in_order(nodes, seed):
     nodes.clients_come_from("192.0.2.1")
     node = await nodes.start(HTTP_CONNECTIONS_PER_CLIENT=48)
     rng = random.Random(seed)
     async with asyncio.timeout(60):
         await asyncio.gather(*(run_random_client(node, number, rng) for number in range(6)))
-    await within(30, lambda: not node.connections)
+    await eventually(lambda: not node.connections)
     for _ in range(48):  # The earlier connections no longer count against the client.
         await node.wait_for_admission()
     assert node.connections == 48

@@ -5,7 +5,7 @@ import random
 import pytest
 
 from tests.support.http.served_node import get
-from tests.support.state.real_node import set_limit
+from tests.support.real_node import set_limit
 from tests.support.state.signed_packets import PATH
 
 

@@ -11,7 +11,7 @@ from aspen.limits import PKARR_FUTURE_MS, PKARR_RENEW_DIVISOR, PKARR_RETENTION_M
 from aspen.pkarr.core.records import build_message
 from aspen.state.commands import Rejected
 from aspen.state.packets.commands import PacketPut, PacketReplace, PacketsExpire
-from tests.support.http.http_fakes import Client, within
+from tests.support.http.http_fakes import Client
 from tests.support.http.relay_node import without_sources
 from tests.support.state.signed_packets import (
     ALICE,
@@ -25,6 +25,7 @@ from tests.support.state.signed_packets import (
     later,
     signed,
 )
+from tests.support.waiting import eventually
 
 BARE = f"/{ALICE.z32}"
 DATE = "Tue, 14 Nov 2023 22:13:20 GMT"  # The timestamp of `PAYLOAD`.
@@ -49,7 +50,7 @@ async def seeded(client):
 async def test_put_is_acknowledged_after_replication(client, path):
     client.open.clear()
     putting = asyncio.create_task(client.put(path, PAYLOAD))
-    await within(30, lambda: client.written == [PAYLOAD])
+    await eventually(lambda: client.written == [PAYLOAD])
     assert (await Client(client.address).get(path)).status == 404
     assert not putting.done()
     client.open.set()
@@ -187,7 +188,7 @@ async def test_only_one_concurrent_replacement_wins(seeded):
     seeded.open.clear()
     puts = (Client(seeded.address).put(PATH, payload, If_Match=f"{NOW_US}") for payload in (NEXT, THIRD))
     both = asyncio.gather(*puts)
-    await within(30, lambda: len(seeded.commands) == 3)
+    await eventually(lambda: len(seeded.commands) == 3)
     seeded.open.set()
     assert sorted(response.status for response in await both) == [204, 412]
     assert [type(command) for command in seeded.commands[1:]] == [PacketReplace] * 2

@@ -7,10 +7,9 @@ from aspen.pkarr.core.krpc import item_fields
 from aspen.pkarr.core.packet import SignedPacket
 from aspen.pkarr.core.records import build_message
 from aspen.state.packets.commands import PacketPut
-from tests.support.http.http_fakes import within
 from tests.support.http.relay_node import put
 from tests.support.pkarr import small_dht
-from tests.support.state.real_node import set_limit
+from tests.support.real_node import set_limit
 from tests.support.state.signed_packets import (
     ALICE,
     KEY,
@@ -22,6 +21,7 @@ from tests.support.state.signed_packets import (
     packet,
     somebody,
 )
+from tests.support.waiting import eventually
 
 BARE = f"/{ALICE.z32}"
 COUNT = "pkarr-dht-stored-nodes"
@@ -66,7 +66,7 @@ async def test_every_accepted_put_is_published(dht, client, kind, path):
     payload, headers = SECOND_PUTS[kind]
     await client.put(BARE, PAYLOAD)
     assert (await client.put(path, payload, **headers)).status == 204
-    await within(30, lambda: dht[0].puts == [NOW_US, SignedPacket(KEY, payload).timestamp_us])
+    await eventually(lambda: dht[0].puts == [NOW_US, SignedPacket(KEY, payload).timestamp_us])
 
 
 async def test_packets_that_share_an_entry_are_published(dht, client):
@@ -75,7 +75,7 @@ async def test_packets_that_share_an_entry_are_published(dht, client):
         await client.write(PacketPut(owner.endpoint_id, packet(by=owner).payload))
     packets = [packet(later_us=1, by=owner) for owner in owners]
     await client.send_together(*(put(item.payload, f"/pkarr/{item.z32}") for item in packets))
-    await within(30, lambda: set(dht[0].keys) == {owner.endpoint_id for owner in owners})
+    await eventually(lambda: set(dht[0].keys) == {owner.endpoint_id for owner in owners})
 
 
 async def test_refused_put_is_not_published(dht, client):
@@ -106,7 +106,6 @@ async def test_web_pages_may_read_the_headers(client):
     assert {COUNT, INVALID} <= set(exposed)
 
 
-@pytest.mark.source
 async def test_count_is_zero_at_the_deadline(dht, client, monkeypatch):
     set_limit(monkeypatch, "DHT_REPORT_MS", 10)
     dht[0].is_unreachable = True

@@ -15,12 +15,13 @@ from aspen.pkarr.core.krpc import item_fields
 from aspen.state.level import CLUSTER_SETTING
 from aspen.state.packets.commands import PacketDelete, PacketPut, PacketsEvict, PacketsPut
 from aspen.state.settings import SettingDelete, SettingPut
-from tests.support.http.http_fakes import Connection, within
+from tests.support.http.http_fakes import Connection
 from tests.support.http.relay_node import put
 from tests.support.pkarr import small_dht
+from tests.support.real_node import set_limit
 from tests.support.state import signed_packets
-from tests.support.state.real_node import set_limit
 from tests.support.state.signed_packets import ALICE, BOB, KEY, NOW_US, PACKET, PATH, PAYLOAD, later, packet
+from tests.support.waiting import eventually
 
 PROXY = "127.0.0.1"
 CLIENT = "198.51.100.9"
@@ -150,7 +151,6 @@ async def test_renewals_wait_for_the_next_interval_boundary(turn_clock, start, m
     assert waited == [8, 401, 503, 1_502, -3_600_013]  # A backward clock step doesn't lengthen the wait.
 
 
-@pytest.mark.source
 async def test_renewals_of_one_interval_share_an_entry(turn_clock, start, monkeypatch):
     set_limit(monkeypatch, "PKARR_RENEWAL_BATCH_MS", 20_000)
     client = await start()
@@ -167,7 +167,6 @@ async def test_renewals_of_one_interval_share_an_entry(turn_clock, start, monkey
     assert len(client.commands) == 3
 
 
-@pytest.mark.source
 async def test_pending_renewal_is_dropped_if_its_client_disconnects(turn_clock, start, monkeypatch):
     set_limit(monkeypatch, "PKARR_RENEWAL_BATCH_MS", 20_000)
     client = await start()
@@ -180,7 +179,7 @@ async def test_pending_renewal_is_dropped_if_its_client_disconnects(turn_clock, 
     await conn.close()
     await client.get("/healthz")  # By now the node has noticed the disconnect.
     turn_clock(20)
-    await within(30, lambda: len(client.commands) == 3)
+    await eventually(lambda: len(client.commands) == 3)
     assert (await client.put(*BOBS)).status == 204
     assert (await client.get(PATH)).body == later(2)
 
@@ -381,7 +380,7 @@ async def test_packet_from_the_dht_is_evictable(dht, start):
     client = await start(dht.fallback_settings | {"store_dht_results": True})
     dht.item = item_fields(PACKET)
     assert (await client.get(NETWORK_ONLY)).status == 200
-    await within(30, lambda: client.node.packets.get(KEY))
+    await eventually(lambda: client.node.packets.get(KEY))
     assert (await client.write(PacketsEvict((KEY,)))).removed == 1
 
 
@@ -396,4 +395,4 @@ async def test_stored_packet_is_refreshed_from_the_dht(dht, start, by_dns):
     for count, client.later_ms in enumerate((PKARR_CACHE_MIN_MS - 1, PKARR_CACHE_MIN_MS)):
         await (dns.asyncquery.tcp(query, host, 30, port) if by_dns else client.get(PATH))
         assert await lookups(client) == count
-    await within(30, lambda: client.written == [PAYLOAD, newer.payload])
+    await eventually(lambda: client.written == [PAYLOAD, newer.payload])

@@ -15,7 +15,7 @@ from aspen.client.calls import HttpResponse, KvCalls
 from aspen.client.services import ServiceInstance, Services, check_with_timeout, parse_check
 from aspen.errors import ClientNotFound
 from aspen.limits import KV_SCAN_MAX, SERVICE_INSTANCES
-from tests.support.http.http_fakes import within
+from tests.support.waiting import eventually
 
 INSTANCE = b'{"addresses":["192.0.2.7"]}'
 WAIT = b"GET /v1/services/web?after=%d&wait_ms=60000 HTTP/1.1\r\nHost: localhost\r\n\r\n"
@@ -39,14 +39,14 @@ async def drain(node, name: str, drained: object) -> Any:
 async def test_long_polls_take_no_request_slot_and_end_on_change_or_shutdown(nodes):
     node = await nodes.start(HTTP_IN_FLIGHT=1)
     conn = await node.connect(WAIT % 0)
-    await within(30, lambda: bool(node.barriers))  # The request is now waiting.
+    await eventually(lambda: bool(node.barriers))  # The request is now waiting.
     first = (await node.put("/v1/services/web/a", INSTANCE)).json
     assert [item["id"] for item in (await conn.response()).json["instances"]] == ["a"]
     assert (await node.put("/v1/services/web/a", INSTANCE)).json["lease"] == first["lease"]
     assert await list_instances(node, "?after=1&wait_ms=50") == ["a"], "a renewal is not a change"
     node.barriers.clear()
     await conn.send(WAIT % 1)
-    await within(30, lambda: bool(node.barriers))
+    await eventually(lambda: bool(node.barriers))
     response, _ = await asyncio.gather(conn.response(), node.stop())
     assert response.json["revision"] == 1
 
@@ -252,7 +252,7 @@ async def test_a_check_leaves_no_processes(tmp_path, ends):
     check = parse_check(f"sleep 60 & echo $! > {tmp_path}/pid; {ends}", ServiceInstance(("192.0.2.7",)))
     assert "no answer" in str(await check_with_timeout(check, 0.5))
     command = Path("/proc", (tmp_path / "pid").read_text().strip(), "cmdline")
-    await within(30, lambda: not command.exists() or not command.read_bytes())
+    await eventually(lambda: not command.exists() or not command.read_bytes())
 
 
 async def test_check_ends_even_if_a_detached_process_holds_its_output(tmp_path):
@@ -261,9 +261,9 @@ async def test_check_ends_even_if_a_detached_process_holds_its_output(tmp_path):
         f"setsid sh -c 'echo $$ > {pid_file}; exec sleep 600'; :", ServiceInstance(("192.0.2.7",))
     )
     checking = asyncio.ensure_future(check())
-    await within(30, lambda: pid_file.exists() and pid_file.read_text())
+    await eventually(lambda: pid_file.exists() and pid_file.read_text())
     try:
         checking.cancel()
-        await within(30, checking.done)
+        await eventually(checking.done)
     finally:
         os.kill(int(pid_file.read_text()), signal.SIGKILL)

@@ -6,9 +6,9 @@ from unittest.mock import Mock, PropertyMock
 import structlog
 
 from aspen.errors import CommandError, HttpError
-from tests.support.http.http_fakes import within
 from tests.support.http.served_node import get
 from tests.support.state.signed_packets import ALICE
+from tests.support.waiting import eventually
 
 PUBLIC = f"/v1/packets/watch?key={ALICE.z32}"
 FIRST_EVENT = b'id: 0\nevent: progress\ndata: {"revision":0,"last_contact_ms":0}'
@@ -69,7 +69,7 @@ async def test_source_error_is_reported_and_a_bug_aborts_the_stream(node):
         rest = await (await node.stream("/v1/watch?from=1")).conn.reader.read()
     assert "event_stream_failed" in [entry["event"] for entry in logs]
     assert (rest.endswith(b"0\r\n\r\n"), b"secret" in rest) == (False, False)
-    await within(30, lambda: node.connections == 0)
+    await eventually(lambda: node.connections == 0)
     for code, error in (("gone", HttpError(410, "gone", "o\nd\r")), ("bad_request", CommandError("o\nd\r"))):
         failing.side_effect = error
         watch = await node.stream("/v1/watch?from=1")
@@ -83,7 +83,7 @@ async def test_half_close_keeps_the_stream_and_disconnect_ends_it(nodes):
     await (await node.stream()).close()
     watch.conn.writer.write_eof()
     assert [await watch.block() for _ in range(3)] == [b"retry: 1000", FIRST_EVENT, FIRST_EVENT]
-    await within(30, lambda: node.connections == 1)
+    await eventually(lambda: node.connections == 1)
     await node.wait_for_admission(get("/v1/watch"))
     await node.set(k=b"")
     event = await watch.next_change()
@@ -93,7 +93,7 @@ async def test_half_close_keeps_the_stream_and_disconnect_ends_it(nodes):
 async def test_a_slow_client_is_cut_off(nodes):
     node = await nodes.start(HTTP_SEND_MS=150, KV_WATCHES=1)
     await open_stalled_stream(node)
-    await within(30, lambda: node.connections == 0)
+    await eventually(lambda: node.connections == 0)
     await node.wait_for_admission(get("/v1/watch"))
 
 

@@ -11,7 +11,7 @@ from aspen.config import SsoConfig
 from aspen.errors import ClientError, ClientNotFound, ConfigError
 from tests.support.http.http_fakes import Connection
 from tests.support.http.served_node import get
-from tests.support.state.real_node import COOKIE, config_of, level_raised
+from tests.support.real_node import COOKIE, config_of, level_raised
 
 TOKEN = "a token that only tests know"
 SELF = "/v1/tokens/self"

@@ -6,7 +6,8 @@ import os
 import pytest
 import structlog
 
-from tests.support.http.http_fakes import Client, within
+from tests.support.http.http_fakes import Client
+from tests.support.waiting import eventually
 
 ADMIN = "the admin token of these tests"
 
@@ -51,7 +52,7 @@ async def test_request_is_aborted_when_its_token_expires(turn_clock, nodes):
     for token in (short, lasting, ADMIN):
         head = f"PUT /v1/kv/k HTTP/1.1\r\nHost: a\r\nAuthorization: Bearer {token}\r\n\r\n"
         conns.append(await node.connect(head.encode()))
-        await within(30, lambda: len(token_names) == len(conns))
+        await eventually(lambda: len(token_names) == len(conns))
     assert token_names == ["short", "lasting", None]
     async with asyncio.timeout(30):
         turn_clock(601, timers=False)

@@ -9,8 +9,9 @@ import structlog
 from aspen.limits import TRACES_BURST, TRACES_PER_S
 from aspen.raft.core.ports import ApplyJob
 from aspen.telemetry.tracing import RequestIds, Trace
-from tests.support.http.http_fakes import Client, turns_until, within
+from tests.support.http.http_fakes import Client, turns_until
 from tests.support.http.served_node import get
+from tests.support.waiting import eventually
 
 
 def test_only_well_formed_request_ids_are_accepted():
@@ -70,7 +71,7 @@ async def test_traced_and_slow_requests_log_their_id_and_path(turn_clock, nodes)
     node.held = asyncio.Event()
     with structlog.testing.capture_logs() as logs:
         slow = asyncio.create_task(node.put("/v1/kv/" + "k" * 400, b"", X_Request_Id="one"))
-        await within(30, lambda: bool(node.commands))
+        await eventually(lambda: bool(node.commands))
         turn_clock(61)
         node.held.set()
         await slow
@@ -85,7 +86,7 @@ async def test_intentional_waits_are_not_logged_as_slow(turn_clock, nodes):
     with structlog.testing.capture_logs() as logs:
         profile = Client(node.address).post("/v1/cluster/profile", {"seconds": 30})
         responses = asyncio.gather(node.get("/v1/services/web?after=0&wait_ms=30000"), profile)
-        await within(30, lambda: bool(node.barriers))
+        await eventually(lambda: bool(node.barriers))
         while not responses.done():
             turn_clock(5)
             await asyncio.wait({responses}, timeout=0.02)

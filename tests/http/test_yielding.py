@@ -12,7 +12,7 @@ from aspen.limits import (
     ZONE_EXPORT_LINES,
     ZONE_FILE_BATCH_BYTES,
 )
-from tests.support.http.http_fakes import within
+from tests.support.waiting import eventually
 
 ZONE = "/v1/zones/example.com"
 
@@ -61,13 +61,13 @@ async def test_watchers_wake_in_ordered_batches_without_missing_events(nodes):
 
     receiving = asyncio.gather(*map(receive, watches))
     await node.set(a=b"")
-    await within(30, lambda: len(received) >= 3)
+    await eventually(lambda: len(received) >= 3)
     for _ in range(5):  # These writes happen before all watchers have seen the first.
         await node.set(b=b"")
     assert (received, len(pauses)) == ([1] * 3, 1)
     resume.set()
     await receiving
-    await within(30, lambda: len(pauses) >= 4)
+    await eventually(lambda: len(pauses) >= 4)
     assert (received, len(pauses)) == ([1] * 9 + [2] * 3, 4)
 
 

@@ -11,10 +11,11 @@ from aspen.dns.zones.rules import ZoneRecord
 from aspen.errors import OutcomeUnknown
 from aspen.limits import ZONE_CHECK_FINDINGS, ZONE_DIFF_COMMAND_RECORDS, ZONE_SLICE
 from aspen.state.zones.commands import ZoneChunk, ZoneEdit, ZoneStage, ZoneUpdate
-from tests.support.http.http_fakes import Connection, within
-from tests.support.state.real_node import set_limit
+from tests.support.http.http_fakes import Connection
+from tests.support.real_node import set_limit
 from tests.support.state.zone_node import ZONE, ZoneNode, op, zone_node
 from tests.support.state.zone_world import add, n
+from tests.support.waiting import eventually
 
 APEX = n("example.com.")
 A = op("add", "www", "A", "192.0.2.1")
@@ -314,7 +315,7 @@ async def test_invalid_or_interrupted_import_changes_nothing(node):
     conn = await Connection.open(address := node.node.http.address)
     head = f"POST {IMPORT} HTTP/1.1\r\nHost: {address[0]}:{address[1]}\r\nContent-Length: 9999999\r\n\r\n"
     await conn.send(head.encode() + FILE + hosts(1_200))
-    await within(30, lambda: len(node.commands) > 1)
+    await eventually(lambda: len(node.commands) > 1)
     (in_progress,) = (await node.get(IMPORT))["imports"]
     assert in_progress["records"] > 500
     await conn.close()

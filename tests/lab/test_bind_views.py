@@ -1,6 +1,6 @@
 """After `aspen migrate bind`, every client gets the same answers from Aspen as from BIND with its views.
 
-With `FULL_SIZE=1`, every client sends every query, and `-s` shows the counts.
+In the nightly tier, every client sends every query, and `-s` shows the counts.
 """
 
 import asyncio
@@ -30,19 +30,19 @@ from aspen.dns.wire.message import NS, SOA, TSIG
 from aspen.migrate import migrate, read_bind
 from tests.support.cli.runner import aspen
 from tests.support.dns.knot_peer import Sections, process, sections_of
-from tests.support.dns.signed_world import found
 from tests.support.dns.split_zone import admin_url, view_of
 from tests.support.dns.validators import SERVER, stub
-from tests.support.e2e.processes import wait_until
 from tests.support.lab import bind_views
 from tests.support.lab.bind_views import CLIENTS, KEYS, QUERY_NAMES, QUERY_TYPES, SIGNED, UNSIGNED, VIEWS
 from tests.support.lab.inside import inside
 from tests.support.lab.lab import DNS_PORT, Host, Lab
-from tests.support.sizes import scaled
-from tests.support.state.real_node import level_raised, node_in_thread
+from tests.support.programs import found
+from tests.support.real_node import level_raised, node_in_thread
+from tests.support.tiers import scaled
+from tests.support.waiting import wait_until
 
 pytestmark = [
-    pytest.mark.long,
+    pytest.mark.slow,
     pytest.mark.skipif(not found("named") or not found("unbound"), reason="needs named and unbound"),
 ]
 
@@ -98,7 +98,7 @@ def is_serving(port: int, zone: str, client: str = "127.0.0.1") -> bool:
     return False
 
 
-@pytest.fixture(scope="module", params=scaled([1], full=[1, 2, 3]))
+@pytest.fixture(scope="module", params=scaled([1], nightly=[1, 2, 3]))
 def migrated(request, tmp_path_factory):
     folder = tmp_path_factory.mktemp("bind")
     dnskey = bind_views.write_server(folder, seed=request.param)
@@ -110,7 +110,7 @@ def migrated(request, tmp_path_factory):
             stack.enter_context(
                 process(found("named"), "-f", "-n1", "-L", log, "-c", str(folder / "named.conf"))
             )
-            settings = {"host": "::", "dns_port": DNS_PORT, "workers": scaled(0, full=1)}
+            settings = {"host": "::", "dns_port": DNS_PORT, "workers": scaled(0, nightly=1)}
             thread = stack.enter_context(node_in_thread(folder / "node", dns=settings))
             thread.run(level_raised(thread.node))
             wait_until(
@@ -163,7 +163,7 @@ def compare(cases) -> None:
 
 def sample(items, count: int) -> list:
     items = list(items)
-    return scaled(random.Random(45).sample(items, count), full=items)
+    return scaled(random.Random(45).sample(items, count), nightly=items)
 
 
 def test_each_client_gets_its_view(site):
@@ -272,20 +272,18 @@ def test_shared_zone_has_no_variants(site):
 
 
 def test_second_run_changes_nothing(site):
-    selection = scaled(("--zone", UNSIGNED), full=())
+    selection = scaled(("--zone", UNSIGNED), nightly=())
     printed = site.aspen("migrate", "bind", site.folder / "named.conf", *selection).stdout
     assert "internal (unchanged)" in printed
     assert not re.search("created|updated|failed", printed)
 
 
-@pytest.mark.full_size
 def test_edited_variant_is_overwritten_only_on_request(site):
     site.aspen("record", "set", "new.staff.test..lab", "A", "10.0.0.99")
     assert "was edited" in by_name(site.migrate("staff.test", ok=False))["staff.test."]["error"]
     assert by_name(site.migrate("staff.test", replace=True))["staff.test..lab"]["result"] == "updated"
 
 
-@pytest.mark.full_size
 def test_network_returns_to_its_view(site):
     site.aspen("view", "set", "guest", "--network", "fd09::/16")
     site.aspen("view", "set", "lab", "--network", "10.9.0.0/16")
@@ -303,14 +301,12 @@ def empty_site(site, tmp_path):
         yield dataclasses.replace(site, url=admin_url(thread.node))
 
 
-@pytest.mark.full_size
 def test_dry_run_creates_no_view(empty_site):
     printed = empty_site.aspen("migrate", "bind", empty_site.folder / "named.conf", "--dry-run").stdout
     assert "internal (created)" in printed
     assert "internal" not in empty_site.aspen("view", "list").stdout
 
 
-@pytest.mark.full_size
 def test_single_view_is_replaced_only_on_request(empty_site):
     empty_site.aspen("migrate", "bind", empty_site.folder / "named.conf", "--view", "internal")
     assert "--replace" in by_name(empty_site.migrate(ok=False))[f"{SIGNED}."]["error"]

@@ -5,12 +5,13 @@ from contextlib import closing
 
 import pytest
 
-from tests.support.e2e.processes import wait_until
 from tests.support.lab.lab import Host, HostNode, Lab
 from tests.support.lab.relayed import NO_MDNS, bootstrap_cluster
-from tests.support.lab.signed_zone import require, start_server
+from tests.support.lab.signed_zone import start_server
+from tests.support.programs import require
+from tests.support.waiting import wait_until
 
-pytestmark = [pytest.mark.long, pytest.mark.full_size]
+pytestmark = pytest.mark.slow
 
 SERVER = "192.0.2.80"
 NGINX_CONFIG = """

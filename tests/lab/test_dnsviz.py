@@ -7,7 +7,6 @@ runs on an isolated host where Aspen also serves the root zone.
 import asyncio
 import json
 import random
-import shutil
 import time
 from collections import Counter
 from collections.abc import Iterator
@@ -23,6 +22,9 @@ from aspen.dns.wire.name import name_to_text
 from aspen.state.zones.commands import ZoneEdit, ZoneStatus
 from tests.support.dns.signed_world import APEX, DAY_S, HOUR_S, SignedWorld, random_changes
 from tests.support.lab.lab import Host, in_namespace
+from tests.support.programs import needs
+
+pytestmark = pytest.mark.slow
 
 ZONE = "example.com."
 SERVER = "ns1.com."
@@ -81,8 +83,7 @@ def find_values(report: Any, name: str) -> Iterator[Any]:
         yield from find_values(value, name)
 
 
-@pytest.mark.long
-@pytest.mark.skipif(shutil.which("dnsviz") is None, reason="dnsviz is not installed")
+@needs("dnsviz")
 async def test_dnsviz_finds_no_error_after_a_thousand_changes(lab, tmp_path):
     world = SignedWorld(tmp_path / "store", now_s=time.time() - 40 * DAY_S)
     host = lab.host("alone")

@@ -1,6 +1,6 @@
 """A signed zone follows names at a hosting provider, with real NSD, Unbound and a validating Knot secondary.
 
-The nodes run with shortened waiting times. With `FULL_SIZE=1`, the target changes 20 times and there are
+The nodes run with shortened waiting times. In the nightly tier, the target changes 20 times and there are
 1,000 aliases. Pass `-s` to see how long the changes took.
 """
 
@@ -12,17 +12,17 @@ from contextlib import closing
 import pytest
 
 from tests.support.cli.documented import blocks_for
-from tests.support.dns.encrypted import needs
-from tests.support.e2e.processes import wait_until
 from tests.support.lab.hosting import HOSTING, RESOLVER, HostingLab
 from tests.support.lab.lab import Lab
 from tests.support.lab.signed_zone import KNOT, TOKEN, VIA_NODES, ZONE, Observer
-from tests.support.sizes import scaled
+from tests.support.programs import needs
+from tests.support.tiers import scaled
+from tests.support.waiting import wait_until
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.slow
 
 LIMITS = {
-    "ALIAS_CHECK_MS": scaled(250, full=1_000),
+    "ALIAS_CHECK_MS": scaled(250, nightly=1_000),
     "ALIAS_LOOKUP_MIN_MS": 500,
     "ALIAS_LOOKUP_MAX_MS": 1_000,
     "ALIAS_EXTERNAL_GRACE_MIN_MS": 2_000,
@@ -79,7 +79,7 @@ def test_documented_command_prints_the_addresses(request, world):
 
 def test_changes_reach_the_secondary_across_an_election(world):
     name = follow(world, "moving")
-    count = scaled(2, full=20)
+    count = scaled(2, nightly=20)
     log_start = len(world.knot_log())
     delays_s = []
     with Observer(world, name) as seen:
@@ -159,7 +159,7 @@ def test_second_octodns_run_changes_nothing(world):
 
 def test_service_alias_follows_while_lookups_hang(world):
     leader = world.leader()
-    aliases = "".join(f"n{number} ALIAS n{number}.{HOSTING}\n" for number in range(scaled(40, full=990)))
+    aliases = "".join(f"n{number} ALIAS n{number}.{HOSTING}\n" for number in range(scaled(40, nightly=990)))
     path = world.client.folder / "many.zone"
     path.write_text(f"@ 60 SOA ns1.{ZONE}. admin 1 60 60 600 3\n@ 60 NS ns1.{ZONE}.\n{aliases}")
     name = f"app.{ZONE}"
@@ -168,7 +168,7 @@ def test_service_alias_follows_while_lookups_hang(world):
     try:
         world.aspen("zone", "import", "many.example", str(path))
         delays_s = []
-        for number in range(scaled(2, full=20)):
+        for number in range(scaled(2, nightly=20)):
             address = f"203.0.113.{number}"
             instance = json.dumps({"addresses": [address], "port": 80})
             assert leader.request("PUT", "/v1/services/web/one?ttl_ms=600000", instance).status == 200

@@ -18,18 +18,19 @@ from pathlib import Path
 import pytest
 
 from tests.support.cli.documented import blocks_for
-from tests.support.e2e.processes import wait_until
 from tests.support.lab.failover import DatabaseServer, WebServer, drop_packets, make_certificate, start_etcd
 from tests.support.lab.forwarding import dnsperf_results
 from tests.support.lab.lab import HostNode, Lab
-from tests.support.lab.signed_zone import KNOT, NODES, RESOLVERS, Observer, SignedZoneLab, require
-from tests.support.sizes import FULL_SIZE, scaled
+from tests.support.lab.signed_zone import KNOT, NODES, RESOLVERS, Observer, SignedZoneLab
+from tests.support.programs import require
+from tests.support.tiers import RUN, scaled
+from tests.support.waiting import wait_until
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.slow
 
 WWW = "www.example.com"
-SHORT_INTERVALS = scaled("--every 300ms --timeout 300ms --failures 2 --successes 1 --dns-ttl 0", full="")
-FAILURES = scaled(2, full=3)
+SHORT_INTERVALS = scaled("--every 300ms --timeout 300ms --failures 2 --successes 1 --dns-ttl 0", nightly="")
+FAILURES = scaled(2, nightly=3)
 
 
 def votes(node: HostNode, service: str) -> dict[str, dict]:
@@ -49,7 +50,7 @@ class Site:
 
     def __init__(self, lab: Lab) -> None:
         certificate = make_certificate(lab.base, WWW)
-        profile = scaled("lan", full="default")
+        profile = scaled("lan", nightly="default")
         self.world = SignedZoneLab(lab, ASPEN_PROFILE=profile, SSL_CERT_FILE=str(certificate))
         self.first = WebServer(self.world, "198.51.100.11", WWW, certificate)
         self.second = WebServer(self.world, "198.51.100.12", WWW, certificate)
@@ -139,7 +140,7 @@ def test_web_site_fails_over(request, site):
     assert seen.failures == []
     assert re.search(r"^198-51-100-11\s+no\s", shown, re.MULTILINE)
     assert set(re.findall(r"incremental validation (\w+)", world.knot_log())) == {"successful"}
-    if FULL_SIZE:
+    if RUN.is_nightly:
         assert max(delays_s.values()) < int(re.search(r"caches within (\d+) s", printed)[1])
 
 
@@ -181,7 +182,7 @@ def test_answers_stay_without_a_quorum(checked_site):
     assert seen.failures == []
 
 
-@pytest.mark.full_size
+@pytest.mark.nightly
 @pytest.mark.parametrize("fault", ["refuses", "drops"])
 def test_dead_address_leaves_within_20_seconds(site, fault):
     # A new check starts on all voters at once. The worst moment to fail is just after they have repeated it.
@@ -210,7 +211,7 @@ def database_folder():
         yield Path(folder)
 
 
-@pytest.mark.full_size
+@pytest.mark.nightly
 def test_name_follows_the_postgresql_primary(request, database_folder, lab):
     check, write = blocks_for(request)["how-to/failover.md"]
     world = SignedZoneLab(lab)
@@ -253,7 +254,7 @@ def measure_dns(world: SignedZoneLab, node: HostNode) -> tuple[float, float]:
     return dnsperf("", "Queries per second"), 1_000 * dnsperf("-Q 10000", r"Average Latency \(s\)")
 
 
-@pytest.mark.full_size
+@pytest.mark.nightly
 def test_500_dead_addresses_cause_no_election(lab):
     require("dnsperf", "nft")
     world = SignedZoneLab(lab, ASPEN_DNS_SERVER_WORKERS="1")

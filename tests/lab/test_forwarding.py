@@ -1,12 +1,11 @@
 """Machines use Aspen as their only name server, as in docs/how-to/forwarding.md.
 
-With `FULL_SIZE=1` in the environment, the tests send 100,000 queries and flood a node for a minute. Pass `-s`
+In the nightly tier, the tests send 100,000 queries and flood a node for a minute. Pass `-s`
 to see their figures.
 """
 
 import os
 import random
-import shutil
 import signal
 import socket
 import time
@@ -18,7 +17,6 @@ import dns.flags
 import dns.message
 import pytest
 
-from tests.support.e2e.processes import wait_until
 from tests.support.lab.dns_clients import DnsClients
 from tests.support.lab.forwarding import (
     INNER_WEB,
@@ -33,9 +31,11 @@ from tests.support.lab.forwarding import (
 )
 from tests.support.lab.lab import Lab
 from tests.support.lab.relayed import captured
-from tests.support.sizes import FULL_SIZE
+from tests.support.programs import needs
+from tests.support.tiers import RUN, scaled, seeds
+from tests.support.waiting import wait_until
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.slow
 
 GO_PROGRAM = """package main
 
@@ -91,7 +91,7 @@ def test_programs_reach_every_kind_of_name(network):
         assert network.inner.run("curl", "-sS", "--noproxy", "*", f"http://{name}/") == address
 
 
-@pytest.mark.skipif(shutil.which("go") is None, reason="needs Go")
+@needs("go")
 def test_go_resolver_reaches_every_kind_of_name(network, tmp_path):
     (tmp_path / "lookup.go").write_text(GO_PROGRAM)
     program = str(tmp_path / "lookup")
@@ -186,9 +186,9 @@ def find_wrong_answers(network, count, seed=1):
     return errors
 
 
-@pytest.mark.parametrize("seed", range(4 if FULL_SIZE else 1))
+@pytest.mark.parametrize("seed", seeds(1, nightly=4))
 def test_other_clients_see_no_difference(network, seed):
-    assert not find_wrong_answers(network, 25_000 if FULL_SIZE else 1_000, seed)
+    assert not find_wrong_answers(network, scaled(1_000, nightly=25_000), seed)
     print("forwarded:", metric(network.nodes[0], "aspen_dns_upstream_queries_total", result="answered"))
 
 
@@ -230,7 +230,6 @@ def restart(network):
     from_tree(None)
 
 
-@pytest.mark.full_size
 class TestPlantedFaults:
     @pytest.mark.parametrize("error", PLANTED_FAULTS)
     def test_fault_is_found(self, network, restart, tmp_path, error):
@@ -248,7 +247,7 @@ def test_no_query_fails_when_one_resolver_stops(network, stop):
     before = metric(node, "aspen_dns_upstream_queries_total")
     log = network.folder / f"dnsperf-{stop}.log"
     # One client can have 256 queries waiting, and they wait 0.8 s for a frozen resolver.
-    command = network.dnsperf_command(node, per_s=200 if FULL_SIZE else 50, seconds=15 if FULL_SIZE else 2)
+    command = network.dnsperf_command(node, per_s=scaled(50, nightly=200), seconds=scaled(2, nightly=15))
     dnsperf = network.inner.start(*command, log=log)
     wait_until(lambda: metric(node, "aspen_dns_upstream_queries_total") > before + 10, "queries flow")
     os.kill(network.resolver_pid(RESOLVERS[0]), stop)
@@ -301,7 +300,7 @@ def test_forwarding_loop_dies_out(network):
     with captured(node.on) as frames:
         assert "status: SERVFAIL" in network.dig(node, "looping.public.example")
         wait_until(lambda: not metric(node, "aspen_dns_upstream_waiting"), "the loop ends")
-        if FULL_SIZE:
+        if RUN.is_nightly:
             time.sleep(20)  # Show that it doesn't start again.
     datagrams = [frame for frame in frames if b"looping" in frame and frame[23] == socket.IPPROTO_UDP]
     print("datagrams:", len(datagrams))
@@ -316,7 +315,7 @@ def test_flood_causes_no_election(network):
     node = next((node for node in network.nodes if node.node_id == leader_id), network.nodes[0])
     term = node.status()["term"]
     log = network.folder / "flood.log"
-    command = network.dnsperf_command(node, per_s=10_000, seconds=60 if FULL_SIZE else 3)
+    command = network.dnsperf_command(node, per_s=10_000, seconds=scaled(3, nightly=60))
     dnsperf = network.inner.start(*command, log=log)
     memory_kib = []
     while dnsperf.poll() is None:
@@ -327,5 +326,5 @@ def test_flood_causes_no_election(network):
     print(f"{node}, leader {leader_id}: {results}; memory in KiB: {memory_kib[::10]}")
     assert results["SERVFAIL"] > 0
     assert node.status()["term"] == term
-    if FULL_SIZE:
+    if RUN.is_nightly:
         assert memory_kib[-1] < 1.05 * memory_kib[len(memory_kib) // 2]

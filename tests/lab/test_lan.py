@@ -7,7 +7,6 @@ import pytest
 from aspen.base.z32 import decode_key
 from aspen.discovery.core.gossip import TOPIC_CONTEXT
 from aspen.identity import ClusterSecret
-from tests.support.e2e.processes import wait_until
 from tests.support.lab.relayed import (
     NO_MDNS,
     QUIET,
@@ -18,6 +17,9 @@ from tests.support.lab.relayed import (
     put,
     wait_cluster_healthy,
 )
+from tests.support.waiting import wait_until
+
+pytestmark = pytest.mark.slow
 
 
 @pytest.fixture
@@ -25,7 +27,6 @@ def lan(lab):
     return lab.network("lan")
 
 
-@pytest.mark.long
 def test_rfc6762_6_2_mdns_announces_the_address_of_each_link(lab, lan):
     office = lab.network("office")
     gateway = lab.host("gateway").plug(lan, "10.9.0.254/24")
@@ -78,7 +79,6 @@ def test_air_gapped_cluster_sends_nothing_outside_the_lan(lab, lan):
     assert destinations <= {node.on.address for node in nodes}
 
 
-@pytest.mark.long
 def test_auto_cluster_forms_adds_a_learner_and_survives_a_full_restart(lab, lan):
     def roles(node) -> list[str]:
         return sorted(member["role"] for member in (node.status() or {"members": []})["members"])
@@ -108,7 +108,6 @@ def test_auto_cluster_forms_adds_a_learner_and_survives_a_full_restart(lab, lan)
     assert identities() == before
 
 
-@pytest.mark.long
 def test_containers_are_recreated_with_new_addresses(lab, lan):
     """The platform keeps host names current. There is no multicast, and no address is configured."""
     names = {f"aspen-{i}.aspen": f"10.9.0.{i + 1}" for i in range(3)}
@@ -130,7 +129,6 @@ def test_containers_are_recreated_with_new_addresses(lab, lan):
     )
 
 
-@pytest.mark.long
 def test_cluster_reconnects_after_address_changes(lab, lan):
     nodes = on_lan(lab, lan, 3, **QUIET)
     bootstrap_cluster(nodes)

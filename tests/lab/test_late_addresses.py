@@ -7,8 +7,10 @@ from functools import partial
 import pytest
 
 from tests.support.e2e.forked import ForkedAspen, with_limits
-from tests.support.e2e.processes import wait_until
 from tests.support.lab.relayed import QUIET
+from tests.support.waiting import wait_until
+
+pytestmark = pytest.mark.slow
 
 LATE = "10.9.0.7"
 MDNS_GROUP = "224.0.0.251"
@@ -201,7 +203,6 @@ def seeker(host):
         yield start
 
 
-@pytest.mark.long
 def test_rfc6762_5_2_mdns_keeps_querying(seeker):
     wait_for_messages = seeker(MDNS_STARTUP_MS=0, LOOKUP_MIN_MS=100, LOOKUP_MAX_MS=100)
     wait_for_messages(5, responses=False)  # zeroconf by itself stops after four

@@ -16,12 +16,14 @@ import pytest
 from aspen.config import HttpsConfig
 from tests.support.cli.documented import blocks_for
 from tests.support.dns.knot_peer import process
-from tests.support.dns.signed_world import found
 from tests.support.dns.split_zone import WWW, add_split_zone, view_of
-from tests.support.e2e.processes import wait_until
 from tests.support.lab.inside import inside
 from tests.support.lab.lab import Lab
-from tests.support.state.real_node import node_in_thread
+from tests.support.programs import found
+from tests.support.real_node import node_in_thread
+from tests.support.waiting import wait_until
+
+pytestmark = pytest.mark.slow
 
 PAGE = "how-to/load-balancer.md"
 FRONT = "192.0.2.10"

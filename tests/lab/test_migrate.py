@@ -1,11 +1,10 @@
 """Moves real BIND and PowerDNS servers into three nodes, while a validating Unbound and NSD keep asking.
 
-Pass `-s` to see the reports and the number of queries. With `FULL_SIZE=1`, BIND has 22,000 more records, and
+Pass `-s` to see the reports and the number of queries. In the nightly tier, BIND has 22,000 more records, and
 the access to all of its zones is probed with all keys.
 """
 
 import json
-import os
 import shutil
 from contextlib import closing
 from itertools import product
@@ -16,7 +15,6 @@ import dns.update
 import pytest
 
 from tests.support.cli.documented import blocks_for
-from tests.support.e2e.processes import wait_until
 from tests.support.e2e.secondaries import PowerDns
 from tests.support.lab.lab import Lab
 from tests.support.lab.old_servers import (
@@ -34,12 +32,13 @@ from tests.support.lab.old_servers import (
     zone_text,
 )
 from tests.support.lab.query_load import QueryLoad
+from tests.support.tiers import scaled
+from tests.support.waiting import wait_until
 
 PROGRAMS = ("named", "named-compilezone", "pdns_server", "nsd", "unbound", "knotd")
-FULL_SIZE = bool(os.environ.get("FULL_SIZE"))
-HOSTS = 20_000 if FULL_SIZE else 20
+HOSTS = scaled(20, nightly=20_000)
 pytestmark = [
-    pytest.mark.long,
+    pytest.mark.slow,
     pytest.mark.skipif(
         not (all(map(shutil.which, PROGRAMS)) and PowerDns.schema.exists()),
         reason=f"needs {', '.join(PROGRAMS)}",
@@ -135,8 +134,8 @@ BIND_AT_NSD = ("plain.test", "sub.plain.test", "dynamic.test", "inline.test", "s
 BIND_DYNAMIC = ("dynamic.test", "closed.test", "split.test")
 BIND_PUBLIC = (*BIND_AT_NSD, "closed.test", "sealed.test", "copy.test")
 BIND_ZONES = (*BIND_PUBLIC, "private.test")
-BIND_PROBED = BIND_ZONES if FULL_SIZE else ("closed.test", "split.test", "private.test")
-BIND_PROBED_KEYS = BIND_KEYS if FULL_SIZE else ("dhcp", "acme")
+BIND_PROBED = scaled(("closed.test", "split.test", "private.test"), nightly=BIND_ZONES)
+BIND_PROBED_KEYS = scaled(("dhcp", "acme"), nightly=BIND_KEYS)
 
 
 def bind_command(world: MigrationLab) -> tuple[str, ...]:

@@ -4,11 +4,11 @@ import json
 
 import pytest
 
-from tests.support.e2e.processes import wait_until
 from tests.support.lab.lab import HostNode, agree_on_leader
 from tests.support.lab.relayed import QUIET
+from tests.support.waiting import wait_until
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.slow
 
 OLD = "10.9.0.2"
 NEW = "10.9.0.22"

@@ -8,7 +8,6 @@ import time
 import pytest
 
 from aspen.limits import NET_DIAL_MS
-from tests.support.e2e.processes import wait_until
 from tests.support.lab.lab import HostNode, Network
 from tests.support.lab.relayed import (
     NO_MDNS,
@@ -22,8 +21,9 @@ from tests.support.lab.relayed import (
     start_relay,
     wait_for_path,
 )
+from tests.support.waiting import wait_until
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.slow
 
 
 @pytest.fixture

@@ -5,16 +5,16 @@ import pytest
 
 from aspen.identity import Identity
 from tests.support.nat_relay.peers import COOKIE, RawClient, RelayPeer, running
-from tests.support.net.peers import stack, until  # noqa: F401  a fixture
+from tests.support.waiting import eventually
 
 
 @pytest.fixture
-def relay(stack):  # noqa: F811
+def relay(stack):
     return lambda *addresses, **settings: stack.enter_async_context(running(*addresses, **settings))
 
 
 @pytest.fixture
-def raw_client(stack):  # noqa: F811
+def raw_client(stack):
     async def connect(to, host: str = "", source: str = "127.0.0.1") -> RawClient:
         """Connect to the NAT relay `to`. `host` overrides the Host header."""
         name = "{}:{}".format(*to.address)
@@ -27,11 +27,11 @@ def raw_client(stack):  # noqa: F811
 
 
 @pytest.fixture
-def relay_peer(stack):  # noqa: F811
+def relay_peer(stack):
     async def start(to, identity=None, cookie: str | None = COOKIE, fails: str = "") -> RelayPeer:
         peer = RelayPeer(to.url, identity or Identity.generate(), cookie)
         stack.push_async_callback(peer.client.stop)
-        await (peer.fails(fails) if fails else until(lambda: peer.client.connected))
+        await (peer.fails(fails) if fails else eventually(lambda: peer.client.connected))
         return peer
 
     return start

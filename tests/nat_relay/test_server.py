@@ -15,7 +15,8 @@ from aspen.identity import Identity
 from aspen.limits import RELAY_DATAGRAM_BYTES, RELAY_HANDSHAKES_PER_ADDRESS
 from aspen.nat_relay.core import Datagram, Gone
 from tests.support.nat_relay.peers import COOKIE, macs
-from tests.support.net.peers import soon, until
+from tests.support.net.peers import soon
+from tests.support.waiting import eventually
 
 ONE = Identity.from_seed(b"1" * 32)
 TWO = Identity.from_seed(b"2" * 32)
@@ -178,7 +179,7 @@ async def test_excess_datagrams_are_dropped_without_disconnecting(relay, relay_p
     two = await relay_peer(nat_relay)
     for number in range(50):
         one.client.send(two.id, bytes((number,)))
-    await until(lambda: nat_relay.server.hub.dropped["rate"] == 40)
+    await eventually(lambda: nat_relay.server.hub.dropped["rate"] == 40)
     assert [await soon(two.inbox.get()) for _ in range(10)] == [(one.id, bytes((n,))) for n in range(10)]
     await two.deliver_to(one)
 
@@ -222,7 +223,7 @@ async def test_clients_reconnect_after_a_relay_restart(relay, relay_peer):
     await asyncio.gather(one.fails("stopping"), two.fails("stopping"))
     assert not one.client.connected
     await relay(nat_relay.address)
-    await until(lambda: one.client.connected and two.client.connected)
+    await eventually(lambda: one.client.connected and two.client.connected)
     await one.deliver_to(two)
 
 
@@ -234,7 +235,7 @@ async def test_relay_reports_the_observed_udp_address(relay, relay_peer):
         udp.setblocking(False)
         udp.sendto(datagram[:-1] + b"?", address)  # An invalid token.
         udp.sendto(datagram, address)
-        await until(lambda: one.client.observed)
+        await eventually(lambda: one.client.observed)
         assert one.client.observed == udp.getsockname()
         with pytest.raises(BlockingIOError):
             udp.recv(1)  # No UDP reply is sent, since the source address could be spoofed.

@@ -6,7 +6,8 @@ import time
 import pytest
 
 from aspen.limits import NET_CONNECTIONS, NET_DIAL_BACKLOG_BYTES
-from tests.support.net.peers import assert_aborted, soon, until
+from tests.support.net.peers import assert_aborted, soon
+from tests.support.waiting import eventually
 
 
 async def test_frames_arrive_whole_in_order_and_once(start_peer, b):
@@ -102,10 +103,10 @@ async def test_keepalive_preserves_idle_connections_and_dead_peers_time_out(turn
     near, _ = await a.add_peer(b).open_stream_to(b)
     for _ in range(9):  # The idle timeout is 120 s.
         turn_clock(20)
-        await until(lambda: a.endpoint.connections()[0].silent_s < 20, "a ping is answered")
+        await eventually(lambda: a.endpoint.connections()[0].silent_s < 20, "a ping is answered")
     assert a.unreachable.empty()
     b.kill()
-    await until(lambda: turn_clock(120) or not a.unreachable.empty())
+    await eventually(lambda: turn_clock(120) or not a.unreachable.empty())
     assert a.endpoint.connections() == []
     await assert_aborted(near.receive())
 
@@ -160,6 +161,6 @@ async def test_failing_frame_handler_does_not_break_the_connection(start_peer, a
     asyncio.get_running_loop().set_exception_handler(lambda loop, context: errors.append(context))
     await a.add_peer(b).deliver_to(b)
     a.send(b, b"too much")
-    await until(lambda: errors)
+    await eventually(lambda: errors)
     await a.deliver_to(b)
     await b.deliver_to(a)

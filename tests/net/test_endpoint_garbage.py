@@ -13,7 +13,9 @@ from aioquic.quic.crypto import CryptoPair
 from aioquic.quic.packet import QuicFrameType, QuicPacketType
 from aioquic.quic.packet_builder import QuicPacketBuilder
 
-from tests.support.net.peers import soon, until
+from tests.support.net.peers import soon
+from tests.support.tiers import seeds
+from tests.support.waiting import eventually
 
 VERSION = 1
 
@@ -73,7 +75,6 @@ async def bombard(target, rng, captured, count):
                 await asyncio.sleep(0)
 
 
-@pytest.mark.long
 @pytest.mark.parametrize(("admission_limits", "count"), [("default", 1_000), ("raised", 150)])
 async def test_garbage_causes_no_crash_or_leak(start_peer, b, monkeypatch, admission_limits, count):
     if admission_limits == "raised":  # Let every datagram reach the parsers.
@@ -96,7 +97,7 @@ async def test_garbage_causes_no_crash_or_leak(start_peer, b, monkeypatch, admis
         for _ in range(4):
             await bombard(b, rng, captured[:60], count)
             await a.deliver_to(b)
-            await until(lambda: b.resource_counts().connections == 1)
+            await eventually(lambda: b.resource_counts().connections == 1)
             gc.collect()
             used.append(tracemalloc.get_traced_memory()[0])
             assert b.resource_counts().connection_ids < 20
@@ -119,11 +120,11 @@ async def test_handshake_flood_is_bounded_and_cleaned_up(turn_clock, start_peer,
             a.start_handshake(b)
             await asyncio.sleep(0)
         a.tap(lambda *_: None)
-    await until(lambda: b.resource_counts().connections)
+    await eventually(lambda: b.resource_counts().connections)
     assert b.resource_counts().connections <= 64
     await (await start_peer(3)).add_peer(b).deliver_to(b)
     turn_clock(40)
-    await until(lambda: b.resource_counts().connections == 1)
+    await eventually(lambda: b.resource_counts().connections == 1)
 
 
 def bad_network(seed, loss, *peers):
@@ -146,10 +147,10 @@ def bad_network(seed, loss, *peers):
     return lost
 
 
-@pytest.mark.parametrize("seed", range(3))
+@pytest.mark.parametrize("seed", seeds(3))
 async def test_a_handshake_gets_through_a_bad_network(a, b, seed):
     bad_network(seed, 0.2, a, b)
-    await until(lambda: a.add_peer(b).send(b, b"anyone?") and not b.inbox.empty())
+    await eventually(lambda: a.add_peer(b).send(b, b"anyone?") and not b.inbox.empty())
     assert await b.next_frame() == b"anyone?"
 
 
@@ -169,7 +170,7 @@ async def test_frames_and_streams_arrive_in_order_and_once_over_a_bad_network(st
     assert [await soon(far.receive()) for _ in range(101)] == [*frames, None]
     far.close()
     assert [await b.next_frame() for _ in frames] == frames
-    await until(
+    await eventually(
         lambda: a.resource_counts().streams == b.resource_counts().streams == 0,
         "both sides have closed all streams",
     )

@@ -9,7 +9,7 @@ from aspen.errors import ProxyHeaderError
 from aspen.limits import PROXY_HEADER_BYTES
 from aspen.tcp.proxy_header import ProxyHeader, client_address, parse_header
 from tests.support.net.proxy_headers import LOCAL_HEADER, SIGNATURE, proxy_header
-from tests.support.sizes import scaled
+from tests.support.tiers import scaled, seeded
 
 HEADERS = [
     proxy_header("192.0.2.7"),
@@ -71,9 +71,9 @@ def outcome(data: bytes) -> ProxyHeader | str | None:
 
 def test_fuzzed_headers():
     """The parser never waits beyond the limit, and further data never changes its decision."""
-    rng = random.Random(45)
+    rng = random.Random(seeded(45))
     kinds = set()
-    for _ in range(scaled(10_000, full=500_000)):
+    for _ in range(scaled(10_000, nightly=500_000)):
         data = mutated(rng)
         result = outcome(data)
         kinds.add(type(result))

@@ -5,7 +5,8 @@ from unittest.mock import Mock
 import pytest
 
 from aspen.limits import NET_DATAGRAM_BYTES, NET_RELAY_AFTER_MS
-from tests.support.net.peers import CLUSTER_ID, COOKIE, InMemoryRelay, soon, until
+from tests.support.net.peers import CLUSTER_ID, COOKIE, InMemoryRelay, soon
+from tests.support.waiting import eventually
 
 
 @pytest.fixture
@@ -38,7 +39,7 @@ async def test_relay_is_unused_until_the_direct_path_fails(turn_clock, relayed, 
     assert (a.paths(), relay.carried) == ({"direct"}, [])
     for peer in (a, b):
         peer.tap(lambda wire, datagram, to: to in (a.address, b.address) or wire(datagram, to))
-    await until(lambda: turn_clock(120) or not a.unreachable.empty(), "the connection times out")
+    await eventually(lambda: turn_clock(120) or not a.unreachable.empty(), "the connection times out")
     await a.retry_until_delivered(b)
     assert a.paths() == {relay.URL}
 
@@ -57,7 +58,7 @@ async def test_late_relay_is_used_immediately(turn_clock, relayed, nowhere):
     a.book.add(b.id, nowhere, "manual")
     a.send(b, b"hello")
     turn_clock(NET_RELAY_AFTER_MS / 1000)  # The direct dial's head start.
-    await until(lambda: relay.candidate_relays.called)
+    await eventually(lambda: relay.candidate_relays.called)
     assert b.inbox.empty()
     relay.works = True
     a.endpoint.relays_changed()
@@ -75,12 +76,12 @@ async def test_switch_to_a_direct_path_loses_no_frames(relayed):
         assert a.send(b, sent[-1])
         return a.paths()
 
-    await until(lambda: "direct" in paths_while_sending())
+    await eventually(lambda: "direct" in paths_while_sending())
     await near.send(b"late")  # The old connection stays open until its streams end.
     near.close()
     assert [await soon(far.receive()) for _ in range(2)] == [b"late", None]
     far.close()
-    await until(lambda: paths_while_sending() == {"direct"})
+    await eventually(lambda: paths_while_sending() == {"direct"})
     assert {await b.next_frame() for _ in sent} == set(sent)
     carried = len(relay.carried)
     for _ in range(10):
@@ -95,7 +96,7 @@ async def test_relay_and_peer_restarts_are_survived(relayed, start_peer):
     carried = len(relay.carried)
     relay.works = False
     a.send(b, b"meanwhile")
-    await until(lambda: len(relay.carried) > carried + 3)
+    await eventually(lambda: len(relay.carried) > carried + 3)
     relay.works = True
     assert await b.next_frame() == b"meanwhile"
     assert a.connection is before

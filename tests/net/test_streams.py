@@ -5,7 +5,8 @@ import asyncio
 import pytest
 
 from aspen.limits import NET_STREAM_SEND_BYTES, NET_STREAM_WINDOW_BYTES, NET_STREAMS, SNAPSHOT_FRAME_BYTES
-from tests.support.net.peers import FRAMES, assert_aborted, framed, soon, until
+from tests.support.net.peers import FRAMES, assert_aborted, framed, soon
+from tests.support.waiting import eventually
 
 CHUNK = bytes(262_144)
 KIND_FRAMES = b"\x01"  # The first byte of a stream of frames.
@@ -39,7 +40,7 @@ async def flood(stream, ahead=None):
             assert (len(ahead) - 1) * len(CHUNK) <= NET_STREAM_WINDOW_BYTES + NET_STREAM_SEND_BYTES
 
     task = asyncio.ensure_future(send())
-    await until(lambda: (len(ahead) + 1) * len(CHUNK) >= NET_STREAM_WINDOW_BYTES + NET_STREAM_SEND_BYTES)
+    await eventually(lambda: (len(ahead) + 1) * len(CHUNK) >= NET_STREAM_WINDOW_BYTES + NET_STREAM_SEND_BYTES)
     return task
 
 
@@ -58,7 +59,7 @@ async def test_frames_of_any_size_arrive_in_order_in_both_directions(a, b, ends)
     assert await soon(reading) == largest
     assert await far.receive() is None
     far.close()
-    await until(lambda: a.resource_counts().streams == b.resource_counts().streams == 0)
+    await eventually(lambda: a.resource_counts().streams == b.resource_counts().streams == 0)
 
 
 async def test_slow_readers_block_their_senders_but_not_raft_frames(a, b):
@@ -106,9 +107,9 @@ async def test_complete_data_is_readable_after_connection_loss(a, b, ends):
     near, far = ends
     await near.send(b"all of it")
     near.close()
-    await until(lambda: not a.resource_counts().streams, "the end of the stream is acknowledged")
+    await eventually(lambda: not a.resource_counts().streams, "the end of the stream is acknowledged")
     await a.endpoint.close()
-    await until(lambda: not b.endpoint.connections())
+    await eventually(lambda: not b.endpoint.connections())
     assert await read_all(far) == [b"all of it"]
     await assert_aborted(far.send(b"late"))
 
@@ -122,7 +123,7 @@ async def test_abort_raises_at_the_other_end_and_keeps_the_connection(a, b, ends
     await a.deliver_to(b)  # This frame arrives after the reset.
     await assert_aborted(far.receive())
     far.close()
-    await until(lambda: a.resource_counts().streams == b.resource_counts().streams == 0)
+    await eventually(lambda: a.resource_counts().streams == b.resource_counts().streams == 0)
     assert [connection.dialled for connection in a.endpoint.connections()] == [True]
 
 
@@ -131,7 +132,7 @@ async def test_aborted_stream_releases_its_flow_control_credit(a, b, ends):
     lost = []
     a.tap(lambda wire, datagram, to: wire(datagram, to) if len(datagram) < 1000 else lost.append(datagram))
     await near.send(CHUNK)
-    await until(lambda: lost)
+    await eventually(lambda: lost)
     near.abort()
     await assert_aborted(far.receive())
     window = b.received_bytes(far)
@@ -149,7 +150,7 @@ async def test_closing_with_data_unread_stops_the_sender(a, b, ends):
     await assert_aborted(near.receive())
     await assert_aborted(near.send(b"late"))
     far.close()
-    await until(lambda: a.resource_counts().streams == b.resource_counts().streams == 0)
+    await eventually(lambda: a.resource_counts().streams == b.resource_counts().streams == 0)
 
 
 async def test_stream_closes_when_its_handler_returns_and_aborts_when_it_raises(start_peer, a):
@@ -167,7 +168,7 @@ async def test_stream_closes_when_its_handler_returns_and_aborts_when_it_raises(
     await assert_aborted(read_all(bad))
     good.close()
     bad.close()
-    await until(lambda: a.resource_counts().streams == b.resource_counts().streams == 0)
+    await eventually(lambda: a.resource_counts().streams == b.resource_counts().streams == 0)
 
 
 async def test_streams_are_aborted_without_a_handler(start_peer, a):
@@ -181,7 +182,7 @@ async def test_stream_limit_applies_only_to_concurrent_streams(a, b):
     for _ in range(5 * NET_STREAMS):
         for stream in pairs.pop(0):
             stream.close()
-        await until(lambda: b.resource_counts().streams < NET_STREAMS)
+        await eventually(lambda: b.resource_counts().streams < NET_STREAMS)
         pairs.append(await a.open_stream_to(b))
         await pairs[-1][0].send(b"hello")
         assert await pairs[-1][1].receive() == b"hello"
@@ -211,7 +212,7 @@ async def test_streams_beyond_the_limit_are_reset(b, raw_member):
     for stream_id in range(4, 4 * NET_STREAMS + 8, 4):
         raw_member.write(stream_id, KIND_FRAMES)
     assert await soon(raw_member.resets.get()) == 4 * NET_STREAMS + 4
-    await until(lambda: b.opened.qsize() == NET_STREAMS)
+    await eventually(lambda: b.opened.qsize() == NET_STREAMS)
     raw_member.write(4, framed(b"the others go on"))
     assert await (await b.opened.get())[1].receive() == b"the others go on"
 

@@ -10,7 +10,8 @@ import pytest
 from aspen.limits import NET_STREAMS, NET_TCP_RECORD_BYTES, NET_UNAUTHENTICATED
 from aspen.net.records import OPENING_BYTES, TOKEN_BYTES, Offer, RecordEncryptor
 from tests.support.e2e.tcp_wire import TcpProxy
-from tests.support.net.peers import all_use_tcp, assert_aborted, soon, until
+from tests.support.net.peers import all_use_tcp, assert_aborted, soon
+from tests.support.waiting import eventually
 
 SILENCE_MS = 20_000
 
@@ -100,7 +101,7 @@ async def test_tcp_failure_is_reported_and_falls_back_to_quic(wire, pair):
     wire.cut()
     await a.uses_tcp(False)
     offers = wire.offers.call_count
-    await until(lambda: wire.offers.call_count > offers + 1, "the dialler keeps retrying")
+    await eventually(lambda: wire.offers.call_count > offers + 1, "the dialler keeps retrying")
     await a.deliver_to(b)
     assert len(wire.onward) == 2
 

@@ -1,7 +1,6 @@
 """Checks the parts of the Debian package that need no build. `make test-deb` tests the package itself."""
 
 import os
-import shutil
 import subprocess
 import sys
 from importlib.metadata import Distribution, distribution
@@ -10,13 +9,14 @@ from itertools import pairwise
 import pytest
 
 from tests.support.cli.documented import ROOT
+from tests.support.programs import needs
 
 DEBIAN = ROOT / "deploy/debian"
 sys.path.append(str(DEBIAN))
 
 import metadata  # noqa: E402  needs the path above
 
-pytestmark = pytest.mark.skipif(shutil.which("dpkg") is None, reason="no dpkg")
+pytestmark = needs("dpkg")
 
 
 def is_older(first: str, second: str) -> bool:

@@ -1,7 +1,7 @@
 """Validates the Dockerfile, the Compose file and the StatefulSet against schemas and each other.
 
 No container engine is used. Instead, nodes are started as plain processes with the environment variables that
-their containers would have. tests/lab/test_docs_containers.py does this for the production setups.
+their containers would have. tests/docs/test_containers.py does this for the production setups.
 """
 
 import json
@@ -22,8 +22,8 @@ from tests.support.e2e.clients import http_request, sign
 from tests.support.e2e.cluster import NodeProcess
 from tests.support.e2e.forked import ASPEN
 from tests.support.e2e.ports import free_port
-from tests.support.e2e.processes import wait_until
 from tests.support.packaging.containers import DOCKERFILE, IMAGE, IMAGE_VARIABLES, INSTRUCTIONS, fake_engines
+from tests.support.waiting import wait_until
 
 SECRET = "0f5ac8d1e2b3a49687c5d4e3f2a1b0c9"
 COMPOSE = ROOT / "deploy/docker/compose.yaml"
@@ -54,7 +54,7 @@ LINTERS = {
 }
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize("program", LINTERS)
 def test_lint_and_schemas(program):
     if not (BIN / program).exists():
@@ -162,7 +162,7 @@ def run_block(block: str, node: ContainerNode, state: Path) -> str:
     )
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_compose_variables_form_a_cluster(request, tmp_path):
     nodes = [ContainerNode(number, tmp_path / f"node-{number}") for number in (1, 2, 3)]
     for node in nodes:

@@ -1,6 +1,5 @@
-"""Lints and renders the Helm chart. tests/lab/test_docs_containers.py runs nodes from its output."""
+"""Lints and renders the Helm chart. tests/docs/test_containers.py runs nodes from its output."""
 
-import shutil
 import subprocess
 from pathlib import Path
 
@@ -11,9 +10,10 @@ from aspen.config import SECRET_SETTINGS
 from aspen.config.sources import NODE_DEFAULTS, load_config
 from tests.support.cli.documented import BIN, ROOT
 from tests.support.packaging.containers import Objects, by_kind_and_name, pod_container
+from tests.support.programs import needs
 
 # They are quick, but only `make test-installed` installs Helm.
-pytestmark = [pytest.mark.long, pytest.mark.skipif(shutil.which("helm") is None, reason="needs helm")]
+pytestmark = [pytest.mark.slow, needs("helm")]
 
 CHART = ROOT / "deploy/helm/aspen"
 ALERTS = ROOT / "deploy/prometheus/alerts.yml"

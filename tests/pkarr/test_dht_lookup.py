@@ -10,6 +10,7 @@ from aspen.identity import Address
 from aspen.limits import DHT_CLOSEST, DHT_CONTACTS_PER_ANSWER, DHT_LOOKUP_CANDIDATES, DHT_LOOKUP_QUERIES
 from aspen.pkarr.core.dht_lookup import Candidate, Lookup
 from aspen.pkarr.core.krpc import DhtContact, is_valid, make_id
+from tests.support.tiers import seeds
 
 TARGET = bytes(20)
 """With this target, contacts sort by their distance from it."""
@@ -38,7 +39,7 @@ def ids(nodes: Iterable[DhtContact]) -> dict[Address, bytes]:
     return {each.address: each.node_id for each in nodes}
 
 
-@pytest.mark.parametrize("seed", range(6))
+@pytest.mark.parametrize("seed", seeds(6))
 def test_lookup_finds_the_closest_nodes_despite_dead_ones(seed):
     nodes = contacts(300, seed)
     chance = random.Random(seed)

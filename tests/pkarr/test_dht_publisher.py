@@ -9,10 +9,10 @@ from aiohttp import ClientSession
 
 from aspen import limits
 from aspen.state.packets.commands import PacketPut
-from tests.support.http.http_fakes import within
 from tests.support.pkarr.small_dht import HOST, Leader, running, started_publisher
-from tests.support.state.real_node import real_node, set_limit, url_of
+from tests.support.real_node import real_node, set_limit, url_of
 from tests.support.state.signed_packets import NOW_US, PACKET, packet, somebody
+from tests.support.waiting import eventually
 
 PACKETS = sorted((packet(by=somebody(number)) for number in range(30)), key=lambda each: each.public_key)
 KEYS = [each.public_key for each in PACKETS]
@@ -35,7 +35,7 @@ async def dht(monkeypatch):
 
 
 async def published(dht, count: int) -> list[bytes]:
-    await within(30, lambda: len(dht.keys) >= count)
+    await eventually(lambda: len(dht.keys) >= count)
     return dht.keys
 
 

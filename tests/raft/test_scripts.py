@@ -5,10 +5,11 @@ from pathlib import Path
 import pytest
 
 from tests.raft.run_scripts import main
+from tests.support.outside_files import outside_folder
 from tests.support.raft.scripts.runner import run_script, scripts_in
 
 OWN = Path(__file__).parent / "scripts"
-REFERENCE = Path(__file__).parents[2] / ".." / "shared" / "raft"
+REFERENCE, needs_reference = outside_folder("raft")
 
 
 @pytest.mark.parametrize("path", scripts_in(OWN), ids=lambda path: path.stem)
@@ -18,7 +19,7 @@ def test_own_script(path):
     assert not tally.t2, "\n".join(map(str, tally.t2))
 
 
-@pytest.mark.skipif(not REFERENCE.is_dir(), reason="the reference's scripts are not here")
+@needs_reference
 @pytest.mark.parametrize("folder", ["quorum", "confchange", "interaction"])
 def test_reference_scripts(folder):
     scripts = scripts_in(REFERENCE / folder)

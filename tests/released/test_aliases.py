@@ -14,7 +14,7 @@ from aspen.config.joined import JOINED_FILE, Joined, write_joined
 from aspen.config.sources import load_config
 from aspen.errors import ClientError, ConfigError
 from aspen.node import bootstrap_node
-from tests.support.state.real_node import level_raised
+from tests.support.real_node import level_raised
 
 SECRET = "the secret of this test"
 OTHER = "another secret of this test"

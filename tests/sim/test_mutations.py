@@ -9,6 +9,8 @@ from aspen.raft.core import progress, replication, step
 from tests.sim import mutants
 from tests.support.sim.mutation import Patch, mutated
 
+pytestmark = pytest.mark.source  # the simulator replaces parts of the Raft core
+
 
 def test_records_match_mutations():
     """After changing the core, update the records with `make mutants ARGS=--record`."""
@@ -19,7 +21,7 @@ def test_records_match_mutations():
     assert excused == mutants.read(mutants.REASONS).keys()
 
 
-@pytest.mark.full_size
+@pytest.mark.nightly
 @pytest.mark.parametrize(
     ("tests", "code", "expected_output"),
     [("test_wire.py", 0, "0 not found"), ("test_progress.py", 1, "NOT FOUND: messages.py:")],

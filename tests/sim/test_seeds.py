@@ -4,9 +4,13 @@ import subprocess
 import sys
 from pathlib import Path
 
+import pytest
+
 from tests.sim.mutants import BUGS, Mutant, recorded
 from tests.support.sim.campaign import replay_command, run_seeds, total_seen, unequal_hashes
 from tests.support.sim.profile import Fault
+
+pytestmark = pytest.mark.source  # the simulator replaces parts of the Raft core
 
 RUN = Path(__file__).parent / "run.py"
 SEEDS = range(1, 31)

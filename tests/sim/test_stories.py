@@ -15,6 +15,8 @@ from tests.support.sim.profile import Lease
 from tests.support.sim.sim_worlds import followers, stable_world
 from tests.support.sim.world import World
 
+pytestmark = pytest.mark.source  # the simulator replaces parts of the Raft core
+
 
 def _leased() -> tuple[World, Node, Node, Node]:
     """Return a world, its leader and two followers, just before the leader renews its lease."""

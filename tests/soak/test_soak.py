@@ -17,8 +17,7 @@ from tests.support.soak.growth import GROWTH, JUDGED, Samples, growth_per_hour, 
 from tests.support.soak.queries import question, wrong
 
 
-@pytest.mark.long
-@pytest.mark.full_size
+@pytest.mark.nightly
 def test_a_short_soak_loses_nothing(tmp_path):
     """Inject each type of fault once, use every transport, and print the table."""
     load = "--seconds 1 --puts 200 --queries 50 --kv 12 --keys 100 --log-keep 1"

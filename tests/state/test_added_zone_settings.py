@@ -3,7 +3,7 @@
 import pytest
 
 from aspen.errors import LevelTooLow
-from tests.support.state.real_node import set_limit
+from tests.support.real_node import set_limit
 from tests.support.state.zone_node import zone_node
 
 

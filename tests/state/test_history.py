@@ -9,10 +9,10 @@ from aspen.dns.text.presentation import format_rdata, type_name
 from aspen.dns.zones.record_input import RecordChange
 from aspen.errors import LevelTooLow, ZoneError
 from aspen.state.zones.commands import ZoneChunk, ZoneCollect
-from tests.support.http.http_fakes import within
-from tests.support.state.real_node import set_limit
+from tests.support.real_node import set_limit
 from tests.support.state.zone_node import HEAD, KEYRING, OPEN, ZONE, op, zone_node
 from tests.support.state.zone_world import n
+from tests.support.waiting import eventually
 
 APEX = n("example.com.")
 LOW = n("low.example.com.")
@@ -87,7 +87,7 @@ async def test_restored_secondary_resumes_transfers_from_its_primary(node, tmp_p
         await node.change(op("add", "a", "TXT", "a"))
         # Triggers an immediate refresh.
         await copy.send("POST", ZONE + "/primaries", {"primaries": [node.at]})
-        await within(60, lambda: len(entries(copy)) >= 4)
+        await eventually(lambda: len(entries(copy)) >= 4)
         found = entries(copy)
     assert [each.kind for each in found] == ["changed", "restored", "deleted", "created"]
     assert (found[0].author.who, found[0].author.way, diff_lines(found[0])) == (

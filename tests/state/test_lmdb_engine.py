@@ -10,7 +10,7 @@ from structlog.testing import capture_logs
 
 from aspen.api import KvClient, WriteCommand
 from tests.support.driver.stopped_node import compact
-from tests.support.state.real_node import real_node
+from tests.support.real_node import real_node
 from tests.support.state.stores import opened
 
 CREATE = "import sys; from aspen.state.store.environment import Store; Store.open(sys.argv[1]).close()"

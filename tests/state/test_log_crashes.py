@@ -13,7 +13,7 @@ from aspen.errors import StorageFull
 from aspen.raft.core.messages import Entry, HardState
 from aspen.raft.node import log_files
 from aspen.raft.node.log_files import LogFiles
-from tests.support.sizes import scaled
+from tests.support.tiers import seeds
 
 SECTOR = 512
 
@@ -124,7 +124,7 @@ def holds(log, expected):
     return log.hard_state == expected.hard_state and there == expected.entries[start:]
 
 
-@pytest.mark.parametrize("seed", range(scaled(2, full=5)))
+@pytest.mark.parametrize("seed", seeds(2, nightly=5))
 def test_power_cuts_at_every_write(seed, tmp_path, monkeypatch):
     dice = random.Random(seed)
     model = [Log(HardState(), ())]

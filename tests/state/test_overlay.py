@@ -7,6 +7,7 @@ import lmdb
 import pytest
 
 from aspen.state.store.overlay import Layer
+from tests.support.tiers import seeded
 
 KEYS = [b"%03d" % number for number in range(200)]
 
@@ -21,7 +22,7 @@ def stored(tmp_path):
 
 
 def test_cursor_finds_the_neighbors_of_a_key(stored):
-    rng = random.Random(0)
+    rng = random.Random(seeded(0))
     layer = Layer(stored)
     present = set(KEYS[::2])
     for _ in range(2_000):

@@ -16,12 +16,13 @@ from aspen.state.store.available_memory import available_bytes
 from aspen.state.store.environment import Store, make_current
 from aspen.state.store.preload import Preloader
 from tests.support.e2e.cluster import NodeProcess
-from tests.support.e2e.processes import wait_until
+from tests.support.programs import needs
+from tests.support.waiting import wait_until
 
 LIBC = ctypes.CDLL(None)
 MIB = 1_048_576
 SEGMENT = limits.STORE_PRELOAD_SEGMENT_BYTES
-pytestmark = pytest.mark.skipif(shutil.which("fincore") is None, reason="needs fincore")
+pytestmark = needs("fincore")
 needs_root = pytest.mark.skipif(os.geteuid() != 0, reason="needs CAP_IPC_LOCK")
 
 

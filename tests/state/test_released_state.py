@@ -23,9 +23,7 @@ from tests.support.state.golden_log import WORKLOADS, Log, tag_of
 from tests.support.state.workloads_random import mixed_commands
 
 GOLDEN = read_digests()
-LOGS = [
-    pytest.param(name, marks=[pytest.mark.long] if name.startswith("many_") else []) for name in WORKLOADS
-]
+LOGS = list(WORKLOADS)
 
 
 @pytest.mark.parametrize("name", LOGS)

@@ -31,10 +31,10 @@ from aspen.state.store.renewals import merge
 from aspen.state.store.renewals.rows import JOURNAL_TABLE, read_extent
 from aspen.state.store.schema import SCHEMA, SCHEMA_WITH_LOG, SCHEMA_WITH_RENEWALS, read_schema
 from tests.support.driver.stopped_node import compact
-from tests.support.sizes import scaled
 from tests.support.state.packet_state import State
 from tests.support.state.signed_packets import KEY, A, put
 from tests.support.state.stores import opened, rows
+from tests.support.tiers import seeds
 
 KEYS = [bytes([number]) * 32 for number in range(24)]
 MESSAGES = [build_message(KEY, records) for records in ([A], ["@ A 192.0.2.2"], [])]
@@ -153,7 +153,7 @@ def check_readers(state, oracle, now_ms):
     worker.release()
 
 
-@pytest.mark.parametrize("seed", range(scaled(1, full=3)))
+@pytest.mark.parametrize("seed", seeds(1, nightly=3))
 def test_random_commands_give_the_oracles_state(tmp_path, small_journal, seed):
     """Transactions are aborted, the node restarts, and the clock stands still or goes back."""
     dice = random.Random(seed)

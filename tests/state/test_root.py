@@ -20,8 +20,8 @@ from aspen.raft.node.storage import RaftStorage
 from aspen.state.store import durable_root
 from aspen.state.store import environment as store_environment
 from tests.support.driver.stopped_node import compact
-from tests.support.sizes import scaled
 from tests.support.state.stores import opened, put, rows
+from tests.support.tiers import seeds
 
 PAGE = 4_096
 
@@ -80,7 +80,7 @@ def change(store, dice, pairs):
                 txn.put(key, pairs[key], db=store.tables["kv"])
 
 
-@pytest.mark.parametrize("seed", range(scaled(2, full=6)))
+@pytest.mark.parametrize("seed", seeds(2, nightly=6))
 def test_power_cuts_at_any_time(seed, tmp_path, monkeypatch):
     dice = random.Random(seed)
     disk = Disk(tmp_path / "node" / "state-1")

@@ -20,7 +20,7 @@ from aspen.state.commands import decode_command
 from aspen.state.settings import SettingDelete, SettingPut
 from aspen.state.store.backup_format import Decoder, Encoder
 from aspen.state.store.chunks import decode_chunk
-from tests.support.state.real_node import real_node, url_of
+from tests.support.real_node import real_node, url_of
 
 _MARK = "not-utf-8"
 

@@ -7,7 +7,7 @@ from dns.rcode import NOERROR, REFUSED
 from structlog.testing import capture_logs
 
 from aspen.errors import LevelTooLow, ZoneError
-from tests.support.state.real_node import set_limit
+from tests.support.real_node import set_limit
 from tests.support.state.zone_node import KEYRING, ZONE, zone_node
 
 OTHER_KEY = dns.tsig.Key("other.", KEYRING.secret)

@@ -43,7 +43,6 @@ def world():
     return world
 
 
-@pytest.mark.source
 def test_change_to_a_large_rrset_examines_few_records(world, monkeypatch):
     counted = count_work(monkeypatch)
     world.update(ZONE, *map(add, addresses(0, MANY)))
@@ -62,7 +61,6 @@ def test_change_to_a_large_rrset_examines_few_records(world, monkeypatch):
     assert counted["records"] == 1
 
 
-@pytest.mark.source
 def test_many_dnames_and_deep_names_in_one_command_are_checked_once_each(world, monkeypatch):
     counted = count_work(monkeypatch)
     dnames = [named(f"d{number}.{ZONE}", DNAME, "target.example.") for number in range(300)]

@@ -32,6 +32,7 @@ from tests.support.state.zone_world import (
     soa,
     txt,
 )
+from tests.support.tiers import seeded
 
 APEX = n(ZONE)
 OTHER = "example.org."
@@ -256,7 +257,7 @@ def test_zones_are_listed_in_order_and_below_a_name(world):
 
 
 def test_incremental_index_equals_a_rebuilt_index(world):
-    rng = random.Random(5)
+    rng = random.Random(seeded(5))
     follows = World(world.store).zones
     apexes = [f"z{i}.example." for i in range(6)]
 

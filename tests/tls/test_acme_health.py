@@ -8,9 +8,9 @@ import pytest
 
 from aspen.config import HttpsConfig
 from aspen.state.settings import SettingPut
-from tests.support.net.peers import until
-from tests.support.state.real_node import real_node, url_of
+from tests.support.real_node import real_node, url_of
 from tests.support.tls.acme_cluster import CERTIFICATE, Cluster, make_bundle
+from tests.support.waiting import eventually
 
 
 @pytest.fixture
@@ -34,7 +34,7 @@ def certificate_check(node):
 
 async def test_failed_order_shows_in_health_and_metrics(tmp_path, absent_ca):
     async with node_for(tmp_path, absent_ca, "a.example") as node:
-        await until(lambda: "order failed" in certificate_check(node).reason)
+        await eventually(lambda: "order failed" in certificate_check(node).reason)
         assert certificate_check(node).status == "degraded"
         assert "self-signed" in certificate_check(node).reason
         async with aiohttp.request("GET", f"{url_of(node)}/metrics") as response:

@@ -13,7 +13,7 @@ from aspen.config import HttpsConfig
 from aspen.limits import ACME_RETRY_MIN_MS
 from aspen.state.settings import SettingPut
 from tests.support.dns.name_servers import NameServer
-from tests.support.state.real_node import real_node, url_of
+from tests.support.real_node import real_node, url_of
 from tests.support.tls.acme_cluster import (
     ACCOUNT,
     CERTIFICATE,

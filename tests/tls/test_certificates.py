@@ -17,7 +17,7 @@ from aspen.config import HttpsConfig
 from aspen.errors import CertificateError
 from aspen.limits import TLS_FILE_BYTES, TLS_REFRESH_MS, TLS_SELF_SIGNED_DAYS, TLS_SELF_SIGNED_RENEW_DAYS
 from tests.support.e2e.ports import free_port
-from tests.support.state.real_node import HOST, real_node, url_of
+from tests.support.real_node import HOST, real_node, url_of
 from tests.support.tls.acme_cluster import client_context, make_bundle
 
 QUERY = bytes.fromhex("00000100000100000000000005617370656e056c6f63616c0000060001")  # aspen.local SOA

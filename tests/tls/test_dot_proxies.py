@@ -8,7 +8,7 @@ import pytest
 
 from aspen.config import HttpsConfig
 from tests.support.e2e.ports import free_port
-from tests.support.state.real_node import HOST, real_node, set_limit
+from tests.support.real_node import HOST, real_node, set_limit
 
 CLIENT = "192.0.2.1"
 

@@ -14,7 +14,7 @@ from typing import NamedTuple
 import pytest
 
 from tests.support.e2e.ports import free_ports_in_a_row
-from tests.support.e2e.processes import wait_until
+from tests.support.waiting import wait_until
 
 ROOT = Path(__file__).parents[3]
 BIN = Path(sys.executable).parent

@@ -9,7 +9,7 @@ from typer.testing import CliRunner
 from aspen.cli.main import app
 from tests.support.e2e.forked import ForkedAspen
 from tests.support.e2e.ports import free_port
-from tests.support.e2e.processes import wait_until
+from tests.support.waiting import wait_until
 
 Exit = IntEnum("Exit", "FAILED USAGE NOT_FOUND UNAVAILABLE OUTCOME_UNKNOWN COMPARE_FAILED NO_MEMBER")
 

@@ -9,7 +9,8 @@ from aspen.base.tasks import start_task
 from aspen.discovery import lookups, mdns
 from aspen.dns.client import DohDns, PlainDns
 from aspen.net.probe_key import probe_key
-from tests.support.net.peers import RAFT, until
+from tests.support.net.peers import RAFT
+from tests.support.waiting import eventually
 
 
 class Discovered(dict):
@@ -71,4 +72,4 @@ class Beacon:
         stack.push_async_callback(start_task(beacon.run(), "mdns"))
 
     async def wait_to_discover(self, other) -> None:
-        await until(lambda: (other.id, other.address, "mdns") in self.discovered)
+        await eventually(lambda: (other.id, other.address, "mdns") in self.discovered)

@@ -10,8 +10,8 @@ import pytest
 from aspen.config.joined import JOINED_FILE
 from aspen.node import Node, bootstrap_node
 from aspen.telemetry.logs import redact
-from tests.support.net.peers import until
-from tests.support.state.real_node import COOKIE, config_of
+from tests.support.real_node import COOKIE, config_of
+from tests.support.waiting import eventually
 
 
 class Nodes:
@@ -33,11 +33,11 @@ class Nodes:
 
     async def bootstrap(self, name: str, **settings) -> Node:
         node = await self.start(name, node_id=1, cookie=COOKIE, init=True, **settings)
-        await until(lambda: node.consensus.leader_id, "the node is the leader")
+        await eventually(lambda: node.consensus.leader_id, "the node is the leader")
         return node
 
     async def wait_for_progress(self, name: str, text: str) -> None:
-        await until(
+        await eventually(
             lambda: any(text in line for line in self.progress.get(name, ())), f"{name} reports {text}"
         )
 

@@ -8,7 +8,7 @@ from aspen.cluster.early_start import start_dns_early
 from aspen.config import HttpsConfig
 from aspen.errors import ConfigError
 from tests.support.dns.dns_servers import publication
-from tests.support.state.real_node import HOST, real_node
+from tests.support.real_node import HOST, real_node
 
 
 @asynccontextmanager

@@ -14,7 +14,8 @@ from aspen.identity import Identity
 from aspen.tls.doq import DoqServer
 from tests.support.dns.dns_servers import query_for
 from tests.support.dns.encrypted import ca_file, self_signed
-from tests.support.dns.loopback import eventually, framed
+from tests.support.dns.loopback import framed
+from tests.support.waiting import eventually
 
 QUERY = framed(query_for(id=0))
 

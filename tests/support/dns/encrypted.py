@@ -1,11 +1,8 @@
 """Test certificates, and clients for DNS over TLS and QUIC."""
 
 import asyncio
-import shutil
 import ssl
 from pathlib import Path
-
-import pytest
 
 from aspen.tls.certificates import Certificates, SelfSigned
 
@@ -39,10 +36,6 @@ async def run(*command: str) -> str:
     text = output.decode(errors="replace")
     assert process.returncode == 0, text
     return text
-
-
-def needs(program: str) -> pytest.MarkDecorator:
-    return pytest.mark.skipif(shutil.which(program) is None, reason=f"{program} is not installed")
 
 
 async def ask_by_tls(dig: str, host: str, port: int, directory: Path, transport_flag: str, name: str) -> str:

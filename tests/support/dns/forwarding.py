@@ -20,7 +20,7 @@ from aspen.state.zones.commands import ZoneStatus
 from tests.support.dns.dns_zones import creation
 from tests.support.dns.encrypted import SECONDS
 from tests.support.dns.loopback import framed, next_message
-from tests.support.state.real_node import real_node
+from tests.support.real_node import real_node
 
 INSIDE = "127.0.0.1"
 OUTSIDE = "127.0.0.2"

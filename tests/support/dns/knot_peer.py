@@ -13,7 +13,7 @@ from aspen.dns.wire.message import read_record, section_counts, skip_questions
 from aspen.dns.wire.name import name_from_text
 from aspen.dns.wire.rdata import read_rdata
 from tests.support.e2e.ports import free_port
-from tests.support.e2e.processes import wait_until
+from tests.support.waiting import wait_until
 
 KNOTD = shutil.which("knotd", path="/usr/sbin:/usr/bin:/usr/local/sbin")
 _CONFIGURATION = """

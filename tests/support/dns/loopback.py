@@ -4,7 +4,6 @@ import asyncio
 import socket
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, closing
-from functools import partial
 from typing import Any
 
 import dns.message
@@ -16,9 +15,6 @@ from aspen.dns.server.stream import TcpServer
 from aspen.dns.server.udp import InProcessUdp
 from aspen.dns.wire.networks import packed_address
 from tests.support.dns.encrypted import SECONDS
-from tests.support.http import http_fakes
-
-eventually = partial(http_fakes.within, SECONDS)
 
 
 def udp_server(sockets, view: View, primary=None, **options: Any) -> InProcessUdp:

@@ -3,7 +3,6 @@
 import asyncio
 import random
 import re
-import shutil
 import subprocess
 import time
 from collections.abc import AsyncIterator, Collection, Sequence
@@ -55,6 +54,7 @@ from aspen.zones.edit.changes import ZoneChanges
 from aspen.zones.edit.signed_changes import ChangeSigner, new_keys
 from aspen.zones.primary.handler import PrimaryHandler
 from tests.support.dns.answerer import Answerer
+from tests.support.programs import found
 from tests.support.state.one_member import OneMember
 
 ZONE = "example.com"
@@ -410,10 +410,6 @@ def master_file(records: Sequence[ZoneRecord]) -> str:
         data = dns.rdata.from_wire("IN", rrtype, rdata, 0, len(rdata))
         lines.append(f"{name_to_text(owner)} {ttl} IN {type_name(rrtype)} {data.to_text()}\n")
     return "".join(lines)
-
-
-def found(program: str) -> str | None:
-    return shutil.which(program, path="/usr/local/sbin:/usr/sbin:/usr/local/bin:/usr/bin")
 
 
 def run(folder: Path, program: str, *arguments: str) -> str:

@@ -7,7 +7,7 @@ import dns.message
 from aspen.client import NodeClient
 from aspen.client.zones import NodeZones
 from aspen.node import Node
-from tests.support.state.real_node import level_raised
+from tests.support.real_node import level_raised
 
 WWW = "www.example.com."
 ZONE = """$TTL 300

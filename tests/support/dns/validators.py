@@ -19,9 +19,10 @@ import dns.rdatatype
 import pytest
 
 from tests.support.dns.knot_peer import process
-from tests.support.dns.signed_world import found, run
+from tests.support.dns.signed_world import run
 from tests.support.e2e.ports import free_port
-from tests.support.e2e.processes import wait_until
+from tests.support.programs import found
+from tests.support.waiting import wait_until
 
 UNBOUND = shutil.which("unbound", path="/usr/sbin:/usr/bin:/usr/local/sbin")
 STARTED = "start of service"

@@ -3,8 +3,8 @@
 import signal
 from collections.abc import Sequence
 
-from tests.support.e2e.processes import wait_until
 from tests.support.e2e.secondaries import CATALOG, HOST, Bind, Knot, Server, contents_at, serial_at
+from tests.support.waiting import wait_until
 
 _HEAD = "$TTL 300\n@ SOA invalid. hostmaster {} 3600 600 86400 300\n@ NS invalid.\n"
 

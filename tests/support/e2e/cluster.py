@@ -26,15 +26,9 @@ from aspen.state.store.logical import LogicalState
 from tests.support.e2e.clients import HOST, Answer, Published, dns_query, http_request, texts
 from tests.support.e2e.forked import ASPEN, ForkedAspen, can_fork, run_aspen
 from tests.support.e2e.ports import free_port
-from tests.support.e2e.processes import (
-    children,
-    dns_workers,
-    end_with_parent,
-    resident_kib,
-    session_members,
-    wait_until,
-)
+from tests.support.e2e.processes import children, dns_workers, end_with_parent, resident_kib, session_members
 from tests.support.raft_timings import RAFT_TIMING_VARIABLES
+from tests.support.waiting import wait_until
 
 # Unique, because other test clusters are reachable by multicast.
 COOKIE = f"e2e-{secrets.token_hex(8)}-only-for-these-tests"

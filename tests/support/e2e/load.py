@@ -13,7 +13,7 @@ import aiohttp
 
 from tests.support.e2e.clients import Published, sign
 from tests.support.e2e.cluster import NodeProcess
-from tests.support.e2e.processes import wait_until
+from tests.support.waiting import wait_until
 
 
 @dataclass

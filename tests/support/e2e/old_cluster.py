@@ -22,8 +22,8 @@ from tests.support.cli.runner import aspen
 from tests.support.e2e.clients import HOST, Published, texts
 from tests.support.e2e.cluster import Cluster, NodeProcess, started
 from tests.support.e2e.load import in_background, publish, repeated
-from tests.support.e2e.processes import wait_until
 from tests.support.releases import Release
+from tests.support.waiting import wait_until
 
 ADMIN_TOKEN = "admin-token-of-this-test"
 EDITED = "edited.example"

@@ -3,8 +3,6 @@
 import ctypes
 import os
 import signal
-import time
-from collections.abc import Callable
 from pathlib import Path
 from typing import TypeVar
 
@@ -21,21 +19,6 @@ def end_with_parent() -> None:
 
 POLL_S = 0.01
 SLOWEST_POLL_S = 0.1
-
-
-def wait_until(condition: Callable[[], T], what: str, timeout_s: float = 30.0, poll_s: float = 0.0) -> T:
-    """Poll until `condition()` returns a true value, and return that value.
-
-    Unless `poll_s` is given, the interval grows over time, because polling slows down the polled process.
-    """
-    start_s = time.monotonic()
-    while True:
-        if value := condition():
-            return value
-        waited_s = time.monotonic() - start_s
-        if waited_s > timeout_s:
-            raise AssertionError(f"not within {timeout_s:g} s: {what}")
-        time.sleep(poll_s or min(max(POLL_S, waited_s / 20), SLOWEST_POLL_S))
 
 
 def _stat_fields(pid: int) -> list[str]:

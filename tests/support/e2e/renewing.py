@@ -7,7 +7,7 @@ from aspen.pkarr.core.packet import MESSAGE_START, SIGNATURE_BYTES, SignedPacket
 from tests.support.e2e.clients import Published, now_us, sign
 from tests.support.e2e.cluster import NodeProcess
 from tests.support.e2e.load import in_background
-from tests.support.e2e.processes import wait_until
+from tests.support.waiting import wait_until
 
 SMALL_JOURNAL = {
     "PKARR_RENEWAL_BATCH_MS": 5,

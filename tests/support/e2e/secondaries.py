@@ -22,8 +22,9 @@ import pytest
 
 from tests.support.e2e.clients import dns_query
 from tests.support.e2e.ports import free_port
-from tests.support.e2e.processes import end_with_parent, wait_until
+from tests.support.e2e.processes import end_with_parent
 from tests.support.e2e.zone_primary import KEY_NAME, SECRET, ZONE
+from tests.support.waiting import wait_until
 
 HOST = "127.0.0.1"
 CATALOG = "catalog.example."

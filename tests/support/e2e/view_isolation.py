@@ -46,9 +46,9 @@ from tests.support.dns.view_model import (
 from tests.support.e2e.clients import HOST
 from tests.support.e2e.cluster import Cluster, NodeProcess, https_settings, started
 from tests.support.e2e.ports import free_port
-from tests.support.e2e.processes import wait_until
 from tests.support.e2e.secondaries import spawn
 from tests.support.net.proxy_headers import proxy_header
+from tests.support.waiting import wait_until
 
 TIMEOUT_S = 30
 THREADS = 3

@@ -6,9 +6,9 @@ from contextlib import suppress
 from http.client import HTTPException
 
 from tests.support.e2e.clients import Answer, sign
-from tests.support.e2e.processes import wait_until
 from tests.support.faults.switch import Conditions
 from tests.support.faults.testbed import FailingSyncs, FaultyNode, Testbed
+from tests.support.waiting import wait_until
 
 FILLER = b"x" * 50_000
 TTL_S = 2.0

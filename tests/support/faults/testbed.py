@@ -14,9 +14,9 @@ from pathlib import Path
 
 from tests.support.e2e.clients import HOST, Answer
 from tests.support.e2e.cluster import Cluster, NodeProcess
-from tests.support.e2e.processes import wait_until
 from tests.support.faults.namespaces import Network, SmallDisk, new_network, own_network
 from tests.support.faults.switch import Switch
+from tests.support.waiting import wait_until
 
 TOKEN = "only-for-the-fault-runner-71f0c2"
 RUNNER_WIRE = 254

@@ -6,7 +6,6 @@ import asyncio
 import json
 import os
 import socket
-import time
 from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass
@@ -200,14 +199,6 @@ class Client:
         if self.conn is not None:
             await self.conn.close()
             self.conn = None
-
-
-async def within(seconds: float, condition: Callable[[], bool]) -> None:
-    """Poll until `condition` is true, and fail after `seconds`."""
-    deadline = time.monotonic() + seconds
-    while not condition():
-        assert time.monotonic() < deadline, "timed out waiting for the condition"
-        await asyncio.sleep(0.005)
 
 
 async def turns_until(condition: Callable[[], bool]) -> None:

@@ -7,7 +7,7 @@ from dataclasses import dataclass, replace
 import requests
 
 from tests.support.http.powerdns_requests import NAME, NS, SERVER, TOKEN, ZONE, ZONES
-from tests.support.state.real_node import level_raised, node_in_thread, url_of
+from tests.support.real_node import level_raised, node_in_thread, url_of
 
 
 @dataclass

@@ -12,7 +12,7 @@ from typing import Any, NamedTuple
 
 import requests
 
-from tests.support.state.real_node import level_raised, node_in_thread, url_of
+from tests.support.real_node import level_raised, node_in_thread, url_of
 
 TOKEN = "a-token-for-the-operators-of-this-test"
 SERVER = "/api/v1/servers/localhost"

@@ -15,7 +15,8 @@ import pytest
 
 from tests.support.e2e.clients import HOST, Answer
 from tests.support.e2e.ports import free_port
-from tests.support.e2e.processes import end_with_parent, wait_until
+from tests.support.e2e.processes import end_with_parent
+from tests.support.waiting import wait_until
 
 NAME = "dns.example.com"
 NGINX = """

@@ -8,7 +8,7 @@ from aspen.config.sections import PkarrConfig
 from aspen.state.packets.commands import PacketsFrom
 from tests.support.http.http_fakes import Answer, Connection
 from tests.support.http.served_node import RawClient, forward_result
-from tests.support.state.real_node import level_raised, real_node, set_limit
+from tests.support.real_node import level_raised, real_node, set_limit
 from tests.support.state.signed_packets import NOW_US, PATH
 
 

@@ -25,8 +25,9 @@ from aspen.state.commands import validate_command
 from aspen.state.kv.commands import KvSet
 from aspen.tcp.clients import Clients
 from aspen.telemetry.tracing import CURRENT
-from tests.support.http.http_fakes import Answer, Client, Connection, EventStream, within
-from tests.support.state.real_node import COOKIE, config_of, real_node, set_limit
+from tests.support.http.http_fakes import Answer, Client, Connection, EventStream
+from tests.support.real_node import COOKIE, config_of, real_node, set_limit
+from tests.support.waiting import eventually
 
 _LIMITED_AS = Clients.limit_key
 
@@ -120,7 +121,7 @@ class ServedNode(RawClient):
         """Send a request on a new connection, and return once its proposal is blocked on `held`."""
         self.held = asyncio.Event()
         conn = await self.connect(data)
-        await within(30, lambda: bool(self.commands))
+        await eventually(lambda: bool(self.commands))
         return conn
 
     async def write(self, *pairs: tuple[bytes, bytes], **options: int) -> Any:

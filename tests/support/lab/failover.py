@@ -8,9 +8,10 @@ from pathlib import Path
 import pytest
 
 from tests.support.dns.signed_world import run
-from tests.support.e2e.processes import wait_until
 from tests.support.lab.lab import Host
-from tests.support.lab.signed_zone import SignedZoneLab, require, start_server
+from tests.support.lab.signed_zone import SignedZoneLab, start_server
+from tests.support.programs import require
+from tests.support.waiting import wait_until
 
 ETCD = "198.51.100.20"
 _PATRONI_PORT = 8008

@@ -12,12 +12,13 @@ from pathlib import Path
 import pytest
 from prometheus_client.parser import text_string_to_metric_families
 
-from tests.support.dns.signed_world import found, run
+from tests.support.dns.signed_world import run
 from tests.support.e2e.clients import sign
 from tests.support.e2e.forked import ASPEN
-from tests.support.e2e.processes import wait_until
 from tests.support.lab.lab import Host, HostNode, Lab
 from tests.support.lab.relayed import NO_MDNS, bootstrap_cluster
+from tests.support.programs import found
+from tests.support.waiting import wait_until
 
 INNER_WEB = "10.9.0.80"
 """The address of the cluster's own names, and the source address of the proxy that the nodes don't trust."""

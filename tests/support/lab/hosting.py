@@ -13,9 +13,10 @@ import dns.zone
 from cryptography.hazmat.primitives.asymmetric import ec
 
 from tests.support.e2e.forked import with_limits
-from tests.support.e2e.processes import wait_until
 from tests.support.lab.lab import HostNode, Lab
-from tests.support.lab.signed_zone import SignedZoneLab, require, start_server
+from tests.support.lab.signed_zone import SignedZoneLab, start_server
+from tests.support.programs import require
+from tests.support.waiting import wait_until
 
 HOSTING = "hosting.example."
 PROVIDER = "198.51.100.53"

@@ -13,8 +13,9 @@ from collections.abc import Iterator
 from contextlib import ExitStack, closing, contextmanager, suppress
 from pathlib import Path
 
-from tests.support.e2e.processes import end_with_parent, session_members, wait_until
+from tests.support.e2e.processes import end_with_parent, session_members
 from tests.support.lab.lab import Host, Lab, LabUnavailable
+from tests.support.waiting import wait_until
 
 BIN = Path(sys.executable).parent
 _MOUNT_SCRIPT = """

@@ -19,10 +19,10 @@ import dns.query
 import dns.rcode
 import dns.tsig
 
-from tests.support.e2e.processes import wait_until
 from tests.support.e2e.secondaries import PowerDns
 from tests.support.lab.lab import Host, Lab, in_namespace
 from tests.support.lab.machines import BIN
+from tests.support.waiting import wait_until
 
 NODES = ("192.0.2.1", "192.0.2.2", "192.0.2.3")
 BIND = "192.0.2.4"

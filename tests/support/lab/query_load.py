@@ -16,8 +16,8 @@ import dns.message
 import dns.query
 import dns.rcode
 
-from tests.support.e2e.processes import wait_until
 from tests.support.lab.old_servers import NO_ANSWER, NSD, MigrationLab
+from tests.support.waiting import wait_until
 
 UNBOUND = "127.0.0.1"
 

@@ -6,8 +6,8 @@ from contextlib import contextmanager, suppress
 
 from tests.support.e2e.forked import ASPEN
 from tests.support.e2e.load import repeated
-from tests.support.e2e.processes import wait_until
 from tests.support.lab.lab import Host, HostNode, Lab, Network, agree_on_leader
+from tests.support.waiting import wait_until
 
 NO_MDNS = {"ASPEN_IROH_ENABLE_MDNS": "false"}
 QUIET = NO_MDNS | {"ASPEN_IROH_ENABLE_GOSSIP": "false"}

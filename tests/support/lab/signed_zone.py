@@ -21,14 +21,13 @@ import dns.message
 import dns.query
 import dns.rcode
 import dns.rdatatype
-import pytest
 
-from tests.support.dns.signed_world import found
-from tests.support.e2e.processes import wait_until
 from tests.support.lab.lab import Host, HostNode, Lab, agree_on_leader
 from tests.support.lab.machines import BIN
 from tests.support.lab.old_servers import NO_ANSWER
 from tests.support.lab.relayed import NO_MDNS, bootstrap_cluster
+from tests.support.programs import require
+from tests.support.waiting import wait_until
 
 ZONE = "example.com"
 NODES = ("192.0.2.1", "192.0.2.2", "192.0.2.3")
@@ -82,13 +81,6 @@ server:
 stub-zone:
   name: {zone}
 """
-
-
-def require(*programs: str) -> None:
-    """Skip the test unless all of these programs are installed."""
-    for program in programs:
-        if not found(program):
-            pytest.skip(f"{program} is not installed")
 
 
 def start_server(host: Host, name: str, ready_text: str, *command: str) -> subprocess.Popen[bytes]:

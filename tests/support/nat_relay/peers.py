@@ -13,7 +13,8 @@ from aspen.nat_relay.client import RelayClient, RelayPool
 from aspen.nat_relay.server import StandaloneRelay
 from aspen.node.relay import NodeRelays
 from aspen.tls.certificates import Certificates, SelfSigned
-from tests.support.net.peers import soon, until
+from tests.support.net.peers import soon
+from tests.support.waiting import eventually
 
 COOKIE = "a cookie for tests of relays"
 
@@ -69,7 +70,7 @@ class RelayPeer:
         self.client.start()
 
     async def fails(self, reason: str) -> None:
-        await until(lambda: reason in self.client.last_error, reason)
+        await eventually(lambda: reason in self.client.last_error, reason)
 
     async def deliver_to(self, other, datagram: bytes = b"hello") -> None:
         self.client.send(other.id, datagram)

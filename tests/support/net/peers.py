@@ -28,6 +28,7 @@ from aspen.net.handshake import Credentials, DiallerHandshake, Hello
 from aspen.net.quic_internals import configuration
 from aspen.net.records import Offer
 from aspen.net.tcp import TcpStream
+from tests.support.waiting import eventually
 
 COOKIE = "a cookie for tests only"
 CLUSTER_ID = b"C" * 16
@@ -47,15 +48,6 @@ def all_use_tcp(*streams) -> bool:
 async def soon(awaitable):
     async with asyncio.timeout(30):
         return await awaitable
-
-
-async def until(condition: Callable[[], object], what: str = "") -> None:
-    """Poll until `condition` is true, for state that can't be awaited. Fail after a minute."""
-    for _ in range(6_000):
-        if condition():
-            return
-        await asyncio.sleep(0.01)
-    raise AssertionError(f"timed out after a minute waiting until: {what}")
 
 
 async def assert_aborted(awaitable, reason=None):
@@ -172,7 +164,7 @@ class Peer:
 
     async def retry_until_delivered(self, other: Peer) -> None:
         """Retry, as Raft would, until a frame reaches `other`."""
-        await until(lambda: self.send(other, b"there?"))
+        await eventually(lambda: self.send(other, b"there?"))
         assert await other.next_frame() == b"there?"
 
     async def wait_unreachable(self, other: Peer) -> None:
@@ -181,10 +173,10 @@ class Peer:
             pass
 
     async def wait_for_refusal(self, code: str, times: int = 1) -> None:
-        await until(lambda: self.endpoint.refusals[code] >= times, code)
+        await eventually(lambda: self.endpoint.refusals[code] >= times, code)
 
     async def uses_tcp(self, expected: bool = True) -> None:
-        await until(
+        await eventually(
             lambda: any(connection.uses_tcp for connection in self.endpoint.connections()) == expected
         )
 
@@ -243,7 +235,7 @@ class Peer:
     async def tcp_breaks_after(self, sending) -> None:
         """Break the TCP connection so that only the frames of `sending` are unacknowledged."""
         sender = self.connection.tcp
-        await until(lambda: sender._forget_acknowledged() or not sender._unacknowledged)
+        await eventually(lambda: sender._forget_acknowledged() or not sender._unacknowledged)
         with patch("aspen.net.tcp.ioctl", lambda *_: b"\x40" * 4):
             await sending
             sender.give_up()

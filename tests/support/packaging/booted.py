@@ -12,8 +12,9 @@ from zipfile import ZipFile
 
 import pytest
 
-from tests.support.e2e.processes import children, wait_until
+from tests.support.e2e.processes import children
 from tests.support.shared_folders import built_once
+from tests.support.waiting import wait_until
 
 HERE = Path(__file__).parent
 REPOSITORY = HERE.parents[2]

@@ -19,8 +19,8 @@ from typing import Any
 
 from aspen.limits import RAFT_COMPACT_ENTRIES
 from tests.support.e2e.cluster import Cluster, NodeProcess, https_settings
-from tests.support.e2e.processes import wait_until
 from tests.support.soak.shared import Shared
+from tests.support.waiting import wait_until
 
 CATCH_UP_S = 300.0
 """The timeout for nodes to catch up. It is generous because the machine may be busy."""

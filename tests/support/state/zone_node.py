@@ -31,7 +31,7 @@ from aspen.zones.edit.history_expiry import HistoryExpiry
 from aspen.zones.primary.catalog import CatalogTask
 from aspen.zones.routes.conflicts import check_expected
 from tests.support.http.http_fakes import Answer, Client
-from tests.support.state.real_node import level_raised, real_node
+from tests.support.real_node import level_raised, real_node
 
 ZONE = "/v1/zones/example.com"
 NS1 = {"name": "ns1", "type": "A", "ttl": 300, "data": ["192.0.2.53"]}

@@ -13,8 +13,8 @@ from aspen.state.settings import LmdbSettings, SettingPut
 from aspen.tls.acme import AcmeRenewalTask
 from aspen.tls.certificates import Bundle, decrypt_certificate, make_self_signed
 from aspen.tls.order_selection import requested_certificate
+from tests.support.real_node import COOKIE
 from tests.support.state.one_member import OneMember
-from tests.support.state.real_node import COOKIE
 
 CERTIFICATE = "tls/certificate"
 ACCOUNT = "tls/acme-account/"

@@ -2,7 +2,6 @@
 
 import json
 import os
-import shutil
 import subprocess
 import urllib.request
 from collections.abc import Iterator
@@ -11,13 +10,12 @@ from pathlib import Path
 from ssl import create_default_context
 from typing import NamedTuple
 
-import pytest
-
 from tests.support.e2e.ports import free_port
-from tests.support.e2e.processes import wait_until
+from tests.support.programs import needs
 from tests.support.tls.acme_cluster import make_bundle
+from tests.support.waiting import wait_until
 
-needs_pebble = pytest.mark.skipif(shutil.which("pebble") is None, reason="pebble is not installed")
+needs_pebble = needs("pebble")
 
 
 class Pebble(NamedTuple):

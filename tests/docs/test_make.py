@@ -1,0 +1,96 @@
+"""Runs the documented Makefile targets in a checkout on an isolated machine.
+
+Slow targets get a smaller workload through their variables. The full `make test` is not run here, because
+these tests are part of it; `.ci/run` runs it.
+"""
+
+import shutil
+import sys
+
+import pytest
+
+from tests.support.cli.documented import ROOT, blocks_for
+from tests.support.lab.machines import Machine, on_one_lan
+from tests.support.programs import needs
+
+pytestmark = [pytest.mark.slow, needs("make")]
+
+READY = "Aspen is ready"
+SERIAL = {"PYTEST_XDIST_AUTO_NUM_WORKERS": "0"}
+REDUCED_WORKLOADS = {
+    "make fmt": {},
+    "make bench": {"ARGS": "net --seconds=0.1", "SOURCE": "1"},  # compiling takes minutes
+    'make test ARGS="tests/e2e': {},
+    "make test ARGS=tests/raft": {"PYTEST_ADDOPTS": "-k quorum", **SERIAL},
+    "make scripts": {},
+    "make sim": {"SEEDS": "2"},
+    "make mutants": {"ARGS": "answers_before_persist"},
+    "make faults": {"SECONDS": "1", "ARGS": "--clients 2 --publishers 1 --faults kill"},
+}
+"""Maps a command prefix to the environment variables that shorten its run."""
+
+
+@pytest.fixture(scope="module")
+def checkout(tmp_path_factory):
+    """Yield a machine with a copy of the repository and an up-to-date virtual environment."""
+    with on_one_lan(tmp_path_factory.mktemp("checkout"), 1) as (machine,):
+        ignored = shutil.ignore_patterns(".*", "build", "dist", "node_modules")
+        shutil.copytree(ROOT, machine.home, ignore=ignored, dirs_exist_ok=True)
+        machine.run(f"mkdir .venv && ln -s {sys.prefix}/{{bin,lib,pyvenv.cfg}} .venv")
+        machine.run("touch .venv/{.installed,.installed-test,.test-programs}")
+        yield machine
+
+
+def lines(block: str) -> list[str]:
+    """Return the block's commands without their comments."""
+    return [line.partition(" #")[0].rstrip() for line in block.splitlines()]
+
+
+def run_target(checkout: Machine, command: str) -> str:
+    """Run a make command with its reduced workload and return the output."""
+    (variables,) = [
+        variables for prefix, variables in REDUCED_WORKLOADS.items() if command.startswith(prefix)
+    ]
+    return checkout.run(command, **variables)
+
+
+def test_one_node_from_a_checkout(request, checkout):
+    run, whole_suite = lines(blocks_for(request)["README.md"][0])
+    running = checkout.start(run, READY)
+    assert f"{READY}: 1 node," in running.log()
+    running.stop()
+    assert f"\n{whole_suite} " in (ROOT / ".ci" / "run").read_text()
+
+
+def test_three_nodes_from_a_checkout(request, checkout):
+    """Start three nodes with `make`, check the command that it runs, and join a fourth node."""
+    make, one_more = blocks_for(request)["tutorials/getting-started.md"]
+    assert "aspen dev --nodes 3" in checkout.run(f"make --dry-run {make.split()[1]}")
+    cluster = checkout.start(make, READY)
+    assert f"{READY}: 3 nodes," in cluster.log()
+    for place in ("127.0.0.1:5300", "http://127.0.0.1:8082", "127.0.0.1:7302"):
+        assert place in cluster.log()
+    checkout.start(one_more, "promoted: node 4 is one of 4 voters").stop()
+    cluster.stop()
+
+
+@pytest.mark.nightly
+def test_contributor_targets(request, checkout):
+    """`make cluster` is covered by another test."""
+    targets, one_scenario = blocks_for(request)["contributing.md"]
+    outputs = {
+        command: run_target(checkout, command) for command in lines(targets) if command != "make cluster"
+    }
+    assert "bench: net_round_trips aspen=" in outputs["make bench"]
+    assert "1 passed" in run_target(checkout, one_scenario)
+
+
+@pytest.mark.nightly
+def test_raft_verification_targets(request, checkout):
+    (targets,) = blocks_for(request)["contributing.md"]
+    test, scripts, sim, mutants, faults = (run_target(checkout, command) for command in lines(targets))
+    assert " passed" in test
+    assert "scripts: T1 " in scripts
+    assert "sim: 2 seeds from 1, 0 failed" in sim
+    assert "1 mutations, 1 found by the simulator" in mutants
+    assert "verdict: ok" in faults

@@ -1,0 +1,80 @@
+"""Checks that the generated pages are up to date and that the manual's links and references are valid."""
+
+import asyncio
+import re
+import sys
+
+import msgspec
+import pytest
+import typer
+import yaml
+
+from aspen.config import RENAMED_SETTINGS, setting_types
+from tests.support.cli.documented import PAGES, ROOT
+
+sys.path.append(str(ROOT / "scripts"))
+
+import pages
+
+pytestmark = pytest.mark.usefixtures("empty_folder_and_environment")
+
+DOCS = {page: page.read_text("utf-8") for page in PAGES if page.is_relative_to(ROOT / "docs")}
+
+
+def test_cli_page_is_fresh():
+    if f"typer=={typer.__version__}\n" not in (ROOT / "constraints.txt").read_text():
+        pytest.skip("another version of typer words the help in another way")
+    assert pages.cli_page() == DOCS[pages.CLI_PAGE], "run make pages"
+
+
+def test_http_page_settings_page_and_sync_types_are_fresh():
+    assert pages.http_page(asyncio.run(pages.document())) == DOCS[pages.HTTP_PAGE], "run make pages"
+    assert pages.settings_page(DOCS[pages.SETTINGS_PAGE]) == DOCS[pages.SETTINGS_PAGE], "run make pages"
+    assert pages.sync_types() == pages.SYNC_TYPES.read_text("utf-8"), "run make pages"
+
+
+def test_python_api_page_is_fresh():
+    assert pages.python_page(DOCS[pages.PYTHON_PAGE]) == DOCS[pages.PYTHON_PAGE], "run make pages"
+
+
+def test_python_api_page_omits_old_names():
+    text = DOCS[pages.PYTHON_PAGE]
+    assert "`NodeZones.import_zone`" in text
+    assert not re.search(r"bring_in|unfollow|patiently|NodeClient\.ask|\bonce[:=]", text)
+
+
+def test_every_setting_is_documented():
+    sections = {"iroh", "dns_server", "pkarr", "sso"}
+    for _prefix, struct in pages.SECTIONS:
+        names = {field.name for field in msgspec.structs.fields(struct)}
+        assert names <= {*sections, *RENAMED_SETTINGS, *pages.field_docs(struct)}
+
+
+def test_menu_and_index_list_every_page():
+    site = yaml.safe_load((ROOT / "mkdocs.yml").read_text("utf-8"))
+    index = DOCS[ROOT / "docs/index.md"]
+    assert sorted(re.findall(r"[\w-]+\.md", str(site["nav"]))) == sorted(page.name for page in DOCS)
+    assert site["theme"]["font"] is False  # otherwise browsers load fonts from a third party
+    assert [page.name for page in DOCS if f"({page.relative_to(ROOT / 'docs')})" not in index] == ["index.md"]
+
+
+def test_links_resolve_within_the_site():
+    for page in PAGES:
+        for target in re.findall(r"\]\((?!\w+://)([^)#]+)", page.read_text("utf-8")):
+            linked = (page.parent / target).resolve()
+            assert linked.exists(), (page, target)
+            assert page not in DOCS or linked.is_relative_to(ROOT / "docs"), (page, target)
+
+
+def test_referenced_modules_and_settings_exist():
+    for page, text in DOCS.items():
+        for name in re.findall(r"`((?:[a-z0-9_]+/)+[a-z0-9_]+\.py)`", text):
+            assert (ROOT / name).exists() or (ROOT / "aspen" / name).exists(), f"{page.name}: {name}"
+        for name in re.findall(r"`((?:dns_server|iroh|pkarr)\.[a-z_]+)", text):
+            assert name in {*setting_types(), "dns_server.https_config"}, f"{page.name}: {name}"
+
+
+def test_code_blocks_in_lists_are_indented_by_four():
+    """MkDocs ends a list at a block indented by fewer than four spaces, which restarts the numbering."""
+    for page, text in DOCS.items():
+        assert {*map(len, re.findall(r"^( *)```", text, re.MULTILINE))} <= {0, 4}, page.name

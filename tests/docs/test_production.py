@@ -1,0 +1,197 @@
+"""Follows the production guide from start to end, on four machines that boot systemd."""
+
+import json
+import re
+import shlex
+import shutil
+from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack
+from functools import partial
+
+import pytest
+import yaml
+from playwright.sync_api import expect
+
+from tests.support.cli.documented import blocks_for, fill_placeholders
+from tests.support.e2e import browser
+from tests.support.lab.lab import Host, in_namespace
+from tests.support.packaging.booted import REPOSITORY, Machine, booted, install, skip_unless_systemd_boots
+from tests.support.waiting import wait_until
+
+pytestmark = pytest.mark.slow
+
+NODES = ("192.0.2.1", "192.0.2.2", "192.0.2.3")
+CLIENT = "192.0.2.4"
+BACKUPS = "/var/backups/aspen"
+SCRAPE_FASTER = ("sed -e", "sed -e s/15s/1s/ -e")
+"""Shortens the scrape interval, because a rate needs two samples."""
+AFTER_MAKE_INSTALL = ("/usr/share/aspen", "/usr/local/share/aspen")
+METRIC_SELECTOR = re.compile(r"\b(?:aspen_\w+|process_\w+|up)\b(?:\{[^}]*\})?")
+OF_OTHER_FEATURES = re.compile(
+    r'aspen_(acme|dht|dns_resolver|dns_upstream|zones_presigned)_|job="aspen-relay"'
+)
+"""Matches the series that exist only with ACME, the DHT, forwarding, presigned zones or a NAT relay."""
+
+
+@pytest.fixture
+def site(lab, tmp_path) -> Iterator[tuple[list[Machine], Machine, Host]]:
+    """Yield three nodes and a client with Aspen installed, and the client's network namespace."""
+    skip_unless_systemd_boots()
+    if shutil.which("prometheus") is None:
+        pytest.skip("prometheus is not installed")
+    installed = tmp_path / "installed"
+    install(installed)
+    lan = lab.network("lan")
+    hosts = [lab.host(f"host-{address}").plug(lan, f"{address}/24") for address in (*NODES, CLIENT)]
+    with ExitStack() as stack:
+        machines = []
+        for host in hosts:
+            work = tmp_path / f"boot-{host.address}"
+            work.mkdir()
+            machines.append(stack.enter_context(booted(work, installed, host.path)))
+        *nodes, client = machines
+        # A test machine runs in a chroot, in which Debian's unit can't create its user namespace.
+        client.write("/etc/systemd/system/prometheus.service.d/chroot.conf", "[Service]\nPrivateUsers=no\n")
+        client.systemctl("daemon-reload")
+        yield nodes, client, hosts[-1]
+
+
+def test_production_guide(request, site):
+    nodes, client, client_host = site
+    blocks = blocks_for(request)
+    secrets, settings, start, verify, backups, tokens, *for_client = blocks["how-to/production.md"]
+    trust, register, look_up, monitor, query_up = for_client
+    (restore,) = blocks["how-to/backup.md"]
+    first = nodes[0]
+
+    first.block(secrets)
+    for node, address in zip(nodes, NODES, strict=True):
+        for name in ("aspen.env", "tls.key", "tls.crt"):
+            copy(first, f"/etc/aspen/{name}", node, f"/etc/aspen/{name}")
+        node.write("/etc/aspen/aspen.toml", settings.replace(f'host = "{NODES[0]}"', f'host = "{address}"'))
+    assert not any("warning" in output for output in on_each(nodes, start))
+    wait_consistent(first)
+    verified = first.block(verify)
+    assert verified.count("alike") == 3
+    assert "0 problems" in verified
+
+    first.block(f"touch -d '16 days ago' {BACKUPS}/aspen-20000101T030000Z.backup")
+    first.block(f"touch -d '13 days ago' {BACKUPS}/aspen-20010101T030000Z.backup")
+    on_each(nodes, backups)
+    kept = first.block(f"ls {BACKUPS}")
+    assert "aspen-2000" not in kept
+    assert "aspen-2001" in kept
+    assert first.show("aspen-backup.timer", "NextElapseUSecRealtime")
+
+    web_token, prometheus_token, operator_token = (first.block(line) for line in tokens.splitlines())
+    copy(first, "/etc/aspen/tls.crt", client, "/root/tls.crt")
+    client.block(f"cd /root\n{trust}")
+    monitor = monitor.replace(*AFTER_MAKE_INSTALL).replace(*SCRAPE_FASTER)
+    client.block(fill_placeholders(monitor, prometheus_token=prometheus_token))
+    client.block("systemd-run python3 -m http.server --directory /tmp 80")
+    client.block(fill_placeholders(register, web_token=web_token))
+    wait_until(lambda: client.block(look_up) == CLIENT, "the service is in DNS", 60, 0.2)
+    check_access_is_limited(first, client, web_token)
+
+    query = partial(client.run, "sh", "-c", query_up)
+    wait_for(lambda: query().stdout.count("=> 1 @") == 3, lambda: f"{query()}\n{client.journal()}")
+    check_monitoring(first, client)
+    in_namespace(client_host.namespace, partial(check_dashboard, operator_token))
+    check_restore(nodes, restore)
+
+
+def copy(source: Machine, path: str, target: Machine, target_path: str) -> None:
+    target.write(target_path, source.do("cat", path) + "\n")
+
+
+def on_each(machines: list[Machine], script: str) -> list[str]:
+    """Run a script on all machines at once, because starting a node blocks until the others are up."""
+    with ThreadPoolExecutor() as pool:
+        return list(pool.map(lambda machine: machine.block(script), machines))
+
+
+def wait_consistent(node: Machine) -> None:
+    """A node serves DNS, and so reports readiness, before it has the leader's log or snapshot."""
+    node.block("timeout 200 sh -c 'until aspen cluster check --timeout 4; do sleep 0.2; done'")
+
+
+def check_access_is_limited(node: Machine, client: Machine, web_token: str) -> None:
+    remote = f"--addr https://{NODES[0]}:8443"
+    assert "token is required" in client.block(f"! aspen cluster status {remote} 2>&1")
+    assert "permission" in client.block(f"! aspen kv put other value {remote} --token {web_token} 2>&1")
+    assert client.run("curl", f"http://{NODES[0]}:8080/healthz").returncode != 0
+    as_nobody = "setpriv --reuid=nobody --regid=nogroup --clear-groups"
+    assert "token is required" in node.block(f"! {as_nobody} aspen cluster status 2>&1")
+
+
+def check_monitoring(node: Machine, client: Machine) -> None:
+    """Every panel shows data, every alert has the series that it needs, and no alert is active."""
+    node.block("aspen zone create example.com --ns ns1.example.net")
+    node.block(f"aspen service check nodes {NODES[0]} --check tcp:8443")
+    client.block(f"for _ in $(seq 300); do echo example.com SOA; done | dig @{NODES[0]} +short -f -")
+    board = json.loads((REPOSITORY / "deploy/grafana/aspen.json").read_text())
+    panels = [target["expr"] for panel in board["panels"] for target in panel.get("targets", ())]
+    groups = yaml.safe_load((REPOSITORY / "deploy/prometheus/alerts.yml").read_text())["groups"]
+    rules = [rule["expr"] for group in groups for rule in group["rules"]]
+    selectors = {selector for rule in rules for selector in METRIC_SELECTOR.findall(rule)}
+    needed = [selector for selector in sorted(selectors) if not OF_OTHER_FEATURES.search(selector)]
+    empty = [*map(with_grafana_variables, panels), *needed]
+
+    def have_data() -> bool:
+        empty[:] = [query for query, result in zip(empty, evaluate(client, empty), strict=True) if not result]
+        return not empty
+
+    wait_for(have_data, lambda: f"queries without a result: {empty}")
+    wait_for(lambda: not any(evaluate(client, rules)), lambda: f"active alerts: {evaluate(client, rules)}")
+    loaded = json.loads(client.do("curl", "--silent", "http://localhost:9090/api/v1/rules"))["data"]["groups"]
+    assert [rule["health"] for group in loaded for rule in group["rules"]] == ["ok"] * len(rules)
+    (targets,) = evaluate(client, ['up{job="aspen"}'])
+    assert sorted(target["metric"]["instance"] for target in targets) == [f"{each}:8443" for each in NODES]
+
+
+def wait_for(condition: Callable[[], bool], explain: Callable[[], str]) -> None:
+    try:
+        wait_until(condition, "Prometheus has the expected results", 60, 0.5)
+    except AssertionError:
+        pytest.fail(explain())
+
+
+def with_grafana_variables(query: str) -> str:
+    """Fill in the dashboard's variables, and drop the filter that hides idle NAT relays."""
+    for variable, value in {"$job": "aspen", "$instance": ".*", "$__rate_interval": "1m"}.items():
+        query = query.replace(variable, value)
+    return query.removesuffix(" > 0")
+
+
+def evaluate(client: Machine, queries: list[str]) -> list[list[dict]]:
+    """Return the series that Prometheus finds for each query."""
+    curl = "curl --silent --fail --write-out '\\n' http://localhost:9090/api/v1/query --data-urlencode"
+    script = "\n".join(f"{curl} {shlex.quote(f'query={query}')}" for query in queries)
+    return [json.loads(line)["data"]["result"] for line in client.block(script).splitlines()]
+
+
+def check_dashboard(token: str) -> None:
+    """Sign in from the client's network namespace, and find the members and the service."""
+    url = f"https://{NODES[0]}:8443/"
+    with browser.chromium() as chromium, browser.opened(chromium, url, ignore_https_errors=True) as page:
+        browser.enter(page.get_by_label("Token", exact=True), token)
+        browser.link(page, "Cluster").click()
+        for address in NODES[1:]:
+            expect(page.locator(f'a[href="https://{address}:8443/ui/#/cluster"]')).to_be_visible()
+        browser.link(page, "Services").click()
+        browser.shows(page, f"{CLIENT}:80")
+
+
+def check_restore(nodes: list[Machine], restore: str) -> None:
+    """After all nodes have lost their data, the cluster forms again from a nightly backup."""
+    first, *others = nodes
+    first.block("aspen kv put kept yes && systemctl start aspen-backup.service")
+    newest = first.block(f"ls {BACKUPS}/*.backup").splitlines()[-1]
+    on_each(nodes, "systemctl stop aspen.service && find /var/lib/aspen -mindepth 1 -delete")
+    first.block(restore.replace(" aspen.backup ", f" {newest} "))
+    for node in others:
+        node.block("systemctl start aspen.service")
+    wait_consistent(first)
+    assert first.block("aspen cluster check").count("alike") == 3
+    assert others[0].block("aspen kv get kept") == "yes"

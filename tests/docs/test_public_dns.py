@@ -1,0 +1,182 @@
+"""Runs the commands of the public domain tutorial and the multi-region guide on an isolated network."""
+
+import re
+
+import pytest
+
+from tests.support.cli.documented import ROOT, blocks_for
+from tests.support.lab.machines import Machine, on_one_lan
+from tests.support.programs import needs
+from tests.support.waiting import wait_until
+
+pytestmark = pytest.mark.slow
+
+CLUSTER_SECRET = "9d41c07be2a35f68d1b0e7c4a9f2536d"
+FAST_TIMEOUTS = {"ASPEN_PROFILE": "lan", "ASPEN_DNS_SERVER_WORKERS": "0"}
+CONFIG_FILE = "/etc/aspen/aspen.toml"
+NODE_COMMAND = re.search(
+    r"^ExecStart=/usr/local/bin/(.*)", (ROOT / "deploy/systemd/aspen.service").read_text(), re.MULTILINE
+)[1]
+"""The command of the systemd unit. The tests in tests/packaging run it under a real systemd."""
+
+REGISTRY_ADDRESS = "192.0.2.4"
+RESOLVER_ADDRESS = "192.0.2.53"
+ANYCAST_ADDRESS = "203.0.113.53"
+
+KNOT_CONFIG = f"""
+server:
+  listen: {REGISTRY_ADDRESS}@53
+  rundir: /var/lib/registry
+database:
+  storage: /var/lib/registry
+log:
+  - target: stderr
+    any: info
+template:
+  - id: default
+    storage: /var/lib/registry
+zone:
+  - domain: .
+    file: root.zone
+  - domain: com
+    file: com.zone
+    dnssec-signing: on
+"""
+APEX_RECORDS = """
+@ 60 SOA a.gtld-servers.net. hostmaster.gtld-servers.net. 1 60 60 3600 60
+@ 60 NS a.gtld-servers.net.
+"""
+SERVER_RECORD = f"a.gtld-servers.net. 60 A {REGISTRY_ADDRESS}\n"
+UNBOUND_CONFIG = f"""
+server:
+  interface: {RESOLVER_ADDRESS}
+  access-control: 192.0.2.0/24 allow
+  username: ""
+  chroot: ""
+  pidfile: ""
+  directory: /var/lib/registry
+  use-syslog: no
+  do-ip6: no
+  root-hints: root.hints
+  trust-anchor-file: com.ds
+  cache-max-ttl: 1
+  cache-max-negative-ttl: 1
+"""
+
+
+class Registry:
+    """The rest of the DNS: Knot serves the root and a signed `com`, and Unbound resolves and validates."""
+
+    def __init__(self, machine: Machine) -> None:
+        self._machine = machine
+        machine.run(f"mkdir /var/lib/registry && ip address add {RESOLVER_ADDRESS}/24 dev lan")
+        self._write("knot.conf", KNOT_CONFIG)
+        self._write("root.zone", f"{APEX_RECORDS}com. 60 NS a.gtld-servers.net.\n{SERVER_RECORD}")
+        self._write("com.zone", APEX_RECORDS)
+        machine.start("knotd -c /var/lib/registry/knot.conf", "[com.] loaded")
+
+        self._write("unbound.conf", UNBOUND_CONFIG)
+        self._write("root.hints", f". 60 NS a.gtld-servers.net.\n{SERVER_RECORD}")
+        self._write("com.ds", machine.run("keymgr -c /var/lib/registry/knot.conf com ds"))
+        machine.start("unbound -d -c /var/lib/registry/unbound.conf", "start of service")
+
+    def _write(self, name: str, text: str) -> None:
+        self._machine.write(f"/var/lib/registry/{name}", text)
+
+    def publish(self, *records: str) -> None:
+        """Add records to `com`, as a registrar would."""
+        commands = ["zone-begin com", *(f"zone-set com {record}" for record in records), "zone-commit com"]
+        for command in commands:
+            self._machine.run(f"knotc -c /var/lib/registry/knot.conf --blocking {command}")
+
+
+def response_flags(dig_output: str) -> list[set[str]]:
+    """Return the header flags of each response that dig printed."""
+    return [set(flags.split()) for flags in re.findall(r"^;; flags: ([a-z ]*);", dig_output, re.MULTILINE)]
+
+
+def wait_for_replication(machine: Machine) -> None:
+    machine.run("timeout 100 sh -c 'until aspen cluster check --timeout 4; do sleep 0.2; done'")
+
+
+@needs("dig", "knotd", "knotc", "keymgr", "unbound")
+def test_public_domain_is_delegated_and_validates(request, tmp_path):
+    blocks = blocks_for(request)["tutorials/public-domain.md"]
+    config, start, create_zone, query_servers, query_parent, resolve, sign, print_ds, validate = blocks
+    check_config, enable_service = start.splitlines()
+    assert enable_service == "systemctl enable --now aspen.service"
+
+    with on_one_lan(tmp_path, 4, ASPEN_CLUSTER_SECRET=CLUSTER_SECRET, **FAST_TIMEOUTS) as machines:
+        *servers, outside = machines
+        first = servers[0]
+        registry = Registry(outside)
+        for machine in machines:
+            machine.host.set_resolver(RESOLVER_ADDRESS)
+
+        for server in servers:
+            server.write(CONFIG_FILE, config.replace("192.0.2.1", server.host.address, 1))
+            server.run(check_config)
+            server.start(NODE_COMMAND, until="")
+        wait_for_replication(first)
+
+        first.run(create_zone)
+        wait_for_replication(first)
+        responses = outside.run(query_servers)
+        assert responses.count("status: NOERROR") == 6
+        assert response_flags(responses) == [{"qr", "aa"}] * 6
+        assert outside.run(resolve) == ""
+
+        for number, server in enumerate(servers, start=1):
+            name = f"ns{number}.example.com."
+            registry.publish(f"example.com. 60 NS {name}", f"{name} 60 A {server.host.address}")
+        assert "ANSWER: 0, AUTHORITY: 3, ADDITIONAL: 4" in outside.run(query_parent)  # glue and EDNS
+        wait_until(lambda: outside.run(resolve) == "198.51.100.80\n", "the domain resolves", 30, 0.5)
+
+        first.run(sign)
+        assert "ad" not in response_flags(first.run(validate))[0]
+
+        # The resolver caches for one second, so the test needn't wait hours before publishing the DS.
+        ds_line, dnskey_line = first.run(print_ds).splitlines()
+        assert " DNSKEY " in dnskey_line
+        registry.publish(f"example.com. 60 DS {ds_line.partition(' DS ')[2]}")
+        wait_until(lambda: "ad" in response_flags(first.run(validate))[0], "the answer validates", 30, 0.5)
+
+
+@needs("dig", "curl")
+def test_anycast_address_is_withdrawn_during_a_partition(request, tmp_path):
+    learner_config, stale_config, health_check, query = blocks_for(request)["how-to/multi-region.md"]
+    stale_settings = stale_config.removeprefix("[dns_server]\n").replace("60000", "2000")
+
+    with on_one_lan(tmp_path, 2, **FAST_TIMEOUTS) as (voter, learner):
+
+        def is_announced() -> bool:
+            return ANYCAST_ADDRESS in learner.run("ip address show dev lo")
+
+        voter.write(CONFIG_FILE, f'host = "{voter.host.address}"\ninit = true\n')
+        voter.start(NODE_COMMAND, until="", ASPEN_CLUSTER_SECRET=CLUSTER_SECRET)
+        wait_for_replication(voter)
+        voter.run("aspen zone create example.com --ns ns1 --record 'ns1 300 A 192.0.2.1'")
+        voter.run(f"ip route add {ANYCAST_ADDRESS} via {learner.host.address}")
+
+        script = learner.start(health_check, until="")
+        learner.write(CONFIG_FILE, learner_config.replace("192.0.2.4", learner.host.address) + stale_settings)
+        ticket = voter.run("aspen cluster ticket --signed").strip()
+        learner.start(NODE_COMMAND, until="", ASPEN_TICKET=ticket)
+        wait_until(is_announced, "the learner announces the address", 60, 0.2)
+        response = voter.run(query)
+        assert "status: NOERROR" in response
+        assert '("singapore-1")' in response
+        assert '"learner"' in voter.run("aspen cluster status --json")
+
+        learner.run(f"ip route add blackhole {voter.host.address}")
+        wait_until(lambda: not is_announced(), "the isolated learner withdraws the address", 30, 0.2)
+        assert "status: SERVFAIL" in learner.run("dig @127.0.0.1 example.com SOA")
+        voter.run("aspen record set www.example.com A 198.51.100.80")
+
+        learner.run(f"ip route delete blackhole {voter.host.address}")
+        wait_until(is_announced, "the learner announces the address again", 60, 0.2)
+        lookup = f"dig @{ANYCAST_ADDRESS} www.example.com A +short"
+        wait_until(lambda: voter.run(lookup) == "198.51.100.80\n", "the learner has caught up", 30, 0.2)
+
+        script.stop()
+        assert not is_announced()

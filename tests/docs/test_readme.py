@@ -1,0 +1,25 @@
+"""Runs the commands of the getting-started tutorial, with only the ports replaced."""
+
+import shutil
+
+import pytest
+
+from tests.support.cli.documented import allocate_port_ranges, blocks_for, run, running_cluster
+
+pytestmark = pytest.mark.usefixtures("empty_folder_and_environment")
+
+
+@pytest.mark.slow
+@pytest.mark.skipif(not (shutil.which("dig") and shutil.which("curl")), reason="needs dig and curl")
+def test_getting_started_tutorial(request, tmp_path):
+    with running_cluster(tmp_path, ports := allocate_port_ranges()):
+        shown = [run(block, tmp_path, ports) for block in blocks_for(request)["tutorials/getting-started.md"]]
+    status, zone, publish, plain_http, kv, kill = shown
+    assert "2 peers" in status
+    assert zone.count("192.0.2.2") == 1
+    assert "IN SOA ns1.example.com." in zone
+    assert publish.count('"relay=https://relay.example./"') == 2  # once from resolve and once from dig
+    assert '"data":"192.0.2.1"' in plain_http
+    assert "hello" in kv
+    assert "goodbye" in kv
+    assert kill.count("addresses") == 2  # the member table, before and after the kill

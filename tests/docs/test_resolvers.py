@@ -1,0 +1,317 @@
+"""Runs Debian's Unbound, dnsmasq and systemd-resolved as docs/how-to/resolvers.md configures them.
+
+The resolvers run under a real systemd. dnsmasq and systemd-resolved are installed only on that booted
+machine, because their packages would take over the name resolution of the machine that runs the tests.
+"""
+
+import json
+import shutil
+import subprocess
+import tomllib
+from contextlib import ExitStack, closing
+from functools import partial
+from pathlib import Path
+from typing import NamedTuple
+
+import pytest
+
+from tests.support.cli.documented import ROOT, blocks, blocks_for
+from tests.support.e2e.clients import sign
+from tests.support.lab import machines
+from tests.support.lab.internet import (
+    OUTSIDE_ADDRESS,
+    OUTSIDE_NAME,
+    ROOT_ADDRESS,
+    ROOT_HINTS,
+    UPSTREAM_ADDRESS,
+    start_internet,
+)
+from tests.support.lab.lab import HostNode, Lab
+from tests.support.packaging.booted import Machine, booted, install, skip_unless_systemd_boots
+from tests.support.waiting import wait_until
+
+pytestmark = pytest.mark.slow
+
+PAGE = "how-to/resolvers.md"
+NODE_ADDRESSES = ("192.0.2.1", "192.0.2.2", "192.0.2.3")
+RESOLVER_ADDRESS = "192.0.2.10"
+RESOLVER_IPV6_ADDRESS = "2001:db8::10"
+STUB_ADDRESS = "127.0.0.53"
+SERVICE_ADDRESS = "192.168.1.30"
+PACKAGES = ("systemd-resolved", "dnsmasq", "dnsmasq-base")
+DEPENDENCIES = ("libnetfilter-conntrack3", "libnfnetlink0", "netbase", "runit-helper")
+
+ZONES = f"""
+aspen zone create corp.example.com --ns ns1 --record 'ns1 A 192.0.2.1' --record 'git A 192.168.1.10' \\
+  --record 'docs CNAME {OUTSIDE_NAME}.'
+aspen zone create home.arpa --ns ns1.corp.example.com. --record 'nas A 192.168.1.20'
+aspen zone create 1.168.192.in-addr.arpa --ns ns1.corp.example.com. --record '20 PTR nas.home.arpa.'
+"""
+PACKET = sign("from=pkarr", more=("@ A 192.168.1.40",))
+OUTSIDE_ALIAS = "docs.corp.example.com A"
+ANSWERS = {
+    "git.corp.example.com A": ["192.168.1.10"],
+    "web.service.aspen.test A": [SERVICE_ADDRESS],
+    "_web._tcp.service.aspen.test SRV": ["1 1 80 web-1.id.web.service.aspen.test."],
+    f"{PACKET.z32}.aspen.test A": ["192.168.1.40"],
+    "nas.home.arpa A": ["192.168.1.20"],
+    "-x 192.168.1.20": ["nas.home.arpa."],
+    OUTSIDE_ALIAS: [f"{OUTSIDE_NAME}.", OUTSIDE_ADDRESS],
+    f"{OUTSIDE_NAME} A": [OUTSIDE_ADDRESS],
+}
+
+
+class Resolver(NamedTuple):
+    unit: str
+    address: str
+    config_file: str
+
+
+UNBOUND = Resolver("unbound", RESOLVER_ADDRESS, "/etc/unbound/unbound.conf.d/aspen.conf")
+DNSMASQ = Resolver("dnsmasq", RESOLVER_ADDRESS, "/etc/dnsmasq.d/aspen.conf")
+RESOLVED = Resolver("systemd-resolved", STUB_ADDRESS, "/etc/systemd/resolved.conf.d/aspen.conf")
+ANCHORS = "/etc/dnssec-trust-anchors.d"
+NODE_CONFIG = "/etc/aspen/aspen.toml"
+SOCKET_OVERRIDE = "/etc/systemd/system/aspen-dns.socket.d/override.conf"
+SINGLE_NODE = 'init = true\nprofile = "lan"\n'
+ALL_ADDRESSES = f'{SINGLE_NODE}host = "::"\ndns_port = 53\n'
+
+
+class World(NamedTuple):
+    node: HostNode
+    server: machines.Machine
+    """The machine of `node`, which has all three `NODE_ADDRESSES`."""
+    resolver: Machine
+
+
+def download_packages(folder: Path) -> None:
+    folder.mkdir()
+    command = ["apt-get", "download", *PACKAGES, *DEPENDENCIES]
+    result = subprocess.run(command, cwd=folder, capture_output=True, text=True)
+    if result.returncode:
+        pytest.skip(f"apt-get can't download the resolvers: {result.stderr}")
+
+
+def start_aspen(server: machines.Machine) -> HostNode:
+    for address in NODE_ADDRESSES[1:]:
+        server.run(f"ip address add {address}/24 dev eth0")
+    node = server.host.node(1, init=True, ASPEN_PROFILE="lan", ASPEN_DNS_SERVER_HOST="0.0.0.0")
+    node.start()
+    node.wait_ready()
+    server.run(ZONES)
+    instance = json.dumps({"addresses": [SERVICE_ADDRESS], "port": 80})
+    headers = {"Content-Type": "application/json"}
+    assert node.request("PUT", "/v1/services/web/web-1?ttl_ms=3600000", instance, headers).status < 300
+    assert node.put(PACKET).status == 204
+    return node
+
+
+def dnsmasq_anchor(ds_record: str) -> str:
+    owner, _class, _type, *fields = ds_record.split()
+    return f"trust-anchor={owner},{','.join(fields)}\n"
+
+
+def install_resolvers(machine: Machine, root_ds: str) -> None:
+    """Install the resolvers, and make them trust the lab's root zone instead of the real one."""
+    machine.write("/usr/sbin/policy-rc.d", "#!/bin/sh\nexit 101\n")  # Don't start them yet.
+    machine.do("chmod", "+x", "/usr/sbin/policy-rc.d")
+    # The host's systemd may be a patch release behind the one that systemd-resolved asks for.
+    machine.block("dpkg --install --force-depends-version --force-confnew --no-triggers /debs/*.deb")
+    machine.do("ln", "-sf", "/run/systemd/resolve/stub-resolv.conf", "/etc/resolv.conf")
+    machine.write("/etc/unbound/root.hints", ROOT_HINTS)
+    machine.write(
+        "/etc/unbound/unbound.conf.d/root-auto-trust-anchor-file.conf",
+        f'server:\n trust-anchor: "{root_ds}"\n root-hints: root.hints\n private-address: 192.168.0.0/16\n',
+    )
+    machine.write("/usr/share/dnsmasq-base/trust-anchors.conf", dnsmasq_anchor(root_ds))
+    machine.write(f"{ANCHORS}/root.positive", f"{root_ds}\n")
+    # This stands in for DHCP. systemd-resolved remembers it across restarts.
+    machine.systemctl("start systemd-resolved")
+    machine.do("resolvectl", "dns", "eth0", UPSTREAM_ADDRESS)
+
+
+@pytest.fixture(scope="module")
+def shared_world(tmp_path_factory):
+    skip_unless_systemd_boots()
+    for program in ("apt-get", "knotd", "keymgr", "unbound", "dnssec-dsfromkey"):
+        if shutil.which(program) is None:
+            pytest.skip(f"needs {program}")
+    work = tmp_path_factory.mktemp("resolvers")
+    installed = work / "installed"
+    install(installed)
+    download_packages(installed / "debs")
+
+    with closing(Lab(work / "lab")) as lab, ExitStack() as stack:
+        lan = lab.network("eth0")
+
+        def machine_at(name: str, address: str) -> machines.Machine:
+            return stack.enter_context(closing(machines.Machine(lab.host(name).plug(lan, f"{address}/24"))))
+
+        root_ds = start_internet(machine_at("internet", ROOT_ADDRESS), lan.name)
+        server = machine_at("aspen", NODE_ADDRESSES[0])
+        node = start_aspen(server)
+        host = lab.host("resolver").plug(lan, f"{RESOLVER_ADDRESS}/24")
+        host.ip(f"address add {RESOLVER_IPV6_ADDRESS}/64 dev eth0 nodad")
+        server.host.ip("address add 2001:db8::1/64 dev eth0 nodad")
+        resolver = stack.enter_context(booted(work, installed, host.path))
+        install_resolvers(resolver, root_ds)
+        resolver.write("/etc/aspen/aspen.env", "ASPEN_CLUSTER_SECRET=5d2c8e7a1b9f40368a7c6e5d4f3b2a10\n")
+        yield World(node, server, resolver)
+
+
+@pytest.fixture
+def world(shared_world):
+    """Yield the lab, in which only systemd-resolved is running, with its default configuration."""
+    yield shared_world
+    shared_world.resolver.block(f"""
+        systemctl stop unbound dnsmasq aspen-dns.socket aspen.service
+        rm -rf /etc/systemd/resolved.conf.d {ANCHORS}/aspen.* {SOCKET_OVERRIDE}
+        ln -sf /run/systemd/resolve/stub-resolv.conf /etc/resolv.conf
+        systemctl daemon-reload
+        systemctl reset-failed
+        systemctl restart systemd-resolved
+    """)
+
+
+def configure(machine: Machine, resolver: Resolver, config: str, commands: str) -> None:
+    machine.write(resolver.config_file, config)
+    assert SERVICE_ADDRESS in machine.block(commands)
+
+
+def documented(resolver: Resolver) -> list[str]:
+    """Return the configuration and the commands that the page gives for a resolver."""
+    test = f"::test_{resolver.unit.replace('-', '_')}_resolves_every_name"
+    return [block.code for block in blocks(ROOT / "docs" / PAGE) if test in block.what]
+
+
+def dig(machine: Machine, resolver: Resolver, query: str) -> str:
+    return machine.do("dig", f"@{resolver.address}", *query.split())
+
+
+def answers(machine: Machine, resolver: Resolver) -> dict[str, list[str]]:
+    return {query: dig(machine, resolver, f"+short {query}").splitlines() for query in ANSWERS}
+
+
+def is_validated(machine: Machine, resolver: Resolver, name: str) -> bool:
+    response = dig(machine, resolver, f"+dnssec {name}")
+    return "status: NOERROR" in response and " ad;" in response
+
+
+def test_unbound_resolves_every_name(request, world):
+    configure(world.resolver, UNBOUND, *blocks_for(request)[PAGE])
+    assert answers(world.resolver, UNBOUND) == ANSWERS
+    assert is_validated(world.resolver, UNBOUND, OUTSIDE_NAME)
+
+
+def test_dnsmasq_resolves_every_name_but_outside_aliases(request, world):
+    configure(world.resolver, DNSMASQ, *blocks_for(request)[PAGE])
+    assert answers(world.resolver, DNSMASQ) == ANSWERS | {OUTSIDE_ALIAS: [f"{OUTSIDE_NAME}."]}
+    assert is_validated(world.resolver, DNSMASQ, OUTSIDE_NAME)
+
+
+def restart(node: HostNode, settings: dict[str, str]) -> None:
+    node.stop()
+    node.settings = settings
+    node.start()
+    node.wait_ready()
+
+
+def test_forwarding_completes_aliases_for_dnsmasq(request, world):
+    (config,) = blocks_for(request)[PAGE]
+    settings = tomllib.loads(config)["dns_server"]
+    variables = {f"ASPEN_DNS_SERVER_{name.upper()}": ",".join(values) for name, values in settings.items()}
+    request.addfinalizer(partial(restart, world.node, world.node.settings))
+    restart(world.node, world.node.settings | variables)
+    configure(world.resolver, DNSMASQ, *documented(DNSMASQ))
+    assert answers(world.resolver, DNSMASQ) == ANSWERS
+
+
+def test_systemd_resolved_resolves_every_name(request, world):
+    configure(world.resolver, RESOLVED, *blocks_for(request)[PAGE])
+    assert answers(world.resolver, RESOLVED) == ANSWERS
+    assert is_validated(world.resolver, RESOLVED, OUTSIDE_NAME)
+    assert OUTSIDE_ADDRESS in world.resolver.do("getent", "ahostsv4", "docs.corp.example.com")
+
+
+def test_private_zone_validates_with_a_trust_anchor(request, world):
+    (sign_zone,) = blocks_for(request)[PAGE]
+    ds_record = world.server.run(sign_zone).splitlines()[-1]
+    machine = world.resolver
+    name = "git.corp.example.com"
+
+    config, commands = documented(UNBOUND)
+    config = config.replace('domain-insecure: "corp.example.com."', f'trust-anchor: "{ds_record}"')
+    configure(machine, UNBOUND, config, commands)
+    assert is_validated(machine, UNBOUND, name)
+    machine.systemctl("stop unbound")
+
+    config, commands = documented(DNSMASQ)
+    configure(machine, DNSMASQ, config + dnsmasq_anchor(ds_record), commands)
+    assert is_validated(machine, DNSMASQ, name)
+
+    config, commands = documented(RESOLVED)
+    machine.write(f"{ANCHORS}/aspen.positive", f"{ds_record}\n")
+    configure(machine, RESOLVED, config, commands.replace(" corp.example.com ", " "))
+    assert is_validated(machine, RESOLVED, name)
+
+
+def assert_both_serve(world: World, *addresses: str) -> None:
+    """Check that other machines reach the node on port 53, and that its machine still resolves names."""
+    for address in addresses:
+        for transport in ("+notcp", "+tcp"):
+            assert world.server.run(f"dig @{address} {transport} +short version.bind CH TXT") == '"Aspen"\n'
+    assert OUTSIDE_ADDRESS in world.resolver.do("getent", "ahostsv4", OUTSIDE_NAME)
+
+
+def test_conflict_with_the_stub_names_the_remedies(world):
+    machine = world.resolver
+    machine.write(NODE_CONFIG, ALL_ADDRESSES)
+    assert machine.run("systemctl", "start", "aspen.service").returncode != 0
+    wait_until(lambda: "DNS can't bind" in machine.journal(), "the error is in the journal", 30, 0.1)
+    machine.systemctl("stop aspen.service")  # Otherwise systemd keeps restarting it.
+    report = machine.run("/usr/local/bin/aspen", "doctor", "--config", NODE_CONFIG).stdout
+    for text in (machine.journal(), report):
+        assert "DNSStubListener=no" in text
+        assert "dns_server.host" in text
+        assert "stop that process" not in text
+
+
+def test_doctor_explains_a_failed_socket_unit(world):
+    machine = world.resolver
+    machine.write(NODE_CONFIG, SINGLE_NODE)
+    assert machine.run("systemctl", "start", "aspen-dns.socket").returncode != 0
+    report = machine.run("/usr/local/bin/aspen", "doctor", NODE_CONFIG).stdout
+    assert "aspen-dns.socket has failed" in report
+    assert "DNSStubListener=no" in report
+
+
+def test_node_binds_one_address_beside_the_stub(request, world):
+    (settings,) = blocks_for(request)[PAGE]
+    world.resolver.write(NODE_CONFIG, SINGLE_NODE + settings)
+    world.resolver.systemctl("start aspen.service")
+    assert_both_serve(world, RESOLVER_ADDRESS)
+
+
+def test_socket_unit_works_beside_the_stub(request, world):
+    (override,) = blocks_for(request)[PAGE]
+    world.resolver.write(NODE_CONFIG, SINGLE_NODE)
+    world.resolver.write(SOCKET_OVERRIDE, override)
+    world.resolver.block("systemctl daemon-reload; systemctl start aspen-dns.socket aspen.service")
+    assert_both_serve(world, RESOLVER_ADDRESS)
+
+
+def test_node_binds_all_addresses_without_the_stub(request, world):
+    (turn_off_stub,) = blocks_for(request)[PAGE]
+    world.resolver.block(turn_off_stub)
+    world.resolver.write(NODE_CONFIG, ALL_ADDRESSES)
+    world.resolver.systemctl("start aspen.service")
+    assert_both_serve(world, RESOLVER_ADDRESS, RESOLVER_IPV6_ADDRESS)
+
+
+def test_doctor_never_suggests_stopping_systemd(world):
+    machine = world.resolver
+    machine.write(NODE_CONFIG, ALL_ADDRESSES)
+    machine.block("systemctl stop systemd-resolved; systemctl start aspen-dns.socket")
+    report = machine.run("/usr/local/bin/aspen", "doctor", "--config", NODE_CONFIG).stdout
+    assert "systemctl list-sockets" in report
+    assert "stop that process" not in report

@@ -1,0 +1,106 @@
+"""Runs the manual's code blocks that need several machines, unmodified.
+
+Each simulated machine has the ports, addresses and directories that the pages use. The tests do what a page
+leaves to the reader, such as filling in a `<ticket>` or starting the other nodes.
+"""
+
+import json
+import shlex
+
+import pytest
+
+from tests.support.cli.documented import blocks_for, fill_placeholders
+from tests.support.lab.machines import Machine, on_one_lan
+from tests.support.waiting import wait_until
+
+pytestmark = pytest.mark.slow
+
+CLUSTER_SECRET = "of these machines alone, which nobody guesses"
+FAST_TIMEOUTS = {"ASPEN_PROFILE": "lan", "ASPEN_DNS_SERVER_WORKERS": "0"}
+STARTED = "node_started"
+PERCENT = r"\%"
+
+
+def voters(at: Machine) -> list[int]:
+    """Return the voters that the node knows of, or an empty list if it is not a member yet."""
+    told = json.loads(at.run("aspen cluster status --json || true") or "{}")
+    return [member["node_id"] for member in told.get("members", ()) if member["role"] == "voter"]
+
+
+def test_cluster_lifecycle(request, tmp_path):
+    with on_one_lan(tmp_path, 4, **FAST_TIMEOUTS) as machines:
+        run_lifecycle(blocks_for(request), *machines)
+
+
+def run_lifecycle(
+    pages: dict[str, list[str]], one: Machine, two: Machine, three: Machine, four: Machine
+) -> None:
+    """Bootstrap, grow and shrink a cluster, rotate a key, back up, recover and restore."""
+    grow, shrink, keygen, node_run = pages["how-to/membership.md"]
+    (rotate,) = pages["how-to/rotate-secrets.md"]
+    (doctor,) = pages["how-to/troubleshoot.md"]
+    nightly, restore, preview, recover = pages["how-to/backup.md"]
+
+    ids = [each.run(keygen).strip() for each in (one, two, three)]
+    nodes = [
+        one.start(fill_placeholders(node_run, endpoint_id=ids[1:]), STARTED, ASPEN_COOKIE=CLUSTER_SECRET)
+    ]
+    told = [f"--peers {i}@{key}@192.0.2.{i}:7300" for i, key in enumerate(ids, start=1)]
+    for i, each in ((2, two), (3, three)):
+        others = " ".join(told[: i - 1] + told[i:])
+        script = f"aspen node run --node-id {i} --data-dir /var/lib/aspen --host 192.0.2.{i} {others}"
+        nodes.append(each.start(script, STARTED, ASPEN_COOKIE=CLUSTER_SECRET))
+    one.run("aspen kv put kept 'what matters'")
+    assert voters(one) == [1, 2, 3]
+
+    ticket, join, check = grow.splitlines()
+    join = fill_placeholders(join, ticket=one.run(ticket).strip())
+    newcomer = four.start(join, "promoted: node 4 is one of 4 voters")
+    assert one.run(check).count("alike") == 4
+    one.run(shrink)
+    newcomer.wait_for_output("removed")
+    assert voters(one) == [1, 2, 3]
+    assert len(json.loads(one.run("aspen cluster status --json"))["members"]) == 3
+
+    assert f"was {ids[1]}" in two.run(rotate)
+
+    # Run the line as cron(8) would: five time fields, then a shell command with escaped percent signs.
+    *times, command = nightly.rstrip("\n").split(maxsplit=5)
+    assert times == ["0", "3", "*", "*", "*"]
+    one.run(f"sh -c {shlex.quote(command.replace(PERCENT, '%'))}")
+    (backup,) = one.run("ls /var/backups/aspen-[1-7].backup").split()
+
+    # Two of the three nodes are lost permanently.
+    one.run("aspen kv put newer 'than the backup'")
+    for node in nodes[1:]:
+        node.kill()
+    nodes[0].stop()
+    assert "Nothing was changed" in one.run(preview, code=1)
+    one.run(recover)
+    again = "aspen node run --node-id 1 --data-dir /var/lib/aspen --host 192.0.2.1"
+    alone = one.start(again, STARTED, ASPEN_COOKIE=CLUSTER_SECRET)
+    assert voters(one) == [1]
+    assert one.run("aspen kv get newer") == "than the backup\n"
+
+    # Restore into an empty directory, then run the doctor from another machine with a token.
+    alone.stop()
+    one.run(f"rm -rf /var/lib/aspen && cp {backup} aspen.backup")
+    there = {"ASPEN_HTTP_ADDR": "192.0.2.1:8080", "ASPEN_ADMIN_TOKEN": "known-elsewhere"}
+    one.start(restore, STARTED, ASPEN_COOKIE=CLUSTER_SECRET, **there)
+    token = there["ASPEN_ADMIN_TOKEN"]
+    elsewhere = f"--addr http://192.0.2.1:8080 --token {token}"
+    assert two.run(f"aspen kv get kept {elsewhere}") == "what matters\n"
+    two.run(f"aspen kv get newer {elsewhere}", code=3)
+    two.write("/etc/aspen/aspen.toml", f'node_id = 2\nhost = "192.0.2.2"\ncookie = "{CLUSTER_SECRET}"\n')
+    here, healthy = two.run(fill_placeholders(doctor, token=token)).split("0 problems")[:2]
+    assert "UDP 192.0.2.2:7300 is free" in here
+    assert ") answers, version" in healthy
+
+
+def test_five_machines_bootstrap_a_cluster(request, tmp_path):
+    (together,) = blocks_for(request)["how-to/membership.md"]
+    with on_one_lan(tmp_path, 5, **FAST_TIMEOUTS) as machines:
+        script = fill_placeholders(together, your_secret=shlex.quote(CLUSTER_SECRET))
+        for each in machines:
+            each.start(script, " of 5 nodes")
+        wait_until(lambda: len(voters(machines[0])) == 5, "the five nodes form a cluster", 60, 0.2)

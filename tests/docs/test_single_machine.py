@@ -1,0 +1,223 @@
+"""Runs the manual's code blocks that need a single dedicated machine, with its own files and servers."""
+
+import base64
+import json
+import re
+import shlex
+import sys
+
+import pytest
+
+from tests.support import SUPPORT
+from tests.support.cli.documented import ROOT, blocks, blocks_for, fill_placeholders
+from tests.support.lab.machines import Machine, Running, on_one_lan
+from tests.support.programs import needs
+
+CLUSTER_SECRET = "of this machine alone, which nobody guesses"
+OTHER_SERVERS = shlex.join([sys.executable, str(SUPPORT / "lab/other_servers.py")])
+OTHER_KEY = "yyyyyyyyyyyyyyyyyyyyyyyyyyyyyyyyyyyyyyyyyyyyyyyyyyyy"
+
+
+pytestmark = [pytest.mark.slow, needs("openssl", "curl", "dig")]
+
+
+def first_toml_block(page: str) -> str:
+    """The first TOML block of a page."""
+    return next(block.code for block in blocks(ROOT / "docs" / page) if block.language == "toml")
+
+
+@pytest.fixture(scope="module")
+def machine(tmp_path_factory):
+    """Yield a machine on which no node is running."""
+    with on_one_lan(tmp_path_factory.mktemp("alone"), 1, ETCDCTL_API="3") as (created,):
+        created.host.set_hosts({name: "192.0.2.1" for name in ("dns.example.com", "old.example")})
+        yield created
+
+
+@pytest.fixture(scope="module")
+def node(machine):
+    """Start a node with HTTPS as in docs/how-to/encrypted-dns.md, and make curl trust its certificate."""
+    machine.run(
+        "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN=test -days 2 "
+        "-addext subjectAltName=DNS:dns.example.com,DNS:old.example -keyout privkey.pem -out fullchain.pem"
+    )
+    machine.run("cat privkey.pem fullchain.pem >both.pem && cp fullchain.pem privkey.pem /etc/aspen/")
+    machine.environment["CURL_CA_BUNDLE"] = str(machine.home / "fullchain.pem")
+    settings = 'init = true\nnode_id = 1\nprofile = "lan"\nhost = "192.0.2.1"\ndns_server.workers = 0\n'
+    settings += 'data_dir = "/var/lib/aspen"\niroh.enable_mdns = false\n'
+    machine.write(
+        "/etc/aspen/aspen.toml",
+        f'{settings}\n{first_toml_block("how-to/encrypted-dns.md")}host = "192.0.2.1"\n',
+    )
+    machine.start(
+        "aspen node run --config /etc/aspen/aspen.toml", "node_started", ASPEN_COOKIE=CLUSTER_SECRET
+    )
+    return machine
+
+
+def only_block(request: pytest.FixtureRequest) -> str:
+    ((block,),) = blocks_for(request).values()
+    return block
+
+
+# --- without a node -------------------------------------------------------------------------------
+
+
+def test_config_check(request, machine):
+    """The checked file is the example on the same page."""
+    machine.write("/etc/aspen/cluster-secret", CLUSTER_SECRET)
+    (machine.home / "aspen.toml").write_text(first_toml_block("reference/configuration.md"))
+    shown = machine.run(only_block(request))
+    assert "The configuration is valid." in shown
+    assert re.search(r"data_dir\t/var/lib/aspen\taspen.toml", shown)
+
+
+def test_standalone_nat_relay(request, machine):
+    by_variable = "aspen relay --listen 0.0.0.0:3340 --name relay.example.com"
+    relay = machine.start(by_variable, "relay_started", ASPEN_COOKIE=CLUSTER_SECRET)
+    assert '"status"' in machine.run("curl -sf http://192.0.2.1:3340/healthz")
+    relay.stop()
+    machine.write("/etc/aspen/cluster-secret", CLUSTER_SECRET)
+    command, fetch_metrics = only_block(request).splitlines()
+    relay = machine.start(command, "relay_started")
+    assert "aspen_relay_" in machine.run(fetch_metrics)
+    relay.stop()
+
+
+def test_auto_cluster_waits_for_peers(machine):
+    script = "aspen node run --data-dir /var/lib/aspen --auto-cluster 3"
+    waiting = machine.start(script, "found 1 of 3 nodes", ASPEN_COOKIE=CLUSTER_SECRET)
+    waiting.stop()
+    machine.run("rm -rf /var/lib/aspen")
+
+
+# --- with a node --------------------------------------------------------------------------------
+
+
+@needs("kdig")
+def test_dns_over_https_by_name(request, node):
+    shown = node.run(only_block(request))
+    assert "status: NOERROR" in shown
+    assert '"Status":0' in shown
+    assert shown.count("aspen.test.") >= 4  # the question and the answer of two queries
+
+
+def test_keys_are_denied(request, node):
+    script = only_block(request)
+    shown = node.run(fill_placeholders(script, key=[OTHER_KEY, OTHER_KEY]))
+    assert OTHER_KEY in shown
+    assert "abuse" in shown
+    *_, listing, _ = script.splitlines()
+    assert OTHER_KEY not in node.run(listing)
+
+
+def test_packets_migrate_from_another_pkarr_server(request, node):
+    node.run("aspen pkarr publish --key their.key --out packet '@ 60 A 192.0.2.7'")
+    key = node.run("aspen pkarr show their.key").strip()
+    (node.home / "packet").rename(node.home / key)
+    node.start(f"{OTHER_SERVERS} pkarr {key} both.pem", "serving")
+    node.run(f"aspen pkarr resolve {key}", code=3)
+    node.run(only_block(request), KEY=key)
+    assert "192.0.2.7" in node.run(f"aspen pkarr resolve {key}")
+    assert node.run(f"dig @192.0.2.1 -p 5300 +short {key}.aspen.local A") == "192.0.2.7\n"
+
+
+def test_iroh_dns_server_is_replaced(request, tmp_path):
+    """Another host publishes over HTTPS and queries DNS. Unlike in the guide, the certificate is
+    self-signed.
+    """
+    settings, zone = blocks_for(request)["how-to/migrate.md"]
+    settings = re.sub("^(letsencrypt|acme).*\n", "", settings, flags=re.MULTILINE)
+    with on_one_lan(tmp_path, 2) as (one, client):
+        one.write("/etc/aspen/aspen.toml", settings.replace("lets_encrypt", "self_signed"))
+        run = "aspen node run --config /etc/aspen/aspen.toml --data-dir /var/lib/aspen"
+        one.start(run, "node_started", ASPEN_COOKIE=CLUSTER_SECRET)
+        one.run(zone)
+        one.run("aspen pkarr publish --key a.key --out packet '_iroh TXT relay=https://relay.example./'")
+        key = one.run("aspen pkarr show a.key").strip()
+        curl = "curl --insecure --fail https://192.0.2.1"
+        dig = "dig @192.0.2.1 +short"
+        client.run(f"{curl}/pkarr/{key} --request PUT --data-binary @{one.home}/packet")
+        for name in (f"_iroh.{key}.irohdns.example.org", f"_iroh.{key}"):
+            assert "relay=https" in client.run(f"{dig} {name} TXT")
+        assert "203.0.113.10" in client.run(f"{dig} irohdns.example.org A")
+        client.run(f"{curl}/healthz && {curl}/readyz?for=dns")
+
+
+KEYS = {"app/": b"", "app/name": "größer".encode(), "app/octets": b"\0\xff\n", "app/leader": b"node 7"}
+"""The keys stored in Consul. A session holds the last one."""
+
+
+def real_consul(node: Machine) -> Running:
+    (node.home / "consul.hcl").write_text("disable_update_check = true\n")
+    consul = node.start("consul agent -dev -config-file consul.hcl", "cluster leadership acquired")
+    for key, value in KEYS.items():
+        (node.home / "value").write_bytes(value)
+        node.run(f"consul kv put -flags=42 {key} @value")
+    session = json.loads(node.run("curl -sf -X PUT http://127.0.0.1:8500/v1/session/create"))["ID"]
+    node.run(f"curl -sf -X PUT 'http://127.0.0.1:8500/v1/kv/{key}?acquire={session}' --data-binary @value")
+    node.run("consul kv export >consul.json")
+    return consul
+
+
+def fake_consul(node: Machine) -> Running:
+    """Start a fake that uses Consul's format, in which an empty value is null and a held key has a
+    session.
+    """
+    texts = {key: base64.b64encode(value).decode() for key, value in KEYS.items()}
+    listed = [{"LockIndex": 0, "Key": key, "Flags": 0, "Value": text or None} for key, text in texts.items()]
+    listed[-1] |= {"LockIndex": 1, "Session": "adf4238a-882b-9ddc-4a9d-5b6758e4159e"}
+    (node.home / "keys.json").write_text(json.dumps(listed))
+    exported = [{"key": key, "flags": 0, "value": text} for key, text in texts.items()]
+    (node.home / "consul.json").write_text(json.dumps(exported, indent="\t"))
+    return node.start(f"{OTHER_SERVERS} consul keys.json", "serving")
+
+
+@needs("jq")
+@pytest.mark.parametrize("start", [fake_consul, pytest.param(real_consul, marks=needs("consul"))])
+def test_keys_migrate_from_consul(request, node, start):
+    from_server, from_file = blocks_for(request)["how-to/migrate.md"]
+    consul = start(node)
+    try:
+        assert "imported 3 keys" in node.run(from_server)
+        node.run("aspen kv get app/leader", code=3)
+        assert "imported 4 keys" in node.run(from_file)
+        for key, value in KEYS.items():
+            node.run(f"aspen kv get {key} --output value")
+            assert (node.home / "value").read_bytes() == value
+    finally:
+        consul.kill()
+        node.run("aspen kv delete app/leader")
+
+
+def test_write_with_a_revision_precondition(node):
+    """This is the guide's equivalent of Consul's `-cas -modify-index=N`."""
+    node.run("aspen kv put --if-revision 0 counted one")
+    node.run("aspen kv put --if-revision 0 counted two", code=6)
+    revision = json.loads(node.run("aspen kv get --json counted"))["mod_revision"]
+    node.run(f"aspen kv put --if-revision {revision} counted two")
+    node.run(f"aspen kv put --if-revision {revision} counted three", code=6)
+    assert node.run("aspen kv get counted") == "two\n"
+
+
+@needs("etcd", "etcdctl", "jq")
+def test_keys_migrate_from_etcd(request, node):
+    script = only_block(request)
+    node.start("etcd --data-dir /var/lib/etcd", "ready to serve client requests")
+    assert "imported 0 keys" in node.run(script)
+    node.run("etcdctl put /here/one 1 && etcdctl put there 'and more' && etcdctl put nothing ''")
+    lease = node.run("etcdctl lease grant 600").split()[1]
+    node.run(f"etcdctl put --lease={lease} /services/one 192.0.2.1")
+    assert "imported 3 keys" in node.run(script)
+    assert node.run("aspen kv get /here/one") == "1\n"
+    assert node.run("aspen kv get there") == "and more\n"
+    assert node.run("aspen kv get nothing").strip() == ""
+    node.run("aspen kv get /services/one", code=3)
+
+
+def test_zone_migrates_from_another_name_server(request, node):
+    lines = ["$ORIGIN example.com.", "$TTL 300", "@ SOA ns1 hostmaster 7 3600 600 86400 60", "@ NS ns1"]
+    lines += ["ns1 A 192.0.2.1", "www A 192.0.2.80"]
+    (node.home / "example.com.db").write_text("\n".join(lines) + "\n")
+    node.run(only_block(request))
+    assert node.run("dig @192.0.2.1 -p 5300 +short www.example.com A") == "192.0.2.80\n"

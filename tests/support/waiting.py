@@ -1,0 +1,54 @@
+"""Waiting for a condition that has no event to await: `wait_until` blocks, and `eventually` is awaited.
+
+Both return the condition's value, and fail with a description of what they were waiting for. Without `what`,
+the description is the condition's source code.
+"""
+
+import asyncio
+import inspect
+from collections.abc import Callable
+from time import monotonic, sleep  # the real clock, even while a test uses `turn_clock`
+from typing import Any, TypeVar
+
+T = TypeVar("T")
+
+FASTEST_POLL_S = 0.005
+SLOWEST_POLL_S = 0.1
+
+
+def wait_until(condition: Callable[[], T], what: str = "", timeout_s: float = 30.0, poll_s: float = 0.0) -> T:
+    """Poll until `condition()` is true. `poll_s` sets a fixed interval."""
+    start_s = monotonic()
+    while not (value := condition()):
+        pause_s = _next_pause_s(start_s, timeout_s, what or condition)
+        sleep(poll_s or max(pause_s, 2 * FASTEST_POLL_S))  # the condition often asks another process
+    return value
+
+
+async def eventually(condition: Callable[[], Any], what: str = "", timeout_s: float = 60.0) -> Any:
+    """Poll until `condition()` is true. If it returns a coroutine, the coroutine's result counts."""
+    start_s = monotonic()
+    while True:
+        value = condition()
+        if inspect.iscoroutine(value):
+            value = await value
+        if value:
+            return value
+        await asyncio.sleep(_next_pause_s(start_s, timeout_s, what or condition))
+
+
+def _next_pause_s(start_s: float, timeout_s: float, what: str | Callable[[], Any]) -> float:
+    """Fail if the time is up. The pause grows, because polling slows down whatever is being polled."""
+    waited_s = monotonic() - start_s
+    if waited_s > timeout_s:
+        raise AssertionError(
+            f"not within {timeout_s:g} s: {what if isinstance(what, str) else _source(what)}"
+        )
+    return min(max(FASTEST_POLL_S, waited_s / 20), SLOWEST_POLL_S)
+
+
+def _source(condition: Callable[[], Any]) -> str:
+    try:
+        return inspect.getsource(condition).strip()
+    except (OSError, TypeError):  # a built-in method, for example
+        return repr(condition)

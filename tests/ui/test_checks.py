@@ -1,0 +1,136 @@
+"""Browser tests of health-checked addresses: "Fail over" in the record editor, and the page of a check."""
+
+import pytest
+from playwright.sync_api import Page, expect
+
+from tests.support.cli.listeners import listening
+from tests.support.e2e.browser import api, button, cells, link, look, rows, shows, token, visit, zone
+from tests.support.e2e.clients import texts
+from tests.support.e2e.cluster import running
+from tests.support.waiting import wait_until
+
+pytestmark = pytest.mark.slow
+
+FIRST = "127.0.43.1"
+SECOND = "127.0.43.2"
+BACKUP = "127.0.43.9"
+DEAD = "127.0.43.66"
+
+
+@pytest.fixture(scope="module")
+def node(tmp_path_factory):
+    with running(tmp_path_factory.mktemp("checks"), 1, settings={"ASPEN_CHECK_LOCAL": "true"}) as cluster:
+        yield cluster.nodes[0]
+
+
+@pytest.fixture
+def servers():
+    with listening(FIRST, SECOND, BACKUP) as listeners:
+        yield listeners
+
+
+@pytest.fixture
+def width(page) -> int:
+    return page.viewport_size["width"]
+
+
+def press(page: Page, name: str) -> None:
+    page.get_by_role("dialog").last.get_by_role("button", name=name, exact=True).click()
+
+
+def open_form(page: Page, zone_name: str, address: str, port: int) -> None:
+    """Choose "Fail over" for the record `www`, and enter a fast TCP check."""
+    visit(page, f"zones/{zone_name}")
+    button(page, f"Edit www A {address}").click()
+    button(page, "Fail over").click()
+    page.get_by_label("Health check").fill(f"tcp:{port}")
+    page.get_by_text("More options").click()
+    page.get_by_label("Interval").fill("0.2")
+    page.get_by_label("Timeout").fill("0.2")
+
+
+def records(node, zone_name: str) -> dict[str, list[str]]:
+    rrsets = api(node, "GET", f"/v1/zones/{zone_name}/records?name=www")["records"]
+    return {rrset["type"]: rrset["data"] for rrset in rrsets}
+
+
+def test_record_fails_over_until_the_check_ends(page, node, servers, width):
+    name = f"story{width}.example"
+    zone(node, name, ("www", "A", FIRST), ("www", "A", SECOND))
+    open_form(page, name, FIRST, servers.port)
+    page.get_by_label("Backup addresses").fill(BACKUP)
+    look(page, "check-form")
+    press(page, "Review")
+    expect(page.get_by_label("Changes to the records")).to_contain_text("ALIAS")
+    look(page, "check-review")
+    assert records(node, name) == {"A": [FIRST, SECOND]}
+    press(page, "Save")
+    shows(page, "serving primary addresses")
+
+    servers.stop(FIRST)
+    expect(rows(page, "Recent changes").first).to_contain_text("refused")
+    assert [row[1:3] for row in cells(page, "Checked addresses")] == [
+        ["failing", "no"],
+        ["passing", "yes"],
+        ["passing", "no, on standby"],
+    ]
+    look(page, "check-status")
+    wait_until(lambda: texts(node.dig(f"www.{name}.", "A"), "A") == [SECOND], "the name has failed over")
+
+    button(page, "End check").click()
+    shows(page, f"www.{name} will keep the addresses that are in DNS now")
+    press(page, "End check")
+    shows(page, "Ended the health check")
+    assert records(node, name) == {"A": [SECOND]}
+
+
+def test_declining_a_failing_check_changes_nothing(page, node, servers, width):
+    name = f"dead{width}.example"
+    zone(node, name, ("www", "A", DEAD))
+    open_form(page, name, DEAD, servers.port)
+    page.get_by_label("Backup addresses").fill("<b>spare</b>")
+    press(page, "Review")
+    shows(page, "“<b>spare</b>” is not an IPv4 or IPv6 address")
+    page.get_by_label("Backup addresses").fill("")
+    press(page, "Review")
+    press(page, "Save")
+    shows(page, "No address passes")
+    press(page, "Back")
+    expect(page.get_by_label("Health check", exact=True)).to_have_value(f"tcp:{servers.port}")
+    assert records(node, name) == {"A": [DEAD]}
+    assert node.request("GET", f"/v1/checks/www-dead{width}-example").status == 404
+
+
+def test_edit_keeps_the_other_settings(page, node, servers, width):
+    path = f"/v1/checks/edited{width}"
+    config = {"check": f"http://a.example:{servers.port}/", "addresses": [DEAD], "contains": "<i>up</i>"}
+    before = api(node, "PUT", path, {**config, "port": 80, "via": {DEAD: "127.0.43.67"}})["config"]
+    visit(page, f"services?q=edited{width}")
+    link(page, f"Health check of edited{width}").click()
+    shows(page, "<i>up</i>")
+    button(page, "Edit").click()
+    page.get_by_label("Backup addresses").fill("127.0.43.68")
+    press(page, "Review")
+    expect(page.get_by_label("Changes to the health check").locator(".added")).to_have_count(1)
+    press(page, "Save")
+    shows(page, "Saved the health check")
+    assert api(node, "GET", path)["config"] == {**before, "backups": ["127.0.43.68"]}
+    api(node, "DELETE", path)
+
+
+def test_only_administrators_see_the_controls(page, node, servers, width):
+    service = f"shared{width}"
+    zone(node, f"{service}.example", ("www", "A", FIRST))
+    config = {"check": f"tcp:{servers.port}", "addresses": [FIRST], "backups": [BACKUP], "every_ms": 500}
+    api(node, "PUT", f"/v1/checks/{service}", config)
+    secret = token(node, service, write=["zone:*", "keys:aspen/services/"])
+    visit(page, f"services?q={service}", secret)
+    expect(rows(page, "Instances").locator(".badge")).to_have_text(["passing", "standby"])
+    expect(link(page, "Health check")).to_have_count(0)
+    expect(button(page, "Check addresses")).to_have_count(0)
+    expect(button(page, "Remove")).to_have_count(0)
+    visit(page, f"zones/{service}.example")
+    button(page, f"Edit www A {FIRST}").click()
+    expect(button(page, "Add another address")).to_be_visible()
+    expect(button(page, "Fail over")).to_have_count(0)
+    api(node, "DELETE", f"/v1/checks/{service}")

@@ -1,0 +1,318 @@
+"""Browser tests of creating, signing, importing, transferring and deleting zones."""
+
+import os
+import re
+import shutil
+import subprocess
+
+import pytest
+from dns.rcode import NOERROR, NXDOMAIN, REFUSED
+from playwright.sync_api import expect
+
+from tests.support.dns.name_servers import NameServer
+from tests.support.e2e.browser import (
+    api,
+    button,
+    cells,
+    choose,
+    downloaded,
+    enter,
+    link,
+    look,
+    shows,
+    token,
+    visit,
+    zone,
+)
+from tests.support.e2e.clients import HOST
+from tests.support.e2e.cluster import running
+
+pytestmark = pytest.mark.slow
+
+FILE = "$ORIGIN {}.\n@ 60 SOA ns1 me 1 7200 900 86400 60\n@ 60 NS ns1\nns1 60 A 192.0.2.53\nwww 60 A {}\n"
+CHECKERS = {"BIND": "named-checkconf {}", "Knot": "knotc -c {} conf-check", "NSD": "nsd-checkconf {}"}
+
+
+@pytest.fixture(scope="module")
+def registry():
+    """Serve `example.` and act as the node's resolver. Servers found through NS records use port 53."""
+    address = "127.53.{}.{}".format(*divmod(os.getpid() % 65_536, 256))
+    records = {("example.", "NS"): ["ns.example."], ("ns.example.", "A"): [address]}
+    try:
+        server = NameServer(records, "example.", at=(address, 53))
+    except OSError:
+        pytest.skip("port 53 can't be used")
+    with server:
+        yield server
+
+
+@pytest.fixture(scope="module")
+def node(tmp_path_factory, registry):
+    settings = {"ASPEN_DNS_SERVER_RESOLVERS": registry.address, "ASPEN_DNS_SERVER_QUERY_LOG_EVERY": "2"}
+    with running(tmp_path_factory.mktemp("ui"), 1, settings=settings) as one:
+        yield one.nodes[0]
+
+
+@pytest.fixture
+def name(page, request):
+    return f"{request.node.originalname.split('_')[-1]}-{page.viewport_size['width']}.example"
+
+
+def answers(node, name: str, kind: str = "A") -> list[str]:
+    return [each.to_text() for rrset in node.dig(name, kind).answer for each in rrset]
+
+
+def pick(page, text: str, encoding: str = "utf-8") -> None:
+    file = {"name": "export.txt", "mimeType": "text/plain", "buffer": text.encode(encoding)}
+    page.get_by_label("Zone file").set_input_files(file)
+
+
+def test_web_server_mail_and_signed_delegation_of_a_bakery(page, node, registry, name):
+    registry.rcode = NXDOMAIN
+    link(page, "New zone").click()
+    page.get_by_label("Domain name").fill(f"https://www.{name}/")
+    page.get_by_label("Mail server").fill("mail.provider.example")
+    enter(page.get_by_label("Web server address"), "192.0.2.800")
+    shows(page, "is not a valid IP address")
+    page.get_by_label("Web server address").fill("192.0.2.80")
+    page.reload()
+    assert ["www", "CNAME", f"{name}."] in cells(page, "Records of the new zone")
+    look(page, "new")
+    button(page, f"Create {name}").click()
+    shows(page, "The domain is new, so you can add its DS record now")
+    look(page, "registrar")
+    assert answers(node, f"www.{name}")[-1] == "192.0.2.80"
+    assert answers(node, name, "MX") == ["10 mail.provider.example."]
+
+    link(page, "All steps").click()
+    page.context.grant_permissions(["clipboard-read", "clipboard-write"])
+    fields = []
+    for what in ("key tag", "algorithm", "digest type", "digest"):
+        (copy := page.get_by_role("button", name=f"Copy {what}", exact=True)).click()
+        expect(copy).to_have_text("Copied")
+        fields.append(page.evaluate("navigator.clipboard.readText()"))
+    registry.rcode = NOERROR
+    button(page, "Check now").click()
+    shows(page, "Last checked today at")
+    look(page, "signing")
+    registry.records[f"{name}.", "DS"] = [" ".join(fields)]
+    button(page, "Check now").click()
+    expect(page.locator(".steps .done")).to_have_count(4)
+    assert {each["state"] for each in api(node, "GET", f"/v1/zones/{name}/dnssec")["steps"]} == {"done"}
+
+    choose(page, "Actions", "Delete")
+    shows(page, "may still have a DS record")
+    look(page, "delete")
+    page.get_by_label("to confirm").fill(name)
+    assert b"192.0.2.80" in downloaded(page, button(page, "Delete zone"))
+    shows(page, f"Deleted {name}")
+    assert not answers(node, name)
+    button(page, "Undo").click()
+    shows(page, f"Restored {name}")
+    assert answers(node, name) == ["192.0.2.80"]
+
+
+def test_signing_waits_for_caches_if_the_domain_is_known(page, node, registry, name):
+    zone(node, name)
+    registry.rcode = NOERROR
+    visit(page, f"zones/{name}/signing")
+    button(page, "Enable DNSSEC").click()
+    shows(page, "didn’t confirm that this domain is new")
+    expect(page.get_by_text("Key tag")).to_have_count(0)
+    look(page, "signing-waits")
+    for registry.rcode, told in (
+        (NXDOMAIN, "Waiting for your registrar"),
+        (REFUSED, "Can’t query the parent zone"),
+    ):
+        expect(page.locator("[aria-busy=true]")).to_have_count(0)
+        button(page, "Check now").click()
+        shows(page, told)
+    button(page, "Confirm that the DS record is published").click()
+    expect(page.locator(".steps .done")).to_have_count(4)
+    for opener, action, step in (
+        ("Roll over key", "Start", "Publish"),
+        ("Disable DNSSEC", "Start", "Remove"),
+    ):
+        button(page, opener).click()
+        button(page, action).click()
+        expect(page.locator("[aria-current=step] h2")).to_contain_text(step)
+    button(page, "Disable immediately").click()
+    button(page, "Disable DNSSEC now").click()
+    expect(button(page, "Enable DNSSEC")).to_be_visible()
+    assert not answers(node, name, "DNSKEY")
+
+
+def test_files_are_shown_before_they_are_imported(page, node, name):
+    visit(page, "zones/new/file")
+    pick(page, FILE.format(name, "nowhere"))
+    shows(page, "Line 5: ")
+    pick(page, FILE.format(name, "192.0.2.1").replace("\n", "\r\n"), "utf-16")
+    shows(page, "4 records to add")
+    look(page, "file")
+    button(page, f"Create {name}").click()
+    link(page, "View records").click()
+    choose(page, "Actions", "Import zone file")
+    pick(page, FILE.format(name, "192.0.2.2") + "; Grüße\n", "cp1252")
+    expect(page.locator("dialog .added")).to_contain_text(["192.0.2.2"])
+    look(page, "import")
+    page.get_by_role("button", name="Import", exact=True).click()
+    shows(page, "Imported export.txt")
+    assert answers(node, f"www.{name}") == ["192.0.2.2"]
+    button(page, "Undo").click()
+    shows(page, "Undid the import")
+    choose(page, "Actions", "Disable")
+    shows(page, f"Disabled {name}")
+    assert not answers(node, f"www.{name}")
+    button(page, "Undo").click()
+    shows(page, f"Enabled {name}")
+    assert answers(node, f"www.{name}") == ["192.0.2.1"]
+
+
+@pytest.mark.parametrize("page", [390], indirect=True)
+def test_a_catalog_is_consumed(page, node, single, name):
+    (other,) = single.nodes
+    catalog = f"catalog-{name}"
+    zone(other, catalog, ("version", "TXT", "2"), ("member.zones", "PTR", f"{name}."))
+    zone(other, name, ("www", "A", "192.0.2.9"))
+    for each in (catalog, name):
+        api(other, "PATCH", f"/v1/zones/{each}", {"settings": {"transfer_acl": [HOST]}})
+    visit(page, "zones/new/catalog")
+    page.get_by_label("Catalog zone name").fill(catalog)
+    look(page, "catalog")
+    enter(page.get_by_label("Server addresses"), f"{HOST}:{other.dns_port}")
+    shows(page, "1 member listed.")
+    assert answers(node, f"www.{name}") == ["192.0.2.9"]
+    api(
+        other, "POST", f"/v1/zones/{catalog}/records", {"changes": [{"op": "delete", "name": "member.zones"}]}
+    )
+    button(page, "Retransfer").click()
+    shows(page, "The removal of 1 zone must be confirmed")
+    look(page, "held")
+    button(page, "Confirm removals").click()
+    button(page, "Delete 1 zone").click()
+    expect(button(page, "Confirm removals")).to_have_count(0)
+    button(page, "Stop consuming").click()
+    shows(page, f"Stopped consuming {catalog}")
+
+
+def test_a_zone_is_copied_by_and_from_another_server(page, node, single, name, tmp_path):
+    (other,) = single.nodes
+    zone(other, name, ("www", "A", "192.0.2.9"))
+    api(other, "PATCH", f"/v1/zones/{name}", {"settings": {"transfer_keys": [name]}})
+    visit(page, "zones/new/server")
+    page.get_by_label("Domain name").fill(name)
+    page.get_by_label("Secondary zone").check()
+    enter(page.get_by_label("Server address"), f"{HOST}:{other.dns_port}")
+    shows(page, "must allow zone transfers")
+    page.get_by_text("Use a TSIG key").click()
+    page.get_by_label("Key name").fill(name)
+    enter(page.get_by_label("Secret", exact=True), api(other, "PUT", f"/v1/tsig-keys/{name}", {})["secret"])
+    shows(page, "records to add")
+    look(page, "server")
+    button(page, f"Create {name}").click()
+    link(page, "Settings").click()
+    button(page, "Retransfer").click()
+    shows(page, f"Transferred {name} at serial")
+    button(page, "Promote to primary").click()
+    shows(page, "is now a primary zone")
+    assert answers(node, f"www.{name}") == ["192.0.2.9"]
+
+    button(page, "Add secondary").click()
+    enter(page.get_by_label("IP address"), secondary := f"{HOST}:{other.dns_port}")
+    for program, checker in CHECKERS.items():
+        page.get_by_label("Server software").select_option(program)
+        (tmp_path / program).write_text(lines := page.locator("dialog code").inner_text() + "\n")
+        if shutil.which(checker.split()[0]):
+            subprocess.run(checker.format(program).split(), cwd=tmp_path, check=True)
+    look(page, "secondary")
+    page.keyboard.press("Escape")
+    key, secret = re.findall(r'name: (\S+)\n.*\n  secret: "(.*)"', lines)[0]
+    api(other, "PUT", f"/v1/tsig-keys/{key}", {"secret": secret})
+    api(other, "POST", f"/v1/zones/{name}/import?from={HOST}:{node.dns_port}%23{key}")
+    assert cells(page, "Secondaries")[0][:2] == [secondary, key]
+    page.get_by_label("Allow queries from").fill("127.0.0.0/8")
+    page.reload()
+    look(page, "settings")
+    button(page, "Save 1 change").click()
+    shows(page, "Saved 1 change")
+    button(page, "Remove").click()
+    shows(page, "No secondaries")
+    now = api(node, "GET", f"/v1/zones/{name}")["settings"]
+    assert (now["query_acl"], now["notify"], now["transfer_keys"]) == (["127.0.0.0/8"], [], [])
+
+
+def test_settings_turn_on_address_rotation(page, node, name):
+    zone(node, name)
+    visit(page, f"zones/{name}/settings")
+    page.get_by_label("Rotate addresses").select_option("on")
+    button(page, "Save 1 change").click()
+    shows(page, "Saved 1 change")
+    assert api(node, "GET", f"/v1/zones/{name}")["settings"]["rotate_addresses"] is True
+
+
+def test_settings_keep_the_types_of_a_self_rule_together(page, node, name):
+    zone(node, name)
+    visit(page, f"zones/{name}/settings")
+    page.get_by_label("Keys that may update their own name").fill("*.lan A,AAAA; pc.lan TXT")
+    button(page, "Save 1 change").click()
+    shows(page, "Saved 1 change")
+    assert api(node, "GET", f"/v1/zones/{name}")["settings"]["update_self"] == ["*.lan A,AAAA", "pc.lan TXT"]
+
+
+def test_key_list_shows_the_zones_of_self_rules(page, node, name):
+    zone(node, name)
+    api(node, "PUT", f"/v1/tsig-keys/pc.{name}", {})
+    api(node, "PATCH", f"/v1/zones/{name}", {"settings": {"update_self": [f"*.{name} A"]}})
+    visit(page, "cluster/access")
+    button(page, f"Remove pc.{name}").click()
+    shows(page, f"Transfers and updates of {name} that use this key")
+
+
+def test_settings_warn_of_unsigned_updates(page, node, name):
+    zone(node, name)
+    visit(page, f"zones/{name}/settings")
+    page.get_by_label("Allow dynamic updates from").fill("::/0")
+    button(page, "Save 1 change").click()
+    shows(page, "Anyone can change this zone")
+    shows(page, "open to unsigned updates")
+    look(page, "open-updates")
+
+
+def test_the_list_and_what_is_left_for_a_reader(page, node, name):
+    zone(node, name := f"xn--bcher-kva.{name}")
+    for _ in range(10):
+        node.dig(name, "SOA")
+    page.reload()
+    look(page, "list")
+    page.get_by_label("Filter zones").fill(f"www.{name.encode().decode('idna')}")
+    assert [row[1:5] for row in cells(page, "Zones")] == [["active", "unsigned", "2", "10"]]
+    visit(page, "zones", token(node, name.split(".")[1], read=[f"zone:{name}"]))
+    assert len(cells(page, "Zones")) == 1
+    expect(link(page, "New zone")).to_have_count(0)
+    for part, why in (("signing", "Changing DNSSEC requires"), ("settings", "Editing requires")):
+        visit(page, f"zones/{name}/{part}")
+        shows(page, why)
+        expect(page.locator("main").get_by_role("button")).to_have_text(["Actions"])
+    look(page, "reader")
+
+
+@pytest.mark.parametrize("page", [1400], indirect=True)
+def test_the_root_opens_and_the_catalog_needs_the_right_to_all_zones(page, node):
+    api(node, "POST", "/v1/zones", {"name": ".", "nameservers": ["ns.example."]})
+    visit(page, "zones/.")
+    assert ["@", "NS", "ns.example."] in [row[:3] for row in cells(page, "Records of")]
+    api(node, "DELETE", "/v1/zones/...")
+
+    api(
+        node,
+        "POST",
+        "/v1/zones/catalog.example/catalog",
+        {"settings": {"notify": [f"{HOST}:{node.dns_port}"]}},
+    )
+    visit(page, "zones/catalog.example", token(node, "catalog", write=["zone:catalog.example"]))
+    shows(page, "requires write permission for all zones")
+    sort_buttons = ["Name", "Type", "Value", "TTL"]
+    expect(page.locator("main").get_by_role("button")).to_have_text(["Actions", *sort_buttons])
+    api(node, "DELETE", "/v1/zones/catalog.example")
+    shows(page, "Restoring this zone requires")
+    expect(button(page, "Restore zone")).to_have_count(0)
