@@ -14,6 +14,7 @@ import structlog
 
 from aspen.cluster.proposer import ClusterProposer
 from aspen.errors import ProposalError
+from aspen.identity import EndpointId
 from aspen.limits import CLUSTER_LEVEL_CHECK_MS, CLUSTER_LEVEL_FAST_CHECK_MS
 from aspen.state.level import CLUSTER_SETTING, MEMBER_SETTING, MEMBER_SETTINGS, cluster_level, member_level
 from aspen.state.level import DASHBOARD_SETTING as DASHBOARD_SETTING
@@ -53,11 +54,13 @@ class MemberSettingsUpdater:
         proposer: ClusterProposer,
         own_level: int,
         published: Mapping[str, bytes],
+        reachable_nodes: Callable[[], set[tuple[EndpointId, str]]],
         record_membership: Callable[[], Awaitable[None]] | None = None,
     ) -> None:
         """`own_level` is this member's feature level.
 
         `published` maps setting name templates, such as `DASHBOARD_SETTING`, to this member's values.
+        `reachable_nodes` returns the endpoint ID and incarnation of each node that this member can reach.
         `record_membership` brings the audit log up to date with the membership.
         """
         self._proposer = proposer
@@ -65,6 +68,7 @@ class MemberSettingsUpdater:
         self._settings = proposer.settings
         self._own_level = own_level
         self._published = published
+        self._reachable_nodes = reachable_nodes
         self._record_membership = record_membership
 
     async def update(self) -> None:
@@ -84,7 +88,7 @@ class MemberSettingsUpdater:
         if not consensus.is_leader:
             return
         lowest_level = min(member_level(settings, node_id) for node_id in members)
-        if lowest_level > cluster_level(settings):
+        if lowest_level > cluster_level(settings) and self._are_published_levels_current():
             await self._proposer.propose(SettingPut(CLUSTER_SETTING, b"%d" % lowest_level))
             log.info("feature_level_raised", level=lowest_level)
         if self._record_membership is not None:
@@ -95,6 +99,18 @@ class MemberSettingsUpdater:
             current_names = {template.format(node_id) for node_id in members}
             for name in settings.under(prefix).keys() - current_names:
                 await self._proposer.propose(SettingDelete(name))
+
+    def _are_published_levels_current(self) -> bool:
+        """Return True if every member is still running the process that published its level.
+
+        A member that has stopped or restarted since may have been rolled back to a version with a lower
+        level. A process publishes its level before its incarnation, so the latter vouches for the former.
+        """
+        reachable = self._reachable_nodes()
+        return all(
+            (member.endpoint_id, member_process(self._settings, member.node_id).incarnation) in reachable
+            for member in self._consensus.roster.members
+        )
 
     async def run_forever(self) -> None:
         while True:

@@ -12,7 +12,8 @@ from typing import Final
 import structlog
 from prometheus_client.metrics_core import Metric
 
-from aspen.limits import NET_TCP_BIND_RETRY_MS
+from aspen.identity import EndpointId
+from aspen.limits import NET_MEMBER_TIMEOUT_MS, NET_TCP_BIND_RETRY_MS
 from aspen.nat_relay.client import RelayPool
 from aspen.nat_relay.core import MAC_CONTEXT
 from aspen.net.channel import Service
@@ -83,6 +84,17 @@ class Network(Part):
 
     def hello(self) -> Hello:
         return Hello(PROTOCOL_VERSION, self.node.consensus.cluster_id, self.node.node_id, self.incarnation)
+
+    def reachable_nodes(self) -> set[tuple[EndpointId, str]]:
+        """Return the endpoint ID and incarnation of every reachable node, including this one.
+
+        An incarnation is a random ID that changes whenever the node restarts.
+        """
+        return {(self.node.identity.endpoint_id, self.incarnation.hex())} | {
+            (connection.endpoint_id, connection.incarnation.hex())
+            for connection in self.endpoint.connections()
+            if connection.silent_s * 1000 < NET_MEMBER_TIMEOUT_MS
+        }
 
     def admit(self, peer: AuthenticatedPeer) -> str | None:
         """Return the reason to reject a peer's Raft connection, or None to accept it."""

@@ -42,7 +42,7 @@ class Replication(Part):
         dashboard = config.admin_addr if config.admin_addr is not None else config.http_addr
         published = {DASHBOARD_SETTING: dashboard.encode(), PROCESS_SETTING: msgspec.json.encode(process)}
         self._level = MemberSettingsUpdater(
-            node.cluster_proposer, LEVEL, published, node.membership_audit.catch_up
+            node.cluster_proposer, LEVEL, published, network.reachable_nodes, node.membership_audit.catch_up
         )
         node.auditor.update_level = self._level.update
         self.divergence = Divergence(node.hashes, node.cluster_proposer)

@@ -30,7 +30,6 @@ from aspen.http.admin.cluster import (
 from aspen.http.admin.health import Check, HealthState
 from aspen.http.server.listeners import HttpServer
 from aspen.identity import EndpointId
-from aspen.limits import NET_MEMBER_TIMEOUT_MS
 from aspen.node.base import NodeBase, Part
 from aspen.node.dns import NodeDns
 from aspen.node.network import Network
@@ -98,7 +97,7 @@ class NodeStatus(Part):
     def reachability(self) -> Reachability:
         """Return which members are reachable from this node, and what that means for the quorum."""
         roster = self._consensus.roster
-        reachable = {key for key, _incarnation in self._reachable_nodes()}
+        reachable = {key for key, _incarnation in self._network.reachable_nodes()}
         names = {member.node_id: self._get_process(member).name for member in roster.members}
         reachable_ids = {member.node_id for member in roster.members if member.endpoint_id in reachable}
         return compute_reachability(roster, reachable_ids, names, self._consensus.shell.disk_faults.by_member)
@@ -107,20 +106,9 @@ class NodeStatus(Part):
         is_self = member.node_id == self.node.node_id
         return self._process if is_self else member_process(self._settings, member.node_id)
 
-    def _reachable_nodes(self) -> set[tuple[EndpointId, str]]:
-        """Return the endpoint ID and incarnation of every reachable node, including this one.
-
-        An incarnation is a random ID that changes whenever the node restarts.
-        """
-        return {(self.node.identity.endpoint_id, self._process.incarnation)} | {
-            (connection.endpoint_id, connection.incarnation.hex())
-            for connection in self._network.endpoint.connections()
-            if connection.silent_s * 1000 < NET_MEMBER_TIMEOUT_MS
-        }
-
     def reachable_spares(self) -> list[int]:
         """Return the IDs of the reachable learners that are waiting for promotion."""
-        reachable = self._reachable_nodes()
+        reachable = self._network.reachable_nodes()
         roster = self._consensus.roster
         spares = []
         for member in roster.members:
@@ -136,7 +124,7 @@ class NodeStatus(Part):
         driver = consensus.driver
         roster = consensus.roster
         reachability = self.reachability()
-        reachable_nodes = self._reachable_nodes()
+        reachable_nodes = self._network.reachable_nodes()
         dns_status = None
         if dns is not None:
             host, port = dns.address

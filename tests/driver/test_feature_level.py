@@ -25,6 +25,19 @@ async def test_cluster_level_is_the_minimum_of_its_members(members):
     assert cluster_level(leader.settings) == 2
 
 
+@pytest.mark.parametrize("incarnation", [None, "another"], ids=["stopped", "restarted"])
+async def test_level_waits_for_a_member_that_may_have_been_rolled_back(members, leader, incarnation):
+    for node_id in (2, 3):
+        await members[node_id].announce(2)
+    await leader.consensus.read_barrier()
+    await leader.announce(2, incarnations={3: incarnation})
+    assert cluster_level(leader.settings) == 1
+    await members[3].announce(2, incarnation="another")
+    await leader.consensus.read_barrier()
+    await leader.announce(2, incarnations={3: "another"})
+    assert cluster_level(leader.settings) == 2
+
+
 async def test_level_1_members_need_no_announcement(members, leader):
     before = leader.driver.raw.commit_index
     for member in members.values():

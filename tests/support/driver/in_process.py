@@ -184,10 +184,20 @@ class Member:
             raw.tick()
         self.consensus.shell.wake()
 
-    async def announce(self, level: int, dashboard: bytes = b"", **process: str) -> None:
-        """Announce this member once with the given feature level. A leader also acts on the announcements."""
+    async def announce(self, level: int, dashboard: bytes = b"", incarnations=None, **process: str) -> None:
+        """Announce this member once with the given feature level. A leader also acts on the announcements.
+
+        `incarnations` maps the IDs of members that have restarted to their new incarnations, or to None
+        for those that are unreachable.
+        """
+
+        def reachable_nodes():
+            members = self.consensus.roster.members
+            running = {each.endpoint_id: (incarnations or {}).get(each.node_id, "") for each in members}
+            return {(key, incarnation) for key, incarnation in running.items() if incarnation is not None}
+
         announced = {DASHBOARD_SETTING: dashboard, PROCESS_SETTING: msgspec.json.encode(process)}
-        await MemberSettingsUpdater(self.proposer, level, process and announced).update()
+        await MemberSettingsUpdater(self.proposer, level, process and announced, reachable_nodes).update()
 
     def knows_of(self, node_id: int) -> tuple[str, str]:
         """Return the name and version that this member has recorded for another."""

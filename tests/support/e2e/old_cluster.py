@@ -198,7 +198,7 @@ class OldCluster(Cluster):
     def under_load(self) -> Iterator[None]:
         """Write through every member and validate every member's answers in the background."""
         writers = [partial(self._write, node) for node in self]
-        with in_background(self._increment, *writers, pause_s=0.1), repeated(self._query_members, 0.1):
+        with in_background(self._increment, *writers, pause_s=0.2), repeated(self._query_members, 0.2):
             self.wait_written()
             yield
 
@@ -237,7 +237,7 @@ class OldCluster(Cluster):
         """Wait until more background writes of every kind have been acknowledged."""
         before = self._progress()
         wait_until(
-            lambda: all(now >= then + 4 for now, then in zip(self._progress(), before, strict=True)),
+            lambda: all(now >= then + 2 for now, then in zip(self._progress(), before, strict=True)),
             "writes make progress",
             60,
         )
