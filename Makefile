@@ -2,15 +2,18 @@
 #
 #   make run             start a single node on this machine
 #   make cluster         start a three-node cluster on this machine
-#   make test            run all tests except those marked `long`
-#   make test-quick      run only the fastest tests
-#   make test-installed  run the `long` and `installed` tests against the wheel, with the newest dependencies
+#   make test            run the tests that have no tier marker, from source (see tests/README.md)
+#   make test-all        also run those and the `slow` tests against the wheel, as CI does; fails on unexpected skips
+#   make test-installed  run only the half of test-all that uses the wheel, which has the newest dependencies
+#   make test-nightly    run everything that is too slow for CI, with larger sizes and new seeds (SEED=… repeats a run)
 #   make lint            check formatting, lint rules, types and import layers
+#   make audit           look up the pinned dependencies in a database of known vulnerabilities
 #   make lowest          test a cluster with the lowest dependency versions that pyproject.toml allows (needs python3.11)
 #   make bench           benchmark the wheel against iroh-dns-server, Knot and etcd; SOURCE=1 uses the source instead
 #   make sim             run the Raft simulator (SEEDS=200 START=1)
 #   make mutants         mutation testing: check that the simulator or a test catches each broken condition in the Raft core
 #   make faults          inject faults into real nodes and check the clients' history (SECONDS=180); WHEEL=1 uses the wheel
+#   make lost-disks      repeatedly destroy the disk of a real node (SECONDS=1800)
 #   make soak            soak test under fault injection; checks for data loss and memory growth (SECONDS=3600)
 #   make scripts         run Raft test scripts in etcd-raft's data-driven format (DIR=…)
 #   make docs            build the documentation site in build/docs; warnings are errors
@@ -33,7 +36,8 @@ PYTHON ?= $(shell for p in /usr/bin/python3 python3 python3.13 python3.12 python
 
 ARGS ?=
 
-.PHONY: run cluster test test-quick test-installed wheel lint lowest docs pages manifest sim mutants faults soak bench scripts fmt clean venv install uninstall deb test-deb
+.PHONY: run cluster test test-all test-installed test-nightly wheel lint audit lowest docs pages manifest sim mutants
+.PHONY: faults lost-disks soak bench scripts fmt clean venv install uninstall deb test-deb
 .DEFAULT_GOAL := run
 
 # ASPEN_DEV_MAKE tells `aspen dev` which target started it, so that its hints can suggest make commands.
@@ -58,22 +62,29 @@ wheel: $(INSTALLED)/.installed
 PYTEST := python -m pytest --numprocesses auto --maxprocesses 8 --dist loadfile --no-loadscope-reorder
 
 # Tests start hundreds of processes. Enable bytecode caching so that each one doesn't recompile every module.
-test test-quick test-installed mutants lowest: export PYTHONDONTWRITEBYTECODE :=
+test test-installed mutants lowest: export PYTHONDONTWRITEBYTECODE :=
 test: $(VENV)/.installed-test $(VENV)/.test-programs
 	$(BIN)/$(PYTEST) -m "not slow" $(ARGS)
 
-test-quick: $(VENV)/.installed-test
-	$(BIN)/$(PYTEST) -m "not slow" --quick $(ARGS)
-
 test-installed: export PYTHONSAFEPATH := 1
 test-installed: wheel $(VENV)/.test-programs build/clients/.installed
-	$(INSTALLED)/bin/$(PYTEST) -m "long or installed" --loop asyncio $(ARGS)
+	$(INSTALLED)/bin/$(PYTEST) -m "not source" $(ARGS)
 
-lint: $(VENV)/.installed-test
+test-all: build/clients/.installed
+	$(MAKE) --keep-going test test-installed ARGS='--strict-skips $(ARGS)'
+
+test-nightly: $(VENV)/.installed-test $(VENV)/.test-programs build/clients/.installed
+	scripts/nightly.sh $(SEED)
+
+lint: $(VENV)/.installed-test scripts/javascript/node_modules/.installed
 	$(BIN)/ruff format --check .
 	$(BIN)/ruff check .
 	$(BIN)/mypy
 	$(BIN)/lint-imports
+	$(BIN)/python scripts/javascript/lint.py
+
+audit: build/audit/.installed
+	build/audit/bin/python scripts/audit.py
 
 LOWEST := build/lowest
 lowest: $(LOWEST)/.installed
@@ -117,6 +128,10 @@ faults: export PYTHONDONTWRITEBYTECODE :=
 faults: $(if $(WHEEL),$(INSTALLED)/.installed,$(VENV)/.installed-test)
 	$(if $(WHEEL),$(INSTALLED)/bin,$(BIN))/python tests/faults/run.py --seconds $(SECONDS) $(ARGS)
 
+lost-disks: SECONDS := 1800
+lost-disks: $(VENV)/.installed-test
+	$(BIN)/python tests/faults/lost_disks.py --seconds $(SECONDS) $(ARGS)
+
 soak: SECONDS := 3600
 soak: $(VENV)/.installed-test
 	$(BIN)/python tests/soak/run.py --seconds $(SECONDS) $(ARGS)
@@ -126,7 +141,8 @@ scripts: $(VENV)/.installed-test
 	$(BIN)/python tests/raft/run_scripts.py $(ARGS) $(DIR)
 
 clean:
-	rm -rf $(VENV) build dist .mypy_cache .ruff_cache .pytest_cache .hypothesis .import_linter_cache
+	rm -rf $(VENV) build dist scripts/javascript/node_modules
+	rm -rf .mypy_cache .ruff_cache .pytest_cache .hypothesis .import_linter_cache
 	find . -name __pycache__ -type d -not -path './.git/*' -prune -exec rm -rf {} +
 
 venv: $(VENV)/.installed
@@ -144,7 +160,7 @@ deb:
 
 test-deb: deb $(VENV)/.installed-test
 	@scripts/test-programs.sh lintian mmdebstrap
-	$(BIN)/python -m pytest --exitfirst --verbose tests/packaging/deb_life_cycle.py $(ARGS)
+	$(BIN)/python -m pytest --nightly --exitfirst --verbose tests/packaging/test_deb_life_cycle.py $(ARGS)
 
 $(VENV)/bin/pip:
 	@test -n "$(PYTHON)" || { echo "Aspen needs Python 3.11 or newer with venv (on Debian: apt-get install python3-venv), or set PYTHON=…"; exit 1; }
@@ -177,6 +193,18 @@ $(VENV)/.installed-test: $(NEEDED) | $(VENV)/bin/pip
 build/clients/.installed: tests/clients.txt scripts/test-clients.sh | $(VENV)/bin/pip
 	@echo "Installing certbot, octoDNS, Ansible and dnsviz, which tests run as clients."
 	@scripts/test-clients.sh $(VENV) $(@D)
+	@touch $@
+
+build/audit/.installed: | $(VENV)/bin/pip
+	@echo "Installing pip-audit."
+	@$(BIN)/python -m venv --clear $(@D)
+	@PIP_CONSTRAINT= $(@D)/bin/pip install --quiet --disable-pip-version-check pip-audit
+	@touch $@
+
+scripts/javascript/node_modules/.installed: scripts/javascript/package.json
+	@command -v npm >/dev/null || { echo "Linting JavaScript needs Node.js (on Debian: apt-get install npm)."; exit 1; }
+	@echo "Installing ESLint and TypeScript."
+	@npm install --prefix scripts/javascript --loglevel error --no-audit --no-fund --no-package-lock --ignore-scripts
 	@touch $@
 
 $(VENV)/.test-programs: scripts/test-programs.sh | $(VENV)/bin/pip

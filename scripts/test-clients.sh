@@ -23,14 +23,11 @@ for program in ansible certbot dnsviz lexicon octodns-sync; do
   ln -s "../bin/$program" "$folder/programs/"
 done
 
-# Debian has no package for Helm. If it is missing, the chart's tests are skipped.
-if ! command -v helm >/dev/null && command -v micromamba >/dev/null; then
-  micromamba create --quiet --yes --prefix "$(realpath "$folder")/helm" --channel conda-forge kubernetes-helm
-  ln -s ../helm/bin/helm "$folder/programs/"
-fi
-
-# Nor has it one for oauth2-proxy, which only a test at full size needs.
-if [[ -n ${FULL_SIZE:-} ]] && ! command -v oauth2-proxy >/dev/null && command -v micromamba >/dev/null; then
-  micromamba create --quiet --yes --prefix "$(realpath "$folder")/oauth2-proxy" --channel conda-forge oauth2-proxy
-  ln -s ../oauth2-proxy/bin/oauth2-proxy "$folder/programs/"
+# Debian has no packages for these. Without micromamba, their tests run only if they are on the PATH.
+if command -v micromamba >/dev/null; then
+  micromamba create --quiet --yes --prefix "$(realpath "$folder")/conda" --channel conda-forge \
+    kubernetes-helm oauth2-proxy traefik
+  for program in helm oauth2-proxy traefik; do
+    ln -s "../conda/bin/$program" "$folder/programs/"
+  done
 fi

@@ -9,7 +9,6 @@ packages=(make python3 python3-venv git bind9-dnsutils bind9-utils knot-dnssecut
   kea-dhcp-ddns-server dnsperf dnsdist util-linux-extra)
 packages+=(man-db zsh fish "$@")
 command -v npm >/dev/null || packages+=(nodejs npm)
-[[ -z ${FULL_SIZE:-} ]] || packages+=(postgresql patroni python3-etcd)
 
 if ! command -v dpkg-query >/dev/null; then
   echo "Tests are skipped if a program that they need is missing. The Debian packages are: ${packages[*]}"

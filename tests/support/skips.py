@@ -1,7 +1,7 @@
 """A pytest plugin that fails the run if a test is skipped for a reason that `tests/skips.toml` doesn't list.
 
-It is active if `STRICT_SKIPS` is set, as it is in CI. Without it, a program that fails to install would only
-turn its tests into skips.
+`make test-all` and `make test-nightly` enable it with `--strict-skips`. Without it, a missing privilege or a
+program that fails to install would only turn tests into skips.
 """
 
 import re

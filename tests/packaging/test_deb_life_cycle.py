@@ -1,8 +1,7 @@
 """Installs, upgrades, removes and purges the Debian package on an empty Debian that runs systemd.
 
-`make test-deb` builds the package and runs this file. It takes several minutes, so its name keeps it out of
-the other test runs. The tests share one machine and must run in order. The machine has no network, no
-compiler and no pip.
+`make test-deb` builds the package and runs only this file. The tests share one machine and must run in order.
+The machine has no network, no compiler and no pip.
 
 The upgrade starts from a copy of the package with a lower version. To start from a real earlier package
 instead, set ASPEN_PREVIOUS_DEB to its path.
@@ -21,6 +20,8 @@ import pytest
 
 from tests.support.cli.documented import ROOT, blocks_for
 from tests.support.packaging.booted import Machine, booted, skip_unless_systemd_boots
+
+pytestmark = pytest.mark.nightly
 
 SERVICE = "aspen.service"
 INSTANCE = "aspen@two.service"
