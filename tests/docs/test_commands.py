@@ -24,7 +24,15 @@ import typer
 import yaml
 
 from aspen.cli.main import app
-from tests.support.cli.documented import PAGES, ROOT, allocate_port_ranges, blocks, run, running_cluster
+from tests.support.cli.documented import (
+    PAGES,
+    ROOT,
+    allocate_port_ranges,
+    blocks,
+    commands_run_by_ci,
+    run,
+    running_cluster,
+)
 
 pytestmark = pytest.mark.usefixtures("empty_folder_and_environment")
 
@@ -63,7 +71,7 @@ def test_run_by_marks_name_a_test_that_uses_the_block():
         text = (ROOT / file).read_text("utf-8")
         if file == ".ci/run":
             for line in block.code.splitlines():
-                assert f"\n{line.partition(' #')[0].rstrip()} " in text, line
+                assert line.partition(" #")[0].rstrip() in commands_run_by_ci()
         else:
             test = re.search(rf"def {name}\(.*?(?=^\S\w|\Z)", text, re.MULTILINE | re.DOTALL)
             assert test, f"there is no {block.what}"

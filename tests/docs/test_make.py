@@ -1,7 +1,6 @@
 """Runs the documented Makefile targets in a checkout on an isolated machine.
 
-Slow targets get a smaller workload through their variables. The full `make test` is not run here, because
-these tests are part of it; `.ci/run` runs it.
+Slow targets get a smaller workload through their variables. `.ci/run` runs the whole `make test`.
 """
 
 import shutil
@@ -9,7 +8,7 @@ import sys
 
 import pytest
 
-from tests.support.cli.documented import ROOT, blocks_for
+from tests.support.cli.documented import ROOT, blocks_for, commands_run_by_ci
 from tests.support.lab.machines import Machine, on_one_lan
 from tests.support.programs import needs
 
@@ -59,7 +58,7 @@ def test_one_node_from_a_checkout(request, checkout):
     running = checkout.start(run, READY)
     assert f"{READY}: 1 node," in running.log()
     running.stop()
-    assert f"\n{whole_suite} " in (ROOT / ".ci" / "run").read_text()
+    assert whole_suite in commands_run_by_ci()
 
 
 def test_three_nodes_from_a_checkout(request, checkout):

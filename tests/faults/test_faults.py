@@ -1,10 +1,11 @@
 """Short runs of the fault runner and its scenarios, and tests that its checkers detect violations.
 
 The runner is a separate program because it moves into its own namespaces. It skips the faults that this
-machine doesn't permit, and prints the reason for each.
+machine doesn't permit, and prints the reason for each. The test then counts as skipped, which CI rejects.
 """
 
 import asyncio
+import re
 import subprocess
 import sys
 from pathlib import Path
@@ -44,6 +45,8 @@ def test_client_histories_are_correct_under_faults(tmp_path, name):
     lied = "FAILED linearizable" in done.stdout or "FAILED revisions follow time" in done.stdout
     expected = (1, True, False) if name == "stale reads" else (0, False, True)
     assert (done.returncode, lied, "verdict: ok\n" in done.stdout) == expected, done.stdout
+    if omitted := re.findall(r"^skipped: (.*)", done.stdout, re.MULTILINE):
+        pytest.skip(f"passed without some faults: {'; '.join(omitted)}")
 
 
 @pytest.fixture

@@ -1,8 +1,7 @@
 """Follows docs/how-to/failover.md with real servers, while a client validates every answer.
 
-The checks normally run at short intervals. With `FULL_SIZE=1` they have the default settings, and further
-tests measure the failover time, switch PostgreSQL over, and check 500 dead addresses. Pass `-s` to see the
-measurements.
+Most tests check at short intervals. The nightly tier runs them all with the default settings, and also
+switches PostgreSQL over and checks 500 dead addresses. Pass `-s` to see the measurements.
 """
 
 import json
@@ -29,7 +28,7 @@ from tests.support.waiting import wait_until
 pytestmark = pytest.mark.slow
 
 WWW = "www.example.com"
-SHORT_INTERVALS = scaled("--every 300ms --timeout 300ms --failures 2 --successes 1 --dns-ttl 0", nightly="")
+SHORT_INTERVALS = "--every 300ms --timeout 300ms --failures 2 --successes 1 --dns-ttl 0"
 FAILURES = scaled(2, nightly=3)
 
 
@@ -48,9 +47,10 @@ def run_command(world: SignedZoneLab, block: str) -> str:
 class Site:
     """The guide's web site, on two servers and a backup."""
 
-    def __init__(self, lab: Lab) -> None:
+    def __init__(self, lab: Lab, *, has_defaults: bool) -> None:
+        self.intervals = "" if has_defaults else SHORT_INTERVALS
         certificate = make_certificate(lab.base, WWW)
-        profile = scaled("lan", nightly="default")
+        profile = "default" if has_defaults else "lan"
         self.world = SignedZoneLab(lab, ASPEN_PROFILE=profile, SSL_CERT_FILE=str(certificate))
         self.first = WebServer(self.world, "198.51.100.11", WWW, certificate)
         self.second = WebServer(self.world, "198.51.100.12", WWW, certificate)
@@ -64,7 +64,7 @@ class Site:
     def check(self, path: str) -> None:
         """Have the voters check this path, and wait until all servers pass for all of them."""
         addresses = f"{self.first.address} {self.second.address} --backup {self.backup.address}"
-        options = f"--check https://{WWW}{path} --name {WWW} --yes {SHORT_INTERVALS}"
+        options = f"--check https://{WWW}{path} --name {WWW} --yes {self.intervals}"
         self.world.aspen("service", "check", "web", *addresses.split(), *options.split())
         for server in (self.first, self.second, self.backup):
             self.wait_passes(server, 3)
@@ -84,7 +84,7 @@ class Site:
 @pytest.fixture(scope="module")
 def shared_site(tmp_path_factory):
     with closing(Lab(tmp_path_factory.mktemp("failover"))) as lab:
-        yield Site(lab)
+        yield Site(lab, has_defaults=RUN.is_nightly)
 
 
 @pytest.fixture
@@ -104,7 +104,7 @@ def checked_site(site):
 def test_web_site_fails_over(request, site):
     check, show, drain, undrain, uncheck = blocks_for(request)["how-to/failover.md"]
     world = site.world
-    printed = run_command(world, f"{check} {SHORT_INTERVALS}")
+    printed = run_command(world, f"{check} {site.intervals}")
     site.wait_served(site.first, site.second)
     delays_s = {}
     with Observer(world, WWW) as seen:
@@ -182,9 +182,9 @@ def test_answers_stay_without_a_quorum(checked_site):
     assert seen.failures == []
 
 
-@pytest.mark.nightly
 @pytest.mark.parametrize("fault", ["refuses", "drops"])
-def test_dead_address_leaves_within_20_seconds(site, fault):
+def test_dead_address_leaves_within_20_seconds(lab, fault):
+    site = Site(lab, has_defaults=True)
     # A new check starts on all voters at once. The worst moment to fail is just after they have repeated it.
     site.check(f"/{fault}")
     site.wait_served(site.first, site.second, at=NODES)

@@ -53,6 +53,16 @@ def blocks(page: Path) -> list[Block]:
     return [Block(page, language, dedent(code), how, what.strip()) for how, what, language, code in found]
 
 
+def commands_run_by_ci() -> set[str]:
+    """Return the `make` commands in `.ci/run`, and those that `make test-all` consists of."""
+    script = (ROOT / ".ci/run").read_text("utf-8")
+    targets = re.findall(r"^make ([\w-]+) \|\|", script, re.MULTILINE)
+    if "test-all" in targets:
+        recipe = re.search(r"^test-all:.*\n.* --keep-going (.*) ARGS", (ROOT / "Makefile").read_text(), re.M)
+        targets += recipe[1].split()
+    return {f"make {target}" for target in targets}
+
+
 def blocks_for(request: pytest.FixtureRequest) -> dict[str, list[str]]:
     """Return the blocks whose `run by` mark names the requesting test, in order and keyed by page."""
     found: dict[str, list[str]] = {}
