@@ -1,6 +1,8 @@
 """Fuzzes a real node with valid and invalid requests generated from its OpenAPI document.
 
 Every response must match the document, none may be a server error, and the node must stay healthy.
+The requests name arbitrary primaries, NOTIFY targets and addresses to check, so the node runs in a network
+namespace that has nothing but a loopback interface.
 """
 
 import pytest
@@ -12,7 +14,7 @@ from schemathesis import GenerationMode
 from schemathesis.checks import not_a_server_error
 from schemathesis.specs.openapi import checks
 
-from tests.support.e2e.cluster import running
+from tests.support.lab.inside import inside
 from tests.support.tiers import scaled
 
 pytestmark = pytest.mark.slow
@@ -33,14 +35,21 @@ def octets(_context: object, value: object) -> object:
     return getattr(value, "data", value)
 
 
+@pytest.fixture
+def isolated_node(lab):
+    node = lab.host("isolated").node(1, init=True, ASPEN_PROFILE="lan")
+    node.start()
+    node.wait_ready()
+    return node
+
+
 @pytest.mark.filterwarnings("ignore::DeprecationWarning")  # raised by schemathesis's dependencies
-def test_responses_conform_to_the_document(tmp_path):
+def test_responses_conform_to_the_document(isolated_node):
     few = settings(max_examples=EXAMPLES, phases=[Phase.generate], suppress_health_check=list(HealthCheck))
-    no_resolver = {"ASPEN_DNS_SERVER_RESOLVERS": "127.0.0.1:9"}
     cases = []
-    with running(tmp_path, 1, settings=no_resolver) as (node,), requests.Session() as session:
-        schema = schemathesis.openapi.from_url(f"{node.addr}/openapi.json").exclude(path_regex=EXCLUDED_PATHS)
-        operations = list(schema.get_all_operations())
+    with inside(isolated_node.on), requests.Session() as session:
+        schema = schemathesis.openapi.from_url(f"{isolated_node.addr}/openapi.json")
+        operations = list(schema.exclude(path_regex=EXCLUDED_PATHS).get_all_operations())
         runs = [(operation, GenerationMode.POSITIVE) for operation in operations[::VALID_EVERY]]
         runs += [(operation, GenerationMode.NEGATIVE) for operation in operations[::INVALID_EVERY]]
         for operation, mode in runs:
@@ -51,8 +60,6 @@ def test_responses_conform_to_the_document(tmp_path):
                 cases.append(case)
                 if case.path.startswith("/v1/services/") and "after" in (case.query or {}):
                     case.query["wait_ms"] = 1  # otherwise the long poll blocks for minutes
-                if case.path.startswith("/v1/checks/") and case.method == "PUT":
-                    case.query = {"dry_run": "true"}  # otherwise the node could probe a random address
                 answer = case.call(session=session, timeout=30)
                 case.validate_response(answer, checks=[not_a_server_error, *CHECKS])
 
@@ -61,4 +68,4 @@ def test_responses_conform_to_the_document(tmp_path):
             except Unsatisfiable:  # an operation without parameters has no invalid requests
                 assert mode is GenerationMode.NEGATIVE
         assert len(cases) > 60
-        assert node.request("GET", "/healthz").status == 200
+        assert isolated_node.request("GET", "/healthz").status == 200

@@ -121,8 +121,8 @@ class Host:
 
     @property
     def address(self) -> str:
-        """The host's address on the first network that it was connected to."""
-        return next(iter(self.addresses.values()))
+        """The host's address on the first network that it was connected to, or else its loopback address."""
+        return next(iter(self.addresses.values()), "127.0.0.1")
 
     # --- cables, addresses, routes ----------------------------------------------------------------
 
