@@ -4,15 +4,14 @@ import inspect
 import re
 from pathlib import Path
 
-import pytest
-
 from tests.support.dns.differential import compare, generate, known_difference
 from tests.support.dns.dns_zones import SOA_AND_NS
-from tests.support.dns.knot_peer import KNOTD, knot_serving
+from tests.support.dns.knot_peer import knot_serving
+from tests.support.programs import needs
 from tests.support.tiers import scaled, seeded
 
 
-@pytest.mark.skipif(KNOTD is None, reason="knotd is not installed")
+@needs("knotd")
 def test_answers_match_knot(tmp_path):
     zones = generate(scaled(60, nightly=120), seed=seeded(7))
     with knot_serving(tmp_path / "knot", [(zone.apex, SOA_AND_NS + zone.text()) for zone in zones]) as knot:

@@ -24,10 +24,10 @@ from aspen.errors import ZoneError
 from aspen.limits import DNSSEC_SIGNATURE_S
 from aspen.state.zones.commands import ZoneSignedDiff, ZoneStatus
 from tests.support.dns.answerer import TRANSPORTS, query_of, unsigned
-from tests.support.dns.knot_peer import KNOTD, knot_serving, sections_of
+from tests.support.dns.knot_peer import knot_serving, sections_of
 from tests.support.dns.signed_world import APEX, DAY_S, ZONE, SignedWorld, master_file, refused, run
 from tests.support.dns.validators import delv, outline, resolved, strict_unbound, stub
-from tests.support.programs import found
+from tests.support.programs import found, needs
 from tests.support.real_node import set_limit
 
 RECORDS = """
@@ -218,7 +218,7 @@ def test_templates_answer_as_the_pipeline_does(world, dnskey):
     check_templates(world)
 
 
-@pytest.mark.skipif(KNOTD is None, reason="knotd is not installed")
+@needs("knotd")
 @pytest.mark.parametrize("signer", CHAINS)
 def test_proofs_match_knot(signer, world, dnskey, bind, tmp_path):
     names = {name for name, *_ in QUESTIONS.values()}

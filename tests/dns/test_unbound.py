@@ -9,10 +9,11 @@ import pytest
 
 from tests.support.dns.dns_servers import Served
 from tests.support.dns.dns_zones import zone_from_text
-from tests.support.dns.knot_peer import KNOTD, knot_serving
+from tests.support.dns.knot_peer import knot_serving
 from tests.support.dns.loopback import serving
 from tests.support.dns.packets import Z32
-from tests.support.dns.validators import UNBOUND, ask, unbound
+from tests.support.dns.validators import ask, unbound
+from tests.support.programs import needs
 
 ZONE = f"""
 a A 192.0.2.1
@@ -36,7 +37,7 @@ QUESTIONS = {
     (dns.rcode.NXDOMAIN, 0): ["nope A", f"nope.{Z32}.keys TXT"],
 }
 
-pytestmark = pytest.mark.skipif(UNBOUND is None, reason="unbound is not installed")
+pytestmark = needs("unbound")
 
 
 @pytest.fixture
@@ -62,7 +63,7 @@ async def test_resolver_gets_every_answer(ours, tmp_path, kind):
         await ask_everything(port)
 
 
-@pytest.mark.skipif(KNOTD is None, reason="knotd is not installed")
+@needs("knotd")
 async def test_rfc4035_5_2_unsigned_zone_below_signed_parent_is_insecure(ours, tmp_path):
     parent = "@ SOA ns h 1 60 60 600 60\n@ NS ns\nns A 127.0.0.1\nsigned TXT secure\n"
     cut = "ours NS ns.ours\nns.ours A 127.0.0.1\n"

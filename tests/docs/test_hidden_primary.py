@@ -40,22 +40,18 @@ def documented_secondary(program: type[Server], folder: Path) -> Server:
     class Documented(program):
         from_guide = ""
 
-        def configuration(self) -> str:
-            # Keep only the general settings, such as the port and the directories.
-            general = re.split(r"^key\b", super().configuration(), flags=re.MULTILINE)[0]
+        def write_configuration(self) -> None:
+            text = self.from_guide
             if program is Knot:
                 # Without `storage`, Knot would write zone files to its system-wide directory.
                 template = "  - id: from-aspen\n"
-                assert template in self.from_guide
-                return general + self.from_guide.replace(
-                    template, f'{template}    storage: "{self.folder}"\n'
-                )
-            catalog_options = re.search(r"^options \{\n(.*?)^\};\n", self.from_guide, re.M | re.DOTALL)
-            if catalog_options is None:
-                return general + self.from_guide
-            # BIND allows only one `options` block.
-            general = general.replace("options {\n", "options {\n" + catalog_options[1])
-            return general + self.from_guide.replace(catalog_options[0], "")
+                assert template in text
+                text = text.replace(template, f'{template}    storage: "{self.folder}"\n')
+            if catalog_options := re.search(r"^options \{\n(.*?)^\};\n", text, re.M | re.DOTALL):
+                # BIND allows only one `options` block.
+                self.options += catalog_options[1]
+                text = text.replace(catalog_options[0], "")
+            self.config_path.write_text(self.common_settings() + text)
 
     return Documented(folder)
 

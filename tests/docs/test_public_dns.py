@@ -5,8 +5,11 @@ import re
 import pytest
 
 from tests.support.cli.documented import ROOT, blocks_for
+from tests.support.lab.lab import Host
 from tests.support.lab.machines import Machine, on_one_lan
-from tests.support.programs import needs
+from tests.support.peers.knot import KnotPeer
+from tests.support.peers.unbound import UnboundPeer
+from tests.support.programs import needs, program
 from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.slow
@@ -23,18 +26,7 @@ REGISTRY_ADDRESS = "192.0.2.4"
 RESOLVER_ADDRESS = "192.0.2.53"
 ANYCAST_ADDRESS = "203.0.113.53"
 
-KNOT_CONFIG = f"""
-server:
-  listen: {REGISTRY_ADDRESS}@53
-  rundir: /var/lib/registry
-database:
-  storage: /var/lib/registry
-log:
-  - target: stderr
-    any: info
-template:
-  - id: default
-    storage: /var/lib/registry
+KNOT_CONFIG = """
 zone:
   - domain: .
     file: root.zone
@@ -47,16 +39,8 @@ APEX_RECORDS = """
 @ 60 NS a.gtld-servers.net.
 """
 SERVER_RECORD = f"a.gtld-servers.net. 60 A {REGISTRY_ADDRESS}\n"
-UNBOUND_CONFIG = f"""
-server:
-  interface: {RESOLVER_ADDRESS}
+UNBOUND_CONFIG = """
   access-control: 192.0.2.0/24 allow
-  username: ""
-  chroot: ""
-  pidfile: ""
-  directory: /var/lib/registry
-  use-syslog: no
-  do-ip6: no
   root-hints: root.hints
   trust-anchor-file: com.ds
   cache-max-ttl: 1
@@ -67,27 +51,29 @@ server:
 class Registry:
     """The rest of the DNS: Knot serves the root and a signed `com`, and Unbound resolves and validates."""
 
-    def __init__(self, machine: Machine) -> None:
-        self._machine = machine
-        machine.run(f"mkdir /var/lib/registry && ip address add {RESOLVER_ADDRESS}/24 dev lan")
-        self._write("knot.conf", KNOT_CONFIG)
+    def __init__(self, host: Host) -> None:
+        self._host = host
+        host.ip(f"address add {RESOLVER_ADDRESS}/24 dev lan")
         self._write("root.zone", f"{APEX_RECORDS}com. 60 NS a.gtld-servers.net.\n{SERVER_RECORD}")
         self._write("com.zone", APEX_RECORDS)
-        machine.start("knotd -c /var/lib/registry/knot.conf", "[com.] loaded")
+        self._knot = KnotPeer(host.folder, KNOT_CONFIG, host=host, address=REGISTRY_ADDRESS).start()
+        self._knot.wait_for_log("[com.] loaded")
 
-        self._write("unbound.conf", UNBOUND_CONFIG)
         self._write("root.hints", f". 60 NS a.gtld-servers.net.\n{SERVER_RECORD}")
-        self._write("com.ds", machine.run("keymgr -c /var/lib/registry/knot.conf com ds"))
-        machine.start("unbound -d -c /var/lib/registry/unbound.conf", "start of service")
+        self._write("com.ds", self._run_knot_tool("keymgr", "com ds"))
+        UnboundPeer(host.folder, UNBOUND_CONFIG, host=host, address=RESOLVER_ADDRESS).start()
 
     def _write(self, name: str, text: str) -> None:
-        self._machine.write(f"/var/lib/registry/{name}", text)
+        (self._host.folder / name).write_text(text)
+
+    def _run_knot_tool(self, name: str, arguments: str) -> str:
+        return self._host.run(program(name), "-c", str(self._knot.config_path), *arguments.split())
 
     def publish(self, *records: str) -> None:
         """Add records to `com`, as a registrar would."""
         commands = ["zone-begin com", *(f"zone-set com {record}" for record in records), "zone-commit com"]
         for command in commands:
-            self._machine.run(f"knotc -c /var/lib/registry/knot.conf --blocking {command}")
+            self._run_knot_tool("knotc", f"--blocking {command}")
 
 
 def response_flags(dig_output: str) -> list[set[str]]:
@@ -109,7 +95,7 @@ def test_public_domain_is_delegated_and_validates(request, tmp_path):
     with on_one_lan(tmp_path, 4, ASPEN_CLUSTER_SECRET=CLUSTER_SECRET, **FAST_TIMEOUTS) as machines:
         *servers, outside = machines
         first = servers[0]
-        registry = Registry(outside)
+        registry = Registry(outside.host)
         for machine in machines:
             machine.host.set_resolver(RESOLVER_ADDRESS)
 

@@ -143,12 +143,9 @@ def shared_world(tmp_path_factory):
 
     with closing(Lab(work / "lab")) as lab, ExitStack() as stack:
         lan = lab.network("eth0")
-
-        def machine_at(name: str, address: str) -> machines.Machine:
-            return stack.enter_context(closing(machines.Machine(lab.host(name).plug(lan, f"{address}/24"))))
-
-        root_ds = start_internet(machine_at("internet", ROOT_ADDRESS), lan.name)
-        server = machine_at("aspen", NODE_ADDRESSES[0])
+        root_ds = start_internet(lab.host("internet").plug(lan, f"{ROOT_ADDRESS}/24"), lan.name)
+        server_host = lab.host("aspen").plug(lan, f"{NODE_ADDRESSES[0]}/24")
+        server = stack.enter_context(closing(machines.Machine(server_host)))
         node = start_aspen(server)
         host = lab.host("resolver").plug(lan, f"{RESOLVER_ADDRESS}/24")
         host.ip(f"address add {RESOLVER_IPV6_ADDRESS}/64 dev eth0 nodad")

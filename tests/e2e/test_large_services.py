@@ -16,7 +16,8 @@ import pytest
 
 from tests.support.cli.documented import blocks_for
 from tests.support.e2e.clients import HOST, dns_query, texts
-from tests.support.e2e.secondaries import Server, spawn
+from tests.support.peers.bind import BindPeer
+from tests.support.peers.daemon import Daemon
 from tests.support.programs import needs
 from tests.support.waiting import wait_until
 
@@ -81,40 +82,26 @@ def test_haproxy_holds_every_instance(node, tmp_path_factory, request, transport
     text = text.replace("resolvers aspen\n", "resolvers aspen\n    timeout resolve 100ms\n", 1)
     head = f"global\n    stats socket {folder}/api\n    maxconn 100\ndefaults\n    timeout connect 5s\n"
     (folder / "conf").write_text(f"{head}    timeout server 5s\n{text}")
-    with spawn(["haproxy", "-db", "-f", "conf"], folder / "log") as haproxy:
-        try:
-            wait_until(lambda: active_servers(folder) == ADDRESSES, "HAProxy has all servers")
-            # Over UDP, each round also has a query for the address of each server.
-            enough = valid_responses(folder) + (10 if transport == "tcp" else 10 * len(ADDRESSES))
-            wait_until(lambda: valid_responses(folder) > enough, "HAProxy has resolved again")
-            assert active_servers(folder) == ADDRESSES
-        finally:
-            haproxy.terminate()
-    assert "entry removed" not in (folder / "log").read_text()
+    with Daemon(["haproxy", "-db", "-f", "conf"], folder).start() as haproxy:
+        wait_until(lambda: active_servers(folder) == ADDRESSES, "HAProxy has all servers")
+        # Over UDP, each round also has a query for the address of each server.
+        enough = valid_responses(folder) + (10 if transport == "tcp" else 10 * len(ADDRESSES))
+        wait_until(lambda: valid_responses(folder) > enough, "HAProxy has resolved again")
+        assert active_servers(folder) == ADDRESSES
+    assert "entry removed" not in haproxy.log()
 
 
-class StubResolver(Server):
+class StubResolver(BindPeer):
     """BIND as a resolver that has a stub zone for the origin, and no other way to resolve names."""
 
-    command = "named -g -n 1 -c {}/conf"
+    recursion = "yes"
 
-    def configuration(self) -> str:
-        (self.folder / "hints").write_text(f". 60 NS root.invalid.\nroot.invalid. 60 A {HOST}\n")
-        return f"""
-options {{
-  directory "{self.folder}";
-  port {self.primary};
-  listen-on port {self.port} {{ {HOST}; }};
-  listen-on-v6 {{ none; }};
-  pid-file none;
-  session-keyfile none;
-  dnssec-validation no;
-  max-records-per-type 1000;
-}};
-controls {{ }};
-zone "." {{ type hint; file "hints"; }};
-zone "{ORIGIN}" {{ type stub; primaries {{ {HOST}; }}; }};
-"""
+    def __init__(self, folder: Path, node_port: int) -> None:
+        zones = 'zone "." { type hint; file "hints"; };\n'
+        zones += f'zone "{ORIGIN}" {{ type stub; primaries {{ {HOST}; }}; }};'
+        super().__init__(folder, zones)
+        self.options = f"port {node_port}; max-records-per-type 1000;"
+        (folder / "hints").write_text(f". 60 NS root.invalid.\nroot.invalid. 60 A {HOST}\n")
 
     def addresses(self, name: str) -> set[str]:
         with suppress(OSError):

@@ -29,22 +29,21 @@ from aspen.client import NodeClient
 from aspen.dns.wire.message import NS, SOA, TSIG
 from aspen.migrate import migrate, read_bind
 from tests.support.cli.runner import aspen
-from tests.support.dns.knot_peer import Sections, process, sections_of
+from tests.support.dns.knot_peer import Sections, sections_of
 from tests.support.dns.split_zone import admin_url, view_of
-from tests.support.dns.validators import SERVER, stub
+from tests.support.dns.validators import RESOLVER_OPTIONS, stub
 from tests.support.lab import bind_views
 from tests.support.lab.bind_views import CLIENTS, KEYS, QUERY_NAMES, QUERY_TYPES, SIGNED, UNSIGNED, VIEWS
 from tests.support.lab.inside import inside
 from tests.support.lab.lab import DNS_PORT, Host, Lab
-from tests.support.programs import found
+from tests.support.peers.bind import BindPeer
+from tests.support.peers.unbound import UnboundPeer
+from tests.support.programs import needs
 from tests.support.real_node import level_raised, node_in_thread
 from tests.support.tiers import scaled
 from tests.support.waiting import wait_until
 
-pytestmark = [
-    pytest.mark.slow,
-    pytest.mark.skipif(not found("named") or not found("unbound"), reason="needs named and unbound"),
-]
+pytestmark = [pytest.mark.slow, needs("named", "unbound")]
 
 BIND_PORT = bind_views.PORT
 RESOLVER_PORT = 5454
@@ -105,17 +104,11 @@ def migrated(request, tmp_path_factory):
     with closing(Lab(folder / "lab")) as lab, ExitStack() as stack:
         host = lab.host("site")
         host.ip(*(f"addr add {client} dev lo" for client in CLIENTS))
+        stack.enter_context(BindPeer(folder, host=host).start_verbatim())
         with inside(host):
-            log = str(folder / "named.log")
-            stack.enter_context(
-                process(found("named"), "-f", "-n1", "-L", log, "-c", str(folder / "named.conf"))
-            )
             settings = {"host": "::", "dns_port": DNS_PORT, "workers": scaled(0, nightly=1)}
             thread = stack.enter_context(node_in_thread(folder / "node", dns=settings))
             thread.run(level_raised(thread.node))
-            wait_until(
-                lambda: Path(log).exists() and "all zones loaded" in Path(log).read_text(), "BIND runs"
-            )
             site = Site(host, folder, admin_url(thread.node), dnskey, {})
             site.report = site.migrate()
         yield site
@@ -217,16 +210,15 @@ def test_secondary_gets_its_view(site, client, key, view):
 def test_unbound_validates_each_view(site, view, tmp_path):
     """Unbound also derives negative answers from cached NSEC records, so a wrong chain would show."""
     client = next(client for client, its_view in CLIENTS.items() if its_view == view)
-    server = SERVER.format(folder=tmp_path, port=RESOLVER_PORT)
     lines = [
-        server.replace("outgoing-interface: 127.0.0.1", f"outgoing-interface: {client}"),
+        f"  outgoing-interface: {client}",
+        RESOLVER_OPTIONS,
         '  module-config: "validator iterator"\n  aggressive-nsec: yes\n  harden-below-nxdomain: yes',
         f'  trust-anchor: "{site.dnskey}"',
         stub(SIGNED, DNS_PORT),
     ]
-    (tmp_path / "unbound.conf").write_text("\n".join(lines) + "\n")
     kinds = Counter()
-    with process(found("unbound"), "-d", "-c", str(tmp_path / "unbound.conf")):
+    with UnboundPeer(tmp_path, "\n".join(lines), host=site.host, port=RESOLVER_PORT).start():
         wait_until(lambda: is_serving(RESOLVER_PORT, SIGNED), "Unbound answers")
         for name, rrtype in sample(product(QUERY_NAMES, QUERY_TYPES), 100):
             expected = essence(exchange(make_query(name, SIGNED, rrtype).to_wire(), client, BIND_PORT))

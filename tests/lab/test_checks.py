@@ -7,27 +7,13 @@ import pytest
 
 from tests.support.lab.lab import Host, HostNode, Lab
 from tests.support.lab.relayed import NO_MDNS, bootstrap_cluster
-from tests.support.lab.signed_zone import start_server
+from tests.support.peers.nginx import NginxPeer
 from tests.support.programs import require
 from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.slow
 
 SERVER = "192.0.2.80"
-NGINX_CONFIG = """
-daemon off;
-master_process off;
-user root;
-pid {folder}/nginx.pid;
-error_log stderr notice;
-events {{}}
-http {{
-  access_log {folder}/access.log;
-  client_body_temp_path {folder}/body;
-  proxy_temp_path {folder}/proxy;
-  server {{ listen 80; return 200; }}
-}}
-"""
 
 
 class World:
@@ -42,9 +28,7 @@ class World:
             host = lab.host(f"node{number}").plug(lan, f"192.0.2.{number}/24")
             self.nodes.append(host.node(number, **NO_MDNS, ASPEN_CHECK_LOCAL=str(number == 1).lower()))
         for host in (self.server, *(node.on for node in self.nodes)):
-            config = host.folder / "nginx.conf"
-            config.write_text(NGINX_CONFIG.format(folder=host.folder))
-            start_server(host, "nginx", "getrlimit", "nginx", "-e", "stderr", "-c", str(config))
+            NginxPeer(host.folder, "server { listen 80; return 200; }", host=host).start()
         bootstrap_cluster(self.nodes)
 
     def check(self, service: str, *addresses: str, every_ms: int = 300) -> list[dict]:

@@ -102,14 +102,14 @@ def test_changes_reach_the_secondary_across_an_election(world):
 def test_addresses_stay_while_the_resolver_is_down(world):
     name = follow(world, "stranded")
     with Observer(world, name) as seen:
-        world.stop_resolver()
+        world.resolver.kill()
         try:
             for node in world.nodes:
                 wait_until(lambda node=node: f".{ZONE}. can't follow" in alias_health(node), "it is degraded")
             assert f"{name}." in world.aspen("zone", "check", ZONE)
             assert world.ask(KNOT, name).addresses == {ADDRESS}
         finally:
-            world.start_resolver()
+            world.resolver.start()
     assert not seen.failures
     wait_until(lambda: not alias_health(world.nodes[0]), "the node is healthy")
 
@@ -164,7 +164,7 @@ def test_service_alias_follows_while_lookups_hang(world):
     path.write_text(f"@ 60 SOA ns1.{ZONE}. admin 1 60 60 600 3\n@ 60 NS ns1.{ZONE}.\n{aliases}")
     name = f"app.{ZONE}"
     world.aspen("record", "set", name, "ALIAS", "web.service.aspen.local.")
-    world.resolver.send_signal(signal.SIGSTOP)
+    world.resolver.process.send_signal(signal.SIGSTOP)
     try:
         world.aspen("zone", "import", "many.example", str(path))
         delays_s = []
@@ -174,7 +174,7 @@ def test_service_alias_follows_while_lookups_hang(world):
             assert leader.request("PUT", "/v1/services/web/one?ttl_ms=600000", instance).status == 200
             delays_s.append(world.wait_addresses(name, [address], [leader.on.address]))
     finally:
-        world.resolver.send_signal(signal.SIGCONT)
+        world.resolver.process.send_signal(signal.SIGCONT)
     print(f"the ALIAS followed the service within {max(delays_s):.1f} s")
     assert world.ask(leader.on.address, "n0.many.example").rcode == "NOERROR"
     world.aspen("zone", "delete", "many.example")

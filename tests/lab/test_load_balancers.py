@@ -15,11 +15,11 @@ import pytest
 
 from aspen.config import HttpsConfig
 from tests.support.cli.documented import blocks_for
-from tests.support.dns.knot_peer import process
 from tests.support.dns.split_zone import WWW, add_split_zone, view_of
 from tests.support.lab.inside import inside
 from tests.support.lab.lab import Lab
-from tests.support.programs import found
+from tests.support.peers.daemon import Daemon
+from tests.support.peers.unbound import UnboundPeer
 from tests.support.real_node import node_in_thread
 from tests.support.waiting import wait_until
 
@@ -59,11 +59,9 @@ def hosts(tmp_path_factory):
 
 
 @contextmanager
-def running(host, program: str, *arguments: str):
-    path = found(program)
-    if path is None:
-        pytest.skip(f"{program} is not installed")
-    with inside(host), process(path, *arguments):
+def running(daemon: Daemon):
+    """Run the program, and move the test to its host, which has the clients' addresses."""
+    with daemon.start(), inside(daemon.host):
         yield
 
 
@@ -116,7 +114,7 @@ def test_haproxy(request, hosts, tmp_path):
     (tmp_path / "haproxy.cfg").write_text(
         f"global\n stats socket {stats}\n maxconn 50\n max-spread-checks 10\n{recipe(request)}"
     )
-    with running(hosts["balancer"], "haproxy", "-db", "-f", str(tmp_path / "haproxy.cfg")):
+    with running(Daemon(["haproxy", "-db", "-f", "haproxy.cfg"], tmp_path, host=hosts["balancer"])):
         wait_until(lambda: check_results(stats) == {"L7OK"}, "all health checks pass", poll_s=0.02)
         assert views_by(dns.query.tcp) == VIEWS
         assert views_by(dns.query.tls, ssl_context=UNVERIFIED) == VIEWS
@@ -127,7 +125,7 @@ def test_haproxy(request, hosts, tmp_path):
 def test_dnsdist(request, hosts, tmp_path):
     """dnsdist answers only after its health check has passed."""
     (tmp_path / "dnsdist.conf").write_text(f'setSecurityPollSuffix("")\n{recipe(request)}')
-    with running(hosts["balancer"], "dnsdist", "--supervised", "-C", str(tmp_path / "dnsdist.conf")):
+    with running(Daemon(["dnsdist", "--supervised", "-C", "dnsdist.conf"], tmp_path, host=hosts["balancer"])):
         wait_until(is_answering, "dnsdist answers", poll_s=0.02)
         assert views_by(dns.query.udp) == VIEWS
         assert views_by(dns.query.tcp) == VIEWS
@@ -135,10 +133,8 @@ def test_dnsdist(request, hosts, tmp_path):
 
 def test_unbound(request, hosts, tmp_path):
     """One client withholds its subnet. The second round is answered from Unbound's cache."""
-    own = f'server:\n interface: {FRONT}\n access-control: 0.0.0.0/0 allow\n directory: "{tmp_path}"\n'
-    own += ' chroot: ""\n username: ""\n pidfile: ""\n use-syslog: no\n'
-    (tmp_path / "unbound.conf").write_text(own + recipe(request))
-    with running(hosts["resolver"], "unbound", "-d", "-c", str(tmp_path / "unbound.conf")):
+    settings = f"  access-control: 0.0.0.0/0 allow\n{recipe(request)}"
+    with running(UnboundPeer(tmp_path, settings, host=hosts["resolver"], address=FRONT)):
         wait_until(is_answering, "Unbound answers", poll_s=0.02)
         private = dns.message.make_query(WWW, "TXT", options=[dns.edns.ECSOption("0.0.0.0", 0)])
         assert view_of(dns.query.udp(private, FRONT, TIMEOUT_S, source="172.16.0.7")) == "public"

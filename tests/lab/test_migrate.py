@@ -5,7 +5,6 @@ the access to all of its zones is probed with all keys.
 """
 
 import json
-import shutil
 from contextlib import closing
 from itertools import product
 from types import SimpleNamespace
@@ -15,7 +14,6 @@ import dns.update
 import pytest
 
 from tests.support.cli.documented import blocks_for
-from tests.support.e2e.secondaries import PowerDns
 from tests.support.lab.lab import Lab
 from tests.support.lab.old_servers import (
     API_KEY,
@@ -32,6 +30,8 @@ from tests.support.lab.old_servers import (
     zone_text,
 )
 from tests.support.lab.query_load import QueryLoad
+from tests.support.peers.powerdns import SCHEMA
+from tests.support.programs import needs
 from tests.support.tiers import scaled
 from tests.support.waiting import wait_until
 
@@ -39,10 +39,8 @@ PROGRAMS = ("named", "named-compilezone", "pdns_server", "nsd", "unbound", "knot
 HOSTS = scaled(20, nightly=20_000)
 pytestmark = [
     pytest.mark.slow,
-    pytest.mark.skipif(
-        not (all(map(shutil.which, PROGRAMS)) and PowerDns.schema.exists()),
-        reason=f"needs {', '.join(PROGRAMS)}",
-    ),
+    needs(*PROGRAMS),
+    pytest.mark.skipif(not SCHEMA.exists(), reason="needs pdns-backend-sqlite3"),
 ]
 
 
@@ -81,8 +79,7 @@ def catch_up(world: MigrationLab, load: QueryLoad, zones, at_nsd, version: int) 
 
 def switch_over(world: MigrationLab, load: QueryLoad, old_server, at_nsd) -> None:
     """Stop the old server, and change the zones in the cluster."""
-    old_server.terminate()
-    old_server.wait(60)
+    old_server.stop()
     load.wait_round()
     for zone in at_nsd:
         world.aspen(CLIENT, "record", "set", f"*.any.{zone}", "A", version_address(4), "--ttl", "1")
@@ -446,7 +443,7 @@ def test_documented_command_moves_nsd(request, world):
     (world.hosts[NSD].folder / "transfer.key").write_text(key_clause("transfer"))
     with world.nsd(BIND, "transfer", [], ["one.nsd.test", "two.nsd.test"]) as nsd:
         world.wait_served(NSD, ["one.nsd.test", "two.nsd.test"])
-        script = script.replace("/etc/nsd/nsd.conf", nsd.args[-1]).replace("192.0.2.9", NSD)
+        script = script.replace("/etc/nsd/nsd.conf", str(nsd.config_path)).replace("192.0.2.9", NSD)
         printed = world.shell(NSD, script)
     assert "Compared 2 of 2 zones" in printed
 

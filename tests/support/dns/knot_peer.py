@@ -1,10 +1,7 @@
-"""Runs Knot DNS on loopback, and normalizes responses for comparison with Knot's."""
+"""Serves zones from Knot DNS as a reference, and normalizes responses for comparison with Knot's."""
 
 import contextlib
-import shutil
 import socket
-import subprocess
-import time
 from collections.abc import Iterable, Iterator
 from pathlib import Path
 from typing import NamedTuple
@@ -12,30 +9,15 @@ from typing import NamedTuple
 from aspen.dns.wire.message import read_record, section_counts, skip_questions
 from aspen.dns.wire.name import name_from_text
 from aspen.dns.wire.rdata import read_rdata
-from tests.support.e2e.ports import free_port
+from tests.support.peers.knot import KnotPeer
 from tests.support.waiting import wait_until
 
-KNOTD = shutil.which("knotd", path="/usr/sbin:/usr/bin:/usr/local/sbin")
-_CONFIGURATION = """
-server:
-    rundir: "{folder}/run"
-    listen: 127.0.0.1@{port}
-    udp-workers: 1
-    tcp-workers: 1
-    background-workers: 1
-log:
-  - target: "{folder}/knot.log"
-    any: warning
-database:
-    storage: "{folder}/db"
-template:
-  - id: default
-    storage: "{folder}"
+_ZONE_OPTIONS = """
     semantic-checks: off
     zonefile-sync: -1
     journal-content: none
     dnssec-signing: {signing}
-zone:"""
+"""
 
 
 class Sections(NamedTuple):
@@ -90,41 +72,24 @@ class Knot:
                     reply = self._socket.recv(65_535)
                     if reply[:2] == query[:2]:
                         return reply
-            except (TimeoutError, ConnectionRefusedError):
-                time.sleep(0.05)  # knotd has not bound its port yet
+            except TimeoutError:
+                continue
         raise TimeoutError("Knot does not answer")
 
 
 @contextlib.contextmanager
 def knot_serving(folder: Path, zones: Iterable[tuple[str, str]], *, signing: bool = False) -> Iterator[Knot]:
     """Run Knot with the given zones, each a pair of apex and complete zone file."""
-    assert KNOTD is not None
-    port = free_port()
-    lines = [_CONFIGURATION.format(folder=folder, port=port, signing="on" if signing else "off")]
-    for name in ("run", "db"):
-        (folder / name).mkdir(parents=True)
+    folder.mkdir(parents=True)
+    options = _ZONE_OPTIONS.format(signing="on" if signing else "off")
+    settings = "zone:\n"
     for apex, text in zones:
         (folder / f"{apex}zone").write_text(f"$ORIGIN {apex}\n$TTL 300\n{text}")
-        lines += [f"  - domain: {apex}", f"    file: {apex}zone"]
-    (folder / "knot.conf").write_text("\n".join(lines) + "\n")
-    with process(KNOTD, "-c", str(folder / "knot.conf")) as running, contextlib.closing(Knot(port)) as knot:
-        wait_until(lambda: running.poll() is not None or _has_loaded(knot, apex), f"Knot serves {apex}")
-        assert running.poll() is None, "Knot exited"
+        settings += f"  - domain: {apex}\n    file: {apex}zone{options}"
+    with KnotPeer(folder, settings).start() as peer, contextlib.closing(Knot(peer.port)) as knot:
+        wait_until(lambda: not peer.alive or _has_loaded(knot, apex), f"Knot serves {apex}")
+        assert peer.alive, peer.log()
         yield knot
-
-
-@contextlib.contextmanager
-def process(*command: str) -> Iterator[subprocess.Popen[bytes]]:
-    running = subprocess.Popen(command, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
-    try:
-        yield running
-    finally:
-        running.terminate()
-        try:
-            running.wait(10)
-        except subprocess.TimeoutExpired:
-            running.kill()
-            running.wait()
 
 
 def _has_loaded(knot: Knot, apex: str) -> bool:

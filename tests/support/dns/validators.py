@@ -3,8 +3,6 @@
 
 import asyncio
 import contextlib
-import shutil
-import subprocess
 from collections.abc import Iterator
 from contextlib import AbstractContextManager
 from pathlib import Path
@@ -16,29 +14,14 @@ import dns.flags
 import dns.message
 import dns.rcode
 import dns.rdatatype
-import pytest
 
-from tests.support.dns.knot_peer import process
 from tests.support.dns.signed_world import run
-from tests.support.e2e.ports import free_port
-from tests.support.programs import found
-from tests.support.waiting import wait_until
+from tests.support.peers.daemon import ExitedEarly
+from tests.support.peers.unbound import UnboundPeer
+from tests.support.waiting import eventually
 
-UNBOUND = shutil.which("unbound", path="/usr/sbin:/usr/bin:/usr/local/sbin")
-STARTED = "start of service"
-SERVER = """server:
-  interface: 127.0.0.1@{port}
-  outgoing-interface: 127.0.0.1
-  chroot: ""
-  username: ""
-  pidfile: ""
-  directory: "{folder}"
-  logfile: "{folder}/unbound.log"
-  use-syslog: no
-  do-daemonize: no
+RESOLVER_OPTIONS = """
   do-not-query-localhost: no
-  do-ip6: no
-  num-threads: 1
   use-caps-for-id: yes
   minimal-responses: no
   local-zone: "test." nodefault
@@ -47,32 +30,29 @@ SERVER = """server:
 
 @contextlib.contextmanager
 def unbound(folder: Path, *lines: str) -> Iterator[int]:
-    """Run Unbound with these extra configuration lines, and yield its port once it is serving."""
-    assert UNBOUND is not None
-    for _ in range(5):
-        port = free_port()
-        (folder / "unbound.conf").write_text("\n".join([SERVER.format(folder=folder, port=port), *lines, ""]))
-        with process(UNBOUND, "-d", "-c", str(folder / "unbound.conf")) as running:
-            if _wait_for_start(running, folder / "unbound.log"):
-                yield port
-                return
-    raise AssertionError("unbound didn't start: other tests took each port it was given")
+    """Run Unbound with these extra configuration lines, and yield its port. It can reach only loopback."""
+    settings = "\n".join(["  outgoing-interface: 127.0.0.1", RESOLVER_OPTIONS, *lines])
+    with _started_on_a_free_port(folder, settings) as peer:
+        yield peer.port
 
 
-def _wait_for_start(running: subprocess.Popen[bytes], log: Path) -> bool:
-    """Wait until Unbound is serving. Return False if it exits first, e.g. because its port is taken."""
-    wait_until(lambda: running.poll() is not None or (log.exists() and STARTED in log.read_text()), STARTED)
-    return running.poll() is None
+def _started_on_a_free_port(folder: Path, settings: str) -> UnboundPeer:
+    for _ in range(4):
+        with contextlib.suppress(ExitedEarly):  # another test run may have taken the port
+            return UnboundPeer(folder, settings).start()
+    return UnboundPeer(folder, settings).start()
 
 
 async def ask(port: int, name: str, rrtype: str, **options: Any) -> dns.message.Message:
     """Send a query, retrying until the server answers."""
     query = dns.message.make_query(name, rrtype, **options)
-    async with asyncio.timeout(30):
-        while True:
-            with contextlib.suppress(dns.exception.Timeout, OSError):
-                return (await dns.asyncquery.udp_with_fallback(query, "127.0.0.1", timeout=1, port=port))[0]
-            await asyncio.sleep(0.02)
+
+    async def replies() -> list[dns.message.Message]:
+        with contextlib.suppress(dns.exception.Timeout, OSError):
+            return [(await dns.asyncquery.udp_with_fallback(query, "127.0.0.1", timeout=1, port=port))[0]]
+        return []
+
+    return (await eventually(replies, f"port {port} answers {name} {rrtype}", 30))[0]
 
 
 def outline(reply: dns.message.Message) -> str:
@@ -92,8 +72,6 @@ async def delv(folder: Path, port: int, zone: str, anchors: list[str], name: str
 
 def strict_unbound(folder: Path, zone: str, anchors: list[str], *lines: str) -> AbstractContextManager[int]:
     """Run a strict validating Unbound with aggressive NSEC caching (RFC 8198), and yield its port."""
-    if not found("unbound"):
-        pytest.skip("unbound is not installed")
     strict = "  aggressive-nsec: yes", "  harden-below-nxdomain: yes", "  harden-algo-downgrade: yes"
     trusted = [f'  trust-anchor: "{zone} IN {anchor}"' for anchor in anchors]
     return unbound(folder, '  module-config: "validator iterator"', *strict, *trusted, *lines)

@@ -1,6 +1,5 @@
 """Runs Knot and BIND as primaries that publish a catalog zone (RFC 9432)."""
 
-import signal
 from collections.abc import Sequence
 
 from tests.support.e2e.secondaries import CATALOG, HOST, Bind, Knot, Server, contents_at, serial_at
@@ -20,9 +19,9 @@ class Producer(Server):
         for name in members:
             (self.folder / f"{name}zone").write_text(_HEAD.format(self.version) + f"www TXT {name}\n")
         self.write_catalog()
-        if self.processes:
-            (self.folder / "conf").write_text(self.configuration())
-            self.processes[0].send_signal(signal.SIGHUP)
+        if self.alive:
+            self.write_configuration()
+            self.reload()
         else:
             self.start()
             wait_until(lambda: serial_at(self.port, members[-1]), "the members are served", 60)
@@ -33,13 +32,13 @@ class Producer(Server):
         """Write the catalog's zone file, unless the server generates the catalog."""
 
     def without_zones(self, zone_keyword: str) -> str:
-        return super().configuration().rpartition(f"\n{zone_keyword}")[0]
+        return super().settings().rpartition(f"\n{zone_keyword}")[0]
 
 
 class KnotProducer(Producer, Knot):
     loading = "zonefile-load: whole"
 
-    def configuration(self) -> str:
+    def settings(self) -> str:
         zones = [f"  - domain: {CATALOG}\n    template: usual\n    catalog-role: generate\n"]
         for name in self.members:
             zones.append(f"  - domain: {name}\n    template: usual\n    catalog-role: member\n")
@@ -52,7 +51,7 @@ class BindProducer(Producer, Bind):
         records = "".join(f"{name.replace('.', '-')}id.zones PTR {name}\n" for name in self.members)
         (self.folder / f"{CATALOG}zone").write_text(_HEAD.format(self.version) + f"version TXT 2\n{records}")
 
-    def configuration(self) -> str:
+    def settings(self) -> str:
         key = f'key "{self.address.partition("#")[2]}";'
         peers = "".join(f"{HOST} port {port} {key} " for port in self.peers)
         role = f"type primary; also-notify {{ {peers}}}; allow-transfer {{ {key} }};"

@@ -46,8 +46,8 @@ from tests.support.dns.view_model import (
 from tests.support.e2e.clients import HOST
 from tests.support.e2e.cluster import Cluster, NodeProcess, https_settings, started
 from tests.support.e2e.ports import free_port
-from tests.support.e2e.secondaries import spawn
 from tests.support.net.proxy_headers import proxy_header
+from tests.support.peers.nginx import NginxPeer
 from tests.support.waiting import wait_until
 
 TIMEOUT_S = 30
@@ -58,21 +58,14 @@ HTTP_CACHE = "127.0.0.9"
 RESOLVER = "127.0.0.53"
 BALANCER = "127.0.0.80"
 NGINX = """
-daemon off; master_process off; pid {folder}/pid; error_log stderr;
-events {{}}
-http {{
-  access_log off;
-  client_body_temp_path {folder}/temp; proxy_temp_path {folder}/temp; fastcgi_temp_path {folder}/temp;
-  uwsgi_temp_path {folder}/temp; scgi_temp_path {folder}/temp;
-  proxy_cache_path {folder}/cache keys_zone=dns:1m;
-  server {{
-    listen 127.0.0.1:{port};
-    location / {{
-      proxy_pass http://127.0.0.1:{node_port};
-      proxy_bind {source};
-      proxy_cache dns;
-      proxy_set_header X-Forwarded-For $remote_addr;
-    }}
+proxy_cache_path {folder}/cache keys_zone=dns:1m;
+server {{
+  listen 127.0.0.1:{port};
+  location / {{
+    proxy_pass http://127.0.0.1:{node_port};
+    proxy_bind {source};
+    proxy_cache dns;
+    proxy_set_header X-Forwarded-For $remote_addr;
   }}
 }}
 """
@@ -338,27 +331,13 @@ def _expected(state: State, question: Question) -> Outcome:
     return state.answer(question.name, state.query_views(question.client, question.key))
 
 
-def _is_listening(port: int) -> bool:
-    with socket.socket() as probe:
-        return probe.connect_ex((HOST, port)) == 0
-
-
 @contextmanager
 def _http_cache(folder: Path, node_port: int) -> Iterator[int]:
     """Run nginx as a shared cache in front of a node, and yield its port."""
     port = free_port()
-    folder.mkdir()
-    (folder / "conf").write_text(
-        NGINX.format(folder=folder, port=port, node_port=node_port, source=HTTP_CACHE)
-    )
-    process = spawn(["nginx", "-e", "stderr", "-c", str(folder / "conf")], folder / "log")
-    try:
-        wait_until(lambda: _is_listening(port) or process.poll() is not None, "nginx listens")
-        assert process.poll() is None, (folder / "log").read_text()
+    settings = NGINX.format(folder=folder, port=port, node_port=node_port, source=HTTP_CACHE)
+    with NginxPeer(folder, settings, port=port).start():
         yield port
-    finally:
-        process.terminate()
-        process.wait(TIMEOUT_S)
 
 
 @contextmanager

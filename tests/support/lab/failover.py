@@ -2,14 +2,15 @@
 
 import json
 import shutil
-import subprocess
 from pathlib import Path
 
 import pytest
 
 from tests.support.dns.signed_world import run
 from tests.support.lab.lab import Host
-from tests.support.lab.signed_zone import SignedZoneLab, start_server
+from tests.support.lab.signed_zone import SignedZoneLab
+from tests.support.peers.daemon import Daemon
+from tests.support.peers.nginx import NginxPeer
 from tests.support.programs import require
 from tests.support.waiting import wait_until
 
@@ -17,25 +18,14 @@ ETCD = "198.51.100.20"
 _PATRONI_PORT = 8008
 
 _NGINX_CONFIG = """
-daemon off;
-master_process off;
-user root;
-pid {folder}/nginx.pid;
-error_log stderr notice;
-events {{}}
-http {{
-  access_log {folder}/access.log;
-  client_body_temp_path {folder}/body;
-  proxy_temp_path {folder}/proxy;
-  ssl_certificate {certificate};
-  ssl_certificate_key {certificate};
-  server {{ listen 443 ssl default_server; return 421; }}
-  server {{
-    listen 443 ssl;
-    server_name {name};
-    if (-e {folder}/broken) {{ return 503; }}
-    return 200 $server_addr;
-  }}
+ssl_certificate {certificate};
+ssl_certificate_key {certificate};
+server {{ listen 443 ssl default_server; return 421; }}
+server {{
+  listen 443 ssl;
+  server_name {name};
+  if (-e {folder}/broken) {{ return 503; }}
+  return 200 $server_addr;
 }}
 """
 
@@ -62,30 +52,24 @@ class WebServer:
         require("nginx", "nft")
         self.address = address
         self.host = world.host(address, address)
-        self._process: subprocess.Popen[bytes] | None = None
-        self._config = self.host.folder / "nginx.conf"
         text = _NGINX_CONFIG.format(folder=self.host.folder, name=name, certificate=certificate)
-        self._config.write_text(text)
+        self._nginx = NginxPeer(self.host.folder, text, host=self.host)
 
     def restore(self) -> None:
         """Undo all faults, and start nginx unless it is running."""
         drop_packets(self.host)
         (self.host.folder / "broken").unlink(missing_ok=True)
-        if self._process is None:
-            command = ("nginx", "-e", "stderr", "-c", str(self._config))
-            self._process = start_server(self.host, "nginx", "getrlimit", *command)
+        if not self._nginx.alive:
+            self._nginx.start()
 
     def stop(self) -> None:
-        self._process.kill()
-        self._process.wait()
-        self._process = None
+        self._nginx.kill()
 
     def answer_503(self) -> None:
         (self.host.folder / "broken").touch()
 
     def requests_from(self, client: Host) -> int:
-        lines = (self.host.folder / "access.log").read_text().splitlines()
-        return sum(line.startswith(f"{client.address} ") for line in lines)
+        return sum(line.startswith(f"{client.address} ") for line in self._nginx.requests())
 
 
 def start_etcd(world: SignedZoneLab) -> None:
@@ -93,7 +77,7 @@ def start_etcd(world: SignedZoneLab) -> None:
     host = world.host("etcd", ETCD)
     url = f"http://{ETCD}:2379"
     options = f"--data-dir {host.folder}/data --listen-client-urls {url} --advertise-client-urls {url}"
-    start_server(host, "etcd", "ready to serve client requests", "etcd", *options.split())
+    Daemon(["etcd", *options.split()], host.folder, ready_text="ready to serve client", host=host).start()
 
 
 class DatabaseServer:
@@ -103,7 +87,7 @@ class DatabaseServer:
         require("patroni", "psql", "setpriv")
         programs = sorted(Path("/usr/lib/postgresql").glob("*/bin/initdb"))
         if not programs:
-            pytest.skip("postgresql is not installed")
+            pytest.skip("needs postgresql")
         self.address = address
         self.host = world.host(address, address)
         folder = base / address

@@ -9,7 +9,6 @@ import re
 import subprocess
 from pathlib import Path
 
-import pytest
 from prometheus_client.parser import text_string_to_metric_families
 
 from tests.support.dns.signed_world import run
@@ -17,7 +16,10 @@ from tests.support.e2e.clients import sign
 from tests.support.e2e.forked import ASPEN
 from tests.support.lab.lab import Host, HostNode, Lab
 from tests.support.lab.relayed import NO_MDNS, bootstrap_cluster
-from tests.support.programs import found
+from tests.support.peers.nginx import NginxPeer
+from tests.support.peers.nsd import NsdPeer
+from tests.support.peers.unbound import UnboundPeer
+from tests.support.programs import require
 from tests.support.waiting import wait_until
 
 INNER_WEB = "10.9.0.80"
@@ -58,18 +60,6 @@ _CHILD_ZONE = f"""
 www 60 A {OUTER_WEB}
 """
 _NSD_CONFIG = """
-server:
-  ip-address: {address}
-  zonesdir: {folder}
-  username: ""
-  pidfile: ""
-  database: ""
-  zonelistfile: zone.list
-  xfrdfile: ""
-  xfrdir: {folder}
-  rrl-ratelimit: 0
-remote-control:
-  control-enable: no
 zone:
   name: .
   zonefile: root.zone.signed
@@ -78,38 +68,25 @@ zone:
   zonefile: child.zone
 """
 _UNBOUND_CONFIG = """
-server:
-  interface: {address}
   outgoing-interface: {address}
   access-control: 10.9.0.0/24 allow
-  username: ""
-  chroot: ""
-  pidfile: ""
-  directory: {folder}
-  use-syslog: no
-  do-ip6: no
-  root-hints: root.hints
+  root-hints: {folder}/root.hints
 """
-_NGINX_CONFIG = """
-daemon off;
-master_process off;
-user root;
-pid {folder}/nginx.pid;
-error_log stderr notice;
-events {{}}
-http {{
-  access_log off;
-  client_body_temp_path {folder}/body;
-  proxy_temp_path {folder}/proxy;
-  keepalive_requests 1000000;
-  proxy_http_version 1.1;
-  proxy_set_header Connection "";
-  proxy_set_header X-Forwarded-For $remote_addr;
-  upstream first {{ server 10.9.0.1:8443; keepalive 4; keepalive_requests 1000000; }}
-  upstream second {{ server 10.9.0.1:8443; keepalive 4; keepalive_requests 1000000; }}
-  server {{ listen 80; return 200 $server_addr; }}
-  server {{ listen {trusted_port}; location / {{ proxy_bind {trusted}; proxy_pass https://first; }} }}
-  server {{ listen {untrusted_port}; location / {{ proxy_bind {untrusted}; proxy_pass https://second; }} }}
+_NGINX_CONFIG = f"""
+keepalive_requests 1000000;
+proxy_http_version 1.1;
+proxy_set_header Connection "";
+proxy_set_header X-Forwarded-For $remote_addr;
+upstream first {{ server 10.9.0.1:8443; keepalive 4; keepalive_requests 1000000; }}
+upstream second {{ server 10.9.0.1:8443; keepalive 4; keepalive_requests 1000000; }}
+server {{ listen 80; return 200 $server_addr; }}
+server {{
+  listen {TRUSTED_PROXY_PORT};
+  location / {{ proxy_bind {TRUSTED_PROXY}; proxy_pass https://first; }}
+}}
+server {{
+  listen {UNTRUSTED_PROXY_PORT};
+  location / {{ proxy_bind {INNER_WEB}; proxy_pass https://second; }}
 }}
 """
 
@@ -118,9 +95,7 @@ class ForwardingLab:
     """Builds the network and starts all servers. Closing `lab` stops them."""
 
     def __init__(self, lab: Lab) -> None:
-        for program in _PROGRAMS.split():
-            if not found(program):
-                pytest.skip(f"{program} is not installed")
+        require(*_PROGRAMS.split())
         self.folder = lab.base
         lan = lab.network("lan")
 
@@ -140,9 +115,9 @@ class ForwardingLab:
         self.inner.set_resolver(*(node.on.address for node in self.nodes))
         bootstrap_cluster(members)
         self._start_root(self._fill_cluster())
-        self._resolvers: dict[str, subprocess.Popen[bytes]] = {}
+        self._resolvers: dict[str, UnboundPeer] = {}
         self.restore_resolvers()
-        self._start_nginx()
+        NginxPeer(self.folder / "nginx", _NGINX_CONFIG, host=self.servers).start()
 
     def aspen(self, *arguments: str) -> str:
         """Run a command on the first node's host, and return its output."""
@@ -171,14 +146,6 @@ class ForwardingLab:
             )
         return self.aspen("zone", "ds", "corp.example")
 
-    def _start(self, name: str, ready_text: str, *command: str) -> subprocess.Popen[bytes]:
-        log = self.folder / f"{name}.log"
-        log.write_text("")
-        process = self.servers.start(found(command[0]), *command[1:], log=log)
-        wait_until(lambda: ready_text in log.read_text() or process.poll() is not None, f"{name} starts", 60)
-        assert process.poll() is None, log.read_text()
-        return process
-
     def _write(self, name: str, text: str) -> str:
         (self.folder / name).write_text(text)
         return str(self.folder / name)
@@ -193,18 +160,7 @@ class ForwardingLab:
         self._root_key_file = self.folder / f"{key_name}.key"
         key = self._root_key_file.read_text().partition("DNSKEY 257 3 13 ")[2].strip()
         self.anchors = self._write("anchors", f'trust-anchors {{ "." static-key 257 3 13 "{key}"; }};\n')
-        config = self._write("nsd.conf", _NSD_CONFIG.format(address=_ROOT_SERVER, folder=self.folder))
-        self._start("nsd", "nsd started", "nsd", "-d", "-c", config)
-
-    def _start_nginx(self) -> None:
-        text = _NGINX_CONFIG.format(
-            folder=self.folder,
-            trusted=TRUSTED_PROXY,
-            trusted_port=TRUSTED_PROXY_PORT,
-            untrusted=INNER_WEB,
-            untrusted_port=UNTRUSTED_PROXY_PORT,
-        )
-        self._start("nginx", "getrlimit", "nginx", "-e", "stderr", "-c", self._write("nginx.conf", text))
+        NsdPeer(self.folder, _NSD_CONFIG, host=self.servers).start()
 
     def start_resolver(self, address: str, *, forward_to: str | None = None) -> None:
         """Start Unbound, either as a validating resolver or as a plain forwarder."""
@@ -213,17 +169,14 @@ class ForwardingLab:
             text += f"  trust-anchor-file: {self._root_key_file}\n"
         else:
             text += f"forward-zone:\n  name: .\n  forward-addr: {forward_to}\n"
-        name = f"unbound-{address}"
-        config = self._write(f"{name}.conf", text)
-        self._resolvers[address] = self._start(name, "start of service", "unbound", "-d", "-c", config)
+        resolver = UnboundPeer(self.folder / f"unbound-{address}", text, host=self.servers, address=address)
+        self._resolvers[address] = resolver.start()
 
     def resolver_pid(self, address: str) -> int:
-        return self._resolvers[address].pid
+        return self._resolvers[address].process.pid
 
     def stop_resolver(self, address: str) -> None:
-        process = self._resolvers.pop(address)
-        process.kill()
-        process.wait()
+        self._resolvers.pop(address).kill()
 
     def restore_resolvers(self) -> None:
         """Restart both resolvers as validators, and wait until the nodes consider them healthy."""

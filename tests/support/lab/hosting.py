@@ -3,7 +3,6 @@
 NSD serves the signed zone `hosting.example`. A validating Unbound is the nodes' resolver.
 """
 
-import signal
 from collections.abc import Callable, Mapping
 from functools import partial
 
@@ -14,7 +13,9 @@ from cryptography.hazmat.primitives.asymmetric import ec
 
 from tests.support.e2e.forked import with_limits
 from tests.support.lab.lab import HostNode, Lab
-from tests.support.lab.signed_zone import SignedZoneLab, start_server
+from tests.support.lab.signed_zone import SignedZoneLab
+from tests.support.peers.nsd import NsdPeer
+from tests.support.peers.unbound import UnboundPeer
 from tests.support.programs import require
 from tests.support.waiting import wait_until
 
@@ -23,33 +24,8 @@ PROVIDER = "198.51.100.53"
 RESOLVER = "192.0.2.54"
 _SIGNATURE_LIFETIME_S = 86_400
 
-_NSD_CONFIG = """
-server:
-  ip-address: {address}
-  zonesdir: {folder}
-  username: ""
-  pidfile: ""
-  database: ""
-  zonelistfile: zone.list
-  xfrdfile: ""
-  xfrdir: {folder}
-  xfrd-reload-timeout: 0
-  rrl-ratelimit: 0
-remote-control:
-  control-enable: no
-zone:
-  name: {zone}
-  zonefile: hosting.zone
-"""
 _UNBOUND_CONFIG = """
-server:
-  interface: {address}
   access-control: 192.0.2.0/24 allow
-  username: ""
-  chroot: ""
-  pidfile: ""
-  use-syslog: no
-  do-ip6: no
   incoming-num-tcp: 100
   val-bogus-ttl: 1
   trust-anchor: "{zone} DNSKEY {dnskey}"
@@ -81,29 +57,16 @@ class HostingLab(SignedZoneLab):
         self._records: dict[str, list[str]] = {}
         self._provider = self.host("provider", PROVIDER)
         self._write_zone()
-        config = self._provider.folder / "nsd.conf"
-        config.write_text(_NSD_CONFIG.format(address=PROVIDER, folder=self._provider.folder, zone=HOSTING))
-        self._nsd = start_server(self._provider, "nsd", "nsd started", "nsd", "-d", "-c", str(config))
-        self._resolver_host = self.host("resolver", RESOLVER)
-        self.start_resolver()
+        zone = f"zone:\n  name: {HOSTING}\n  zonefile: hosting.zone"
+        self._nsd = NsdPeer(self._provider.folder, zone, host=self._provider).start()
+        host = self.host("resolver", RESOLVER)
+        settings = _UNBOUND_CONFIG.format(zone=HOSTING, dnskey=self._dnskey, provider=PROVIDER)
+        self.resolver = UnboundPeer(host.folder, settings, host=host).start()
 
     def _node(self, number: int, address: str, settings: dict[str, str]) -> HostNode:
         node = super()._node(number, address, settings)
         node.enter = partial(_call_all, node.enter, with_limits(**self._limits))
         return node
-
-    def start_resolver(self) -> None:
-        config = self._resolver_host.folder / "unbound.conf"
-        config.write_text(
-            _UNBOUND_CONFIG.format(address=RESOLVER, zone=HOSTING, dnskey=self._dnskey, provider=PROVIDER)
-        )
-        self.resolver = start_server(
-            self._resolver_host, "unbound", "start of service", "unbound", "-d", "-c", str(config)
-        )
-
-    def stop_resolver(self) -> None:
-        self.resolver.kill()
-        self.resolver.wait()
 
     def ttl(self, server: str, name: str) -> int:
         return self._exchange(server, name, "A").answer[0].ttl
@@ -117,7 +80,7 @@ class HostingLab(SignedZoneLab):
         self._write_zone({label: forged_address} if forged_address else None)
 
         def is_loaded() -> bool:
-            self._nsd.send_signal(signal.SIGHUP)
+            self._nsd.reload()
             return self._exchange(PROVIDER, HOSTING, "SOA").answer[0][0].serial == self._serial
 
         wait_until(is_loaded, "NSD has loaded the zone", poll_s=0.1)

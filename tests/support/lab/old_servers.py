@@ -5,11 +5,10 @@ Every server has its own host and listens on port 53, so that implicit NOTIFY ta
 
 import base64
 import json
-import sqlite3
 import subprocess
 import tempfile
-from collections.abc import Iterable, Iterator
-from contextlib import closing, contextmanager, suppress
+from collections.abc import Iterable
+from contextlib import suppress
 from pathlib import Path
 
 import dns.exception
@@ -19,9 +18,13 @@ import dns.query
 import dns.rcode
 import dns.tsig
 
-from tests.support.e2e.secondaries import PowerDns
-from tests.support.lab.lab import Host, Lab, in_namespace
+from tests.support.lab.lab import Lab, in_namespace
 from tests.support.lab.machines import BIN
+from tests.support.peers.bind import BindPeer
+from tests.support.peers.knot import KnotPeer
+from tests.support.peers.nsd import NsdPeer
+from tests.support.peers.powerdns import PowerDnsPeer
+from tests.support.peers.unbound import UnboundPeer
 from tests.support.waiting import wait_until
 
 NODES = ("192.0.2.1", "192.0.2.2", "192.0.2.3")
@@ -137,60 +140,34 @@ class MigrationLab:
 
     # --- servers ------------------------------------------------------------------------------
 
-    @contextmanager
-    def _running(self, host: Host, *command: str) -> Iterator[subprocess.Popen[bytes]]:
-        process = host.start(*command, log=host.folder / f"{command[0]}.log")
-        try:
-            yield process
-        finally:
-            process.terminate()
-            process.wait(60)
-
-    def bind(self, options: str, statements: str, files: dict[str, str]):
-        """Return a context manager that runs BIND with `named.conf` in its host's directory."""
+    def bind(self, options: str, statements: str, files: dict[str, str]) -> BindPeer:
+        """Start BIND with `named.conf` in its host's directory."""
         host = self.hosts[BIND]
-        for name, text in files.items():
+        for name, text in (files | {"zones.conf": statements}).items():
             (host.folder / name).write_text(text)
-        (host.folder / "zones.conf").write_text(statements)
-        (host.folder / "named.conf").write_text(
-            f'options {{ directory "{host.folder}"; pid-file none; session-keyfile none; recursion no;\n'
-            f"dnssec-validation no; listen-on-v6 {{ none; }}; notify-delay 0; {options} }};\n"
-            f'controls {{ }};\ninclude "{host.folder}/zones.conf";\n'
-        )
-        return self._running(host, "named", "-g", "-n", "1", "-c", str(host.folder / "named.conf"))
+        named = BindPeer(host.folder, f'include "{host.folder}/zones.conf";', host=host, address="any")
+        named.options = options
+        return named.start()
 
-    def powerdns(self, settings: str, commands: Iterable[str]):
-        """Return a context manager that runs PowerDNS after these `pdnsutil` commands."""
+    def powerdns(self, settings: str, commands: Iterable[str]) -> PowerDnsPeer:
+        """Start PowerDNS after these `pdnsutil` commands."""
         host = self.hosts[POWERDNS]
-        (host.folder / "pdns.conf").write_text(
-            f"launch=gsqlite3\ngsqlite3-database={host.folder}/database\ngsqlite3-dnssec=yes\n"
-            f"socket-dir=.\ncache-ttl=0\nquery-cache-ttl=0\nsecurity-poll-suffix=\napi=yes\napi-key={API_KEY}\n{settings}\n"
-        )
         (host.folder / "api-key").write_text(API_KEY + "\n")
-        for file in host.folder.glob("database*"):
-            file.unlink()
-        with closing(sqlite3.connect(host.folder / "database")) as database:
-            database.executescript(PowerDns.schema.read_text())
-        for command in commands:
-            host.run("pdnsutil", f"--config-dir={host.folder}", *command.split())
-        return self._running(host, "env", f"--chdir={host.folder}", "pdns_server", "--config-dir=.")
+        settings = f"cache-ttl=0\nquery-cache-ttl=0\napi=yes\napi-key={API_KEY}\n{settings}"
+        return PowerDnsPeer(host.folder, settings, host=host, address="0.0.0.0").start(*commands)
 
-    def knot(self, configuration: str, files: dict[str, str]):
-        """Return a context manager that runs Knot on the host of BIND, with its database in `knot`."""
+    def knot(self, settings: str, files: dict[str, str]) -> KnotPeer:
+        """Start Knot on the host of BIND, with its database in `knot`."""
         host = self.hosts[BIND]
-        folder = host.folder / "knot"
-        folder.mkdir()
+        knot = KnotPeer(host.folder / "knot", settings, host=host)
         for name, text in files.items():
-            (folder / name).write_text(text)
-        (folder / "knot.conf").write_text(
-            f"server:\n  listen: {BIND}\n  rundir: {folder}\n  udp-workers: 1\n  tcp-workers: 1\n"
-            f"database:\n  storage: {folder}\n"
-            f"template:\n  - id: default\n    storage: {folder}\n{configuration}"
-        )
-        return self._running(host, "knotd", "-c", str(folder / "knot.conf"))
+            (knot.folder / name).write_text(text)
+        return knot.start()
 
-    def nsd(self, primary: str, key: str, secondary_zones: Iterable[str], primary_zones: Iterable[str] = ()):
-        """Return a context manager that runs NSD as a secondary of both the old server and the cluster."""
+    def nsd(
+        self, primary: str, key: str, secondary_zones: Iterable[str], primary_zones: Iterable[str] = ()
+    ) -> NsdPeer:
+        """Start NSD as a secondary of both the old server and the cluster."""
         host = self.hosts[NSD]
         folder = Path(tempfile.mkdtemp(dir=host.folder))
         sources = "".join(
@@ -198,29 +175,17 @@ class MigrationLab:
             f"  allow-notify: {address} {key}\n"
             for address in (primary, *NODES)
         )
-        text = (
-            f'server:\n  ip-address: {NSD}\n  username: ""\n  database: ""\n  zonesdir: "{folder}"\n'
-            f'  pidfile: ""\n  xfrdfile: ""\n  xfrdir: "{folder}"\n  zonelistfile: "zone.list"\n'
-            "  xfrd-reload-timeout: 0\n  verbosity: 2\n  rrl-ratelimit: 0\n"
-            "remote-control:\n  control-enable: no\n"
-            f'key:\n  name: {key}\n  algorithm: hmac-sha256\n  secret: "{secret(key)}"\n'
-        )
+        text = f'key:\n  name: {key}\n  algorithm: hmac-sha256\n  secret: "{secret(key)}"\n'
         for zone in secondary_zones:
             text += f"zone:\n  name: {zone}\n  provide-xfr: 192.0.2.0/24 NOKEY\n{sources}"
         for zone in primary_zones:
             (folder / zone).write_text(zone_text(zone))
             text += f"zone:\n  name: {zone}\n  zonefile: {zone}\n  provide-xfr: 192.0.2.0/24 {key}\n"
-        (folder / "nsd.conf").write_text(text)
-        return self._running(host, "nsd", "-d", "-c", str(folder / "nsd.conf"))
+        return NsdPeer(folder, text, host=host).start()
 
-    @contextmanager
-    def unbound(self, old_server: str, zones: Iterable[str], signed: Iterable[str]) -> Iterator[None]:
-        """Run a validating Unbound, which trusts the old server's keys."""
-        text = (
-            'server:\n  interface: 127.0.0.1\n  username: ""\n  chroot: ""\n  pidfile: ""\n'
-            '  use-syslog: no\n  do-ip6: no\n  val-log-level: 2\n  local-zone: "test." nodefault\n'
-            "  access-control: 0.0.0.0/0 allow\n  aggressive-nsec: no\n"
-        )
+    def unbound(self, old_server: str, zones: Iterable[str], signed: Iterable[str]) -> UnboundPeer:
+        """Start a validating Unbound, which trusts the old server's keys."""
+        text = '  local-zone: "test." nodefault\n  access-control: 0.0.0.0/0 allow\n  aggressive-nsec: no\n'
         for zone in signed:
             for dnskey in self.records(old_server, zone, "DNSKEY"):
                 if dnskey.startswith("257"):
@@ -228,8 +193,4 @@ class MigrationLab:
         for zone in zones:
             text += f'stub-zone:\n  name: "{zone}"\n'
             text += "".join(f"  stub-addr: {address}\n" for address in (old_server, *NODES))
-        configuration = self.client.folder / "unbound.conf"
-        configuration.write_text(text)
-        with self._running(self.client, "unbound", "-d", "-c", str(configuration)):
-            self.wait_served("127.0.0.1", ["localhost"])
-            yield
+        return UnboundPeer(self.client.folder, text, host=self.client, address="127.0.0.1").start()

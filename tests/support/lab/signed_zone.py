@@ -7,7 +7,6 @@ asks the nodes and one that asks Knot. `Observer` queries both throughout a test
 import os
 import re
 import socket
-import subprocess
 import threading
 import time
 from collections.abc import Iterable
@@ -26,6 +25,8 @@ from tests.support.lab.lab import Host, HostNode, Lab, agree_on_leader
 from tests.support.lab.machines import BIN
 from tests.support.lab.old_servers import NO_ANSWER
 from tests.support.lab.relayed import NO_MDNS, bootstrap_cluster
+from tests.support.peers.knot import KnotPeer
+from tests.support.peers.unbound import UnboundPeer
 from tests.support.programs import require
 from tests.support.waiting import wait_until
 
@@ -44,17 +45,6 @@ _RESOLVER_RETRIES = 14
 """Unbound drops a query that has waited 1.9 s for dead name servers, and expects the client to repeat it."""
 
 _KNOT_CONFIG = """
-server:
-  listen: {address}
-  rundir: {folder}
-  udp-workers: 1
-  tcp-workers: 1
-  background-workers: 1
-database:
-  storage: {folder}
-log:
-  - target: stderr
-    any: info
 remote:
 {remotes}
 acl:
@@ -63,34 +53,15 @@ acl:
     action: notify
 zone:
   - domain: {zone}
-    storage: {folder}
     master: [{names}]
     acl: nodes
     dnssec-validation: on
 """
 _UNBOUND_CONFIG = """
-server:
-  interface: {address}
-  username: ""
-  chroot: ""
-  pidfile: ""
-  use-syslog: no
-  do-ip6: no
-  val-log-level: 2
   trust-anchor: "{zone}. DS {ds}"
 stub-zone:
   name: {zone}
 """
-
-
-def start_server(host: Host, name: str, ready_text: str, *command: str) -> subprocess.Popen[bytes]:
-    """Start a program, and wait until it prints `ready_text`. Its output goes to `<name>.log`."""
-    log = host.folder / f"{name}.log"
-    log.write_text("")
-    process = host.start(*command, log=log)
-    wait_until(lambda: ready_text in log.read_text() or process.poll() is not None, f"{name} starts", 60)
-    assert process.poll() is None, log.read_text()
-    return process
 
 
 @dataclass(frozen=True)
@@ -147,26 +118,16 @@ class SignedZoneLab:
     def _start_knot(self) -> None:
         names = [f"node{node.node_id}" for node in self.nodes]
         remotes = [f"  - id: node{node.node_id}\n    address: {node.on.address}" for node in self.nodes]
-        config = self.knot.folder / "knot.conf"
-        config.write_text(
-            _KNOT_CONFIG.format(
-                address=KNOT,
-                folder=self.knot.folder,
-                remotes="\n".join(remotes),
-                addresses=", ".join(NODES),
-                names=", ".join(names),
-                zone=ZONE,
-            )
+        settings = _KNOT_CONFIG.format(
+            remotes="\n".join(remotes), addresses=", ".join(NODES), names=", ".join(names), zone=ZONE
         )
-        start_server(self.knot, "knot", "server started", "knotd", "-c", str(config))
+        self._knot = KnotPeer(self.knot.folder, settings, host=self.knot).start()
         wait_until(lambda: self.serial(KNOT), "Knot has the zone", 60)
 
     def _start_unbound(self, address: str, servers: Iterable[str], ds: str) -> None:
-        text = _UNBOUND_CONFIG.format(address=address, zone=ZONE, ds=ds)
+        text = _UNBOUND_CONFIG.format(zone=ZONE, ds=ds)
         text += "".join(f"  stub-addr: {server}\n" for server in servers)
-        config = self.client.folder / f"unbound-{address}.conf"
-        config.write_text(text)
-        start_server(self.client, config.stem, "start of service", "unbound", "-d", "-c", str(config))
+        UnboundPeer(self.client.folder / address, text, host=self.client, address=address).start()
 
     # --- the cluster --------------------------------------------------------------------------
 
@@ -262,7 +223,7 @@ class SignedZoneLab:
         return time.monotonic() - start_s
 
     def knot_log(self) -> str:
-        return (self.knot.folder / "knot.log").read_text()
+        return self._knot.log()
 
 
 class Observer:
