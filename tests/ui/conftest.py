@@ -9,8 +9,14 @@ from tests.support.tiers import scaled
 
 
 def pytest_generate_tests(metafunc):
-    """Run half of the tests at desktop width and half at phone width. The nightly tier runs all at both."""
-    if "page_width" in metafunc.fixturenames:
+    """Run half of the tests at desktop width and half at phone width. The nightly tier runs all at both.
+
+    A test that needs a particular width, or can run only once, parametrizes `page_width` itself.
+    """
+    has_own_width = any(
+        "page_width" in mark.args[0] for mark in metafunc.definition.iter_markers("parametrize")
+    )
+    if "page_width" in metafunc.fixturenames and not has_own_width:
         either = (WIDE, NARROW)[crc32(metafunc.function.__name__.encode()) % 2]
         metafunc.parametrize("page_width", scaled([either], nightly=[WIDE, NARROW]))
 

@@ -8,6 +8,7 @@ from playwright.sync_api import expect
 
 from tests.support.e2e.browser import (
     NARROW,
+    WIDE,
     api,
     button,
     cells,
@@ -124,7 +125,7 @@ def test_membership_changes(browser, tmp_path, request):
         expect(page.locator("main").get_by_role("button")).to_have_count(0)
 
 
-@pytest.mark.parametrize("page", [1400], indirect=True)
+@pytest.mark.parametrize("page_width", [WIDE])
 def test_write_is_retried_only_when_safe(page):
     send = """(path) => import("./api.js").then((api) => api.send("PUT", path, {read: ["cluster"]}))
         .then(() => "done", (error) => error.code)"""
@@ -176,7 +177,7 @@ def test_sign_in_keeps_the_token_out_of_urls(browser, tmp_path, request):
     assert TOKEN not in node.log()
 
 
-@pytest.mark.parametrize("page", [1400], indirect=True)
+@pytest.mark.parametrize("page_width", [WIDE])
 def test_themes_shortcuts_bad_urls_and_unreachable_node(page, node):
     def brightness() -> float:
         colour = page.evaluate("getComputedStyle(document.body).backgroundColor")

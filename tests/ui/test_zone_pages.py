@@ -11,6 +11,8 @@ from playwright.sync_api import expect
 
 from tests.support.dns.name_servers import NameServer
 from tests.support.e2e.browser import (
+    NARROW,
+    WIDE,
     api,
     button,
     cells,
@@ -168,7 +170,7 @@ def test_files_are_shown_before_they_are_imported(page, node, name):
     assert answers(node, f"www.{name}") == ["192.0.2.1"]
 
 
-@pytest.mark.parametrize("page", [390], indirect=True)
+@pytest.mark.parametrize("page_width", [NARROW])
 def test_a_catalog_is_consumed(page, node, single, name):
     (other,) = single.nodes
     catalog = f"catalog-{name}"
@@ -296,7 +298,7 @@ def test_the_list_and_what_is_left_for_a_reader(page, node, name):
     look(page, "reader")
 
 
-@pytest.mark.parametrize("page", [1400], indirect=True)
+@pytest.mark.parametrize("page_width", [WIDE])
 def test_the_root_opens_and_the_catalog_needs_the_right_to_all_zones(page, node):
     api(node, "POST", "/v1/zones", {"name": ".", "nameservers": ["ns.example."]})
     visit(page, "zones/.")
