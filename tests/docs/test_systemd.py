@@ -1,7 +1,4 @@
-"""Runs the manual's installation and upgrade commands on a fresh machine with systemd.
-
-These tests aren't `long`, because the machine would find the wheel's compiled modules among its dependencies.
-"""
+"""Runs the manual's installation and upgrade commands on a fresh machine with systemd."""
 
 import json
 from subprocess import CalledProcessError

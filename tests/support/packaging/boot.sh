@@ -17,7 +17,12 @@ mkdir -p "$work/memory/upper" "$work/memory/work"
 cp -a "$installed/." "$work/memory/upper/"
 mount -t overlay overlay -o "lowerdir=$base,upperdir=$work/memory/upper,workdir=$work/memory/work" "$root"
 mkdir -p "$root/opt/packages" "$root/usr/src/aspen"
-mount --bind -o ro "$packages" "$root/opt/packages"
+# PACKAGES also holds the Aspen that runs the tests. Hide it, so that the machine has only the one it installs.
+mkdir "$work/memory/packages" "$work/memory/packages-work"
+mount -t overlay overlay -o "lowerdir=$packages,upperdir=$work/memory/packages,workdir=$work/memory/packages-work" \
+  "$root/opt/packages"
+rm -rf "$root"/opt/packages/aspen "$root"/opt/packages/aspen_*
+mount -o remount,bind,ro "$root/opt/packages"
 mount --bind -o ro "$sources" "$root/usr/src/aspen"
 # Protect the host's kernel settings. The units detect that they can't be changed and skip them.
 mount -t proc proc "$root/proc"

@@ -111,9 +111,9 @@ def install(into: Path) -> None:
 
 def _make_install(into: Path) -> None:
     arguments = [f"DESTDIR={into}", f"PYTHON={SYSTEM_PYTHON}"]
-    arguments += [
-        f"PIP_ARGS=--no-deps --find-links={write_dependency_wheel(into / 'wheels')} aspen-test-packages"
-    ]
+    # The installation runs the program on this machine, and the tests then run it on a booted one.
+    folder = _write_dependency_wheel(into / "wheels", PACKAGES, sysconfig.get_path("purelib"))
+    arguments += [f"PIP_ARGS=--no-deps --find-links={folder} aspen-test-packages"]
     arguments += [f"{name}={text}" for name, text in UNCOMPILED.items()]
     result = make("install", *arguments)
     if result.returncode and "connection" in result.stderr.lower():
@@ -131,19 +131,19 @@ def wheels(into: Path) -> str:
 
     A machine that is booted with the directory `into` finds them at `/wheels`.
     """
-    folder = write_dependency_wheel(into / "wheels")
+    folder = _write_dependency_wheel(into / "wheels", PACKAGES)
     pip = [sys.executable, "-m", "pip", "download", "--quiet", "--disable-pip-version-check"]
     constraints = str(REPOSITORY / "constraints.txt")
     subprocess.run([*pip, "--constraint", constraints, "--dest", str(folder), "hatchling"], check=True)
     return "--no-deps --no-index --find-links=/wheels aspen-test-packages"
 
 
-def write_dependency_wheel(folder: Path) -> Path:
-    """Write a wheel that stands in for all of Aspen's dependencies, and return its directory."""
+def _write_dependency_wheel(folder: Path, *import_paths: str) -> Path:
+    """Write a wheel that finds all of Aspen's dependencies in `import_paths`, and return its directory."""
     folder.mkdir(parents=True)
     info = "aspen_test_packages-1.dist-info"
     files = {
-        "packages.pth": f"{PACKAGES}\n{sysconfig.get_path('purelib')}\n",
+        "packages.pth": "".join(f"{path}\n" for path in import_paths),
         f"{info}/METADATA": "Metadata-Version: 2.1\nName: aspen-test-packages\nVersion: 1\n",
         f"{info}/WHEEL": "Wheel-Version: 1.0\nRoot-Is-Purelib: true\nTag: py3-none-any\n",
         f"{info}/RECORD": f"packages.pth,,\n{info}/METADATA,,\n{info}/WHEEL,,\n{info}/RECORD,,\n",
