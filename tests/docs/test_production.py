@@ -3,8 +3,7 @@
 import json
 import re
 import shlex
-import shutil
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 from functools import partial
@@ -17,6 +16,7 @@ from tests.support.cli.documented import blocks_for, fill_placeholders
 from tests.support.e2e import browser
 from tests.support.lab.lab import Host, in_namespace
 from tests.support.packaging.booted import REPOSITORY, Machine, booted, install, skip_unless_systemd_boots
+from tests.support.programs import require
 from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.slow
@@ -38,8 +38,7 @@ OF_OTHER_FEATURES = re.compile(
 def site(lab, tmp_path) -> Iterator[tuple[list[Machine], Machine, Host]]:
     """Yield three nodes and a client with Aspen installed, and the client's network namespace."""
     skip_unless_systemd_boots()
-    if shutil.which("prometheus") is None:
-        pytest.skip("prometheus is not installed")
+    require("prometheus")
     installed = tmp_path / "installed"
     install(installed)
     lan = lab.network("lan")
@@ -94,8 +93,12 @@ def test_production_guide(request, site):
     wait_until(lambda: client.block(look_up) == CLIENT, "the service is in DNS", 60, 0.2)
     check_access_is_limited(first, client, web_token)
 
-    query = partial(client.run, "sh", "-c", query_up)
-    wait_for(lambda: query().stdout.count("=> 1 @") == 3, lambda: f"{query()}\n{client.journal()}")
+    def are_all_up() -> bool:
+        result = client.run("sh", "-c", query_up)
+        print(result.stdout, result.stderr)
+        return result.stdout.count("=> 1 @") == 3
+
+    wait_until(are_all_up, "Prometheus scrapes all three nodes", 60, 0.5)
     check_monitoring(first, client)
     in_namespace(client_host.namespace, partial(check_dashboard, operator_token))
     check_restore(nodes, restore)
@@ -113,7 +116,8 @@ def on_each(machines: list[Machine], script: str) -> list[str]:
 
 def wait_consistent(node: Machine) -> None:
     """A node serves DNS, and so reports readiness, before it has the leader's log or snapshot."""
-    node.block("timeout 200 sh -c 'until aspen cluster check --timeout 4; do sleep 0.2; done'")
+    check = ("/usr/local/bin/aspen", "cluster", "check", "--timeout", "4")
+    wait_until(lambda: node.run(*check).returncode == 0, "all nodes have the same state", 200, 0.2)
 
 
 def check_access_is_limited(node: Machine, client: Machine, web_token: str) -> None:
@@ -140,21 +144,20 @@ def check_monitoring(node: Machine, client: Machine) -> None:
 
     def have_data() -> bool:
         empty[:] = [query for query, result in zip(empty, evaluate(client, empty), strict=True) if not result]
+        print(f"Queries without a result: {empty}")
         return not empty
 
-    wait_for(have_data, lambda: f"queries without a result: {empty}")
-    wait_for(lambda: not any(evaluate(client, rules)), lambda: f"active alerts: {evaluate(client, rules)}")
+    def is_quiet() -> bool:
+        active = [rule for rule, result in zip(rules, evaluate(client, rules), strict=True) if result]
+        print(f"Active alerts: {active}")
+        return not active
+
+    wait_until(have_data, "every query has a result", 60, 0.5)
+    wait_until(is_quiet, "no alert is active", 60, 0.5)
     loaded = json.loads(client.do("curl", "--silent", "http://localhost:9090/api/v1/rules"))["data"]["groups"]
     assert [rule["health"] for group in loaded for rule in group["rules"]] == ["ok"] * len(rules)
     (targets,) = evaluate(client, ['up{job="aspen"}'])
     assert sorted(target["metric"]["instance"] for target in targets) == [f"{each}:8443" for each in NODES]
-
-
-def wait_for(condition: Callable[[], bool], explain: Callable[[], str]) -> None:
-    try:
-        wait_until(condition, "Prometheus has the expected results", 60, 0.5)
-    except AssertionError:
-        pytest.fail(explain())
 
 
 def with_grafana_variables(query: str) -> str:

@@ -82,7 +82,9 @@ def response_flags(dig_output: str) -> list[set[str]]:
 
 
 def wait_for_replication(machine: Machine) -> None:
-    machine.run("timeout 100 sh -c 'until aspen cluster check --timeout 4; do sleep 0.2; done'")
+    wait_until(
+        lambda: machine.succeeds("aspen cluster check --timeout 4"), "all nodes have the same state", 100, 0.2
+    )
 
 
 @needs("dig", "knotd", "knotc", "keymgr", "unbound")

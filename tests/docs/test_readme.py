@@ -1,16 +1,15 @@
 """Runs the commands of the getting-started tutorial, with only the ports replaced."""
 
-import shutil
-
 import pytest
 
 from tests.support.cli.documented import allocate_port_ranges, blocks_for, run, running_cluster
+from tests.support.programs import needs
 
 pytestmark = pytest.mark.usefixtures("empty_folder_and_environment")
 
 
 @pytest.mark.slow
-@pytest.mark.skipif(not (shutil.which("dig") and shutil.which("curl")), reason="needs dig and curl")
+@needs("dig", "curl")
 def test_getting_started_tutorial(request, tmp_path):
     with running_cluster(tmp_path, ports := allocate_port_ranges()):
         shown = [run(block, tmp_path, ports) for block in blocks_for(request)["tutorials/getting-started.md"]]

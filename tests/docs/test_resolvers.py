@@ -5,7 +5,6 @@ machine, because their packages would take over the name resolution of the machi
 """
 
 import json
-import shutil
 import subprocess
 import tomllib
 from contextlib import ExitStack, closing
@@ -28,6 +27,7 @@ from tests.support.lab.internet import (
 )
 from tests.support.lab.lab import HostNode, Lab
 from tests.support.packaging.booted import Machine, booted, install, skip_unless_systemd_boots
+from tests.support.programs import require
 from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.slow
@@ -133,9 +133,7 @@ def install_resolvers(machine: Machine, root_ds: str) -> None:
 @pytest.fixture(scope="module")
 def shared_world(tmp_path_factory):
     skip_unless_systemd_boots()
-    for program in ("apt-get", "knotd", "keymgr", "unbound", "dnssec-dsfromkey"):
-        if shutil.which(program) is None:
-            pytest.skip(f"needs {program}")
+    require("apt-get", "knotd", "keymgr", "unbound", "dnssec-dsfromkey")
     work = tmp_path_factory.mktemp("resolvers")
     installed = work / "installed"
     install(installed)

@@ -17,17 +17,18 @@ import dns.rrset
 import pytest
 
 from aspen.base.z32 import encode_key
-from tests.e2e.test_rotation import NEW_COOKIE, give_file, reload, write
 from tests.support.dns.name_servers import NameServer
 from tests.support.dns.validators import delv
 from tests.support.e2e.clients import HOST, sign
 from tests.support.e2e.cluster import COOKIE, Cluster, NodeProcess, https_settings, running, started
 from tests.support.e2e.forked import with_limits
+from tests.support.e2e.secret_files import give_secret_file, reload, write_secret
 from tests.support.e2e.zone_primary import shift_clock
 from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.slow
 
+NEW_COOKIE = f"e2e-new-{os.urandom(8).hex()}"
 ORIGIN = "example.test"
 ZONE = "zone.example"
 HOUR_S = 3_600
@@ -90,7 +91,7 @@ def test_all_nodes_and_transports_give_the_same_signed_answer(tmp_path):
 def test_keys_survive_worker_loss_secret_rotation_and_restart(tmp_path):
     cluster = Cluster(tmp_path, 1)
     (node,) = cluster
-    file = give_file(node, "cookie_file", COOKIE)
+    file = give_secret_file(node, "cookie_file", COOKIE)
 
     def stored_keys() -> dict[bytes, bytes]:
         settings = node.tables()["settings"]
@@ -108,10 +109,10 @@ def test_keys_survive_worker_loss_secret_rotation_and_restart(tmp_path):
         wait_until(lambda: node.workers_alive() - {worker}, "another worker has started")
         assert "RRSIG" in str(ask(node, MISSING).authority)
         before = stored_keys()
-        write(file, NEW_COOKIE, COOKIE)
+        write_secret(file, NEW_COOKIE, COOKIE)
         reload(node)
         wait_until(lambda: stored_keys() != before, "the key is re-encrypted")
-        write(file, NEW_COOKIE)
+        write_secret(file, NEW_COOKIE)
         node.stop()
         cluster.restore()
         assert served_keys() == [dnskey]

@@ -14,7 +14,7 @@ from tests.support.e2e.clients import texts
 from tests.support.e2e.cluster import Cluster, NodeProcess, running
 from tests.support.e2e.kv_history import PRESENT, KvHistoryRecorder, KvOperation, check_kv_history
 from tests.support.tiers import scaled, seeded
-from tests.support.waiting import wait_until
+from tests.support.waiting import eventually, wait_until
 
 pytestmark = pytest.mark.slow
 
@@ -128,9 +128,11 @@ async def test_counters_and_sessions_survive_a_failover(cluster, client):
         adding = asyncio.gather(*(counter.add(once=f"count-{n}") for n in range(40)))
         await asyncio.to_thread(leader.kill)
         assert (sorted(await adding), await counter.value()) == (list(range(1, 41)), 40)
-        async with asyncio.timeout(30):
-            while len((await client.kv_scan(b"lease/")).entries) == 2:  # noqa: ASYNC110
-                await asyncio.sleep(0.1)
+
+        async def has_expired() -> bool:
+            return len((await client.kv_scan(b"lease/")).entries) < 2
+
+        await eventually(has_expired, "one of the keys expires", 30)
         assert time.monotonic() - start >= 4.5
         assert ((await client.kv_get(b"lease/kept")).lease, session.lost.is_set()) == (session.lease, False)
     assert (await client.kv_scan(b"lease/")).entries == ()

@@ -4,7 +4,6 @@ import asyncio
 import json
 import re
 import runpy
-import shutil
 import subprocess
 from collections.abc import Iterator
 from pathlib import Path
@@ -20,7 +19,7 @@ from aspen.config import HttpsConfig
 from tests.support.cli.runner import is_listening, running_relay
 from tests.support.e2e.clients import HOST, http_request, sign, texts
 from tests.support.e2e.ports import free_port
-from tests.support.programs import needs
+from tests.support.programs import found, needs, program
 from tests.support.real_node import real_node
 from tests.support.waiting import wait_until
 
@@ -54,7 +53,7 @@ class Scrape:
 
     def check_documented(self) -> set[str]:
         """Check the metrics against the manual and with promtool, and return their names."""
-        if shutil.which("promtool"):
+        if found("promtool"):
             result = subprocess.run(["promtool", "check", "metrics"], input=self.page, capture_output=True)
             assert (result.returncode, result.stdout + result.stderr) == (0, b"")
         named = {family.name + "_total" * (family.type == "counter"): family for family in self.families}
@@ -219,6 +218,6 @@ def test_every_alert_is_annotated_and_fires():
         assert f'{{alertname="{rule["alert"]}"}}' in fired
         assert rule["labels"]["severity"] in ("critical", "warning")
         assert {"summary", "description"} <= set(rule["annotations"]), rule["alert"]
-    promtool = shutil.which("promtool") or pytest.skip("promtool (Debian: prometheus) is not installed")
+    promtool = program("promtool")
     subprocess.run([promtool, "check", "rules", ALERTS], check=True)
     subprocess.run([promtool, "test", "rules", ALERT_TESTS], check=True)

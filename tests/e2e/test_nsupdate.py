@@ -1,7 +1,6 @@
 """Tests dynamic updates and zone transfers with ISC's nsupdate and dig (RFC 2136, RFC 8945)."""
 
 import base64
-import shutil
 import subprocess
 
 import dns.message
@@ -11,12 +10,10 @@ import pytest
 
 from tests.support.e2e.secondaries import HOST, KEY_ARGUMENT, KEYRING, ZONE, ZonePrimary, nsupdate, serial_at
 from tests.support.e2e.zone_primary import KEY_NAME
+from tests.support.programs import needs
 from tests.support.waiting import wait_until
 
-pytestmark = [
-    pytest.mark.slow,
-    pytest.mark.skipif(not shutil.which("nsupdate") or not shutil.which("dig"), reason="needs both"),
-]
+pytestmark = [pytest.mark.slow, needs("nsupdate", "dig")]
 
 
 @pytest.fixture(scope="module")

@@ -87,7 +87,7 @@ async def test_non_members_cannot_request_a_profile(tmp_path):
             assert other.endpoint.refusals["not_admitted"] == 1
 
             await node.consensus.control.add_learner(2, other.id, (), 60_000)
-            await eventually(lambda: other.channel.dial(key))
+            await eventually(lambda: other.channel.dial(key), "the node admits the learner")
             stream = await other.channel.open_stream(key)
             await node.control.remove(2)
             with contextlib.suppress(ConnectionError):  # removal also applies to an open connection

@@ -17,6 +17,7 @@ from aspen.errors import ClientUnavailable
 from tests.support import SUPPORT
 from tests.support.e2e.processes import end_with_parent
 from tests.support.real_node import real_node, url_of
+from tests.support.waiting import eventually
 
 pytestmark = pytest.mark.slow
 
@@ -37,9 +38,10 @@ async def session(client):
 
 
 async def wait_for_key_count(count: int, client: Client, prefix: bytes) -> None:
-    async with asyncio.timeout(30):
-        while (await client.kv_scan(prefix, count_only=True, limit=None)).count != count:  # noqa: ASYNC110
-            await asyncio.sleep(0.02)
+    async def has_count() -> bool:
+        return (await client.kv_scan(prefix, count_only=True, limit=None)).count == count
+
+    await eventually(has_count, f"{count} keys start with {prefix!r}", 30)
 
 
 class Observation(NamedTuple):

@@ -2,8 +2,6 @@
 
 import json
 import os
-import signal
-from pathlib import Path
 
 import pytest
 
@@ -11,6 +9,7 @@ from aspen.identity import Identity
 from tests.support.e2e.cluster import Cluster, NodeProcess, started
 from tests.support.e2e.forked import run_aspen
 from tests.support.e2e.load import repeated
+from tests.support.e2e.secret_files import give_secret_file, reload, write_secret
 from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.slow
@@ -29,43 +28,22 @@ def background_writes(nodes: list[NodeProcess]):
     return repeated(put, pause_s=0.05)
 
 
-def give_file(node: NodeProcess, setting: str, *lines: str) -> Path:
-    """Put the secret in a file, and point to it from a TOML file, which overrides the environment."""
-    secret = node.data_dir / setting
-    write(secret, *lines)
-    toml = node.data_dir / "aspen.toml"
-    toml.write_text(f'{setting} = "{secret}"\n')
-    node.settings["ASPEN_CONFIG"] = str(toml)
-    return secret
-
-
-def write(secret: Path, *lines: str) -> None:
-    secret.touch(0o600)
-    secret.write_text("\n".join(lines) + "\n")
-
-
-def reload(node: NodeProcess, says: str = "configuration_reloaded") -> None:
-    before = node.log().count(says)
-    os.kill(node.pid, signal.SIGHUP)
-    wait_until(lambda: node.log().count(says) > before, f"{node} logs {says}")
-
-
 def test_cluster_secret_is_rotated_under_load(tmp_path):
     # Avoid the `lan` timeouts, which cause unrelated elections on a busy machine.
     cluster = Cluster(tmp_path, 3, profile="default")
     for node in cluster:
         node.cookie = COOKIE
-    files = [give_file(node, "cookie_file", COOKIE) for node in cluster]
+    files = [give_secret_file(node, "cookie_file", COOKIE) for node in cluster]
     with started(cluster):
         with background_writes(cluster.nodes) as outcomes:
             for lines in ((COOKIE, NEW_COOKIE), (NEW_COOKIE, COOKIE)):
                 for node, file in zip(cluster, files, strict=True):
-                    write(file, *lines)
+                    write_secret(file, *lines)
                     reload(node)
                     outcomes.wait_for_more(3)
         assert set(outcomes) == {"written"}
         # With the last step only partly rolled out, force new connections in both directions.
-        write(files[0], NEW_COOKIE)
+        write_secret(files[0], NEW_COOKIE)
         reload(cluster.nodes[0])
         (follower := cluster.followers()[0]).kill()
         follower.start()
@@ -73,13 +51,13 @@ def test_cluster_secret_is_rotated_under_load(tmp_path):
         assert all(refusals(node, "wrong_cookie") == 0 for node in cluster)
         # A node that connects after the last step must know the new secret.
         last = cluster.nodes[2]
-        write(files[2], COOKIE)
+        write_secret(files[2], COOKIE)
         last.stop()
         last.start()
         wait_until(
             lambda: refusals(cluster.nodes[0], "wrong_cookie") > 0, "the old cluster secret is rejected", 40
         )
-        write(files[2], NEW_COOKIE)
+        write_secret(files[2], NEW_COOKIE)
         last.stop()
         last.start()
         cluster.wait_ready(40)
@@ -108,20 +86,20 @@ def test_admin_token_is_reloaded_and_invalid_changes_are_ignored(tmp_path):
     old = "the-token-of-old-e2e"
     short = "short"
     node.init = True
-    file = give_file(node, "admin_token_file", old)
+    file = give_secret_file(node, "admin_token_file", old)
     toml = node.data_dir / "aspen.toml"
     with node:
         node.wait_ready()
         assert accepted_tokens() == [old]
         for lines in ([new, old], [new], [short]):
-            write(file, *lines)
+            write_secret(file, *lines)
             reload(node)
             assert accepted_tokens() == lines
             assert ("admin_token is shorter than 16 characters" in node.log()) == (lines == [short])
 
         toml.write_text(toml.read_text() + "log_keep_mib = 7\n")  # settings that need a restart are logged
         reload(node, '"waits_for_restart": ["log_keep_mib"]')
-        write(file, "")
+        write_secret(file, "")
         reload(node, "configuration_reload_failed")
         toml.write_text("")  # removing the token would open the admin routes, so it is rejected
         reload(node, "cannot be added or removed while running")

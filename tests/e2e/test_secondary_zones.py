@@ -72,7 +72,7 @@ def test_large_zone_is_imported_by_transfer(server_class, hosts, node, tmp_path)
 
 @pytest.mark.parametrize("server_class", [Bind, Knot, Nsd])
 def test_secondary_zone_stays_in_sync_across_a_failover(cluster, server_class, tmp_path):
-    def wait_for(serial: int) -> None:
+    def wait_for_serial(serial: int) -> None:
         wait_until(
             lambda: {serial_at(each.dns_port) for each in cluster.running_nodes} == {serial},
             "all nodes have the serial",
@@ -99,9 +99,9 @@ def test_secondary_zone_stays_in_sync_across_a_failover(cluster, server_class, t
                 cluster.leader().kill()
             primary.wait_serial(serial)
             if not serial % 5:
-                wait_for(serial)
+                wait_for_serial(serial)
         cluster.restore()
-        wait_for(20)
+        wait_for_serial(20)
         for each in cluster:
             assert contents_at(each.dns_port) == contents_at(primary.port, signed=True)
     change = {"op": "set", "name": "a", "type": "A", "data": ["192.0.2.1"]}
@@ -166,7 +166,7 @@ def test_secondary_discovers_zones_from_the_catalog(server_class, node, tmp_path
         new = {"name": name, "nameservers": ["ns1.other.example."], "records": records}
         assert call(node, "POST", "", new, zone="").status == 201
 
-    def wait_for(name: str, text: str) -> None:
+    def wait_served(name: str, text: str) -> None:
         def is_served() -> bool:
             with suppress(dns.exception.Timeout):  # the secondary is still starting
                 return texts(dns_query(secondary.port, f"www.{name}", "TXT")) == [f'"{text}"']
@@ -184,13 +184,13 @@ def test_secondary_discovers_zones_from_the_catalog(server_class, node, tmp_path
         for name in names[1:]:
             create(name, "first")
         for name in names:
-            wait_for(name, "first")
+            wait_served(name, "first")
         change = {"op": "set", "name": "www", "type": "TXT", "data": ["changed"]}
         assert call(node, "POST", "/records", {"changes": [change]}, changed).status == 200
-        wait_for(changed, "changed")
+        wait_served(changed, "changed")
         for name in (deleted, replaced):
             assert call(node, "DELETE", zone=name).status == 200
         create(replaced, "second")
         wait_until(lambda: serial_at(secondary.port, deleted) is None, "a deleted zone is gone", 60)
-        wait_for(replaced, "second")
-        wait_for(kept, "first")
+        wait_served(replaced, "second")
+        wait_served(kept, "first")

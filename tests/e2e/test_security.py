@@ -54,7 +54,10 @@ def test_every_protocol_is_covered():
 async def test_peer_protocols_reject_a_wrong_cluster_secret(node, alpn):
     key = node.identity.endpoint_id
     async with visitor(key, (HOST, node.quic_port), alpn, 7, cookie="not their cookie") as stranger:
-        await eventually(lambda: stranger.channel.send(key, [b"listen"]) and stranger.refused_by)
+        await eventually(
+            lambda: stranger.channel.send(key, [b"listen"]) and stranger.refused_by,
+            "the node refuses the stranger",
+        )
         assert stranger.endpoint.refusals["wrong_cookie"]
         assert stranger.endpoint.connections() == []
     assert stranger.identity.z32 not in peers(node)

@@ -71,7 +71,7 @@ def answer(node, name: str, rtype: str = "A") -> list[str]:
     return texts(node.dig(f"{name}.{SERVICE_DOMAIN}", rtype), rtype)
 
 
-def wait_for(cluster, name: str, *expected: str) -> None:
+def wait_served(cluster, name: str, *expected: str) -> None:
     wait_until(lambda: all(answer(node, name) == [*expected] for node in cluster), f"{name} is {expected}")
 
 
@@ -89,14 +89,14 @@ def test_an_instance_is_in_dns_while_its_check_passes(single, node, register):
         where = f"--address {HOST} --address 2001:db8::1 --port {port}"
         process = register(single, f"web --id a {where} --tag blue --check tcp --weight 7")
         assert process.next_line() == {"service": "web", "id": "a", "passing": True, "output": ""}
-        wait_for(single, "web", HOST)
+        wait_served(single, "web", HOST)
         assert answer(node, "web", "AAAA") == ["2001:db8::1"]
         assert answer(node, "blue.web") == answer(node, "a.id.web") == [HOST]
         for name in ("_web._tcp", "web"):
             assert answer(node, name, "SRV") == [f"1 7 {port} a.id.web.{SERVICE_DOMAIN}"]
         assert node.dig(f"green.web.{SERVICE_DOMAIN}", "A").rcode() == dns.rcode.NXDOMAIN
     assert process.next_line()["passing"] is False
-    wait_for(single, "web")
+    wait_served(single, "web")
     shown = node.request("GET", "/v1/services/web").json["instances"]
     assert [(each["id"], each["passing"]) for each in shown] == [("a", False)]
     process.end()
@@ -113,12 +113,12 @@ def test_drain_and_undrain(single, register):
     first.next_line()
     assert service("drain pool a").startswith("drained")
     assert first.next_line()["drained"] is True
-    wait_for(single, "pool")
+    wait_served(single, "pool")
     assert "drained" in service("list pool")
     first.end()
     assert register(single, f"pool --id a --address {TWO}").next_line()["drained"] is True
     service("undrain pool a")
-    wait_for(single, "pool", TWO)
+    wait_served(single, "pool", TWO)
     service("undrain pool a", code=3)
     service("drain pool b", code=3)
 
@@ -142,16 +142,16 @@ def test_answers_rotate_and_are_the_same_by_tcp(node):
 def test_restarted_process_takes_over_its_instance_and_dead_one_expires(single, register):
     twins = [register(single, f"twin --address {address}") for address in (ONE, TWO)]
     assert str(twins[0].pid) in twins[0].next_line()["id"], "the default instance ID is unique per process"
-    wait_for(single, "twin", ONE, TWO)
+    wait_served(single, "twin", ONE, TWO)
     twins[0].kill()
     first = register(single, f"shop --id a --address {ONE}")
-    wait_for(single, "shop", ONE)
+    wait_served(single, "shop", ONE)
     second = register(single, f"shop --id a --address {TWO}")
     assert second.next_line()["registered"] is False
     assert_stays(single.nodes, "shop", ONE)
-    wait_for(single, "twin", TWO)
+    wait_served(single, "twin", TWO)
     twins[1].end()
-    wait_for(single, "twin")
+    wait_served(single, "twin")
     first.kill()
     assert wait_until(lambda: {(*answer(single.nodes[0], "shop"),)} - {(ONE,)}, "the address changes") == {
         (TWO,)
@@ -161,12 +161,12 @@ def test_restarted_process_takes_over_its_instance_and_dead_one_expires(single, 
     assert register(single, f"shop --id a --address {THREE}").next_line()["passing"] is True, (
         "a released instance is taken over immediately"
     )
-    wait_for(single, "shop", THREE)
+    wait_served(single, "shop", THREE)
 
 
 def test_waiting_process_takes_over_without_a_gap(single, node, register):
     first = register(single, f"rolling --id a --address {ONE}")
-    wait_for(single, "rolling", ONE)
+    wait_served(single, "rolling", ONE)
     second = register(single, f"rolling --id a --address {TWO}")
     assert second.next_line()["registered"] is False
     second.send_signal(signal.SIGSTOP)  # The handover must not depend on the successor's next request.
@@ -177,7 +177,7 @@ def test_waiting_process_takes_over_without_a_gap(single, node, register):
 
 def test_stopped_successor_does_not_take_over(single, node, register):
     first = register(single, f"aborted --id a --address {ONE}")
-    wait_for(single, "aborted", ONE)
+    wait_served(single, "aborted", ONE)
     second = register(single, f"aborted --id a --address {TWO}")
     assert second.next_line()["registered"] is False
     second.end()
@@ -189,7 +189,7 @@ def test_instances_survive_an_unreachable_node_and_a_failover(cluster, register)
     leader = cluster.leader()
     (paused, other) = cluster.followers()
     register([paused, leader, other], f"api --id a --address {ONE}")
-    wait_for(cluster, "api", ONE)
+    wait_served(cluster, "api", ONE)
     with paused.paused():
         assert_stays([leader, other], "api", ONE)
     leader.kill()

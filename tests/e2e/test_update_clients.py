@@ -2,7 +2,6 @@
 
 import json
 import os
-import shutil
 import socket
 import subprocess
 import sys
@@ -14,7 +13,7 @@ from tests.support.e2e.clients import texts
 from tests.support.e2e.cluster import NodeProcess
 from tests.support.e2e.forked import run_aspen
 from tests.support.e2e.ports import free_port
-from tests.support.programs import needs
+from tests.support.programs import needs, require
 from tests.support.tls.pebble import Pebble, needs_pebble, running_pebble
 
 pytestmark = pytest.mark.slow
@@ -41,8 +40,7 @@ def create_key(node: NodeProcess, *options: str) -> str:
 
 
 def run(*command: object, stdin: str = "", **settings: str) -> subprocess.CompletedProcess[str]:
-    if shutil.which(command[0]) is None:
-        pytest.skip(f"{command[0]} is not installed")
+    require(command[0])
     environment = {**os.environ, **settings}
     return subprocess.run(command, input=stdin, capture_output=True, text=True, timeout=60, env=environment)
 

@@ -5,7 +5,6 @@ The nodes run with shortened waiting times. In the nightly tier, the target chan
 """
 
 import json
-import shutil
 import signal
 from contextlib import closing
 
@@ -15,7 +14,7 @@ from tests.support.cli.documented import blocks_for
 from tests.support.lab.hosting import HOSTING, RESOLVER, HostingLab
 from tests.support.lab.lab import Lab
 from tests.support.lab.signed_zone import KNOT, TOKEN, VIA_NODES, ZONE, Observer
-from tests.support.programs import needs
+from tests.support.programs import needs, program
 from tests.support.tiers import scaled
 from tests.support.waiting import wait_until
 
@@ -151,7 +150,7 @@ def test_second_octodns_run_changes_nothing(world):
     node = world.leader().on.address
     (folder / "example.org.yaml").write_text(json.dumps({"": {"type": "ALIAS", "value": f"octo.{HOSTING}"}}))
     (folder / "octodns.yaml").write_text(OCTODNS_CONFIG.format(folder=folder, host=node))
-    command = (shutil.which("octodns-sync"), "--config-file", str(folder / "octodns.yaml"), "--doit")
+    command = (program("octodns-sync"), "--config-file", str(folder / "octodns.yaml"), "--doit")
     world.client.run(*command, timeout_s=120)
     world.wait_addresses("example.org", [ADDRESS], [node])
     assert "No changes were planned" in world.client.run_unchecked(*command, timeout_s=120).stderr

@@ -31,14 +31,14 @@ def node(host):
 def notified(node, tmp_path):
     """Act as the node's service manager. Yield a function that waits for a notification containing a text."""
 
-    def wait_for(text: str) -> None:
+    def wait_notified(text: str) -> None:
         wait_until(lambda: text in manager.recv(65_536).decode(), f"the node reports {text}")
 
     with closing(socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM)) as manager:
         manager.bind(str(tmp_path / "notify"))
         manager.settimeout(60)
         node.settings["NOTIFY_SOCKET"] = manager.getsockname()
-        yield wait_for
+        yield wait_notified
 
 
 def start_waiting(node) -> None:

@@ -7,7 +7,6 @@ their containers would have. tests/docs/test_containers.py does this for the pro
 import json
 import os
 import re
-import shutil
 import subprocess
 import sys
 from pathlib import Path
@@ -23,6 +22,7 @@ from tests.support.e2e.cluster import NodeProcess
 from tests.support.e2e.forked import ASPEN
 from tests.support.e2e.ports import free_port
 from tests.support.packaging.containers import DOCKERFILE, IMAGE, IMAGE_VARIABLES, INSTRUCTIONS, fake_engines
+from tests.support.programs import found
 from tests.support.waiting import wait_until
 
 SECRET = "0f5ac8d1e2b3a49687c5d4e3f2a1b0c9"
@@ -184,7 +184,7 @@ def test_compose_variables_form_a_cluster(request, tmp_path):
     assert "http://127.0.0.1:8080/healthz" in check
     for port, code in ((nodes[0].public_port, 0), (free_port(), 1)):
         assert subprocess.call([sys.executable, "-c", check.replace(":8080", f":{port}")]) == code
-    if shutil.which("dig") and shutil.which("openssl"):
+    if found("dig") and found("openssl"):
         (block,) = blocks_for(request)["how-to/containers.md"]
         shown = run_block(block, nodes[0], tmp_path / "state")
         assert '"Aspen"' in shown

@@ -1,11 +1,8 @@
 """Checks the systemd units, their supporting files and `make install` with systemd's own tools."""
 
 import re
-import shutil
 import subprocess
 from pathlib import Path
-
-import pytest
 
 from aspen.base.systemd import SOCKET_NAMES
 from aspen.config.sources import load_config
@@ -13,14 +10,14 @@ from aspen.identity import Identity
 from tests.support.cli.documented import ROOT
 from tests.support.cli.runner import Exit
 from tests.support.packaging.booted import SYSTEM_PYTHON, make
+from tests.support.programs import program
 
 SYSTEMD = ROOT / "deploy" / "systemd"
 UNITS = {path.name: path.read_text() for path in SYSTEMD.iterdir() if path.suffix in (".service", ".socket")}
 
 
 def tool(name: str, *arguments: object) -> subprocess.CompletedProcess[str]:
-    program = shutil.which(name) or pytest.skip(f"no {name}")
-    return subprocess.run([program, *arguments], capture_output=True, text=True, timeout=120)
+    return subprocess.run([program(name), *arguments], capture_output=True, text=True, timeout=120)
 
 
 def values(unit: str, setting: str) -> list[str]:

@@ -2,7 +2,6 @@
 
 import os
 import re
-import shutil
 import subprocess
 from pathlib import Path
 
@@ -10,6 +9,7 @@ import pytest
 
 from tests.support.cli.documented import BIN, ROOT
 from tests.support.packaging.booted import make
+from tests.support.programs import program
 
 ZSH_SESSION = r"""
 zmodload zsh/zpty
@@ -36,8 +36,8 @@ def share(tmp_path_factory) -> Path:
     return root / "usr/local/share"
 
 
-def run(program: str, *arguments: object) -> subprocess.CompletedProcess[str]:
-    path = shutil.which(program) or pytest.skip(f"no {program}")
+def run(name: str, *arguments: object) -> subprocess.CompletedProcess[str]:
+    path = program(name)
     environment = os.environ | {"PATH": f"{BIN}:/usr/bin:/bin", "LC_ALL": "C.UTF-8", "MANWIDTH": "100"}
     return subprocess.run([path, *arguments], env=environment, capture_output=True, text=True, timeout=60)
 

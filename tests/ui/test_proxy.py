@@ -2,7 +2,6 @@
 
 import json
 import os
-import shutil
 import ssl
 import subprocess
 from base64 import b64decode, b64encode
@@ -46,6 +45,7 @@ from tests.support.http.proxies import (
     send_request,
     write_certificate,
 )
+from tests.support.programs import require
 from tests.support.tiers import RUN, scaled
 from tests.support.waiting import wait_until
 
@@ -414,8 +414,7 @@ def test_size_limit_of_a_proxy_is_explained(browser, site):
 @contextmanager
 def oauth2_proxy(site: Site, site_port: int) -> Iterator[int]:
     """Run the real oauth2-proxy with the manual's configuration, and yield its port."""
-    if shutil.which("oauth2-proxy") is None:
-        pytest.skip("needs oauth2-proxy")
+    require("oauth2-proxy")
     port = free_port()
     with serving(OidcProvider) as provider_port:
         text = fill_placeholders(OAUTH2_PROXY, client_secret="a secret", cookie_secret="0123456789abcdef" * 2)

@@ -2,7 +2,6 @@
 
 import os
 import re
-import shutil
 import subprocess
 
 import pytest
@@ -28,6 +27,7 @@ from tests.support.e2e.browser import (
 )
 from tests.support.e2e.clients import HOST
 from tests.support.e2e.cluster import running
+from tests.support.programs import found
 
 pytestmark = pytest.mark.slow
 
@@ -224,8 +224,9 @@ def test_a_zone_is_copied_by_and_from_another_server(page, node, single, name, t
     for program, checker in CHECKERS.items():
         page.get_by_label("Server software").select_option(program)
         (tmp_path / program).write_text(lines := page.locator("dialog code").inner_text() + "\n")
-        if shutil.which(checker.split()[0]):
-            subprocess.run(checker.format(program).split(), cwd=tmp_path, check=True)
+        command, *arguments = checker.format(program).split()
+        if path := found(command):
+            subprocess.run([path, *arguments], cwd=tmp_path, check=True)
     look(page, "secondary")
     page.keyboard.press("Escape")
     key, secret = re.findall(r'name: (\S+)\n.*\n  secret: "(.*)"', lines)[0]

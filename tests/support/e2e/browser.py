@@ -7,17 +7,16 @@ wherever there is something new to see. With ASPEN_TEST_SHOTS=FOLDER, `look` lea
 
 import json
 import os
-import shutil
 from collections.abc import Iterator
 from contextlib import closing, contextmanager
 from pathlib import Path
 from urllib.parse import urlsplit
 
-import pytest
 from playwright.sync_api import Browser, ConsoleMessage, Locator, Page, expect, sync_playwright
 
 from tests.support.e2e import npm
 from tests.support.e2e.cluster import NodeProcess
+from tests.support.programs import program
 
 PATIENCE_MS = 60_000
 FLAGS = "--no-sandbox --disable-gpu --disable-quic --no-first-run --disable-background-networking"
@@ -37,7 +36,7 @@ expect.set_options(timeout=PATIENCE_MS)
 
 @contextmanager
 def chromium() -> Iterator[Browser]:
-    path = shutil.which("chromium-headless-shell") or pytest.skip("chromium-headless-shell is not installed")
+    path = program("chromium-headless-shell")
     with sync_playwright() as driver:
         yield driver.chromium.launch(executable_path=path, args=FLAGS.split())
 

@@ -1,19 +1,19 @@
 """Installs the npm packages that tests use, and keeps them in the user's cache directory."""
 
 import os
-import shutil
 import subprocess
 from pathlib import Path
 
 import pytest
+
+from tests.support.programs import require
 
 INSTALL_S = 120
 
 
 def installed(package: str) -> Path:
     """Return a directory in which `package` (`name@version`) is installed, or skip the test."""
-    if shutil.which("npm") is None or shutil.which("node") is None:
-        pytest.skip("node and npm are not installed")
+    require("npm", "node")
     cache = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache")
     folder = cache / "aspen-tests" / package.lstrip("@").replace("@", "-").replace("/", "-")
     marker = folder / "installed"

@@ -21,7 +21,6 @@ from __future__ import annotations
 import ctypes
 import http.client
 import os
-import shutil
 import socket
 import subprocess
 from collections.abc import Callable, Sequence
@@ -38,6 +37,7 @@ from tests.support.e2e.clients import Answer
 from tests.support.e2e.cluster import NodeProcess
 from tests.support.e2e.forked import ASPEN, enter_namespace, run_aspen
 from tests.support.e2e.processes import end_with_parent, session_members
+from tests.support.programs import found
 
 T = TypeVar("T")
 
@@ -168,7 +168,7 @@ class Host:
         With `random_ports`, each destination sees a different port (symmetric NAT), which defeats hole
         punching. Raise `LabUnavailable` if nftables is unavailable.
         """
-        if shutil.which("nft") is None:
+        if not found("nft"):
             raise LabUnavailable("nft (nftables) is not installed")
         self.forward()
         rules = f"""
@@ -375,7 +375,7 @@ class Lab:
 
     def __init__(self, base: Path) -> None:
         for tool in ("ip", "nsenter", "unshare", "mount"):
-            if shutil.which(tool) is None:
+            if not found(tool):
                 raise LabUnavailable(f"{tool} is not installed")
         self.base = base
         self.hosts: list[Host] = []

@@ -117,6 +117,9 @@ class Machine:
         )
         return result.stdout
 
+    def succeeds(self, script: str) -> bool:
+        return subprocess.run(**self._there(script, {}), capture_output=True, timeout=240).returncode == 0
+
     def start(self, script: str, until: str, **environment: str) -> Running:
         """Start a long-running script, and wait until its output contains `until`."""
         log_path = self.home / f"{len(self._running)}.log"

@@ -13,6 +13,7 @@ from zipfile import ZipFile
 import pytest
 
 from tests.support.e2e.processes import children
+from tests.support.programs import found
 from tests.support.shared_folders import built_once
 from tests.support.waiting import wait_until
 
@@ -37,7 +38,7 @@ def skip_unless_systemd_boots() -> None:
 def _missing_requirement() -> str:
     """Return the reason why systemd can't be booted here, or an empty string if it can."""
     for tool in ("systemd-analyze", "unshare", "nsenter", "dig", "make", "ip", "pgrep"):
-        if shutil.which(tool) is None:
+        if not found(tool):
             return f"no {tool}"
     if not Path("/lib/systemd/systemd").exists():
         return "no systemd"
