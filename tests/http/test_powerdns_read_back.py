@@ -212,17 +212,41 @@ def test_record_text_is_kept(api):
 def test_changes_that_would_not_read_back_are_refused(api):
     before = api.create(rrsets=[WWW])
     for change in (
-        WWW | {"records": None, "ttl": 60},
         WWW | {"records": None, "ttl": 60, "comments": [{"content": "a new TTL"}]},
-        WWW | {"records": [{"content": "192.0.2.1", "set-ptr": True}]},
-        rrset("", "SOA", SOA, SOA.replace(" 7 ", " 8 ")),
-        rrset("", "SOA", SOA.replace("hostmaster.", "hostmaster@")),
-        rrset("www", "AAAA", "2001:db8::1", "2001:DB8::1"),
-        rrset("@", "A", "192.0.2.1"),
-        rrset("ü", "A", "192.0.2.1"),
+        WWW | {"records": [{"content": "192.0.2.1"}, {"content": "192.0.2.1", "disabled": True}]},
     ):
         api.patch(change, status=422)
     assert api.zone() == before
+
+
+def test_unusable_parts_of_rrsets_are_logged(api):
+    api.create(rrsets=[WWW])
+    with capture_logs() as logs:
+        api.patch(
+            WWW | {"records": None, "ttl": 60},
+            rrset("ptr", "A") | {"records": [{"content": "192.0.2.2", "set-ptr": True}]},
+            rrset("twice", "AAAA", "2001:db8::1", "2001:DB8::1"),
+        )
+        api.patch(WWW | {"records": None, "ttl": 60, "comments": []})
+    assert ignored_fields(logs) == {"rrsets", "set-ptr", "records", "ttl"}
+    assert api.rrset("www", "A") == WWW | {"comments": []}
+    assert api.contents("ptr", "A") == ["192.0.2.2"]
+    assert api.contents("twice", "AAAA") == ["2001:db8::1"]
+
+
+def test_names_and_soa_records_may_be_spelled_differently(api):
+    api.create()
+    api.patch(rrset("\\042", "A", "192.0.2.1"), rrset("", "SOA", SOA, f"{NS} admin.{NAME} 0 2h 600 86400 60"))
+    assert api.contents("*", "A") == ["192.0.2.1"]
+    assert api.contents("", "SOA")[0].endswith(" 7200 600 86400 60")
+
+
+def test_key_is_created_despite_other_bits_and_flags(api):
+    api.create()
+    with capture_logs() as logs:
+        key = api.ok("POST", f"{ZONE}/cryptokeys", {"keytype": "ksk", "bits": 2048, "flags": 256})
+    assert ignored_fields(logs) == {"bits", "flags"}
+    assert key.json().items() >= {"bits": 256, "flags": 257}.items()
 
 
 def test_disabled_record_is_listed_but_not_served(api):
@@ -310,10 +334,18 @@ def test_alias_needs_addresses_deleted_explicitly(api):
     api.patch(ALIAS, address | DELETE)
 
 
-def test_cname_does_not_replace_an_alias(api):
-    api.create(rrsets=[ALIAS])
-    api.patch(rrset("app", "CNAME", NS), status=422)
-    assert api.contents("app", "ALIAS")
+def test_cname_replaces_an_alias(api):
+    cname = rrset("app", "CNAME", NS)
+    api.create(rrsets=[WWW, rrset("app", "ALIAS", f"www.{NAME}")])
+    api.patch(cname)
+    assert api.contents("app", "ALIAS") == []
+    assert served(api, cname["name"], "CNAME") == [NS]
+
+
+def test_alias_and_cname_in_one_request_are_refused(api):
+    before = api.create()
+    api.patch(ALIAS, rrset("app", "CNAME", NS), status=422)
+    assert api.zone() == before
 
 
 # --- secondary zones and DNSSEC -----------------------------------------------------------------

@@ -9,7 +9,9 @@ from __future__ import annotations
 from contextlib import suppress
 
 from aspen.dns.dnssec.rollover import Stage, ZoneKeys
+from aspen.dns.wire.name import name_to_text
 from aspen.errors import HttpError, InputError, SigningKeyUnusable
+from aspen.http.ignored import IgnoredInputLog
 from aspen.http.server.routing import Call, Handler
 from aspen.operations import Operation
 from aspen.zones.dnssec.admin import DnssecAdmin
@@ -20,7 +22,8 @@ from aspen.zones.powerdns.requests import PowerDnsKey, decode_body
 class DnssecRoutes:
     """The caller of a handler must have checked that the zone exists and that the client may access it."""
 
-    def __init__(self, dnssec_admin: DnssecAdmin) -> None:
+    def __init__(self, dnssec_admin: DnssecAdmin, ignored_log: IgnoredInputLog) -> None:
+        self._ignored_log = ignored_log
         self._dnssec_admin = dnssec_admin
         self._zones = dnssec_admin.changes.zones
 
@@ -67,11 +70,13 @@ class DnssecRoutes:
             raise HttpError(404, "not_found", "the zone has no such key")
         return key
 
-    async def add_key(self, _call: Call, apex: bytes, body: bytes) -> object:
-        policy = decode_body(body, PowerDnsKey).policy()
+    async def add_key(self, call: Call, apex: bytes, body: bytes) -> object:
+        ignored: list[str] = []
+        policy = decode_body(body, PowerDnsKey).policy(ignored)
         if self._keys_by_tag(apex):
             raise InputError("the zone is signed already: use `aspen zone rollover` to replace its keys")
         status = await self._dnssec_admin.secure(apex, policy)
+        self._ignored_log.record(call.caller, ignored, zone=name_to_text(apex))
         return self._keys_by_tag(apex)[str(status.key_tag)]
 
     async def confirm_key(self, call: Call, apex: bytes, tag: str, body: bytes) -> None:

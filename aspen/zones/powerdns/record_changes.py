@@ -1,6 +1,7 @@
 """Translates the RRsets in a request into record changes or a zone file.
 
-Records that wouldn't be read back as they were sent are rejected, with `InputError` or `ZoneError`.
+Invalid records raise `InputError` or `ZoneError`. A part of an RRset that can't take effect is skipped, and
+the reason is appended to a list for the log.
 """
 
 from __future__ import annotations
@@ -12,10 +13,10 @@ import msgspec
 
 from aspen import limits
 from aspen.base.tasks import Pace
-from aspen.dns.text.presentation import format_rdata, parse_rdata, type_name
+from aspen.dns.text.presentation import parse_rdata, type_name
 from aspen.dns.text.tokens import parse_name
 from aspen.dns.text.user_input import split_user_data
-from aspen.dns.wire.message import AAAA, SOA, A
+from aspen.dns.wire.message import AAAA, A
 from aspen.dns.wire.name import ROOT, name_to_text, relative_to
 from aspen.dns.zones.annotation import ANNOTATION, Comment, annotated_type, record_key
 from aspen.dns.zones.record_input import (
@@ -44,15 +45,8 @@ def _require_absolute(name: str) -> str:
     return name
 
 
-def require_same_spelling(text: str, name: bytes) -> None:
-    """Reject a name that would be read back differently, apart from its case and its final dot."""
-    canonical = name_to_text(name)
-    if text.lower() not in (canonical, canonical.removesuffix(".")):
-        raise InputError(f"the name contains unsupported characters: write it as {canonical}")
-
-
 async def to_record_changes(
-    rrsets: Sequence[PowerDnsRRset], apex: bytes, now_s: int, changetype: str = ""
+    rrsets: Sequence[PowerDnsRRset], apex: bytes, now_s: int, ignored: list[str], changetype: str = ""
 ) -> list[RecordChange]:
     """Translate RRsets into record changes. The result lists the deletions first.
 
@@ -64,7 +58,9 @@ async def to_record_changes(
         for rrset in batch:
             operation = changetype or (rrset.changetype or "").upper()
             try:
-                change = _to_record_change(rrset, operation, apex, now_s)
+                change = _to_record_change(rrset, operation, apex, now_s, ignored)
+                if change is None:
+                    continue
                 if (change.name, change.type, operation) in seen:
                     raise InputError("it appears twice")
             except InputError as error:
@@ -84,7 +80,10 @@ def _combine(first: RecordChange, second: RecordChange) -> RecordChange:
     )
 
 
-def _to_record_change(rrset: PowerDnsRRset, operation: str, apex: bytes, now_s: int) -> RecordChange:
+def _to_record_change(
+    rrset: PowerDnsRRset, operation: str, apex: bytes, now_s: int, ignored: list[str]
+) -> RecordChange | None:
+    """Return the change for one RRset, or None if it asks for nothing."""
     owner = owner_from_text(_require_absolute(rrset.name), apex)
     name = name_to_text(owner)
     type_text = rrset.type.upper()
@@ -94,19 +93,26 @@ def _to_record_change(rrset: PowerDnsRRset, operation: str, apex: bytes, now_s: 
         raise InputError("`changetype` must be REPLACE or DELETE")
     if operation == "DELETE" or (rrset.records == () and not rrset.comments):
         return RecordChange("delete", name, type_text)
-    require_same_spelling(rrset.name, owner)
     comments = None
     if rrset.comments is not None:
         comments = tuple(_to_comment(comment, now_s) for comment in rrset.comments)
     if rrset.records is None:
         if comments is None:
-            raise InputError("No change for RRset: REPLACE needs `records` or `comments`")
-        return RecordChange("comment", name, type_text, ttl=rrset.ttl or None, comments=comments)
+            ignored.append("rrsets: a REPLACE without `records` or `comments` changes nothing")
+            return None
+        if rrset.ttl and not comments:
+            ignored.append("ttl: it applies only together with `records`")
+        ttl = rrset.ttl if rrset.ttl and comments else None
+        return RecordChange("comment", name, type_text, ttl=ttl, comments=comments)
     if rrset.records and rrset.ttl is None:
         raise InputError("`ttl` is missing")
-    _check_records(rrset.records, type_text, apex)
-    served = tuple(record.content for record in rrset.records if not record.disabled)
-    disabled = tuple(record.content for record in rrset.records if record.disabled)
+    if any(record.set_ptr for record in rrset.records):
+        ignored.append("set-ptr: add the PTR record to the reverse zone instead")
+    records = _distinct_records(rrset.records, type_text, apex)
+    if len(records) < len(rrset.records):
+        ignored.append("records: a duplicate or a surplus SOA record was left out")
+    served = tuple(record.content for record in records if not record.disabled)
+    disabled = tuple(record.content for record in records if record.disabled)
     return RecordChange("set", name, type_text, served, rrset.ttl, comments, disabled, verbatim=True)
 
 
@@ -115,16 +121,14 @@ def _to_comment(comment: PowerDnsComment, now_s: int) -> Comment:
     return Comment(comment.content, comment.account or "", modified_at)
 
 
-def _check_records(records: Sequence[PowerDnsRecord], type_text: str, apex: bytes) -> None:
-    """Reject records that Aspen would accept elsewhere, but that wouldn't read back as they were sent."""
-    if type_text in (ALIAS, "SOA") and sum(not record.disabled for record in records) > 1:
-        raise InputError(f"a name can have only one {type_text}")
-    if any(record.set_ptr for record in records):
-        raise InputError("`set-ptr` is not supported: add the PTR record to the reverse zone")
+def _distinct_records(
+    records: Sequence[PowerDnsRecord], type_text: str, apex: bytes
+) -> Sequence[PowerDnsRecord]:
+    """Validate the records of an RRset, and return them without duplicates. The last SOA record wins."""
     if type_text in _TYPES_WITHOUT_NAMES and len(records) == 1:
-        return
+        return records
     rrtype = read_type("CNAME" if type_text == ALIAS else type_text)
-    seen: set[bytes] = set()
+    distinct: dict[bytes, PowerDnsRecord] = {}
     for record in records:
         text = record.content[:300]
         try:
@@ -135,13 +139,14 @@ def _check_records(records: Sequence[PowerDnsRecord], type_text: str, apex: byte
         # The data contains a relative name if the result of parsing depends on the origin.
         if type_text not in _TYPES_WITHOUT_NAMES and rdata != parse_rdata(rrtype, words, ROOT):
             raise InputError(f"a name in {text!r} lacks its final dot")
-        # The text of an SOA record isn't stored, because the next serial would outdate it.
-        if rrtype == SOA and record.content.split() != format_rdata(SOA, rdata).split():
-            raise InputError(f"the SOA record would be read back as {format_rdata(SOA, rdata)!r}")
-        key = record_key(rrtype, rdata)
-        if key in seen:
-            raise InputError(f"Duplicate record in RRset: {text!r}")
-        seen.add(key)
+        first = distinct.setdefault(record_key(rrtype, rdata), record)
+        if bool(first.disabled) != bool(record.disabled):
+            raise InputError(f"Duplicate record in RRset: {text!r} is both enabled and disabled")
+    served = [record for record in distinct.values() if not record.disabled]
+    if type_text == ALIAS and len(served) > 1:
+        raise InputError("a name can have only one ALIAS")
+    replaced = served[:-1] if type_text == "SOA" else []
+    return [record for record in distinct.values() if record not in replaced]
 
 
 def adapt_to_zone(
@@ -189,7 +194,11 @@ def _without_ttl(change: RecordChange, zone: LmdbZone | None) -> RecordChange:
 def _check_alias_conflicts(
     changes: Sequence[RecordChange], zone: LmdbZone | None, aliased_before: Set[str]
 ) -> None:
-    """Reject an ALIAS beside addresses or a CNAME, because one of them would silently replace the other."""
+    """Reject an ALIAS beside addresses, or sent together with a CNAME, because one of them would be lost.
+
+    A CNAME replaces an existing ALIAS, as it does in Aspen's own API.
+    """
+    written = {change.name for change in changes if change.type == ALIAS and change.data}
     aliased = set(aliased_before)
     for change in changes:
         if change.type == ALIAS and change.data:
@@ -199,8 +208,8 @@ def _check_alias_conflicts(
     for change in changes:
         if change.op == "set" and change.type in _ADDRESS_TYPES and change.name in aliased:
             raise InputError(f"{change.name} has an ALIAS, which provides its addresses")
-        if change.type == "CNAME" and change.data and change.name in aliased:
-            raise InputError(f"{change.name} has an ALIAS, which a CNAME would replace: delete it")
+        if change.type == "CNAME" and change.data and change.name in written:
+            raise InputError(f"{change.name} can't have both an ALIAS and a CNAME")
     if zone is None:
         return
     deleted = {(change.name, change.type) for change in changes if change.op == "delete"}

@@ -31,7 +31,7 @@ class PowerDnsRecord(msgspec.Struct, frozen=True):
     content: str
     disabled: bool | None = None
     set_ptr: bool | None = msgspec.field(name="set-ptr", default=None)
-    """Must be false. Old versions of PowerDNS created a PTR record if it was set."""
+    """Has no effect. Old versions of PowerDNS created a PTR record if it was set."""
 
 
 class PowerDnsComment(msgspec.Struct, frozen=True):
@@ -128,15 +128,20 @@ class PowerDnsKey(msgspec.Struct, frozen=True):
     content: str | None = None
     """The old name of `privatekey`."""
 
-    def policy(self) -> PolicyChange:
-        """Return the signing policy for a zone's first key, which is a combined signing key."""
+    def policy(self, ignored: list[str]) -> PolicyChange:
+        """Return the signing policy for a zone's first key, which is a combined signing key.
+
+        The reasons why any fields have no effect are appended to `ignored`.
+        """
         if self.privatekey or self.content:
             raise InputError("use `aspen zone dnssec-key import` to import private keys")
         is_combined_key = (self.keytype or "csk").lower() in ("csk", "ksk")
         if not is_combined_key or self.active is False or self.published is False:
             raise InputError("a new key must be an active, published csk; use `aspen zone secure` for others")
-        if (self.bits or _KEY_BITS) != _KEY_BITS or (self.flags or _CSK_FLAGS) != _CSK_FLAGS:
-            raise InputError(f"a new key has {_KEY_BITS} `bits` and the `flags` {_CSK_FLAGS}")
+        if self.bits and self.bits != _KEY_BITS:
+            ignored.append(f"bits: a new key has {_KEY_BITS} bits")
+        if self.flags and self.flags != _CSK_FLAGS:
+            ignored.append(f"flags: a new key has the flags {_CSK_FLAGS}")
         name = (self.algorithm or "").upper()
         algorithm = _SUPPORTED_ALGORITHMS.get(name) or ALGORITHMS.get(name)
         if name and algorithm not in _SUPPORTED_ALGORITHMS.values():

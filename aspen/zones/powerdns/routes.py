@@ -22,6 +22,7 @@ from aspen.dns.zones.record_input import zone_name_from_text
 from aspen.dns.zones.tsig_keys import TsigKeys
 from aspen.dns.zones.variant_name import ZoneName
 from aspen.errors import HttpError, InputError, ZoneError
+from aspen.http.ignored import IgnoredInputLog
 from aspen.http.permissions import ALL_ZONES, zone_resource
 from aspen.http.server.routing import Call, Handler, Router
 from aspen.operations import JSON, Operation
@@ -69,11 +70,12 @@ class PowerDnsRoutes:
         self._zones = changes.zones
         self._aliases = aliases
         self._notify = notify
-        self._dnssec = DnssecRoutes(dnssec_admin)
-        self._zone_routes = ZoneRoutes(changes, self._dnssec, transfers, aliases, defaults)
-        self._rrset_routes = RRsetRoutes(changes, aliases, defaults)
+        ignored_log = IgnoredInputLog("powerdns")
+        self._dnssec = DnssecRoutes(dnssec_admin, ignored_log)
+        self._zone_routes = ZoneRoutes(changes, self._dnssec, transfers, aliases, defaults, ignored_log)
+        self._rrset_routes = RRsetRoutes(changes, aliases, defaults, ignored_log)
         self._views = views
-        self._variant_routes = VariantRoutes(changes, views, self._dnssec, aliases)
+        self._variant_routes = VariantRoutes(changes, views, self._dnssec, aliases, ignored_log)
         self._view_routes = ViewRoutes(changes.proposer, views, self._variant_routes)
         self._metadata_routes = MetadataRoutes(changes.zones, ZoneAuthor(changes))
         self._tsig_routes = TsigRoutes(changes.proposer, TsigKeys(LmdbSettings(changes.zones.store)))

@@ -14,6 +14,7 @@ from aspen.dns.wire.name import ROOT, name_to_text
 from aspen.dns.zones.record_input import RecordChange
 from aspen.dns.zones.variant_name import ZoneName
 from aspen.errors import InputError
+from aspen.http.ignored import IgnoredInputLog
 from aspen.http.server.routing import Call
 from aspen.state.settings import LmdbSettings
 from aspen.state.zones.commands import ZoneResult
@@ -35,20 +36,25 @@ from aspen.zones.routes.types import RecordSetView
 class RRsetRoutes:
     """The caller of a handler must have checked that the zone exists and that the client may access it."""
 
-    def __init__(self, changes: ZoneChanges, aliases: Aliases, defaults: ZoneDefaults) -> None:
+    def __init__(
+        self, changes: ZoneChanges, aliases: Aliases, defaults: ZoneDefaults, ignored_log: IgnoredInputLog
+    ) -> None:
         self._zones = changes.zones
         self._now_s = changes.now_s
         self._author = ZoneAuthor(changes)
         self._aliases = aliases
         self._defaults = defaults
+        self._ignored_log = ignored_log
 
     async def change(self, call: Call, name: ZoneName, body: bytes) -> None:
         apex = name.apex
         rrsets = decode_body(body, PowerDnsChanges).rrsets
-        changes = await record_changes.to_record_changes(rrsets, apex, int(self._now_s()))
+        ignored: list[str] = []
+        changes = await record_changes.to_record_changes(rrsets, apex, int(self._now_s()), ignored)
         call.caller.require_record_access(
             apex, ((parse_name(change.name, ROOT), change.type) for change in changes), name.view
         )
+        self._ignored_log.record(call.caller, ignored, zone=name_to_text(apex))
         aliases = self._aliases.in_view(name.view)
         record_changes.check_alias_targets(aliases, apex, changes)
         aliased = {name_to_text(alias.owner) for alias in aliases.in_zone(apex)}

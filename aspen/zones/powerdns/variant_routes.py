@@ -15,6 +15,7 @@ from aspen.dns.wire.message import NS
 from aspen.dns.wire.name import name_to_text
 from aspen.dns.zones.variant_name import ZoneName
 from aspen.errors import InputError, ZoneError
+from aspen.http.ignored import IgnoredInputLog
 from aspen.http.permissions import ALL_ZONES, zone_resource
 from aspen.http.server.routing import Call
 from aspen.state.zones.tables import is_newer
@@ -32,7 +33,12 @@ _PLACEHOLDER_SERIAL: Final = 1
 
 class VariantRoutes:
     def __init__(
-        self, changes: ZoneChanges, views: ViewAdmin, dnssec: DnssecRoutes, aliases: Aliases
+        self,
+        changes: ZoneChanges,
+        views: ViewAdmin,
+        dnssec: DnssecRoutes,
+        aliases: Aliases,
+        ignored_log: IgnoredInputLog,
     ) -> None:
         self._zones = changes.zones
         self._now_s = changes.now_s
@@ -40,6 +46,7 @@ class VariantRoutes:
         self._views = views
         self._dnssec = dnssec
         self._aliases = aliases
+        self._ignored_log = ignored_log
 
     def exists(self, name: ZoneName) -> bool:
         info = self._zones.info(name.apex)
@@ -116,9 +123,11 @@ class VariantRoutes:
 
     async def _import(self, call: Call, name: ZoneName, requested: PowerDnsZone) -> None:
         apex = name.apex
+        ignored: list[str] = []
         changes = await record_changes.to_record_changes(
-            requested.rrsets or (), apex, int(self._now_s()), "REPLACE"
+            requested.rrsets or (), apex, int(self._now_s()), ignored, "REPLACE"
         )
+        self._ignored_log.record(call.caller, ignored, zone=name_to_text(apex))
         changes = record_changes.adapt_to_zone(changes, zone=None)
         nameservers = self._nameservers(name)
         if requested.has_records:

@@ -53,13 +53,14 @@ class ZoneRoutes:
         transfers: TransferClient,
         aliases: Aliases,
         defaults: ZoneDefaults,
+        ignored_log: IgnoredInputLog,
     ) -> None:
         self._proposer = changes.proposer
         self._zones = changes.zones
         self._now_s = changes.now_s
         self._author = ZoneAuthor(changes)
         self._cluster_settings = LmdbSettings(changes.zones.store)
-        self._ignored_log = IgnoredInputLog("powerdns")
+        self._ignored_log = ignored_log
         self._secondary_zones = SecondaryZoneAdmin(changes.proposer, changes.zones, transfers)
         self._dnssec = dnssec
         self._aliases = aliases
@@ -220,9 +221,11 @@ class ZoneRoutes:
     ) -> None:
         """Import the records in a request. With `new_settings`, this creates the zone."""
         zone_exists = new_settings is None
+        ignored: list[str] = []
         changes = await record_changes.to_record_changes(
-            requested.rrsets or (), apex, int(self._now_s()), "REPLACE"
+            requested.rrsets or (), apex, int(self._now_s()), ignored, "REPLACE"
         )
+        self._ignored_log.record(call.caller, ignored, zone=name_to_text(apex))
         changes = record_changes.adapt_to_zone(changes, zone=None)
         default_nameservers = None if zone_exists else self._defaults.nameservers()
         text = record_changes.to_zone_file(requested, changes, apex, default_nameservers, first_serial)
