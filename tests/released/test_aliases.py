@@ -8,7 +8,7 @@ from typer.testing import CliRunner
 
 from aspen.cli.main import app
 from aspen.client import Counter, NodeClient, NodeZones, Session
-from aspen.client.calls import NodeCalls
+from aspen.client.calls import NodeCalls, parse_url
 from aspen.config import ClusterBootstrapConfig, IrohConfig
 from aspen.config.joined import JOINED_FILE, Joined, write_joined
 from aspen.config.sources import load_config
@@ -129,6 +129,8 @@ def test_joined_file_keeps_the_old_name(tmp_path):
 
 class RecordingNode(NodeCalls):
     """Records requests, and answers each with the same JSON."""
+
+    base = parse_url("http://node.test")
 
     def __init__(self):
         self.requests = []

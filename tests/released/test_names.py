@@ -24,6 +24,7 @@ import aspen
 from aspen.cli.main import app
 from aspen.config import ClusterBootstrapConfig, DnsServerConfig, HttpsConfig, expected, setting_types
 from aspen.config.sources import variable_of
+from tests.support import REPOSITORY
 from tests.support.releases import RELEASES
 
 SOURCE = Path(aspen.__file__).parent
@@ -133,7 +134,7 @@ def tuples(columns: ast.expr, nodes: list[ast.AST]) -> Iterator[ast.expr]:
 
 def metrics() -> Found:
     """Read the metrics from the reference page, which tests/e2e/test_metrics.py checks against real nodes."""
-    page = (SOURCE.parent / "docs/reference/metrics.md").read_text("utf-8")
+    page = (REPOSITORY / "docs/reference/metrics.md").read_text("utf-8")
     for name, kind, labels in re.findall(r"^\| `([a-z_]+)` \| ([a-z]+) \| ([^|]*) \| [^|]+ \|$", page, re.M):
         yield f"metric {name}", [kind, *re.findall(r"`(\w+)`", labels)]
 
@@ -198,9 +199,8 @@ def foreign_bases(cls: type) -> list[type]:
 
 def documented_code() -> str:
     """Return the examples, and the Python blocks of the manual."""
-    root = SOURCE.parent
-    code = [file.read_text("utf-8") for file in root.glob("examples/*.py")]
-    for page in [root / "README.md", *root.glob("docs/**/*.md")]:
+    code = [file.read_text("utf-8") for file in REPOSITORY.glob("examples/*.py")]
+    for page in [REPOSITORY / "README.md", *REPOSITORY.glob("docs/**/*.md")]:
         code += PYTHON_BLOCK.findall(page.read_text("utf-8"))
     return "\n".join(code)
 
@@ -240,7 +240,7 @@ def simple(value: Any) -> str:
 
 
 def routes() -> Found:
-    sys.path.append(str(SOURCE.parent / "scripts"))
+    sys.path.append(str(REPOSITORY / "scripts"))
     import pages
 
     document = asyncio.run(pages.document())
