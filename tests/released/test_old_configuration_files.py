@@ -1,0 +1,38 @@
+"""The configuration files that a release shipped, or showed in its manual, still load."""
+
+import re
+import textwrap
+
+import pytest
+
+from aspen.config.sources import load_config
+from aspen.errors import ConfigError
+from tests.support.releases import RELEASES
+
+pytestmark = pytest.mark.slow
+
+SECRET_FILE = re.compile(r'^(\w+_file) = "/[^"]*"', re.M)
+"""A setting that names a file, which must exist."""
+OF_OAUTH2_PROXY = "oidc_issuer_url"
+"""A setting of the only other program whose TOML file the manual shows."""
+
+
+@pytest.mark.parametrize("release", RELEASES, ids=str)
+def test_documented_files_load(release, tmp_path):
+    tree = release.tree()
+    texts = [(file, file.read_text()) for file in tree.glob("deploy/**/*.toml")]
+    for page in [tree / "README.md", *tree.glob("docs/**/*.md")]:
+        blocks = re.findall(r"```toml\n(.*?)```", page.read_text(), re.S)
+        texts += [(page, textwrap.dedent(block)) for block in blocks if OF_OAUTH2_PROXY not in block]
+    assert len(texts) > 3
+
+    secret = tmp_path / "secret"
+    secret.write_text("a-secret-that-is-long-enough-for-any-setting")
+    errors = []
+    for source, text in texts:
+        (file := tmp_path / "aspen.toml").write_text(SECRET_FILE.sub(rf'\1 = "{secret}"', text))
+        try:
+            load_config(config_file=file, environment={}, flags={})
+        except ConfigError as error:
+            errors.append(f"{source.relative_to(tree)}: {error}")
+    assert not errors, "\n".join(errors)
