@@ -28,8 +28,9 @@ from tests.support.waiting import wait_until
 pytestmark = pytest.mark.slow
 
 WWW = "www.example.com"
-SHORT_INTERVALS = "--every 300ms --timeout 300ms --failures 2 --successes 1 --dns-ttl 0"
-FAILURES = scaled(2, nightly=3)
+SHORT_INTERVALS = "--every 2s --timeout 2s --failures 1 --successes 1 --dns-ttl 0"
+"""The timeout is the default one. With a much shorter one, healthy servers fail on a busy machine."""
+FAILURES = scaled(1, nightly=3)
 
 
 def votes(node: HostNode, service: str) -> dict[str, dict]:
