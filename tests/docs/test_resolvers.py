@@ -77,7 +77,7 @@ SINGLE_NODE = 'init = true\nprofile = "lan"\n'
 ALL_ADDRESSES = f'{SINGLE_NODE}host = "::"\ndns_port = 53\n'
 
 
-class World(NamedTuple):
+class ResolverLab(NamedTuple):
     node: HostNode
     server: machines.Machine
     """The machine of `node`, which has all three `NODE_ADDRESSES`."""
@@ -131,7 +131,7 @@ def install_resolvers(machine: Machine, root_ds: str) -> None:
 
 
 @pytest.fixture(scope="module")
-def shared_world(tmp_path_factory):
+def shared_lab(tmp_path_factory):
     skip_unless_systemd_boots()
     require("apt-get", "knotd", "keymgr", "unbound", "dnssec-dsfromkey")
     work = tmp_path_factory.mktemp("resolvers")
@@ -151,14 +151,14 @@ def shared_world(tmp_path_factory):
         resolver = stack.enter_context(booted(work, installed, host.path))
         install_resolvers(resolver, root_ds)
         resolver.write("/etc/aspen/aspen.env", "ASPEN_CLUSTER_SECRET=5d2c8e7a1b9f40368a7c6e5d4f3b2a10\n")
-        yield World(node, server, resolver)
+        yield ResolverLab(node, server, resolver)
 
 
 @pytest.fixture
-def world(shared_world):
+def resolver_lab(shared_lab):
     """Yield the lab, in which only systemd-resolved is running, with its default configuration."""
-    yield shared_world
-    shared_world.resolver.block(f"""
+    yield shared_lab
+    shared_lab.resolver.block(f"""
         systemctl stop unbound dnsmasq aspen-dns.socket aspen.service
         rm -rf /etc/systemd/resolved.conf.d {ANCHORS}/aspen.* {SOCKET_OVERRIDE}
         ln -sf /run/systemd/resolve/stub-resolv.conf /etc/resolv.conf
@@ -192,16 +192,16 @@ def is_validated(machine: Machine, resolver: Resolver, name: str) -> bool:
     return "status: NOERROR" in response and " ad;" in response
 
 
-def test_unbound_resolves_every_name(request, world):
-    configure(world.resolver, UNBOUND, *blocks_for(request)[PAGE])
-    assert answers(world.resolver, UNBOUND) == ANSWERS
-    assert is_validated(world.resolver, UNBOUND, OUTSIDE_NAME)
+def test_unbound_resolves_every_name(request, resolver_lab):
+    configure(resolver_lab.resolver, UNBOUND, *blocks_for(request)[PAGE])
+    assert answers(resolver_lab.resolver, UNBOUND) == ANSWERS
+    assert is_validated(resolver_lab.resolver, UNBOUND, OUTSIDE_NAME)
 
 
-def test_dnsmasq_resolves_every_name_but_outside_aliases(request, world):
-    configure(world.resolver, DNSMASQ, *blocks_for(request)[PAGE])
-    assert answers(world.resolver, DNSMASQ) == ANSWERS | {OUTSIDE_ALIAS: [f"{OUTSIDE_NAME}."]}
-    assert is_validated(world.resolver, DNSMASQ, OUTSIDE_NAME)
+def test_dnsmasq_resolves_every_name_but_outside_aliases(request, resolver_lab):
+    configure(resolver_lab.resolver, DNSMASQ, *blocks_for(request)[PAGE])
+    assert answers(resolver_lab.resolver, DNSMASQ) == ANSWERS | {OUTSIDE_ALIAS: [f"{OUTSIDE_NAME}."]}
+    assert is_validated(resolver_lab.resolver, DNSMASQ, OUTSIDE_NAME)
 
 
 def restart(node: HostNode, settings: dict[str, str]) -> None:
@@ -211,27 +211,27 @@ def restart(node: HostNode, settings: dict[str, str]) -> None:
     node.wait_ready()
 
 
-def test_forwarding_completes_aliases_for_dnsmasq(request, world):
+def test_forwarding_completes_aliases_for_dnsmasq(request, resolver_lab):
     (config,) = blocks_for(request)[PAGE]
     settings = tomllib.loads(config)["dns_server"]
     variables = {f"ASPEN_DNS_SERVER_{name.upper()}": ",".join(values) for name, values in settings.items()}
-    request.addfinalizer(partial(restart, world.node, world.node.settings))
-    restart(world.node, world.node.settings | variables)
-    configure(world.resolver, DNSMASQ, *documented(DNSMASQ))
-    assert answers(world.resolver, DNSMASQ) == ANSWERS
+    request.addfinalizer(partial(restart, resolver_lab.node, resolver_lab.node.settings))
+    restart(resolver_lab.node, resolver_lab.node.settings | variables)
+    configure(resolver_lab.resolver, DNSMASQ, *documented(DNSMASQ))
+    assert answers(resolver_lab.resolver, DNSMASQ) == ANSWERS
 
 
-def test_systemd_resolved_resolves_every_name(request, world):
-    configure(world.resolver, RESOLVED, *blocks_for(request)[PAGE])
-    assert answers(world.resolver, RESOLVED) == ANSWERS
-    assert is_validated(world.resolver, RESOLVED, OUTSIDE_NAME)
-    assert OUTSIDE_ADDRESS in world.resolver.do("getent", "ahostsv4", "docs.corp.example.com")
+def test_systemd_resolved_resolves_every_name(request, resolver_lab):
+    configure(resolver_lab.resolver, RESOLVED, *blocks_for(request)[PAGE])
+    assert answers(resolver_lab.resolver, RESOLVED) == ANSWERS
+    assert is_validated(resolver_lab.resolver, RESOLVED, OUTSIDE_NAME)
+    assert OUTSIDE_ADDRESS in resolver_lab.resolver.do("getent", "ahostsv4", "docs.corp.example.com")
 
 
-def test_private_zone_validates_with_a_trust_anchor(request, world):
+def test_private_zone_validates_with_a_trust_anchor(request, resolver_lab):
     (sign_zone,) = blocks_for(request)[PAGE]
-    ds_record = world.server.run(sign_zone).splitlines()[-1]
-    machine = world.resolver
+    ds_record = resolver_lab.server.run(sign_zone).splitlines()[-1]
+    machine = resolver_lab.resolver
     name = "git.corp.example.com"
 
     config, commands = documented(UNBOUND)
@@ -250,16 +250,19 @@ def test_private_zone_validates_with_a_trust_anchor(request, world):
     assert is_validated(machine, RESOLVED, name)
 
 
-def assert_both_serve(world: World, *addresses: str) -> None:
+def assert_both_serve(resolver_lab: ResolverLab, *addresses: str) -> None:
     """Check that other machines reach the node on port 53, and that its machine still resolves names."""
     for address in addresses:
         for transport in ("+notcp", "+tcp"):
-            assert world.server.run(f"dig @{address} {transport} +short version.bind CH TXT") == '"Aspen"\n'
-    assert OUTSIDE_ADDRESS in world.resolver.do("getent", "ahostsv4", OUTSIDE_NAME)
+            assert (
+                resolver_lab.server.run(f"dig @{address} {transport} +short version.bind CH TXT")
+                == '"Aspen"\n'
+            )
+    assert OUTSIDE_ADDRESS in resolver_lab.resolver.do("getent", "ahostsv4", OUTSIDE_NAME)
 
 
-def test_conflict_with_the_stub_names_the_remedies(world):
-    machine = world.resolver
+def test_conflict_with_the_stub_names_the_remedies(resolver_lab):
+    machine = resolver_lab.resolver
     machine.write(NODE_CONFIG, ALL_ADDRESSES)
     assert machine.run("systemctl", "start", "aspen.service").returncode != 0
     wait_until(lambda: "DNS can't bind" in machine.journal(), "the error is in the journal", 30, 0.1)
@@ -271,8 +274,8 @@ def test_conflict_with_the_stub_names_the_remedies(world):
         assert "stop that process" not in text
 
 
-def test_doctor_explains_a_failed_socket_unit(world):
-    machine = world.resolver
+def test_doctor_explains_a_failed_socket_unit(resolver_lab):
+    machine = resolver_lab.resolver
     machine.write(NODE_CONFIG, SINGLE_NODE)
     assert machine.run("systemctl", "start", "aspen-dns.socket").returncode != 0
     report = machine.run("/usr/local/bin/aspen", "doctor", NODE_CONFIG).stdout
@@ -280,31 +283,31 @@ def test_doctor_explains_a_failed_socket_unit(world):
     assert "DNSStubListener=no" in report
 
 
-def test_node_binds_one_address_beside_the_stub(request, world):
+def test_node_binds_one_address_beside_the_stub(request, resolver_lab):
     (settings,) = blocks_for(request)[PAGE]
-    world.resolver.write(NODE_CONFIG, SINGLE_NODE + settings)
-    world.resolver.systemctl("start aspen.service")
-    assert_both_serve(world, RESOLVER_ADDRESS)
+    resolver_lab.resolver.write(NODE_CONFIG, SINGLE_NODE + settings)
+    resolver_lab.resolver.systemctl("start aspen.service")
+    assert_both_serve(resolver_lab, RESOLVER_ADDRESS)
 
 
-def test_socket_unit_works_beside_the_stub(request, world):
+def test_socket_unit_works_beside_the_stub(request, resolver_lab):
     (override,) = blocks_for(request)[PAGE]
-    world.resolver.write(NODE_CONFIG, SINGLE_NODE)
-    world.resolver.write(SOCKET_OVERRIDE, override)
-    world.resolver.block("systemctl daemon-reload; systemctl start aspen-dns.socket aspen.service")
-    assert_both_serve(world, RESOLVER_ADDRESS)
+    resolver_lab.resolver.write(NODE_CONFIG, SINGLE_NODE)
+    resolver_lab.resolver.write(SOCKET_OVERRIDE, override)
+    resolver_lab.resolver.block("systemctl daemon-reload; systemctl start aspen-dns.socket aspen.service")
+    assert_both_serve(resolver_lab, RESOLVER_ADDRESS)
 
 
-def test_node_binds_all_addresses_without_the_stub(request, world):
+def test_node_binds_all_addresses_without_the_stub(request, resolver_lab):
     (turn_off_stub,) = blocks_for(request)[PAGE]
-    world.resolver.block(turn_off_stub)
-    world.resolver.write(NODE_CONFIG, ALL_ADDRESSES)
-    world.resolver.systemctl("start aspen.service")
-    assert_both_serve(world, RESOLVER_ADDRESS, RESOLVER_IPV6_ADDRESS)
+    resolver_lab.resolver.block(turn_off_stub)
+    resolver_lab.resolver.write(NODE_CONFIG, ALL_ADDRESSES)
+    resolver_lab.resolver.systemctl("start aspen.service")
+    assert_both_serve(resolver_lab, RESOLVER_ADDRESS, RESOLVER_IPV6_ADDRESS)
 
 
-def test_doctor_never_suggests_stopping_systemd(world):
-    machine = world.resolver
+def test_doctor_never_suggests_stopping_systemd(resolver_lab):
+    machine = resolver_lab.resolver
     machine.write(NODE_CONFIG, ALL_ADDRESSES)
     machine.block("systemctl stop systemd-resolved; systemctl start aspen-dns.socket")
     report = machine.run("/usr/local/bin/aspen", "doctor", "--config", NODE_CONFIG).stdout

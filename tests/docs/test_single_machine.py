@@ -35,7 +35,7 @@ def machine(tmp_path_factory):
 
 
 @pytest.fixture(scope="module")
-def node(machine):
+def https_machine(machine):
     """Start a node with HTTPS as in docs/how-to/encrypted-dns.md, and make curl trust its certificate."""
     machine.run(
         "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN=test -days 2 "
@@ -95,31 +95,31 @@ def test_auto_cluster_waits_for_peers(machine):
 
 
 @needs("kdig")
-def test_dns_over_https_by_name(request, node):
-    shown = node.run(only_block(request))
+def test_dns_over_https_by_name(request, https_machine):
+    shown = https_machine.run(only_block(request))
     assert "status: NOERROR" in shown
     assert '"Status":0' in shown
     assert shown.count("aspen.test.") >= 4  # the question and the answer of two queries
 
 
-def test_keys_are_denied(request, node):
+def test_keys_are_denied(request, https_machine):
     script = only_block(request)
-    shown = node.run(fill_placeholders(script, key=[OTHER_KEY, OTHER_KEY]))
+    shown = https_machine.run(fill_placeholders(script, key=[OTHER_KEY, OTHER_KEY]))
     assert OTHER_KEY in shown
     assert "abuse" in shown
     *_, listing, _ = script.splitlines()
-    assert OTHER_KEY not in node.run(listing)
+    assert OTHER_KEY not in https_machine.run(listing)
 
 
-def test_packets_migrate_from_another_pkarr_server(request, node):
-    node.run("aspen pkarr publish --key their.key --out packet '@ 60 A 192.0.2.7'")
-    key = node.run("aspen pkarr show their.key").strip()
-    (node.home / "packet").rename(node.home / key)
-    node.start(f"{OTHER_SERVERS} pkarr {key} both.pem", "serving")
-    node.run(f"aspen pkarr resolve {key}", code=3)
-    node.run(only_block(request), KEY=key)
-    assert "192.0.2.7" in node.run(f"aspen pkarr resolve {key}")
-    assert node.run(f"dig @192.0.2.1 -p 5300 +short {key}.aspen.local A") == "192.0.2.7\n"
+def test_packets_migrate_from_another_pkarr_server(request, https_machine):
+    https_machine.run("aspen pkarr publish --key their.key --out packet '@ 60 A 192.0.2.7'")
+    key = https_machine.run("aspen pkarr show their.key").strip()
+    (https_machine.home / "packet").rename(https_machine.home / key)
+    https_machine.start(f"{OTHER_SERVERS} pkarr {key} both.pem", "serving")
+    https_machine.run(f"aspen pkarr resolve {key}", code=3)
+    https_machine.run(only_block(request), KEY=key)
+    assert "192.0.2.7" in https_machine.run(f"aspen pkarr resolve {key}")
+    assert https_machine.run(f"dig @192.0.2.1 -p 5300 +short {key}.aspen.local A") == "192.0.2.7\n"
 
 
 def test_iroh_dns_server_is_replaced(request, tmp_path):
@@ -175,49 +175,49 @@ def fake_consul(node: Machine) -> Running:
 
 @needs("jq")
 @pytest.mark.parametrize("start", [fake_consul, pytest.param(real_consul, marks=needs("consul"))])
-def test_keys_migrate_from_consul(request, node, start):
+def test_keys_migrate_from_consul(request, https_machine, start):
     from_server, from_file = blocks_for(request)["how-to/migrate.md"]
-    consul = start(node)
+    consul = start(https_machine)
     try:
-        assert "imported 3 keys" in node.run(from_server)
-        node.run("aspen kv get app/leader", code=3)
-        assert "imported 4 keys" in node.run(from_file)
+        assert "imported 3 keys" in https_machine.run(from_server)
+        https_machine.run("aspen kv get app/leader", code=3)
+        assert "imported 4 keys" in https_machine.run(from_file)
         for key, value in KEYS.items():
-            node.run(f"aspen kv get {key} --output value")
-            assert (node.home / "value").read_bytes() == value
+            https_machine.run(f"aspen kv get {key} --output value")
+            assert (https_machine.home / "value").read_bytes() == value
     finally:
         consul.kill()
-        node.run("aspen kv delete app/leader")
+        https_machine.run("aspen kv delete app/leader")
 
 
-def test_write_with_a_revision_precondition(node):
+def test_write_with_a_revision_precondition(https_machine):
     """This is the guide's equivalent of Consul's `-cas -modify-index=N`."""
-    node.run("aspen kv put --if-revision 0 counted one")
-    node.run("aspen kv put --if-revision 0 counted two", code=6)
-    revision = json.loads(node.run("aspen kv get --json counted"))["mod_revision"]
-    node.run(f"aspen kv put --if-revision {revision} counted two")
-    node.run(f"aspen kv put --if-revision {revision} counted three", code=6)
-    assert node.run("aspen kv get counted") == "two\n"
+    https_machine.run("aspen kv put --if-revision 0 counted one")
+    https_machine.run("aspen kv put --if-revision 0 counted two", code=6)
+    revision = json.loads(https_machine.run("aspen kv get --json counted"))["mod_revision"]
+    https_machine.run(f"aspen kv put --if-revision {revision} counted two")
+    https_machine.run(f"aspen kv put --if-revision {revision} counted three", code=6)
+    assert https_machine.run("aspen kv get counted") == "two\n"
 
 
 @needs("etcd", "etcdctl", "jq")
-def test_keys_migrate_from_etcd(request, node):
+def test_keys_migrate_from_etcd(request, https_machine):
     script = only_block(request)
-    node.start("etcd --data-dir /var/lib/etcd", "ready to serve client requests")
-    assert "imported 0 keys" in node.run(script)
-    node.run("etcdctl put /here/one 1 && etcdctl put there 'and more' && etcdctl put nothing ''")
-    lease = node.run("etcdctl lease grant 600").split()[1]
-    node.run(f"etcdctl put --lease={lease} /services/one 192.0.2.1")
-    assert "imported 3 keys" in node.run(script)
-    assert node.run("aspen kv get /here/one") == "1\n"
-    assert node.run("aspen kv get there") == "and more\n"
-    assert node.run("aspen kv get nothing").strip() == ""
-    node.run("aspen kv get /services/one", code=3)
+    https_machine.start("etcd --data-dir /var/lib/etcd", "ready to serve client requests")
+    assert "imported 0 keys" in https_machine.run(script)
+    https_machine.run("etcdctl put /here/one 1 && etcdctl put there 'and more' && etcdctl put nothing ''")
+    lease = https_machine.run("etcdctl lease grant 600").split()[1]
+    https_machine.run(f"etcdctl put --lease={lease} /services/one 192.0.2.1")
+    assert "imported 3 keys" in https_machine.run(script)
+    assert https_machine.run("aspen kv get /here/one") == "1\n"
+    assert https_machine.run("aspen kv get there") == "and more\n"
+    assert https_machine.run("aspen kv get nothing").strip() == ""
+    https_machine.run("aspen kv get /services/one", code=3)
 
 
-def test_zone_migrates_from_another_name_server(request, node):
+def test_zone_migrates_from_another_name_server(request, https_machine):
     lines = ["$ORIGIN example.com.", "$TTL 300", "@ SOA ns1 hostmaster 7 3600 600 86400 60", "@ NS ns1"]
     lines += ["ns1 A 192.0.2.1", "www A 192.0.2.80"]
-    (node.home / "example.com.db").write_text("\n".join(lines) + "\n")
-    node.run(only_block(request))
-    assert node.run("dig @192.0.2.1 -p 5300 +short www.example.com A") == "192.0.2.80\n"
+    (https_machine.home / "example.com.db").write_text("\n".join(lines) + "\n")
+    https_machine.run(only_block(request))
+    assert https_machine.run("dig @192.0.2.1 -p 5300 +short www.example.com A") == "192.0.2.80\n"

@@ -19,7 +19,7 @@ EXPIRE_OPTION = 9
 
 
 @pytest.fixture
-def node(cluster):
+def follower(cluster):
     """A follower that knows the primaries' TSIG key."""
     node = cluster.followers()[0]
     node.request("PUT", f"/v1/tsig-keys/{KEY_NAME}?replace=true", {"secret": KEY_ARGUMENT.rpartition(":")[2]})
@@ -46,43 +46,43 @@ def expire_at(port: int) -> int:
 
 
 @pytest.mark.parametrize("producer_class", [KnotProducer, BindProducer])
-def test_members_follow_the_catalog(producer_class, cluster, node, tmp_path):
+def test_members_follow_the_catalog(producer_class, cluster, follower, tmp_path):
     with producer_class(tmp_path, notified=[each.dns_port for each in cluster]) as producer:
         producer.produce([FIRST, SECOND])
-        node.cli_json("zone", "consume", CATALOG, "--primary", producer.address)
+        follower.cli_json("zone", "consume", CATALOG, "--primary", producer.address)
         for name in (FIRST, SECOND):
             wait_served(cluster, name, 1)
-        node.cli_json("cluster", "transfer-leader", str(cluster.followers()[-1].node_id))
+        follower.cli_json("cluster", "transfer-leader", str(cluster.followers()[-1].node_id))
         producer.produce([FIRST, THIRD])
         for name, serial in ((FIRST, 2), (SECOND, None), (THIRD, 2)):
             wait_served(cluster, name, serial)
     cluster.wait_same_state()
 
 
-def test_catalog_commands(request, cluster, node, tmp_path):
+def test_catalog_commands(request, cluster, follower, tmp_path):
     consume, confirm, stop = blocks_for(request)["how-to/secondary-zones.md"]
-    with BindProducer(tmp_path, notified=[node.dns_port]) as producer:
+    with BindProducer(tmp_path, notified=[follower.dns_port]) as producer:
         producer.produce([FIRST])
-        run(consume.replace("192.0.2.9", f"{HOST}:{producer.port}"), tmp_path, node.ports)
+        run(consume.replace("192.0.2.9", f"{HOST}:{producer.port}"), tmp_path, follower.ports)
         wait_served(cluster, FIRST, 1)
         producer.produce([])
-        wait_until(lambda: held_removals(node) == 1, "the removal is held")
-        assert "--confirm-removals" in run(f"aspen zone show {CATALOG}", tmp_path, node.ports)
-        run(confirm, tmp_path, node.ports)
+        wait_until(lambda: held_removals(follower) == 1, "the removal is held")
+        assert "--confirm-removals" in run(f"aspen zone show {CATALOG}", tmp_path, follower.ports)
+        run(confirm, tmp_path, follower.ports)
         wait_served(cluster, FIRST, None)
-        assert "stopped consuming" in run(stop, tmp_path, node.ports)
+        assert "stopped consuming" in run(stop, tmp_path, follower.ports)
 
 
-def test_expiry_is_passed_down_a_chain(cluster, node, tmp_path):
+def test_expiry_is_passed_down_a_chain(cluster, follower, tmp_path):
     """The zone goes from BIND to Aspen, and from there to Knot."""
-    with Bind(tmp_path) as primary, Knot(tmp_path, node.dns_port, key=False) as secondary:
+    with Bind(tmp_path) as primary, Knot(tmp_path, follower.dns_port, key=False) as secondary:
         primary.publish(1, [])
         primary.wait_serial(1)
-        node.cli_json("zone", "secondary", ZONE, "--primary", primary.address)
-        node.request("PATCH", f"/v1/zones/{ZONE}", {"settings": {"transfer_acl": [HOST]}})
+        follower.cli_json("zone", "secondary", ZONE, "--primary", primary.address)
+        follower.request("PATCH", f"/v1/zones/{ZONE}", {"settings": {"transfer_acl": [HOST]}})
         wait_served(cluster, ZONE, 1)
-        first_s = expire_at(node.dns_port)
-        wait_until(lambda: expire_at(node.dns_port) <= first_s - 2, "a worker's answer counts down")
+        first_s = expire_at(follower.dns_port)
+        wait_until(lambda: expire_at(follower.dns_port) <= first_s - 2, "a worker's answer counts down")
         secondary.start()
         secondary.wait_serial(1)
         assert expire_at(secondary.port) < first_s

@@ -25,7 +25,7 @@ QUERIES = dns_queries([PACKET.name(), f"{PACKET.z32}.aspen.local.", "aspen.local
 
 
 @pytest.fixture
-def node(single):
+def watched_node(single):
     """Yield the node. Afterwards, check that the same processes still serve and have logged no crash."""
     (node,) = single
     pid = node.pid
@@ -75,38 +75,42 @@ def send_and_wait(port, octets):
             pass  # closing the connection is acceptable
 
 
-def test_dns_garbage_over_udp(node):
+def test_dns_garbage_over_udp(watched_node):
     with socket.socket(type=socket.SOCK_DGRAM) as client:
-        client.connect((HOST, node.dns_port))
+        client.connect((HOST, watched_node.dns_port))
         client.settimeout(30)
 
         def pace():
             return client.send(QUERIES[0]) and client.recv(4_096)
 
-        send(node.dns_port, datagrams(1, COUNT // 2, QUERIES), pace)
-        with without_growth(node):
-            send(node.dns_port, datagrams(2, COUNT, QUERIES), pace)
+        send(watched_node.dns_port, datagrams(1, COUNT // 2, QUERIES), pace)
+        with without_growth(watched_node):
+            send(watched_node.dns_port, datagrams(2, COUNT, QUERIES), pace)
 
 
-def test_dns_garbage_over_tcp(node):
-    with without_growth(node):
+def test_dns_garbage_over_tcp(watched_node):
+    with without_growth(watched_node):
         for i, garbage in enumerate(datagrams(3, 1_000, QUERIES)):
             # Half of the messages have a correct length prefix.
-            send_and_wait(node.dns_port, (struct.pack("!H", len(garbage)) if i % 2 else b"") + garbage)
+            send_and_wait(
+                watched_node.dns_port, (struct.pack("!H", len(garbage)) if i % 2 else b"") + garbage
+            )
 
 
-def test_quic_garbage(node):
+def test_quic_garbage(watched_node):
     valid = [data for _ in range(20) for data in quic_datagrams()]
-    send(node.quic_port, datagrams(4, COUNT // 5, valid), node.status)
-    wait_until(node.ready, "the node is ready despite the garbage")
-    with without_growth(node):
-        send(node.quic_port, datagrams(5, COUNT, valid), node.status)
+    send(watched_node.quic_port, datagrams(4, COUNT // 5, valid), watched_node.status)
+    wait_until(watched_node.ready, "the node is ready despite the garbage")
+    with without_growth(watched_node):
+        send(watched_node.quic_port, datagrams(5, COUNT, valid), watched_node.status)
 
 
-async def test_garbage_bodies(node):
+async def test_garbage_bodies(watched_node):
     async def put(session, queue):
         for body in queue:
-            async with session.put(f"http://{HOST}:{node.http_port}{PACKET.path}", data=body) as response:
+            async with session.put(
+                f"http://{HOST}:{watched_node.http_port}{PACKET.path}", data=body
+            ) as response:
                 assert response.status in (400, 413)
                 assert response.content_type == "application/json"
                 assert set(await response.json()) >= {"error", "reason"}
@@ -116,21 +120,21 @@ async def test_garbage_bodies(node):
             await asyncio.gather(*(put(session, queue) for _ in range(16)))
 
     await send_all(bodies(6, COUNT // 5, PACKET.payload))
-    with without_growth(node):
+    with without_growth(watched_node):
         await send_all(bodies(7, COUNT, PACKET.payload))
 
 
-def test_garbage_requests(node):
+def test_garbage_requests(watched_node):
     for request in http_requests(8, 500, PACKET.z32):
-        send_and_wait(node.http_port, request)
-    with without_growth(node):
+        send_and_wait(watched_node.http_port, request)
+    with without_growth(watched_node):
         for request in http_requests(9, 2_000, PACKET.z32):
-            send_and_wait(node.http_port, request)
+            send_and_wait(watched_node.http_port, request)
 
 
-def test_oversized_body_is_rejected_early(node):
+def test_oversized_body_is_rejected_early(watched_node):
     """The node returns 413 based on Content-Length, without reading the body."""
-    with socket.create_connection((HOST, node.http_port), timeout=30) as connection:
+    with socket.create_connection((HOST, watched_node.http_port), timeout=30) as connection:
         head = f"PUT {PACKET.path} HTTP/1.1\r\nHost: {HOST}\r\nContent-Length: 1073741824\r\n\r\n"
         connection.sendall(head.encode())
         assert connection.recv(65_536).startswith(b"HTTP/1.1 413")

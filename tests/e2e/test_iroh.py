@@ -42,7 +42,7 @@ def enter(tmp_path_factory):
 
 
 @pytest.fixture(scope="module")
-def node(enter, tmp_path_factory):
+def port_53_node(enter, tmp_path_factory):
     """Yield a node that serves DNS on port 53 inside the namespace."""
     node = NodeProcess(1, tmp_path_factory.mktemp("inside") / "node")
     node.init = True
@@ -72,7 +72,9 @@ def connect(program: list, endpoint_id: str) -> dict:
 
 
 @pytest.mark.parametrize(("listener", "dialler"), [("PyPI", "npm"), ("npm", "PyPI")])
-def test_two_iroh_endpoints_connect_by_endpoint_id_alone(enter, node, endpoints, tmp_path, listener, dialler):
+def test_two_iroh_endpoints_connect_by_endpoint_id_alone(
+    enter, port_53_node, endpoints, tmp_path, listener, dialler
+):
     identity = Identity.generate()
     key_file = tmp_path / "endpoint.key"
     identity.save(key_file)
@@ -82,7 +84,7 @@ def test_two_iroh_endpoints_connect_by_endpoint_id_alone(enter, node, endpoints,
         stack.callback(endpoint.terminate)
         up = json.loads(endpoint.stdout.readline())
         assert up["id"] == identity.endpoint_id.hex()
-        publish = [*enter, *ASPEN, "pkarr", "publish", "--key", key_file, "--addr", node.addr]
+        publish = [*enter, *ASPEN, "pkarr", "publish", "--key", key_file, "--addr", port_53_node.addr]
         subprocess.run([*publish, f"_iroh TXT addr={up['bound']}"], check=True, timeout=60)
         report = connect(endpoints[dialler], up["id"])
         assert (report.get("answer"), report.get("remote")) == ("heard: by id alone", up["id"]), report
@@ -91,6 +93,6 @@ def test_two_iroh_endpoints_connect_by_endpoint_id_alone(enter, node, endpoints,
 
 
 @pytest.mark.parametrize("dialler", ["PyPI", "npm"])
-def test_unpublished_endpoint_id_is_not_found(node, endpoints, dialler):
+def test_unpublished_endpoint_id_is_not_found(port_53_node, endpoints, dialler):
     """This control shows that the endpoints above connect through Aspen and not by another mechanism."""
     assert [*connect(endpoints[dialler], Identity.generate().endpoint_id.hex())] == ["error"]

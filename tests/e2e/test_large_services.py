@@ -39,7 +39,7 @@ def wait_for_addresses(node, name: str, expected: set[str]) -> None:
 
 
 @pytest.fixture(scope="module")
-def node(_one):
+def service_node(_one):
     [node] = _one
     for address in ADDRESSES:
         register(node, "web", address)
@@ -69,7 +69,7 @@ def valid_responses(folder: Path) -> int:
 
 @needs("haproxy")
 @pytest.mark.parametrize("transport", ["tcp", "udp"])
-def test_haproxy_holds_every_instance(node, tmp_path_factory, request, transport):
+def test_haproxy_holds_every_instance(service_node, tmp_path_factory, request, transport):
     """HAProxy uses the configuration from the manual, but resolves the service more often."""
     folder = tmp_path_factory.mktemp("haproxy")
     [[documented]] = blocks_for(request).values()
@@ -77,7 +77,7 @@ def test_haproxy_holds_every_instance(node, tmp_path_factory, request, transport
     if transport == "udp":
         text = text.replace("tcp@", "").replace("accepted_payload_size 65535", "accepted_payload_size 8192")
     for number in (1, 2, 3):
-        text = text.replace(f"192.0.2.{number}:53", f"{HOST}:{node.dns_port}")
+        text = text.replace(f"192.0.2.{number}:53", f"{HOST}:{service_node.dns_port}")
     assert "192.0.2." not in text, "this test must not contact other machines"
     text = text.replace("resolvers aspen\n", "resolvers aspen\n    timeout resolve 100ms\n", 1)
     head = f"global\n    stats socket {folder}/api\n    maxconn 100\ndefaults\n    timeout connect 5s\n"
@@ -109,18 +109,18 @@ class StubResolver(BindPeer):
         return set()
 
 
-def test_bind_stub_zone_resolves_every_instance(node, tmp_path):
-    with StubResolver(tmp_path, node.dns_port) as bind:
+def test_bind_stub_zone_resolves_every_instance(service_node, tmp_path):
+    with StubResolver(tmp_path, service_node.dns_port) as bind:
         bind.start()
         wait_until(lambda: bind.addresses(WEB) == ADDRESSES, "BIND resolves the service")
 
 
-def test_truncated_answer_with_a_cookie_has_instances(node):
+def test_truncated_answer_with_a_cookie_has_instances(service_node):
     cookie = dns.edns.GenericOption(dns.edns.OptionType.COOKIE, bytes(8))
     query = dns.message.make_query(WEB, "A", payload=1_232, options=[cookie])
 
     def reply_with_cookie() -> dns.message.Message | None:
-        reply = dns.query.udp(query, HOST, 30, node.dns_port)
+        reply = dns.query.udp(query, HOST, 30, service_node.dns_port)
         return reply if reply.options else None
 
     reply = wait_until(reply_with_cookie, "the node has its cookie secret")
@@ -128,25 +128,27 @@ def test_truncated_answer_with_a_cookie_has_instances(node):
     assert len(reply.answer[0]) > 70
 
 
-def test_listings_have_every_instance(node):
-    assert len(node.cli_json("service", "list", "web", "--tag", "blue")["instances"]) == len(ADDRESSES)
-    groups = node.request("GET", "/v1/prometheus/services").json
+def test_listings_have_every_instance(service_node):
+    assert len(service_node.cli_json("service", "list", "web", "--tag", "blue")["instances"]) == len(
+        ADDRESSES
+    )
+    groups = service_node.request("GET", "/v1/prometheus/services").json
     assert {group["targets"][0] for group in groups} == {f"{address}:80" for address in ADDRESSES}
 
 
-def test_alias_has_the_lowest_addresses(node):
-    node.cli_json("zone", "create", "shop.example", "--ns", "ns.example.net.")
-    node.cli_json("record", "set", "shop.example", "ALIAS", WEB)
-    wait_for_addresses(node, "shop.example", {f"127.0.1.{number}" for number in range(1, 101)})
+def test_alias_has_the_lowest_addresses(service_node):
+    service_node.cli_json("zone", "create", "shop.example", "--ns", "ns.example.net.")
+    service_node.cli_json("record", "set", "shop.example", "ALIAS", WEB)
+    wait_for_addresses(service_node, "shop.example", {f"127.0.1.{number}" for number in range(1, 101)})
 
 
-def test_signed_origin_signs_every_instance(node):
-    node.cli_json("zone", "secure", ORIGIN)
+def test_signed_origin_signs_every_instance(service_node):
+    service_node.cli_json("zone", "secure", ORIGIN)
     apex = dns.name.from_text(ORIGIN)
-    keys = wait_until(lambda: node.dig(ORIGIN, "DNSKEY", tcp=True).answer, "the origin is signed")[0]
+    keys = wait_until(lambda: service_node.dig(ORIGIN, "DNSKEY", tcp=True).answer, "the origin is signed")[0]
     for name, rrtype in ((WEB, "A"), (f"blue.{WEB}", "SRV"), (f"_web._tcp.service.{ORIGIN}", "SRV")):
         query = dns.message.make_query(name, rrtype, want_dnssec=True)
-        reply, used_tcp = dns.query.udp_with_fallback(query, HOST, 30, node.dns_port)
+        reply, used_tcp = dns.query.udp_with_fallback(query, HOST, 30, service_node.dns_port)
         records, signatures = reply.answer
         assert used_tcp
         assert len(records) == len(ADDRESSES)

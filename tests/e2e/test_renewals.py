@@ -15,7 +15,7 @@ pytestmark = pytest.mark.slow
 
 
 @pytest.fixture(scope="module")
-def node(tmp_path_factory):
+def batching_node(tmp_path_factory):
     with running(tmp_path_factory.mktemp("renewals"), 1, enter=with_limits(PKARR_RENEWAL_BATCH_MS=5)) as (
         node,
     ):
@@ -33,36 +33,36 @@ def pending(node):
     return first, second
 
 
-def test_get_returns_the_renewal(node):
-    _, second = pending(node)
-    assert node.stored(second)
+def test_get_returns_the_renewal(batching_node):
+    _, second = pending(batching_node)
+    assert batching_node.stored(second)
 
 
-def test_packet_older_than_the_renewal_is_rejected(node):
-    first, _ = pending(node)
-    assert node.put(first).status == 409
+def test_packet_older_than_the_renewal_is_rejected(batching_node):
+    first, _ = pending(batching_node)
+    assert batching_node.put(first).status == 409
 
 
-def test_if_match_names_the_renewal(node):
-    first, second = pending(node)
+def test_if_match_names_the_renewal(batching_node):
+    first, second = pending(batching_node)
     changed = sign("state=changed", identity=first.identity)
 
     def replace(packet):
         condition = {"If-Match": str(int.from_bytes(packet.payload[64:72], "big"))}
-        return node.request("PUT", changed.path, changed.payload, condition).status
+        return batching_node.request("PUT", changed.path, changed.payload, condition).status
 
     assert [replace(first), replace(second)] == [412, 204]
 
 
-def test_backup_has_the_renewal(node, tmp_path):
-    _, second = pending(node)
+def test_backup_has_the_renewal(batching_node, tmp_path):
+    _, second = pending(batching_node)
     restored = NodeProcess(7, tmp_path / "restored")
-    aspen("cluster", "backup", tmp_path / "backup", "--addr", node.addr)
+    aspen("cluster", "backup", tmp_path / "backup", "--addr", batching_node.addr)
     options = "--data-dir", restored.data_dir, "--node-id", "7", "--address", "127.0.0.1:7304"
     aspen("cluster", "restore", tmp_path / "backup", *options)
     tables = restored.tables()
     assert second.payload in tables["packets"][second.identity.endpoint_id]
-    assert tables["packets_by_age"] == node.tables()["packets_by_age"]
+    assert tables["packets_by_age"] == batching_node.tables()["packets_by_age"]
 
 
 def test_worker_answers_beyond_the_first_retention(tmp_path):

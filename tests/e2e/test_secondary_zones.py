@@ -41,7 +41,7 @@ def transfer_types(*nodes: NodeProcess) -> list[str]:
 
 
 @pytest.fixture
-def node(single):
+def keyed_node(single):
     set_key(node := single.leader())
     yield node
     for zone in call(node, "GET", zone="").json["zones"]:
@@ -51,9 +51,9 @@ def node(single):
 @pytest.mark.parametrize(
     ("server_class", "hosts"), [(Bind, 2_000), (Knot, scaled(5_000, nightly=20_000)), (Nsd, 2_000)]
 )
-def test_large_zone_is_imported_by_transfer(server_class, hosts, node, tmp_path):
+def test_large_zone_is_imported_by_transfer(server_class, hosts, keyed_node, tmp_path):
     def import_from(address: str) -> Answer:
-        return call(node, "POST", f"/import?from={address.replace('#', '%23')}")
+        return call(keyed_node, "POST", f"/import?from={address.replace('#', '%23')}")
 
     with server_class(tmp_path) as primary:
         refused = import_from(primary.address)
@@ -65,9 +65,9 @@ def test_large_zone_is_imported_by_transfer(server_class, hosts, node, tmp_path)
         assert (refused.status, "allow this node's address" in refused.json["reason"]) == (424, True), refused
         response = import_from(primary.address)
         assert (response.status, response.json) == (200, {"zone": ZONE, "serial": 7, "changed": hosts + 3})
-        allow_transfers(node)
-        assert contents_at(node.dns_port) == contents_at(primary.port, signed=True)
-        assert call(node, "DELETE").status == 200
+        allow_transfers(keyed_node)
+        assert contents_at(keyed_node.dns_port) == contents_at(primary.port, signed=True)
+        assert call(keyed_node, "DELETE").status == 200
 
 
 @pytest.mark.parametrize("server_class", [Bind, Knot, Nsd])
@@ -125,7 +125,7 @@ def denial(port: int, name: str) -> set[str]:
 
 
 @pytest.mark.parametrize("server_class", [others.SigningBind, others.SigningKnot, others.HashingKnot])
-def test_signed_secondary_zone_keeps_its_signatures(server_class, node, tmp_path):
+def test_signed_secondary_zone_keeps_its_signatures(server_class, keyed_node, tmp_path):
     """A signing primary manages its own serial, so the test compares contents instead."""
 
     def is_signed() -> bool:
@@ -134,37 +134,39 @@ def test_signed_secondary_zone_keeps_its_signatures(server_class, node, tmp_path
         return any(row[0] == ZONE and row[3] in ("nsec", "nsec3param") for row in rows)
 
     records = [f"h{i} A 192.0.2.{i}" for i in range(100)]
-    ixfr_count = transfer_types(node).count("IXFR")
-    with server_class(tmp_path, notified=[node.dns_port]) as primary:
+    ixfr_count = transfer_types(keyed_node).count("IXFR")
+    with server_class(tmp_path, notified=[keyed_node.dns_port]) as primary:
         primary.publish(1, records)
         wait_until(lambda: primary.serial() and is_signed(), "the zone is signed", 60)
-        response = call(node, "POST", "/primaries", {"primaries": [primary.address]})
+        response = call(keyed_node, "POST", "/primaries", {"primaries": [primary.address]})
         assert (response.status, response.json.get("signed")) == (200, True), response
-        allow_transfers(node)
+        allow_transfers(keyed_node)
         for step in range(2, 6):
             records = [*records[3:], f"x{step} TXT {step}", f"y{step}.sub A 192.0.2.1"]
             primary.publish(step, records)
             wait_until(
-                lambda new=f"x{step}.{ZONE}": new in str(contents_at(node.dns_port)),
+                lambda new=f"x{step}.{ZONE}": new in str(contents_at(keyed_node.dns_port)),
                 "the new record is transferred",
             )
         wait_until(
-            lambda: contents_at(node.dns_port) == contents_at(primary.port, signed=True),
+            lambda: contents_at(keyed_node.dns_port) == contents_at(primary.port, signed=True),
             "the zone contents are equal",
         )
         for name in (f"a.{ZONE}", f"zz.x3.{ZONE}", f"m.sub.{ZONE}"):
-            wait_until(lambda name=name: denial(node.dns_port, name) == denial(primary.port, name), name)
-    assert transfer_types(node).count("IXFR") > ixfr_count
+            wait_until(
+                lambda name=name: denial(keyed_node.dns_port, name) == denial(primary.port, name), name
+            )
+    assert transfer_types(keyed_node).count("IXFR") > ixfr_count
 
 
 @pytest.mark.parametrize(
     "server_class", [Bind, others.CatalogKnot, others.CatalogNsd, others.CatalogPowerDns]
 )
-def test_secondary_discovers_zones_from_the_catalog(server_class, node, tmp_path):
+def test_secondary_discovers_zones_from_the_catalog(server_class, keyed_node, tmp_path):
     def create(name: str, text: str) -> None:
         records = [{"name": "www", "type": "TXT", "ttl": 60, "data": [text]}]
         new = {"name": name, "nameservers": ["ns1.other.example."], "records": records}
-        assert call(node, "POST", "", new, zone="").status == 201
+        assert call(keyed_node, "POST", "", new, zone="").status == 201
 
     def wait_served(name: str, text: str) -> None:
         def is_served() -> bool:
@@ -175,21 +177,21 @@ def test_secondary_discovers_zones_from_the_catalog(server_class, node, tmp_path
         wait_until(is_served, f"{name} is {text} at the secondary", 60)
 
     names = changed, deleted, replaced, kept = [f"member{number}.example." for number in range(4)]
-    with server_class(tmp_path, node.dns_port, zone=CATALOG) as secondary:
+    with server_class(tmp_path, keyed_node.dns_port, zone=CATALOG) as secondary:
         addresses = [HOST] if server_class is others.CatalogPowerDns else []
         settings = {"transfer_keys": [KEY_NAME], "transfer_acl": addresses, "notify": [secondary.address]}
         create(changed, "first")
-        assert call(node, "POST", "/catalog", {"settings": settings}, CATALOG).status == 201
+        assert call(keyed_node, "POST", "/catalog", {"settings": settings}, CATALOG).status == 201
         secondary.start()
         for name in names[1:]:
             create(name, "first")
         for name in names:
             wait_served(name, "first")
         change = {"op": "set", "name": "www", "type": "TXT", "data": ["changed"]}
-        assert call(node, "POST", "/records", {"changes": [change]}, changed).status == 200
+        assert call(keyed_node, "POST", "/records", {"changes": [change]}, changed).status == 200
         wait_served(changed, "changed")
         for name in (deleted, replaced):
-            assert call(node, "DELETE", zone=name).status == 200
+            assert call(keyed_node, "DELETE", zone=name).status == 200
         create(replaced, "second")
         wait_until(lambda: serial_at(secondary.port, deleted) is None, "a deleted zone is gone", 60)
         wait_served(replaced, "second")

@@ -32,7 +32,7 @@ def single_node(folder, host: str, **settings: str):
 
 
 @pytest.fixture(scope="module")
-def node(tmp_path_factory):
+def guarded_node(tmp_path_factory):
     with single_node(tmp_path_factory.mktemp("guarded"), HOST, ASPEN_ADMIN_TOKEN=TOKEN) as one:
         yield one
 
@@ -51,22 +51,22 @@ def test_every_protocol_is_covered():
 
 
 @pytest.mark.parametrize("alpn", SECRET_PROTOCOLS)
-async def test_peer_protocols_reject_a_wrong_cluster_secret(node, alpn):
-    key = node.identity.endpoint_id
-    async with visitor(key, (HOST, node.quic_port), alpn, 7, cookie="not their cookie") as stranger:
+async def test_peer_protocols_reject_a_wrong_cluster_secret(guarded_node, alpn):
+    key = guarded_node.identity.endpoint_id
+    async with visitor(key, (HOST, guarded_node.quic_port), alpn, 7, cookie="not their cookie") as stranger:
         await eventually(
             lambda: stranger.channel.send(key, [b"listen"]) and stranger.refused_by,
             "the node refuses the stranger",
         )
         assert stranger.endpoint.refusals["wrong_cookie"]
         assert stranger.endpoint.connections() == []
-    assert stranger.identity.z32 not in peers(node)
+    assert stranger.identity.z32 not in peers(guarded_node)
 
 
-async def test_replayed_handshake_is_rejected(node):
+async def test_replayed_handshake_is_rejected(guarded_node):
     """All datagrams of a successful connection are replayed from another socket."""
-    key = node.identity.endpoint_id
-    target = (HOST, node.quic_port)
+    key = guarded_node.identity.endpoint_id
+    target = (HOST, guarded_node.quic_port)
     captured = []
 
     class Tap(asyncio.DatagramProtocol):
@@ -77,12 +77,14 @@ async def test_replayed_handshake_is_rejected(node):
             tap.sendto(data, self.dialler if sender == target else target)
 
     tap, _ = await asyncio.get_running_loop().create_datagram_endpoint(Tap, local_addr=(HOST, 0))
-    async with visitor(key, tap.get_extra_info("sockname"), "aspen-gossip/1", cookie=node.cookie) as friend:
+    async with visitor(
+        key, tap.get_extra_info("sockname"), "aspen-gossip/1", cookie=guarded_node.cookie
+    ) as friend:
         await eventually(
             lambda: friend.channel.dial(key) and friend.paths(), "the authorized peer is connected"
         )
     z32 = friend.identity.z32
-    await eventually(lambda: not peers(node).get(z32), "the authorized peer has disconnected")
+    await eventually(lambda: not peers(guarded_node).get(z32), "the authorized peer has disconnected")
     tap.close()
     with socket.socket(type=socket.SOCK_DGRAM) as elsewhere:
         elsewhere.connect(target)
@@ -93,13 +95,13 @@ async def test_replayed_handshake_is_rejected(node):
             # The reply to the last datagram, which has an unknown version.
             while b"unknown!" not in elsewhere.recv(2_000):
                 pass
-            assert not peers(node).get(z32)
-    assert node.request("GET", "/v1/cluster/status", headers=OPERATOR).json["role"] == "leader"
+            assert not peers(guarded_node).get(z32)
+    assert guarded_node.request("GET", "/v1/cluster/status", headers=OPERATOR).json["role"] == "leader"
 
 
-def test_admin_routes_require_the_token_and_reject_cross_origin_requests(node):
+def test_admin_routes_require_the_token_and_reject_cross_origin_requests(guarded_node):
     """Every route must either be listed in `PUBLIC` or require the token."""
-    paths = node.request("GET", "/openapi.json").json["paths"]
+    paths = guarded_node.request("GET", "/openapi.json").json["paths"]
     guarded = [(method, path) for path in paths if not path.startswith(PUBLIC) for method in paths[path]]
     requests = [
         (method.upper(), path) for method, path in guarded if method in ("get", "put", "post", "delete")
@@ -107,10 +109,10 @@ def test_admin_routes_require_the_token_and_reject_cross_origin_requests(node):
     assert len(requests) > 25
     for method, path in requests:
         for headers in ({}, {"Authorization": "Bearer of-bad-news-this-is-none"}, {"Authorization": TOKEN}):
-            answer = node.request(method, path.replace("{", "").replace("}", ""), headers=headers)
+            answer = guarded_node.request(method, path.replace("{", "").replace("}", ""), headers=headers)
             assert answer.status == 401, (method, path, headers)
     for page in ({"Origin": "https://evil.example"}, {"Sec-Fetch-Site": "cross-site"}, {"Origin": "null"}):
-        assert node.request("GET", "/v1/cluster/status", headers=page | OPERATOR).status == 403
+        assert guarded_node.request("GET", "/v1/cluster/status", headers=page | OPERATOR).status == 403
 
 
 def test_public_listener_without_a_token_has_no_admin_routes(tmp_path):

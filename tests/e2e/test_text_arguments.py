@@ -8,14 +8,14 @@ from tests.support.real_node import real_node, url_of
 
 
 @pytest.fixture
-async def node(tmp_path):
+async def embedded_node(tmp_path):
     async with real_node(tmp_path) as node:
         yield node
 
 
 @pytest.fixture
-async def client(node):
-    async with Client([url_of(node)]) as client:
+async def client(embedded_node):
+    async with Client([url_of(embedded_node)]) as client:
         yield client
 
 
@@ -37,14 +37,14 @@ async def test_comparison_ignores_a_value_of_none(client):
     assert result.succeeded
 
 
-async def test_embedded_transaction_accepts_text(node):
+async def test_embedded_transaction_accepts_text(embedded_node):
     absent = Compare("k", CompareTarget.VERSION, Comparison.EQUAL)
-    result = await KvClient(node).txn([absent], [TxnPut("k", "v"), TxnGet("k")])
+    result = await KvClient(embedded_node).txn([absent], [TxnPut("k", "v"), TxnGet("k")])
     assert result.outcomes[1].entry.value == b"v"
 
 
-async def test_wrong_types_are_named(node, client):
-    embedded = KvClient(node)
+async def test_wrong_types_are_named(embedded_node, client):
+    embedded = KvClient(embedded_node)
     for call, message in (
         (lambda: client.kv_put("n", 5), "a value must be str or bytes, not int"),
         (lambda: client.kv_put("n", None), "a value must be str or bytes, not NoneType"),

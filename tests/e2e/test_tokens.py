@@ -23,7 +23,7 @@ ADMIN = "admin-token-of-this-test"
 
 
 @pytest.fixture(scope="module")
-def node(tmp_path_factory):
+def guarded_node(tmp_path_factory):
     node = NodeProcess(1, tmp_path_factory.mktemp("tokens") / "node")
     node.init = True
     node.settings = {"ASPEN_ADMIN_TOKEN": ADMIN}
@@ -53,11 +53,11 @@ REFUSED = (403, "no_right")
 
 
 @pytest.fixture
-def token_with(node):
+def token_with(guarded_node):
     """Return a factory that creates a token and returns a function reporting which requests it allows."""
 
     def token_with(**permissions: list[str]) -> Callable[..., list[bool]]:
-        token = create(node, secrets.token_hex(4), **permissions)
+        token = create(guarded_node, secrets.token_hex(4), **permissions)
 
         def allows(method: str, start: str, *suffixes: Any) -> list[bool]:
             """Return whether each request is allowed. Each of `suffixes` is a path suffix or a
@@ -66,7 +66,7 @@ def token_with(node):
             requests = [
                 (start + end, None) if isinstance(end, str) else (start, end) for end in suffixes or [""]
             ]
-            answers = [ask(node, token, method, f"/v1{path}", body) for path, body in requests]
+            answers = [ask(guarded_node, token, method, f"/v1{path}", body) for path, body in requests]
             assert {(one.status, one.json["error"]) for one in answers if one.status >= 300} <= {REFUSED}
             return [answer.status < 300 for answer in answers]
 
@@ -91,7 +91,7 @@ def test_key_permissions(token_with):
     assert web("GET", "/services", "/web", "/db", "") == [True, False, False]
 
 
-def test_zone_permissions(node, token_with):
+def test_zone_permissions(guarded_node, token_with):
     reader = token_with(read=["zone:one.test"])
     writer = token_with(write=["zone:One.Test."])
     for zone, allowed in (("one.test", True), ("ONE.test.", True), ("two.test", False)):
@@ -107,14 +107,16 @@ def test_zone_permissions(node, token_with):
     same = "KK.test", "kk.test.", r"\107\107.test", "%6Bk.test"
     kelvin = "%E2%84%AAk.test", "k%E2%84%AA.test"  # KELVIN SIGN does not match "k" in DNS
     assert token_with(read=["zone:kk.TEST."])("GET", "/zones/", *same, *kelvin) == 4 * [True] + 2 * [False]
-    token = create(node, "one", read=["zone:one.test"])
+    token = create(guarded_node, "one", read=["zone:one.test"])
     names = "one", "nowhere", "sub.one"
-    found, nowhere, below = (ask(node, token, "GET", f"/v1/zones?for=www.{name}.test").json for name in names)
+    found, nowhere, below = (
+        ask(guarded_node, token, "GET", f"/v1/zones?for=www.{name}.test").json for name in names
+    )
     assert ([zone["name"] for zone in found["zones"]], nowhere["zones"]) == (["one.test."], [])
     assert (below["error"], "zone:sub.one.test" in below["reason"]) == ("no_right", True)
 
 
-def test_notify_and_catalog_changes_require_access_to_all_zones(node, token_with):
+def test_notify_and_catalog_changes_require_access_to_all_zones(guarded_node, token_with):
     """Both reach beyond one zone.
 
     A NOTIFY can be sent to any address and signed with any key. The catalog's settings are the defaults of
@@ -126,7 +128,7 @@ def test_notify_and_catalog_changes_require_access_to_all_zones(node, token_with
     other = {"settings": {"default_ttl_s": 60}}
     assert some("PATCH", "/zones/two.test", notify, other) == [False, True]
     assert every("PATCH", "/zones/two.test", notify) == [True]
-    assert ask(node, ADMIN, "POST", "/v1/zones/catalog.test/catalog", {"settings": {}}).status == 201
+    assert ask(guarded_node, ADMIN, "POST", "/v1/zones/catalog.test/catalog", {"settings": {}}).status == 201
     record = {"op": "add", "name": "x.zones", "type": "PTR", "data": ["x.test."]}
     for request in (
         ("PATCH", "/zones/Catalog.test", {"settings": {"transfer_acl": ["127.0.0.0/8"]}}),
@@ -143,59 +145,66 @@ def test_other_permissions_and_admin_only_routes(token_with):
     assert not any(everything("GET", "/", "tokens", "tsig-keys", "cluster/backup"))
 
 
-def test_zone_names_in_permissions_are_normalized(node):
-    environment = {**os.environ, "ASPEN_ADDR": node.addr, "ASPEN_ADMIN_TOKEN": ADMIN}
+def test_zone_names_in_permissions_are_normalized(guarded_node):
+    environment = {**os.environ, "ASPEN_ADDR": guarded_node.addr, "ASPEN_ADMIN_TOKEN": ADMIN}
     typed = ("zone:Bücher.test", "zone:192.0.2.0/24", "zone:*", "keys:app/")
     options = [word for each in typed for word in ("--write", each)]
     run_aspen("token", "create", "typed", *options, environment=environment, check=True)
-    shown = {each["name"]: each for each in ask(node, ADMIN, "GET", "/v1/tokens").json["tokens"]}["typed"]
+    shown = {each["name"]: each for each in ask(guarded_node, ADMIN, "GET", "/v1/tokens").json["tokens"]}[
+        "typed"
+    ]
     assert shown["write"] == ["zone:xn--bcher-kva.test", "zone:2.0.192.in-addr.arpa", "zone:*", "keys:app/"]
     for wrong in ("zone:*.one.test", "zone:one.test,two.test", "keys:app/*"):
         refused = run_aspen("token", "create", "wrong", "--write", wrong, environment=environment)
         assert (refused.returncode, "Invalid value for '--write'" in refused.stderr) == (2, True), wrong
 
 
-def test_a_revoked_token_ends_its_watch(node):
-    token = create(node, "watcher", read=["keys:w/"])
-    with closing(http.client.HTTPConnection(HOST, node.http_port, timeout=10)) as connection:
+def test_a_revoked_token_ends_its_watch(guarded_node):
+    token = create(guarded_node, "watcher", read=["keys:w/"])
+    with closing(http.client.HTTPConnection(HOST, guarded_node.http_port, timeout=10)) as connection:
         connection.request("GET", "/v1/watch?prefix=w%2F", headers={"Authorization": f"Bearer {token}"})
         with connection.getresponse() as stream:
-            assert (stream.status, ask(node, ADMIN, "DELETE", "/v1/tokens/watcher").status) == (200, 200)
+            assert (stream.status, ask(guarded_node, ADMIN, "DELETE", "/v1/tokens/watcher").status) == (
+                200,
+                200,
+            )
             with suppress(http.client.HTTPException, ConnectionError):
                 stream.read()  # times out unless the stream ends before the next heartbeat
-    assert ask(node, token, "GET", "/v1/kv?prefix=w%2F").status == 401
-    assert ask(node, ADMIN, "DELETE", "/v1/tokens/watcher").status == 404
+    assert ask(guarded_node, token, "GET", "/v1/kv?prefix=w%2F").status == 401
+    assert ask(guarded_node, ADMIN, "DELETE", "/v1/tokens/watcher").status == 404
 
 
-def test_tokens_are_listed_without_their_secrets(node):
-    token = create(node, "listed", write=["cluster"], read=["packets"], expires_in_s=60)
-    listed = ask(node, ADMIN, "GET", "/v1/tokens")
+def test_tokens_are_listed_without_their_secrets(guarded_node):
+    token = create(guarded_node, "listed", write=["cluster"], read=["packets"], expires_in_s=60)
+    listed = ask(guarded_node, ADMIN, "GET", "/v1/tokens")
     (shown,) = [each for each in listed.json["tokens"] if each["name"] == "listed"]
     assert (shown["read"], shown["expires_s"]) == (["packets"], shown["created_s"] + 60)
     assert token.partition(".")[2].encode() not in listed.body
-    assert ask(node, ADMIN, "PUT", "/v1/tokens/listed", {"read": ["cluster"]}).status == 409
-    assert ask(node, token[:-1] + "x" * 2, "GET", "/metrics").status == 401
-    assert ask(node, create(node, "metrics", read=["cluster"]), "GET", "/metrics").status == 200
-    assert ask(node, token, "GET", "/cluster-ticket").status == 403
+    assert ask(guarded_node, ADMIN, "PUT", "/v1/tokens/listed", {"read": ["cluster"]}).status == 409
+    assert ask(guarded_node, token[:-1] + "x" * 2, "GET", "/metrics").status == 401
+    assert (
+        ask(guarded_node, create(guarded_node, "metrics", read=["cluster"]), "GET", "/metrics").status == 200
+    )
+    assert ask(guarded_node, token, "GET", "/cluster-ticket").status == 403
     for wrong in ({"read": ["zones:x"]}, {}, {"reads": ["cluster"]}, {"read": ["zone:a..b.c"]}):
-        assert (refused := ask(node, ADMIN, "PUT", "/v1/tokens/wrong", wrong)).status == 400
+        assert (refused := ask(guarded_node, ADMIN, "PUT", "/v1/tokens/wrong", wrong)).status == 400
     assert "b.c" in refused.json["reason"]
-    assert ask(node, ADMIN, "PUT", "/v1/tokens/No.Name", {"read": ["cluster"]}).status == 400
+    assert ask(guarded_node, ADMIN, "PUT", "/v1/tokens/No.Name", {"read": ["cluster"]}).status == 400
 
 
-def test_tsig_key_is_limited_by_its_update_rules(node):
+def test_tsig_key_is_limited_by_its_update_rules(guarded_node):
     only = ["_acme-challenge.* TXT", "*.dyn.one.test A,AAAA"]
-    added = ask(node, ADMIN, "PUT", "/v1/tsig-keys/certbot", {"only": only})
+    added = ask(guarded_node, ADMIN, "PUT", "/v1/tsig-keys/certbot", {"only": only})
     assert added.status == 201, added.body
-    assert ask(node, ADMIN, "GET", "/v1/tsig-keys").json["keys"][0]["only"] == only
+    assert ask(guarded_node, ADMIN, "GET", "/v1/tsig-keys").json["keys"][0]["only"] == only
     change = {"settings": {"update_keys": ["certbot"]}}
-    assert ask(node, ADMIN, "PATCH", "/v1/zones/one.test", change).status == 200
+    assert ask(guarded_node, ADMIN, "PATCH", "/v1/zones/one.test", change).status == 200
     ring = dns.tsigkeyring.from_text({"certbot.": added.json["secret"]})
 
     def update(*change: Any, delete: bool = False) -> int:
         message = dns.update.UpdateMessage("one.test", keyring=ring, keyalgorithm="hmac-sha256")
         message.delete(*change) if delete else message.add(*change)
-        return dns.query.udp(message, HOST, port=node.dns_port, timeout=5).rcode()
+        return dns.query.udp(message, HOST, port=guarded_node.dns_port, timeout=5).rcode()
 
     wait_until(lambda: update("_acme-challenge", 60, "TXT", "a") == dns.rcode.NOERROR, "the key is known")
     assert update("_acme-challenge.www", 60, "TXT", "a") == dns.rcode.NOERROR
@@ -206,6 +215,9 @@ def test_tsig_key_is_limited_by_its_update_rules(node):
     # The key may delete a whole name only if it may change every type that the name has.
     assert update("_acme-challenge.www", delete=True) == dns.rcode.NOERROR
     other_type = {"op": "add", "name": "a.dyn", "type": "TXT", "ttl": 60, "data": ["kept"]}
-    assert ask(node, ADMIN, "POST", "/v1/zones/one.test/records", {"changes": [other_type]}).status == 200
+    assert (
+        ask(guarded_node, ADMIN, "POST", "/v1/zones/one.test/records", {"changes": [other_type]}).status
+        == 200
+    )
     assert update("a.dyn", delete=True) == dns.rcode.REFUSED
     assert update("www", "A", delete=True) == dns.rcode.REFUSED

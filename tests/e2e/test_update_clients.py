@@ -22,7 +22,7 @@ ZONE = "clients.example"
 
 
 @pytest.fixture
-def node(single):
+def primary_node(single):
     node = single.leader()
     keys = ("--update-key", "k", "--transfer-key", "k")
     aspen(node, "zone", "create", ZONE, "--ns", "ns1", "--record", "ns1 300 A 192.0.2.53", *keys)
@@ -46,27 +46,36 @@ def run(*command: object, stdin: str = "", **settings: str) -> subprocess.Comple
 
 
 @pytest.mark.parametrize(("program", "form"), [("nsupdate", ()), ("knsupdate", ("--knot",))])
-def test_printed_key_file_is_accepted(node, tmp_path, program, form):
+def test_printed_key_file_is_accepted(primary_node, tmp_path, program, form):
     for algorithm in ("hmac-sha256", "hmac-sha224", "hmac-sha1", "hmac-md5"):
         file = tmp_path / "key"
         name = f"{algorithm}.{ZONE}."
-        file.write_text(aspen(node, "zone", "key", "add", "k", "--replace", "--algorithm", algorithm, *form))
-        changes = f"server 127.0.0.1 {node.dns_port}\nzone {ZONE}.\nupdate add {name} 60 A 192.0.2.1\nsend\n"
+        file.write_text(
+            aspen(primary_node, "zone", "key", "add", "k", "--replace", "--algorithm", algorithm, *form)
+        )
+        server = f"server 127.0.0.1 {primary_node.dns_port}"
+        changes = f"{server}\nzone {ZONE}.\nupdate add {name} 60 A 192.0.2.1\nsend\n"
         result = run(program, "-k", file, stdin=changes)
-        assert (result.returncode, result.stderr, texts(node.dig(name, "A"), "A")) == (0, "", ["192.0.2.1"])
+        assert (result.returncode, result.stderr, texts(primary_node.dig(name, "A"), "A")) == (
+            0,
+            "",
+            ["192.0.2.1"],
+        )
 
 
 @pytest.mark.parametrize(
     ("source", "is_signed", "is_allowed"),
     [("127.0.0.2", True, True), ("127.0.0.2", False, False), ("127.0.0.1", True, False)],
 )
-def test_nsupdate_and_dig_need_address_and_key(node, source, is_signed, is_allowed):
+def test_nsupdate_and_dig_need_address_and_key(primary_node, source, is_signed, is_allowed):
     acls = ("--update-acl", "127.0.0.2#k", "--transfer-acl", "127.0.0.2#k")
-    aspen(node, "zone", "configure", ZONE, *acls, "--update-key", "", "--transfer-key", "")
-    signing = ("-y", f"hmac-sha256:k:{create_key(node)}") if is_signed else ()
-    connection = f"server 127.0.0.1 {node.dns_port}\nlocal {source}\nzone {ZONE}.\n"
+    aspen(primary_node, "zone", "configure", ZONE, *acls, "--update-key", "", "--transfer-key", "")
+    signing = ("-y", f"hmac-sha256:k:{create_key(primary_node)}") if is_signed else ()
+    connection = f"server 127.0.0.1 {primary_node.dns_port}\nlocal {source}\nzone {ZONE}.\n"
     updated = run("nsupdate", *signing, stdin=f"{connection}update add www.{ZONE}. 60 A 192.0.2.1\nsend\n")
-    transferred = run("dig", *signing, "-b", source, "-p", str(node.dns_port), "@127.0.0.1", ZONE, "AXFR")
+    transferred = run(
+        "dig", *signing, "-b", source, "-p", str(primary_node.dns_port), "@127.0.0.1", ZONE, "AXFR"
+    )
     assert updated.stderr == ("" if is_allowed else "update failed: REFUSED\n")
     assert ("192.0.2.53" in transferred.stdout) == is_allowed
 
@@ -102,22 +111,27 @@ def lego(node: NodeProcess, pebble: Pebble, secret: str, folder: Path) -> tuple[
 
 @needs_pebble
 @pytest.mark.parametrize("client", [certbot, lego])
-def test_an_acme_client_gets_a_certificate(node, tmp_path, client):
+def test_an_acme_client_gets_a_certificate(primary_node, tmp_path, client):
     """The CA queries the node for the challenge, which is then removed. The key may change only that name."""
-    secret = create_key(node, "--only", f"_acme-challenge.{ZONE} TXT")
-    with running_pebble(tmp_path, 1, node.dns_port) as pebble:
-        command, settings = client(node, pebble, secret, tmp_path)
+    secret = create_key(primary_node, "--only", f"_acme-challenge.{ZONE} TXT")
+    with running_pebble(tmp_path, 1, primary_node.dns_port) as pebble:
+        command, settings = client(primary_node, pebble, secret, tmp_path)
         result = run(*command, **settings)
         assert result.returncode == 0, result.stdout + result.stderr
-    assert "_acme-challenge" not in aspen(node, "record", "list", ZONE)
+    assert "_acme-challenge" not in aspen(primary_node, "record", "list", ZONE)
 
 
 # --- other Python and Debian programs -----------------------------------------------------------
 
 
 @needs("octodns-sync")
-def test_octodns_brings_a_zone_up_to_date(node, tmp_path):
-    server = {"host": "127.0.0.1", "port": node.dns_port, "key_name": "k", "key_secret": create_key(node)}
+def test_octodns_brings_a_zone_up_to_date(primary_node, tmp_path):
+    server = {
+        "host": "127.0.0.1",
+        "port": primary_node.dns_port,
+        "key_name": "k",
+        "key_secret": create_key(primary_node),
+    }
     source = {"class": "octodns.provider.yaml.YamlProvider", "directory": str(tmp_path)}
     settings = {
         "manager": {"max_workers": 1},
@@ -144,27 +158,27 @@ def test_octodns_brings_a_zone_up_to_date(node, tmp_path):
         f"{ZONE}. 300 IN MX 10 mail.{ZONE}.",
         f'{ZONE}. 300 IN TXT "v=spf1 a -all"',
         f"mail.{ZONE}. 60 IN A 192.0.2.5",
-    } <= set(aspen(node, "record", "list", ZONE).splitlines())
+    } <= set(aspen(primary_node, "record", "list", ZONE).splitlines())
 
 
 @needs("ansible")
-def test_ansible_sets_a_record_once(node):
-    arguments = {"server": "127.0.0.1", "port": node.dns_port, "zone": ZONE, "record": "www"}
-    arguments |= {"key_name": "k", "key_secret": create_key(node), "key_algorithm": "hmac-sha256"}
+def test_ansible_sets_a_record_once(primary_node):
+    arguments = {"server": "127.0.0.1", "port": primary_node.dns_port, "zone": ZONE, "record": "www"}
+    arguments |= {"key_name": "k", "key_secret": create_key(primary_node), "key_algorithm": "hmac-sha256"}
     arguments["value"] = ["192.0.2.1", "192.0.2.2"]
     command = ["ansible", "localhost", "-m", "community.general.nsupdate", "-a", json.dumps(arguments)]
     for changed in ("CHANGED", "SUCCESS"):
         result = run(*command, ANSIBLE_PYTHON_INTERPRETER=sys.executable)
         assert f"localhost | {changed}" in result.stdout, result.stdout + result.stderr
-    assert texts(node.dig(f"www.{ZONE}.", "A"), "A") == arguments["value"]
+    assert texts(primary_node.dig(f"www.{ZONE}.", "A"), "A") == arguments["value"]
 
 
 @needs("kea-dhcp-ddns")
-def test_kea_registers_a_lease(node, tmp_path):
+def test_kea_registers_a_lease(primary_node, tmp_path):
     host = f"host.{ZONE}."
     port = free_port()
-    key = {"name": "k", "algorithm": "HMAC-SHA256", "secret": create_key(node)}
-    server = {"ip-address": "127.0.0.1", "port": node.dns_port}
+    key = {"name": "k", "algorithm": "HMAC-SHA256", "secret": create_key(primary_node)}
+    server = {"ip-address": "127.0.0.1", "port": primary_node.dns_port}
     domain = {"name": f"{ZONE}.", "key-name": "k", "dns-servers": [server]}
     log = {"name": "kea-dhcp-ddns", "severity": "DEBUG", "output_options": [{"output": "stdout"}]}
     settings = {"ip-address": "127.0.0.1", "port": port, "tsig-keys": [key], "loggers": [log]}
@@ -186,7 +200,7 @@ def test_kea_registers_a_lease(node, tmp_path):
         finally:
             kea.terminate()
     assert "DHCP_DDNS_ADD_SUCCEEDED" in line
-    assert [rdata.to_text() for rdata in node.dig(host, "A").answer[0]] == ["192.0.2.77"]
+    assert [rdata.to_text() for rdata in primary_node.dig(host, "A").answer[0]] == ["192.0.2.77"]
 
 
 # --- programs in Go -----------------------------------------------------------------------------
@@ -195,9 +209,9 @@ MIEKG = Path(__file__).parents[2] / "build" / "miekg"
 
 
 @pytest.mark.skipif(not MIEKG.exists(), reason="go build -C tests/support/e2e/miekg -o $PWD/build/miekg")
-def test_miekg_dns_client_can_transfer_and_update(node):
+def test_miekg_dns_client_can_transfer_and_update(primary_node):
     """external-dns and cert-manager use miekg/dns, for zone transfers and signed updates."""
-    program = (MIEKG, f"127.0.0.1:{node.dns_port}", f"{ZONE}.", "k.", create_key(node))
+    program = (MIEKG, f"127.0.0.1:{primary_node.dns_port}", f"{ZONE}.", "k.", create_key(primary_node))
     challenge = f'_acme-challenge.{ZONE}. 60 IN TXT "token"'
     one, two = (f"web.{ZONE}. 0 IN A 192.0.2.{number}" for number in (1, 2))
     for change, remaining in (

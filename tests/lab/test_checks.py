@@ -16,7 +16,7 @@ pytestmark = pytest.mark.slow
 SERVER = "192.0.2.80"
 
 
-class World:
+class ChecksLab:
     """Three voters, of which only the first has `check_local`. They and a fourth host each run nginx."""
 
     def __init__(self, lab: Lab) -> None:
@@ -45,36 +45,36 @@ def requests_for(host: Host, service: str) -> int:
 
 
 @pytest.fixture(scope="module")
-def world(tmp_path_factory):
+def checks_lab(tmp_path_factory):
     with closing(Lab(tmp_path_factory.mktemp("checks"))) as lab:
-        yield World(lab)
+        yield ChecksLab(lab)
 
 
-def test_no_request_follows_uncheck(world):
-    world.check("ending", SERVER)
-    wait_until(lambda: requests_for(world.server, "ending") >= 9, "all voters probe the address")
-    assert world.nodes[1].request("DELETE", "/v1/checks/ending").status == 200
-    requests = requests_for(world.server, "ending")
-    world.check("clock", SERVER)
-    wait_until(lambda: requests_for(world.server, "clock") >= 30, "ten intervals have passed")
-    assert requests_for(world.server, "ending") == requests
+def test_no_request_follows_uncheck(checks_lab):
+    checks_lab.check("ending", SERVER)
+    wait_until(lambda: requests_for(checks_lab.server, "ending") >= 9, "all voters probe the address")
+    assert checks_lab.nodes[1].request("DELETE", "/v1/checks/ending").status == 200
+    requests = requests_for(checks_lab.server, "ending")
+    checks_lab.check("clock", SERVER)
+    wait_until(lambda: requests_for(checks_lab.server, "clock") >= 30, "ten intervals have passed")
+    assert requests_for(checks_lab.server, "ending") == requests
 
 
-def test_loopback_gets_no_request_without_check_local(world):
-    (address,) = world.check("local", "127.0.0.1")
-    first, *others = world.nodes
+def test_loopback_gets_no_request_without_check_local(checks_lab):
+    (address,) = checks_lab.check("local", "127.0.0.1")
+    first, *others = checks_lab.nodes
     wait_until(lambda: requests_for(first.on, "local") >= 10, "the first voter has probed ten times")
     assert [requests_for(node.on, "local") for node in others] == [0, 0]
     assert (address["state"], address["in_dns"]) == ("pending", False)
 
 
-def test_voters_abstain_without_a_route_for_the_family(world):
-    ipv4, ipv6 = world.check("dual", SERVER, "2001:db8::80", every_ms=5_000)
+def test_voters_abstain_without_a_route_for_the_family(checks_lab):
+    ipv4, ipv6 = checks_lab.check("dual", SERVER, "2001:db8::80", every_ms=5_000)
     assert (ipv4["state"], ipv6["state"]) == ("passing", "pending")
     assert "no IPv6 route" in ipv6["last_failure"]
-    assert "too few voters" in " ".join(world.nodes[0].request("GET", "/health").json["reasons"])
+    assert "too few voters" in " ".join(checks_lab.nodes[0].request("GET", "/health").json["reasons"])
 
 
-def test_a_missing_route_to_one_address_is_a_failure(world):
-    _, unrouted = world.check("withdrawn", SERVER, "198.51.100.80", every_ms=5_000)
+def test_a_missing_route_to_one_address_is_a_failure(checks_lab):
+    _, unrouted = checks_lab.check("withdrawn", SERVER, "198.51.100.80", every_ms=5_000)
     assert (unrouted["state"], unrouted["last_failure"]) == ("failing", "network is unreachable")

@@ -48,17 +48,17 @@ zones:
 
 
 @pytest.fixture(scope="module")
-def world(tmp_path_factory):
+def hosting(tmp_path_factory):
     with closing(Lab(tmp_path_factory.mktemp("hosting"))) as lab:
         yield HostingLab(lab, LIMITS)
 
 
-def follow(world: HostingLab, label: str, target_ttl: int = 1) -> str:
+def follow(hosting: HostingLab, label: str, target_ttl: int = 1) -> str:
     """Point a name at the provider's name with the same label, and return it once it has the address."""
     name = f"{label}.{ZONE}"
-    world.publish(label, f"{target_ttl} A {ADDRESS}")
-    world.aspen("record", "set", name, "ALIAS", f"{label}.{HOSTING}", "--ttl", "1")
-    world.wait_addresses(name, [ADDRESS], [*(node.on.address for node in world.nodes), KNOT])
+    hosting.publish(label, f"{target_ttl} A {ADDRESS}")
+    hosting.aspen("record", "set", name, "ALIAS", f"{label}.{HOSTING}", "--ttl", "1")
+    hosting.wait_addresses(name, [ADDRESS], [*(node.on.address for node in hosting.nodes), KNOT])
     return name
 
 
@@ -68,112 +68,112 @@ def alias_health(node) -> str:
     return next(check["reason"] or "" for check in checks if check["name"] == "aliases")
 
 
-def test_documented_command_prints_the_addresses(request, world):
-    world.publish("shop", f"60 A {ADDRESS}", "60 AAAA 2001:db8::7")
+def test_documented_command_prints_the_addresses(request, hosting):
+    hosting.publish("shop", f"60 A {ADDRESS}", "60 AAAA 2001:db8::7")
     ((script,),) = blocks_for(request).values()
-    assert f"shop.{HOSTING} has {ADDRESS}, 2001:db8::7; it is looked up" in world.shell(script)
-    world.wait_addresses(ZONE, [ADDRESS], [KNOT])
-    world.aspen("record", "delete", ZONE, "ALIAS")
+    assert f"shop.{HOSTING} has {ADDRESS}, 2001:db8::7; it is looked up" in hosting.shell(script)
+    hosting.wait_addresses(ZONE, [ADDRESS], [KNOT])
+    hosting.aspen("record", "delete", ZONE, "ALIAS")
 
 
-def test_changes_reach_the_secondary_across_an_election(world):
-    name = follow(world, "moving")
+def test_changes_reach_the_secondary_across_an_election(hosting):
+    name = follow(hosting, "moving")
     count = scaled(2, nightly=20)
-    log_start = len(world.knot_log())
+    log_start = len(hosting.knot_log())
     delays_s = []
-    with Observer(world, name) as seen:
+    with Observer(hosting, name) as seen:
         for number in range(count):
             address = f"203.0.113.{number}"
-            world.publish("moving", f"1 A {address}")
+            hosting.publish("moving", f"1 A {address}")
             if number % 6 == 1:
-                world.restart_nodes()
-                world.leader().kill()
-            delays_s.append(world.wait_addresses(name, [address], [KNOT]))
-    world.restart_nodes()
+                hosting.restart_nodes()
+                hosting.leader().kill()
+            delays_s.append(hosting.wait_addresses(name, [address], [KNOT]))
+    hosting.restart_nodes()
     print(f"{count} changes took at most {max(delays_s):.1f} s; {len(seen.replies)} answers were checked")
     assert seen.replies
     assert not seen.failures
-    log = world.knot_log()[log_start:]
+    log = hosting.knot_log()[log_start:]
     assert log.count("IXFR, incoming") >= count
     assert "AXFR" not in log
 
 
-def test_addresses_stay_while_the_resolver_is_down(world):
-    name = follow(world, "stranded")
-    with Observer(world, name) as seen:
-        world.resolver.kill()
+def test_addresses_stay_while_the_resolver_is_down(hosting):
+    name = follow(hosting, "stranded")
+    with Observer(hosting, name) as seen:
+        hosting.resolver.kill()
         try:
-            for node in world.nodes:
+            for node in hosting.nodes:
                 wait_until(lambda node=node: f".{ZONE}. can't follow" in alias_health(node), "it is degraded")
-            assert f"{name}." in world.aspen("zone", "check", ZONE)
-            assert world.ask(KNOT, name).addresses == {ADDRESS}
+            assert f"{name}." in hosting.aspen("zone", "check", ZONE)
+            assert hosting.ask(KNOT, name).addresses == {ADDRESS}
         finally:
-            world.resolver.start()
+            hosting.resolver.start()
     assert not seen.failures
-    wait_until(lambda: not alias_health(world.nodes[0]), "the node is healthy")
+    wait_until(lambda: not alias_health(hosting.nodes[0]), "the node is healthy")
 
 
-def test_addresses_stay_while_the_target_is_bogus(world):
-    name = follow(world, "forged")
-    world.publish("forged", f"1 A {ADDRESS}", forged_address="203.0.113.66")
-    reason = wait_until(lambda: alias_health(world.nodes[0]), "the node is degraded")
+def test_addresses_stay_while_the_target_is_bogus(hosting):
+    name = follow(hosting, "forged")
+    hosting.publish("forged", f"1 A {ADDRESS}", forged_address="203.0.113.66")
+    reason = wait_until(lambda: alias_health(hosting.nodes[0]), "the node is degraded")
     assert name in reason
     assert "SERVFAIL" in reason
-    assert world.ask(KNOT, name).addresses == {ADDRESS}
-    world.aspen("record", "delete", name)
+    assert hosting.ask(KNOT, name).addresses == {ADDRESS}
+    hosting.aspen("record", "delete", name)
 
 
-def test_deleted_target_becomes_nodata_despite_a_wildcard(world):
-    world.aspen("record", "set", f"*.{ZONE}", "A", "192.0.2.99")
-    name = follow(world, "deleted")
-    with Observer(world, name) as seen:
-        world.publish("deleted")
-        world.wait_addresses(name, [])
-    world.aspen("record", "delete", f"*.{ZONE}")
+def test_deleted_target_becomes_nodata_despite_a_wildcard(hosting):
+    hosting.aspen("record", "set", f"*.{ZONE}", "A", "192.0.2.99")
+    name = follow(hosting, "deleted")
+    with Observer(hosting, name) as seen:
+        hosting.publish("deleted")
+        hosting.wait_addresses(name, [])
+    hosting.aspen("record", "delete", f"*.{ZONE}")
     assert {(reply.rcode, reply.is_validated) for reply in seen.replies} == {("NOERROR", True)}
     assert {reply.addresses for reply in seen.replies} <= {frozenset([ADDRESS]), frozenset()}
-    assert world.ask(VIA_NODES, name, "HINFO").addresses == {'"no addresses" ""'}
+    assert hosting.ask(VIA_NODES, name, "HINFO").addresses == {'"no addresses" ""'}
 
 
-def test_serial_is_stable_while_the_ttl_counts_down(world):
-    follow(world, "steady", target_ttl=300)
-    serial = world.serial(KNOT)
-    wait_until(lambda: world.ttl(RESOLVER, f"steady.{HOSTING}") <= 295, "the TTL counts down", poll_s=0.25)
-    assert world.serial(world.leader().on.address) == serial
+def test_serial_is_stable_while_the_ttl_counts_down(hosting):
+    follow(hosting, "steady", target_ttl=300)
+    serial = hosting.serial(KNOT)
+    wait_until(lambda: hosting.ttl(RESOLVER, f"steady.{HOSTING}") <= 295, "the TTL counts down", poll_s=0.25)
+    assert hosting.serial(hosting.leader().on.address) == serial
 
 
 @needs("octodns-sync")
-def test_second_octodns_run_changes_nothing(world):
-    world.publish("octo", f"60 A {ADDRESS}")
-    world.aspen("zone", "defaults", "--ns", f"ns1.{ZONE}.")
-    folder = world.client.folder
-    node = world.leader().on.address
+def test_second_octodns_run_changes_nothing(hosting):
+    hosting.publish("octo", f"60 A {ADDRESS}")
+    hosting.aspen("zone", "defaults", "--ns", f"ns1.{ZONE}.")
+    folder = hosting.client.folder
+    node = hosting.leader().on.address
     (folder / "example.org.yaml").write_text(json.dumps({"": {"type": "ALIAS", "value": f"octo.{HOSTING}"}}))
     (folder / "octodns.yaml").write_text(OCTODNS_CONFIG.format(folder=folder, host=node))
     command = (program("octodns-sync"), "--config-file", str(folder / "octodns.yaml"), "--doit")
-    world.client.run(*command, timeout_s=120)
-    world.wait_addresses("example.org", [ADDRESS], [node])
-    assert "No changes were planned" in world.client.run_unchecked(*command, timeout_s=120).stderr
+    hosting.client.run(*command, timeout_s=120)
+    hosting.wait_addresses("example.org", [ADDRESS], [node])
+    assert "No changes were planned" in hosting.client.run_unchecked(*command, timeout_s=120).stderr
 
 
-def test_service_alias_follows_while_lookups_hang(world):
-    leader = world.leader()
+def test_service_alias_follows_while_lookups_hang(hosting):
+    leader = hosting.leader()
     aliases = "".join(f"n{number} ALIAS n{number}.{HOSTING}\n" for number in range(scaled(40, nightly=990)))
-    path = world.client.folder / "many.zone"
+    path = hosting.client.folder / "many.zone"
     path.write_text(f"@ 60 SOA ns1.{ZONE}. admin 1 60 60 600 3\n@ 60 NS ns1.{ZONE}.\n{aliases}")
     name = f"app.{ZONE}"
-    world.aspen("record", "set", name, "ALIAS", "web.service.aspen.local.")
-    world.resolver.process.send_signal(signal.SIGSTOP)
+    hosting.aspen("record", "set", name, "ALIAS", "web.service.aspen.local.")
+    hosting.resolver.process.send_signal(signal.SIGSTOP)
     try:
-        world.aspen("zone", "import", "many.example", str(path))
+        hosting.aspen("zone", "import", "many.example", str(path))
         delays_s = []
         for number in range(scaled(2, nightly=20)):
             address = f"203.0.113.{number}"
             instance = json.dumps({"addresses": [address], "port": 80})
             assert leader.request("PUT", "/v1/services/web/one?ttl_ms=600000", instance).status == 200
-            delays_s.append(world.wait_addresses(name, [address], [leader.on.address]))
+            delays_s.append(hosting.wait_addresses(name, [address], [leader.on.address]))
     finally:
-        world.resolver.process.send_signal(signal.SIGCONT)
+        hosting.resolver.process.send_signal(signal.SIGCONT)
     print(f"the ALIAS followed the service within {max(delays_s):.1f} s")
-    assert world.ask(leader.on.address, "n0.many.example").rcode == "NOERROR"
-    world.aspen("zone", "delete", "many.example")
+    assert hosting.ask(leader.on.address, "n0.many.example").rcode == "NOERROR"
+    hosting.aspen("zone", "delete", "many.example")

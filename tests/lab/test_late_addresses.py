@@ -23,12 +23,12 @@ def host(lab):
 
 
 @pytest.fixture
-def node(host):
+def unstarted_node(host):
     return host.node(1, init=True, **QUIET, ASPEN_DNS_SERVER_WORKERS="0")
 
 
 @pytest.fixture
-def notified(node, tmp_path):
+def notified(unstarted_node, tmp_path):
     """Act as the node's service manager. Yield a function that waits for a notification containing a text."""
 
     def wait_notified(text: str) -> None:
@@ -37,7 +37,7 @@ def notified(node, tmp_path):
     with closing(socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM)) as manager:
         manager.bind(str(tmp_path / "notify"))
         manager.settimeout(60)
-        node.settings["NOTIFY_SOCKET"] = manager.getsockname()
+        unstarted_node.settings["NOTIFY_SOCKET"] = manager.getsockname()
         yield wait_notified
 
 
@@ -62,61 +62,61 @@ def wait_started(node) -> None:
     ],
     ids=lambda settings: next(iter(settings)),
 )
-def test_node_waits_for_a_late_address(host, node, settings):
-    node.settings |= settings
-    start_waiting(node)
+def test_node_waits_for_a_late_address(host, unstarted_node, settings):
+    unstarted_node.settings |= settings
+    start_waiting(unstarted_node)
     host.ip(f"addr add {LATE}/24 dev lan")
-    wait_started(node)
+    wait_started(unstarted_node)
 
 
-def test_node_waits_for_a_tentative_address(host, node):
+def test_node_waits_for_a_tentative_address(host, unstarted_node):
     """RFC 4862 §5.4: duplicate address detection doesn't begin before the link has a carrier."""
     host.ip("link add near type veth peer name far", "link set near up", "addr add fd00::7/64 dev near")
-    node.bind = "fd00::7"
-    start_waiting(node)
+    unstarted_node.bind = "fd00::7"
+    start_waiting(unstarted_node)
     host.ip("link set far up")
-    wait_started(node)
+    wait_started(unstarted_node)
 
 
-def test_node_waits_for_its_name_to_resolve(host, node):
-    node.bind = "late.example"
-    start_waiting(node)
+def test_node_waits_for_its_name_to_resolve(host, unstarted_node):
+    unstarted_node.bind = "late.example"
+    start_waiting(unstarted_node)
     host.set_hosts({"late.example": host.address})
-    wait_started(node)
+    wait_started(unstarted_node)
 
 
-def test_http_waits_for_every_address_of_its_name(host, node):
+def test_http_waits_for_every_address_of_its_name(host, unstarted_node):
     (host.folder / "hosts").write_text(f"{host.address} both.example\n{LATE} both.example\n")
-    node.settings["ASPEN_HTTP_ADDR"] = "both.example:8080"
-    start_waiting(node)
+    unstarted_node.settings["ASPEN_HTTP_ADDR"] = "both.example:8080"
+    start_waiting(unstarted_node)
     host.ip(f"addr add {LATE}/24 dev lan")
-    wait_started(node)
+    wait_started(unstarted_node)
 
 
-def test_node_waits_for_the_interface_of_a_link_local_address(host, node):
-    node.settings["ASPEN_DNS_SERVER_HOST"] = "fe80::7%near"
-    start_waiting(node)
+def test_node_waits_for_the_interface_of_a_link_local_address(host, unstarted_node):
+    unstarted_node.settings["ASPEN_DNS_SERVER_HOST"] = "fe80::7%near"
+    start_waiting(unstarted_node)
     host.ip("link add near type veth peer name far", "addr add fe80::7/64 dev near nodad", "link set near up")
-    wait_started(node)
+    wait_started(unstarted_node)
 
 
-def test_wait_names_the_setting(host, node, notified):
-    node.bind = LATE
-    start_waiting(node)
+def test_wait_names_the_setting(host, unstarted_node, notified):
+    unstarted_node.bind = LATE
+    start_waiting(unstarted_node)
     notified(f"STATUS=waiting for an address: {LATE} (host) is not an address of this machine")
-    assert host.address in node.log()
+    assert host.address in unstarted_node.log()
 
 
-def test_sigterm_ends_the_wait(node):
-    node.bind = LATE
-    start_waiting(node)
-    assert node.stop() == 0
+def test_sigterm_ends_the_wait(unstarted_node):
+    unstarted_node.bind = LATE
+    start_waiting(unstarted_node)
+    assert unstarted_node.stop() == 0
 
 
-def test_malformed_address_fails_immediately(node):
-    node.bind = "10.9.0.777"
-    node.start()
-    assert node.process.wait(60) == 2
+def test_malformed_address_fails_immediately(unstarted_node):
+    unstarted_node.bind = "10.9.0.777"
+    unstarted_node.start()
+    assert unstarted_node.process.wait(60) == 2
 
 
 @pytest.mark.parametrize(
@@ -130,13 +130,13 @@ def test_malformed_address_fails_immediately(node):
         pytest.param(socket.SOCK_DGRAM, 8854, id="DoQ"),
     ],
 )
-def test_port_in_use_is_a_configuration_error(host, node, kind, port):
-    node.settings["ASPEN_DNS_SERVER_HTTPS_CONFIG_DOQ_PORT"] = "8854"
+def test_port_in_use_is_a_configuration_error(host, unstarted_node, kind, port):
+    unstarted_node.settings["ASPEN_DNS_SERVER_HTTPS_CONFIG_DOQ_PORT"] = "8854"
     with host.open_socket(kind) as squatter:
         squatter.bind(("127.0.0.1", port))
-        node.start()
-        assert node.process.wait(60) == 2
-    assert "Address already in use" in node.log()
+        unstarted_node.start()
+        assert unstarted_node.process.wait(60) == 2
+    assert "Address already in use" in unstarted_node.log()
 
 
 def test_relay_waits_for_a_late_address(host, tmp_path, request):
@@ -150,17 +150,17 @@ def test_relay_waits_for_a_late_address(host, tmp_path, request):
     wait_until(lambda: "relay_started" in log.read_text(), "the relay starts")
 
 
-def test_dual_stack_node_is_ready_without_ipv6(host, node, notified):
+def test_dual_stack_node_is_ready_without_ipv6(host, unstarted_node, notified):
     host.run("sh", "-c", "echo 1 > /proc/sys/net/ipv6/conf/all/disable_ipv6")
-    node.settings["ASPEN_DNS_SERVER_HOST"] = "::"
-    node.start()
+    unstarted_node.settings["ASPEN_DNS_SERVER_HOST"] = "::"
+    unstarted_node.start()
     notified("READY=1")
 
 
-def test_lost_address_is_not_a_stall(host, node, notified):
-    node.bind = host.address
-    node.settings["WATCHDOG_USEC"] = "300000"
-    node.start()
+def test_lost_address_is_not_a_stall(host, unstarted_node, notified):
+    unstarted_node.bind = host.address
+    unstarted_node.settings["WATCHDOG_USEC"] = "300000"
+    unstarted_node.start()
     notified("READY=1")
     host.ip("addr flush dev lan")
     for _ in range(5):

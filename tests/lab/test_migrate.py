@@ -45,7 +45,7 @@ pytestmark = [
 
 
 @pytest.fixture(scope="module")
-def world(tmp_path_factory):
+def migration(tmp_path_factory):
     with closing(Lab(tmp_path_factory.mktemp("migrate"))) as lab:
         yield MigrationLab(lab)
 
@@ -54,7 +54,7 @@ def by_name(report: dict) -> dict[str, dict]:
     return {zone["name"].removesuffix("."): zone for zone in report["zones"]}
 
 
-def probe_access(world: MigrationLab, server: str, zones, keys) -> set[tuple]:
+def probe_access(migration: MigrationLab, server: str, zones, keys) -> set[tuple]:
     """Return the requests that a server allows, out of many. The updates delete records that don't exist."""
     allowed = set()
     for zone, source, key in product(zones, (CLIENT, *OTHER_CLIENTS), (None, *keys)):
@@ -63,32 +63,34 @@ def probe_access(world: MigrationLab, server: str, zones, keys) -> set[tuple]:
             messages[f"{name} {rrtype}"] = update = dns.update.UpdateMessage(zone)
             update.delete(name, rrtype)
         for request, message in messages.items():
-            if world.is_allowed(message, server, source, key):
+            if migration.is_allowed(message, server, source, key):
                 allowed.add((zone, source, key, request))
     return allowed
 
 
-def catch_up(world: MigrationLab, load: QueryLoad, zones, at_nsd, version: int) -> None:
+def catch_up(migration: MigrationLab, load: QueryLoad, zones, at_nsd, version: int) -> None:
     """Wait until the nodes and NSD have this version of the zones. From then on, older answers are stale."""
     for zone in zones:
         for server in (*NODES, NSD) if zone in at_nsd else NODES:
-            world.wait_version(server, zone, version)
+            migration.wait_version(server, zone, version)
         load.versions[zone] = version
     load.wait_round()
 
 
-def switch_over(world: MigrationLab, load: QueryLoad, old_server, at_nsd) -> None:
+def switch_over(migration: MigrationLab, load: QueryLoad, old_server, at_nsd) -> None:
     """Stop the old server, and change the zones in the cluster."""
     old_server.stop()
     load.wait_round()
     for zone in at_nsd:
-        world.aspen(CLIENT, "record", "set", f"*.any.{zone}", "A", version_address(4), "--ttl", "1")
-    catch_up(world, load, at_nsd, at_nsd, version=4)
+        migration.aspen(CLIENT, "record", "set", f"*.any.{zone}", "A", version_address(4), "--ttl", "1")
+    catch_up(migration, load, at_nsd, at_nsd, version=4)
 
 
-def transferred(world: MigrationLab, server: str, zone: str, key: str | None = None) -> set[str]:
+def transferred(migration: MigrationLab, server: str, zone: str, key: str | None = None) -> set[str]:
     signing = () if key is None else ("-y", f"hmac-sha256:{key}:{secret(key)}")
-    printed = world.client.run("dig", *signing, f"@{server}", zone, "AXFR", "+noall", "+answer", "+nosplit")
+    printed = migration.client.run(
+        "dig", *signing, f"@{server}", zone, "AXFR", "+noall", "+answer", "+nosplit"
+    )
     return {" ".join(line.lower().split()) for line in printed.splitlines() if line}
 
 
@@ -135,29 +137,29 @@ BIND_PROBED = scaled(("closed.test", "split.test", "private.test"), nightly=BIND
 BIND_PROBED_KEYS = scaled(("dhcp", "acme"), nightly=BIND_KEYS)
 
 
-def bind_command(world: MigrationLab) -> tuple[str, ...]:
-    return "migrate", "bind", str(world.hosts[BIND].folder / "named.conf")
+def bind_command(migration: MigrationLab) -> tuple[str, ...]:
+    return "migrate", "bind", str(migration.hosts[BIND].folder / "named.conf")
 
 
-def wait_fully_signed(world: MigrationLab, server: str, zones) -> None:
+def wait_fully_signed(migration: MigrationLab, server: str, zones) -> None:
     def is_signed(zone: str) -> bool:
-        reply = world.exchange(dns.message.make_query(f"x.any.{zone}", "A", want_dnssec=True), server)
+        reply = migration.exchange(dns.message.make_query(f"x.any.{zone}", "A", want_dnssec=True), server)
         return len(reply.answer) == 2 and "NSEC" in reply.to_text()
 
     wait_until(lambda: all(map(is_signed, zones)), "the zones are signed", 60, 0.1)
 
 
-def update_bind(world: MigrationLab, version: int) -> None:
+def update_bind(migration: MigrationLab, version: int) -> None:
     """Change the dynamic zones. BIND writes such changes only to its journals."""
     for zone in BIND_DYNAMIC:
         update = dns.update.UpdateMessage(zone)
         update.replace("*.any", 1, "A", version_address(version))
-        assert world.is_allowed(update, BIND, OTHER_CLIENTS[0], "dhcp")
-        assert version_address(version) not in (world.hosts[BIND].folder / zone).read_text()
+        assert migration.is_allowed(update, BIND, OTHER_CLIENTS[0], "dhcp")
+        assert version_address(version) not in (migration.hosts[BIND].folder / zone).read_text()
 
 
 @pytest.fixture(scope="module")
-def bind(world):
+def bind(migration):
     """Move BIND as the manual says, and return what was seen on the way."""
     seen = SimpleNamespace()
     files = {zone: zone_text(zone) for zone in BIND_ZONES if zone != "copy.test"}
@@ -166,33 +168,35 @@ def bind(world):
     files["closed.test"] += "child NS ns.child\nns.child A 198.51.100.53\n"
     files["self.test"] = zone_text("self.test", serial=4_000_000_000)
     statements = "".join(map(key_clause, BIND_KEYS)) + BIND_STATEMENTS
-    command = bind_command(world)
+    command = bind_command(migration)
     with (
-        world.nsd(BIND, "transfer", BIND_AT_NSD, ["copy.test"]),
-        world.bind("allow-transfer { key transfer; };", statements, files) as named,
+        migration.nsd(BIND, "transfer", BIND_AT_NSD, ["copy.test"]),
+        migration.bind("allow-transfer { key transfer; };", statements, files) as named,
     ):
-        world.wait_served(BIND, BIND_PUBLIC)
-        wait_fully_signed(world, BIND, BIND_SIGNED)
-        update_bind(world, version=2)
+        migration.wait_served(BIND, BIND_PUBLIC)
+        wait_fully_signed(migration, BIND, BIND_SIGNED)
+        update_bind(migration, version=2)
         for zone in BIND_AT_NSD:
-            world.wait_version(NSD, zone, 2 if zone in BIND_DYNAMIC else 1)
-        wait_fully_signed(world, NSD, ["inline.test", "split.test"])
-        seen.load = QueryLoad(world, BIND_PUBLIC, BIND_SIGNED, BIND_AT_NSD)
+            migration.wait_version(NSD, zone, 2 if zone in BIND_DYNAMIC else 1)
+        wait_fully_signed(migration, NSD, ["inline.test", "split.test"])
+        seen.load = QueryLoad(migration, BIND_PUBLIC, BIND_SIGNED, BIND_AT_NSD)
         seen.load.versions = dict.fromkeys(BIND_DYNAMIC, 2)
-        with world.unbound(BIND, BIND_PUBLIC, BIND_SIGNED), seen.load:
-            seen.dry_run = world.aspen(BIND, *command, "--dry-run")
-            seen.after_dry_run = world.json(BIND, "zone", "list") | world.json(BIND, "zone", "key", "list")
-            seen.first = world.aspen(BIND, *command)
-            seen.before = world.json(BIND, "zone", "list")
-            seen.second = world.json(BIND, *command)
-            seen.after = world.json(BIND, "zone", "list")
-            seen.old_access = probe_access(world, BIND, BIND_PROBED, BIND_PROBED_KEYS)
-            seen.new_access = probe_access(world, NODES[0], BIND_PROBED, BIND_PROBED_KEYS)
-            update_bind(world, version=3)
-            seen.last = world.json(BIND, *command)
-            catch_up(world, seen.load, BIND_DYNAMIC, BIND_AT_NSD, version=3)
-            switch_over(world, seen.load, named, BIND_AT_NSD)
-        seen.at_nsd = {zone: transferred(world, NSD, zone) for zone in BIND_AT_NSD}
+        with migration.unbound(BIND, BIND_PUBLIC, BIND_SIGNED), seen.load:
+            seen.dry_run = migration.aspen(BIND, *command, "--dry-run")
+            seen.after_dry_run = migration.json(BIND, "zone", "list") | migration.json(
+                BIND, "zone", "key", "list"
+            )
+            seen.first = migration.aspen(BIND, *command)
+            seen.before = migration.json(BIND, "zone", "list")
+            seen.second = migration.json(BIND, *command)
+            seen.after = migration.json(BIND, "zone", "list")
+            seen.old_access = probe_access(migration, BIND, BIND_PROBED, BIND_PROBED_KEYS)
+            seen.new_access = probe_access(migration, NODES[0], BIND_PROBED, BIND_PROBED_KEYS)
+            update_bind(migration, version=3)
+            seen.last = migration.json(BIND, *command)
+            catch_up(migration, seen.load, BIND_DYNAMIC, BIND_AT_NSD, version=3)
+            switch_over(migration, seen.load, named, BIND_AT_NSD)
+        seen.at_nsd = {zone: transferred(migration, NSD, zone) for zone in BIND_AT_NSD}
     print(seen.first.stdout, f"Queries: {dict(seen.load.counts)}")
     return seen
 
@@ -251,8 +255,8 @@ def test_unsigned_zone_keeps_its_serial(bind):
     assert by_name(bind.second)["self.test"]["serial"] == 4_000_000_000
 
 
-def test_comments_in_zone_files_are_moved(world, bind):
-    assert "; the web server" in world.aspen(CLIENT, "zone", "export", "inline.test").stdout
+def test_comments_in_zone_files_are_moved(migration, bind):
+    assert "; the web server" in migration.aspen(CLIENT, "zone", "export", "inline.test").stdout
 
 
 def test_access_is_the_same_as_at_bind(bind):
@@ -263,8 +267,8 @@ def test_access_is_the_same_as_at_bind(bind):
 
 
 @pytest.mark.parametrize("zone", BIND_AT_NSD)
-def test_secondary_ends_with_the_clusters_records(world, bind, zone):
-    assert bind.at_nsd[zone] == transferred(world, NODES[0], zone, "transfer")
+def test_secondary_ends_with_the_clusters_records(migration, bind, zone):
+    assert bind.at_nsd[zone] == transferred(migration, NODES[0], zone, "transfer")
 
 
 # --- BIND with views, and repeated migrations ---------------------------------------------------
@@ -282,68 +286,70 @@ view external {
 
 
 @pytest.fixture(scope="class")
-def views(world):
+def views(migration):
     """Run BIND with two views, and yield the command that moves it."""
     files = {
         "internal": zone_text("views.test", more="secret A 10.0.0.1\n"),
         "intranet": zone_text("intranet.test"),
         "external": zone_text("views.test"),
     }
-    with world.bind("notify no;", VIEWS, files):
-        world.wait_served(BIND, ["views.test"])
-        yield bind_command(world)
+    with migration.bind("notify no;", VIEWS, files):
+        migration.wait_served(BIND, ["views.test"])
+        yield bind_command(migration)
 
 
 class TestViews:
-    def test_unknown_view_is_an_error(self, world, views):
-        assert "internal, external" in world.json(BIND, *views, "--view", "other", code=2)["reason"]
+    def test_unknown_view_is_an_error(self, migration, views):
+        assert "internal, external" in migration.json(BIND, *views, "--view", "other", code=2)["reason"]
 
-    def test_only_the_clients_of_the_view_get_its_zones(self, world, views):
-        world.json(BIND, *views, "--view", "internal")
+    def test_only_the_clients_of_the_view_get_its_zones(self, migration, views):
+        migration.json(BIND, *views, "--view", "internal")
         query = dns.message.make_query("secret.views.test", "A")
-        allowed = [world.is_allowed(query, NODES[1], source, None) for source in (OTHER_CLIENTS[0], CLIENT)]
+        allowed = [
+            migration.is_allowed(query, NODES[1], source, None) for source in (OTHER_CLIENTS[0], CLIENT)
+        ]
         assert allowed == [True, False]
 
-    def test_another_view_is_not_merged(self, world, views):
-        world.json(BIND, *views, "--view", "internal")
-        report = world.json(BIND, *views, "--view", "external", code=1)
+    def test_another_view_is_not_merged(self, migration, views):
+        migration.json(BIND, *views, "--view", "internal")
+        report = migration.json(BIND, *views, "--view", "external", code=1)
         assert "--replace" in by_name(report)["views.test"]["error"]
 
-    def test_later_edits_are_overwritten_only_on_request(self, world, views):
+    def test_later_edits_are_overwritten_only_on_request(self, migration, views):
         command = (*views, "--view", "internal", "--zone", "intranet.test")
-        world.json(BIND, *command)
-        world.json(BIND, "record", "set", "new.intranet.test", "A", "10.0.0.2")
-        assert "edited in the cluster" in world.json(BIND, *command, code=1)["zones"][0]["error"]
-        assert world.json(BIND, *command, "--replace")["zones"][0]["changes"] == ["records"]
+        migration.json(BIND, *command)
+        migration.json(BIND, "record", "set", "new.intranet.test", "A", "10.0.0.2")
+        assert "edited in the cluster" in migration.json(BIND, *command, code=1)["zones"][0]["error"]
+        assert migration.json(BIND, *command, "--replace")["zones"][0]["changes"] == ["records"]
 
-    def test_compare_shows_differences(self, world, views):
-        world.json(BIND, *views, "--view", "internal")
-        printed = world.aspen(CLIENT, "zone", "compare", "views.test", "--with", BIND, code=1).stdout
+    def test_compare_shows_differences(self, migration, views):
+        migration.json(BIND, *views, "--view", "internal")
+        printed = migration.aspen(CLIENT, "zone", "compare", "views.test", "--with", BIND, code=1).stdout
         assert printed.startswith("+secret.views.test. 1 IN A 10.0.0.1\n7 records match, 1 differ")
 
 
-def test_documented_commands_move_bind(request, world):
+def test_documented_commands_move_bind(request, migration):
     """The zone's secondary has a higher serial than BIND, so the migration must exceed that."""
     statements = 'zone "example.com" { type primary; file "example.com"; };'
-    with world.bind("", statements, {"example.com": zone_text("example.com", serial=7)}):
-        world.wait_served(BIND, ["example.com"])
-        with world.nsd(CLIENT, "transfer", [], ["example.com"]):
-            world.wait_served(NSD, ["example.com"])
+    with migration.bind("", statements, {"example.com": zone_text("example.com", serial=7)}):
+        migration.wait_served(BIND, ["example.com"])
+        with migration.nsd(CLIENT, "transfer", [], ["example.com"]):
+            migration.wait_served(NSD, ["example.com"])
             script = "".join(blocks_for(request)["how-to/migrate.md"])
-            world.shell(BIND, script.replace("/etc/bind/", "").replace("192.0.2.9", BIND))
-    assert world.serial(NODES[1], "example.com") > 2026120101
+            migration.shell(BIND, script.replace("/etc/bind/", "").replace("192.0.2.9", BIND))
+    assert migration.serial(NODES[1], "example.com") > 2026120101
 
 
-def test_key_with_another_secret_gets_no_access(world):
-    world.aspen(CLIENT, "zone", "key", "add", "clash")
+def test_key_with_another_secret_gets_no_access(migration):
+    migration.aspen(CLIENT, "zone", "key", "add", "clash")
     statements = key_clause("clash") + 'zone "clash.test" { type primary; file "clash.test"; };'
-    with world.bind(
+    with migration.bind(
         "notify no; allow-transfer { key clash; };", statements, {"clash.test": zone_text("clash.test")}
     ):
-        world.wait_served(BIND, ["clash.test"])
-        report = world.json(BIND, *bind_command(world), code=1)
+        migration.wait_served(BIND, ["clash.test"])
+        report = migration.json(BIND, *bind_command(migration), code=1)
     assert report["keys"][0]["result"] == "failed"
-    assert world.json(CLIENT, "zone", "show", "clash.test")["settings"]["transfer_keys"] == []
+    assert migration.json(CLIENT, "zone", "show", "clash.test")["settings"]["transfer_keys"] == []
 
 
 # --- BIND beside the cluster --------------------------------------------------------------------
@@ -357,51 +363,53 @@ zone "hidden.test" { type secondary; primaries { 192.0.2.6 key transfer; }; allo
 
 
 @pytest.fixture(scope="class")
-def beside(world):
+def beside(migration):
     """Run BIND with zones that everyone may transfer, and yield the command that moves one of them."""
     files = {zone: zone_text(zone) for zone in ("beside.test", "undo.test", "edit.test")}
     with (
-        world.nsd(BIND, "transfer", [], ["hidden.test"]),
-        world.bind("notify no; allow-transfer { any; };", key_clause("transfer") + BESIDE, files),
+        migration.nsd(BIND, "transfer", [], ["hidden.test"]),
+        migration.bind("notify no; allow-transfer { any; };", key_clause("transfer") + BESIDE, files),
     ):
-        world.wait_served(BIND, [*files, "hidden.test"])
-        wait_fully_signed(world, BIND, ["beside.test", "undo.test"])
-        yield *bind_command(world), "--zone"
+        migration.wait_served(BIND, [*files, "hidden.test"])
+        wait_fully_signed(migration, BIND, ["beside.test", "undo.test"])
+        yield *bind_command(migration), "--zone"
 
 
 class TestBeside:
-    def test_signed_secondary_is_promoted_without_a_wrong_answer(self, world, beside):
+    def test_signed_secondary_is_promoted_without_a_wrong_answer(self, migration, beside):
         zones = ["beside.test"]
-        world.aspen(CLIENT, "zone", "secondary", "beside.test", "--primary", BIND)
-        with world.unbound(BIND, zones, zones), QueryLoad(world, zones, zones, ()) as load:
-            report = world.json(BIND, *beside, "beside.test")
+        migration.aspen(CLIENT, "zone", "secondary", "beside.test", "--primary", BIND)
+        with migration.unbound(BIND, zones, zones), QueryLoad(migration, zones, zones, ()) as load:
+            report = migration.json(BIND, *beside, "beside.test")
             load.wait_round()
         assert report["zones"][0]["dnssec"] == "keys moved"
         assert load.failures == []
 
-    def test_private_secondary_keeps_its_acl(self, world, beside):
-        world.json(BIND, *beside, "hidden.test")
-        assert "192.0.2.0/24" in world.json(CLIENT, "zone", "show", "hidden.test")["settings"]["query_acl"]
+    def test_private_secondary_keeps_its_acl(self, migration, beside):
+        migration.json(BIND, *beside, "hidden.test")
+        assert (
+            "192.0.2.0/24" in migration.json(CLIENT, "zone", "show", "hidden.test")["settings"]["query_acl"]
+        )
 
-    def test_undo_removes_a_new_zone(self, world, beside):
-        world.json(BIND, *beside, "undo.test")
-        world.aspen(CLIENT, "zone", "undo", "undo.test", "--since", "--yes")
-        world.aspen(CLIENT, "zone", "show", "undo.test", code=3)
+    def test_undo_removes_a_new_zone(self, migration, beside):
+        migration.json(BIND, *beside, "undo.test")
+        migration.aspen(CLIENT, "zone", "undo", "undo.test", "--since", "--yes")
+        migration.aspen(CLIENT, "zone", "show", "undo.test", code=3)
 
-    def test_undo_reverts_a_later_import(self, world, beside):
-        world.json(BIND, *beside, "edit.test")
+    def test_undo_reverts_a_later_import(self, migration, beside):
+        migration.json(BIND, *beside, "edit.test")
         update = dns.update.UpdateMessage("edit.test")
         update.replace("*.any", 1, "A", version_address(2))
-        assert world.is_allowed(update, BIND, CLIENT, None)
-        world.json(BIND, *beside, "edit.test")
-        world.wait_version(NODES[0], "edit.test", 2)
-        world.aspen(CLIENT, "zone", "undo", "edit.test", "--yes")
-        world.wait_version(NODES[0], "edit.test", 1)
+        assert migration.is_allowed(update, BIND, CLIENT, None)
+        migration.json(BIND, *beside, "edit.test")
+        migration.wait_version(NODES[0], "edit.test", 2)
+        migration.aspen(CLIENT, "zone", "undo", "edit.test", "--yes")
+        migration.wait_version(NODES[0], "edit.test", 1)
 
-    def test_settings_that_are_reset_are_reported(self, world, beside):
-        world.json(BIND, *beside, "hidden.test")
-        world.aspen(CLIENT, "zone", "configure", "hidden.test", "--notify", "192.0.2.7")
-        assert "notify no longer has 192.0.2.7" in world.aspen(BIND, *beside, "hidden.test").stdout
+    def test_settings_that_are_reset_are_reported(self, migration, beside):
+        migration.json(BIND, *beside, "hidden.test")
+        migration.aspen(CLIENT, "zone", "configure", "hidden.test", "--notify", "192.0.2.7")
+        assert "notify no longer has 192.0.2.7" in migration.aspen(BIND, *beside, "hidden.test").stdout
 
 
 # --- Knot and NSD -------------------------------------------------------------------------------
@@ -428,23 +436,23 @@ zone:
 """
 
 
-def test_documented_command_moves_knot(request, world):
-    (world.hosts[BIND].folder / "transfer.key").write_text(f"hmac-sha256:transfer:{secret('transfer')}\n")
+def test_documented_command_moves_knot(request, migration):
+    (migration.hosts[BIND].folder / "transfer.key").write_text(f"hmac-sha256:transfer:{secret('transfer')}\n")
     (script,) = blocks_for(request)["how-to/migrate.md"]
-    with world.knot(KNOT, {"knot.test.zone": zone_text("knot.test")}):
-        world.wait_served(BIND, ["knot.test"])
-        printed = world.shell(BIND, script.replace("/var/lib/", "").replace("192.0.2.9", BIND))
+    with migration.knot(KNOT, {"knot.test.zone": zone_text("knot.test")}):
+        migration.wait_served(BIND, ["knot.test"])
+        printed = migration.shell(BIND, script.replace("/var/lib/", "").replace("192.0.2.9", BIND))
     assert "keys moved" in printed
     assert "all 9 records match" in printed
 
 
-def test_documented_command_moves_nsd(request, world):
+def test_documented_command_moves_nsd(request, migration):
     (script,) = blocks_for(request)["how-to/migrate.md"]
-    (world.hosts[NSD].folder / "transfer.key").write_text(key_clause("transfer"))
-    with world.nsd(BIND, "transfer", [], ["one.nsd.test", "two.nsd.test"]) as nsd:
-        world.wait_served(NSD, ["one.nsd.test", "two.nsd.test"])
+    (migration.hosts[NSD].folder / "transfer.key").write_text(key_clause("transfer"))
+    with migration.nsd(BIND, "transfer", [], ["one.nsd.test", "two.nsd.test"]) as nsd:
+        migration.wait_served(NSD, ["one.nsd.test", "two.nsd.test"])
         script = script.replace("/etc/nsd/nsd.conf", str(nsd.config_path)).replace("192.0.2.9", NSD)
-        printed = world.shell(NSD, script)
+        printed = migration.shell(NSD, script)
     assert "Compared 2 of 2 zones" in printed
 
 
@@ -509,43 +517,45 @@ def pdnsutil_commands(folder) -> list[str]:
 
 
 @pytest.fixture(scope="module")
-def powerdns(world):
+def powerdns(migration):
     """Move PowerDNS as the manual says, and return what was seen on the way."""
     seen = SimpleNamespace()
-    host = world.hosts[POWERDNS]
+    host = migration.hosts[POWERDNS]
     (host.folder / "wrong-key").write_text("wrong")
     command = ("migrate", "powerdns", "http://127.0.0.1:8081", "--api-key-file", str(host.folder / "api-key"))
-    with world.powerdns(PDNS_SETTINGS, pdnsutil_commands(host.folder)) as server:
-        world.wait_served(POWERDNS, PDNS_ZONES)
-        patch_powerdns(world, "notes.pdns.test", RRSETS)
-        seen.load = QueryLoad(world, PDNS_ZONES, PDNS_SIGNED, PDNS_AT_NSD)
+    with migration.powerdns(PDNS_SETTINGS, pdnsutil_commands(host.folder)) as server:
+        migration.wait_served(POWERDNS, PDNS_ZONES)
+        patch_powerdns(migration, "notes.pdns.test", RRSETS)
+        seen.load = QueryLoad(migration, PDNS_ZONES, PDNS_SIGNED, PDNS_AT_NSD)
         with (
-            world.nsd(POWERDNS, "pdns-transfer", PDNS_AT_NSD),
-            world.unbound(POWERDNS, PDNS_ZONES, PDNS_SIGNED),
+            migration.nsd(POWERDNS, "pdns-transfer", PDNS_AT_NSD),
+            migration.unbound(POWERDNS, PDNS_ZONES, PDNS_SIGNED),
         ):
-            world.wait_served(NSD, PDNS_AT_NSD)
+            migration.wait_served(NSD, PDNS_AT_NSD)
             with seen.load:
-                seen.wrong_key = world.json(POWERDNS, *command[:-1], str(host.folder / "wrong-key"), code=1)
-                seen.first = world.aspen(POWERDNS, *command)
-                seen.second = world.json(POWERDNS, *command)
-                seen.old_access = probe_access(world, POWERDNS, PDNS_PROBED, PDNS_KEYS)
-                seen.new_access = probe_access(world, NODES[0], PDNS_PROBED, PDNS_KEYS)
+                seen.wrong_key = migration.json(
+                    POWERDNS, *command[:-1], str(host.folder / "wrong-key"), code=1
+                )
+                seen.first = migration.aspen(POWERDNS, *command)
+                seen.second = migration.json(POWERDNS, *command)
+                seen.old_access = probe_access(migration, POWERDNS, PDNS_PROBED, PDNS_KEYS)
+                seen.new_access = probe_access(migration, NODES[0], PDNS_PROBED, PDNS_KEYS)
                 for zone in PDNS_AT_NSD:
                     records = [{"content": version_address(3)}]
                     wildcard = {"name": f"*.any.{zone}.", "type": "A", "ttl": 1, "records": records}
-                    patch_powerdns(world, zone, [wildcard])
-                world.json(POWERDNS, *command)
-                catch_up(world, seen.load, PDNS_AT_NSD, PDNS_AT_NSD, version=3)
-                switch_over(world, seen.load, server, PDNS_AT_NSD)
-            seen.at_nsd = {zone: transferred(world, NSD, zone) for zone in PDNS_AT_NSD}
+                    patch_powerdns(migration, zone, [wildcard])
+                migration.json(POWERDNS, *command)
+                catch_up(migration, seen.load, PDNS_AT_NSD, PDNS_AT_NSD, version=3)
+                switch_over(migration, seen.load, server, PDNS_AT_NSD)
+            seen.at_nsd = {zone: transferred(migration, NSD, zone) for zone in PDNS_AT_NSD}
     print(seen.first.stdout, f"Queries: {dict(seen.load.counts)}")
     return seen
 
 
-def patch_powerdns(world: MigrationLab, zone: str, rrsets: list[dict]) -> None:
+def patch_powerdns(migration: MigrationLab, zone: str, rrsets: list[dict]) -> None:
     body = json.dumps({"rrsets": [rrset | {"changetype": "REPLACE"} for rrset in rrsets]})
     path = f"/api/v1/servers/localhost/zones/{zone}."
-    assert world.hosts[POWERDNS].http(8081, "PATCH", path, body, {"X-API-Key": API_KEY}).status == 204
+    assert migration.hosts[POWERDNS].http(8081, "PATCH", path, body, {"X-API-Key": API_KEY}).status == 204
 
 
 def test_powerdns_moves_without_a_wrong_answer(powerdns):
@@ -560,14 +570,14 @@ def test_second_run_on_powerdns_changes_nothing(powerdns):
     assert {item["result"] for item in (*powerdns.second["zones"], *powerdns.second["keys"])} == {"unchanged"}
 
 
-def test_comments_and_disabled_records_are_moved(world, powerdns):
-    rrsets = world.json(CLIENT, "record", "list", "notes.pdns.test")["records"]
+def test_comments_and_disabled_records_are_moved(migration, powerdns):
+    rrsets = migration.json(CLIENT, "record", "list", "notes.pdns.test")["records"]
     (rrset,) = [rrset for rrset in rrsets if rrset["name"].startswith("old.")]
     assert (rrset["comments"], rrset["disabled"]) == ([COMMENT], ["198.51.100.7"])
 
 
-def test_metadata_is_moved(world, powerdns):
-    settings = world.json(CLIENT, "zone", "show", "notes.pdns.test")["settings"]
+def test_metadata_is_moved(migration, powerdns):
+    settings = migration.json(CLIENT, "zone", "show", "notes.pdns.test")["settings"]
     assert {"X-OWNER=web", "account=ops", "kind=Master"} <= set(settings["powerdns_metadata"])
 
 
@@ -583,14 +593,14 @@ def test_access_is_the_same_as_at_powerdns(powerdns):
 
 
 @pytest.mark.parametrize("zone", PDNS_AT_NSD)
-def test_secondary_of_powerdns_ends_with_the_clusters_records(world, powerdns, zone):
-    assert powerdns.at_nsd[zone] == transferred(world, NODES[0], zone, "pdns-transfer")
+def test_secondary_of_powerdns_ends_with_the_clusters_records(migration, powerdns, zone):
+    assert powerdns.at_nsd[zone] == transferred(migration, NODES[0], zone, "pdns-transfer")
 
 
-def test_documented_commands_move_powerdns(request, world):
+def test_documented_commands_move_powerdns(request, migration):
     """PowerDNS allows no transfers, so the zone is compared with queries."""
     commands = ["create-zone example.org ns.example.net", "secure-zone example.org"]
-    with world.powerdns("disable-axfr=yes", commands):
-        world.wait_served(POWERDNS, ["example.org"])
-        printed = world.shell(POWERDNS, "".join(blocks_for(request)["how-to/migrate.md"]))
+    with migration.powerdns("disable-axfr=yes", commands):
+        migration.wait_served(POWERDNS, ["example.org"])
+        printed = migration.shell(POWERDNS, "".join(blocks_for(request)["how-to/migrate.md"]))
     assert "all 3 records match" in printed

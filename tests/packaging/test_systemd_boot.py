@@ -38,7 +38,7 @@ def machine(tmp_path_factory, installed):
 
 
 @pytest.fixture
-def node(machine):
+def running_machine(machine):
     """Start the service, and return once systemd has been notified that it is ready."""
     machine.write("/etc/aspen/aspen.toml", SETTINGS)
     machine.run("systemctl", "reset-failed", SERVICE)
@@ -55,30 +55,33 @@ def wait_shows(machine: Machine, unit: str, what: str, begin: str) -> None:
     wait_until(lambda: machine.show(unit, what).startswith(begin), f"{what} is {begin}", 60, 0.2)
 
 
-def test_ready_means_that_dns_answers_at_port_53(node):
-    assert node.answers_dns()
-    assert node.answers_dns("+tcp")
-    wait_shows(node, SERVICE, "StatusText", "node 1, leader, leader is node 1, term ")
-    assert json.loads(node.do("/usr/local/bin/aspen", "health", "--json"))["ready"] is True
+def test_ready_means_that_dns_answers_at_port_53(running_machine):
+    assert running_machine.answers_dns()
+    assert running_machine.answers_dns("+tcp")
+    wait_shows(running_machine, SERVICE, "StatusText", "node 1, leader, leader is node 1, term ")
+    assert json.loads(running_machine.do("/usr/local/bin/aspen", "health", "--json"))["ready"] is True
 
 
-def test_service_is_unprivileged_except_for_low_ports(node):
-    lines = node.do("cat", f"/proc/{node.show(SERVICE, 'MainPID')}/status").splitlines()
+def test_service_is_unprivileged_except_for_low_ports(running_machine):
+    lines = running_machine.do("cat", f"/proc/{running_machine.show(SERVICE, 'MainPID')}/status").splitlines()
     status = {name: value.strip() for name, _, value in (line.partition(":") for line in lines)}
-    assert status["Uid"].split() == [node.do("id", "--user", "aspen")] * 4 != ["0"] * 4
+    assert status["Uid"].split() == [running_machine.do("id", "--user", "aspen")] * 4 != ["0"] * 4
     assert status["CapEff"] == status["CapBnd"] == status["CapAmb"] == f"{1 << 10:016x}"  # NET_BIND_SERVICE
     assert (status["NoNewPrivs"], status["Seccomp"]) == ("1", "2")
-    modes = node.do("stat", "--format", "%U %a", "/var/lib/aspen", "/etc/aspen/aspen.env")
-    assert (modes, node.show(SERVICE, "LimitNOFILE")) == ("aspen 700\nroot 640", "65536")
-    assert ENVIRONMENT.split("=")[1].strip() not in node.systemctl(f"show {SERVICE}") + node.journal()
+    modes = running_machine.do("stat", "--format", "%U %a", "/var/lib/aspen", "/etc/aspen/aspen.env")
+    assert (modes, running_machine.show(SERVICE, "LimitNOFILE")) == ("aspen 700\nroot 640", "65536")
+    assert (
+        ENVIRONMENT.split("=")[1].strip()
+        not in running_machine.systemctl(f"show {SERVICE}") + running_machine.journal()
+    )
 
 
-def test_killed_service_restarts_without_losing_queries(node):
+def test_killed_service_restarts_without_losing_queries(running_machine):
     """systemd holds the socket, so the next process answers queries that arrive in between."""
-    before = int(node.show(SERVICE, "NRestarts"))
-    node.systemctl(f"kill --signal KILL {SERVICE}")
-    assert node.answers_dns()
-    wait_restarted(node, before)
+    before = int(running_machine.show(SERVICE, "NRestarts"))
+    running_machine.systemctl(f"kill --signal KILL {SERVICE}")
+    assert running_machine.answers_dns()
+    wait_restarted(running_machine, before)
 
 
 def wait_restarted(node: Machine, before: int) -> None:
@@ -89,70 +92,82 @@ def wait_restarted(node: Machine, before: int) -> None:
 @pytest.mark.parametrize(
     ("which", "says"), [("worker", "watchdog_keepalive_withheld"), ("node", "Watchdog timeout")]
 )
-def test_hung_process_triggers_a_restart(node, which, says):
-    before = int(node.show(SERVICE, "NRestarts"))
-    worker = node.do("pgrep", "--full", "aspen.dns.server.worker")
-    node.do("kill", "-STOP", worker if which == "worker" else node.show(SERVICE, "MainPID"))
-    wait_restarted(node, before)
-    assert says in node.journal()
-    assert node.answers_dns()
+def test_hung_process_triggers_a_restart(running_machine, which, says):
+    before = int(running_machine.show(SERVICE, "NRestarts"))
+    worker = running_machine.do("pgrep", "--full", "aspen.dns.server.worker")
+    running_machine.do(
+        "kill", "-STOP", worker if which == "worker" else running_machine.show(SERVICE, "MainPID")
+    )
+    wait_restarted(running_machine, before)
+    assert says in running_machine.journal()
+    assert running_machine.answers_dns()
 
 
-def test_stopped_service_stays_stopped_and_keeps_its_data(node):
-    node.block("aspen kv put kept yes")
+def test_stopped_service_stays_stopped_and_keeps_its_data(running_machine):
+    running_machine.block("aspen kv put kept yes")
     # Current settings with the data of an earlier installation.
-    stop(node, SETTINGS.replace("node_id = 1\n", ""))
-    assert (node.show(SERVICE, "Result"), node.show(SERVICE, "ActiveState")) == ("success", "inactive")
-    assert "node_stopped" in node.journal()
-    node.systemctl(f"start aspen-dns.socket {SERVICE}")
-    assert node.block("aspen kv get kept") == "yes"
+    stop(running_machine, SETTINGS.replace("node_id = 1\n", ""))
+    assert (running_machine.show(SERVICE, "Result"), running_machine.show(SERVICE, "ActiveState")) == (
+        "success",
+        "inactive",
+    )
+    assert "node_stopped" in running_machine.journal()
+    running_machine.systemctl(f"start aspen-dns.socket {SERVICE}")
+    assert running_machine.block("aspen kv get kept") == "yes"
 
 
-def test_invalid_setting_fails_without_a_restart_loop(node):
-    stop(node, SETTINGS + "no_such_setting = 1\n")
-    assert node.run("systemctl", "start", SERVICE).returncode != 0
-    wait_shows(node, SERVICE, "ActiveState", "failed")
-    assert (node.show(SERVICE, "ExecMainStatus"), node.show(SERVICE, "NRestarts")) == ("2", "0")
-    assert "no_such_setting" in node.journal()
+def test_invalid_setting_fails_without_a_restart_loop(running_machine):
+    stop(running_machine, SETTINGS + "no_such_setting = 1\n")
+    assert running_machine.run("systemctl", "start", SERVICE).returncode != 0
+    wait_shows(running_machine, SERVICE, "ActiveState", "failed")
+    assert (running_machine.show(SERVICE, "ExecMainStatus"), running_machine.show(SERVICE, "NRestarts")) == (
+        "2",
+        "0",
+    )
+    assert "no_such_setting" in running_machine.journal()
 
 
-def test_template_instances_run_several_nodes(node):
-    node.write("/etc/aspen/two.env", ENVIRONMENT)
+def test_template_instances_run_several_nodes(running_machine):
+    running_machine.write("/etc/aspen/two.env", ENVIRONMENT)
     ports = 'quic_port = 7302\nhttp_addr = "127.0.0.1:8082"\ndns_port = 5302\n'
-    node.write("/etc/aspen/two.toml", f"node_id = 2\ninit = true\n{ports}[iroh]\nenable_mdns = false\n")
-    node.systemctl("start aspen@two.service")
-    assert node.answers_dns("-p", "5302")
-    assert node.do("stat", "--format", "%U %a", "/var/lib/aspen/two") == "aspen 700"
-    wait_shows(node, "aspen@two.service", "StatusText", "node 2, leader")
-    assert node.answers_dns()
-    node.systemctl("stop aspen@two.service")
+    running_machine.write(
+        "/etc/aspen/two.toml", f"node_id = 2\ninit = true\n{ports}[iroh]\nenable_mdns = false\n"
+    )
+    running_machine.systemctl("start aspen@two.service")
+    assert running_machine.answers_dns("-p", "5302")
+    assert running_machine.do("stat", "--format", "%U %a", "/var/lib/aspen/two") == "aspen 700"
+    wait_shows(running_machine, "aspen@two.service", "StatusText", "node 2, leader")
+    assert running_machine.answers_dns()
+    running_machine.systemctl("stop aspen@two.service")
 
 
-def test_encrypted_listeners_are_socket_activated(node, request):
+def test_encrypted_listeners_are_socket_activated(running_machine, request):
     units = f"aspen-dns.socket aspen-https.socket aspen-dot.socket aspen-doq.socket {SERVICE}"
-    stop(node, SETTINGS + '[dns_server.https_config]\ndomains = ["localhost"]\n')
-    request.addfinalizer(lambda: node.systemctl(f"stop {units}"))
-    node.systemctl(f"start {units}")
-    assert node.answers_dns()
-    node.block("curl --silent --insecure --fail https://127.0.0.1/healthz")
-    assert "8443" not in node.block("ss --listening --numeric --tcp --udp")
-    node.block("openssl s_client -connect 127.0.0.1:853 -alpn dot </dev/null")
+    stop(running_machine, SETTINGS + '[dns_server.https_config]\ndomains = ["localhost"]\n')
+    request.addfinalizer(lambda: running_machine.systemctl(f"stop {units}"))
+    running_machine.systemctl(f"start {units}")
+    assert running_machine.answers_dns()
+    running_machine.block("curl --silent --insecure --fail https://127.0.0.1/healthz")
+    assert "8443" not in running_machine.block("ss --listening --numeric --tcp --udp")
+    running_machine.block("openssl s_client -connect 127.0.0.1:853 -alpn dot </dev/null")
     # The node reads from the DoQ socket, so its receive queue is empty.
-    node.run("dig", "@127.0.0.1", "-p", "853", "+tries=1", "+time=1", "example.org")
-    sockets = map(str.split, node.block("ss --numeric --udp --all --no-header").splitlines())
+    running_machine.run("dig", "@127.0.0.1", "-p", "853", "+tries=1", "+time=1", "example.org")
+    sockets = map(str.split, running_machine.block("ss --numeric --udp --all --no-header").splitlines())
     assert [fields[1] for fields in sockets if fields[3].endswith(":853")] == ["0"]
 
 
-def test_port_in_use_fails_the_service_without_a_restart_loop(node, request):
-    stop(node, SETTINGS)
-    request.addfinalizer(lambda: stop(node, SETTINGS))
-    node.block("systemd-run --unit squatter python3 -m http.server --bind 127.0.0.1 8080")
-    wait_until(lambda: ":8080" in node.block("ss --listening --numeric --tcp"), "the port is taken", 60)
-    assert node.run("systemctl", "start", SERVICE).returncode != 0
-    wait_shows(node, SERVICE, "ActiveState", "failed")
-    assert node.show(SERVICE, "ExecMainStatus") == "2"
-    node.systemctl("stop squatter.service")
-    node.systemctl(f"start {SERVICE}")
+def test_port_in_use_fails_the_service_without_a_restart_loop(running_machine, request):
+    stop(running_machine, SETTINGS)
+    request.addfinalizer(lambda: stop(running_machine, SETTINGS))
+    running_machine.block("systemd-run --unit squatter python3 -m http.server --bind 127.0.0.1 8080")
+    wait_until(
+        lambda: ":8080" in running_machine.block("ss --listening --numeric --tcp"), "the port is taken", 60
+    )
+    assert running_machine.run("systemctl", "start", SERVICE).returncode != 0
+    wait_shows(running_machine, SERVICE, "ActiveState", "failed")
+    assert running_machine.show(SERVICE, "ExecMainStatus") == "2"
+    running_machine.systemctl("stop squatter.service")
+    running_machine.systemctl(f"start {SERVICE}")
 
 
 @pytest.fixture

@@ -29,13 +29,19 @@ def browser():
 
 
 @pytest.fixture
-def page(browser, node, page_width):
-    """Yield the dashboard of `node`.
+def ui_node(single):
+    """The node whose dashboard `page` opens. A module that needs other settings overrides this fixture."""
+    return single.nodes[0]
+
+
+@pytest.fixture
+def page(browser, ui_node, page_width):
+    """Yield the dashboard of `ui_node`.
 
     The runs at both widths share the node, so a test should include `page.viewport_size["width"]` in the
     names it creates.
     """
-    with opened(browser, ui(node), page_width) as one:
+    with opened(browser, ui(ui_node), page_width) as one:
         one.locator("h1").wait_for()
         yield one
 

@@ -41,16 +41,16 @@ def keys(node, prefix: str) -> int:
     return api(node, "GET", f"/v1/folders/preview?prefix={prefix}")["keys"]
 
 
-def test_audit_log_is_filtered_and_paged(page, node, own):
+def test_audit_log_is_filtered_and_paged(page, ui_node, own):
     name = f"{own}.example"
-    zone(node, name, *[(f"host{number}", "A", f"192.0.2.{number}") for number in range(50)])
+    zone(ui_node, name, *[(f"host{number}", "A", f"192.0.2.{number}") for number in range(50)])
     api(
-        node,
+        ui_node,
         "PATCH",
         f"/v1/zones/{name}",
         {"settings": {"transfer_acl": [f"198.51.100.{last}" for last in range(6)]}},
     )
-    token(node, f"deploy-{own}", write=[f"zone:{name}"])
+    token(ui_node, f"deploy-{own}", write=[f"zone:{name}"])
     visit(page, "audit")
     changes = page.get_by_role("list", name="Changes").locator("> li")
     expect(changes.first).to_contain_text(f"Token deploy-{own} created")
@@ -68,9 +68,9 @@ def test_audit_log_is_filtered_and_paged(page, node, own):
     shows(page, "No changes match these filters")
 
 
-def test_folder_is_exported_copied_and_deleted(page, node, own):
+def test_folder_is_exported_copied_and_deleted(page, ui_node, own):
     for key in ("from/a", "from/b/c", "to/a"):
-        api(node, "PUT", f"/v1/kv/{own}/{key}", key.encode())
+        api(ui_node, "PUT", f"/v1/kv/{own}/{key}", key.encode())
     visit(page, f"keys/{own}/from/")
     choose(page, "Folder", "Export…")
     shows(page, "2 keys, 14 bytes.")
@@ -87,26 +87,31 @@ def test_folder_is_exported_copied_and_deleted(page, node, own):
 
     choose(page, "Folder", "Delete…")
     shows(page, f"{own}/to/b/c")
-    api(node, "PUT", f"/v1/kv/{own}/to/late", b"not in the preview")
+    api(ui_node, "PUT", f"/v1/kv/{own}/to/late", b"not in the preview")
     look(page, "folder-delete")
     button(page, "Delete 2 keys").click()
     shows(page, "Deleted 2 keys.")
-    assert (keys(node, f"{own}/from/"), keys(node, f"{own}/to/")) == (2, 1)
+    assert (keys(ui_node, f"{own}/from/"), keys(ui_node, f"{own}/to/")) == (2, 1)
 
 
-def test_search_says_how_far_it_got(page, node, own):
+def test_search_says_how_far_it_got(page, ui_node, own):
     records = [
         {"name": f"{own}-{number}", "type": "A", "ttl": 60, "data": ["192.0.2.1"]} for number in range(201)
     ]
-    api(node, "POST", "/v1/zones", {"name": f"{own}.aaa", "nameservers": ["ns.example."], "records": records})
+    api(
+        ui_node,
+        "POST",
+        "/v1/zones",
+        {"name": f"{own}.aaa", "nameservers": ["ns.example."], "records": records},
+    )
     visit(page, f"search?q={own}-")
     expect(page.get_by_text(re.compile(r"Searched \d+ of \d+ zones?"))).to_be_visible()
     shows(page, "Try a more specific search.")
 
 
-def test_charts_show_the_time_before_the_page_was_opened(browser, node):
-    wait_until(lambda: len(api(node, "GET", "/v1/metrics/history")["samples"]) > 2, "the node has samples")
-    with opened(browser, ui(node)) as page:
+def test_charts_show_the_time_before_the_page_was_opened(browser, ui_node):
+    wait_until(lambda: len(api(ui_node, "GET", "/v1/metrics/history")["samples"]) > 2, "the node has samples")
+    with opened(browser, ui(ui_node)) as page:
         page.clock.install()
         page.clock.pause_at(page.evaluate("Date.now()") / 1_000 + 60)  # The page can't poll a second time.
         visit(page, "cluster/load")

@@ -33,8 +33,8 @@ def page(shared_page) -> Page:
 
 
 @pytest.fixture
-def zone(node) -> str:
-    return create(node, f"bulk{next(NUMBERS)}.example", RECORDS)
+def zone(ui_node) -> str:
+    return create(ui_node, f"bulk{next(NUMBERS)}.example", RECORDS)
 
 
 def listed(node, zone: str, name: str) -> list[tuple[int, list[str]]]:
@@ -80,9 +80,9 @@ def test_selected_rows_are_changed_in_sorted_order(page, zone):
     shows(page, f"2 unsaved changes in {zone}")
 
 
-def test_keys_bring_back_the_row_that_they_act_on(page, node):
+def test_keys_bring_back_the_row_that_they_act_on(page, ui_node):
     hosts = "".join(f"host-{number} A 192.0.2.1\n" for number in range(400))
-    visit(page, f"zones/{create(node, f'long{next(NUMBERS)}.example', hosts)}")
+    visit(page, f"zones/{create(ui_node, f'long{next(NUMBERS)}.example', hosts)}")
     page.locator("table [tabindex='0']").focus()
     for key in ("x", "n", "Tab"):  # They select a row, open an editor, and move to its next field.
         page.evaluate("scrollTo(0, document.body.scrollHeight)")
@@ -91,7 +91,7 @@ def test_keys_bring_back_the_row_that_they_act_on(page, node):
         expect(page.locator(":focus")).to_be_in_viewport()
 
 
-def test_duplicate_gets_a_custom_ttl(page, node, zone):
+def test_duplicate_gets_a_custom_ttl(page, ui_node, zone):
     visit(page, f"zones/{zone}")
     button(page, "Edit host-1 A").click()
     button(page, "Duplicate").click()
@@ -100,13 +100,13 @@ def test_duplicate_gets_a_custom_ttl(page, node, zone):
     page.keyboard.type("120")
     button(page, "Save 1 change").click()
     shows(page, "Saved 1 change.")
-    assert listed(node, zone, "twin") + listed(node, zone, "host-1") == [
+    assert listed(ui_node, zone, "twin") + listed(ui_node, zone, "host-1") == [
         (120, ["192.0.2.9"]),
         (300, ["192.0.2.9"]),
     ]
 
 
-def test_pasted_records_are_previewed(page, node, zone):
+def test_pasted_records_are_previewed(page, ui_node, zone):
     visit(page, f"zones/{zone}")
     choose(page, "Actions", "Paste records…")
     text = page.get_by_role("textbox", name="Records")
@@ -117,10 +117,10 @@ def test_pasted_records_are_previewed(page, node, zone):
     look(page, "paste")
     button(page, "Add records").click()
     shows(page, "Added 2 records.")
-    assert listed(node, zone, "db") == [(3600, ["192.0.2.7"])]
+    assert listed(ui_node, zone, "db") == [(3600, ["192.0.2.7"])]
 
 
-def test_copied_zone_is_previewed(page, node, zone):
+def test_copied_zone_is_previewed(page, ui_node, zone):
     visit(page, f"zones/{zone}")
     choose(page, "Actions", "Copy zone…")
     page.get_by_label("Name of the new zone").fill(f"copy.{zone}")
@@ -128,15 +128,15 @@ def test_copied_zone_is_previewed(page, node, zone):
     look(page, "copy")
     button(page, "Create zone").click()
     expect(page.locator("h1")).to_have_text(f"copy.{zone}")
-    assert listed(node, f"copy.{zone}", "www") == [(300, [f"webmail.copy.{zone}."])]
+    assert listed(ui_node, f"copy.{zone}", "www") == [(300, [f"webmail.copy.{zone}."])]
 
 
-def test_replaced_address_is_previewed(page, node):
+def test_replaced_address_is_previewed(page, ui_node):
     number = next(NUMBERS)
     old = f"203.0.113.{number}"
-    first = create(node, f"first{number}.example", f'www A {old}\n@ TXT "v=spf1 ip4:{old} -all"\n')
-    create(node, f"second{number}.example", f"shop A {old}\n")
-    create(node, "113.0.203.in-addr.arpa", f"{number} PTR www.{first}.\n")
+    first = create(ui_node, f"first{number}.example", f'www A {old}\n@ TXT "v=spf1 ip4:{old} -all"\n')
+    create(ui_node, f"second{number}.example", f"shop A {old}\n")
+    create(ui_node, "113.0.203.in-addr.arpa", f"{number} PTR www.{first}.\n")
     visit(page, "zones")
     button(page, "Replace address…").click()
     page.get_by_label("Old address").fill(old)
@@ -146,12 +146,12 @@ def test_replaced_address_is_previewed(page, node):
     look(page, "replace")
     page.get_by_role("button", name="Replace", exact=True).click()
     shows(page, "Changed 2 records in 2 zones. Updated 2 PTR records.")
-    assert listed(node, first, "www") == [(300, ["203.0.113.200"])]
+    assert listed(ui_node, first, "www") == [(300, ["203.0.113.200"])]
 
 
-def test_zones_sort_naturally(page, node):
+def test_zones_sort_naturally(page, ui_node):
     for octet in (10, 100, 2):
-        create(node, f"{octet}.99.10.in-addr.arpa", "1 PTR a.example.\n" * (octet == 2))
+        create(ui_node, f"{octet}.99.10.in-addr.arpa", "1 PTR a.example.\n" * (octet == 2))
     visit(page, "zones?q=99.10.in-addr")
     expect(rows(page, "Zones")).to_have_count(3)
     assert [row[0].partition(".")[0] for row in cells(page, "Zones")] == ["2", "10", "100"]
@@ -159,8 +159,8 @@ def test_zones_sort_naturally(page, node):
     assert [row[0].partition(".")[0] for row in cells(page, "Zones")] == ["10", "100", "2"]
 
 
-def test_international_zone_shows_both_forms(page, node):
-    name = create(node, "xn--pple-43d.example")
+def test_international_zone_shows_both_forms(page, ui_node):
+    name = create(ui_node, "xn--pple-43d.example")
     visit(page, "zones?q=xn--")
     expect(rows(page, "Zones")).to_contain_text([name])
     rows(page, "Zones").get_by_role("link").click()

@@ -18,7 +18,7 @@ DEAD = "127.0.43.66"
 
 
 @pytest.fixture(scope="module")
-def node(tmp_path_factory):
+def ui_node(tmp_path_factory):
     with running(tmp_path_factory.mktemp("checks"), 1, settings={"ASPEN_CHECK_LOCAL": "true"}) as cluster:
         yield cluster.nodes[0]
 
@@ -54,16 +54,16 @@ def records(node, zone_name: str) -> dict[str, list[str]]:
     return {rrset["type"]: rrset["data"] for rrset in rrsets}
 
 
-def test_record_fails_over_until_the_check_ends(page, node, servers, width):
+def test_record_fails_over_until_the_check_ends(page, ui_node, servers, width):
     name = f"story{width}.example"
-    zone(node, name, ("www", "A", FIRST), ("www", "A", SECOND))
+    zone(ui_node, name, ("www", "A", FIRST), ("www", "A", SECOND))
     open_form(page, name, FIRST, servers.port)
     page.get_by_label("Backup addresses").fill(BACKUP)
     look(page, "check-form")
     press(page, "Review")
     expect(page.get_by_label("Changes to the records")).to_contain_text("ALIAS")
     look(page, "check-review")
-    assert records(node, name) == {"A": [FIRST, SECOND]}
+    assert records(ui_node, name) == {"A": [FIRST, SECOND]}
     press(page, "Save")
     shows(page, "serving primary addresses")
 
@@ -75,18 +75,18 @@ def test_record_fails_over_until_the_check_ends(page, node, servers, width):
         ["passing", "no, on standby"],
     ]
     look(page, "check-status")
-    wait_until(lambda: texts(node.dig(f"www.{name}.", "A"), "A") == [SECOND], "the name has failed over")
+    wait_until(lambda: texts(ui_node.dig(f"www.{name}.", "A"), "A") == [SECOND], "the name has failed over")
 
     button(page, "End check").click()
     shows(page, f"www.{name} will keep the addresses that are in DNS now")
     press(page, "End check")
     shows(page, "Ended the health check")
-    assert records(node, name) == {"A": [SECOND]}
+    assert records(ui_node, name) == {"A": [SECOND]}
 
 
-def test_declining_a_failing_check_changes_nothing(page, node, servers, width):
+def test_declining_a_failing_check_changes_nothing(page, ui_node, servers, width):
     name = f"dead{width}.example"
-    zone(node, name, ("www", "A", DEAD))
+    zone(ui_node, name, ("www", "A", DEAD))
     open_form(page, name, DEAD, servers.port)
     page.get_by_label("Backup addresses").fill("<b>spare</b>")
     press(page, "Review")
@@ -97,14 +97,14 @@ def test_declining_a_failing_check_changes_nothing(page, node, servers, width):
     shows(page, "No address passes")
     press(page, "Back")
     expect(page.get_by_label("Health check", exact=True)).to_have_value(f"tcp:{servers.port}")
-    assert records(node, name) == {"A": [DEAD]}
-    assert node.request("GET", f"/v1/checks/www-dead{width}-example").status == 404
+    assert records(ui_node, name) == {"A": [DEAD]}
+    assert ui_node.request("GET", f"/v1/checks/www-dead{width}-example").status == 404
 
 
-def test_edit_keeps_the_other_settings(page, node, servers, width):
+def test_edit_keeps_the_other_settings(page, ui_node, servers, width):
     path = f"/v1/checks/edited{width}"
     config = {"check": f"http://a.example:{servers.port}/", "addresses": [DEAD], "contains": "<i>up</i>"}
-    before = api(node, "PUT", path, {**config, "port": 80, "via": {DEAD: "127.0.43.67"}})["config"]
+    before = api(ui_node, "PUT", path, {**config, "port": 80, "via": {DEAD: "127.0.43.67"}})["config"]
     visit(page, f"services?q=edited{width}")
     link(page, f"Health check of edited{width}").click()
     shows(page, "<i>up</i>")
@@ -114,16 +114,16 @@ def test_edit_keeps_the_other_settings(page, node, servers, width):
     expect(page.get_by_label("Changes to the health check").locator(".added")).to_have_count(1)
     press(page, "Save")
     shows(page, "Saved the health check")
-    assert api(node, "GET", path)["config"] == {**before, "backups": ["127.0.43.68"]}
-    api(node, "DELETE", path)
+    assert api(ui_node, "GET", path)["config"] == {**before, "backups": ["127.0.43.68"]}
+    api(ui_node, "DELETE", path)
 
 
-def test_only_administrators_see_the_controls(page, node, servers, width):
+def test_only_administrators_see_the_controls(page, ui_node, servers, width):
     service = f"shared{width}"
-    zone(node, f"{service}.example", ("www", "A", FIRST))
+    zone(ui_node, f"{service}.example", ("www", "A", FIRST))
     config = {"check": f"tcp:{servers.port}", "addresses": [FIRST], "backups": [BACKUP], "every_ms": 500}
-    api(node, "PUT", f"/v1/checks/{service}", config)
-    secret = token(node, service, write=["zone:*", "keys:aspen/services/"])
+    api(ui_node, "PUT", f"/v1/checks/{service}", config)
+    secret = token(ui_node, service, write=["zone:*", "keys:aspen/services/"])
     visit(page, f"services?q={service}", secret)
     expect(rows(page, "Instances").locator(".badge")).to_have_text(["passing", "standby"])
     expect(link(page, "Health check")).to_have_count(0)
@@ -133,4 +133,4 @@ def test_only_administrators_see_the_controls(page, node, servers, width):
     button(page, f"Edit www A {FIRST}").click()
     expect(button(page, "Add another address")).to_be_visible()
     expect(button(page, "Fail over")).to_have_count(0)
-    api(node, "DELETE", f"/v1/checks/{service}")
+    api(ui_node, "DELETE", f"/v1/checks/{service}")

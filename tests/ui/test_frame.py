@@ -33,14 +33,14 @@ pytestmark = pytest.mark.slow
 TOKEN = "a token that only tests know"
 
 
-def test_search_finds_an_address_in_all_data(page, node):
+def test_search_finds_an_address_in_all_data(page, ui_node):
     width = page.viewport_size["width"]
     name, address = f"shop{width}.example", f"192.0.{width % 256}.17"
-    zone(node, name, ("api", "A", address), ("other", "A", f"{address}0"), ("xn--mller-kva", "TXT", "<b>"))
-    zone(node, f"{width % 256}.0.192.in-addr.arpa", ("17", "PTR", f"api.{name}."))
-    api(node, "PUT", f"/v1/kv/gr%C3%BCn/{width}", f"{'x' * 900} {address}/32 {'y' * 900}".encode())
-    api(node, "PUT", f"/v1/services/api/a{width}?ttl_ms=600000", {"addresses": [address], "port": 8443})
-    node.put(sign(f"addr={address}:7300"))
+    zone(ui_node, name, ("api", "A", address), ("other", "A", f"{address}0"), ("xn--mller-kva", "TXT", "<b>"))
+    zone(ui_node, f"{width % 256}.0.192.in-addr.arpa", ("17", "PTR", f"api.{name}."))
+    api(ui_node, "PUT", f"/v1/kv/gr%C3%BCn/{width}", f"{'x' * 900} {address}/32 {'y' * 900}".encode())
+    api(ui_node, "PUT", f"/v1/services/api/a{width}?ttl_ms=600000", {"addresses": [address], "port": 8443})
+    ui_node.put(sign(f"addr={address}:7300"))
     page.keyboard.type(f"/{address}\n")
     expect(page.get_by_role("heading", name=f"{address}: 5 results")).to_be_focused()
     assert [row[1] for row in cells(page, "Records")] in (["A", "PTR"], ["PTR", "A"])
@@ -54,12 +54,12 @@ def test_search_finds_an_address_in_all_data(page, node):
     rows(page, "Records").get_by_role("link").click()
     expect(rows(page, "Records of")).to_contain_text(["müller"])
 
-    visit(page, f"search?q={address}", token(node, f"shop{width}", read=[f"zone:{name}"]))
+    visit(page, f"search?q={address}", token(ui_node, f"shop{width}", read=[f"zone:{name}"]))
     shows(page, "Searched 1 zone.")
     expect(page.locator("#nav a")).to_have_text(["Zones", "Audit log"])
     visit(page, "cluster")
     shows(page, f"The token shop{width} has no permission to view this page")
-    api(node, "DELETE", f"/v1/tokens/shop{width}")
+    api(ui_node, "DELETE", f"/v1/tokens/shop{width}")
     expect(page.locator("#banner")).to_contain_text("The token is revoked")
     look(page, "revoked")
 
@@ -178,7 +178,7 @@ def test_sign_in_keeps_the_token_out_of_urls(browser, tmp_path, request):
 
 
 @pytest.mark.parametrize("page_width", [WIDE])
-def test_themes_shortcuts_bad_urls_and_unreachable_node(page, node):
+def test_themes_shortcuts_bad_urls_and_unreachable_node(page, ui_node):
     def brightness() -> float:
         colour = page.evaluate("getComputedStyle(document.body).backgroundColor")
         return sum(map(float, re.findall(r"[\d.]+", colour))) / 3
@@ -198,13 +198,13 @@ def test_themes_shortcuts_bad_urls_and_unreachable_node(page, node):
         visit(page, place)
         page.locator("h1").press("5")
         expect(page.get_by_role("heading", name="Cluster", level=1)).to_be_focused()
-    node.kill()
+    ui_node.kill()
     expect(page.locator("#banner")).to_contain_text("The node is unreachable")
-    node.start()
+    ui_node.start()
     expect(page.locator("#banner")).to_be_hidden()
 
 
-def test_content_security_policy_is_enforced(browser, node):
+def test_content_security_policy_is_enforced(browser, ui_node):
     attempts = """(elsewhere) => {
         window.seen = [];
         addEventListener("securitypolicyviolation", (event) => seen.push(event.effectiveDirective));
@@ -215,9 +215,9 @@ def test_content_security_policy_is_enforced(browser, node):
         new Image().src = elsewhere;
     }"""
     with closing(browser.new_page()) as page:
-        page.goto(ui(node))
+        page.goto(ui(ui_node))
         page.locator("h1").wait_for()
-        page.evaluate(attempts, f"http://{HOST}:{node.dns_port}/")  # another port is another origin
+        page.evaluate(attempts, f"http://{HOST}:{ui_node.dns_port}/")  # another port is another origin
         wait_until(lambda: {"connect-src", "img-src"} <= set(page.evaluate("seen")), "both are refused")
         assert page.evaluate("seen").count("TypeError") == 2
         assert page.title() == "Zones · Aspen"

@@ -61,13 +61,13 @@ class Shop:
 
 
 @pytest.fixture
-def shop(node):
-    return Shop(node)
+def shop(ui_node):
+    return Shop(ui_node)
 
 
 @pytest.fixture
-def wide(browser, node):
-    with opened(browser, ui(node), WIDE) as page:
+def wide(browser, ui_node):
+    with opened(browser, ui(ui_node), WIDE) as page:
         yield page
 
 
@@ -226,8 +226,8 @@ def test_editing_with_the_keyboard_only(wide, shop):
     assert (len(shop.answers("api")), shop.answers("xn--gre-6ka8l", "TXT")) == (2, [])
 
 
-def test_bulk_edit_in_a_large_zone(wide, node):
-    shop = Shop(node, "".join(f"host-{at} A 10.0.{at // 250}.{at % 250}\n" for at in range(5_000)))
+def test_bulk_edit_in_a_large_zone(wide, ui_node):
+    shop = Shop(ui_node, "".join(f"host-{at} A 10.0.{at // 250}.{at % 250}\n" for at in range(5_000)))
     visit(wide, shop.place)
     expect(wide.get_by_role("table")).to_have_attribute("aria-rowcount", "5014")
     assert rows(wide, "Records of").count() < 400
@@ -238,7 +238,7 @@ def test_bulk_edit_in_a_large_zone(wide, node):
     wide.get_by_label("Filter by name").fill("10.0.7.")
     choose(wide, "Edit all 250", "Delete")
     save(wide, "250 changes")
-    assert api(node, "GET", shop.path)["records"] == 5_013 - 250
+    assert api(ui_node, "GET", shop.path)["records"] == 5_013 - 250
 
 
 def test_buttons_follow_token_permissions(page, shop):
@@ -266,8 +266,8 @@ ANNOTATED = """old A 192.0.2.8 ; in rack 7
 """
 
 
-def test_record_is_disabled_with_a_comment(page, node):
-    shop = Shop(node, ANNOTATED)
+def test_record_is_disabled_with_a_comment(page, ui_node):
+    shop = Shop(ui_node, ANNOTATED)
     visit(page, shop.place)
     button(page, "Edit api A 192.0.2.17").click()
     field(page, "Comment").fill("until Monday")
@@ -298,8 +298,8 @@ def test_comment_of_another_user_appears(wide, shop):
     assert cells(wide, "Comments")[0][2] == "by the window"
 
 
-def test_comment_is_shown_as_text(page, node):
-    shop = Shop(node, f"old A 192.0.2.8 ; {SCRIPT}\x1b\u202e{'x' * 300}\n")
+def test_comment_is_shown_as_text(page, ui_node):
+    shop = Shop(ui_node, f"old A 192.0.2.8 ; {SCRIPT}\x1b\u202e{'x' * 300}\n")
     visit(page, shop.place)
     shows(page, rf"; {SCRIPT}\x1b\xe2\x80\xae")
     button(page, "Edit old A").click()
@@ -307,8 +307,8 @@ def test_comment_is_shown_as_text(page, node):
     assert checkbox["x"] < page.viewport_size["width"]
 
 
-def test_inactive_rrsets_can_be_edited(wide, node):
-    shop = Shop(node, ANNOTATED)
+def test_inactive_rrsets_can_be_edited(wide, ui_node):
+    shop = Shop(ui_node, ANNOTATED)
     visit(wide, shop.place)
     edit(wide, "planned A", "192.0.2.10")
     button(wide, "Edit spare A").click()
@@ -318,5 +318,5 @@ def test_inactive_rrsets_can_be_edited(wide, node):
     shows(wide, "− old A ; in rack 7")
     save(wide, "3 changes")
     assert shop.answers("planned") + shop.answers("spare") == ["192.0.2.10", "192.0.2.9"]
-    listed = api(node, "GET", f"{shop.path}/records?inactive=true")["records"]
+    listed = api(ui_node, "GET", f"{shop.path}/records?inactive=true")["records"]
     assert [each["name"] for each in listed if "comments" in each] == [f"planned.{shop.name}."]

@@ -30,12 +30,12 @@ def stored(node, name: str, rrtype: str) -> dict[str, list[str]]:
     return {rrset.get("address", rrset["name"]): rrset["data"] for rrset in listed}
 
 
-def test_reverse_dns_from_network_to_ptr(page, node):
+def test_reverse_dns_from_network_to_ptr(page, ui_node):
     octet = page.viewport_size["width"] % 256
     prefix = f"10.{octet}"
     reverse = f"1.{octet}.10.in-addr.arpa"
     forward = f"office{octet}.example"
-    zone(node, forward, ("nas", "A", f"{prefix}.1.5"))
+    zone(ui_node, forward, ("nas", "A", f"{prefix}.1.5"))
 
     visit(page, f"zones?q={prefix}.0.0/22")
     link(page, "Create them").click()
@@ -46,7 +46,7 @@ def test_reverse_dns_from_network_to_ptr(page, node):
     button(page, "Create 4 reverse zones").click()
     expect(page.get_by_role("heading", name="Zones", exact=True)).to_be_visible()
     expect(rows(page, "Zones")).to_have_count(4)
-    assert stored(node, reverse, "MX") == {}
+    assert stored(ui_node, reverse, "MX") == {}
 
     link(page, reverse).click()
     add_record(page, f"{prefix}.1.9", "PTR", "Host name", "printer.other.example")
@@ -64,16 +64,16 @@ def test_reverse_dns_from_network_to_ptr(page, node):
     look(page, "rules-ptr")
     button(page, "Save 3 changes and 2 PTR records").click()
     shows(page, "Updated 2 PTR records.")
-    assert stored(node, reverse, "PTR") == {
+    assert stored(ui_node, reverse, "PTR") == {
         f"{prefix}.1.6": [f"nas.{forward}."],
         f"{prefix}.1.7": [f"camera.{forward}."],
         f"{prefix}.1.9": ["printer.other.example."],
     }
 
 
-def test_warnings_are_shown_and_fixed_before_saving(page, node):
+def test_warnings_are_shown_and_fixed_before_saving(page, ui_node):
     name = f"bakery{page.viewport_size['width']}.example"
-    zone(node, name, ("@", "MX", "0 ."), ("@", "TXT", "v=spf1 -all"))
+    zone(ui_node, name, ("@", "MX", "0 ."), ("@", "TXT", "v=spf1 -all"))
     visit(page, f"zones/{name}")
     button(page, "Edit @ SOA").click()
     field(page, "Contact").fill(f"dns@{name}")
@@ -85,16 +85,16 @@ def test_warnings_are_shown_and_fixed_before_saving(page, node):
     expect(page.get_by_text("forbids all sending")).to_have_count(0)
     button(page, "Save").click()
     shows(page, "Saved 4 changes.")
-    assert stored(node, name, "MX") == {f"{name}.": ["10 mx.provider.example."]}
-    assert stored(node, name, "TXT") == {f"{name}.": ['"v=spf1 mx -all"']}
-    assert stored(node, name, "SOA")[f"{name}."][0].split()[1] == f"dns.{name}."
+    assert stored(ui_node, name, "MX") == {f"{name}.": ["10 mx.provider.example."]}
+    assert stored(ui_node, name, "TXT") == {f"{name}.": ['"v=spf1 mx -all"']}
+    assert stored(ui_node, name, "SOA")[f"{name}."][0].split()[1] == f"dns.{name}."
     choose(page, "Actions", "Check zone")
     shows(page, f"ns1.{name} has no address record")
 
 
-def test_quick_save_stops_at_an_unseen_warning(browser, node):
-    zone(node, "shop.example")
-    with opened(browser, ui(node, "zones/shop.example")) as page:
+def test_quick_save_stops_at_an_unseen_warning(browser, ui_node):
+    zone(ui_node, "shop.example")
+    with opened(browser, ui(ui_node, "zones/shop.example")) as page:
         button(page, "Edit @ SOA").wait_for()
         page.clock.install()
         page.clock.pause_at(page.evaluate("Date.now()") / 1_000 + 1)  # No delayed dry run can start.
@@ -106,7 +106,7 @@ def test_quick_save_stops_at_an_unseen_warning(browser, node):
         shows(page, "Saved 1 change.")
 
 
-def test_reverse_zone_gets_no_registrar_advice(page, node):
+def test_reverse_zone_gets_no_registrar_advice(page, ui_node):
     octet = page.viewport_size["width"] % 256
     visit(page, "zones/new")
     page.get_by_label("Name servers").fill("ns.provider.example")

@@ -54,29 +54,34 @@ def press(page: Page, name: str, then: str = "") -> None:
         shows(page, then)
 
 
-def test_large_service_is_listed_in_full(page, node, own):
+def test_large_service_is_listed_in_full(page, ui_node, own):
     for number in range(200):
-        api(node, "PUT", f"/v1/services/{own}/i{number}?ttl_ms=600000", {"addresses": [f"192.0.2.{number}"]})
+        api(
+            ui_node,
+            "PUT",
+            f"/v1/services/{own}/i{number}?ttl_ms=600000",
+            {"addresses": [f"192.0.2.{number}"]},
+        )
     visit(page, f"services?q={own}")
     shows(page, "200 of 200 in DNS")
     expect(page.get_by_role("button", name=f"Drain {own}")).to_have_count(200)
-    api(node, "DELETE", f"/v1/kv?prefix=aspen/services/{own}/")
+    api(ui_node, "DELETE", f"/v1/kv?prefix=aspen/services/{own}/")
 
 
-def test_instances_are_drained_undrained_and_removed(page, node, own):
+def test_instances_are_drained_undrained_and_removed(page, ui_node, own):
     def register(name: str, last: int, **more: object) -> None:
         body = {"addresses": [f"192.0.2.{last}"], "port": 80, **more}
-        api(node, "PUT", f"/v1/services/{own}/{name}?ttl_ms=600000", body)
+        api(ui_node, "PUT", f"/v1/services/{own}/{name}?ttl_ms=600000", body)
 
     def in_dns(*lasts: int) -> None:
         name, wanted = f"{own}.service.aspen.local.", [f"192.0.2.{last}" for last in lasts]
-        wait_until(lambda: texts(node.dig(name, "A"), "A") == wanted, f"DNS has {wanted}")
+        wait_until(lambda: texts(ui_node.dig(name, "A"), "A") == wanted, f"DNS has {wanted}")
 
     register("a", 1, tags=["blue"])
     register("b", 2)
     register("c", 3, passing=False, output="503 from <b>/health</b>: " + "read-only " * 12)
-    put(node, f"aspen/services/{own}/d", b'{"addresses": ["2001:db8::4"], "port": 80}')  # nobody renews it
-    put(node, f"aspen/services/{own}/e", b"no instance")
+    put(ui_node, f"aspen/services/{own}/d", b'{"addresses": ["2001:db8::4"], "port": 80}')  # nobody renews it
+    put(ui_node, f"aspen/services/{own}/e", b"no instance")
     visit(page, f"services?q={own}")
     assert [row[1] for row in cells(page, "Instances")[1:]] == ["passing", "passing", "failing", "stale"]
     press(
@@ -93,7 +98,7 @@ def test_instances_are_drained_undrained_and_removed(page, node, own):
     press(page, f"Remove {own} d", f"Removed {own} / d")
     register("d", 4, passing=False)
     press(page, "Undo", "Could not undo")
-    api(node, "DELETE", f"/v1/services/{own}/d")
+    api(ui_node, "DELETE", f"/v1/services/{own}/d")
     press(page, f"Drain {own} b", "Drain the last healthy instance")
     look(page, "services-last")
     press(page, "Drain b", f"{own} / b is drained. New clients will get no address")
@@ -103,18 +108,20 @@ def test_instances_are_drained_undrained_and_removed(page, node, own):
     expect(rows(page, "Instances").locator("td:first-child")).to_have_text(["a", "c"])
     press(page, f"Undrain {own} a", "a is back in DNS")
     in_dns(1, 2)
-    press(page, "Register a service…", f"--addr {node.addr}")
-    visit(page, "services", token(node, f"see-{own}", read=[f"keys:aspen/services/{own}/"]))
+    press(page, "Register a service…", f"--addr {ui_node.addr}")
+    visit(page, "services", token(ui_node, f"see-{own}", read=[f"keys:aspen/services/{own}/"]))
     shows(page, "Draining requires write permission")
     expect(page.locator("main button")).to_have_count(0)
 
 
-def test_binary_keys_are_browsed_and_updated_live(page, node, own):
+def test_binary_keys_are_browsed_and_updated_live(page, ui_node, own):
     many = (base64.b64encode(f"{own}/many/{at}".encode()).decode() for at in range(100, 400))
     for _ in range(3):
-        api(node, "POST", "/v1/kv", {"pairs": [{"key": next(many), "value": ""} for _ in range(100)]})
-    put(node, f"{own}/{'größe' * 30}", b'{"id": 12345678901234567890, "a": "<img src=x>%s"}' % (b"y" * 300))
-    put(node, own.encode() + b"/\x00\xff", bytes(range(256)))
+        api(ui_node, "POST", "/v1/kv", {"pairs": [{"key": next(many), "value": ""} for _ in range(100)]})
+    put(
+        ui_node, f"{own}/{'größe' * 30}", b'{"id": 12345678901234567890, "a": "<img src=x>%s"}' % (b"y" * 300)
+    )
+    put(ui_node, own.encode() + b"/\x00\xff", bytes(range(256)))
     asked = []
     page.on("request", lambda request: asked.append(request.url))
     visit(page, f"keys/{own}/")
@@ -131,7 +138,7 @@ def test_binary_keys_are_browsed_and_updated_live(page, node, own):
     shows(page, "(2 bytes of binary data)")
     press(page, "Save", "Saved")
     assert downloaded(page, button(page, "Download")) == b"\0\1"
-    put(node, own.encode() + b"/\x00\xff", b"by another")
+    put(ui_node, own.encode() + b"/\x00\xff", b"by another")
     expect(value(page)).to_have_text("by another")
     expect(rows(page, "Changes")).to_have_count(2)
     link(page, "many/").click()
@@ -140,7 +147,7 @@ def test_binary_keys_are_browsed_and_updated_live(page, node, own):
     expect(rows(page, "Keys")).to_have_count(300)
 
 
-def test_a_value_is_compared_saved_after_a_conflict_and_undone(page, node, own):
+def test_a_value_is_compared_saved_after_a_conflict_and_undone(page, ui_node, own):
     key, typed = f"edit-{own}/süß", page.get_by_role("textbox", name="Value")
     visit(page, f"keys/edit-{own}/")
     press(page, "New key…")
@@ -153,30 +160,32 @@ def test_a_value_is_compared_saved_after_a_conflict_and_undone(page, node, own):
     typed.fill("a\nport=81\nz")
     page.reload()
     expect(page.locator(".difference li")).to_have_text(["a", "− port=80", "+ port=81", "z"])
-    put(node, key, b"a\nport=99\nz", "?ttl_ms=600000")
+    put(ui_node, key, b"a\nport=99\nz", "?ttl_ms=600000")
     press(page, "Save", "Conflict: someone else changed this key")
     look(page, "keys-conflict")
     press(page, "Save", "Choose which version")
     page.get_by_label("your version").check()
     press(page, "Save", f"Saved {key}.")
-    assert stored(node, key) == b"a\nport=81\nz"
+    assert stored(ui_node, key) == b"a\nport=81\nz"
     press(page, "Undo", f"Restored {key}.")
-    assert stored(node, key) == b"a\nport=99\nz"
+    assert stored(ui_node, key) == b"a\nport=99\nz"
     press(page, "Delete", "Key not found")
     page.keyboard.press("Control+z")
     expect(value(page)).to_contain_text("port=99")
-    lease = api(node, "GET", f"/v1/kv/{quote(key)}")["lease"]  # the first one has ended with its key
-    put(node, f"edit-{own}/lock", b"", f"?lease={lease}")
+    lease = api(ui_node, "GET", f"/v1/kv/{quote(key)}")["lease"]  # the first one has ended with its key
+    put(ui_node, f"edit-{own}/lock", b"", f"?lease={lease}")
     press(page, "Revoke lease…", "This deletes 2 keys")
     look(page, "keys-lease")
     press(page, "Delete 2 keys", f"Revoked lease {lease}")
-    assert stored(node, key) is None
+    assert stored(ui_node, key) is None
 
 
-def test_limited_token_edits_only_its_keys(page, node, own):
+def test_limited_token_edits_only_its_keys(page, ui_node, own):
     for folder in ("mine", "seen", "hidden"):
-        put(node, f"{folder}-{own}/a", b"1")
-    visit(page, "keys/", token(node, f"app-{own}", write=[f"keys:mine-{own}/"], read=[f"keys:seen-{own}/"]))
+        put(ui_node, f"{folder}-{own}/a", b"1")
+    visit(
+        page, "keys/", token(ui_node, f"app-{own}", write=[f"keys:mine-{own}/"], read=[f"keys:seen-{own}/"])
+    )
     expect(rows(page, "Keys").get_by_role("link")).to_have_text([f"mine-{own}/", f"seen-{own}/"])
     visit(page, f"keys/seen-{own}/?key=seen-{own}/a")
     shows(page, "Read-only access. Editing requires write permission for this key.")
@@ -184,18 +193,18 @@ def test_limited_token_edits_only_its_keys(page, node, own):
     visit(page, f"keys/mine-{own}/?key=mine-{own}/a")
     press(page, "Edit")
     page.get_by_role("textbox", name="Value").fill("2" * 30_000)
-    other = token(node, f"next-{own}", write=[f"keys:mine-{own}/"])
-    api(node, "DELETE", f"/v1/tokens/app-{own}")
+    other = token(ui_node, f"next-{own}", write=[f"keys:mine-{own}/"])
+    api(ui_node, "DELETE", f"/v1/tokens/app-{own}")
     press(page, "Sign in")
     enter(page.get_by_label("Token", exact=True), other)
     expect(button(page, f"next-{own}")).to_be_visible()
     press(page, "Save", "Saved")
-    assert stored(node, f"mine-{own}/a") == b"2" * 30_000
+    assert stored(ui_node, f"mine-{own}/a") == b"2" * 30_000
 
 
-def test_a_packet_is_decoded_and_its_key_denied(page, node):
+def test_a_packet_is_decoded_and_its_key_denied(page, ui_node):
     packet = sign("relay=https://ui.example./", more=("@ A 192.0.2.7", "note TXT \\<b\\>bold\\</b\\>"))
-    node.put(packet)
+    ui_node.put(packet)
     visit(page, "packets")
     expect(link(page, packet.z32)).to_be_visible()
     enter(page.get_by_label("Public key"), "too short")
@@ -213,21 +222,21 @@ def test_a_packet_is_decoded_and_its_key_denied(page, node):
     shows(page, "… is denied.")
     page.get_by_role("tab", name="Records").click()
     look(page, "packets")
-    assert api(node, "GET", "/v1/packets/denied")["keys"][packet.z32] == "Betrüger"
-    assert node.request("PUT", packet.path, packet.payload).status == 403
+    assert api(ui_node, "GET", "/v1/packets/denied")["keys"][packet.z32] == "Betrüger"
+    assert ui_node.request("PUT", packet.path, packet.payload).status == 403
     press(page, "Undo", "is no longer denied")
-    assert node.request("PUT", packet.path, packet.payload).status == 204
+    assert ui_node.request("PUT", packet.path, packet.payload).status == 204
     press(page, "Deny this key…")
     page.get_by_label("Also delete").check()
     press(page, "Deny", "An operator deleted the packet")
-    visit(page, f"packets/{'y' * 52}", token(node, packet.z32, read=["packets"]))
+    visit(page, f"packets/{'y' * 52}", token(ui_node, packet.z32, read=["packets"]))
     shows(page, "No packet found")
     expect(link(page, packet.z32)).to_be_visible()
     expect(button(page, re.compile("Deny|Allow"))).to_have_count(0)
 
 
-def test_tokens_and_tsig_keys_are_shown_once_and_withdrawn(page, node, own):
-    zone(node, f"{own}.example.")
+def test_tokens_and_tsig_keys_are_shown_once_and_withdrawn(page, ui_node, own):
+    zone(ui_node, f"{own}.example.")
     visit(page, "cluster/access")
     press(page, "New token…")
     enter(page.get_by_label("Name", exact=True), f"office-{own}")
@@ -239,14 +248,14 @@ def test_tokens_and_tsig_keys_are_shown_once_and_withdrawn(page, node, own):
     look(page, "access-token")
     press(page, "Create", "won’t be shown again")
     bearer = {"Authorization": f"Bearer {page.locator('dialog code').inner_text()}"}
-    told = node.request("GET", "/v1/tokens/self", None, bearer).json
+    told = ui_node.request("GET", "/v1/tokens/self", None, bearer).json
     rights = [[f"zone:{own}.example"], ["keys:büro/"], ["_acme-challenge.* TXT"]]
     assert [told["write"], told["read"], told["only"]] == rights
     press(page, "Done")
     press(page, "New TSIG key…")
     page.keyboard.type(f"{own}.key\n")
     assert len(base64.b64decode(page.locator("dialog code").inner_text())) == 32
-    api(node, "PATCH", f"/v1/zones/{own}.example.", {"settings": {"transfer_keys": [f"{own}.key"]}})
+    api(ui_node, "PATCH", f"/v1/zones/{own}.example.", {"settings": {"transfer_keys": [f"{own}.key"]}})
     page.reload()
     shows(page, f"Write: {own}.example")
     look(page, "access")
@@ -256,5 +265,5 @@ def test_tokens_and_tsig_keys_are_shown_once_and_withdrawn(page, node, own):
     press(page, f"Revoke office-{own}")
     page.get_by_role("dialog").get_by_role("button", name="Revoke").click()
     shows(page, f"Revoked office-{own}")
-    assert node.request("GET", "/v1/tokens/self", None, bearer).status == 403
-    assert own not in json.dumps(api(node, "GET", "/v1/tsig-keys"))
+    assert ui_node.request("GET", "/v1/tokens/self", None, bearer).status == 403
+    assert own not in json.dumps(api(ui_node, "GET", "/v1/tsig-keys"))

@@ -38,33 +38,33 @@ def override_and_hide(page: Page) -> None:
     shows(page, "the zone has 192.0.2.1")
 
 
-def test_variant_is_edited_in_one_table(page, node):
+def test_variant_is_edited_in_one_table(page, ui_node):
     width = page.viewport_size["width"]
     name = f"split{width}.example"
     view = f"office{width}"
     variant = f"{name}..{view}"
     client = f"10.{width % 256}.0.7"
-    zone(node, name, ("ns1", "A", "192.0.2.53"), ("www", "A", "192.0.2.1"), ("old", "A", "192.0.2.9"))
+    zone(ui_node, name, ("ns1", "A", "192.0.2.53"), ("www", "A", "192.0.2.1"), ("old", "A", "192.0.2.9"))
     create_view(page, view, f"10.{width % 256}.0.0/16")
 
     visit(page, f"zones/{name}.")
     choose(page, "View: none", view)
     override_and_hide(page)
-    assert differences(node, variant) == {"old": "hidden", "www": "overridden"}
-    assert [rrset.to_text().split()[-1] for rrset in node.dig(f"www.{name}", "A").answer] == ["192.0.2.1"]
+    assert differences(ui_node, variant) == {"old": "hidden", "www": "overridden"}
+    assert [rrset.to_text().split()[-1] for rrset in ui_node.dig(f"www.{name}", "A").answer] == ["192.0.2.1"]
     look(page, "views-records")
 
     page.get_by_label("Only differences").check()
     expect(rows(page, "Records of")).to_have_count(2)
     button(page, "Reset old A").click()
     save(page, "1 change")
-    assert differences(node, variant) == {"www": "overridden"}
+    assert differences(ui_node, variant) == {"www": "overridden"}
 
     button(page, "Undo").click()
     shows(page, "This immediately removes 1 record")
     page.get_by_role("dialog").get_by_role("button", name="Undo").click()
     shows(page, "Undid the change.")
-    assert differences(node, variant) == {"old": "hidden", "www": "overridden"}
+    assert differences(ui_node, variant) == {"old": "hidden", "www": "overridden"}
     link(page, "History").click()
     shows(page, "(hidden in this view)")
 

@@ -49,7 +49,7 @@ def registry():
 
 
 @pytest.fixture(scope="module")
-def node(tmp_path_factory, registry):
+def ui_node(tmp_path_factory, registry):
     settings = {"ASPEN_DNS_SERVER_RESOLVERS": registry.address, "ASPEN_DNS_SERVER_QUERY_LOG_EVERY": "2"}
     with running(tmp_path_factory.mktemp("ui"), 1, settings=settings) as one:
         yield one.nodes[0]
@@ -69,7 +69,7 @@ def pick(page, text: str, encoding: str = "utf-8") -> None:
     page.get_by_label("Zone file").set_input_files(file)
 
 
-def test_web_server_mail_and_signed_delegation_of_a_bakery(page, node, registry, name):
+def test_web_server_mail_and_signed_delegation_of_a_bakery(page, ui_node, registry, name):
     registry.rcode = NXDOMAIN
     link(page, "New zone").click()
     page.get_by_label("Domain name").fill(f"https://www.{name}/")
@@ -83,8 +83,8 @@ def test_web_server_mail_and_signed_delegation_of_a_bakery(page, node, registry,
     button(page, f"Create {name}").click()
     shows(page, "The domain is new, so you can add its DS record now")
     look(page, "registrar")
-    assert answers(node, f"www.{name}")[-1] == "192.0.2.80"
-    assert answers(node, name, "MX") == ["10 mail.provider.example."]
+    assert answers(ui_node, f"www.{name}")[-1] == "192.0.2.80"
+    assert answers(ui_node, name, "MX") == ["10 mail.provider.example."]
 
     link(page, "All steps").click()
     page.context.grant_permissions(["clipboard-read", "clipboard-write"])
@@ -100,7 +100,7 @@ def test_web_server_mail_and_signed_delegation_of_a_bakery(page, node, registry,
     registry.records[f"{name}.", "DS"] = [" ".join(fields)]
     button(page, "Check now").click()
     expect(page.locator(".steps .done")).to_have_count(4)
-    assert {each["state"] for each in api(node, "GET", f"/v1/zones/{name}/dnssec")["steps"]} == {"done"}
+    assert {each["state"] for each in api(ui_node, "GET", f"/v1/zones/{name}/dnssec")["steps"]} == {"done"}
 
     choose(page, "Actions", "Delete")
     shows(page, "may still have a DS record")
@@ -108,14 +108,14 @@ def test_web_server_mail_and_signed_delegation_of_a_bakery(page, node, registry,
     page.get_by_label("to confirm").fill(name)
     assert b"192.0.2.80" in downloaded(page, button(page, "Delete zone"))
     shows(page, f"Deleted {name}")
-    assert not answers(node, name)
+    assert not answers(ui_node, name)
     button(page, "Undo").click()
     shows(page, f"Restored {name}")
-    assert answers(node, name) == ["192.0.2.80"]
+    assert answers(ui_node, name) == ["192.0.2.80"]
 
 
-def test_signing_waits_for_caches_if_the_domain_is_known(page, node, registry, name):
-    zone(node, name)
+def test_signing_waits_for_caches_if_the_domain_is_known(page, ui_node, registry, name):
+    zone(ui_node, name)
     registry.rcode = NOERROR
     visit(page, f"zones/{name}/signing")
     button(page, "Enable DNSSEC").click()
@@ -141,10 +141,10 @@ def test_signing_waits_for_caches_if_the_domain_is_known(page, node, registry, n
     button(page, "Disable immediately").click()
     button(page, "Disable DNSSEC now").click()
     expect(button(page, "Enable DNSSEC")).to_be_visible()
-    assert not answers(node, name, "DNSKEY")
+    assert not answers(ui_node, name, "DNSKEY")
 
 
-def test_files_are_shown_before_they_are_imported(page, node, name):
+def test_files_are_shown_before_they_are_imported(page, ui_node, name):
     visit(page, "zones/new/file")
     pick(page, FILE.format(name, "nowhere"))
     shows(page, "Line 5: ")
@@ -159,19 +159,19 @@ def test_files_are_shown_before_they_are_imported(page, node, name):
     look(page, "import")
     page.get_by_role("button", name="Import", exact=True).click()
     shows(page, "Imported export.txt")
-    assert answers(node, f"www.{name}") == ["192.0.2.2"]
+    assert answers(ui_node, f"www.{name}") == ["192.0.2.2"]
     button(page, "Undo").click()
     shows(page, "Undid the import")
     choose(page, "Actions", "Disable")
     shows(page, f"Disabled {name}")
-    assert not answers(node, f"www.{name}")
+    assert not answers(ui_node, f"www.{name}")
     button(page, "Undo").click()
     shows(page, f"Enabled {name}")
-    assert answers(node, f"www.{name}") == ["192.0.2.1"]
+    assert answers(ui_node, f"www.{name}") == ["192.0.2.1"]
 
 
 @pytest.mark.parametrize("page_width", [NARROW])
-def test_a_catalog_is_consumed(page, node, single, name):
+def test_a_catalog_is_consumed(page, ui_node, single, name):
     (other,) = single.nodes
     catalog = f"catalog-{name}"
     zone(other, catalog, ("version", "TXT", "2"), ("member.zones", "PTR", f"{name}."))
@@ -183,7 +183,7 @@ def test_a_catalog_is_consumed(page, node, single, name):
     look(page, "catalog")
     enter(page.get_by_label("Server addresses"), f"{HOST}:{other.dns_port}")
     shows(page, "1 member listed.")
-    assert answers(node, f"www.{name}") == ["192.0.2.9"]
+    assert answers(ui_node, f"www.{name}") == ["192.0.2.9"]
     api(
         other, "POST", f"/v1/zones/{catalog}/records", {"changes": [{"op": "delete", "name": "member.zones"}]}
     )
@@ -197,7 +197,7 @@ def test_a_catalog_is_consumed(page, node, single, name):
     shows(page, f"Stopped consuming {catalog}")
 
 
-def test_a_zone_is_copied_by_and_from_another_server(page, node, single, name, tmp_path):
+def test_a_zone_is_copied_by_and_from_another_server(page, ui_node, single, name, tmp_path):
     (other,) = single.nodes
     zone(other, name, ("www", "A", "192.0.2.9"))
     api(other, "PATCH", f"/v1/zones/{name}", {"settings": {"transfer_keys": [name]}})
@@ -217,7 +217,7 @@ def test_a_zone_is_copied_by_and_from_another_server(page, node, single, name, t
     shows(page, f"Transferred {name} at serial")
     button(page, "Promote to primary").click()
     shows(page, "is now a primary zone")
-    assert answers(node, f"www.{name}") == ["192.0.2.9"]
+    assert answers(ui_node, f"www.{name}") == ["192.0.2.9"]
 
     button(page, "Add secondary").click()
     enter(page.get_by_label("IP address"), secondary := f"{HOST}:{other.dns_port}")
@@ -231,7 +231,7 @@ def test_a_zone_is_copied_by_and_from_another_server(page, node, single, name, t
     page.keyboard.press("Escape")
     key, secret = re.findall(r'name: (\S+)\n.*\n  secret: "(.*)"', lines)[0]
     api(other, "PUT", f"/v1/tsig-keys/{key}", {"secret": secret})
-    api(other, "POST", f"/v1/zones/{name}/import?from={HOST}:{node.dns_port}%23{key}")
+    api(other, "POST", f"/v1/zones/{name}/import?from={HOST}:{ui_node.dns_port}%23{key}")
     assert cells(page, "Secondaries")[0][:2] == [secondary, key]
     page.get_by_label("Allow queries from").fill("127.0.0.0/8")
     page.reload()
@@ -240,39 +240,42 @@ def test_a_zone_is_copied_by_and_from_another_server(page, node, single, name, t
     shows(page, "Saved 1 change")
     button(page, "Remove").click()
     shows(page, "No secondaries")
-    now = api(node, "GET", f"/v1/zones/{name}")["settings"]
+    now = api(ui_node, "GET", f"/v1/zones/{name}")["settings"]
     assert (now["query_acl"], now["notify"], now["transfer_keys"]) == (["127.0.0.0/8"], [], [])
 
 
-def test_settings_turn_on_address_rotation(page, node, name):
-    zone(node, name)
+def test_settings_turn_on_address_rotation(page, ui_node, name):
+    zone(ui_node, name)
     visit(page, f"zones/{name}/settings")
     page.get_by_label("Rotate addresses").select_option("on")
     button(page, "Save 1 change").click()
     shows(page, "Saved 1 change")
-    assert api(node, "GET", f"/v1/zones/{name}")["settings"]["rotate_addresses"] is True
+    assert api(ui_node, "GET", f"/v1/zones/{name}")["settings"]["rotate_addresses"] is True
 
 
-def test_settings_keep_the_types_of_a_self_rule_together(page, node, name):
-    zone(node, name)
+def test_settings_keep_the_types_of_a_self_rule_together(page, ui_node, name):
+    zone(ui_node, name)
     visit(page, f"zones/{name}/settings")
     page.get_by_label("Keys that may update their own name").fill("*.lan A,AAAA; pc.lan TXT")
     button(page, "Save 1 change").click()
     shows(page, "Saved 1 change")
-    assert api(node, "GET", f"/v1/zones/{name}")["settings"]["update_self"] == ["*.lan A,AAAA", "pc.lan TXT"]
+    assert api(ui_node, "GET", f"/v1/zones/{name}")["settings"]["update_self"] == [
+        "*.lan A,AAAA",
+        "pc.lan TXT",
+    ]
 
 
-def test_key_list_shows_the_zones_of_self_rules(page, node, name):
-    zone(node, name)
-    api(node, "PUT", f"/v1/tsig-keys/pc.{name}", {})
-    api(node, "PATCH", f"/v1/zones/{name}", {"settings": {"update_self": [f"*.{name} A"]}})
+def test_key_list_shows_the_zones_of_self_rules(page, ui_node, name):
+    zone(ui_node, name)
+    api(ui_node, "PUT", f"/v1/tsig-keys/pc.{name}", {})
+    api(ui_node, "PATCH", f"/v1/zones/{name}", {"settings": {"update_self": [f"*.{name} A"]}})
     visit(page, "cluster/access")
     button(page, f"Remove pc.{name}").click()
     shows(page, f"Transfers and updates of {name} that use this key")
 
 
-def test_settings_warn_of_unsigned_updates(page, node, name):
-    zone(node, name)
+def test_settings_warn_of_unsigned_updates(page, ui_node, name):
+    zone(ui_node, name)
     visit(page, f"zones/{name}/settings")
     page.get_by_label("Allow dynamic updates from").fill("::/0")
     button(page, "Save 1 change").click()
@@ -281,15 +284,15 @@ def test_settings_warn_of_unsigned_updates(page, node, name):
     look(page, "open-updates")
 
 
-def test_the_list_and_what_is_left_for_a_reader(page, node, name):
-    zone(node, name := f"xn--bcher-kva.{name}")
+def test_the_list_and_what_is_left_for_a_reader(page, ui_node, name):
+    zone(ui_node, name := f"xn--bcher-kva.{name}")
     for _ in range(10):
-        node.dig(name, "SOA")
+        ui_node.dig(name, "SOA")
     page.reload()
     look(page, "list")
     page.get_by_label("Filter zones").fill(f"www.{name.encode().decode('idna')}")
     assert [row[1:5] for row in cells(page, "Zones")] == [["active", "unsigned", "2", "10"]]
-    visit(page, "zones", token(node, name.split(".")[1], read=[f"zone:{name}"]))
+    visit(page, "zones", token(ui_node, name.split(".")[1], read=[f"zone:{name}"]))
     assert len(cells(page, "Zones")) == 1
     expect(link(page, "New zone")).to_have_count(0)
     for part, why in (("signing", "Changing DNSSEC requires"), ("settings", "Editing requires")):
@@ -300,22 +303,22 @@ def test_the_list_and_what_is_left_for_a_reader(page, node, name):
 
 
 @pytest.mark.parametrize("page_width", [WIDE])
-def test_the_root_opens_and_the_catalog_needs_the_right_to_all_zones(page, node):
-    api(node, "POST", "/v1/zones", {"name": ".", "nameservers": ["ns.example."]})
+def test_the_root_opens_and_the_catalog_needs_the_right_to_all_zones(page, ui_node):
+    api(ui_node, "POST", "/v1/zones", {"name": ".", "nameservers": ["ns.example."]})
     visit(page, "zones/.")
     assert ["@", "NS", "ns.example."] in [row[:3] for row in cells(page, "Records of")]
-    api(node, "DELETE", "/v1/zones/...")
+    api(ui_node, "DELETE", "/v1/zones/...")
 
     api(
-        node,
+        ui_node,
         "POST",
         "/v1/zones/catalog.example/catalog",
-        {"settings": {"notify": [f"{HOST}:{node.dns_port}"]}},
+        {"settings": {"notify": [f"{HOST}:{ui_node.dns_port}"]}},
     )
-    visit(page, "zones/catalog.example", token(node, "catalog", write=["zone:catalog.example"]))
+    visit(page, "zones/catalog.example", token(ui_node, "catalog", write=["zone:catalog.example"]))
     shows(page, "requires write permission for all zones")
     sort_buttons = ["Name", "Type", "Value", "TTL"]
     expect(page.locator("main").get_by_role("button")).to_have_text(["Actions", *sort_buttons])
-    api(node, "DELETE", "/v1/zones/catalog.example")
+    api(ui_node, "DELETE", "/v1/zones/catalog.example")
     shows(page, "Restoring this zone requires")
     expect(button(page, "Restore zone")).to_have_count(0)
