@@ -21,13 +21,13 @@ def blocks(kind: str) -> list[str]:
 
 
 @needs("curl")
-def test_documented_commands_work(request, node, tmp_path):
-    printed = [run(block, tmp_path, node.ports) for block in blocks_for(request)["how-to/pkarr.md"]]
+def test_documented_commands_work(request, single_node, tmp_path):
+    printed = [run(block, tmp_path, single_node.ports) for block in blocks_for(request)["how-to/pkarr.md"]]
     assert "signature verified" in printed[0]
     assert "answer 1 of 1: " in printed[1]
     assert "deleted all records of" in printed[2]
     key = printed[0].splitlines()[0]
-    assert node.request("GET", f"/pkarr/{key}").status == 404
+    assert single_node.request("GET", f"/pkarr/{key}").status == 404
 
 
 def test_settings_on_the_pages_exist():
@@ -37,11 +37,11 @@ def test_settings_on_the_pages_exist():
             assert {f"{section}.{name}" for name in values} <= types.keys()
 
 
-def test_python_example_fetches_a_packet(node, tmp_path):
+def test_python_example_fetches_a_packet(single_node, tmp_path):
     script = "aspen pkarr publish --key bob.key '@ A 192.0.2.1' >/dev/null; aspen pkarr show bob.key"
-    key = run(script, tmp_path, node.ports).strip()
+    key = run(script, tmp_path, single_node.ports).strip()
     (code,) = blocks("python")
     example = {}
     exec(code, example)
-    url = f"http://127.0.0.1:{node.ports['http']}/pkarr"
+    url = f"http://127.0.0.1:{single_node.ports['http']}/pkarr"
     assert asyncio.run(example["fetch_packet"](url, decode_key(key))).z32 == key

@@ -61,44 +61,46 @@ def test_other_types_keep_their_order(rotating):
     assert first_records(rotating, "www.rotating.example", "TXT") == {'"one"'}
 
 
-def test_rotation_is_off_by_default(node):
-    assert create(node, "plain.example")["settings"]["rotate_addresses"] is False
-    assert first_records(node, "www.plain.example") == {"192.0.2.1"}
+def test_rotation_is_off_by_default(single_node):
+    assert create(single_node, "plain.example")["settings"]["rotate_addresses"] is False
+    assert first_records(single_node, "www.plain.example") == {"192.0.2.1"}
 
 
-def test_setting_takes_effect_despite_cached_answers(node):
-    create(node, "switched.example")
+def test_setting_takes_effect_despite_cached_answers(single_node):
+    create(single_node, "switched.example")
     for option, count in (("--rotate-addresses", 3), ("--no-rotate-addresses", 1)):
-        node.cli_json("zone", "configure", "switched.example", option)
-        wait_until(lambda count=count: len(first_records(node, "www.switched.example")) == count, option)
+        single_node.cli_json("zone", "configure", "switched.example", option)
+        wait_until(
+            lambda count=count: len(first_records(single_node, "www.switched.example")) == count, option
+        )
 
 
-def test_rotated_answers_validate(node):
-    create(node, "signed.example", "--rotate-addresses")
-    node.cli_json("zone", "secure", "signed.example")
-    keys = wait_until(lambda: node.dig("signed.example", "DNSKEY").answer, "the zone is signed")[0]
+def test_rotated_answers_validate(single_node):
+    create(single_node, "signed.example", "--rotate-addresses")
+    single_node.cli_json("zone", "secure", "signed.example")
+    keys = wait_until(lambda: single_node.dig("signed.example", "DNSKEY").answer, "the zone is signed")[0]
     query = dns.message.make_query("www.signed.example", "A", want_dnssec=True)
     first = set()
     for _ in range(12):
-        records, signatures = dns.query.udp(query, HOST, 30, node.dns_port).answer
+        records, signatures = dns.query.udp(query, HOST, 30, single_node.dns_port).answer
         dns.dnssec.validate(records, signatures, {keys.name: keys})
         first.add(records[0].address)
     assert first == set(ADDRESSES["A"])
 
 
-def test_secondary_zone_keeps_rotating_after_a_transfer(node, tmp_path):
-    with Knot(tmp_path, key=False, notified=[node.dns_port]) as primary:
+def test_secondary_zone_keeps_rotating_after_a_transfer(single_node, tmp_path):
+    with Knot(tmp_path, key=False, notified=[single_node.dns_port]) as primary:
         primary.publish(1, RECORDS)
         primary.wait_serial(1)
-        node.cli_json("zone", "secondary", ZONE, "--primary", primary.address)
-        node.cli_json("zone", "configure", ZONE, "--rotate-addresses")
+        single_node.cli_json("zone", "secondary", ZONE, "--primary", primary.address)
+        single_node.cli_json("zone", "configure", ZONE, "--rotate-addresses")
         primary.publish(2, [*RECORDS, "new A 192.0.2.9"])
-        wait_until(lambda: node.dig(f"new.{ZONE}", "A").answer, "the change has arrived")
-    assert first_records(node, f"www.{ZONE}") == set(ADDRESSES["A"])
+        wait_until(lambda: single_node.dig(f"new.{ZONE}", "A").answer, "the change has arrived")
+    assert first_records(single_node, f"www.{ZONE}") == set(ADDRESSES["A"])
 
 
-def test_undoing_a_deletion_restores_the_setting(node):
-    create(node, "deleted.example", "--rotate-addresses")
-    node.cli_json("zone", "delete", "deleted.example")
-    node.cli_json("zone", "undo", "deleted.example", "--yes")
-    assert node.cli_json("zone", "show", "deleted.example")["settings"]["rotate_addresses"] is True
+def test_undoing_a_deletion_restores_the_setting(single_node):
+    create(single_node, "deleted.example", "--rotate-addresses")
+    single_node.cli_json("zone", "delete", "deleted.example")
+    single_node.cli_json("zone", "undo", "deleted.example", "--yes")
+    assert single_node.cli_json("zone", "show", "deleted.example")["settings"]["rotate_addresses"] is True

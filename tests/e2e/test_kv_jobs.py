@@ -64,13 +64,13 @@ def start(tmp_path):
 
 
 @pytest.fixture
-def kv(start, node):
-    return lambda *arguments, **options: start([node], *arguments, **options)
+def kv(start, single_node):
+    return lambda *arguments, **options: start([single_node], *arguments, **options)
 
 
 @pytest.fixture
-def client(node):
-    with SyncClient([node.addr]) as client:
+def client(single_node):
+    with SyncClient([single_node.addr]) as client:
         yield client
 
 
@@ -170,10 +170,10 @@ def test_command_ends_before_the_next_holder_starts(kv, client, name, fault):
         assert (alive(pids), holder.lines()[1:]) == ([], ["term"])
 
 
-def test_unreachable_cluster_stops_the_command(kv, node, name):
+def test_unreachable_cluster_stops_the_command(kv, single_node, name):
     holder = kv("lock", name, "--ttl", "2", "--", "sh", "-c", STUBBORN)
     pids = holder.pids()
-    with node.paused():
+    with single_node.paused():
         holder.ends_with(Exit.OUTCOME_UNKNOWN, "could not be renewed")
     assert alive(pids) == []
 
@@ -230,8 +230,8 @@ def interactive_shell(addr: str):
 
 
 @pytest.mark.parametrize("redirection", ["", "| cat"])
-def test_lock_supports_job_control(node, redirection):
-    with interactive_shell(node.addr) as shell:
+def test_lock_supports_job_control(single_node, redirection):
+    with interactive_shell(single_node.addr) as shell:
         shell.type(f"aspen kv lock tty --ttl 1h -- sed -u s/^/got:/ {redirection}\n", "sed")
         shell.type("one\n", "got:one")
         shell.type("\x1a", "Stopped")  # Ctrl-Z

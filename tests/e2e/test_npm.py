@@ -21,12 +21,12 @@ def client(relay: str, *arguments: str) -> dict:
     return json.loads(subprocess.check_output(command, timeout=60))
 
 
-def test_the_npm_client_publishes_at_both_paths_and_reads_back(node):
+def test_the_npm_client_publishes_at_both_paths_and_reads_back(single_node):
     owner = Identity.generate()
     for prefix in ("", "/pkarr"):
         text = f"relay=https://npm.example.{prefix}"
-        report = client(node.addr + prefix, owner.seed.hex(), text)
+        report = client(single_node.addr + prefix, owner.seed.hex(), text)
         assert (report["status"], report["identical"], report["records"]) == (204, True, [text])
-        assert texts(node.dig(f"{owner.z32}.aspen.local.", "A"), "A") == ["192.0.2.7"]
-        assert texts(node.dig(f"_iroh.{owner.z32}.aspen.local.")) == [f'"{text}"']
-    assert client(node.addr, "--resolve", owner.endpoint_id.hex())["records"] == [text]
+        assert texts(single_node.dig(f"{owner.z32}.aspen.local.", "A"), "A") == ["192.0.2.7"]
+        assert texts(single_node.dig(f"_iroh.{owner.z32}.aspen.local.")) == [f'"{text}"']
+    assert client(single_node.addr, "--resolve", owner.endpoint_id.hex())["records"] == [text]

@@ -125,7 +125,7 @@ def test_octodns_creates_a_zone_and_keeps_it_up_to_date(request, cluster, tmp_pa
 
 
 @needs("octodns-sync")
-def test_octodns_converges_on_a_variant(request, node, tmp_path):
+def test_octodns_converges_on_a_variant(request, single_node, tmp_path):
     ((settings,),) = blocks_for(request).values()
     variant = "example.org..internal"
     public = [
@@ -136,24 +136,24 @@ def test_octodns_converges_on_a_variant(request, node, tmp_path):
         "--record",
         "old A 192.0.2.9",
     ]
-    node.cli_json("zone", "create", "example.org", "--ns", NS, *public)
-    node.cli_json("view", "set", "internal", "--network", "10.0.0.0/8")
-    token = node.cli_json("token", "create", "internal", "--write", f"zone:{variant}")["token"]
+    single_node.cli_json("zone", "create", "example.org", "--ns", NS, *public)
+    single_node.cli_json("view", "set", "internal", "--network", "10.0.0.0/8")
+    token = single_node.cli_json("token", "create", "internal", "--write", f"zone:{variant}")["token"]
     records = {"mail": {"type": "A", "value": "192.0.2.5"}, "www": {"type": "CNAME", "value": "web.test."}}
     (tmp_path / "internal").mkdir()
     (tmp_path / "internal" / "example.org.yaml").write_text(json.dumps(records))
     command = f"ASPEN_KEY={token} octodns-sync --config-file octodns.yaml --doit"
     sync = f"cat >octodns.yaml <<END\n{settings}END\n{command}"
 
-    shell(node, tmp_path, sync)
-    assert "No changes were planned" in shell(node, tmp_path, sync)
-    differences = node.cli_json("zone", "diff", variant)["records"]
+    shell(single_node, tmp_path, sync)
+    assert "No changes were planned" in shell(single_node, tmp_path, sync)
+    differences = single_node.cli_json("zone", "diff", variant)["records"]
     assert [(each["name"], each["type"], each["state"]) for each in differences] == [
         ("old.example.org.", "A", "hidden"),
         ("www.example.org.", "A", "hidden"),
         ("www.example.org.", "CNAME", "added"),
     ]
-    assert texts(node.dig("www.example.org", "A"), "A") == ["192.0.2.1"]
+    assert texts(single_node.dig("www.example.org", "A"), "A") == ["192.0.2.1"]
 
 
 # lexicon finds the zone through the system resolver, and has no option to use another one.

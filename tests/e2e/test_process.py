@@ -20,27 +20,29 @@ pytestmark = pytest.mark.slow
 TOKEN = "e2e-token-0b1946ac92492d23"
 
 
-def test_node_locks_its_data_stops_cleanly_and_restarts(single, node):
+def test_node_locks_its_data_stops_cleanly_and_restarts(single, single_node):
     packet = sign("kept=yes")
-    session = node.pid
-    with closing(StatusPage.open(node.data_dir / "status.page")) as page:
-        assert page.worker_count == len(node.workers_alive()) == 1
+    session = single_node.pid
+    with closing(StatusPage.open(single_node.data_dir / "status.page")) as page:
+        assert page.worker_count == len(single_node.workers_alive()) == 1
         generation = page.generation
-        assert node.put(packet).status == 204
+        assert single_node.put(packet).status == 204
         wait_until(lambda: page.generation > generation, "the status page reflects the change")
-    assert node.request("PUT", "/v1/kv/kept", b"yes").status in (200, 201, 204)
-    second = subprocess.run(node.command(), env=node.environment(), capture_output=True, timeout=60)
+    assert single_node.request("PUT", "/v1/kv/kept", b"yes").status in (200, 201, 204)
+    second = subprocess.run(
+        single_node.command(), env=single_node.environment(), capture_output=True, timeout=60
+    )
     output = (second.stderr + second.stdout).decode()
     assert second.returncode != 0
-    assert str(node.pid) in output, "a second process names the owner of the lock"
+    assert str(single_node.pid) in output, "a second process names the owner of the lock"
     assert "Traceback" not in output
-    assert node.ready()
-    assert node.stop() == 0
+    assert single_node.ready()
+    assert single_node.stop() == 0
     wait_until(lambda: not session_members(session), "all of the node's processes have ended", timeout_s=30)
     single.restore()
-    assert node.stored(packet)
-    assert node.resolves(packet)
-    assert node.read("kept") == (200, b"yes")
+    assert single_node.stored(packet)
+    assert single_node.resolves(packet)
+    assert single_node.read("kept") == (200, b"yes")
 
 
 def test_stopping_leader_transfers_leadership(tmp_path):
@@ -54,16 +56,16 @@ def test_stopping_leader_transfers_leadership(tmp_path):
         assert [node.log().count("pre_candidate") for node in others] == pre_vote_counts
 
 
-def test_a_killed_worker_is_replaced(node):
+def test_a_killed_worker_is_replaced(single_node):
     packet = sign("answered=still")
-    assert node.put(packet).status == 204
-    (worker,) = node.workers_alive()
+    assert single_node.put(packet).status == 204
+    (worker,) = single_node.workers_alive()
     os.kill(worker, signal.SIGKILL)
-    wait_until(lambda: node.workers_alive() - {worker}, "another worker has started", timeout_s=30)
+    wait_until(lambda: single_node.workers_alive() - {worker}, "another worker has started", timeout_s=30)
     # The socket's queue outlives the worker, so a pending query is answered within the timeout.
-    wait_until(lambda: node.resolves(packet), "the new worker answers", timeout_s=30)
-    assert node.alive
-    assert len(node.workers_alive()) == 1
+    wait_until(lambda: single_node.resolves(packet), "the new worker answers", timeout_s=30)
+    assert single_node.alive
+    assert len(single_node.workers_alive()) == 1
 
 
 def test_ctrl_c_stops_the_dev_cluster(tmp_path):

@@ -19,7 +19,7 @@ PUBLIC += ("/health", "/readyz", "/openapi.json", "/ui")  # the dashboard fetche
 
 
 @contextmanager
-def single_node(folder, host: str, **settings: str):
+def running_node(folder, host: str, **settings: str):
     """Run a single-node cluster whose HTTP listener is bound to this host."""
     node = NodeProcess(1, folder / "node", cookie=f"e2e-security-{os.urandom(8).hex()}")
     command = [*node.command(), "--init"]
@@ -33,7 +33,7 @@ def single_node(folder, host: str, **settings: str):
 
 @pytest.fixture(scope="module")
 def guarded_node(tmp_path_factory):
-    with single_node(tmp_path_factory.mktemp("guarded"), HOST, ASPEN_ADMIN_TOKEN=TOKEN) as one:
+    with running_node(tmp_path_factory.mktemp("guarded"), HOST, ASPEN_ADMIN_TOKEN=TOKEN) as one:
         yield one
 
 
@@ -117,7 +117,7 @@ def test_admin_routes_require_the_token_and_reject_cross_origin_requests(guarded
 
 def test_public_listener_without_a_token_has_no_admin_routes(tmp_path):
     """This holds even for local clients and for `Host: localhost`."""
-    with single_node(tmp_path, "0.0.0.0") as open_node:
+    with running_node(tmp_path, "0.0.0.0") as open_node:
         for path in ("/v1/cluster/status", "/v1/kv", "/metrics", "/v1/peers", "/cluster-ticket"):
             assert open_node.request("GET", path, headers={"Host": "localhost"}).status == 404
         assert "not served: http_addr is open to the network" in open_node.log()

@@ -83,24 +83,24 @@ def assert_stays(nodes, name: str, address: str) -> None:
         time.sleep(0.05)
 
 
-def test_an_instance_is_in_dns_while_its_check_passes(single, node, register):
+def test_an_instance_is_in_dns_while_its_check_passes(single, single_node, register):
     with socket.create_server((HOST, 0)) as listener:
         port = listener.getsockname()[1]
         where = f"--address {HOST} --address 2001:db8::1 --port {port}"
         process = register(single, f"web --id a {where} --tag blue --check tcp --weight 7")
         assert process.next_line() == {"service": "web", "id": "a", "passing": True, "output": ""}
         wait_served(single, "web", HOST)
-        assert answer(node, "web", "AAAA") == ["2001:db8::1"]
-        assert answer(node, "blue.web") == answer(node, "a.id.web") == [HOST]
+        assert answer(single_node, "web", "AAAA") == ["2001:db8::1"]
+        assert answer(single_node, "blue.web") == answer(single_node, "a.id.web") == [HOST]
         for name in ("_web._tcp", "web"):
-            assert answer(node, name, "SRV") == [f"1 7 {port} a.id.web.{SERVICE_DOMAIN}"]
-        assert node.dig(f"green.web.{SERVICE_DOMAIN}", "A").rcode() == dns.rcode.NXDOMAIN
+            assert answer(single_node, name, "SRV") == [f"1 7 {port} a.id.web.{SERVICE_DOMAIN}"]
+        assert single_node.dig(f"green.web.{SERVICE_DOMAIN}", "A").rcode() == dns.rcode.NXDOMAIN
     assert process.next_line()["passing"] is False
     wait_served(single, "web")
-    shown = node.request("GET", "/v1/services/web").json["instances"]
+    shown = single_node.request("GET", "/v1/services/web").json["instances"]
     assert [(each["id"], each["passing"]) for each in shown] == [("a", False)]
     process.end()
-    assert "web" not in [each["name"] for each in node.request("GET", "/v1/services").json["services"]]
+    assert "web" not in [each["name"] for each in single_node.request("GET", "/v1/services").json["services"]]
 
 
 def test_drain_and_undrain(single, register):
@@ -123,17 +123,19 @@ def test_drain_and_undrain(single, register):
     service("drain pool b", code=3)
 
 
-def test_answers_rotate_and_are_the_same_by_tcp(node):
+def test_answers_rotate_and_are_the_same_by_tcp(single_node):
     addresses = [f"192.0.2.{n}" for n in range(1, 6)]
     for address in addresses:
         body = {"addresses": [address]}
-        assert node.request("PUT", f"/v1/services/many/i{address[-1]}?ttl_ms=60000", body).status == 200
+        assert (
+            single_node.request("PUT", f"/v1/services/many/i{address[-1]}?ttl_ms=60000", body).status == 200
+        )
     for tcp in (False, True):
         wait_until(
-            lambda tcp=tcp: texts(node.dig(f"many.{SERVICE_DOMAIN}", "A", tcp=tcp), "A") == addresses,
+            lambda tcp=tcp: texts(single_node.dig(f"many.{SERVICE_DOMAIN}", "A", tcp=tcp), "A") == addresses,
             "all addresses are served",
         )
-    replies = [node.dig(f"many.{SERVICE_DOMAIN}", "A", tcp=tcp) for tcp in (False, True) * 40]
+    replies = [single_node.dig(f"many.{SERVICE_DOMAIN}", "A", tcp=tcp) for tcp in (False, True) * 40]
     for reply in replies:
         assert (dns.flags.AA in reply.flags, texts(reply, "A"), reply.answer[0].ttl) == (True, addresses, 5)
     assert {reply.answer[0][0].to_text() for reply in replies} == set(addresses)
@@ -164,25 +166,25 @@ def test_restarted_process_takes_over_its_instance_and_dead_one_expires(single, 
     wait_served(single, "shop", THREE)
 
 
-def test_waiting_process_takes_over_without_a_gap(single, node, register):
+def test_waiting_process_takes_over_without_a_gap(single, single_node, register):
     first = register(single, f"rolling --id a --address {ONE}")
     wait_served(single, "rolling", ONE)
     second = register(single, f"rolling --id a --address {TWO}")
     assert second.next_line()["registered"] is False
     second.send_signal(signal.SIGSTOP)  # The handover must not depend on the successor's next request.
     first.end()
-    [instance] = node.request("GET", "/v1/services/rolling").json["instances"]
+    [instance] = single_node.request("GET", "/v1/services/rolling").json["instances"]
     assert instance["addresses"] == [TWO]
 
 
-def test_stopped_successor_does_not_take_over(single, node, register):
+def test_stopped_successor_does_not_take_over(single, single_node, register):
     first = register(single, f"aborted --id a --address {ONE}")
     wait_served(single, "aborted", ONE)
     second = register(single, f"aborted --id a --address {TWO}")
     assert second.next_line()["registered"] is False
     second.end()
     first.end()
-    assert node.request("GET", "/v1/services/aborted").json["instances"] == []
+    assert single_node.request("GET", "/v1/services/aborted").json["instances"] == []
 
 
 def test_instances_survive_an_unreachable_node_and_a_failover(cluster, register):

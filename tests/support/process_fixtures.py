@@ -54,7 +54,8 @@ def single(_one):
 
 
 @pytest.fixture
-def node(single):
+def single_node(single):
+    """Return the node of `single`."""
     return single.nodes[0]
 
 

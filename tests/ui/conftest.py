@@ -29,9 +29,9 @@ def browser():
 
 
 @pytest.fixture
-def ui_node(single):
+def ui_node(single_node):
     """The node whose dashboard `page` opens. A module that needs other settings overrides this fixture."""
-    return single.nodes[0]
+    return single_node
 
 
 @pytest.fixture
