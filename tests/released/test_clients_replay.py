@@ -1,0 +1,215 @@
+"""Scripts and Python programs get what a release gave them, after upgrading the node and then the client.
+
+Each script runs three times: with the release's client and node, with its client and a current node, and with
+the current client and node.
+"""
+
+import json
+import re
+import shlex
+import subprocess
+import sys
+from functools import cache
+from pathlib import Path
+from typing import NamedTuple
+
+import pytest
+
+from tests.support import released
+from tests.support.e2e.cluster import environment_without_aspen
+from tests.support.released.differences import Accepted, differences, unexplained
+from tests.support.released.nodes import (
+    ADMIN_TOKEN,
+    NAME_SERVER,
+    isolated,
+    nightly_before,
+    node_of,
+    wait_for_level,
+)
+
+pytestmark = [pytest.mark.slow, pytest.mark.parametrize("release", nightly_before("0.2.0"))]
+
+ACCEPTED = [
+    # Wrong results
+    Accepted(
+        r"new client: record (get|list) .*stdout was '; www\S+ A: web\\n(.*)', is '\2'$",
+        "714f7384 printed comments among the records in a pipe, where scripts took them for records.",
+    ),
+    Accepted(
+        r"new client: kv scan .*--keys-only \|: .stdout was .*, is 'piped/a\\npiped/b\\n'$",
+        "`--keys-only` printed a table with a header and revisions.",
+        since="714f7384",
+    ),
+    # Releases that contradict each other. The newer one stands.
+    Accepted(
+        r"new client: --json dig .*\['qr', 'aa'\] became \['qr', 'aa', 'rd'\]",
+        "Queries have been released without and with the RD bit.",
+        since="714f7384",
+    ),
+    Accepted(
+        r"new client: --json zone key remove .*\.name was 'json', is 'json\.'",
+        "The name has been released without and with its final dot.",
+        since="f23540b",
+    ),
+    Accepted(
+        r"dig missing.*authority\[\] was 'json.test. 300 .*, is 'json.test. 3 ",
+        "A new zone's negative TTL has been released as 300 and as 3 seconds.",
+        since="f23540b",
+    ),
+]
+
+SCRIPT = """
+    kv put $name/a 1
+    kv put $name/b 'two words'
+    kv put $name/c 3 --if-revision 1
+    kv get $name/b |
+    kv get $name/missing
+    kv cas $name/a 1 2
+    kv cas $name/a 1 3
+    kv incr $name/a 5 |
+    kv scan --prefix $name/
+    kv scan --prefix $name/ --count |
+    kv scan --prefix $name/ --keys-only |
+    kv export --prefix $name/ |
+    kv watch --key $name/b --from 1 --count 1
+    kv delete $name/a
+    kv delete $name/a
+    kv delete $name/ --prefix
+    kv lease grant 600000
+    kv lease list
+    kv lease show 999999
+    zone create $name.test --ns ns.example. --record 'www A 192.0.2.1'
+    zone create $name.test --ns ns.example.
+    zone create bad..test --ns ns.example.
+    zone import imported.$name.test zone.txt
+    zone configure $name.test --transfer-acl 192.0.2.0/24 --default-ttl 90
+    record set mail.$name.test MX '10 mx.example.' --ttl 60
+    record set www.$name.test A 192.0.2.2 --add --ttl 3600
+    record set text.$name.test TXT '"two words"'
+    record set www.$name.test A not-an-address
+    record set www.elsewhere.test A 192.0.2.2
+    record get www.$name.test A |
+    record get www.imported.$name.test |
+    record get missing.$name.test
+    record list $name.test |
+    record list imported.$name.test --type A |
+    record delete www.$name.test A 192.0.2.1
+    zone export $name.test |
+    zone show $name.test
+    zone show missing.test
+    zone list
+    zone check $name.test
+    zone log $name.test
+    zone undo $name.test
+    dig www.$name.test A --short --server $dns |
+    dig www.$name.test --server $dns
+    dig missing.$name.test --server $dns
+    zone secure $name.test ~
+    zone dnssec $name.test ~
+    zone ds $name.test ~
+    zone dnssec-key list $name.test ~
+    zone unsecure $name.test --force ~
+    zone follow secondary.$name.test --primary $server
+    zone unfollow secondary.$name.test
+    zone key add $name
+    zone key list
+    zone key remove $name
+    zone delete imported.$name.test
+    token create $name --read keys:a
+    token list
+    token revoke $name
+    service list
+    service remove $name a
+    health ~
+    peers ~
+    cluster status ~
+    cluster ticket ~
+    cluster snapshot ~
+    cluster backup $name.backup ~
+    cluster promote 9
+"""
+"""Each command runs with and without `--json`. Without it, only the exit code is compared, unless the line
+ends in `|`, which marks output that is data. `~` marks JSON whose values differ from node to node."""
+ZONE_FILE = (
+    "@ 60 SOA ns.example. admin.example. 5 3600 600 86400 60\n@ 60 NS ns.example.\nwww 60 A 192.0.2.2 ; web\n"
+)
+USAGE_ERROR = 2
+PROGRAMS = Path(released.__file__).parent
+
+
+class Observed(NamedTuple):
+    script: list[tuple[str, dict]]
+    python: dict
+
+
+@pytest.fixture(scope="module")
+def observe(tmp_path_factory):
+    """Return a function that runs the script and the Python program. None stands for the current code."""
+
+    @cache
+    def run(client, version):
+        folder = tmp_path_factory.mktemp("stage")
+        node = node_of(version, folder)
+        node.init = True
+        with isolated(folder, node):
+            node.wait_ready()
+            wait_for_level(node, version)
+            results = run_program("use_client.py", client, node, node.addr, ADMIN_TOKEN)
+            return Observed(run_script(client, node), results)
+
+    return run
+
+
+def run_program(name, client, node, *arguments, given=""):
+    environment = environment_without_aspen() | {"ASPEN_ADDR": node.addr, "ASPEN_ADMIN_TOKEN": ADMIN_TOKEN}
+    if client:
+        environment["PYTHONPATH"] = str(client.tree())
+    command = [sys.executable, PROGRAMS / name, *arguments]
+    options = {"env": environment, "cwd": node.data_dir.parent, "capture_output": True, "text": True}
+    done = subprocess.run(command, input=given, timeout=300, check=False, **options)
+    assert done.returncode == 0, done.stderr
+    return json.loads(done.stdout)
+
+
+def run_script(client, node):
+    """Return what a script can see of each command."""
+    (node.data_dir.parent / "zone.txt").write_text(ZONE_FILE)
+    script = SCRIPT.replace("$server", NAME_SERVER).replace("$dns", f"{node.host}:{node.dns_port}")
+    lines = []
+    commands = []
+    # JSON comes first, because the other pass leaves zones behind that not every release can create.
+    for name, options in {"json": ["--json"], "piped": []}.items():
+        filled = script.replace("$name", name)
+        lines += [" ".join([*options, line.strip()]) for line in SCRIPT.strip().splitlines()]
+        commands += [[*shlex.split(line.rstrip("|~")), *options] for line in filled.strip().splitlines()]
+    results = run_program("run_commands.py", client, node, given=json.dumps(commands))
+    return [(line, visible(line, *result)) for line, result in zip(lines, results, strict=True)]
+
+
+def visible(line, code, stdout, stderr):
+    if line.startswith("--json"):
+        return {"code": code, "stdout": documents(stdout), "stderr": documents(stderr) if code else []}
+    data = stdout if line.endswith("|") else ""
+    return {"code": code, "stdout": documents(data) or data}
+
+
+def documents(text):
+    """Return the JSON documents in the output of a command, without any lines of text around them."""
+    return [
+        json.JSONDecoder().raw_decode(text, start.start())[0] for start in re.finditer(r"^[{\[]", text, re.M)
+    ]
+
+
+def test_scripts_and_programs_get_the_same_results(release, observe):
+    before = observe(release, release)
+    assert before.python["counter"] == 3
+    found = []
+    for stage, after in {"old client": observe(release, None), "new client": observe(None, None)}.items():
+        found += differences(before.python, after.python, f"{stage}: Python: ")
+        for (line, old), (_, new) in zip(before.script, after.script, strict=True):
+            if old["code"] != USAGE_ERROR:  # otherwise, the release didn't have this command or option
+                found += differences(old["code"], new["code"], f"{stage}: {line}: the exit code")
+                found += differences(old, new, f"{stage}: {line}: ", values=not line.endswith("~"))
+    breaks = unexplained(found, release, ACCEPTED)
+    assert not breaks, breaks
+    assert not [line for line, result in observe(None, None).script if result["code"] == USAGE_ERROR]

@@ -1,0 +1,1 @@
+"""Helpers that compare a release with the current code."""

@@ -1,0 +1,71 @@
+"""Finds what a program that was written for one output would miss in another."""
+
+import re
+from collections.abc import Iterable, Iterator, Sequence
+from typing import Any, NamedTuple
+
+from tests.support.releases import RELEASES, Release
+
+PROSE = "message error summary detail hint result reason warnings notes text"
+"""Fields with wording for people."""
+OF_THE_RUN = """
+    revision version lease leases renewed id cursor index term token secret key_tag serial
+    .*_(ms|us|s_ago|at|index|revision|serial|bytes) (last|created|expires|modified)(_.*)?
+"""
+"""Fields with times, counters and random values, which differ between any two nodes."""
+COUNTED = "stacks", "parts", "cpu", "refusals"
+"""Objects whose keys are data: they count whatever a node has happened to see."""
+_VARYING = re.compile("|".join((PROSE + OF_THE_RUN).split()))
+_SOA_SERIAL = re.compile(r"\b\d+(?=( \d+){4}\b)")
+_OLD_DEFAULT_TIMERS = " 7200 900 1209600 300"
+_DEFAULT_TIMERS = " 7200 900 1209600 3"
+"""Both defaults for a new zone's negative TTL have been released. They appear in every listing of a zone."""
+
+
+class Accepted(NamedTuple):
+    """A difference that corrects a wrong result, or in which the releases contradict each other."""
+
+    pattern: str
+    reason: str
+    since: str = ""
+    """The name of the first release that behaves as the current code does, if there is one."""
+
+    def covers(self, difference: str, release: Release) -> bool:
+        names = [each.name for each in RELEASES]
+        is_older = not self.since or names.index(release.name) < names.index(self.since)
+        return is_older and bool(re.search(self.pattern, difference))
+
+
+def differences(old: Any, new: Any, where: str, *, values: bool = True) -> Iterator[str]:
+    """Compare two JSON values. `new` may have more fields. Without `values`, compare only their shape."""
+    if type(old) is not type(new):
+        if values or None not in (old, new):
+            yield f"{where} was {old!r:.100}, is {new!r:.100}"
+    elif isinstance(old, dict):
+        for name, value in old.items():
+            if name in COUNTED and isinstance(value, dict) and isinstance(new.get(name), dict):
+                continue
+            if name in new:
+                is_stable = values and not _VARYING.fullmatch(name)
+                yield from differences(value, new[name], f"{where}.{name}", values=is_stable)
+            else:
+                yield f"{where}.{name} is missing"
+    elif isinstance(old, list):
+        if values and len(old) != len(new):
+            yield f"{where} had {len(old)} items, has {len(new)}: {old!r:.300} became {new!r:.300}"
+        else:
+            for old_item, new_item in zip(old, new, strict=False):
+                yield from differences(old_item, new_item, f"{where}[]", values=values)
+    elif values and _comparable(old) != _comparable(new):
+        yield f"{where} was {old!r:.300}, is {new!r:.300}"
+
+
+def unexplained(found: Iterable[str], release: Release, accepted: Sequence[Accepted]) -> str:
+    """Return the differences from a release that aren't accepted, one per line."""
+    return "\n".join(each for each in found if not any(one.covers(each, release) for one in accepted))
+
+
+def _comparable(value: Any) -> Any:
+    if not isinstance(value, str):
+        return value
+    return _SOA_SERIAL.sub("SERIAL", value).replace(_OLD_DEFAULT_TIMERS, _DEFAULT_TIMERS)
