@@ -12,8 +12,9 @@ from aspen import limits
 from tests.support.cli.runner import aspen
 from tests.support.dns.signed_world import run
 from tests.support.dns.validators import resolved, strict_unbound, stub
+from tests.support.node_handle import quiet_handle
 from tests.support.real_node import node_in_thread, set_limit, url_of
-from tests.support.state.zone_node import HEAD, watched
+from tests.support.state.zone_helpers import HEAD, knows_tsig_key, lower_level
 
 ZONE = "example.com."
 IMPORT = ("zone", "dnssec-key", "import", ZONE)
@@ -22,7 +23,7 @@ IMPORT = ("zone", "dnssec-key", "import", ZONE)
 @pytest.fixture
 def server(tmp_path_factory, monkeypatch):
     with capture_logs(), node_in_thread(tmp_path_factory.mktemp("node")) as node_thread:
-        server = node_thread.run(watched(node_thread.node))
+        server = node_thread.run(quiet_handle(node_thread.node))
         monkeypatch.setenv("ASPEN_ADDR", url_of(server.node))
         yield server
 
@@ -50,7 +51,7 @@ def test_moved_zone_validates_with_its_old_ds(algorithm, server, tmp_path):
     assert not aspen(*IMPORT, ksk, zsk).stderr
     assert not aspen("zone", "secure", ZONE).stderr
     ds = run(tmp_path, "dnssec-dsfromkey", "-2", str(ksk.with_suffix(".key"))).partition(" IN ")[2]
-    with strict_unbound(tmp_path, ZONE, [ds], stub(ZONE, server.address[1])) as resolver:
+    with strict_unbound(tmp_path, ZONE, [ds], stub(ZONE, server.dns_address[1])) as resolver:
         assert server.run(resolved(resolver, f"ns1.{ZONE}", "A")) == ("NOERROR", True, 1)
         assert server.run(resolved(resolver, f"missing.{ZONE}", "A")) == ("NXDOMAIN", True, 0)
 
@@ -67,7 +68,7 @@ def test_bind_signs_with_exported_keys(algorithm, server, tmp_path):
 def test_new_algorithms_need_their_feature_level(server, tmp_path, monkeypatch):
     keys = import_signed_zone(tmp_path, 14)
     set_limit(monkeypatch, "CLUSTER_LEVEL_WAIT_MS", limits.CLUSTER_LEVEL_FAST_CHECK_MS)
-    server.run(server.lower_level(6))
+    server.run(lower_level(server, 6))
     assert aspen(*IMPORT, *keys, code=None, says="can sign with ECDSAP384SHA384").exit_code
 
 
@@ -114,4 +115,4 @@ def test_short_tsig_secret_needs_an_option(server):
     add = ("zone", "key", "add", "legacy", "--secret-stdin")
     assert aspen(*add, stdin=b64encode(secret), code=None, says="--allow-short-secret").exit_code
     aspen(*add, "--allow-short-secret", stdin=b64encode(secret), says="shorter than 16 bytes")
-    assert server.run(server.knows("legacy.", secret))
+    assert server.run(knows_tsig_key(server, "legacy.", secret))

@@ -26,9 +26,10 @@ from aspen.state.zones.commands import (
 from tests.support.cli.documented import blocks_for
 from tests.support.cli.runner import aspen
 from tests.support.dns.dns_zones import read_master_file
+from tests.support.node_handle import quiet_handle
 from tests.support.outside_files import outside_folder
 from tests.support.real_node import node_in_thread, set_limit, url_of
-from tests.support.state.zone_node import break_exports, watched, without_dry_runs
+from tests.support.state.zone_helpers import break_exports, knows_tsig_key, update_catalog, without_dry_runs
 from tests.support.state.zone_world import STAGE, basics, n
 
 CREATE = "zone create example.com --ns ns1 --record 'ns1 300 A 192.0.2.53'"
@@ -59,8 +60,7 @@ class Shell:
 def server(tmp_path_factory):
     """Run a node in this process, with its log captured so that it doesn't mix with command output."""
     with capture_logs(), node_in_thread(tmp_path_factory.mktemp("node")) as node_thread:
-        server = node_thread.run(watched(node_thread.node))
-        server.dns = "{}:{}".format(*server.address)
+        server = node_thread.run(quiet_handle(node_thread.node))
         yield server
 
 
@@ -128,12 +128,12 @@ def test_secondary_zone_shows_its_status(server, sh, closed):
 
 def test_catalog_lists_enabled_zones_and_supplies_default_settings(server, sh):
     def members() -> dict[str, str]:
-        server.run(server.update_catalog())
+        server.run(update_catalog(server))
         return dict(record.split() for record in sh.records("catalog.example", "PTR"))
 
     def may_transfer(zone: str) -> tuple[str, ...]:
         query = dns.message.make_query(zone, "AXFR")
-        (host, port) = server.address
+        (host, port) = server.dns_address
         sources = ("127.0.0.7", "127.0.0.8")
         return tuple(each for each in sources if dns.query.tcp(query, host, 30, port, each).answer)
 
@@ -159,7 +159,7 @@ def test_catalog_lists_enabled_zones_and_supplies_default_settings(server, sh):
     notified = {name_to_text(zone.apex): zone.targets for zone in server.node.zones.notifying_zones()}
     assert notified == {**acls, "catalog.example.": shared}
     sh("zone delete catalog.example")
-    server.run(server.update_catalog())
+    server.run(update_catalog(server))
     assert may_transfer("example.com.") == ()
     assert server.node.zones.catalog(existing=False) is None
 
@@ -235,7 +235,8 @@ def test_international_names_become_a_labels(server, sh):
     sh("""record set t.bücher.test TXT '"ü"'""")
     assert '"\\195\\188"' in sh("record get t.bücher.test TXT").stdout
     assert (
-        sh(f"dig größe.bücher.test CNAME --short --server {server.dns}").stdout == "ns1.xn--bcher-kva.test.\n"
+        sh(f"dig größe.bücher.test CNAME --short --server {server.dns_host_port}").stdout
+        == "ns1.xn--bcher-kva.test.\n"
     )
 
 
@@ -299,7 +300,7 @@ def test_address_is_converted_to_its_reverse_name(server, sh):
     sh("zone create 192.0.2.0/24 --ns ns1.example.net.")
     sh("record set 192.0.2.5 PTR host.example.com", says="192.0.2.5 is read as 5.2.0.192.in-addr.arpa")
     assert sh.records("192.0.2.0/24", "PTR") == ["5.2.0.192.in-addr.arpa. host.example.com."]
-    assert sh(f"dig 192.0.2.5 PTR --short --server {server.dns}").stdout == "host.example.com.\n"
+    assert sh(f"dig 192.0.2.5 PTR --short --server {server.dns_host_port}").stdout == "host.example.com.\n"
     sh("record set 2.0.0.127 A 127.0.0.2 --zone 192.0.2.0/24")  # the form used by DNS blocklists
     assert sh.records("192.0.2.0/24", "A") == ["2.0.0.127.2.0.192.in-addr.arpa. 127.0.0.2"]
 
@@ -357,7 +358,7 @@ def test_unquoted_arguments_form_one_record(sh):
 def test_dig_over_udp_and_tcp(server, sh):
     sh(CREATE)
     sh("record set many.example.com TXT " + " ".join(f"""'"{i:0203}"'""" for i in range(20)))
-    dig = f"dig --server {server.dns}"
+    dig = f"dig --server {server.dns_host_port}"
     plain = sh(f"{dig} ns1.example.com A").stdout
     assert ";; status: NOERROR, flags: qr aa" in plain
     assert "ns1.example.com. 300 IN A 192.0.2.53" in plain
@@ -674,7 +675,7 @@ ADD = "zone key add k --replace"
 
 def test_key_is_printed_once_in_bind_knot_or_json_format(server, sh):
     def knows(*key: str) -> bool:
-        return server.run(server.knows("k.", *key))
+        return server.run(knows_tsig_key(server, "k.", *key))
 
     for_isc = sh("zone key add k --algorithm hmac-sha512").stdout
     secret = for_isc.split('"')[3]
@@ -708,7 +709,7 @@ def test_key_files_are_parsed_and_invalid_input_is_not_echoed(server, sh):
     ):
         sh(f"{ADD} --secret-stdin", 2, "contains 2 keys", stdin=2 * f"{file}\n")
         assert sh("zone key add k --secret-stdin", stdin=file).stdout == "added k. (hmac-sha512)\n"
-        assert server.run(server.knows("k.", SECRET, "hmac-sha512"))
+        assert server.run(knows_tsig_key(server, "k.", SECRET, "hmac-sha512"))
         sh("zone key remove k")
 
 

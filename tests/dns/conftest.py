@@ -4,7 +4,8 @@ import pytest
 
 from tests.support.dns.dns_servers import IROH_AND_OTHERS, WITH_A_SERVICE, Replica, Served
 from tests.support.dns.signed_world import SignedWorld
-from tests.support.state.zone_node import zone_node
+from tests.support.node_handle import quiet_node
+from tests.support.state.zone_helpers import add_tsig_key
 
 
 @pytest.fixture
@@ -15,8 +16,8 @@ def served():
 @pytest.fixture
 async def node(tmp_path):
     """A node with the TSIG key `transfer.example`."""
-    async with zone_node(tmp_path) as node:
-        await node.add_key()
+    async with quiet_node(tmp_path) as node:
+        await add_tsig_key(node)
         yield node
 
 

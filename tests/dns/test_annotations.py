@@ -10,8 +10,21 @@ import pytest
 
 from aspen.api import Comment, NewZone, RecordChange, RecordSet
 from aspen.state.zones.commands import ZoneCollect, ZoneLayers
+from tests.support.node_handle import quiet_node
 from tests.support.real_node import set_limit
-from tests.support.state.zone_node import HEAD, OPEN, ZONE, op, zone_node
+from tests.support.state.zone_helpers import (
+    HEAD,
+    OPEN,
+    ZONE,
+    change_after_comparison,
+    change_before_next,
+    change_records,
+    expire_history,
+    follow_aliases,
+    load_zone,
+    op,
+    primary_reply,
+)
 
 NAME = "example.com."
 FIRST = "www A 192.0.2.1\nwww A 192.0.2.2\nmail MX 10 www\n"
@@ -29,8 +42,8 @@ LONG_TEXT = '"' + "k" * 300 + '"'
 async def node(tmp_path, monkeypatch):
     """A node with a zone, on which 50 records count as a large import."""
     set_limit(monkeypatch, "ZONE_DIFFERENCE_RECORDS", 50)
-    async with zone_node(tmp_path / "node") as node:
-        await node.load(FIRST, zone=NAME, **OPEN)
+    async with quiet_node(tmp_path / "node") as node:
+        await load_zone(node, FIRST, zone=NAME, **OPEN)
         yield node
 
 
@@ -39,20 +52,20 @@ def comment(name, rrtype, *texts, **more):
 
 
 async def change(node, *changes):
-    answer = await node.change(*changes)
+    answer = await change_records(node, *changes)
     assert answer.status == 200, answer.body
     return answer.json
 
 
 async def rrset(node, name="www", rrtype="A"):
-    listed = (await node.get(f"{ZONE}/records?inactive=true&name={name}&type={rrtype}"))["records"]
+    listed = (await node.get_json(f"{ZONE}/records?inactive=true&name={name}&type={rrtype}"))["records"]
     return listed[0] if listed else None
 
 
 async def annotations(node):
     """Return the comments and disabled records of each RRset that has any."""
     found = {}
-    for each in (await node.get(f"{ZONE}/records?inactive=true"))["records"]:
+    for each in (await node.get_json(f"{ZONE}/records?inactive=true"))["records"]:
         if items := [*(one["content"] for one in each.get("comments", ())), *each.get("disabled", ())]:
             found[f"{each['name'].removesuffix('.' + NAME)} {each['type']}"] = items
     return found
@@ -60,7 +73,7 @@ async def annotations(node):
 
 async def served(node, name="www", rrtype="A"):
     query = dns.message.make_query(f"{name}.{NAME}", rrtype)
-    reply = await dns.asyncquery.tcp(query, node.address[0], 30, node.address[1])
+    reply = await dns.asyncquery.tcp(query, node.dns_address[0], 30, node.dns_address[1])
     return sorted(str(record) for records in reply.answer for record in records)
 
 
@@ -96,7 +109,7 @@ async def any_zone(request, node):
 
 @pytest.mark.parametrize("same_records", [[], [op("add", "www", "A", "192.0.2.1")]])
 async def test_comment_keeps_the_serial(any_zone, same_records):
-    serial = (await any_zone.get(ZONE))["serial"]
+    serial = (await any_zone.get_json(ZONE))["serial"]
     comments = [{"content": "Büro\n2", "account": "alice", "modified_at": 1_700_000_000}, {"content": ""}]
     result = await change(any_zone, *same_records, op("comment", "www", "A", comments=comments))
     assert (result["serial"], result["changed"]) == (serial, 1)
@@ -120,20 +133,20 @@ async def test_disabled_record_is_not_served_until_enabled(any_zone):
 async def test_transfer_has_only_served_records(node):
     await import_zone(node, ANNOTATED)
     zone = dns.zone.Zone(NAME)
-    await dns.asyncquery.inbound_xfr(node.address[0], zone, port=node.address[1], lifetime=30)
+    await dns.asyncquery.inbound_xfr(node.dns_address[0], zone, port=node.dns_address[1], lifetime=30)
     assert sorted(map(str, zone.nodes)) == ["@", "ns1", "www"]
     assert len(zone.find_rrset("www", "A")) == 2
 
 
 async def test_inactive_rrsets_are_listed_only_on_request(node):
     await import_zone(node, ANNOTATED)
-    page = await node.get(f"{ZONE}/records?limit=1&after=ns1")
+    page = await node.get_json(f"{ZONE}/records?limit=1&after=ns1")
     assert [each["name"] for each in page["records"]] == [f"www.{NAME}"]
     assert (await rrset(node, "spare", "AAAA"))["data"] == []
 
 
 async def test_rejected_change_leaves_annotations_unchanged(any_zone):
-    answer = await any_zone.change(comment("www", "A", "lost"), op("add", "www", "CNAME", "mail"))
+    answer = await change_records(any_zone, comment("www", "A", "lost"), op("add", "www", "CNAME", "mail"))
     assert answer.status == 422
     assert await annotations(any_zone) == {}
 
@@ -164,7 +177,7 @@ async def test_dynamic_update_keeps_annotations(node):
     )
     update = dns.update.UpdateMessage(NAME)
     update.replace("www", 60, "A", "192.0.2.3")
-    await node.datagram(update.to_wire())
+    await primary_reply(node, update.to_wire())
     assert await served(node) == ["192.0.2.3"]
     assert await annotations(node) == {"www A": ["note", "192.0.2.4"]}
 
@@ -176,14 +189,14 @@ async def test_concurrent_changes_are_all_applied(node):
 
 
 async def test_comments_on_different_rrsets_do_not_conflict(node):
-    node.before_next(ZoneLayers, comment("mail", "MX", "theirs"))
+    change_before_next(node, ZoneLayers, comment("mail", "MX", "theirs"))
     await change(node, comment("www", "A", "mine"))
     assert len(node.commands) == 2
     assert await annotations(node) == {"mail MX": ["theirs"], "www A": ["mine"]}
 
 
 async def test_disabling_notices_a_concurrent_change(node):
-    node.before_next(ZoneLayers, op("add", "www", "A", "192.0.2.9"))
+    change_before_next(node, ZoneLayers, op("add", "www", "A", "192.0.2.9"))
     await change(node, op("disable", "www", "A"))
     assert await annotations(node) == {"www A": ["192.0.2.1", "192.0.2.2", "192.0.2.9"]}
 
@@ -191,24 +204,24 @@ async def test_disabling_notices_a_concurrent_change(node):
 async def test_expected_comments_are_compared(node):
     await change(node, comment("www", "A", "theirs"))
     expected = {"ttl": 300, "data": ["192.0.2.1", "192.0.2.2"], "comments": []}
-    answer = await node.change(comment("www", "A", "mine", expected=expected))
+    answer = await change_records(node, comment("www", "A", "mine", expected=expected))
     assert answer.json["conflicts"][0]["now"]["comments"] == [{"content": "theirs"}]
 
 
 async def test_comment_written_after_the_comparison_is_a_conflict(node, monkeypatch):
-    node.after_comparison(monkeypatch, comment("www", "A", "theirs"))
+    change_after_comparison(node, monkeypatch, comment("www", "A", "theirs"))
     expected = {"ttl": 300, "data": ["192.0.2.1", "192.0.2.2"], "comments": []}
-    answer = await node.change(comment("www", "A", "mine", expected=expected))
+    answer = await change_records(node, comment("www", "A", "mine", expected=expected))
     assert answer.error == (409, "changed_since")
 
 
 async def test_alias_can_be_disabled(node):
     await change(node, op("set", "shop", "ALIAS", "www", comments=[{"content": "note"}]))
-    await node.follow_aliases()
+    await follow_aliases(node)
     await change(node, op("disable", "shop", "ALIAS"))
     assert await served(node, "shop") == []
     await change(node, op("enable", "shop", "ALIAS"))
-    await node.follow_aliases()
+    await follow_aliases(node)
     assert len(await served(node, "shop")) == 2
     assert await annotations(node) == {"shop ALIAS": ["note"]}
 
@@ -244,7 +257,7 @@ async def test_verbatim_text_lasts_as_long_as_its_record(node):
     ],
 )
 async def test_invalid_change_is_rejected(node, bad, status, reason):
-    answer = await node.change(bad)
+    answer = await change_records(node, bad)
     assert answer.status == status
     assert reason in answer.json["reason"]
 
@@ -252,7 +265,7 @@ async def test_invalid_change_is_rejected(node, bad, status, reason):
 async def test_zone_size_is_limited(node, monkeypatch):
     set_limit(monkeypatch, "ANNOTATION_ZONE_BYTES", 1_000)
     await change(node, comment("www", "A", "x" * 600))
-    assert (await node.change(comment("mail", "MX", "x" * 600))).error == (413, "limit")
+    assert (await change_records(node, comment("mail", "MX", "x" * 600))).error == (413, "limit")
     await change(node, comment("www", "A"), comment("mail", "MX", "x" * 600))
 
 
@@ -279,7 +292,7 @@ async def test_python_api(node):
 async def test_search_finds_annotations(node):
     await import_zone(node, ANNOTATED)
     for text, kind in (("RACK", "comment"), ("192.0.2.3", "disabled")):
-        hits = (await node.get(f"/v1/search?q={text}"))["hits"]
+        hits = (await node.get_json(f"/v1/search?q={text}"))["hits"]
         assert [(hit["kind"], hit["name"]) for hit in hits] == [(kind, f"www.{NAME}")]
 
 
@@ -323,11 +336,11 @@ async def test_export_and_import_lose_nothing(node):
         op("set", "shop", "ALIAS", "www", disabled=["mail"], comments=comments[:1]),
         comment("@", "SOA", "the apex"),
     )
-    before = await node.get(f"{ZONE}/records?inactive=true")
+    before = await node.get_json(f"{ZONE}/records?inactive=true")
     exported = await export(node)
     await node.send("DELETE", ZONE)
     assert (await node.send("POST", f"{ZONE}/import", exported)).status == 200
-    assert await node.get(f"{ZONE}/records?inactive=true") == before
+    assert await node.get_json(f"{ZONE}/records?inactive=true") == before
     assert "text" not in map(str, dns.zone.from_text(exported.decode()).nodes)
 
 
@@ -425,7 +438,7 @@ async def test_import_of_many_comments(node):
 async def test_replaced_annotations_are_collected(node):
     await import_zone(node, ANNOTATED)
     await node.send("DELETE", ZONE)
-    await node.expire_history(days=100)
+    await expire_history(node, days=100)
     await node.propose(ZoneCollect())
     store = node.node.zones.store
     with store.read() as txn:
@@ -460,7 +473,7 @@ async def test_undo_restores_annotations(any_zone, step):
 async def test_history_lists_old_and_new_comments(node):
     await change(node, comment("www", "A", "old"))
     await change(node, comment("www", "A", "new"))
-    entry = (await node.get(f"{ZONE}/history"))["changes"][0]
+    entry = (await node.get_json(f"{ZONE}/history"))["changes"][0]
     assert [each["comments"] for each in entry["removed"] + entry["added"]] == [
         [{"content": "old"}],
         [{"content": "new"}],
@@ -477,7 +490,7 @@ async def test_serial_selects_the_change_that_produced_it(node):
 
 async def test_undo_does_not_overwrite_a_later_comment(node):
     await change(node, comment("www", "A", "first"))
-    number = (await node.get(f"{ZONE}/history"))["changes"][0]["number"]
+    number = (await node.get_json(f"{ZONE}/history"))["changes"][0]["number"]
     await change(node, comment("www", "A", "second"))
     assert (await node.send("POST", f"{ZONE}/undo", {"number": number})).error == (409, "changed_since")
 
@@ -487,13 +500,15 @@ async def test_undo_does_not_overwrite_a_later_comment(node):
 
 async def test_secondary_zone_keeps_only_comments(node, tmp_path):
     await import_zone(node, ANNOTATED)
-    async with zone_node(tmp_path / "primary") as primary:
-        await primary.load("www A 192.0.2.7\n", serial=9, zone=NAME)
-        answer = await node.send("POST", f"{ZONE}/primaries", {"primaries": [primary.at], "replace": True})
+    async with quiet_node(tmp_path / "primary") as primary:
+        await load_zone(primary, "www A 192.0.2.7\n", serial=9, zone=NAME)
+        answer = await node.send(
+            "POST", f"{ZONE}/primaries", {"primaries": [primary.dns_host_port], "replace": True}
+        )
         assert answer.status == 200, answer.body
     await change(node, comment("gone", "TXT"))
     assert await annotations(node) == {"www A": ["in rack 7", "the old server"]}
-    assert (await node.change(op("add", "www", "A", disabled=["192.0.2.3"]))).status == 422
+    assert (await change_records(node, op("add", "www", "A", disabled=["192.0.2.3"]))).status == 422
 
 
 @pytest.fixture
@@ -507,7 +522,9 @@ async def old_cluster(node, monkeypatch):
 
 
 async def test_old_cluster_refuses_comments(old_cluster):
-    answer = await old_cluster.change(op("set", "www", "A", "192.0.2.9", comments=[{"content": "note"}]))
+    answer = await change_records(
+        old_cluster, op("set", "www", "A", "192.0.2.9", comments=[{"content": "note"}])
+    )
     assert answer.json["error"] == "level_too_low"
     assert "supports comments and disabled records" in answer.json["reason"]
     assert len(await served(old_cluster)) == 2

@@ -11,8 +11,9 @@ import pytest
 from aspen.limits import CATALOG_TRANSFERS_IN_ALL
 from aspen.state.zones.commands import ZoneCatalogMember, ZoneDelete
 from tests.support.dns.scripted_primary import SOA, answer_with, scripted
+from tests.support.node_handle import NodeHandle
 from tests.support.real_node import level_raised, real_node, set_limit
-from tests.support.state.zone_node import ZoneNode, op
+from tests.support.state.zone_helpers import change_records, create_zone, op
 
 CATALOG = "catalog.example."
 OTHER_CATALOG = "other-catalog.example."
@@ -32,7 +33,7 @@ def listing(*names: str) -> list[str]:
 class Producer:
     """A fake primary that serves every zone, and the node that consumes its catalogs."""
 
-    node: ZoneNode
+    node: NodeHandle
     address: str
 
     def __init__(self) -> None:
@@ -83,7 +84,7 @@ class Producer:
         await self.wait_for(name, lambda zone: zone.get("error") == "no_such_zone")
 
     async def health(self) -> str:
-        checks = (await self.node.get("/health"))["checks"]
+        checks = (await self.node.get_json("/health"))["checks"]
         return next(check["status"] for check in checks if check["name"] == "catalogs")
 
 
@@ -96,7 +97,7 @@ async def producer(request, tmp_path, monkeypatch):
     dns_settings = getattr(request, "param", None)
     async with scripted(producer.answer) as producer.address, real_node(tmp_path, dns=dns_settings) as node:
         await level_raised(node)
-        producer.node = ZoneNode(node)
+        producer.node = NodeHandle(node)
         yield producer
 
 
@@ -134,7 +135,7 @@ async def test_broken_catalog_changes_nothing(producer, monkeypatch, records, re
     await producer.publish(members("a", "b"))
     await producer.publish(records, serial=producer.serial)
     await producer.wait_for(CATALOG, lambda zone: reason in zone["consumer"]["error"])
-    names = {zone["name"] for zone in (await producer.node.get("/v1/zones"))["zones"]}
+    names = {zone["name"] for zone in (await producer.node.get_json("/v1/zones"))["zones"]}
     assert names == {CATALOG, "a.example.", "b.example."}
     assert await producer.health() == "degraded"
 
@@ -146,7 +147,7 @@ async def test_ordinary_zone_is_not_consumed(producer):
 
 
 async def test_existing_zones_are_neither_taken_over_nor_deleted(producer):
-    await producer.node.create("a.example")
+    await create_zone(producer.node, "a.example")
     await producer.send("POST", "b.example/primaries", {"primaries": [producer.address]})
     before = [await producer.zone(name) for name in ("a.example", "b.example")]
     await producer.publish(members("a", "b", "c", "d"), clashes=2)
@@ -165,9 +166,9 @@ async def test_invalid_primary_starts_nothing(producer):
 async def test_member_may_not_hide_local_names(producer):
     node = producer.node
     for name in ("example.com", "disabled.example"):
-        await node.create(name)
+        await create_zone(node, name)
     await node.zones.configure("disabled.example", enabled=False)
-    await node.change(op("add", "elsewhere", "NS", "ns.example.net."))
+    await change_records(node, op("add", "elsewhere", "NS", "ns.example.net."))
     await producer.send("POST", "secondary.example/primaries", {"primaries": [producer.address]})
     await producer.publish(members("foreign"), OTHER_CATALOG)
     names = (
@@ -191,9 +192,9 @@ async def test_root_origin_reserves_only_its_own_names(producer):
 
 
 async def test_delegation_admits_a_child_zone(producer):
-    await producer.node.create("example.com")
+    await create_zone(producer.node, "example.com")
     await producer.publish(listing("lab.example.com."), clashes=1)
-    await producer.node.change(op("add", "lab", "NS", "ns1.example.com."))
+    await change_records(producer.node, op("add", "lab", "NS", "ns1.example.com."))
     await producer.wait_for("lab.example.com", lambda zone: "member_of" in zone)
 
 
@@ -207,7 +208,7 @@ async def test_promoted_member_gets_no_new_children(producer):
 
 async def test_member_that_hides_a_newer_zone_is_reported(producer):
     await producer.publish(listing("www.example.com."))
-    await producer.node.create("example.com")
+    await create_zone(producer.node, "example.com")
     await producer.status(clashes=1)
 
 
@@ -215,7 +216,7 @@ async def test_catalogs_leave_room_for_other_zones(producer, monkeypatch):
     set_limit(monkeypatch, "CATALOG_ZONES", 3)
     status = await producer.publish(members("a", "b", "c", "d"), failed=2)
     assert "once the cluster has 3" in status["notes"][0]["reason"]
-    assert (await producer.node.create("example.com")).status == 201
+    assert (await create_zone(producer.node, "example.com")).status == 201
 
 
 async def test_members_leave_space_for_other_zones(producer, monkeypatch):

@@ -5,11 +5,12 @@ import time
 import pytest
 from dns.edns import GenericOption
 
-from tests.support.dns.dns_nodes import encrypted_node, node_with
-from tests.support.dns.dns_servers import IROH, IROH_AND_OTHERS, KEY_NAME, long_texts, query_for
+from tests.support.dns.dns_nodes import encrypted_node
+from tests.support.dns.dns_servers import IROH, IROH_AND_OTHERS, KEY_NAME, long_texts, publication, query_for
 from tests.support.dns.encrypted import V4_AND_V6, ask_by_tls, run
 from tests.support.dns.loopback import exchange
 from tests.support.programs import needs
+from tests.support.real_node import real_node
 
 RELAY = "relay=https://relay.example./"
 BIG = f"big.{KEY_NAME} TXT"
@@ -53,13 +54,15 @@ async def assert_shown(command, port, seen):
 @pytest.mark.parametrize(("workers", "seen"), [(0, SEEN | SEEN_BY_TCP), (1, SEEN)])
 async def test_dig_sees_records_status_and_flags(tmp_path, workers, seen):
     records = IROH_AND_OTHERS + long_texts("big", 5, 100)
-    async with node_with(tmp_path, records, dns={"workers": workers}) as node:
+    async with real_node(tmp_path, dns={"workers": workers}) as node:
+        await node.proposer.propose(publication(records))
         await assert_shown("dig +time=30", node.dns_address[1], seen)
 
 
 @pytest.fixture
 async def port(tmp_path):
-    async with node_with(tmp_path, IROH_AND_OTHERS) as node:
+    async with real_node(tmp_path) as node:
+        await node.proposer.propose(publication(IROH_AND_OTHERS))
         yield node.dns_address[1]
 
 

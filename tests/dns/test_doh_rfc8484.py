@@ -11,8 +11,8 @@ import dns.message
 import pytest
 from dns.flags import AA, TC
 
-from tests.support.dns.dns_nodes import encrypted_node, node_with
-from tests.support.dns.dns_servers import KEY_NAME, lines, long_texts, outline, query_for
+from tests.support.dns.dns_nodes import encrypted_node
+from tests.support.dns.dns_servers import KEY_NAME, lines, long_texts, outline, publication, query_for
 from tests.support.dns.encrypted import V4_AND_V6, ca_file, client_context, run
 from tests.support.programs import needs
 from tests.support.real_node import real_node, url_of
@@ -57,7 +57,8 @@ class Doh:
 
 @pytest.fixture
 async def doh(tmp_path):
-    async with node_with(tmp_path, RECORDS) as node:
+    async with real_node(tmp_path) as node:
+        await node.proposer.propose(publication(RECORDS))
         yield Doh(node)
 
 

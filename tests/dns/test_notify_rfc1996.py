@@ -15,7 +15,7 @@ from aspen.errors import ConfigError
 from aspen.state.zones.commands import ZoneConfigure, ZoneSettings
 from tests.support.dns.scripted_primary import KEY
 from tests.support.dns.zone_parts import NotifyingLeader
-from tests.support.state.zone_node import KEYRING
+from tests.support.state.zone_helpers import KEYRING
 from tests.support.state.zone_world import WWW, ZONE, add, n, txt
 from tests.support.waiting import eventually
 

@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.support.state.zone_node import HEAD, ZONE, op
+from tests.support.state.zone_helpers import HEAD, ZONE, change_records, create_zone, op
 
 
 async def records_of(node, rrtype):
@@ -35,8 +35,8 @@ async def test_escaped_at_sign_stays_a_label(node):
 
 
 async def test_edit_reads_final_at_sign_as_the_apex(node):
-    await node.create()
-    await node.change(op("set", "_dmarc.@", "TXT", "hello"))
+    await create_zone(node)
+    await change_records(node, op("set", "_dmarc.@", "TXT", "hello"))
     assert await records_of(node, "TXT") == ['_dmarc.example.com. "hello"']
 
 
@@ -47,12 +47,12 @@ async def test_import_leaves_out_automatic_hints(node):
 
 
 async def test_edit_refuses_automatic_hints(node):
-    await node.create()
-    refused = await node.change(op("set", "@", "HTTPS", "1 . ipv4hint=auto"))
+    await create_zone(node)
+    refused = await change_records(node, op("set", "@", "HTTPS", "1 . ipv4hint=auto"))
     assert "only PowerDNS supports ipv4hint=auto" in refused.json["reason"]
 
 
 async def test_new_zone_takes_a_negative_ttl(node):
-    await node.create(negative_ttl_s=300)
+    await create_zone(node, negative_ttl_s=300)
     [soa] = await records_of(node, "SOA")
     assert soa.endswith(" 1209600 300")

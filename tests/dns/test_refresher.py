@@ -20,8 +20,16 @@ from aspen.state.zones.commands import ZoneChunk, ZoneRefresh, ZoneSecondaryStat
 from tests.support.dns.loopback import exchange
 from tests.support.dns.scripted_primary import SOA, ZONE, answer_with, scripted
 from tests.support.dns.zone_parts import APEX, RefreshingLeader
+from tests.support.node_handle import quiet_node
 from tests.support.real_node import set_limit
-from tests.support.state.zone_node import OPEN, op, zone_node
+from tests.support.state.zone_helpers import (
+    OPEN,
+    change_records,
+    create_zone,
+    expire_history,
+    op,
+    primary_reply,
+)
 from tests.support.waiting import eventually
 
 REFRESH_S = 3_600
@@ -88,7 +96,7 @@ async def member(server):
 @pytest.fixture
 async def node(turn_clock, tmp_path, server):
     """A node with a secondary zone of `server`."""
-    async with zone_node(tmp_path) as node:
+    async with quiet_node(tmp_path) as node:
         await node.send("POST", PATH + "/primaries", {"primaries": [server.address]})
         yield node
 
@@ -98,7 +106,7 @@ async def notify(node: Any, serial: int | None = None, host: str = "127.0.0.1") 
     message.set_opcode(dns.opcode.NOTIFY)
     if serial is not None:
         message.answer.append(dns.rrset.from_text(ZONE, 0, "IN", "SOA", f"ns1. h. {serial} 0 0 0 0"))
-    reply = await node.datagram(message.to_wire(), (host, 1))
+    reply = await primary_reply(node, message.to_wire(), (host, 1))
     return reply and dns.message.from_wire(reply)
 
 
@@ -124,7 +132,7 @@ def query_for(rrtype: str, serial: int = 5) -> dns.message.Message:
 
 
 async def ask_for_expire(node: Any, rrtype: str) -> int:
-    reply = await exchange(node.address[1], query_for(rrtype).to_wire(), tcp=rrtype != "SOA")
+    reply = await exchange(node.dns_address[1], query_for(rrtype).to_wire(), tcp=rrtype != "SOA")
     (option,) = reply.options
     return int.from_bytes(option.to_wire())
 
@@ -180,10 +188,10 @@ async def test_an_expired_zone_is_servfail_until_a_primary_is_back(turn_clock, n
     async def ask(condition: Any, rrtype: str = "TXT", name: str = f"www.{ZONE}") -> dns.message.Message:
         """Wait until the zone's status satisfies `condition`, and then query it."""
         async with asyncio.timeout(30):
-            while not condition((await node.get(PATH))["follows"]):  # noqa: ASYNC110
+            while not condition((await node.get_json(PATH))["follows"]):  # noqa: ASYNC110
                 await asyncio.sleep(0.01)
         query = dns.message.make_query(name, rrtype, use_edns=0)
-        return await exchange(node.address[1], query.to_wire(), tcp=True)
+        return await exchange(node.dns_address[1], query.to_wire(), tcp=True)
 
     await node.zones.configure(ZONE, **OPEN)
     await servers[0].aclose()
@@ -355,14 +363,14 @@ async def test_retransfer_discards_diffs_of_the_old_serials(node, server):
     for server.serial in (6, 3, 7):
         await node.send("POST", PATH + "/retransfer")
     for serial, is_full_zone in ((5, True), (6, True), (3, False)):
-        reply = await exchange(node.address[1], query_for("IXFR", serial).to_wire(), tcp=True)
+        reply = await exchange(node.dns_address[1], query_for("IXFR", serial).to_wire(), tcp=True)
         assert any(rrset.rdtype == dns.rdatatype.NS for rrset in reply.answer) == is_full_zone
 
 
 async def test_failed_retransfer_changes_nothing(node, server):
     await server.aclose()
     assert (await node.send("POST", PATH + "/retransfer")).status == 424
-    assert (await node.get(PATH))["serial"] == 5
+    assert (await node.get_json(PATH))["serial"] == 5
 
 
 async def test_primary_zone_is_not_retransferred(node):
@@ -461,27 +469,27 @@ async def test_transfer_is_not_stored_on_a_full_disk(server, node, monkeypatch, 
     server.ixfr = ixfr
     await notify(node, 6)
     await eventually(lambda: "MiB free" in node.node.zones.secondary_zones()[0].state.error)
-    assert (await node.get(PATH))["serial"] == 5
+    assert (await node.get_json(PATH))["serial"] == 5
 
 
 async def test_deleted_secondary_zone_is_evicted_first(node, monkeypatch):
-    await node.create("example.com")
+    await create_zone(node, "example.com")
     for name in ("example.com", ZONE):
         await node.zones.delete(name)
     set_limit(monkeypatch, "HISTORY_COPY_RECORDS", 3)
-    await node.expire_history()
+    await expire_history(node)
     assert (await node.send("POST", "/v1/zones/example.com/undo", {})).status == 200
 
 
 async def test_formerr_for_a_notify_repeats_the_question(node):
     message = dns.message.make_query(ZONE, "A")
     message.set_opcode(dns.opcode.NOTIFY)
-    reply = dns.message.from_wire(await node.datagram(message.to_wire()))
+    reply = dns.message.from_wire(await primary_reply(node, message.to_wire()))
     assert (reply.rcode(), reply.question) == (FORMERR, message.question)
 
 
 async def test_import_by_transfer_reports_the_aliases_that_it_keeps(node, server):
-    await node.create("example.com")
-    await node.change(op("set", "app", "ALIAS", "ns1"))
+    await create_zone(node, "example.com")
+    await change_records(node, op("set", "app", "ALIAS", "ns1"))
     response = await node.send("POST", f"/v1/zones/example.com/import?from={server.address}")
     assert "keeps its ALIAS at app.example.com." in str(response.json["warnings"])

@@ -27,7 +27,17 @@ from tests.support.dns.encrypted import SECONDS, ca_file, client_context, run
 from tests.support.dns.loopback import next_message
 from tests.support.dns.scripted_primary import ZONE, records_in, records_of
 from tests.support.dns.zone_parts import APEX, transfer_of
-from tests.support.state.zone_node import HEAD, KEYRING, OPEN, ZoneNode, hook_transfer_yields, zone_node
+from tests.support.node_handle import NodeHandle, quiet_node
+from tests.support.state.zone_helpers import (
+    HEAD,
+    KEYRING,
+    OPEN,
+    add_tsig_key,
+    dns_connections,
+    hook_transfer_yields,
+    load_zone,
+    primary_reply,
+)
 from tests.support.waiting import eventually
 
 ODD_TYPES = r"""
@@ -56,11 +66,13 @@ def hosts(count: int, data: str = "A 192.0.2.1") -> str:
     return "".join(f"h{number} {data}\n" for number in range(count))
 
 
-async def take(node: ZoneNode, held: dns.zone.Zone | None = None, **signing: Any) -> dns.zone.Zone:
+async def take(node: NodeHandle, held: dns.zone.Zone | None = None, **signing: Any) -> dns.zone.Zone:
     """Transfer the zone with dnspython: by IXFR into `held` if given, otherwise by AXFR."""
     zone = held if held is not None else dns.zone.Zone(ZONE, relativize=False)
     query, _ = dns.xfr.make_query(zone, **signing)
-    await dns.asyncquery.inbound_xfr(node.address[0], zone, query, port=node.address[1], lifetime=SECONDS)
+    await dns.asyncquery.inbound_xfr(
+        node.dns_address[0], zone, query, port=node.dns_address[1], lifetime=SECONDS
+    )
     return zone
 
 
@@ -72,9 +84,9 @@ def parsed(wire: bytes, **signing: Any) -> dns.message.Message:
     return dns.message.from_wire(wire, xfr=True, one_rr_per_rrset=True, **signing)
 
 
-async def raw(node: ZoneNode, *queries: dns.message.Message) -> list[bytes]:
+async def raw(node: NodeHandle, *queries: dns.message.Message) -> list[bytes]:
     """Send the queries and return all messages received until the server closes."""
-    reader, writer = await asyncio.open_connection(*node.address)
+    reader, writer = await asyncio.open_connection(*node.dns_address)
     writer.write(b"".join(query.to_wire(prepend_length=True) for query in queries))
     writer.write_eof()
     messages = []
@@ -85,7 +97,7 @@ async def raw(node: ZoneNode, *queries: dns.message.Message) -> list[bytes]:
     return messages
 
 
-async def reply(node: ZoneNode, query: dns.message.Message) -> dns.message.Message:
+async def reply(node: NodeHandle, query: dns.message.Message) -> dns.message.Message:
     (only,) = await raw(node, query)
     return parsed(only)
 
@@ -101,7 +113,7 @@ def ixfr(serial: int, name: str = ZONE, **options: Any) -> dns.message.Message:
 
 async def test_unusual_types_and_large_records_arrive_unchanged(node):
     string = f' "{"x" * 250}"'
-    await node.load(text := f"{ODD_TYPES}big 60 TXT{string * 200}\nbigger 60 TXT{string * 254}")
+    await load_zone(node, text := f"{ODD_TYPES}big 60 TXT{string * 200}\nbigger 60 TXT{string * 254}")
     for signing in ({}, {"keyring": KEYRING}):
         assert same(taken := await take(node, **signing), text)
         assert taken.get_rdataset(ZONE, "MX")[0].exchange.labels[0] == b"Mail", (
@@ -110,7 +122,7 @@ async def test_unusual_types_and_large_records_arrive_unchanged(node):
 
 
 async def test_2_2_large_zone_is_sent_in_many_signed_messages(node):
-    await node.load(text := hosts(400, "TXT " + "x" * 200))
+    await load_zone(node, text := hosts(400, "TXT " + "x" * 200))
     assert same(await take(node, keyring=KEYRING), text)
     wires = await raw(node, AXFR, dns.message.make_query("other.example.", "A", id=2))
     assert max(map(len, wires)) <= DNS_TRANSFER_MESSAGE_BYTES
@@ -123,7 +135,7 @@ async def test_2_2_large_zone_is_sent_in_many_signed_messages(node):
 
 
 async def test_2_2_5_opt_is_echoed_and_2_2_1_refusal_has_a_reason(node):
-    await node.load()
+    await load_zone(node)
     for edns in (0, -1):
         assert (await reply(node, dns.message.make_query(ZONE, "AXFR", use_edns=edns))).edns == edns
     for name, changed, rcode, ede in (
@@ -141,8 +153,8 @@ async def test_2_2_5_opt_is_echoed_and_2_2_1_refusal_has_a_reason(node):
 
 
 async def test_only_the_zones_tsig_keys_may_transfer(node):
-    await node.load(transfer_keys=("Transfer.Example",))
-    await node.add_key("other")
+    await load_zone(node, transfer_keys=("Transfer.Example",))
+    await add_tsig_key(node, "other")
     assert same(await take(node, keyring=KEYRING), "")
     for name, secret, error, pattern in (
         ("other.", KEYRING.secret, dns.xfr.TransferError, "REFUSED"),
@@ -154,18 +166,18 @@ async def test_only_the_zones_tsig_keys_may_transfer(node):
 
 
 async def test_stalled_secondary_is_disconnected_with_bounded_buffering(turn_clock, node):
-    await node.load()
+    await load_zone(node)
     owners = [b"\3%03d" % number + APEX for number in range(300)]
     large = [RecordUpdate(ChangeKind.ADD, owner, 65_280, 60, bytes(50_000)) for owner in owners]
     for first in range(0, len(large), 15):
         await node.propose(ZoneEdit(APEX, tuple(large[first : first + 15])))
-    reader, writer = await asyncio.open_connection(*node.address, limit=1_024)
+    reader, writer = await asyncio.open_connection(*node.dns_address, limit=1_024)
     writer.write(AXFR.to_wire(prepend_length=True))
     await reader.readexactly(2)
-    for _ in takewhile(lambda _: node.connections(), range(5_000)):
+    for _ in takewhile(lambda _: dns_connections(node), range(5_000)):
         turn_clock(0.2)
         await asyncio.sleep(0.005)
-    assert not node.connections()
+    assert not dns_connections(node)
     writer.close()
     assert b'form="AXFR"' not in (await node.send("GET", "/metrics")).body
     assert (await reply(node, ixfr(21))).rcode() == NOERROR
@@ -174,7 +186,7 @@ async def test_stalled_secondary_is_disconnected_with_bounded_buffering(turn_clo
 
 async def test_transfer_waits_for_the_barrier_and_concurrency_is_limited(node, monkeypatch):
     monkeypatch.setattr("aspen.limits.DNS_TRANSFER_WAIT_MS", 10)
-    await node.load(consistency="consistent", **OPEN)
+    await load_zone(node, consistency="consistent", **OPEN)
     node.barrier.reset_mock()
     await take(node)
     node.barrier.assert_awaited_once_with("consistent")
@@ -194,7 +206,7 @@ async def test_transfer_waits_for_the_barrier_and_concurrency_is_limited(node, m
 
 
 async def test_transfer_yields_to_the_event_loop_within_a_message(node, monkeypatch):
-    await node.load(hosts(2_000))
+    await load_zone(node, hosts(2_000))
     rest = hook_transfer_yields(monkeypatch)
     wires = await raw(node, AXFR)
     assert sum(int.from_bytes(wire[6:8]) for wire in wires) == 2_005
@@ -208,9 +220,9 @@ async def test_rfc9103_multi_message_transfer_over_tls(tmp_path):
     port = held.getsockname()[1]
     records = []
     https = HttpsConfig(port=0, dot_port=port, enable_doq=False)
-    async with zone_node(tmp_path, dns={"https_config": https}) as node:
+    async with quiet_node(tmp_path, dns={"https_config": https}) as node:
         held.close()
-        await node.load(hosts(400, "TXT " + "x" * 200))
+        await load_zone(node, hosts(400, "TXT " + "x" * 200))
         reader, writer = await asyncio.open_connection("127.0.0.1", port, ssl=client_context(tmp_path, "dot"))
         writer.write(AXFR.to_wire(prepend_length=True))
         async with asyncio.timeout(SECONDS):
@@ -228,7 +240,7 @@ async def test_rfc9103_multi_message_transfer_over_tls(tmp_path):
 
 
 async def test_rfc1995_ixfr_returns_diffs_full_zone_or_soa(node):
-    await node.load("a 60 A 192.0.2.1\nb 60 A 192.0.2.2\nb 60 A 192.0.2.3", 10)
+    await load_zone(node, "a 60 A 192.0.2.1\nb 60 A 192.0.2.2\nb 60 A 192.0.2.3", 10)
     copies = [(await take(node), signing) for signing in ({}, {"keyring": KEYRING})]
     for name, address, *added in (("a", 1, "c", "MX", ("5 a",), 60), ("b", 2, "d", "AAAA", ("::1",), 90)):
         removal = RecordChange("delete", name, "A", (f"192.0.2.{address}",))
@@ -243,7 +255,7 @@ async def test_rfc1995_ixfr_returns_diffs_full_zone_or_soa(node):
     ):
         answer = (await reply(node, ixfr(held))).answer
         assert ([rrset[0].serial for rrset in answer if rrset.rdtype == SOA], len(answer)) == (serials, count)
-    (by_datagram,) = parsed(await node.datagram(ixfr(10).to_wire())).answer
+    (by_datagram,) = parsed(await primary_reply(node, ixfr(10).to_wire())).answer
     assert by_datagram[0].serial == 12, "§2"
     assert (await reply(node, dns.message.make_query(ZONE, "IXFR"))).rcode() == FORMERR, "§3: without an SOA"
 
@@ -251,10 +263,10 @@ async def test_rfc1995_ixfr_returns_diffs_full_zone_or_soa(node):
 async def test_garbage_after_an_ixfr_question_is_formerr_or_a_serial(node):
     @given(st.binary(max_size=120))
     def check(garbage):
-        response = node.run(node.datagram(ixfr(7).to_wire()[: 12 + len(APEX) + 4] + garbage))
+        response = node.run(primary_reply(node, ixfr(7).to_wire()[: 12 + len(APEX) + 4] + garbage))
         assert parsed(response).rcode() in (FORMERR, NOERROR)
 
-    await node.load()
+    await load_zone(node)
     await asyncio.to_thread(check)
 
 
@@ -263,10 +275,10 @@ async def test_garbage_after_an_ixfr_question_is_formerr_or_a_serial(node):
 
 @pytest.mark.parametrize(("name", "rrtype", "fits"), [(ZONE, "SOA", True), (f"many.{ZONE}", "A", False)])
 async def test_rfc8945_5_3_signed_query_gets_signed_or_truncated_answer(node, name, rrtype, fits):
-    await node.load("\n".join(f"many 60 A 192.0.2.{i}" for i in range(25)))
+    await load_zone(node, "\n".join(f"many 60 A 192.0.2.{i}" for i in range(25)))
     query = dns.message.make_query(name, rrtype, use_edns=0 if fits else -1)
     query.use_tsig(KEYRING)
-    datagram = await node.datagram(query.to_wire())
+    datagram = await primary_reply(node, query.to_wire())
     message = parsed(datagram, keyring=KEYRING, request_mac=query.mac)
     assert len(datagram) <= 512
     assert (message.had_tsig, bool(message.answer), not message.flags & dns.flags.TC) == (True, fits, fits)
@@ -276,12 +288,12 @@ async def test_rfc8945_5_3_signed_query_gets_signed_or_truncated_answer(node, na
 
 
 async def test_4_2_axfr_over_udp_and_rfc1996_3_10_notify_are_rejected(node):
-    await node.load()
-    assert parsed(await node.datagram(AXFR.to_wire())).rcode() == FORMERR
+    await load_zone(node)
+    assert parsed(await primary_reply(node, AXFR.to_wire())).rcode() == FORMERR
     for name, rcode in ((ZONE, REFUSED), ("a.example.", NOTAUTH)):
         query = dns.message.make_query(name, "SOA")
         query.set_opcode(dns.opcode.NOTIFY)
-        message = parsed(await node.datagram(query.to_wire()))
+        message = parsed(await primary_reply(node, query.to_wire()))
         assert (message.rcode(), query.is_response(message)) == (rcode, True)
 
 

@@ -8,8 +8,21 @@ import pytest
 
 from aspen.state.zones.commands import ZoneAttributed
 from tests.support.dns.validators import resolved, strict_unbound, stub
+from tests.support.node_handle import quiet_node
 from tests.support.real_node import set_limit
-from tests.support.state.zone_node import HEAD, OPEN, ZONE, op, zone_node
+from tests.support.state.zone_helpers import (
+    HEAD,
+    OPEN,
+    ZONE,
+    change_before_next,
+    change_records,
+    create_zone,
+    expire_history,
+    follow_aliases,
+    load_zone,
+    op,
+    primary_reply,
+)
 
 NAME = "example.com."
 WWW = "www.example.com."
@@ -23,15 +36,15 @@ async def node(tmp_path, monkeypatch):
     """A node with a zone, on which 50 records count as a large import."""
     for name in ("ZONE_DIFFERENCE_RECORDS", "ZONE_UPDATE_CHANGES"):
         set_limit(monkeypatch, name, 50)
-    async with zone_node(tmp_path / "node") as node:
-        await node.load(FIRST, zone=NAME, **OPEN)
+    async with quiet_node(tmp_path / "node") as node:
+        await load_zone(node, FIRST, zone=NAME, **OPEN)
         yield node
 
 
 async def content(node):
     """Return a map of (name, type) to TTL and data, without the serial. Return None if there is no zone."""
-    await node.follow_aliases()
-    if (records := (await node.get(f"{ZONE}/records")).get("records")) is None:
+    await follow_aliases(node)
+    if (records := (await node.get_json(f"{ZONE}/records")).get("records")) is None:
         return None
     rrsets = {(each["name"], each["type"]): (each["ttl"], *each["data"]) for each in records}
     ttl, soa = rrsets[NAME, "SOA"]
@@ -39,7 +52,7 @@ async def content(node):
 
 
 async def log(node, query=""):
-    return (await node.get(f"{ZONE}/history?{query}"))["changes"]
+    return (await node.get_json(f"{ZONE}/history?{query}"))["changes"]
 
 
 async def undo(node, **which):
@@ -57,7 +70,7 @@ async def token(node, name, **permissions):
 async def by_update(node):
     update = dns.update.UpdateMessage(NAME)
     update.replace("www", 60, "A", "192.0.2.2")
-    await node.datagram(update.to_wire())
+    await primary_reply(node, update.to_wire())
 
 
 async def by_powerdns(node):
@@ -72,12 +85,18 @@ async def by_dyndns(node):
 
 
 KINDS = [
-    ("http", lambda node: node.change(op("add", "www", "A", "192.0.2.2", ttl=60), op("delete", "mail"))),
-    ("http", lambda node: node.change(op("set", "@", "SOA", "ns1 other 1 2 3 4 5"), op("delete", "odd"))),
+    (
+        "http",
+        lambda node: change_records(node, op("add", "www", "A", "192.0.2.2", ttl=60), op("delete", "mail")),
+    ),
+    (
+        "http",
+        lambda node: change_records(node, op("set", "@", "SOA", "ns1 other 1 2 3 4 5"), op("delete", "odd")),
+    ),
     ("update", by_update),
     ("powerdns", by_powerdns),
     ("dyndns", by_dyndns),
-    ("http", lambda node: node.change(op("set", "www", "ALIAS", "ns1"))),
+    ("http", lambda node: change_records(node, op("set", "www", "ALIAS", "ns1"))),
     ("http", lambda node: import_zone(node, "www CNAME ns1\n")),
     ("http", lambda node: import_zone(node, MANY + "www ALIAS h7\n")),
     ("http", lambda node: node.send("DELETE", ZONE)),
@@ -88,7 +107,7 @@ KINDS = [
 @pytest.mark.parametrize("signed", [False, True])
 async def test_every_change_can_be_undone_and_redone(node, signed, tmp_path):
     ds = (await node.send("POST", f"{ZONE}/dnssec", {})).json["ds"].split(" DS ")[-1] if signed else None
-    await node.change(op("set", "@", "ALIAS", "ns1"))
+    await change_records(node, op("set", "@", "ALIAS", "ns1"))
     first = await content(node)
     for way, change in KINDS:
         await change(node)
@@ -100,7 +119,7 @@ async def test_every_change_can_be_undone_and_redone(node, signed, tmp_path):
             assert await content(node) == expected
             if signed and expected:
                 (folder := tmp_path / str(len(await log(node)))).mkdir()
-                with strict_unbound(folder, NAME, [f"DS {ds}"], stub(NAME, node.address[1])) as resolver:
+                with strict_unbound(folder, NAME, [f"DS {ds}"], stub(NAME, node.dns_address[1])) as resolver:
                     for name, rrtype in (*first, (f"h7.{NAME}", "A"), (f"nope.{NAME}", "A")):
                         if rrtype != "ALIAS":
                             _, is_secure, rrsets = await resolved(resolver, name, rrtype)
@@ -110,9 +129,9 @@ async def test_every_change_can_be_undone_and_redone(node, signed, tmp_path):
 
 @pytest.mark.parametrize(("name", "since"), [("www", True), ("app", False)])
 async def test_undoing_a_deletion_preserves_aliases(node, name, since):
-    await node.change(op("set", "app", "ALIAS", "ns1"))
+    await change_records(node, op("set", "app", "ALIAS", "ns1"))
     before = await content(node)
-    serial = (await node.change(op("set", name, "ALIAS", "mail"))).json["serial"]
+    serial = (await change_records(node, op("set", name, "ALIAS", "mail"))).json["serial"]
     await node.send("DELETE", ZONE)
     await undo(node)
     assert (await undo(node, serial=serial, since=since)).status == 200
@@ -140,7 +159,7 @@ async def test_random_changes_and_undos_agree_with_a_model(node, signed):
         data = str(rng.randrange(3))
         dice = rng.random()
         if dice < 0.4 or len(states) == 1:
-            await node.change(op(rng.choice(("set", "add", "delete")), name, "TXT", data, ttl=ttl))
+            await change_records(node, op(rng.choice(("set", "add", "delete")), name, "TXT", data, ttl=ttl))
         elif dice < 0.55:
             kept = [(key, each) for key, each in states[-1].items() if key[1] == "TXT" and rng.random() < 0.8]
             text = "".join(f"{key[0]} {ttl} TXT {data}\n" for key, (ttl, *datas) in kept for data in datas)
@@ -165,22 +184,22 @@ async def test_random_changes_and_undos_agree_with_a_model(node, signed):
 async def test_concurrent_change_is_kept_or_fails_the_undo(node):
     for text, name, status in (("", "late", 200), (MANY, "later", 200), (MANY, "h1", 409)):
         await import_zone(node, text)
-        node.before_next(ZoneAttributed, op("set", name, "A", "192.0.2.99", ttl=5))
+        change_before_next(node, ZoneAttributed, op("set", name, "A", "192.0.2.99", ttl=5))
         assert (await undo(node)).status == status
         assert (await content(node))[f"{name}.{NAME}", "A"] == (5, "192.0.2.99")
 
 
 async def test_undo_of_another_providers_key(node):
     await node.send("POST", f"{ZONE}/dnssec", {})
-    await node.change(op("add", "@", "DNSKEY", KEY))
+    await change_records(node, op("add", "@", "DNSKEY", KEY))
     assert (await undo(node)).json["changed"] == 1
     assert [each["type"] for each in (await log(node))[0]["removed"]] == ["DNSKEY"]
 
 
 async def test_large_undo_restores_another_providers_key(node):
     await node.send("POST", f"{ZONE}/dnssec", {})
-    await node.change(op("add", "@", "DNSKEY", KEY))
-    serial = (await node.change(op("delete", "@", "DNSKEY", KEY))).json["serial"]
+    await change_records(node, op("add", "@", "DNSKEY", KEY))
+    serial = (await change_records(node, op("delete", "@", "DNSKEY", KEY))).json["serial"]
     await import_zone(node, MANY)
     assert (await undo(node, serial=serial, since=True)).status == 200
     assert [each["type"] for each in (await log(node))[0]["added"]] == ["DNSKEY"]
@@ -192,7 +211,7 @@ async def test_large_undo_restores_another_providers_key(node):
 )
 async def test_undo_does_not_delete_a_reconfigured_zone(node, restored, method, path, body):
     await node.send("DELETE", ZONE)
-    await (undo(node) if restored else node.create())
+    await (undo(node) if restored else create_zone(node))
     await node.send(method, ZONE + path, body)
     assert (await undo(node)).error == (409, "changed_since")
     assert (await undo(node, since=True)).status == 200
@@ -203,9 +222,9 @@ async def test_impossible_undo_is_rejected_with_a_reason(node):
     async def refusal(**which):
         return "{error}: {reason}".format(**(await undo(node, **which)).json)
 
-    await node.change(op("delete", "mail"))
-    await node.change(op("set", "mail", "TXT", "x"))
-    await node.change(op("set", "mail", "TXT", "y"))
+    await change_records(node, op("delete", "mail"))
+    await change_records(node, op("set", "mail", "TXT", "x"))
+    await change_records(node, op("set", "mail", "TXT", "y"))
     again = f"mail.{NAME} TXT was changed again in serial 4 by this machine"
     assert await refusal(serial=3) == f"changed_since: {again}"
     assert "rule_broken" in await refusal(serial=2)
@@ -214,29 +233,29 @@ async def test_impossible_undo_is_rejected_with_a_reason(node):
     assert "bad_request" in await refusal(serial=2, number=2)
     await node.send("DELETE", ZONE)
     assert "deleted later" in await refusal(serial=3)
-    await node.create()
+    await create_zone(node)
     assert "zone_exists" in await refusal(serial=4)
     assert "another zone" in await refusal(serial=3)
     assert [(await undo(node, serial=serial)).status for serial in (1, 4, 4)] == [200] * 3
     assert (await content(node))[f"mail.{NAME}", "TXT"][1] == '"x"'
     await import_zone(node, MANY)
-    await node.expire_history(days=8)
+    await expire_history(node, days=8)
     assert "not_kept" in await refusal()
 
 
 async def test_history_is_paginated_and_includes_large_imports(node):
     await import_zone(node, FIRST + MANY)
-    await node.change(op("delete", "h1"))
+    await change_records(node, op("delete", "h1"))
     page = [(each["serial"], each["kind"], each["complete"]) for each in await log(node, "before=3")]
     assert page == [(2, "imported", False), (1, "created", False)]
     (entry,) = await log(node, "serial=2")
     assert (len(entry["added"]), entry["removed"], entry["complete"]) == (60, [], True)
-    assert (await node.get("/v1/zones/other.example/history"))["error"] == "no_such_zone"
+    assert (await node.get_json("/v1/zones/other.example/history"))["error"] == "no_such_zone"
 
 
 async def test_limited_token_can_undo_only_what_it_may_change(node):
     await node.zones.configure(NAME, notify=("127.0.0.1:9",), enabled=False)
-    await node.change(op("delete", "mail"))
+    await change_records(node, op("delete", "mail"))
     permissions = [{"write": ["zone:other.example"]}, {"read": [f"zone:{NAME}"]}, {"write": [f"zone:{NAME}"]}]
     for number, statuses in enumerate(([403, 403], [200, 403], [200, 200])):
         headers = {"Authorization": f"Bearer {await token(node, f't{number}', **permissions[number])}"}

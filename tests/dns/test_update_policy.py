@@ -7,7 +7,14 @@ import pytest
 from dns.rcode import NOERROR, REFUSED
 
 from aspen.errors import ZoneError
-from tests.support.state.zone_node import KEYRING, op
+from tests.support.state.zone_helpers import (
+    KEYRING,
+    add_tsig_key,
+    change_records,
+    load_zone,
+    op,
+    primary_reply,
+)
 
 ZONE = "zone.example."
 HOST = "pc.hosts.zone.example"
@@ -17,7 +24,7 @@ DHCID = "DHCID AAIBY2/AuCccgoJbsaxcQc9TUapptP69lOjxfNuVAA2kjEA="
 async def send(node, key, action, *arguments):
     update = dns.update.UpdateMessage(ZONE, keyring=dns.tsig.Key(key, KEYRING.secret))
     getattr(update, action)(*arguments)
-    reply = await node.datagram(update.to_wire())
+    reply = await primary_reply(node, update.to_wire())
     return dns.message.from_wire(reply, request_mac=update.mac, keyring=update.keyring).rcode()
 
 
@@ -37,32 +44,32 @@ async def send(node, key, action, *arguments):
     ],
 )
 async def test_self_rules(node, settings, name, record, rcode):
-    await node.load(**settings)
-    await node.add_key(HOST)
+    await load_zone(node, **settings)
+    await add_tsig_key(node, HOST)
     assert await send(node, HOST, "add", name, 60, *record.split()) == rcode
 
 
 async def test_rules_of_the_key_narrow_self_rules(node):
-    await node.load(update_self=["*"])
-    await node.add_key(HOST, only=["* TXT"])
+    await load_zone(node, update_self=["*"])
+    await add_tsig_key(node, HOST, only=["* TXT"])
     assert await send(node, HOST, "add", "pc.hosts", 60, "A", "192.0.2.9") == REFUSED
     assert await send(node, HOST, "add", "pc.hosts", 60, "TXT", "hello") == NOERROR
 
 
 async def test_key_outside_the_zone_cannot_probe_it(node):
-    await node.load(update_selfsub=["*"])
+    await load_zone(node, update_selfsub=["*"])
     assert await send(node, "transfer.example", "absent", "ns1") == REFUSED
 
 
 @pytest.mark.parametrize("rule", ["a.*.example", ". A", "* ANY"])
 async def test_invalid_self_rule_is_rejected(node, rule):
     with pytest.raises(ZoneError.RuleBroken, match="update_self"):
-        await node.load(update_self=[rule])
+        await load_zone(node, update_self=[rule])
 
 
 async def test_self_rule_for_an_unknown_key_is_reported(node):
-    await node.load(update_self=["*.hosts.zone.example A", "typo.zone.example A"])
-    assert (await node.get(f"/v1/zones/{ZONE}"))["missing_keys"] == ["typo.zone.example."]
+    await load_zone(node, update_self=["*.hosts.zone.example A", "typo.zone.example A"])
+    assert (await node.get_json(f"/v1/zones/{ZONE}"))["missing_keys"] == ["typo.zone.example."]
 
 
 @pytest.mark.parametrize(
@@ -76,20 +83,20 @@ async def test_self_rule_for_an_unknown_key_is_reported(node):
     ],
 )
 async def test_name_is_deleted_if_all_its_types_are_permitted(node, records, name, rcode):
-    await node.load(records, update_keys=["dhcp"])
-    await node.add_key("dhcp", only=["*.dyn.zone.example A,AAAA,DHCID"])
+    await load_zone(node, records, update_keys=["dhcp"])
+    await add_tsig_key(node, "dhcp", only=["*.dyn.zone.example A,AAAA,DHCID"])
     assert await send(node, "dhcp", "delete", name) == rcode
     remaining = await node.zones.records(ZONE, name)
     assert len(remaining) == (0 if rcode == NOERROR else records.count("\n"))
 
 
 async def test_deleting_a_name_spares_a_concurrently_added_type(node):
-    await node.load(f"pc.dyn {DHCID}\n", update_keys=["dhcp"])
-    await node.add_key("dhcp", only=["*.dyn.zone.example DHCID"])
+    await load_zone(node, f"pc.dyn {DHCID}\n", update_keys=["dhcp"])
+    await add_tsig_key(node, "dhcp", only=["*.dyn.zone.example DHCID"])
 
     async def overtaken(command):
         node.instead = None
-        await node.change(op("set", "pc.dyn", "TXT", "kept"), zone=f"/v1/zones/{ZONE}")
+        await change_records(node, op("set", "pc.dyn", "TXT", "kept"), zone=f"/v1/zones/{ZONE}")
         return await node.propose(command)
 
     node.instead = overtaken

@@ -31,7 +31,16 @@ from aspen.state.commands import Rejected
 from aspen.state.zones import commands as c
 from tests.support.dns.loopback import framed, receive
 from tests.support.dns.scripted_primary import KEY, ZONE
-from tests.support.state.zone_node import KEYRING, ZoneNode, op
+from tests.support.node_handle import NodeHandle
+from tests.support.state.zone_helpers import (
+    KEYRING,
+    add_tsig_key,
+    change_records,
+    follow_aliases,
+    load_zone,
+    op,
+    primary_reply,
+)
 from tests.support.tiers import seeded
 from tests.support.waiting import eventually
 
@@ -47,14 +56,14 @@ message = partial(dns.update.UpdateMessage, ZONE)
 @pytest.fixture
 async def node(node):
     """A node whose updates succeed without being applied."""
-    await node.load()
+    await load_zone(node)
     node.instead = AsyncMock(return_value=c.ZoneResult(c.ZoneStatus.DONE, 2))
     return node
 
 
-async def rcode_of(node: ZoneNode, wire: bytes) -> int | None:
+async def rcode_of(node: NodeHandle, wire: bytes) -> int | None:
     """Send from a new port, so that the message is not a retransmission, and return the RCODE."""
-    reply = await node.datagram(wire, ("127.0.0.1", next(PORTS)))
+    reply = await primary_reply(node, wire, ("127.0.0.1", next(PORTS)))
     return reply and reply[3] & 0x0F
 
 
@@ -158,8 +167,8 @@ def adding(**options: Any) -> dns.update.UpdateMessage:
     return update
 
 
-async def ask(node: ZoneNode, update: dns.message.Message) -> dns.message.Message:
-    reply = await node.datagram(update.to_wire(), ("127.0.0.1", next(PORTS)))
+async def ask(node: NodeHandle, update: dns.message.Message) -> dns.message.Message:
+    reply = await primary_reply(node, update.to_wire(), ("127.0.0.1", next(PORTS)))
     parsed = dns.message.from_wire(reply, request_mac=update.mac, keyring=update.keyring)
     assert update.is_response(parsed)
     return parsed
@@ -222,7 +231,7 @@ async def test_forbidden_record_is_reported_but_can_be_deleted(
 
 async def test_3_1_2_and_3_3_unauthorized_client_learns_nothing(node):
     node.instead = None
-    await node.load(transfer_acl=("0.0.0.0/0",), update_acl=(), update_keys=("transfer.example",))
+    await load_zone(node, transfer_acl=("0.0.0.0/0",), update_acl=(), update_keys=("transfer.example",))
     refused = adding()
     refused.present("secret")
     assert (await ask(node, refused)).rcode() == REFUSED
@@ -241,7 +250,7 @@ async def test_3_1_2_and_3_3_unauthorized_client_learns_nothing(node):
 async def test_wrong_tsig_algorithm_reports_both_algorithms(node, asked):
     asked.use_tsig(dns.tsig.Key("transfer.example.", KEY.secret, dns.tsig.HMAC_MD5))
     with structlog.testing.capture_logs() as logs:
-        reply = dns.message.from_wire(await node.datagram(asked.to_wire()), keyring=False)
+        reply = dns.message.from_wire(await primary_reply(node, asked.to_wire()), keyring=False)
     (error,) = reply.extended_errors()
     (line,) = [each for each in logs if "client" in each]
     assert (reply.rcode(), reply.tsig_error) == (NOTAUTH, dns.rcode.BADKEY)
@@ -260,16 +269,16 @@ async def test_retransmission_is_applied_once_even_if_the_first_is_cancelled(nod
         return await node.propose(command)
 
     node.instead = AsyncMock(side_effect=held)
-    first, *others = [asyncio.create_task(node.datagram(wire)) for _ in range(3)]
+    first, *others = [asyncio.create_task(primary_reply(node, wire)) for _ in range(3)]
     await eventually(lambda: node.instead.await_count)
     first.cancel()
     await asyncio.wait([first])
     gate.set()
-    (reply,) = {*await asyncio.gather(*others), await node.datagram(wire)}
+    (reply,) = {*await asyncio.gather(*others), await primary_reply(node, wire)}
     assert (dns.message.from_wire(reply).rcode(), len(commands)) == (NOERROR, 1)
-    assert await node.datagram(wire, ("127.0.0.1", 5_354)) is not None
+    assert await primary_reply(node, wire, ("127.0.0.1", 5_354)) is not None
     assert len(commands) == 2, "the same message from another client is applied"
-    reader, writer = await asyncio.open_connection(*node.address)
+    reader, writer = await asyncio.open_connection(*node.dns_address)
     writer.write(2 * framed(wire))
     assert [(await receive(reader)).rcode() for _ in range(2)] == [NOERROR] * 2
     writer.close()
@@ -280,11 +289,14 @@ async def test_replayed_signed_update_is_applied_once(turn_clock, node):
     wire = (update := adding(keyring=KEYRING)).to_wire()
     signed = {"keyring": KEYRING, "request_mac": update.mac}
     for host in ("127.0.0.1", "127.0.0.9"):
-        assert dns.message.from_wire(await node.datagram(wire, (host, 1)), **signed).had_tsig
+        assert dns.message.from_wire(await primary_reply(node, wire, (host, 1)), **signed).had_tsig
     other = adding(keyring=KEYRING, id=update.id ^ 1).to_wire()
     turn_clock(400, timers=False)
     for late in (wire, other):
-        assert dns.message.from_wire(await node.datagram(late), keyring=False).tsig_error == dns.rcode.BADTIME
+        assert (
+            dns.message.from_wire(await primary_reply(node, late), keyring=False).tsig_error
+            == dns.rcode.BADTIME
+        )
     assert len(node.commands) == 1
 
 
@@ -293,7 +305,7 @@ async def test_replayed_signed_update_is_applied_once(turn_clock, node):
 
 async def test_key_rules_round_trip_and_unmatchable_rules_are_rejected(node):
     node.instead = None
-    await node.load(zone=".", update_keys=("transfer.example",))
+    await load_zone(node, zone=".", update_keys=("transfer.example",))
     for typed, shown, owner in (
         ("WWW.Example.com. txt", "www.example.com TXT", "www.example.com"),
         (". TXT", ". TXT", "."),
@@ -302,8 +314,8 @@ async def test_key_rules_round_trip_and_unmatchable_rules_are_rejected(node):
         ("_acme-challenge.* TXT", "_acme-challenge.* TXT", "_acme-challenge.a.test"),
     ):
         for rule in (typed, shown):
-            await node.add_key(only=[rule])
-            assert (await node.get("/v1/tsig-keys"))["keys"][0]["only"] == [shown]
+            await add_tsig_key(node, only=[rule])
+            assert (await node.get_json("/v1/tsig-keys"))["keys"][0]["only"] == [shown]
         update = dns.update.UpdateMessage(".", keyring=KEYRING)
         update.use_edns(0)
         update.add(owner, 60, "TXT", "own")
@@ -312,19 +324,19 @@ async def test_key_rules_round_trip_and_unmatchable_rules_are_rejected(node):
         (error,) = (await ask(node, update)).extended_errors()
         assert error.text.endswith("may not make this change at other.")
     for never_matches in ("@ TXT", "www*.test", "www.*.test A", "*.dyn.* A", "www.test:A"):
-        assert "is not a valid rule" in (await node.add_key(only=[never_matches])).json["reason"]
+        assert "is not a valid rule" in (await add_tsig_key(node, only=[never_matches])).json["reason"]
 
 
 @pytest.mark.parametrize("channel", ["http", "powerdns", "update"])
 @pytest.mark.parametrize("types", ["CNAME", "CNAME,A,AAAA"])
 async def test_cname_replaces_alias_only_with_address_permission(node, channel, types):
     node.instead = None
-    await node.load(zone="a.test", update_keys=("transfer.example",))
-    await node.change(op("set", "app", "ALIAS", "nowhere"), zone="/v1/zones/a.test")
+    await load_zone(node, zone="a.test", update_keys=("transfer.example",))
+    await change_records(node, op("set", "app", "ALIAS", "nowhere"), zone="/v1/zones/a.test")
     permissions = {"write": ["zone:*"], "only": [f"app.a.test {types}"]}
     token = (await node.send("PUT", "/v1/tokens/app", permissions)).json["token"]
     if channel == "update":
-        await node.add_key(only=permissions["only"])
+        await add_tsig_key(node, only=permissions["only"])
         update = dns.update.UpdateMessage("a.test", keyring=KEYRING)
         update.add("app", 60, "CNAME", "b.test.")
         await ask(node, update)
@@ -335,8 +347,8 @@ async def test_cname_replaces_alias_only_with_address_permission(node, channel, 
         rrset = {"name": "app.a.test.", "type": "CNAME", "ttl": 60, "changetype": "REPLACE"}
         body = {"rrsets": [rrset | {"records": [{"content": "b.test."}]}]}
         await node.send("PATCH", "/api/v1/servers/localhost/zones/a.test.", body, **{"X-API-Key": token})
-    await node.follow_aliases()
-    (left,) = (await node.get("/v1/zones/a.test/records?name=app"))["records"]
+    await follow_aliases(node)
+    (left,) = (await node.get_json("/v1/zones/a.test/records?name=app"))["records"]
     # The PowerDNS API never removes an RRset that the request doesn't name.
     is_replaced = types != "CNAME" and channel != "powerdns"
     assert left["type"] == ("CNAME" if is_replaced else "ALIAS")
@@ -386,7 +398,7 @@ async def test_mutated_messages_get_valid_replies_or_none(turn_clock, node):
     for _ in range(6_000):
         wire = mutated(rng, rng.choice(messages))
         before = len(commands)
-        reply = await node.datagram(wire)
+        reply = await primary_reply(node, wire)
         if len(wire) < 12 or wire[2] & 0x80:
             assert (reply, len(commands)) == (None, before)
         else:

@@ -5,8 +5,18 @@ import asyncio
 import pytest
 
 from aspen.state.zones.commands import ZoneLayers
+from tests.support.node_handle import quiet_node
 from tests.support.real_node import set_limit
-from tests.support.state.zone_node import HEAD, OPEN, ZONE, op, zone_node
+from tests.support.state.zone_helpers import (
+    HEAD,
+    OPEN,
+    ZONE,
+    change_records,
+    create_zone,
+    follow_aliases,
+    load_zone,
+    op,
+)
 
 VARIANT = ZONE + "..internal"
 PUBLIC = "www A 192.0.2.1\nwww AAAA 2001:db8::1\nold A 192.0.2.9 ; to be retired\nweb A 192.0.2.80\n"
@@ -15,8 +25,8 @@ SET_WWW = op("set", "www", "A", "10.0.0.5", ttl=300)
 
 @pytest.fixture
 async def node(tmp_path):
-    async with zone_node(tmp_path / "node") as node:
-        await node.load(PUBLIC, zone="example.com.", **OPEN)
+    async with quiet_node(tmp_path / "node") as node:
+        await load_zone(node, PUBLIC, zone="example.com.", **OPEN)
         await node.send("PUT", "/v1/views/internal", {"networks": ["10.0.0.0/8"]})
         yield node
 
@@ -55,13 +65,13 @@ async def undo(node, zone=VARIANT, **selection):
 
 
 async def test_first_change_creates_the_variant(node):
-    assert (await node.get(VARIANT))["exists"] is False
+    assert (await node.get_json(VARIANT))["exists"] is False
     changed = await change(node, SET_WWW, op("set", "wiki", "A", "10.0.0.6"))
     assert changed["zone"] == "example.com..internal"
-    zone = await node.get(ZONE)
+    zone = await node.get_json(ZONE)
     assert zone["variants"] == ["internal"]
     assert zone["serial"] == changed["serial"] == 2
-    assert (await node.get(VARIANT))["records"] == zone["records"] + 1
+    assert (await node.get_json(VARIANT))["records"] == zone["records"] + 1
     assert await data(node, "www A", ZONE) == ["192.0.2.1"]
 
 
@@ -94,10 +104,10 @@ async def test_reset_follows_the_zone_again(node):
 async def test_inherited_address_family_is_a_warning(node):
     [warning] = (await change(node, SET_WWW))["warnings"]
     assert (warning["type"], warning["rule"]) == ("AAAA", "inherited-address")
-    checked = await node.get(ZONE + "/check?as=10.0.0.7")
+    checked = await node.get_json(ZONE + "/check?as=10.0.0.7")
     assert (checked["view"], checked["network"], checked["differing_names"]) == ("internal", "10.0.0.0/8", 1)
     assert warning in checked["findings"]
-    assert "view" not in await node.get(ZONE + "/check?as=192.0.2.7")
+    assert "view" not in await node.get_json(ZONE + "/check?as=192.0.2.7")
 
 
 INVALID_CHANGES = [
@@ -116,10 +126,10 @@ INVALID_CHANGES = [
 
 async def test_invalid_changes_are_refused(node):
     for path, changes, status, reason in INVALID_CHANGES:
-        answer = await node.change(*changes, zone=path)
+        answer = await change_records(node, *changes, zone=path)
         assert answer.status == status, changes
         assert reason in answer.json["reason"]
-    assert "variants" not in await node.get(ZONE)
+    assert "variants" not in await node.get_json(ZONE)
 
 
 async def test_settings_belong_to_the_zone(node):
@@ -129,12 +139,14 @@ async def test_settings_belong_to_the_zone(node):
 
 async def test_secondary_zone_has_no_variants(node, tmp_path):
     await change(node, SET_WWW)
-    async with zone_node(tmp_path / "other") as other:
+    async with quiet_node(tmp_path / "other") as other:
         await other.send("PUT", "/v1/views/internal", {})
-        await call(other, "POST", ZONE + "/primaries", {"primaries": [node.at]})
-        assert "can't have variants" in (await other.change(SET_WWW, zone=VARIANT)).json["reason"]
+        await call(other, "POST", ZONE + "/primaries", {"primaries": [node.dns_host_port]})
+        assert "can't have variants" in (await change_records(other, SET_WWW, zone=VARIANT)).json["reason"]
         await other.send("PATCH", ZONE, {"settings": {"transfer_acl": ["127.0.0.0/8"]}})
-        answer = await node.send("POST", ZONE + "/primaries", {"primaries": [other.at], "replace": True})
+        answer = await node.send(
+            "POST", ZONE + "/primaries", {"primaries": [other.dns_host_port], "replace": True}
+        )
         assert "first delete those for internal" in answer.json["reason"]
 
 
@@ -144,7 +156,7 @@ async def test_dry_run_changes_nothing(node):
     assert [rrset["after"]["data"] for rrset in report["rrsets"]] == [["10.0.0.5"]]
     assert "inherited-address" in [warning["rule"] for warning in report["warnings"]]
     assert (await call(node, "POST", path + "/import", b"wiki A 10.0.0.6\n"))["added"] == 1
-    assert "variants" not in await node.get(ZONE)
+    assert "variants" not in await node.get_json(ZONE)
 
 
 async def test_import_with_soa_is_the_whole_view(node):
@@ -209,10 +221,10 @@ async def test_enabled_record_is_inherited_again(node):
 async def test_variant_has_its_own_history(node):
     await change(node, SET_WWW)
     await change(node, op("delete", "old", "A"))
-    latest, first = (await node.get(VARIANT + "/history"))["changes"]
+    latest, first = (await node.get_json(VARIANT + "/history"))["changes"]
     assert (first["kind"], latest["kind"]) == ("created", "changed")
     assert (latest["added"][0]["type"], latest["added"][0]["state"]) == ("A", "hidden")
-    assert len((await node.get(ZONE + "/history"))["changes"]) == 1
+    assert len((await node.get_json(ZONE + "/history"))["changes"]) == 1
 
 
 async def test_undo_inherits_the_zones_newer_record(node):
@@ -226,7 +238,7 @@ async def test_undo_inherits_the_zones_newer_record(node):
 async def test_undo_of_the_first_change_deletes_the_variant(node):
     await change(node, SET_WWW)
     await undo(node)
-    assert "variants" not in await node.get(ZONE)
+    assert "variants" not in await node.get_json(ZONE)
 
 
 async def test_undo_refuses_to_overwrite_a_later_change(node):
@@ -238,7 +250,7 @@ async def test_undo_refuses_to_overwrite_a_later_change(node):
 @pytest.mark.parametrize("deleted", [VARIANT, ZONE])
 async def test_deletion_can_be_undone(node, deleted):
     await change(node, SET_WWW, op("delete", "old"), op("set", "app", "ALIAS", "www"))
-    await node.follow_aliases()
+    await follow_aliases(node)
     before = await differences(node)
     await call(node, "DELETE", deleted)
     assert not node.node.settings.under("alias/")
@@ -263,28 +275,28 @@ async def test_size_of_a_variant_is_limited(node, monkeypatch):
 
 async def test_alias_is_resolved_in_its_view(node):
     await change(node, op("set", "@", "ALIAS", "www"), zone=ZONE)
-    await node.follow_aliases()
+    await follow_aliases(node)
     warnings = (await change(node, SET_WWW))["warnings"]
     assert "inherited-alias" in [warning["rule"] for warning in warnings]
     await change(node, op("set", "@", "ALIAS", "www"))
-    await node.follow_aliases()
+    await follow_aliases(node)
     assert await data(node, "example.com. A") == ["10.0.0.5"]
     assert await data(node, "example.com. A", ZONE) == ["192.0.2.1"]
-    assert await node.follow_aliases() == 0
+    assert await follow_aliases(node) == 0
 
 
 @pytest.mark.parametrize("how", ["reset", "undo"])
 async def test_removed_alias_follows_the_zone_again(node, how):
     await change(node, SET_WWW)
     await change(node, op("set", "web", "ALIAS", "www"))
-    await node.follow_aliases()
+    await follow_aliases(node)
     await (undo(node) if how == "undo" else change(node, op("reset", "web", "ALIAS")))
     assert await differences(node) == {"www A": ("overridden", "10.0.0.5")}
 
 
 async def test_inherited_alias_can_be_deleted(node):
     await change(node, op("set", "app", "ALIAS", "www"), zone=ZONE)
-    await node.follow_aliases()
+    await follow_aliases(node)
     await call(node, "POST", VARIANT + "/import", await export(node))
     assert await differences(node) == {}
     await change(node, op("delete", "app", "ALIAS"))
@@ -294,14 +306,14 @@ async def test_inherited_alias_can_be_deleted(node):
 
 async def test_import_overrides_an_alias_that_the_file_lacks(node):
     await change(node, op("set", "@", "ALIAS", "www"), zone=ZONE)
-    await node.follow_aliases()
+    await follow_aliases(node)
     await call(node, "POST", VARIANT + "/import", (HEAD.format(1) + "@ A 10.0.0.5\n").encode())
     assert await data(node, "example.com. A") == ["10.0.0.5"]
     assert await data(node, "example.com. ALIAS") is None
 
 
 async def test_undo_of_the_zones_creation_spares_its_variants(node):
-    await node.create("example.net")
+    await create_zone(node, "example.net")
     await change(node, SET_WWW, zone="/v1/zones/example.net..internal")
     assert "has variants" in (await node.send("POST", "/v1/zones/example.net/undo", {})).json["reason"]
 
@@ -323,10 +335,10 @@ async def test_conflicting_edit_starts_over(node):
 
 async def test_view_keeps_the_delegation_of_a_child_zone(node):
     await call(node, "POST", ZONE + "/dnssec", {})
-    await node.create("lab.example.com")
+    await create_zone(node, "lab.example.com")
     delegation = await data(node, "lab NS", ZONE)
     await call(node, "POST", VARIANT + "/import", HEAD.format(1).encode())
-    answer = await node.change(op("delete", "lab"), zone=VARIANT)
+    answer = await change_records(node, op("delete", "lab"), zone=VARIANT)
     assert "needs its delegation" in answer.json["reason"]
     assert await data(node, "lab NS") == delegation
 
@@ -334,8 +346,8 @@ async def test_view_keeps_the_delegation_of_a_child_zone(node):
 async def test_delegation_at_a_hidden_name_is_a_warning(node):
     await call(node, "POST", ZONE + "/dnssec", {})
     await change(node, op("delete", "old"))
-    await node.create("old.example.com")
-    findings = (await node.get(VARIANT + "/check"))["findings"]
+    await create_zone(node, "old.example.com")
+    findings = (await node.get_json(VARIANT + "/check"))["findings"]
     assert "hidden-delegation" in [finding["rule"] for finding in findings]
 
 
@@ -346,7 +358,7 @@ async def test_concurrent_edits_of_a_signed_zone_all_succeed(node):
     ]
     await asyncio.gather(*edits)
     assert len(await differences(node)) == 10
-    assert (await node.get(VARIANT + "/check"))["problems"] == 0
+    assert (await node.get_json(VARIANT + "/check"))["problems"] == 0
 
 
 @pytest.mark.parametrize(

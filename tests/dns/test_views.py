@@ -21,7 +21,17 @@ from aspen.state.settings import SettingPut, SettingsSwap
 from tests.support.dns.encrypted import SECONDS
 from tests.support.dns.forwarding import INSIDE, forwarder
 from tests.support.dns.view_worker import ViewTemplates
-from tests.support.state.zone_node import KEYRING, op, watched
+from tests.support.node_handle import quiet_handle
+from tests.support.state.zone_helpers import (
+    KEYRING,
+    add_tsig_key,
+    change_records,
+    knows_tsig_key,
+    load_zone,
+    lower_level,
+    op,
+    primary_reply,
+)
 from tests.support.tiers import scaled, seeded
 
 ZONE = "zone.example."
@@ -39,15 +49,17 @@ async def put_view(node, name="internal", **lists):
 
 
 async def set_www(node, view, *addresses):
-    answer = await node.change(op("set", "www", "A", *addresses), zone=f"/v1/zones/zone.example..{view}")
+    answer = await change_records(
+        node, op("set", "www", "A", *addresses), zone=f"/v1/zones/zone.example..{view}"
+    )
     assert answer.status == 200, answer.body
 
 
 @pytest.fixture
 async def split(node):
     """Create a zone whose `www` differs in the view `internal`."""
-    await node.add_key()
-    await node.load("www A 192.0.2.9")
+    await add_tsig_key(node)
+    await load_zone(node, "www A 192.0.2.9")
     await put_view(node, networks=["127.0.0.0/24"], keys=[KEY], secondaries=[SECONDARY])
     await set_www(node, "internal", *PRIVATE)
     return node
@@ -61,7 +73,7 @@ async def ask(node, source, key=None):
     query = dns.message.make_query(WWW, "A")
     if key is not None:
         query.use_tsig(key)
-    host, port = node.address
+    host, port = node.dns_address
     return addresses(await dns.asyncquery.udp(query, host, SECONDS, port, source))
 
 
@@ -75,7 +87,7 @@ async def seen_by(node, address):
 
 
 async def transfer(node, source, key=None):
-    host, port = node.address
+    host, port = node.dns_address
     messages = dns.query.xfr(host, ZONE, port=port, source=source, keyring=key, lifetime=SECONDS)
     zone = await asyncio.to_thread(dns.zone.from_xfr, messages)
     return [rdata.to_text() for rdata in zone.find_rdataset("www", "A")]
@@ -84,7 +96,7 @@ async def transfer(node, source, key=None):
 async def update(node, source, key=None):
     message = dns.update.UpdateMessage(ZONE, keyring=key)
     message.replace("www", 300, "A", "10.7.7.7")
-    host, port = node.address
+    host, port = node.dns_address
     return (await dns.asyncquery.tcp(message, host, SECONDS, port, source)).rcode()
 
 
@@ -98,7 +110,7 @@ async def test_entries_are_normalized(node):
         "secondaries": ["::ffff:192.0.2.53"],
     }
     await put_view(node, "Internal", **lists)
-    assert await node.get("/v1/views/internal") == {
+    assert await node.get_json("/v1/views/internal") == {
         "name": "internal",
         "networks": ["10.0.0.0/8", "2001:db8::/32", "192.0.2.1/32"],
         "keys": [KEY],
@@ -119,7 +131,7 @@ async def test_invalid_entry_is_refused(node):
         answer = await put_view(node, **lists)
         assert answer.status == 400
         assert reason in answer.json["reason"]
-    assert await node.get("/v1/views") == {"views": []}
+    assert await node.get_json("/v1/views") == {"views": []}
 
 
 async def test_networks_are_limited_in_total(node):
@@ -129,7 +141,7 @@ async def test_networks_are_limited_in_total(node):
 
 
 async def test_views_need_their_feature_level(node):
-    await node.lower_level(6)
+    await lower_level(node, 6)
     assert (await put_view(node)).json["error"] == "level_too_low"
 
 
@@ -175,7 +187,7 @@ async def test_view_with_a_variant_is_not_deleted(split):
 )
 async def test_key_of_a_view_is_not_removed(split, path):
     assert (await split.send("DELETE", path)).status == 409
-    assert await split.knows(KEY, KEYRING.secret)
+    assert await knows_tsig_key(split, KEY, KEYRING.secret)
 
 
 async def test_moving_a_key_warns_about_secondaries(split):
@@ -216,7 +228,7 @@ async def test_addresses_match_random_networks(split, whole):
 
 async def test_mapped_address_matches_ipv4_network(split):
     query = dns.message.make_query(WWW, "A")
-    reply = await split.datagram(query.to_wire(), ("::ffff:127.0.0.7", 1))
+    reply = await primary_reply(split, query.to_wire(), ("::ffff:127.0.0.7", 1))
     assert addresses(dns.message.from_wire(reply)) == PRIVATE
 
 
@@ -250,13 +262,13 @@ async def test_templates_answer_as_the_pipeline_does_in_a_signed_view(split, mon
         name = rng.choice(names)
         change = rng.choice((op("set", name, "A", f"10.0.0.{number}"), op("delete", name)))
         templates.release()
-        await split.change(change, zone=rng.choice((VARIANT, "/v1/zones/zone.example")))
+        await change_records(split, change, zone=rng.choice((VARIANT, "/v1/zones/zone.example")))
         assert sum(map(templates.assert_matches_pipeline, 2 * queries)) > len(queries)
     templates.release()
 
 
 async def test_doh_is_private_while_views_exist(node):
-    await node.load("www A 192.0.2.9")
+    await load_zone(node, "www A 192.0.2.9")
     assert (await node.send("GET", f"/resolve?name={WWW}")).headers["cache-control"] == "max-age=300"
     await put_view(node)
     assert (await node.send("GET", f"/resolve?name={WWW}")).headers["cache-control"] == "private, max-age=300"
@@ -273,9 +285,9 @@ async def test_client_of_unlisted_proxy_does_not_get_its_view(split, consistency
 
 async def test_forwarded_alias_returns_into_the_view(tmp_path):
     async with forwarder(tmp_path, forward_for=["127.0.0.0/8"]) as server:
-        node = await watched(server.node)
+        node = await quiet_handle(server.node)
         await put_view(node, networks=[INSIDE])
-        await node.change(op("set", "host", "A", *PRIVATE), zone="/v1/zones/corp..internal")
+        await change_records(node, op("set", "host", "A", *PRIVATE), zone="/v1/zones/corp..internal")
         for tcp in (False, True):
             assert addresses(await server.ask("back.public.", tcp=tcp)) == PRIVATE
             assert addresses(await server.ask("back.public.", tcp=tcp, source="127.0.0.2")) == ["192.0.2.1"]
@@ -331,7 +343,7 @@ async def test_lagging_follower_learns_of_the_first_view_before_an_update(node, 
         monkeypatch.undo()
         await put_view(node, keys=[KEY])
 
-    await node.load("www A 192.0.2.9")
+    await load_zone(node, "www A 192.0.2.9")
     monkeypatch.setattr(node.node.cluster_proposer, "barrier", catch_up)
     assert await update(node, IN_NETWORK, KEYRING) == dns.rcode.NOERROR
     assert await ask(node, IN_NETWORK) == PUBLIC

@@ -6,7 +6,8 @@ import pytest
 
 from tests.support.e2e.secondaries import Bind, Knot, ValidatingKnot, contents_at
 from tests.support.e2e.zone_primary import KEY_NAME, ZONE
-from tests.support.state.zone_node import OPEN, op, zone_node
+from tests.support.node_handle import quiet_node
+from tests.support.state.zone_helpers import OPEN, add_tsig_key, change_records, load_zone, op
 from tests.support.tiers import scaled
 
 pytestmark = pytest.mark.slow
@@ -28,28 +29,28 @@ CHANGES = (
 )
 async def test_secondaries_follow_their_views(tmp_path, kind, signed):
     async def assert_in_sync():
-        serial = (await node.get(PLAIN))["serial"]
+        serial = (await node.get_json(PLAIN))["serial"]
         for secondary in (inside, outside):
             await asyncio.to_thread(secondary.wait_serial, serial)
             expected = await asyncio.to_thread(contents_at, port, signed=secondary.key)
             assert await asyncio.to_thread(contents_at, secondary.port) == expected
 
-    async with zone_node(tmp_path / "node") as node:
-        port = node.address[1]
+    async with quiet_node(tmp_path / "node") as node:
+        port = node.dns_address[1]
         with kind(tmp_path, port) as inside, kind(tmp_path, port, key=False) as outside:
-            await node.add_key()
-            await node.load(
-                "www A 192.0.2.9\nold A 192.0.2.8", notify=(inside.address, outside.address), **OPEN
+            await add_tsig_key(node)
+            await load_zone(
+                node, "www A 192.0.2.9\nold A 192.0.2.8", notify=(inside.address, outside.address), **OPEN
             )
             await node.send("PUT", "/v1/views/internal", {"networks": ["127.0.0.0/8"], "keys": [KEY_NAME]})
-            await node.change(op("set", "www", "A", "10.0.0.5"), zone=VARIANT)
+            await change_records(node, op("set", "www", "A", "10.0.0.5"), zone=VARIANT)
             if signed:
                 assert (await node.send("POST", f"{PLAIN}/dnssec", {})).status < 300
             inside.start()
             outside.start()
             await assert_in_sync()
             for zone, change in CHANGES:
-                assert (await node.change(change, zone=zone)).status == 200
+                assert (await change_records(node, change, zone=zone)).status == 200
                 await assert_in_sync()
 
             secret = f"secret.{ZONE} 300 in a 10.0.0.6"

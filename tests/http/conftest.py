@@ -1,33 +1,33 @@
 """Fixtures that start real nodes."""
 
-from collections.abc import AsyncIterator
-from contextlib import AsyncExitStack
+from collections.abc import AsyncIterator, Awaitable, Callable
 from pathlib import Path
 
 import pytest
 
-from tests.support.http.http_fakes import Connection
-from tests.support.http.relay_node import RelayNode, relays
-from tests.support.http.served_node import Nodes, ServedNode
+from tests.support.http.node_factory import NodeFactory, node_factory
+from tests.support.node_handle import NodeHandle
 
 
 @pytest.fixture
-async def nodes(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Nodes]:
-    async with AsyncExitStack() as stack:
-        yield Nodes(tmp_path, stack, monkeypatch)
-        await Connection.close_all()
+async def nodes(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[NodeFactory]:
+    async with node_factory(tmp_path, monkeypatch) as factory:
+        yield factory
 
 
 @pytest.fixture
-async def node(nodes: Nodes) -> ServedNode:
+async def node(nodes: NodeFactory) -> NodeHandle:
     """Return a node with default settings and limits."""
     return await nodes.start()
 
 
-start = pytest.fixture(relays, name="start")
+@pytest.fixture
+def start(nodes: NodeFactory) -> Callable[..., Awaitable[NodeHandle]]:
+    """Return a function that starts a pkarr relay with the given `[pkarr]` settings."""
+    return nodes.start_relay
 
 
 @pytest.fixture
-async def client(start) -> RelayNode:
+async def client(nodes: NodeFactory) -> NodeHandle:
     """Return a client of a pkarr relay with default settings."""
-    return await start()
+    return await nodes.start_relay()

@@ -11,8 +11,8 @@ import pytest
 from aspen.base.z32 import encode_key
 from aspen.errors import ConfigError, ControlPlaneError
 from aspen.limits import CONTROL_MAX_MS, CONTROL_MS, HASH_CHECK_TIMEOUT_MS, HTTP_CONTROL_BYTES
-from tests.support.http.http_fakes import Client
-from tests.support.http.served_node import get
+from tests.support.http.http_fakes import Client, get
+from tests.support.http.node_helpers import abort_reads, record_membership_changes, set_keys
 
 STATUS = "/v1/cluster/status"
 TOKEN = "correct horse battery staple"
@@ -24,10 +24,10 @@ async def test_a_loopback_listener_serves_admin_routes(node):
     response = await node.get(STATUS)
     assert (response.status, response.json["leader_id"]) == (200, 1)
     (member,) = response.json["members"]
-    addresses = ["{}:{}".format(*node.inside.quic_address)]
+    addresses = ["{}:{}".format(*node.node.quic_address)]
     local_node = {
         "node_id": 1,
-        "endpoint_id": node.inside.identity.z32,
+        "endpoint_id": node.node.identity.z32,
         "role": "voter",
         "addresses": addresses,
     }
@@ -92,7 +92,7 @@ async def test_unprotected_admin_listener_and_port_in_use_are_errors(nodes, node
 
 
 async def test_cross_origin_requests_are_rejected(node):
-    changes = node.record_changes()
+    changes = record_membership_changes(node)
     writes = ("PUT", "/v1/kv/a", b"x"), ("POST", "/v1/kv", b"{}"), ("POST", "/v1/cluster/init", b"")
     for code, header, *values in (
         ("forbidden_host", "Host", "aspen.example", "127.0.0.1.example.org:8080", ""),  # DNS rebinding
@@ -171,8 +171,8 @@ ADDRESSES = (("192.0.2.4", 7300), ("2001:db8::4", 7300))
 
 
 async def test_control_requests_are_forwarded_and_return_the_status(node):
-    changes = node.record_changes()
-    local_node = (1, node.inside.identity.endpoint_id, (node.inside.quic_address,))
+    changes = record_membership_changes(node)
+    local_node = (1, node.node.identity.endpoint_id, (node.node.quic_address,))
     named = {"node_id": 1, "endpoint_id": local_node[1].hex(), "addresses": ["127.0.0.1:9"]}
     for action, body, *expected_args in (
         ("init", b"", [local_node]),
@@ -188,7 +188,7 @@ async def test_control_requests_are_forwarded_and_return_the_status(node):
         response = await node.post(f"/v1/cluster/{action}", body)
         assert (response.status, response.json["members"][0]["node_id"]) == (200, 1)
         assert changes.pop() == (action, *expected_args)
-    node.inside.compact = AsyncMock(return_value=40)
+    node.node.compact = AsyncMock(return_value=40)
     snapshot = (await node.post("/v1/cluster/snapshot", b"")).json
     assert snapshot == {"node_id": 1, "applied_index": ANY, "first_index": 40}
     before = response.json["applied_index"]
@@ -202,7 +202,7 @@ async def test_control_requests_are_forwarded_and_return_the_status(node):
 
 
 async def test_control_errors_map_to_status_codes(node):
-    node.record_changes()
+    record_membership_changes(node)
     for node.failure, status, code in (
         (ControlPlaneError.InvalidRequest("no"), 400, "invalid_request"),
         (ControlPlaneError.NotInitialized("not yet"), 409, "not_initialized"),
@@ -219,7 +219,7 @@ async def test_control_errors_map_to_status_codes(node):
 
 
 async def test_invalid_control_requests_are_rejected_early(node):
-    changes = node.record_changes()
+    changes = record_membership_changes(node)
     one = {"node_id": 1}
     for status, code, action, *bodies in (
         (400, "bad_json", "promote", b"", b"{", b"\xff", {"node_id": 0}, {"node_id": 2**53}),
@@ -244,13 +244,13 @@ async def test_backup_is_streamed_and_rejected_or_aborted_on_failure(node):
         assert await node.conn.chunks()
     assert (await node.get(f"{path}?x=1")).status == 400
     for key in "abcdefghijkl":  # More data than the socket buffers hold.
-        await node.set(**{key: os.urandom(2**20)})
+        await set_keys(node, **{key: os.urandom(2**20)})
     first_backup = await node.wait_for_admission(get(path))
     assert (await node.get(path)).error == (503, "overloaded")
     assert (await node.request("HEAD", path)).status == 200
     await first_backup.close()
     aborted = await node.wait_for_admission(get(path))
-    node.leave_store()
+    abort_reads(node)
     with suppress(ConnectionError):
         assert not (await aborted.reader.read()).endswith(b"\r\n0\r\n\r\n"), (
             "an aborted backup has no final chunk"

@@ -18,8 +18,9 @@ from aspen.migrate.core.description import ServerDescription, ZoneDescription
 from aspen.state.level import CLUSTER_SETTING
 from aspen.state.settings import SettingPut
 from tests.support.dns.forwarding import ScriptedResolver
+from tests.support.node_handle import NodeHandle, quiet_node
 from tests.support.real_node import set_limit, url_of
-from tests.support.state.zone_node import OPEN, ZONE, ZoneNode, op, zone_node
+from tests.support.state.zone_helpers import OPEN, ZONE, alias_tasks, change_records, follow_aliases, op
 
 NEGATIVE_TTL_S = 300
 HEAD = f"$TTL 3600\n@ SOA ns1 h 1 3600 600 86400 {NEGATIVE_TTL_S}\n@ NS ns1\nns1 A 192.0.2.53\n"
@@ -65,56 +66,56 @@ async def resolver():
 async def node(tmp_path, resolver, request):
     """A node that follows external targets, unless the test passes False."""
     settings = {"resolvers": [resolver.address], "alias_outside": getattr(request, "param", True)}
-    async with zone_node(tmp_path, dns=settings) as node:
+    async with quiet_node(tmp_path, dns=settings) as node:
         await load(node)
         await node.zones.configure("example.com", **OPEN)
-        await node.follow_aliases()
+        await follow_aliases(node)
         yield node
 
 
 without_setting = pytest.mark.parametrize("node", [False], indirect=True)
 
 
-async def load(node: ZoneNode, text: str = "", head: str = HEAD + WILDCARD) -> dict:
+async def load(node: NodeHandle, text: str = "", head: str = HEAD + WILDCARD) -> dict:
     response = await node.send("POST", ZONE + "/import", (head + text).encode())
     assert response.status == 200, response.json
     return response.json
 
 
-async def alias(node: ZoneNode, name: str = "app", target: str = "lb.test.", at_s: float = 0) -> dict:
+async def alias(node: NodeHandle, name: str = "app", target: str = "lb.test.", at_s: float = 0) -> dict:
     """Set an ALIAS, let the leader follow it, and return the response."""
-    response = await node.change(op("set", name, "ALIAS", target))
-    await node.follow_aliases(at_s)
+    response = await change_records(node, op("set", name, "ALIAS", target))
+    await follow_aliases(node, at_s)
     return response.json
 
 
-async def exchange(node: ZoneNode, message: dns.message.Message) -> dns.message.Message:
-    host, port = node.address
+async def exchange(node: NodeHandle, message: dns.message.Message) -> dns.message.Message:
+    host, port = node.dns_address
     response = await dns.asyncquery.tcp(message, host, 30, port)
     assert response.rcode() == dns.rcode.NOERROR
     return response
 
 
-async def served(node: ZoneNode, rrtype: str = "A", name: str = "app.example.com") -> list[str]:
+async def served(node: NodeHandle, rrtype: str = "A", name: str = "app.example.com") -> list[str]:
     """Return the data in the answer for a name, which must exist."""
     response = await exchange(node, dns.message.make_query(name, rrtype))
     return sorted(rdata.to_text() for rrset in response.answer for rdata in rrset)
 
 
-async def warnings(node: ZoneNode) -> str:
-    return "\n".join(finding["reason"] for finding in (await node.get(ZONE + "/check"))["findings"])
+async def warnings(node: NodeHandle) -> str:
+    return "\n".join(finding["reason"] for finding in (await node.get_json(ZONE + "/check"))["findings"])
 
 
-async def health(node: ZoneNode) -> dict:
-    return next(check for check in (await node.get("/health"))["checks"] if check["name"] == "aliases")
+async def health(node: NodeHandle) -> dict:
+    return next(check for check in (await node.get_json("/health"))["checks"] if check["name"] == "aliases")
 
 
-async def download(node: ZoneNode, path: str) -> str:
+async def download(node: NodeHandle, path: str) -> str:
     async with aiohttp.request("GET", url_of(node.node) + path, raise_for_status=True) as response:
         return await response.text()
 
 
-async def patch(node: ZoneNode, *rrsets: tuple[str, str, str | None]):
+async def patch(node: NodeHandle, *rrsets: tuple[str, str, str | None]):
     """Replace RRsets through the PowerDNS API. A content of None deletes one."""
     changes = [
         {"name": name, "type": rrtype, "ttl": 60, "changetype": "REPLACE", "records": [{"content": content}]}
@@ -139,12 +140,12 @@ async def test_external_target_is_followed_over_tcp(node, resolver):
 
 async def test_addresses_have_the_ttl_of_the_alias(node):
     await alias(node)
-    assert {rrset["ttl"] for rrset in (await node.get(ZONE + "/records?name=app"))["records"]} == {60}
+    assert {rrset["ttl"] for rrset in (await node.get_json(ZONE + "/records?name=app"))["records"]} == {60}
 
 
 @without_setting
 async def test_setting_is_required(node, resolver):
-    await node.change(op("set", "app", "A", TWO))
+    await change_records(node, op("set", "app", "A", TWO))
     await alias(node)
     assert await served(node) == [TWO]
     assert "dns_server.alias_outside" in await warnings(node)
@@ -173,7 +174,7 @@ async def test_cname_to_an_unfollowed_name_is_reported(node):
 
 async def test_root_origin_does_not_hold_every_name(tmp_path, resolver):
     settings = {"resolvers": [resolver.address], "alias_outside": True, "origins": ["."]}
-    async with zone_node(tmp_path, dns=settings) as node:
+    async with quiet_node(tmp_path, dns=settings) as node:
         await load(node)
         await alias(node)
         assert await served(node) == [ONE]
@@ -184,7 +185,7 @@ async def test_lookup_is_repeated_after_the_ttl(node, resolver, ttl_s, interval_
     resolver.publish(f"lb.test. {ttl_s} A {ONE}\nlb.test. {ttl_s} AAAA {SIX}")
     await load(node, "a ALIAS lb.test.\nb ALIAS LB.test.")
     for at_s, query_count in ((0, 2), (interval_s - 1, 2), (interval_s, 4)):
-        await node.follow_aliases(at_s)
+        await follow_aliases(node, at_s)
         assert len(resolver.queries) == query_count
 
 
@@ -193,46 +194,46 @@ async def test_failing_resolver_never_empties_the_name(node, resolver, rcode):
     await alias(node)
     resolver.rcode = rcode
     for at_s in (30, 4_000, 8_000):
-        assert await node.follow_aliases(at_s) == 0
+        assert await follow_aliases(node, at_s) == 0
     assert await served(node) == [ONE]
 
 
 async def test_failure_is_reported_after_five_minutes(node, resolver):
     await alias(node)
     resolver.rcode = dns.rcode.SERVFAIL
-    await node.follow_aliases(30)
-    await node.follow_aliases(329)
+    await follow_aliases(node, 30)
+    await follow_aliases(node, 329)
     assert (await health(node))["status"] == "healthy"
     assert "can't follow lb.test. since" in await warnings(node)
-    await node.follow_aliases(330)
+    await follow_aliases(node, 330)
     assert "app.example.com. can't follow lb.test." in (await health(node))["reason"]
     assert b"aspen_aliases_failing 1" in (await node.send("GET", "/metrics")).body
     resolver.rcode = None
-    await node.follow_aliases(360)
+    await follow_aliases(node, 360)
     assert (await health(node))["status"] == "healthy"
 
 
 async def test_public_health_check_hides_a_variants_alias(node, resolver):
     await node.send("PUT", "/v1/views/internal", {})
-    await node.change(op("set", "secret", "ALIAS", "lb.test."), zone=f"{ZONE}..internal")
+    await change_records(node, op("set", "secret", "ALIAS", "lb.test."), zone=f"{ZONE}..internal")
     resolver.rcode = dns.rcode.SERVFAIL
     for at_s in (0, 30, 330):
-        await node.follow_aliases(at_s)
+        await follow_aliases(node, at_s)
     assert (await health(node))["reason"].startswith("an ALIAS in a variant is failing")
-    assert "can't follow lb.test. since" in str(await node.get(f"{ZONE}..internal/check"))
+    assert "can't follow lb.test. since" in str(await node.get_json(f"{ZONE}..internal/check"))
 
 
 async def test_resolvers_view_never_reaches_the_zone(node, resolver):
     await node.send("PUT", "/v1/views/internal", {})
-    await node.change(op("set", "www", "A", ONE))
-    await node.change(op("set", "www", "A", "10.0.0.5"), zone=f"{ZONE}..internal")
+    await change_records(node, op("set", "www", "A", ONE))
+    await change_records(node, op("set", "www", "A", "10.0.0.5"), zone=f"{ZONE}..internal")
     resolver.publish("lb.test. CNAME www.example.com.\nwww.example.com. A 10.0.0.5")
     await alias(node)
     assert await served(node) == [ONE]
 
 
 async def test_new_alias_keeps_old_addresses_until_a_lookup_succeeds(node, resolver):
-    await node.change(op("set", "app", "A", TWO))
+    await change_records(node, op("set", "app", "A", TWO))
     resolver.rcode = dns.rcode.SERVFAIL
     (lookup,) = (await alias(node))["aliases"]
     assert "SERVFAIL" in lookup["error"]
@@ -248,7 +249,7 @@ async def test_dry_run_warns_about_a_missing_target(node):
 async def test_lost_family_goes_with_the_next_lookup(node, resolver):
     await alias(node)
     resolver.publish(f"lb.test. A {ONE}")
-    await node.follow_aliases(30)
+    await follow_aliases(node, 30)
     assert await served(node, "AAAA") == NODATA
 
 
@@ -256,7 +257,7 @@ async def test_failed_family_does_not_block_the_other(node, resolver):
     await alias(node)
     resolver.publish(f"lb.test. A {TWO}")
     resolver.rcodes["AAAA"] = dns.rcode.SERVFAIL
-    await node.follow_aliases(30)
+    await follow_aliases(node, 30)
     assert await served(node) == [TWO]
     assert await served(node, "AAAA") == [SIX]
 
@@ -264,9 +265,9 @@ async def test_failed_family_does_not_block_the_other(node, resolver):
 async def test_nxdomain_for_one_family_needs_a_second_lookup(node, resolver):
     await alias(node)
     resolver.rcodes["A"] = dns.rcode.NXDOMAIN
-    await node.follow_aliases(30)
+    await follow_aliases(node, 30)
     assert await served(node) == [ONE]
-    await node.follow_aliases(60)
+    await follow_aliases(node, 60)
     assert await served(node) == NODATA
 
 
@@ -276,7 +277,7 @@ async def test_zone_changes_at_most_every_30_seconds(node, resolver):
     await alias(node, "b", "b.test.", at_s=10)
     assert await served(node, name="b.example.com") == [ONE]
     resolver.publish(f"a.test. A {TWO}\nb.test. A {TWO}")
-    assert [await node.follow_aliases(at_s) for at_s in (30, 39, 40)] == [0, 0, 1]
+    assert [await follow_aliases(node, at_s) for at_s in (30, 39, 40)] == [0, 0, 1]
 
 
 async def test_at_most_20_addresses_are_copied(node, resolver):
@@ -297,11 +298,11 @@ async def test_loop_through_another_server_is_a_failure(node, resolver, back):
 async def test_new_leader_spreads_its_lookups(node, resolver):
     resolver.publish("".join(f"t{number}.test. A {ONE}\n" for number in range(3)))
     await load(node, "".join(f"a{number} ALIAS t{number}.test.\n" for number in range(3)))
-    await node.follow_aliases()
+    await follow_aliases(node)
     resolver.queries.clear()
-    node.term += 1
+    alias_tasks(node).term += 1
     for at_s, query_count in ((0, 2), (10, 4), (20, 6)):
-        assert await node.follow_aliases(at_s) == 0
+        assert await follow_aliases(node, at_s) == 0
         assert len(resolver.queries) == query_count
 
 
@@ -312,12 +313,12 @@ async def test_new_leader_spreads_its_lookups(node, resolver):
 async def test_last_addresses_stay_for_the_negative_ttl(node, negative_ttl_s, grace_s):
     head = f"@ 86400 SOA ns1 h 9 3600 600 86400 {negative_ttl_s}\n@ NS ns1\n{WILDCARD}"
     await load(node, f"web A {ONE}\nweb TXT stays\napp ALIAS web", head)
-    await node.follow_aliases()
-    await node.change(op("delete", "web", "A"))
-    await node.follow_aliases(1)
-    await node.follow_aliases(grace_s)
+    await follow_aliases(node)
+    await change_records(node, op("delete", "web", "A"))
+    await follow_aliases(node, 1)
+    await follow_aliases(node, grace_s)
     assert await served(node) == [ONE]
-    await node.follow_aliases(1 + grace_s)
+    await follow_aliases(node, 1 + grace_s)
     assert await served(node) == NODATA
 
 
@@ -325,15 +326,15 @@ async def test_external_addresses_stay_for_a_minute(node, resolver):
     await load(node, head=HEAD.replace(str(NEGATIVE_TTL_S), "3"))
     await alias(node)
     resolver.publish("")
-    await node.follow_aliases(30)
-    await node.follow_aliases(89)
+    await follow_aliases(node, 30)
+    await follow_aliases(node, 89)
     assert await served(node) == [ONE]
-    await node.follow_aliases(90)
+    await follow_aliases(node, 90)
     assert await served(node) == NODATA
 
 
 async def test_new_alias_exists_before_the_leader_acts(node):
-    await node.change(op("set", "app", "ALIAS", "ns1"))
+    await change_records(node, op("set", "app", "ALIAS", "ns1"))
     assert await served(node) == NODATA
 
 
@@ -351,16 +352,16 @@ async def test_import_keeps_the_addresses(node, text):
 
 
 async def test_undoing_an_import_restores_displaced_addresses(node):
-    await node.change(op("set", "app", "A", TWO))
+    await change_records(node, op("set", "app", "A", TWO))
     await load(node, "app ALIAS lb.test.")
-    await node.follow_aliases()
+    await follow_aliases(node)
     await node.send("POST", ZONE + "/undo", {})
     assert await served(node) == [TWO]
 
 
 async def test_deleting_the_addresses_leaves_the_name(node):
     await alias(node, target="ns1")
-    await node.change(op("delete", "app", "A"))
+    await change_records(node, op("delete", "app", "A"))
     assert await served(node) == NODATA
 
 
@@ -375,7 +376,7 @@ async def test_dynamic_update_leaves_the_name(node):
 @pytest.mark.parametrize("target", ["absent.test.", "lb.test."])
 async def test_cname_replaces_the_alias(node, target):
     await alias(node, target=target)
-    assert (await node.change(op("set", "app", "CNAME", "ns1"))).status == 200
+    assert (await change_records(node, op("set", "app", "CNAME", "ns1"))).status == 200
     assert await served(node, "CNAME") == ["ns1.example.com."]
 
 
@@ -412,21 +413,21 @@ async def test_placeholder_is_hidden(node):
 
 async def test_own_hinfo_replaces_the_placeholder(node):
     await alias(node, target="absent.test.")
-    await node.change(op("add", "app", "HINFO", "cpu os"))
+    await change_records(node, op("add", "app", "HINFO", "cpu os"))
     assert await served(node, "HINFO") == ['"cpu" "os"']
 
 
 async def test_placeholder_waits_for_the_upgrade(node):
     await load(node, f"web A {ONE}\nweb TXT stays\napp ALIAS web")
-    await node.follow_aliases()
+    await follow_aliases(node)
     await node.propose(SettingPut(CLUSTER_SETTING, b"6"))
-    await node.change(op("delete", "web", "A"), op("set", "new", "ALIAS", "web"))
-    await node.follow_aliases()
-    await node.follow_aliases(NEGATIVE_TTL_S)
+    await change_records(node, op("delete", "web", "A"), op("set", "new", "ALIAS", "web"))
+    await follow_aliases(node)
+    await follow_aliases(node, NEGATIVE_TTL_S)
     assert await served(node) == [ONE]
     assert await served(node, "HINFO", "new.example.com") == NODATA
     await node.propose(SettingPut(CLUSTER_SETTING, b"7"))
-    await node.follow_aliases(NEGATIVE_TTL_S)
+    await follow_aliases(node, NEGATIVE_TTL_S)
     assert await served(node) == NODATA
     assert await served(node, name="new.example.com") == NODATA
 
@@ -437,7 +438,7 @@ async def test_placeholder_waits_for_the_upgrade(node):
 async def test_powerdns_api_accepts_an_external_target(node):
     rrsets = [("example.com.", "ALIAS", "lb.test."), ("example.com.", "TXT", '"heritage=external-dns"')]
     assert (await patch(node, *rrsets)).status == 204
-    await node.follow_aliases()
+    await follow_aliases(node)
     assert await served(node, name="example.com") == [ONE]
     before = await download(node, PDNS_ZONE)
     await patch(node, *rrsets)
@@ -445,7 +446,7 @@ async def test_powerdns_api_accepts_an_external_target(node):
 
 
 async def test_powerdns_api_keeps_the_addresses_that_an_alias_replaces(node):
-    await node.change(op("set", "app", "A", TWO))
+    await change_records(node, op("set", "app", "A", TWO))
     await patch(node, ("app.example.com.", "A", None), ("app.example.com.", "ALIAS", "lb.test."))
     assert await served(node) == [TWO]
 
@@ -463,8 +464,8 @@ async def test_powerdns_api_keeps_the_addresses_that_an_alias_replaces(node):
 )
 async def test_provider_alias_is_imported(node, text):
     await load(node, text)
-    await node.follow_aliases()
-    (record,) = (await node.get(ZONE + "/records?type=ALIAS"))["records"]
+    await follow_aliases(node)
+    (record,) = (await node.get_json(ZONE + "/records?type=ALIAS"))["records"]
     assert (record["ttl"], record["data"]) == (60, ["lb.test."])
     assert await served(node, name="example.com") == [ONE]
 
@@ -475,7 +476,7 @@ async def test_migration_reports_aliases_that_are_not_followed(node, problem_cou
     apex = b"\x05moved\x00"
     zone = ZoneDescription(apex, records=read_zone_file(apex, (HEAD + "@ ALIAS lb.test.").encode()))
     async with NodeClient(url_of(node.node)) as client:
-        report = await migrate(client, ServerDescription(node.address, [zone]), dry_run=dry_run)
+        report = await migrate(client, ServerDescription(node.dns_address, [zone]), dry_run=dry_run)
     (moved,) = report.zones
     assert moved.result == "created"
     assert sum("alias_outside" in problem for problem in moved.problems) == problem_count
@@ -488,8 +489,8 @@ async def test_apex_cname_from_elsewhere_is_an_error(node):
 
 async def test_variant_follows_an_external_target(node):
     await node.send("PUT", "/v1/views/internal", {})
-    await node.change(op("set", "app", "ALIAS", "lb.test."), zone=ZONE + "..internal")
-    await node.follow_aliases()
-    [addresses] = (await node.get(ZONE + "..internal/records?name=app&type=A"))["records"]
+    await change_records(node, op("set", "app", "ALIAS", "lb.test."), zone=ZONE + "..internal")
+    await follow_aliases(node)
+    [addresses] = (await node.get_json(ZONE + "..internal/records?name=app&type=A"))["records"]
     assert addresses["data"] == [ONE]
-    assert (await node.get(ZONE + "/records?name=app"))["records"] == []
+    assert (await node.get_json(ZONE + "/records?name=app"))["records"] == []

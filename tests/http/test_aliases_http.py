@@ -3,7 +3,8 @@
 import pytest
 
 from aspen.state.zones.commands import ZoneEdit, ZoneUpdate
-from tests.support.state.zone_node import ZONE, ZoneNode, op, zone_node
+from tests.support.node_handle import NodeHandle, quiet_node
+from tests.support.state.zone_helpers import ZONE, change_records, create_zone, follow_aliases, op
 from tests.support.state.zone_world import CNAME, DNAME, add, delete, n, named
 
 APEX = n("example.com.")
@@ -12,20 +13,20 @@ LOW = "/v1/zones/low.example.com"
 
 @pytest.fixture
 async def node(tmp_path):
-    async with zone_node(tmp_path) as node:
-        await node.create()
-        await node.create("low.example.com")
+    async with quiet_node(tmp_path) as node:
+        await create_zone(node)
+        await create_zone(node, "low.example.com")
         yield node
 
 
-async def set_alias(node: ZoneNode, name: str, target: str = "ns1", zone: str = ZONE, **more: int) -> int:
-    response = await node.change(op("set", name, "ALIAS", target, **more), zone=zone)
+async def set_alias(node: NodeHandle, name: str, target: str = "ns1", zone: str = ZONE, **more: int) -> int:
+    response = await change_records(node, op("set", name, "ALIAS", target, **more), zone=zone)
     assert type(response.json.get("changed", 0)) is int  # As declared in /openapi.json.
     return response.status
 
 
-async def record_fields(node: ZoneNode, name: str, field: str = "type", zone: str = ZONE) -> list:
-    return [record[field] for record in (await node.get(f"{zone}/records?name={name}"))["records"]]
+async def record_fields(node: NodeHandle, name: str, field: str = "type", zone: str = ZONE) -> list:
+    return [record[field] for record in (await node.get_json(f"{zone}/records?name={name}"))["records"]]
 
 
 async def test_alias_belongs_to_the_zone_it_was_written_to(node):
@@ -34,7 +35,7 @@ async def test_alias_belongs_to_the_zone_it_was_written_to(node):
         [],
         ["ALIAS"],
     )
-    await node.follow_aliases()
+    await follow_aliases(node)
     assert (await record_fields(node, "www.low"), await record_fields(node, "www", zone=LOW)) == (
         ["ALIAS", "A"],
         [],
@@ -44,29 +45,29 @@ async def test_alias_belongs_to_the_zone_it_was_written_to(node):
     assert (await node.send("DELETE", LOW)).status == 200
     assert await set_alias(node, "www") == 404
     for name, zone in (("example.com", ZONE), ("low.example.com", LOW)):
-        await node.create(name)
-        assert (await node.get(zone + "/records?type=ALIAS"))["records"] == []
+        await create_zone(node, name)
+        assert (await node.get_json(zone + "/records?type=ALIAS"))["records"] == []
 
 
 @pytest.mark.parametrize(("rrtype", "changed"), [(None, 2), ("ALIAS", 1)])
 async def test_an_alias_is_listed_and_stays_deleted(node, rrtype, changed):
     assert await set_alias(node, "www", ttl=30) == 200
-    await node.follow_aliases()
+    await follow_aliases(node)
     expected = {"name": "www.example.com.", "type": "ALIAS", "ttl": 30, "data": ["ns1.example.com."]}
-    assert (await node.get(ZONE + "/records?type=ALIAS&name=www"))["records"] == [expected]
-    assert expected in (await node.get(ZONE + "/records"))["records"]
+    assert (await node.get_json(ZONE + "/records?type=ALIAS&name=www"))["records"] == [expected]
+    assert expected in (await node.get_json(ZONE + "/records"))["records"]
     assert (await record_fields(node, "www"), await record_fields(node, "www", "ttl")) == (
         ["ALIAS", "A"],
         [30, 30],
     )
-    assert (await node.change(op("delete", "www", rrtype))).json["changed"] == changed
+    assert (await change_records(node, op("delete", "www", rrtype))).json["changed"] == changed
     assert await record_fields(node, "www") == []
-    await node.follow_aliases()
+    await follow_aliases(node)
     assert await record_fields(node, "www") == []
 
 
 async def test_alias_cannot_coexist_with_a_cname(node):
-    await node.change(op("set", "www", "CNAME", "ns1"))
+    await change_records(node, op("set", "www", "CNAME", "ns1"))
     assert (await set_alias(node, "www"), await record_fields(node, "www")) == (422, ["CNAME"])
     assert (
         await set_alias(node, "a", "nobody")
@@ -74,7 +75,7 @@ async def test_alias_cannot_coexist_with_a_cname(node):
         == await set_alias(node, "c")
         == 200
     )
-    await node.change(op("set", "a", "CNAME", "ns1"))
+    await change_records(node, op("set", "a", "CNAME", "ns1"))
     assert await record_fields(node, "a") == ["CNAME"]
     file = b"@ SOA ns1 h 1 2 3 4 5\n@ NS ns1\nns1 A 192.0.2.53\nb CNAME ns1\n"
     warnings = (await node.send("POST", ZONE + "/import", file)).json["warnings"]
@@ -82,56 +83,60 @@ async def test_alias_cannot_coexist_with_a_cname(node):
     assert await record_fields(node, "b") == ["CNAME"]
     cname = named("c.example.com.", CNAME, "example.com.")
     await node.propose(ZoneUpdate(APEX, (), (delete("c.example.com."), add(cname))))
-    await node.follow_aliases()
+    await follow_aliases(node)
     assert await record_fields(node, "c") == ["CNAME"], "the dynamic update replaces the ALIAS"
 
 
 async def test_target_outside_the_cluster_is_reported(node):
     assert await set_alias(node, "here") == await set_alias(node, "away", "lb.example.net.") == 200
-    (finding,) = (await node.get(ZONE + "/check"))["findings"]
+    (finding,) = (await node.get_json(ZONE + "/check"))["findings"]
     assert (finding["name"], finding["type"], finding["rule"]) == ("away.example.com.", "ALIAS", "no-address")
 
 
 async def test_alias_needs_one_target_and_no_cycle(node):
     for name, target, status in (("a", "a", 400), ("a", "b", 200), ("b", "c", 200), ("c", "a", 400)):
         assert await set_alias(node, name, target) == status
-    assert (await node.change(op("set", "d", "ALIAS", "b", "c"))).status == 400
+    assert (await change_records(node, op("set", "d", "ALIAS", "b", "c"))).status == 400
 
 
 async def test_indirect_cycle_does_not_cause_endless_updates(node):
     """A CNAME and a wildcard close the cycle. Both can be written after the ALIAS."""
     targets = {"a": "b", "b": "x.w", "*.w": "cname"}
-    await node.change(*(op("set", name, "A", f"192.0.2.{number}") for number, name in enumerate(targets)))
+    await change_records(
+        node, *(op("set", name, "A", f"192.0.2.{number}") for number, name in enumerate(targets))
+    )
     assert [await set_alias(node, name, target) for name, target in targets.items()] == [200] * 3
-    await node.change(op("set", "cname", "CNAME", "a"))
-    assert await node.follow_aliases() == await node.follow_aliases() == 0
+    await change_records(node, op("set", "cname", "CNAME", "a"))
+    assert await follow_aliases(node) == await follow_aliases(node) == 0
 
 
 async def test_wildcard_in_a_pkarr_origin_does_not_match_a_key(node):
     origin = "aspen.local"
-    await node.create(origin)
-    await node.change(op("set", "*", "A", "192.0.2.1"), zone=f"/v1/zones/{origin}")
+    await create_zone(node, origin)
+    await change_records(node, op("set", "*", "A", "192.0.2.1"), zone=f"/v1/zones/{origin}")
     assert await set_alias(node, "*", "y" * 52, f"/v1/zones/{origin}") == 200
-    await node.follow_aliases()
-    await node.follow_aliases(at_s=60)  # The old address stays for the negative TTL.
+    await follow_aliases(node)
+    await follow_aliases(node, at_s=60)  # The old address stays for the negative TTL.
     assert await record_fields(node, "*", zone=f"/v1/zones/{origin}") == ["ALIAS"]  # The key has no address.
 
 
 async def test_target_may_have_more_addresses_than_fit_in_one_request(node):
     for first in range(0, 250, 50):
-        await node.change(op("add", "many", "A", *(f"192.0.2.{first + number}" for number in range(50))))
+        await change_records(
+            node, op("add", "many", "A", *(f"192.0.2.{first + number}" for number in range(50)))
+        )
     assert await set_alias(node, "www", "many") == 200
-    await node.follow_aliases()
+    await follow_aliases(node)
     assert [len(data) for data in await record_fields(node, "www", "data")] == [1, 250]
 
 
 async def test_aliases_update_in_one_command_despite_one_failing(node):
     names = [f"n{number:02}" for number in range(40)] + ["below.dname"]
     assert {await set_alias(node, name) for name in names} == {200}
-    assert await node.follow_aliases() == 1
+    assert await follow_aliases(node) == 1
     dname = named("dname.example.com.", DNAME, "example.")  # No name can exist below a DNAME (RFC 6672 §2.4).
     await node.propose(ZoneEdit(APEX, (delete("below.dname.example.com."), add(dname))))
-    await node.change(op("set", "ns1", "A", "192.0.2.99"))
-    await node.follow_aliases()
+    await change_records(node, op("set", "ns1", "A", "192.0.2.99"))
+    await follow_aliases(node)
     last = [(await record_fields(node, name, "data"))[-1] for name in names]
     assert last == [["192.0.2.99"]] * 40 + [["ns1.example.com."]]

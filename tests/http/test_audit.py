@@ -51,7 +51,7 @@ async def bearer(node, name: str, **permissions: list[str]) -> dict[str, str]:
 async def send_update(node, name: str, address: str) -> None:
     update = dns.update.UpdateMessage("example.com.")
     update.add(name, 300, "A", address)
-    host, port = node.inside.dns_address
+    host, port = node.node.dns_address
     assert (await dns.asyncquery.tcp(update, host, port=port, timeout=30)).rcode() == 0
 
 
@@ -90,7 +90,7 @@ async def test_changes_without_effect_are_not_recorded(zone_node):
 
 
 async def test_each_channel_is_named(zone_node):
-    await ZoneClient(zone_node.inside).configure("example.com", update_acl=("127.0.0.0/8",))
+    await ZoneClient(zone_node.node).configure("example.com", update_acl=("127.0.0.0/8",))
     await send_update(zone_node, "laptop", "192.0.2.7")
     await call(
         zone_node,
@@ -133,7 +133,7 @@ async def test_cluster_settings_are_recorded(node):
 
 
 async def test_setting_change_lists_only_differences(node):
-    await level_raised(node.inside)
+    await level_raised(node.node)
     await call(node, "PUT", "/v1/views/internal", {"networks": ["10.0.0.0/8", "192.168.0.0/16"]})
     await call(node, "PUT", "/v1/views/internal", {"networks": ["10.0.0.0/8", "172.16.0.0/12"]})
     latest = (await entries(node))[0]
@@ -261,7 +261,7 @@ async def test_clients_continue_a_search_that_ran_out_of_time(nodes):
     expected = [entry["number"] for entry in await entries(node, "kind=records")]
     nodes.limit(AUDIT_SCAN_MS=0)
     async with NodeClient(node.url) as remote:
-        for client in (remote, AuditClient(node.inside)):
+        for client in (remote, AuditClient(node.node)):
             first = await client.audit(kind="records", limit=3)
             rest = await client.audit(kind="records", before=first.next_before)
             assert [entry.number for entry in first.entries + rest.entries] == expected
@@ -288,7 +288,7 @@ async def test_busy_clients_displace_only_their_own_entries(nodes):
         await send_update(node, f"laptop{number}", "192.0.2.7")
         await set_address(node, "ci", f"192.0.2.{number}", **script)
     nodes.limit(AUDIT_BYTES=4_000, AUDIT_TRIMMED_BYTES=3_000)
-    node.inside.leader_task_runner.wake()
+    node.node.leader_task_runner.wake()
     async with asyncio.timeout(30):
         while len(remaining := await entries(node)) > 40:  # noqa: ASYNC110
             await asyncio.sleep(0.02)

@@ -230,7 +230,7 @@ async def test_uncheck_ends_the_probes(nodes, node, services, site):
     await check(services, site.url(), A, B, **FAST)
     assert (await services.uncheck("web")).removed == (A, B)
     hits = site.hits["/"]
-    assert (await KvClient(node.inside).scan("aspen/")).entries == ()
+    assert (await KvClient(node.node).scan("aspen/")).entries == ()
     await let_probes_run(services, site)
     assert site.hits["/"] == hits
 
@@ -248,10 +248,10 @@ async def test_steady_verdicts_write_nothing(node, services, site):
     await check(services, site.url(), A, B, **FAST | {"failures": 100})
     await wait_served(services, A)
     await services.check_status("web", wait_ms=30_000)
-    revision = node.inside.kv.revision()
+    revision = node.node.kv.revision()
     enough = site.hits["/"] + 6
     await eventually(lambda: site.hits["/"] >= enough)
-    assert node.inside.kv.revision() == revision
+    assert node.node.kv.revision() == revision
 
 
 async def test_loopback_is_rejected_without_check_local(nodes, site):
@@ -266,9 +266,9 @@ async def test_a_voter_without_check_local_abstains(nodes, node, services, site)
     site.hits.clear()
     restarted = await nodes.start("first")
     await eventually(
-        lambda: any("too few voters" in reason for reason in restarted.inside.health.health().reasons)
+        lambda: any("too few voters" in reason for reason in restarted.node.health.health().reasons)
     )
-    (address,) = (await CheckClient(restarted.inside).check_status("web")).addresses
+    (address,) = (await CheckClient(restarted.node).check_status("web")).addresses
     assert (address.votes[0].verdict, address.in_dns) == ("abstaining", True)
     assert not site.hits
 
@@ -281,12 +281,12 @@ async def test_a_registered_instance_keeps_its_id(node, services, site):
 
 async def test_an_overwritten_instance_is_restored(node, services, site):
     await check(services, site.url(), A, **PATIENT)
-    await KvClient(node.inside).write(WriteCommand.Set(INSTANCE_KEY, '{"addresses":["192.0.2.7"]}'))
+    await KvClient(node.node).write(WriteCommand.Set(INSTANCE_KEY, '{"addresses":["192.0.2.7"]}'))
     await wait_served(services, A)
 
 
 async def test_embedded_api(node, site):
-    checks = CheckClient(node.inside)
+    checks = CheckClient(node.node)
     await checks.check("web", CheckConfig(site.url(), (A,), **PATIENT))
     assert (await checks.check_status("web", wait_ms=30_000)).mode == "primary"
     assert [(summary.service, summary.in_dns) for summary in (await checks.list_checks()).checks] == [
@@ -336,7 +336,7 @@ async def test_tokens_cannot_add_an_instance_that_poses_as_checked(as_token):
 
 
 async def test_tokens_cannot_touch_the_lease_of_a_ballot(node, as_token):
-    lease = node.inside.kv.get(b"aspen/checks/ballots/1").lease
+    lease = node.node.kv.get(b"aspen/checks/ballots/1").lease
     assert (await as_token("DELETE", f"/v1/leases/{lease}")).error == (403, "no_right")
     assert (await as_token("POST", f"/v1/leases/{lease}")).error == (403, "no_right")
 

@@ -20,7 +20,7 @@ async def node(nodes):
 @pytest.fixture
 def check(node):
     """Return a function that checks the service `web`, and returns its status once that has settled."""
-    checks = CheckClient(node.inside)
+    checks = CheckClient(node.node)
     with listening(ADDRESS) as listeners:
 
         async def run():
@@ -31,27 +31,27 @@ def check(node):
 
 
 async def test_nothing_is_polled_without_checks(node, check):
-    tasks = (task for part in node.inside.parts.all for task in part.leader_tasks())
+    tasks = (task for part in node.node.parts.all for task in part.leader_tasks())
     task = next(task for task in tasks if task.name == "checked addresses")
     idle_ms = task.interval_ms
     for _ in range(2):
         assert (await check()).mode == "primary"
         assert task.interval_ms < idle_ms
-        await CheckClient(node.inside).uncheck("web")
+        await CheckClient(node.node).uncheck("web")
         await eventually(lambda: task.interval_ms == idle_ms)
 
 
 async def test_other_keys_dont_hide_a_checked_address(nodes, node, check):
     nodes.limit(SERVICE_KEYS=1)
     for name in ("0", "00"):
-        await KvClient(node.inside).write(WriteCommand.Set(f"aspen/services/web/{name}", "junk"))
+        await KvClient(node.node).write(WriteCommand.Set(f"aspen/services/web/{name}", "junk"))
     assert (await check()).settled
 
 
 async def test_tokens_cannot_attach_keys_to_a_ballot(node, check):
     await check()
     token = (await node.put("/v1/tokens/app", b'{"write":["keys:app/"]}')).json["token"]
-    lease = node.inside.kv.get(b"aspen/checks/ballots/1").lease
+    lease = node.node.kv.get(b"aspen/checks/ballots/1").lease
     put = {"op": "put", "key": base64.b64encode(b"app/key").decode(), "value": "", "lease": lease}
     for method, path, body in (
         ("PUT", f"/v1/kv/app/key?lease={lease}", b"value"),

@@ -7,6 +7,7 @@ import struct
 import pytest
 import structlog
 
+from tests.support.http.node_helpers import set_keys
 from tests.support.waiting import eventually
 
 TOKEN = "whose socket it was, nobody knows once it is closed"
@@ -52,7 +53,7 @@ async def test_half_closed_client_gets_a_complete_response(node, version):
 
 async def test_only_the_first_byte_of_a_long_response_is_sent_early(node):
     """Whether aiohttp splits the response into several writes depends on the Python version."""
-    await node.set(k=bytes(30_000))
+    await set_keys(node, k=bytes(30_000))
     conn = await node.connect(PUT.format("1.1", TOKEN).replace("/k ", "/k?if_value=1 ").encode())
     conn.writer.write_eof()
     assert (await conn.reader.read()).startswith(b"HTTP/1.1 409 ")

@@ -340,14 +340,14 @@ async def test_lock_waiter_retries_until_the_cluster_responds(node):
             raise failures.pop()
 
     failures = [errors.NoLeader("no leader is known")]
-    node.inside.proposer.barrier = barrier
+    node.node.proposer.barrier = barrier
     async with NodeClient(node.url) as client, Session(client, 10_000) as session:
         assert (await Lock(session, b"lock").acquire(), failures) == (1, [])
 
 
 async def test_session_survives_timeouts_during_grant_and_renewal(node, monkeypatch):
     # Send renewals through the log, where `node` can count and delay them.
-    monkeypatch.setattr(node.inside.lease_keeper, "_is_enabled", lambda: False)
+    monkeypatch.setattr(node.node.lease_keeper, "_is_enabled", lambda: False)
     addrs = [node.url] * 2
     async with fake_node(keep_open=True) as hung, Client([hung.address, *addrs], timeout_ms=2_400) as client:
         async with Session(client, 3_000) as session:

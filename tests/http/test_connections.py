@@ -14,8 +14,8 @@ from pathlib import Path
 import pytest
 
 from aspen.errors import ConfigError
-from tests.support.http.http_fakes import Client, Connection
-from tests.support.http.served_node import get
+from tests.support.http.http_fakes import Client, Connection, get
+from tests.support.http.node_helpers import set_keys
 from tests.support.state.signed_packets import PATH, PAYLOAD
 from tests.support.waiting import eventually
 
@@ -302,7 +302,7 @@ async def test_idle_and_head_timeouts_apply_to_every_request(turn_clock, nodes):
 
 async def test_client_that_does_not_read_is_disconnected(nodes):
     node = await nodes.start(HTTP_CONNECTIONS=1, HTTP_SEND_MS=300)
-    await node.set(large=bytes(2**20))
+    await set_keys(node, large=bytes(2**20))
     conn = await node.connect()
     start_s = time.monotonic()
     conn.writer.transport.pause_reading()

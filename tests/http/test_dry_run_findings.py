@@ -4,7 +4,8 @@ import random
 
 import pytest
 
-from tests.support.state.zone_node import ZONE, op, zone_node
+from tests.support.node_handle import quiet_node
+from tests.support.state.zone_helpers import ZONE, change_records, create_zone, op
 from tests.support.tiers import scaled, seeds
 
 DRY_RUN = "/v1/dry-run/zones/example.com"
@@ -13,8 +14,8 @@ NAMES = ["a", "b", "c.a", "d.c.a", "*", "*.a", "e.b"]
 
 @pytest.fixture
 async def node(tmp_path):
-    async with zone_node(tmp_path) as node:
-        await node.create()
+    async with quiet_node(tmp_path) as node:
+        await create_zone(node)
         yield node
 
 
@@ -39,28 +40,28 @@ async def test_dry_run_foresees_the_zone_check(node, seed):
         dry_run = await node.send("POST", f"{DRY_RUN}/records?check=false", {"changes": [change]})
         if dry_run.status != 200:
             continue
-        await node.change(change)
-        after = (await node.get(f"{ZONE}/check"))["findings"]
+        await change_records(node, change)
+        after = (await node.get_json(f"{ZONE}/check"))["findings"]
         added = [finding for finding in after if finding not in before]
         assert [finding for finding in added if finding not in dry_run.json["warnings"]] == [], change
         before = after
 
 
 async def test_new_delegation_reports_the_names_it_hides(node):
-    await node.change(op("add", "deep.sub", "TXT", "t"))
+    await change_records(node, op("add", "deep.sub", "TXT", "t"))
     (finding,) = await warnings(node, op("add", "sub", "NS", "ns.example.net."))
     assert (finding["name"], finding["rule"]) == ("deep.sub.example.com.", "below-delegation")
 
 
 async def test_null_mx_beside_a_mail_server_comes_with_fixes(node):
-    await node.change(op("add", "@", "MX", "0 ."), op("add", "@", "TXT", "v=spf1 -all"))
+    await change_records(node, op("add", "@", "MX", "0 ."), op("add", "@", "TXT", "v=spf1 -all"))
     null_mx, spf = await warnings(node, op("add", "@", "MX", "10 mx.example.net."))
     assert null_mx["fix"]["remove"] == ["0 ."]
     assert (spf["fix"]["remove"], spf["fix"]["add"]) == (['"v=spf1 -all"'], ['"v=spf1 mx -all"'])
 
 
 async def test_replacing_the_null_mx_names_the_spf_text(node):
-    await node.change(op("add", "@", "MX", "0 ."), op("add", "@", "TXT", "v=spf1 -all"))
+    await change_records(node, op("add", "@", "MX", "0 ."), op("add", "@", "TXT", "v=spf1 -all"))
     (finding,) = await warnings(node, op("set", "@", "MX", "10 mx.example.net."))
     assert "v=spf1 -all" in finding["reason"]
 
@@ -81,13 +82,13 @@ async def test_alias_target_may_be_added_in_the_same_change(node):
 
 
 async def test_deleting_the_target_of_an_alias_is_reported(node):
-    await node.change(op("set", "@", "ALIAS", "web"), op("add", "web", "A", "192.0.2.1"))
+    await change_records(node, op("set", "@", "ALIAS", "web"), op("add", "web", "A", "192.0.2.1"))
     (finding,) = await warnings(node, op("delete", "web"))
     assert finding["type"] == "ALIAS"
 
 
 async def test_names_are_parsed_as_on_the_command_line(node):
-    await node.change(op("add", "mail.eu", "A", "192.0.2.1"))
+    await change_records(node, op("add", "mail.eu", "A", "192.0.2.1"))
     soa_numbers = "1 7200 900 1209600 300"
     typed = {
         ("Bücher", "CNAME", "mail.eu"): ("xn--bcher-kva.example.com.", "mail.eu.example.com."),

@@ -218,7 +218,7 @@ async def test_a_token_with_rules_changes_only_its_records(node):
     nas = {"changes": [{"op": "add", "name": "nas", "type": "A", "data": ["10.0.0.1"]}]}
     assert (await node.request("POST", f"{ZONE}..lan/records", json.dumps(nas).encode())).status == 200
     node.commands.clear()
-    for route in node.inside.http.router.handlers:
+    for route in node.node.http.router.handlers:
         path = route.path.format_map({part.name: "dyn.test" for part in route.in_path} | {"view": "lan"})
         is_allowed = f"{route.method} {path.replace('..lan', '')}" in ALLOWED
         if route.method != "GET" and "/zones" in path and not is_allowed:

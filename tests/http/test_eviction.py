@@ -7,7 +7,8 @@ from structlog.testing import capture_logs
 
 from aspen.identity import Identity
 from aspen.state.packets.commands import PacketPut, PacketsEvict, PacketsFrom, PacketsPut
-from tests.support.http.relay_node import RelayNode
+from tests.support.http.pkarr_helpers import metric_value
+from tests.support.node_handle import NodeHandle
 from tests.support.real_node import set_limit
 from tests.support.state.signed_packets import NOW_US, A, packet, signed, somebody
 
@@ -26,7 +27,7 @@ FLOODS = {
 class Relay:
     """A relay behind a trusted proxy. Its leader evicts only when `evict` is called."""
 
-    def __init__(self, client: RelayNode) -> None:
+    def __init__(self, client: NodeHandle) -> None:
         self.client = client
         self._numbers = count(1)
         tasks = (task for part in client.node.parts.all for task in part.leader_tasks())
@@ -63,7 +64,7 @@ class Relay:
         owners = [self.new_owner() for _ in range(packets)]
         payload = packet().payload
         put = PacketsPut(tuple((owner.endpoint_id, payload) for owner in owners))
-        await self.client.write(put if source is None else PacketsFrom(put, (source,) * packets))
+        await self.client.propose(put if source is None else PacketsFrom(put, (source,) * packets))
         return owners
 
     async def evict(self) -> None:
@@ -148,7 +149,7 @@ async def test_renewal_that_races_with_eviction_stays_evictable(relay):
     eviction = PacketsEvict((owner.endpoint_id,))
     relay.client.concurrent_writes.append(eviction)
     assert (await relay.put(owner, FLOODER, packet(by=owner, later_us=1).payload)).status == 204
-    assert (await relay.client.write(eviction)).removed == 1
+    assert (await relay.client.propose(eviction)).removed == 1
 
 
 @pytest.mark.parametrize("kind", ["tombstone", "conditional"])
@@ -215,7 +216,7 @@ async def test_max_mib_evicts_packets_that_grow(start_relay, monkeypatch):
     await relay.evict()
     large = packet(A, *(f"n{number} TXT {'x' * 200}" for number in range(4)), later_us=1).payload
     for owners in (flood[:250], flood[250:]):
-        await relay.client.write(PacketsPut(tuple((owner.endpoint_id, large) for owner in owners)))
+        await relay.client.propose(PacketsPut(tuple((owner.endpoint_id, large) for owner in owners)))
     await relay.evict()
     assert relay.lost(users) == 0
     assert relay.client.node.packets.usage().disk_bytes < 1.3 * 2**20
@@ -233,7 +234,7 @@ async def flood_with_large_packets(relay: Relay) -> None:
     for _ in range(40):
         put = PacketsPut(tuple((relay.new_owner().endpoint_id, large) for _ in range(50)))
         await relay.evict()
-        await relay.client.write(PacketsFrom(put, (b"floods",) * 50))
+        await relay.client.propose(PacketsFrom(put, (b"floods",) * 50))
     await relay.evict()
 
 
@@ -279,10 +280,10 @@ async def test_tiny_bound_has_no_headroom(start_relay):
 async def test_eviction_is_reported(relay):
     owner = (await relay.flood(keys=MAX_PACKETS))[-1]
     watch = await relay.client.stream(f"/v1/packets/watch?key={owner.z32}")
-    await relay.client.write(PacketPut(bytes(32), packet().payload))
+    await relay.client.propose(PacketPut(bytes(32), packet().payload))
     with capture_logs() as logged:
         await relay.evict()
     event = await watch.next_change()
     assert (event.name, event.data["keys"]) == ("evicted", [owner.z32])
-    assert await relay.client.metric("pkarr_evicted_total") == 1
+    assert await metric_value(relay.client, "pkarr_evicted_total") == 1
     assert [entry["event"] for entry in logged] == ["packets_evicted"]

@@ -9,13 +9,16 @@ import pytest
 from aspen.api import KvClient
 from aspen.client import NodeClient
 from aspen.errors import ClientError
+from tests.support.http.node_helpers import write_keys
 
 
 @pytest.fixture
 async def node(nodes):
     """A node with a folder that takes several requests."""
     node = await nodes.start(KV_FOLDER_STEP_KEYS=2, KV_PREVIEW_KEYS=2)
-    await node.write((b"app/a", b"1"), (b"app/b/c", b"22"), (b"app/\xff", b"\xff"), (b"apple", b"other"))
+    await write_keys(
+        node, (b"app/a", b"1"), (b"app/b/c", b"22"), (b"app/\xff", b"\xff"), (b"apple", b"other")
+    )
     return node
 
 
@@ -102,11 +105,11 @@ async def test_all_interfaces_export_the_same_lines(node, client):
         lines = (await response.read()).splitlines(keepends=True)
     assert [json.loads(line)["value"] for line in lines] == ["1", "22", None]
     assert [line async for line in client.kv_export_folder("app/")] == lines
-    assert [line async for line in KvClient(node.inside).export_folder("app/")] == lines
+    assert [line async for line in KvClient(node.node).export_folder("app/")] == lines
 
 
 async def test_embedded_client_moves_a_folder(node, client):
-    embedded = KvClient(node.inside)
+    embedded = KvClient(node.node)
     revision = (await embedded.preview_folder("app/", "new/")).revision
     await embedded.copy_folder("app/", "new/", revision=revision)
     await embedded.delete_folder("app/", revision=revision)

@@ -38,7 +38,8 @@ from tests.support.http.http2_client import (
     http2,
     pseudo_headers,
 )
-from tests.support.http.served_node import get
+from tests.support.http.http_fakes import get
+from tests.support.http.node_helpers import set_keys
 from tests.support.state.signed_packets import PATH, PAYLOAD
 from tests.support.tiers import seeded
 from tests.support.waiting import eventually
@@ -150,7 +151,7 @@ async def test_client_may_shrink_its_hpack_table(peer):
 
 
 async def test_5_2_response_waits_for_its_window(peer, node):
-    await node.set(k=LARGE)
+    await set_keys(node, k=LARGE)
     peer.opens_windows = False
     stream = peer.start_request(KEY, **OPERATOR)
     await peer.until(lambda: len(stream.body) == 65_535)
@@ -162,7 +163,7 @@ async def test_5_2_response_waits_for_its_window(peer, node):
 
 async def test_unsent_responses_are_bounded(nodes, peer, node):
     nodes.limit(HTTP2_UNSENT_BYTES=8 * len(LARGE))
-    await node.set(k=LARGE)
+    await set_keys(node, k=LARGE)
     peer.h2.update_settings({SettingCodes.INITIAL_WINDOW_SIZE: 0})
     stalled = [peer.start_request(KEY, **OPERATOR) for _ in range(8)]
     await peer.until(lambda: all(stream.fields for stream in stalled))
@@ -173,7 +174,7 @@ async def test_unsent_responses_are_bounded(nodes, peer, node):
 
 
 async def test_download_shares_the_connection_window(peer, node):
-    await node.set(k=LARGE)
+    await set_keys(node, k=LARGE)
     peer.h2.update_settings({SettingCodes.INITIAL_WINDOW_SIZE: 2_000_000})
     first = peer.start_request(KEY, **OPERATOR)
     second = peer.start_request(KEY, **OPERATOR)
@@ -200,7 +201,7 @@ async def test_refused_body_may_still_be_sent(nodes):
 async def test_deadlines(nodes):
     times = {"HTTP_SEND_MS": 200, "HTTP_BODY_MS": 100, "HTTP_KEEPALIVE_MS": 500}
     node = await nodes.start_https(admin_token=TOKEN, **times)
-    await node.set(k=LARGE)
+    await set_keys(node, k=LARGE)
     peer = await http2(node)
     assert (await peer.response(peer.put(b"x", end=False))).error == (408, "timeout")
     peer.opens_windows = False
@@ -354,7 +355,7 @@ async def test_provoked_resets_count_as_cancellations(peer):
 
 
 async def test_6_8_open_streams_outlive_the_clients_goaway(peer, node):
-    await node.set(large=LARGE)
+    await set_keys(node, large=LARGE)
     upload = peer.put(b"x", end=False)
     download = peer.start_request("/v1/kv/large", **OPERATOR)
     peer.send_raw(frame(GOAWAY, 0, bytes(8)))
@@ -364,7 +365,7 @@ async def test_6_8_open_streams_outlive_the_clients_goaway(peer, node):
 
 
 async def test_6_8_stopping_node_sends_goaway_first(peer, node):
-    await node.set(large=LARGE)
+    await set_keys(node, large=LARGE)
     upload = peer.put(b"x", end=False)
     events = await peer.subscribe()
     peer.opens_windows = False
@@ -456,7 +457,7 @@ def random_frames(rng: random.Random, stream_ids: list[int]) -> bytes:
 
 async def test_random_frames_do_not_break_the_connection(nodes, node, peer, caplog):
     nodes.limit(HTTP2_RESETS_PER_S=10**9)
-    await node.set(large=LARGE[:100_000])
+    await set_keys(node, large=LARGE[:100_000])
     await peer.request("/healthz")
     peer.flush()
     rng = random.Random(seeded(9113))

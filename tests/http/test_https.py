@@ -7,8 +7,7 @@ import pytest
 
 from aspen.errors import ConfigError
 from tests.support.http.http2_client import TOKEN, connect_tls, http2
-from tests.support.http.http_fakes import Connection
-from tests.support.http.served_node import get
+from tests.support.http.http_fakes import Connection, get
 
 STATUS = "/v1/cluster/status"
 

@@ -15,6 +15,7 @@ from aspen import limits
 from aspen.client import Client, Services
 from aspen.errors import ClientCompacted, NoLeader, NotLeader, OutcomeUnknown, Overloaded
 from aspen.state.kv.commands import KvSet
+from tests.support.http.node_helpers import set_keys, write_keys
 
 OCTETS = "application/octet-stream"
 A = "YQ=="
@@ -164,8 +165,8 @@ async def test_raw_values_and_freshness_headers(node):
         assert (raw.body, raw.headers["content-type"]) == (value, OCTETS)
     head = await node.request("HEAD", "/v1/kv/k", Accept=OCTETS)
     assert (head.status, head.headers["content-length"]) == (200, str(len(value)))
-    fresh = replace(node.inside.proposer.freshness(), applied_index=42, leader_id=3, last_contact_ms=7)
-    node.inside.proposer.freshness = lambda: fresh
+    fresh = replace(node.node.proposer.freshness(), applied_index=42, leader_id=3, last_contact_ms=7)
+    node.node.proposer.freshness = lambda: fresh
     headers = (await node.get("/v1/kv/k")).headers
     names = ("revision", "applied-index", "last-contact-ms", "known-leader")
     assert [headers[f"aspen-{name}"] for name in names] == ["2", "42", "7", "3"]
@@ -184,7 +185,7 @@ async def test_binary_keys_and_percent_encoding(node):
         assert entry["key"] == entry["value"] == b64(key)
         assert await keys(node, f"prefix={quote(key[:3], safe='')}") == await keys(node, "") == [key]
         assert (await node.request("DELETE", path)).json["changed"] == 1
-    await node.write((binary[1], b""), (b"\xff\xff", b""))
+    await write_keys(node, (binary[1], b""), (b"\xff\xff", b""))
     assert await keys(node, f"start={quote(binary[1])}&end=%FF") == [binary[1]]
     assert await keys(node, "prefix=%FF") == [b"\xff\xff"]
     rng = random.Random(1)
@@ -272,7 +273,7 @@ async def test_idempotency_key_deduplicates_a_write(node):
 
 
 async def test_scans_by_prefix_range_and_order(node):
-    await node.set(**dict.fromkeys(("k0", "k1", "k2", "k3", "k4", "k5", "z"), b"v"))
+    await set_keys(node, **dict.fromkeys(("k0", "k1", "k2", "k3", "k4", "k5", "z"), b"v"))
     assert await keys(node, "prefix=k&limit=2&after=k1") == [b"k2", b"k3"]
     assert await keys(node, "prefix=k&limit=2&after=k4") == [b"k5"]
     assert await keys(node, "start=k2&end=k5") == [b"k2", b"k3", b"k4"]
@@ -303,10 +304,10 @@ async def test_pages_share_a_snapshot_and_range_deletes_are_batched(node, monkey
 
 async def test_compacted_cursor_gets_410(node, monkeypatch):
     monkeypatch.setattr("aspen.limits.format.KV_HISTORY_EVENTS", 2)
-    await node.set(a=b"", b=b"", c=b"")
+    await set_keys(node, a=b"", b=b"", c=b"")
     cursor = (await node.get("/v1/kv?limit=1")).json["cursor"]
     for n in range(5):
-        await node.set(a=b"%d" % n)
+        await set_keys(node, a=b"%d" % n)
     response = await node.get(f"/v1/kv?cursor={cursor}")
     assert (response.error, response.json["revision"]) == ((410, "compacted"), 4)
     assert (await node.get("/v1/kv/a?revision=1")).error == (410, "compacted")
@@ -317,7 +318,7 @@ async def test_compacted_cursor_gets_410(node, monkeypatch):
 async def test_client_recovers_from_a_revision_of_another_history(node, monkeypatch, consistency):
     """This happens after a request to a node that was started from a restored backup by mistake."""
     monkeypatch.setattr("aspen.limits.KV_MIN_REVISION_MS", 20)
-    await node.set(a=b"1")
+    await set_keys(node, a=b"1")
     async with Client([node.url], monotonic=True) as long_lived:
         long_lived.revision = limits.ROLLBACK_GAP + 1  # As if received from that node.
         assert ((await long_lived.kv_get(b"a", consistency)).value, long_lived.revision) == (b"1", 1)
@@ -329,7 +330,7 @@ async def test_client_recovers_from_a_revision_of_another_history(node, monkeypa
 
 @pytest.mark.parametrize("target", ["/v1/kv/k", "/v1/kv"])
 async def test_reads_are_linearizable_by_default_and_fail_with_503(node, target):
-    await node.set(k=b"")
+    await set_keys(node, k=b"")
     for query in ("", "?consistency=consistent", "?consistency=leader"):
         await node.get(target + query)
     assert node.barriers == ["consistent", "consistent", "leader"]

@@ -35,7 +35,7 @@ async def test_responses_are_counted_by_extended_rcode(node, transport):
         "BADVERS": dns.message.make_query("aspen.test", "A", use_edns=1),
     }
     for query in queries.values():
-        await exchange(node.inside.dns_address[1], query.to_wire(), tcp=transport == "tcp")
+        await exchange(node.node.dns_address[1], query.to_wire(), tcp=transport == "tcp")
     counted = await response_times(node, transport=transport, le="+Inf")
     assert {sample.labels["rcode"]: sample.value for sample in counted} == dict.fromkeys(queries, 1)
 
@@ -46,7 +46,7 @@ async def test_response_time_lands_in_the_right_bucket(node, monkeypatch):
     for took_ns in times_ns:
         with monkeypatch.context() as patched:
             patched.setattr(time, "perf_counter_ns", iter((5, 5 + took_ns)).__next__)
-            await exchange(node.inside.dns_address[1], query.to_wire(), tcp=True)
+            await exchange(node.node.dns_address[1], query.to_wire(), tcp=True)
     *buckets, count, total = (sample.value for sample in await response_times(node, rcode="REFUSED"))
     assert (buckets, count, total) == ([2, *[3] * 4, *[4] * 8, 5, 6], 6, sum(times_ns) / 1e9)
 
@@ -55,7 +55,7 @@ async def test_multi_message_response_is_counted_once(node):
     records = b"".join(b"h%d TXT %b\n" % (n, b"x" * 250) for n in range(300))
     await node.post("/v1/zones/example.com/import", b"@ SOA n. h. 1 2 3 4 5\n@ NS n.\n" + records)
     await node.request("PATCH", "/v1/zones/example.com", b'{"settings": {"transfer_acl": ["127.0.0.1"]}}')
-    host, port = node.inside.dns_address
+    host, port = node.node.dns_address
     assert len(await asyncio.to_thread(list, dns.query.xfr(host, "example.com", port=port))) > 1
     timed = [sample for sample in await response_times(node, transport="tcp") if "le" in sample.labels]
     bounds = [float(sample.labels["le"]) for sample in timed]

@@ -2,11 +2,13 @@
 
 import asyncio
 
+from tests.support.http.node_helpers import set_keys
+
 
 async def test_node_keeps_only_the_latest_samples(nodes):
     node = await nodes.start(METRICS_HISTORY_INTERVAL_MS=5, METRICS_HISTORY_SAMPLES=3)
-    await node.set(key=b"value")
-    written = node.inside.proposer.freshness().applied_index
+    await set_keys(node, key=b"value")
+    written = node.node.proposer.freshness().applied_index
     async with asyncio.timeout(30):
         while True:
             history = (await node.get("/v1/metrics/history")).json

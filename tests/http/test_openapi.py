@@ -2,6 +2,8 @@
 
 import asyncio
 
+from tests.support.http.node_helpers import routed_paths
+
 JSON = "application/json"
 
 
@@ -20,7 +22,7 @@ async def test_document_lists_every_route_of_its_listener(nodes, node):
     split_node = await nodes.start(admin_addr="127.0.0.1:0")
     paths = response.json["paths"]
     public = (await split_node.get("/openapi.json")).json["paths"]
-    assert set(node.routed_paths) <= {path.partition("{")[0] for path in paths}
+    assert set(routed_paths(node)) <= {path.partition("{")[0] for path in paths}
     assert set(paths) > set(public) >= {"/pkarr/{key}", "/{key}", "/healthz", "/openapi.json"}
     assert "/v1/cluster/status" not in public
     assert set(paths["/pkarr/{key}"]) == {"get", "head", "put", "options", "parameters"}

@@ -5,7 +5,6 @@ import os
 import random
 import signal
 import socket
-from contextlib import asynccontextmanager
 from pathlib import Path
 from unittest.mock import Mock
 
@@ -16,9 +15,10 @@ from structlog.testing import capture_logs
 from aspen.errors import LevelTooLow, StorageError
 from aspen.limits import PKARR_PUT_BATCH
 from aspen.state.packets.commands import PacketsPut
-from tests.support.http.http_fakes import Connection
-from tests.support.http.relay_node import put, relays, without_sources
-from tests.support.http.served_node import get
+from tests.support.http.http_fakes import Connection, get
+from tests.support.http.node_factory import node_factory
+from tests.support.http.pkarr_helpers import metric_value, put, send_together
+from tests.support.node_handle import unwrapped
 from tests.support.real_node import set_limit
 from tests.support.state.signed_packets import BOB, PATH, PAYLOAD, edited, later, packet, signed, somebody
 from tests.support.tiers import seeds
@@ -64,54 +64,57 @@ async def test_batched_puts_share_an_entry_and_get_separate_responses(start):
         (put(other), 204, "stored"),
         (put_request(2), 204, "stored"),
     ]
-    before = client.entries
-    responses = await client.send_together(*(request for request, _, _ in cases))
+    before = client.applied_index
+    responses = await send_together(client, *(request for request, _, _ in cases))
     for response, (_, status, outcome) in zip(responses, cases, strict=True):
         assert response.status == status if status == 204 else response.error == (status, outcome)
         expected = {"stored": 4}.get(outcome, 1)
-        assert await client.metric(f'pkarr_puts_total{{outcome="{outcome}"}}') == expected
-    assert (client.entries - before, (await client.get(PATH)).body) == (1, other)
+        assert await metric_value(client, f'pkarr_puts_total{{outcome="{outcome}"}}') == expected
+    assert (client.applied_index - before, (await client.get(PATH)).body) == (1, other)
 
 
 async def test_one_packet_of_a_batch_can_be_rejected(client):
-    before = client.entries
-    responses = await client.send_together(put(later(2)), put(later(1)), put(later(3)))
-    assert ([response.status for response in responses], client.entries - before) == ([204, 409, 204], 1)
+    before = client.applied_index
+    responses = await send_together(client, put(later(2)), put(later(1)), put(later(3)))
+    assert ([response.status for response in responses], client.applied_index - before) == (
+        [204, 409, 204],
+        1,
+    )
 
 
 async def test_conditional_and_traced_puts_are_not_batched(client):
     date = "If-Unmodified-Since: Tue, 14 Nov 2023 22:13:20 GMT\r\n"
     for n, (fields, entries) in enumerate((("", 1), (date, 2), ("X-Request-Id: mine\r\n", 3))):
-        before = client.entries
-        responses = await client.send_together(
-            put_request(n, fields=fields), put_request(10 + n), put_request(20 + n)
+        before = client.applied_index
+        responses = await send_together(
+            client, put_request(n, fields=fields), put_request(10 + n), put_request(20 + n)
         )
-        assert ({response.status for response in responses}, client.entries - before) == ({204}, entries), (
-            fields
-        )
+        assert ({response.status for response in responses}, client.applied_index - before) == (
+            {204},
+            entries,
+        ), fields
 
 
 async def test_tombstones_and_mixed_version_puts_are_not_batched(client):
     async def at_level_three(command):
-        if isinstance(without_sources(command), PacketsPut):
+        if isinstance(unwrapped(command), PacketsPut):
             raise LevelTooLow("a member is older")
-        return await write(command)
+        return await client.propose(command)
 
-    before = client.entries
-    write = client.write
-    responses = await client.send_together(put(signed(bytes(12))), put_request(1), put_request(2))
-    assert client.entries - before == 2
-    client.write = at_level_three
-    responses += await client.send_together(put_request(3), put_request(4), put_request(5))
-    assert ({response.status for response in responses}, client.entries - before) == ({204}, 5)
+    before = client.applied_index
+    responses = await send_together(client, put(signed(bytes(12))), put_request(1), put_request(2))
+    assert client.applied_index - before == 2
+    client.instead = at_level_three
+    responses += await send_together(client, put_request(3), put_request(4), put_request(5))
+    assert ({response.status for response in responses}, client.applied_index - before) == ({204}, 5)
 
 
 @pytest.mark.skipif(os.cpu_count() == 1, reason="a single processor verifies in place")
 @pytest.mark.parametrize("signal_number", [signal.SIGKILL, signal.SIGSTOP])
 async def test_verifying_process_starts_under_load_and_is_restarted(start, monkeypatch, signal_number):
     async def publish(first: int) -> None:
-        responses = await client.send_together(
-            put(edited(71, b"\1")), *map(put_request, range(first, first + 9))
+        responses = await send_together(
+            client, put(edited(71, b"\1")), *map(put_request, range(first, first + 9))
         )
         assert (responses[0].error, {item.status for item in responses[1:]}) == ((400, "signature"), {204})
 
@@ -138,14 +141,14 @@ def test_verifying_process_may_die_while_idle(tmp_path, monkeypatch):
     """This test uses uvloop, which raises on a write to a closed pipe."""
 
     async def publish_twice() -> list[int]:
-        async with asynccontextmanager(relays)(tmp_path, monkeypatch) as start, asyncio.timeout(30):
-            client = await start(dns={"workers": 1})
+        async with node_factory(tmp_path, monkeypatch) as nodes, asyncio.timeout(30):
+            client = await nodes.start_relay(dns={"workers": 1})
             with capture_logs() as logged:
-                await client.send_together(*map(put_request, range(10)))
+                await send_together(client, *map(put_request, range(10)))
                 await eventually(lambda: any(entry["event"] == "put_workers_ready" for entry in logged))
             os.kill(pid := verifying_process(), signal.SIGKILL)
             await eventually(lambda: not Path(f"/proc/{pid}").exists())
-            responses = await client.send_together(*map(put_request, range(10, 20)))
+            responses = await send_together(client, *map(put_request, range(10, 20)))
             return [response.status for response in responses]
 
     assert uvloop.run(publish_twice()) == [204] * 10
@@ -157,21 +160,21 @@ async def test_stray_subprocess_output_is_not_taken_as_a_result(start, monkeypat
     monkeypatch.setenv("PYTHONPATH", str(tmp_path), prepend=os.pathsep)
     client = await start(dns={"workers": 1})
     with capture_logs() as logged:
-        await client.send_together(*map(put_request, range(10)))
+        await send_together(client, *map(put_request, range(10)))
         await eventually(lambda: any(entry["event"] == "put_workers_ready" for entry in logged))
     forged = put(edited(71, b"\1"))
-    responses = await client.send_together(*[forged] * 10)
+    responses = await send_together(client, *[forged] * 10)
     assert {response.status for response in responses} == {400}
 
 
 async def test_large_batches_are_split_into_several_entries(client):
-    before = client.entries
+    before = client.applied_index
     text = "@ TXT " + " ".join(["a" * 250] * 3)
-    responses = await client.send_together(
-        *(put_request(number, text) for number in range(2 * PKARR_PUT_BATCH))
+    responses = await send_together(
+        client, *(put_request(number, text) for number in range(2 * PKARR_PUT_BATCH))
     )
     assert {response.status for response in responses} == {204}
-    assert 2 <= client.entries - before < 20
+    assert 2 <= client.applied_index - before < 20
 
 
 async def test_failure_is_reported_to_every_put_in_the_batch(client, monkeypatch):
@@ -181,14 +184,14 @@ async def test_failure_is_reported_to_every_put_in_the_batch(client, monkeypatch
         with monkeypatch.context() as patch:
             patch.setattr(f"aspen.{name}", Mock(side_effect=failure))
             assert [
-                response.status for response in await client.send_together(put_request(1), put_request(2))
+                response.status for response in await send_together(client, put_request(1), put_request(2))
             ] == [status] * 2
     with monkeypatch.context() as patch:
         patch.setattr("aspen.limits.RAFT_PENDING_PROPOSALS", 0)
-        assert {item.error for item in await client.send_together(put_request(1), put_request(2))} == {
+        assert {item.error for item in await send_together(client, put_request(1), put_request(2))} == {
             (503, "overloaded")
         }
-    assert [response.status for response in await client.send_together(put_request(1), put_request(2))] == [
+    assert [response.status for response in await send_together(client, put_request(1), put_request(2))] == [
         204
     ] * 2
 

@@ -4,7 +4,7 @@ import random
 
 import pytest
 
-from tests.support.http.served_node import get
+from tests.support.http.http_fakes import get
 from tests.support.real_node import set_limit
 from tests.support.state.signed_packets import PATH
 

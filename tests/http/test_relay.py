@@ -2,6 +2,7 @@
 
 import asyncio
 from types import SimpleNamespace
+from unittest.mock import AsyncMock
 
 import pytest
 
@@ -12,7 +13,8 @@ from aspen.pkarr.core.records import build_message
 from aspen.state.commands import Rejected
 from aspen.state.packets.commands import PacketPut, PacketReplace, PacketsExpire
 from tests.support.http.http_fakes import Client
-from tests.support.http.relay_node import without_sources
+from tests.support.http.pkarr_helpers import proposed_payloads
+from tests.support.node_handle import unwrapped
 from tests.support.state.signed_packets import (
     ALICE,
     BAD_PAYLOADS,
@@ -48,12 +50,12 @@ async def seeded(client):
 
 @pytest.mark.parametrize("path", [PATH, BARE])
 async def test_put_is_acknowledged_after_replication(client, path):
-    client.open.clear()
+    client.held = asyncio.Event()
     putting = asyncio.create_task(client.put(path, PAYLOAD))
-    await eventually(lambda: client.written == [PAYLOAD])
+    await eventually(lambda: proposed_payloads(client) == [PAYLOAD])
     assert (await Client(client.address).get(path)).status == 404
     assert not putting.done()
-    client.open.set()
+    client.held.set()
     assert (await putting).status == 204
     response = await client.get(path)
     assert (response.status, response.body) == (200, PAYLOAD)
@@ -130,7 +132,7 @@ async def test_cluster_errors_give_503_and_bugs_are_not_disclosed(client):
         assert response.error == (503, code)
         assert int(response.headers["retry-after"]) >= 1
     client.failure = None
-    client.response = Rejected("unlikely")
+    client.instead = AsyncMock(return_value=Rejected("unlikely"))
     assert (await client.put(PATH, PAYLOAD)).error == (400, "rejected")
     client.failure = ZeroDivisionError("a secret of the implementation")
     response = await client.put(PATH, PAYLOAD)
@@ -161,9 +163,9 @@ async def test_packet_is_accepted_if_its_precondition_holds(client, name, values
         if stored == 412:
             assert (response.json["error"], response.json["stored_timestamp_us"]) == ("modified", NOW_US)
             assert name in response.json["reason"]
-        await client.write(FORGET_ALL)
+        await client.propose(FORGET_ALL)
         assert (await client.put(PATH, NEXT, **condition)).status == absent, value
-        await client.write(FORGET_ALL)
+        await client.propose(FORGET_ALL)
 
 
 async def test_precedence_of_dates_etags_and_timestamps(seeded):
@@ -185,11 +187,11 @@ async def test_tombstone_counts_as_absent_but_keeps_its_timestamp(seeded):
 
 
 async def test_only_one_concurrent_replacement_wins(seeded):
-    seeded.open.clear()
+    seeded.held = asyncio.Event()
     puts = (Client(seeded.address).put(PATH, payload, If_Match=f"{NOW_US}") for payload in (NEXT, THIRD))
     both = asyncio.gather(*puts)
     await eventually(lambda: len(seeded.commands) == 3)
-    seeded.open.set()
+    seeded.held.set()
     assert sorted(response.status for response in await both) == [204, 412]
     assert [type(command) for command in seeded.commands[1:]] == [PacketReplace] * 2
 
@@ -202,14 +204,14 @@ async def test_lagging_replica_catches_up_before_rejecting(client):
 
 async def test_mixed_version_cluster_falls_back_to_timestamps(seeded):
     async def at_level_1(command):
-        if isinstance(without_sources(command), PacketReplace):
+        if isinstance(unwrapped(command), PacketReplace):
             raise LevelTooLow("not every member runs a version that knows them")
         return await seeded.propose(command)
 
-    seeded.node.proposer.propose = at_level_1
+    seeded.instead = at_level_1
     assert (await seeded.put(PATH, NEXT, If_Match=f"{NOW_US}")).status == 204
     assert (await seeded.put(PATH, THIRD, If_Match=f"{NOW_US}")).status == 412
-    await seeded.write(FORGET_ALL)
+    await seeded.propose(FORGET_ALL)
     assert (await seeded.put(PATH, THIRD, If_None_Match="*")).status == 204
     assert seeded.commands[1:] == [PacketPut(KEY, NEXT, NOW_US), PacketPut(KEY, THIRD, 0)]
 

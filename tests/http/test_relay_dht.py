@@ -7,7 +7,7 @@ from aspen.pkarr.core.krpc import item_fields
 from aspen.pkarr.core.packet import SignedPacket
 from aspen.pkarr.core.records import build_message
 from aspen.state.packets.commands import PacketPut
-from tests.support.http.relay_node import put
+from tests.support.http.pkarr_helpers import put, send_together
 from tests.support.pkarr import small_dht
 from tests.support.real_node import set_limit
 from tests.support.state.signed_packets import (
@@ -72,9 +72,9 @@ async def test_every_accepted_put_is_published(dht, client, kind, path):
 async def test_packets_that_share_an_entry_are_published(dht, client):
     owners = [somebody(number) for number in range(4)]
     for owner in owners[:2]:
-        await client.write(PacketPut(owner.endpoint_id, packet(by=owner).payload))
+        await client.propose(PacketPut(owner.endpoint_id, packet(by=owner).payload))
     packets = [packet(later_us=1, by=owner) for owner in owners]
-    await client.send_together(*(put(item.payload, f"/pkarr/{item.z32}") for item in packets))
+    await send_together(client, *(put(item.payload, f"/pkarr/{item.z32}") for item in packets))
     await eventually(lambda: set(dht[0].keys) == {owner.endpoint_id for owner in owners})
 
 
@@ -156,6 +156,6 @@ async def test_invalid_item_gives_404_with_its_sequence(dht, client, query):
 
 @pytest.mark.parametrize(("sequence", "status"), [(NOW_US, 200), (NOW_US + 1, 404)])
 async def test_invalid_item_hides_only_an_older_stored_packet(dht, client, sequence, status):
-    await client.write(PacketPut(KEY, PAYLOAD))
+    await client.propose(PacketPut(KEY, PAYLOAD))
     dht[1].item = small_dht.signed_item(ALICE, b"no packet", sequence)
     assert (await client.get(BARE + "?policy=NetworkOnly")).status == status

@@ -16,7 +16,7 @@ from aspen.state.level import CLUSTER_SETTING
 from aspen.state.packets.commands import PacketDelete, PacketPut, PacketsEvict, PacketsPut
 from aspen.state.settings import SettingDelete, SettingPut
 from tests.support.http.http_fakes import Connection
-from tests.support.http.relay_node import put
+from tests.support.http.pkarr_helpers import metric_value, proposed_payloads, put
 from tests.support.pkarr import small_dht
 from tests.support.real_node import set_limit
 from tests.support.state import signed_packets
@@ -75,7 +75,7 @@ async def test_loopback_is_exempt_by_default_and_rejections_are_counted(start):
     assert await statuses(client, *[PAYLOAD] * 4) == [204, 204, 429, 429]
     assert [(await client.get(PATH)).status for _ in range(4)] == [200, 200, 200, 429]
     for limit, count in (("put_per_address", 2), ("get_per_address", 1), ("put_per_key", 0)):
-        assert await client.metric(f'pkarr_rate_limited_total{{limit="{limit}"}}') == count
+        assert await metric_value(client, f'pkarr_rate_limited_total{{limit="{limit}"}}') == count
 
 
 async def test_only_valid_new_packets_count_against_a_key(start):
@@ -85,7 +85,7 @@ async def test_only_valid_new_packets_count_against_a_key(start):
     assert response.error == (429, "rate_limited")
     assert "under this key" in response.json["reason"]
     assert await statuses(client, later(1), later(1), PAYLOAD) == [204, 204, 409]  # These need no log entry.
-    assert len(client.written) == 2
+    assert len(proposed_payloads(client)) == 2
 
 
 async def test_global_limit_applies_and_buckets_refill(start):
@@ -94,8 +94,8 @@ async def test_global_limit_applies_and_buckets_refill(start):
     assert (responses[0].status, responses[1].status, responses[2].error) == (204, 204, (429, "rate_limited"))
     client = await start(limit_loopback=True, puts_per_address=0, puts_per_key=100, puts_per_key_burst=1)
     async with asyncio.timeout(30):
-        while len(client.written) < 3:
-            await client.put(PATH, later(len(client.written)))
+        while len(proposed_payloads(client)) < 3:
+            await client.put(PATH, later(len(proposed_payloads(client))))
 
 
 X = "X-Forwarded-For: "
@@ -160,7 +160,7 @@ async def test_renewals_of_one_interval_share_an_entry(turn_clock, start, monkey
     async with asyncio.timeout(30):
         for number in (3, 4, 5):
             conns.append(await client.connect(put(later(number))))
-            while await client.metric('pkarr_put_stage_seconds_count{stage="verify"}') < number:
+            while await metric_value(client, 'pkarr_put_stage_seconds_count{stage="verify"}') < number:
                 pass
     turn_clock(20)
     assert [(await conn.response()).status for conn in conns] == [204] * 3
@@ -174,7 +174,7 @@ async def test_pending_renewal_is_dropped_if_its_client_disconnects(turn_clock, 
     assert await statuses(client, later(1), later(2)) == [204, 204]
     conn = await client.connect(put(later(3)))
     async with asyncio.timeout(30):
-        while await client.metric('pkarr_put_stage_seconds_count{stage="verify"}') < 3:
+        while await metric_value(client, 'pkarr_put_stage_seconds_count{stage="verify"}') < 3:
             pass
     await conn.close()
     await client.get("/healthz")  # By now the node has noticed the disconnect.
@@ -192,7 +192,7 @@ async def test_configured_lists_of_keys(start):
     for code, keys in lists.items():
         client = await start(**keys)
         assert (await client.put(PATH, PAYLOAD)).error == (403, code)
-        assert ((await client.put(*BOBS)).status, client.written) == (204, [BOBS[1]])
+        assert ((await client.put(*BOBS)).status, proposed_payloads(client)) == (204, [BOBS[1]])
 
 
 async def test_operator_manages_the_deny_and_allow_lists(client):
@@ -221,13 +221,13 @@ async def test_operator_manages_the_deny_and_allow_lists(client):
 @pytest.mark.parametrize(("setting", "most"), [("max_packets", "1 packets"), ("max_mib", "1 MiB of packets")])
 async def test_full_mixed_version_cluster_rejects_new_keys(start, setting, most):
     client = await start(**{setting: 1})
-    await client.write(SettingPut(CLUSTER_SETTING, b"5"))
+    await client.propose(SettingPut(CLUSTER_SETTING, b"5"))
     assert await statuses(client, PAYLOAD) == [204]
     large = packet(*(f"n{number} TXT {'x' * 200}" for number in range(4))).payload
     while setting == "max_mib" and (room := 2**20 - (usage := client.node.packets.usage()).disk_bytes) > 0:
         if count := room // 32_768:
             keys = (number.to_bytes(32) for number in range(usage.packets, usage.packets + count))
-            await client.write(PacketsPut(tuple((key, large) for key in keys)))
+            await client.propose(PacketsPut(tuple((key, large) for key in keys)))
         else:
             owner = Identity.from_seed(usage.packets.to_bytes(32))
             assert (
@@ -262,7 +262,7 @@ async def test_operator_inspects_and_deletes_a_packet(client):
     layout = [(field["offset"], field["size"], field["name"]) for field in fields[:2]]
     assert layout == [(0, 64, "signature"), (64, 8, "timestamp")]
     assert not any("problem" in field for field in fields)
-    await client.write(PacketPut(KEY, signed_packets.edited(71, b"\1")))
+    await client.propose(PacketPut(KEY, signed_packets.edited(71, b"\1")))
     assert "signature is not valid" in (await client.get(ADMIN + "?fields=true")).json["fields"][0]["problem"]
     assert (await client.get(ADMIN + "?fields=trueish")).error == (400, "bad_query")
     assert (await client.request("DELETE", ADMIN)).status == 204
@@ -288,7 +288,7 @@ async def dht(monkeypatch):
 
 
 async def lookups(client) -> float:
-    return await client.metric("dht_lookups_total")
+    return await metric_value(client, "dht_lookups_total")
 
 
 async def test_every_policy_uses_the_replica_without_dht_fallback(dht, start):
@@ -327,7 +327,7 @@ async def test_expired_packet_is_hidden_until_fetched_or_republished(dht, start)
     dht.item = item_fields(PACKET)
     assert await source(client, PATH) == (PAYLOAD, "network")
     assert await statuses(client, later(-1), PAYLOAD) == [409, 204]
-    assert (len(client.written), await source(client, PATH)) == (2, (PAYLOAD, "replica"))
+    assert (len(proposed_payloads(client)), await source(client, PATH)) == (2, (PAYLOAD, "replica"))
 
 
 async def test_dht_is_queried_only_when_needed_and_the_newer_packet_wins(dht, start):
@@ -336,7 +336,7 @@ async def test_dht_is_queried_only_when_needed_and_the_newer_packet_wins(dht, st
     dht.item = item_fields(packet(later_us=-1))
     assert ((await client.get(PATH)).body, await lookups(client)) == (PAYLOAD, 0)
     assert (await source(client, NETWORK_ONLY), await lookups(client)) == ((PAYLOAD, "replica"), 1)
-    await client.write(PacketDelete(KEY))
+    await client.propose(PacketDelete(KEY))
     dht.item = item_fields(PACKET)  # A deleted packet must not come back.
     for target in (NETWORK_ONLY, PATH):
         response = await client.get(target)
@@ -346,7 +346,10 @@ async def test_dht_is_queried_only_when_needed_and_the_newer_packet_wins(dht, st
             2,
         )
     dht.item = item_fields(newer := packet(later_us=1))
-    assert (await source(client, NETWORK_ONLY), client.written) == ((newer.payload, "network"), [PAYLOAD])
+    assert (await source(client, NETWORK_ONLY), proposed_payloads(client)) == (
+        (newer.payload, "network"),
+        [PAYLOAD],
+    )
     await client.put(PATH, later(2))
     dht.item = item_fields(newer := packet(later_us=3))
     client.failure = NO_LEADER
@@ -371,7 +374,7 @@ async def test_dht_results_are_stored_under_the_put_rules(dht, start):
     for found in (*(packet(later_us=n) for n in (0, 0, -1, 1, PKARR_FUTURE_MS * 1_000 + 1)), packet(by=BOB)):
         dht.item = item_fields(found)
         assert (await client.get(f"/{found.z32}?policy=NetworkOnly")).status == 200
-    assert client.written == [packet(later_us=n).payload for n in (0, 1)]
+    assert proposed_payloads(client) == [packet(later_us=n).payload for n in (0, 1)]
     client = await start(storing, denied_keys=[BOB.z32])
     assert ((await client.get(BOBS[0])).error, await lookups(client)) == (NOT_FOUND, 0)
 
@@ -381,7 +384,7 @@ async def test_packet_from_the_dht_is_evictable(dht, start):
     dht.item = item_fields(PACKET)
     assert (await client.get(NETWORK_ONLY)).status == 200
     await eventually(lambda: client.node.packets.get(KEY))
-    assert (await client.write(PacketsEvict((KEY,)))).removed == 1
+    assert (await client.propose(PacketsEvict((KEY,)))).removed == 1
 
 
 @pytest.mark.parametrize("by_dns", [False, True])
@@ -395,4 +398,4 @@ async def test_stored_packet_is_refreshed_from_the_dht(dht, start, by_dns):
     for count, client.later_ms in enumerate((PKARR_CACHE_MIN_MS - 1, PKARR_CACHE_MIN_MS)):
         await (dns.asyncquery.tcp(query, host, 30, port) if by_dns else client.get(PATH))
         assert await lookups(client) == count
-    await eventually(lambda: client.written == [PAYLOAD, newer.payload])
+    await eventually(lambda: proposed_payloads(client) == [PAYLOAD, newer.payload])

@@ -6,7 +6,8 @@ from structlog.testing import capture_logs
 from aspen.api import NewReverseZones, RecordChange
 from aspen.limits import PTR_OFFERS
 from aspen.state.zones.commands import StagedContent, StagedZone, ZoneChunk, ZoneSetPrimaries
-from tests.support.state.zone_node import ZONE, op, zone_node
+from tests.support.node_handle import quiet_node
+from tests.support.state.zone_helpers import ZONE, change_records, create_zone, op
 from tests.support.state.zone_world import STAGE, basics, n
 
 REVERSE = "/v1/zones/2.0.192.in-addr.arpa"
@@ -16,8 +17,8 @@ WWW = "www.example.com."
 
 @pytest.fixture
 async def node(tmp_path):
-    async with zone_node(tmp_path) as node:
-        await node.create()
+    async with quiet_node(tmp_path) as node:
+        await create_zone(node)
         await create(node, "192.0.2.0/24")
         yield node
 
@@ -33,7 +34,7 @@ async def change(node, *changes, **headers) -> dict[str, str]:
 
 
 async def pointers(node, zone: str = REVERSE) -> dict[str, list[str]]:
-    listed = await node.get(f"{zone}/records?type=PTR")
+    listed = await node.get_json(f"{zone}/records?type=PTR")
     return {rrset["address"]: rrset["data"] for rrset in listed["records"]}
 
 
@@ -63,13 +64,13 @@ async def test_invalid_networks_are_refused_with_the_reason(node):
 
 async def test_network_is_refused_as_a_zone_name(node):
     with capture_logs() as logs:
-        assert (await node.create("198.51.100.0/24")).json["name"] == "198.51.100.0/24."
+        assert (await create_zone(node, "198.51.100.0/24")).json["name"] == "198.51.100.0/24."
     assert "zone_named_like_network" in [entry["event"] for entry in logs]
 
 
 async def test_zones_are_found_by_network(node):
     await create(node, "2001:db8::/31")
-    await node.create("64/26.3.0.192.in-addr.arpa")
+    await create_zone(node, "64/26.3.0.192.in-addr.arpa")
     for network, found, missing in (
         ("192.0.2.0/23", ["192.0.2.0/24", "192.0.3.64/26"], ["192.0.3.0/24"]),
         ("192.0.2.9", ["192.0.2.0/24"], []),
@@ -77,7 +78,7 @@ async def test_zones_are_found_by_network(node):
         ("192.0.3.1", [], ["192.0.3.0/24"]),
         ("2001:db9:1::/48", ["2001:db9::/32"], []),
     ):
-        result = await node.get(f"/v1/reverse-zones?network={network}")
+        result = await node.get_json(f"/v1/reverse-zones?network={network}")
         assert (networks(result["zones"]), networks(result["missing"])) == (found, missing), network
 
 
@@ -86,9 +87,9 @@ async def test_zones_are_found_by_network(node):
 
 async def test_ptr_is_only_offered_unless_requested(node):
     add = op("add", "www", "A", "192.0.2.1")
-    (offer,) = (await node.change(add, zone="/v1/dry-run/zones/example.com")).json["ptr"]
+    (offer,) = (await change_records(node, add, zone="/v1/dry-run/zones/example.com")).json["ptr"]
     assert (offer["status"], offer["name"], offer["after"]) == ("ready", "1.2.0.192.in-addr.arpa.", [WWW])
-    await node.change(add)
+    await change_records(node, add)
     assert await pointers(node) == {}
 
 
@@ -114,13 +115,13 @@ async def test_ptr_follows_the_address(node):
 
 async def test_existing_address_gets_its_missing_ptr(node):
     add = op("add", "www", "A", "192.0.2.1")
-    await node.change(add)
+    await change_records(node, add)
     assert await change(node, add) == {"192.0.2.1": "done"}
     assert await change(node, add) == {}
 
 
 async def test_ptr_of_another_name_is_kept(node):
-    await node.change(op("add", "1", "PTR", "other.example."), zone=REVERSE)
+    await change_records(node, op("add", "1", "PTR", "other.example."), zone=REVERSE)
     assert await change(node, op("add", "www", "A", "192.0.2.1")) == {"192.0.2.1": "taken"}
     assert await change(node, op("delete", "www")) == {}
     assert await pointers(node) == {"192.0.2.1": ["other.example."]}
@@ -129,17 +130,20 @@ async def test_ptr_of_another_name_is_kept(node):
 async def test_classless_zones_get_their_ptr(node):
     behind_cname = "/v1/zones/64-127.2.0.192.in-addr.arpa"
     without_parent = "/v1/zones/0%2F25.100.51.198.in-addr.arpa"
-    await node.create("64-127.2.0.192.in-addr.arpa")
-    await node.create("0/25.100.51.198.in-addr.arpa")
-    await node.change(op("add", "70", "CNAME", "70.64-127"), zone=REVERSE)
+    await create_zone(node, "64-127.2.0.192.in-addr.arpa")
+    await create_zone(node, "0/25.100.51.198.in-addr.arpa")
+    await change_records(node, op("add", "70", "CNAME", "70.64-127"), zone=REVERSE)
     await change(node, op("add", "www", "A", "192.0.2.70", "198.51.100.5"))
     assert await pointers(node, behind_cname) == {"192.0.2.70": [WWW]}
     assert await pointers(node, without_parent) == {"198.51.100.5": [WWW]}
 
 
 async def test_impossible_ptr_changes_are_explained(node):
-    await node.change(
-        op("add", "1", "CNAME", "1.rev.example.net."), op("add", "2", "NS", "ns.example.net."), zone=REVERSE
+    await change_records(
+        node,
+        op("add", "1", "CNAME", "1.rev.example.net."),
+        op("add", "2", "NS", "ns.example.net."),
+        zone=REVERSE,
     )
     secondary = n("100.51.198.in-addr.arpa.")
     await node.propose(ZoneChunk(STAGE, secondary, 0, tuple(basics("100.51.198.in-addr.arpa."))))
@@ -173,7 +177,7 @@ async def test_too_many_addresses_are_refused_before_the_change(node):
     addresses = [f"10.0.{number // 250}.{number % 250}" for number in range(PTR_OFFERS + 1)]
     body = {"changes": [op("add", "www", "A", *addresses)], "ptr": True}
     assert (await node.send("POST", f"{ZONE}/records", body)).status == 413
-    assert (await node.get(ZONE))["serial"] == 1
+    assert (await node.get_json(ZONE))["serial"] == 1
 
 
 async def test_python_api_manages_ipv6_reverse_dns(node):

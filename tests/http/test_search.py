@@ -2,6 +2,8 @@
 
 import json
 
+from tests.support.http.node_helpers import write_keys
+
 
 async def bearer(node, name: str, **permissions: list[str]) -> str:
     return "Bearer " + (await node.put(f"/v1/tokens/{name}", json.dumps(permissions).encode())).json["token"]
@@ -11,7 +13,9 @@ async def test_search_respects_permissions_and_reports_truncation(nodes):
     node = await nodes.start(SEARCH_HITS=2)
     for name in ("needle.test", "needles.test"):
         await node.post("/v1/zones", {"name": name, "nameservers": ["ns.example."]})
-    await node.write((b"a/1", b"a Needle"), (b"a/b/\xff", b"\0needle"), (b"c/needle", b""), (b"d", b"hay"))
+    await write_keys(
+        node, (b"a/1", b"a Needle"), (b"a/b/\xff", b"\0needle"), (b"c/needle", b""), (b"d", b"hay")
+    )
     for name, read, keys, stopped in (
         ("nested", ["keys:a/", "keys:a/b/"], ["a/1", "a/b/%FF"], []),
         ("all", ["keys:", "zone:*"], ["a/1", "a/b/%FF"], ["zones", "keys"]),

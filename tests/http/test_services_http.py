@@ -15,6 +15,7 @@ from aspen.client.calls import HttpResponse, KvCalls
 from aspen.client.services import ServiceInstance, Services, check_with_timeout, parse_check
 from aspen.errors import ClientNotFound
 from aspen.limits import KV_SCAN_MAX, SERVICE_INSTANCES
+from tests.support.http.node_helpers import set_keys, write_keys
 from tests.support.waiting import eventually
 
 INSTANCE = b'{"addresses":["192.0.2.7"]}'
@@ -24,7 +25,9 @@ WAIT = b"GET /v1/services/web?after=%d&wait_ms=60000 HTTP/1.1\r\nHost: localhost
 async def store(node, pairs: dict[str, bytes], **options: int) -> Any:
     """Write keys directly under the services prefix, as another program might."""
     keys = [(f"aspen/services/{name}".encode(), value) for name, value in pairs.items()]
-    return [await node.write(*keys[index : index + 100], **options) for index in range(0, len(keys), 100)][-1]
+    return [
+        await write_keys(node, *keys[index : index + 100], **options) for index in range(0, len(keys), 100)
+    ][-1]
 
 
 async def list_instances(node, query: str = "", *fields: str) -> list[Any]:
@@ -91,7 +94,7 @@ async def test_instance_lists_are_never_stale(node):
         ["a"],
         ["b"],
     )
-    await node.set(other=b"")
+    await set_keys(node, other=b"")
     assert (await node.get("/v1/services/web")).json["revision"] == 2
     leased = (await store(node, {"web/b": tagged}, ttl_ms=60_000)).lease
     assert await list_instances(node, "", "lease") == [("a", 0), ("b", leased)]

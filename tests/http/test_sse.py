@@ -6,7 +6,8 @@ from unittest.mock import Mock, PropertyMock
 import structlog
 
 from aspen.errors import CommandError, HttpError
-from tests.support.http.served_node import get
+from tests.support.http.http_fakes import get
+from tests.support.http.node_helpers import set_keys, write_keys
 from tests.support.state.signed_packets import ALICE
 from tests.support.waiting import eventually
 
@@ -17,7 +18,7 @@ FIRST_EVENT = b'id: 0\nevent: progress\ndata: {"revision":0,"last_contact_ms":0}
 async def open_stalled_stream(node) -> None:
     """Open a stream with more data than the socket buffers hold, and never read it."""
     for _ in range(12):
-        await node.set(k=bytes(2**20))
+        await set_keys(node, k=bytes(2**20))
     (await node.stream("/v1/watch?from=1")).conn.writer.transport.pause_reading()
 
 
@@ -28,12 +29,12 @@ async def test_events_are_ordered_and_pipelined_requests_wait_for_the_stream(nod
     watch = await node.stream()
     await watch.conn.send(get("/nothing") * 100)
     assert [await watch.block(), await watch.block()] == [b"retry: 1000", FIRST_EVENT]
-    await asyncio.gather(node.set(a=b""), node.set(b=b""))
+    await asyncio.gather(set_keys(node, a=b""), set_keys(node, b=b""))
     assert [(await watch.event())[::2] for _ in range(2)] == [("changes", 1), ("changes", 2)]
     nodes.limit(KV_HISTORY_EVENTS=1)
-    await node.write(*((b"%d" % n, b"") for n in range(10)))
+    await write_keys(node, *((b"%d" % n, b"") for n in range(10)))
     # More concurrent writes than the history holds.
-    await asyncio.gather(*(node.set(a=b"") for _ in range(10)))
+    await asyncio.gather(*(set_keys(node, a=b"") for _ in range(10)))
     while (event := await watch.event()).name == "changes":
         pass
     assert (event.name, event.id, event.data["error"], await watch.event()) == (
@@ -64,7 +65,7 @@ async def test_idle_stream_gets_heartbeats(nodes):
 async def test_source_error_is_reported_and_a_bug_aborts_the_stream(node):
     freshness = Mock(has_data=True)
     type(freshness).last_contact_ms = failing = PropertyMock(side_effect=ZeroDivisionError("a secret"))
-    node.inside.proposer.freshness = lambda: freshness
+    node.node.proposer.freshness = lambda: freshness
     with structlog.testing.capture_logs() as logs:
         rest = await (await node.stream("/v1/watch?from=1")).conn.reader.read()
     assert "event_stream_failed" in [entry["event"] for entry in logs]
@@ -85,7 +86,7 @@ async def test_half_close_keeps_the_stream_and_disconnect_ends_it(nodes):
     assert [await watch.block() for _ in range(3)] == [b"retry: 1000", FIRST_EVENT, FIRST_EVENT]
     await eventually(lambda: node.connections == 1)
     await node.wait_for_admission(get("/v1/watch"))
-    await node.set(k=b"")
+    await set_keys(node, k=b"")
     event = await watch.next_change()
     assert (event.name, event.id) == ("changes", 1)
 
@@ -121,7 +122,7 @@ async def test_streams_have_a_separate_limit(nodes):
 
 async def test_resume_position(node):
     for _ in range(7):
-        await node.set(k=b"")
+        await set_keys(node, k=b"")
     for query, last, point in (("?from=7", None, 7), ("?from=7", "3", 4), ("", "3", 4), ("?from=7", "", 7)):
         watch = await node.stream(f"/v1/watch{query}", **({} if last is None else {"Last-Event-ID": last}))
         assert (await watch.event())[::2] == ("changes", point)

@@ -9,8 +9,7 @@ import pytest
 from aspen.client import NodeClient
 from aspen.config import SsoConfig
 from aspen.errors import ClientError, ClientNotFound, ConfigError
-from tests.support.http.http_fakes import Connection
-from tests.support.http.served_node import get
+from tests.support.http.http_fakes import Connection, get
 from tests.support.real_node import COOKIE, config_of, level_raised
 
 TOKEN = "a token that only tests know"
@@ -72,7 +71,7 @@ async def test_user_without_a_grant_has_no_access(node, name):
 
 
 async def test_history_and_audit_log_name_the_user(node):
-    await level_raised(node.inside)
+    await level_raised(node.node)
     user = ALICE | {"Remote-User": "Zoë Müller"}
     await node.post("/v1/zones", {"name": "example.com", "nameservers": ["ns.example.net."]}, **user)
     history = (await node.get("/v1/zones/example.com/history", **ADMIN)).json
@@ -81,7 +80,7 @@ async def test_history_and_audit_log_name_the_user(node):
 
 
 async def test_audit_filter_matches_a_whole_email_address(node):
-    await level_raised(node.inside)
+    await level_raised(node.node)
     for name in ("bob@example.com", "jim.bob@example.com", "bob@example.com.au"):
         await node.put(f"/v1/grants/user:{name}", b'{"admin": true}', **ALICE | {"Remote-User": name})
     page = (await node.get("/v1/audit?by=bob@example.com", **ADMIN)).json

@@ -5,12 +5,11 @@ import socket
 import ssl
 from contextlib import suppress
 
-from tests.support.http.http_fakes import Connection
-from tests.support.http.served_node import get
+from tests.support.http.http_fakes import Connection, get
 
 
 def trusting_context(node) -> ssl.SSLContext:
-    return ssl.create_default_context(cafile=node.inside.config.data_path / "tls" / "self-signed.pem")
+    return ssl.create_default_context(cafile=node.node.config.data_path / "tls" / "self-signed.pem")
 
 
 async def first_flight(node, source: str) -> Connection:

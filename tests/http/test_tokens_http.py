@@ -7,6 +7,7 @@ import pytest
 import structlog
 
 from tests.support.http.http_fakes import Client
+from tests.support.http.node_helpers import reload_settings
 from tests.support.waiting import eventually
 
 ADMIN = "the admin token of these tests"
@@ -37,7 +38,7 @@ async def test_request_is_aborted_when_its_token_expires(turn_clock, nodes):
     node = await nodes.start(admin_token=ADMIN, TOKEN_CHECK_S=0.02)
     short = await create(node, "short", 600)
     lasting = await create(node, "lasting")
-    propose = node.inside.proposer.propose
+    propose = node.node.proposer.propose
     conns = []
     token_names = []
 
@@ -48,7 +49,7 @@ async def test_request_is_aborted_when_its_token_expires(turn_clock, nodes):
         return await propose(command)
 
     node.held = asyncio.Event()
-    node.inside.proposer.propose = record_access
+    node.node.proposer.propose = record_access
     for token in (short, lasting, ADMIN):
         head = f"PUT /v1/kv/k HTTP/1.1\r\nHost: a\r\nAuthorization: Bearer {token}\r\n\r\n"
         conns.append(await node.connect(head.encode()))
@@ -58,7 +59,7 @@ async def test_request_is_aborted_when_its_token_expires(turn_clock, nodes):
         turn_clock(601, timers=False)
         assert await conns[0].wait_closed()
         assert (await node.get("/v1/peers", Authorization=f"Bearer {short}")).status == 401
-        node.reload(admin_token="another admin token")
+        reload_settings(node, admin_token="another admin token")
         assert await conns[2].wait_closed()
     node.held.set()
     assert (await conns[1].response()).status == 200

@@ -9,8 +9,7 @@ import structlog
 from aspen.limits import TRACES_BURST, TRACES_PER_S
 from aspen.raft.core.ports import ApplyJob
 from aspen.telemetry.tracing import RequestIds, Trace
-from tests.support.http.http_fakes import Client, turns_until
-from tests.support.http.served_node import get
+from tests.support.http.http_fakes import Client, get, turns_until
 from tests.support.waiting import eventually
 
 

@@ -8,7 +8,8 @@ import pytest
 from aspen.client import Changes, Client, NodeClient
 from aspen.errors import ClientCompacted, ClientUnavailable
 from tests.support.e2e.ports import free_port
-from tests.support.http.served_node import get
+from tests.support.http.http_fakes import get
+from tests.support.http.node_helpers import set_keys, write_keys
 
 
 @pytest.fixture
@@ -19,7 +20,7 @@ async def client(node):
 
 async def write(node, *numbers: int) -> None:
     for number in numbers:
-        await node.set(k=b"%d" % number)
+        await set_keys(node, k=b"%d" % number)
 
 
 async def take(changes: AsyncIterator[Changes], count: int) -> list[Changes]:
@@ -33,12 +34,12 @@ async def take(changes: AsyncIterator[Changes], count: int) -> list[Changes]:
 
 
 async def test_changes_come_as_they_happen(node, client):
-    await node.set(a=b"before")
+    await set_keys(node, a=b"before")
     changes = client.kv_watch(b"a")
     first = await anext(changes)
     assert (first.revision, first.changes) == (1, ()), "the first batch gives the start revision"
-    await node.set(a=b"1", ab=b"2", b=b"not this one")
-    await node.set(b=b"nor this")
+    await set_keys(node, a=b"1", ab=b"2", b=b"not this one")
+    await set_keys(node, b=b"nor this")
     await client.kv_batch([], [b"a", b"b"])
     batches = await take(changes, 2)
     received = [
@@ -52,11 +53,11 @@ async def test_watch_resumes_from_a_revision(node, client):
     changes = client.kv_watch(key=b"k", start=21)
     received = await take(changes, 30)
     assert [batch.revision for batch in received] == list(range(21, 51))
-    await node.set(k=b"50")
+    await set_keys(node, k=b"50")
     assert (await take(changes, 1))[0].changes[0].value == b"50"
     upcoming = client.kv_watch(start=52)
     assert (await anext(upcoming)).revision == 51
-    await node.set(k=b"51")
+    await set_keys(node, k=b"51")
     assert (await take(upcoming, 1))[0].revision == 52
     resumed = await node.stream("/v1/watch?prefix=k", Last_Event_ID="50")
     assert (await resumed.event())[::2] == ("changes", 51)
@@ -64,7 +65,7 @@ async def test_watch_resumes_from_a_revision(node, client):
 
 async def test_watch_from_a_future_revision_is_rejected(node, client):
     """The cluster was rolled back. A replica that is only lagging catches up at the read barrier."""
-    await node.set(k=b"1")
+    await set_keys(node, k=b"1")
     with pytest.raises(ClientUnavailable) as refused:
         await anext(client.kv_watch(start=4))
     assert (refused.value.status, refused.value.code) == (409, "future_revision")
@@ -72,7 +73,7 @@ async def test_watch_from_a_future_revision_is_rejected(node, client):
     async def caught_up(_consistency) -> None:
         await write(node, *range(2, 5))
 
-    node.inside.proposer.barrier = caught_up
+    node.node.proposer.barrier = caught_up
     assert (await take(client.kv_watch(start=4), 1))[0].revision == 4
 
 
@@ -90,7 +91,7 @@ async def test_each_watcher_sees_only_its_prefix(node, client):
     await asyncio.gather(*(anext(watch) for watch in watches))
     for tens in range(0, 100, 10):
         pairs = [(b"%d/x" % (n % 4), b"%d" % n) for n in range(tens, tens + 10)]
-        await asyncio.gather(*(node.write(pair, (b"other", b"")) for pair in pairs))
+        await asyncio.gather(*(write_keys(node, pair, (b"other", b"")) for pair in pairs))
     for number, received in enumerate(await asyncio.gather(*(take(watch, 25) for watch in watches))):
         assert [batch.changes[0].value for batch in received] == [
             b"%d" % n for n in range(number % 4, 100, 4)
@@ -138,7 +139,7 @@ async def test_unrelated_writes_only_advance_progress(nodes):
     while (event := await watch.event()).id < 5:
         assert event.name == "progress"
     assert (event.name, event.id, pauses) == ("progress", 5, []), "no watcher was woken"
-    await node.set(mine=b"")
+    await set_keys(node, mine=b"")
     assert ((await watch.next_change()).id, (await watch.event())[::2]) == (6, ("progress", 6))
 
 

@@ -12,6 +12,7 @@ from aspen.limits import (
     ZONE_EXPORT_LINES,
     ZONE_FILE_BATCH_BYTES,
 )
+from tests.support.http.node_helpers import set_keys
 from tests.support.waiting import eventually
 
 ZONE = "/v1/zones/example.com"
@@ -60,10 +61,10 @@ async def test_watchers_wake_in_ordered_batches_without_missing_events(nodes):
         received.append((await watch.event()).id)
 
     receiving = asyncio.gather(*map(receive, watches))
-    await node.set(a=b"")
+    await set_keys(node, a=b"")
     await eventually(lambda: len(received) >= 3)
     for _ in range(5):  # These writes happen before all watchers have seen the first.
-        await node.set(b=b"")
+        await set_keys(node, b=b"")
     assert (received, len(pauses)) == ([1] * 3, 1)
     resume.set()
     await receiving
@@ -80,7 +81,7 @@ async def test_events_create_no_tasks_or_timers(nodes):
     timers = Mock(wraps=loop.call_at)
     with patch.multiple(loop, create_task=tasks, call_at=timers):
         for revision in range(1, 6):
-            await node.set(k=b"")
+            await set_keys(node, k=b"")
             for watch in watches:
                 assert b"id: %d\n" % revision in await watch.conn.reader.readuntil(b"\n\n")
     assert tasks.call_count + timers.call_count < 5 * 100 / 2

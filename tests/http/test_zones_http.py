@@ -12,8 +12,16 @@ from aspen.errors import OutcomeUnknown
 from aspen.limits import ZONE_CHECK_FINDINGS, ZONE_DIFF_COMMAND_RECORDS, ZONE_SLICE
 from aspen.state.zones.commands import ZoneChunk, ZoneEdit, ZoneStage, ZoneUpdate
 from tests.support.http.http_fakes import Connection
+from tests.support.node_handle import NodeHandle, quiet_node
 from tests.support.real_node import set_limit
-from tests.support.state.zone_node import ZONE, ZoneNode, op, zone_node
+from tests.support.state.zone_helpers import (
+    ZONE,
+    change_before_next,
+    change_records,
+    create_zone,
+    knows_tsig_key,
+    op,
+)
 from tests.support.state.zone_world import add, n
 from tests.support.waiting import eventually
 
@@ -23,40 +31,42 @@ A = op("add", "www", "A", "192.0.2.1")
 
 @pytest.fixture
 async def node(tmp_path):
-    async with zone_node(tmp_path) as node:
+    async with quiet_node(tmp_path) as node:
         yield node
 
 
 @pytest.fixture
 async def zone(node):
-    await node.create()
+    await create_zone(node)
 
 
-async def ttls(node: ZoneNode) -> dict[str, int]:
+async def ttls(node: NodeHandle) -> dict[str, int]:
     """Return the TTL of each A record, keyed by the first label of its name."""
-    return {r["name"].split(".")[0]: r["ttl"] for r in (await node.get(ZONE + "/records?type=A"))["records"]}
+    return {
+        r["name"].split(".")[0]: r["ttl"] for r in (await node.get_json(ZONE + "/records?type=A"))["records"]
+    }
 
 
-async def listed(node: ZoneNode, path: str, field_name: str = "zones") -> tuple[list[str], bool]:
+async def listed(node: NodeHandle, path: str, field_name: str = "zones") -> tuple[list[str], bool]:
     """Return the names on a page, and whether there are more pages."""
-    page = await node.get(path)
+    page = await node.get_json(path)
     return [item["name"] for item in page[field_name]], page["more"]
 
 
 async def test_a_zone_is_created_shown_configured_and_deleted(node):
-    created = await node.create()
+    created = await create_zone(node)
     shown = [created.json[field] for field in ("name", "serial", "records")]
     assert (created.status, shown) == (201, ["example.com.", 1, 3])
-    assert (await node.create()).error == (409, "zone_exists")
-    assert (await node.get(ZONE))["settings"]["enabled"] is True
-    await node.get(ZONE + "?consistency=stale")
-    await node.get(ZONE + "/records?consistency=leader")
+    assert (await create_zone(node)).error == (409, "zone_exists")
+    assert (await node.get_json(ZONE))["settings"]["enabled"] is True
+    await node.get_json(ZONE + "?consistency=stale")
+    await node.get_json(ZONE + "/records?consistency=leader")
     assert node.barrier.await_args_list == [call(Consistency.CONSISTENT), call(Consistency.LEADER)]
     settings = {"consistency": "leader", "transfer_acl": ["192.0.2.0/24"]}
     configured = (await node.send("PATCH", ZONE, {"settings": settings})).json
     assert configured["settings"].items() >= settings.items()
-    assert await node.get(ZONE + "?consistency=stale") == configured
-    await node.create("notexample.com.")
+    assert await node.get_json(ZONE + "?consistency=stale") == configured
+    await create_zone(node, "notexample.com.")
     assert (await listed(node, "/v1/zones?after=example.com"))[0] == ["notexample.com."]
     assert (await listed(node, "/v1/zones?for=a.b.example.com"))[0] == ["example.com."]
     deleted = await node.send("DELETE", ZONE)
@@ -64,15 +74,15 @@ async def test_a_zone_is_created_shown_configured_and_deleted(node):
     assert (await node.send("GET", "/v1/zones/notexample.com")).status == 200
     for method, below in (("GET", ""), ("DELETE", ""), ("GET", "/check")):
         assert (await node.send(method, ZONE + below)).error == (404, "no_such_zone")
-    assert (await node.change(A)).status == 404
-    assert (await node.create("0/25.2.0.192.in-addr.arpa.")).status == 201
+    assert (await change_records(node, A)).status == 404
+    assert (await create_zone(node, "0/25.2.0.192.in-addr.arpa.")).status == 201
     assert (await node.send("GET", "/v1/zones/0%2F25.2.0.192.in-addr.arpa")).status == 200
 
 
 async def test_a_long_list_comes_in_pages(node):
     names = [f"z{number:03}.example." for number in range(2 * ZONE_SLICE + 1)]
     for name in names:
-        await node.create(name)
+        await create_zone(node, name)
     for limit in (len(names) + 1, len(names), ZONE_SLICE + 1, ZONE_SLICE, 1):
         assert await listed(node, f"/v1/zones?limit={limit}") == (names[:limit], limit < len(names))
 
@@ -80,9 +90,9 @@ async def test_a_long_list_comes_in_pages(node):
 async def test_records_are_set_added_deleted_and_listed(node, zone):
     www = op("set", "www", "A", "192.0.2.1", "192.0.2.2", ttl=300)
     text = op("set", "t.example.com.", "TXT", '"one string" two')
-    result = await node.change(www, op("add", "@", "MX", "10 mail"), text)
+    result = await change_records(node, www, op("add", "@", "MX", "10 mail"), text)
     assert result.json == {"zone": "example.com.", "serial": 2, "changed": 4}
-    shown = await node.get(ZONE + "/records")
+    shown = await node.get_json(ZONE + "/records")
     assert [(r["name"], r["type"], r["data"]) for r in shown["records"]][1:] == [
         ("example.com.", "SOA", ["ns1.example.com. hostmaster.example.com. 2 7200 900 1209600 3"]),
         ("example.com.", "MX", ["10 mail.example.com."]),
@@ -91,50 +101,54 @@ async def test_records_are_set_added_deleted_and_listed(node, zone):
         ("www.example.com.", "A", ["192.0.2.1", "192.0.2.2"]),
     ]
     assert shown["serial"] == 2
-    (one,) = (await node.get(ZONE + "/records?name=www&type=a"))["records"]
+    (one,) = (await node.get_json(ZONE + "/records?name=www&type=a"))["records"]
     assert one == {"name": "www.example.com.", "type": "A", "ttl": 300, "data": ["192.0.2.1", "192.0.2.2"]}
     page = await listed(node, ZONE + "/records?limit=2&after=ns1", "records")
     assert page == (["t.example.com.", "www.example.com."], False)
-    assert (await node.get(ZONE + "/records?limit=2"))["more"] is True
-    await node.change(op("delete", "www", "A", "192.0.2.1"))
-    await node.change(op("delete", "t"), op("delete", "@", "MX"))
-    assert [r["type"] for r in (await node.get(ZONE + "/records"))["records"]] == ["NS", "SOA", "A", "A"]
-    assert (await node.change(op("delete", "none"))).json["changed"] == 0
-    result = await node.change(op("set", "@", "SOA", "ns1 new.hostmaster 1 1h 10m 2w 60"))
+    assert (await node.get_json(ZONE + "/records?limit=2"))["more"] is True
+    await change_records(node, op("delete", "www", "A", "192.0.2.1"))
+    await change_records(node, op("delete", "t"), op("delete", "@", "MX"))
+    assert [r["type"] for r in (await node.get_json(ZONE + "/records"))["records"]] == ["NS", "SOA", "A", "A"]
+    assert (await change_records(node, op("delete", "none"))).json["changed"] == 0
+    result = await change_records(node, op("set", "@", "SOA", "ns1 new.hostmaster 1 1h 10m 2w 60"))
     assert result.json == {"zone": "example.com.", "serial": 5, "changed": 1}
 
 
 async def test_added_records_keep_the_existing_ttl(node):
-    assert (await node.create(ttl=0, settings={"default_ttl_s": 0})).json["settings"]["default_ttl_s"] == 0
-    await node.change({**A, "ttl": 30}, {**A, "name": "new"})
+    assert (await create_zone(node, ttl=0, settings={"default_ttl_s": 0})).json["settings"][
+        "default_ttl_s"
+    ] == 0
+    await change_records(node, {**A, "ttl": 30}, {**A, "name": "new"})
     assert await ttls(node) == {"ns1": 300, "www": 30, "new": 0}
-    await node.change({**A, "data": ["192.0.2.2"]}, {**A, "name": "ns1"})
+    await change_records(node, {**A, "data": ["192.0.2.2"]}, {**A, "name": "ns1"})
     assert await ttls(node) == {"ns1": 300, "www": 30, "new": 0}
-    await node.change({**A, "op": "set"}, {**A, "name": "new", "ttl": 2**31 - 1})
+    await change_records(node, {**A, "op": "set"}, {**A, "name": "new", "ttl": 2**31 - 1})
     assert await ttls(node) == {"ns1": 300, "www": 0, "new": 2**31 - 1}
 
 
 async def test_txt_data_needs_no_quotes(node):
     policy = "v=DMARC1; p=none; rua=mailto:x@example.com"
-    await node.create(records=[{"name": "_dmarc", "type": "TXT", "data": [policy], "ttl": 300}])
-    await node.change(op("set", "@", "CAA", "0 issue ca.example; policy=ev"))
-    assert (await node.change(op("set", "_dmarc", "TXT", policy, ttl=300))).json["changed"] == 0
-    data = {one["type"]: one["data"] for one in (await node.get(ZONE + "/records"))["records"]}
+    await create_zone(node, records=[{"name": "_dmarc", "type": "TXT", "data": [policy], "ttl": 300}])
+    await change_records(node, op("set", "@", "CAA", "0 issue ca.example; policy=ev"))
+    assert (await change_records(node, op("set", "_dmarc", "TXT", policy, ttl=300))).json["changed"] == 0
+    data = {one["type"]: one["data"] for one in (await node.get_json(ZONE + "/records"))["records"]}
     assert (data["TXT"], data["CAA"]) == ([f'"{policy}"'], ['0 issue "ca.example; policy=ev"'])
-    assert (await node.change(op("delete", "_dmarc", "TXT", policy))).json["changed"] == 1
+    assert (await change_records(node, op("delete", "_dmarc", "TXT", policy))).json["changed"] == 1
 
 
 async def test_feature_level_1_allows_only_basic_record_changes(node):
     node.level = 1
-    await node.create()
-    assert (await node.change({**A, "ttl": 90})).json["changed"] == 1
-    assert (await node.change({**A, "data": ["192.0.2.2"]}, {**A, "name": "new"})).json["changed"] == 2
+    await create_zone(node)
+    assert (await change_records(node, {**A, "ttl": 90})).json["changed"] == 1
+    assert (await change_records(node, {**A, "data": ["192.0.2.2"]}, {**A, "name": "new"})).json[
+        "changed"
+    ] == 2
     assert await ttls(node) == {"ns1": 300, "www": 90, "new": 3_600}
-    assert (await node.change({**A, "ttl": 30})).error == (503, "level_too_low")
-    assert (await node.change(op("delete", "new"))).json["changed"] == 1
+    assert (await change_records(node, {**A, "ttl": 30})).error == (503, "level_too_low")
+    assert (await change_records(node, op("delete", "new"))).json["changed"] == 1
     assert {type(command) for command in node.commands[1:]} == {ZoneUpdate}
     node.level = 2
-    assert (await node.change({**A, "ttl": 30})).status == 200
+    assert (await change_records(node, {**A, "ttl": 30})).status == 200
     assert (await ttls(node), type(node.commands[-1])) == ({"ns1": 300, "www": 30}, ZoneEdit)
 
 
@@ -157,62 +171,66 @@ async def test_rule_violation_gets_422_with_the_record_and_rule(node, zone):
         ("syntax", "a type is required", op("delete", "@", None, "x")),
         ("rdata", "too short", op("add", "www", "TYPE1", "\\# 3 aabbcc")),
     ):
-        refused = await node.change(op("add", "fine", "A", "192.0.2.9"), *changes)
+        refused = await change_records(node, op("add", "fine", "A", "192.0.2.9"), *changes)
         assert (*refused.error, refused.json["rule"]) == (422, "rule_broken", rule), changes
         assert message in refused.json["reason"]
-    assert (await node.get(ZONE))["serial"] == 1
+    assert (await node.get_json(ZONE))["serial"] == 1
 
 
 async def test_only_an_rrset_that_differs_from_its_precondition_conflicts(node, zone):
-    soa = (await node.get(ZONE + "/records?type=SOA"))["records"][0]
-    await node.change(A, op("set", "shop", "ALIAS", "ns1", ttl=60))
+    soa = (await node.get_json(ZONE + "/records?type=SOA"))["records"][0]
+    await change_records(node, A, op("set", "shop", "ALIAS", "ns1", ttl=60))
     new = op("set", "new", "A", "192.0.2.9", was={})
     now = {"data": ["192.0.2.1"], "ttl": 3600}
     for was in ({}, {**now, "ttl": 60}, {**now, "data": ["192.0.2.1", "192.0.2.2"]}):
-        refused = await node.change(new, op("delete", "www", "A", was=was))
+        refused = await change_records(node, new, op("delete", "www", "A", was=was))
         [conflict] = refused.json["conflicts"]
         assert (*refused.error, conflict.pop("at_ms") > 0) == (409, "changed_since", True)
         assert conflict == {"name": "www.example.com.", "type": "A", "now": now, "by": "this machine"}
-    node.before_next(object, op("add", "other", "A", "192.0.2.3"))
+    change_before_next(node, object, op("add", "other", "A", "192.0.2.3"))
     alias = op("delete", "shop", "ALIAS", was={"data": ["ns1.example.com."], "ttl": 60})
     soa = op("set", "@", "SOA", *soa["data"], ttl=60, was={"data": soa["data"], "ttl": soa["ttl"]})
     many = [op("set", f"h{number}", "TXT", "x", was={}) for number in range(200)]
-    assert (await node.change(new, op("delete", "www", "A", was=now), alias, soa, *many)).json["serial"] == 4
+    assert (await change_records(node, new, op("delete", "www", "A", was=now), alias, soa, *many)).json[
+        "serial"
+    ] == 4
     assert list(await ttls(node)) == ["new", "ns1", "other"]
 
 
 async def test_dry_run_reports_only_new_warnings(node, zone):
-    await node.change(A, op("add", "@", "MX", "10 www"), op("add", "@", "MX", "20 old"))
+    await change_records(node, A, op("add", "@", "MX", "10 www"), op("add", "@", "MX", "20 old"))
     for change, expected in (
         (op("add", "@", "MX", "30 backup"), ["30 backup.example.com."]),
         (op("delete", "www"), ["10 www.example.com."]),
         (op("add", "@", "TXT", "harmless"), []),
     ):
-        found = await node.change(change, zone="/v1/dry-run/zones/example.com")
+        found = await change_records(node, change, zone="/v1/dry-run/zones/example.com")
         assert [item["reason"].partition(":")[0] for item in found.json["warnings"]] == expected
 
 
 async def test_invalid_requests_are_rejected(node, zone):
-    assert (await node.change({**A, "data": ["192.0.2.1"] * (ZONE_DIFF_COMMAND_RECORDS + 1)})).status == 413
-    assert (await node.change(op("delete", "www", was={}))).status == 422
-    assert (await node.change()).status == 413
-    assert (await node.change({**A, "operation": 1})).json["error"] == "bad_json"
+    assert (
+        await change_records(node, {**A, "data": ["192.0.2.1"] * (ZONE_DIFF_COMMAND_RECORDS + 1)})
+    ).status == 413
+    assert (await change_records(node, op("delete", "www", was={}))).status == 422
+    assert (await change_records(node)).status == 413
+    assert (await change_records(node, {**A, "operation": 1})).json["error"] == "bad_json"
     assert (await node.send("POST", ZONE + "/records", b"nonsense")).json["error"] == "bad_json"
-    assert (await node.get(ZONE + "/records?nme=x"))["error"] == "bad_query"
+    assert (await node.get_json(ZONE + "/records?nme=x"))["error"] == "bad_query"
     for below, status in {"/records?limit=0": 400, "/nothing": 404, "%ff..x.y": 422}.items():
         assert (await node.send("GET", ZONE + below)).status == status
-    assert (await node.get("/v1/zones/a..b.c"))["rule"] == "name"
+    assert (await node.get_json("/v1/zones/a..b.c"))["rule"] == "name"
     assert (await node.send("PUT", ZONE, b"")).status == 405
     assert (await node.send("POST", ZONE, b"")).headers["allow"] == "DELETE, GET, HEAD, PATCH"
     settings = {"nope": 1, "enabled": "yes", "transfer_acl": ["x"], "notify": ["x:y"], "default_ttl_s": -1}
     for name, value in {**settings, "consistency": "best", "update_keys": ["a..b"]}.items():
         refused = await node.send("PATCH", ZONE, {"settings": {name: value}})
         assert refused.error == (422, "rule_broken"), name
-    assert (await node.create("x.", nameservers=[], records=[])).json["rule"] == "ns"
+    assert (await create_zone(node, "x.", nameservers=[], records=[])).json["rule"] == "ns"
 
 
 async def test_zone_routes_are_in_the_openapi_document(node):
-    paths = (await node.get("/openapi.json"))["paths"]
+    paths = (await node.get_json("/openapi.json"))["paths"]
     shown = {path: set(item) & {"get", "post", "patch", "delete"} for path, item in paths.items()}
     below = {"": "get patch delete", "/primaries": "post delete", "/catalog": "post", "/export": "get"}
     below |= {"/check": "get", "/dnssec": "get post delete", "/history": "get", "/undo": "post"}
@@ -226,19 +244,19 @@ async def test_zone_routes_are_in_the_openapi_document(node):
 
 async def test_check_counts_all_findings_and_lists_problems_first(node, zone):
     fine = {"zone": "example.com.", "serial": 1, "problems": 0, "warnings": 0, "findings": [], "more": 0}
-    assert await node.get(ZONE + "/check") == fine
+    assert await node.get_json(ZONE + "/check") == fine
     names = [f"a{number:03}.example.com." for number in range(ZONE_CHECK_FINDINGS + 2)]
     stored = [ZoneRecord(n(name), 15, 300, b"\0\1\6nobody" + APEX) for name in names]
     stored.append(ZoneRecord(b"\3sub" + APEX, 43, 300, bytes.fromhex("ec45080200")))
     # An earlier version accepted these records.
     await node.propose(ZoneUpdate(APEX, (), tuple(map(add, stored))))
-    report = await node.get(ZONE + "/check?consistency=stale")
+    report = await node.get_json(ZONE + "/check?consistency=stale")
     assert (report["serial"], report["problems"], report["warnings"], report["more"]) == (2, 1, len(names), 3)
     first, *others = [(item["level"], item["name"], item["rule"]) for item in report["findings"]]
     assert first == ("problem", "sub.example.com.", "rdata")
     assert others == [("warning", name, "no-address") for name in names[:-3]]
-    assert (await node.change(op("delete", "sub", "DS", "\\# 5 ec45080200"))).json["changed"] == 1
-    assert (await node.get(ZONE + "/check"))["problems"] == 0
+    assert (await change_records(node, op("delete", "sub", "DS", "\\# 5 ec45080200"))).json["changed"] == 1
+    assert (await node.get_json(ZONE + "/check"))["problems"] == 0
 
 
 # --- Zone files -------------------------------------------------------------------------------------
@@ -284,7 +302,7 @@ async def test_zone_file_is_imported_and_exported(node, monkeypatch):
 
 async def test_import_can_create_a_disabled_zone(node):
     await node.send("POST", IMPORT + "?replace=false&disabled=true", FILE)
-    assert (await node.get(ZONE))["settings"]["enabled"] is False
+    assert (await node.get_json(ZONE))["settings"]["enabled"] is False
 
 
 async def test_tsig_secret_can_be_verified(node):
@@ -300,7 +318,7 @@ async def test_import_never_disables_an_existing_zone(node):
 
 async def test_invalid_or_interrupted_import_changes_nothing(node):
     await node.send("POST", IMPORT, FILE)
-    before = await node.get(ZONE)
+    before = await node.get_json(ZONE)
     for more, line, rule in (
         (b"x A 192.0.2\n", 6, "syntax"),
         (b"\n$INCLUDE y\n", 7, "syntax"),
@@ -310,16 +328,16 @@ async def test_invalid_or_interrupted_import_changes_nothing(node):
         refused = await node.send("POST", IMPORT, FILE + more + hosts(600))
         assert (refused.status, refused.json["line"], refused.json["rule"]) == (422, line, rule)
         assert refused.json["reason"].startswith(f"line {line}: ")
-        assert (await node.get(ZONE), (await node.get(IMPORT))["imports"]) == (before, [])
+        assert (await node.get_json(ZONE), (await node.get_json(IMPORT))["imports"]) == (before, [])
     node.commands.clear()
     conn = await Connection.open(address := node.node.http.address)
     head = f"POST {IMPORT} HTTP/1.1\r\nHost: {address[0]}:{address[1]}\r\nContent-Length: 9999999\r\n\r\n"
     await conn.send(head.encode() + FILE + hosts(1_200))
     await eventually(lambda: len(node.commands) > 1)
-    (in_progress,) = (await node.get(IMPORT))["imports"]
+    (in_progress,) = (await node.get_json(IMPORT))["imports"]
     assert in_progress["records"] > 500
     await conn.close()
-    assert await node.get(ZONE) == before
+    assert await node.get_json(ZONE) == before
 
 
 @pytest.mark.parametrize(("level", "command"), [(1, ZoneStage), (2, ZoneChunk)])
@@ -341,10 +359,10 @@ async def test_records_that_other_servers_load_are_imported_with_warnings(node):
     assert warnings.pop(9).startswith("the name has both DNAME and NS:")
     assert warnings == {12: too_long, 13: too_long}
     assert await ttls(node) == {"a": 0, "b": 0, "ns": 300, "ns1": 300, "www": 30}
-    found = [(item["level"], item["rule"]) for item in (await node.get(ZONE + "/check"))["findings"]]
+    found = [(item["level"], item["rule"]) for item in (await node.get_json(ZONE + "/check"))["findings"]]
     assert found == [("warning", rule) for rule in ("target-address", "target-address", "dname-and-ns")]
     for gone in (op("delete", "@", "MX", "10 192.0.2.1."), op("delete", "d", "DNAME")):
-        assert (await node.change(gone)).json["changed"] == 1
+        assert (await change_records(node, gone)).json["changed"] == 1
 
 
 async def test_large_names_split_import_chunks_and_limit_batch_changes(node, monkeypatch):
@@ -356,12 +374,14 @@ async def test_large_names_split_import_chunks_and_limit_batch_changes(node, mon
     sequences = [command.sequence for command in node.commands if isinstance(command, ZoneChunk)]
     assert sequences == list(range(len(sequences)))
     assert len(sequences) > 5
-    assert [len(r["data"]) for r in (await node.get(ZONE + "/records?type=TXT"))["records"]] == [100] * 10
+    assert [len(r["data"]) for r in (await node.get_json(ZONE + "/records?type=TXT"))["records"]] == [
+        100
+    ] * 10
     set_limit(monkeypatch, "ZONE_REWRITTEN_BYTES", 500)
     more = [op("add", f"n{name}", "TXT", "y") for name in range(3)]
-    refused = await node.change(*more)
+    refused = await change_records(node, *more)
     assert (*refused.error, "fewer names at a time" in refused.json["reason"]) == (413, "limit", True)
-    assert [(await node.change(item)).status for item in more] == [200] * 3
+    assert [(await change_records(node, item)).status for item in more] == [200] * 3
 
 
 # --- TSIG keys ------------------------------------------------------------------------------------
@@ -375,16 +395,20 @@ async def test_supplied_secret_is_never_shown_and_a_generated_one_only_once(node
     shown = {"name": "transfer.example.", "algorithm": "hmac-sha512"}
     with structlog.testing.capture_logs() as logs:
         added = await node.send("PUT", KEY, {"algorithm": "hmac-sha512", "secret": SECRET})
-        assert (added.status, added.json, await node.get(KEYS)) == (201, shown, {"keys": [shown]})
+        assert (added.status, added.json, await node.get_json(KEYS)) == (201, shown, {"keys": [shown]})
     assert SECRET not in repr(logs)
     assert (await node.send("PUT", KEY)).error == (409, "key_exists")
-    assert await node.knows("transfer.example", SECRET, "hmac-sha512")
+    assert await knows_tsig_key(node, "transfer.example", SECRET, "hmac-sha512")
     generated = await node.send("PUT", KEYS + "/Transfer.Example.?replace=true")
     secret = b64decode(generated.json["secret"])
-    assert (generated.status, await node.knows("transfer.example", secret), len(secret)) == (201, True, 32)
+    assert (generated.status, await knows_tsig_key(node, "transfer.example", secret), len(secret)) == (
+        201,
+        True,
+        32,
+    )
     assert secret != bytes(range(32))
     assert [(await node.send("DELETE", KEY)).status for _ in range(2)] == [200, 404]
-    assert await node.get(KEYS) == {"keys": []}
+    assert await node.get_json(KEYS) == {"keys": []}
 
 
 @pytest.mark.parametrize(
@@ -400,7 +424,7 @@ async def test_secret_can_be_verified(node, algorithm, secret, matches):
 async def test_imported_key_may_use_a_legacy_algorithm_name(node):
     for named in ("hmac-sha1", "HMAC-SHA224", "hmac-md5", "HMAC-MD5.SIG-ALG.REG.INT."):
         added = await node.send("PUT", KEY + "?replace=true", {"algorithm": named, "secret": SECRET})
-        (stored,) = (await node.get(KEYS))["keys"]
+        (stored,) = (await node.get_json(KEYS))["keys"]
         assert added.json["algorithm"] == stored["algorithm"] == named.lower().split(".")[0]
 
 
@@ -411,7 +435,7 @@ async def test_invalid_key_is_rejected_without_echoing_the_secret(node):
     names = ("k?replace=perhaps", "k?other=1", "..", "a..b", "a" * 64, "a." * 140, "%ff")
     for name, body in [("k", body) for body in bodies] + [(name, {}) for name in names]:
         refused = await node.send("PUT", f"{KEYS}/{name}", body)
-        assert (refused.status, await node.get(KEYS)) == (400, {"keys": []}), (name, body)
+        assert (refused.status, await node.get_json(KEYS)) == (400, {"keys": []}), (name, body)
         assert not any(secret in refused.body.decode() for secret in (SECRET, *secrets))
 
 
@@ -420,6 +444,6 @@ async def test_missing_tsig_keys_are_reported(node, monkeypatch):
     await node.send("PUT", KEYS + "/There.example")
     settings = {"transfer_keys": ["there.example", "absent"], "update_keys": ["absent"]}
     settings["notify"] = ["192.0.2.1#there.example", "192.0.2.2#other"]
-    assert (await node.create(settings=settings)).json["missing_keys"] == ["absent.", "other"]
+    assert (await create_zone(node, settings=settings)).json["missing_keys"] == ["absent.", "other"]
     await node.send("PUT", KEYS + "/absent")
-    assert (await node.get(ZONE))["missing_keys"] == ["other"]
+    assert (await node.get_json(ZONE))["missing_keys"] == ["other"]

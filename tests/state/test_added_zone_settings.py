@@ -3,17 +3,18 @@
 import pytest
 
 from aspen.errors import LevelTooLow
+from tests.support.node_handle import quiet_node
 from tests.support.real_node import set_limit
-from tests.support.state.zone_node import zone_node
+from tests.support.state.zone_helpers import create_zone, lower_level
 
 
 @pytest.fixture
 async def mixed(tmp_path, monkeypatch):
     """A node with a zone, whose cluster has the feature level of version 0.2.0."""
     set_limit(monkeypatch, "CLUSTER_LEVEL_WAIT_MS", 0)
-    async with zone_node(tmp_path) as node:
-        await node.lower_level(6)
-        await node.create()
+    async with quiet_node(tmp_path) as node:
+        await lower_level(node, 6)
+        await create_zone(node)
         yield node
 
 

@@ -9,8 +9,24 @@ from aspen.dns.text.presentation import format_rdata, type_name
 from aspen.dns.zones.record_input import RecordChange
 from aspen.errors import LevelTooLow, ZoneError
 from aspen.state.zones.commands import ZoneChunk, ZoneCollect
+from tests.support.node_handle import quiet_node
 from tests.support.real_node import set_limit
-from tests.support.state.zone_node import HEAD, KEYRING, OPEN, ZONE, op, zone_node
+from tests.support.state.zone_helpers import (
+    HEAD,
+    KEYRING,
+    OPEN,
+    ZONE,
+    add_tsig_key,
+    change_before_next,
+    change_records,
+    create_zone,
+    expire_history,
+    follow_aliases,
+    op,
+    primary_reply,
+    zone_author,
+    zone_history,
+)
 from tests.support.state.zone_world import n
 from tests.support.waiting import eventually
 
@@ -21,15 +37,15 @@ SIGNED = pytest.mark.parametrize("node", [False, True], ids=["unsigned", "signed
 
 @pytest.fixture
 async def node(tmp_path, request):
-    async with zone_node(tmp_path) as node:
-        await node.create(settings={**OPEN, "update_keys": ["transfer.example"]})
+    async with quiet_node(tmp_path) as node:
+        await create_zone(node, settings={**OPEN, "update_keys": ["transfer.example"]})
         if getattr(request, "param", False):
             assert (await node.send("POST", ZONE + "/dnssec")).status == 200
         yield node
 
 
 def entries(node, apex=APEX):
-    with node.history(apex) as history:
+    with zone_history(node, apex) as history:
         return list(history.entries())
 
 
@@ -40,7 +56,7 @@ def diff_lines(entry):
 
 def kept(node, apex=APEX):
     """Return the number of names in each retained copy, newest first."""
-    with node.history(apex) as history:
+    with zone_history(node, apex) as history:
         return [len([*zone.walk()]) for zone in map(history.before, history.entries()) if zone]
 
 
@@ -55,16 +71,16 @@ def texts(count, text="x"):
 
 @SIGNED
 async def test_each_source_records_its_author_even_in_a_batch(node):
-    await node.add_key()
+    await add_tsig_key(node)
     updates = [dns.update.Update("example.com.", keyring=key) for key in (None, KEYRING)]
     for name, update in zip("ab", updates, strict=True):
         update.add(name, 60, "TXT", name)
     await asyncio.gather(
-        *(node.datagram(update.to_wire()) for update in updates),
+        *(primary_reply(node, update.to_wire()) for update in updates),
         node.zones.change("example.com", [RecordChange("add", "c", "TXT", ("c",))]),
-        node.change(op("add", "d", "TXT", "d")),
+        change_records(node, op("add", "d", "TXT", "d")),
     )
-    await node.change(op("add", "d", "TXT", "d"))  # changes nothing
+    await change_records(node, op("add", "d", "TXT", "d"))  # changes nothing
     assert {(each.author.who, each.author.way, *diff_lines(each)) for each in entries(node)[:-1]} == {
         ("127.0.0.1", "update", '+TXT "a"'),
         ("key transfer.example.", "update", '+TXT "b"'),
@@ -80,18 +96,20 @@ async def test_each_source_records_its_author_even_in_a_batch(node):
 
 @SIGNED
 async def test_restored_secondary_resumes_transfers_from_its_primary(node, tmp_path):
-    async with zone_node(tmp_path / "copy") as copy:
-        assert (await copy.send("POST", ZONE + "/primaries", {"primaries": [node.at]})).status == 200
-        await copy.author.delete(APEX)
-        await copy.author.restore(APEX, entries(copy)[0])
-        await node.change(op("add", "a", "TXT", "a"))
+    async with quiet_node(tmp_path / "copy") as copy:
+        assert (
+            await copy.send("POST", ZONE + "/primaries", {"primaries": [node.dns_host_port]})
+        ).status == 200
+        await zone_author(copy).delete(APEX)
+        await zone_author(copy).restore(APEX, entries(copy)[0])
+        await change_records(node, op("add", "a", "TXT", "a"))
         # Triggers an immediate refresh.
-        await copy.send("POST", ZONE + "/primaries", {"primaries": [node.at]})
+        await copy.send("POST", ZONE + "/primaries", {"primaries": [node.dns_host_port]})
         await eventually(lambda: len(entries(copy)) >= 4)
         found = entries(copy)
     assert [each.kind for each in found] == ["changed", "restored", "deleted", "created"]
     assert (found[0].author.who, found[0].author.way, diff_lines(found[0])) == (
-        node.at,
+        node.dns_host_port,
         "transfer",
         ['+TXT "a"'],
     )
@@ -99,13 +117,15 @@ async def test_restored_secondary_resumes_transfers_from_its_primary(node, tmp_p
 
 @SIGNED
 async def test_alias_change_is_atomic_and_address_updates_are_not_recorded(node):
-    await node.change(op("set", "www", "A", "192.0.2.1"))
+    await change_records(node, op("set", "www", "A", "192.0.2.1"))
     alias = op("set", "www", "ALIAS", "ns1")
-    assert (await node.change(alias, op("add", "ns1", "CNAME", "x"))).status == 422
-    assert (await node.change(alias, op("add", "www", "CNAME", "x"))).status == 422
-    serial = (await node.change(alias)).json["serial"]
-    assert await node.follow_aliases() == 1
-    assert (await node.change(op("delete", "www", "ALIAS"), op("set", "www", "CNAME", "ns1"))).status == 200
+    assert (await change_records(node, alias, op("add", "ns1", "CNAME", "x"))).status == 422
+    assert (await change_records(node, alias, op("add", "www", "CNAME", "x"))).status == 422
+    serial = (await change_records(node, alias)).json["serial"]
+    assert await follow_aliases(node) == 1
+    assert (
+        await change_records(node, op("delete", "www", "ALIAS"), op("set", "www", "CNAME", "ns1"))
+    ).status == 200
     second, first, before, _ = entries(node)
     assert first.serial == serial == before.serial + 1
     assert diff_lines(first) == ["-A 192.0.2.1", "+ALIAS ns1.example.com."]
@@ -117,29 +137,31 @@ async def test_alias_change_is_atomic_and_address_updates_are_not_recorded(node)
 async def test_large_change_is_atomic(node, monkeypatch, most):
     set_limit(monkeypatch, "ZONE_UPDATE_CHANGES", 100)
     set_limit(monkeypatch, "ZONE_EDIT_CHANGES", most)
-    serial = (await node.get(ZONE))["serial"]
+    serial = (await node.get_json(ZONE))["serial"]
     changes = [*texts(120), RecordChange("set", "@", "ALIAS", ("t1",))]
     with pytest.raises(ZoneError.RuleBroken, match=r"t7\.example\.com\. IN CNAME"):
-        await node.author.change(APEX, [*changes, RecordChange("add", "t7", "CNAME", ("x",))], large=True)
+        await zone_author(node).change(
+            APEX, [*changes, RecordChange("add", "t7", "CNAME", ("x",))], large=True
+        )
     with pytest.raises(ZoneError.PrerequisiteFailed, match=f"serial is {serial}, but 77 was expected"):
-        await node.author.change(APEX, changes, large=True, serial=77)
-    done = await node.author.change(APEX, changes, large=True, serial=serial)
+        await zone_author(node).change(APEX, changes, large=True, serial=77)
+    done = await zone_author(node).change(APEX, changes, large=True, serial=serial)
     assert (done.serial, done.changed, len(diff_lines(entries(node)[0]))) == (serial + 1, 121, 121)
-    assert (await node.get(ZONE + "/check?signatures=true"))["problems"] == 0
-    assert (await node.get(ZONE + "/import"))["imports"] == []
+    assert (await node.get_json(ZONE + "/check?signatures=true"))["problems"] == 0
+    assert (await node.get_json(ZONE + "/import"))["imports"] == []
     set_limit(monkeypatch, "ZONE_EDIT_CHANGES", 130)
     set_limit(monkeypatch, "ZONE_REWRITE_RECORDS", 100)
     with pytest.raises(
         ZoneError.Limit, match="too large to apply atomically to a zone of more than 100 records"
     ):
-        await node.author.change(APEX, texts(120, "y"), large=True)
+        await zone_author(node).change(APEX, texts(120, "y"), large=True)
 
 
 @SIGNED
 async def test_zone_rewrite_keeps_concurrent_changes(node, monkeypatch):
     set_limit(monkeypatch, "ZONE_STEP_BYTES", 3_000)
-    node.before_next(ZoneChunk, op("add", "other", "TXT", "o"))
-    await node.author.change(APEX, texts(20, "x" * 200), large=True)
+    change_before_next(node, ZoneChunk, op("add", "other", "TXT", "o"))
+    await zone_author(node).change(APEX, texts(20, "x" * 200), large=True)
     assert [(each.kind, len(diff_lines(each))) for each in entries(node)[:2]] == [
         ("imported", 20),
         ("changed", 1),
@@ -149,29 +171,29 @@ async def test_zone_rewrite_keeps_concurrent_changes(node, monkeypatch):
 @pytest.mark.parametrize("node", [True], indirect=True)
 async def test_deleted_zone_is_restorable_for_a_week(node):
     low = "/v1/zones/low.example.com"
-    await node.create("low.example.com")
-    await node.change(op("set", "@", "ALIAS", "ns1"), zone=low)
+    await create_zone(node, "low.example.com")
+    await change_records(node, op("set", "@", "ALIAS", "ns1"), zone=low)
     ds = (await node.send("POST", low + "/dnssec")).json["ds"]
-    await node.change(op("set", "low", "DS", ds.rpartition("DS ")[2]))
+    await change_records(node, op("set", "low", "DS", ds.rpartition("DS ")[2]))
     paths = low + "/records", low + "/dnssec/keys?private=true", ZONE + "/records?name=low"
-    before = [{**await node.get(path), "serial": 0} for path in paths]
+    before = [{**await node.get_json(path), "serial": 0} for path in paths]
     await node.send("DELETE", low)
-    assert (await node.get(paths[2]))["records"] == []
-    await node.expire_history(6.9)
+    assert (await node.get_json(paths[2]))["records"] == []
+    await expire_history(node, 6.9)
     await node.propose(ZoneCollect())
-    await node.author.restore(LOW, deletion := entries(node, LOW)[0])
-    assert [{**await node.get(path), "serial": 0} for path in paths] == before
-    assert (await node.change(op("add", "a", "TXT", "a"), zone=low)).status == 200
-    assert (await node.get(low + "/check?signatures=true"))["problems"] == 0
+    await zone_author(node).restore(LOW, deletion := entries(node, LOW)[0])
+    assert [{**await node.get_json(path), "serial": 0} for path in paths] == before
+    assert (await change_records(node, op("add", "a", "TXT", "a"), zone=low)).status == 200
+    assert (await node.get_json(low + "/check?signatures=true"))["problems"] == 0
     with pytest.raises(ZoneError.Exists):
-        await node.author.restore(LOW, deletion)
+        await zone_author(node).restore(LOW, deletion)
     await node.send("DELETE", low)
-    await node.expire_history(7.1)
+    await expire_history(node, 7.1)
     with pytest.raises(ZoneError.NotFound, match="is no longer retained"):
-        await node.author.restore(LOW, entries(node, LOW)[0])
+        await zone_author(node).restore(LOW, entries(node, LOW)[0])
     assert (await node.propose(ZoneCollect())).changed == 6  # three names, and their signatures
     assert len(node.node.settings.under("dnssec/key/")) == 1
-    await node.expire_history(90.1)
+    await expire_history(node, 90.1)
     assert entries(node, LOW) == entries(node) == []
 
 
@@ -183,9 +205,9 @@ async def test_history_since_an_import_is_kept_for_a_week(node, monkeypatch):
     for hosts in (10, 20):
         await bring_in(node, hosts)
     for change in texts(3):
-        await node.author.change(APEX, [change])
+        await zone_author(node).change(APEX, [change])
     for days, numbers, names in ((6.9, [6, 5, 4, 3, 2], [12, 2]), (7.1, [6, 5], [])):
-        await node.expire_history(days)
+        await expire_history(node, days)
         await node.propose(ZoneCollect())
         assert ([each.number for each in entries(node)], kept(node)) == (numbers, names)
 
@@ -193,17 +215,17 @@ async def test_history_since_an_import_is_kept_for_a_week(node, monkeypatch):
 async def test_global_limit_evicts_largest_and_superseded_copies_first(node, monkeypatch):
     set_limit(monkeypatch, "ZONE_DIFFERENCE_RECORDS", 0)
     await bring_in(node, 10, "low.example.com")
-    await node.author.delete(LOW)
+    await zone_author(node).delete(LOW)
     for _ in range(3):
         await bring_in(node, 10)
     for most, left in ((42, ([12], [12, 12])), (28, ([12], [12])), (14, ([], [12]))):
         set_limit(monkeypatch, "HISTORY_COPY_RECORDS", most)
-        await node.expire_history()
+        await expire_history(node)
         assert (kept(node, LOW), kept(node)) == left
     for change in texts(5, "x" * 1_000):
-        await node.author.change(APEX, [change])
+        await zone_author(node).change(APEX, [change])
     set_limit(monkeypatch, "HISTORY_BYTES", 3_000)
-    await node.expire_history()
+    await expire_history(node)
     assert (len(entries(node, LOW)), len(entries(node)), kept(node)) == (2, 2, [])
 
 
@@ -212,12 +234,12 @@ async def test_history_requires_feature_level_5(node, monkeypatch):
     node.level = 4
     alias = RecordChange("set", "www", "ALIAS", ("ns1",))
     for change in (*texts(1), alias):
-        assert (await node.author.change(APEX, [change])).changed == 1
-    assert (await node.get(ZONE + "/records?type=ALIAS"))["records"]
+        assert (await zone_author(node).change(APEX, [change])).changed == 1
+    assert (await node.get_json(ZONE + "/records?type=ALIAS"))["records"]
     set_limit(monkeypatch, "ZONE_EDIT_CHANGES", 130)
     for changes, more in (([alias, *texts(2)], {}), (texts(2), {"serial": 1}), (texts(99), {"large": True})):
         with pytest.raises(LevelTooLow):
-            await node.author.change(APEX, changes, **more)
-    assert (await node.get(ZONE + "/import"))["imports"] == []
-    await node.author.delete(APEX)
+            await zone_author(node).change(APEX, changes, **more)
+    assert (await node.get_json(ZONE + "/import"))["imports"] == []
+    await zone_author(node).delete(APEX)
     assert (len(entries(node)), node.node.settings.under("alias/")) == (1, {})

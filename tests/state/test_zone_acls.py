@@ -7,8 +7,16 @@ from dns.rcode import NOERROR, REFUSED
 from structlog.testing import capture_logs
 
 from aspen.errors import LevelTooLow, ZoneError
+from tests.support.node_handle import quiet_node
 from tests.support.real_node import set_limit
-from tests.support.state.zone_node import KEYRING, ZONE, zone_node
+from tests.support.state.zone_helpers import (
+    KEYRING,
+    ZONE,
+    add_tsig_key,
+    create_zone,
+    lower_level,
+    primary_reply,
+)
 
 OTHER_KEY = dns.tsig.Key("other.", KEYRING.secret)
 KEYED = "192.0.2.0/24#Transfer.Example"
@@ -16,15 +24,15 @@ KEYED = "192.0.2.0/24#Transfer.Example"
 
 @pytest.fixture
 async def node(tmp_path):
-    async with zone_node(tmp_path) as node:
-        await node.create()
+    async with quiet_node(tmp_path) as node:
+        await create_zone(node)
         yield node
 
 
 async def rcode_of_update(node, address: str, key: dns.tsig.Key | None) -> int:
     update = dns.update.UpdateMessage("example.com", keyring=key)
     update.add("www", 60, "A", "192.0.2.1")
-    reply = await node.datagram(update.to_wire(), (address, 1))
+    reply = await primary_reply(node, update.to_wire(), (address, 1))
     return reply[3] & 0x0F
 
 
@@ -33,8 +41,8 @@ async def configure(node, **settings) -> dict:
 
 
 async def test_keyed_entry_needs_address_and_key(node):
-    await node.add_key()
-    await node.add_key("other")
+    await add_tsig_key(node)
+    await add_tsig_key(node, "other")
     await configure(node, update_acl=[KEYED, "2001:db8::/32#other", "198.51.100.7"])
     for address, key, expected in (
         ("192.0.2.9", KEYRING, NOERROR),
@@ -51,7 +59,7 @@ async def test_keyed_entry_needs_address_and_key(node):
 
 
 async def test_keyed_entry_keeps_the_rules_of_its_key(node):
-    await node.add_key(only=["mail.example.com A"])
+    await add_tsig_key(node, only=["mail.example.com A"])
     await configure(node, update_acl=[KEYED])
     assert await rcode_of_update(node, "192.0.2.9", KEYRING) == REFUSED
 
@@ -70,12 +78,12 @@ async def test_missing_key_of_an_entry_is_reported(node):
 
 async def test_keyed_entry_needs_all_members_upgraded(tmp_path, monkeypatch):
     set_limit(monkeypatch, "CLUSTER_LEVEL_WAIT_MS", 0)
-    async with zone_node(tmp_path) as node:
-        await node.lower_level(5)
-        await node.create()
+    async with quiet_node(tmp_path) as node:
+        await lower_level(node, 5)
+        await create_zone(node)
         with pytest.raises(LevelTooLow, match="NETWORK#KEY"):
             await node.zones.configure("example.com", transfer_acl=[KEYED])
-        created = await node.create("example.net", settings={"update_acl": [KEYED]})
+        created = await create_zone(node, "example.net", settings={"update_acl": [KEYED]})
         assert "NETWORK#KEY" in created.body.decode()
         assert (await node.send("GET", "/v1/zones/example.net")).status == 404
 
@@ -96,7 +104,7 @@ async def test_warnings(node):
         ({"update_acl": ["10.0.0.0/8#k"], "update_keys": ["other"]}, []),
     ):
         warnings = (await configure(node, **empty | settings))["warnings"]
-        findings = (await node.get(f"{ZONE}/check"))["findings"]
+        findings = (await node.get_json(f"{ZONE}/check"))["findings"]
         assert [each["rule"] for each in warnings] == expected, settings
         assert [each["rule"] for each in findings] == expected, settings
 

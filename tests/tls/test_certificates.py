@@ -25,14 +25,14 @@ DAY_S = 86_400
 NEARLY_DUE_DAYS = TLS_SELF_SIGNED_RENEW_DAYS + 600 / DAY_S
 
 
-def node_with(folder, port: int = 0, **https):
-    """Start a node that serves DoT and DoQ on `port`."""
-    return real_node(folder, dns={"https_config": HttpsConfig(port=0, dot_port=port, doq_port=port, **https)})
+def https_on(port: int = 0, **https):
+    """Return the DNS settings of a node that serves DoT and DoQ on `port`."""
+    return {"https_config": HttpsConfig(port=0, dot_port=port, doq_port=port, **https)}
 
 
 async def test_a_self_signed_certificate_is_kept_and_renewed_with_its_key(tmp_path, turn_clock, monkeypatch):
     async def at_start(*names: str):
-        async with node_with(tmp_path, domains=[*names]) as node:
+        async with real_node(tmp_path, dns=https_on(domains=[*names])) as node:
             return node.certificates.bundle
 
     folder = tmp_path / "tls"
@@ -42,7 +42,7 @@ async def test_a_self_signed_certificate_is_kept_and_renewed_with_its_key(tmp_pa
         first = await at_start(*names)
     assert set(first.names) == {"node.example", "192.0.2.1", "2001:db8::1"}
     assert [path.stat().st_mode & 0o777 for path in (folder, folder / "self-signed.key")] == [0o700, 0o600]
-    async with node_with(tmp_path, domains=names) as node:
+    async with real_node(tmp_path, dns=https_on(domains=names)) as node:
         assert (node.certificates.refresh(), node.certificates.bundle.chain) == (False, first.chain)
         monkeypatch.setattr("aspen.limits.TLS_SELF_SIGNED_RENEW_DAYS", NEARLY_DUE_DAYS)
         turn_clock(TLS_REFRESH_MS / 1_000)
@@ -63,7 +63,7 @@ async def test_a_self_signed_certificate_is_kept_and_renewed_with_its_key(tmp_pa
 
 
 async def test_self_signed_certificate_from_the_future_is_replaced(tmp_path, turn_clock):
-    async with node_with(tmp_path) as node:
+    async with real_node(tmp_path, dns=https_on()) as node:
         for step_s in (1_000 * DAY_S, -1_000 * DAY_S):
             turn_clock(step_s, timers=False)
             node.certificates.refresh()
@@ -121,7 +121,7 @@ async def test_reload_keeps_connections_and_ignores_invalid_files(write, tmp_pat
             assert (await reader.readexactly(size))[7] == 1  # ANCOUNT is 1.
 
     files = write(first.chain_pem + make_bundle("ca.example").chain_pem, first.key_pem)
-    async with node_with(tmp_path / "node", port, **files) as node:
+    async with real_node(tmp_path / "node", dns=https_on(port, **files)) as node:
         certificates = node.certificates
         assert (len(certificates.bundle.chain), certificates.refresh()) == (2, False)
         assert certificates.context("http/1.1").minimum_version is ssl.TLSVersion.TLSv1_2
@@ -157,4 +157,4 @@ async def test_startup_fails_without_a_valid_certificate(write, tmp_path):
         (b"x" * (TLS_FILE_BYTES + 1), one.key_pem, "longer than"),
     ):
         with pytest.raises(CertificateError, match=reason):
-            await node_with(tmp_path / "node", **write(chain, key)).__aenter__()
+            await real_node(tmp_path / "node", dns=https_on(**write(chain, key))).__aenter__()

@@ -14,7 +14,7 @@ from tests.support.real_node import COOKIE, config_of
 from tests.support.waiting import eventually
 
 
-class Nodes:
+class JoiningNodes:
     """Starts nodes, each named after its data directory. `progress` collects their join messages."""
 
     def __init__(self, base: Path) -> None:
@@ -48,7 +48,7 @@ class Nodes:
 
 @pytest.fixture
 async def nodes(tmp_path):
-    cluster = Nodes(tmp_path)
+    cluster = JoiningNodes(tmp_path)
     yield cluster
     await asyncio.gather(*(node.shutdown() for node in cluster.started))
 

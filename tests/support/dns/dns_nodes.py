@@ -1,4 +1,4 @@
-"""Real nodes for DNS tests: with a published packet, with TLS listeners, or in early start."""
+"""Real nodes for DNS tests: with TLS listeners, or in early start."""
 
 import socket
 from contextlib import AsyncExitStack, asynccontextmanager
@@ -12,13 +12,6 @@ from tests.support.real_node import HOST, real_node
 
 
 @asynccontextmanager
-async def node_with(folder, records, **settings):
-    async with real_node(folder, **settings) as node:
-        await node.proposer.propose(publication(records))
-        yield node
-
-
-@asynccontextmanager
 async def encrypted_node(folder, records, host=HOST):
     """Yield a node with HTTPS enabled, and its port for DNS over TLS and QUIC."""
     async with AsyncExitStack() as stack:
@@ -27,11 +20,12 @@ async def encrypted_node(folder, records, host=HOST):
                 port = free.getsockname()[1]
             dns = {"https_config": HttpsConfig(host=host, port=0, dot_port=port, doq_port=port)}
             try:
-                node = await stack.enter_async_context(node_with(folder, records, dns=dns))
+                node = await stack.enter_async_context(real_node(folder, dns=dns))
                 break
             except ConfigError as error:
                 if "in use" not in str(error):
                     raise
+        await node.proposer.propose(publication(records))
         yield node, port
 
 

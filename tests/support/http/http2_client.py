@@ -182,7 +182,7 @@ class Http2:
 
 
 async def connect_tls(node, data: bytes = b"", *protocols: str) -> Connection:
-    context = ssl.create_default_context(cafile=node.inside.config.data_path / "tls" / "self-signed.pem")
+    context = ssl.create_default_context(cafile=node.node.config.data_path / "tls" / "self-signed.pem")
     context.set_alpn_protocols(protocols)
     conn = await Connection.open(node.https_address, ssl=context, server_hostname="localhost")
     conn.writer.write(data)

@@ -1,0 +1,201 @@
+"""The client of a node in this process. It sends requests, and can record, delay or fail what they propose.
+
+Helpers for one feature are functions that take the handle: see `state/zone_helpers.py`,
+`http/node_helpers.py` and `http/pkarr_helpers.py`.
+"""
+
+import asyncio
+import json
+from collections.abc import AsyncIterator, Callable, Coroutine
+from contextlib import asynccontextmanager, suppress
+from pathlib import Path
+from typing import Any
+from unittest.mock import AsyncMock
+
+from aspen.api import ZoneClient
+from aspen.errors import LevelTooLow
+from aspen.node import Node
+from aspen.state.commands import validate_command
+from aspen.state.level import LEVEL, LEVELS
+from aspen.state.packets.commands import PacketsFrom
+from aspen.state.zones.commands import ZoneAttributed
+from aspen.telemetry.tracing import CURRENT
+from tests.support.http.http_fakes import Answer, Client, Connection, EventStream, get
+from tests.support.real_node import level_raised, real_node
+from tests.support.waiting import eventually
+
+Filter = Callable[[Any], bool]
+"""Selects the proposals and read barriers that a handle watches, given the command or the consistency."""
+
+
+def from_requests(_: Any) -> bool:
+    return CURRENT.get() is not None
+
+
+def zone_commands(command: Any) -> bool:
+    return type(command).__name__.startswith("Zone")
+
+
+def everything(_: Any) -> bool:
+    return True
+
+
+def unwrapped(command: Any) -> Any:
+    """Return a command without the wrapper that names its author or its sources."""
+    if isinstance(command, ZoneAttributed):
+        return command.command
+    return command.put if isinstance(command, PacketsFrom) else command
+
+
+class NodeHandle(Client):
+    """An HTTP client of `node`, with hooks on the proposals and read barriers that `watches` selects."""
+
+    def __init__(self, node: Node, watches: Filter = from_requests) -> None:
+        host, port = node.http.address
+        super().__init__(("127.0.0.1" if host == "0.0.0.0" else host, port))
+        self.node = node
+        self.url = f"http://127.0.0.1:{port}"
+        self.admin_address = node.http.admin_address
+        self.https_address = node.http.https_address
+        self.zones = ZoneClient(node)
+        self.stop = node.shutdown
+
+        self.commands: list[Any] = []
+        self.barriers: list[str] = []
+        self.level = LEVEL
+        """Commands that need a higher feature level are refused."""
+        self.held: asyncio.Event | None = None
+        """If set, proposals wait for this event."""
+        self.failure: Exception | None = None
+        """If set, proposals and barriers raise it."""
+        self.concurrent_writes: list[Any] = []
+        """Commands that are applied just before the next proposal or barrier."""
+        self.instead: Any = None
+        """If set, this is called with each command instead of `propose`."""
+        self.propose = node.proposer.propose
+        """Proposes a command past the hooks, as a client of another member would."""
+        self.barrier = AsyncMock(wraps=node.proposer.barrier)
+        """Every barrier goes through this mock, whether it is watched or not."""
+
+        self._watches = watches
+        self._loop = asyncio.get_running_loop()
+        self._submit = node.proposer.submit
+        node.proposer.propose = self._on_propose
+        node.proposer.submit = self._on_submit
+        node.proposer.barrier = self._on_barrier
+
+    @property
+    def dns_address(self) -> tuple[str, int]:
+        return self.node.dns_address
+
+    @property
+    def dns_host_port(self) -> str:
+        return "{}:{}".format(*self.dns_address)
+
+    @property
+    def connections(self) -> int:
+        """The number of the node's HTTP connections."""
+        return self.node.http.connections
+
+    @property
+    def applied_index(self) -> int:
+        return self.node.consensus.driver.applied_index
+
+    def run(self, coroutine: Coroutine[Any, Any, Any]) -> Any:
+        """Run a coroutine on the node's event loop from another thread."""
+        return asyncio.run_coroutine_threadsafe(coroutine, self._loop).result(60)
+
+    async def send(self, method: str, path: str, body: Any = None, **headers: str) -> Answer:
+        """Send a request on a connection of its own, so that several can overlap. A dict is sent as JSON."""
+        client = Client(self.address)
+        try:
+            sent = json.dumps(body).encode() if type(body) is dict else body
+            return await client.request(method, path, sent, **headers)
+        finally:
+            await client.close()
+
+    async def get_json(self, path: str) -> Any:
+        return (await self.send("GET", path)).json
+
+    async def connect(self, data: bytes = b"") -> Connection:
+        """Open a new connection, send `data` and return the connection."""
+        conn = await Connection.open(self.address)
+        await conn.send(data)
+        return conn
+
+    async def exchange(self, data: bytes) -> Answer:
+        async with asyncio.timeout(30):
+            return await (await self.connect(data)).response()
+
+    async def stream(self, target: str = "/v1/watch", **headers: str) -> EventStream:
+        return await EventStream.open(self.address, target, **headers)
+
+    async def wait_for_admission(self, data: bytes = get("/")) -> Connection:
+        """Retry on new connections until the server answers `data` with 200. Return that connection."""
+
+        async def admitted() -> Connection | None:
+            conn = await self.connect(data)
+            with suppress(ConnectionError, asyncio.IncompleteReadError):
+                if (await conn.response()).status == 200:
+                    return conn
+            await conn.close()
+            return None
+
+        return await eventually(admitted, "the server admits a connection")
+
+    async def send_and_hold(self, data: bytes) -> Connection:
+        """Send a request on a new connection, and return once its proposal is blocked on `held`."""
+        self.held = asyncio.Event()
+        conn = await self.connect(data)
+        await eventually(lambda: self.commands, "the request proposes a command")
+        return conn
+
+    async def _on_propose(self, command: Any) -> Any:
+        return await (self._propose_watched if self._watches(command) else self.propose)(command)
+
+    def _on_submit(self, command: Any, trace: Any, then: Callable[[Any], None]) -> None:
+        """Only requests use `submit`, so its commands are always watched."""
+        if self.held or self.failure or self.instead or self.concurrent_writes:
+            task = asyncio.create_task(self._propose_watched(command))
+            task.add_done_callback(lambda _: task.cancelled() or then(task.exception() or task.result()))
+        else:
+            self.commands.append(unwrapped(command))
+            self._submit(command, trace, then)
+
+    async def _propose_watched(self, command: Any) -> Any:
+        validate_command(command)
+        if LEVELS.get(type(command), 1) > self.level:
+            raise LevelTooLow(f"the cluster is at {self.level}")
+        self.commands.append(unwrapped(command))
+        if self.held is not None:
+            await self.held.wait()
+        await self._interfere()
+        return await (self.instead or self.propose)(command)
+
+    async def _on_barrier(self, consistency: Any) -> None:
+        await self.barrier(consistency)
+        if self._watches(consistency):
+            self.barriers.append(consistency)
+            await self._interfere()
+
+    async def _interfere(self) -> None:
+        if self.failure is not None:
+            raise self.failure
+        while self.concurrent_writes:
+            await self.propose(self.concurrent_writes.pop())
+
+
+async def quiet_handle(node: Node, watches: Filter = zone_commands) -> NodeHandle:
+    """Stop the node's periodic leader tasks, wait for its startup writes, and return a handle."""
+    await node.leader_task_runner.stop()
+    await level_raised(node)
+    return NodeHandle(node, watches)
+
+
+@asynccontextmanager
+async def quiet_node(
+    folder: Path, watches: Filter = zone_commands, **settings: Any
+) -> AsyncIterator[NodeHandle]:
+    """Run a `real_node` that writes nothing on its own, and yield its handle."""
+    async with real_node(folder, **settings) as node:
+        yield await quiet_handle(node, watches)

@@ -1,0 +1,189 @@
+"""Creates, changes and queries the zones of a node in this process, and injects faults into that work."""
+
+import itertools
+from base64 import b64encode
+from contextlib import suppress
+from typing import Any
+from unittest.mock import AsyncMock, Mock
+
+import dns.asyncquery
+import dns.message
+import dns.tsig
+
+from aspen.base.tasks import Pace
+from aspen.cluster.proposer import ProposalCheck
+from aspen.node import Node
+from aspen.node.zones import alias_resolver
+from aspen.state.level import CLUSTER_SETTING, MEMBER_SETTING
+from aspen.state.settings import LmdbSettings, SettingPut
+from aspen.state.zones.commands import Author, ChangeChannel
+from aspen.state.zones.history import ZoneHistory
+from aspen.zones.edit.alias_updater import AliasUpdater
+from aspen.zones.edit.aliases import Aliases
+from aspen.zones.edit.author import ZoneAuthor
+from aspen.zones.edit.history_expiry import HistoryExpiry
+from aspen.zones.primary.catalog import CatalogTask
+from aspen.zones.routes.conflicts import check_expected
+from tests.support.http.http_fakes import Answer
+from tests.support.node_handle import NodeHandle
+
+ZONE = "/v1/zones/example.com"
+NS1 = {"name": "ns1", "type": "A", "ttl": 300, "data": ["192.0.2.53"]}
+KEYRING = dns.tsig.Key("transfer.example.", bytes(range(32)))
+OPEN = {"transfer_acl": ("127.0.0.0/8",), "update_acl": ("127.0.0.0/8",)}
+HEAD = "$TTL 300\n@ SOA ns1 h {} 3600 600 86400 300\n@ NS ns1\n@ NS ns2.elsewhere.example.\nns1 A 192.0.2.1\n"
+
+
+class AliasTasks:
+    """The leader's ALIAS tasks, which run only when a test calls `follow_aliases`."""
+
+    def __init__(self, node: Node) -> None:
+        self.term = 1
+        """The term that the tasks see. Raising it imitates an election."""
+        resolver = alias_resolver(node.config.dns_server)
+        aliases = Aliases(LmdbSettings(node.consensus.store), node.proposer, lambda: node.dns.view, resolver)
+        self.updater = AliasUpdater(aliases, ZoneAuthor(node.zone_changes), lambda: self.term)
+
+
+def alias_tasks(handle: NodeHandle) -> AliasTasks:
+    """Return the node's ALIAS tasks. They keep state between runs, so the handle holds on to them."""
+    if not hasattr(handle, "alias_tasks"):
+        handle.alias_tasks = AliasTasks(handle.node)
+    return handle.alias_tasks
+
+
+def zone_author(handle: NodeHandle) -> ZoneAuthor:
+    return ZoneAuthor(handle.node.zone_changes, Author("a test", ChangeChannel.PYTHON))
+
+
+async def lower_level(handle: NodeHandle, level: int) -> None:
+    """Imitate a cluster with an older member."""
+    # Nodes cache the highest level that they have seen, and raise the cluster's level when they can.
+    handle.node.cluster_proposer._check = ProposalCheck(handle.node.consensus.store).check
+    handle.node.auditor.update_level = None
+    for name in (MEMBER_SETTING.format(handle.node.config.node_id), CLUSTER_SETTING):
+        await handle.propose(SettingPut(name, b"%d" % level))
+
+
+def change_before_next(handle: NodeHandle, kind: type, *changes: dict[str, Any]) -> None:
+    """Make a competing change just before the next command of this type is proposed."""
+
+    async def overtaken(command: Any) -> Any:
+        if isinstance(command, kind):
+            handle.instead = None
+            await change_records(handle, *changes)
+        return await handle.propose(command)
+
+    handle.instead = overtaken
+
+
+def change_after_comparison(handle: NodeHandle, monkeypatch: Any, *changes: dict[str, Any]) -> None:
+    """Make a competing change whenever a request's `expected` RRsets have been found to match."""
+
+    async def overtaken(*arguments: Any) -> Any:
+        result = await check_expected(*arguments)
+        await change_records(handle, *changes)
+        return result
+
+    monkeypatch.setattr("aspen.zones.routes.routes.check_expected", overtaken)
+
+
+async def create_zone(handle: NodeHandle, name: str = "example.com", **more: Any) -> Answer:
+    new = {"name": name, "nameservers": ["ns1"], "records": [NS1], **more}
+    return await handle.send("POST", "/v1/zones", new)
+
+
+async def change_records(handle: NodeHandle, *changes: dict[str, Any], zone: str = ZONE) -> Answer:
+    return await handle.send("POST", zone + "/records", {"changes": changes})
+
+
+async def load_zone(
+    handle: NodeHandle, text: str = "", serial: int = 1, zone: str = "zone.example.", **given: Any
+) -> None:
+    """Load a zone consisting of `HEAD` and the given text. By default it is open to loopback."""
+    await handle.zones.import_zone(zone, (HEAD.format(serial) + text).encode())
+    await handle.zones.configure(zone, **given or OPEN)
+    handle.commands.clear()
+
+
+async def add_tsig_key(handle: NodeHandle, name: str = "transfer.example", **more: Any) -> Answer:
+    key = {"secret": b64encode(KEYRING.secret).decode(), **more}
+    return await handle.send("PUT", f"/v1/tsig-keys/{name}?replace=true", key)
+
+
+async def knows_tsig_key(
+    handle: NodeHandle, name: str, secret: bytes | str, algorithm: str = "hmac-sha256"
+) -> bool:
+    """Return True if a query signed with this key gets a signed response."""
+    query = dns.message.make_query(".", "SOA")
+    query.use_tsig(dns.tsig.Key(name, secret, algorithm))
+    with suppress(dns.tsig.PeerError):
+        return (await dns.asyncquery.tcp(query, handle.dns_address[0], 30, handle.dns_address[1])).had_tsig
+    return False
+
+
+async def primary_reply(
+    handle: NodeHandle, wire: bytes, client: tuple[str, int] = ("127.0.0.1", 1)
+) -> bytes | None:
+    """Return the reply to an UPDATE, NOTIFY, IXFR or signed message from any address, or None."""
+    return await handle.node.dns.primary.datagram(wire, client)
+
+
+def dns_connections(handle: NodeHandle) -> int:
+    """Return the number of the node's DNS-over-TCP connections."""
+    return len(handle.node.dns.tcp.connections)
+
+
+async def follow_aliases(handle: NodeHandle, at_s: float = 0) -> int:
+    """Run the ALIAS tasks as a leader of `at_s` seconds would, and return the number of zone commands."""
+    aliases = alias_tasks(handle).updater
+    before = len(handle.commands)
+    times_ms = (handle.node.clock.wall_ms(), int(1_000 * at_s))
+    assert not await aliases.local_task.run(*times_ms)
+    if aliases.targets is not None:
+        await aliases.targets.wait()
+    assert not await aliases.external_task.run(*times_ms)
+    return len(handle.commands) - before
+
+
+def zone_history(handle: NodeHandle, apex: bytes) -> ZoneHistory:
+    return ZoneHistory(handle.node.zones.store, apex)
+
+
+async def expire_history(handle: NodeHandle, days: float = 0) -> None:
+    """Expire history as the leader would the given number of days from now."""
+    now_ms = handle.node.clock.wall_ms() + int(days * 86_400_000)
+    duty = HistoryExpiry(handle.node.proposer, handle.node.zones.store, lambda life_ms: now_ms - life_ms)
+    await duty.run(now_ms, 0)
+
+
+async def update_catalog(handle: NodeHandle) -> None:
+    await CatalogTask(handle.node.zone_changes, lambda: ()).run(0, 0)
+
+
+def op(operation: str, name: str, rrtype: str | None = None, *data: str, **more: Any) -> dict[str, Any]:
+    """Build one record operation."""
+    return {"op": operation, "name": name, **({"type": rrtype} if rrtype else {}), "data": data, **more}
+
+
+def hook_transfer_yields(monkeypatch: Any) -> AsyncMock:
+    """Install a hook that is awaited whenever an outgoing transfer would yield to the event loop."""
+    rest = AsyncMock()
+    monkeypatch.setattr("aspen.zones.primary.handler.Pace", lambda: Pace(itertools.count().__next__, rest))
+    return rest
+
+
+def without_dry_runs(monkeypatch: Any) -> None:
+    """Disable dry runs on nodes that start from now on, to mimic released versions."""
+    monkeypatch.setattr("aspen.node.zones.add_dry_runs", lambda *_: None)
+    monkeypatch.setattr("aspen.node.zones.BulkRoutes", Mock())  # These are built on dry runs.
+
+
+def break_exports(monkeypatch: Any) -> None:
+    """Make zone exports fail after a thousand lines."""
+
+    def breaks(*_: object) -> Any:
+        yield from ["x 300 IN A 192.0.2.1\n"] * 1_000
+        raise RuntimeError("the disk is gone")
+
+    monkeypatch.setattr("aspen.zones.routes.routes.write_zone_file", breaks)
