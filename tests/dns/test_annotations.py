@@ -191,7 +191,7 @@ async def test_concurrent_changes_are_all_applied(node):
 async def test_comments_on_different_rrsets_do_not_conflict(node):
     change_before_next(node, ZoneLayers, comment("mail", "MX", "theirs"))
     await change(node, comment("www", "A", "mine"))
-    assert len(node.commands) == 2
+    assert len(node.applied) == 2
     assert await annotations(node) == {"mail MX": ["theirs"], "www A": ["mine"]}
 
 

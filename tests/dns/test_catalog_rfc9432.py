@@ -11,7 +11,7 @@ import pytest
 from aspen.limits import CATALOG_TRANSFERS_IN_ALL
 from aspen.state.zones.commands import ZoneCatalogMember, ZoneDelete
 from tests.support.dns.scripted_primary import SOA, answer_with, scripted
-from tests.support.node_handle import NodeHandle
+from tests.support.node_handle import NodeHandle, zone_commands
 from tests.support.real_node import level_raised, real_node, set_limit
 from tests.support.state.zone_helpers import change_records, create_zone, op
 
@@ -97,7 +97,7 @@ async def producer(request, tmp_path, monkeypatch):
     dns_settings = getattr(request, "param", None)
     async with scripted(producer.answer) as producer.address, real_node(tmp_path, dns=dns_settings) as node:
         await level_raised(node)
-        producer.node = NodeHandle(node)
+        producer.node = NodeHandle(node, zone_commands)
         yield producer
 
 

@@ -303,7 +303,7 @@ async def test_failed_secondary_setup_changes_nothing(server):
 
 async def test_notify_is_accepted_only_from_primaries(node, monkeypatch):
     def stored() -> int:
-        return sum(isinstance(command, ZoneSecondaryStatus) and command.notified for command in node.commands)
+        return sum(isinstance(command, ZoneSecondaryStatus) and command.notified for command in node.applied)
 
     monkeypatch.setattr("aspen.limits.NOTIFY_RECORD_INTERVAL_MS", 0)
     for serial, count in ((5, 0), (4, 0), (6, 1), (None, 2)):

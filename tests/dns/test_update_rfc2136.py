@@ -98,7 +98,7 @@ REFUSED_BY_THE_PRESCAN = [
 
 async def test_prescan_rejects_malformed_updates(node):
     for why, rcode, wires in REFUSED_BY_THE_PRESCAN:
-        assert ({await rcode_of(node, wire) for wire in wires}, node.commands) == ({rcode}, []), why
+        assert ({await rcode_of(node, wire) for wire in wires}, node.applied) == ({rcode}, []), why
 
 
 KINDS = [*c.ChangeKind, *c.PrerequisiteKind]
@@ -139,7 +139,7 @@ def check_parsing(node, steps):
             prerequisites.append(c.Prerequisite(kind, owner, *fields))
     prerequisites += [c.Prerequisite(*of, tuple(rdatas)) for of, rdatas in valued.items()]
     assert node.run(rcode_of(node, update.to_wire())) == NOERROR
-    command = node.commands.pop()
+    command = node.applied.pop()
     assert (command.changes, command.prerequisites) == (tuple(changes), tuple(prerequisites))
 
 
@@ -208,7 +208,7 @@ SIGNED = "NSEC3PARAM is a DNSSEC record, which Aspen generates itself. Import th
 async def test_forbidden_record_is_reported_but_can_be_deleted(
     node, owner, rrtype, rdata, rcode, rule, error_text
 ):
-    commands = node.commands
+    commands = node.applied
     owner = owner + ZONE
     update = adding()
     deletion = message()
@@ -241,7 +241,7 @@ async def test_3_1_2_and_3_3_unauthorized_client_learns_nothing(node):
         await ask(node, adding(keyring=dns.tsig.Key("transfer.example.", b"wrong")))
     with pytest.raises(dns.tsig.PeerBadKey):
         await ask(node, adding(keyring=dns.tsig.Key("nobody.", b"x")))
-    assert not node.commands
+    assert not node.applied
     reply = await ask(node, adding(keyring=KEYRING))
     assert (reply.rcode(), reply.had_tsig) == (NOERROR, True)
 
@@ -262,7 +262,7 @@ async def test_wrong_tsig_algorithm_reports_both_algorithms(node, asked):
 async def test_retransmission_is_applied_once_even_if_the_first_is_cancelled(node):
     gate = asyncio.Event()
     wire = adding(id=0).to_wire()
-    commands = node.commands
+    commands = node.applied
 
     async def held(command: Any) -> Any:
         await gate.wait()
@@ -297,7 +297,7 @@ async def test_replayed_signed_update_is_applied_once(turn_clock, node):
             dns.message.from_wire(await primary_reply(node, late), keyring=False).tsig_error
             == dns.rcode.BADTIME
         )
-    assert len(node.commands) == 1
+    assert len(node.applied) == 1
 
 
 # --- TSIG key rules -----------------------------------------------------------------------------
@@ -394,7 +394,7 @@ async def test_mutated_messages_get_valid_replies_or_none(turn_clock, node):
     turn_clock(2_000_000_000 - time.time(), timers=False)
     rng = random.Random(seeded(20_260))
     messages = corpus(2_000_000_000)
-    commands = node.commands
+    commands = node.applied
     for _ in range(6_000):
         wire = mutated(rng, rng.choice(messages))
         before = len(commands)

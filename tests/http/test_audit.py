@@ -303,5 +303,5 @@ async def test_cluster_below_level_7_says_so(nodes, monkeypatch):
     await bearer(node, "deploy", read=["cluster"])
     await call(node, "GET", "/cluster-ticket?signed=true")
     async with NodeClient(node.url) as client:
-        with pytest.raises(ClientUnavailable, match="audit log needs feature level 7"):
+        with pytest.raises(ClientUnavailable, match=r"has the audit log.*needs feature level 7"):
             await client.audit()

@@ -213,7 +213,7 @@ async def test_mixed_version_cluster_falls_back_to_timestamps(seeded):
     assert (await seeded.put(PATH, THIRD, If_Match=f"{NOW_US}")).status == 412
     await seeded.propose(FORGET_ALL)
     assert (await seeded.put(PATH, THIRD, If_None_Match="*")).status == 204
-    assert seeded.commands[1:] == [PacketPut(KEY, NEXT, NOW_US), PacketPut(KEY, THIRD, 0)]
+    assert seeded.applied[1:] == [PacketPut(KEY, NEXT, NOW_US), PacketPut(KEY, THIRD, 0)]
 
 
 async def test_date_precondition_is_checked_in_the_log(client):

@@ -146,10 +146,10 @@ async def test_feature_level_1_allows_only_basic_record_changes(node):
     assert await ttls(node) == {"ns1": 300, "www": 90, "new": 3_600}
     assert (await change_records(node, {**A, "ttl": 30})).error == (503, "level_too_low")
     assert (await change_records(node, op("delete", "new"))).json["changed"] == 1
-    assert {type(command) for command in node.commands[1:]} == {ZoneUpdate}
+    assert {type(command) for command in node.applied[1:]} == {ZoneUpdate}
     node.level = 2
     assert (await change_records(node, {**A, "ttl": 30})).status == 200
-    assert (await ttls(node), type(node.commands[-1])) == ({"ns1": 300, "www": 30}, ZoneEdit)
+    assert (await ttls(node), type(node.applied[-1])) == ({"ns1": 300, "www": 30}, ZoneEdit)
 
 
 async def test_rule_violation_gets_422_with_the_record_and_rule(node, zone):
@@ -329,11 +329,11 @@ async def test_invalid_or_interrupted_import_changes_nothing(node):
         assert (refused.status, refused.json["line"], refused.json["rule"]) == (422, line, rule)
         assert refused.json["reason"].startswith(f"line {line}: ")
         assert (await node.get_json(ZONE), (await node.get_json(IMPORT))["imports"]) == (before, [])
-    node.commands.clear()
+    node.applied.clear()
     conn = await Connection.open(address := node.node.http.address)
     head = f"POST {IMPORT} HTTP/1.1\r\nHost: {address[0]}:{address[1]}\r\nContent-Length: 9999999\r\n\r\n"
     await conn.send(head.encode() + FILE + hosts(1_200))
-    await eventually(lambda: len(node.commands) > 1)
+    await eventually(lambda: len(node.applied) > 1)
     (in_progress,) = (await node.get_json(IMPORT))["imports"]
     assert in_progress["records"] > 500
     await conn.close()
@@ -344,7 +344,7 @@ async def test_invalid_or_interrupted_import_changes_nothing(node):
 async def test_an_import_gives_an_rrset_its_lowest_ttl(node, level, command):
     node.level = level
     result = await node.send("POST", IMPORT, FILE + b"www 300 A 192.0.2.2\nns1 7 A 192.0.2.54\n")
-    assert (result.status, result.json["changed"], type(node.commands[0])) == (200, 6, command)
+    assert (result.status, result.json["changed"], type(node.applied[0])) == (200, 6, command)
     assert await ttls(node) == {"ns1": 7, "www": 30}
 
 
@@ -371,7 +371,7 @@ async def test_large_names_split_import_chunks_and_limit_batch_changes(node, mon
     texts = [f'n{name} TXT "{number} {"x" * 100}"\n' for number in range(100) for name in range(10)]
     result = await node.send("POST", IMPORT, FILE + "".join(texts).encode())
     assert (result.status, result.json["changed"]) == (200, 1_004)
-    sequences = [command.sequence for command in node.commands if isinstance(command, ZoneChunk)]
+    sequences = [command.sequence for command in node.applied if isinstance(command, ZoneChunk)]
     assert sequences == list(range(len(sequences)))
     assert len(sequences) > 5
     assert [len(r["data"]) for r in (await node.get_json(ZONE + "/records?type=TXT"))["records"]] == [

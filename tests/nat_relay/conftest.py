@@ -5,16 +5,17 @@ import pytest
 
 from aspen.identity import Identity
 from tests.support.nat_relay.peers import COOKIE, RawClient, RelayPeer, running
+from tests.support.net.peers import stack  # noqa: F401  a fixture
 from tests.support.waiting import eventually
 
 
 @pytest.fixture
-def relay(stack):
+def relay(stack):  # noqa: F811
     return lambda *addresses, **settings: stack.enter_async_context(running(*addresses, **settings))
 
 
 @pytest.fixture
-def raw_client(stack):
+def raw_client(stack):  # noqa: F811
     async def connect(to, host: str = "", source: str = "127.0.0.1") -> RawClient:
         """Connect to the NAT relay `to`. `host` overrides the Host header."""
         name = "{}:{}".format(*to.address)
@@ -27,7 +28,7 @@ def raw_client(stack):
 
 
 @pytest.fixture
-def relay_peer(stack):
+def relay_peer(stack):  # noqa: F811
     async def start(to, identity=None, cookie: str | None = COOKIE, fails: str = "") -> RelayPeer:
         peer = RelayPeer(to.url, identity or Identity.generate(), cookie)
         stack.push_async_callback(peer.client.stop)

@@ -61,6 +61,9 @@ class NodeHandle(Client):
         self.stop = node.shutdown
 
         self.commands: list[Any] = []
+        """The commands that were proposed, including those that are still pending or have failed."""
+        self.applied: list[Any] = []
+        """The commands whose proposals have returned a result."""
         self.barriers: list[str] = []
         self.level = LEVEL
         """Commands that need a higher feature level are refused."""
@@ -158,9 +161,15 @@ class NodeHandle(Client):
         if self.held or self.failure or self.instead or self.concurrent_writes:
             task = asyncio.create_task(self._propose_watched(command))
             task.add_done_callback(lambda _: task.cancelled() or then(task.exception() or task.result()))
-        else:
-            self.commands.append(unwrapped(command))
-            self._submit(command, trace, then)
+            return
+
+        def on_result(result: Any) -> None:
+            if not isinstance(result, BaseException):
+                self.applied.append(unwrapped(command))
+            then(result)
+
+        self.commands.append(unwrapped(command))
+        self._submit(command, trace, on_result)
 
     async def _propose_watched(self, command: Any) -> Any:
         validate_command(command)
@@ -170,7 +179,9 @@ class NodeHandle(Client):
         if self.held is not None:
             await self.held.wait()
         await self._interfere()
-        return await (self.instead or self.propose)(command)
+        result = await (self.instead or self.propose)(command)
+        self.applied.append(unwrapped(command))
+        return result
 
     async def _on_barrier(self, consistency: Any) -> None:
         await self.barrier(consistency)

@@ -103,7 +103,7 @@ async def load_zone(
     """Load a zone consisting of `HEAD` and the given text. By default it is open to loopback."""
     await handle.zones.import_zone(zone, (HEAD.format(serial) + text).encode())
     await handle.zones.configure(zone, **given or OPEN)
-    handle.commands.clear()
+    handle.applied.clear()
 
 
 async def add_tsig_key(handle: NodeHandle, name: str = "transfer.example", **more: Any) -> Answer:
@@ -137,13 +137,13 @@ def dns_connections(handle: NodeHandle) -> int:
 async def follow_aliases(handle: NodeHandle, at_s: float = 0) -> int:
     """Run the ALIAS tasks as a leader of `at_s` seconds would, and return the number of zone commands."""
     aliases = alias_tasks(handle).updater
-    before = len(handle.commands)
+    before = len(handle.applied)
     times_ms = (handle.node.clock.wall_ms(), int(1_000 * at_s))
     assert not await aliases.local_task.run(*times_ms)
     if aliases.targets is not None:
         await aliases.targets.wait()
     assert not await aliases.external_task.run(*times_ms)
-    return len(handle.commands) - before
+    return len(handle.applied) - before
 
 
 def zone_history(handle: NodeHandle, apex: bytes) -> ZoneHistory:
