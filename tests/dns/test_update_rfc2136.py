@@ -349,9 +349,7 @@ async def test_cname_replaces_alias_only_with_address_permission(node, channel, 
         await node.send("PATCH", "/api/v1/servers/localhost/zones/a.test.", body, **{"X-API-Key": token})
     await follow_aliases(node)
     (left,) = (await node.get_json("/v1/zones/a.test/records?name=app"))["records"]
-    # The PowerDNS API never removes an RRset that the request doesn't name.
-    is_replaced = types != "CNAME" and channel != "powerdns"
-    assert left["type"] == ("CNAME" if is_replaced else "ALIAS")
+    assert left["type"] == ("ALIAS" if types == "CNAME" else "CNAME")
 
 
 # --- fuzzing ------------------------------------------------------------------------------------
