@@ -365,7 +365,7 @@ class StoreWriter:
             jobs.append(job)
         if any(job.rosters for job in jobs):
             # Sync membership changes now, because `load_node_identity` reads them at startup before the log
-            # is replayed.
+            # is replayed. Besides, a node that forgot one might need the vote of a member that is gone.
             self._retry_while_full(self._sync_store)
         last_entry = transaction.parts[-1].entries[-1]
         self._retry_while_full(partial(self._storage.on_applied, last_entry.index))

@@ -171,6 +171,7 @@ class Disk:
         self.applied_term = entry.term
         if job.rosters:
             self.conf_state = job.rosters[-1][1].conf_state
+            self._undone = None  # the writer syncs a membership change before it reports it
 
     def _install(self, snapshot: Snapshot) -> None:
         """Replace everything but the hard state by `snapshot`."""
