@@ -7,13 +7,14 @@ asked for the complete list. The end-to-end tests use the same checker (`kv_hist
 
 import asyncio
 from collections.abc import AsyncIterator, Iterable
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 
-from aspen.client import Changes, Client, NodeClient
+from aspen.client import Changes, Client, ClientUnavailable, NodeClient
 from tests.support.e2e.cluster import NodeProcess
 from tests.support.e2e.kv_history import KvHistoryRecorder, check_kv_history
 from tests.support.faults.checker import Verdicts
 from tests.support.faults.testbed import TOKEN
+from tests.support.waiting import eventually
 
 WATCH_S = 120.0
 PROBLEMS_SHOWN = 5
@@ -37,18 +38,25 @@ class KeyHistory:
             self._first = await self._revision()
             clients = [self._history.client(n, self._until) for n in range(self._clients)]
             self._tasks = asyncio.gather(*clients)
-            watching = asyncio.create_task(self._watch(self._cluster, self.watched))
+            self._watching = asyncio.create_task(self._follow())
             try:
                 yield
             finally:
-                watching.cancel()
-                await asyncio.gather(watching, return_exceptions=True)
+                self._watching.cancel()
+                await asyncio.gather(self._watching, return_exceptions=True)
 
     async def _revision(self) -> int:
         return (await self._cluster.kv_scan(count_only=True, limit=None)).revision
 
+    async def _follow(self) -> None:
+        """Watch throughout the run. Faults can outlast the client's timeout, after which it gives up."""
+        while True:
+            with suppress(ClientUnavailable):
+                await self._watch(self._cluster, self.watched)
+
     async def _watch(self, client: Client | NodeClient, found: list[Changes], end: int = 2**63) -> None:
-        async for batch in client.kv_watch(start=self._first + 1):
+        last = found[-1].revision if found else self._first
+        async for batch in client.kv_watch(start=last + 1):
             if batch.changes:
                 found.append(batch)
             if batch.revision >= end:
@@ -65,10 +73,17 @@ class KeyHistory:
         stories = {addr: [] for addr in self._addrs}
         if end == self._first:
             return {"writes got through": "no key was ever written"}
+
+        def has_caught_up() -> bool:
+            return bool(self.watched) and self.watched[-1].revision >= end
+
+        await eventually(
+            lambda: has_caught_up() or self._watching.done(), f"the watch reaches {end}", WATCH_S
+        )
+        if self._watching.done():
+            return {"the watch survives": f"it ended with {self._watching.exception()!r}"}
         try:
             async with asyncio.timeout(WATCH_S):
-                while not self.watched or self.watched[-1].revision < end:  # noqa: ASYNC110  as it comes
-                    await asyncio.sleep(0.02)
                 for addr, story in stories.items():
                     async with NodeClient(addr, token=TOKEN) as node:
                         await self._watch(node, story, end)
