@@ -107,6 +107,7 @@ async def test_invalid_and_excess_queries_are_not_sampled(start):
     assert await client.zones() == {"example.com.": 5}
 
 
+@pytest.mark.source  # only asyncio's own loop exposes its selector
 async def test_shutdown_removes_the_event_loop_reader(tmp_path):
     before = set(descriptors := asyncio.get_running_loop()._selector.get_map())
     async with real_node(tmp_path, dns={"query_log_every": 1}):

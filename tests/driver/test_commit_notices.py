@@ -28,6 +28,7 @@ class Leader:
 
     def _call_later(self, delay_s, act):
         timer = Mock(due_s=self.now_s + delay_s, act=act)
+        timer.cancel.return_value = None  # compiled code checks the type of the result
         self._timers.append(timer)
         return timer
 

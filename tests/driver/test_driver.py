@@ -57,6 +57,7 @@ async def test_every_member_can_write(members):
         await members[2].proposer.barrier(Consistency.LEADER)
 
 
+@pytest.mark.source
 async def test_core_receives_ticks_missed_in_a_pause(tmp_path, monkeypatch):
     slept_s = 0.0
     read = time.clock_gettime
@@ -92,7 +93,13 @@ async def test_pending_requests_fail_on_shutdown(members):
         await waiting
 
 
-@pytest.mark.parametrize("error", [StorageError("the disk is gone"), errors.InvariantViolation("a bug")])
+@pytest.mark.parametrize(
+    "error",
+    [
+        StorageError("the disk is gone"),
+        pytest.param(errors.InvariantViolation("a bug"), marks=pytest.mark.source),
+    ],
+)
 async def test_store_failure_halts_node_without_acknowledging(error, lone):
     """A bug in the core has the same effect."""
     broken = Mock(side_effect=error)

@@ -98,6 +98,7 @@ async def test_learner_catches_up_and_is_promoted(tmp_path, members):
     assert (voters(four), four.consensus.roster.member(4).addresses) == ((1, 2, 3, 4), address_of(4))
 
 
+@pytest.mark.source
 async def test_learner_replaces_continuously_unreachable_voter(tmp_path, monkeypatch):
     async with cluster(tmp_path, 5) as members:
         leader = members[1]
@@ -113,6 +114,7 @@ async def test_learner_replaces_continuously_unreachable_voter(tmp_path, monkeyp
         assert voters(leader) in ((1, 2, 4, 5, 6), (1, 3, 4, 5, 6))
 
 
+@pytest.mark.source
 async def test_replaced_voter_can_rejoin_but_removed_voter_cannot(tmp_path, monkeypatch):
     write_joined(tmp_path, Joined(node_id=1))
     config = ClusterBootstrapConfig(data_dir=tmp_path, auto_cluster=3, replace_after_secs=30)
@@ -130,6 +132,7 @@ async def test_replaced_voter_can_rejoin_but_removed_voter_cannot(tmp_path, monk
         assert (returns.should_rejoin(config), unwanted.should_rejoin(config)) == (True, False)
 
 
+@pytest.mark.source
 async def test_restarts_do_not_postpone_the_replacement_of_a_full_voter(tmp_path, monkeypatch, members):
     leader = members[1]
     await add(leader, joiner(members, 4, tmp_path))
@@ -259,6 +262,7 @@ async def test_leadership_transfers_to_the_target(members):
         await put(through, b"k", b"%d" % heir)
 
 
+@pytest.mark.source
 async def test_transfer_skips_unreachable_voters(tmp_path):
     """A leader accepts no writes during a transfer, so it must not try unreachable voters first."""
     async with cluster(tmp_path, 4) as members:

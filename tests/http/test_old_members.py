@@ -1,5 +1,7 @@
 """Requests to an upgraded node while another member is still old, and addresses written for old clients."""
 
+import logging
+
 import pytest
 from structlog.testing import capture_logs
 
@@ -52,7 +54,9 @@ def test_level_error_names_the_old_member(api, method, path, body):
     assert error["reason"].endswith("upgrade node 9 (dns9, 0.2.0) first")
 
 
-def test_path_that_is_no_sub_path_is_ignored_with_a_warning(running, caplog):
+def test_path_that_is_no_sub_path_is_ignored_with_a_warning(running, caplog, monkeypatch):
+    monkeypatch.setattr(logging.getLogger("aspen.client"), "disabled", False)  # `aspen --json` disables it
+
     async def read(address):
         async with NodeClient(address, token=TOKEN) as client:
             assert [chunk async for chunk in client.parts("/openapi.json")]
