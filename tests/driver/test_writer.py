@@ -16,6 +16,8 @@ from aspen.raft.node.writer import Retention, StoreWriter
 from aspen.state.store.environment import Store
 from tests.support.state.stores import opened
 
+pytestmark = pytest.mark.source  # the bench replaces the writer's clock
+
 CHECKPOINT = b"checkpoint"
 
 

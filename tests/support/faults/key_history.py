@@ -9,7 +9,8 @@ import asyncio
 from collections.abc import AsyncIterator, Iterable
 from contextlib import asynccontextmanager, suppress
 
-from aspen.client import Changes, Client, ClientUnavailable, NodeClient
+from aspen.client import Changes, Client, NodeClient
+from aspen.errors import ClientUnavailable
 from tests.support.e2e.cluster import NodeProcess
 from tests.support.e2e.kv_history import KvHistoryRecorder, check_kv_history
 from tests.support.faults.checker import Verdicts
