@@ -3,7 +3,6 @@
 import json
 import re
 import shlex
-import shutil
 import subprocess
 from base64 import b64encode
 from pathlib import Path
@@ -28,6 +27,7 @@ from tests.support.cli.runner import aspen
 from tests.support.dns.dns_zones import read_master_file
 from tests.support.node_handle import quiet_handle
 from tests.support.outside_files import outside_folder
+from tests.support.programs import found
 from tests.support.real_node import node_in_thread, set_limit, url_of
 from tests.support.state.zone_helpers import break_exports, knows_tsig_key, update_catalog, without_dry_runs
 from tests.support.state.zone_world import STAGE, basics, n
@@ -404,7 +404,7 @@ def test_includes_are_expanded_like_bind(sh):
     import_text("192.0.2")
     hosts = [("a", 2), ("a", 6), ("last", 8), ("ns1", 1), ("s", 3), ("b.s", 4), ("c.s", 5), ("x", 7)]
     assert (read := sh.records("example", "A")) == [f"{name}.example. 192.0.2.{at}" for name, at in hosts]
-    if shutil.which("named-compilezone"):
+    if found("named-compilezone"):
         import_text("192.0.2", encoding="utf-8")
         sh.import_text(subprocess.check_output(["named-compilezone", "-qo-", "example", "a.zone"], text=True))
         assert sh.records("example", "A") == read

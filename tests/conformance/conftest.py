@@ -33,7 +33,7 @@ class Deterministic:
     async def crash(self, node: Any) -> None:
         self.cluster.crash(node.node_id)
 
-    async def until(self, condition: Callable[[], bool]) -> None:
+    async def run_until(self, condition: Callable[[], bool]) -> None:
         assert self.cluster.time.run_until(condition, self.cluster.time.now_ms() + 10_000)
 
 
@@ -60,7 +60,7 @@ class Raft:
     async def crash(self, node: Any) -> None:
         await node.shutdown()
 
-    async def until(self, condition: Callable[[], bool]) -> None:
+    async def run_until(self, condition: Callable[[], bool]) -> None:
         await eventually(condition)
 
 

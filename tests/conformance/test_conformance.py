@@ -30,7 +30,7 @@ async def add_learner_node(backend: Any, through: RaftControlClient) -> RaftCont
     """Start a node, add it as a learner, and wait until it has received the membership."""
     node = await backend.start()
     await through.add_learner(AddLearnerRequest(backend.describe(node)))
-    await backend.until(lambda: bool(node.control.member.roster.members))
+    await backend.run_until(lambda: bool(node.control.member.roster.members))
     return RaftControlClient(node)
 
 
@@ -86,7 +86,7 @@ async def test_three_members_tolerate_one_failure(backend, new_cluster):
     await control.transfer_leader(before.leader_id)
     assert await control.current_state() == before, "requests for the current state are no-ops"
     await backend.crash(nodes[0])
-    await backend.until(lambda: all(node.control.member.leader_id in (2, 3) for node in nodes[1:]))
+    await backend.run_until(lambda: all(node.control.member.leader_id in (2, 3) for node in nodes[1:]))
     for node in nodes[1:]:
         await KvClient(node).write(WRITE)
     assert (await RaftControlClient(nodes[1]).remove(1)).members == (2, 3)
@@ -112,7 +112,7 @@ async def test_cluster_grows_and_shrinks(backend, new_cluster):
     assert state.members == tuple(member.node_id for member in state.nodes) == (2, 3)
     assert state.leader_id in (2, 3), "removing the leader must transfer leadership immediately"
     await KvClient(backend.nodes[1]).write(WRITE)
-    await backend.until(lambda: bool(first.control.member.removed))
+    await backend.run_until(lambda: bool(first.control.member.removed))
     await all_raise(KeyValueStoreError.Timeout, kv.read("k"), match="removed")
     await all_raise(ControlPlaneError.Failed, one.promote(1), match="removed")
     assert (await kv.read("k", api.Consistency.STALE)).value == b"v"

@@ -117,7 +117,7 @@ async def test_reads_idempotency_keys_and_leases_work_on_any_member(backend, new
         with pytest.raises(Error.LeaseNotFound):
             await refused
     await two.write(Write.Set("short", "v", ttl_ms=LEASE_TTL_MIN_MS))
-    await backend.until(lambda: backend.nodes[1].kv.get(b"short") is None)
+    await backend.run_until(lambda: backend.nodes[1].kv.get(b"short") is None)
 
 
 async def test_watch_sees_writes_through_any_member(new_cluster):

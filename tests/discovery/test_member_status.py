@@ -31,8 +31,7 @@ async def get(node, path: str) -> dict:
 
 async def status_when(node, predicate=lambda status: True) -> tuple[dict, str]:
     """Poll until `predicate` accepts the status; return it with the reason of the `members` health check."""
-    while not predicate(status := await get(node, "/v1/cluster/status")):
-        pass
+    status = await eventually(lambda: get(node, "/v1/cluster/status"), "the expected status", until=predicate)
     checks = (await get(node, "/health"))["checks"]
     return status, next(check["reason"] for check in checks if check["name"] == "members")
 

@@ -14,6 +14,7 @@ from tests.support.dns.scripted_primary import SOA, answer_with, scripted
 from tests.support.node_handle import NodeHandle, zone_commands
 from tests.support.real_node import level_raised, real_node, set_limit
 from tests.support.state.zone_helpers import change_records, create_zone, op
+from tests.support.waiting import eventually
 
 CATALOG = "catalog.example."
 OTHER_CATALOG = "other-catalog.example."
@@ -65,7 +66,7 @@ class Producer:
         return await self.status(catalog, **{"serial": self.serial, "pending": 0, **expected})
 
     async def status(self, catalog: str = CATALOG, **expected: Any) -> dict[str, Any]:
-        zone = await self.wait_for(catalog, lambda zone: expected.items() <= zone["consumer"].items())
+        zone = await self.zone_when(catalog, lambda zone: expected.items() <= zone["consumer"].items())
         return zone["consumer"]
 
     async def send(self, method: str, path: str, body: Any = None) -> Any:
@@ -74,14 +75,11 @@ class Producer:
     async def zone(self, name: str) -> dict[str, Any]:
         return (await self.send("GET", name)).json
 
-    async def wait_for(self, name: str, condition: Callable[[dict[str, Any]], Any]) -> dict[str, Any]:
-        async with asyncio.timeout(30):
-            while not condition(zone := await self.zone(name)):  # noqa: ASYNC110
-                await asyncio.sleep(0.01)
-        return zone
+    async def zone_when(self, name: str, condition: Callable[[dict[str, Any]], Any]) -> dict[str, Any]:
+        return await eventually(lambda: self.zone(name), f"{name} has the expected status", until=condition)
 
     async def wait_deleted(self, name: str) -> None:
-        await self.wait_for(name, lambda zone: zone.get("error") == "no_such_zone")
+        await self.zone_when(name, lambda zone: zone.get("error") == "no_such_zone")
 
     async def health(self) -> str:
         checks = (await self.node.get_json("/health"))["checks"]
@@ -134,7 +132,7 @@ async def test_broken_catalog_changes_nothing(producer, monkeypatch, records, re
     set_limit(monkeypatch, "CATALOG_RECORDS", 10)
     await producer.publish(members("a", "b"))
     await producer.publish(records, serial=producer.serial)
-    await producer.wait_for(CATALOG, lambda zone: reason in zone["consumer"]["error"])
+    await producer.zone_when(CATALOG, lambda zone: reason in zone["consumer"]["error"])
     names = {zone["name"] for zone in (await producer.node.get_json("/v1/zones"))["zones"]}
     assert names == {CATALOG, "a.example.", "b.example."}
     assert await producer.health() == "degraded"
@@ -195,7 +193,7 @@ async def test_delegation_admits_a_child_zone(producer):
     await create_zone(producer.node, "example.com")
     await producer.publish(listing("lab.example.com."), clashes=1)
     await change_records(producer.node, op("add", "lab", "NS", "ns1.example.com."))
-    await producer.wait_for("lab.example.com", lambda zone: "member_of" in zone)
+    await producer.zone_when("lab.example.com", lambda zone: "member_of" in zone)
 
 
 async def test_promoted_member_gets_no_new_children(producer):
@@ -280,7 +278,7 @@ async def test_coo_moves_a_member(producer, label, is_reset):
     serial = producer.serial
     await producer.publish([VERSION, f"{label}.zones 0 PTR a.example."], OTHER_CATALOG, clashes=1)
     await producer.publish([*members("a"), f"coo.a.zones 0 PTR {OTHER_CATALOG}"])
-    zone = await producer.wait_for("a.example", lambda zone: zone["member_of"] == OTHER_CATALOG)
+    zone = await producer.zone_when("a.example", lambda zone: zone["member_of"] == OTHER_CATALOG)
     assert (zone["serial"] != serial) == is_reset
 
 
@@ -306,14 +304,14 @@ async def test_failed_member_is_retried(producer):
     status = await producer.publish(members("a", "b"), failed=1)
     assert "refuses to transfer a.example." in status["notes"][0]["reason"]
     producer.refused.clear()
-    await producer.wait_for("a.example", lambda zone: "member_of" in zone)
+    await producer.zone_when("a.example", lambda zone: "member_of" in zone)
 
 
 async def test_members_get_the_new_primaries_of_their_catalog(producer):
     await producer.publish(members("a"))
     async with scripted(producer.answer) as address:
         await producer.send("POST", f"{CATALOG}/consumer", {"primaries": [address]})
-        await producer.wait_for("a.example", lambda zone: zone["secondary"]["primaries"] == [address])
+        await producer.zone_when("a.example", lambda zone: zone["secondary"]["primaries"] == [address])
 
 
 @pytest.mark.parametrize("path", [CATALOG, f"{CATALOG}/consumer"], ids=["delete", "stop"])
@@ -339,7 +337,7 @@ async def test_namesake_catalog_leaves_earlier_members_alone(producer):
             assert (zone["secondary"]["primaries"], zone.get("member_of")) == ([earlier_address], None)
         for address in (earlier_address, producer.address):
             await producer.send("POST", f"{CATALOG}/consumer", {"primaries": [address]})
-        await producer.wait_for(
+        await producer.zone_when(
             "a.example", lambda zone: zone["secondary"]["primaries"] == [producer.address]
         )
         await producer.send("DELETE", f"{CATALOG}/consumer")
@@ -348,7 +346,6 @@ async def test_namesake_catalog_leaves_earlier_members_alone(producer):
 async def test_own_catalog_lists_members_but_not_their_catalog(producer):
     await producer.publish(members("a"))
     await producer.send("POST", "own.example/catalog", {"settings": {}})
-    async with asyncio.timeout(30):
-        while not (listed := await producer.node.zones.records("own.example", rrtype="PTR")):  # noqa: ASYNC110
-            await asyncio.sleep(0.01)
+    zones = producer.node.zones
+    listed = await eventually(lambda: zones.records("own.example", rrtype="PTR"), "the catalog has members")
     assert [rrset.data for rrset in listed] == [("a.example.",)]

@@ -1,7 +1,5 @@
 """Queries a node with the real `dig`, `delv` and `kdig`, and checks their output."""
 
-import time
-
 import pytest
 from dns.edns import GenericOption
 
@@ -11,6 +9,7 @@ from tests.support.dns.encrypted import V4_AND_V6, ask_by_tls, run
 from tests.support.dns.loopback import exchange
 from tests.support.programs import needs
 from tests.support.real_node import real_node
+from tests.support.waiting import eventually
 
 RELAY = "relay=https://relay.example./"
 BIG = f"big.{KEY_NAME} TXT"
@@ -78,10 +77,11 @@ async def test_delv_accepts_unsigned_answers_and_denials(port, command):
 @needs("dig")
 @needs("kdig")
 async def test_rfc7873_dig_and_kdig_accept_server_cookies(turn_clock, port):
-    deadline_s = time.monotonic() + 60
-    while not (await exchange(port, query_for(options=[GenericOption(10, bytes(8))]))).options:
-        assert time.monotonic() < deadline_s
-        turn_clock(0.02)  # until the leader has generated the cookie secret
+    async def sends_cookies() -> bool:
+        turn_clock(0.1)
+        return bool((await exchange(port, query_for(options=[GenericOption(10, bytes(8))]))).options)
+
+    await eventually(sends_cookies, "the leader generates the cookie secret")
     text = await assert_shown("dig +time=30 +cookie", port, {f"{IROH} TXT": ["(good)", RELAY]})
     cookie = text.partition("; COOKIE: ")[2].partition(" ")[0]
     await assert_shown(f"dig +time=30 +cookie={cookie}", port, {IROH: [f"COOKIE: {cookie} (good)"]})

@@ -15,6 +15,7 @@ from aspen.client.node import NodeClient
 from aspen.client.zones import NodeZones
 from tests.support.dns.name_servers import NameServer
 from tests.support.real_node import real_node, url_of
+from tests.support.waiting import eventually
 
 ZONE = "example.com"
 DAY_S = 86_400
@@ -43,10 +44,10 @@ async def aspen(*arguments: str) -> tuple[int, str, str]:
     return done.exit_code, done.stdout, done.stderr
 
 
-async def until_next(sentence: str) -> None:
-    async with asyncio.timeout(30):
-        while sentence not in (await aspen("dnssec", ZONE))[1]:  # noqa: ASYNC110
-            await asyncio.sleep(0.01)
+async def wait_for_status(sentence: str) -> None:
+    await eventually(
+        lambda: aspen("dnssec", ZONE), f"it says {sentence!r}", until=lambda done: sentence in done[1]
+    )
 
 
 async def test_check_can_skip_signatures(node, turn_clock):
@@ -105,12 +106,12 @@ async def test_signed_zone_lifecycle(node, parent, turn_clock):
 
     assert (await aspen("ds-seen", ZONE))[2].startswith("aspen: caches aren't ready for a new DS before ")
     turn_clock(DAY_S)
-    await until_next("Validators trust the zone once its parent zone has")
+    await wait_for_status("Validators trust the zone once its parent zone has")
     assert (await aspen("ds-seen", ZONE))[0] == 0
-    await until_next("no action is needed")
+    await wait_for_status("no action is needed")
 
     turn_clock(13 * DAY_S)  # the ZSK's lifetime is over
-    await until_next("it starts signing the zone")
+    await wait_for_status("it starts signing the zone")
     assert (await aspen("rollover", ZONE))[2] == "aspen: a rollover of this key is already in progress\n"
     assert (await aspen("rollover", ZONE, "ksk"))[0] == 0
 
@@ -151,9 +152,9 @@ async def test_undelegated_domain_skips_the_wait_for_caches(node, parent):
 async def test_key_seen_confirms_publication_by_another_provider(node, turn_clock):
     await aspen("secure", ZONE, "--no-single-type-signing")
     turn_clock(DAY_S)
-    await until_next("Validators trust the zone once")
+    await wait_for_status("Validators trust the zone once")
     await aspen("ds-seen", ZONE)
-    await until_next("no action is needed")
+    await wait_for_status("no action is needed")
     await aspen("record", "add", "--zone", ZONE, "@", "DNSKEY", f"256 3 13 {86 * 'A'}==")
     assert await aspen("key-seen", ZONE) == (1, "", "aspen: no key is waiting for other providers\n")
     assert f"run `aspen zone key-seen {ZONE}.`" in (await aspen("rollover", ZONE, "zsk"))[1]

@@ -21,6 +21,7 @@ from aspen.limits import DNSSEC_ONLINE_STEP_S
 from tests.support.dns.answerer import TRANSPORTS, OriginAnswerer, query_of
 from tests.support.dns.packets import KEY
 from tests.support.dns.validators import delv, outline, resolved, strict_unbound, stub
+from tests.support.waiting import eventually
 
 ORIGIN = "keys.test."
 Z32 = encode_key(KEY)
@@ -306,8 +307,11 @@ async def test_unbound_validates_every_answer_and_finds_new_keys(with_primary_zo
             for key in keys:
                 server.publish('_iroh 30 TXT "relay=https://relay.example./"', key)
             assert await resolved(resolver, first, "TXT") == ("NOERROR", True, 1)
-            while await resolved(resolver, second, "TXT") != ("NOERROR", True, 1):  # noqa: ASYNC110
-                await asyncio.sleep(0.1)  # Unbound keeps the denial for its TTL
+            await eventually(
+                lambda: resolved(resolver, second, "TXT"),
+                "the denial expires from Unbound's cache",
+                until=lambda answer: answer == ("NOERROR", True, 1),
+            )
 
 
 LONG = ".".join(["y" * 61] * 3)

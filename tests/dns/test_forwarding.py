@@ -73,9 +73,9 @@ async def metric(server, name, **labels):
 
 
 async def wait_for_metric(server, name, value, **labels):
-    async with asyncio.timeout(30):
-        while await metric(server, name, **labels) != value:
-            pass
+    await eventually(
+        lambda: metric(server, name, **labels), f"{name} is {value}", until=lambda seen: seen == value
+    )
 
 
 async def resolvers_check(server):

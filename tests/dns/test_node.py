@@ -22,10 +22,10 @@ from aspen.state.zones.commands import ZoneDelete, ZoneStatus
 from tests.support.dns.dns_nodes import start_early_dns
 from tests.support.dns.dns_servers import KEY_NAME, Served, Worker, extended_errors, lines, outline, query_for
 from tests.support.dns.dns_zones import configuration, creation, wire, zone_from_text
-from tests.support.dns.encrypted import SECONDS
 from tests.support.dns.loopback import exchange
 from tests.support.dns.packets import OTHER_Z32
 from tests.support.real_node import COOKIE, config_of, real_node, url_of
+from tests.support.waiting import eventually
 
 KINDS = ("stale", "consistent", "leader")
 TEXT = "a A 192.0.2.1\n*.w TXT wild\nto CNAME a.leader."
@@ -152,10 +152,9 @@ def unresponsive_port():
 
 async def ask(node, name, rrtype="A", *, tcp=False, until=lambda reply: True, **options):
     query = query_for(name, rrtype, use_edns=0, **options)
-    async with asyncio.timeout(SECONDS):
-        while not until(reply := await exchange(node.dns_address[1], query, tcp=tcp)):  # noqa: ASYNC110
-            await asyncio.sleep(0.02)
-    return reply
+    return await eventually(
+        lambda: exchange(node.dns_address[1], query, tcp=tcp), f"the expected answer for {name}", until=until
+    )
 
 
 def bootstrap_config(folder, peers=(), **dns):

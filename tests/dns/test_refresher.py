@@ -110,16 +110,23 @@ async def notify(node: Any, serial: int | None = None, host: str = "127.0.0.1") 
     return reply and dns.message.from_wire(reply)
 
 
+async def promote(node: Any) -> None:
+    response = await node.send("DELETE", PATH + "/primaries")
+    assert response.status == 200, response
+
+
 async def follow_all(member: RefreshingLeader, servers: Any) -> None:
     await member.follow(APEX, [server.address for server in servers])
-    await member.until(lambda: member.copy().state.handled_notify_count == member.copy().state.notify_count)
+    await member.run_until(
+        lambda: member.copy().state.handled_notify_count == member.copy().state.notify_count
+    )
 
 
 async def refresh_after(member: RefreshingLeader, seconds: int) -> None:
     """Advance the clock, and wait for the successful refresh that this triggers."""
     refreshed_at_ms = member.copy().state.refreshed_at_ms
     assert await member.polls_after(seconds)
-    await member.until(lambda: member.copy().state.refreshed_at_ms > refreshed_at_ms)
+    await member.run_until(lambda: member.copy().state.refreshed_at_ms > refreshed_at_ms)
     assert not await member.polls_after(0)
 
 
@@ -154,7 +161,7 @@ async def test_refresh_follows_the_soa_timers(server, member):
     await member.wait_for_error("no server answers at")
     assert not member.copy().expired
     assert await member.polls_after(1)
-    await member.until(lambda: member.copy().expired)
+    await member.run_until(lambda: member.copy().expired)
 
 
 async def test_health_reports_overdue_failing_and_expired_zones(server, member):
@@ -166,7 +173,7 @@ async def test_health_reports_overdue_failing_and_expired_zones(server, member):
     await member.wait_for_error("no server answers at")
     assert member.health_reason().endswith(ZONE)
     assert await member.polls_after(EXPIRE_S - REFRESH_S)
-    await member.until(lambda: member.copy().expired)
+    await member.run_until(lambda: member.copy().expired)
     assert "zone.example. (expired)" in member.health_reason()
 
 
@@ -187,9 +194,9 @@ async def test_a_retry_is_not_postponed_by_a_clock_that_goes_back(server, member
 async def test_an_expired_zone_is_servfail_until_a_primary_is_back(turn_clock, node, servers):
     async def ask(condition: Any, rrtype: str = "TXT", name: str = f"www.{ZONE}") -> dns.message.Message:
         """Wait until the zone's status satisfies `condition`, and then query it."""
-        async with asyncio.timeout(30):
-            while not condition((await node.get_json(PATH))["follows"]):  # noqa: ASYNC110
-                await asyncio.sleep(0.01)
+        await eventually(
+            lambda: node.get_json(PATH), "a new status", until=lambda zone: condition(zone["follows"])
+        )
         query = dns.message.make_query(name, rrtype, use_edns=0)
         return await exchange(node.dns_address[1], query.to_wire(), tcp=True)
 
@@ -214,7 +221,7 @@ async def test_notify_selects_the_primary_with_the_newest_serial(servers, member
     servers[2].serial = 7
     await asyncio.gather(*(member.notified(APEX) for _ in range(20)))
     await member.wait_for_serial(7)
-    await member.until(lambda: member.copy().state.handled_notify_count == notices + 1)
+    await member.run_until(lambda: member.copy().state.handled_notify_count == notices + 1)
     assert member.copy().state.notify_count == notices + 1, "the notifications must be coalesced"
 
 
@@ -241,7 +248,7 @@ async def test_new_leader_resumes_refreshing(server, member):
     member.refuses = [ZoneChunk, ZoneRefresh]
     server.serial = 7
     assert await member.polls_after(REFRESH_S)
-    await member.until(lambda: not member.refuses)
+    await member.run_until(lambda: not member.refuses)
     assert await member.polls_after(1)
     await member.wait_for_serial(7)
 
@@ -281,7 +288,7 @@ async def test_unresponsive_primaries_do_not_block_other_zones(server, member, m
     server.silent = silent
     asked = member.asked.call_count
     await asyncio.gather(*map(member.notified, silent))
-    await member.until(lambda: member.asked.call_count >= asked + ZONE_REFRESH_START_SLOTS)
+    await member.run_until(lambda: member.asked.call_count >= asked + ZONE_REFRESH_START_SLOTS)
     await member.notified(APEX)
     await member.wait_for_serial(6)
     assert member.asked.call_count == asked + len(silent) + 1, "no refresh was abandoned"
@@ -335,7 +342,7 @@ async def test_expired_zone_accepts_a_lower_serial(server, member):
     server.serial = 6
     server.records = ()  # The zone is invalid, so the refresh fails.
     assert await member.polls_after(EXPIRE_S)
-    await member.until(lambda: member.copy().expired)
+    await member.run_until(lambda: member.copy().expired)
     server.serial = 4
     server.records = Server.records
     assert await member.polls_after(RETRY_S)
@@ -374,8 +381,9 @@ async def test_failed_retransfer_changes_nothing(node, server):
 
 
 async def test_primary_zone_is_not_retransferred(node):
-    await node.send("DELETE", PATH + "/primaries")
-    assert (await node.send("POST", PATH + "/retransfer")).status == 422
+    await promote(node)
+    response = await node.send("POST", PATH + "/retransfer")
+    assert (response.status, response.json["reason"]) == (422, f"{ZONE} is not a secondary zone")
 
 
 async def test_primary_without_edns_is_asked_again(server, member):
@@ -394,7 +402,7 @@ async def test_zone_expires_with_its_primary(server, member):
     await member.wait_for_error("no server answers at")
     assert not member.copy().expired
     assert await member.polls_after(1)
-    await member.until(lambda: member.copy().expired)
+    await member.run_until(lambda: member.copy().expired)
 
 
 @pytest.mark.parametrize(
@@ -445,7 +453,7 @@ async def test_one_primary_cannot_take_all_refresh_slots(servers, monkeypatch):
     slow.silent = stalled
     asked = member.asked.call_count
     await asyncio.gather(*map(member.notified, stalled))
-    await member.until(lambda: member.asked.call_count > asked)
+    await member.run_until(lambda: member.asked.call_count > asked)
     fast.serial = 6
     await member.notified(APEX)
     await member.wait_for_serial(6)

@@ -2,7 +2,6 @@
 
 import asyncio
 import random
-import shutil
 import socket
 from itertools import takewhile
 from typing import Any
@@ -28,6 +27,7 @@ from tests.support.dns.loopback import next_message
 from tests.support.dns.scripted_primary import ZONE, records_in, records_of
 from tests.support.dns.zone_parts import APEX, transfer_of
 from tests.support.node_handle import NodeHandle, quiet_node
+from tests.support.programs import found
 from tests.support.state.zone_helpers import (
     HEAD,
     KEYRING,
@@ -230,7 +230,7 @@ async def test_rfc9103_multi_message_transfer_over_tls(tmp_path):
                 records += parsed(await next_message(reader)).answer
         writer.close()
         assert len(records) == 405
-        if shutil.which("kdig"):
+        if found("kdig"):
             trust = f"+tls-ca={ca_file(tmp_path)}", "+tls-host=localhost"
             response = await run("kdig", "@127.0.0.1", "-p", str(port), *trust, ZONE, "AXFR")
             assert response.count("x" * 200) == 400

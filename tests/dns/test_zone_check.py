@@ -4,7 +4,6 @@ Also covers records that are rejected on input even though the state machine wou
 """
 
 import re
-import shutil
 import subprocess
 
 import pytest
@@ -16,6 +15,7 @@ from aspen.dns.zones.record_input import RecordChange, read_changes
 from aspen.dns.zones.rules import ZoneRecord, check_record
 from aspen.errors import ZoneError
 from tests.support.dns.answerer import checked
+from tests.support.programs import found
 
 APEX = name_from_text("x.test.")
 HEAD = "@ SOA ns1 host 1 3600 900 86400 300\n@ NS ns1\nns1 A 192.0.2.53\n"
@@ -95,12 +95,12 @@ def test_findings_match_bind_and_knot(text, right, tmp_path):
     findings, written = check(text)
     assert format_findings(findings) == right
     (file := tmp_path / "zone").write_text(written)
-    if text in TOLD_BY_BIND and shutil.which("named-checkzone"):
+    if text in TOLD_BY_BIND and found("named-checkzone"):
         command = ["named-checkzone", "-i", "local", "x.test", file]  # `-i local` avoids resolver queries
         done = subprocess.run(command, capture_output=True, text=True, timeout=30)
         match = re.search(r"/(NS|MX|SRV) '|check-names|type SPF record", done.stdout)
         assert ("problem" in right, "warning" in right) == (bool(done.returncode), bool(match)), done.stdout
-    if text in TOLD_BY_BIND and not right and shutil.which("kzonecheck"):
+    if text in TOLD_BY_BIND and not right and found("kzonecheck"):
         subprocess.run(["kzonecheck", "-o", "x.test", file], timeout=30, check=True)
 
 

@@ -2,7 +2,6 @@
 
 import itertools
 import re
-import shutil
 import subprocess
 from collections.abc import Iterable
 from itertools import chain
@@ -24,7 +23,7 @@ from aspen.errors import DnsWireError, InputError, MasterFileError
 from aspen.limits import ZONE_FILE_ENTRY_BYTES
 from tests.support.dns.dns_zones import raising, read_master_file
 from tests.support.outside_files import outside_folder
-from tests.support.programs import needs
+from tests.support.programs import found, needs
 from tests.support.tiers import scaled
 
 ORIGIN = name_from_text("example.com.")
@@ -132,7 +131,7 @@ def loaded_by_bind_and_knot(text: str, folder: Path) -> set[bool]:
     bind = ["named-checkzone", "-i", "local"]
     knot = ["kzonecheck", "-o"]
     commands = [[*each, "example.com", file] for each in (bind, knot)]
-    return {not subprocess.run(each, timeout=30).returncode for each in commands if shutil.which(each[0])}
+    return {not subprocess.run(each, timeout=30).returncode for each in commands if found(each[0])}
 
 
 def test_rfc1035_example_file():
@@ -149,7 +148,7 @@ def test_written_file_round_trips_through_other_parsers(tmp_path):
     assert set(records) == set(again) == by_dnspython(FULL_FILE) == by_dnspython(text)
     assert again[0].rrtype == 6
     assert loaded_by_bind_and_knot(text, tmp_path) <= {True}
-    if shutil.which("named-compilezone"):
+    if found("named-compilezone"):
         (file := tmp_path / "full").write_text(FULL_FILE)
         assert set(read(by_bind(file))) == set(records)
 
@@ -284,7 +283,7 @@ def test_all_errors_are_reported_and_parsing_continues():
 
 def test_non_text_input_is_reported(tmp_path):
     cases = {HEAD.encode("utf-16-le"): "UTF-16 without a byte-order mark", f"{HEAD}\0": "contains a NUL byte"}
-    if shutil.which("named-compilezone"):
+    if found("named-compilezone"):
         (file := tmp_path / "zone").write_text(HEAD)
         cases[by_bind(file, form="raw")] = "BIND's raw format"
     for data, expected_message in cases.items():

@@ -1,6 +1,5 @@
 """The audit log: what it records, who may read it, and what it keeps when it is full."""
 
-import asyncio
 import json
 from base64 import b64encode
 
@@ -12,6 +11,7 @@ from aspen.api import AuditClient, ZoneClient
 from aspen.client import NodeClient
 from aspen.errors import ClientUnavailable
 from tests.support.real_node import level_raised
+from tests.support.waiting import eventually
 
 ZONE = "/v1/zones/example.com"
 POWERDNS = "/api/v1/servers/localhost"
@@ -111,9 +111,8 @@ async def test_alias_addresses_are_recorded_as_automatic(zone_node):
     alias = {"op": "set", "name": "@", "type": "ALIAS", "ttl": 300, "data": ["www"]}
     await call(zone_node, "POST", f"{ZONE}/records", {"changes": [alias]})
     await set_address(zone_node, "www", "192.0.2.2")
-    async with asyncio.timeout(30):
-        while not (found := await entries(zone_node, "source=automatic&text=192.0.2.2")):  # noqa: ASYNC110
-            await asyncio.sleep(0.02)
+    query = "source=automatic&text=192.0.2.2"
+    found = await eventually(lambda: entries(zone_node, query), "the ALIAS follows its target")
     assert (found[0]["by"], found[0]["added"]) == ("cluster", ["example.com. 300 IN A 192.0.2.2"])
 
 
@@ -289,9 +288,9 @@ async def test_busy_clients_displace_only_their_own_entries(nodes):
         await set_address(node, "ci", f"192.0.2.{number}", **script)
     nodes.limit(AUDIT_BYTES=4_000, AUDIT_TRIMMED_BYTES=3_000)
     node.node.leader_task_runner.wake()
-    async with asyncio.timeout(30):
-        while len(remaining := await entries(node)) > 40:  # noqa: ASYNC110
-            await asyncio.sleep(0.02)
+    remaining = await eventually(
+        lambda: entries(node), "the log is trimmed", until=lambda found: len(found) <= 40
+    )
     assert remaining[-len(kept) :] == kept
     assert [entry["by"] for entry in remaining[:2]] == ["token script", "127.0.0.1"]
 

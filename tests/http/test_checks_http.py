@@ -149,13 +149,14 @@ async def test_http_probe(services, site, path, fields, failure):
 
 
 async def test_tcp_probe(services, site):
-    status = await check(services, f"tcp:{site.port}", A, **FAST)
+    await check(services, f"tcp:{site.port}", A, **FAST)
     await wait_served(services, A)
     await site.stack.aclose()
-    async with asyncio.timeout(30):
-        while status.addresses[0].state != "failing":
-            await asyncio.sleep(0.02)
-            status = await services.check_status("web")
+    status = await eventually(
+        lambda: services.check_status("web"),
+        "the address fails",
+        until=lambda status: status.addresses[0].state == "failing",
+    )
     assert status.addresses[0].last_failure == "connection refused"
 
 

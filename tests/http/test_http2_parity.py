@@ -324,7 +324,7 @@ async def over_http2(peer: Http2, request: Request) -> Response:
         await peer.upload(stream, request.body, end=not request.trailers)
     if request.trailers and stream.reset is None:
         peer.h2.send_headers(stream.id, request.trailers, end_stream=True)
-    await peer.until(lambda: stream.closed or (is_event_stream(stream.fields) and stream.body))
+    await peer.read_until(lambda: stream.closed or (is_event_stream(stream.fields) and stream.body))
     if not stream.closed:
         peer.h2.reset_stream(stream.id, ErrorCodes.CANCEL)
     assert stream.reset is None or stream.ended, f"{request} was reset with {stream.reset!r}"

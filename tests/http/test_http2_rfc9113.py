@@ -125,7 +125,7 @@ async def test_packet_may_arrive_after_its_headers(peer):
 
 async def test_expect_gets_100_continue(peer):
     stream = peer.put(b"", end=False, expect="100-continue", content_length="1")
-    await peer.until(lambda: stream.interim)
+    await peer.read_until(lambda: stream.interim)
     await peer.upload(stream, b"x")
     await peer.response(stream)
     assert (stream.interim, stream.status) == ([100], 200)
@@ -154,7 +154,7 @@ async def test_5_2_response_waits_for_its_window(peer, node):
     await set_keys(node, k=LARGE)
     peer.opens_windows = False
     stream = peer.start_request(KEY, **OPERATOR)
-    await peer.until(lambda: len(stream.body) == 65_535)
+    await peer.read_until(lambda: len(stream.body) == 65_535)
     assert (await peer.request("/healthz", "HEAD")).ended
     peer.h2.increment_flow_control_window(2_000_000)
     peer.h2.update_settings({SettingCodes.INITIAL_WINDOW_SIZE: 2_000_000})
@@ -166,7 +166,7 @@ async def test_unsent_responses_are_bounded(nodes, peer, node):
     await set_keys(node, k=LARGE)
     peer.h2.update_settings({SettingCodes.INITIAL_WINDOW_SIZE: 0})
     stalled = [peer.start_request(KEY, **OPERATOR) for _ in range(8)]
-    await peer.until(lambda: all(stream.fields for stream in stalled))
+    await peer.read_until(lambda: all(stream.fields for stream in stalled))
     reader = await http2(node)
     assert (await reader.request(KEY, **OPERATOR)).body == LARGE
     await peer.request("/healthz", "HEAD")  # This response arrives after the reset.
@@ -178,14 +178,14 @@ async def test_download_shares_the_connection_window(peer, node):
     peer.h2.update_settings({SettingCodes.INITIAL_WINDOW_SIZE: 2_000_000})
     first = peer.start_request(KEY, **OPERATOR)
     second = peer.start_request(KEY, **OPERATOR)
-    await peer.until(lambda: first.ended or second.ended)
+    await peer.read_until(lambda: first.ended or second.ended)
     assert min(len(first.body), len(second.body)) > len(LARGE) // 2
 
 
 async def test_8_1_refused_body_is_not_awaited(nodes):
     peer = await http2(await nodes.start_https(admin_token=TOKEN, HTTP_DISCARD_MS=50))
     stream = peer.put(b"x", end=False, content_length=str(KV_VALUE_BYTES + 1))
-    await peer.until(lambda: stream.reset is not None)
+    await peer.read_until(lambda: stream.reset is not None)
     assert (stream.error, stream.reset) == ((413, "value_too_large"), ErrorCodes.NO_ERROR)
 
 
@@ -230,7 +230,7 @@ async def test_8_1_1_malformed_head_is_a_stream_error(peer):
 @pytest.mark.parametrize(("length", "rest"), [("0", b"x"), ("3", b"x"), ("4", b"")])
 async def test_8_1_1_wrong_content_length_writes_nothing(peer, node, length, rest):
     stream = peer.put(b"", end=False, content_length=length, expect="100-continue")
-    await peer.until(lambda: stream.interim)
+    await peer.read_until(lambda: stream.interim)
     await peer.upload(stream, b"abc"[: int(length)], end=False)
     await peer.request("/healthz")
     await peer.upload(stream, rest)
@@ -284,7 +284,7 @@ async def test_oversized_head_gets_431(peer):
 
 async def test_5_1_2_streams_beyond_the_limit_are_refused(peer):
     streams = [peer.start_request("/healthz") for _ in range(HTTP2_STREAMS + 2 * HTTP2_RESETS)]
-    await peer.until(lambda: all(stream.closed for stream in streams))
+    await peer.read_until(lambda: all(stream.closed for stream in streams))
     assert {stream.status for stream in streams[:HTTP2_STREAMS]} == {200}
     assert {stream.reset for stream in streams[HTTP2_STREAMS:]} == {ErrorCodes.REFUSED_STREAM}
     assert (await peer.request("/healthz")).status == 200
@@ -314,9 +314,11 @@ async def test_cancelled_request_starts_no_write(peer, node):
 async def test_event_stream_ends_with_its_client(peer, node, nodes):
     nodes.limit(KV_WATCHES=1)
     peer.h2.reset_stream((await peer.subscribe()).id, ErrorCodes.CANCEL)
-    async with asyncio.timeout(30):
-        while (await peer.request("/v1/watch", "HEAD", **OPERATOR)).status != 200:
-            pass
+    await eventually(
+        lambda: peer.request("/v1/watch", "HEAD", **OPERATOR),
+        "the watch ends",
+        until=lambda response: response.status == 200,
+    )
     await peer.subscribe()
     await peer.conn.close()
     await node.wait_for_admission(get("/v1/watch", f"Authorization: Bearer {TOKEN}\r\n"))
@@ -340,7 +342,7 @@ async def test_reset_budget_refills_over_time(turn_clock, peer):
 async def test_rapid_reset_ends_the_connection_gracefully(peer):
     bystander = peer.put(b"x", end=False)
     cancel_requests(peer, 2 * HTTP2_RESETS)
-    await peer.until(lambda: peer.goaway is not None)
+    await peer.read_until(lambda: peer.goaway is not None)
     assert await finish(peer, bystander) == 200
     assert await peer.wait_closed() == ErrorCodes.ENHANCE_YOUR_CALM
 
@@ -370,9 +372,9 @@ async def test_6_8_stopping_node_sends_goaway_first(peer, node):
     events = await peer.subscribe()
     peer.opens_windows = False
     download = peer.start_request("/v1/kv/large", **OPERATOR)
-    await peer.until(lambda: download.body)
+    await peer.read_until(lambda: download.body)
     stopping = asyncio.create_task(node.stop())
-    await peer.until(lambda: peer.goaway is not None)
+    await peer.read_until(lambda: peer.goaway is not None)
     assert (peer.goaway, peer.last_stream_id) == (ErrorCodes.NO_ERROR, download.id)
     assert (await peer.request("/healthz")).reset == ErrorCodes.REFUSED_STREAM
     peer.h2.increment_flow_control_window(len(LARGE))
@@ -393,7 +395,7 @@ async def test_longest_idle_connection_is_evicted_with_goaway(nodes):
     newer = await http2(node)
     await newer.request("/healthz")
     oldest.h2.ping(b"not busy")
-    await oldest.until(lambda: oldest.pings_acknowledged)
+    await oldest.read_until(lambda: oldest.pings_acknowledged)
     assert (await (await http2(node)).request("/healthz")).status == 200
     assert (await oldest.wait_closed(), oldest.last_stream_id) == (ErrorCodes.NO_ERROR, 1)
     assert (await busy.request("/healthz")).status == 200

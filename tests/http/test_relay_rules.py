@@ -37,6 +37,13 @@ def tight_limits(*limits: str, burst: int = 2) -> dict[str, float]:
     return dict.fromkeys(limits, 0.001) | {f"{limit}_burst": burst for limit in limits}
 
 
+async def wait_verified(client, count: int) -> None:
+    name = 'pkarr_put_stage_seconds_count{stage="verify"}'
+    await eventually(
+        lambda: metric_value(client, name), f"{count} packets are verified", until=lambda seen: seen >= count
+    )
+
+
 async def statuses(client, *payloads: bytes, **headers: str) -> list[int]:
     return [(await client.put(PATH, payload, **headers)).status for payload in payloads]
 
@@ -157,11 +164,9 @@ async def test_renewals_of_one_interval_share_an_entry(turn_clock, start, monkey
     client.later_ms = -(NOW_US // 1_000) % 20_000 + 1
     assert await statuses(client, later(1), later(2)) == [204, 204]
     conns = []
-    async with asyncio.timeout(30):
-        for number in (3, 4, 5):
-            conns.append(await client.connect(put(later(number))))
-            while await metric_value(client, 'pkarr_put_stage_seconds_count{stage="verify"}') < number:
-                pass
+    for number in (3, 4, 5):
+        conns.append(await client.connect(put(later(number))))
+        await wait_verified(client, number)
     turn_clock(20)
     assert [(await conn.response()).status for conn in conns] == [204] * 3
     assert len(client.commands) == 3
@@ -173,9 +178,7 @@ async def test_pending_renewal_is_dropped_if_its_client_disconnects(turn_clock, 
     client.later_ms = -(NOW_US // 1_000) % 20_000 + 1
     assert await statuses(client, later(1), later(2)) == [204, 204]
     conn = await client.connect(put(later(3)))
-    async with asyncio.timeout(30):
-        while await metric_value(client, 'pkarr_put_stage_seconds_count{stage="verify"}') < 3:
-            pass
+    await wait_verified(client, 3)
     await conn.close()
     await client.get("/healthz")  # By now the node has noticed the disconnect.
     turn_clock(20)

@@ -63,31 +63,33 @@ def set_limit(monkeypatch: Any, name: str, value: float) -> None:
             monkeypatch.setattr(module, name, value)
 
 
-class InThread:
-    """Runs a node in a thread, for tests without an event loop such as those of the CLI."""
+class NodeThread:
+    """A node and the event loop that runs it in another thread."""
 
     def __init__(self) -> None:
         self.loop = asyncio.new_event_loop()
         self.node: Node
 
     def run(self, coroutine: Coroutine[Any, Any, Any]) -> Any:
+        """Run a coroutine on the node's event loop, and return its result."""
         return asyncio.run_coroutine_threadsafe(coroutine, self.loop).result(60)
 
 
 @contextmanager
-def node_in_thread(folder: Path, **settings: Any) -> Iterator[InThread]:
-    beside = InThread()
+def node_in_thread(folder: Path, **settings: Any) -> Iterator[NodeThread]:
+    """Run a `real_node` in a thread, for tests without an event loop such as those of the CLI."""
+    running = NodeThread()
     started = real_node(folder, **settings)
-    thread = threading.Thread(target=beside.loop.run_forever, daemon=True)
+    thread = threading.Thread(target=running.loop.run_forever, daemon=True)
     thread.start()
     try:
-        beside.node = beside.run(started.__aenter__())
+        running.node = running.run(started.__aenter__())
         try:
-            yield beside
+            yield running
         finally:
-            beside.run(started.__aexit__(None, None, None))
+            running.run(started.__aexit__(None, None, None))
     finally:
-        beside.run(beside.loop.shutdown_default_executor())
-        beside.loop.call_soon_threadsafe(beside.loop.stop)
+        running.run(running.loop.shutdown_default_executor())
+        running.loop.call_soon_threadsafe(running.loop.stop)
         thread.join()
-        beside.loop.close()
+        running.loop.close()

@@ -25,14 +25,23 @@ def wait_until(condition: Callable[[], T], what: str = "", timeout_s: float = 30
     return value
 
 
-async def eventually(condition: Callable[[], Any], what: str = "", timeout_s: float = 60.0) -> Any:
-    """Poll until `condition()` is true. If it returns a coroutine, the coroutine's result counts."""
+async def eventually(
+    condition: Callable[[], Any],
+    what: str = "",
+    timeout_s: float = 60.0,
+    *,
+    until: Callable[[Any], Any] = bool,
+) -> Any:
+    """Poll until `condition()` is true. If it returns a coroutine, the coroutine's result counts.
+
+    With `until`, poll until that function accepts the value.
+    """
     start_s = monotonic()
     while True:
         value = condition()
         if inspect.iscoroutine(value):
             value = await value
-        if value:
+        if until(value):
             return value
         await asyncio.sleep(_next_pause_s(start_s, timeout_s, what or condition))
 

@@ -19,6 +19,7 @@ from aspen.limits import TLS_FILE_BYTES, TLS_REFRESH_MS, TLS_SELF_SIGNED_DAYS, T
 from tests.support.e2e.ports import free_port
 from tests.support.real_node import HOST, real_node, url_of
 from tests.support.tls.acme_cluster import client_context, make_bundle
+from tests.support.waiting import eventually
 
 QUERY = bytes.fromhex("00000100000100000000000005617370656e056c6f63616c0000060001")  # aspen.local SOA
 DAY_S = 86_400
@@ -71,11 +72,11 @@ async def test_self_signed_certificate_from_the_future_is_replaced(tmp_path, tur
 
 
 async def wait_for_metric(node, name: str, value: float) -> None:
-    async with asyncio.timeout(30), aiohttp.ClientSession(url_of(node)) as http:
-        while True:
-            text = await (await http.get("/metrics")).text()
-            if float(text.split(f"\naspen_tls_certificate_{name} ")[1].split()[0]) == value:
-                return
+    async def read() -> float:
+        async with aiohttp.request("GET", url_of(node) + "/metrics") as response:
+            return float((await response.text()).split(f"\naspen_tls_certificate_{name} ")[1].split()[0])
+
+    await eventually(read, f"{name} is {value}", until=lambda seen: seen == value)
 
 
 @pytest.fixture

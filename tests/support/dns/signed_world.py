@@ -54,7 +54,7 @@ from aspen.zones.edit.changes import ZoneChanges
 from aspen.zones.edit.signed_changes import ChangeSigner, new_keys
 from aspen.zones.primary.handler import PrimaryHandler
 from tests.support.dns.answerer import Answerer
-from tests.support.programs import found
+from tests.support.programs import found, program
 from tests.support.state.one_member import OneMember
 
 ZONE = "example.com"
@@ -412,9 +412,9 @@ def master_file(records: Sequence[ZoneRecord]) -> str:
     return "".join(lines)
 
 
-def run(folder: Path, program: str, *arguments: str) -> str:
+def run(folder: Path, name: str, *arguments: str) -> str:
     """Run a program, assert success and return its output. Skip the test if it is not installed."""
-    command = [found(program) or pytest.skip(f"{program} is not installed"), *arguments]
+    command = [program(name), *arguments]
     done = subprocess.run(command, cwd=folder, capture_output=True, text=True, timeout=120)
     assert done.returncode == 0, f"{command}\n{done.stdout[-3_000:]}\n{done.stderr[-3_000:]}"
     return done.stdout.strip()

@@ -127,18 +127,18 @@ class RefreshingLeader(Leader):
         assert (check.name, check.status.name == "DEGRADED") == ("followed", bool(check.reason))
         return check.reason
 
-    async def until(self, condition: Callable[[], Any]) -> None:
-        """Wait until the condition is true and the refresh that caused it has finished."""
+    async def run_until(self, condition: Callable[[], Any]) -> None:
+        """Run the refresher until the condition is true and the refresh that caused it has finished."""
         async with asyncio.timeout(30):
             while not condition():
                 await self.look()
             await self.look()
 
     async def wait_for_serial(self, serial: int) -> None:
-        await self.until(lambda: self.zones.existing(APEX).serial == serial)
+        await self.run_until(lambda: self.zones.existing(APEX).serial == serial)
 
     async def wait_for_error(self, reason: str) -> None:
-        await self.until(lambda: reason in self.copy().state.error)
+        await self.run_until(lambda: reason in self.copy().state.error)
 
     async def polls_after(self, seconds: int) -> bool:
         """Advance the clock and return True if that triggers a request to a primary."""

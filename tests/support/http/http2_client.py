@@ -110,7 +110,9 @@ class Http2:
     async def upload(self, stream: Stream, body: bytes, *, end: bool = True) -> None:
         """Send a body as fast as flow control allows, unless the server resets the stream first."""
         while body:
-            await self.until(lambda: stream.reset is not None or self.h2.local_flow_control_window(stream.id))
+            await self.read_until(
+                lambda: stream.reset is not None or self.h2.local_flow_control_window(stream.id)
+            )
             if stream.reset is not None:
                 return
             size = min(self.h2.local_flow_control_window(stream.id), self.h2.max_outbound_frame_size)
@@ -119,7 +121,7 @@ class Http2:
         if end and stream.reset is None:
             self.h2.end_stream(stream.id)
 
-    async def until(self, condition: Callable[[], Any]) -> None:
+    async def read_until(self, condition: Callable[[], Any]) -> None:
         async with asyncio.timeout(30):
             while not condition():
                 self.flush()
@@ -158,7 +160,7 @@ class Http2:
             self.pings_acknowledged += 1
 
     async def response(self, stream: Stream) -> Stream:
-        await self.until(lambda: stream.closed)
+        await self.read_until(lambda: stream.closed)
         return stream
 
     async def request(self, *arguments: Any, **options: Any) -> Stream:
@@ -169,13 +171,13 @@ class Http2:
 
     async def subscribe(self) -> Stream:
         stream = self.start_request("/v1/watch", **OPERATOR)
-        await self.until(lambda: b"event: progress" in stream.body)
+        await self.read_until(lambda: b"event: progress" in stream.body)
         return stream
 
     async def wait_closed(self) -> int | None:
         """Wait until the server closes the connection, and return the error code of its GOAWAY."""
         try:
-            await self.until(lambda: False)
+            await self.read_until(lambda: False)
         except (asyncio.IncompleteReadError, ConnectionError, ssl.SSLError):
             pass
         return self.goaway

@@ -206,7 +206,7 @@ class Client:
 
 
 async def turns_until(condition: Callable[[], bool]) -> None:
-    """Like `within`, but poll after each event loop iteration, without using the clock."""
+    """Like `eventually`, but poll after each event loop iteration, without using the clock."""
     for _ in range(10_000):
         if condition():
             return

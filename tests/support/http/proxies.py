@@ -11,11 +11,10 @@ from collections.abc import Iterator
 from contextlib import closing, contextmanager, suppress
 from pathlib import Path
 
-import pytest
-
 from tests.support.e2e.clients import HOST, Answer
 from tests.support.e2e.ports import free_port
 from tests.support.e2e.processes import end_with_parent
+from tests.support.programs import require
 from tests.support.waiting import wait_until
 
 NAME = "dns.example.com"
@@ -57,8 +56,7 @@ def proxy(
     name: str, user: str, node_port: int, site: str = "", main: str = "", port: int = 0
 ) -> Iterator[int]:
     """Run a proxy as `user` and yield its port. `site` and `main` replace the default files."""
-    if shutil.which(name) is None:
-        pytest.skip(f"needs {name}")
+    require(name)
     _, default_main, default_site, arguments = PROXIES[name]
     port = port or free_port()
     with tempfile.TemporaryDirectory() as folder:
