@@ -14,7 +14,7 @@ def _running_node():
 
 
 @pytest.fixture
-def node(_running_node):
+def fake_node(_running_node):
     """Return a fake node with an empty store and no injected failures."""
     _running_node.reset()
     return _running_node

@@ -28,8 +28,8 @@ INVALID_UTF8 = "a\udcffb"
 
 
 @pytest.fixture(autouse=True)
-def _use_fake_node(node, monkeypatch):
-    monkeypatch.setenv("ASPEN_ADDR", node.url)
+def _use_fake_node(fake_node, monkeypatch):
+    monkeypatch.setenv("ASPEN_ADDR", fake_node.url)
 
 
 def run(line: str, code: int = 0):
@@ -69,16 +69,16 @@ def test_kv_accepts_binary_values_and_escapes_control_characters():
 
 
 @pytest.mark.parametrize("key", ["a/b c?d#e&f=g%2Fh+i", "..", ".", "ключ", "\udcff\udc80"])
-def test_kv_accepts_special_characters_in_keys(key, node):
+def test_kv_accepts_special_characters_in_keys(key, fake_node):
     run(f"kv put -- '{key}' v")
-    assert list(node.kv) == [os.fsencode(key)]
+    assert list(fake_node.kv) == [os.fsencode(key)]
     assert run(f"kv get -- '{key}'") == "v\n"
     run(f"kv scan --prefix '{key}'")
 
 
-def test_scan_pagination(node):
-    node.kv.update(dict.fromkeys([b"a1", b"a2", b"b", b"c", b"d"], b""))
-    node.page_size = 2
+def test_scan_pagination(fake_node):
+    fake_node.kv.update(dict.fromkeys([b"a1", b"a2", b"b", b"c", b"d"], b""))
+    fake_node.page_size = 2
     for words, keys, more in (
         ("scan", "a1 a2", True),
         ("scan --all", "a1 a2 b c d", False),
@@ -100,13 +100,13 @@ def test_cluster_status():
     assert {"node_id", "leader_id", "term", "commit_index", "applied_index", "members"} <= result.keys()
 
 
-def test_publish_and_resolve(node):
+def test_publish_and_resolve(fake_node):
     record = '_iroh TXT "relay=https://relay.example./"'
     published = aspen("pkarr", "publish", "--key", "alice.key", record, says="alice.key")
     alice = Identity.load(Path("alice.key"))
     assert stat.S_IMODE(os.stat("alice.key").st_mode) == 0o600
     assert f"dig @127.0.0.1 -p 5353 _iroh.{alice.z32}.example.test TXT" in published.stdout
-    SignedPacket.parse(alice.endpoint_id, node.packets[alice.z32])
+    SignedPacket.parse(alice.endpoint_id, fake_node.packets[alice.z32])
     assert run(f"pkarr publish --key alice.key '{record}' --json")["public_key"] == alice.z32
     shown = run(f"pkarr resolve {alice.z32}")
     assert "relay=https://relay.example./" in shown
@@ -116,7 +116,7 @@ def test_publish_and_resolve(node):
     assert run("pkarr show alice.key") == f"{alice.z32}\n"
     run("pkarr resolve short", 2)
     run(f"pkarr resolve {KEY}", 3)
-    node.packets[KEY] = bytes(100)  # a forgery
+    fake_node.packets[KEY] = bytes(100)  # a forgery
     assert aspen("pkarr", "resolve", KEY, code=None).exit_code != 0
 
 
@@ -152,20 +152,20 @@ def test_keys_and_packets_in_files():
         (301, "", 1, 1),
     ],
 )
-def test_exit_code_reflects_the_outcome(status, body, read_code, write_code, node):
-    node.problem = (status, body)
+def test_exit_code_reflects_the_outcome(status, body, read_code, write_code, fake_node):
+    fake_node.problem = (status, body)
     assert run("kv get k", read_code).startswith("aspen: ")
     assert "Traceback" not in run("kv put k v", write_code)
 
 
-def test_unreachable_node_fails_over_to_the_next(node, closed, monkeypatch):
-    monkeypatch.setenv("ASPEN_ADDR", f"http://{closed}, {node.url}")
+def test_unreachable_node_fails_over_to_the_next(fake_node, closed, monkeypatch):
+    monkeypatch.setenv("ASPEN_ADDR", f"http://{closed}, {fake_node.url}")
     for line in (
         *("cluster status", "cluster promote 2", "cluster remove 2", "cluster transfer-leader 2"),
         *("cluster change-membership 1 2", f"cluster add-learner 4@{KEY}@192.0.2.4:7300"),
         *("kv put a 1", "kv scan", "pkarr publish --key key '_iroh TXT relay=https://r.example./'"),
     ):
-        for addresses in ("", f"--addr {closed},{node.url}", f"--addr {closed} --addr {node.url}"):
+        for addresses in ("", f"--addr {closed},{fake_node.url}", f"--addr {closed} --addr {fake_node.url}"):
             run(f"{line} {addresses}")
 
 
@@ -183,19 +183,19 @@ def test_error_lists_all_unreachable_addresses(closed):
     ("status", "error", "code", "request_count"),
     [(503, "no_leader", 4, 2), (503, "outcome_unknown", 5, 1), (404, "unknown_node", 3, 1)],
 )
-def test_failover_happens_only_after_a_definite_failure(status, error, code, request_count, node):
-    node.problem = (status, {"error": error, "reason": "the node's words"})
-    assert "the node's words" in run(f"cluster promote 2 --addr {node.url},{node.url}", code)
-    assert [request.method for request in node.requests].count("POST") == request_count
+def test_failover_happens_only_after_a_definite_failure(status, error, code, request_count, fake_node):
+    fake_node.problem = (status, {"error": error, "reason": "the node's words"})
+    assert "the node's words" in run(f"cluster promote 2 --addr {fake_node.url},{fake_node.url}", code)
+    assert [request.method for request in fake_node.requests].count("POST") == request_count
 
 
-def test_token_is_required_and_sent(node, monkeypatch):
-    node.token = "let-me-in-please"
+def test_token_is_required_and_sent(fake_node, monkeypatch):
+    fake_node.token = "let-me-in-please"
     assert "--token" in run("cluster status", 1)
-    run(f"cluster status --token {node.token}")
-    monkeypatch.setenv("ASPEN_ADMIN_TOKEN", node.token)
+    run(f"cluster status --token {fake_node.token}")
+    monkeypatch.setenv("ASPEN_ADMIN_TOKEN", fake_node.token)
     run("cluster status")
-    assert node.token not in run("cluster status --help")
+    assert fake_node.token not in run("cluster status --help")
 
 
 # --- invalid input ------------------------------------------------------------------------------
@@ -235,7 +235,7 @@ def test_usage_errors(closed):
         run(f"cluster status --addr {addr}", 2)
 
 
-def test_unexpected_exception_is_reported_without_a_traceback(node, monkeypatch, capsys):
+def test_unexpected_exception_is_reported_without_a_traceback(fake_node, monkeypatch, capsys):
     def stderr_after(failing: str, error: Exception) -> str:
         with monkeypatch.context() as patched:
             patched.setattr("sys.stdout", sys.stdout)  # the command replaces an unwritable stdout
@@ -245,7 +245,7 @@ def test_unexpected_exception_is_reported_without_a_traceback(node, monkeypatch,
         return capsys.readouterr().err
 
     monkeypatch.setattr("sys.argv", ["aspen", "peers"])
-    node.documents["/v1/peers"] = {}
+    fake_node.documents["/v1/peers"] = {}
     output = stderr_after("socket.getaddrinfo", ZeroDivisionError("token=abcdef"))
     assert "unexpected ZeroDivisionError" in output
     assert "Traceback" not in output
@@ -290,12 +290,12 @@ def test_aspen_node_has_all_documented_flags():
     assert [flag for flag in flags.split() if flag not in shown] == []
 
 
-def test_short_commands_import_no_heavy_modules(node):
+def test_short_commands_import_no_heavy_modules(fake_node):
     script = f"""
 import sys
 from aspen.cli.main import main
 for line in ("kv put k v --json", "kv get k", "kv scan", "cluster status --token t", "kv get k --help"):
-    sys.argv = ["aspen", *line.split(), "--addr", "{node.url.removeprefix("http://")},{node.url}"]
+    sys.argv = ["aspen", *line.split(), "--addr", "{fake_node.url.removeprefix("http://")},{fake_node.url}"]
     try:
         main()
     except SystemExit as end:

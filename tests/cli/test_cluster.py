@@ -49,13 +49,13 @@ def at_terminal(monkeypatch, capsys):
         ("transfer-leader db-2", {"node_id": 2} | LOOK),
     ],
 )
-def test_membership_commands_send_the_request_and_print_the_status(line, body, node):
+def test_membership_commands_send_the_request_and_print_the_status(line, body, fake_node):
     arguments = line.split()
-    result = aspen("cluster", *arguments, "--addr", node.url)
-    assert node.changes == [(arguments[0], body)]
+    result = aspen("cluster", *arguments, "--addr", fake_node.url)
+    assert fake_node.changes == [(arguments[0], body)]
     assert "leader is node 1" in result.stdout
     assert "voter, leader" in result.stdout
-    as_json = json.loads(aspen("cluster", *arguments, "--json", "--addr", node.url).stdout)
+    as_json = json.loads(aspen("cluster", *arguments, "--json", "--addr", fake_node.url).stdout)
     assert [member["node_id"] for member in as_json["members"]] == [1, 2, 3]
 
 
@@ -68,67 +68,67 @@ def test_membership_commands_send_the_request_and_print_the_status(line, body, n
         ("y" * 52, 2, "use the node ID; node 3 (db-3, 192.0.2.3:7300) is unreachable"),
     ],
 )
-def test_unknown_or_ambiguous_member_is_rejected(text, exit_code, says, node):
-    node.silent = {3}
-    aspen("cluster", "remove", text, "--yes", "--addr", node.url, code=exit_code, says=says)
-    assert node.changes == []
+def test_unknown_or_ambiguous_member_is_rejected(text, exit_code, says, fake_node):
+    fake_node.silent = {3}
+    aspen("cluster", "remove", text, "--yes", "--addr", fake_node.url, code=exit_code, says=says)
+    assert fake_node.changes == []
 
 
 @pytest.mark.parametrize("arguments", [["remove", "db-1"], ["change-membership", "2", "3"]])
-def test_removing_a_healthy_member_asks_if_another_is_unreachable(arguments, node, at_terminal):
-    command = ["cluster", *arguments, "--addr", node.url]
-    node.silent = {2}
+def test_removing_a_healthy_member_asks_if_another_is_unreachable(arguments, fake_node, at_terminal):
+    command = ["cluster", *arguments, "--addr", fake_node.url]
+    fake_node.silent = {2}
     warning = "node 1 (db-1, 192.0.2.1:7300) is healthy, node 2 (db-2, 192.0.2.2:7300) is unreachable."
     refused = aspen(*command, code=1, says=warning)
-    assert node.changes == []
+    assert fake_node.changes == []
     assert "--yes" in refused.stderr
-    assert (at_terminal(command, "\n")[0], node.changes) == (1, [])
+    assert (at_terminal(command, "\n")[0], fake_node.changes) == (1, [])
     code, prompt = at_terminal(command, "y\n")
-    assert (code, len(node.changes), warning in prompt) == (0, 1, True)
-    for node.silent in ({1, 2}, {1}):
+    assert (code, len(fake_node.changes), warning in prompt) == (0, 1, True)
+    for fake_node.silent in ({1, 2}, {1}):
         aspen(*command)
 
 
-def test_status_shows_a_disk_fault(node):
-    node.disk_faults = {2: "full"}
-    assert "disk-full" in aspen("cluster", "status", "--addr", node.url).stdout
+def test_status_shows_a_disk_fault(fake_node):
+    fake_node.disk_faults = {2: "full"}
+    assert "disk-full" in aspen("cluster", "status", "--addr", fake_node.url).stdout
 
 
-def test_removing_a_healthy_member_asks_if_another_has_a_disk_fault(node):
-    node.disk_faults = {2: "stalled"}
-    aspen("cluster", "remove", "1", "--addr", node.url, code=1, says="is unable to write to disk.")
-    aspen("cluster", "remove", "2", "--addr", node.url)
+def test_removing_a_healthy_member_asks_if_another_has_a_disk_fault(fake_node):
+    fake_node.disk_faults = {2: "stalled"}
+    aspen("cluster", "remove", "1", "--addr", fake_node.url, code=1, says="is unable to write to disk.")
+    aspen("cluster", "remove", "2", "--addr", fake_node.url)
 
 
-def test_status_shows_a_diverged_member(node):
-    node.diverged = {2}
-    assert "diverged" in aspen("cluster", "status", "--addr", node.url).stdout
+def test_status_shows_a_diverged_member(fake_node):
+    fake_node.diverged = {2}
+    assert "diverged" in aspen("cluster", "status", "--addr", fake_node.url).stdout
 
 
-def test_removing_a_healthy_member_asks_if_another_has_diverged(node):
-    node.diverged = {2}
-    aspen("cluster", "remove", "1", "--addr", node.url, code=1, says="is damaged.")
-    aspen("cluster", "remove", "2", "--addr", node.url)
+def test_removing_a_healthy_member_asks_if_another_has_diverged(fake_node):
+    fake_node.diverged = {2}
+    aspen("cluster", "remove", "1", "--addr", fake_node.url, code=1, says="is damaged.")
+    aspen("cluster", "remove", "2", "--addr", fake_node.url)
 
 
-def test_blocked_change_reports_the_reason(node):
-    node.refusals = ["the members are unchanged: node 2 is silent"]
-    result = aspen("cluster", "remove", "3", "--addr", node.url)
+def test_blocked_change_reports_the_reason(fake_node):
+    fake_node.refusals = ["the members are unchanged: node 2 is silent"]
+    result = aspen("cluster", "remove", "3", "--addr", fake_node.url)
     assert (result.exit_code, result.stderr) == (0, "waiting up to 29 s: node 2 (db-2) is silent\n")
-    assert sum(body["timeout_ms"] for _, body in node.changes) == CONTROL_MS
-    node.reset()
-    node.refusals = ["the members are unchanged: node 2 is silent"] * 2
+    assert sum(body["timeout_ms"] for _, body in fake_node.changes) == CONTROL_MS
+    fake_node.reset()
+    fake_node.refusals = ["the members are unchanged: node 2 is silent"] * 2
     says = "aspen: the members are unchanged: node 2 (db-2) is silent; "
     says += "the leader changed from node 1 (db-1) to node 2 (db-2)\n"
-    aspen("cluster", "remove", "3", "--addr", node.url, code=1, says=says)
+    aspen("cluster", "remove", "3", "--addr", fake_node.url, code=1, says=says)
 
 
-def test_wrong_usage_changes_nothing(node):
+def test_wrong_usage_changes_nothing(fake_node):
     members = ["add-learner", "add-learner 4", "add-learner four@key", "add-learner 4@not-a-key@h:1"]
     others = ["init --member 4@", "promote 0", "promote", "change-membership", "remove 1 --timeout -1"]
     for line in members + others:
-        aspen("cluster", *line.split(), "--addr", node.url, code=2)
-    assert node.changes == []
+        aspen("cluster", *line.split(), "--addr", fake_node.url, code=2)
+    assert fake_node.changes == []
 
 
 @pytest.mark.parametrize(
@@ -139,15 +139,18 @@ def test_wrong_usage_changes_nothing(node):
         (5, [(503, "outcome_unknown"), (500, "internal"), (0, "")]),
     ],
 )
-def test_exit_code_shows_whether_the_change_was_applied(exit_code, problems, node):
+def test_exit_code_shows_whether_the_change_was_applied(exit_code, problems, fake_node):
     for status, code in problems:
-        node.problem = (status, {"error": code, "reason": "so it is"} if status else "")
-        assert aspen("cluster", "promote", "4", "--addr", node.url, code=exit_code).stdout == "", code
+        fake_node.problem = (status, {"error": code, "reason": "so it is"} if status else "")
+        assert aspen("cluster", "promote", "4", "--addr", fake_node.url, code=exit_code).stdout == "", code
 
 
-def test_snapshot(node):
-    assert "from index 39" in aspen("cluster", "snapshot", "--addr", node.url).stdout
-    assert json.loads(aspen("cluster", "snapshot", "--json", "--addr", node.url).stdout)["first_index"] == 39
+def test_snapshot(fake_node):
+    assert "from index 39" in aspen("cluster", "snapshot", "--addr", fake_node.url).stdout
+    assert (
+        json.loads(aspen("cluster", "snapshot", "--json", "--addr", fake_node.url).stdout)["first_index"]
+        == 39
+    )
 
 
 def test_empty_ticket_is_reported():
@@ -155,29 +158,29 @@ def test_empty_ticket_is_reported():
 
 
 @pytest.mark.parametrize("columns", [40, 80, 120])
-def test_endpoint_id_is_never_truncated(columns, monkeypatch, at_terminal, node):
+def test_endpoint_id_is_never_truncated(columns, monkeypatch, at_terminal, fake_node):
     monkeypatch.setenv("COLUMNS", str(columns))
-    assert at_terminal(["cluster", "status", "--addr", node.url])[1].count("y" * 52) == 3
+    assert at_terminal(["cluster", "status", "--addr", fake_node.url])[1].count("y" * 52) == 3
 
 
 @pytest.mark.parametrize(
     ("states", "exit_code"),
     [(["alike", "alike"], 0), (["alike", "differs", "silent"], 1), (["alike", "silent"], 4)],
 )
-def test_check_reports_diverged_members(states, exit_code, node, monkeypatch):
+def test_check_reports_diverged_members(states, exit_code, fake_node, monkeypatch):
     monkeypatch.setattr("aspen.limits.HASH_CHECK_PROGRESS_MS", 50)
     monkeypatch.setattr("aspen.limits.HASH_CHECK_UNREACHABLE_TIMEOUT_MS", 90)
     members = [{"node_id": n, "state": each, "reached": each != "silent"} for n, each in enumerate(states, 1)]
     for member in members:
         member["hash"] = f"{member['node_id']:064x}" if member["reached"] else None
-    node.check = {"index": 77, "alike": set(states) == {"alike"}, "members": members}
-    result = aspen("cluster", "check", "--addr", node.url, code=exit_code)
+    fake_node.check = {"index": 77, "alike": set(states) == {"alike"}, "members": members}
+    result = aspen("cluster", "check", "--addr", fake_node.url, code=exit_code)
     assert "index 77" in result.stdout
     for state in states:
         assert state in result.stdout
-    as_json = aspen("cluster", "check", "--timeout", "2", "--json", "--addr", node.url, code=exit_code)
-    assert json.loads(as_json.stdout) == node.check
-    bodies = [body for _, body in node.changes]
+    as_json = aspen("cluster", "check", "--timeout", "2", "--json", "--addr", fake_node.url, code=exit_code)
+    assert json.loads(as_json.stdout) == fake_node.check
+    bodies = [body for _, body in fake_node.changes]
     assert max(body["timeout_ms"] for body in bodies) == 50
     if "silent" in states:  # the command polls briefly and reports progress
         assert {name: body[name] for body in bodies for name in body if name != "timeout_ms"} == {"index": 77}
@@ -205,9 +208,9 @@ def test_join_errors_map_to_exit_codes(closed, monkeypatch):
         ((409, {"error": "not_initialized", "reason": "no cluster"}), 1, "no cluster"),
     ],
 )
-def test_incomplete_backup_keeps_the_previous_file(node, tmp_path, answer, code, reason):
-    node.problem = answer
+def test_incomplete_backup_keeps_the_previous_file(fake_node, tmp_path, answer, code, reason):
+    fake_node.problem = answer
     (file := tmp_path / "aspen.backup").write_bytes(b"yesterday's")
-    aspen("cluster", "backup", file, "--addr", node.url, code=code, says=reason)
+    aspen("cluster", "backup", file, "--addr", fake_node.url, code=code, says=reason)
     assert file.read_bytes() == b"yesterday's"
     assert [path.name for path in tmp_path.iterdir()] == ["aspen.backup"]

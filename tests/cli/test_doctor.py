@@ -116,14 +116,14 @@ def test_unusable_data_directory(doctor, monkeypatch):
     assert re.search("problem data directory: .* → .*chown", doctor())
 
 
-def test_locked_data_directory(doctor, node):
+def test_locked_data_directory(doctor, fake_node):
     Path("node").mkdir()
     Path("node/lock").write_text("4711\n")
     with open("node/lock") as lock:
         fcntl.flock(lock, fcntl.LOCK_EX)
         assert_only(doctor(), "problem data directory: .*process 4711")
-        describe(node)
-        assert "ok data directory" in doctor(BASE_CONFIG, "--addr", node.url)
+        describe(fake_node)
+        assert "ok data directory" in doctor(BASE_CONFIG, "--addr", fake_node.url)
     assert "ok data directory" in doctor()
 
 
@@ -166,9 +166,9 @@ def outside(doctor):
     return run
 
 
-def test_reachable_services(outside, node, host_name):
-    node.problem = (400, "")
-    report = outside(enable_pkarr=True, pkarr_relay_url=f"{node.url}/pkarr", bootstrap_nodes=[host_name])
+def test_reachable_services(outside, fake_node, host_name):
+    fake_node.problem = (400, "")
+    report = outside(enable_pkarr=True, pkarr_relay_url=f"{fake_node.url}/pkarr", bootstrap_nodes=[host_name])
     assert re.fullmatch("ok pkarr relay: .*\nok names: .*\n", report)
 
 
@@ -182,8 +182,8 @@ def test_unreachable_services(outside, closed, monkeypatch):
     assert_only(outside(bootstrap_nodes=["no-such-host.invalid"]), "warning names:")
 
 
-def test_services_with_bad_responses(outside, node, monkeypatch):
-    assert_only(outside(relay_url=node.url), "problem relay: .*is not a relay")
+def test_services_with_bad_responses(outside, fake_node, monkeypatch):
+    assert_only(outside(relay_url=fake_node.url), "problem relay: .*is not a relay")
     monkeypatch.setattr("time.time", lambda: 86_400.0)
     date_of = partial(formatdate, usegmt=True)
     most_s = GOSSIP_MAX_SKEW_MS // 1_000
@@ -194,9 +194,9 @@ def test_services_with_bad_responses(outside, node, monkeypatch):
         (404, date_of(86_399 - most_s), f"problem clock: .* {most_s + 1} s ahead of the clock of.* → .*NTP"),
         (404, date_of(90_000), "problem clock: .* 3600 s behind the clock of.* → .*NTP"),
     ):
-        node.problem = (status, "")
-        node.headers = {"Date": date}
-        assert_only(outside(enable_pkarr=True, pkarr_relay_url=node.url), says)
+        fake_node.problem = (status, "")
+        fake_node.headers = {"Date": date}
+        assert_only(outside(enable_pkarr=True, pkarr_relay_url=fake_node.url), says)
 
 
 def test_nat_relay_must_accept_the_cluster_secret(doctor, tmp_path):
@@ -222,10 +222,10 @@ def describe(node, status=(), peers=(), **health: str) -> None:
     node.documents = {"/v1/cluster/status": status, "/v1/peers": peers, "/health": {"checks": checks}}
 
 
-def test_node_problems_are_reported(doctor, node):
+def test_node_problems_are_reported(doctor, fake_node):
     def node_report(*overrides, **more) -> str:
-        describe(node, *overrides, **more)
-        return doctor(None, "--addr", node.url).rpartition(" configuration: ")[2].partition("\n")[2]
+        describe(fake_node, *overrides, **more)
+        return doctor(None, "--addr", fake_node.url).rpartition(" configuration: ")[2].partition("\n")[2]
 
     healthy = node_report(disk="healthy")
     assert all(line.startswith("ok ") for line in healthy.splitlines())
@@ -250,14 +250,14 @@ def test_node_problems_are_reported(doctor, node):
         assert_only(report, says)
 
 
-def test_ports_of_a_running_node_conflict_only_with_another_identity(doctor, node, monkeypatch):
+def test_ports_of_a_running_node_conflict_only_with_another_identity(doctor, fake_node, monkeypatch):
     identity = Identity.load_or_create(Path("node/identity.key"))
-    describe(node)
-    monkeypatch.setenv("ASPEN_HTTP_ADDR", node.url.removeprefix("http://"))
+    describe(fake_node)
+    monkeypatch.setenv("ASPEN_HTTP_ADDR", fake_node.url.removeprefix("http://"))
     unnamed = doctor(None)
     assert "skipped this machine" in unnamed
     assert "problem" not in unnamed
     monkeypatch.setenv("ASPEN_DATA_DIR", "node")
     assert {"node", "ports"} <= set(re.findall("^problem (.+?):", doctor(None), re.M))
-    describe(node, {"endpoint_id": identity.z32, "members": []})
+    describe(fake_node, {"endpoint_id": identity.z32, "members": []})
     assert failures(doctor()) == []

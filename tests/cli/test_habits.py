@@ -57,24 +57,24 @@ def test_help_command(line, same_as):
         "kv get -addr={url} -- k",
     ],
 )
-def test_option_spellings_and_positions(node, line):
-    node.kv[b"k"] = b"value"
-    assert run(line.format(url=node.url)).stdout == "value\n"
+def test_option_spellings_and_positions(fake_node, line):
+    fake_node.kv[b"k"] = b"value"
+    assert run(line.format(url=fake_node.url)).stdout == "value\n"
 
 
-def test_json_may_precede_the_command(node):
-    assert run(f"--json --addr {node.url} cluster status").stdout.startswith("{")
+def test_json_may_precede_the_command(fake_node):
+    assert run(f"--json --addr {fake_node.url} cluster status").stdout.startswith("{")
 
 
 @pytest.mark.parametrize("value", ["-h", "-json", "--addr", "help"])
-def test_words_after_two_dashes_are_values(node, value):
-    run(f"--addr {node.url} kv put -- k {value}")
-    assert node.kv[b"k"] == value.encode()
+def test_words_after_two_dashes_are_values(fake_node, value):
+    run(f"--addr {fake_node.url} kv put -- k {value}")
+    assert fake_node.kv[b"k"] == value.encode()
 
 
-def test_option_value_may_look_like_an_option(node):
-    node.kv[b"k"] = b"value"
-    assert run(f"kv get k --addr {node.url} --token -h").stdout == "value\n"
+def test_option_value_may_look_like_an_option(fake_node):
+    fake_node.kv[b"k"] = b"value"
+    assert run(f"kv get k --addr {fake_node.url} --token -h").stdout == "value\n"
 
 
 # --- hints --------------------------------------------------------------------------------------

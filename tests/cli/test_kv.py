@@ -70,23 +70,23 @@ def test_invalid_input_is_rejected(kv, tmp_path):
     assert kv("get", "k").stdout == "v\n"
 
 
-def test_failover_after_a_definite_failure(kv, addr, node):
+def test_failover_after_a_definite_failure(kv, addr, fake_node):
     one_dead = ("--addr", "http://127.0.0.1:1", "--addr", addr)
     assert kv("put", "k", "1", *one_dead).output.startswith("stored at revision ")
     assert kv("get", "k", "--addr", f"http://127.0.0.1:1, {addr}").output == "1\n"
-    node.problem = (503, {"error": "no_leader", "reason": "no leader is known"})
-    both = ("--addr", f"{node.url},{addr}")
+    fake_node.problem = (503, {"error": "no_leader", "reason": "no leader is known"})
+    both = ("--addr", f"{fake_node.url},{addr}")
     assert kv("incr", "k", *both).output == "2\n"
     assert kv("scan", "--count", *both).output == "1\n"
     lease = kv("lease", "grant", "60", *both).output.strip()
     kv("lease", "revoke", lease, *both)
-    assert len(node.requests) == 4
-    kv("get", "k", "--addr", node.url, code=Exit.UNAVAILABLE)
+    assert len(fake_node.requests) == 4
+    kv("get", "k", "--addr", fake_node.url, code=Exit.UNAVAILABLE)
 
 
-def test_no_failover_after_an_unknown_outcome(kv, addr, node):
-    both = ("--addr", node.url, "--addr", addr)
-    node.problem = (0, "")  # the node closes the connection, so the outcome is unknown
+def test_no_failover_after_an_unknown_outcome(kv, addr, fake_node):
+    both = ("--addr", fake_node.url, "--addr", addr)
+    fake_node.problem = (0, "")  # the node closes the connection, so the outcome is unknown
     for write in (("put", "k", "1"), ("incr", "k"), ("delete", "k"), ("delete", "--prefix", "k")):
         kv(*write, *both, code=Exit.OUTCOME_UNKNOWN)
     kv("lease", "grant", "60", *both, code=Exit.OUTCOME_UNKNOWN)

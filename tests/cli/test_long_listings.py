@@ -18,12 +18,12 @@ LISTS = (("kv", "scan", "--all"), ("zone", "list"), ("record", "list", "a.test")
 
 
 @pytest.fixture
-def full(node):
+def full(fake_node):
     """Return a node with ten keys, ten zones and ten records, which it serves two to a page."""
-    node.kv.update({b"k%d" % n: b"v%d" % n for n in range(10)})
-    node.zones.extend(f"z{n}.test." for n in range(10))
-    node.page_size = 2
-    return node
+    fake_node.kv.update({b"k%d" % n: b"v%d" % n for n in range(10)})
+    fake_node.zones.extend(f"z{n}.test." for n in range(10))
+    fake_node.page_size = 2
+    return fake_node
 
 
 def before_each_request(action: Callable[[], None], monkeypatch: pytest.MonkeyPatch) -> None:
@@ -77,16 +77,16 @@ def lose_after(node: Any, requests: int, monkeypatch: pytest.MonkeyPatch) -> Non
 
 
 @pytest.mark.parametrize("words", ["kv scan --all --json", "kv scan", "kv export -"])
-def test_broken_pipe_exits_silently(words, node):
-    node.kv.update({b"k%d" % n: b"v" * 1_000 for n in range(1_000)})  # more than the pipe buffer
-    command = [sys.executable, "-m", "aspen.cli.main", *words.split(), "--addr", node.url]
+def test_broken_pipe_exits_silently(words, fake_node):
+    fake_node.kv.update({b"k%d" % n: b"v" * 1_000 for n in range(1_000)})  # more than the pipe buffer
+    command = [sys.executable, "-m", "aspen.cli.main", *words.split(), "--addr", fake_node.url]
     with subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.PIPE) as process:
         process.stdout.read(1)
         process.stdout.close()
         assert (process.stderr.read(), process.wait()) == (b"", Exit.FAILED)
 
 
-def test_oversized_input_gives_a_short_error(node):
+def test_oversized_input_gives_a_short_error(fake_node):
     too_long = b" " * KV_JSON_BYTES + b"{}"
     longer = f"longer than {KV_JSON_BYTES} bytes"
     for command, stdin, says in (
@@ -101,6 +101,6 @@ def test_oversized_input_gives_a_short_error(node):
         ("cluster join -", b"\xff", "not UTF-8"),
         ("zone key add k --secret-stdin", b"a" * 1_000_000, "standard input is longer than"),
     ):
-        where = () if "join" in command else ("--addr", node.url)
+        where = () if "join" in command else ("--addr", fake_node.url)
         assert len(aspen(*command.split(), *where, code=Exit.USAGE, says=says, stdin=stdin).stderr) < 500
-    assert not node.requests
+    assert not fake_node.requests

@@ -37,53 +37,56 @@ def stored(node) -> SignedPacket:
     return SignedPacket.parse(KEY, node.packets[Z32])
 
 
-def test_publish_normalizes_names_and_delete_publishes_no_records(node):
+def test_publish_normalizes_names_and_delete_publishes_no_records(fake_node):
     records = ("bücher A 192.0.2.1", "www 1h IN CNAME shop.example.org", "a.b CNAME bücher")
-    result = pkarr("publish", *records, "--ttl", "5m", "--addr", node.url)
+    result = pkarr("publish", *records, "--ttl", "5m", "--addr", fake_node.url)
     assert f" xn--bcher-kva.{Z32}.example.test A" in result.stdout
     assert "shop.example.org is read as shop.example.org." in result.stderr
-    before = stored(node)
+    before = stored(fake_node)
     assert format_message(before.message) == [
         f"xn--bcher-kva.{Z32}.\t300\tIN\tA\t192.0.2.1",
         f"www.{Z32}.\t3600\tIN\tCNAME\tshop.example.org.",
         f"a.b.{Z32}.\t300\tIN\tCNAME\txn--bcher-kva.{Z32}.",
     ]
-    pkarr("resolve", KEY.hex(), "--addr", node.url)  # hexadecimal keys are accepted too
-    pkarr("resolve", "f" * 63, "--addr", node.url, code=2)
-    assert pkarr("delete", "--addr", node.url).stdout == f"deleted all records of {Z32}\n"
-    assert (stored(node).message, stored(node).more_recent_than(before)) == (build_message(KEY, []), True)
-    assert json.loads(pkarr("delete", "--addr", node.url, "--json").stdout)["deleted"] is True
+    pkarr("resolve", KEY.hex(), "--addr", fake_node.url)  # hexadecimal keys are accepted too
+    pkarr("resolve", "f" * 63, "--addr", fake_node.url, code=2)
+    assert pkarr("delete", "--addr", fake_node.url).stdout == f"deleted all records of {Z32}\n"
+    assert (stored(fake_node).message, stored(fake_node).more_recent_than(before)) == (
+        build_message(KEY, []),
+        True,
+    )
+    assert json.loads(pkarr("delete", "--addr", fake_node.url, "--json").stdout)["deleted"] is True
 
 
-def test_key_file_is_private_and_delete_creates_none(node, tmp_path):
+def test_key_file_is_private_and_delete_creates_none(fake_node, tmp_path):
     before = os.umask(0)
     try:
         aspen("pkarr", "keygen", str(tmp_path / "a.key"))
         aspen("pkarr", "publish", "--key", str(tmp_path / "b.key"), RECORD, "--out", str(tmp_path / "packet"))
     finally:
         os.umask(before)
-    aspen("pkarr", "delete", "--key", tmp_path / "c.key", "--addr", node.url, code=2)
+    aspen("pkarr", "delete", "--key", tmp_path / "c.key", "--addr", fake_node.url, code=2)
     modes = {file.name: file.stat().st_mode & 0o7777 for file in tmp_path.glob("*.key")}
     assert modes == {"a.key": 0o600, "b.key": 0o600}
 
 
 @pytest.mark.parametrize(("at_relay", "drops_older"), [(False, False), (True, False), (True, True)])
 @pytest.mark.parametrize("command", [("publish", "@ A 192.0.2.9"), ("delete",)])
-def test_packet_with_a_future_timestamp_is_superseded(node, command, at_relay, drops_older):
+def test_packet_with_a_future_timestamp_is_superseded(fake_node, command, at_relay, drops_older):
     ahead = packet(later_us=time.time_ns() // 1_000 + 240_000_000 - NOW_US)
-    node.drops_older = drops_older
-    node.packets[Z32] = ahead.payload
-    where = ("--relay", f"{node.url}/pkarr") if at_relay else ("--addr", node.url)
+    fake_node.drops_older = drops_older
+    fake_node.packets[Z32] = ahead.payload
+    where = ("--relay", f"{fake_node.url}/pkarr") if at_relay else ("--addr", fake_node.url)
     output = json.loads(pkarr(*command, *where, "--json").stdout)
-    assert stored(node).message == build_message(KEY, command[1:])
-    assert output["timestamp_us"] == stored(node).timestamp_us == ahead.timestamp_us + 1
+    assert stored(fake_node).message == build_message(KEY, command[1:])
+    assert output["timestamp_us"] == stored(fake_node).timestamp_us == ahead.timestamp_us + 1
 
 
-def test_far_future_timestamp_reports_the_wait(node):
+def test_far_future_timestamp_reports_the_wait(fake_node):
     now_us = time.time_ns() // 1_000
-    node.packets[Z32] = packet(later_us=now_us + 3_600_000_000 - NOW_US).payload
-    node.latest_us = now_us + 300_000_000
-    output = pkarr("publish", RECORD, "--addr", node.url, code=1).stderr
+    fake_node.packets[Z32] = packet(later_us=now_us + 3_600_000_000 - NOW_US).payload
+    fake_node.latest_us = now_us + 300_000_000
+    output = pkarr("publish", RECORD, "--addr", fake_node.url, code=1).stderr
     assert (
         3_000
         < int(re.search(r"dated (\d+) seconds in the future: try again after that time", output)[1])
@@ -91,8 +94,8 @@ def test_far_future_timestamp_reports_the_wait(node):
     )
 
 
-def test_unreachable_or_dishonest_pkarr_relay(node, closed):
-    url = f"{node.url}/pkarr"
+def test_unreachable_or_dishonest_pkarr_relay(fake_node, closed):
+    url = f"{fake_node.url}/pkarr"
     pkarr("resolve", Z32, "--relay", url, code=3)
     assert pkarr("publish", RECORD, "--relay", url).stdout == f"{Z32}\n{url}: published\n"
     source, *records = pkarr("resolve", f"https://www.{Z32.upper()}/", "--relay", url).stdout.splitlines()
@@ -105,7 +108,7 @@ def test_unreachable_or_dishonest_pkarr_relay(node, closed):
     assert "didn't respond" in places[1]["reason"]
     pkarr("resolve", Z32, "--relay", url, *unreachable, says="didn't respond")
     pkarr("resolve", Z32, *unreachable, code=4)
-    node.packets[Z32] = packet(by=BOB).payload
+    fake_node.packets[Z32] = packet(by=BOB).payload
     assert "signature" in pkarr("resolve", Z32, "--relay", url, code=4).stderr
 
 
@@ -151,7 +154,7 @@ def names():
         yield server_state
 
 
-def test_dns_result_is_unverified_and_a_signed_packet_takes_precedence(node, names):
+def test_dns_result_is_unverified_and_a_signed_packet_takes_precedence(fake_node, names):
     resolve = ("resolve", Z32, "--dns", names.address, "--origin")
     pkarr(*resolve, "keys.test", code=3)
     names.texts = ["addr=192.0.2.1:7300", "relay=https://relay.example./", "unknown=1", "addr=nonsense"]
@@ -160,8 +163,8 @@ def test_dns_result_is_unverified_and_a_signed_packet_takes_precedence(node, nam
         assert ("not verified" in source, records) == (True, [f'_iroh TXT "{names.texts[1]}"', RECORD])
     output = json.loads(pkarr(*resolve, "keys.test", "--json").stdout)
     assert (output["verified"], output["source"]) == (False, "dns:keys.test")
-    node.packets[Z32] = packet('_iroh TXT "addr=192.0.2.99:1"').payload
-    output = json.loads(pkarr(*resolve, "keys.test", "--relay", f"{node.url}/pkarr", "--json").stdout)
+    fake_node.packets[Z32] = packet('_iroh TXT "addr=192.0.2.99:1"').payload
+    output = json.loads(pkarr(*resolve, "keys.test", "--relay", f"{fake_node.url}/pkarr", "--json").stdout)
     assert (output["verified"], "192.0.2.99" in output["records"][0]) == (True, True)
 
 

@@ -55,10 +55,10 @@ async def test_profile_stops_with_the_node(tmp_path, monkeypatch):
     await asyncio.wait_for(asyncio.get_running_loop().shutdown_default_executor(), 30)
 
 
-def test_flame_graph_geometry(node, tmp_path):
+def test_flame_graph_geometry(fake_node, tmp_path):
     stacks = {"a:run;b:<left>": 3, "a:run;c:right": 1}
-    node.documents[PROFILE] = {"stacks": stacks, "samples": 4, "seconds": 1}
-    aspen("cluster", "profile", "--flame", f"{tmp_path}/a.svg", "--json", "--addr", node.url)
+    fake_node.documents[PROFILE] = {"stacks": stacks, "samples": 4, "seconds": 1}
+    aspen("cluster", "profile", "--flame", f"{tmp_path}/a.svg", "--json", "--addr", fake_node.url)
     groups = ET.parse(tmp_path / "a.svg").findall(".//{*}g")
     bars = {bar.findtext("{*}title").partition(": ")[0]: bar.find("{*}rect") for bar in groups}
     places = {name: [float(bar.get(each)) for each in ("x", "y", "width")] for name, bar in bars.items()}

@@ -34,7 +34,7 @@ def table(line="service list web"):
 
 
 @pytest.fixture(autouse=True)
-def _node(tmp_path_factory, monkeypatch, empty_folder_and_environment):
+def _check_node(tmp_path_factory, monkeypatch, empty_folder_and_environment):
     with capture_logs(), node_in_thread(tmp_path_factory.mktemp("node"), check_local=True) as thread:
         thread.run(level_raised(thread.node))
         monkeypatch.setenv("ASPEN_ADDR", url_of(thread.node))

@@ -47,15 +47,15 @@ def list_zones(node, rows: list[tuple[str, str, str]]) -> list[str]:
     width=st.sampled_from((10, 25, 40, 80, 132)),
     encoding=st.sampled_from(("utf-8", "ascii")),
 )
-def test_output_matches_rich(node, title, rows, **output):
+def test_output_matches_rich(fake_node, title, rows, **output):
     if title is None:
-        arguments = list_zones(node, rows)
+        arguments = list_zones(fake_node, rows)
         columns = ("zone", "serial", "records", "")
     else:
         zone = {"serial": 1, "records": 2, "signed": "no"}
         of_zone = {name: value for name, value, _ in rows}
-        node.documents[f"/v1/zones/{title}"] = zone | {"name": title, "settings": of_zone}
-        arguments = ["zone", "show", title, "--addr", node.url]
+        fake_node.documents[f"/v1/zones/{title}"] = zone | {"name": title, "settings": of_zone}
+        arguments = ["zone", "show", title, "--addr", fake_node.url]
         columns = ("setting", "value")
         rows = [*zone.items(), *of_zone.items()]
     columns = [Column(name, overflow="fold") for name in columns]
@@ -65,26 +65,26 @@ def test_output_matches_rich(node, title, rows, **output):
     assert printed(*arguments, **output) == printed(table=table, **output)
 
 
-def test_pipe_gets_tab_separated_lines(node):
+def test_pipe_gets_tab_separated_lines(fake_node):
     rows = [("a.example.", "1", "many words " * 30 + "end"), ("tab\there", "", "2")]
-    lines = aspen(*list_zones(node, rows)).stdout.splitlines()
+    lines = aspen(*list_zones(fake_node, rows)).stdout.splitlines()
     assert lines == ["zone\tserial\trecords", "\t".join(rows[0]), "tab\\there\t\t2"]
 
 
-def test_pipe_gets_only_the_header_of_an_empty_table(node):
-    assert aspen(*list_zones(node, [])).stdout == "zone\tserial\trecords\n"
+def test_pipe_gets_only_the_header_of_an_empty_table(fake_node):
+    assert aspen(*list_zones(fake_node, [])).stdout == "zone\tserial\trecords\n"
 
 
-def test_column_without_room_is_empty(node):
+def test_column_without_room_is_empty(fake_node):
     zone = {"name": "", "serial": "", "records": "", "settings": {"enabled": False}}
-    node.documents["/v1/zones"] = {"zones": [zone], "more": False}
-    assert printed("zone", "list", "--addr", node.url, width=10).split()[-8:] == [*"disabled"]
+    fake_node.documents["/v1/zones"] = {"zones": [zone], "more": False}
+    assert printed("zone", "list", "--addr", fake_node.url, width=10).split()[-8:] == [*"disabled"]
 
 
-def test_rich_is_not_called_per_row(node, monkeypatch):
+def test_rich_is_not_called_per_row(fake_node, monkeypatch):
     set_limit(monkeypatch, "TABLE_BATCH_ROWS", 7)
     rows = [(f"z{n}.example.", str(n), "v" * 250) for n in range(1_000)]
     with patch.object(Text, "__init__", autospec=True, side_effect=Text.__init__) as made:
-        lines = printed(*list_zones(node, rows), width=200).splitlines()
+        lines = printed(*list_zones(fake_node, rows), width=200).splitlines()
     assert [line.split()[:2] for line in lines if "example" in line] == [[zone, n] for zone, n, _ in rows]
     assert made.call_count < 100

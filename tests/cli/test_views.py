@@ -210,7 +210,7 @@ def test_mistakes_get_specific_errors(variant):
 @pytest.mark.parametrize(
     "line", ["view list", "record get www.example.com..internal", "dig example.com --as 10.0.0.7"]
 )
-def test_node_without_views_is_named_as_the_cause(node, line):
-    node.documents["/openapi.json"] = {"paths": {}}
-    node.problem = (422, {"error": "rule_broken", "reason": "the name has an empty label"})
-    sh(f"{line} --addr {node.url}", 1, "has no views: upgrade all members")
+def test_node_without_views_is_named_as_the_cause(fake_node, line):
+    fake_node.documents["/openapi.json"] = {"paths": {}}
+    fake_node.problem = (422, {"error": "rule_broken", "reason": "the name has an empty label"})
+    sh(f"{line} --addr {fake_node.url}", 1, "has no views: upgrade all members")

@@ -17,62 +17,62 @@ from aspen.discovery.core.bootstrap import (
 from aspen.discovery.core.gossip import Peer
 from aspen.errors import InputError
 from aspen.limits import BOOTSTRAP_CONTACTS, BOOTSTRAP_MAX_BALLOT, HOST_CHARS, RAFT_MEMBERS, RAFT_NODE_ID
-from tests.support.discovery.bootstrap_world import World, key_of
+from tests.support.discovery.bootstrap_world import BootstrapSimulation, key_of
 from tests.support.tiers import seeds
 
 
 @pytest.mark.parametrize("size", [1, 2, 3, 5])
 def test_bootstrap_takes_seconds_on_a_healthy_network(size):
-    world = World(seed=size, count=size, size=size)
-    world.run(8_000)
-    assert world.all_joined
-    (bootstrapper,) = (machine for machine in world.machines.values() if machine.founded)
-    assert bootstrapper.endpoint_id == min(world.machines)
+    sim = BootstrapSimulation(seed=size, count=size, size=size)
+    sim.run(8_000)
+    assert sim.all_joined
+    (bootstrapper,) = (machine for machine in sim.machines.values() if machine.founded)
+    assert bootstrapper.endpoint_id == min(sim.machines)
     seats = bootstrapper.decided or ()
-    assert [seat.endpoint_id for seat in seats] == sorted(world.machines)
+    assert [seat.endpoint_id for seat in seats] == sorted(sim.machines)
     assert [seat.node_id for seat in seats] == list(range(1, size + 1))
 
 
 @pytest.mark.parametrize("dead_contacts", [BOOTSTRAP_CONTACTS, 70, 500])
 def test_bootstrap_succeeds_despite_many_dead_contacts(dead_contacts):
-    world = World(seed=6, count=6, size=6, dead_contacts=dead_contacts)
-    world.run(30_000)
-    assert world.all_joined
+    sim = BootstrapSimulation(seed=6, count=6, size=6, dead_contacts=dead_contacts)
+    sim.run(30_000)
+    assert sim.all_joined
 
 
-def run_with_faults(seed: int, core_factory=BootstrapCore) -> World:
+def run_with_faults(seed: int, core_factory=BootstrapCore) -> BootstrapSimulation:
     """Inject loss, delays, duplicates, crashes and partitions for a minute, then heal the network."""
     size = 2 + seed % 4
     machines = size + (seed // 4) % size  # Too few for two clusters.
     spread_ms = 2_000 if seed % 3 else 10_000
     loss = (0.0, 0.1, 0.3, 0.5)[seed % 7 % 4]
-    world = World(
+    sim = BootstrapSimulation(
         seed, machines, size, loss=loss, delay_ms=50, spread_ms=spread_ms, core_factory=core_factory
     )
     for _ in range(40):
-        if world.all_joined:
-            return world
-        if world.rng.random() < 0.3:
-            world.partition = set(world.rng.sample(sorted(world.machines), world.rng.randrange(machines)))
-        world.run(1_500)
-        waiting = [machine for machine in world.machines.values() if machine.process and not machine.joined]
-        if world.rng.random() < 0.4 and waiting:
-            world.crash(world.rng.choice(waiting), world.rng.randrange(5_000))
-    world.loss = 0.0
-    world.delay_ms = 5
-    world.partition = set()
+        if sim.all_joined:
+            return sim
+        if sim.rng.random() < 0.3:
+            sim.partition = set(sim.rng.sample(sorted(sim.machines), sim.rng.randrange(machines)))
+        sim.run(1_500)
+        waiting = [machine for machine in sim.machines.values() if machine.process and not machine.joined]
+        if sim.rng.random() < 0.4 and waiting:
+            sim.crash(sim.rng.choice(waiting), sim.rng.randrange(5_000))
+    sim.loss = 0.0
+    sim.delay_ms = 5
+    sim.partition = set()
     for _ in range(60):
-        world.run(1_000)
-        if world.all_joined:
+        sim.run(1_000)
+        if sim.all_joined:
             break
-    return world
+    return sim
 
 
 @pytest.mark.parametrize("seed", seeds(80))
 def test_exactly_one_cluster_forms_under_faults(seed):
-    world = run_with_faults(seed)
-    assert len(world.founded) == 1
-    assert world.all_joined
+    sim = run_with_faults(seed)
+    assert len(sim.founded) == 1
+    assert sim.all_joined
 
 
 class AcceptsAnyWithdrawal(BootstrapCore):

@@ -35,7 +35,7 @@ def announcement(**changes: Any) -> gossip.Announcement:
     return msgspec.structs.replace(unsigned, **changes)
 
 
-class Node:
+class Gossiper:
     """One node with two peers, one of which sends it messages."""
 
     def __init__(self) -> None:
@@ -82,34 +82,34 @@ class Node:
 
 
 @pytest.fixture
-def node():
-    return Node()
+def gossiper():
+    return Gossiper()
 
 
-def test_messages_are_counted_by_kind(node):
-    sent = node.core.sent.copy()
-    node.receive_announcement()
-    answers = node.deliver(IHave((b"i" * 16,)))
-    assert node.core.received == {Neighbour: 2, Gossip: 1, IHave: 1}
-    assert node.core.sent - sent == Counter(type(message) for _, message in answers) == {Graft: 1}
+def test_messages_are_counted_by_kind(gossiper):
+    sent = gossiper.core.sent.copy()
+    gossiper.receive_announcement()
+    answers = gossiper.deliver(IHave((b"i" * 16,)))
+    assert gossiper.core.received == {Neighbour: 2, Gossip: 1, IHave: 1}
+    assert gossiper.core.sent - sent == Counter(type(message) for _, message in answers) == {Graft: 1}
     assert set(gossip.KINDS) == set(get_args(gossip.GossipMessage))
 
 
-def test_accepted_announcement_is_stored_and_forwarded_while_recent(node):
-    node.receive_announcement()
-    assert node.core.known[AUTHOR].announcement == announcement()
-    assert gossip.AnnouncementReceived(announcement()) in node.core.events()
-    assert node.offers(START_MS + limits.GOSSIP_RECENT_MS) == {announcement()}
-    assert node.offers(START_MS + limits.GOSSIP_RECENT_MS + 1) == set()
-    assert AUTHOR in node.core.known
+def test_accepted_announcement_is_stored_and_forwarded_while_recent(gossiper):
+    gossiper.receive_announcement()
+    assert gossiper.core.known[AUTHOR].announcement == announcement()
+    assert gossip.AnnouncementReceived(announcement()) in gossiper.core.events()
+    assert gossiper.offers(START_MS + limits.GOSSIP_RECENT_MS) == {announcement()}
+    assert gossiper.offers(START_MS + limits.GOSSIP_RECENT_MS + 1) == set()
+    assert AUTHOR in gossiper.core.known
 
 
-def test_only_unseen_messages_are_requested(node):
-    node.receive_payload(b"not an announcement")
+def test_only_unseen_messages_are_requested(gossiper):
+    gossiper.receive_payload(b"not an announcement")
     seen = gossip.message_id(b"not an announcement")
     other = b"i" * 16
-    assert node.deliver(IHave((seen, other))) == [(SENDER, Graft((other,)))]
-    assert node.deliver(IHave((seen,))) == []
+    assert gossiper.deliver(IHave((seen, other))) == [(SENDER, Graft((other,)))]
+    assert gossiper.deliver(IHave((seen,))) == []
 
 
 @pytest.mark.parametrize(
@@ -123,16 +123,16 @@ def test_only_unseen_messages_are_requested(node):
         ({"signer": SENDER}, "signature"),
     ],
 )
-def test_rejected_announcement_is_not_forwarded(node, changes, reason):
-    node.receive_announcement(**changes)
-    assert node.core.refused == {reason: 1}
-    assert not node.core.known
-    assert not node.core.events()
-    assert not node.offers()
+def test_rejected_announcement_is_not_forwarded(gossiper, changes, reason):
+    gossiper.receive_announcement(**changes)
+    assert gossiper.core.refused == {reason: 1}
+    assert not gossiper.core.known
+    assert not gossiper.core.events()
+    assert not gossiper.offers()
 
 
 def test_both_topics_are_accepted_during_secret_rotation():
-    node = Node()
+    node = Gossiper()
     new_topic = b"y" * 32
     node.topics = [TOPIC, new_topic]
     node.receive_announcement(topic=new_topic)
@@ -144,59 +144,59 @@ def test_both_topics_are_accepted_during_secret_rotation():
     assert node.core.refused == {"topic": 1}
 
 
-def test_unassigned_ids_are_accepted_and_replays_are_ignored(node):
-    node.receive_announcement(timestamp_us=NOW_US + 2, node_id=12)
-    node.receive_announcement(endpoint_id=endpoint_id_of(8), node_id=0)
-    assert set(node.core.known) == {AUTHOR, endpoint_id_of(8)}
+def test_unassigned_ids_are_accepted_and_replays_are_ignored(gossiper):
+    gossiper.receive_announcement(timestamp_us=NOW_US + 2, node_id=12)
+    gossiper.receive_announcement(endpoint_id=endpoint_id_of(8), node_id=0)
+    assert set(gossiper.core.known) == {AUTHOR, endpoint_id_of(8)}
     for older in (NOW_US + 2, NOW_US + 1):
-        node.receive_announcement(timestamp_us=older, addresses=(("203.0.113.1", 1),))
-    assert node.core.refused == {"replayed": 2}
-    assert node.core.known[AUTHOR].announcement.addresses == (("10.0.0.3", 7_300),)
+        gossiper.receive_announcement(timestamp_us=older, addresses=(("203.0.113.1", 1),))
+    assert gossiper.core.refused == {"replayed": 2}
+    assert gossiper.core.known[AUTHOR].announcement.addresses == (("10.0.0.3", 7_300),)
 
 
-def test_a_flooding_author_drains_its_own_budget_first(node):
+def test_a_flooding_author_drains_its_own_budget_first(gossiper):
     for count in range(3 * limits.GOSSIP_AUTHOR_PER_MINUTE):
-        node.receive_announcement(timestamp_us=NOW_US + count)
-    assert node.core.refused == {"peer_rate": 2 * limits.GOSSIP_AUTHOR_PER_MINUTE}
-    node.receive_announcement(endpoint_id=endpoint_id_of(8), node_id=8)
-    assert endpoint_id_of(8) in node.core.known
+        gossiper.receive_announcement(timestamp_us=NOW_US + count)
+    assert gossiper.core.refused == {"peer_rate": 2 * limits.GOSSIP_AUTHOR_PER_MINUTE}
+    gossiper.receive_announcement(endpoint_id=endpoint_id_of(8), node_id=8)
+    assert endpoint_id_of(8) in gossiper.core.known
 
 
-def test_global_rate_limit_applies_across_authors(node):
-    node.receive_announcement()
+def test_global_rate_limit_applies_across_authors(gossiper):
+    gossiper.receive_announcement()
     for count in range(limits.GOSSIP_TOTAL_PER_MINUTE + 9):
-        node.receive_announcement(endpoint_id=endpoint_id_of(100 + count), node_id=0)
-    assert node.core.refused == {"rate": 10}
-    assert AUTHOR in node.core.known
-    node.receive_announcement(START_MS + 1_000, timestamp_us=NOW_US + 1)
-    assert node.core.refused == {"rate": 10}
+        gossiper.receive_announcement(endpoint_id=endpoint_id_of(100 + count), node_id=0)
+    assert gossiper.core.refused == {"rate": 10}
+    assert AUTHOR in gossiper.core.known
+    gossiper.receive_announcement(START_MS + 1_000, timestamp_us=NOW_US + 1)
+    assert gossiper.core.refused == {"rate": 10}
 
 
-def test_peer_sending_invalid_messages_is_disconnected(node):
+def test_peer_sending_invalid_messages_is_disconnected(gossiper):
     for count in range(limits.GOSSIP_INVALID_PER_MINUTE + 1):
-        assert SENDER in node.core.peers
-        replies = node.receive_payload(b"not an announcement %d" % count)
-    assert SENDER not in node.core.peers
+        assert SENDER in gossiper.core.peers
+        replies = gossiper.receive_payload(b"not an announcement %d" % count)
+    assert SENDER not in gossiper.core.peers
     assert (SENDER, Disconnect()) in replies
 
 
-def test_newer_or_different_topology_is_detected(node):
-    node.receive_announcement(topology_version=4)
-    node.receive_announcement(endpoint_id=endpoint_id_of(5), node_id=5)
-    assert not [event for event in node.core.events() if isinstance(event, MembershipOutdated)]
-    node.receive_announcement(timestamp_us=NOW_US + 1, topology_version=6)
-    node.receive_announcement(endpoint_id=endpoint_id_of(6), node_id=6, topology_hash=b"x" * 32)
-    behind = [event for event in node.core.events() if isinstance(event, MembershipOutdated)]
+def test_newer_or_different_topology_is_detected(gossiper):
+    gossiper.receive_announcement(topology_version=4)
+    gossiper.receive_announcement(endpoint_id=endpoint_id_of(5), node_id=5)
+    assert not [event for event in gossiper.core.events() if isinstance(event, MembershipOutdated)]
+    gossiper.receive_announcement(timestamp_us=NOW_US + 1, topology_version=6)
+    gossiper.receive_announcement(endpoint_id=endpoint_id_of(6), node_id=6, topology_hash=b"x" * 32)
+    behind = [event for event in gossiper.core.events() if isinstance(event, MembershipOutdated)]
     assert behind == [MembershipOutdated(AUTHOR, 6), MembershipOutdated(endpoint_id_of(6), 5)]
 
 
-def test_forged_join_is_ignored_and_non_peers_are_disconnected(node):
-    node.core.receive(endpoint_id_of(7), Join(Peer(endpoint_id_of(8))), START_MS)
-    assert endpoint_id_of(8) not in node.core.peers
-    assert not node.core.drain()
-    node.core.receive(endpoint_id_of(9), IHave((b"i" * 16,)), START_MS)
-    assert node.core.drain() == [(endpoint_id_of(9), Disconnect())]
-    assert node.deliver(gossip.Prune()) == []
+def test_forged_join_is_ignored_and_non_peers_are_disconnected(gossiper):
+    gossiper.core.receive(endpoint_id_of(7), Join(Peer(endpoint_id_of(8))), START_MS)
+    assert endpoint_id_of(8) not in gossiper.core.peers
+    assert not gossiper.core.drain()
+    gossiper.core.receive(endpoint_id_of(9), IHave((b"i" * 16,)), START_MS)
+    assert gossiper.core.drain() == [(endpoint_id_of(9), Disconnect())]
+    assert gossiper.deliver(gossip.Prune()) == []
 
 
 def test_messages_round_trip_and_garbage_is_rejected():

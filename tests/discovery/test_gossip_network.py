@@ -5,7 +5,7 @@ from statistics import mean
 import pytest
 
 from aspen.limits import GOSSIP_ANNOUNCE_MS, GOSSIP_NODE_TTL_MS, GOSSIP_OFFER_MS, GOSSIP_PEERS, RAFT_MEMBERS
-from tests.support.discovery.gossip_world import CURRENT, World, released
+from tests.support.discovery.gossip_world import CURRENT, GossipSimulation, released
 
 SECOND = 1_000
 
@@ -15,100 +15,102 @@ def old(tmp_path_factory):
     return released(tmp_path_factory.mktemp("released"))
 
 
-def make_world(size: int, seed: int = 1, loss: float = 0.0, versions=(CURRENT,), for_s: int = 0) -> World:
-    world = World(seed, loss)
+def make_world(
+    size: int, seed: int = 1, loss: float = 0.0, versions=(CURRENT,), for_s: int = 0
+) -> GossipSimulation:
+    sim = GossipSimulation(seed, loss)
     for number in range(size):
-        world.add(version=versions[number % len(versions)])
+        sim.add(version=versions[number % len(versions)])
     if for_s:
-        world.run(for_s * SECOND)
-    return world
+        sim.run(for_s * SECOND)
+    return sim
 
 
 @pytest.mark.parametrize("size", [2, 3, 5, RAFT_MEMBERS])
 def test_cluster_forms_a_full_mesh_in_seconds(size):
-    world = make_world(size, for_s=6)
-    assert world.knowledge() == 1
-    world.run(14 * SECOND)
-    assert all(len(node.core.peers) == size - 1 for node in world.alive)
+    sim = make_world(size, for_s=6)
+    assert sim.knowledge() == 1
+    sim.run(14 * SECOND)
+    assert all(len(node.core.peers) == size - 1 for node in sim.alive)
 
 
 def test_gossip_converges_beyond_the_peer_limit():
-    world = make_world(GOSSIP_PEERS + 6, for_s=20)
-    assert all(len(node.core.peers) <= GOSSIP_PEERS for node in world.alive)
-    assert world.knowledge() == 1
+    sim = make_world(GOSSIP_PEERS + 6, for_s=20)
+    assert all(len(node.core.peers) <= GOSSIP_PEERS for node in sim.alive)
+    assert sim.knowledge() == 1
 
 
 def test_gossip_converges_with_loss_and_churn():
-    world = make_world(20, seed=2, loss=0.1)
+    sim = make_world(20, seed=2, loss=0.1)
     for _ in range(12):
-        world.run(10 * SECOND)
+        sim.run(10 * SECOND)
         for _ in range(2):
-            world.rng.choice(world.alive).alive = False
-            world.add()
-    assert world.knowledge(settled_ms=60 * SECOND) == 1
+            sim.rng.choice(sim.alive).alive = False
+            sim.add()
+    assert sim.knowledge(settled_ms=60 * SECOND) == 1
     # Dead nodes are eventually forgotten.
-    dead = {node.endpoint_id for node in world.nodes.values() if not node.alive}
-    world.run(60 * SECOND)
-    assert not any(node.knows & dead for node in world.alive)
+    dead = {node.endpoint_id for node in sim.nodes.values() if not node.alive}
+    sim.run(60 * SECOND)
+    assert not any(node.knows & dead for node in sim.alive)
 
 
 def test_gossip_converges_after_half_the_nodes_fail():
-    world = make_world(20, seed=3, for_s=30)
-    for node in world.alive[::2]:
+    sim = make_world(20, seed=3, for_s=30)
+    for node in sim.alive[::2]:
         node.alive = False
-    world.run(60 * SECOND)
-    assert world.knowledge() == 1
+    sim.run(60 * SECOND)
+    assert sim.knowledge() == 1
 
 
 @pytest.mark.parametrize(("half", "is_mixed", "within_s"), [(10, False, 30), (4, True, 60)])
 def test_gossip_converges_after_a_partition_heals(request, half, is_mixed, within_s):
     versions = [CURRENT, request.getfixturevalue("old")] if is_mixed else [CURRENT]
-    world = make_world(2 * half, seed=10 if is_mixed else 4, versions=versions, for_s=40)
-    world.partition(world.alive[:half], world.alive[half:])
-    world.run(180 * SECOND)
-    assert all(len(node.knows) == half - 1 for node in world.alive)
-    world.cut = set()
-    world.run(within_s * SECOND)
-    assert world.knowledge() == 1
+    sim = make_world(2 * half, seed=10 if is_mixed else 4, versions=versions, for_s=40)
+    sim.partition(sim.alive[:half], sim.alive[half:])
+    sim.run(180 * SECOND)
+    assert all(len(node.knows) == half - 1 for node in sim.alive)
+    sim.cut = set()
+    sim.run(within_s * SECOND)
+    assert sim.knowledge() == 1
 
 
 def test_announcements_are_forwarded_around_a_broken_link():
-    world = make_world(3)
-    left, middle, right = world.alive
-    world.partition([left], [right])
-    world.run(10 * SECOND)
+    sim = make_world(3)
+    left, middle, right = sim.alive
+    sim.partition([left], [right])
+    sim.run(10 * SECOND)
     for _ in range(20):
-        world.run(3 * SECOND)
-        assert world.knowledge() == 1
+        sim.run(3 * SECOND)
+        assert sim.knowledge() == 1
     assert set(left.core.peers) == set(right.core.peers) == {middle.endpoint_id}
 
 
 def test_message_rate_is_bounded():
-    world = make_world(RAFT_MEMBERS, seed=5, for_s=60)
-    for node in world.alive:
+    sim = make_world(RAFT_MEMBERS, seed=5, for_s=60)
+    for node in sim.alive:
         node.sent.clear()
-    world.run(60 * SECOND)
+    sim.run(60 * SECOND)
     others = RAFT_MEMBERS - 1
     announcements = others * 60 * SECOND / GOSSIP_ANNOUNCE_MS
-    assert announcements * 0.9 < mean(node.sent["Gossip"] for node in world.alive) < announcements * 1.2
+    assert announcements * 0.9 < mean(node.sent["Gossip"] for node in sim.alive) < announcements * 1.2
     offers = others * 60 * SECOND / GOSSIP_OFFER_MS
-    assert mean(sum(node.sent.values()) - node.sent["Gossip"] for node in world.alive) < offers * 1.1
+    assert mean(sum(node.sent.values()) - node.sent["Gossip"] for node in sim.alive) < offers * 1.1
 
 
 def test_address_change_propagates():
-    world = make_world(10, seed=6, for_s=30)
-    mover = world.alive[0]
+    sim = make_world(10, seed=6, for_s=30)
+    mover = sim.alive[0]
     mover.addresses = (("192.0.2.9", 9_999),)
     mover.core.announce_soon()
-    world.run(6 * SECOND)
-    for node in world.alive[1:]:
+    sim.run(6 * SECOND)
+    for node in sim.alive[1:]:
         assert node.core.known[mover.endpoint_id].announcement.addresses == (("192.0.2.9", 9_999),)
 
 
 def test_simulation_is_deterministic():
     def message_counts() -> list[dict[str, int]]:
-        world = make_world(8, seed=7, loss=0.1, for_s=30)
-        return [dict(node.sent) for node in world.alive]
+        sim = make_world(8, seed=7, loss=0.1, for_s=30)
+        return [dict(node.sent) for node in sim.alive]
 
     assert message_counts() == message_counts()
 
@@ -119,21 +121,21 @@ def test_simulation_is_deterministic():
 @pytest.mark.parametrize("size", [3, 7, RAFT_MEMBERS])
 def test_gossip_stays_converged_during_a_rolling_upgrade(old, size):
     """Each node in turn restarts with the current version and the same key."""
-    world = make_world(size, seed=8, versions=[old], for_s=40)
-    assert world.knowledge() == 1
+    sim = make_world(size, seed=8, versions=[old], for_s=40)
+    assert sim.knowledge() == 1
     for _ in range(size):
-        world.upgrade(next(node for node in world.alive if node.version is old))
-        world.run(GOSSIP_NODE_TTL_MS + 15 * SECOND)  # Let announcements from before the restart expire.
+        sim.upgrade(next(node for node in sim.alive if node.version is old))
+        sim.run(GOSSIP_NODE_TTL_MS + 15 * SECOND)  # Let announcements from before the restart expire.
         for _ in range(4):
-            world.run(3 * SECOND)
-            assert world.knowledge() == 1
+            sim.run(3 * SECOND)
+            assert sim.knowledge() == 1
 
 
 @pytest.mark.parametrize("newcomer", ["old", "new"])
 def test_new_node_is_discovered_through_the_other_version(old, newcomer):
     new_version, cluster_version = (old, CURRENT) if newcomer == "old" else (CURRENT, old)
-    world = make_world(5, seed=9, versions=[cluster_version], for_s=40)
-    node = world.add(contacts=1, version=new_version)
-    world.run(15 * SECOND)
+    sim = make_world(5, seed=9, versions=[cluster_version], for_s=40)
+    node = sim.add(contacts=1, version=new_version)
+    sim.run(15 * SECOND)
     assert len(node.knows) == 5
-    assert all(node.endpoint_id in other.knows for other in world.alive if other is not node)
+    assert all(node.endpoint_id in other.knows for other in sim.alive if other is not node)

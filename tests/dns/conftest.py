@@ -14,7 +14,7 @@ def served():
 
 
 @pytest.fixture
-async def node(tmp_path):
+async def tsig_node(tmp_path):
     """A node with the TSIG key `transfer.example`."""
     async with quiet_node(tmp_path) as node:
         await add_tsig_key(node)
@@ -22,10 +22,10 @@ async def node(tmp_path):
 
 
 @pytest.fixture
-def world(tmp_path):
-    world = SignedWorld(tmp_path / "store")
-    yield world
-    world.store.close()
+def member(tmp_path):
+    member = SignedWorld(tmp_path / "store")
+    yield member
+    member.store.close()
 
 
 @pytest.fixture

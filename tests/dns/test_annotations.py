@@ -39,7 +39,7 @@ LONG_TEXT = '"' + "k" * 300 + '"'
 
 
 @pytest.fixture
-async def node(tmp_path, monkeypatch):
+async def zone_node(tmp_path, monkeypatch):
     """A node with a zone, on which 50 records count as a large import."""
     set_limit(monkeypatch, "ZONE_DIFFERENCE_RECORDS", 50)
     async with quiet_node(tmp_path / "node") as node:
@@ -98,10 +98,10 @@ async def undo(node, **which):
 
 
 @pytest.fixture(params=["unsigned", "signed"])
-async def any_zone(request, node):
+async def any_zone(request, zone_node):
     if request.param == "signed":
-        assert (await node.send("POST", f"{ZONE}/dnssec", {})).status == 200
-    return node
+        assert (await zone_node.send("POST", f"{ZONE}/dnssec", {})).status == 200
+    return zone_node
 
 
 # --- editing ----------------------------------------------------------------------------------------
@@ -130,19 +130,21 @@ async def test_disabled_record_is_not_served_until_enabled(any_zone):
     }
 
 
-async def test_transfer_has_only_served_records(node):
-    await import_zone(node, ANNOTATED)
+async def test_transfer_has_only_served_records(zone_node):
+    await import_zone(zone_node, ANNOTATED)
     zone = dns.zone.Zone(NAME)
-    await dns.asyncquery.inbound_xfr(node.dns_address[0], zone, port=node.dns_address[1], lifetime=30)
+    await dns.asyncquery.inbound_xfr(
+        zone_node.dns_address[0], zone, port=zone_node.dns_address[1], lifetime=30
+    )
     assert sorted(map(str, zone.nodes)) == ["@", "ns1", "www"]
     assert len(zone.find_rrset("www", "A")) == 2
 
 
-async def test_inactive_rrsets_are_listed_only_on_request(node):
-    await import_zone(node, ANNOTATED)
-    page = await node.get_json(f"{ZONE}/records?limit=1&after=ns1")
+async def test_inactive_rrsets_are_listed_only_on_request(zone_node):
+    await import_zone(zone_node, ANNOTATED)
+    page = await zone_node.get_json(f"{ZONE}/records?limit=1&after=ns1")
     assert [each["name"] for each in page["records"]] == [f"www.{NAME}"]
-    assert (await rrset(node, "spare", "AAAA"))["data"] == []
+    assert (await rrset(zone_node, "spare", "AAAA"))["data"] == []
 
 
 async def test_rejected_change_leaves_annotations_unchanged(any_zone):
@@ -165,74 +167,74 @@ async def test_rejected_change_leaves_annotations_unchanged(any_zone):
         ([op("delete", "www")], None),
     ],
 )
-async def test_effect_of_record_changes(node, changes, expected):
-    await change(node, op("add", "www", "A", disabled=["192.0.2.3"], comments=[{"content": "note"}]))
-    await change(node, *changes)
-    assert (await annotations(node)).get("www A") == expected
+async def test_effect_of_record_changes(zone_node, changes, expected):
+    await change(zone_node, op("add", "www", "A", disabled=["192.0.2.3"], comments=[{"content": "note"}]))
+    await change(zone_node, *changes)
+    assert (await annotations(zone_node)).get("www A") == expected
 
 
-async def test_dynamic_update_keeps_annotations(node):
+async def test_dynamic_update_keeps_annotations(zone_node):
     await change(
-        node, op("add", "www", "A", disabled=["192.0.2.3", "192.0.2.4"], comments=[{"content": "note"}])
+        zone_node, op("add", "www", "A", disabled=["192.0.2.3", "192.0.2.4"], comments=[{"content": "note"}])
     )
     update = dns.update.UpdateMessage(NAME)
     update.replace("www", 60, "A", "192.0.2.3")
-    await primary_reply(node, update.to_wire())
-    assert await served(node) == ["192.0.2.3"]
-    assert await annotations(node) == {"www A": ["note", "192.0.2.4"]}
+    await primary_reply(zone_node, update.to_wire())
+    assert await served(zone_node) == ["192.0.2.3"]
+    assert await annotations(zone_node) == {"www A": ["note", "192.0.2.4"]}
 
 
-async def test_concurrent_changes_are_all_applied(node):
+async def test_concurrent_changes_are_all_applied(zone_node):
     addresses = [f"192.0.2.{number}" for number in range(10, 16)]
-    await asyncio.gather(*(change(node, op("add", "www", "A", disabled=[each])) for each in addresses))
-    assert await annotations(node) == {"www A": addresses}
+    await asyncio.gather(*(change(zone_node, op("add", "www", "A", disabled=[each])) for each in addresses))
+    assert await annotations(zone_node) == {"www A": addresses}
 
 
-async def test_comments_on_different_rrsets_do_not_conflict(node):
-    change_before_next(node, ZoneLayers, comment("mail", "MX", "theirs"))
-    await change(node, comment("www", "A", "mine"))
-    assert len(node.applied) == 2
-    assert await annotations(node) == {"mail MX": ["theirs"], "www A": ["mine"]}
+async def test_comments_on_different_rrsets_do_not_conflict(zone_node):
+    change_before_next(zone_node, ZoneLayers, comment("mail", "MX", "theirs"))
+    await change(zone_node, comment("www", "A", "mine"))
+    assert len(zone_node.applied) == 2
+    assert await annotations(zone_node) == {"mail MX": ["theirs"], "www A": ["mine"]}
 
 
-async def test_disabling_notices_a_concurrent_change(node):
-    change_before_next(node, ZoneLayers, op("add", "www", "A", "192.0.2.9"))
-    await change(node, op("disable", "www", "A"))
-    assert await annotations(node) == {"www A": ["192.0.2.1", "192.0.2.2", "192.0.2.9"]}
+async def test_disabling_notices_a_concurrent_change(zone_node):
+    change_before_next(zone_node, ZoneLayers, op("add", "www", "A", "192.0.2.9"))
+    await change(zone_node, op("disable", "www", "A"))
+    assert await annotations(zone_node) == {"www A": ["192.0.2.1", "192.0.2.2", "192.0.2.9"]}
 
 
-async def test_expected_comments_are_compared(node):
-    await change(node, comment("www", "A", "theirs"))
+async def test_expected_comments_are_compared(zone_node):
+    await change(zone_node, comment("www", "A", "theirs"))
     expected = {"ttl": 300, "data": ["192.0.2.1", "192.0.2.2"], "comments": []}
-    answer = await change_records(node, comment("www", "A", "mine", expected=expected))
+    answer = await change_records(zone_node, comment("www", "A", "mine", expected=expected))
     assert answer.json["conflicts"][0]["now"]["comments"] == [{"content": "theirs"}]
 
 
-async def test_comment_written_after_the_comparison_is_a_conflict(node, monkeypatch):
-    change_after_comparison(node, monkeypatch, comment("www", "A", "theirs"))
+async def test_comment_written_after_the_comparison_is_a_conflict(zone_node, monkeypatch):
+    change_after_comparison(zone_node, monkeypatch, comment("www", "A", "theirs"))
     expected = {"ttl": 300, "data": ["192.0.2.1", "192.0.2.2"], "comments": []}
-    answer = await change_records(node, comment("www", "A", "mine", expected=expected))
+    answer = await change_records(zone_node, comment("www", "A", "mine", expected=expected))
     assert answer.error == (409, "changed_since")
 
 
-async def test_alias_can_be_disabled(node):
-    await change(node, op("set", "shop", "ALIAS", "www", comments=[{"content": "note"}]))
-    await follow_aliases(node)
-    await change(node, op("disable", "shop", "ALIAS"))
-    assert await served(node, "shop") == []
-    await change(node, op("enable", "shop", "ALIAS"))
-    await follow_aliases(node)
-    assert len(await served(node, "shop")) == 2
-    assert await annotations(node) == {"shop ALIAS": ["note"]}
+async def test_alias_can_be_disabled(zone_node):
+    await change(zone_node, op("set", "shop", "ALIAS", "www", comments=[{"content": "note"}]))
+    await follow_aliases(zone_node)
+    await change(zone_node, op("disable", "shop", "ALIAS"))
+    assert await served(zone_node, "shop") == []
+    await change(zone_node, op("enable", "shop", "ALIAS"))
+    await follow_aliases(zone_node)
+    assert len(await served(zone_node, "shop")) == 2
+    assert await annotations(zone_node) == {"shop ALIAS": ["note"]}
 
 
-async def test_verbatim_text_lasts_as_long_as_its_record(node):
-    await change(node, op("set", "key", "TXT", LONG_TEXT, '"plain"', verbatim=True))
-    await change(node, op("add", "key", "TXT", "another"))
-    assert list((await rrset(node, "key", "TXT"))["as_sent"].values()) == [LONG_TEXT]
-    await change(node, op("delete", "key", "TXT", LONG_TEXT))
-    await change(node, op("add", "key", "TXT", LONG_TEXT))
-    assert "as_sent" not in await rrset(node, "key", "TXT")
+async def test_verbatim_text_lasts_as_long_as_its_record(zone_node):
+    await change(zone_node, op("set", "key", "TXT", LONG_TEXT, '"plain"', verbatim=True))
+    await change(zone_node, op("add", "key", "TXT", "another"))
+    assert list((await rrset(zone_node, "key", "TXT"))["as_sent"].values()) == [LONG_TEXT]
+    await change(zone_node, op("delete", "key", "TXT", LONG_TEXT))
+    await change(zone_node, op("add", "key", "TXT", LONG_TEXT))
+    assert "as_sent" not in await rrset(zone_node, "key", "TXT")
 
 
 @pytest.mark.parametrize(
@@ -256,17 +258,17 @@ async def test_verbatim_text_lasts_as_long_as_its_record(node):
         (op("set", "www", "A", "192.0.2.1", disabled=["192.0.2.1"]), 422, "both served and disabled"),
     ],
 )
-async def test_invalid_change_is_rejected(node, bad, status, reason):
-    answer = await change_records(node, bad)
+async def test_invalid_change_is_rejected(zone_node, bad, status, reason):
+    answer = await change_records(zone_node, bad)
     assert answer.status == status
     assert reason in answer.json["reason"]
 
 
-async def test_zone_size_is_limited(node, monkeypatch):
+async def test_zone_size_is_limited(zone_node, monkeypatch):
     set_limit(monkeypatch, "ANNOTATION_ZONE_BYTES", 1_000)
-    await change(node, comment("www", "A", "x" * 600))
-    assert (await change_records(node, comment("mail", "MX", "x" * 600))).error == (413, "limit")
-    await change(node, comment("www", "A"), comment("mail", "MX", "x" * 600))
+    await change(zone_node, comment("www", "A", "x" * 600))
+    assert (await change_records(zone_node, comment("mail", "MX", "x" * 600))).error == (413, "limit")
+    await change(zone_node, comment("www", "A"), comment("mail", "MX", "x" * 600))
 
 
 async def test_large_batch_rewrites_the_zone(any_zone, monkeypatch):
@@ -280,67 +282,67 @@ async def test_large_batch_rewrites_the_zone(any_zone, monkeypatch):
     assert await annotations(any_zone) == {"www A": ["kept"]}
 
 
-async def test_python_api(node):
+async def test_python_api(zone_node):
     spare = RecordSet("spare.example.org.", "A", 60, (), (Comment("note"),), ("192.0.2.1",))
-    await node.zones.create(NewZone("example.org", ("ns.example.net.",), records=(spare,)))
-    assert await node.zones.records("example.org", "spare", inactive=True) == [spare]
-    assert await node.zones.records("example.org", "spare") == []
-    await node.zones.change("example.org", [RecordChange("enable", "spare", "A")])
-    assert "spare\t60\tIN\tA\t192.0.2.1 ; note\n" in await node.zones.export_zone("example.org")
+    await zone_node.zones.create(NewZone("example.org", ("ns.example.net.",), records=(spare,)))
+    assert await zone_node.zones.records("example.org", "spare", inactive=True) == [spare]
+    assert await zone_node.zones.records("example.org", "spare") == []
+    await zone_node.zones.change("example.org", [RecordChange("enable", "spare", "A")])
+    assert "spare\t60\tIN\tA\t192.0.2.1 ; note\n" in await zone_node.zones.export_zone("example.org")
 
 
-async def test_search_finds_annotations(node):
-    await import_zone(node, ANNOTATED)
+async def test_search_finds_annotations(zone_node):
+    await import_zone(zone_node, ANNOTATED)
     for text, kind in (("RACK", "comment"), ("192.0.2.3", "disabled")):
-        hits = (await node.get_json(f"/v1/search?q={text}"))["hits"]
+        hits = (await zone_node.get_json(f"/v1/search?q={text}"))["hits"]
         assert [(hit["kind"], hit["name"]) for hit in hits] == [(kind, f"www.{NAME}")]
 
 
-async def test_dry_run_stores_nothing(node):
+async def test_dry_run_stores_nothing(zone_node):
     path = "/v1/dry-run/zones/example.com"
-    edit = await node.send("POST", f"{path}/records", {"changes": [comment("www", "A", "note")]})
+    edit = await zone_node.send("POST", f"{path}/records", {"changes": [comment("www", "A", "note")]})
     assert edit.json["rrsets"][0]["after"]["comments"] == [{"content": "note"}]
-    imported = await node.send("POST", f"{path}/import", (HEAD.format(1) + ANNOTATED).encode())
+    imported = await zone_node.send("POST", f"{path}/import", (HEAD.format(1) + ANNOTATED).encode())
     assert any((each["after"] or {}).get("disabled") for each in imported.json["rrsets"])
-    assert await annotations(node) == {}
+    assert await annotations(zone_node) == {}
 
 
 # --- zone files -------------------------------------------------------------------------------------
 
 
-async def test_import_reads_annotations(node):
-    await import_zone(node, ANNOTATED)
-    assert await annotations(node) == {
+async def test_import_reads_annotations(zone_node):
+    await import_zone(zone_node, ANNOTATED)
+    assert await annotations(zone_node) == {
         "gone TXT": ["removed on request"],
         "spare AAAA": ["2001:db8::1"],
         "www A": ["in rack 7", "the old server", "192.0.2.3"],
     }
 
 
-async def test_export_puts_each_comment_on_its_line(node):
-    await import_zone(node, ANNOTATED)
-    assert (await export(node)).decode().splitlines()[-3:] == [
+async def test_export_puts_each_comment_on_its_line(zone_node):
+    await import_zone(zone_node, ANNOTATED)
+    assert (await export(zone_node)).decode().splitlines()[-3:] == [
         "www\t300\tIN\tA\t192.0.2.1",
         "www\t300\tIN\tA\t192.0.2.2 ; in rack 7",
         ";aspen-disabled www\t300\tIN\tA\t192.0.2.3 ; the old server",
     ]
 
 
-async def test_export_and_import_lose_nothing(node):
+async def test_export_and_import_lose_nothing(zone_node):
     texts = ["Büro", "two\nlines", " padded ", "", ";; x", 'a ;aspen {"b"} "(', "tab\there", "\u2028\r"]
     comments = [{"content": text} for text in texts] + [{"content": "x", "account": "é", "modified_at": 7}]
     await change(
-        node,
+        zone_node,
         op("add", "www", "A", disabled=["192.0.2.3"], comments=comments),
         op("set", "text", "TXT", disabled=['"a ; (b"'], ttl=5),
         op("set", "shop", "ALIAS", "www", disabled=["mail"], comments=comments[:1]),
         comment("@", "SOA", "the apex"),
     )
-    before = await node.get_json(f"{ZONE}/records?inactive=true")
-    exported = await export(node)
-    await node.send("DELETE", ZONE)
-    assert (await node.send("POST", f"{ZONE}/import", exported)).status == 200
-    assert await node.get_json(f"{ZONE}/records?inactive=true") == before
+    before = await zone_node.get_json(f"{ZONE}/records?inactive=true")
+    exported = await export(zone_node)
+    await zone_node.send("DELETE", ZONE)
+    assert (await zone_node.send("POST", f"{ZONE}/import", exported)).status == 200
+    assert await zone_node.get_json(f"{ZONE}/records?inactive=true") == before
     assert "text" not in map(str, dns.zone.from_text(exported.decode()).nodes)
 
 
@@ -361,9 +363,9 @@ async def test_export_and_import_lose_nothing(node):
         ),
     ],
 )
-async def test_which_comments_are_imported(node, text, expected):
-    assert (await import_zone(node, text)).status == 200
-    assert await annotations(node) == expected
+async def test_which_comments_are_imported(zone_node, text, expected):
+    assert (await import_zone(zone_node, text)).status == 200
+    assert await annotations(zone_node) == expected
 
 
 @pytest.mark.parametrize(
@@ -376,8 +378,8 @@ async def test_which_comments_are_imported(node, text, expected):
         'www A 192.0.2.1 ; x ;aspen {"colour":1}',
     ],
 )
-async def test_invalid_line_fails_the_import(node, line):
-    answer = await import_zone(node, line)
+async def test_invalid_line_fails_the_import(zone_node, line):
+    answer = await import_zone(zone_node, line)
     assert (answer.status, answer.json["line"]) == (422, 6)
 
 
@@ -388,59 +390,59 @@ async def test_file_without_annotations_keeps_them(any_zone):
     assert await annotations(any_zone) == before
 
 
-async def test_import_reports_lost_comments(node):
-    await change(node, comment("mail", "MX", "note"))
-    assert f"disabled records at mail.{NAME} MX" in await warnings_of(node, "www A 192.0.2.1\n")
-    assert await annotations(node) == {}
+async def test_import_reports_lost_comments(zone_node):
+    await change(zone_node, comment("mail", "MX", "note"))
+    assert f"disabled records at mail.{NAME} MX" in await warnings_of(zone_node, "www A 192.0.2.1\n")
+    assert await annotations(zone_node) == {}
 
 
-async def test_reimport_of_an_export_has_no_warnings(node):
-    await import_zone(node, ANNOTATED)
-    assert "warnings" not in (await node.send("POST", f"{ZONE}/import", await export(node))).json
+async def test_reimport_of_an_export_has_no_warnings(zone_node):
+    await import_zone(zone_node, ANNOTATED)
+    assert "warnings" not in (await zone_node.send("POST", f"{ZONE}/import", await export(zone_node))).json
 
 
-async def test_import_skips_oversized_comments(node):
+async def test_import_skips_oversized_comments(zone_node):
     assert "on 1 lines were skipped" in await warnings_of(
-        node, f"a A 192.0.2.1 ; {'x' * 70_000}\nb A 192.0.2.1 ; x"
+        zone_node, f"a A 192.0.2.1 ; {'x' * 70_000}\nb A 192.0.2.1 ; x"
     )
-    assert await annotations(node) == {"b A": ["x"]}
+    assert await annotations(zone_node) == {"b A": ["x"]}
 
 
-async def test_import_reads_many_disabled_records(node):
+async def test_import_reads_many_disabled_records(zone_node):
     lines = [f";aspen-disabled pool AAAA 2001:db8::{number}\n" for number in range(1_000)]
-    assert await warnings_of(node, "".join(lines)) == ""
-    assert len((await annotations(node))["pool AAAA"]) == 1_000
+    assert await warnings_of(zone_node, "".join(lines)) == ""
+    assert len((await annotations(zone_node))["pool AAAA"]) == 1_000
 
 
-async def test_import_warns_of_a_guessed_encoding(node):
-    warnings = await warnings_of(node, b"a A 192.0.2.1 ; \xe4\nb A 192.0.2.1 ; \xf6\n")
+async def test_import_warns_of_a_guessed_encoding(zone_node):
+    warnings = await warnings_of(zone_node, b"a A 192.0.2.1 ; \xe4\nb A 192.0.2.1 ; \xf6\n")
     assert warnings.count("Windows-1252") == 1
 
 
-async def test_export_has_no_control_characters(node):
+async def test_export_has_no_control_characters(zone_node):
     controls = "\x1b[2J\x7f\x9b2J\x85\u2028\u202e\U000e0001"
     comments = [{"content": controls, "account": controls}]
-    await change(node, op("comment", "www", "A", comments=comments))
-    exported = await export(node)
+    await change(zone_node, op("comment", "www", "A", comments=comments))
+    exported = await export(zone_node)
     assert exported.isascii()
     assert "".join(exported.decode().split()).isprintable()
-    assert (await node.send("POST", f"{ZONE}/import", exported)).status == 200
-    assert (await rrset(node))["comments"] == comments
+    assert (await zone_node.send("POST", f"{ZONE}/import", exported)).status == 200
+    assert (await rrset(zone_node))["comments"] == comments
 
 
-async def test_import_of_many_comments(node):
-    await import_zone(node, "".join(f"h{number} A 192.0.2.1 ; {'x' * 900}\n" for number in range(700)))
-    assert len(await annotations(node)) == 700
-    await undo(node)
-    assert await annotations(node) == {}
+async def test_import_of_many_comments(zone_node):
+    await import_zone(zone_node, "".join(f"h{number} A 192.0.2.1 ; {'x' * 900}\n" for number in range(700)))
+    assert len(await annotations(zone_node)) == 700
+    await undo(zone_node)
+    assert await annotations(zone_node) == {}
 
 
-async def test_replaced_annotations_are_collected(node):
-    await import_zone(node, ANNOTATED)
-    await node.send("DELETE", ZONE)
-    await expire_history(node, days=100)
-    await node.propose(ZoneCollect())
-    store = node.node.zones.store
+async def test_replaced_annotations_are_collected(zone_node):
+    await import_zone(zone_node, ANNOTATED)
+    await zone_node.send("DELETE", ZONE)
+    await expire_history(zone_node, days=100)
+    await zone_node.propose(ZoneCollect())
+    store = zone_node.node.zones.store
     with store.read() as txn:
         assert not txn.cursor(db=store.tables["rrsets"]).first()
 
@@ -470,55 +472,55 @@ async def test_undo_restores_annotations(any_zone, step):
     assert await served(any_zone) == ["192.0.2.1", "192.0.2.2"]
 
 
-async def test_history_lists_old_and_new_comments(node):
-    await change(node, comment("www", "A", "old"))
-    await change(node, comment("www", "A", "new"))
-    entry = (await node.get_json(f"{ZONE}/history"))["changes"][0]
+async def test_history_lists_old_and_new_comments(zone_node):
+    await change(zone_node, comment("www", "A", "old"))
+    await change(zone_node, comment("www", "A", "new"))
+    entry = (await zone_node.get_json(f"{ZONE}/history"))["changes"][0]
     assert [each["comments"] for each in entry["removed"] + entry["added"]] == [
         [{"content": "old"}],
         [{"content": "new"}],
     ]
 
 
-async def test_serial_selects_the_change_that_produced_it(node):
-    serial = (await change(node, op("add", "www", "A", "192.0.2.9")))["serial"]
-    await change(node, comment("www", "A", "note"))
-    await undo(node, serial=serial)
-    assert len(await served(node)) == 2
-    assert await annotations(node) == {"www A": ["note"]}
+async def test_serial_selects_the_change_that_produced_it(zone_node):
+    serial = (await change(zone_node, op("add", "www", "A", "192.0.2.9")))["serial"]
+    await change(zone_node, comment("www", "A", "note"))
+    await undo(zone_node, serial=serial)
+    assert len(await served(zone_node)) == 2
+    assert await annotations(zone_node) == {"www A": ["note"]}
 
 
-async def test_undo_does_not_overwrite_a_later_comment(node):
-    await change(node, comment("www", "A", "first"))
-    number = (await node.get_json(f"{ZONE}/history"))["changes"][0]["number"]
-    await change(node, comment("www", "A", "second"))
-    assert (await node.send("POST", f"{ZONE}/undo", {"number": number})).error == (409, "changed_since")
+async def test_undo_does_not_overwrite_a_later_comment(zone_node):
+    await change(zone_node, comment("www", "A", "first"))
+    number = (await zone_node.get_json(f"{ZONE}/history"))["changes"][0]["number"]
+    await change(zone_node, comment("www", "A", "second"))
+    assert (await zone_node.send("POST", f"{ZONE}/undo", {"number": number})).error == (409, "changed_since")
 
 
 # --- other roles and versions -----------------------------------------------------------------------
 
 
-async def test_secondary_zone_keeps_only_comments(node, tmp_path):
-    await import_zone(node, ANNOTATED)
+async def test_secondary_zone_keeps_only_comments(zone_node, tmp_path):
+    await import_zone(zone_node, ANNOTATED)
     async with quiet_node(tmp_path / "primary") as primary:
         await load_zone(primary, "www A 192.0.2.7\n", serial=9, zone=NAME)
-        answer = await node.send(
+        answer = await zone_node.send(
             "POST", f"{ZONE}/primaries", {"primaries": [primary.dns_host_port], "replace": True}
         )
         assert answer.status == 200, answer.body
-    await change(node, comment("gone", "TXT"))
-    assert await annotations(node) == {"www A": ["in rack 7", "the old server"]}
-    assert (await change_records(node, op("add", "www", "A", disabled=["192.0.2.3"]))).status == 422
+    await change(zone_node, comment("gone", "TXT"))
+    assert await annotations(zone_node) == {"www A": ["in rack 7", "the old server"]}
+    assert (await change_records(zone_node, op("add", "www", "A", disabled=["192.0.2.3"]))).status == 422
 
 
 @pytest.fixture
-async def old_cluster(node, monkeypatch):
+async def old_cluster(zone_node, monkeypatch):
     """A node whose cluster is at feature level 6."""
-    node.level = 6
+    zone_node.level = 6
     monkeypatch.setattr("aspen.zones.edit.proposing.cluster_level", lambda _: 6)
     set_limit(monkeypatch, "CLUSTER_LEVEL_WAIT_MS", 0)
     set_limit(monkeypatch, "ZONE_STAGE_RETRIES", 0)
-    return node
+    return zone_node
 
 
 async def test_old_cluster_refuses_comments(old_cluster):

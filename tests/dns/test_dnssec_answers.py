@@ -114,7 +114,7 @@ def bind(tmp_path_factory):
     return functools.cache(lambda algorithm="13": BindSigner(tmp_path_factory.mktemp("keys"), algorithm))
 
 
-def check_templates(world: SignedWorld) -> None:
+def check_templates(member: SignedWorld) -> None:
     """Check that templates answer as the pipeline does, and never with expired signatures."""
     names = [name_of(name) for name, *_ in QUESTIONS.values()]
     names += [f"{label}.{above}" for above in names for label in ("x", "Y", "nope", "longer-than-that")]
@@ -122,7 +122,7 @@ def check_templates(world: SignedWorld) -> None:
     names += [name.upper() for name in names[:8]]
     kinds = [(rrtype, payload) for rrtype in ("A", "AAAA", "TXT", "CAA") for payload in (512, 1232)]
     queries = [query_of(name, rrtype, payload=size) for name in names for rrtype, size in kinds]
-    server = world.server()
+    server = member.server()
     first = server.count_template_answers(queries)
     server.turn(60)
     assert first + server.count_template_answers(queries) > 300  # the second pass uses cached templates
@@ -136,11 +136,11 @@ def signer():
 
 
 @pytest.fixture
-async def dnskey(signer, world, bind):
-    """Load the signed zone into `world` and return its DNSKEY."""
+async def dnskey(signer, member, bind):
+    """Load the signed zone into `member` and return its DNSKEY."""
     if signer == "Aspen":
-        return (await world.signed(*RECORDS.strip().splitlines())).dnskey
-    await world.bring_in(bind().sign(signer), presigned=True)
+        return (await member.signed(*RECORDS.strip().splitlines())).dnskey
+    await member.bring_in(bind().sign(signer), presigned=True)
     return bind().ksk
 
 
@@ -150,9 +150,9 @@ def validate(rrset, signature, zone: str, dnskey: str) -> None:
 
 
 @pytest.mark.parametrize("signer", ["Aspen", "NSEC"])
-def test_sections_with_do(world, dnskey):
+def test_sections_with_do(member, dnskey):
     for kind, (name, rrtype, rcode, sections, links) in QUESTIONS.items():
-        reply = world.server().ask(name_of(name), rrtype)
+        reply = member.server().ask(name_of(name), rrtype)
         assert (dns.rcode.to_text(reply.rcode()), outline(reply)) == (rcode, sections), kind
         nsec = [rrset for rrset in (*reply.answer, *reply.authority) if rrset.rdtype == dns.rdatatype.NSEC]
         assert [rrset.name.to_text() for rrset in nsec] == [name_of(link) for link in links.split()], kind
@@ -161,69 +161,69 @@ def test_sections_with_do(world, dnskey):
 
 
 @pytest.mark.parametrize("signer", ["NSEC3", "salt and iterations"])
-def test_rfc5155_7_2_proofs_with_a_single_nsec3(world, dnskey):
+def test_rfc5155_7_2_proofs_with_a_single_nsec3(member, dnskey):
     kinds = "no data", "no data at an empty non-terminal", "wildcard", "alias to a wildcard", "no DS"
     for name, rrtype, _, sections, _ in map(QUESTIONS.get, (*kinds, "unsigned delegation")):
-        assert outline(world.server().ask(name_of(name), rrtype)) == sections.replace("NSEC", "NSEC3")
+        assert outline(member.server().ask(name_of(name), rrtype)) == sections.replace("NSEC", "NSEC3")
 
 
-def test_answers_without_do_match_an_unsigned_zone(world, dnskey):
-    plain = unsigned(APEX, [each for each in world.served() if each.rrtype not in GENERATED_TYPES])
+def test_answers_without_do_match_an_unsigned_zone(member, dnskey):
+    plain = unsigned(APEX, [each for each in member.served() if each.rrtype not in GENERATED_TYPES])
     for (name, rrtype, *_), edns, by in itertools.product(QUESTIONS.values(), (None, 0), TRANSPORTS):
         if rrtype not in ("DNSKEY", "NSEC"):
             query = query_of(name_of(name), rrtype, want_dnssec=False, use_edns=edns)
-            assert world.server().octets(query, by) == plain.octets(query, by)
+            assert member.server().octets(query, by) == plain.octets(query, by)
 
 
-def test_rrsig_can_be_queried(world, dnskey):
+def test_rrsig_can_be_queried(member, dnskey):
     for dnssec_ok in (False, True):
-        rrsigs = world.server().ask(name_of("a"), "RRSIG", want_dnssec=dnssec_ok).answer
+        rrsigs = member.server().ask(name_of("a"), "RRSIG", want_dnssec=dnssec_ok).answer
         assert {each.covers.name: each.ttl for each in rrsigs} == {"A": 300, "TXT": 300, "NSEC": 3}
 
 
-async def test_additional_records_and_cname_targets_are_signed_by_their_zones(world, dnskey):
-    validate(*world.server().ask(name_of("mail"), "MX").additional, ZONE, dnskey)  # from a wildcard
-    other = await world.signed("q A 192.0.2.7", zone="other.test")
-    alias, its_rrsig, address, rrsig = world.server().ask(name_of("far"), "A").answer
+async def test_additional_records_and_cname_targets_are_signed_by_their_zones(member, dnskey):
+    validate(*member.server().ask(name_of("mail"), "MX").additional, ZONE, dnskey)  # from a wildcard
+    other = await member.signed("q A 192.0.2.7", zone="other.test")
+    alias, its_rrsig, address, rrsig = member.server().ask(name_of("far"), "A").answer
     validate(alias, its_rrsig, ZONE, dnskey)
     validate(address, rrsig, "other.test", other.dnskey)
 
 
-async def test_nsec_reflects_a_change(world, dnskey):
-    await world.change("delete a")
-    await world.change("set a TXT anew")
-    _, _, nsec, _ = world.server().ask(name_of("a"), "A").authority
+async def test_nsec_reflects_a_change(member, dnskey):
+    await member.change("delete a")
+    await member.change("set a TXT anew")
+    _, _, nsec, _ = member.server().ask(name_of("a"), "A").authority
     assert nsec[0].to_text() == f"alias.{ZONE}. TXT RRSIG NSEC"
 
 
-def test_truncates_when_signatures_do_not_fit(world, dnskey):
-    message = world.server().octets(query_of(name_of("lost"), "A", payload=512), "UDP")
+def test_truncates_when_signatures_do_not_fit(member, dnskey):
+    message = member.server().octets(query_of(name_of("lost"), "A", payload=512), "UDP")
     assert int.from_bytes(message[2:4]) & dns.flags.TC
     assert len(message) <= 512
 
 
-def test_expired_signatures_are_not_sent(world, dnskey):
+def test_expired_signatures_are_not_sent(member, dnskey):
     """A node that was partitioned for long returns SERVFAIL, so resolvers try another (RFC 8914 §4.8)."""
     plain = query_of(name_of("a"), "A", want_dnssec=False)
-    before = world.server().octets(plain, "UDP")
+    before = member.server().octets(plain, "UDP")
     for away_s, rcode, errors in ((9 * DAY_S, 0, []), (DNSSEC_SIGNATURE_S, dns.rcode.SERVFAIL, [7])):
-        world.now_s += away_s
-        reply = world.server().ask(name_of("a"), "A", "UDP")
+        member.now_s += away_s
+        reply = member.server().ask(name_of("a"), "A", "UDP")
         assert (reply.rcode(), [option.code for option in reply.options]) == (rcode, errors)
-    assert world.server().octets(plain, "UDP") == before
+    assert member.server().octets(plain, "UDP") == before
 
 
 @each_signer
-def test_templates_answer_as_the_pipeline_does(world, dnskey):
-    check_templates(world)
+def test_templates_answer_as_the_pipeline_does(member, dnskey):
+    check_templates(member)
 
 
 @needs("knotd")
 @pytest.mark.parametrize("signer", CHAINS)
-def test_proofs_match_knot(signer, world, dnskey, bind, tmp_path):
+def test_proofs_match_knot(signer, member, dnskey, bind, tmp_path):
     names = {name for name, *_ in QUESTIONS.values()}
     names |= {f"{label}.{name}" for name in names - {"@"} for label in ("q", "0", "zz")}
-    server = world.server()
+    server = member.server()
     with knot_serving(tmp_path / "knot", [(f"{ZONE}.", bind().sign(signer))]) as knot:
         for name, rrtype in itertools.product(sorted(names), ("A", "TXT", "DS", "CNAME", "NSEC3PARAM")):
             query = query_of(name_of(name), rrtype, payload=4096)
@@ -234,16 +234,16 @@ def test_proofs_match_knot(signer, world, dnskey, bind, tmp_path):
 
 @pytest.mark.slow
 @each_signer
-async def test_delv_validates_every_answer(signer, world, dnskey, tmp_path):
-    async with world.server().serving() as port:
+async def test_delv_validates_every_answer(signer, member, dnskey, tmp_path):
+    async with member.server().serving() as port:
         for name, rrtype, *_ in [*RESOLVABLE.values(), *[QUESTIONS["NSEC"]] * (signer == "Aspen")]:
             output = await delv(tmp_path, port, ZONE, [f"DNSKEY {dnskey}"], name_of(name), rrtype)
             assert "fully validated" in output or (signer == "opt-out" and "unsigned answer" in output), name
 
 
 @each_signer
-async def test_unbound_validates_every_answer(signer, world, dnskey, tmp_path):
-    async with world.server().serving() as port:
+async def test_unbound_validates_every_answer(signer, member, dnskey, tmp_path):
+    async with member.server().serving() as port:
         with strict_unbound(tmp_path, ZONE, [f"DNSKEY {dnskey}"], stub(ZONE, port)) as resolver:
             for kind, (name, rrtype, expected, *_) in RESOLVABLE.items():
                 rcode, is_secure, _ = await resolved(resolver, name_of(name), rrtype)
@@ -261,19 +261,19 @@ def lines_of(file: str) -> list[str]:
     return [f"{str(owner).lower()} {ttl} IN {data.rdtype.name} {data}\n" for owner, ttl, data in records]
 
 
-async def import_presigned(world: SignedWorld, file: str) -> int:
+async def import_presigned(member: SignedWorld, file: str) -> int:
     """Import a presigned file, check that every record is served unchanged, and return the serial."""
-    done = await world.bring_in(file, presigned=True)
-    assert set(lines_of(master_file(world.served()))) == set(lines_of(file))
+    done = await member.bring_in(file, presigned=True)
+    assert set(lines_of(master_file(member.served()))) == set(lines_of(file))
     return done.serial
 
 
 @pytest.mark.parametrize("algorithm", ["RSASHA1", "RSASHA256", "ECDSAP384SHA384", "ED25519", "ED448"])
-async def test_each_algorithm_can_be_verified(algorithm, world, bind):
-    assert await import_presigned(world, bind(algorithm).sign()) == 7
+async def test_each_algorithm_can_be_verified(algorithm, member, bind):
+    assert await import_presigned(member, bind(algorithm).sign()) == 7
 
 
-async def test_imports_zone_signed_by_knot(world, tmp_path):
+async def test_imports_zone_signed_by_knot(member, tmp_path):
     (tmp_path / "zone").write_text(text_of())
     for folder in ("db", "out"):
         (tmp_path / folder).mkdir()
@@ -282,153 +282,155 @@ async def test_imports_zone_signed_by_knot(world, tmp_path):
     (tmp_path / "conf").write_text(f"database:\n  storage: {tmp_path}/db\n{policy}{zone}")
     run(tmp_path, "kzonesign", "-c", "conf", "-o", "out", ZONE)
     (signed,) = (tmp_path / "out").iterdir()
-    await import_presigned(world, signed.read_text())
+    await import_presigned(member, signed.read_text())
 
 
 @pytest.mark.parametrize("chain", CHAINS)
-async def test_presigned_zone_transfers_to_a_secondary(chain, world, bind, tmp_path):
+async def test_presigned_zone_transfers_to_a_secondary(chain, member, bind, tmp_path):
     """The first version arrives in full, and the next as an exact diff."""
     primary = SignedWorld(tmp_path / "primary")
     assert await import_presigned(primary, bind().sign(chain)) == 7
     primary.verify("dnssec-verify", "-z", "-o", ZONE)
-    assert (await world.transfer_in(primary.served())).serial == 7
+    assert (await member.transfer_in(primary.served())).serial == 7
     had = set(primary.served())
-    assert set(world.served()) == had
+    assert set(member.served()) == had
     await import_presigned(primary, bind().sign(chain, 8, LATER))
     has = set(primary.served())
     (step,) = primary.differences(7)
     assert (set(step.removed), set(step.added)) == (had - has, has - had)
     primary.store.close()
-    result = world.apply(ZoneSignedDiff(APEX, world.zone_id(), 7, tuple(had - has), tuple(has - had)))
+    result = member.apply(ZoneSignedDiff(APEX, member.zone_id(), 7, tuple(had - has), tuple(has - had)))
     assert (result.status, result.serial) == (ZoneStatus.DONE, 8)
-    assert set(world.served()) == has
-    check_templates(world)
+    assert set(member.served()) == has
+    check_templates(member)
 
 
-async def faults_of(world: SignedWorld, file: str) -> list[str]:
+async def faults_of(member: SignedWorld, file: str) -> list[str]:
     with refused() as refusal:
-        await world.bring_in(file, presigned=True)
+        await member.bring_in(file, presigned=True)
     assert refusal.value.rule == "presigned"
     with pytest.raises(ZoneError.NotFound):
-        world.serial()
+        member.serial()
     return [mistake.reason for mistake in refusal.value.mistakes]
 
 
 @pytest.mark.parametrize("chain", ["NSEC", "NSEC3"])
-async def test_import_detects_changes_after_signing(chain, world, bind):
+async def test_import_detects_changes_after_signing(chain, member, bind):
     file = "".join(lines_of(bind().sign(chain)))
     unfit = "a.example.com. A: its signature doesn't match its data, or wasn't made with a key of the zone"
-    assert await faults_of(world, file.replace("192.0.2.1\n", "192.0.2.7\n")) == [unfit]
-    shown = await faults_of(world, file + "newer 300 A 192.0.2.1\n")
+    assert await faults_of(member, file.replace("192.0.2.1\n", "192.0.2.7\n")) == [unfit]
+    shown = await faults_of(member, file + "newer 300 A 192.0.2.1\n")
     assert "newer.example.com. A: its signature is missing" in shown
     assert f"newer.example.com. {chain}: the record is missing" in shown
-    shown = await faults_of(world, file.replace("300 IN A 192.0.2.1\n", "200 IN A 192.0.2.1\n"))
+    shown = await faults_of(member, file.replace("300 IN A 192.0.2.1\n", "200 IN A 192.0.2.1\n"))
     assert shown == ["a.example.com. A: its TTL is 200, but it was signed with the TTL 300"]
-    shown = await faults_of(world, f"{file}sub 300 DS 1 13 2 {32 * '00'}\n")
+    shown = await faults_of(member, f"{file}sub 300 DS 1 13 2 {32 * '00'}\n")
     assert f"sub.example.com. {chain}: its type bitmap doesn't match the types at the name" in shown
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("chain", ["NSEC", "NSEC3"])
-async def test_missing_record_detection_matches_dnssec_verify(chain, world, bind):
+async def test_missing_record_detection_matches_dnssec_verify(chain, member, bind):
     lines = lines_of(bind().sign(chain))
     for lost in (line for line in lines[::6] if " SOA " not in line):
         text = "".join(line for line in lines if line != lost)
-        (world.folder / "lost").write_text(text)
+        (member.folder / "lost").write_text(text)
         command = [found("dnssec-verify"), "-o", ZONE, "lost"]
-        done = await asyncio.to_thread(subprocess.run, command, cwd=world.folder, capture_output=True)
+        done = await asyncio.to_thread(subprocess.run, command, cwd=member.folder, capture_output=True)
         try:
-            await world.bring_in(text, presigned=True)
+            await member.bring_in(text, presigned=True)
         except ZoneError.RuleBroken:
             assert done.returncode, lost
         else:
             assert not done.returncode, lost
-            await world.delete()
+            await member.delete()
 
 
-async def test_import_rejects_unsigned_or_invalid_zones(world, bind, monkeypatch):
-    assert "it has no DNSKEY" in (await faults_of(world, text_of()))[0]
+async def test_import_rejects_unsigned_or_invalid_zones(member, bind, monkeypatch):
+    assert "it has no DNSKEY" in (await faults_of(member, text_of()))[0]
     set_limit(monkeypatch, "DNSSEC_ITERATIONS", 4)
     many = bind().sign("salt and iterations")
-    assert "NSEC3PARAM: NSEC3 must use SHA-1 with at most" in (await faults_of(world, many))[0]
+    assert "NSEC3PARAM: NSEC3 must use SHA-1 with at most" in (await faults_of(member, many))[0]
     for days, reason in ((-1, "isn't valid yet"), (32, "has expired")):
-        world.now_s += days * DAY_S
-        assert await faults_of(world, bind().sign("NSEC")) == [f"example.com. DNSKEY: its signature {reason}"]
+        member.now_s += days * DAY_S
+        assert await faults_of(member, bind().sign("NSEC")) == [
+            f"example.com. DNSKEY: its signature {reason}"
+        ]
 
 
-async def test_presigned_zone_changes_only_by_import(world, bind):
+async def test_presigned_zone_changes_only_by_import(member, bind):
     """Aspen does not renew the signatures, and warns before they expire."""
-    await import_presigned(world, bind().sign("NSEC3"))
+    await import_presigned(member, bind().sign("NSEC3"))
     with refused("another server signs this zone") as refusal:
-        await world.change("set a A 192.0.2.2")
+        await member.change("set a A 192.0.2.2")
     assert refusal.value.rule == "presigned"
-    for change in (world.bring_in(text_of(8)), world.roll_over(), world.unsecure()):
+    for change in (member.bring_in(text_of(8)), member.roll_over(), member.unsecure()):
         with refused("another server signs this zone"):
             await change
     with refused("serial 7 isn't newer"):
-        await import_presigned(world, bind().sign("NSEC3"))
-    await import_presigned(world, bind().sign("NSEC3", 8, LATER))
-    assert (await world.next_step()).startswith("Another server signs this zone: import it again before 20")
-    assert world.unrenewed == 0
-    assert (await world.status()).dnskey.replace(" ", "") == bind().ksk.replace(" ", "")
-    expires_s = (await world.status()).expires_at_ms // 1_000
-    assert abs(expires_s - world.now_s - 30 * DAY_S) < 5_000
+        await import_presigned(member, bind().sign("NSEC3"))
+    await import_presigned(member, bind().sign("NSEC3", 8, LATER))
+    assert (await member.next_step()).startswith("Another server signs this zone: import it again before 20")
+    assert member.unrenewed == 0
+    assert (await member.status()).dnskey.replace(" ", "") == bind().ksk.replace(" ", "")
+    expires_s = (await member.status()).expires_at_ms // 1_000
+    assert abs(expires_s - member.now_s - 30 * DAY_S) < 5_000
     for days, expected in (
         (-4, []),
         (-2, ["warning example.com. the first signature expires in 2.0 days: import the zone again"]),
         (1, ["problem example.com. its signature has expired"]),
     ):
-        findings = [each for each in world.findings(expires_s + days * DAY_S) if each.rule == "dnssec"]
+        findings = [each for each in member.findings(expires_s + days * DAY_S) if each.rule == "dnssec"]
         assert [f"{each.level} {each.name} {each.reason}" for each in findings] == expected
-    assert world.server(expires_s + DAY_S).ask(name_of("a"), "A").rcode() == dns.rcode.SERVFAIL
+    assert member.server(expires_s + DAY_S).ask(name_of("a"), "A").rcode() == dns.rcode.SERVFAIL
 
 
 @pytest.mark.parametrize("chain", ["NSEC", "NSEC3"])
-async def test_broken_chain_still_answers(chain, world, bind):
+async def test_broken_chain_still_answers(chain, member, bind):
     """Secondary zones are not verified, so their chain can have gaps."""
-    await import_presigned(world, bind().sign(chain))
-    links = [each for each in world.served() if each.rrtype == dns.rdatatype.from_text(chain)]
-    (soa,) = (each for each in world.served() if each.rrtype == dns.rdatatype.SOA)
+    await import_presigned(member, bind().sign(chain))
+    links = [each for each in member.served() if each.rrtype == dns.rdatatype.from_text(chain)]
+    (soa,) = (each for each in member.served() if each.rrtype == dns.rdatatype.SOA)
     newer = soa._replace(rdata=soa.rdata[:-20] + (8).to_bytes(4) + soa.rdata[-16:])
     lost = [each for each in links if each.owner != APEX][1::2]
-    assert world.apply(ZoneSignedDiff(APEX, world.zone_id(), 7, (soa, *lost), (newer,))).status == "done"
+    assert member.apply(ZoneSignedDiff(APEX, member.zone_id(), 7, (soa, *lost), (newer,))).status == "done"
     for name, rrtype, rcode, *_ in QUESTIONS.values():
-        assert dns.rcode.to_text(world.server().ask(name_of(name), rrtype).rcode()) == rcode
+        assert dns.rcode.to_text(member.server().ask(name_of(name), rrtype).rcode()) == rcode
 
 
 @pytest.mark.parametrize("algorithm", ["RSASHA256", "13", "ED25519"])
-async def test_keys_migrate_from_and_to_bind(algorithm, world, bind, tmp_path):
+async def test_keys_migrate_from_and_to_bind(algorithm, member, bind, tmp_path):
     """Validation must never break: validators may have cached DNSKEYs and signatures from either signer."""
     signer = bind(algorithm)
-    await import_presigned(world, signer.sign("NSEC3"))
-    before = world.published(DNSKEY)
+    await import_presigned(member, signer.sign("NSEC3"))
+    before = member.published(DNSKEY)
     with refused("Import its keys first"):
-        await world.secure()
-    await world.import_keys(signer.stored_keys())
-    assert (await world.secure()).dnskey.replace(" ", "") == signer.ksk.replace(" ", "")
-    assert world.published(DNSKEY) == before
-    await world.change("set a 60 A 192.0.2.2")
-    world.verify("dnssec-verify", "-z", "-o", ZONE)
-    assert "Another server" not in await world.next_step()
+        await member.secure()
+    await member.import_keys(signer.stored_keys())
+    assert (await member.secure()).dnskey.replace(" ", "") == signer.ksk.replace(" ", "")
+    assert member.published(DNSKEY) == before
+    await member.change("set a 60 A 192.0.2.2")
+    member.verify("dnssec-verify", "-z", "-o", ZONE)
+    assert "Another server" not in await member.next_step()
     with refused("already signs the zone"):
-        await world.import_keys(signer.stored_keys())
-    for key, shown in zip(world.keys().ring.keys, world.export_keys(), strict=True):
+        await member.import_keys(signer.stored_keys())
+    for key, shown in zip(member.keys().ring.keys, member.export_keys(), strict=True):
         stem = f"K{ZONE}.+{shown.algorithm:03}+{shown.tag:05}"
         assert (signer.folder / f"{stem}.key").exists()
         (tmp_path / f"{stem}.private").write_text(private_file(key))
         (tmp_path / f"{stem}.key").write_text(f"{ZONE}. IN DNSKEY {shown.dnskey}\n")
     again = BindSigner(tmp_path).sign()
-    assert [f" {key.tag} " in again for key in world.export_keys()] == [True, True]
+    assert [f" {key.tag} " in again for key in member.export_keys()] == [True, True]
 
 
-async def test_validator_cache_survives_migration(world, bind, tmp_path):
-    await import_presigned(world, bind().sign("NSEC3"))
-    async with world.server().serving() as port:
+async def test_validator_cache_survives_migration(member, bind, tmp_path):
+    await import_presigned(member, bind().sign("NSEC3"))
+    async with member.server().serving() as port:
         with strict_unbound(tmp_path, ZONE, [f"DNSKEY {bind().ksk}"], stub(ZONE, port)) as resolver:
             for name in ("a", "nope"):
                 assert (await resolved(resolver, name_of(name), "A"))[1], name
-            await world.unsecure(force=True)  # as after an import with --drop-dnssec
-            await world.import_keys(bind().stored_keys())
-            await world.secure()
+            await member.unsecure(force=True)  # as after an import with --drop-dnssec
+            await member.import_keys(bind().stored_keys())
+            await member.secure()
             for name in ("a", "nope", "z", "nothing", "b.c.d"):
                 assert (await resolved(resolver, name_of(name), "A"))[1], name

@@ -29,7 +29,7 @@ def parent():
 
 
 @pytest.fixture
-async def node(turn_clock, parent, tmp_path, monkeypatch):
+async def zone_node(turn_clock, parent, tmp_path, monkeypatch):
     async with real_node(tmp_path, dns={"resolvers": [parent.address]}) as node:
         monkeypatch.setenv("ASPEN_ADDR", url_of(node))
         with capture_logs():  # keep log lines out of the commands' output
@@ -50,20 +50,20 @@ async def wait_for_status(sentence: str) -> None:
     )
 
 
-async def test_check_can_skip_signatures(node, turn_clock):
+async def test_check_can_skip_signatures(zone_node, turn_clock):
     await aspen("secure", ZONE)
-    await node.leader_task_runner.stop()  # otherwise it would renew the signatures immediately
+    await zone_node.leader_task_runner.stop()  # otherwise it would renew the signatures immediately
     turn_clock(90 * DAY_S, timers=False)
-    async with NodeClient(url_of(node)) as client:
+    async with NodeClient(url_of(zone_node)) as client:
         assert not (await NodeZones(client).check(ZONE, signatures=False))["problems"]
         assert (await NodeZones(client).check(ZONE))["problems"]
 
 
-async def test_soa_expire_is_shorter_than_signature_validity(node):
+async def test_soa_expire_is_shorter_than_signature_validity(zone_node):
     """Signing lowers a default SOA EXPIRE, and warns about one that the user chose."""
 
     async def soa() -> tuple[int, str]:
-        (record,) = await ZoneClient(node).records(ZONE, "@", "SOA")
+        (record,) = await ZoneClient(zone_node).records(ZONE, "@", "SOA")
         return record.ttl, record.data[0].split(" ", 3)[3]
 
     assert (await soa())[1] == "7200 900 1209600 3"
@@ -83,7 +83,7 @@ async def test_soa_expire_is_shorter_than_signature_validity(node):
     assert (await aspen("dnssec", ZONE))[2] == ""
 
 
-async def test_signed_zone_lifecycle(node, parent, turn_clock):
+async def test_signed_zone_lifecycle(zone_node, parent, turn_clock):
     unsigned = "example.com. is not signed. To sign it, run `aspen zone secure example.com.`.\n"
     assert await aspen("ds", ZONE) == (1, "", unsigned)
     for option, reason in (
@@ -130,7 +130,7 @@ async def steps(*command: str) -> str:
     return " ".join(forms[each["state"]].format(each["stage"]) for each in stages)
 
 
-async def test_undelegated_domain_skips_the_wait_for_caches(node, parent):
+async def test_undelegated_domain_skips_the_wait_for_caches(zone_node, parent):
     check_parent = "dnssec", ZONE, "--look"
     assert await steps(*check_parent) == ""
     assert await steps("secure", ZONE, "--parent", parent.address) == "[settle] (join)"
@@ -149,7 +149,7 @@ async def test_undelegated_domain_skips_the_wait_for_caches(node, parent):
     assert await steps("unsecure", ZONE) == "[leave]"
 
 
-async def test_key_seen_confirms_publication_by_another_provider(node, turn_clock):
+async def test_key_seen_confirms_publication_by_another_provider(zone_node, turn_clock):
     await aspen("secure", ZONE, "--no-single-type-signing")
     turn_clock(DAY_S)
     await wait_for_status("Validators trust the zone once")

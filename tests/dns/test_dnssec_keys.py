@@ -132,7 +132,7 @@ def test_reads_knot_keys(algorithm, tmp_path):
     ("algorithm", "roles"),
     [("rsasha256 2048", "ksk"), ("ecdsa256", "ksk zsk"), ("ecdsa384", "ksk"), ("ed25519", "ksk zsk")],
 )
-async def test_zone_from_powerdns_keeps_its_ds(algorithm, roles, world, tmp_path):
+async def test_zone_from_powerdns_keeps_its_ds(algorithm, roles, member, tmp_path):
     (tmp_path / "pdns.conf").write_text("launch=gsqlite3\ngsqlite3-database=database\ngsqlite3-dnssec=yes\n")
     with closing(sqlite3.connect(tmp_path / "database")) as database:
         database.executescript("PRAGMA synchronous = OFF;" + POWERDNS_SCHEMA.read_text())  # noqa: ASYNC240
@@ -145,23 +145,23 @@ async def test_zone_from_powerdns_keeps_its_ds(algorithm, roles, world, tmp_path
         powerdns("add-zone-key", ZONE, role, "active", *algorithm.split())
         keys.append(read_key(powerdns("export-zone-key", ZONE, str(number)), role=Role[role.upper()]))
         dnskeys.add(powerdns("export-zone-dnskey", ZONE, str(number)).partition(" DNSKEY ")[2])
-    await world.bring_in(powerdns("list-zone", ZONE))
-    await world.import_keys(keys)
-    assert f" DS {(await world.secure()).ds.lower()} ;" in powerdns("export-zone-ds", ZONE)
-    assert {format_rdata(DNSKEY, rdata) for rdata in world.published(DNSKEY)} == dnskeys
+    await member.bring_in(powerdns("list-zone", ZONE))
+    await member.import_keys(keys)
+    assert f" DS {(await member.secure()).ds.lower()} ;" in powerdns("export-zone-ds", ZONE)
+    assert {format_rdata(DNSKEY, rdata) for rdata in member.published(DNSKEY)} == dnskeys
 
 
-async def test_parent_may_already_have_ds_of_imported_keys(world):
-    await world.create()
-    world.replace_keys("csk")
-    assert "already, leave it there. If not, add it on 20" in (await world.secure()).next
+async def test_parent_may_already_have_ds_of_imported_keys(member):
+    await member.create()
+    member.replace_keys("csk")
+    assert "already, leave it there. If not, add it on 20" in (await member.secure()).next
 
 
-async def test_status_reports_a_rollover_right_after_a_move(world):
-    await world.create()
-    world.replace_keys("ksk", "zsk")
-    await world.secure()
-    message = (await world.roll_over("zsk")).next
+async def test_status_reports_a_rollover_right_after_a_move(member):
+    await member.create()
+    member.replace_keys("ksk", "zsk")
+    await member.secure()
+    message = (await member.roll_over("zsk")).next
     assert message.startswith("A ZSK rollover has begun.")
     assert "The new key starts signing on 20" in message
     assert "If the parent zone has the DS record" in message

@@ -17,7 +17,7 @@ from structlog.testing import capture_logs
 from aspen.dns.text.presentation import format_rdata
 from aspen.dns.wire.message import DS
 from tests.support.dns.rollover_model import ROLLOVERS
-from tests.support.dns.rollover_model import world as world
+from tests.support.dns.rollover_model import leader as leader
 from tests.support.dns.signed_world import ZONE
 from tests.support.dns.validators import delv, resolved, strict_unbound, stub
 from tests.support.e2e.secondaries import HOST, Bind, Nsd, ValidatingKnot, contents_at
@@ -32,15 +32,15 @@ SECONDARIES += [(Nsd, "CSK"), (Bind, "CSK")]
 
 @pytest.mark.slow
 @pytest.mark.parametrize("kind", KINDS)
-async def test_resolvers_validate_at_each_stage(kind, world, tmp_path):
+async def test_resolvers_validate_at_each_stage(kind, leader, tmp_path):
     folders = []
 
     async def validate() -> None:
-        for ds in {frozenset(each) for each in world.parent.servers.values()}:
+        for ds in {frozenset(each) for each in leader.parent.servers.values()}:
             anchors = [f"DS {format_rdata(DS, each)}" for each in ds]
             folders.append(folder := tmp_path / str(len(folders)))
             folder.mkdir()
-            async with world.server(time.time()).serving() as port:
+            async with leader.server(time.time()).serving() as port:
                 with strict_unbound(folder, ZONE, anchors, stub(ZONE, port)) as resolver:
                     for name, rrtype, rcode, rrsets in QUESTIONS + AT_THE_APEX:
                         assert await resolved(resolver, name, rrtype) == (rcode, True, rrsets)
@@ -48,20 +48,20 @@ async def test_resolvers_validate_at_each_stage(kind, world, tmp_path):
                     assert "fully validated" in await delv(folder, port, ZONE, anchors, name, rrtype)
 
     before, change, _ = ROLLOVERS[kind]
-    await world.trusted(before)
-    await world.begin(change)
-    await world.live(seen=validate)
+    await leader.trusted(before)
+    await leader.begin(change)
+    await leader.live(seen=validate)
     await validate()
     assert len(folders) >= 3
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize(("server", "kind"), SECONDARIES)
-async def test_secondary_receives_each_version_by_ixfr(server, kind, world, tmp_path):
+async def test_secondary_receives_each_version_by_ixfr(server, kind, leader, tmp_path):
     before, change, _ = ROLLOVERS[kind]
-    world.configure(transfer_acl=(HOST,))
-    await world.trusted(before)
-    propose = world.propose
+    leader.configure(transfer_acl=(HOST,))
+    await leader.trusted(before)
+    propose = leader.propose
     versions = 0
     notify = dns.message.make_query(ZONE, "SOA", flags=dns.flags.AA)
     notify.set_opcode(dns.opcode.NOTIFY)
@@ -70,18 +70,18 @@ async def test_secondary_receives_each_version_by_ixfr(server, kind, world, tmp_
         nonlocal versions
         result = await propose(command)
         await dns.asyncquery.udp(notify, HOST, port=secondary.port, timeout=30)
-        await asyncio.to_thread(secondary.wait_serial, world.serial())
+        await asyncio.to_thread(secondary.wait_serial, leader.serial())
         versions += 1
         return result
 
-    async with world.server(time.time()).serving() as port:
+    async with leader.server(time.time()).serving() as port:
         with capture_logs() as logs, server(tmp_path, port, key=False, zone=f"{ZONE}.") as secondary:
             secondary.start()
-            await asyncio.to_thread(secondary.wait_serial, world.serial())
-            world.propose = propose_and_notify
-            await world.begin(change)
-            await world.live()
-            await world.renew()
+            await asyncio.to_thread(secondary.wait_serial, leader.serial())
+            leader.propose = propose_and_notify
+            await leader.begin(change)
+            await leader.live()
+            await leader.renew()
             theirs = await asyncio.to_thread(contents_at, secondary.port, zone=ZONE)
             assert theirs == await asyncio.to_thread(contents_at, port, zone=ZONE)
     assert versions > 5

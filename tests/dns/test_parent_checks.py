@@ -22,7 +22,7 @@ RESOLVER = {
 
 
 @pytest.fixture
-def serve(world):
+def serve(member):
     """Yield a function that starts servers on 127.0.0.1, .2 and so on.
 
     It returns a client that uses the first server as its resolver, followed by the servers.
@@ -34,7 +34,7 @@ def serve(world):
         for number, each in enumerate(served, 1):
             servers.append(stack.enter_context(NameServer(*each, at=(f"127.0.0.{number}", port))))
             port = servers[0].server_address[1]
-        return ServerProbe(world, port, zone), *servers
+        return ServerProbe(member, port, zone), *servers
 
     with ExitStack() as stack:
         yield start
@@ -86,8 +86,8 @@ async def test_secondary_serial_check(serve):
     assert not await asker.has(7, server.server_address)
 
 
-async def test_rfc8555_8_4_server_without_the_challenge_is_reported(serve, world):
-    await world.create(zone=ZONE)
+async def test_rfc8555_8_4_server_without_the_challenge_is_reported(serve, member):
+    await member.create(zone=ZONE)
     resolver = RESOLVER | {(ZONE, "NS"): RESOLVER["parent.test.", "NS"]}
     texts = {(f"_acme-challenge.www.{ZONE}", "TXT"): ["old", "new"]}
     name = f"www.{ZONE[:-1]}"

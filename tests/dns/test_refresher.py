@@ -94,7 +94,7 @@ async def member(server):
 
 
 @pytest.fixture
-async def node(turn_clock, tmp_path, server):
+async def secondary(turn_clock, tmp_path, server):
     """A node with a secondary zone of `server`."""
     async with quiet_node(tmp_path) as node:
         await node.send("POST", PATH + "/primaries", {"primaries": [server.address]})
@@ -191,25 +191,25 @@ async def test_a_retry_is_not_postponed_by_a_clock_that_goes_back(server, member
     assert await member.polls_after(REFRESH_S - 30 * EXPIRE_S)
 
 
-async def test_an_expired_zone_is_servfail_until_a_primary_is_back(turn_clock, node, servers):
+async def test_an_expired_zone_is_servfail_until_a_primary_is_back(turn_clock, secondary, servers):
     async def ask(condition: Any, rrtype: str = "TXT", name: str = f"www.{ZONE}") -> dns.message.Message:
         """Wait until the zone's status satisfies `condition`, and then query it."""
         await eventually(
-            lambda: node.get_json(PATH), "a new status", until=lambda zone: condition(zone["follows"])
+            lambda: secondary.get_json(PATH), "a new status", until=lambda zone: condition(zone["follows"])
         )
         query = dns.message.make_query(name, rrtype, use_edns=0)
-        return await exchange(node.dns_address[1], query.to_wire(), tcp=True)
+        return await exchange(secondary.dns_address[1], query.to_wire(), tcp=True)
 
-    await node.zones.configure(ZONE, **OPEN)
+    await secondary.zones.configure(ZONE, **OPEN)
     await servers[0].aclose()
-    await notify(node)
+    await notify(secondary)
     assert (await ask(lambda zone: zone["error"])).answer
     turn_clock(EXPIRE_S)
-    await node.zones.configure(ZONE, default_ttl_s=1)  # any change makes the refresher check the clock
+    await secondary.zones.configure(ZONE, default_ttl_s=1)  # any change makes the refresher check the clock
     for question in ((), ("AXFR", ZONE)):
         reply = await ask(lambda zone: zone["expired"], *question)
         assert (reply.rcode(), [option.code for option in reply.options]) == (SERVFAIL, [24])
-    await node.send("POST", PATH + "/primaries", {"primaries": [servers[1].address]})
+    await secondary.send("POST", PATH + "/primaries", {"primaries": [servers[1].address]})
     assert (await ask(lambda zone: not zone["expired"])).answer
 
 
@@ -308,18 +308,20 @@ async def test_failed_secondary_setup_changes_nothing(server):
     await member.close()
 
 
-async def test_notify_is_accepted_only_from_primaries(node, monkeypatch):
+async def test_notify_is_accepted_only_from_primaries(secondary, monkeypatch):
     def stored() -> int:
-        return sum(isinstance(command, ZoneSecondaryStatus) and command.notified for command in node.applied)
+        return sum(
+            isinstance(command, ZoneSecondaryStatus) and command.notified for command in secondary.applied
+        )
 
     monkeypatch.setattr("aspen.limits.NOTIFY_RECORD_INTERVAL_MS", 0)
     for serial, count in ((5, 0), (4, 0), (6, 1), (None, 2)):
-        reply = await notify(node, serial)
+        reply = await notify(secondary, serial)
         assert (reply.rcode(), reply.opcode(), stored()) == (NOERROR, dns.opcode.NOTIFY, count)
         assert reply.flags & dns.flags.AA
-    assert ((await notify(node, 6, "127.0.0.7")).rcode(), stored()) == (REFUSED, 2)
-    node.instead = AsyncMock(side_effect=NoLeader("none is known"))
-    assert await notify(node, 6) is None, "without a reply, the primary retries"
+    assert ((await notify(secondary, 6, "127.0.0.7")).rcode(), stored()) == (REFUSED, 2)
+    secondary.instead = AsyncMock(side_effect=NoLeader("none is known"))
+    assert await notify(secondary, 6) is None, "without a reply, the primary retries"
 
 
 async def test_lower_serial_is_reported_with_the_command(server, member):
@@ -358,31 +360,31 @@ async def test_current_primary_wins_over_a_lower_serial(servers, member):
 
 
 @pytest.mark.parametrize("serial", [4, 5, 6])
-async def test_retransfer_accepts_any_serial(node, server, serial):
+async def test_retransfer_accepts_any_serial(secondary, server, serial):
     server.serial = serial
     server.records = (*Server.records, "new 300 A 192.0.2.1")
-    assert (await node.send("POST", PATH + "/retransfer")).json["serial"] == serial
-    assert await node.zones.records(ZONE, "new")
+    assert (await secondary.send("POST", PATH + "/retransfer")).json["serial"] == serial
+    assert await secondary.zones.records(ZONE, "new")
 
 
-async def test_retransfer_discards_diffs_of_the_old_serials(node, server):
-    await node.zones.configure(ZONE, **OPEN)
+async def test_retransfer_discards_diffs_of_the_old_serials(secondary, server):
+    await secondary.zones.configure(ZONE, **OPEN)
     for server.serial in (6, 3, 7):
-        await node.send("POST", PATH + "/retransfer")
+        await secondary.send("POST", PATH + "/retransfer")
     for serial, is_full_zone in ((5, True), (6, True), (3, False)):
-        reply = await exchange(node.dns_address[1], query_for("IXFR", serial).to_wire(), tcp=True)
+        reply = await exchange(secondary.dns_address[1], query_for("IXFR", serial).to_wire(), tcp=True)
         assert any(rrset.rdtype == dns.rdatatype.NS for rrset in reply.answer) == is_full_zone
 
 
-async def test_failed_retransfer_changes_nothing(node, server):
+async def test_failed_retransfer_changes_nothing(secondary, server):
     await server.aclose()
-    assert (await node.send("POST", PATH + "/retransfer")).status == 424
-    assert (await node.get_json(PATH))["serial"] == 5
+    assert (await secondary.send("POST", PATH + "/retransfer")).status == 424
+    assert (await secondary.get_json(PATH))["serial"] == 5
 
 
-async def test_primary_zone_is_not_retransferred(node):
-    await promote(node)
-    response = await node.send("POST", PATH + "/retransfer")
+async def test_primary_zone_is_not_retransferred(secondary):
+    await promote(secondary)
+    response = await secondary.send("POST", PATH + "/retransfer")
     assert (response.status, response.json["reason"]) == (422, f"{ZONE} is not a secondary zone")
 
 
@@ -426,18 +428,18 @@ async def test_latest_expiry_of_all_primaries_applies(servers, member):
 
 
 @pytest.mark.parametrize("rrtype", ["SOA", "AXFR", "IXFR"])
-async def test_expire_option_has_the_remaining_time(node, server, rrtype):
+async def test_expire_option_has_the_remaining_time(secondary, server, rrtype):
     server.expire_s = 1_000
-    await node.zones.configure(ZONE, **OPEN)
-    await node.send("POST", PATH + "/retransfer")
-    assert 900 < await ask_for_expire(node, rrtype) <= 1_000
+    await secondary.zones.configure(ZONE, **OPEN)
+    await secondary.send("POST", PATH + "/retransfer")
+    assert 900 < await ask_for_expire(secondary, rrtype) <= 1_000
 
 
 @pytest.mark.parametrize("rrtype", ["SOA", "AXFR", "IXFR"])
-async def test_expire_option_of_a_primary_zone_is_from_the_soa(node, rrtype):
-    await node.zones.configure(ZONE, **OPEN)
-    await node.send("DELETE", PATH + "/primaries")
-    assert await ask_for_expire(node, rrtype) == EXPIRE_S
+async def test_expire_option_of_a_primary_zone_is_from_the_soa(secondary, rrtype):
+    await secondary.zones.configure(ZONE, **OPEN)
+    await secondary.send("DELETE", PATH + "/primaries")
+    assert await ask_for_expire(secondary, rrtype) == EXPIRE_S
 
 
 async def test_one_primary_cannot_take_all_refresh_slots(servers, monkeypatch):
@@ -470,34 +472,34 @@ async def test_ixfr_falls_back_to_axfr_without_memory(server, member, monkeypatc
 
 
 @pytest.mark.parametrize("ixfr", [None, ([SOA.format(serial) for serial in (6, 5, 6, 6)],)])
-async def test_transfer_is_not_stored_on_a_full_disk(server, node, monkeypatch, ixfr):
+async def test_transfer_is_not_stored_on_a_full_disk(server, secondary, monkeypatch, ixfr):
     set_limit(monkeypatch, "ZONE_TRANSFER_RESERVE_PERCENT", 100)
     set_limit(monkeypatch, "ZONE_TRANSFER_RESERVE_BYTES", 1 << 60)
     server.serial = 6
     server.ixfr = ixfr
-    await notify(node, 6)
-    await eventually(lambda: "MiB free" in node.node.zones.secondary_zones()[0].state.error)
-    assert (await node.get_json(PATH))["serial"] == 5
+    await notify(secondary, 6)
+    await eventually(lambda: "MiB free" in secondary.node.zones.secondary_zones()[0].state.error)
+    assert (await secondary.get_json(PATH))["serial"] == 5
 
 
-async def test_deleted_secondary_zone_is_evicted_first(node, monkeypatch):
-    await create_zone(node, "example.com")
+async def test_deleted_secondary_zone_is_evicted_first(secondary, monkeypatch):
+    await create_zone(secondary, "example.com")
     for name in ("example.com", ZONE):
-        await node.zones.delete(name)
+        await secondary.zones.delete(name)
     set_limit(monkeypatch, "HISTORY_COPY_RECORDS", 3)
-    await expire_history(node)
-    assert (await node.send("POST", "/v1/zones/example.com/undo", {})).status == 200
+    await expire_history(secondary)
+    assert (await secondary.send("POST", "/v1/zones/example.com/undo", {})).status == 200
 
 
-async def test_formerr_for_a_notify_repeats_the_question(node):
+async def test_formerr_for_a_notify_repeats_the_question(secondary):
     message = dns.message.make_query(ZONE, "A")
     message.set_opcode(dns.opcode.NOTIFY)
-    reply = dns.message.from_wire(await primary_reply(node, message.to_wire()))
+    reply = dns.message.from_wire(await primary_reply(secondary, message.to_wire()))
     assert (reply.rcode(), reply.question) == (FORMERR, message.question)
 
 
-async def test_import_by_transfer_reports_the_aliases_that_it_keeps(node, server):
-    await create_zone(node, "example.com")
-    await change_records(node, op("set", "app", "ALIAS", "ns1"))
-    response = await node.send("POST", f"/v1/zones/example.com/import?from={server.address}")
+async def test_import_by_transfer_reports_the_aliases_that_it_keeps(secondary, server):
+    await create_zone(secondary, "example.com")
+    await change_records(secondary, op("set", "app", "ALIAS", "ns1"))
+    response = await secondary.send("POST", f"/v1/zones/example.com/import?from={server.address}")
     assert "keeps its ALIAS at app.example.com." in str(response.json["warnings"])

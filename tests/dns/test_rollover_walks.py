@@ -28,19 +28,19 @@ ACTS = ["secure", "rollover", "rollover", "unsecure", "timers", "ttl", "import",
 ACTS += ["secondary", "cut off"]
 
 
-def answers_of(world: RolloverWorld, zone: str) -> dict[Answer, int]:
+def answers_of(member: RolloverWorld, zone: str) -> dict[Answer, int]:
     """Return the answers that resolvers can cache from the zone or its local parent, with their TTLs."""
     if zone == ZONE:
-        return world.answers()
-    ds = world.node(ZONE, ABOVE).get(DS, RRset(0, ()))
+        return member.answers()
+    ds = member.node(ZONE, ABOVE).get(DS, RRset(0, ()))
     return {("ds", frozenset(ds.rdatas), NONE): ds.ttl}
 
 
 class Secondary:
     """Answers from its copy, which it refreshes after REFRESH, or after RETRY if that fails."""
 
-    def __init__(self, world: RolloverWorld, zone: str, address: str = "") -> None:
-        self._world = world
+    def __init__(self, member: RolloverWorld, zone: str, address: str = "") -> None:
+        self._world = member
         self.zone = zone
         self.address = address
         self.is_cut_off = False
@@ -58,8 +58,8 @@ class Secondary:
 
 
 class Walk:
-    def __init__(self, world: RolloverWorld, seed: int) -> None:
-        self.world = world
+    def __init__(self, member: RolloverWorld, seed: int) -> None:
+        self.member = member
         self.rng = random.Random(seed)
         self.kind = ("parent elsewhere", "parent here", "moved in")[seed % 3]
         self.zones = [ZONE, ABOVE] if self.kind == "parent here" else [ZONE]
@@ -67,61 +67,63 @@ class Walk:
         self.story = [self.kind]
 
     async def begin(self) -> None:
-        world = self.world
+        member = self.member
         if self.kind == "parent here":
-            await world.signed(zone=ABOVE)
-        await world.create(*HOSTS)
+            await member.signed(zone=ABOVE)
+        await member.create(*HOSTS)
         if self.kind == "moved in":
-            world.replace_keys(*self.rng.choice((["csk"], ["ksk", "zsk"])))
-            await world.secure()
-            apex_records = world.made()[APEX]
-            world.parent.put(ds_for(max(apex_records[DNSKEY].rdatas)))
-            world.parent.providers[name_from_text("ns1." + ZONE)] = apex_records[DNSKEY]
-            former = Secondary(world, ZONE)  # the server that the zone migrated from
+            member.replace_keys(*self.rng.choice((["csk"], ["ksk", "zsk"])))
+            await member.secure()
+            apex_records = member.made()[APEX]
+            member.parent.put(ds_for(max(apex_records[DNSKEY].rdatas)))
+            member.parent.providers[name_from_text("ns1." + ZONE)] = apex_records[DNSKEY]
+            former = Secondary(member, ZONE)  # the server that the zone migrated from
             former.is_cut_off = True
-            former.expires_s = world.now_s + self.rng.choice((0, 3, 10)) * DAY_S
+            former.expires_s = member.now_s + self.rng.choice((0, 3, 10)) * DAY_S
             former.answers = dict.fromkeys(former.answers, DAY_S)
             self.secondaries.append(former)
         else:
-            self.secondaries += [Secondary(world, zone) for zone in self.zones]
+            self.secondaries += [Secondary(member, zone) for zone in self.zones]
             self.look()
-            await world.secure()
+            await member.secure()
         self.look()
 
     def look(self) -> None:
         """Cache everything that is currently served."""
-        world = self.world
-        seen = [answers_of(world, zone) for zone in self.zones]
-        seen += [each.answers for each in self.secondaries if world.now_s < each.expires_s]
-        seen += [] if ABOVE in self.zones else [ds_answers(world)]
+        member = self.member
+        seen = [answers_of(member, zone) for zone in self.zones]
+        seen += [each.answers for each in self.secondaries if member.now_s < each.expires_s]
+        seen += [] if ABOVE in self.zones else [ds_answers(member)]
         capped = (
             {answer: min(ttl_s, DNSSEC_MAX_CACHE_TTL_S) for answer, ttl_s in each.items()} for each in seen
         )
-        world.caches.learn(world.now_s, *capped)
+        member.caches.learn(member.now_s, *capped)
 
     async def pass_time(self) -> None:
-        world = self.world
+        member = self.member
         rng = self.rng
         skew_s = rng.choice((0, 0, 300))  # of the leader's clock
-        to_s = world.now_s + rng.choice((60, 3_600, 20_000, DAY_S))
-        if world.is_signed() and rng.random() < 0.8:
-            times = [at - skew_s for each in world.under_way() for at in (each.until_s, each.propagated_by_s)]
-            to_s = min([at for at in times if at > world.now_s], default=to_s)
+        to_s = member.now_s + rng.choice((60, 3_600, 20_000, DAY_S))
+        if member.is_signed() and rng.random() < 0.8:
+            times = [
+                at - skew_s for each in member.under_way() for at in (each.until_s, each.propagated_by_s)
+            ]
+            to_s = min([at for at in times if at > member.now_s], default=to_s)
         while due := [each for each in self.secondaries if each.due_s <= to_s and not each.is_cut_off]:
             first = min(due, key=lambda each: each.due_s)
-            world.now_s = max(world.now_s, first.due_s)
+            member.now_s = max(member.now_s, first.due_s)
             self.look()
             first.refresh()
-        world.now_s = to_s
+        member.now_s = to_s
         self.look()
         self.notify()
-        world.registry(rng, 0.4)
+        member.registry(rng, 0.4)
         self.look()
-        if self.kind == "moved in" and world.now_s >= self.secondaries[0].expires_s:
-            world.parent.providers.clear()
-        world.change_leader()
-        await world.renew(skew_s)
-        world.now_s -= skew_s
+        if self.kind == "moved in" and member.now_s >= self.secondaries[0].expires_s:
+            member.parent.providers.clear()
+        member.change_leader()
+        await member.renew(skew_s)
+        member.now_s -= skew_s
         self.look()
 
     def notify(self) -> None:
@@ -133,7 +135,7 @@ class Walk:
     async def act(self) -> None:
         """Perform a random operator action."""
         rng = self.rng
-        world = self.world
+        member = self.member
         act = rng.choice(ACTS)
         zone = rng.choice(self.zones)
         algorithm = rng.choice((None, 13, 15))
@@ -141,42 +143,42 @@ class Walk:
         role = rng.choice(("ksk", "zsk", "csk"))
         ttl_s = rng.choice((60, 21_600, 3 * DAY_S))
         timers = rng.choice(("7200 900 777600", "300 60 3600", "86400 3600 1209600"))
-        self.story.append((world.now_s, world.stages(), act, zone, algorithm, single, role, ttl_s, timers))
-        soa = f"ns1 hostmaster {world.serial(zone) + 1} {timers} 300"
+        self.story.append((member.now_s, member.stages(), act, zone, algorithm, single, role, ttl_s, timers))
+        soa = f"ns1 hostmaster {member.serial(zone) + 1} {timers} 300"
         notified = [each for each in self.secondaries if each.address]
         if act == "secure":
-            await world.secure(PolicyChange(algorithm=algorithm, single_type_signing=single))
+            await member.secure(PolicyChange(algorithm=algorithm, single_type_signing=single))
         elif act == "rollover":
-            await world.roll_over(role)
+            await member.roll_over(role)
         elif act == "unsecure" and self.kind != "moved in":
-            await world.unsecure(force=ABOVE in self.zones)
+            await member.unsecure(force=ABOVE in self.zones)
         elif act == "timers":
-            await world.change(f"set @ SOA {soa}", zone=zone)
+            await member.change(f"set @ SOA {soa}", zone=zone)
         elif act == "ttl":
-            await world.change(f"set h1 {ttl_s} A 192.0.2.1")
+            await member.change(f"set h1 {ttl_s} A 192.0.2.1")
         elif act == "import":
-            await world.bring_in(f"@ 300 SOA {soa}\n@ NS ns1\nns1 A 192.0.2.53\nh1 {ttl_s} A 192.0.2.1\n")
-        elif act == "ds ttl" and (there := world.node(ZONE, self.zones[-1]).get(DS)):
+            await member.bring_in(f"@ 300 SOA {soa}\n@ NS ns1\nns1 A 192.0.2.53\nh1 {ttl_s} A 192.0.2.1\n")
+        elif act == "ds ttl" and (there := member.node(ZONE, self.zones[-1]).get(DS)):
             ds = " | ".join(format_rdata(DS, each) for each in there.rdatas)
-            await world.change(f"set example {ttl_s} DS {ds}", zone=ABOVE)
+            await member.change(f"set example {ttl_s} DS {ds}", zone=ABOVE)
         elif act == "secondary":
             self.secondaries = [each for each in self.secondaries if not each.address]
             if not notified:
-                self.secondaries.append(Secondary(world, zone, SECONDARY))
+                self.secondaries.append(Secondary(member, zone, SECONDARY))
             for each in self.zones:
-                world.configure(each, notify=(SECONDARY,) if not notified and each == zone else ())
+                member.configure(each, notify=(SECONDARY,) if not notified and each == zone else ())
         elif act == "cut off" and notified:
             notified[0].is_cut_off = not notified[0].is_cut_off
 
 
 @pytest.mark.parametrize("seed", [*seeds(2, nightly=6), 2062, 3016])
 async def test_no_walk_makes_a_zone_bogus(seed, tmp_path):
-    world = RolloverWorld(
+    member = RolloverWorld(
         tmp_path / "store", now_s=1_800_000_000
     )  # a fixed start time makes the walk reproducible
-    walk = Walk(world, seed)
+    walk = Walk(member, seed)
     await walk.begin()
-    world.fate = seed if seed & 1 else None
+    member.fate = seed if seed & 1 else None
     try:
         for _ in range(60):
             if walk.rng.random() < 0.3:
@@ -188,10 +190,10 @@ async def test_no_walk_makes_a_zone_bogus(seed, tmp_path):
         for each in walk.secondaries:
             each.is_cut_off &= not each.address
         for _ in range(300):
-            if not world.stages():
+            if not member.stages():
                 break
             await walk.pass_time()
-        assert not world.stages(), (await world.status()).next
+        assert not member.stages(), (await member.status()).next
     finally:
         print(*walk.story, sep="\n")
-        world.store.close()
+        member.store.close()

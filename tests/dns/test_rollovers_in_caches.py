@@ -52,10 +52,10 @@ Ask = Callable[[Question], bytes]
 read = functools.cache(dns.message.from_wire)
 
 
-def server(world: RolloverWorld) -> Ask:
-    timeless = world.server(now_s=0)
+def server(member: RolloverWorld) -> Ask:
+    timeless = member.server(now_s=0)
     ask = functools.cache(lambda question, _index: timeless.octets(query_of(*question)))
-    return lambda question: ask(question, world.index)
+    return lambda question: ask(question, member.index)
 
 
 class Cache(asyncio.DatagramProtocol):
@@ -113,38 +113,38 @@ class Scene:
         self.folder = folder
         self.cache = Cache()
         self.policy, self.change, _ = ROLLOVERS[kind]
-        self.world = self.registry = RolloverWorld(folder / "zone")
-        self.worlds = [self.world]
-        self.servers = [server(self.world)]
+        self.member = self.registry = RolloverWorld(folder / "zone")
+        self.members = [self.member]
+        self.servers = [server(self.member)]
         self.others_ds: list[bytes] = []
 
     def another(self, name: str) -> RolloverWorld:
-        self.worlds.append(RolloverWorld(self.folder / name, now_s=self.world.now_s))
-        return self.worlds[-1]
+        self.members.append(RolloverWorld(self.folder / name, now_s=self.member.now_s))
+        return self.members[-1]
 
-    async def sign(self, world: RolloverWorld) -> None:
-        await world.create(HOSTS[0], servers=SERVERS)
-        await world.secure(self.policy)
+    async def sign(self, member: RolloverWorld) -> None:
+        await member.create(HOSTS[0], servers=SERVERS)
+        await member.secure(self.policy)
 
-    async def create_parent(self, world: RolloverWorld) -> None:
-        self.registry = world
-        self.above = server(world)
-        await world.signed(*(f"example {DAY_S} NS {each}" for each in SERVERS), zone=ABOVE)
+    async def create_parent(self, member: RolloverWorld) -> None:
+        self.registry = member
+        self.above = server(member)
+        await member.signed(*(f"example {DAY_S} NS {each}" for each in SERVERS), zone=ABOVE)
 
     async def trusted(self, above: RolloverWorld) -> None:
         """Sign the zone, and wait until validators trust it."""
         await self.create_parent(above)
-        await self.sign(self.world)
+        await self.sign(self.member)
         for _ in range(2 * DAY_S // TICK_S):
             self.tick()
             await self.follow_cds()
-            await self.world.renew()
-        assert not self.world.stages()
+            await self.member.renew()
+        assert not self.member.stages()
 
     async def follow_cds(self) -> None:
         """Simulate a registry that polls CDS every few hours."""
-        looks = self.registry is not self.world and int(self.world.now_s) % (5 * HOUR_S) < TICK_S
-        if looks and (cds := self.world.published(CDS)):
+        looks = self.registry is not self.member and int(self.member.now_s) % (5 * HOUR_S) < TICK_S
+        if looks and (cds := self.member.published(CDS)):
             await self.put_ds(*cds)
 
     async def put_ds(self, *ds: bytes) -> None:
@@ -153,17 +153,17 @@ class Scene:
         if there is None or both != set(there.rdatas):
             data = " | ".join(format_rdata(DS, each) for each in both)
             await self.registry.change(f"set example {DS_TTL_S} DS {data}", zone=ABOVE)
-        self.world.parent.put(*both)
-        self.world.parent.ttl_s = DS_TTL_S
+        self.member.parent.put(*both)
+        self.member.parent.ttl_s = DS_TTL_S
 
     def tick(self) -> None:
-        for world in self.worlds:
-            world.now_s += TICK_S
+        for member in self.members:
+            member.now_s += TICK_S
 
     def fill(self) -> None:
         for question in (TOP, TRUST, KEYS, *DATA):
             servers = [self.above] if question in (TOP, TRUST) else self.servers
-            self.cache.fill(self.world.now_s, question, servers)
+            self.cache.fill(self.member.now_s, question, servers)
 
     async def live(self, others: Any = None) -> None:
         """Validate every 20 minutes until a day after the rollover ends. `others` runs at the same
@@ -187,52 +187,52 @@ class Scene:
                     await others()
                 await self.follow_cds()
                 self.fill()
-                for world in self.worlds:
-                    world.change_leader()
-                    await world.renew()
+                for member in self.members:
+                    member.change_leader()
+                    await member.renew()
                 self.fill()
                 await self.ask(resolver)
-                ends = 0 if self.world.stages() else ends + 1
+                ends = 0 if self.member.stages() else ends + 1
                 if ends > DAY_S // TICK_S:
                     return
-        raise AssertionError((await self.world.status()).next)
+        raise AssertionError((await self.member.status()).next)
 
     async def ask(self, resolver: int) -> None:
-        for question, ds in self.cache.combinations(self.world.now_s):
+        for question, ds in self.cache.combinations(self.member.now_s):
             reader, writer = await asyncio.open_unix_connection(self.folder / "control")
             writer.write(b"UBCT1 flush_zone .\n")
             assert (await reader.read()).startswith(b"ok")
             writer.close()
             expected = "NXDOMAIN" if "nope" in question[0] else "NOERROR", bool(read(ds).answer)
-            assert (await resolved(resolver, *question))[:2] == expected, (await self.world.status()).next
+            assert (await resolved(resolver, *question))[:2] == expected, (await self.member.status()).next
 
 
 @pytest.fixture
 def scene(kind, tmp_path):
     scene = Scene(tmp_path, kind)
     yield scene
-    for world in scene.worlds:
-        world.store.close()
+    for member in scene.members:
+        member.store.close()
 
 
-def ds_of_keys(world: RolloverWorld) -> list[bytes]:
-    return [dns.rdata.from_text("IN", "DS", each.ds).to_wire() for each in world.export_keys() if each.ds]
+def ds_of_keys(member: RolloverWorld) -> list[bytes]:
+    return [dns.rdata.from_text("IN", "DS", each.ds).to_wire() for each in member.export_keys() if each.ds]
 
 
 @pytest.mark.parametrize("kind", scaled(["ZSK"], nightly=KINDS))
 async def test_after_migration(scene):
     """Caches have the former server's DNSKEY records for a day."""
-    world = scene.world
+    member = scene.member
     former = scene.another("former")
     await scene.create_parent(scene.another("com"))
     await scene.sign(former)
     await scene.put_ds(*ds_of_keys(former))
-    await world.create(HOSTS[0], servers=SERVERS)
-    await world.copy_keys_from(former)
-    await world.secure()
+    await member.create(HOSTS[0], servers=SERVERS)
+    await member.copy_keys_from(former)
+    await member.secure()
     for question in (KEYS, *DATA):
-        scene.cache.fill(world.now_s, question, [server(former)], DAY_S if question is KEYS else 0)
-    await world.begin(scene.change)
+        scene.cache.fill(member.now_s, question, [server(former)], DAY_S if question is KEYS else 0)
+    await member.begin(scene.change)
     await scene.live()
 
 
@@ -240,9 +240,9 @@ async def test_after_migration(scene):
 async def test_with_another_provider(scene):
     """The other provider's operator copies our new keys after a day (RFC 8901 §6.2)."""
     await scene.trusted(scene.another("com"))
-    ours = scene.world
+    ours = scene.member
     theirs = scene.another("other")
-    start_s = scene.world.now_s
+    start_s = scene.member.now_s
     await scene.sign(theirs)
     scene.servers.append(server(theirs))
 
@@ -253,8 +253,8 @@ async def test_with_another_provider(scene):
     async def operate() -> None:
         if round(ours.now_s - start_s) == DAY_S:
             await copy(ours, theirs)
-        for name, world in zip(SERVERS, (ours, theirs), strict=True):
-            ours.parent.providers[name_from_text(name)] = world.made()[APEX][DNSKEY]
+        for name, member in zip(SERVERS, (ours, theirs), strict=True):
+            ours.parent.providers[name_from_text(name)] = member.made()[APEX][DNSKEY]
 
     await copy(ours, theirs)
     await copy(theirs, ours)
@@ -271,31 +271,31 @@ async def test_with_another_provider(scene):
 async def test_with_secondaries_that_miss_notify(scene):
     """One secondary polls every REFRESH. The other is disconnected for two days at a time."""
     await scene.trusted(scene.another("com"))
-    world = scene.world
+    member = scene.member
     primary = scene.servers[0]
-    start_s = scene.world.now_s
-    world.configure(notify=(SECONDARY,))
+    start_s = scene.member.now_s
+    member.configure(notify=(SECONDARY,))
     secondaries = [("", 7_200, {}), (SECONDARY, 2 * DAY_S, {})]
     scene.servers += [copy.get for *_, copy in secondaries]
 
     async def refresh() -> None:
         for address, pause_s, copy in secondaries:
-            if round(world.now_s - start_s) % pause_s == 0:
+            if round(member.now_s - start_s) % pause_s == 0:
                 copy.update({question: primary(question) for question in (*DATA, KEYS)})
-                world.parent.serials[address] = world.serial()
+                member.parent.serials[address] = member.serial()
 
     await refresh()
-    await world.begin(scene.change)
+    await member.begin(scene.change)
     await scene.live(refresh)
 
 
 @pytest.mark.parametrize("kind", scaled(["CSK"], nightly=KINDS))
 async def test_forced_unsigning(scene):
     """The parent zone is in the same cluster and has a DS."""
-    await scene.trusted(scene.world)
-    await scene.world.begin(scene.change)
+    await scene.trusted(scene.member)
+    await scene.member.begin(scene.change)
     scene.fill()
-    status = await scene.world.unsecure(force=True)
+    status = await scene.member.unsecure(force=True)
     assert "when the TTL of its DS has passed, the zone becomes unsigned" in status.next
     await scene.live()
-    assert not scene.world.is_signed()
+    assert not scene.member.is_signed()

@@ -50,10 +50,10 @@ def responding(*messages: str, corrupt: Any = bytes) -> Any:
     return make
 
 
-async def test_axfr_with_and_without_tsig_and_spooling(node, monkeypatch):
-    await load_zone(node, text := "".join(f"h{number} TXT {'x' * 200}\n" for number in range(500)))
+async def test_axfr_with_and_without_tsig_and_spooling(tsig_node, monkeypatch):
+    await load_zone(tsig_node, text := "".join(f"h{number} TXT {'x' * 200}\n" for number in range(500)))
     for key in ("", "#Transfer.Example"):
-        form, records = await take(node.dns_host_port + key, KEY)
+        form, records = await take(tsig_node.dns_host_port + key, KEY)
         assert (form, sorted(records)) == ("AXFR", sorted(records_of(HEAD.format(1) + text)))
         monkeypatch.setattr("aspen.limits.DNS_TRANSFER_SPOOL_BYTES", 50_000)
 
@@ -102,26 +102,26 @@ async def test_rfc8945_5_3_1_unsigned_intermediate_messages(every, last, is_good
             await taking
 
 
-async def test_ixfr_returns_the_diffs(node):
+async def test_ixfr_returns_the_diffs(tsig_node):
     one, two = (records_of(f"www 300 A 192.0.2.{n}") for n in (1, 2))
-    await load_zone(node, "www A 192.0.2.1", 5)
+    await load_zone(tsig_node, "www A 192.0.2.1", 5)
     for change in (RecordChange("delete", "www"), RecordChange("add", "www", "A", ("192.0.2.2",), 300)):
-        await node.zones.change(ZONE, [change])
+        await tsig_node.zones.change(ZONE, [change])
     steps = [([soa(5), *one], [soa(6)]), ([soa(6)], [soa(7), *two])]
-    assert await take(node.dns_host_port, since=soa(5)) == ("IXFR", steps)
-    form, records = await take(node.dns_host_port, since=soa(2))
+    assert await take(tsig_node.dns_host_port, since=soa(5)) == ("IXFR", steps)
+    form, records = await take(tsig_node.dns_host_port, since=soa(2))
     assert (form, set(records)) == ("AXFR", {*records_of(HEAD.format(7)), *two}), (
         "there are no diffs since serial 2"
     )
     for same_or_newer in (7, 8):
-        assert (await take(node.dns_host_port, since=soa(same_or_newer)))[0] == "SOA"
+        assert (await take(tsig_node.dns_host_port, since=soa(same_or_newer)))[0] == "SOA"
 
 
-async def test_failures_have_specific_messages(node):
+async def test_failures_have_specific_messages(tsig_node):
     with failing("is not authoritative for zone"):
-        await take(node.dns_host_port)
-    await load_zone(node, transfer_keys=("transfer.example",))
-    await add_tsig_key(node, "other.example")
+        await take(tsig_node.dns_host_port)
+    await load_zone(tsig_node, transfer_keys=("transfer.example",))
+    await add_tsig_key(tsig_node, "other.example")
     for key_suffix, keys, reason in (
         ("", (), "refuses to transfer zone.example.: allow this node's address there, or allow a TSIG key"),
         ("#other.example", (OTHER,), "refuses to transfer zone.example.: allow the key other.example there"),
@@ -130,9 +130,9 @@ async def test_failures_have_specific_messages(node):
         ("#transfer.example", (KEY._replace(secret=bytes(32)),), "has another secret for the key .*BADSIG"),
     ):
         with failing(reason):
-            await take(node.dns_host_port + key_suffix, *keys)
+            await take(tsig_node.dns_host_port + key_suffix, *keys)
     with failing(r"differ by over 300 s \(BADTIME\)"):
-        await take(node.dns_host_port + "#transfer.example", KEY, late_s=1_000)
+        await take(tsig_node.dns_host_port + "#transfer.example", KEY, late_s=1_000)
     with socket.socket() as closed_port:
         closed_port.bind(("127.0.0.1", 0))
         address = f"127.0.0.1:{closed_port.getsockname()[1]}"

@@ -111,20 +111,20 @@ def ixfr(serial: int, name: str = ZONE, **options: Any) -> dns.message.Message:
 # --- AXFR ---------------------------------------------------------------------------------------
 
 
-async def test_unusual_types_and_large_records_arrive_unchanged(node):
+async def test_unusual_types_and_large_records_arrive_unchanged(tsig_node):
     string = f' "{"x" * 250}"'
-    await load_zone(node, text := f"{ODD_TYPES}big 60 TXT{string * 200}\nbigger 60 TXT{string * 254}")
+    await load_zone(tsig_node, text := f"{ODD_TYPES}big 60 TXT{string * 200}\nbigger 60 TXT{string * 254}")
     for signing in ({}, {"keyring": KEYRING}):
-        assert same(taken := await take(node, **signing), text)
+        assert same(taken := await take(tsig_node, **signing), text)
         assert taken.get_rdataset(ZONE, "MX")[0].exchange.labels[0] == b"Mail", (
             "compression must preserve case"
         )
 
 
-async def test_2_2_large_zone_is_sent_in_many_signed_messages(node):
-    await load_zone(node, text := hosts(400, "TXT " + "x" * 200))
-    assert same(await take(node, keyring=KEYRING), text)
-    wires = await raw(node, AXFR, dns.message.make_query("other.example.", "A", id=2))
+async def test_2_2_large_zone_is_sent_in_many_signed_messages(tsig_node):
+    await load_zone(tsig_node, text := hosts(400, "TXT " + "x" * 200))
+    assert same(await take(tsig_node, keyring=KEYRING), text)
+    wires = await raw(tsig_node, AXFR, dns.message.make_query("other.example.", "A", id=2))
     assert max(map(len, wires)) <= DNS_TRANSFER_MESSAGE_BYTES
     first, *others = messages = [message for message in map(parsed, wires) if message.id == 1]
     assert len(wires) - 1 == len(messages) > 4
@@ -134,10 +134,10 @@ async def test_2_2_large_zone_is_sent_in_many_signed_messages(node):
     assert all(message.flags & 0x8400 == 0x8400 for message in messages)
 
 
-async def test_2_2_5_opt_is_echoed_and_2_2_1_refusal_has_a_reason(node):
-    await load_zone(node)
+async def test_2_2_5_opt_is_echoed_and_2_2_1_refusal_has_a_reason(tsig_node):
+    await load_zone(tsig_node)
     for edns in (0, -1):
-        assert (await reply(node, dns.message.make_query(ZONE, "AXFR", use_edns=edns))).edns == edns
+        assert (await reply(tsig_node, dns.message.make_query(ZONE, "AXFR", use_edns=edns))).edns == edns
     for name, changed, rcode, ede in (
         *((name, {}, NOTAUTH, 20) for name in (f"www.{ZONE}", "example.", f"not{ZONE}")),
         (ZONE, {"transfer_acl": ()}, REFUSED, 18),
@@ -145,70 +145,70 @@ async def test_2_2_5_opt_is_echoed_and_2_2_1_refusal_has_a_reason(node):
         (ZONE, {"transfer_acl": (), "transfer_keys": ("transfer.example",)}, REFUSED, 18),
         (ZONE, {"enabled": False, **OPEN}, NOTAUTH, 20),
     ):
-        await node.zones.configure(ZONE, **changed)
+        await tsig_node.zones.configure(ZONE, **changed)
         for query in (dns.message.make_query(name, "AXFR", use_edns=0), ixfr(1, name, use_edns=0)):
-            response = await reply(node, query)
+            response = await reply(tsig_node, query)
             codes = [error.code for error in response.extended_errors()]
             assert (response.rcode(), codes, response.answer) == (rcode, [ede], []), (name, changed)
 
 
-async def test_only_the_zones_tsig_keys_may_transfer(node):
-    await load_zone(node, transfer_keys=("Transfer.Example",))
-    await add_tsig_key(node, "other")
-    assert same(await take(node, keyring=KEYRING), "")
+async def test_only_the_zones_tsig_keys_may_transfer(tsig_node):
+    await load_zone(tsig_node, transfer_keys=("Transfer.Example",))
+    await add_tsig_key(tsig_node, "other")
+    assert same(await take(tsig_node, keyring=KEYRING), "")
     for name, secret, error, pattern in (
         ("other.", KEYRING.secret, dns.xfr.TransferError, "REFUSED"),
         ("transfer.example.", b"not the secret", dns.tsig.PeerBadSignature, None),
         ("unknown.", b"x", dns.tsig.PeerBadKey, None),
     ):
         with pytest.raises(error, match=pattern):
-            await take(node, keyring=dns.tsig.Key(name, secret))
+            await take(tsig_node, keyring=dns.tsig.Key(name, secret))
 
 
-async def test_stalled_secondary_is_disconnected_with_bounded_buffering(turn_clock, node):
-    await load_zone(node)
+async def test_stalled_secondary_is_disconnected_with_bounded_buffering(turn_clock, tsig_node):
+    await load_zone(tsig_node)
     owners = [b"\3%03d" % number + APEX for number in range(300)]
     large = [RecordUpdate(ChangeKind.ADD, owner, 65_280, 60, bytes(50_000)) for owner in owners]
     for first in range(0, len(large), 15):
-        await node.propose(ZoneEdit(APEX, tuple(large[first : first + 15])))
-    reader, writer = await asyncio.open_connection(*node.dns_address, limit=1_024)
+        await tsig_node.propose(ZoneEdit(APEX, tuple(large[first : first + 15])))
+    reader, writer = await asyncio.open_connection(*tsig_node.dns_address, limit=1_024)
     writer.write(AXFR.to_wire(prepend_length=True))
     await reader.readexactly(2)
-    for _ in takewhile(lambda _: dns_connections(node), range(5_000)):
+    for _ in takewhile(lambda _: dns_connections(tsig_node), range(5_000)):
         turn_clock(0.2)
         await asyncio.sleep(0.005)
-    assert not dns_connections(node)
+    assert not dns_connections(tsig_node)
     writer.close()
-    assert b'form="AXFR"' not in (await node.send("GET", "/metrics")).body
-    assert (await reply(node, ixfr(21))).rcode() == NOERROR
-    assert b'form="SOA"} 1' in (await node.send("GET", "/metrics")).body
+    assert b'form="AXFR"' not in (await tsig_node.send("GET", "/metrics")).body
+    assert (await reply(tsig_node, ixfr(21))).rcode() == NOERROR
+    assert b'form="SOA"} 1' in (await tsig_node.send("GET", "/metrics")).body
 
 
-async def test_transfer_waits_for_the_barrier_and_concurrency_is_limited(node, monkeypatch):
+async def test_transfer_waits_for_the_barrier_and_concurrency_is_limited(tsig_node, monkeypatch):
     monkeypatch.setattr("aspen.limits.DNS_TRANSFER_WAIT_MS", 10)
-    await load_zone(node, consistency="consistent", **OPEN)
-    node.barrier.reset_mock()
-    await take(node)
-    node.barrier.assert_awaited_once_with("consistent")
-    node.barrier.side_effect = NoLeader("none is known")
-    assert (await reply(node, AXFR)).rcode() == SERVFAIL
+    await load_zone(tsig_node, consistency="consistent", **OPEN)
+    tsig_node.barrier.reset_mock()
+    await take(tsig_node)
+    tsig_node.barrier.assert_awaited_once_with("consistent")
+    tsig_node.barrier.side_effect = NoLeader("none is known")
+    assert (await reply(tsig_node, AXFR)).rcode() == SERVFAIL
     gate = asyncio.Event()
 
     async def held(_consistency: Any) -> None:
         await gate.wait()
 
-    node.barrier.side_effect = held
-    waiting = asyncio.gather(*(reply(node, AXFR) for _ in range(DNS_TRANSFERS)))
-    await eventually(lambda: node.barrier.await_count == 2 + DNS_TRANSFERS)
-    assert (await reply(node, AXFR)).rcode() == SERVFAIL, "too many transfers"
+    tsig_node.barrier.side_effect = held
+    waiting = asyncio.gather(*(reply(tsig_node, AXFR) for _ in range(DNS_TRANSFERS)))
+    await eventually(lambda: tsig_node.barrier.await_count == 2 + DNS_TRANSFERS)
+    assert (await reply(tsig_node, AXFR)).rcode() == SERVFAIL, "too many transfers"
     gate.set()
-    assert {each.rcode() for each in (*await waiting, await reply(node, AXFR))} == {NOERROR}
+    assert {each.rcode() for each in (*await waiting, await reply(tsig_node, AXFR))} == {NOERROR}
 
 
-async def test_transfer_yields_to_the_event_loop_within_a_message(node, monkeypatch):
-    await load_zone(node, hosts(2_000))
+async def test_transfer_yields_to_the_event_loop_within_a_message(tsig_node, monkeypatch):
+    await load_zone(tsig_node, hosts(2_000))
     rest = hook_transfer_yields(monkeypatch)
-    wires = await raw(node, AXFR)
+    wires = await raw(tsig_node, AXFR)
     assert sum(int.from_bytes(wire[6:8]) for wire in wires) == 2_005
     assert rest.await_count >= 2_000 // DNS_TRANSFER_RECORDS > 5 * len(wires)
 
@@ -239,34 +239,38 @@ async def test_rfc9103_multi_message_transfer_over_tls(tmp_path):
 # --- IXFR ---------------------------------------------------------------------------------------
 
 
-async def test_rfc1995_ixfr_returns_diffs_full_zone_or_soa(node):
-    await load_zone(node, "a 60 A 192.0.2.1\nb 60 A 192.0.2.2\nb 60 A 192.0.2.3", 10)
-    copies = [(await take(node), signing) for signing in ({}, {"keyring": KEYRING})]
+async def test_rfc1995_ixfr_returns_diffs_full_zone_or_soa(tsig_node):
+    await load_zone(tsig_node, "a 60 A 192.0.2.1\nb 60 A 192.0.2.2\nb 60 A 192.0.2.3", 10)
+    copies = [(await take(tsig_node), signing) for signing in ({}, {"keyring": KEYRING})]
     for name, address, *added in (("a", 1, "c", "MX", ("5 a",), 60), ("b", 2, "d", "AAAA", ("::1",), 90)):
         removal = RecordChange("delete", name, "A", (f"192.0.2.{address}",))
-        await node.zones.change(ZONE, [removal, RecordChange("add", *added)])
+        await tsig_node.zones.change(ZONE, [removal, RecordChange("add", *added)])
     for copy, signing in copies:
-        assert same(await take(node, copy, **signing), "b 60 A 192.0.2.3\nc 60 MX 5 a\nd 90 AAAA ::1", 12)
+        assert same(
+            await take(tsig_node, copy, **signing), "b 60 A 192.0.2.3\nc 60 MX 5 a\nd 90 AAAA ::1", 12
+        )
     for held, serials, count in (
         (10, [12, 10, 11, 11, 12, 12], 10),
         # §4, with serial arithmetic (RFC 1982)
         *((unknown, [12, 12], 8) for unknown in (9, 2**32 - 1, 2**31 + 13)),
         *((newest, [12], 1) for newest in (12, 13, 2**31 + 11)),  # §2
     ):
-        answer = (await reply(node, ixfr(held))).answer
+        answer = (await reply(tsig_node, ixfr(held))).answer
         assert ([rrset[0].serial for rrset in answer if rrset.rdtype == SOA], len(answer)) == (serials, count)
-    (by_datagram,) = parsed(await primary_reply(node, ixfr(10).to_wire())).answer
+    (by_datagram,) = parsed(await primary_reply(tsig_node, ixfr(10).to_wire())).answer
     assert by_datagram[0].serial == 12, "§2"
-    assert (await reply(node, dns.message.make_query(ZONE, "IXFR"))).rcode() == FORMERR, "§3: without an SOA"
+    assert (await reply(tsig_node, dns.message.make_query(ZONE, "IXFR"))).rcode() == FORMERR, (
+        "§3: without an SOA"
+    )
 
 
-async def test_garbage_after_an_ixfr_question_is_formerr_or_a_serial(node):
+async def test_garbage_after_an_ixfr_question_is_formerr_or_a_serial(tsig_node):
     @given(st.binary(max_size=120))
     def check(garbage):
-        response = node.run(primary_reply(node, ixfr(7).to_wire()[: 12 + len(APEX) + 4] + garbage))
+        response = tsig_node.run(primary_reply(tsig_node, ixfr(7).to_wire()[: 12 + len(APEX) + 4] + garbage))
         assert parsed(response).rcode() in (FORMERR, NOERROR)
 
-    await load_zone(node)
+    await load_zone(tsig_node)
     await asyncio.to_thread(check)
 
 
@@ -274,26 +278,26 @@ async def test_garbage_after_an_ixfr_question_is_formerr_or_a_serial(node):
 
 
 @pytest.mark.parametrize(("name", "rrtype", "fits"), [(ZONE, "SOA", True), (f"many.{ZONE}", "A", False)])
-async def test_rfc8945_5_3_signed_query_gets_signed_or_truncated_answer(node, name, rrtype, fits):
-    await load_zone(node, "\n".join(f"many 60 A 192.0.2.{i}" for i in range(25)))
+async def test_rfc8945_5_3_signed_query_gets_signed_or_truncated_answer(tsig_node, name, rrtype, fits):
+    await load_zone(tsig_node, "\n".join(f"many 60 A 192.0.2.{i}" for i in range(25)))
     query = dns.message.make_query(name, rrtype, use_edns=0 if fits else -1)
     query.use_tsig(KEYRING)
-    datagram = await primary_reply(node, query.to_wire())
+    datagram = await primary_reply(tsig_node, query.to_wire())
     message = parsed(datagram, keyring=KEYRING, request_mac=query.mac)
     assert len(datagram) <= 512
     assert (message.had_tsig, bool(message.answer), not message.flags & dns.flags.TC) == (True, fits, fits)
-    (streamed,) = await raw(node, query)
+    (streamed,) = await raw(tsig_node, query)
     message = parsed(streamed, keyring=KEYRING, request_mac=query.mac)
     assert (message.had_tsig, message.answer[0].rdtype) == (True, query.question[0].rdtype)
 
 
-async def test_4_2_axfr_over_udp_and_rfc1996_3_10_notify_are_rejected(node):
-    await load_zone(node)
-    assert parsed(await primary_reply(node, AXFR.to_wire())).rcode() == FORMERR
+async def test_4_2_axfr_over_udp_and_rfc1996_3_10_notify_are_rejected(tsig_node):
+    await load_zone(tsig_node)
+    assert parsed(await primary_reply(tsig_node, AXFR.to_wire())).rcode() == FORMERR
     for name, rcode in ((ZONE, REFUSED), ("a.example.", NOTAUTH)):
         query = dns.message.make_query(name, "SOA")
         query.set_opcode(dns.opcode.NOTIFY)
-        message = parsed(await primary_reply(node, query.to_wire()))
+        message = parsed(await primary_reply(tsig_node, query.to_wire()))
         assert (message.rcode(), query.is_response(message)) == (rcode, True)
 
 

@@ -32,7 +32,7 @@ KEY = "256 3 13 " + b64encode(bytes(range(64))).decode()
 
 
 @pytest.fixture
-async def node(tmp_path, monkeypatch):
+async def zone_node(tmp_path, monkeypatch):
     """A node with a zone, on which 50 records count as a large import."""
     for name in ("ZONE_DIFFERENCE_RECORDS", "ZONE_UPDATE_CHANGES"):
         set_limit(monkeypatch, name, 50)
@@ -105,21 +105,23 @@ KINDS = [
 
 
 @pytest.mark.parametrize("signed", [False, True])
-async def test_every_change_can_be_undone_and_redone(node, signed, tmp_path):
-    ds = (await node.send("POST", f"{ZONE}/dnssec", {})).json["ds"].split(" DS ")[-1] if signed else None
-    await change_records(node, op("set", "@", "ALIAS", "ns1"))
-    first = await content(node)
+async def test_every_change_can_be_undone_and_redone(zone_node, signed, tmp_path):
+    ds = (await zone_node.send("POST", f"{ZONE}/dnssec", {})).json["ds"].split(" DS ")[-1] if signed else None
+    await change_records(zone_node, op("set", "@", "ALIAS", "ns1"))
+    first = await content(zone_node)
     for way, change in KINDS:
-        await change(node)
-        changed = await content(node)
-        (entry,) = await log(node, "limit=1")
+        await change(zone_node)
+        changed = await content(zone_node)
+        (entry,) = await log(zone_node, "limit=1")
         assert (changed != first, entry["way"]) == (True, way)
         for which, expected in (({"serial": entry["serial"]}, first), ({}, changed), ({}, first)):
-            assert (await undo(node, **which)).status == 200
-            assert await content(node) == expected
+            assert (await undo(zone_node, **which)).status == 200
+            assert await content(zone_node) == expected
             if signed and expected:
-                (folder := tmp_path / str(len(await log(node)))).mkdir()
-                with strict_unbound(folder, NAME, [f"DS {ds}"], stub(NAME, node.dns_address[1])) as resolver:
+                (folder := tmp_path / str(len(await log(zone_node)))).mkdir()
+                with strict_unbound(
+                    folder, NAME, [f"DS {ds}"], stub(NAME, zone_node.dns_address[1])
+                ) as resolver:
                     for name, rrtype in (*first, (f"h7.{NAME}", "A"), (f"nope.{NAME}", "A")):
                         if rrtype != "ALIAS":
                             _, is_secure, rrsets = await resolved(resolver, name, rrtype)
@@ -128,23 +130,23 @@ async def test_every_change_can_be_undone_and_redone(node, signed, tmp_path):
 
 
 @pytest.mark.parametrize(("name", "since"), [("www", True), ("app", False)])
-async def test_undoing_a_deletion_preserves_aliases(node, name, since):
-    await change_records(node, op("set", "app", "ALIAS", "ns1"))
-    before = await content(node)
-    serial = (await change_records(node, op("set", name, "ALIAS", "mail"))).json["serial"]
-    await node.send("DELETE", ZONE)
-    await undo(node)
-    assert (await undo(node, serial=serial, since=since)).status == 200
-    assert await content(node) == before
+async def test_undoing_a_deletion_preserves_aliases(zone_node, name, since):
+    await change_records(zone_node, op("set", "app", "ALIAS", "ns1"))
+    before = await content(zone_node)
+    serial = (await change_records(zone_node, op("set", name, "ALIAS", "mail"))).json["serial"]
+    await zone_node.send("DELETE", ZONE)
+    await undo(zone_node)
+    assert (await undo(zone_node, serial=serial, since=since)).status == 200
+    assert await content(zone_node) == before
 
 
 @pytest.mark.parametrize("signed", [False, True])
-async def test_random_changes_and_undos_agree_with_a_model(node, signed):
+async def test_random_changes_and_undos_agree_with_a_model(zone_node, signed):
     rng = random.Random(7 + signed)
     names = ("a", "b", "c", "a.b", "d", "e")
     if signed:
-        await node.send("POST", f"{ZONE}/dnssec", {})
-    states = [await content(node)]
+        await zone_node.send("POST", f"{ZONE}/dnssec", {})
+    states = [await content(zone_node)]
     numbers = [1]
     outcomes = set()
 
@@ -159,108 +161,110 @@ async def test_random_changes_and_undos_agree_with_a_model(node, signed):
         data = str(rng.randrange(3))
         dice = rng.random()
         if dice < 0.4 or len(states) == 1:
-            await change_records(node, op(rng.choice(("set", "add", "delete")), name, "TXT", data, ttl=ttl))
+            await change_records(
+                zone_node, op(rng.choice(("set", "add", "delete")), name, "TXT", data, ttl=ttl)
+            )
         elif dice < 0.55:
             kept = [(key, each) for key, each in states[-1].items() if key[1] == "TXT" and rng.random() < 0.8]
             text = "".join(f"{key[0]} {ttl} TXT {data}\n" for key, (ttl, *datas) in kept for data in datas)
-            await import_zone(node, text + rng.choice(("", MANY)))
+            await import_zone(zone_node, text + rng.choice(("", MANY)))
         else:
             at = rng.randrange(max(1, len(states) - 6), len(states))
             since = dice > 0.93
             later = {key for each in range(at + 1, len(states)) for key in differing(each)}
             keys = differing(at) | (later if since else set())
             is_refused = differing(at) & later and not since
-            status = (await undo(node, number=numbers[at], since=since)).status
+            status = (await undo(zone_node, number=numbers[at], since=since)).status
             assert status == (409 if is_refused else 200)
             expected = states[-1] | {key: states[at - 1].get(key) for key in keys if not is_refused}
-            assert await content(node) == {key: each for key, each in expected.items() if each}
+            assert await content(zone_node) == {key: each for key, each in expected.items() if each}
             outcomes.add(status)
-        if (number := (await log(node, "limit=1"))[0]["number"]) != numbers[-1]:
-            states.append(await content(node))
+        if (number := (await log(zone_node, "limit=1"))[0]["number"]) != numbers[-1]:
+            states.append(await content(zone_node))
             numbers.append(number)
     assert outcomes == {200, 409}
 
 
-async def test_concurrent_change_is_kept_or_fails_the_undo(node):
+async def test_concurrent_change_is_kept_or_fails_the_undo(zone_node):
     for text, name, status in (("", "late", 200), (MANY, "later", 200), (MANY, "h1", 409)):
-        await import_zone(node, text)
-        change_before_next(node, ZoneAttributed, op("set", name, "A", "192.0.2.99", ttl=5))
-        assert (await undo(node)).status == status
-        assert (await content(node))[f"{name}.{NAME}", "A"] == (5, "192.0.2.99")
+        await import_zone(zone_node, text)
+        change_before_next(zone_node, ZoneAttributed, op("set", name, "A", "192.0.2.99", ttl=5))
+        assert (await undo(zone_node)).status == status
+        assert (await content(zone_node))[f"{name}.{NAME}", "A"] == (5, "192.0.2.99")
 
 
-async def test_undo_of_another_providers_key(node):
-    await node.send("POST", f"{ZONE}/dnssec", {})
-    await change_records(node, op("add", "@", "DNSKEY", KEY))
-    assert (await undo(node)).json["changed"] == 1
-    assert [each["type"] for each in (await log(node))[0]["removed"]] == ["DNSKEY"]
+async def test_undo_of_another_providers_key(zone_node):
+    await zone_node.send("POST", f"{ZONE}/dnssec", {})
+    await change_records(zone_node, op("add", "@", "DNSKEY", KEY))
+    assert (await undo(zone_node)).json["changed"] == 1
+    assert [each["type"] for each in (await log(zone_node))[0]["removed"]] == ["DNSKEY"]
 
 
-async def test_large_undo_restores_another_providers_key(node):
-    await node.send("POST", f"{ZONE}/dnssec", {})
-    await change_records(node, op("add", "@", "DNSKEY", KEY))
-    serial = (await change_records(node, op("delete", "@", "DNSKEY", KEY))).json["serial"]
-    await import_zone(node, MANY)
-    assert (await undo(node, serial=serial, since=True)).status == 200
-    assert [each["type"] for each in (await log(node))[0]["added"]] == ["DNSKEY"]
+async def test_large_undo_restores_another_providers_key(zone_node):
+    await zone_node.send("POST", f"{ZONE}/dnssec", {})
+    await change_records(zone_node, op("add", "@", "DNSKEY", KEY))
+    serial = (await change_records(zone_node, op("delete", "@", "DNSKEY", KEY))).json["serial"]
+    await import_zone(zone_node, MANY)
+    assert (await undo(zone_node, serial=serial, since=True)).status == 200
+    assert [each["type"] for each in (await log(zone_node))[0]["added"]] == ["DNSKEY"]
 
 
 @pytest.mark.parametrize("restored", [False, True])
 @pytest.mark.parametrize(
     ("method", "path", "body"), [("POST", "/dnssec", {}), ("PATCH", "", {"settings": {"default_ttl_s": 5}})]
 )
-async def test_undo_does_not_delete_a_reconfigured_zone(node, restored, method, path, body):
-    await node.send("DELETE", ZONE)
-    await (undo(node) if restored else create_zone(node))
-    await node.send(method, ZONE + path, body)
-    assert (await undo(node)).error == (409, "changed_since")
-    assert (await undo(node, since=True)).status == 200
-    assert await content(node) is None
+async def test_undo_does_not_delete_a_reconfigured_zone(zone_node, restored, method, path, body):
+    await zone_node.send("DELETE", ZONE)
+    await (undo(zone_node) if restored else create_zone(zone_node))
+    await zone_node.send(method, ZONE + path, body)
+    assert (await undo(zone_node)).error == (409, "changed_since")
+    assert (await undo(zone_node, since=True)).status == 200
+    assert await content(zone_node) is None
 
 
-async def test_impossible_undo_is_rejected_with_a_reason(node):
+async def test_impossible_undo_is_rejected_with_a_reason(zone_node):
     async def refusal(**which):
-        return "{error}: {reason}".format(**(await undo(node, **which)).json)
+        return "{error}: {reason}".format(**(await undo(zone_node, **which)).json)
 
-    await change_records(node, op("delete", "mail"))
-    await change_records(node, op("set", "mail", "TXT", "x"))
-    await change_records(node, op("set", "mail", "TXT", "y"))
+    await change_records(zone_node, op("delete", "mail"))
+    await change_records(zone_node, op("set", "mail", "TXT", "x"))
+    await change_records(zone_node, op("set", "mail", "TXT", "y"))
     again = f"mail.{NAME} TXT was changed again in serial 4 by this machine"
     assert await refusal(serial=3) == f"changed_since: {again}"
     assert "rule_broken" in await refusal(serial=2)
     assert "the zone was changed again in serial 4" in await refusal(serial=1)
     assert "no_such_change" in await refusal(serial=9)
     assert "bad_request" in await refusal(serial=2, number=2)
-    await node.send("DELETE", ZONE)
+    await zone_node.send("DELETE", ZONE)
     assert "deleted later" in await refusal(serial=3)
-    await create_zone(node)
+    await create_zone(zone_node)
     assert "zone_exists" in await refusal(serial=4)
     assert "another zone" in await refusal(serial=3)
-    assert [(await undo(node, serial=serial)).status for serial in (1, 4, 4)] == [200] * 3
-    assert (await content(node))[f"mail.{NAME}", "TXT"][1] == '"x"'
-    await import_zone(node, MANY)
-    await expire_history(node, days=8)
+    assert [(await undo(zone_node, serial=serial)).status for serial in (1, 4, 4)] == [200] * 3
+    assert (await content(zone_node))[f"mail.{NAME}", "TXT"][1] == '"x"'
+    await import_zone(zone_node, MANY)
+    await expire_history(zone_node, days=8)
     assert "not_kept" in await refusal()
 
 
-async def test_history_is_paginated_and_includes_large_imports(node):
-    await import_zone(node, FIRST + MANY)
-    await change_records(node, op("delete", "h1"))
-    page = [(each["serial"], each["kind"], each["complete"]) for each in await log(node, "before=3")]
+async def test_history_is_paginated_and_includes_large_imports(zone_node):
+    await import_zone(zone_node, FIRST + MANY)
+    await change_records(zone_node, op("delete", "h1"))
+    page = [(each["serial"], each["kind"], each["complete"]) for each in await log(zone_node, "before=3")]
     assert page == [(2, "imported", False), (1, "created", False)]
-    (entry,) = await log(node, "serial=2")
+    (entry,) = await log(zone_node, "serial=2")
     assert (len(entry["added"]), entry["removed"], entry["complete"]) == (60, [], True)
-    assert (await node.get_json("/v1/zones/other.example/history"))["error"] == "no_such_zone"
+    assert (await zone_node.get_json("/v1/zones/other.example/history"))["error"] == "no_such_zone"
 
 
-async def test_limited_token_can_undo_only_what_it_may_change(node):
-    await node.zones.configure(NAME, notify=("127.0.0.1:9",), enabled=False)
-    await change_records(node, op("delete", "mail"))
+async def test_limited_token_can_undo_only_what_it_may_change(zone_node):
+    await zone_node.zones.configure(NAME, notify=("127.0.0.1:9",), enabled=False)
+    await change_records(zone_node, op("delete", "mail"))
     permissions = [{"write": ["zone:other.example"]}, {"read": [f"zone:{NAME}"]}, {"write": [f"zone:{NAME}"]}]
     for number, statuses in enumerate(([403, 403], [200, 403], [200, 200])):
-        headers = {"Authorization": f"Bearer {await token(node, f't{number}', **permissions[number])}"}
+        headers = {"Authorization": f"Bearer {await token(zone_node, f't{number}', **permissions[number])}"}
         asked = ("GET", f"{ZONE}/history"), ("POST", f"{ZONE}/undo")
-        assert [(await node.send(*each, **headers)).status for each in asked] == statuses
-    assert (await log(node))[0]["by"] == "token t2"
-    await node.send("DELETE", ZONE)
-    assert (await node.send("POST", f"{ZONE}/undo", **headers)).status == 403  # the zone sends NOTIFY
+        assert [(await zone_node.send(*each, **headers)).status for each in asked] == statuses
+    assert (await log(zone_node))[0]["by"] == "token t2"
+    await zone_node.send("DELETE", ZONE)
+    assert (await zone_node.send("POST", f"{ZONE}/undo", **headers)).status == 403  # the zone sends NOTIFY

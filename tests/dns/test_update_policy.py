@@ -43,33 +43,33 @@ async def send(node, key, action, *arguments):
         ({"update_self": ["* A"], "update_keys": [HOST]}, "www", "TXT hello", NOERROR),
     ],
 )
-async def test_self_rules(node, settings, name, record, rcode):
-    await load_zone(node, **settings)
-    await add_tsig_key(node, HOST)
-    assert await send(node, HOST, "add", name, 60, *record.split()) == rcode
+async def test_self_rules(tsig_node, settings, name, record, rcode):
+    await load_zone(tsig_node, **settings)
+    await add_tsig_key(tsig_node, HOST)
+    assert await send(tsig_node, HOST, "add", name, 60, *record.split()) == rcode
 
 
-async def test_rules_of_the_key_narrow_self_rules(node):
-    await load_zone(node, update_self=["*"])
-    await add_tsig_key(node, HOST, only=["* TXT"])
-    assert await send(node, HOST, "add", "pc.hosts", 60, "A", "192.0.2.9") == REFUSED
-    assert await send(node, HOST, "add", "pc.hosts", 60, "TXT", "hello") == NOERROR
+async def test_rules_of_the_key_narrow_self_rules(tsig_node):
+    await load_zone(tsig_node, update_self=["*"])
+    await add_tsig_key(tsig_node, HOST, only=["* TXT"])
+    assert await send(tsig_node, HOST, "add", "pc.hosts", 60, "A", "192.0.2.9") == REFUSED
+    assert await send(tsig_node, HOST, "add", "pc.hosts", 60, "TXT", "hello") == NOERROR
 
 
-async def test_key_outside_the_zone_cannot_probe_it(node):
-    await load_zone(node, update_selfsub=["*"])
-    assert await send(node, "transfer.example", "absent", "ns1") == REFUSED
+async def test_key_outside_the_zone_cannot_probe_it(tsig_node):
+    await load_zone(tsig_node, update_selfsub=["*"])
+    assert await send(tsig_node, "transfer.example", "absent", "ns1") == REFUSED
 
 
 @pytest.mark.parametrize("rule", ["a.*.example", ". A", "* ANY"])
-async def test_invalid_self_rule_is_rejected(node, rule):
+async def test_invalid_self_rule_is_rejected(tsig_node, rule):
     with pytest.raises(ZoneError.RuleBroken, match="update_self"):
-        await load_zone(node, update_self=[rule])
+        await load_zone(tsig_node, update_self=[rule])
 
 
-async def test_self_rule_for_an_unknown_key_is_reported(node):
-    await load_zone(node, update_self=["*.hosts.zone.example A", "typo.zone.example A"])
-    assert (await node.get_json(f"/v1/zones/{ZONE}"))["missing_keys"] == ["typo.zone.example."]
+async def test_self_rule_for_an_unknown_key_is_reported(tsig_node):
+    await load_zone(tsig_node, update_self=["*.hosts.zone.example A", "typo.zone.example A"])
+    assert (await tsig_node.get_json(f"/v1/zones/{ZONE}"))["missing_keys"] == ["typo.zone.example."]
 
 
 @pytest.mark.parametrize(
@@ -82,23 +82,23 @@ async def test_self_rule_for_an_unknown_key_is_reported(node):
         ("", "pc", REFUSED),
     ],
 )
-async def test_name_is_deleted_if_all_its_types_are_permitted(node, records, name, rcode):
-    await load_zone(node, records, update_keys=["dhcp"])
-    await add_tsig_key(node, "dhcp", only=["*.dyn.zone.example A,AAAA,DHCID"])
-    assert await send(node, "dhcp", "delete", name) == rcode
-    remaining = await node.zones.records(ZONE, name)
+async def test_name_is_deleted_if_all_its_types_are_permitted(tsig_node, records, name, rcode):
+    await load_zone(tsig_node, records, update_keys=["dhcp"])
+    await add_tsig_key(tsig_node, "dhcp", only=["*.dyn.zone.example A,AAAA,DHCID"])
+    assert await send(tsig_node, "dhcp", "delete", name) == rcode
+    remaining = await tsig_node.zones.records(ZONE, name)
     assert len(remaining) == (0 if rcode == NOERROR else records.count("\n"))
 
 
-async def test_deleting_a_name_spares_a_concurrently_added_type(node):
-    await load_zone(node, f"pc.dyn {DHCID}\n", update_keys=["dhcp"])
-    await add_tsig_key(node, "dhcp", only=["*.dyn.zone.example DHCID"])
+async def test_deleting_a_name_spares_a_concurrently_added_type(tsig_node):
+    await load_zone(tsig_node, f"pc.dyn {DHCID}\n", update_keys=["dhcp"])
+    await add_tsig_key(tsig_node, "dhcp", only=["*.dyn.zone.example DHCID"])
 
     async def overtaken(command):
-        node.instead = None
-        await change_records(node, op("set", "pc.dyn", "TXT", "kept"), zone=f"/v1/zones/{ZONE}")
-        return await node.propose(command)
+        tsig_node.instead = None
+        await change_records(tsig_node, op("set", "pc.dyn", "TXT", "kept"), zone=f"/v1/zones/{ZONE}")
+        return await tsig_node.propose(command)
 
-    node.instead = overtaken
-    assert await send(node, "dhcp", "delete", "pc.dyn") == NOERROR
-    assert [rrset.type for rrset in await node.zones.records(ZONE, "pc.dyn")] == ["TXT"]
+    tsig_node.instead = overtaken
+    assert await send(tsig_node, "dhcp", "delete", "pc.dyn") == NOERROR
+    assert [rrset.type for rrset in await tsig_node.zones.records(ZONE, "pc.dyn")] == ["TXT"]

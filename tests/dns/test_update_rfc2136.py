@@ -54,11 +54,11 @@ message = partial(dns.update.UpdateMessage, ZONE)
 
 
 @pytest.fixture
-async def node(node):
+async def update_node(tsig_node):
     """A node whose updates succeed without being applied."""
-    await load_zone(node)
-    node.instead = AsyncMock(return_value=c.ZoneResult(c.ZoneStatus.DONE, 2))
-    return node
+    await load_zone(tsig_node)
+    tsig_node.instead = AsyncMock(return_value=c.ZoneResult(c.ZoneStatus.DONE, 2))
+    return tsig_node
 
 
 async def rcode_of(node: NodeHandle, wire: bytes) -> int | None:
@@ -96,9 +96,12 @@ REFUSED_BY_THE_PRESCAN = [
 ]
 
 
-async def test_prescan_rejects_malformed_updates(node):
+async def test_prescan_rejects_malformed_updates(update_node):
     for why, rcode, wires in REFUSED_BY_THE_PRESCAN:
-        assert ({await rcode_of(node, wire) for wire in wires}, node.applied) == ({rcode}, []), why
+        assert ({await rcode_of(update_node, wire) for wire in wires}, update_node.applied) == (
+            {rcode},
+            [],
+        ), why
 
 
 KINDS = [*c.ChangeKind, *c.PrerequisiteKind]
@@ -143,16 +146,21 @@ def check_parsing(node, steps):
     assert (command.changes, command.prerequisites) == (tuple(changes), tuple(prerequisites))
 
 
-async def test_2_4_and_2_5_all_prerequisites_and_changes_are_parsed(node):
-    await asyncio.to_thread(check_parsing, node)
+async def test_2_4_and_2_5_all_prerequisites_and_changes_are_parsed(update_node):
+    await asyncio.to_thread(check_parsing, update_node)
 
 
-async def test_garbage_is_rejected(node):
+async def test_garbage_is_rejected(update_node):
     @given(st.binary(max_size=200))
     def check(garbage):
         for head in (raw()[:3], raw()[:-4], raw(b"1", b"1")[:-2]):
             if head + garbage != raw():  # skip the one valid case, an empty update
-                assert node.run(rcode_of(node, head + garbage)) in (None, FORMERR, NOTZONE, NOTAUTH)
+                assert update_node.run(rcode_of(update_node, head + garbage)) in (
+                    None,
+                    FORMERR,
+                    NOTZONE,
+                    NOTAUTH,
+                )
 
     await asyncio.to_thread(check)
 
@@ -174,7 +182,7 @@ async def ask(node: NodeHandle, update: dns.message.Message) -> dns.message.Mess
     return parsed
 
 
-async def test_2_2_each_outcome_maps_to_an_rcode(node):
+async def test_2_2_each_outcome_maps_to_an_rcode(update_node):
     for outcome, rcode in (
         (c.ZoneResult(c.ZoneStatus.DONE, 2), NOERROR),
         (c.ZoneResult(c.ZoneStatus.PREREQUISITE, at=0, rcode=6, reason="in use"), YXDOMAIN),
@@ -184,9 +192,9 @@ async def test_2_2_each_outcome_maps_to_an_rcode(node):
         *((error, SERVFAIL) for error in (OutcomeUnknown("it died"), NoLeader("none"), Rejected("oddly"))),
         (CommandError("too many changes"), REFUSED),
     ):
-        node.instead = AsyncMock(side_effect=[outcome])
-        reply = await ask(node, adding())
-        assert (reply.rcode(), node.instead.await_count) == (rcode, 1), outcome
+        update_node.instead = AsyncMock(side_effect=[outcome])
+        reply = await ask(update_node, adding())
+        assert (reply.rcode(), update_node.instead.await_count) == (rcode, 1), outcome
         is_unknown = any("not known" in str(each.text) for each in reply.options)
         assert is_unknown is isinstance(outcome, OutcomeUnknown)
 
@@ -206,16 +214,16 @@ SIGNED = "NSEC3PARAM is a DNSSEC record, which Aspen generates itself. Import th
     ],
 )
 async def test_forbidden_record_is_reported_but_can_be_deleted(
-    node, owner, rrtype, rdata, rcode, rule, error_text
+    update_node, owner, rrtype, rdata, rcode, rule, error_text
 ):
-    commands = node.applied
+    commands = update_node.applied
     owner = owner + ZONE
     update = adding()
     deletion = message()
     data = dns.rdata.GenericRdata(IN, rrtype, rdata)
     update.add(owner, 300, data)
     with structlog.testing.capture_logs() as logs:
-        reply = await ask(node, update)
+        reply = await ask(update_node, update)
     (error,) = reply.extended_errors()
     (line,) = [each for each in logs if "client" in each]
     assert (reply.rcode(), commands) == (rcode, [])
@@ -224,33 +232,35 @@ async def test_forbidden_record_is_reported_but_can_be_deleted(
     assert error.text == f"{line['record']}: {line['reason']}"
     deletion.delete(owner, data)
     deletion.delete("@", "DNSKEY")
-    assert (await ask(node, deletion)).rcode() == NOERROR
+    assert (await ask(update_node, deletion)).rcode() == NOERROR
     first, _ = commands[0].changes
     assert first == c.RecordUpdate(c.ChangeKind.DELETE_RECORD, name_from_text(owner), rrtype, 0, rdata)
 
 
-async def test_3_1_2_and_3_3_unauthorized_client_learns_nothing(node):
-    node.instead = None
-    await load_zone(node, transfer_acl=("0.0.0.0/0",), update_acl=(), update_keys=("transfer.example",))
+async def test_3_1_2_and_3_3_unauthorized_client_learns_nothing(update_node):
+    update_node.instead = None
+    await load_zone(
+        update_node, transfer_acl=("0.0.0.0/0",), update_acl=(), update_keys=("transfer.example",)
+    )
     refused = adding()
     refused.present("secret")
-    assert (await ask(node, refused)).rcode() == REFUSED
+    assert (await ask(update_node, refused)).rcode() == REFUSED
     for zone in ("other.example.", f"www.{ZONE}", "example."):
-        assert (await ask(node, dns.update.UpdateMessage(zone))).rcode() == NOTAUTH
+        assert (await ask(update_node, dns.update.UpdateMessage(zone))).rcode() == NOTAUTH
     with pytest.raises(dns.tsig.PeerBadSignature):
-        await ask(node, adding(keyring=dns.tsig.Key("transfer.example.", b"wrong")))
+        await ask(update_node, adding(keyring=dns.tsig.Key("transfer.example.", b"wrong")))
     with pytest.raises(dns.tsig.PeerBadKey):
-        await ask(node, adding(keyring=dns.tsig.Key("nobody.", b"x")))
-    assert not node.applied
-    reply = await ask(node, adding(keyring=KEYRING))
+        await ask(update_node, adding(keyring=dns.tsig.Key("nobody.", b"x")))
+    assert not update_node.applied
+    reply = await ask(update_node, adding(keyring=KEYRING))
     assert (reply.rcode(), reply.had_tsig) == (NOERROR, True)
 
 
 @pytest.mark.parametrize("asked", [adding(), dns.message.make_query(ZONE, "SOA", use_edns=0)])
-async def test_wrong_tsig_algorithm_reports_both_algorithms(node, asked):
+async def test_wrong_tsig_algorithm_reports_both_algorithms(update_node, asked):
     asked.use_tsig(dns.tsig.Key("transfer.example.", KEY.secret, dns.tsig.HMAC_MD5))
     with structlog.testing.capture_logs() as logs:
-        reply = dns.message.from_wire(await primary_reply(node, asked.to_wire()), keyring=False)
+        reply = dns.message.from_wire(await primary_reply(update_node, asked.to_wire()), keyring=False)
     (error,) = reply.extended_errors()
     (line,) = [each for each in logs if "client" in each]
     assert (reply.rcode(), reply.tsig_error) == (NOTAUTH, dns.rcode.BADKEY)
@@ -259,53 +269,53 @@ async def test_wrong_tsig_algorithm_reports_both_algorithms(node, asked):
     assert (line["algorithm"], line["key_algorithm"]) == ("hmac-md5", "hmac-sha256")
 
 
-async def test_retransmission_is_applied_once_even_if_the_first_is_cancelled(node):
+async def test_retransmission_is_applied_once_even_if_the_first_is_cancelled(update_node):
     gate = asyncio.Event()
     wire = adding(id=0).to_wire()
-    commands = node.applied
+    commands = update_node.applied
 
     async def held(command: Any) -> Any:
         await gate.wait()
-        return await node.propose(command)
+        return await update_node.propose(command)
 
-    node.instead = AsyncMock(side_effect=held)
-    first, *others = [asyncio.create_task(primary_reply(node, wire)) for _ in range(3)]
-    await eventually(lambda: node.instead.await_count)
+    update_node.instead = AsyncMock(side_effect=held)
+    first, *others = [asyncio.create_task(primary_reply(update_node, wire)) for _ in range(3)]
+    await eventually(lambda: update_node.instead.await_count)
     first.cancel()
     await asyncio.wait([first])
     gate.set()
-    (reply,) = {*await asyncio.gather(*others), await primary_reply(node, wire)}
+    (reply,) = {*await asyncio.gather(*others), await primary_reply(update_node, wire)}
     assert (dns.message.from_wire(reply).rcode(), len(commands)) == (NOERROR, 1)
-    assert await primary_reply(node, wire, ("127.0.0.1", 5_354)) is not None
+    assert await primary_reply(update_node, wire, ("127.0.0.1", 5_354)) is not None
     assert len(commands) == 2, "the same message from another client is applied"
-    reader, writer = await asyncio.open_connection(*node.dns_address)
+    reader, writer = await asyncio.open_connection(*update_node.dns_address)
     writer.write(2 * framed(wire))
     assert [(await receive(reader)).rcode() for _ in range(2)] == [NOERROR] * 2
     writer.close()
     assert len(commands) == 4, "unsigned updates over TCP are not deduplicated"
 
 
-async def test_replayed_signed_update_is_applied_once(turn_clock, node):
+async def test_replayed_signed_update_is_applied_once(turn_clock, update_node):
     wire = (update := adding(keyring=KEYRING)).to_wire()
     signed = {"keyring": KEYRING, "request_mac": update.mac}
     for host in ("127.0.0.1", "127.0.0.9"):
-        assert dns.message.from_wire(await primary_reply(node, wire, (host, 1)), **signed).had_tsig
+        assert dns.message.from_wire(await primary_reply(update_node, wire, (host, 1)), **signed).had_tsig
     other = adding(keyring=KEYRING, id=update.id ^ 1).to_wire()
     turn_clock(400, timers=False)
     for late in (wire, other):
         assert (
-            dns.message.from_wire(await primary_reply(node, late), keyring=False).tsig_error
+            dns.message.from_wire(await primary_reply(update_node, late), keyring=False).tsig_error
             == dns.rcode.BADTIME
         )
-    assert len(node.applied) == 1
+    assert len(update_node.applied) == 1
 
 
 # --- TSIG key rules -----------------------------------------------------------------------------
 
 
-async def test_key_rules_round_trip_and_unmatchable_rules_are_rejected(node):
-    node.instead = None
-    await load_zone(node, zone=".", update_keys=("transfer.example",))
+async def test_key_rules_round_trip_and_unmatchable_rules_are_rejected(update_node):
+    update_node.instead = None
+    await load_zone(update_node, zone=".", update_keys=("transfer.example",))
     for typed, shown, owner in (
         ("WWW.Example.com. txt", "www.example.com TXT", "www.example.com"),
         (". TXT", ". TXT", "."),
@@ -314,41 +324,43 @@ async def test_key_rules_round_trip_and_unmatchable_rules_are_rejected(node):
         ("_acme-challenge.* TXT", "_acme-challenge.* TXT", "_acme-challenge.a.test"),
     ):
         for rule in (typed, shown):
-            await add_tsig_key(node, only=[rule])
-            assert (await node.get_json("/v1/tsig-keys"))["keys"][0]["only"] == [shown]
+            await add_tsig_key(update_node, only=[rule])
+            assert (await update_node.get_json("/v1/tsig-keys"))["keys"][0]["only"] == [shown]
         update = dns.update.UpdateMessage(".", keyring=KEYRING)
         update.use_edns(0)
         update.add(owner, 60, "TXT", "own")
-        assert (await ask(node, update)).rcode() == NOERROR
+        assert (await ask(update_node, update)).rcode() == NOERROR
         update.add("other.", 60, "TXT", "other")
-        (error,) = (await ask(node, update)).extended_errors()
+        (error,) = (await ask(update_node, update)).extended_errors()
         assert error.text.endswith("may not make this change at other.")
     for never_matches in ("@ TXT", "www*.test", "www.*.test A", "*.dyn.* A", "www.test:A"):
-        assert "is not a valid rule" in (await add_tsig_key(node, only=[never_matches])).json["reason"]
+        assert "is not a valid rule" in (await add_tsig_key(update_node, only=[never_matches])).json["reason"]
 
 
 @pytest.mark.parametrize("channel", ["http", "powerdns", "update"])
 @pytest.mark.parametrize("types", ["CNAME", "CNAME,A,AAAA"])
-async def test_cname_replaces_alias_only_with_address_permission(node, channel, types):
-    node.instead = None
-    await load_zone(node, zone="a.test", update_keys=("transfer.example",))
-    await change_records(node, op("set", "app", "ALIAS", "nowhere"), zone="/v1/zones/a.test")
+async def test_cname_replaces_alias_only_with_address_permission(update_node, channel, types):
+    update_node.instead = None
+    await load_zone(update_node, zone="a.test", update_keys=("transfer.example",))
+    await change_records(update_node, op("set", "app", "ALIAS", "nowhere"), zone="/v1/zones/a.test")
     permissions = {"write": ["zone:*"], "only": [f"app.a.test {types}"]}
-    token = (await node.send("PUT", "/v1/tokens/app", permissions)).json["token"]
+    token = (await update_node.send("PUT", "/v1/tokens/app", permissions)).json["token"]
     if channel == "update":
-        await add_tsig_key(node, only=permissions["only"])
+        await add_tsig_key(update_node, only=permissions["only"])
         update = dns.update.UpdateMessage("a.test", keyring=KEYRING)
         update.add("app", 60, "CNAME", "b.test.")
-        await ask(node, update)
+        await ask(update_node, update)
     elif channel == "http":
         body = {"changes": [op("set", "app", "CNAME", "b.test.")]}
-        await node.send("POST", "/v1/zones/a.test/records", body, Authorization=f"Bearer {token}")
+        await update_node.send("POST", "/v1/zones/a.test/records", body, Authorization=f"Bearer {token}")
     else:
         rrset = {"name": "app.a.test.", "type": "CNAME", "ttl": 60, "changetype": "REPLACE"}
         body = {"rrsets": [rrset | {"records": [{"content": "b.test."}]}]}
-        await node.send("PATCH", "/api/v1/servers/localhost/zones/a.test.", body, **{"X-API-Key": token})
-    await follow_aliases(node)
-    (left,) = (await node.get_json("/v1/zones/a.test/records?name=app"))["records"]
+        await update_node.send(
+            "PATCH", "/api/v1/servers/localhost/zones/a.test.", body, **{"X-API-Key": token}
+        )
+    await follow_aliases(update_node)
+    (left,) = (await update_node.get_json("/v1/zones/a.test/records?name=app"))["records"]
     assert left["type"] == ("ALIAS" if types == "CNAME" else "CNAME")
 
 
@@ -388,15 +400,15 @@ def mutated(rng: random.Random, message: bytes) -> bytes:
     return bytes(octets)
 
 
-async def test_mutated_messages_get_valid_replies_or_none(turn_clock, node):
+async def test_mutated_messages_get_valid_replies_or_none(turn_clock, update_node):
     turn_clock(2_000_000_000 - time.time(), timers=False)
     rng = random.Random(seeded(20_260))
     messages = corpus(2_000_000_000)
-    commands = node.applied
+    commands = update_node.applied
     for _ in range(6_000):
         wire = mutated(rng, rng.choice(messages))
         before = len(commands)
-        reply = await primary_reply(node, wire)
+        reply = await primary_reply(update_node, wire)
         if len(wire) < 12 or wire[2] & 0x80:
             assert (reply, len(commands)) == (None, before)
         else:

@@ -14,55 +14,55 @@ from tests.support.tiers import seeds
 
 
 @pytest.fixture
-async def world(tmp_path):
-    world = VariantWorld(tmp_path / "store")
-    world.add_views()
-    await world.create("a A 192.0.2.1", "a TXT one", "a.b A 192.0.2.1", "z CNAME ns1")
-    yield world
-    world.store.close()
+async def model(tmp_path):
+    model = VariantWorld(tmp_path / "store")
+    model.add_views()
+    await model.create("a A 192.0.2.1", "a TXT one", "a.b A 192.0.2.1", "z CNAME ns1")
+    yield model
+    model.store.close()
 
 
 @pytest.fixture
-async def signed(world):
+async def signed(model):
     """A signed zone with a variant that overrides, adds and hides a name."""
-    with world.in_view("red"):
-        await world.change("set a A 10.0.0.1", "set b A 10.0.0.2", "delete z")
-    await world.secure()
-    return world
+    with model.in_view("red"):
+        await model.change("set a A 10.0.0.1", "set b A 10.0.0.2", "delete z")
+    await model.secure()
+    return model
 
 
-def check_views(world):
+def check_views(model):
     for view in VIEWS:
-        world.check_view(view)
+        model.check_view(view)
 
 
 @pytest.mark.parametrize("is_signed", [False, True])
 @pytest.mark.parametrize("seed", seeds(1, nightly=30, first=1))
-async def test_views_match_the_model(world, seed, is_signed):
+async def test_views_match_the_model(model, seed, is_signed):
     rng = random.Random(seed)
     if is_signed:
-        await world.secure()
-    secondaries = [ViewSecondary(world, view) for view in VIEWS]
+        await model.secure()
+    secondaries = [ViewSecondary(model, view) for view in VIEWS]
     for _ in range(80):
         view = rng.choice(("", *VIEWS))
-        await world.try_change(view, random_change(rng, may_reset=bool(view)))
-        check_views(world)
+        await model.try_change(view, random_change(rng, may_reset=bool(view)))
+        check_views(model)
         rng.choice(secondaries).follow()
     assert all(secondary.incremental_transfers for secondary in secondaries)
 
 
 @pytest.mark.parametrize("seed", seeds(1, nightly=30, first=1))
-async def test_edit_changes_only_its_rrset_in_its_view(world, seed):
+async def test_edit_changes_only_its_rrset_in_its_view(model, seed):
     rng = random.Random(seed)
     for _ in range(100):
-        await world.try_change("", random_change(rng, may_reset=False))
+        await model.try_change("", random_change(rng, may_reset=False))
         line = random_change(rng, may_reset=False)
         operation, label, *record = line.split()
         owner = OWNERS[label]
-        before = {view: world.shown(view) for view in ("", *VIEWS)}
-        if not await world.try_change("red", line):
+        before = {view: model.shown(view) for view in ("", *VIEWS)}
+        if not await model.try_change("red", line):
             continue
-        after = {view: world.shown(view) for view in before}
+        after = {view: model.shown(view) for view in before}
         old = before.pop("red")
         new = after.pop("red")
         assert after == before
@@ -117,12 +117,12 @@ async def test_knot_accepts_a_signed_view(signed):
     signed.verify_view("red")
 
 
-async def test_variant_stores_few_signatures(world):
-    await world.change(*(f"set {host}" for host in hosts(50)))
-    await world.secure()
-    with world.in_view("red"):
-        await world.change("set h7 A 10.0.0.7", "delete h20", "delete h21")
-    stored = [owner[1 : 1 + owner[0]] for owner, _ in world.variant("red").own.walk_dnssec()]
+async def test_variant_stores_few_signatures(model):
+    await model.change(*(f"set {host}" for host in hosts(50)))
+    await model.secure()
+    with model.in_view("red"):
+        await model.change("set h7 A 10.0.0.7", "delete h20", "delete h21")
+    stored = [owner[1 : 1 + owner[0]] for owner, _ in model.variant("red").own.walk_dnssec()]
     assert stored == [b"h2", b"h7"]
 
 

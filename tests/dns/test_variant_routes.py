@@ -24,7 +24,7 @@ SET_WWW = op("set", "www", "A", "10.0.0.5", ttl=300)
 
 
 @pytest.fixture
-async def node(tmp_path):
+async def view_node(tmp_path):
     async with quiet_node(tmp_path / "node") as node:
         await load_zone(node, PUBLIC, zone="example.com.", **OPEN)
         await node.send("PUT", "/v1/views/internal", {"networks": ["10.0.0.0/8"]})
@@ -64,50 +64,50 @@ async def undo(node, zone=VARIANT, **selection):
     return await call(node, "POST", zone + "/undo", selection)
 
 
-async def test_first_change_creates_the_variant(node):
-    assert (await node.get_json(VARIANT))["exists"] is False
-    changed = await change(node, SET_WWW, op("set", "wiki", "A", "10.0.0.6"))
+async def test_first_change_creates_the_variant(view_node):
+    assert (await view_node.get_json(VARIANT))["exists"] is False
+    changed = await change(view_node, SET_WWW, op("set", "wiki", "A", "10.0.0.6"))
     assert changed["zone"] == "example.com..internal"
-    zone = await node.get_json(ZONE)
+    zone = await view_node.get_json(ZONE)
     assert zone["variants"] == ["internal"]
     assert zone["serial"] == changed["serial"] == 2
-    assert (await node.get_json(VARIANT))["records"] == zone["records"] + 1
-    assert await data(node, "www A", ZONE) == ["192.0.2.1"]
+    assert (await view_node.get_json(VARIANT))["records"] == zone["records"] + 1
+    assert await data(view_node, "www A", ZONE) == ["192.0.2.1"]
 
 
-async def test_records_have_a_state(node):
-    await change(node, SET_WWW, op("set", "wiki", "A", "10.0.0.6"), op("delete", "old"))
-    listed = await rrsets(node, "inactive=true")
+async def test_records_have_a_state(view_node):
+    await change(view_node, SET_WWW, op("set", "wiki", "A", "10.0.0.6"), op("delete", "old"))
+    listed = await rrsets(view_node, "inactive=true")
     assert listed["www AAAA"]["state"] == "inherited"
     assert listed["www A"]["zone_data"] == ["192.0.2.1"]
     assert listed["old A"]["zone_data"] == ["192.0.2.9"]
-    assert "old A" not in await rrsets(node)
-    assert await differences(node) == {
+    assert "old A" not in await rrsets(view_node)
+    assert await differences(view_node) == {
         "old A": ("hidden",),
         "wiki A": ("added", "10.0.0.6"),
         "www A": ("overridden", "10.0.0.5"),
     }
 
 
-async def test_deleted_name_hides_later_types(node):
-    await change(node, op("delete", "old"))
-    await change(node, op("set", "old", "TXT", "public"), zone=ZONE)
-    assert await rrsets(node, "name=old") == {}
+async def test_deleted_name_hides_later_types(view_node):
+    await change(view_node, op("delete", "old"))
+    await change(view_node, op("set", "old", "TXT", "public"), zone=ZONE)
+    assert await rrsets(view_node, "name=old") == {}
 
 
-async def test_reset_follows_the_zone_again(node):
-    await change(node, op("delete", "www"), op("delete", "old"))
-    await change(node, op("reset", "www", "A"), op("reset", "old"))
-    assert await differences(node) == {"www AAAA": ("hidden",)}
+async def test_reset_follows_the_zone_again(view_node):
+    await change(view_node, op("delete", "www"), op("delete", "old"))
+    await change(view_node, op("reset", "www", "A"), op("reset", "old"))
+    assert await differences(view_node) == {"www AAAA": ("hidden",)}
 
 
-async def test_inherited_address_family_is_a_warning(node):
-    [warning] = (await change(node, SET_WWW))["warnings"]
+async def test_inherited_address_family_is_a_warning(view_node):
+    [warning] = (await change(view_node, SET_WWW))["warnings"]
     assert (warning["type"], warning["rule"]) == ("AAAA", "inherited-address")
-    checked = await node.get_json(ZONE + "/check?as=10.0.0.7")
+    checked = await view_node.get_json(ZONE + "/check?as=10.0.0.7")
     assert (checked["view"], checked["network"], checked["differing_names"]) == ("internal", "10.0.0.0/8", 1)
     assert warning in checked["findings"]
-    assert "view" not in await node.get_json(ZONE + "/check?as=192.0.2.7")
+    assert "view" not in await view_node.get_json(ZONE + "/check?as=192.0.2.7")
 
 
 INVALID_CHANGES = [
@@ -124,251 +124,255 @@ INVALID_CHANGES = [
 ]
 
 
-async def test_invalid_changes_are_refused(node):
+async def test_invalid_changes_are_refused(view_node):
     for path, changes, status, reason in INVALID_CHANGES:
-        answer = await change_records(node, *changes, zone=path)
+        answer = await change_records(view_node, *changes, zone=path)
         assert answer.status == status, changes
         assert reason in answer.json["reason"]
-    assert "variants" not in await node.get_json(ZONE)
+    assert "variants" not in await view_node.get_json(ZONE)
 
 
-async def test_settings_belong_to_the_zone(node):
-    answer = await node.send("PATCH", VARIANT, {"settings": {"enabled": False}})
+async def test_settings_belong_to_the_zone(view_node):
+    answer = await view_node.send("PATCH", VARIANT, {"settings": {"enabled": False}})
     assert "applies only to a zone" in answer.json["reason"]
 
 
-async def test_secondary_zone_has_no_variants(node, tmp_path):
-    await change(node, SET_WWW)
+async def test_secondary_zone_has_no_variants(view_node, tmp_path):
+    await change(view_node, SET_WWW)
     async with quiet_node(tmp_path / "other") as other:
         await other.send("PUT", "/v1/views/internal", {})
-        await call(other, "POST", ZONE + "/primaries", {"primaries": [node.dns_host_port]})
+        await call(other, "POST", ZONE + "/primaries", {"primaries": [view_node.dns_host_port]})
         assert "can't have variants" in (await change_records(other, SET_WWW, zone=VARIANT)).json["reason"]
         await other.send("PATCH", ZONE, {"settings": {"transfer_acl": ["127.0.0.0/8"]}})
-        answer = await node.send(
+        answer = await view_node.send(
             "POST", ZONE + "/primaries", {"primaries": [other.dns_host_port], "replace": True}
         )
         assert "first delete those for internal" in answer.json["reason"]
 
 
-async def test_dry_run_changes_nothing(node):
+async def test_dry_run_changes_nothing(view_node):
     path = VARIANT.replace("/v1/", "/v1/dry-run/")
-    report = await change(node, SET_WWW, zone=path)
+    report = await change(view_node, SET_WWW, zone=path)
     assert [rrset["after"]["data"] for rrset in report["rrsets"]] == [["10.0.0.5"]]
     assert "inherited-address" in [warning["rule"] for warning in report["warnings"]]
-    assert (await call(node, "POST", path + "/import", b"wiki A 10.0.0.6\n"))["added"] == 1
-    assert "variants" not in await node.get_json(ZONE)
+    assert (await call(view_node, "POST", path + "/import", b"wiki A 10.0.0.6\n"))["added"] == 1
+    assert "variants" not in await view_node.get_json(ZONE)
 
 
-async def test_import_with_soa_is_the_whole_view(node):
+async def test_import_with_soa_is_the_whole_view(view_node):
     file = HEAD.format(77) + "www A 10.0.0.5\nwww AAAA 2001:db8::1\nweb A 192.0.2.80\n"
-    imported = await call(node, "POST", VARIANT + "/import", file.encode())
+    imported = await call(view_node, "POST", VARIANT + "/import", file.encode())
     assert (imported["scope"], imported["serial"]) == ("view", 2)
-    assert await differences(node) == {"old A": ("hidden",), "www A": ("overridden", "10.0.0.5")}
+    assert await differences(view_node) == {"old A": ("hidden",), "www A": ("overridden", "10.0.0.5")}
 
 
-async def test_import_without_soa_replaces_the_differences(node):
-    await change(node, SET_WWW, op("delete", "old"), op("comment", "www", "A", comments=[{"content": "lab"}]))
-    before = await rrsets(node, "inactive=true")
-    exported = await export(node, "differences=true")
-    assert (await call(node, "POST", VARIANT + "/import", b"wiki A 10.0.0.6\n"))["scope"] == "differences"
-    assert await differences(node) == {"wiki A": ("added", "10.0.0.6")}
-    await call(node, "POST", VARIANT + "/import", exported)
-    after = await rrsets(node, "inactive=true")
+async def test_import_without_soa_replaces_the_differences(view_node):
+    await change(
+        view_node, SET_WWW, op("delete", "old"), op("comment", "www", "A", comments=[{"content": "lab"}])
+    )
+    before = await rrsets(view_node, "inactive=true")
+    exported = await export(view_node, "differences=true")
+    assert (await call(view_node, "POST", VARIANT + "/import", b"wiki A 10.0.0.6\n"))[
+        "scope"
+    ] == "differences"
+    assert await differences(view_node) == {"wiki A": ("added", "10.0.0.6")}
+    await call(view_node, "POST", VARIANT + "/import", exported)
+    after = await rrsets(view_node, "inactive=true")
     assert after | {"example.com. SOA": None} == before | {"example.com. SOA": None}
 
 
 @pytest.mark.parametrize("route", ["import", "paste"])
-async def test_export_of_a_variant_is_refused_by_the_zone(node, route):
-    await change(node, op("set", "wiki", "A", "10.0.0.6"))
-    exported = await export(node, "differences=true" if route == "paste" else "")
-    answer = await node.send("POST", f"{ZONE}/{route}", exported)
+async def test_export_of_a_variant_is_refused_by_the_zone(view_node, route):
+    await change(view_node, op("set", "wiki", "A", "10.0.0.6"))
+    exported = await export(view_node, "differences=true" if route == "paste" else "")
+    answer = await view_node.send("POST", f"{ZONE}/{route}", exported)
     assert b"use example.com..internal" in answer.body
-    assert await data(node, "wiki A", ZONE) is None
-    await call(node, "POST", f"{VARIANT}/{route}", exported)
+    assert await data(view_node, "wiki A", ZONE) is None
+    await call(view_node, "POST", f"{VARIANT}/{route}", exported)
 
 
-async def test_setting_the_zones_records_is_a_warning(node):
-    [warning] = (await change(node, op("set", "web", "A", "192.0.2.80", ttl=300)))["warnings"]
+async def test_setting_the_zones_records_is_a_warning(view_node):
+    [warning] = (await change(view_node, op("set", "web", "A", "192.0.2.80", ttl=300)))["warnings"]
     assert warning["rule"] == "same-as-zone"
-    assert not (await change(node, op("set", "web", "A", "192.0.2.80", ttl=77))).get("warnings")
+    assert not (await change(view_node, op("set", "web", "A", "192.0.2.80", ttl=77))).get("warnings")
 
 
-async def test_differences_with_a_dname_can_be_imported_again(node):
-    await change(node, op("set", "host.lab", "A", "192.0.2.7"), zone=ZONE)
-    await change(node, op("delete", "host.lab"))
-    await change(node, op("set", "lab", "DNAME", "example.net."))
-    await call(node, "POST", VARIANT + "/import", await export(node, "differences=true"))
-    assert await data(node, "host.lab A") is None
+async def test_differences_with_a_dname_can_be_imported_again(view_node):
+    await change(view_node, op("set", "host.lab", "A", "192.0.2.7"), zone=ZONE)
+    await change(view_node, op("delete", "host.lab"))
+    await change(view_node, op("set", "lab", "DNAME", "example.net."))
+    await call(view_node, "POST", VARIANT + "/import", await export(view_node, "differences=true"))
+    assert await data(view_node, "host.lab A") is None
 
 
-async def test_comments_are_inherited_until_changed(node):
-    await change(node, SET_WWW)
-    assert (await rrsets(node))["old A"]["comments"] == [{"content": "to be retired"}]
-    changed = await change(node, op("comment", "old", "A", comments=[]))
+async def test_comments_are_inherited_until_changed(view_node):
+    await change(view_node, SET_WWW)
+    assert (await rrsets(view_node))["old A"]["comments"] == [{"content": "to be retired"}]
+    changed = await change(view_node, op("comment", "old", "A", comments=[]))
     assert changed["serial"] == 2
-    assert "comments" not in (await rrsets(node))["old A"]
-    assert "comments" in (await rrsets(node, zone=ZONE))["old A"]
+    assert "comments" not in (await rrsets(view_node))["old A"]
+    assert "comments" in (await rrsets(view_node, zone=ZONE))["old A"]
 
 
-async def test_enabled_record_is_inherited_again(node):
-    await change(node, op("disable", "web", "A"))
-    assert (await rrsets(node, "inactive=true"))["web A"]["disabled"] == ["192.0.2.80"]
-    assert await data(node, "web A") is None
-    await change(node, op("enable", "web", "A"))
-    assert await differences(node) == {}
+async def test_enabled_record_is_inherited_again(view_node):
+    await change(view_node, op("disable", "web", "A"))
+    assert (await rrsets(view_node, "inactive=true"))["web A"]["disabled"] == ["192.0.2.80"]
+    assert await data(view_node, "web A") is None
+    await change(view_node, op("enable", "web", "A"))
+    assert await differences(view_node) == {}
 
 
-async def test_variant_has_its_own_history(node):
-    await change(node, SET_WWW)
-    await change(node, op("delete", "old", "A"))
-    latest, first = (await node.get_json(VARIANT + "/history"))["changes"]
+async def test_variant_has_its_own_history(view_node):
+    await change(view_node, SET_WWW)
+    await change(view_node, op("delete", "old", "A"))
+    latest, first = (await view_node.get_json(VARIANT + "/history"))["changes"]
     assert (first["kind"], latest["kind"]) == ("created", "changed")
     assert (latest["added"][0]["type"], latest["added"][0]["state"]) == ("A", "hidden")
-    assert len((await node.get_json(ZONE + "/history"))["changes"]) == 1
+    assert len((await view_node.get_json(ZONE + "/history"))["changes"]) == 1
 
 
-async def test_undo_inherits_the_zones_newer_record(node):
-    await change(node, op("delete", "old"))
-    await change(node, SET_WWW)
-    await change(node, op("set", "www", "A", "192.0.2.2"), zone=ZONE)
-    await undo(node)
-    assert await data(node, "www A") == ["192.0.2.2"]
+async def test_undo_inherits_the_zones_newer_record(view_node):
+    await change(view_node, op("delete", "old"))
+    await change(view_node, SET_WWW)
+    await change(view_node, op("set", "www", "A", "192.0.2.2"), zone=ZONE)
+    await undo(view_node)
+    assert await data(view_node, "www A") == ["192.0.2.2"]
 
 
-async def test_undo_of_the_first_change_deletes_the_variant(node):
-    await change(node, SET_WWW)
-    await undo(node)
-    assert "variants" not in await node.get_json(ZONE)
+async def test_undo_of_the_first_change_deletes_the_variant(view_node):
+    await change(view_node, SET_WWW)
+    await undo(view_node)
+    assert "variants" not in await view_node.get_json(ZONE)
 
 
-async def test_undo_refuses_to_overwrite_a_later_change(node):
-    await change(node, SET_WWW)
-    await change(node, op("set", "www", "A", "10.0.0.6"))
-    assert (await node.send("POST", VARIANT + "/undo", {"number": 1})).status == 409
+async def test_undo_refuses_to_overwrite_a_later_change(view_node):
+    await change(view_node, SET_WWW)
+    await change(view_node, op("set", "www", "A", "10.0.0.6"))
+    assert (await view_node.send("POST", VARIANT + "/undo", {"number": 1})).status == 409
 
 
 @pytest.mark.parametrize("deleted", [VARIANT, ZONE])
-async def test_deletion_can_be_undone(node, deleted):
-    await change(node, SET_WWW, op("delete", "old"), op("set", "app", "ALIAS", "www"))
-    await follow_aliases(node)
-    before = await differences(node)
-    await call(node, "DELETE", deleted)
-    assert not node.node.settings.under("alias/")
-    await undo(node, deleted)
-    assert await differences(node) == before
+async def test_deletion_can_be_undone(view_node, deleted):
+    await change(view_node, SET_WWW, op("delete", "old"), op("set", "app", "ALIAS", "www"))
+    await follow_aliases(view_node)
+    before = await differences(view_node)
+    await call(view_node, "DELETE", deleted)
+    assert not view_node.node.settings.under("alias/")
+    await undo(view_node, deleted)
+    assert await differences(view_node) == before
 
 
-async def test_large_import_is_staged_and_can_be_undone(node, monkeypatch):
+async def test_large_import_is_staged_and_can_be_undone(view_node, monkeypatch):
     set_limit(monkeypatch, "VARIANT_INLINE_NAMES", 10)
-    await change(node, SET_WWW)
-    await call(node, "POST", VARIANT + "/import", b"$GENERATE 1-30 h$ A 10.0.1.$\n")
-    assert len(await differences(node)) == 30
-    await undo(node)
-    assert await differences(node) == {"www A": ("overridden", "10.0.0.5")}
+    await change(view_node, SET_WWW)
+    await call(view_node, "POST", VARIANT + "/import", b"$GENERATE 1-30 h$ A 10.0.1.$\n")
+    assert len(await differences(view_node)) == 30
+    await undo(view_node)
+    assert await differences(view_node) == {"www A": ("overridden", "10.0.0.5")}
 
 
-async def test_size_of_a_variant_is_limited(node, monkeypatch):
+async def test_size_of_a_variant_is_limited(view_node, monkeypatch):
     set_limit(monkeypatch, "VARIANT_RECORDS", 10)
-    answer = await node.send("POST", VARIANT + "/import", b"$GENERATE 1-30 h$ A 10.0.1.$\n")
+    answer = await view_node.send("POST", VARIANT + "/import", b"$GENERATE 1-30 h$ A 10.0.1.$\n")
     assert "can differ from its zone in at most" in answer.json["reason"]
 
 
-async def test_alias_is_resolved_in_its_view(node):
-    await change(node, op("set", "@", "ALIAS", "www"), zone=ZONE)
-    await follow_aliases(node)
-    warnings = (await change(node, SET_WWW))["warnings"]
+async def test_alias_is_resolved_in_its_view(view_node):
+    await change(view_node, op("set", "@", "ALIAS", "www"), zone=ZONE)
+    await follow_aliases(view_node)
+    warnings = (await change(view_node, SET_WWW))["warnings"]
     assert "inherited-alias" in [warning["rule"] for warning in warnings]
-    await change(node, op("set", "@", "ALIAS", "www"))
-    await follow_aliases(node)
-    assert await data(node, "example.com. A") == ["10.0.0.5"]
-    assert await data(node, "example.com. A", ZONE) == ["192.0.2.1"]
-    assert await follow_aliases(node) == 0
+    await change(view_node, op("set", "@", "ALIAS", "www"))
+    await follow_aliases(view_node)
+    assert await data(view_node, "example.com. A") == ["10.0.0.5"]
+    assert await data(view_node, "example.com. A", ZONE) == ["192.0.2.1"]
+    assert await follow_aliases(view_node) == 0
 
 
 @pytest.mark.parametrize("how", ["reset", "undo"])
-async def test_removed_alias_follows_the_zone_again(node, how):
-    await change(node, SET_WWW)
-    await change(node, op("set", "web", "ALIAS", "www"))
-    await follow_aliases(node)
-    await (undo(node) if how == "undo" else change(node, op("reset", "web", "ALIAS")))
-    assert await differences(node) == {"www A": ("overridden", "10.0.0.5")}
+async def test_removed_alias_follows_the_zone_again(view_node, how):
+    await change(view_node, SET_WWW)
+    await change(view_node, op("set", "web", "ALIAS", "www"))
+    await follow_aliases(view_node)
+    await (undo(view_node) if how == "undo" else change(view_node, op("reset", "web", "ALIAS")))
+    assert await differences(view_node) == {"www A": ("overridden", "10.0.0.5")}
 
 
-async def test_inherited_alias_can_be_deleted(node):
-    await change(node, op("set", "app", "ALIAS", "www"), zone=ZONE)
-    await follow_aliases(node)
-    await call(node, "POST", VARIANT + "/import", await export(node))
-    assert await differences(node) == {}
-    await change(node, op("delete", "app", "ALIAS"))
-    assert await rrsets(node, "name=app") == {}
-    assert await data(node, "app ALIAS", ZONE) == ["www.example.com."]
+async def test_inherited_alias_can_be_deleted(view_node):
+    await change(view_node, op("set", "app", "ALIAS", "www"), zone=ZONE)
+    await follow_aliases(view_node)
+    await call(view_node, "POST", VARIANT + "/import", await export(view_node))
+    assert await differences(view_node) == {}
+    await change(view_node, op("delete", "app", "ALIAS"))
+    assert await rrsets(view_node, "name=app") == {}
+    assert await data(view_node, "app ALIAS", ZONE) == ["www.example.com."]
 
 
-async def test_import_overrides_an_alias_that_the_file_lacks(node):
-    await change(node, op("set", "@", "ALIAS", "www"), zone=ZONE)
-    await follow_aliases(node)
-    await call(node, "POST", VARIANT + "/import", (HEAD.format(1) + "@ A 10.0.0.5\n").encode())
-    assert await data(node, "example.com. A") == ["10.0.0.5"]
-    assert await data(node, "example.com. ALIAS") is None
+async def test_import_overrides_an_alias_that_the_file_lacks(view_node):
+    await change(view_node, op("set", "@", "ALIAS", "www"), zone=ZONE)
+    await follow_aliases(view_node)
+    await call(view_node, "POST", VARIANT + "/import", (HEAD.format(1) + "@ A 10.0.0.5\n").encode())
+    assert await data(view_node, "example.com. A") == ["10.0.0.5"]
+    assert await data(view_node, "example.com. ALIAS") is None
 
 
-async def test_undo_of_the_zones_creation_spares_its_variants(node):
-    await create_zone(node, "example.net")
-    await change(node, SET_WWW, zone="/v1/zones/example.net..internal")
-    assert "has variants" in (await node.send("POST", "/v1/zones/example.net/undo", {})).json["reason"]
+async def test_undo_of_the_zones_creation_spares_its_variants(view_node):
+    await create_zone(view_node, "example.net")
+    await change(view_node, SET_WWW, zone="/v1/zones/example.net..internal")
+    assert "has variants" in (await view_node.send("POST", "/v1/zones/example.net/undo", {})).json["reason"]
 
 
-async def test_conflicting_edit_starts_over(node):
-    await change(node, SET_WWW)
-    propose = node.propose
+async def test_conflicting_edit_starts_over(view_node):
+    await change(view_node, SET_WWW)
+    propose = view_node.propose
 
     async def overtaken(command):
         if isinstance(command, ZoneLayers):
-            node.instead = None
-            await call(node, "POST", VARIANT + "/import", b"www A 10.0.0.7\n")
+            view_node.instead = None
+            await call(view_node, "POST", VARIANT + "/import", b"www A 10.0.0.7\n")
         return await propose(command)
 
-    node.instead = overtaken
-    await change(node, op("add", "www", "A", "10.0.0.6"))
-    assert await data(node, "www A") == ["10.0.0.6", "10.0.0.7"]
+    view_node.instead = overtaken
+    await change(view_node, op("add", "www", "A", "10.0.0.6"))
+    assert await data(view_node, "www A") == ["10.0.0.6", "10.0.0.7"]
 
 
-async def test_view_keeps_the_delegation_of_a_child_zone(node):
-    await call(node, "POST", ZONE + "/dnssec", {})
-    await create_zone(node, "lab.example.com")
-    delegation = await data(node, "lab NS", ZONE)
-    await call(node, "POST", VARIANT + "/import", HEAD.format(1).encode())
-    answer = await change_records(node, op("delete", "lab"), zone=VARIANT)
+async def test_view_keeps_the_delegation_of_a_child_zone(view_node):
+    await call(view_node, "POST", ZONE + "/dnssec", {})
+    await create_zone(view_node, "lab.example.com")
+    delegation = await data(view_node, "lab NS", ZONE)
+    await call(view_node, "POST", VARIANT + "/import", HEAD.format(1).encode())
+    answer = await change_records(view_node, op("delete", "lab"), zone=VARIANT)
     assert "needs its delegation" in answer.json["reason"]
-    assert await data(node, "lab NS") == delegation
+    assert await data(view_node, "lab NS") == delegation
 
 
-async def test_delegation_at_a_hidden_name_is_a_warning(node):
-    await call(node, "POST", ZONE + "/dnssec", {})
-    await change(node, op("delete", "old"))
-    await create_zone(node, "old.example.com")
-    findings = (await node.get_json(VARIANT + "/check"))["findings"]
+async def test_delegation_at_a_hidden_name_is_a_warning(view_node):
+    await call(view_node, "POST", ZONE + "/dnssec", {})
+    await change(view_node, op("delete", "old"))
+    await create_zone(view_node, "old.example.com")
+    findings = (await view_node.get_json(VARIANT + "/check"))["findings"]
     assert "hidden-delegation" in [finding["rule"] for finding in findings]
 
 
-async def test_concurrent_edits_of_a_signed_zone_all_succeed(node):
-    await call(node, "POST", ZONE + "/dnssec", {})
+async def test_concurrent_edits_of_a_signed_zone_all_succeed(view_node):
+    await call(view_node, "POST", ZONE + "/dnssec", {})
     edits = [
-        change(node, op("set", f"h{n}", "A", "10.0.1.1"), zone=(ZONE, VARIANT)[n % 2]) for n in range(20)
+        change(view_node, op("set", f"h{n}", "A", "10.0.1.1"), zone=(ZONE, VARIANT)[n % 2]) for n in range(20)
     ]
     await asyncio.gather(*edits)
-    assert len(await differences(node)) == 10
-    assert (await node.get_json(VARIANT + "/check"))["problems"] == 0
+    assert len(await differences(view_node)) == 10
+    assert (await view_node.get_json(VARIANT + "/check"))["problems"] == 0
 
 
 @pytest.mark.parametrize(
     ("resource", "allowed"),
     [("zone:example.com", {ZONE, VARIANT, ZONE + "..lab"}), ("zone:example.com..internal", {VARIANT})],
 )
-async def test_token_for_a_zone_includes_its_variants(node, resource, allowed):
-    await node.send("PUT", "/v1/views/lab", {})
-    token = (await node.send("PUT", "/v1/tokens/office", {"write": [resource]})).json["token"]
+async def test_token_for_a_zone_includes_its_variants(view_node, resource, allowed):
+    await view_node.send("PUT", "/v1/views/lab", {})
+    token = (await view_node.send("PUT", "/v1/tokens/office", {"write": [resource]})).json["token"]
     for zone in (ZONE, VARIANT, ZONE + "..lab"):
         for method, body in (("GET", None), ("POST", {"changes": [SET_WWW]})):
-            answer = await node.send(method, zone + "/records", body, Authorization=f"Bearer {token}")
+            answer = await view_node.send(method, zone + "/records", body, Authorization=f"Bearer {token}")
             assert answer.status == (200 if zone in allowed else 403)

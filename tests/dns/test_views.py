@@ -56,13 +56,13 @@ async def set_www(node, view, *addresses):
 
 
 @pytest.fixture
-async def split(node):
+async def split(tsig_node):
     """Create a zone whose `www` differs in the view `internal`."""
-    await add_tsig_key(node)
-    await load_zone(node, "www A 192.0.2.9")
-    await put_view(node, networks=["127.0.0.0/24"], keys=[KEY], secondaries=[SECONDARY])
-    await set_www(node, "internal", *PRIVATE)
-    return node
+    await add_tsig_key(tsig_node)
+    await load_zone(tsig_node, "www A 192.0.2.9")
+    await put_view(tsig_node, networks=["127.0.0.0/24"], keys=[KEY], secondaries=[SECONDARY])
+    await set_www(tsig_node, "internal", *PRIVATE)
+    return tsig_node
 
 
 def addresses(message):
@@ -103,14 +103,14 @@ async def update(node, source, key=None):
 # --- definitions ------------------------------------------------------------------------------------
 
 
-async def test_entries_are_normalized(node):
+async def test_entries_are_normalized(tsig_node):
     lists = {
         "networks": ["::ffff:10.0.0.0/104", "10.0.0.0/8", "2001:DB8:0::/32", "192.0.2.1"],
         "keys": ["Transfer.Example"],
         "secondaries": ["::ffff:192.0.2.53"],
     }
-    await put_view(node, "Internal", **lists)
-    assert await node.get_json("/v1/views/internal") == {
+    await put_view(tsig_node, "Internal", **lists)
+    assert await tsig_node.get_json("/v1/views/internal") == {
         "name": "internal",
         "networks": ["10.0.0.0/8", "2001:db8::/32", "192.0.2.1/32"],
         "keys": [KEY],
@@ -119,7 +119,7 @@ async def test_entries_are_normalized(node):
     }
 
 
-async def test_invalid_entry_is_refused(node):
+async def test_invalid_entry_is_refused(tsig_node):
     for lists, reason in (
         ({"networks": ["10.0.0.0/33"]}, "not a valid IP address or network"),
         ({"networks": ["10.1.2.3/8"]}, "write 10.0.0.0/8"),
@@ -128,21 +128,21 @@ async def test_invalid_entry_is_refused(node):
         ({"keys": ["unknown"]}, "there is no TSIG key unknown."),
         ({"keys": ["a..b"]}, "not a valid key name"),
     ):
-        answer = await put_view(node, **lists)
+        answer = await put_view(tsig_node, **lists)
         assert answer.status == 400
         assert reason in answer.json["reason"]
-    assert await node.get_json("/v1/views") == {"views": []}
+    assert await tsig_node.get_json("/v1/views") == {"views": []}
 
 
-async def test_networks_are_limited_in_total(node):
+async def test_networks_are_limited_in_total(tsig_node):
     networks = [str(ip_address("10.0.0.0") + number) for number in range(limits.VIEW_NETWORKS)]
-    assert (await put_view(node, "large", networks=networks)).status == 200
-    assert "at most" in (await put_view(node, "small", networks=["192.0.2.0/24"])).json["reason"]
+    assert (await put_view(tsig_node, "large", networks=networks)).status == 200
+    assert "at most" in (await put_view(tsig_node, "small", networks=["192.0.2.0/24"])).json["reason"]
 
 
-async def test_views_need_their_feature_level(node):
-    await lower_level(node, 6)
-    assert (await put_view(node)).json["error"] == "level_too_low"
+async def test_views_need_their_feature_level(tsig_node):
+    await lower_level(tsig_node, 6)
+    assert (await put_view(tsig_node)).json["error"] == "level_too_low"
 
 
 async def test_selector_belongs_to_one_view(split):
@@ -164,16 +164,16 @@ def preempt(node, monkeypatch, view, definition):
     monkeypatch.setattr(proposer, "propose", propose_second)
 
 
-async def test_concurrent_patches_keep_each_other(node, monkeypatch):
-    preempt(node, monkeypatch, "internal", {"networks": ["10.0.0.0/8"]})
-    view = (await node.send("PATCH", "/v1/views/internal", {"keys": [KEY]})).json
+async def test_concurrent_patches_keep_each_other(tsig_node, monkeypatch):
+    preempt(tsig_node, monkeypatch, "internal", {"networks": ["10.0.0.0/8"]})
+    view = (await tsig_node.send("PATCH", "/v1/views/internal", {"keys": [KEY]})).json
     assert view["networks"] == ["10.0.0.0/8"]
     assert view["keys"] == [KEY]
 
 
-async def test_concurrent_views_cannot_share_a_network(node, monkeypatch):
-    preempt(node, monkeypatch, "other", {"networks": ["10.0.0.0/8"]})
-    assert (await put_view(node, networks=["10.0.0.0/8"])).error == (409, "view_conflict")
+async def test_concurrent_views_cannot_share_a_network(tsig_node, monkeypatch):
+    preempt(tsig_node, monkeypatch, "other", {"networks": ["10.0.0.0/8"]})
+    assert (await put_view(tsig_node, networks=["10.0.0.0/8"])).error == (409, "view_conflict")
 
 
 async def test_view_with_a_variant_is_not_deleted(split):
@@ -267,11 +267,13 @@ async def test_templates_answer_as_the_pipeline_does_in_a_signed_view(split, mon
     templates.release()
 
 
-async def test_doh_is_private_while_views_exist(node):
-    await load_zone(node, "www A 192.0.2.9")
-    assert (await node.send("GET", f"/resolve?name={WWW}")).headers["cache-control"] == "max-age=300"
-    await put_view(node)
-    assert (await node.send("GET", f"/resolve?name={WWW}")).headers["cache-control"] == "private, max-age=300"
+async def test_doh_is_private_while_views_exist(tsig_node):
+    await load_zone(tsig_node, "www A 192.0.2.9")
+    assert (await tsig_node.send("GET", f"/resolve?name={WWW}")).headers["cache-control"] == "max-age=300"
+    await put_view(tsig_node)
+    assert (await tsig_node.send("GET", f"/resolve?name={WWW}")).headers[
+        "cache-control"
+    ] == "private, max-age=300"
 
 
 @pytest.mark.parametrize("consistency", ["stale", "consistent"])
@@ -336,17 +338,17 @@ async def test_update_changes_only_its_view(split, source, key):
     assert await ask(split, "127.5.0.1") == PUBLIC
 
 
-async def test_lagging_follower_learns_of_the_first_view_before_an_update(node, monkeypatch):
+async def test_lagging_follower_learns_of_the_first_view_before_an_update(tsig_node, monkeypatch):
     async def catch_up(consistency):
         if consistency == "leader":
             raise NotLeader(2)
         monkeypatch.undo()
-        await put_view(node, keys=[KEY])
+        await put_view(tsig_node, keys=[KEY])
 
-    await load_zone(node, "www A 192.0.2.9")
-    monkeypatch.setattr(node.node.cluster_proposer, "barrier", catch_up)
-    assert await update(node, IN_NETWORK, KEYRING) == dns.rcode.NOERROR
-    assert await ask(node, IN_NETWORK) == PUBLIC
+    await load_zone(tsig_node, "www A 192.0.2.9")
+    monkeypatch.setattr(tsig_node.node.cluster_proposer, "barrier", catch_up)
+    assert await update(tsig_node, IN_NETWORK, KEYRING) == dns.rcode.NOERROR
+    assert await ask(tsig_node, IN_NETWORK) == PUBLIC
 
 
 async def test_update_ignores_networks(split):

@@ -16,7 +16,7 @@ async def nodes(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncIterato
 
 
 @pytest.fixture
-async def node(nodes: NodeFactory) -> NodeHandle:
+async def empty_node(nodes: NodeFactory) -> NodeHandle:
     """Return a node with default settings and limits."""
     return await nodes.start()
 

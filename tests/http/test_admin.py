@@ -20,14 +20,14 @@ LOOPBACK = "127.0.0.1:0"
 ALL_INTERFACES = "0.0.0.0:0"
 
 
-async def test_a_loopback_listener_serves_admin_routes(node):
-    response = await node.get(STATUS)
+async def test_a_loopback_listener_serves_admin_routes(empty_node):
+    response = await empty_node.get(STATUS)
     assert (response.status, response.json["leader_id"]) == (200, 1)
     (member,) = response.json["members"]
-    addresses = ["{}:{}".format(*node.node.quic_address)]
+    addresses = ["{}:{}".format(*empty_node.node.quic_address)]
     local_node = {
         "node_id": 1,
-        "endpoint_id": node.node.identity.z32,
+        "endpoint_id": empty_node.node.identity.z32,
         "role": "voter",
         "addresses": addresses,
     }
@@ -41,7 +41,7 @@ async def test_a_loopback_listener_serves_admin_routes(node):
         "version": ANY,
     }
     assert "access-control-allow-origin" not in response.headers
-    assert (await node.get(f"{STATUS}?verbose=1")).error == (400, "bad_query")
+    assert (await empty_node.get(f"{STATUS}?verbose=1")).error == (400, "bad_query")
 
 
 async def test_a_listener_open_to_the_network_serves_no_admin_routes(nodes):
@@ -78,7 +78,7 @@ async def test_admin_listener_takes_the_routes_off_the_public_one(nodes, listen)
         assert (await Client(node.admin_address).get(path)).status == 200
 
 
-async def test_unprotected_admin_listener_and_port_in_use_are_errors(nodes, node):
+async def test_unprotected_admin_listener_and_port_in_use_are_errors(nodes, empty_node):
     with pytest.raises(ConfigError, match="admin_token"):
         await nodes.start(admin_addr=ALL_INTERFACES)
     with (
@@ -88,11 +88,11 @@ async def test_unprotected_admin_listener_and_port_in_use_are_errors(nodes, node
         await nodes.start_with_admin_socket(bound_socket)
     await nodes.start(admin_addr=ALL_INTERFACES, admin_token=TOKEN)
     with pytest.raises(ConfigError, match="can't listen"):
-        await nodes.start(http_addr=node.url[7:])
+        await nodes.start(http_addr=empty_node.url[7:])
 
 
-async def test_cross_origin_requests_are_rejected(node):
-    changes = record_membership_changes(node)
+async def test_cross_origin_requests_are_rejected(empty_node):
+    changes = record_membership_changes(empty_node)
     writes = ("PUT", "/v1/kv/a", b"x"), ("POST", "/v1/kv", b"{}"), ("POST", "/v1/cluster/init", b"")
     for code, header, *values in (
         ("forbidden_host", "Host", "aspen.example", "127.0.0.1.example.org:8080", ""),  # DNS rebinding
@@ -100,17 +100,17 @@ async def test_cross_origin_requests_are_rejected(node):
         ("cross_origin", "Sec-Fetch-Site", "cross-site", "same-site"),
     ):
         for value, request in product(values, (("GET", STATUS), *writes)):
-            response = await node.request(*request, **{header: value})
+            response = await empty_node.request(*request, **{header: value})
             assert (response.error, response.headers.get("access-control-allow-origin")) == (
                 (403, code),
                 None,
             )
-    assert node.commands == changes == []
-    response = await node.get(f"http://aspen.example{STATUS}", Host="localhost")
+    assert empty_node.commands == changes == []
+    response = await empty_node.get(f"http://aspen.example{STATUS}", Host="localhost")
     assert response.error == (403, "forbidden_host"), "an absolute target overrides the Host header"
 
 
-async def test_same_origin_requests_to_loopback_hosts_are_allowed(node):
+async def test_same_origin_requests_to_loopback_hosts_are_allowed(empty_node):
     for status, host, headers in (
         (200, "localhost:81", {"Origin": "http://localhost:81", "Sec_Fetch_Site": "same-origin"}),
         (200, "[::1]:80", {"Sec_Fetch_Site": "none"}),
@@ -119,15 +119,15 @@ async def test_same_origin_requests_to_loopback_hosts_are_allowed(node):
         (200, "localhost:80", {"Origin": "http://localhost"}),
         (403, "localhost:443", {"Origin": "http://localhost"}),
     ):
-        assert (await node.get(STATUS, Host=host, **headers)).status == status, (host, headers)
+        assert (await empty_node.get(STATUS, Host=host, **headers)).status == status, (host, headers)
     names = "localhost", "LOCALHOST:8080", "localhost.:1"
     loopback = [*names, "127.0.0.1", "127.1.2.3:99", "[::1]", "[::1]:8080", "::1"]
     others = "", ":8080", "0.0.0.0:80", "::", "192.168.0.1", "localhost.example", "127.0.0.1.nip.io"
     malformed = "[]", "127.0.0.1@example.org", "[::1]@example.org", "[::1].example.org:80"
     for host in (*loopback, *others):
-        assert (await node.get(STATUS, Host=host)).status == (200 if host in loopback else 403), host
+        assert (await empty_node.get(STATUS, Host=host)).status == (200 if host in loopback else 403), host
     for host in malformed:
-        assert (await node.get(STATUS, Host=host)).status == 400, host
+        assert (await empty_node.get(STATUS, Host=host)).status == 400, host
 
 
 async def test_health_endpoints_reflect_the_checks(nodes):
@@ -170,9 +170,9 @@ MEMBER = {"node_id": 4, "endpoint_id": encode_key(KEY), "addresses": ["192.0.2.4
 ADDRESSES = (("192.0.2.4", 7300), ("2001:db8::4", 7300))
 
 
-async def test_control_requests_are_forwarded_and_return_the_status(node):
-    changes = record_membership_changes(node)
-    local_node = (1, node.node.identity.endpoint_id, (node.node.quic_address,))
+async def test_control_requests_are_forwarded_and_return_the_status(empty_node):
+    changes = record_membership_changes(empty_node)
+    local_node = (1, empty_node.node.identity.endpoint_id, (empty_node.node.quic_address,))
     named = {"node_id": 1, "endpoint_id": local_node[1].hex(), "addresses": ["127.0.0.1:9"]}
     for action, body, *expected_args in (
         ("init", b"", [local_node]),
@@ -185,25 +185,25 @@ async def test_control_requests_are_forwarded_and_return_the_status(node):
         ("change-membership", {"members": [3, 1, 2]}, frozenset({1, 2, 3}), CONTROL_MS),
         ("transfer-leader", {"node_id": 2}, 2, CONTROL_MS),
     ):
-        response = await node.post(f"/v1/cluster/{action}", body)
+        response = await empty_node.post(f"/v1/cluster/{action}", body)
         assert (response.status, response.json["members"][0]["node_id"]) == (200, 1)
         assert changes.pop() == (action, *expected_args)
-    node.node.compact = AsyncMock(return_value=40)
-    snapshot = (await node.post("/v1/cluster/snapshot", b"")).json
+    empty_node.node.compact = AsyncMock(return_value=40)
+    snapshot = (await empty_node.post("/v1/cluster/snapshot", b"")).json
     assert snapshot == {"node_id": 1, "applied_index": ANY, "first_index": 40}
     before = response.json["applied_index"]
-    after = (await node.get(STATUS)).json["applied_index"]
+    after = (await empty_node.get(STATUS)).json["applied_index"]
     assert before <= snapshot["applied_index"] <= after
     for body in ({"timeout_ms": 5}, b""):
-        report = (await node.post("/v1/cluster/check", body)).json
+        report = (await empty_node.post("/v1/cluster/check", body)).json
         assert (report["index"], report["alike"]) == (42, False)
         assert report["members"][1] == {"node_id": 2, "state": "silent", "hash": None, "reached": True}
     assert changes == [("check", 5, 0), ("check", HASH_CHECK_TIMEOUT_MS, 0)]
 
 
-async def test_control_errors_map_to_status_codes(node):
-    record_membership_changes(node)
-    for node.failure, status, code in (
+async def test_control_errors_map_to_status_codes(empty_node):
+    record_membership_changes(empty_node)
+    for empty_node.failure, status, code in (
         (ControlPlaneError.InvalidRequest("no"), 400, "invalid_request"),
         (ControlPlaneError.NotInitialized("not yet"), 409, "not_initialized"),
         (ControlPlaneError.Failed("busy"), 409, "failed"),
@@ -211,15 +211,15 @@ async def test_control_errors_map_to_status_codes(node):
         (ControlPlaneError.OutcomeUnknown("who knows"), 503, "outcome_unknown"),
         (ControlPlaneError.Timeout("late"), 503, "timeout"),
     ):
-        response = await node.post("/v1/cluster/promote", {"node_id": 2})
-        assert (response.error, response.json["reason"]) == ((status, code), str(node.failure))
+        response = await empty_node.post("/v1/cluster/promote", {"node_id": 2})
+        assert (response.error, response.json["reason"]) == ((status, code), str(empty_node.failure))
         assert ("retry-after" in response.headers) is (status == 503)
-    timed_out = await node.post("/v1/cluster/init", b"")
+    timed_out = await empty_node.post("/v1/cluster/init", b"")
     assert timed_out.error == (503, "outcome_unknown"), "the bootstrap may have taken effect"
 
 
-async def test_invalid_control_requests_are_rejected_early(node):
-    changes = record_membership_changes(node)
+async def test_invalid_control_requests_are_rejected_early(empty_node):
+    changes = record_membership_changes(empty_node)
     one = {"node_id": 1}
     for status, code, action, *bodies in (
         (400, "bad_json", "promote", b"", b"{", b"\xff", {"node_id": 0}, {"node_id": 2**53}),
@@ -231,26 +231,26 @@ async def test_invalid_control_requests_are_rejected_early(node):
         (413, "too_large", "promote", b" " * (HTTP_CONTROL_BYTES + 1)),
     ):
         for body in bodies:
-            assert (await node.post(f"/v1/cluster/{action}", body)).error == (status, code), body
-    assert (await node.get("/v1/cluster/promote")).error == (405, "method_not_allowed")
+            assert (await empty_node.post(f"/v1/cluster/{action}", body)).error == (status, code), body
+    assert (await empty_node.get("/v1/cluster/promote")).error == (405, "method_not_allowed")
     assert changes == []
 
 
-async def test_backup_is_streamed_and_rejected_or_aborted_on_failure(node):
+async def test_backup_is_streamed_and_rejected_or_aborted_on_failure(empty_node):
     path = "/v1/cluster/backup"
     for _ in range(2):  # The connection stays usable.
-        response = await node.get(path)
+        response = await empty_node.get(path)
         assert (response.status, response.headers["content-type"]) == (200, "application/octet-stream")
-        assert await node.conn.chunks()
-    assert (await node.get(f"{path}?x=1")).status == 400
+        assert await empty_node.conn.chunks()
+    assert (await empty_node.get(f"{path}?x=1")).status == 400
     for key in "abcdefghijkl":  # More data than the socket buffers hold.
-        await set_keys(node, **{key: os.urandom(2**20)})
-    first_backup = await node.wait_for_admission(get(path))
-    assert (await node.get(path)).error == (503, "overloaded")
-    assert (await node.request("HEAD", path)).status == 200
+        await set_keys(empty_node, **{key: os.urandom(2**20)})
+    first_backup = await empty_node.wait_for_admission(get(path))
+    assert (await empty_node.get(path)).error == (503, "overloaded")
+    assert (await empty_node.request("HEAD", path)).status == 200
     await first_backup.close()
-    aborted = await node.wait_for_admission(get(path))
-    abort_reads(node)
+    aborted = await empty_node.wait_for_admission(get(path))
+    abort_reads(empty_node)
     with suppress(ConnectionError):
         assert not (await aborted.reader.read()).endswith(b"\r\n0\r\n\r\n"), (
             "an aborted backup has no final chunk"

@@ -63,7 +63,7 @@ async def resolver():
 
 
 @pytest.fixture
-async def node(tmp_path, resolver, request):
+async def alias_node(tmp_path, resolver, request):
     """A node that follows external targets, unless the test passes False."""
     settings = {"resolvers": [resolver.address], "alias_outside": getattr(request, "param", True)}
     async with quiet_node(tmp_path, dns=settings) as node:
@@ -73,7 +73,7 @@ async def node(tmp_path, resolver, request):
         yield node
 
 
-without_setting = pytest.mark.parametrize("node", [False], indirect=True)
+without_setting = pytest.mark.parametrize("alias_node", [False], indirect=True)
 
 
 async def load(node: NodeHandle, text: str = "", head: str = HEAD + WILDCARD) -> dict:
@@ -129,47 +129,49 @@ async def patch(node: NodeHandle, *rrsets: tuple[str, str, str | None]):
 # --- external targets ---------------------------------------------------------------------------
 
 
-async def test_external_target_is_followed_over_tcp(node, resolver):
-    (lookup,) = (await alias(node))["aliases"]
+async def test_external_target_is_followed_over_tcp(alias_node, resolver):
+    (lookup,) = (await alias(alias_node))["aliases"]
     assert lookup["addresses"] == [ONE, SIX]
-    assert await served(node) == [ONE]
-    assert await served(node, "AAAA") == [SIX]
-    assert await served(node, "HINFO") == NODATA
+    assert await served(alias_node) == [ONE]
+    assert await served(alias_node, "AAAA") == [SIX]
+    assert await served(alias_node, "HINFO") == NODATA
     assert not resolver.ports
 
 
-async def test_addresses_have_the_ttl_of_the_alias(node):
-    await alias(node)
-    assert {rrset["ttl"] for rrset in (await node.get_json(ZONE + "/records?name=app"))["records"]} == {60}
+async def test_addresses_have_the_ttl_of_the_alias(alias_node):
+    await alias(alias_node)
+    assert {rrset["ttl"] for rrset in (await alias_node.get_json(ZONE + "/records?name=app"))["records"]} == {
+        60
+    }
 
 
 @without_setting
-async def test_setting_is_required(node, resolver):
-    await change_records(node, op("set", "app", "A", TWO))
-    await alias(node)
-    assert await served(node) == [TWO]
-    assert "dns_server.alias_outside" in await warnings(node)
+async def test_setting_is_required(alias_node, resolver):
+    await change_records(alias_node, op("set", "app", "A", TWO))
+    await alias(alias_node)
+    assert await served(alias_node) == [TWO]
+    assert "dns_server.alias_outside" in await warnings(alias_node)
     assert not resolver.queries
 
 
-async def test_local_target_needs_no_resolver(node, resolver):
-    await alias(node, target="ns1")
-    assert await served(node) == ["192.0.2.53"]
+async def test_local_target_needs_no_resolver(alias_node, resolver):
+    await alias(alias_node, target="ns1")
+    assert await served(alias_node) == ["192.0.2.53"]
     assert not resolver.queries
 
 
 @pytest.mark.parametrize("record", ["way CNAME lb.test.", "way NS ns.test."])
-async def test_local_name_is_followed_outside(node, resolver, record):
+async def test_local_name_is_followed_outside(alias_node, resolver, record):
     resolver.publish(f"lb.test. A {ONE}\nway.example.com. A {ONE}")
-    await load(node, record)
-    await alias(node, target="way")
-    assert await served(node) == [ONE]
+    await load(alias_node, record)
+    await alias(alias_node, target="way")
+    assert await served(alias_node) == [ONE]
 
 
 @without_setting
-async def test_cname_to_an_unfollowed_name_is_reported(node):
-    await load(node, "way CNAME lb.test.\napp ALIAS way")
-    assert "doesn't serve the name lb.test." in await warnings(node)
+async def test_cname_to_an_unfollowed_name_is_reported(alias_node):
+    await load(alias_node, "way CNAME lb.test.\napp ALIAS way")
+    assert "doesn't serve the name lb.test." in await warnings(alias_node)
 
 
 async def test_root_origin_does_not_hold_every_name(tmp_path, resolver):
@@ -181,128 +183,130 @@ async def test_root_origin_does_not_hold_every_name(tmp_path, resolver):
 
 
 @pytest.mark.parametrize(("ttl_s", "interval_s"), [(1, 30), (200, 200), (86_400, 3_600)])
-async def test_lookup_is_repeated_after_the_ttl(node, resolver, ttl_s, interval_s):
+async def test_lookup_is_repeated_after_the_ttl(alias_node, resolver, ttl_s, interval_s):
     resolver.publish(f"lb.test. {ttl_s} A {ONE}\nlb.test. {ttl_s} AAAA {SIX}")
-    await load(node, "a ALIAS lb.test.\nb ALIAS LB.test.")
+    await load(alias_node, "a ALIAS lb.test.\nb ALIAS LB.test.")
     for at_s, query_count in ((0, 2), (interval_s - 1, 2), (interval_s, 4)):
-        await follow_aliases(node, at_s)
+        await follow_aliases(alias_node, at_s)
         assert len(resolver.queries) == query_count
 
 
 @pytest.mark.parametrize("rcode", [dns.rcode.SERVFAIL, dns.rcode.REFUSED])
-async def test_failing_resolver_never_empties_the_name(node, resolver, rcode):
-    await alias(node)
+async def test_failing_resolver_never_empties_the_name(alias_node, resolver, rcode):
+    await alias(alias_node)
     resolver.rcode = rcode
     for at_s in (30, 4_000, 8_000):
-        assert await follow_aliases(node, at_s) == 0
-    assert await served(node) == [ONE]
+        assert await follow_aliases(alias_node, at_s) == 0
+    assert await served(alias_node) == [ONE]
 
 
-async def test_failure_is_reported_after_five_minutes(node, resolver):
-    await alias(node)
+async def test_failure_is_reported_after_five_minutes(alias_node, resolver):
+    await alias(alias_node)
     resolver.rcode = dns.rcode.SERVFAIL
-    await follow_aliases(node, 30)
-    await follow_aliases(node, 329)
-    assert (await health(node))["status"] == "healthy"
-    assert "can't follow lb.test. since" in await warnings(node)
-    await follow_aliases(node, 330)
-    assert "app.example.com. can't follow lb.test." in (await health(node))["reason"]
-    assert b"aspen_aliases_failing 1" in (await node.send("GET", "/metrics")).body
+    await follow_aliases(alias_node, 30)
+    await follow_aliases(alias_node, 329)
+    assert (await health(alias_node))["status"] == "healthy"
+    assert "can't follow lb.test. since" in await warnings(alias_node)
+    await follow_aliases(alias_node, 330)
+    assert "app.example.com. can't follow lb.test." in (await health(alias_node))["reason"]
+    assert b"aspen_aliases_failing 1" in (await alias_node.send("GET", "/metrics")).body
     resolver.rcode = None
-    await follow_aliases(node, 360)
-    assert (await health(node))["status"] == "healthy"
+    await follow_aliases(alias_node, 360)
+    assert (await health(alias_node))["status"] == "healthy"
 
 
-async def test_public_health_check_hides_a_variants_alias(node, resolver):
-    await node.send("PUT", "/v1/views/internal", {})
-    await change_records(node, op("set", "secret", "ALIAS", "lb.test."), zone=f"{ZONE}..internal")
+async def test_public_health_check_hides_a_variants_alias(alias_node, resolver):
+    await alias_node.send("PUT", "/v1/views/internal", {})
+    await change_records(alias_node, op("set", "secret", "ALIAS", "lb.test."), zone=f"{ZONE}..internal")
     resolver.rcode = dns.rcode.SERVFAIL
     for at_s in (0, 30, 330):
-        await follow_aliases(node, at_s)
-    assert (await health(node))["reason"].startswith("an ALIAS in a variant is failing")
-    assert "can't follow lb.test. since" in str(await node.get_json(f"{ZONE}..internal/check"))
+        await follow_aliases(alias_node, at_s)
+    assert (await health(alias_node))["reason"].startswith("an ALIAS in a variant is failing")
+    assert "can't follow lb.test. since" in str(await alias_node.get_json(f"{ZONE}..internal/check"))
 
 
-async def test_resolvers_view_never_reaches_the_zone(node, resolver):
-    await node.send("PUT", "/v1/views/internal", {})
-    await change_records(node, op("set", "www", "A", ONE))
-    await change_records(node, op("set", "www", "A", "10.0.0.5"), zone=f"{ZONE}..internal")
+async def test_resolvers_view_never_reaches_the_zone(alias_node, resolver):
+    await alias_node.send("PUT", "/v1/views/internal", {})
+    await change_records(alias_node, op("set", "www", "A", ONE))
+    await change_records(alias_node, op("set", "www", "A", "10.0.0.5"), zone=f"{ZONE}..internal")
     resolver.publish("lb.test. CNAME www.example.com.\nwww.example.com. A 10.0.0.5")
-    await alias(node)
-    assert await served(node) == [ONE]
+    await alias(alias_node)
+    assert await served(alias_node) == [ONE]
 
 
-async def test_new_alias_keeps_old_addresses_until_a_lookup_succeeds(node, resolver):
-    await change_records(node, op("set", "app", "A", TWO))
+async def test_new_alias_keeps_old_addresses_until_a_lookup_succeeds(alias_node, resolver):
+    await change_records(alias_node, op("set", "app", "A", TWO))
     resolver.rcode = dns.rcode.SERVFAIL
-    (lookup,) = (await alias(node))["aliases"]
+    (lookup,) = (await alias(alias_node))["aliases"]
     assert "SERVFAIL" in lookup["error"]
-    assert await served(node) == [TWO]
+    assert await served(alias_node) == [TWO]
 
 
-async def test_dry_run_warns_about_a_missing_target(node):
+async def test_dry_run_warns_about_a_missing_target(alias_node):
     changes = {"changes": [op("set", "app", "ALIAS", "absent.test.")]}
-    (warning,) = (await node.send("POST", "/v1/dry-run/zones/example.com/records", changes)).json["warnings"]
+    (warning,) = (await alias_node.send("POST", "/v1/dry-run/zones/example.com/records", changes)).json[
+        "warnings"
+    ]
     assert warning["reason"] == "absent.test. has no addresses"
 
 
-async def test_lost_family_goes_with_the_next_lookup(node, resolver):
-    await alias(node)
+async def test_lost_family_goes_with_the_next_lookup(alias_node, resolver):
+    await alias(alias_node)
     resolver.publish(f"lb.test. A {ONE}")
-    await follow_aliases(node, 30)
-    assert await served(node, "AAAA") == NODATA
+    await follow_aliases(alias_node, 30)
+    assert await served(alias_node, "AAAA") == NODATA
 
 
-async def test_failed_family_does_not_block_the_other(node, resolver):
-    await alias(node)
+async def test_failed_family_does_not_block_the_other(alias_node, resolver):
+    await alias(alias_node)
     resolver.publish(f"lb.test. A {TWO}")
     resolver.rcodes["AAAA"] = dns.rcode.SERVFAIL
-    await follow_aliases(node, 30)
-    assert await served(node) == [TWO]
-    assert await served(node, "AAAA") == [SIX]
+    await follow_aliases(alias_node, 30)
+    assert await served(alias_node) == [TWO]
+    assert await served(alias_node, "AAAA") == [SIX]
 
 
-async def test_nxdomain_for_one_family_needs_a_second_lookup(node, resolver):
-    await alias(node)
+async def test_nxdomain_for_one_family_needs_a_second_lookup(alias_node, resolver):
+    await alias(alias_node)
     resolver.rcodes["A"] = dns.rcode.NXDOMAIN
-    await follow_aliases(node, 30)
-    assert await served(node) == [ONE]
-    await follow_aliases(node, 60)
-    assert await served(node) == NODATA
+    await follow_aliases(alias_node, 30)
+    assert await served(alias_node) == [ONE]
+    await follow_aliases(alias_node, 60)
+    assert await served(alias_node) == NODATA
 
 
-async def test_zone_changes_at_most_every_30_seconds(node, resolver):
+async def test_zone_changes_at_most_every_30_seconds(alias_node, resolver):
     resolver.publish(f"a.test. A {ONE}\na.test. AAAA {SIX}\nb.test. A {ONE}\nb.test. AAAA {SIX}")
-    await alias(node, "a", "a.test.")
-    await alias(node, "b", "b.test.", at_s=10)
-    assert await served(node, name="b.example.com") == [ONE]
+    await alias(alias_node, "a", "a.test.")
+    await alias(alias_node, "b", "b.test.", at_s=10)
+    assert await served(alias_node, name="b.example.com") == [ONE]
     resolver.publish(f"a.test. A {TWO}\nb.test. A {TWO}")
-    assert [await follow_aliases(node, at_s) for at_s in (30, 39, 40)] == [0, 0, 1]
+    assert [await follow_aliases(alias_node, at_s) for at_s in (30, 39, 40)] == [0, 0, 1]
 
 
-async def test_at_most_20_addresses_are_copied(node, resolver):
+async def test_at_most_20_addresses_are_copied(alias_node, resolver):
     resolver.publish("".join(f"lb.test. A 198.51.100.{number}\n" for number in range(30)))
-    await alias(node)
-    assert await served(node) == sorted(f"198.51.100.{number}" for number in range(20))
+    await alias(alias_node)
+    assert await served(alias_node) == sorted(f"198.51.100.{number}" for number in range(20))
 
 
 @pytest.mark.parametrize("back", ["app", "other"])
-async def test_loop_through_another_server_is_a_failure(node, resolver, back):
+async def test_loop_through_another_server_is_a_failure(alias_node, resolver, back):
     resolver.publish(f"lb.test. CNAME {back}.example.com.\n{back}.example.com. A {ONE}")
-    await alias(node, "other", "app")
-    await alias(node)
-    assert await served(node) == NODATA
-    assert "leads back to the ALIAS" in await warnings(node)
+    await alias(alias_node, "other", "app")
+    await alias(alias_node)
+    assert await served(alias_node) == NODATA
+    assert "leads back to the ALIAS" in await warnings(alias_node)
 
 
-async def test_new_leader_spreads_its_lookups(node, resolver):
+async def test_new_leader_spreads_its_lookups(alias_node, resolver):
     resolver.publish("".join(f"t{number}.test. A {ONE}\n" for number in range(3)))
-    await load(node, "".join(f"a{number} ALIAS t{number}.test.\n" for number in range(3)))
-    await follow_aliases(node)
+    await load(alias_node, "".join(f"a{number} ALIAS t{number}.test.\n" for number in range(3)))
+    await follow_aliases(alias_node)
     resolver.queries.clear()
-    alias_tasks(node).term += 1
+    alias_tasks(alias_node).term += 1
     for at_s, query_count in ((0, 2), (10, 4), (20, 6)):
-        assert await follow_aliases(node, at_s) == 0
+        assert await follow_aliases(alias_node, at_s) == 0
         assert len(resolver.queries) == query_count
 
 
@@ -310,145 +314,145 @@ async def test_new_leader_spreads_its_lookups(node, resolver):
 
 
 @pytest.mark.parametrize(("negative_ttl_s", "grace_s"), [(3, 3), (300, 300), (86_400, 3_600)])
-async def test_last_addresses_stay_for_the_negative_ttl(node, negative_ttl_s, grace_s):
+async def test_last_addresses_stay_for_the_negative_ttl(alias_node, negative_ttl_s, grace_s):
     head = f"@ 86400 SOA ns1 h 9 3600 600 86400 {negative_ttl_s}\n@ NS ns1\n{WILDCARD}"
-    await load(node, f"web A {ONE}\nweb TXT stays\napp ALIAS web", head)
-    await follow_aliases(node)
-    await change_records(node, op("delete", "web", "A"))
-    await follow_aliases(node, 1)
-    await follow_aliases(node, grace_s)
-    assert await served(node) == [ONE]
-    await follow_aliases(node, 1 + grace_s)
-    assert await served(node) == NODATA
+    await load(alias_node, f"web A {ONE}\nweb TXT stays\napp ALIAS web", head)
+    await follow_aliases(alias_node)
+    await change_records(alias_node, op("delete", "web", "A"))
+    await follow_aliases(alias_node, 1)
+    await follow_aliases(alias_node, grace_s)
+    assert await served(alias_node) == [ONE]
+    await follow_aliases(alias_node, 1 + grace_s)
+    assert await served(alias_node) == NODATA
 
 
-async def test_external_addresses_stay_for_a_minute(node, resolver):
-    await load(node, head=HEAD.replace(str(NEGATIVE_TTL_S), "3"))
-    await alias(node)
+async def test_external_addresses_stay_for_a_minute(alias_node, resolver):
+    await load(alias_node, head=HEAD.replace(str(NEGATIVE_TTL_S), "3"))
+    await alias(alias_node)
     resolver.publish("")
-    await follow_aliases(node, 30)
-    await follow_aliases(node, 89)
-    assert await served(node) == [ONE]
-    await follow_aliases(node, 90)
-    assert await served(node) == NODATA
+    await follow_aliases(alias_node, 30)
+    await follow_aliases(alias_node, 89)
+    assert await served(alias_node) == [ONE]
+    await follow_aliases(alias_node, 90)
+    assert await served(alias_node) == NODATA
 
 
-async def test_new_alias_exists_before_the_leader_acts(node):
-    await change_records(node, op("set", "app", "ALIAS", "ns1"))
-    assert await served(node) == NODATA
+async def test_new_alias_exists_before_the_leader_acts(alias_node):
+    await change_records(alias_node, op("set", "app", "ALIAS", "ns1"))
+    assert await served(alias_node) == NODATA
 
 
-async def test_imported_alias_exists_before_the_leader_acts(node):
-    result = await load(node, "app ALIAS ns1")
-    assert await served(node) == NODATA
+async def test_imported_alias_exists_before_the_leader_acts(alias_node):
+    result = await load(alias_node, "app ALIAS ns1")
+    assert await served(alias_node) == NODATA
     assert result["changed"] == 4
 
 
 @pytest.mark.parametrize("text", ["", "app ALIAS lb.test."])
-async def test_import_keeps_the_addresses(node, text):
-    await alias(node)
-    await load(node, text)
-    assert await served(node) == [ONE]
+async def test_import_keeps_the_addresses(alias_node, text):
+    await alias(alias_node)
+    await load(alias_node, text)
+    assert await served(alias_node) == [ONE]
 
 
-async def test_undoing_an_import_restores_displaced_addresses(node):
-    await change_records(node, op("set", "app", "A", TWO))
-    await load(node, "app ALIAS lb.test.")
-    await follow_aliases(node)
-    await node.send("POST", ZONE + "/undo", {})
-    assert await served(node) == [TWO]
+async def test_undoing_an_import_restores_displaced_addresses(alias_node):
+    await change_records(alias_node, op("set", "app", "A", TWO))
+    await load(alias_node, "app ALIAS lb.test.")
+    await follow_aliases(alias_node)
+    await alias_node.send("POST", ZONE + "/undo", {})
+    assert await served(alias_node) == [TWO]
 
 
-async def test_deleting_the_addresses_leaves_the_name(node):
-    await alias(node, target="ns1")
-    await change_records(node, op("delete", "app", "A"))
-    assert await served(node) == NODATA
+async def test_deleting_the_addresses_leaves_the_name(alias_node):
+    await alias(alias_node, target="ns1")
+    await change_records(alias_node, op("delete", "app", "A"))
+    assert await served(alias_node) == NODATA
 
 
-async def test_dynamic_update_leaves_the_name(node):
-    await alias(node)
+async def test_dynamic_update_leaves_the_name(alias_node):
+    await alias(alias_node)
     update = dns.update.UpdateMessage("example.com")
     update.delete("app")
-    await exchange(node, update)
-    assert await served(node) == NODATA
+    await exchange(alias_node, update)
+    assert await served(alias_node) == NODATA
 
 
 @pytest.mark.parametrize("target", ["absent.test.", "lb.test."])
-async def test_cname_replaces_the_alias(node, target):
-    await alias(node, target=target)
-    assert (await change_records(node, op("set", "app", "CNAME", "ns1"))).status == 200
-    assert await served(node, "CNAME") == ["ns1.example.com."]
+async def test_cname_replaces_the_alias(alias_node, target):
+    await alias(alias_node, target=target)
+    assert (await change_records(alias_node, op("set", "app", "CNAME", "ns1"))).status == 200
+    assert await served(alias_node, "CNAME") == ["ns1.example.com."]
 
 
 @pytest.mark.parametrize("path", ["/records", "/undo"])
-async def test_placeholder_goes_with_the_alias(node, path):
-    await alias(node, target="absent.test.")
+async def test_placeholder_goes_with_the_alias(alias_node, path):
+    await alias(alias_node, target="absent.test.")
     body = {"changes": [op("delete", "app", "ALIAS")]} if path == "/records" else {}
-    assert (await node.send("POST", ZONE + path, body)).status == 200
-    assert await served(node) == ["192.0.2.99"]
+    assert (await alias_node.send("POST", ZONE + path, body)).status == 200
+    assert await served(alias_node) == ["192.0.2.99"]
 
 
-async def test_alias_can_be_undone_after_its_placeholder_has_gone(node):
-    await alias(node)
-    assert (await node.send("POST", ZONE + "/undo", {})).status == 200
-    assert await served(node) == ["192.0.2.99"]
+async def test_alias_can_be_undone_after_its_placeholder_has_gone(alias_node):
+    await alias(alias_node)
+    assert (await alias_node.send("POST", ZONE + "/undo", {})).status == 200
+    assert await served(alias_node) == ["192.0.2.99"]
 
 
-async def test_large_undo_keeps_the_placeholder(node, monkeypatch):
-    await alias(node, target="absent.test.")
-    await load(node, "".join(f"host{number} A {ONE}\n" for number in range(10)))
+async def test_large_undo_keeps_the_placeholder(alias_node, monkeypatch):
+    await alias(alias_node, target="absent.test.")
+    await load(alias_node, "".join(f"host{number} A {ONE}\n" for number in range(10)))
     set_limit(monkeypatch, "ZONE_UPDATE_CHANGES", 5)
-    assert (await node.send("POST", ZONE + "/undo", {})).status == 200
-    assert await served(node) == NODATA
+    assert (await alias_node.send("POST", ZONE + "/undo", {})).status == 200
+    assert await served(alias_node) == NODATA
 
 
-async def test_placeholder_is_hidden(node):
-    await alias(node, target="absent.test.")
-    assert await served(node, "HINFO") == ['"no addresses" ""']
+async def test_placeholder_is_hidden(alias_node):
+    await alias(alias_node, target="absent.test.")
+    assert await served(alias_node, "HINFO") == ['"no addresses" ""']
     for path in (f"{ZONE}/records", f"{ZONE}/export", f"{ZONE}/history", PDNS_ZONE, "/v1/search?q=app"):
-        text = await download(node, path)
+        text = await download(alias_node, path)
         assert "ALIAS" in text, path
         assert "HINFO" not in text, path
 
 
-async def test_own_hinfo_replaces_the_placeholder(node):
-    await alias(node, target="absent.test.")
-    await change_records(node, op("add", "app", "HINFO", "cpu os"))
-    assert await served(node, "HINFO") == ['"cpu" "os"']
+async def test_own_hinfo_replaces_the_placeholder(alias_node):
+    await alias(alias_node, target="absent.test.")
+    await change_records(alias_node, op("add", "app", "HINFO", "cpu os"))
+    assert await served(alias_node, "HINFO") == ['"cpu" "os"']
 
 
-async def test_placeholder_waits_for_the_upgrade(node):
-    await load(node, f"web A {ONE}\nweb TXT stays\napp ALIAS web")
-    await follow_aliases(node)
-    await node.propose(SettingPut(CLUSTER_SETTING, b"6"))
-    await change_records(node, op("delete", "web", "A"), op("set", "new", "ALIAS", "web"))
-    await follow_aliases(node)
-    await follow_aliases(node, NEGATIVE_TTL_S)
-    assert await served(node) == [ONE]
-    assert await served(node, "HINFO", "new.example.com") == NODATA
-    await node.propose(SettingPut(CLUSTER_SETTING, b"7"))
-    await follow_aliases(node, NEGATIVE_TTL_S)
-    assert await served(node) == NODATA
-    assert await served(node, name="new.example.com") == NODATA
+async def test_placeholder_waits_for_the_upgrade(alias_node):
+    await load(alias_node, f"web A {ONE}\nweb TXT stays\napp ALIAS web")
+    await follow_aliases(alias_node)
+    await alias_node.propose(SettingPut(CLUSTER_SETTING, b"6"))
+    await change_records(alias_node, op("delete", "web", "A"), op("set", "new", "ALIAS", "web"))
+    await follow_aliases(alias_node)
+    await follow_aliases(alias_node, NEGATIVE_TTL_S)
+    assert await served(alias_node) == [ONE]
+    assert await served(alias_node, "HINFO", "new.example.com") == NODATA
+    await alias_node.propose(SettingPut(CLUSTER_SETTING, b"7"))
+    await follow_aliases(alias_node, NEGATIVE_TTL_S)
+    assert await served(alias_node) == NODATA
+    assert await served(alias_node, name="new.example.com") == NODATA
 
 
 # --- the PowerDNS API and imports ---------------------------------------------------------------
 
 
-async def test_powerdns_api_accepts_an_external_target(node):
+async def test_powerdns_api_accepts_an_external_target(alias_node):
     rrsets = [("example.com.", "ALIAS", "lb.test."), ("example.com.", "TXT", '"heritage=external-dns"')]
-    assert (await patch(node, *rrsets)).status == 204
-    await follow_aliases(node)
-    assert await served(node, name="example.com") == [ONE]
-    before = await download(node, PDNS_ZONE)
-    await patch(node, *rrsets)
-    assert await download(node, PDNS_ZONE) == before
+    assert (await patch(alias_node, *rrsets)).status == 204
+    await follow_aliases(alias_node)
+    assert await served(alias_node, name="example.com") == [ONE]
+    before = await download(alias_node, PDNS_ZONE)
+    await patch(alias_node, *rrsets)
+    assert await download(alias_node, PDNS_ZONE) == before
 
 
-async def test_powerdns_api_keeps_the_addresses_that_an_alias_replaces(node):
-    await change_records(node, op("set", "app", "A", TWO))
-    await patch(node, ("app.example.com.", "A", None), ("app.example.com.", "ALIAS", "lb.test."))
-    assert await served(node) == [TWO]
+async def test_powerdns_api_keeps_the_addresses_that_an_alias_replaces(alias_node):
+    await change_records(alias_node, op("set", "app", "A", TWO))
+    await patch(alias_node, ("app.example.com.", "A", None), ("app.example.com.", "ALIAS", "lb.test."))
+    assert await served(alias_node) == [TWO]
 
 
 @pytest.mark.parametrize(
@@ -462,35 +466,35 @@ async def test_powerdns_api_keeps_the_addresses_that_an_alias_replaces(node):
         pytest.param("@ 60 IN ANAME lb.test.\n@ 60 IN ANAME second.test.", id="technitium"),
     ],
 )
-async def test_provider_alias_is_imported(node, text):
-    await load(node, text)
-    await follow_aliases(node)
-    (record,) = (await node.get_json(ZONE + "/records?type=ALIAS"))["records"]
+async def test_provider_alias_is_imported(alias_node, text):
+    await load(alias_node, text)
+    await follow_aliases(alias_node)
+    (record,) = (await alias_node.get_json(ZONE + "/records?type=ALIAS"))["records"]
     assert (record["ttl"], record["data"]) == (60, ["lb.test."])
-    assert await served(node, name="example.com") == [ONE]
+    assert await served(alias_node, name="example.com") == [ONE]
 
 
 @pytest.mark.parametrize("dry_run", [True, False])
-@pytest.mark.parametrize(("node", "problem_count"), [(True, 0), (False, 1)], indirect=["node"])
-async def test_migration_reports_aliases_that_are_not_followed(node, problem_count, dry_run):
+@pytest.mark.parametrize(("alias_node", "problem_count"), [(True, 0), (False, 1)], indirect=["alias_node"])
+async def test_migration_reports_aliases_that_are_not_followed(alias_node, problem_count, dry_run):
     apex = b"\x05moved\x00"
     zone = ZoneDescription(apex, records=read_zone_file(apex, (HEAD + "@ ALIAS lb.test.").encode()))
-    async with NodeClient(url_of(node.node)) as client:
-        report = await migrate(client, ServerDescription(node.dns_address, [zone]), dry_run=dry_run)
+    async with NodeClient(url_of(alias_node.node)) as client:
+        report = await migrate(client, ServerDescription(alias_node.dns_address, [zone]), dry_run=dry_run)
     (moved,) = report.zones
     assert moved.result == "created"
     assert sum("alias_outside" in problem for problem in moved.problems) == problem_count
 
 
-async def test_apex_cname_from_elsewhere_is_an_error(node):
-    response = await node.send("POST", ZONE + "/import", (HEAD + "@ CNAME lb.test.").encode())
+async def test_apex_cname_from_elsewhere_is_an_error(alias_node):
+    response = await alias_node.send("POST", ZONE + "/import", (HEAD + "@ CNAME lb.test.").encode())
     assert response.json["rule"] == "cname-at-apex"
 
 
-async def test_variant_follows_an_external_target(node):
-    await node.send("PUT", "/v1/views/internal", {})
-    await change_records(node, op("set", "app", "ALIAS", "lb.test."), zone=ZONE + "..internal")
-    await follow_aliases(node)
-    [addresses] = (await node.get_json(ZONE + "..internal/records?name=app&type=A"))["records"]
+async def test_variant_follows_an_external_target(alias_node):
+    await alias_node.send("PUT", "/v1/views/internal", {})
+    await change_records(alias_node, op("set", "app", "ALIAS", "lb.test."), zone=ZONE + "..internal")
+    await follow_aliases(alias_node)
+    [addresses] = (await alias_node.get_json(ZONE + "..internal/records?name=app&type=A"))["records"]
     assert addresses["data"] == [ONE]
-    assert (await node.get_json(ZONE + "/records?name=app"))["records"] == []
+    assert (await alias_node.get_json(ZONE + "/records?name=app"))["records"] == []

@@ -56,9 +56,9 @@ async def send_update(node, name: str, address: str) -> None:
 
 
 @pytest.fixture
-async def zone_node(node):
-    await create_zone(node)
-    return node
+async def zone_node(empty_node):
+    await create_zone(empty_node)
+    return empty_node
 
 
 async def test_record_change_has_author_and_diff(zone_node):
@@ -116,13 +116,13 @@ async def test_alias_addresses_are_recorded_as_automatic(zone_node):
     assert (found[0]["by"], found[0]["added"]) == ("cluster", ["example.com. 300 IN A 192.0.2.2"])
 
 
-async def test_cluster_settings_are_recorded(node):
-    await call(node, "PUT", "/v1/tsig-keys/transfer", {"algorithm": "hmac-sha256"})
-    await call(node, "PUT", "/v1/views/internal", {"networks": ["10.0.0.0/8"]})
-    await call(node, "PUT", "/v1/zone-defaults", {"nameservers": ["ns.example.net."]})
-    await call(node, "POST", "/v1/zones/catalog.example/catalog", {"settings": {}})
-    await call(node, "DELETE", "/v1/tsig-keys/transfer")
-    assert await summaries(node, "kind=settings") == [
+async def test_cluster_settings_are_recorded(empty_node):
+    await call(empty_node, "PUT", "/v1/tsig-keys/transfer", {"algorithm": "hmac-sha256"})
+    await call(empty_node, "PUT", "/v1/views/internal", {"networks": ["10.0.0.0/8"]})
+    await call(empty_node, "PUT", "/v1/zone-defaults", {"nameservers": ["ns.example.net."]})
+    await call(empty_node, "POST", "/v1/zones/catalog.example/catalog", {"settings": {}})
+    await call(empty_node, "DELETE", "/v1/tsig-keys/transfer")
+    assert await summaries(empty_node, "kind=settings") == [
         "TSIG key transfer created",
         "view internal created",
         "default name servers created",
@@ -131,20 +131,21 @@ async def test_cluster_settings_are_recorded(node):
     ]
 
 
-async def test_setting_change_lists_only_differences(node):
-    await level_raised(node.node)
-    await call(node, "PUT", "/v1/views/internal", {"networks": ["10.0.0.0/8", "192.168.0.0/16"]})
-    await call(node, "PUT", "/v1/views/internal", {"networks": ["10.0.0.0/8", "172.16.0.0/12"]})
-    latest = (await entries(node))[0]
+async def test_setting_change_lists_only_differences(empty_node):
+    await level_raised(empty_node.node)
+    await call(empty_node, "PUT", "/v1/views/internal", {"networks": ["10.0.0.0/8", "192.168.0.0/16"]})
+    await call(empty_node, "PUT", "/v1/views/internal", {"networks": ["10.0.0.0/8", "172.16.0.0/12"]})
+    latest = (await entries(empty_node))[0]
     assert (latest["removed"], latest["added"]) == (["networks: 192.168.0.0/16"], ["networks: 172.16.0.0/12"])
 
 
-async def test_tokens_and_grants_are_recorded(node):
-    await bearer(node, "deploy", write=["zone:example.com"])
-    await call(node, "PUT", "/v1/grants/group:ops", {"admin": True})
-    await call(node, "DELETE", "/v1/tokens/deploy")
+async def test_tokens_and_grants_are_recorded(empty_node):
+    await bearer(empty_node, "deploy", write=["zone:example.com"])
+    await call(empty_node, "PUT", "/v1/grants/group:ops", {"admin": True})
+    await call(empty_node, "DELETE", "/v1/tokens/deploy")
     seen = [
-        (entry["summary"], entry["removed"], entry["added"]) for entry in await entries(node, "kind=access")
+        (entry["summary"], entry["removed"], entry["added"])
+        for entry in await entries(empty_node, "kind=access")
     ]
     assert seen == [
         ("token deploy revoked", ["write: zone:example.com"], []),
@@ -248,8 +249,8 @@ async def test_filters_select_entries(zone_node):
 @pytest.mark.parametrize(
     "query", ["kind=keys", "zone=a..b..c", "text=", "by=", "limit=0", "since_ms=2&until_ms=1"]
 )
-async def test_invalid_filter_is_rejected(node, query):
-    assert (await node.get(f"/v1/audit?{query}")).status == 400
+async def test_invalid_filter_is_rejected(empty_node, query):
+    assert (await empty_node.get(f"/v1/audit?{query}")).status == 400
 
 
 async def test_clients_continue_a_search_that_ran_out_of_time(nodes):

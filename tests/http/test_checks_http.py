@@ -71,13 +71,13 @@ async def site():
 
 
 @pytest.fixture
-async def node(site, nodes):
+async def check_node(site, nodes):
     return await nodes.start("first", check_local=True, CHECK_POLL_MS=20)
 
 
 @pytest.fixture
-async def services(node):
-    async with NodeClient(node.url) as client:
+async def services(check_node):
+    async with NodeClient(check_node.url) as client:
         yield Services(client)
 
 
@@ -119,10 +119,10 @@ async def test_status_has_votes_and_changes(services, site):
     assert {(change.address, change.reason) for change in status.changes} >= {(A, "status 503")}
 
 
-async def test_metrics_have_each_address(node, services, site):
+async def test_metrics_have_each_address(check_node, services, site):
     site.broken = {A}
     await check(services, site.url(), A, B, **PATIENT)
-    metrics = (await node.get("/metrics")).body.decode()
+    metrics = (await check_node.get("/metrics")).body.decode()
     assert 'aspen_check_passing{id="127-0-0-1",service="web"} 0.0' in metrics
     assert 'aspen_check_passing_votes{id="127-0-0-2",service="web"} 1.0' in metrics
     assert 'aspen_check_mode{mode="primary",service="web"} 1.0' in metrics
@@ -226,12 +226,12 @@ async def test_a_new_list_replaces_the_old_one(services, site):
     assert [instance.id for instance in (await services.instances("web")).instances] == ["127-0-0-2"]
 
 
-async def test_uncheck_ends_the_probes(nodes, node, services, site):
+async def test_uncheck_ends_the_probes(nodes, check_node, services, site):
     nodes.limit(CHECK_REMOVE_MS=5_000)
     await check(services, site.url(), A, B, **FAST)
     assert (await services.uncheck("web")).removed == (A, B)
     hits = site.hits["/"]
-    assert (await KvClient(node.node).scan("aspen/")).entries == ()
+    assert (await KvClient(check_node.node).scan("aspen/")).entries == ()
     await let_probes_run(services, site)
     assert site.hits["/"] == hits
 
@@ -244,15 +244,15 @@ async def test_dry_run_changes_nothing(services, site):
         await services.check_status("web")
 
 
-async def test_steady_verdicts_write_nothing(node, services, site):
+async def test_steady_verdicts_write_nothing(check_node, services, site):
     site.broken = {B}
     await check(services, site.url(), A, B, **FAST | {"failures": 100})
     await wait_served(services, A)
     await services.check_status("web", wait_ms=30_000)
-    revision = node.node.kv.revision()
+    revision = check_node.node.kv.revision()
     enough = site.hits["/"] + 6
     await eventually(lambda: site.hits["/"] >= enough)
-    assert node.node.kv.revision() == revision
+    assert check_node.node.kv.revision() == revision
 
 
 async def test_loopback_is_rejected_without_check_local(nodes, site):
@@ -261,9 +261,9 @@ async def test_loopback_is_rejected_without_check_local(nodes, site):
     assert (response.status, "check_local" in response.json["reason"]) == (400, True)
 
 
-async def test_a_voter_without_check_local_abstains(nodes, node, services, site):
+async def test_a_voter_without_check_local_abstains(nodes, check_node, services, site):
     await check(services, site.url(), A, **PATIENT)
-    await node.stop()
+    await check_node.stop()
     site.hits.clear()
     restarted = await nodes.start("first")
     await eventually(
@@ -274,20 +274,20 @@ async def test_a_voter_without_check_local_abstains(nodes, node, services, site)
     assert not site.hits
 
 
-async def test_a_registered_instance_keeps_its_id(node, services, site):
-    await node.put("/v1/services/web/127-0-0-1", b'{"addresses":["192.0.2.7"]}')
+async def test_a_registered_instance_keeps_its_id(check_node, services, site):
+    await check_node.put("/v1/services/web/127-0-0-1", b'{"addresses":["192.0.2.7"]}')
     with pytest.raises(ClientError, match="registered itself"):
         await services.check("web", CheckConfig(site.url(), (A,)))
 
 
-async def test_an_overwritten_instance_is_restored(node, services, site):
+async def test_an_overwritten_instance_is_restored(check_node, services, site):
     await check(services, site.url(), A, **PATIENT)
-    await KvClient(node.node).write(WriteCommand.Set(INSTANCE_KEY, '{"addresses":["192.0.2.7"]}'))
+    await KvClient(check_node.node).write(WriteCommand.Set(INSTANCE_KEY, '{"addresses":["192.0.2.7"]}'))
     await wait_served(services, A)
 
 
-async def test_embedded_api(node, site):
-    checks = CheckClient(node.node)
+async def test_embedded_api(check_node, site):
+    checks = CheckClient(check_node.node)
     await checks.check("web", CheckConfig(site.url(), (A,), **PATIENT))
     assert (await checks.check_status("web", wait_ms=30_000)).mode == "primary"
     assert [(summary.service, summary.in_dns) for summary in (await checks.list_checks()).checks] == [
@@ -298,14 +298,16 @@ async def test_embedded_api(node, site):
 
 
 @pytest.fixture
-async def as_token(node, services, site):
+async def as_token(check_node, services, site):
     """Check a service, and return a function that sends a request with a token for all keys."""
     await check(services, site.url(), A, **PATIENT)
-    token = (await node.put("/v1/tokens/all-keys", b'{"write":["keys:"],"read":["cluster"]}')).json["token"]
+    token = (await check_node.put("/v1/tokens/all-keys", b'{"write":["keys:"],"read":["cluster"]}')).json[
+        "token"
+    ]
 
     async def request(method: str, path: str, body: object = None):
         encoded = None if body is None else json.dumps(body).encode()
-        return await node.request(method, path, encoded, Authorization=f"Bearer {token}")
+        return await check_node.request(method, path, encoded, Authorization=f"Bearer {token}")
 
     return request
 
@@ -336,8 +338,8 @@ async def test_tokens_cannot_add_an_instance_that_poses_as_checked(as_token):
     assert (await as_token("PUT", "/v1/kv/aspen/services/web/other", instance)).error == (403, "no_right")
 
 
-async def test_tokens_cannot_touch_the_lease_of_a_ballot(node, as_token):
-    lease = node.node.kv.get(b"aspen/checks/ballots/1").lease
+async def test_tokens_cannot_touch_the_lease_of_a_ballot(check_node, as_token):
+    lease = check_node.node.kv.get(b"aspen/checks/ballots/1").lease
     assert (await as_token("DELETE", f"/v1/leases/{lease}")).error == (403, "no_right")
     assert (await as_token("POST", f"/v1/leases/{lease}")).error == (403, "no_right")
 

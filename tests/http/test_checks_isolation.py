@@ -13,14 +13,14 @@ ADDRESS = "127.0.43.1"
 
 
 @pytest.fixture
-async def node(nodes):
+async def check_node(nodes):
     return await nodes.start(check_local=True, CHECK_POLL_MS=20)
 
 
 @pytest.fixture
-def check(node):
+def check(check_node):
     """Return a function that checks the service `web`, and returns its status once that has settled."""
-    checks = CheckClient(node.node)
+    checks = CheckClient(check_node.node)
     with listening(ADDRESS) as listeners:
 
         async def run():
@@ -30,33 +30,33 @@ def check(node):
         yield run
 
 
-async def test_nothing_is_polled_without_checks(node, check):
-    tasks = (task for part in node.node.parts.all for task in part.leader_tasks())
+async def test_nothing_is_polled_without_checks(check_node, check):
+    tasks = (task for part in check_node.node.parts.all for task in part.leader_tasks())
     task = next(task for task in tasks if task.name == "checked addresses")
     idle_ms = task.interval_ms
     for _ in range(2):
         assert (await check()).mode == "primary"
         assert task.interval_ms < idle_ms
-        await CheckClient(node.node).uncheck("web")
+        await CheckClient(check_node.node).uncheck("web")
         await eventually(lambda: task.interval_ms == idle_ms)
 
 
-async def test_other_keys_dont_hide_a_checked_address(nodes, node, check):
+async def test_other_keys_dont_hide_a_checked_address(nodes, check_node, check):
     nodes.limit(SERVICE_KEYS=1)
     for name in ("0", "00"):
-        await KvClient(node.node).write(WriteCommand.Set(f"aspen/services/web/{name}", "junk"))
+        await KvClient(check_node.node).write(WriteCommand.Set(f"aspen/services/web/{name}", "junk"))
     assert (await check()).settled
 
 
-async def test_tokens_cannot_attach_keys_to_a_ballot(node, check):
+async def test_tokens_cannot_attach_keys_to_a_ballot(check_node, check):
     await check()
-    token = (await node.put("/v1/tokens/app", b'{"write":["keys:app/"]}')).json["token"]
-    lease = node.node.kv.get(b"aspen/checks/ballots/1").lease
+    token = (await check_node.put("/v1/tokens/app", b'{"write":["keys:app/"]}')).json["token"]
+    lease = check_node.node.kv.get(b"aspen/checks/ballots/1").lease
     put = {"op": "put", "key": base64.b64encode(b"app/key").decode(), "value": "", "lease": lease}
     for method, path, body in (
         ("PUT", f"/v1/kv/app/key?lease={lease}", b"value"),
         ("POST", "/v1/txn", json.dumps({"success": [put]}).encode()),
     ):
-        response = await node.request(method, path, body, Authorization=f"Bearer {token}")
+        response = await check_node.request(method, path, body, Authorization=f"Bearer {token}")
         assert response.error == (403, "no_right")
         assert "health-checked" in response.json["reason"]

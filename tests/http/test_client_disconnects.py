@@ -16,7 +16,7 @@ RESET = struct.pack("ii", 1, 0)
 
 
 @pytest.fixture
-async def node(nodes):
+async def token_node(nodes):
     return await nodes.start(admin_token=TOKEN)
 
 
@@ -28,32 +28,36 @@ def send_put(address: tuple[str, int], version: str = "1.1") -> socket.socket:
 
 
 @pytest.mark.parametrize("how", ["closed", "reset"])
-async def test_write_is_dropped_after_the_client_disconnects(node, how):
+async def test_write_is_dropped_after_the_client_disconnects(token_node, how):
     with structlog.testing.capture_logs() as logs:
-        client = send_put(node.address)
+        client = send_put(token_node.address)
         if how == "reset":
             client.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, RESET)
         client.close()
-        assert (await node.get("/healthz")).status == 200  # This connection is accepted after the closed one.
-        await eventually(lambda: (bool(node.commands) or how == "reset") and node.connections == 1)
+        assert (
+            await token_node.get("/healthz")
+        ).status == 200  # This connection is accepted after the closed one.
+        await eventually(
+            lambda: (bool(token_node.commands) or how == "reset") and token_node.connections == 1
+        )
     assert [entry for entry in logs if entry["log_level"] == "error" or "request" in entry["event"]] == []
-    assert (await node.get("/v1/kv/k", Authorization=f"Bearer {TOKEN}")).status == 404
+    assert (await token_node.get("/v1/kv/k", Authorization=f"Bearer {TOKEN}")).status == 404
 
 
 @pytest.mark.parametrize("version", ["1.0", "1.1"])
-async def test_half_closed_client_gets_a_complete_response(node, version):
-    with send_put(node.address, version) as client:
+async def test_half_closed_client_gets_a_complete_response(token_node, version):
+    with send_put(token_node.address, version) as client:
         client.shutdown(socket.SHUT_WR)
         client.settimeout(30)
         response = await asyncio.to_thread(lambda: b"".join(iter(lambda: client.recv(65_536), b"")))
     assert response.startswith(f"HTTP/{version} 200 OK\r\n".encode())
     assert response.endswith(b'{"revision":1,"changed":1}')
-    assert len(node.commands) == 1
+    assert len(token_node.commands) == 1
 
 
-async def test_only_the_first_byte_of_a_long_response_is_sent_early(node):
+async def test_only_the_first_byte_of_a_long_response_is_sent_early(token_node):
     """Whether aiohttp splits the response into several writes depends on the Python version."""
-    await set_keys(node, k=bytes(30_000))
-    conn = await node.connect(PUT.format("1.1", TOKEN).replace("/k ", "/k?if_value=1 ").encode())
+    await set_keys(token_node, k=bytes(30_000))
+    conn = await token_node.connect(PUT.format("1.1", TOKEN).replace("/k ", "/k?if_value=1 ").encode())
     conn.writer.write_eof()
     assert (await conn.reader.read()).startswith(b"HTTP/1.1 409 ")

@@ -299,10 +299,10 @@ async def test_import_continues_while_it_makes_progress(nodes):
         await NodeZones(SlowImportClient(steps=0)).bring_in("example.com", a_zone())
 
 
-async def test_client_fails_over_from_an_unresponsive_node(nodes, node):
+async def test_client_fails_over_from_an_unresponsive_node(nodes, empty_node):
     nodes.limit(CLIENT_WATCH_IDLE_TIMEOUT_MS=200)
     async with fake_node(keep_open=True) as hung:
-        addrs = [hung.address, node.url]
+        addrs = [hung.address, empty_node.url]
         # Concurrent failures all switch to the same next node.
         async with Client(addrs, timeout_ms=1_000) as many:
             lost = await asyncio.gather(put(many), put(many), return_exceptions=True)
@@ -312,7 +312,7 @@ async def test_client_fails_over_from_an_unresponsive_node(nodes, node):
             with pytest.raises(TimeoutError):
                 await asyncio.wait_for(put(impatient), 0.1)
             assert (await put(impatient)).changed == 1
-        lease = (await node.post("/v1/leases", {"ttl_ms": 9_000})).json["lease"]
+        lease = (await empty_node.post("/v1/leases", {"ttl_ms": 9_000})).json["lease"]
         async with Client(addrs, timeout_ms=1_000) as one, Client(addrs, timeout_ms=1_000) as other:
             calls = one.lease_grant(9_000, once="silent"), other.lease_keep_alive(lease)
             assert [lease.ttl_ms for lease in await asyncio.gather(*calls)] == [9_000, 9_000]
@@ -322,39 +322,39 @@ async def test_client_fails_over_from_an_unresponsive_node(nodes, node):
             assert (await anext(batch async for batch in watch if batch.changes)).changes[0].key == b"k"
 
 
-async def test_watches_fail_over_when_a_request_times_out(node):
-    addrs = [node.url] * 2
+async def test_watches_fail_over_when_a_request_times_out(empty_node):
+    addrs = [empty_node.url] * 2
     async with Client(addrs) as client, aclosing(client.kv_watch()) as watch:
         await anext(watch)
         next_batch = asyncio.ensure_future(anext(watch))
-        node.held = asyncio.Event()
+        empty_node.held = asyncio.Event()
         with pytest.raises(ClientOutcomeUnknown):
             await client.call("PUT", "/v1/kv/k", body=b"", timeout_ms=200)
         assert (await asyncio.wait_for(next_batch, 10)).changes == (), "the watch restarts on the other node"
-        node.held.set()
+        empty_node.held.set()
 
 
-async def test_lock_waiter_retries_until_the_cluster_responds(node):
+async def test_lock_waiter_retries_until_the_cluster_responds(empty_node):
     async def barrier(_consistency) -> None:
         if failures:
             raise failures.pop()
 
     failures = [errors.NoLeader("no leader is known")]
-    node.node.proposer.barrier = barrier
-    async with NodeClient(node.url) as client, Session(client, 10_000) as session:
+    empty_node.node.proposer.barrier = barrier
+    async with NodeClient(empty_node.url) as client, Session(client, 10_000) as session:
         assert (await Lock(session, b"lock").acquire(), failures) == (1, [])
 
 
-async def test_session_survives_timeouts_during_grant_and_renewal(node, monkeypatch):
-    # Send renewals through the log, where `node` can count and delay them.
-    monkeypatch.setattr(node.node.lease_keeper, "_is_enabled", lambda: False)
-    addrs = [node.url] * 2
+async def test_session_survives_timeouts_during_grant_and_renewal(empty_node, monkeypatch):
+    # Send renewals through the log, where the handle can count and delay them.
+    monkeypatch.setattr(empty_node.node.lease_keeper, "_is_enabled", lambda: False)
+    addrs = [empty_node.url] * 2
     async with fake_node(keep_open=True) as hung, Client([hung.address, *addrs], timeout_ms=2_400) as client:
         async with Session(client, 3_000) as session:
-            assert len(node.commands) == 2, "a slow grant is followed by an immediate renewal"
-            node.held = held = asyncio.Event()
-            await eventually(lambda: len(node.commands) == 3)
-            node.held = None
-            await eventually(lambda: len(node.commands) == 5)
+            assert len(empty_node.commands) == 2, "a slow grant is followed by an immediate renewal"
+            empty_node.held = held = asyncio.Event()
+            await eventually(lambda: len(empty_node.commands) == 3)
+            empty_node.held = None
+            await eventually(lambda: len(empty_node.commands) == 5)
             assert session.valid
         held.set()

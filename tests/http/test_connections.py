@@ -52,20 +52,20 @@ async def test_reset_after_data_closes_the_connection(nodes):
     await eventually(lambda: node.connections == 0)
 
 
-async def test_absolute_targets_upgrades_and_http_1_0_are_served(node):
+async def test_absolute_targets_upgrades_and_http_1_0_are_served(empty_node):
     for target in ("http://example.org/healthz", "http://example.org/healthz?x=1#y"):
-        assert (await node.exchange(get(target))).status == 200
+        assert (await empty_node.exchange(get(target))).status == 200
     for target in ("http://example.org", "http://example.org?x"):
-        assert (await node.exchange(get(target))).body.startswith(b"This is Aspen")
-    assert (await node.exchange(b"OPTIONS * HTTP/1.1\r\nHost: a\r\n\r\n")).error == (404, "not_found")
-    assert (await node.exchange(b"CONNECT a:1 HTTP/1.1\r\nHost: a\r\n\r\n")).status in (404, 405)
+        assert (await empty_node.exchange(get(target))).body.startswith(b"This is Aspen")
+    assert (await empty_node.exchange(b"OPTIONS * HTTP/1.1\r\nHost: a\r\n\r\n")).error == (404, "not_found")
+    assert (await empty_node.exchange(b"CONNECT a:1 HTTP/1.1\r\nHost: a\r\n\r\n")).status in (404, 405)
     upgrade = "Connection: Upgrade\r\nUpgrade: websocket\r\nSec-WebSocket-Key: x\r\n"
-    assert (await node.exchange(get("/healthz", upgrade))).status == 200
-    conn = await node.connect(b"GET /healthz HTTP/1.0\r\n\r\n")
+    assert (await empty_node.exchange(get("/healthz", upgrade))).status == 200
+    conn = await empty_node.connect(b"GET /healthz HTTP/1.0\r\n\r\n")
     assert ((await conn.response()).status, await conn.wait_closed()) == (200, True)
 
 
-async def test_malformed_or_ambiguous_requests_get_400_and_close(node):
+async def test_malformed_or_ambiguous_requests_get_400_and_close(empty_node):
     for data in (
         b"hello\r\n\r\n",
         bytes.fromhex("16030100c8010000c40303") + bytes(64) + b"\r\n\r\n",  # TLS
@@ -82,7 +82,7 @@ async def test_malformed_or_ambiguous_requests_get_400_and_close(node):
         PUT + b"Transfer-Encoding: gzip\r\n\r\n",
         PUT + CHUNKED + b"xyz\r\n",
     ):
-        conn = await node.connect(data)
+        conn = await empty_node.connect(data)
         response = await conn.response()
         assert (*response.error, response.headers["connection"]) == (400, "bad_request", "close"), data
         assert await conn.wait_closed()
@@ -93,51 +93,51 @@ async def test_malformed_or_ambiguous_requests_get_400_and_close(node):
         GET + b"Transfer-Encoding: \t\r\nContent-Length: 5\r\n\r\n1\r\nx\r\n0\r\n\r\n",
         GET + b"Content-Length: " + b"0" * 5_000 + b"1\r\n\r\nx",
     ):
-        conn = await node.connect(data + HEALTH)
+        conn = await empty_node.connect(data + HEALTH)
         assert ((await conn.response()).error, await conn.wait_closed()) == ((400, "bad_request"), True), (
             data[:80]
         )
 
 
-async def test_rfc9110_5_5_response_header_allows_tabs_but_not_line_breaks(node, monkeypatch):
+async def test_rfc9110_5_5_response_header_allows_tabs_but_not_line_breaks(empty_node, monkeypatch):
     for value, status, sent in (("a\tb", 404, "a\tb"), ("a\r\nb: c", 500, None)):
         monkeypatch.setattr("aspen.pkarr.relay.routes.freshness_headers", lambda _, v=value: {"X": v})
-        response = await node.exchange(get(PATH))
+        response = await empty_node.exchange(get(PATH))
         assert (response.status, response.headers.get("x")) == (status, sent)
 
 
-async def test_oversized_head_gets_431(node):
+async def test_oversized_head_gets_431(empty_node):
     for data in (
         GET + b"X: " + b"a" * 9_000 + b"\r\n\r\n",
         GET + b"a" * 9_000 + b": x\r\n\r\n",
         GET + (b"X: " + b"a" * 2_000 + b"\r\n") * 99,
         GET + b"X: y\r\n" * 101 + b"\r\n",
     ):
-        conn = await node.connect()
+        conn = await empty_node.connect()
         for start in range(0, len(data), 1_000):
             conn.writer.write(data[start : start + 1_000])
         assert (await conn.response()).error == (431, "head_too_large"), data[:40]
 
 
 @pytest.mark.parametrize("length", [9_000, 100_000])
-async def test_rfc9112_3_a_long_target_gets_414(node, length):
-    assert (await node.exchange(get("/" + "a" * length)[:70_000])).error == (414, "target_too_long")
+async def test_rfc9112_3_a_long_target_gets_414(empty_node, length):
+    assert (await empty_node.exchange(get("/" + "a" * length)[:70_000])).error == (414, "target_too_long")
 
 
-async def test_rfc9112_6_1_chunked_http_1_0_closes_the_connection(node):
+async def test_rfc9112_6_1_chunked_http_1_0_closes_the_connection(empty_node):
     head = PUT.replace(b"1.1", b"1.0") + b"Connection: keep-alive\r\n" + CHUNKED
-    conn = await node.connect(head + b"%x\r\n%b\r\n0\r\n\r\n" % (len(PAYLOAD), PAYLOAD) + HEALTH)
+    conn = await empty_node.connect(head + b"%x\r\n%b\r\n0\r\n\r\n" % (len(PAYLOAD), PAYLOAD) + HEALTH)
     assert (await conn.response()).status == 204
     assert await conn.wait_closed()
 
 
 @pytest.mark.parametrize("extension", [b" ;a", b"\t; a = b"])
-async def test_rfc9112_7_1_1_whitespace_may_precede_a_chunk_extension(node, extension):
+async def test_rfc9112_7_1_1_whitespace_may_precede_a_chunk_extension(empty_node, extension):
     body = b"%x%b\r\n%b\r\n0%b\r\n\r\n" % (len(PAYLOAD), extension, PAYLOAD, extension)
-    assert (await node.exchange(PUT + CHUNKED + body)).status == 204
+    assert (await empty_node.exchange(PUT + CHUNKED + body)).status == 204
 
 
-async def test_request_boundaries_are_found_with_any_framing(node):
+async def test_request_boundaries_are_found_with_any_framing(empty_node):
     """Each case sends its bytes, half-closes the connection and checks the response statuses."""
     put = b"PUT /v1/kv/k HTTP/1.1\r\nHost: localhost\r\n"
     refused = b"PUT /pkarr/bad HTTP/1.1\r\nHost: a\r\n"
@@ -161,7 +161,7 @@ async def test_request_boundaries_are_found_with_any_framing(node):
         (refused + CHUNKED + b"1\r\nx\r\n0\r\n\r\n" + HEALTH, [400, 200]),
         (refused + CHUNKED + HEALTH, [400]),
     ):
-        conn = await node.connect(data)
+        conn = await empty_node.connect(data)
         conn.writer.write_eof()
         responses = await asyncio.wait_for(conn.reader.read(), 30)
         assert [*map(int, re.findall(rb"HTTP/1\.[01] (\d{3}) ", responses))] == statuses, data[:120]
@@ -170,7 +170,7 @@ async def test_request_boundaries_are_found_with_any_framing(node):
 # --- Bodies -----------------------------------------------------------------------------------------
 
 
-async def test_invalid_bodies_are_rejected_and_valid_ones_accepted(node):
+async def test_invalid_bodies_are_rejected_and_valid_ones_accepted(empty_node):
     chunks = (b"100\r\n" + bytes(256) + b"\r\n") * 5
     for rest, status, code in (
         (b"\r\n", 400, "size"),
@@ -183,17 +183,17 @@ async def test_invalid_bodies_are_rejected_and_valid_ones_accepted(node):
         (b"Content-Encoding: gzip\r\nContent-Length: 3\r\n\r\nabc", 415, "content_encoding"),
         (b"Transfer-Encoding: gzip, chunked\r\n\r\n1\r\nx\r\n0\r\n\r\n", 501, "transfer_coding"),
     ):
-        assert (await node.exchange(PUT + rest)).error == (status, code), rest[:60]
-    assert (await node.exchange(PUT + GIGABYTE)).headers["connection"] == "close"
-    conn = await start_put(node, CHUNKED + b"3\r\nabc\r\n")
+        assert (await empty_node.exchange(PUT + rest)).error == (status, code), rest[:60]
+    assert (await empty_node.exchange(PUT + GIGABYTE)).headers["connection"] == "close"
+    conn = await start_put(empty_node, CHUNKED + b"3\r\nabc\r\n")
     await conn.send(b"zzz\r\n")
     assert (await conn.response()).error == (400, "bad_body")
-    assert (await node.get(PATH)).status == 404
-    conn = await node.connect(PUT + CHUNKED)
+    assert (await empty_node.get(PATH)).status == 404
+    conn = await empty_node.connect(PUT + CHUNKED)
     for part in (PAYLOAD[:50], PAYLOAD[50:100], PAYLOAD[100:], b""):
         await conn.send(b"%x\r\n%b\r\n" % (len(part), part))
-    assert ((await conn.response()).status, len(node.commands)) == (204, 1)
-    conn = await start_put(node, LENGTH + b"\r\n")
+    assert ((await conn.response()).status, len(empty_node.commands)) == (204, 1)
+    conn = await start_put(empty_node, LENGTH + b"\r\n")
     await conn.send(PAYLOAD)
     assert (await conn.response()).status == 204
 
@@ -315,8 +315,8 @@ async def test_client_that_does_not_read_is_disconnected(nodes):
 # --- Connection and request limits ------------------------------------------------------------------
 
 
-async def test_pipelined_requests_keep_order_and_unread_bodies_are_skipped(node):
-    conn = await node.connect((HEALTH + get("/nothing")) * 50)
+async def test_pipelined_requests_keep_order_and_unread_bodies_are_skipped(empty_node):
+    conn = await empty_node.connect((HEALTH + get("/nothing")) * 50)
     assert [(await conn.response()).status for _ in range(100)] == [200, 404] * 50
     await conn.send(b"PUT /pkarr/bad HTTP/1.1\r\nHost: a\r\nContent-Length: %d\r\n\r\n" % len(HEALTH))
     assert (await conn.response()).error == (400, "key")
@@ -367,10 +367,10 @@ async def test_connection_limit_above_the_file_limit_is_rejected(nodes):
         await nodes.start(http_max_connections=3_000_000)
 
 
-async def test_connections_have_tcp_keepalive(node):
-    conn = await node.wait_for_admission()
+async def test_connections_have_tcp_keepalive(empty_node):
+    conn = await empty_node.wait_for_admission()
     client_port = conn.writer.get_extra_info("sockname")[1]
-    ports = [f"{node.address[1]:04X}", f"{client_port:04X}"]
+    ports = [f"{empty_node.address[1]:04X}", f"{client_port:04X}"]
 
     def server_timer() -> str:
         rows = [row.split() for row in Path("/proc/net/tcp").read_text().splitlines()]
@@ -429,14 +429,14 @@ async def test_in_flight_limit_excludes_requests_awaiting_their_body(nodes):
     assert (await node.exchange(HEALTH)).status == 200
 
 
-async def test_shutdown_lets_in_flight_requests_finish(node):
-    idle = await node.wait_for_admission()
-    busy = await node.send_and_hold(FULL_PUT)
-    closing = asyncio.create_task(node.stop())
+async def test_shutdown_lets_in_flight_requests_finish(empty_node):
+    idle = await empty_node.wait_for_admission()
+    busy = await empty_node.send_and_hold(FULL_PUT)
+    closing = asyncio.create_task(empty_node.stop())
     async with asyncio.timeout(30):
         with suppress(ConnectionError):
             while True:  # Wait until the listener is closed.
-                await (await node.connect()).close()
-        node.held.set()
+                await (await empty_node.connect()).close()
+        empty_node.held.set()
         assert ((await busy.response()).status, await idle.wait_closed()) == (204, True)
         await closing

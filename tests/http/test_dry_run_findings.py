@@ -13,7 +13,7 @@ NAMES = ["a", "b", "c.a", "d.c.a", "*", "*.a", "e.b"]
 
 
 @pytest.fixture
-async def node(tmp_path):
+async def zone_node(tmp_path):
     async with quiet_node(tmp_path) as node:
         await create_zone(node)
         yield node
@@ -32,63 +32,63 @@ def random_change(rng: random.Random) -> dict:
 
 
 @pytest.mark.parametrize("seed", seeds(1, nightly=10))
-async def test_dry_run_foresees_the_zone_check(node, seed):
+async def test_dry_run_foresees_the_zone_check(zone_node, seed):
     rng = random.Random(seed)
     before = []
     for _ in range(scaled(80, nightly=300)):
         change = random_change(rng)
-        dry_run = await node.send("POST", f"{DRY_RUN}/records?check=false", {"changes": [change]})
+        dry_run = await zone_node.send("POST", f"{DRY_RUN}/records?check=false", {"changes": [change]})
         if dry_run.status != 200:
             continue
-        await change_records(node, change)
-        after = (await node.get_json(f"{ZONE}/check"))["findings"]
+        await change_records(zone_node, change)
+        after = (await zone_node.get_json(f"{ZONE}/check"))["findings"]
         added = [finding for finding in after if finding not in before]
         assert [finding for finding in added if finding not in dry_run.json["warnings"]] == [], change
         before = after
 
 
-async def test_new_delegation_reports_the_names_it_hides(node):
-    await change_records(node, op("add", "deep.sub", "TXT", "t"))
-    (finding,) = await warnings(node, op("add", "sub", "NS", "ns.example.net."))
+async def test_new_delegation_reports_the_names_it_hides(zone_node):
+    await change_records(zone_node, op("add", "deep.sub", "TXT", "t"))
+    (finding,) = await warnings(zone_node, op("add", "sub", "NS", "ns.example.net."))
     assert (finding["name"], finding["rule"]) == ("deep.sub.example.com.", "below-delegation")
 
 
-async def test_null_mx_beside_a_mail_server_comes_with_fixes(node):
-    await change_records(node, op("add", "@", "MX", "0 ."), op("add", "@", "TXT", "v=spf1 -all"))
-    null_mx, spf = await warnings(node, op("add", "@", "MX", "10 mx.example.net."))
+async def test_null_mx_beside_a_mail_server_comes_with_fixes(zone_node):
+    await change_records(zone_node, op("add", "@", "MX", "0 ."), op("add", "@", "TXT", "v=spf1 -all"))
+    null_mx, spf = await warnings(zone_node, op("add", "@", "MX", "10 mx.example.net."))
     assert null_mx["fix"]["remove"] == ["0 ."]
     assert (spf["fix"]["remove"], spf["fix"]["add"]) == (['"v=spf1 -all"'], ['"v=spf1 mx -all"'])
 
 
-async def test_replacing_the_null_mx_names_the_spf_text(node):
-    await change_records(node, op("add", "@", "MX", "0 ."), op("add", "@", "TXT", "v=spf1 -all"))
-    (finding,) = await warnings(node, op("set", "@", "MX", "10 mx.example.net."))
+async def test_replacing_the_null_mx_names_the_spf_text(zone_node):
+    await change_records(zone_node, op("add", "@", "MX", "0 ."), op("add", "@", "TXT", "v=spf1 -all"))
+    (finding,) = await warnings(zone_node, op("set", "@", "MX", "10 mx.example.net."))
     assert "v=spf1 -all" in finding["reason"]
 
 
-async def test_fix_removes_the_backslashes_of_a_dkim_key(node):
-    (finding,) = await warnings(node, op("add", "s._domainkey", "TXT", r'"v=DKIM1\\; k=rsa\\; p="'))
+async def test_fix_removes_the_backslashes_of_a_dkim_key(zone_node):
+    (finding,) = await warnings(zone_node, op("add", "s._domainkey", "TXT", r'"v=DKIM1\\; k=rsa\\; p="'))
     assert finding["fix"]["add"] == ['"v=DKIM1; k=rsa; p="']
 
 
 @pytest.mark.parametrize("target", ["lb.cloud.example.", "nowhere"])
-async def test_alias_without_addresses_is_reported(node, target):
-    (finding,) = await warnings(node, op("set", "@", "ALIAS", target))
+async def test_alias_without_addresses_is_reported(zone_node, target):
+    (finding,) = await warnings(zone_node, op("set", "@", "ALIAS", target))
     assert (finding["type"], finding["rule"]) == ("ALIAS", "no-address")
 
 
-async def test_alias_target_may_be_added_in_the_same_change(node):
-    assert await warnings(node, op("set", "@", "ALIAS", "web"), op("add", "web", "A", "192.0.2.1")) == []
+async def test_alias_target_may_be_added_in_the_same_change(zone_node):
+    assert await warnings(zone_node, op("set", "@", "ALIAS", "web"), op("add", "web", "A", "192.0.2.1")) == []
 
 
-async def test_deleting_the_target_of_an_alias_is_reported(node):
-    await change_records(node, op("set", "@", "ALIAS", "web"), op("add", "web", "A", "192.0.2.1"))
-    (finding,) = await warnings(node, op("delete", "web"))
+async def test_deleting_the_target_of_an_alias_is_reported(zone_node):
+    await change_records(zone_node, op("set", "@", "ALIAS", "web"), op("add", "web", "A", "192.0.2.1"))
+    (finding,) = await warnings(zone_node, op("delete", "web"))
     assert finding["type"] == "ALIAS"
 
 
-async def test_names_are_parsed_as_on_the_command_line(node):
-    await change_records(node, op("add", "mail.eu", "A", "192.0.2.1"))
+async def test_names_are_parsed_as_on_the_command_line(zone_node):
+    await change_records(zone_node, op("add", "mail.eu", "A", "192.0.2.1"))
     soa_numbers = "1 7200 900 1209600 300"
     typed = {
         ("Bücher", "CNAME", "mail.eu"): ("xn--bcher-kva.example.com.", "mail.eu.example.com."),
@@ -102,11 +102,11 @@ async def test_names_are_parsed_as_on_the_command_line(node):
     }
     records = [dict(zip(("name", "type", "data"), record, strict=True)) for record in typed]
     body = {"zone": "https://example.com/", "records": records, "unsaved_names": ["new.eu.example.com."]}
-    parsed = (await node.send("POST", "/v1/parse", body)).json["records"]
+    parsed = (await zone_node.send("POST", "/v1/parse", body)).json["records"]
     assert [(record["name"], record["data"]) for record in parsed] == list(typed.values())
 
 
-async def test_address_is_parsed_as_its_name_in_the_zone(node):
+async def test_address_is_parsed_as_its_name_in_the_zone(zone_node):
     for zone, address, name in (
         ("192.0.2.0/24", "192.0.2.70", "70.2.0.192.in-addr.arpa."),
         ("192.0.2.0/24", "70", "70.2.0.192.in-addr.arpa."),
@@ -115,4 +115,4 @@ async def test_address_is_parsed_as_its_name_in_the_zone(node):
         ("2001:db8::/32", "2001:DB8::1", f"1.{'0.' * 23}8.b.d.0.1.0.0.2.ip6.arpa."),
     ):
         body = {"zone": zone, "records": [{"name": address, "type": "PTR", "data": "a.example"}]}
-        assert (await node.send("POST", "/v1/parse", body)).json["records"][0]["name"] == name
+        assert (await zone_node.send("POST", "/v1/parse", body)).json["records"][0]["name"] == name

@@ -13,7 +13,7 @@ from tests.support.http.node_helpers import write_keys
 
 
 @pytest.fixture
-async def node(nodes):
+async def folder_node(nodes):
     """A node with a folder that takes several requests."""
     node = await nodes.start(KV_FOLDER_STEP_KEYS=2, KV_PREVIEW_KEYS=2)
     await write_keys(
@@ -23,8 +23,8 @@ async def node(nodes):
 
 
 @pytest.fixture
-async def client(node):
-    async with NodeClient(node.url) as client:
+async def client(folder_node):
+    async with NodeClient(folder_node.url) as client:
         yield client
 
 
@@ -97,19 +97,19 @@ async def test_delete_keeps_keys_written_after_the_preview(client):
     assert (await stored(client)).keys() == {b"app/a", b"app/new", b"apple"}
 
 
-async def test_all_interfaces_export_the_same_lines(node, client):
+async def test_all_interfaces_export_the_same_lines(folder_node, client):
     async with (
         aiohttp.ClientSession() as session,
-        session.get(f"{node.url}/v1/folders/export?prefix=app/") as response,
+        session.get(f"{folder_node.url}/v1/folders/export?prefix=app/") as response,
     ):
         lines = (await response.read()).splitlines(keepends=True)
     assert [json.loads(line)["value"] for line in lines] == ["1", "22", None]
     assert [line async for line in client.kv_export_folder("app/")] == lines
-    assert [line async for line in KvClient(node.node).export_folder("app/")] == lines
+    assert [line async for line in KvClient(folder_node.node).export_folder("app/")] == lines
 
 
-async def test_embedded_client_moves_a_folder(node, client):
-    embedded = KvClient(node.node)
+async def test_embedded_client_moves_a_folder(folder_node, client):
+    embedded = KvClient(folder_node.node)
     revision = (await embedded.preview_folder("app/", "new/")).revision
     await embedded.copy_folder("app/", "new/", revision=revision)
     await embedded.delete_folder("app/", revision=revision)
@@ -132,14 +132,14 @@ async def test_embedded_client_moves_a_folder(node, client):
         ("export", b"app", None, 403),
     ],
 )
-async def test_token_is_limited_to_its_prefixes(node, client, route, prefix, to, status):
+async def test_token_is_limited_to_its_prefixes(folder_node, client, route, prefix, to, status):
     token = (await client.token_put("limited", {"read": ["keys:app/"], "write": ["keys:mine/"]}))["token"]
     fields = {"prefix": prefix} if to is None else {"prefix": prefix, "to": to}
     path = f"/v1/folders/{route}"
     if route in ("copy", "delete"):
         body = json.dumps({name: b64encode(value).decode() for name, value in fields.items()}).encode()
-        answer = await node.request("POST", path, body, Authorization=f"Bearer {token}")
+        answer = await folder_node.request("POST", path, body, Authorization=f"Bearer {token}")
     else:
         query = "&".join(f"{name}={value.decode()}" for name, value in fields.items())
-        answer = await node.get(f"{path}?{query}", Authorization=f"Bearer {token}")
+        answer = await folder_node.get(f"{path}?{query}", Authorization=f"Bearer {token}")
     assert answer.status == status

@@ -78,13 +78,13 @@ MALFORMED_HEADS = {
 
 
 @pytest.fixture
-async def node(nodes):
+async def https_node(nodes):
     return await nodes.start_https(admin_token=TOKEN)
 
 
 @pytest.fixture
-async def peer(node):
-    return await http2(node)
+async def peer(https_node):
+    return await http2(https_node)
 
 
 async def finish(peer, upload) -> int:
@@ -96,13 +96,13 @@ async def finish(peer, upload) -> int:
 # --- Requests and responses -------------------------------------------------------------------------
 
 
-async def test_requests_share_a_connection(peer, node):
-    node.failure = RuntimeError("a bug")
+async def test_requests_share_a_connection(peer, https_node):
+    https_node.failure = RuntimeError("a bug")
     assert (await peer.request(KEY, **OPERATOR)).error == (500, "internal")
     for stream in [peer.start_request("/healthz") for _ in range(50)]:
         await peer.response(stream)
         assert json.loads(stream.body)["ready"]
-    assert node.connections == 1
+    assert https_node.connections == 1
 
 
 async def test_bodies_interleave(peer):
@@ -150,8 +150,8 @@ async def test_client_may_shrink_its_hpack_table(peer):
     assert (await peer.request("/healthz")).status == 200
 
 
-async def test_5_2_response_waits_for_its_window(peer, node):
-    await set_keys(node, k=LARGE)
+async def test_5_2_response_waits_for_its_window(peer, https_node):
+    await set_keys(https_node, k=LARGE)
     peer.opens_windows = False
     stream = peer.start_request(KEY, **OPERATOR)
     await peer.read_until(lambda: len(stream.body) == 65_535)
@@ -161,20 +161,20 @@ async def test_5_2_response_waits_for_its_window(peer, node):
     assert (await peer.response(stream)).body == LARGE
 
 
-async def test_unsent_responses_are_bounded(nodes, peer, node):
+async def test_unsent_responses_are_bounded(nodes, peer, https_node):
     nodes.limit(HTTP2_UNSENT_BYTES=8 * len(LARGE))
-    await set_keys(node, k=LARGE)
+    await set_keys(https_node, k=LARGE)
     peer.h2.update_settings({SettingCodes.INITIAL_WINDOW_SIZE: 0})
     stalled = [peer.start_request(KEY, **OPERATOR) for _ in range(8)]
     await peer.read_until(lambda: all(stream.fields for stream in stalled))
-    reader = await http2(node)
+    reader = await http2(https_node)
     assert (await reader.request(KEY, **OPERATOR)).body == LARGE
     await peer.request("/healthz", "HEAD")  # This response arrives after the reset.
     assert [stream.reset for stream in stalled if stream.closed] == [ErrorCodes.CANCEL]
 
 
-async def test_download_shares_the_connection_window(peer, node):
-    await set_keys(node, k=LARGE)
+async def test_download_shares_the_connection_window(peer, https_node):
+    await set_keys(https_node, k=LARGE)
     peer.h2.update_settings({SettingCodes.INITIAL_WINDOW_SIZE: 2_000_000})
     first = peer.start_request(KEY, **OPERATOR)
     second = peer.start_request(KEY, **OPERATOR)
@@ -228,7 +228,7 @@ async def test_8_1_1_malformed_head_is_a_stream_error(peer):
 
 
 @pytest.mark.parametrize(("length", "rest"), [("0", b"x"), ("3", b"x"), ("4", b"")])
-async def test_8_1_1_wrong_content_length_writes_nothing(peer, node, length, rest):
+async def test_8_1_1_wrong_content_length_writes_nothing(peer, https_node, length, rest):
     stream = peer.put(b"", end=False, content_length=length, expect="100-continue")
     await peer.read_until(lambda: stream.interim)
     await peer.upload(stream, b"abc"[: int(length)], end=False)
@@ -236,15 +236,15 @@ async def test_8_1_1_wrong_content_length_writes_nothing(peer, node, length, res
     await peer.upload(stream, rest)
     assert (await peer.response(stream)).reset == ErrorCodes.PROTOCOL_ERROR
     assert (await peer.request(KEY, **OPERATOR)).status == 404
-    assert not node.commands
+    assert not https_node.commands
 
 
-async def test_8_1_malformed_trailers_are_a_stream_error(peer, node):
+async def test_8_1_malformed_trailers_are_a_stream_error(peer, https_node):
     for fields, flags in (([("x", "a")], 0), ([TARGET], END_STREAM), ([("X", "a")], END_STREAM)):
         stream = peer.put(b"x", end=False)
         peer.send_raw_headers(stream.id, fields, flags)
         assert (await peer.response(stream)).reset == ErrorCodes.PROTOCOL_ERROR
-    assert not node.commands
+    assert not https_node.commands
 
 
 async def test_bad_frame_on_a_stream_is_a_stream_error(peer):
@@ -298,20 +298,20 @@ def cancel_requests(peer, count: int) -> None:
         peer.h2.reset_stream(peer.start_request("/healthz").id, ErrorCodes.CANCEL)
 
 
-async def test_cancelled_request_starts_no_write(peer, node):
-    node.held = asyncio.Event()
+async def test_cancelled_request_starts_no_write(peer, https_node):
+    https_node.held = asyncio.Event()
     cancelled = peer.put(b"gone", "/v1/kv/gone")
     kept = peer.put(b"there")
     peer.flush()
-    await eventually(lambda: len(node.commands) == 2)
+    await eventually(lambda: len(https_node.commands) == 2)
     peer.h2.reset_stream(cancelled.id, ErrorCodes.CANCEL)
     await peer.request("/healthz")  # This request is processed after the reset.
-    node.held.set()
+    https_node.held.set()
     assert (await peer.response(kept)).status == 200
     assert (await peer.request("/v1/kv/gone", **OPERATOR)).status == 404
 
 
-async def test_event_stream_ends_with_its_client(peer, node, nodes):
+async def test_event_stream_ends_with_its_client(peer, https_node, nodes):
     nodes.limit(KV_WATCHES=1)
     peer.h2.reset_stream((await peer.subscribe()).id, ErrorCodes.CANCEL)
     await eventually(
@@ -321,12 +321,12 @@ async def test_event_stream_ends_with_its_client(peer, node, nodes):
     )
     await peer.subscribe()
     await peer.conn.close()
-    await node.wait_for_admission(get("/v1/watch", f"Authorization: Bearer {TOKEN}\r\n"))
+    await https_node.wait_for_admission(get("/v1/watch", f"Authorization: Bearer {TOKEN}\r\n"))
 
 
-async def test_completed_requests_refill_the_reset_budget(nodes, node):
+async def test_completed_requests_refill_the_reset_budget(nodes, https_node):
     nodes.limit(HTTP2_RESETS=5, HTTP2_RESETS_PER_S=0)
-    peer = await http2(node)
+    peer = await http2(https_node)
     for _ in range(30):
         cancel_requests(peer, 1)
         assert (await peer.request("/healthz")).status == 200
@@ -356,8 +356,8 @@ async def test_provoked_resets_count_as_cancellations(peer):
 # --- Connection shutdown ----------------------------------------------------------------------------
 
 
-async def test_6_8_open_streams_outlive_the_clients_goaway(peer, node):
-    await set_keys(node, large=LARGE)
+async def test_6_8_open_streams_outlive_the_clients_goaway(peer, https_node):
+    await set_keys(https_node, large=LARGE)
     upload = peer.put(b"x", end=False)
     download = peer.start_request("/v1/kv/large", **OPERATOR)
     peer.send_raw(frame(GOAWAY, 0, bytes(8)))
@@ -366,14 +366,14 @@ async def test_6_8_open_streams_outlive_the_clients_goaway(peer, node):
     assert await peer.wait_closed() == ErrorCodes.NO_ERROR
 
 
-async def test_6_8_stopping_node_sends_goaway_first(peer, node):
-    await set_keys(node, large=LARGE)
+async def test_6_8_stopping_node_sends_goaway_first(peer, https_node):
+    await set_keys(https_node, large=LARGE)
     upload = peer.put(b"x", end=False)
     events = await peer.subscribe()
     peer.opens_windows = False
     download = peer.start_request("/v1/kv/large", **OPERATOR)
     await peer.read_until(lambda: download.body)
-    stopping = asyncio.create_task(node.stop())
+    stopping = asyncio.create_task(https_node.stop())
     await peer.read_until(lambda: peer.goaway is not None)
     assert (peer.goaway, peer.last_stream_id) == (ErrorCodes.NO_ERROR, download.id)
     assert (await peer.request("/healthz")).reset == ErrorCodes.REFUSED_STREAM
@@ -410,7 +410,7 @@ async def test_refused_connection_gets_goaway(nodes):
     assert (await refused.wait_closed(), refused.last_stream_id) == (ErrorCodes.NO_ERROR, 0)
 
 
-async def test_broken_framing_is_a_connection_error(node):
+async def test_broken_framing_is_a_connection_error(https_node):
     fragments = frame(CONTINUATION, 1, bytes(16_384)) * (HTTP2_HEADER_BLOCK_BYTES // 16_384)
     for garbage, code in (
         (b"GET / HTTP/1.1\r\n\r\n", ErrorCodes.FRAME_SIZE_ERROR),
@@ -426,7 +426,7 @@ async def test_broken_framing_is_a_connection_error(node):
         (frame(HEADERS, 1) + frame(CONTINUATION, 1) * HTTP2_IDLE_FRAMES, ErrorCodes.ENHANCE_YOUR_CALM),
         (frame(SETTINGS, 0, flags=1) * HTTP2_IDLE_FRAMES, ErrorCodes.ENHANCE_YOUR_CALM),
     ):
-        peer = await http2(node)
+        peer = await http2(https_node)
         peer.send_raw(garbage)
         assert await peer.wait_closed() == code, garbage[:20]
 
@@ -457,9 +457,9 @@ def random_frames(rng: random.Random, stream_ids: list[int]) -> bytes:
             return frame(SETTINGS, 0, setting) + frame(WINDOW_UPDATE, 0, (100_000).to_bytes(4))
 
 
-async def test_random_frames_do_not_break_the_connection(nodes, node, peer, caplog):
+async def test_random_frames_do_not_break_the_connection(nodes, https_node, peer, caplog):
     nodes.limit(HTTP2_RESETS_PER_S=10**9)
-    await set_keys(node, large=LARGE[:100_000])
+    await set_keys(https_node, large=LARGE[:100_000])
     await peer.request("/healthz")
     peer.flush()
     rng = random.Random(seeded(9113))
@@ -473,6 +473,6 @@ async def test_random_frames_do_not_break_the_connection(nodes, node, peer, capl
                 frame_type = (await peer.read_raw())[3]
                 assert frame_type != GOAWAY
         await peer.conn.close()
-        await eventually(lambda: node.connections == 0)
+        await eventually(lambda: https_node.connections == 0)
     assert not [entry for entry in logs if entry["log_level"] == "error"]
     assert not caplog.records  # The event loop would log exceptions raised in callbacks.

@@ -13,7 +13,7 @@ STATUS = "/v1/cluster/status"
 
 
 @pytest.fixture
-async def node(nodes):
+async def https_node(nodes):
     return await nodes.start_https(admin_token=TOKEN)
 
 
@@ -38,12 +38,12 @@ async def test_admin_routes_over_https_require_a_token(nodes, options, without_t
     assert node.admin_address != node.https_address
 
 
-async def test_plaintext_request_is_dropped_and_port_in_use_is_an_error(nodes, node):
-    conn = await Connection.open(node.https_address)
+async def test_plaintext_request_is_dropped_and_port_in_use_is_an_error(nodes, https_node):
+    conn = await Connection.open(https_node.https_address)
     await conn.send(get("/healthz"))
     await conn.wait_closed()
     with pytest.raises(ConfigError, match="HTTPS can't listen"):
-        await nodes.start_https(*node.https_address)
+        await nodes.start_https(*https_node.https_address)
 
 
 async def test_trickled_request_times_out(nodes):

@@ -93,11 +93,11 @@ async def keys(node, query: str) -> list[bytes]:
     return [base64.b64decode(entry["key"]) for entry in (await node.get(f"/v1/kv?{query}")).json["entries"]]
 
 
-async def test_responses_match_the_released_version(nodes, node):
+async def test_responses_match_the_released_version(nodes, empty_node):
     nodes.set_date(0)
-    await check_transcript(node, TRANSCRIPT)
+    await check_transcript(empty_node, TRANSCRIPT)
     for query, changes in (("from=7", CHANGES), ("from=7&keys_only=true", KEYS)):
-        watch = await node.stream(f"/v1/watch?{query}")
+        watch = await empty_node.stream(f"/v1/watch?{query}")
         assert await watch.block() == b"retry: 1000"
         assert await watch.block() == f"id: 7\nevent: changes\ndata: {changes}".encode()
 
@@ -132,9 +132,9 @@ GET /v1/kv/a?revision=11 → 409 {"error":"future_revision"…
 """
 
 
-async def test_conditions_transactions_and_counters(node, monkeypatch):
+async def test_conditions_transactions_and_counters(empty_node, monkeypatch):
     monkeypatch.setattr("aspen.limits.KV_MIN_REVISION_MS", 20)
-    await check_transcript(node, CONDITIONS)
+    await check_transcript(empty_node, CONDITIONS)
 
 
 LEASE = """
@@ -150,59 +150,61 @@ GET /v1/kv/a → 404 …
 """
 
 
-async def test_lease_lifecycle(nodes, node):
+async def test_lease_lifecycle(nodes, empty_node):
     nodes.set_date(0)
-    lease = str((await node.post("/v1/leases", {"ttl_ms": 5_000})).json["lease"])
-    await node.put(f"/v1/kv/a?lease={lease}", b"")
+    lease = str((await empty_node.post("/v1/leases", {"ttl_ms": 5_000})).json["lease"])
+    await empty_node.put(f"/v1/kv/a?lease={lease}", b"")
     nodes.set_date(1_000)
-    await check_transcript(node, LEASE.replace("$L", lease))
+    await check_transcript(empty_node, LEASE.replace("$L", lease))
 
 
-async def test_raw_values_and_freshness_headers(node):
+async def test_raw_values_and_freshness_headers(empty_node):
     for value in (b"", bytes(range(256)) * (limits.KV_VALUE_BYTES // 256)):
-        assert (await node.put("/v1/kv/k", value)).status == 200
-        raw = await node.get("/v1/kv/k", Accept=OCTETS)
+        assert (await empty_node.put("/v1/kv/k", value)).status == 200
+        raw = await empty_node.get("/v1/kv/k", Accept=OCTETS)
         assert (raw.body, raw.headers["content-type"]) == (value, OCTETS)
-    head = await node.request("HEAD", "/v1/kv/k", Accept=OCTETS)
+    head = await empty_node.request("HEAD", "/v1/kv/k", Accept=OCTETS)
     assert (head.status, head.headers["content-length"]) == (200, str(len(value)))
-    fresh = replace(node.node.proposer.freshness(), applied_index=42, leader_id=3, last_contact_ms=7)
-    node.node.proposer.freshness = lambda: fresh
-    headers = (await node.get("/v1/kv/k")).headers
+    fresh = replace(empty_node.node.proposer.freshness(), applied_index=42, leader_id=3, last_contact_ms=7)
+    empty_node.node.proposer.freshness = lambda: fresh
+    headers = (await empty_node.get("/v1/kv/k")).headers
     names = ("revision", "applied-index", "last-contact-ms", "known-leader")
     assert [headers[f"aspen-{name}"] for name in names] == ["2", "42", "7", "3"]
     assert (headers["cache-control"], headers.get("access-control-allow-origin")) == ("no-store", None)
     for target in ("/v1/kv/missing", "/v1/kv"):
-        assert (await node.get(target)).headers["aspen-revision"] == "2"
+        assert (await empty_node.get(target)).headers["aspen-revision"] == "2"
 
 
-async def test_binary_keys_and_percent_encoding(node):
+async def test_binary_keys_and_percent_encoding(empty_node):
     url_like = b"/", b"a/b/c", b"//", b"%2F", b"%", b" ", b"+", b"a+b c", b"?x=1#y", b".", b"..", b"a/../b"
     binary = b"\0", bytes(range(256)), b"\xff\xfe", "grüße".encode(), b"\r\nHost: evil"
     for key in (*url_like, *binary, b"k" * limits.KV_KEY_BYTES):
         path = "/v1/kv/" + quote(key, safe="")
-        await node.put(path, key)
-        entry = (await node.get(path)).json
+        await empty_node.put(path, key)
+        entry = (await empty_node.get(path)).json
         assert entry["key"] == entry["value"] == b64(key)
-        assert await keys(node, f"prefix={quote(key[:3], safe='')}") == await keys(node, "") == [key]
-        assert (await node.request("DELETE", path)).json["changed"] == 1
-    await write_keys(node, (binary[1], b""), (b"\xff\xff", b""))
-    assert await keys(node, f"start={quote(binary[1])}&end=%FF") == [binary[1]]
-    assert await keys(node, "prefix=%FF") == [b"\xff\xff"]
+        assert (
+            await keys(empty_node, f"prefix={quote(key[:3], safe='')}") == await keys(empty_node, "") == [key]
+        )
+        assert (await empty_node.request("DELETE", path)).json["changed"] == 1
+    await write_keys(empty_node, (binary[1], b""), (b"\xff\xff", b""))
+    assert await keys(empty_node, f"start={quote(binary[1])}&end=%FF") == [binary[1]]
+    assert await keys(empty_node, "prefix=%FF") == [b"\xff\xff"]
     rng = random.Random(1)
     for _ in range(30):
         key = rng.randbytes(rng.randint(1, 40))
-        await node.put("/v1/kv/" + quote(key, safe=""), b"")
-        assert (await node.get("/v1/kv/" + quote(key))).json["key"] == b64(key)
+        await empty_node.put("/v1/kv/" + quote(key, safe=""), b"")
+        assert (await empty_node.get("/v1/kv/" + quote(key))).json["key"] == b64(key)
     for _ in range(100):
         text = "".join(rng.choices("%%0aFgü€", k=rng.randint(1, 6)))
-        assert (await node.get(f"/v1/kv/text{text}")).error[0] in (400, 404)
+        assert (await empty_node.get(f"/v1/kv/text{text}")).error[0] in (400, 404)
 
 
-async def test_invalid_requests_are_rejected_without_a_proposal(node):
+async def test_invalid_requests_are_rejected_without_a_proposal(empty_node):
     async def assert_rejected(status: int, code: str, start: str, *ends: str | dict) -> None:
         for end in ends or [""]:
             request = start + (end if isinstance(end, str) else f" {json.dumps(end)}")
-            assert (await send(node, request)).error == (status, code), request[:200]
+            assert (await send(empty_node, request)).error == (status, code), request[:200]
 
     bad_query, invalid, bad_json = (
         partial(assert_rejected, 400, c) for c in ("bad_query", "invalid_request", "bad_json")
@@ -244,7 +246,7 @@ async def test_invalid_requests_are_rejected_without_a_proposal(node):
     await bad_json("POST /v1/kv/a", {"delta": 1.5}, {"delta": 1, "x": 1})
     await bad_json("POST /v1/txn", {"success": [get | {"op": "steal"}]})
     await bad_json("POST /v1/leases", {})
-    assert (await node.post("/v1/kv", b"\xff")).error == (400, "bad_json")
+    assert (await empty_node.post("/v1/kv", b"\xff")).error == (400, "bad_json")
     await invalid("PUT /v1/kv/a?", "if_value=1&if_mod_revision=1", "ttl_ms=1", "ttl_ms=5000&lease=1")
     await invalid("POST /v1/kv/a", {"delta": 2**63})
     await invalid("POST /v1/kv", {"pairs": [pair], "deletes": [A]}, {"deletes": [A], "ttl_ms": 5_000})
@@ -255,41 +257,44 @@ async def test_invalid_requests_are_rejected_without_a_proposal(node):
     await invalid("POST /v1/leases", {"ttl_ms": limits.LEASE_TTL_MIN_MS - 1})
     await invalid("POST /v1/leases/keepalive", {"leases": [0]})
     await invalid("GET /v1/leases/", "0", "x")
-    assert node.commands == []
+    assert empty_node.commands == []
     await assert_rejected(404, "lease_not_found", "", "PUT /v1/kv/a?lease=999", "POST /v1/leases/999")
     await assert_rejected(404, "lease_not_found", "DELETE /v1/leases/999")
     pairs = [{"key": b64(b"%d" % n), "value": ""} for n in range(100)]
-    assert (await node.post("/v1/kv", {"pairs": pairs})).json == {"revision": 1, "changed": 100}
-    assert isinstance(node.commands[-1], KvSet)
+    assert (await empty_node.post("/v1/kv", {"pairs": pairs})).json == {"revision": 1, "changed": 100}
+    assert isinstance(empty_node.commands[-1], KvSet)
 
 
-async def test_idempotency_key_deduplicates_a_write(node):
-    first, replayed = [await node.post("/v1/kv/n", {}, Idempotency_Key="x") for _ in range(2)]
+async def test_idempotency_key_deduplicates_a_write(empty_node):
+    first, replayed = [await empty_node.post("/v1/kv/n", {}, Idempotency_Key="x") for _ in range(2)]
     assert first.json == replayed.json == {"revision": 1, "value": 1}
     assert ("aspen-replayed" in first.headers, replayed.headers["aspen-replayed"]) == (False, "true")
-    assert (await node.put("/v1/kv/n", b"9", Idempotency_Key="x")).error == (409, "request_reused")
-    assert (await node.put("/v1/kv/n", b"9", Idempotency_Key="y" * 129)).error == (400, "invalid_request")
-    assert (await node.get("/v1/kv")).json["revision"] == 1
+    assert (await empty_node.put("/v1/kv/n", b"9", Idempotency_Key="x")).error == (409, "request_reused")
+    assert (await empty_node.put("/v1/kv/n", b"9", Idempotency_Key="y" * 129)).error == (
+        400,
+        "invalid_request",
+    )
+    assert (await empty_node.get("/v1/kv")).json["revision"] == 1
 
 
-async def test_scans_by_prefix_range_and_order(node):
-    await set_keys(node, **dict.fromkeys(("k0", "k1", "k2", "k3", "k4", "k5", "z"), b"v"))
-    assert await keys(node, "prefix=k&limit=2&after=k1") == [b"k2", b"k3"]
-    assert await keys(node, "prefix=k&limit=2&after=k4") == [b"k5"]
-    assert await keys(node, "start=k2&end=k5") == [b"k2", b"k3", b"k4"]
-    assert await keys(node, "start=k2&end=k5&after=k2") == [b"k3", b"k4"]
-    assert await keys(node, "prefix=k&order=desc&limit=2") == [b"k5", b"k4"]
-    assert await keys(node, "prefix=k&order=desc&after=k2") == [b"k1", b"k0"]
-    assert await keys(node, "start=k1&end=k4&order=desc&after=k3") == [b"k2", b"k1"]
-    counted = (await node.get("/v1/kv?count_only=true&limit=3")).json
+async def test_scans_by_prefix_range_and_order(empty_node):
+    await set_keys(empty_node, **dict.fromkeys(("k0", "k1", "k2", "k3", "k4", "k5", "z"), b"v"))
+    assert await keys(empty_node, "prefix=k&limit=2&after=k1") == [b"k2", b"k3"]
+    assert await keys(empty_node, "prefix=k&limit=2&after=k4") == [b"k5"]
+    assert await keys(empty_node, "start=k2&end=k5") == [b"k2", b"k3", b"k4"]
+    assert await keys(empty_node, "start=k2&end=k5&after=k2") == [b"k3", b"k4"]
+    assert await keys(empty_node, "prefix=k&order=desc&limit=2") == [b"k5", b"k4"]
+    assert await keys(empty_node, "prefix=k&order=desc&after=k2") == [b"k1", b"k0"]
+    assert await keys(empty_node, "start=k1&end=k4&order=desc&after=k3") == [b"k2", b"k1"]
+    counted = (await empty_node.get("/v1/kv?count_only=true&limit=3")).json
     assert (counted["count"], counted["more"]) == (3, True)
-    assert (await node.get(f"/v1/kv?cursor={counted['cursor']}")).json["count"] == 4
+    assert (await empty_node.get(f"/v1/kv?cursor={counted['cursor']}")).json["count"] == 4
 
 
-async def test_pages_share_a_snapshot_and_range_deletes_are_batched(node, monkeypatch):
+async def test_pages_share_a_snapshot_and_range_deletes_are_batched(empty_node, monkeypatch):
     monkeypatch.setattr("aspen.limits.format.KV_DELETE_RANGE_KEYS", 2)
     old = [(b"p%d" % n, b"old") for n in range(10)]
-    async with Client([node.url]) as kv:
+    async with Client([empty_node.url]) as kv:
         await kv.kv_batch([*old, (b"q", b"")])
         pages = [await kv.kv_scan(b"p", limit=3)]
         while pages[-1].cursor is not None:
@@ -298,28 +303,30 @@ async def test_pages_share_a_snapshot_and_range_deletes_are_batched(node, monkey
         assert [(page.revision, page.more) for page in pages] == [*3 * [(1, True)], (1, False)]
         for read in (pages, [await kv.kv_scan(b"p", revision=1)]):
             assert [(entry.key, entry.value) for page in read for entry in page.entries] == old
-        await check_transcript(node, 'DELETE /v1/kv?prefix=p → 200 {"revision":5,"changed":2,"more":true}')
-        assert ((await kv.kv_delete_prefix(b"p")).changed, await keys(node, "")) == (10, [b"q"])
+        await check_transcript(
+            empty_node, 'DELETE /v1/kv?prefix=p → 200 {"revision":5,"changed":2,"more":true}'
+        )
+        assert ((await kv.kv_delete_prefix(b"p")).changed, await keys(empty_node, "")) == (10, [b"q"])
 
 
-async def test_compacted_cursor_gets_410(node, monkeypatch):
+async def test_compacted_cursor_gets_410(empty_node, monkeypatch):
     monkeypatch.setattr("aspen.limits.format.KV_HISTORY_EVENTS", 2)
-    await set_keys(node, a=b"", b=b"", c=b"")
-    cursor = (await node.get("/v1/kv?limit=1")).json["cursor"]
+    await set_keys(empty_node, a=b"", b=b"", c=b"")
+    cursor = (await empty_node.get("/v1/kv?limit=1")).json["cursor"]
     for n in range(5):
-        await set_keys(node, a=b"%d" % n)
-    response = await node.get(f"/v1/kv?cursor={cursor}")
+        await set_keys(empty_node, a=b"%d" % n)
+    response = await empty_node.get(f"/v1/kv?cursor={cursor}")
     assert (response.error, response.json["revision"]) == ((410, "compacted"), 4)
-    assert (await node.get("/v1/kv/a?revision=1")).error == (410, "compacted")
-    assert (await node.get("/v1/kv/a?revision=4")).json["value"] == b64(b"2")
+    assert (await empty_node.get("/v1/kv/a?revision=1")).error == (410, "compacted")
+    assert (await empty_node.get("/v1/kv/a?revision=4")).json["value"] == b64(b"2")
 
 
 @pytest.mark.parametrize("consistency", ["consistent", "stale"])
-async def test_client_recovers_from_a_revision_of_another_history(node, monkeypatch, consistency):
+async def test_client_recovers_from_a_revision_of_another_history(empty_node, monkeypatch, consistency):
     """This happens after a request to a node that was started from a restored backup by mistake."""
     monkeypatch.setattr("aspen.limits.KV_MIN_REVISION_MS", 20)
-    await set_keys(node, a=b"1")
-    async with Client([node.url], monotonic=True) as long_lived:
+    await set_keys(empty_node, a=b"1")
+    async with Client([empty_node.url], monotonic=True) as long_lived:
         long_lived.revision = limits.ROLLBACK_GAP + 1  # As if received from that node.
         assert ((await long_lived.kv_get(b"a", consistency)).value, long_lived.revision) == (b"1", 1)
         with pytest.raises(ClientCompacted):
@@ -329,16 +336,16 @@ async def test_client_recovers_from_a_revision_of_another_history(node, monkeypa
 
 
 @pytest.mark.parametrize("target", ["/v1/kv/k", "/v1/kv"])
-async def test_reads_are_linearizable_by_default_and_fail_with_503(node, target):
-    await set_keys(node, k=b"")
+async def test_reads_are_linearizable_by_default_and_fail_with_503(empty_node, target):
+    await set_keys(empty_node, k=b"")
     for query in ("", "?consistency=consistent", "?consistency=leader"):
-        await node.get(target + query)
-    assert node.barriers == ["consistent", "consistent", "leader"]
+        await empty_node.get(target + query)
+    assert empty_node.barriers == ["consistent", "consistent", "leader"]
     failures = NoLeader("none"), Overloaded("too much"), OutcomeUnknown("who knows"), NotLeader(3)
     codes = "no_leader", "overloaded", "outcome_unknown", "not_leader"
-    for node.failure, code in zip(failures, codes, strict=True):
+    for empty_node.failure, code in zip(failures, codes, strict=True):
         for request in ("PUT /v1/kv/k x", "DELETE /v1/kv/k", f"GET {target}"):
-            response = await send(node, request)
+            response = await send(empty_node, request)
             assert (response.error, "retry-after" in response.headers) == ((503, code), True)
             assert response.json.get("leader_id") == (3 if code == "not_leader" else None)
-    assert (await node.get(f"{target}?consistency=stale")).status == 200
+    assert (await empty_node.get(f"{target}?consistency=stale")).status == 200

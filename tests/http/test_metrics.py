@@ -19,15 +19,15 @@ async def response_times(node, **labels: str) -> list:
     return [sample for sample in times if labels.items() <= sample.labels.items()]
 
 
-async def test_the_route_serves_the_text_format(node):
-    status, headers, body = await node.get("/metrics")
+async def test_the_route_serves_the_text_format(empty_node):
+    status, headers, body = await empty_node.get("/metrics")
     assert (status, headers["cache-control"], b"\naspen_zones 0.0\n" in body) == (200, "no-store", True)
     assert headers["content-type"] == "text/plain; version=0.0.4; charset=utf-8"
-    assert (await node.get("/metrics?name=x")).error == (400, "bad_query")
+    assert (await empty_node.get("/metrics?name=x")).error == (400, "bad_query")
 
 
 @pytest.mark.parametrize("transport", ["udp", "tcp"])
-async def test_responses_are_counted_by_extended_rcode(node, transport):
+async def test_responses_are_counted_by_extended_rcode(empty_node, transport):
     queries = {
         "NOERROR": dns.message.make_query("aspen.test", "SOA", use_edns=0),
         "NXDOMAIN": dns.message.make_query("absent.aspen.test", "A"),
@@ -35,29 +35,31 @@ async def test_responses_are_counted_by_extended_rcode(node, transport):
         "BADVERS": dns.message.make_query("aspen.test", "A", use_edns=1),
     }
     for query in queries.values():
-        await exchange(node.node.dns_address[1], query.to_wire(), tcp=transport == "tcp")
-    counted = await response_times(node, transport=transport, le="+Inf")
+        await exchange(empty_node.node.dns_address[1], query.to_wire(), tcp=transport == "tcp")
+    counted = await response_times(empty_node, transport=transport, le="+Inf")
     assert {sample.labels["rcode"]: sample.value for sample in counted} == dict.fromkeys(queries, 1)
 
 
-async def test_response_time_lands_in_the_right_bucket(node, monkeypatch):
+async def test_response_time_lands_in_the_right_bucket(empty_node, monkeypatch):
     times_ns = (0, 25_000, 25_001, 10**6, 10**9, 10**9 + 1)
     query = dns.message.make_query("a.example", "A")
     for took_ns in times_ns:
         with monkeypatch.context() as patched:
             patched.setattr(time, "perf_counter_ns", iter((5, 5 + took_ns)).__next__)
-            await exchange(node.node.dns_address[1], query.to_wire(), tcp=True)
-    *buckets, count, total = (sample.value for sample in await response_times(node, rcode="REFUSED"))
+            await exchange(empty_node.node.dns_address[1], query.to_wire(), tcp=True)
+    *buckets, count, total = (sample.value for sample in await response_times(empty_node, rcode="REFUSED"))
     assert (buckets, count, total) == ([2, *[3] * 4, *[4] * 8, 5, 6], 6, sum(times_ns) / 1e9)
 
 
-async def test_multi_message_response_is_counted_once(node):
+async def test_multi_message_response_is_counted_once(empty_node):
     records = b"".join(b"h%d TXT %b\n" % (n, b"x" * 250) for n in range(300))
-    await node.post("/v1/zones/example.com/import", b"@ SOA n. h. 1 2 3 4 5\n@ NS n.\n" + records)
-    await node.request("PATCH", "/v1/zones/example.com", b'{"settings": {"transfer_acl": ["127.0.0.1"]}}')
-    host, port = node.node.dns_address
+    await empty_node.post("/v1/zones/example.com/import", b"@ SOA n. h. 1 2 3 4 5\n@ NS n.\n" + records)
+    await empty_node.request(
+        "PATCH", "/v1/zones/example.com", b'{"settings": {"transfer_acl": ["127.0.0.1"]}}'
+    )
+    host, port = empty_node.node.dns_address
     assert len(await asyncio.to_thread(list, dns.query.xfr(host, "example.com", port=port))) > 1
-    timed = [sample for sample in await response_times(node, transport="tcp") if "le" in sample.labels]
+    timed = [sample for sample in await response_times(empty_node, transport="tcp") if "le" in sample.labels]
     bounds = [float(sample.labels["le"]) for sample in timed]
     counts = [sample.value for sample in timed]
     assert (bounds, counts) == (sorted(set(bounds)), sorted(counts))

@@ -11,8 +11,8 @@ def schema_ref(schema: str):
     return {JSON: {"schema": {"$ref": f"#/components/schemas/{schema}"}}}
 
 
-async def test_document_lists_every_route_of_its_listener(nodes, node):
-    response = await node.get("/openapi.json")
+async def test_document_lists_every_route_of_its_listener(nodes, empty_node):
+    response = await empty_node.get("/openapi.json")
     assert (response.status, response.headers["content-type"], response.json["openapi"]) == (
         200,
         JSON,
@@ -22,7 +22,7 @@ async def test_document_lists_every_route_of_its_listener(nodes, node):
     split_node = await nodes.start(admin_addr="127.0.0.1:0")
     paths = response.json["paths"]
     public = (await split_node.get("/openapi.json")).json["paths"]
-    assert set(routed_paths(node)) <= {path.partition("{")[0] for path in paths}
+    assert set(routed_paths(empty_node)) <= {path.partition("{")[0] for path in paths}
     assert set(paths) > set(public) >= {"/pkarr/{key}", "/{key}", "/healthz", "/openapi.json"}
     assert "/v1/cluster/status" not in public
     assert set(paths["/pkarr/{key}"]) == {"get", "head", "put", "options", "parameters"}
@@ -43,10 +43,10 @@ async def test_document_lists_every_route_of_its_listener(nodes, node):
     assert (set(metrics["200"]["content"]), set(metrics) >= {"401", "403"}) == ({"text/plain"}, True)
 
 
-async def test_concurrent_requests_share_one_build(node, monkeypatch):
+async def test_concurrent_requests_share_one_build(empty_node, monkeypatch):
     builds = []
     monkeypatch.setattr("aspen.http.server.listeners.document", lambda *_, **__: builds.append(1))
-    conns = [await node.connect(b"") for _ in range(5)]
+    conns = [await empty_node.connect(b"") for _ in range(5)]
     for conn in conns:
         conn.writer.write(b"GET /openapi.json HTTP/1.1\r\nHost: a\r\n\r\n")
     await asyncio.gather(*(conn.response() for conn in conns))

@@ -61,12 +61,12 @@ async def test_local_accounts_get_their_permissions(nodes, monkeypatch, listen, 
         assert (await user.get("/healthz")).status == 200
 
 
-async def test_proxy_headers_revoke_root_access(node):
+async def test_proxy_headers_revoke_root_access(empty_node):
     with structlog.testing.capture_logs() as logs:
         for name in ("Forwarded", "via", "X_Forwarded_For", "x_forwarded_proto", "X_Real_IP"):
             for _ in range(2):
-                assert (await node.get(ROUTES[0], **{name: "x"})).error == (403, "no_operator")
-        assert (await node.get(ROUTES[0], X_Forward="x", Viable="x")).status == 200
+                assert (await empty_node.get(ROUTES[0], **{name: "x"})).error == (403, "no_operator")
+        assert (await empty_node.get(ROUTES[0], X_Forward="x", Viable="x")).status == 200
     assert [event["header"] for event in logs if "header" in event] == [
         "Forwarded",
         "Via",
@@ -75,17 +75,17 @@ async def test_proxy_headers_revoke_root_access(node):
     ]
 
 
-async def test_the_log_names_each_refused_user_once(node):
+async def test_the_log_names_each_refused_user_once(empty_node):
     with structlog.testing.capture_logs() as logs:
         for uid in (OTHER, OTHER, 4_000):
-            assert (await (await Client.of_user(uid, node.address)).get(ROUTES[0])).status == 403
+            assert (await (await Client.of_user(uid, empty_node.address)).get(ROUTES[0])).status == 403
     refusals = [event for event in logs if event["event"] == "admin_request_denied"]
     assert [event["user"] for event in refusals] == ["www", "4000"]
 
 
-async def test_port_reuse_does_not_inherit_permissions(node):
-    other = await Client.of_user(OTHER, node.address, ADDRESS)
-    await eventually(lambda: node.connections == 1)
+async def test_port_reuse_does_not_inherit_permissions(empty_node):
+    other = await Client.of_user(OTHER, empty_node.address, ADDRESS)
+    await eventually(lambda: empty_node.connections == 1)
     client_socket = other.conn.writer.get_extra_info("socket")
     with socket.socket() as root:
         os.write(client_socket.fileno(), PUT)
@@ -93,15 +93,15 @@ async def test_port_reuse_does_not_inherit_permissions(node):
         port = client_socket.getsockname()[1]
         await other.close()
         root.bind((ADDRESS, port))
-        root.connect(node.address)
-        assert (await node.put("/v1/kv/later", b"v")).status == 200
-    assert (await node.get("/v1/kv/k")).status == 404
+        root.connect(empty_node.address)
+        assert (await empty_node.put("/v1/kv/later", b"v")).status == 200
+    assert (await empty_node.get("/v1/kv/k")).status == 404
 
 
-async def test_closed_socket_has_no_permissions(node):
+async def test_closed_socket_has_no_permissions(empty_node):
     """The kernel may report root as the owner of a closed socket."""
     # The socket is closed before the server accepts it.
-    with socket.create_connection(node.address) as client:
+    with socket.create_connection(empty_node.address) as client:
         client.sendall(PUT)
-    assert (await node.put("/v1/kv/later", b"v")).status == 200
-    assert (await node.get("/v1/kv/k")).status == 404
+    assert (await empty_node.put("/v1/kv/later", b"v")).status == 200
+    assert (await empty_node.get("/v1/kv/k")).status == 404

@@ -196,12 +196,12 @@ async def test_failure_is_reported_to_every_put_in_the_batch(client, monkeypatch
     ] * 2
 
 
-async def test_fragmented_and_pipelined_puts_are_answered(node):
-    conn = await node.connect()
+async def test_fragmented_and_pipelined_puts_are_answered(empty_node):
+    conn = await empty_node.connect()
     request = put(later(1))
     for fragment in (request[:30], request[30:-9]):
         await conn.send(fragment)
-        await node.get("/")  # Make the server read this fragment separately.
+        await empty_node.get("/")  # Make the server read this fragment separately.
     assert await statuses(conn, request[-9:]) == [204]
     assert await statuses(conn, *map(put_request, range(7))) == [204] * 7
 

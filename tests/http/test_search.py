@@ -30,15 +30,15 @@ async def test_search_respects_permissions_and_reports_truncation(nodes):
         assert (await node.get(f"/v1/search{query}")).status == 400
 
 
-async def test_token_reads_its_own_permissions_and_may_be_named_self(node):
-    assert (await node.get("/v1/tokens/self")).json["admin"]
-    limited = await bearer(node, "self", write=["zone:a.test"], only=["a.test TXT"])
-    own = (await node.get("/v1/tokens/self", Authorization=limited)).json
-    assert [own] == (await node.get("/v1/tokens")).json["tokens"]
-    assert (await node.get("/v1/tokens/other", Authorization=limited)).status == 404
-    assert (await node.request("DELETE", "/v1/tokens/self", Authorization=limited)).status == 403
-    assert (await node.request("DELETE", "/v1/tokens/self", Origin="https://a.test")).status == 403
-    assert (await node.request("DELETE", "/v1/tokens/self")).status == 200
+async def test_token_reads_its_own_permissions_and_may_be_named_self(empty_node):
+    assert (await empty_node.get("/v1/tokens/self")).json["admin"]
+    limited = await bearer(empty_node, "self", write=["zone:a.test"], only=["a.test TXT"])
+    own = (await empty_node.get("/v1/tokens/self", Authorization=limited)).json
+    assert [own] == (await empty_node.get("/v1/tokens")).json["tokens"]
+    assert (await empty_node.get("/v1/tokens/other", Authorization=limited)).status == 404
+    assert (await empty_node.request("DELETE", "/v1/tokens/self", Authorization=limited)).status == 403
+    assert (await empty_node.request("DELETE", "/v1/tokens/self", Origin="https://a.test")).status == 403
+    assert (await empty_node.request("DELETE", "/v1/tokens/self")).status == 200
 
 
 async def test_search_counts_only_the_zones_that_it_finished(nodes):

@@ -54,7 +54,7 @@ async def test_long_polls_take_no_request_slot_and_end_on_change_or_shutdown(nod
     assert response.json["revision"] == 1
 
 
-async def test_invalid_instances_are_rejected_or_omitted(node):
+async def test_invalid_instances_are_rejected_or_omitted(empty_node):
     for path, fields, reason in (
         ("web/a", {"addresses": []}, "addresses"),
         ("web/a", {"addresses": ["example.com"]}, "not an IP address"),
@@ -65,69 +65,74 @@ async def test_invalid_instances_are_rejected_or_omitted(node):
         ("Web/a", {}, "service 'Web'"),
         ("web/a_b", {}, "id 'a_b'"),
     ):
-        refused = await node.put(f"/v1/services/{path}", json.dumps(json.loads(INSTANCE) | fields).encode())
+        refused = await empty_node.put(
+            f"/v1/services/{path}", json.dumps(json.loads(INSTANCE) | fields).encode()
+        )
         assert (refused.status, reason in refused.json["reason"]) == (400, True), reason
-    await store(node, {"web/a/b": INSTANCE, "web/c": INSTANCE, "web/d": b"not json", "web/e": b"{}"})
-    assert await list_instances(node) == ["c"]
+    await store(empty_node, {"web/a/b": INSTANCE, "web/c": INSTANCE, "web/d": b"not json", "web/e": b"{}"})
+    assert await list_instances(empty_node) == ["c"]
 
 
-async def test_instances_beyond_the_limit_are_rejected(node):
-    await store(node, {f"web/i{number}": INSTANCE for number in range(SERVICE_INSTANCES)})
-    assert (await node.put("/v1/services/web/more", INSTANCE)).error[1] == "too_many"
-    assert (await node.put("/v1/services/web/i0", INSTANCE)).status == 200
-    assert (await node.put("/v1/services/webs/more", INSTANCE)).status == 200
+async def test_instances_beyond_the_limit_are_rejected(empty_node):
+    await store(empty_node, {f"web/i{number}": INSTANCE for number in range(SERVICE_INSTANCES)})
+    assert (await empty_node.put("/v1/services/web/more", INSTANCE)).error[1] == "too_many"
+    assert (await empty_node.put("/v1/services/web/i0", INSTANCE)).status == 200
+    assert (await empty_node.put("/v1/services/webs/more", INSTANCE)).status == 200
 
 
-async def test_the_list_has_all_services(node):
+async def test_the_list_has_all_services(empty_node):
     count = KV_SCAN_MAX + 100
-    await store(node, {f"s{index // 7:05}/i{index}": INSTANCE for index in range(count)})
-    services = (await node.get("/v1/services")).json["services"]
+    await store(empty_node, {f"s{index // 7:05}/i{index}": INSTANCE for index in range(count)})
+    services = (await empty_node.get("/v1/services")).json["services"]
     assert [item["name"] for item in services] == [f"s{index:05}" for index in range(len(services))]
     assert sum(item["instances"] for item in services) == count
 
 
-async def test_instance_lists_are_never_stale(node):
+async def test_instance_lists_are_never_stale(empty_node):
     tagged = b'{"addresses":["192.0.2.7"],"tags":["blue"],"passing":false}'
-    await store(node, {"web/a": INSTANCE, "web/b": tagged})
-    assert await list_instances(node, "", "lease") == [("a", 0), ("b", 0)]
-    assert (await list_instances(node, "?passing=true"), await list_instances(node, "?tag=blue")) == (
+    await store(empty_node, {"web/a": INSTANCE, "web/b": tagged})
+    assert await list_instances(empty_node, "", "lease") == [("a", 0), ("b", 0)]
+    assert (
+        await list_instances(empty_node, "?passing=true"),
+        await list_instances(empty_node, "?tag=blue"),
+    ) == (
         ["a"],
         ["b"],
     )
-    await set_keys(node, other=b"")
-    assert (await node.get("/v1/services/web")).json["revision"] == 2
-    leased = (await store(node, {"web/b": tagged}, ttl_ms=60_000)).lease
-    assert await list_instances(node, "", "lease") == [("a", 0), ("b", leased)]
-    passing = (await node.get("/v1/services/web?passing=true")).json
+    await set_keys(empty_node, other=b"")
+    assert (await empty_node.get("/v1/services/web")).json["revision"] == 2
+    leased = (await store(empty_node, {"web/b": tagged}, ttl_ms=60_000)).lease
+    assert await list_instances(empty_node, "", "lease") == [("a", 0), ("b", leased)]
+    passing = (await empty_node.get("/v1/services/web?passing=true")).json
     assert (passing["revision"], len(passing["instances"])) == (3, 1)
 
 
 @pytest.mark.parametrize("ahead_ms", [0, 60_000, -60_000])
-async def test_owner_keeps_its_instance_while_renewing(nodes, node, ahead_ms, monkeypatch):
+async def test_owner_keeps_its_instance_while_renewing(nodes, empty_node, ahead_ms, monkeypatch):
     """Ownership uses the monotonic clock, so a wall clock jump has no effect."""
     now_ms = time.monotonic_ns() // 1_000_000
     monkeypatch.setattr(time, "monotonic_ns", lambda: now_ms * 1_000_000)
     nodes.set_date(0)
     path = "/v1/services/web/a"
     other = b'{"addresses":["192.0.2.8"]}'
-    assert (await node.put(path, INSTANCE, Aspen_Owner="one")).status == 200
+    assert (await empty_node.put(path, INSTANCE, Aspen_Owner="one")).status == 200
     now_ms += 5_000
     nodes.set_date(ahead_ms)
-    refused = await node.put(path, other, Aspen_Owner="two")
+    refused = await empty_node.put(path, other, Aspen_Owner="two")
     assert refused.error == (409, "taken")
     assert "one" in refused.json["reason"]
-    assert (await node.put(path, INSTANCE, Aspen_Owner="one")).status == 200
+    assert (await empty_node.put(path, INSTANCE, Aspen_Owner="one")).status == 200
     for later_ms, status in ((5_000, 409), (8_999, 409), (1, 200)):
         now_ms += later_ms
-        assert (await node.put(path, other, Aspen_Owner="two")).status == status
-    assert (await node.put(path, INSTANCE, Aspen_Owner="one")).status == 409
-    assert (await node.request("DELETE", path, Aspen_Owner="one")).status == 404
-    assert (await node.get("/v1/services/web")).json["instances"][0]["addresses"] == ["192.0.2.8"]
-    assert (await node.request("DELETE", path, Aspen_Owner="two")).status == 200
+        assert (await empty_node.put(path, other, Aspen_Owner="two")).status == status
+    assert (await empty_node.put(path, INSTANCE, Aspen_Owner="one")).status == 409
+    assert (await empty_node.request("DELETE", path, Aspen_Owner="one")).status == 404
+    assert (await empty_node.get("/v1/services/web")).json["instances"][0]["addresses"] == ["192.0.2.8"]
+    assert (await empty_node.request("DELETE", path, Aspen_Owner="two")).status == 200
     for owner in ("one", "", "two"):  # A request without an owner overwrites any instance.
-        assert (await node.put(path, INSTANCE, Aspen_Owner=owner)).status == 200
-    assert [(await node.request("DELETE", path)).status for _ in range(2)] == [200, 404]
-    assert (await node.put(path, INSTANCE, Aspen_Owner="not a label")).error == (400, "bad_request")
+        assert (await empty_node.put(path, INSTANCE, Aspen_Owner=owner)).status == 200
+    assert [(await empty_node.request("DELETE", path)).status for _ in range(2)] == [200, 404]
+    assert (await empty_node.put(path, INSTANCE, Aspen_Owner="not a label")).error == (400, "bad_request")
 
 
 async def wait_as_successor(node, owner: str, address: str) -> None:
@@ -141,10 +146,10 @@ async def remove_as(node, owner: str) -> None:
 
 
 @pytest.fixture
-async def taken(node):
+async def taken(empty_node):
     """A node on which the owner `one` has the instance `a` of `web`."""
-    await node.put("/v1/services/web/a", INSTANCE, Aspen_Owner="one")
-    return node
+    await empty_node.put("/v1/services/web/a", INSTANCE, Aspen_Owner="one")
+    return empty_node
 
 
 async def test_successor_replaces_a_removed_instance_atomically(taken):
@@ -177,41 +182,41 @@ async def test_successor_can_withdraw(taken):
 
 
 @pytest.mark.parametrize("headers", [{"Aspen_Standby": "true"}, {"Aspen_Standby": "1", "Aspen_Owner": "one"}])
-async def test_invalid_standby_header_is_rejected(node, headers):
-    assert (await node.put("/v1/services/web/a", INSTANCE, **headers)).error == (400, "bad_request")
+async def test_invalid_standby_header_is_rejected(empty_node, headers):
+    assert (await empty_node.put("/v1/services/web/a", INSTANCE, **headers)).error == (400, "bad_request")
 
 
-async def test_only_instances_count_toward_the_limit(node):
+async def test_only_instances_count_toward_the_limit(empty_node):
     suffixes = ("", "/drained", "/successor")
     numbers = range(SERVICE_INSTANCES // 2)
-    await store(node, {f"web/i{number}{suffix}": INSTANCE for number in numbers for suffix in suffixes})
-    assert (await node.put("/v1/services/web/more", INSTANCE)).status == 200
+    await store(empty_node, {f"web/i{number}{suffix}": INSTANCE for number in numbers for suffix in suffixes})
+    assert (await empty_node.put("/v1/services/web/more", INSTANCE)).status == 200
 
 
-async def test_a_drained_instance_stays_drained_while_it_is_renewed(node):
+async def test_a_drained_instance_stays_drained_while_it_is_renewed(empty_node):
     for name in ("a", "a-b", "drained"):
-        assert (await node.put(f"/v1/services/web/{name}", INSTANCE)).json["drained"] is False
-    assert await list_instances(node, "?passing=true") == ["a", "a-b", "drained"]
+        assert (await empty_node.put(f"/v1/services/web/{name}", INSTANCE)).json["drained"] is False
+    assert await list_instances(empty_node, "?passing=true") == ["a", "a-b", "drained"]
     expected = {"service": "web", "id": "a", "revision": 4, "drained": True}
-    assert (await drain(node, "a", True)).json == expected
-    assert (await node.request("DELETE", "/v1/services/web/a")).status == 200
+    assert (await drain(empty_node, "a", True)).json == expected
+    assert (await empty_node.request("DELETE", "/v1/services/web/a")).status == 200
     for body in (INSTANCE, b'{"addresses":["192.0.2.8"]}'):
-        assert (await node.put("/v1/services/web/a", body)).json["drained"] is True
+        assert (await empty_node.put("/v1/services/web/a", body)).json["drained"] is True
         states = [("a", False, True), ("a-b", True, False), ("drained", True, False)]
-        assert await list_instances(node, "", "passing", "drained") == states
-        assert await list_instances(node, "?passing=true") == ["a-b", "drained"]
-        assert [item["passing"] for item in (await node.get("/v1/services")).json["services"]] == [2]
+        assert await list_instances(empty_node, "", "passing", "drained") == states
+        assert await list_instances(empty_node, "?passing=true") == ["a-b", "drained"]
+        assert [item["passing"] for item in (await empty_node.get("/v1/services")).json["services"]] == [2]
     for name, drained, status in (("a", "no", 400), ("a", False, 200), ("a", False, 404), ("b", True, 404)):
-        assert (await drain(node, name, drained)).status == status
-    assert await list_instances(node, "?passing=true") == ["a", "a-b", "drained"]
+        assert (await drain(empty_node, name, drained)).status == status
+    assert await list_instances(empty_node, "?passing=true") == ["a", "a-b", "drained"]
 
 
-async def test_prometheus_discovery_lists_every_instance(node):
-    assert (await node.get("/v1/prometheus/services")).json == []
+async def test_prometheus_discovery_lists_every_instance(empty_node):
+    assert (await empty_node.get("/v1/prometheus/services")).json == []
     both = b'{"addresses":["2001:db8::1","192.0.2.7"],"port":80,"tags":["blue","metrics"]}'
     failing = b'{"addresses":["192.0.2.7"],"passing":false}'
-    await store(node, {"web/a": both, "web/b": failing, "web/c": INSTANCE, "web/c/drained": b""})
-    groups = (await node.get("/v1/prometheus/services")).json
+    await store(empty_node, {"web/a": both, "web/b": failing, "web/c": INSTANCE, "web/c/drained": b""})
+    groups = (await empty_node.get("/v1/prometheus/services")).json
     labels = {"service": "web", "id": "a", "tags": ",blue,metrics,", "health": "passing"}
     labels = {f"__meta_aspen_{name}": value for name, value in labels.items()}
     assert groups[0] == {"targets": ["[2001:db8::1]:80"], "labels": labels}

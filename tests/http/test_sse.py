@@ -22,19 +22,19 @@ async def open_stalled_stream(node) -> None:
     (await node.stream("/v1/watch?from=1")).conn.writer.transport.pause_reading()
 
 
-async def test_events_are_ordered_and_pipelined_requests_wait_for_the_stream(nodes, node):
-    head = (await node.stream(PUBLIC)).head
+async def test_events_are_ordered_and_pipelined_requests_wait_for_the_stream(nodes, empty_node):
+    head = (await empty_node.stream(PUBLIC)).head
     names = "content-type", "access-control-allow-origin", "cache-control"
     assert [head.status, *map(head.headers.get, names)] == [200, "text/event-stream", "*", "no-store"]
-    watch = await node.stream()
+    watch = await empty_node.stream()
     await watch.conn.send(get("/nothing") * 100)
     assert [await watch.block(), await watch.block()] == [b"retry: 1000", FIRST_EVENT]
-    await asyncio.gather(set_keys(node, a=b""), set_keys(node, b=b""))
+    await asyncio.gather(set_keys(empty_node, a=b""), set_keys(empty_node, b=b""))
     assert [(await watch.event())[::2] for _ in range(2)] == [("changes", 1), ("changes", 2)]
     nodes.limit(KV_HISTORY_EVENTS=1)
-    await write_keys(node, *((b"%d" % n, b"") for n in range(10)))
+    await write_keys(empty_node, *((b"%d" % n, b"") for n in range(10)))
     # More concurrent writes than the history holds.
-    await asyncio.gather(*(set_keys(node, a=b"") for _ in range(10)))
+    await asyncio.gather(*(set_keys(empty_node, a=b"") for _ in range(10)))
     while (event := await watch.event()).name == "changes":
         pass
     assert (event.name, event.id, event.data["error"], await watch.event()) == (
@@ -47,13 +47,13 @@ async def test_events_are_ordered_and_pipelined_requests_wait_for_the_stream(nod
         assert (await watch.conn.response()).error == (404, "not_found")
 
 
-async def test_head_has_no_stream_and_http_1_0_no_chunks(node):
+async def test_head_has_no_stream_and_http_1_0_no_chunks(empty_node):
     for _ in range(2):  # The connection stays usable.
-        response = await node.request("HEAD", "/v1/watch")
+        response = await empty_node.request("HEAD", "/v1/watch")
         assert (response.status, response.headers["content-type"]) == (200, "text/event-stream")
-    conn = await node.connect(b"GET /v1/watch HTTP/1.0\r\nHost: localhost\r\n\r\n")
+    conn = await empty_node.connect(b"GET /v1/watch HTTP/1.0\r\nHost: localhost\r\n\r\n")
     start = await conn.reader.readuntil(b"}\n\n")
-    await node.stop()
+    await empty_node.stop()
     assert (start + await conn.reader.read()).endswith(b"\r\n\r\nretry: 1000\n\n" + FIRST_EVENT + b"\n\n")
 
 
@@ -62,18 +62,18 @@ async def test_idle_stream_gets_heartbeats(nodes):
     assert [await watch.block() for _ in range(4)] == [b"retry: 1000", *3 * [FIRST_EVENT]]
 
 
-async def test_source_error_is_reported_and_a_bug_aborts_the_stream(node):
+async def test_source_error_is_reported_and_a_bug_aborts_the_stream(empty_node):
     freshness = Mock(has_data=True)
     type(freshness).last_contact_ms = failing = PropertyMock(side_effect=ZeroDivisionError("a secret"))
-    node.node.proposer.freshness = lambda: freshness
+    empty_node.node.proposer.freshness = lambda: freshness
     with structlog.testing.capture_logs() as logs:
-        rest = await (await node.stream("/v1/watch?from=1")).conn.reader.read()
+        rest = await (await empty_node.stream("/v1/watch?from=1")).conn.reader.read()
     assert "event_stream_failed" in [entry["event"] for entry in logs]
     assert (rest.endswith(b"0\r\n\r\n"), b"secret" in rest) == (False, False)
-    await eventually(lambda: node.connections == 0)
+    await eventually(lambda: empty_node.connections == 0)
     for code, error in (("gone", HttpError(410, "gone", "o\nd\r")), ("bad_request", CommandError("o\nd\r"))):
         failing.side_effect = error
-        watch = await node.stream("/v1/watch?from=1")
+        watch = await empty_node.stream("/v1/watch?from=1")
         name, data, _ = await watch.event()
         assert (name, data["error"], data["reason"], await watch.event()) == ("end", code, "o\nd\r", None)
 
@@ -120,12 +120,14 @@ async def test_streams_have_a_separate_limit(nodes):
     await node.wait_for_admission(get(PUBLIC))
 
 
-async def test_resume_position(node):
+async def test_resume_position(empty_node):
     for _ in range(7):
-        await set_keys(node, k=b"")
+        await set_keys(empty_node, k=b"")
     for query, last, point in (("?from=7", None, 7), ("?from=7", "3", 4), ("", "3", 4), ("?from=7", "", 7)):
-        watch = await node.stream(f"/v1/watch{query}", **({} if last is None else {"Last-Event-ID": last}))
+        watch = await empty_node.stream(
+            f"/v1/watch{query}", **({} if last is None else {"Last-Event-ID": last})
+        )
         assert (await watch.event())[::2] == ("changes", point)
     for wrong in ("", "-1", "1e3", "9" * 20):
-        assert (await node.stream(f"/v1/watch?from={wrong}")).head.error == (400, "bad_query")
-    assert (await node.stream(Last_Event_ID="x")).head.error == (400, "bad_query")
+        assert (await empty_node.stream(f"/v1/watch?from={wrong}")).head.error == (400, "bad_query")
+    assert (await empty_node.stream(Last_Event_ID="x")).head.error == (400, "bad_query")

@@ -37,53 +37,53 @@ async def start(nodes, **settings):
 
 
 @pytest.fixture
-async def node(nodes):
+async def sso_node(nodes):
     return await start(nodes)
 
 
-async def test_admin_group_has_full_access(node):
-    caller = (await node.get(SELF, **ALICE)).json
+async def test_admin_group_has_full_access(sso_node):
+    caller = (await sso_node.get(SELF, **ALICE)).json
     assert (caller["name"], caller["admin"], caller["user"]) == (
         "alice",
         True,
         {"groups": ["staff", "admins"]},
     )
-    assert (await node.get("/v1/tokens", **ALICE)).status == 200
+    assert (await sso_node.get("/v1/tokens", **ALICE)).status == 200
 
 
-async def test_user_has_the_union_of_their_grants(node):
-    await grant(node, "user:bob", write=["keys:bob/"])
-    await grant(node, "group:/teams/wéb", read=["keys:web/"])
+async def test_user_has_the_union_of_their_grants(sso_node):
+    await grant(sso_node, "user:bob", write=["keys:bob/"])
+    await grant(sso_node, "group:/teams/wéb", read=["keys:web/"])
     bob = {"Remote-User": "bob", "Remote-Groups": "/teams/wéb,Admins"}
-    assert (await node.put("/v1/kv/bob/a", b"x", **bob)).status == 200
-    assert (await node.get("/v1/kv?prefix=web/", **bob)).status == 200
-    denied = await node.put("/v1/kv/web/a", b"x", **bob)
+    assert (await sso_node.put("/v1/kv/bob/a", b"x", **bob)).status == 200
+    assert (await sso_node.get("/v1/kv?prefix=web/", **bob)).status == 200
+    denied = await sso_node.put("/v1/kv/web/a", b"x", **bob)
     assert denied.error == (403, "no_right")
     assert denied.json["reason"].startswith("the user bob may not write")
 
 
 @pytest.mark.parametrize("name", ["nobody", "admins", "admin_token", "deploy"])
-async def test_user_without_a_grant_has_no_access(node, name):
-    await node.put("/v1/tokens/deploy", b'{"read": ["cluster"]}', **ADMIN)
-    assert (await node.get(SELF, Remote_User=name)).json["read"] == []
+async def test_user_without_a_grant_has_no_access(sso_node, name):
+    await sso_node.put("/v1/tokens/deploy", b'{"read": ["cluster"]}', **ADMIN)
+    assert (await sso_node.get(SELF, Remote_User=name)).json["read"] == []
     for path in ("/v1/cluster/status", "/v1/zones", "/v1/kv", "/v1/grants", "/cluster-ticket"):
-        assert (await node.get(path, Remote_User=name)).error == (403, "no_right")
+        assert (await sso_node.get(path, Remote_User=name)).error == (403, "no_right")
 
 
-async def test_history_and_audit_log_name_the_user(node):
-    await level_raised(node.node)
+async def test_history_and_audit_log_name_the_user(sso_node):
+    await level_raised(sso_node.node)
     user = ALICE | {"Remote-User": "Zoë Müller"}
-    await node.post("/v1/zones", {"name": "example.com", "nameservers": ["ns.example.net."]}, **user)
-    history = (await node.get("/v1/zones/example.com/history", **ADMIN)).json
+    await sso_node.post("/v1/zones", {"name": "example.com", "nameservers": ["ns.example.net."]}, **user)
+    history = (await sso_node.get("/v1/zones/example.com/history", **ADMIN)).json
     assert history["changes"][0]["by"] == "user Zoë Müller"
-    assert "user Zoë Müller" in (await node.get("/v1/audit", **ADMIN)).body.decode()
+    assert "user Zoë Müller" in (await sso_node.get("/v1/audit", **ADMIN)).body.decode()
 
 
-async def test_audit_filter_matches_a_whole_email_address(node):
-    await level_raised(node.node)
+async def test_audit_filter_matches_a_whole_email_address(sso_node):
+    await level_raised(sso_node.node)
     for name in ("bob@example.com", "jim.bob@example.com", "bob@example.com.au"):
-        await node.put(f"/v1/grants/user:{name}", b'{"admin": true}', **ALICE | {"Remote-User": name})
-    page = (await node.get("/v1/audit?by=bob@example.com", **ADMIN)).json
+        await sso_node.put(f"/v1/grants/user:{name}", b'{"admin": true}', **ALICE | {"Remote-User": name})
+    page = (await sso_node.get("/v1/audit?by=bob@example.com", **ADMIN)).json
     assert [entry["by"] for entry in page["entries"]] == ["user bob@example.com"]
 
 
@@ -113,8 +113,8 @@ async def test_headers_through_the_proxy_protocol_are_ignored(nodes):
 
 
 @pytest.mark.parametrize("headers", [{}, {"Remote-User": ""}, {"Remote-Groups": "admins"}])
-async def test_request_without_a_user_needs_a_token(node, headers):
-    assert (await node.get(SELF, **headers)).error == (401, "unauthorized")
+async def test_request_without_a_user_needs_a_token(sso_node, headers):
+    assert (await sso_node.get(SELF, **headers)).error == (401, "unauthorized")
 
 
 @pytest.mark.parametrize(
@@ -129,26 +129,26 @@ async def test_request_without_a_user_needs_a_token(node, headers):
     ],
     ids=["two users", "two group lists", "long", "not UTF-8", "unprintable", "many groups"],
 )
-async def test_bad_headers_are_rejected(node, fields):
-    response = await node.exchange(get(SELF).removesuffix(b"\r\n") + fields + b"\r\n")
+async def test_bad_headers_are_rejected(sso_node, fields):
+    response = await sso_node.exchange(get(SELF).removesuffix(b"\r\n") + fields + b"\r\n")
     assert response.error == (400, "bad_sso_header")
 
 
-async def test_token_overrides_the_user(node):
-    token = (await node.put("/v1/tokens/small", b'{"read": ["packets"]}', **ADMIN)).json["token"]
-    assert (await node.get(SELF, Authorization=f"Bearer {token}", **ALICE)).json["name"] == "small"
-    await node.request("DELETE", "/v1/tokens/small", **ADMIN)
-    assert (await node.get(SELF, Authorization=f"Bearer {token}", **ALICE)).error == (401, "unauthorized")
+async def test_token_overrides_the_user(sso_node):
+    token = (await sso_node.put("/v1/tokens/small", b'{"read": ["packets"]}', **ADMIN)).json["token"]
+    assert (await sso_node.get(SELF, Authorization=f"Bearer {token}", **ALICE)).json["name"] == "small"
+    await sso_node.request("DELETE", "/v1/tokens/small", **ADMIN)
+    assert (await sso_node.get(SELF, Authorization=f"Bearer {token}", **ALICE)).error == (401, "unauthorized")
 
 
-async def test_bearer_token_of_the_proxy_is_ignored(node):
-    assert (await node.get(SELF, Authorization="Bearer an.id.token", **ALICE)).json["name"] == "alice"
+async def test_bearer_token_of_the_proxy_is_ignored(sso_node):
+    assert (await sso_node.get(SELF, Authorization="Bearer an.id.token", **ALICE)).json["name"] == "alice"
 
 
-async def test_token_header_leaves_authorization_to_the_proxy(node):
+async def test_token_header_leaves_authorization_to_the_proxy(sso_node):
     basic = {"Authorization": "Basic dGVhbTp4"}
-    assert (await node.get(SELF, Aspen_Token=TOKEN, **basic)).status == 200
-    assert (await node.get(SELF, Aspen_Token="wrong", **basic, **ALICE)).error == (403, "unauthorized")
+    assert (await sso_node.get(SELF, Aspen_Token=TOKEN, **basic)).status == 200
+    assert (await sso_node.get(SELF, Aspen_Token="wrong", **basic, **ALICE)).error == (403, "unauthorized")
 
 
 @pytest.mark.parametrize(
@@ -162,8 +162,8 @@ async def test_token_header_leaves_authorization_to_the_proxy(node):
         ({"Origin": "null"}, 403),
     ],
 )
-async def test_origin_check_when_the_proxy_drops_the_port(node, headers, status):
-    assert (await node.put("/v1/kv/a", b"x", Host="dns.example", **ALICE, **headers)).status == status
+async def test_origin_check_when_the_proxy_drops_the_port(sso_node, headers, status):
+    assert (await sso_node.put("/v1/kv/a", b"x", Host="dns.example", **ALICE, **headers)).status == status
 
 
 async def test_revoking_a_grant_ends_its_watches(nodes):
@@ -176,8 +176,8 @@ async def test_revoking_a_grant_ends_its_watches(nodes):
         await asyncio.wait_for(watch.reader.read(), 30)
 
 
-async def test_grants_are_replaced_listed_and_revoked(node):
-    async with NodeClient(node.url, token=TOKEN) as client:
+async def test_grants_are_replaced_listed_and_revoked(sso_node):
+    async with NodeClient(sso_node.url, token=TOKEN) as client:
         await client.grant_put("group:admins", read=["zone:Example.COM."])
         assert await client.grants() == [
             {"subject": "group:admins", "read": ["zone:example.com"], "write": [], "admin": False}
@@ -197,9 +197,9 @@ async def test_grants_are_replaced_listed_and_revoked(node):
         ("user:alice", {"read": ["zones"]}, "is not a resource"),
     ],
 )
-async def test_invalid_grants_are_rejected(node, subject, access, message):
+async def test_invalid_grants_are_rejected(sso_node, subject, access, message):
     with pytest.raises(ClientError, match=message):
-        await grant(node, subject, **access)
+        await grant(sso_node, subject, **access)
 
 
 async def test_number_of_grants_is_limited(nodes):

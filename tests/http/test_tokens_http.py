@@ -20,10 +20,10 @@ async def create(node, name: str, expires_in_s: int = 0) -> str:
 
 
 @pytest.mark.skipif(os.geteuid() != 0, reason="only root can open sockets of other users")
-async def test_limited_tokens_work_for_every_account_without_an_admin_token(node):
-    token = await create(node, "monitoring")
-    root = await Client.of_user(0, node.address)
-    other = await Client.of_user(3_001, node.address)
+async def test_limited_tokens_work_for_every_account_without_an_admin_token(empty_node):
+    token = await create(empty_node, "monitoring")
+    root = await Client.of_user(0, empty_node.address)
+    other = await Client.of_user(3_001, empty_node.address)
     for client in (root, other):
         assert (await client.get("/v1/peers", Authorization=f"Bearer {token}", Via="a proxy")).status == 200
         assert (await client.get("/v1/tokens", Authorization=f"Bearer {token}")).error == (403, "no_right")

@@ -22,11 +22,11 @@ def test_only_well_formed_request_ids_are_accepted():
     assert len({ids.assign(None)[0] for _ in range(100)}) == 100
 
 
-async def test_client_requested_tracing_is_rate_limited(node):
+async def test_client_requested_tracing_is_rate_limited(empty_node):
     requests = [get("/", f"X-Request-Id: flood-{n}\r\n") for n in range(3 * TRACES_BURST)]
     with structlog.testing.capture_logs() as logs:
         start_s = time.monotonic()
-        conn = await node.connect(get("/") + b"".join(requests))
+        conn = await empty_node.connect(get("/") + b"".join(requests))
         ids = [(await conn.response()).headers["x-request-id"] for _ in range(1 + 3 * TRACES_BURST)]
     traced = [entry["request_id"] for entry in logs if entry["event"] == "request_answered"]
     assert traced[:TRACES_BURST] == ids[1 : 1 + TRACES_BURST] == [f"flood-{n}" for n in range(TRACES_BURST)]

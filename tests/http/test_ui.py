@@ -11,11 +11,11 @@ FOLDER = Path(__file__).parents[2] / "aspen" / "ui"
 NAMES = sorted(str(path.relative_to(FOLDER)) for path in FOLDER.rglob("*.*"))
 
 
-async def test_files_are_served_with_security_and_cache_headers(node):
-    policy = (await node.get("/ui/")).headers["content-security-policy"]
+async def test_files_are_served_with_security_and_cache_headers(empty_node):
+    policy = (await empty_node.get("/ui/")).headers["content-security-policy"]
     types = {"html": "text/html", "css": "text/css", "js": "text/javascript", "svg": "image/svg+xml"}
     for name in NAMES:
-        response = await node.get(f"/ui/{name}")
+        response = await empty_node.get(f"/ui/{name}")
         assert (response.status, response.body) == (200, (FOLDER / name).read_bytes())
         assert response.headers["content-type"].startswith(types[name.rpartition(".")[2]])
         assert response.headers["content-security-policy"] == policy
@@ -23,7 +23,9 @@ async def test_files_are_served_with_security_and_cache_headers(node):
         assert response.headers["referrer-policy"] == "no-referrer"
         assert response.headers["cache-control"] == "no-cache"
         assert "access-control-allow-origin" not in response.headers
-        revalidated = await node.get(f"/ui/{name}", If_None_Match=f'W/"other", {response.headers["etag"]}')
+        revalidated = await empty_node.get(
+            f"/ui/{name}", If_None_Match=f'W/"other", {response.headers["etag"]}'
+        )
         assert (revalidated.status, revalidated.body, revalidated.headers["etag"]) == (
             304,
             b"",
@@ -31,21 +33,21 @@ async def test_files_are_served_with_security_and_cache_headers(node):
         )
 
 
-async def test_only_dashboard_files_are_served(node):
-    moved = await node.get("/ui")
+async def test_only_dashboard_files_are_served(empty_node):
+    moved = await empty_node.get("/ui")
     assert (moved.status, moved.headers["location"]) == (308, "ui/")
-    page = await node.get("/ui/")
+    page = await empty_node.get("/ui/")
     assert page.body == (FOLDER / "index.html").read_bytes()
-    head = await node.request("HEAD", "/ui/")
+    head = await empty_node.request("HEAD", "/ui/")
     assert (head.status, head.body, head.headers["etag"]) == (200, b"", page.headers["etag"])
     for name in ("nothing.js", "../admin.py", "%2e%2e/limits.py", "a/b", "/"):
-        assert (await node.get(f"/ui/{name}")).error == (404, "not_found")
-    assert (await node.get("/ui/?token=secret")).error == (400, "bad_query")
-    assert (await node.put("/ui/app.js", b"x")).error == (405, "method_not_allowed")
+        assert (await empty_node.get(f"/ui/{name}")).error == (404, "not_found")
+    assert (await empty_node.get("/ui/?token=secret")).error == (400, "bad_query")
+    assert (await empty_node.put("/ui/app.js", b"x")).error == (405, "method_not_allowed")
 
 
-async def test_policy_blocks_external_and_inline_content(node):
-    policy = (await node.get("/ui/")).headers["content-security-policy"]
+async def test_policy_blocks_external_and_inline_content(empty_node):
+    policy = (await empty_node.get("/ui/")).headers["content-security-policy"]
     rules = dict(rule.split(" ", 1) for rule in policy.split("; "))
     assert rules["default-src"] == "'none'"
     assert {rules[name] for name in ("script-src", "style-src", "connect-src")} == {"'self'"}
@@ -72,13 +74,13 @@ async def test_page_needs_no_token_but_its_data_does(nodes):
     assert (await node.get("/metrics")).error == (401, "unauthorized")
 
 
-async def test_dashboard_is_loopback_only_without_a_token(nodes, node):
+async def test_dashboard_is_loopback_only_without_a_token(nodes, empty_node):
     public = await nodes.start(http_addr="0.0.0.0:0", admin_addr="127.0.0.1:0")
     admin = Client(public.admin_address)
     non_admin = await nodes.start(admin_addr="127.0.0.1:0")
     for client, host, error in (
-        (node, "localhost", None),
-        (node, "aspen.example", (403, "forbidden_host")),
+        (empty_node, "localhost", None),
+        (empty_node, "aspen.example", (403, "forbidden_host")),
         (admin, "localhost", None),
         (admin, "aspen.example", (403, "forbidden_host")),
         (public, "localhost", (404, "not_found")),

@@ -13,8 +13,8 @@ from tests.support.http.node_helpers import set_keys, write_keys
 
 
 @pytest.fixture
-async def client(node):
-    async with NodeClient(node.url) as client:
+async def client(empty_node):
+    async with NodeClient(empty_node.url) as client:
         yield client
 
 
@@ -33,13 +33,13 @@ async def take(changes: AsyncIterator[Changes], count: int) -> list[Changes]:
     return received
 
 
-async def test_changes_come_as_they_happen(node, client):
-    await set_keys(node, a=b"before")
+async def test_changes_come_as_they_happen(empty_node, client):
+    await set_keys(empty_node, a=b"before")
     changes = client.kv_watch(b"a")
     first = await anext(changes)
     assert (first.revision, first.changes) == (1, ()), "the first batch gives the start revision"
-    await set_keys(node, a=b"1", ab=b"2", b=b"not this one")
-    await set_keys(node, b=b"nor this")
+    await set_keys(empty_node, a=b"1", ab=b"2", b=b"not this one")
+    await set_keys(empty_node, b=b"nor this")
     await client.kv_batch([], [b"a", b"b"])
     batches = await take(changes, 2)
     received = [
@@ -48,50 +48,50 @@ async def test_changes_come_as_they_happen(node, client):
     assert received == [(2, "put", b"a", b"1", 2), (2, "put", b"ab", b"2", 1), (4, "delete", b"a", b"", 0)]
 
 
-async def test_watch_resumes_from_a_revision(node, client):
-    await write(node, *range(50))
+async def test_watch_resumes_from_a_revision(empty_node, client):
+    await write(empty_node, *range(50))
     changes = client.kv_watch(key=b"k", start=21)
     received = await take(changes, 30)
     assert [batch.revision for batch in received] == list(range(21, 51))
-    await set_keys(node, k=b"50")
+    await set_keys(empty_node, k=b"50")
     assert (await take(changes, 1))[0].changes[0].value == b"50"
     upcoming = client.kv_watch(start=52)
     assert (await anext(upcoming)).revision == 51
-    await set_keys(node, k=b"51")
+    await set_keys(empty_node, k=b"51")
     assert (await take(upcoming, 1))[0].revision == 52
-    resumed = await node.stream("/v1/watch?prefix=k", Last_Event_ID="50")
+    resumed = await empty_node.stream("/v1/watch?prefix=k", Last_Event_ID="50")
     assert (await resumed.event())[::2] == ("changes", 51)
 
 
-async def test_watch_from_a_future_revision_is_rejected(node, client):
+async def test_watch_from_a_future_revision_is_rejected(empty_node, client):
     """The cluster was rolled back. A replica that is only lagging catches up at the read barrier."""
-    await set_keys(node, k=b"1")
+    await set_keys(empty_node, k=b"1")
     with pytest.raises(ClientUnavailable) as refused:
         await anext(client.kv_watch(start=4))
     assert (refused.value.status, refused.value.code) == (409, "future_revision")
 
     async def caught_up(_consistency) -> None:
-        await write(node, *range(2, 5))
+        await write(empty_node, *range(2, 5))
 
-    node.node.proposer.barrier = caught_up
+    empty_node.node.proposer.barrier = caught_up
     assert (await take(client.kv_watch(start=4), 1))[0].revision == 4
 
 
-async def test_a_watch_that_starts_too_early_is_refused(node, client, monkeypatch):
+async def test_a_watch_that_starts_too_early_is_refused(empty_node, client, monkeypatch):
     monkeypatch.setattr("aspen.limits.format.KV_HISTORY_EVENTS", 3)
-    await write(node, *range(10))
+    await write(empty_node, *range(10))
     with pytest.raises(ClientCompacted) as refused:
         await anext(client.kv_watch(start=5))
     assert refused.value.revision == 7
     assert [batch.revision for batch in await take(client.kv_watch(start=8), 3)] == [8, 9, 10]
 
 
-async def test_each_watcher_sees_only_its_prefix(node, client):
+async def test_each_watcher_sees_only_its_prefix(empty_node, client):
     watches = [client.kv_watch(b"%d/" % (n % 4)) for n in range(40)]
     await asyncio.gather(*(anext(watch) for watch in watches))
     for tens in range(0, 100, 10):
         pairs = [(b"%d/x" % (n % 4), b"%d" % n) for n in range(tens, tens + 10)]
-        await asyncio.gather(*(write_keys(node, pair, (b"other", b"")) for pair in pairs))
+        await asyncio.gather(*(write_keys(empty_node, pair, (b"other", b"")) for pair in pairs))
     for number, received in enumerate(await asyncio.gather(*(take(watch, 25) for watch in watches))):
         assert [batch.changes[0].value for batch in received] == [
             b"%d" % n for n in range(number % 4, 100, 4)
@@ -114,20 +114,20 @@ async def test_watch_fails_over_to_another_node(nodes):
         assert [batch.changes[0].value for batch in before + after] == [b"%d" % n for n in range(10)]
 
 
-async def test_lagging_watch_reads_the_history_or_gets_410(nodes, node):
+async def test_lagging_watch_reads_the_history_or_gets_410(nodes, empty_node):
     nodes.limit(KV_WATCH_RECENT=4)
-    quick = await node.stream("/v1/watch?key=k")
+    quick = await empty_node.stream("/v1/watch?key=k")
     await quick.event()
     for n in range(30):
-        await write(node, n)
+        await write(empty_node, n)
         assert (await quick.event()).id == n + 1
     for start in (1, 26, 27):
-        late = await node.stream(f"/v1/watch?prefix=k&from={start}")
+        late = await empty_node.stream(f"/v1/watch?prefix=k&from={start}")
         assert [(await late.event()).id for _ in range(start, 31)] == list(range(start, 31))
     nodes.limit(KV_HISTORY_EVENTS=5)
-    await write(node, 30)
-    assert (await (await node.stream("/v1/watch?from=28")).event()).id == 28
-    assert (await node.stream("/v1/watch?from=1")).head.error == (410, "compacted")
+    await write(empty_node, 30)
+    assert (await (await empty_node.stream("/v1/watch?from=28")).event()).id == 28
+    assert (await empty_node.stream("/v1/watch?from=1")).head.error == (410, "compacted")
 
 
 async def test_unrelated_writes_only_advance_progress(nodes):

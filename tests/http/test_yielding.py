@@ -27,19 +27,22 @@ async def test_pause_matches_work_time_within_limits(nodes):
 
 
 @pytest.mark.parametrize("filler", [b"; a comment that says nothing\n", b"\n", b" \t \n"])
-async def test_import_yields_even_without_records(nodes, node, filler):
+async def test_import_yields_even_without_records(nodes, empty_node, filler):
     pauses = nodes.record_pauses()
-    await node.post(ZONE + "/import", filler * (20 * ZONE_FILE_BATCH_BYTES // len(filler)))
+    await empty_node.post(ZONE + "/import", filler * (20 * ZONE_FILE_BATCH_BYTES // len(filler)))
     assert len(pauses) >= 20
 
 
-async def test_export_and_check_yield_between_batches(nodes, node):
+async def test_export_and_check_yield_between_batches(nodes, empty_node):
     names = 4 * ZONE_EXPORT_LINES - 2  # With $ORIGIN and the two apex records, this makes four batches.
     file = b"@ SOA n. h. 1 2 3 4 5\n@ NS n.\n" + b"".join(b"h%d TXT x\n" % i for i in range(names - 1))
-    await node.post(ZONE + "/import", file)
+    await empty_node.post(ZONE + "/import", file)
     pauses = nodes.record_pauses()
-    assert ((await node.get(ZONE + "/export")).body.count(b"\n"), len(pauses)) == (4 * ZONE_EXPORT_LINES, 4)
-    assert (await node.get(ZONE + "/check")).json["problems"] == 0
+    assert ((await empty_node.get(ZONE + "/export")).body.count(b"\n"), len(pauses)) == (
+        4 * ZONE_EXPORT_LINES,
+        4,
+    )
+    assert (await empty_node.get(ZONE + "/check")).json["problems"] == 0
     assert len(pauses) == 4 + -(-names // ZONE_CHECK_NAMES)
 
 

@@ -119,7 +119,7 @@ async def test_rate_holds_while_nodes_are_unreachable(dht, turn_clock):
 
 
 @pytest.fixture
-async def node(tmp_path, monkeypatch):
+async def packet_node(tmp_path, monkeypatch):
     """A node that stores `PACKETS`. At 1,000 publications per second, each run queues ten."""
     set_limit(monkeypatch, "DHT_REPUBLISH_TICK_MS", 5)
     set_limit(monkeypatch, "DHT_REPUBLISH_SKIP_MS", 0)
@@ -128,8 +128,8 @@ async def node(tmp_path, monkeypatch):
         yield started
 
 
-async def test_round_publishes_each_packet_once_an_hour(dht, node):
-    leader = Leader(node, dht.publisher())
+async def test_round_publishes_each_packet_once_an_hour(dht, packet_node):
+    leader = Leader(packet_node, dht.publisher())
     await leader.finish()
     await leader.turn(HOUR_MS - 1)
     assert dht.keys == KEYS
@@ -137,35 +137,35 @@ async def test_round_publishes_each_packet_once_an_hour(dht, node):
     assert dht.keys == KEYS * 2
 
 
-async def test_round_skips_empty_and_forged_packets(dht, node):
+async def test_round_skips_empty_and_forged_packets(dht, packet_node):
     empty = bytes(64) + (NOW_US + 1).to_bytes(8) + bytes(12)
-    await node.proposer.propose(PacketPut(KEYS[0], empty))
-    await node.proposer.propose(PacketPut(b"\xff" * 32, PACKET.payload))
-    await Leader(node, dht.publisher()).finish()
+    await packet_node.proposer.propose(PacketPut(KEYS[0], empty))
+    await packet_node.proposer.propose(PacketPut(b"\xff" * 32, PACKET.payload))
+    await Leader(packet_node, dht.publisher()).finish()
     assert dht.keys == KEYS[1:]
 
 
-async def test_new_leader_resumes_at_the_saved_position(dht, node):
-    first = Leader(node, dht.publisher())
+async def test_new_leader_resumes_at_the_saved_position(dht, packet_node):
+    first = Leader(packet_node, dht.publisher())
     await first.turn()
     await first.turn()  # saves the first ten, and publishes the next
     dht.keys.clear()
-    await Leader(node, dht.publisher()).finish()
+    await Leader(packet_node, dht.publisher()).finish()
     assert dht.keys == KEYS[10:]
 
 
-async def test_former_leader_resumes_at_the_saved_position(dht, node):
-    first = Leader(node, dht.publisher())
+async def test_former_leader_resumes_at_the_saved_position(dht, packet_node):
+    first = Leader(packet_node, dht.publisher())
     await first.turn()
-    await Leader(node, dht.publisher()).finish()
+    await Leader(packet_node, dht.publisher()).finish()
     dht.keys.clear()
     first.led_for_ms = 0
     await first.finish()
     assert dht.keys == []
 
 
-async def test_round_waits_for_an_unreachable_dht(dht, node):
-    leader = Leader(node, dht.publisher())
+async def test_round_waits_for_an_unreachable_dht(dht, packet_node):
+    leader = Leader(packet_node, dht.publisher())
     dht.refuses = True
     await leader.finish()
     assert leader.publisher.failures == 10 + 5, "after the first run, the leader tries one packet at a time"
@@ -174,9 +174,9 @@ async def test_round_waits_for_an_unreachable_dht(dht, node):
     assert dht.keys == KEYS
 
 
-async def test_interval_shows_a_late_round(dht, node):
-    leader = Leader(node, dht.publisher())
-    follower = Leader(node, dht.publisher())
+async def test_interval_shows_a_late_round(dht, packet_node):
+    leader = Leader(packet_node, dht.publisher())
+    follower = Leader(packet_node, dht.publisher())
     await leader.turn()
     await leader.turn()
     assert follower.duty.interval_s(0) == 3_600

@@ -20,7 +20,7 @@ LIVES = [(packet("@ 120 A 192.0.2.1"), 120_000), (packet("@ 0 A 192.0.2.1"), DHT
 UNKNOWN = (False, None)
 
 
-class World:
+class ScriptedDht:
     """A scripted DHT, a clock, and a store whose cluster has no leader."""
 
     def __init__(self) -> None:
@@ -61,100 +61,100 @@ class World:
 
 
 @pytest.fixture
-async def world():
-    instance = World()
+async def dht():
+    instance = ScriptedDht()
     yield instance
     await instance.network.close()
 
 
 @pytest.mark.parametrize(("there", "life_ms"), [*LIVES, (None, limits.DHT_NEGATIVE_MS)])
-async def test_result_is_proposed_and_cached_for_its_ttl(world, there, life_ms):
-    assert world.network.cached_result(KEY) == UNKNOWN
-    assert await world.resolve(there) == (there, 1)
-    assert world.proposed == ([there] if there else [])
-    known, answers = world.network.cached_result(KEY)
+async def test_result_is_proposed_and_cached_for_its_ttl(dht, there, life_ms):
+    assert dht.network.cached_result(KEY) == UNKNOWN
+    assert await dht.resolve(there) == (there, 1)
+    assert dht.proposed == ([there] if there else [])
+    known, answers = dht.network.cached_result(KEY)
     assert (known, answers is None) == (True, there is None)
-    assert await world.resolve(NEW, life_ms - 1) == (there, 1)
-    world.now_ms += 1
-    assert world.network.cached_result(KEY) == UNKNOWN
-    assert await world.resolve(NEW) == (NEW, 2)
+    assert await dht.resolve(NEW, life_ms - 1) == (there, 1)
+    dht.now_ms += 1
+    assert dht.network.cached_result(KEY) == UNKNOWN
+    assert await dht.resolve(NEW) == (NEW, 2)
 
 
-async def test_older_result_does_not_replace_a_cached_one(world):
-    world.network = DhtNetwork(world, lambda: world.now_ms, AsyncMock())  # which stores nothing
-    await world.resolve(NEW)
-    assert await world.resolve(OLD, DHT_CACHE_MIN_MS) == (NEW, 2)
+async def test_older_result_does_not_replace_a_cached_one(dht):
+    dht.network = DhtNetwork(dht, lambda: dht.now_ms, AsyncMock())  # which stores nothing
+    await dht.resolve(NEW)
+    assert await dht.resolve(OLD, DHT_CACHE_MIN_MS) == (NEW, 2)
     # the DHT has dropped the packet, so the cache does too
-    assert await world.resolve(None, DHT_CACHE_MIN_MS) == (None, 3)
+    assert await dht.resolve(None, DHT_CACHE_MIN_MS) == (None, 3)
 
 
-async def test_forced_refresh_uses_a_lookup_started_afterwards(world):
-    (first,) = await world.begin(KEY)
-    uncached = await world.begin(KEY, KEY, KEY, bypass_cache=True)
-    assert world.gets == 1
-    world.open.set()
+async def test_forced_refresh_uses_a_lookup_started_afterwards(dht):
+    (first,) = await dht.begin(KEY)
+    uncached = await dht.begin(KEY, KEY, KEY, bypass_cache=True)
+    assert dht.gets == 1
+    dht.open.set()
     assert await first is None
-    world.found = DhtLookup(OLD, 8)
+    dht.found = DhtLookup(OLD, 8)
     assert await asyncio.gather(*uncached) == [OLD] * 3
-    assert await world.resolve(None) == (OLD, 2)
+    assert await dht.resolve(None) == (OLD, 2)
 
 
-async def test_key_is_refreshed_only_while_few_lookups_run(world):
-    world.found = DhtLookup(OLD, 8)
+async def test_key_is_refreshed_only_while_few_lookups_run(dht):
+    dht.found = DhtLookup(OLD, 8)
     for key in KEYS[:DHT_LOOKUPS]:
-        world.network.refresh(key)
+        dht.network.refresh(key)
     await asyncio.sleep(0)
-    assert world.proposed == [OLD] * (DHT_LOOKUPS // 2)
-    (waiting,) = await world.begin(KEY)
-    await asyncio.wait_for(world.network.close(), 30)  # closing cancels pending lookups
+    assert dht.proposed == [OLD] * (DHT_LOOKUPS // 2)
+    (waiting,) = await dht.begin(KEY)
+    await asyncio.wait_for(dht.network.close(), 30)  # closing cancels pending lookups
     assert isinstance(*await asyncio.gather(waiting, return_exceptions=True), asyncio.CancelledError)
 
 
-async def test_lookups_are_coalesced_and_survive_cancellation(world):
-    world.found = DhtLookup(OLD, 8)
-    impatient, *others = await world.begin(*[KEY] * 20)
+async def test_lookups_are_coalesced_and_survive_cancellation(dht):
+    dht.found = DhtLookup(OLD, 8)
+    impatient, *others = await dht.begin(*[KEY] * 20)
     impatient.cancel()
     await asyncio.sleep(0)
-    world.open.set()
-    assert (await asyncio.gather(*others), world.gets) == ([OLD] * 19, 1)
+    dht.open.set()
+    assert (await asyncio.gather(*others), dht.gets) == ([OLD] * 19, 1)
 
 
-async def test_lookups_over_the_limit_are_rejected(world):
-    waiting = [(await world.begin(KEYS[n], client=f"192.0.2.{n}"))[0] for n in range(DHT_LOOKUPS)]
+async def test_lookups_over_the_limit_are_rejected(dht):
+    waiting = [(await dht.begin(KEYS[n], client=f"192.0.2.{n}"))[0] for n in range(DHT_LOOKUPS)]
     with refused(NetworkError, "network_busy"):
-        await world.network.resolve(KEY)
-    world.open.set()
+        await dht.network.resolve(KEY)
+    dht.open.set()
     await asyncio.gather(*waiting)
-    assert await world.network.resolve(KEY) is None
+    assert await dht.network.resolve(KEY) is None
 
 
-async def test_client_leaves_as_many_lookup_slots_as_it_uses(world):
-    greedy = await world.begin(*KEYS[:DHT_LOOKUPS], client="192.0.2.1")
-    (modest,) = await world.begin(KEY, client="192.0.2.2")
-    world.open.set()
+async def test_client_leaves_as_many_lookup_slots_as_it_uses(dht):
+    greedy = await dht.begin(*KEYS[:DHT_LOOKUPS], client="192.0.2.1")
+    (modest,) = await dht.begin(KEY, client="192.0.2.2")
+    dht.open.set()
     assert await modest is None
     ended = await asyncio.gather(*greedy, return_exceptions=True)
     assert sum(isinstance(each, NetworkError) for each in ended) == ended.count(None) == DHT_LOOKUPS // 2
 
 
-async def test_unresponsive_dht_is_reported_and_backed_off(world):
-    world.found = DhtLookup(None, 0)
+async def test_unresponsive_dht_is_reported_and_backed_off(dht):
+    dht.found = DhtLookup(None, 0)
     for _ in range(3):
         with refused(NetworkError, "network_unreachable"):
-            await world.network.resolve(KEY)
-    assert (world.gets, world.network.cached_result(KEY)) == (
+            await dht.network.resolve(KEY)
+    assert (dht.gets, dht.network.cached_result(KEY)) == (
         1,
         UNKNOWN,
     )  # a failure is not a negative result
-    world.now_ms += limits.DHT_UNREACHABLE_MS
-    world.found = DhtLookup(None, 8, timed_out=True)
+    dht.now_ms += limits.DHT_UNREACHABLE_MS
+    dht.found = DhtLookup(None, 8, timed_out=True)
     with pytest.raises(NetworkError):
-        await world.network.resolve(KEY)
-    assert world.network.cached_result(KEY) == UNKNOWN
-    assert await world.resolve(None) == (None, 3)
+        await dht.network.resolve(KEY)
+    assert dht.network.cached_result(KEY) == UNKNOWN
+    assert await dht.resolve(None) == (None, 3)
 
 
-async def test_cache_is_bounded(world):
+async def test_cache_is_bounded(dht):
     for key in KEYS[: limits.DHT_CACHE_ENTRIES + 10]:
-        await world.network.resolve(key)
-    assert sum(world.network.cached_result(key)[0] for key in KEYS) == limits.DHT_CACHE_ENTRIES
+        await dht.network.resolve(key)
+    assert sum(dht.network.cached_result(key)[0] for key in KEYS) == limits.DHT_CACHE_ENTRIES

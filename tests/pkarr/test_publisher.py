@@ -54,7 +54,7 @@ class FakeTarget:
 
 
 @pytest.fixture
-async def world():
+async def owner():
     """Yield a clock, a record, and a `start` function that starts a publisher for the record."""
 
     def start(*targets: FakeTarget, republish_ms: int = 600_000, retry_ms: int = 1) -> Publisher:
@@ -68,55 +68,55 @@ async def world():
     await instance.publisher.close()
 
 
-async def test_publishes_immediately_and_republishes_the_same_packet(world):
-    publisher = world.start(place := FakeTarget("a"), republish_ms=5)
+async def test_publishes_immediately_and_republishes_the_same_packet(owner):
+    publisher = owner.start(place := FakeTarget("a"), republish_ms=5)
     assert (await place.wait_published(3), publisher.progress["a"].published) == ([OLD] * 3, OLD)
 
 
-async def test_change_is_published_immediately_and_invalid_records_are_survived(world):
-    world.record = "nonsense"
-    publisher = world.start(place := FakeTarget("a"), retry_ms=600_000)
+async def test_change_is_published_immediately_and_invalid_records_are_survived(owner):
+    owner.record = "nonsense"
+    publisher = owner.start(place := FakeTarget("a"), retry_ms=600_000)
     await asyncio.sleep(0)
     assert publisher.progress["a"].failures == 1
-    for world.record, later_us in ((HERE, 0), (THERE, 7)):
-        world.now_us += later_us
+    for owner.record, later_us in ((HERE, 0), (THERE, 7)):
+        owner.now_us += later_us
         publisher.changed()
-        assert await place.wait_published(1) == [packet(world.record, later_us=later_us)]
+        assert await place.wait_published(1) == [packet(owner.record, later_us=later_us)]
 
 
-async def test_failing_target_is_retried_without_blocking_others(world):
-    publisher = world.start(good := FakeTarget("good"), bad := FakeTarget("bad", fail=3))
+async def test_failing_target_is_retried_without_blocking_others(owner):
+    publisher = owner.start(good := FakeTarget("good"), bad := FakeTarget("bad", fail=3))
     await bad.wait_published(4)
     assert (good.queue.qsize(), bad.queue.qsize(), publisher.progress["bad"].failures) == (1, 0, 0)
 
 
-async def test_backoff_doubles_up_to_the_republish_interval(world, monkeypatch):
+async def test_backoff_doubles_up_to_the_republish_interval(owner, monkeypatch):
     pauses = asyncio.Queue()
     timeout = asyncio.timeout
     monkeypatch.setattr(asyncio, "timeout", lambda seconds: pauses.put_nowait(seconds) or timeout(0))
-    world.start(FakeTarget("a", fail=6), republish_ms=10_000, retry_ms=1_000)
+    owner.start(FakeTarget("a", fail=6), republish_ms=10_000, retry_ms=1_000)
     assert [await pauses.get() for _ in range(7)] == [1, 2, 4, 8, 10, 10, 10]
 
 
-async def test_newer_remote_packet_is_superseded(world):
-    world.start(place := FakeTarget("a", packet(THERE, later_us=HOUR_US)))
+async def test_newer_remote_packet_is_superseded(owner):
+    owner.start(place := FakeTarget("a", packet(THERE, later_us=HOUR_US)))
     assert await place.wait_published(2) == [OLD, packet(HERE, later_us=HOUR_US + 1)]
 
 
-async def test_packet_is_signed_again_daily_with_monotonic_timestamps(world):
-    publisher = world.start()
+async def test_packet_is_signed_again_daily_with_monotonic_timestamps(owner):
+    publisher = owner.start()
     times = (0, HERE, 0), (23, HERE, 0), (25, HERE, 25 * HOUR_US), (9, THERE, 25 * HOUR_US + 1)
-    for hours, world.record, later_us in times:
-        world.now_us = NOW_US + hours * HOUR_US
-        assert publisher.current() == packet(world.record, later_us=later_us)
+    for hours, owner.record, later_us in times:
+        owner.now_us = NOW_US + hours * HOUR_US
+        assert publisher.current() == packet(owner.record, later_us=later_us)
 
 
-async def test_unaccepted_postdated_packet_is_replaced(world):
-    world.now_us = NOW_US + 720 * HOUR_US
+async def test_unaccepted_postdated_packet_is_replaced(owner):
+    owner.now_us = NOW_US + 720 * HOUR_US
     place = FakeTarget("a", fail=2)
-    publisher = world.start(place)
+    publisher = owner.start(place)
     await place.wait_published(1)
-    world.now_us = NOW_US
+    owner.now_us = NOW_US
     await publisher.wait_published()
     assert publisher.progress["a"].published == OLD
 

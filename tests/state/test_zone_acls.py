@@ -23,7 +23,7 @@ KEYED = "192.0.2.0/24#Transfer.Example"
 
 
 @pytest.fixture
-async def node(tmp_path):
+async def zone_node(tmp_path):
     async with quiet_node(tmp_path) as node:
         await create_zone(node)
         yield node
@@ -40,10 +40,10 @@ async def configure(node, **settings) -> dict:
     return (await node.send("PATCH", ZONE, {"settings": settings})).json
 
 
-async def test_keyed_entry_needs_address_and_key(node):
-    await add_tsig_key(node)
-    await add_tsig_key(node, "other")
-    await configure(node, update_acl=[KEYED, "2001:db8::/32#other", "198.51.100.7"])
+async def test_keyed_entry_needs_address_and_key(zone_node):
+    await add_tsig_key(zone_node)
+    await add_tsig_key(zone_node, "other")
+    await configure(zone_node, update_acl=[KEYED, "2001:db8::/32#other", "198.51.100.7"])
     for address, key, expected in (
         ("192.0.2.9", KEYRING, NOERROR),
         ("::ffff:192.0.2.9", KEYRING, NOERROR),
@@ -55,25 +55,25 @@ async def test_keyed_entry_needs_address_and_key(node):
         ("198.51.100.7", None, NOERROR),
         ("198.51.100.7", KEYRING, NOERROR),
     ):
-        assert await rcode_of_update(node, address, key) == expected, (address, key)
+        assert await rcode_of_update(zone_node, address, key) == expected, (address, key)
 
 
-async def test_keyed_entry_keeps_the_rules_of_its_key(node):
-    await add_tsig_key(node, only=["mail.example.com A"])
-    await configure(node, update_acl=[KEYED])
-    assert await rcode_of_update(node, "192.0.2.9", KEYRING) == REFUSED
+async def test_keyed_entry_keeps_the_rules_of_its_key(zone_node):
+    await add_tsig_key(zone_node, only=["mail.example.com A"])
+    await configure(zone_node, update_acl=[KEYED])
+    assert await rcode_of_update(zone_node, "192.0.2.9", KEYRING) == REFUSED
 
 
-async def test_invalid_entries_are_refused(node):
+async def test_invalid_entries_are_refused(zone_node):
     for entry in ("192.0.2.0/24#", "#key", "nonsense#key", "192.0.2.0/24#a..b"):
         with pytest.raises(ZoneError.RuleBroken, match="update_acl"):
-            await node.zones.configure("example.com", update_acl=[entry])
+            await zone_node.zones.configure("example.com", update_acl=[entry])
     with pytest.raises(ZoneError.RuleBroken, match="query_acl"):
-        await node.zones.configure("example.com", query_acl=[KEYED])
+        await zone_node.zones.configure("example.com", query_acl=[KEYED])
 
 
-async def test_missing_key_of_an_entry_is_reported(node):
-    assert (await configure(node, transfer_acl=[KEYED]))["missing_keys"] == ["transfer.example."]
+async def test_missing_key_of_an_entry_is_reported(zone_node):
+    assert (await configure(zone_node, transfer_acl=[KEYED]))["missing_keys"] == ["transfer.example."]
 
 
 async def test_keyed_entry_needs_all_members_upgraded(tmp_path, monkeypatch):
@@ -88,7 +88,7 @@ async def test_keyed_entry_needs_all_members_upgraded(tmp_path, monkeypatch):
         assert (await node.send("GET", "/v1/zones/example.net")).status == 404
 
 
-async def test_warnings(node):
+async def test_warnings(zone_node):
     empty = dict.fromkeys(("update_acl", "update_keys", "transfer_acl", "transfer_keys"), ())
     for settings, expected in (
         ({"update_acl": ["0.0.0.0/0"]}, ["open-updates"]),
@@ -103,13 +103,13 @@ async def test_warnings(node):
         ({"update_acl": ["10.0.0.0/8#K"], "update_keys": ["k"]}, ["address-or-key"]),
         ({"update_acl": ["10.0.0.0/8#k"], "update_keys": ["other"]}, []),
     ):
-        warnings = (await configure(node, **empty | settings))["warnings"]
-        findings = (await node.get_json(f"{ZONE}/check"))["findings"]
+        warnings = (await configure(zone_node, **empty | settings))["warnings"]
+        findings = (await zone_node.get_json(f"{ZONE}/check"))["findings"]
         assert [each["rule"] for each in warnings] == expected, settings
         assert [each["rule"] for each in findings] == expected, settings
 
 
-async def test_opening_a_zone_is_logged(node):
+async def test_opening_a_zone_is_logged(zone_node):
     with capture_logs() as logs:
-        await node.zones.configure("example.com", update_acl=["0.0.0.0/0"])
+        await zone_node.zones.configure("example.com", update_acl=["0.0.0.0/0"])
     assert "zone_accepts_unsigned_updates" in [entry["event"] for entry in logs]

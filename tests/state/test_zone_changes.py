@@ -15,7 +15,7 @@ from tests.support.state.zone_world import (
     STAGE,
     WWW,
     ZONE,
-    World,
+    ZoneMember,
     a,
     add,
     basics,
@@ -35,14 +35,14 @@ RECORDS = (a(WWW, "192.0.2.1", 30), a(WWW, "192.0.2.2", 30), txt(f"a.b.{ZONE}", 
 
 
 @pytest.fixture
-def world():
-    world = World()
-    world.create(ZONE, *RECORDS, settings=ZoneSettings(default_ttl_s=7))
-    return world
+def member():
+    member = ZoneMember()
+    member.create(ZONE, *RECORDS, settings=ZoneSettings(default_ttl_s=7))
+    return member
 
 
-def edit(world: World, *changes: c.RecordUpdate) -> ZoneResult:
-    return world.do(c.ZoneEdit(APEX, changes))
+def edit(member: ZoneMember, *changes: c.RecordUpdate) -> ZoneResult:
+    return member.do(c.ZoneEdit(APEX, changes))
 
 
 # --- RFC 2136 -------------------------------------------------------------------------------------
@@ -69,63 +69,63 @@ def edit(world: World, *changes: c.RecordUpdate) -> ZoneResult:
         (Prerequisite(K.NAME_IN_USE, n("example.org.")), NOTZONE),
     ],
 )
-def test_a_change_happens_only_if_its_prerequisites_hold(world, prerequisite, rcode):
-    before = world.records(ZONE)
+def test_a_change_happens_only_if_its_prerequisites_hold(member, prerequisite, rcode):
+    before = member.records(ZONE)
     both = (Prerequisite(K.NAME_IN_USE, n(ZONE)), prerequisite)
-    result = world.update(ZONE, add(txt("t.example.com.", "t")), strict=False, prerequisites=both)
+    result = member.update(ZONE, add(txt("t.example.com.", "t")), strict=False, prerequisites=both)
     assert result.rcode == rcode
     if rcode:
         assert (result.status, result.at) == (ZoneStatus.PREREQUISITE, 1)
-        assert world.records(ZONE) == before
-        assert not world.dns_changed
+        assert member.records(ZONE) == before
+        assert not member.dns_changed
     else:
         assert result.status is ZoneStatus.DONE
-        assert len(world.records(ZONE)) == len(before) + 1
+        assert len(member.records(ZONE)) == len(before) + 1
 
 
-def test_prerequisites_look_at_the_zone_before_the_changes(world):
+def test_prerequisites_look_at_the_zone_before_the_changes(member):
     absent = [Prerequisite(K.NAME_NOT_IN_USE, n(NEW))]
-    assert world.update(ZONE, add(a(NEW)), prerequisites=absent).serial == 2
-    assert world.update(ZONE, delete(NEW), prerequisites=absent).rcode == YXDOMAIN
+    assert member.update(ZONE, add(a(NEW)), prerequisites=absent).serial == 2
+    assert member.update(ZONE, delete(NEW), prerequisites=absent).rcode == YXDOMAIN
 
 
-def test_add_and_delete_follow_section_3_4_2(world):
+def test_add_and_delete_follow_section_3_4_2(member):
     def update(*changes: c.RecordUpdate) -> int:
-        return world.update(ZONE, *changes, strict=False).changed
+        return member.update(ZONE, *changes, strict=False).changed
 
     update(add(a(WWW, "192.0.2.3", ttl=77)))
-    assert world.node(WWW)[A] == (77, (ONE, TWO, THREE)), "the whole RRset takes the TTL"
+    assert member.node(WWW)[A] == (77, (ONE, TWO, THREE)), "the whole RRset takes the TTL"
     assert update(remove(a(WWW))) == 1
     assert update(add(txt(WWW, "t")), delete(WWW, A)) == 3
-    assert set(world.node(WWW)) == {TXT}
+    assert set(member.node(WWW)) == {TXT}
     update(delete(f"a.b.{ZONE}"), delete(WWW))
-    assert [world.node(gone) for gone in (WWW, f"a.b.{ZONE}", f"b.{ZONE}")] == [None] * 3
+    assert [member.node(gone) for gone in (WWW, f"a.b.{ZONE}", f"b.{ZONE}")] == [None] * 3
     update(add(named(WWW, NS, "Ns.Example.com.")))
     update(add(named(WWW, NS, "NS.example.com.")))
-    assert world.node(WWW)[NS].rdatas == (b"\x02NS" + APEX,), "the new spelling"
+    assert member.node(WWW)[NS].rdatas == (b"\x02NS" + APEX,), "the new spelling"
     assert update(remove(named(WWW, NS, "ns.EXAMPLE.com."))) == 1
 
 
-def test_what_rfc_2136_says_to_ignore_is_ignored(world):
+def test_what_rfc_2136_says_to_ignore_is_ignored(member):
     """§3.4.2.2 to §3.4.2.4: a CNAME never coexists with other data, and a zone keeps its SOA and NS."""
-    before = world.records(ZONE)
+    before = member.records(ZONE)
     of_authors = [("soa", delete(ZONE, SOA)), ("ns", delete(ZONE, NS)), ("ns", remove(basics(ZONE)[1]))]
     for rule, change in of_authors:
-        refused = world.update(ZONE, change)
+        refused = member.update(ZONE, change)
         assert (refused.status, refused.rule) == (ZoneStatus.REFUSED, rule), "an edit gets an error instead"
     ignored = [add(named(WWW, CNAME, NEW)), delete(ZONE), remove(soa(ZONE)), add(soa(ZONE, 1))]
     for change in (*ignored, add(soa(ZONE, 2**32 - 1)), *(change for _, change in of_authors)):
-        result = world.update(ZONE, change, strict=False)
+        result = member.update(ZONE, change, strict=False)
         assert (result.status, result.changed, result.serial) == (ZoneStatus.DONE, 0, 1), change
-    assert world.records(ZONE) == before
+    assert member.records(ZONE) == before
     for record, changed in ((named(NEW, CNAME, WWW), 1), (txt(NEW, "t"), 0), (named(NEW, CNAME, ZONE), 2)):
-        assert world.update(ZONE, add(record), strict=False).changed == changed
-    assert world.update(ZONE, add(soa(ZONE, 100)), strict=False).serial == 100
+        assert member.update(ZONE, add(record), strict=False).changed == changed
+    assert member.update(ZONE, add(soa(ZONE, 100)), strict=False).serial == 100
 
 
-def test_command_is_validated_by_its_net_effect(world):
-    assert world.update(ZONE, add(named(WWW, CNAME, ZONE)), delete(WWW, A)).status is ZoneStatus.DONE
-    assert world.update(ZONE, add(a(WWW)), delete(WWW, CNAME)).status is ZoneStatus.DONE
+def test_command_is_validated_by_its_net_effect(member):
+    assert member.update(ZONE, add(named(WWW, CNAME, ZONE)), delete(WWW, A)).status is ZoneStatus.DONE
+    assert member.update(ZONE, add(a(WWW)), delete(WWW, CNAME)).status is ZoneStatus.DONE
 
 
 # --- rules ----------------------------------------------------------------------------------------
@@ -160,25 +160,25 @@ BROKEN = [
 
 
 @pytest.mark.parametrize(("rule", "records"), BROKEN)
-def test_rule_violation_is_rejected_in_updates_and_imports(world, rule, records):
-    before = world.records(ZONE)
-    result = world.update(ZONE, add(txt(f"fine.{ZONE}", "t")), *map(add, records))
+def test_rule_violation_is_rejected_in_updates_and_imports(member, rule, records):
+    before = member.records(ZONE)
+    result = member.update(ZONE, add(txt(f"fine.{ZONE}", "t")), *map(add, records))
     assert (result.status, result.rule) == (ZoneStatus.REFUSED, rule)
     assert result.reason
     assert result.at >= 0
-    assert (world.records(ZONE), world.zone(ZONE).serial, bool(world.dns_changed)) == (before, 1, False)
+    assert (member.records(ZONE), member.zone(ZONE).serial, bool(member.dns_changed)) == (before, 1, False)
     if rule != "ttl" or records[0].ttl > TTL_MAX_S:
         everything = [*basics(ZONE), *RECORDS, *records]
         for chunks in ([everything], [[record] for record in everything]):
-            refused = next(each for each in World().stage(STAGE, ZONE, chunks) if each.status != "done")
+            refused = next(each for each in ZoneMember().stage(STAGE, ZONE, chunks) if each.status != "done")
             assert (refused.status, refused.rule) == (ZoneStatus.REFUSED, rule)
 
 
-def test_targets_that_only_look_like_addresses_are_names(world):
+def test_targets_that_only_look_like_addresses_are_names(member):
     """`.` is that of RFC 7505 and RFC 2782."""
     fine = [named(WWW, MX, host, before=MX_HEAD) for host in ("1.2.3.4.in-addr.arpa.", ".", "256.0.2.1.")]
     fine += [named(WWW, SRV, ".", before=SRV_HEAD), named(NEW, NS, f"192.0.2.{ZONE}")]
-    assert world.update(ZONE, *map(add, fine)).changed == 5
+    assert member.update(ZONE, *map(add, fine)).changed == 5
 
 
 # --- edits, using commands of feature level 2 -----------------------------------------------------
@@ -190,18 +190,18 @@ EDITS += [([delete(WWW, A), OPEN], 7), ([delete(WWW), OPEN], 7)]
 
 
 @pytest.mark.parametrize(("changes", "www"), EDITS)
-def test_edit_accepts_any_ttl_and_defaults_an_omitted_one(world, changes, www):
-    assert edit(world, *changes).status is ZoneStatus.DONE
-    edit(world, add(txt(WWW, "x", UNSPECIFIED_TTL)), add(a(NEW, ttl=UNSPECIFIED_TTL)))
-    assert (world.node(WWW)[A].ttl, world.node(WWW)[TXT].ttl, world.node(NEW)[A].ttl) == (www, 7, 7)
+def test_edit_accepts_any_ttl_and_defaults_an_omitted_one(member, changes, www):
+    assert edit(member, *changes).status is ZoneStatus.DONE
+    edit(member, add(txt(WWW, "x", UNSPECIFIED_TTL)), add(a(NEW, ttl=UNSPECIFIED_TTL)))
+    assert (member.node(WWW)[A].ttl, member.node(WWW)[TXT].ttl, member.node(NEW)[A].ttl) == (www, 7, 7)
 
 
-def test_invalid_edit_is_rejected_not_ignored(world):
+def test_invalid_edit_is_rejected_not_ignored(member):
     for seconds in (-2, TTL_MAX_S + 1):
-        refused = edit(world, add(a(NEW)), add(a(WWW, "192.0.2.3", seconds)))
+        refused = edit(member, add(a(NEW)), add(a(WWW, "192.0.2.3", seconds)))
         assert (refused.status, refused.at, refused.rule) == (ZoneStatus.REFUSED, 1, "ttl")
-    refused = edit(world, add(named(WWW, CNAME, NEW)))
-    assert (refused.status, refused.rule, world.zone(ZONE).serial) == (ZoneStatus.REFUSED, "cname-alone", 1)
+    refused = edit(member, add(named(WWW, CNAME, NEW)))
+    assert (refused.status, refused.rule, member.zone(ZONE).serial) == (ZoneStatus.REFUSED, "cname-alone", 1)
 
 
 def other_soa(serial: int = 1, seconds: int = 3_600) -> ZoneRecord:
@@ -209,50 +209,52 @@ def other_soa(serial: int = 1, seconds: int = 3_600) -> ZoneRecord:
     return record._replace(rdata=record.rdata[:-4] + (60).to_bytes(4, "big"))
 
 
-def test_a_changed_soa_is_one_change(world):
-    assert edit(world, add(other_soa(seconds=UNSPECIFIED_TTL))).changed == 1
-    assert world.node(ZONE)[SOA] == (3_600, (other_soa(serial=2).rdata,)), "it keeps its TTL"
-    assert [edit(world, add(other_soa(serial=9))).changed for _ in range(2)] == [1, 0]
-    assert world.zone(ZONE).serial == 9
-    assert edit(world, add(other_soa(serial=9, seconds=5))).changed == 1
-    assert edit(world, add(other_soa(serial=20, seconds=5)), add(a(NEW))).changed == 2
-    assert edit(world, add(a(NEW, "192.0.2.4"))).changed == 1
+def test_a_changed_soa_is_one_change(member):
+    assert edit(member, add(other_soa(seconds=UNSPECIFIED_TTL))).changed == 1
+    assert member.node(ZONE)[SOA] == (3_600, (other_soa(serial=2).rdata,)), "it keeps its TTL"
+    assert [edit(member, add(other_soa(serial=9))).changed for _ in range(2)] == [1, 0]
+    assert member.zone(ZONE).serial == 9
+    assert edit(member, add(other_soa(serial=9, seconds=5))).changed == 1
+    assert edit(member, add(other_soa(serial=20, seconds=5)), add(a(NEW))).changed == 2
+    assert edit(member, add(a(NEW, "192.0.2.4"))).changed == 1
 
 
-def test_soa_change_at_level_1(world):
+def test_soa_change_at_level_1(member):
     records = (other_soa(), other_soa(serial=9), a(NEW))
-    assert [world.update(ZONE, add(record)).changed for record in records] == [1, 0, 1]
-    assert world.update(ZONE, add(soa(ZONE, 50))).serial == 50, "to the given serial"
-    assert world.update(ZONE, add(soa(ZONE, 50, ttl=60))).serial == world.zone(ZONE).serial == 51, "or by one"
+    assert [member.update(ZONE, add(record)).changed for record in records] == [1, 0, 1]
+    assert member.update(ZONE, add(soa(ZONE, 50))).serial == 50, "to the given serial"
+    assert member.update(ZONE, add(soa(ZONE, 50, ttl=60))).serial == member.zone(ZONE).serial == 51, (
+        "or by one"
+    )
 
 
-def chunk(world: World, sequence: int, *records: ZoneRecord) -> ZoneResult:
-    return world.do(c.ZoneChunk(STAGE, APEX, sequence, records))
+def chunk(member: ZoneMember, sequence: int, *records: ZoneRecord) -> ZoneResult:
+    return member.do(c.ZoneChunk(STAGE, APEX, sequence, records))
 
 
-def test_mixed_ttls_in_an_rrset_become_the_lowest(world):
+def test_mixed_ttls_in_an_rrset_become_the_lowest(member):
     one, two, three, four = (a(WWW, f"192.0.2.{i}", seconds) for i, seconds in enumerate((300, 1, 300, 0), 1))
     for other_ttls in ((4,), ()):
-        first = chunk(world, 0, *basics(ZONE), one, two, txt(WWW, "x", 60))
+        first = chunk(member, 0, *basics(ZONE), one, two, txt(WWW, "x", 60))
         assert (first.status, first.changed, first.other_ttls) == (ZoneStatus.DONE, 6, other_ttls)
-    assert chunk(world, 1, a(NEW, ttl=9), three).other_ttls == (1,)
-    assert chunk(world, 2, four, a(WWW, "192.0.2.5", 0)).other_ttls == (0,)
-    assert world.do(c.ZoneActivate(STAGE, 3)).status is ZoneStatus.DONE
-    assert (world.node(WWW)[A].ttl, world.node(WWW)[TXT].ttl, world.node(NEW)[A].ttl) == (0, 60, 9)
-    assert len(world.records(ZONE)) == 9
+    assert chunk(member, 1, a(NEW, ttl=9), three).other_ttls == (1,)
+    assert chunk(member, 2, four, a(WWW, "192.0.2.5", 0)).other_ttls == (0,)
+    assert member.do(c.ZoneActivate(STAGE, 3)).status is ZoneStatus.DONE
+    assert (member.node(WWW)[A].ttl, member.node(WWW)[TXT].ttl, member.node(NEW)[A].ttl) == (0, 60, 9)
+    assert len(member.records(ZONE)) == 9
 
 
-def test_import_accepts_chunks_of_both_feature_levels(world):
+def test_import_accepts_chunks_of_both_feature_levels(member):
     one = a(WWW, "192.0.2.1", 61)
     other = a(WWW, "192.0.2.2", 60)
-    (refused,) = World().stage(STAGE, ZONE, [[*basics(ZONE), other, one]])
+    (refused,) = ZoneMember().stage(STAGE, ZONE, [[*basics(ZONE), other, one]])
     assert (refused.rule, refused.at) == ("rrset-ttl", 4)
-    (first,) = world.stage(STAGE, ZONE, [basics(ZONE)])
-    assert first.status is chunk(world, 1, one).status is ZoneStatus.DONE
-    refused = world.do(c.ZoneStage(STAGE, APEX, 2, (other,)))
+    (first,) = member.stage(STAGE, ZONE, [basics(ZONE)])
+    assert first.status is chunk(member, 1, one).status is ZoneStatus.DONE
+    refused = member.do(c.ZoneStage(STAGE, APEX, 2, (other,)))
     assert (refused.status, refused.rule) == (ZoneStatus.REFUSED, "rrset-ttl")
-    assert chunk(world, 2, other).other_ttls == (0,)
-    assert world.do(c.ZoneActivate(STAGE, 3)).changed == 5
+    assert chunk(member, 2, other).other_ttls == (0,)
+    assert member.do(c.ZoneActivate(STAGE, 3)).changed == 5
 
 
 # --- fallback commands at feature level 1 ---------------------------------------------------------
@@ -265,25 +267,25 @@ DELETIONS = st.builds(delete, OWNERS, st.just(TXT)) | st.sampled_from([WWW, NEW]
 
 @given(st.lists(ADDITIONS | DELETIONS, min_size=1, max_size=8))
 def test_fallback_is_equivalent_to_the_edit(steps):
-    newer = World()
-    older = World()
-    for world in (newer, older):
-        world.create(ZONE, txt(WWW, "a", 90), txt(WWW, "b", 90), settings=ZoneSettings(default_ttl_s=77))
+    newer = ZoneMember()
+    older = ZoneMember()
+    for member in (newer, older):
+        member.create(ZONE, txt(WWW, "a", 90), txt(WWW, "b", 90), settings=ZoneSettings(default_ttl_s=77))
     assert edit(newer, *steps) == older.edit_at_level_1(*steps)
     assert newer.records(ZONE) == older.records(ZONE)
 
 
-def test_no_fallback_for_a_ttl_that_level_1_cannot_express(world):
+def test_no_fallback_for_a_ttl_that_level_1_cannot_express(member):
     for seconds in (UNSPECIFIED_TTL, 0, 59, 604_801):  # the omitted TTL resolves to 30, that of `www`
-        assert world.edit_at_level_1(add(a(WWW, "192.0.2.3", seconds))) is None
-    assert world.edit_at_level_1(remove(a(WWW))).changed == 1
+        assert member.edit_at_level_1(add(a(WWW, "192.0.2.3", seconds))) is None
+    assert member.edit_at_level_1(remove(a(WWW))).changed == 1
 
 
 @given(st.lists(st.tuples(st.sampled_from([WWW, NEW]), st.sampled_from([1, 60, 300])), max_size=9))
 def test_fallback_chunk_is_staged_like_a_level_2_chunk(given):
     records = [*basics(ZONE), *(a(owner, f"192.0.2.{i}", ttl) for i, (owner, ttl) in enumerate(given))]
-    newer = World()
-    older = World()
+    newer = ZoneMember()
+    older = ZoneMember()
     assert chunk(newer, 0, *records).other_ttls == older.import_at_level_1(*records)
     newer.do(c.ZoneActivate(STAGE, 1))
     assert newer.records(ZONE) == older.records(ZONE)

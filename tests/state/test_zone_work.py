@@ -17,7 +17,7 @@ from tests.support.state.zone_world import (
     STAGE,
     WWW,
     ZONE,
-    World,
+    ZoneMember,
     a,
     add,
     basics,
@@ -37,35 +37,35 @@ def addresses(first: int, count: int) -> list[Any]:
 
 
 @pytest.fixture
-def world():
-    world = World()
-    world.create(ZONE)
-    return world
+def member():
+    member = ZoneMember()
+    member.create(ZONE)
+    return member
 
 
-def test_change_to_a_large_rrset_examines_few_records(world, monkeypatch):
+def test_change_to_a_large_rrset_examines_few_records(member, monkeypatch):
     counted = count_work(monkeypatch)
-    world.update(ZONE, *map(add, addresses(0, MANY)))
-    chunks = world.stage(STAGE, ZONE, [addresses(first, 1_000) for first in range(0, MANY, 1_000)])
+    member.update(ZONE, *map(add, addresses(0, MANY)))
+    chunks = member.stage(STAGE, ZONE, [addresses(first, 1_000) for first in range(0, MANY, 1_000)])
     for command, changed in (
         (c.ZoneUpdate(n(ZONE), (), tuple(map(add, addresses(MANY, CHANGES))), True), CHANGES),
         (c.ZoneUpdate(n(ZONE), (), tuple(map(remove, addresses(100, CHANGES))), True), CHANGES),
         (c.ZoneStage(STAGE, n(ZONE), len(chunks), tuple(addresses(MANY - 1, CHANGES))), MANY + CHANGES - 1),
     ):
         counted.clear()
-        assert world.do(command).changed == changed
+        assert member.do(command).changed == changed
         assert 0 < counted["records"] <= CHANGES * (math.log2(MANY + CHANGES) + 4)
     counted.clear()
     fewer = c.Prerequisite(c.PrerequisiteKind.RRSET_IS, n(WWW), A, (b"\x0a\x00\x00\x01",))
-    assert world.update(ZONE, prerequisites=[fewer]).status is c.ZoneStatus.PREREQUISITE
+    assert member.update(ZONE, prerequisites=[fewer]).status is c.ZoneStatus.PREREQUISITE
     assert counted["records"] == 1
 
 
-def test_many_dnames_and_deep_names_in_one_command_are_checked_once_each(world, monkeypatch):
+def test_many_dnames_and_deep_names_in_one_command_are_checked_once_each(member, monkeypatch):
     counted = count_work(monkeypatch)
     dnames = [named(f"d{number}.{ZONE}", DNAME, "target.example.") for number in range(300)]
     deep = [txt(f"t{number}." + "x." * 40 + ZONE, "x") for number in range(300)]
-    assert world.update(ZONE, *map(add, dnames + deep)).changed == 600
+    assert member.update(ZONE, *map(add, dnames + deep)).changed == 600
     assert counted["names"] < 600 * 8, "the 40 ancestors are checked once, not 300 times"
 
 
@@ -79,14 +79,14 @@ MAIL = st.builds(mail, st.integers(0, 30), st.booleans())
 
 @given(st.lists(MAIL, min_size=1, max_size=12), st.lists(MAIL), st.lists(st.tuples(st.booleans(), MAIL)))
 def test_rrset_order_and_letter_case(first, more, steps):
-    world = World()
+    member = ZoneMember()
     ttl = 60 if more else 300
     more = tuple(record._replace(ttl=60) for record in more)
     for sequence, records in enumerate(((*basics(ZONE), *first), more)):
-        world.do(c.ZoneChunk(STAGE, n(ZONE), sequence, records))
-    world.do(c.ZoneActivate(STAGE, 2))
+        member.do(c.ZoneChunk(STAGE, n(ZONE), sequence, records))
+    member.do(c.ZoneActivate(STAGE, 2))
     model = {record.rdata.lower(): record.rdata for record in reversed([*first, *more])}
-    assert world.node(WWW) == {MX: (ttl, tuple(model[key] for key in sorted(model)))}
+    assert member.node(WWW) == {MX: (ttl, tuple(model[key] for key in sorted(model)))}
     changes = []
     for adds, record in steps:
         model.pop(record.rdata.lower(), None)
@@ -94,30 +94,30 @@ def test_rrset_order_and_letter_case(first, more, steps):
             model[record.rdata.lower()] = record.rdata
             ttl = len(changes)
         changes.append(add(record._replace(ttl=ttl)) if adds else remove(record))
-    world.do(c.ZoneEdit(n(ZONE), tuple(changes)))
-    assert world.node(WWW) == ({MX: (ttl, tuple(model[key] for key in sorted(model)))} if model else None)
+    member.do(c.ZoneEdit(n(ZONE), tuple(changes)))
+    assert member.node(WWW) == ({MX: (ttl, tuple(model[key] for key in sorted(model)))} if model else None)
 
 
-def test_oversized_diff_is_rejected_on_admission(world):
-    zone_id = world.zone(ZONE).zone_id
+def test_oversized_diff_is_rejected_on_admission(member):
+    zone_id = member.zone(ZONE).zone_id
     many = tuple(addresses(0, ZONE_DIFF_COMMAND_RECORDS // 10)) * 10
     refresh = c.ZoneRefresh(n(ZONE), zone_id, 1, 0, removed=many[:-1], added=many[:1])
     for command in (refresh, c.ZoneSignedDiff(n(ZONE), zone_id, 1, many[:1], many[:-1])):
-        world.admit(command)
+        member.admit(command)
         with pytest.raises(CommandTooLarge, match="change fewer records at a time"):
-            world.admit(msgspec.structs.replace(command, added=many))
+            member.admit(msgspec.structs.replace(command, added=many))
 
 
-def test_oversized_edits_and_chunks_are_rejected_on_admission(world):
+def test_oversized_edits_and_chunks_are_rejected_on_admission(member):
     size = ZONE_RRSET_BYTES // 2
     owners = [f"n{number}.{ZONE}" for number in range(ZONE_REWRITTEN_BYTES // size + 2)]
     large = [ZoneRecord(n(owner), 65_280, 300, bytes(size)) for owner in owners]
     for sequence, record in enumerate(large):
-        assert world.do(c.ZoneEdit(n(ZONE), (add(record),))).changed == 1
-        world.do(c.ZoneChunk(STAGE, n(ZONE), sequence, (record,)))
+        assert member.do(c.ZoneEdit(n(ZONE), (add(record),))).changed == 1
+        member.do(c.ZoneChunk(STAGE, n(ZONE), sequence, (record,)))
     small = tuple(txt(owner, "more") for owner in owners)
-    world.admit(c.ZoneEdit(n(ZONE), tuple(map(add, small[:10]))))
-    world.admit(c.ZoneChunk(STAGE, n(ZONE), 99, small[:1]))
+    member.admit(c.ZoneEdit(n(ZONE), tuple(map(add, small[:10]))))
+    member.admit(c.ZoneChunk(STAGE, n(ZONE), 99, small[:1]))
     for command in (c.ZoneEdit(n(ZONE), tuple(map(add, small))), c.ZoneChunk(STAGE, n(ZONE), 99, small)):
         with pytest.raises(CommandTooLarge, match="change fewer names at a time"):
-            world.admit(command)
+            member.admit(command)

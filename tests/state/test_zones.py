@@ -21,7 +21,7 @@ from tests.support.state.zone_world import (
     STAGE,
     WWW,
     ZONE,
-    World,
+    ZoneMember,
     a,
     add,
     basics,
@@ -39,114 +39,114 @@ OTHER = "example.org."
 
 
 @pytest.fixture(params=["lmdb", "memory"])
-def world(request, tmp_path):
+def member(request, tmp_path):
     with opened(tmp_path) as store:
-        yield World(store if request.param == "lmdb" else None)
+        yield ZoneMember(store if request.param == "lmdb" else None)
 
 
-def collect(world: World, *names: int) -> int:
+def collect(member: ZoneMember, *names: int) -> int:
     """Collect all garbage, and return how many batches reported that more was left."""
-    return next(turn for turn in range(100) if not world.do(c.ZoneCollect(*names)).more)
+    return next(turn for turn in range(100) if not member.do(c.ZoneCollect(*names)).more)
 
 
-def test_a_zone_is_created_with_its_records_and_found_by_the_longest_apex(world):
-    created = world.create(ZONE, a(f"a.b.{ZONE}"), a(f"ab.{ZONE}"), serial=7)
+def test_a_zone_is_created_with_its_records_and_found_by_the_longest_apex(member):
+    created = member.create(ZONE, a(f"a.b.{ZONE}"), a(f"ab.{ZONE}"), serial=7)
     assert (created.status, created.serial, created.changed) == (ZoneStatus.DONE, 7, 5)
-    assert world.dns_changed
-    world.create(sub := f"sub.{ZONE}")
+    assert member.dns_changed
+    member.create(sub := f"sub.{ZONE}")
     for name, apex in {WWW: ZONE, ZONE: ZONE, f"a.b.{sub}": sub, f"x{sub}": ZONE}.items():
-        assert world.zones.find(n(name)).apex == n(apex)
-    assert [world.zones.find(n(name)) for name in (f"not{ZONE}", "com.", ".")] == [None] * 3
-    assert world.create(ZONE).status is ZoneStatus.EXISTS
-    assert (world.zone(ZONE).counters().records, world.zone(ZONE).serial) == (5, 7)
-    assert world.node(f"a.b.{ZONE}") == {A: (300, (bytes((192, 0, 2, 1)),))}
-    assert world.node(f"b.{ZONE}") == {}, "an empty non-terminal"
-    assert set(world.node(ZONE)) == {SOA, NS}
+        assert member.zones.find(n(name)).apex == n(apex)
+    assert [member.zones.find(n(name)) for name in (f"not{ZONE}", "com.", ".")] == [None] * 3
+    assert member.create(ZONE).status is ZoneStatus.EXISTS
+    assert (member.zone(ZONE).counters().records, member.zone(ZONE).serial) == (5, 7)
+    assert member.node(f"a.b.{ZONE}") == {A: (300, (bytes((192, 0, 2, 1)),))}
+    assert member.node(f"b.{ZONE}") == {}, "an empty non-terminal"
+    assert set(member.node(ZONE)) == {SOA, NS}
     for absent in (f"c.{ZONE}", f"x.a.b.{ZONE}", f"a.{ZONE}", OTHER, "com."):
-        assert world.node(absent) is None
+        assert member.node(absent) is None
 
 
-def test_deleting_a_zone_touches_no_other(world):
+def test_deleting_a_zone_touches_no_other(member):
     # The last zone has a label whose bytes end like the deleted zone's name in wire format.
     others = [f"not{ZONE}", f"sub.{ZONE}", "com.", f"{ZONE}au.", f"x{ZONE}", f"\\007{ZONE}"]
     for apex in [ZONE, *others]:
-        world.create(apex, txt("www." + apex, apex))
-    before = {apex: world.records(apex) for apex in others}
-    assert world.do(c.ZoneDelete(APEX)).status is ZoneStatus.DONE
-    assert world.dns_changed
-    collect(world)
-    assert world.zones.get(APEX) is None
-    assert world.zones.find(n(WWW)).apex == n("com.")
-    assert {apex: world.records(apex) for apex in others} == before
-    assert world.do(c.ZoneDelete(APEX)).status is ZoneStatus.NO_ZONE
-    assert world.create(ZONE).status is ZoneStatus.DONE
+        member.create(apex, txt("www." + apex, apex))
+    before = {apex: member.records(apex) for apex in others}
+    assert member.do(c.ZoneDelete(APEX)).status is ZoneStatus.DONE
+    assert member.dns_changed
+    collect(member)
+    assert member.zones.get(APEX) is None
+    assert member.zones.find(n(WWW)).apex == n("com.")
+    assert {apex: member.records(apex) for apex in others} == before
+    assert member.do(c.ZoneDelete(APEX)).status is ZoneStatus.NO_ZONE
+    assert member.create(ZONE).status is ZoneStatus.DONE
 
 
-def test_a_disabled_zone_is_not_found_but_can_be_configured(world):
-    world.create(ZONE)
+def test_a_disabled_zone_is_not_found_but_can_be_configured(member):
+    member.create(ZONE)
     off = ZoneSettings(enabled=False, transfer_acl=("192.0.2.0/24",), notify=("192.0.2.1:53",))
     for changes in (True, False):
-        assert world.do(c.ZoneConfigure(APEX, off)).status is ZoneStatus.DONE
-        assert bool(world.dns_changed) is changes
-    assert (world.zones.find(n(WWW)), world.zone(ZONE).settings) == (None, off)
-    assert world.do(c.ZoneConfigure(n("none."), off)).status is ZoneStatus.NO_ZONE
+        assert member.do(c.ZoneConfigure(APEX, off)).status is ZoneStatus.DONE
+        assert bool(member.dns_changed) is changes
+    assert (member.zones.find(n(WWW)), member.zone(ZONE).settings) == (None, off)
+    assert member.do(c.ZoneConfigure(n("none."), off)).status is ZoneStatus.NO_ZONE
 
 
-@pytest.mark.parametrize("world", ["lmdb"], indirect=True)
-def test_readers_see_one_snapshot_until_they_release_it(world):
-    world.create(ZONE, a(WWW))
-    before = world.zone(ZONE)
-    moment = world.moment()
+@pytest.mark.parametrize("member", ["lmdb"], indirect=True)
+def test_readers_see_one_snapshot_until_they_release_it(member):
+    member.create(ZONE, a(WWW))
+    before = member.zone(ZONE)
+    moment = member.moment()
     assert moment.has(APEX)
-    world.bring_in(ZONE, *basics(ZONE), a(NEW))
-    world.create(OTHER)
-    collect(world)
+    member.bring_in(ZONE, *basics(ZONE), a(NEW))
+    member.create(OTHER)
+    collect(member)
     assert (before.serial, set(before.node(n(WWW))), before.node(n(NEW))) == (1, {A}, None)
-    assert (world.zone(ZONE).serial, set(world.node(NEW)), world.node(WWW)) == (2, {A}, None)
+    assert (member.zone(ZONE).serial, set(member.node(NEW)), member.node(WWW)) == (2, {A}, None)
     for seen in ((1, False), (2, True)):
         assert (moment.get(APEX).serial, moment.has(n(OTHER))) == seen
         moment.release()
 
 
-def test_zone_edition_changes_only_with_the_zone(world):
-    world.create(ZONE)
+def test_zone_edition_changes_only_with_the_zone(member):
+    member.create(ZONE)
     for change in (
-        lambda: world.update(ZONE, add(a(WWW))),
-        lambda: world.update(ZONE, remove(a(WWW))),
-        lambda: world.do(c.ZoneConfigure(APEX, ZoneSettings(enabled=False))),
-        lambda: world.do(c.ZoneConfigure(APEX, ZoneSettings())),
-        lambda: world.bring_in(ZONE, *basics(ZONE)),
-        lambda: (world.do(c.ZoneDelete(APEX)), world.create(ZONE)),
+        lambda: member.update(ZONE, add(a(WWW))),
+        lambda: member.update(ZONE, remove(a(WWW))),
+        lambda: member.do(c.ZoneConfigure(APEX, ZoneSettings(enabled=False))),
+        lambda: member.do(c.ZoneConfigure(APEX, ZoneSettings())),
+        lambda: member.bring_in(ZONE, *basics(ZONE)),
+        lambda: (member.do(c.ZoneDelete(APEX)), member.create(ZONE)),
     ):
-        before = world.zone(ZONE).edition
+        before = member.zone(ZONE).edition
         change()
-        assert world.zone(ZONE).edition != before
-    before = world.zone(ZONE).edition
-    settings = world.zone(ZONE).settings
-    world.create(WWW)
-    world.update(WWW, add(a(WWW)))
-    assert world.zone(ZONE).edition == before
-    world.update(ZONE, add(a(NEW)))
-    assert world.zone(ZONE).settings is settings, "the index is not read again"
+        assert member.zone(ZONE).edition != before
+    before = member.zone(ZONE).edition
+    settings = member.zone(ZONE).settings
+    member.create(WWW)
+    member.update(WWW, add(a(WWW)))
+    assert member.zone(ZONE).edition == before
+    member.update(ZONE, add(a(NEW)))
+    assert member.zone(ZONE).settings is settings, "the index is not read again"
 
 
-def test_invalid_names_are_rejected(world):
+def test_invalid_names_are_rejected(member):
     for apex in (b"", b"\x03com", b"\x40" + b"a" * 64 + b"\0", b"\x03COM\0", b"\xc0\x0c"):
-        result = world.do(c.ZoneCreate(apex, ZoneSettings(), ()))
+        result = member.do(c.ZoneCreate(apex, ZoneSettings(), ()))
         assert (result.status, result.rule) == (ZoneStatus.REFUSED, "name")
-    world.create(ZONE)
+    member.create(ZONE)
     for owner in (n(WWW) + b"x", b"\x03WWW" + APEX, b"\x3fw"):
         record = ZoneRecord(owner, A, 300, bytes(4))
-        assert world.update(ZONE, add(record)).status is ZoneStatus.REFUSED
-        assert world.stage(STAGE, ZONE, [[record]])[0].rule in ("name", "out-of-zone")
+        assert member.update(ZONE, add(record)).status is ZoneStatus.REFUSED
+        assert member.stage(STAGE, ZONE, [[record]])[0].rule in ("name", "out-of-zone")
 
 
 # --- imports --------------------------------------------------------------------------------------
 
 
-def test_import_is_atomic_and_counts_each_chunk_once(world):
-    world.create(ZONE, a(WWW), serial=10)
-    before = world.records(ZONE)
+def test_import_is_atomic_and_counts_each_chunk_once(member):
+    member.create(ZONE, a(WWW), serial=10)
+    before = member.records(ZONE)
     first = tuple(basics(ZONE, 5))
     second = tuple(a(f"h{i}.{ZONE}") for i in range(50))
     done = ZoneStatus.DONE
@@ -159,81 +159,81 @@ def test_import_is_atomic_and_counts_each_chunk_once(world):
         (c.ZoneActivate(STAGE, 2), no_stage, 0),
         (c.ZoneStage(STAGE, APEX, 1, second), done, 53),
     ):
-        result = world.do(command)
-        assert (result.status, result.changed, world.records(ZONE)) == (status, staged, before)
-        assert not world.dns_changed
-    result = world.do(c.ZoneActivate(STAGE, 2))
+        result = member.do(command)
+        assert (result.status, result.changed, member.records(ZONE)) == (status, staged, before)
+        assert not member.dns_changed
+    result = member.do(c.ZoneActivate(STAGE, 2))
     assert (result.status, result.serial, result.changed) == (done, 11, 53)
-    assert world.dns_changed
-    assert (len(world.records(ZONE)), world.zone(ZONE).serial) == (52, 11)
-    assert world.do(c.ZoneActivate(STAGE, 2)).status is no_stage
+    assert member.dns_changed
+    assert (len(member.records(ZONE)), member.zone(ZONE).serial) == (52, 11)
+    assert member.do(c.ZoneActivate(STAGE, 2)).status is no_stage
 
 
-def test_import_uses_its_serial_if_newer_rfc1982_3_2(world):
+def test_import_uses_its_serial_if_newer_rfc1982_3_2(member):
     newer = [(5, 9, 9), (2**32 - 1, 1, 1), (1, 2**31, 2**31)]
     for has, offered, gets in (*newer, (9, 5, 10), (5, 5, 6), (1, 2**31 + 1, 2)):
-        world.create(ZONE, serial=has)
-        assert world.bring_in(ZONE, *basics(ZONE, offered)).serial == world.zone(ZONE).serial == gets
-        world.do(c.ZoneDelete(APEX))
+        member.create(ZONE, serial=has)
+        assert member.bring_in(ZONE, *basics(ZONE, offered)).serial == member.zone(ZONE).serial == gets
+        member.do(c.ZoneDelete(APEX))
 
 
-def test_failed_import_changes_nothing(world):
-    world.create(ZONE)
-    before = world.records(ZONE)
-    refused = world.bring_in(ZONE, a(WWW))
+def test_failed_import_changes_nothing(member):
+    member.create(ZONE)
+    before = member.records(ZONE)
+    refused = member.bring_in(ZONE, a(WWW))
     assert (refused.status, refused.rule) == (ZoneStatus.REFUSED, "soa")
-    world.stage(STAGE, ZONE, [basics(ZONE)])
-    assert world.do(c.ZoneActivate(STAGE, 1, replace=False)).status is ZoneStatus.EXISTS
-    assert (world.records(ZONE), world.zone(ZONE).serial) == (before, 1)
+    member.stage(STAGE, ZONE, [basics(ZONE)])
+    assert member.do(c.ZoneActivate(STAGE, 1, replace=False)).status is ZoneStatus.EXISTS
+    assert (member.records(ZONE), member.zone(ZONE).serial) == (before, 1)
 
 
-async def test_garbage_and_abandoned_imports_are_collected_in_batches(world):
-    assert not await world.tidy_up()
-    assert world.index == 0, "nothing is proposed if there is no garbage"
-    world.create(ZONE, *(a(f"h{i}.{ZONE}") for i in range(30)))
-    world.stage(STAGE, OTHER, [basics(OTHER)])
-    world.stage(b"2" * 16, "example.net.", [basics("example.net.")])
-    assert world.do(c.ZoneAbandon(b"2" * 16)).status is ZoneStatus.DONE
-    world.do(c.ZoneDelete(APEX))
-    assert world.zones.has_garbage(0)
-    assert collect(world, 10) == 3
-    assert len(rows(world.store)["rrsets"]) == 2, "the names of the import in progress remain"
-    world.create(ZONE)
-    world.do(c.ZoneDelete(APEX))
-    assert not await world.tidy_up(), "all of it fits into one batch"
-    assert (world.zones.has_garbage(0), world.zones.has_garbage(world.time_ms + 1)) == (False, True)
-    index = world.index
-    world.time_ms += ZONE_STAGE_MS + 1
-    await world.tidy_up()
-    assert (world.index, world.zones.imports(n(OTHER))) == (index + 1, [])
+async def test_garbage_and_abandoned_imports_are_collected_in_batches(member):
+    assert not await member.tidy_up()
+    assert member.index == 0, "nothing is proposed if there is no garbage"
+    member.create(ZONE, *(a(f"h{i}.{ZONE}") for i in range(30)))
+    member.stage(STAGE, OTHER, [basics(OTHER)])
+    member.stage(b"2" * 16, "example.net.", [basics("example.net.")])
+    assert member.do(c.ZoneAbandon(b"2" * 16)).status is ZoneStatus.DONE
+    member.do(c.ZoneDelete(APEX))
+    assert member.zones.has_garbage(0)
+    assert collect(member, 10) == 3
+    assert len(rows(member.store)["rrsets"]) == 2, "the names of the import in progress remain"
+    member.create(ZONE)
+    member.do(c.ZoneDelete(APEX))
+    assert not await member.tidy_up(), "all of it fits into one batch"
+    assert (member.zones.has_garbage(0), member.zones.has_garbage(member.time_ms + 1)) == (False, True)
+    index = member.index
+    member.time_ms += ZONE_STAGE_MS + 1
+    await member.tidy_up()
+    assert (member.index, member.zones.imports(n(OTHER))) == (index + 1, [])
     for table in ("rrsets", "zones", "zone_changes"):
-        assert all(key.startswith(b"v") for key in rows(world.store)[table])
-    assert world.do(c.ZoneActivate(STAGE, 1)).status is ZoneStatus.NO_STAGE
+        assert all(key.startswith(b"v") for key in rows(member.store)[table])
+    assert member.do(c.ZoneActivate(STAGE, 1)).status is ZoneStatus.NO_STAGE
 
 
 # --- serials and diffs ----------------------------------------------------------------------------
 
 
-def test_serial_advances_only_on_changes_per_rfc_1982(world):
-    world.create(ZONE, serial=2**32 - 1)
-    assert world.update(ZONE, add(a(WWW))).serial == 1
+def test_serial_advances_only_on_changes_per_rfc_1982(member):
+    member.create(ZONE, serial=2**32 - 1)
+    assert member.update(ZONE, add(a(WWW))).serial == 1
     for nothing in ([add(a(WWW))], [remove(a(NEW))], [add(a(WWW)), remove(a(WWW)), add(a(WWW))]):
-        again = world.update(ZONE, *nothing)
-        assert (again.serial, again.changed, bool(world.dns_changed)) == (1, 0, False)
-    gone = world.update(ZONE, remove(a(WWW)))
-    assert (gone.serial, gone.changed, world.node(ZONE)[SOA].rdatas) == (2, 1, (soa(ZONE, 2).rdata,))
+        again = member.update(ZONE, *nothing)
+        assert (again.serial, again.changed, bool(member.dns_changed)) == (1, 0, False)
+    gone = member.update(ZONE, remove(a(WWW)))
+    assert (gone.serial, gone.changed, member.node(ZONE)[SOA].rdatas) == (2, 1, (soa(ZONE, 2).rdata,))
 
 
-def test_diffs_lead_from_any_retained_serial_to_the_current(world):
+def test_diffs_lead_from_any_retained_serial_to_the_current(member):
     old = a(WWW, "192.0.2.1")
     new = a(WWW, "192.0.2.2")
-    world.create(ZONE, old)
-    world.bring_in(ZONE, *basics(ZONE), new)
-    (step,) = world.zone(ZONE).differences(1)
+    member.create(ZONE, old)
+    member.bring_in(ZONE, *basics(ZONE), new)
+    (step,) = member.zone(ZONE).differences(1)
     assert (list(step.removed), list(step.added)) == ([soa(ZONE, 1), old], [soa(ZONE, 2), new])
     texts = [txt(NEW, str(i % 2), 60 + i) for i in range(ZONE_CHANGES + 1)]
-    world.apply(*(c.ZoneUpdate(APEX, (), (add(text),)) for text in texts))
-    zone = world.zone(ZONE)
+    member.apply(*(c.ZoneUpdate(APEX, (), (add(text),)) for text in texts))
+    zone = member.zone(ZONE)
     last = ZONE_CHANGES + 3
     steps = list(zone.differences(3))
     assert [(step.from_serial, step.to_serial) for step in steps] == [(i, i + 1) for i in range(3, last)]
@@ -245,20 +245,20 @@ def test_diffs_lead_from_any_retained_serial_to_the_current(world):
 # --- lists of zones -------------------------------------------------------------------------------
 
 
-def test_zones_are_listed_in_order_and_below_a_name(world):
+def test_zones_are_listed_in_order_and_below_a_name(member):
     apexes = ["com.", "example.", "a.example.", "x.a.example.", "z.example.", "example2.", "an.example2."]
     for apex in sorted(apexes):
-        world.create(apex)
+        member.create(apex)
     names = [n(apex) for apex in apexes]
-    assert [each.apex for each in world.zones.summaries()] == names
-    assert [each.apex for each in world.zones.summaries(names[1], 2)] == names[2:4]
-    assert [world.zones.below(name) for name in names[1:4]] == [names[2:5], names[3:4], []]
-    assert len(world.zones.below(n("."))) == 7
+    assert [each.apex for each in member.zones.summaries()] == names
+    assert [each.apex for each in member.zones.summaries(names[1], 2)] == names[2:4]
+    assert [member.zones.below(name) for name in names[1:4]] == [names[2:5], names[3:4], []]
+    assert len(member.zones.below(n("."))) == 7
 
 
-def test_incremental_index_equals_a_rebuilt_index(world):
+def test_incremental_index_equals_a_rebuilt_index(member):
     rng = random.Random(seeded(5))
-    follows = World(world.store).zones
+    follows = ZoneMember(member.store).zones
     apexes = [f"z{i}.example." for i in range(6)]
 
     def seen(zones) -> object:
@@ -267,45 +267,45 @@ def test_incremental_index_equals_a_rebuilt_index(world):
 
     for step in range(60):
         apex = rng.choice(apexes)
-        if world.zones.get(n(apex)) is None:
-            world.create(apex)
+        if member.zones.get(n(apex)) is None:
+            member.create(apex)
         elif rng.random() < 0.5:
-            world.do(c.ZoneDelete(n(apex)))
+            member.do(c.ZoneDelete(n(apex)))
         else:
-            world.do(c.ZoneConfigure(n(apex), ZoneSettings(enabled=rng.random() < 0.5, default_ttl_s=step)))
-        assert rng.random() >= 0.4 or seen(follows) == seen(World(world.store).zones)
+            member.do(c.ZoneConfigure(n(apex), ZoneSettings(enabled=rng.random() < 0.5, default_ttl_s=step)))
+        assert rng.random() >= 0.4 or seen(follows) == seen(ZoneMember(member.store).zones)
     settings = [ZoneSettings(default_ttl_s=i) for i in range(ZONE_CHANGES)]
-    world.apply(*[c.ZoneConfigure(n(apex), each) for each in settings for apex in apexes])
-    assert seen(follows) == seen(World(world.store).zones)
+    member.apply(*[c.ZoneConfigure(n(apex), each) for each in settings for apex in apexes])
+    assert seen(follows) == seen(ZoneMember(member.store).zones)
 
 
-def kept(read: Callable[[], Sequence[object]], world: World, command: object) -> int:
+def kept(read: Callable[[], Sequence[object]], member: ZoneMember, command: object) -> int:
     """Return how many entries of a list are still the same objects after a command."""
     before = {id(each): each for each in read()}
-    world.do(command)
+    member.do(command)
     return sum(id(each) in before for each in read())
 
 
-def test_change_rebuilds_one_entry_of_the_notify_list(world):
+def test_change_rebuilds_one_entry_of_the_notify_list(member):
     for number in range(9):
-        world.create(f"z{number}.", settings=ZoneSettings(notify=("192.0.2.7",)))
-    read = world.zones.notifying_zones
-    assert kept(read, world, c.ZoneUpdate(n("z0."), (), (add(a("www.z0.")),))) == 8
-    assert kept(read, world, c.ZoneDelete(n("z0."))) == 8
-    assert kept(read, world, c.ZoneConfigure(n("z1."), ZoneSettings(notify=("192.0.2.8",)))) == 7
-    assert read() == World(world.store).zones.notifying_zones()
+        member.create(f"z{number}.", settings=ZoneSettings(notify=("192.0.2.7",)))
+    read = member.zones.notifying_zones
+    assert kept(read, member, c.ZoneUpdate(n("z0."), (), (add(a("www.z0.")),))) == 8
+    assert kept(read, member, c.ZoneDelete(n("z0."))) == 8
+    assert kept(read, member, c.ZoneConfigure(n("z1."), ZoneSettings(notify=("192.0.2.8",)))) == 7
+    assert read() == ZoneMember(member.store).zones.notifying_zones()
     assert {(each.targets, each.serial) for each in read()} == {(("192.0.2.7",), 1), (("192.0.2.8",), 1)}
 
 
-def test_change_rebuilds_one_entry_of_the_secondary_list(world):
+def test_change_rebuilds_one_entry_of_the_secondary_list(member):
     for apex in (f"z{number}." for number in range(9)):
-        world.stage(STAGE, apex, [basics(apex)])
-        world.do(c.ZoneSetPrimaries(n(apex), ("192.0.2.1",), c.StagedZone(c.StagedContent(STAGE, 1)), False))
-    read = world.zones.secondary_zones
-    assert kept(read, world, c.ZoneSecondaryStatus(n("z0."), world.zone("z0.").zone_id, notified=True)) == 8
-    assert kept(read, world, c.ZoneSetPrimaries(n("z1."), ("192.0.2.2",), None, False)) == 8
-    assert kept(read, world, c.ZoneDelete(n("z2."))) == 8
-    assert read() == World(world.store).zones.secondary_zones()
+        member.stage(STAGE, apex, [basics(apex)])
+        member.do(c.ZoneSetPrimaries(n(apex), ("192.0.2.1",), c.StagedZone(c.StagedContent(STAGE, 1)), False))
+    read = member.zones.secondary_zones
+    assert kept(read, member, c.ZoneSecondaryStatus(n("z0."), member.zone("z0.").zone_id, notified=True)) == 8
+    assert kept(read, member, c.ZoneSetPrimaries(n("z1."), ("192.0.2.2",), None, False)) == 8
+    assert kept(read, member, c.ZoneDelete(n("z2."))) == 8
+    assert read() == ZoneMember(member.store).zones.secondary_zones()
     assert [each.state.notify_count for each in read()] == [1, 1] + [0] * 6
 
 
@@ -343,8 +343,8 @@ def digest(store: Store) -> object:
 def test_members_agree_and_every_zone_keeps_the_rules(tmp_path_factory, commands):
     """After any commands, both stores are identical, counters are accurate, and diffs link the versions."""
     with opened(tmp_path_factory.mktemp("zones")) as store:
-        one = World(store)
-        other = World()
+        one = ZoneMember(store)
+        other = ZoneMember()
         before = None
         assert one.create(ZONE) == other.create(ZONE)
         for command in (c.ZoneCollect(), *commands):
@@ -357,10 +357,10 @@ def canonical(name: bytes) -> dns.name.Name:
     return dns.name.from_wire(name, 0)[0]
 
 
-def checked(world: World, before: tuple | None) -> tuple:
+def checked(member: ZoneMember, before: tuple | None) -> tuple:
     """Check the zone, and return its ID, serial and records to pass as `before` next time."""
-    zone = world.zone(ZONE)
-    records = world.records(ZONE)
+    zone = member.zone(ZONE)
+    records = member.records(ZONE)
     nodes = dict(zone.walk())
     assert [owner for owner, _ in zone.walk()] == sorted({APEX, *nodes}, key=canonical)
     (soa_data,) = nodes[APEX][SOA].rdatas
@@ -384,11 +384,11 @@ def checked(world: World, before: tuple | None) -> tuple:
 @example([bytes(63), bytes(63), bytes(63), bytes(61)]).via("the longest name of the worst octets")
 def test_name_keys_keep_canonical_order_fit_and_round_trip(labels):
     labels = [b"\0", *map(bytes.lower, labels)]
-    world = World()
+    member = ZoneMember()
     counted = [bytes((len(label),)) + label for label in labels]
     names = [b"".join(counted[at:]) + b"\0" for at in range(len(labels))]
     names = [b"\0", *(name for name in reversed(names) if len(name) <= 255)]
     records = [named(".", NS, WWW), *(a(WWW)._replace(owner=name) for name in reversed(names))]
-    world.bring_in(".", soa(ZONE)._replace(owner=b"\0"), *records)
-    assert [owner for owner, _ in world.zone(".").walk()] == names
-    assert max(map(len, rows(world.store)["rrsets"])) <= LMDB_KEY_BYTES
+    member.bring_in(".", soa(ZONE)._replace(owner=b"\0"), *records)
+    assert [owner for owner, _ in member.zone(".").walk()] == names
+    assert max(map(len, rows(member.store)["rrsets"])) <= LMDB_KEY_BYTES

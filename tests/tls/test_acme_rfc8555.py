@@ -44,7 +44,7 @@ def cluster(monkeypatch):
 
 
 @pytest.fixture
-async def node(cluster, tmp_path):
+async def stale_node(cluster, tmp_path):
     """Yield a follower-like node that orders nothing and is stale until it runs a read barrier."""
 
     async def catch_up(consistency="consistent") -> None:
@@ -76,27 +76,27 @@ async def loaded(node):
 
 
 @needs_pebble
-async def test_the_leader_orders_and_another_node_answers(cluster, node, tmp_path):
+async def test_the_leader_orders_and_another_node_answers(cluster, stale_node, tmp_path):
     cluster.put(CERTIFICATE, cluster.seal(CERTIFICATE, b"not a certificate"))
     # A temporary certificate.
-    assert ((await loaded(node)).names, node.certificates.loads) == (("own.example",), 1)
-    node.barriers = 0
-    with running_pebble(tmp_path, node.http.address[1]) as pebble:
+    assert ((await loaded(stale_node)).names, stale_node.certificates.loads) == (("own.example",), 1)
+    stale_node.barriers = 0
+    with running_pebble(tmp_path, stale_node.http.address[1]) as pebble:
         first = acme_task(cluster, pebble, letsencrypt_contact="ops@example.com")
         await first.run(now_ms(), 0)
         assert first.failures == 0, pebble.log
         assert cluster.under(CHALLENGE) == {}  # The challenges were cleaned up.
-        assert node.barriers >= 1  # The node had to catch up to find the challenge.
+        assert stale_node.barriers >= 1  # The node had to catch up to find the challenge.
         assert b"PRIVATE KEY" not in b"".join(cluster.under("").values())
-        bundle = await loaded(node)
+        bundle = await loaded(stale_node)
         assert bundle.names == ("localhost",)
         assert "Pebble" in bundle.chain[0].issuer.rfc4514_string()
 
         second = acme_task(cluster, pebble)  # The next leader reuses the account for the renewal.
         await second.run(now_ms(), 0)
-        assert await loaded(node) is bundle
+        assert await loaded(stale_node) is bundle
         await second.run(int((0.3 * bundle.not_before_s + 0.7 * bundle.not_after_s) * 1_000), 0)
-        assert (second.failures, (await loaded(node)).chain != bundle.chain) == (0, True), pebble.log
+        assert (second.failures, (await loaded(stale_node)).chain != bundle.chain) == (0, True), pebble.log
         assert len(cluster.under(ACCOUNT)) == pebble.log.count("There are now 1 accounts in memory") == 1
 
         # The name points to a node of another cluster, so validation fails.
@@ -110,21 +110,23 @@ async def test_the_leader_orders_and_another_node_answers(cluster, node, tmp_pat
             assert other_cluster.under(CERTIFICATE) == other_cluster.under(CHALLENGE) == {}
 
 
-async def test_unknown_challenge_gets_404(cluster, node):
+async def test_unknown_challenge_gets_404(cluster, stale_node):
     async def get(token: str) -> tuple[int, bytes]:
-        async with aiohttp.request("GET", f"{url_of(node)}/.well-known/acme-challenge/{token}") as response:
+        async with aiohttp.request(
+            "GET", f"{url_of(stale_node)}/.well-known/acme-challenge/{token}"
+        ) as response:
             return response.status, await response.read()
 
     for token in ("t" * 43, "", "short", "%2e%2e%2f" * 10, "x" * 129):
         assert (await get(token))[0] == 404
-        assert node.barriers == 1  # A malformed token causes no read barrier.
+        assert stale_node.barriers == 1  # A malformed token causes no read barrier.
     cluster.put(CHALLENGE + "t" * 43, b"answer")
     assert await get("t" * 43) == (200, b"answer")
 
 
 @needs_pebble
-async def test_tls_alpn_with_an_external_account(cluster, node, names, tmp_path, capsys):
-    port = node.http.https_address[1]
+async def test_tls_alpn_with_an_external_account(cluster, stale_node, names, tmp_path, capsys):
+    port = stale_node.http.https_address[1]
     good = [*LOCAL_NAMES, "127.0.0.1"]
     with running_pebble(tmp_path, dns_port=names, tls_port=port, accounts={"kid-1": ACCOUNT_KEY}) as pebble:
         settings = {"acme_challenge": "tls-alpn-01"}
@@ -140,11 +142,11 @@ async def test_tls_alpn_with_an_external_account(cluster, node, names, tmp_path,
 
         cluster.is_behind = True  # As on a newly elected leader.
         await acme_task(cluster, pebble, *good, **settings).run(now_ms(), 0)
-        assert set((await loaded(node)).names) == set(good), capsys.readouterr().out
+        assert set((await loaded(stale_node)).names) == set(good), capsys.readouterr().out
 
 
 @needs_pebble
-async def test_tls_alpn_validations_are_batched(cluster, node, names, tmp_path, monkeypatch):
+async def test_tls_alpn_validations_are_batched(cluster, stale_node, names, tmp_path, monkeypatch):
     """The CA's handshakes count against the listener's per-client limit."""
     monkeypatch.setattr("aspen.limits.ACME_ALPN_NAMES", 1)
     post = requests.Session.request
@@ -160,26 +162,28 @@ async def test_tls_alpn_validations_are_batched(cluster, node, names, tmp_path, 
         return response
 
     monkeypatch.setattr(requests.Session, "request", record_request)
-    with running_pebble(tmp_path, dns_port=names, tls_port=node.http.https_address[1]) as pebble:
+    with running_pebble(tmp_path, dns_port=names, tls_port=stale_node.http.https_address[1]) as pebble:
         await acme_task(cluster, pebble, *LOCAL_NAMES[:3], acme_challenge="tls-alpn-01").run(now_ms(), 0)
     assert challenges == [0, 1, 2]  # The number of names validated before each challenge.
 
 
-async def test_challenge_certificate_is_served_only_for_acme_tls(cluster, node, monkeypatch):
+async def test_challenge_certificate_is_served_only_for_acme_tls(cluster, stale_node, monkeypatch):
     async def handshake(name: str, *alpn: str) -> tuple[str | None, bool]:
         """Return the negotiated protocol, and whether the node served its regular certificate."""
         context = client_context(*alpn)
-        _, writer = await asyncio.open_connection(*node.http.https_address, ssl=context, server_hostname=name)
+        _, writer = await asyncio.open_connection(
+            *stale_node.http.https_address, ssl=context, server_hostname=name
+        )
         session = writer.get_extra_info("ssl_object")
         writer.close()
-        own = ssl.PEM_cert_to_DER_cert(node.certificates.bundle.chain_pem.decode())
+        own = ssl.PEM_cert_to_DER_cert(stale_node.certificates.bundle.chain_pem.decode())
         return session.selected_alpn_protocol(), session.getpeercert(binary_form=True) == own
 
     monkeypatch.setattr("aspen.limits.TLS_HANDSHAKE_MS", 600_000)
     cluster.put(CHALLENGE + "alpn/a.example", b"a.example token.thumbprint")
     assert await handshake("a.example", "http/1.1") == ("http/1.1", True)
     assert await handshake("a.example") == (None, True)
-    assert node.barriers == 0
+    assert stale_node.barriers == 0
     assert await handshake("a.example", ALPN) == (ALPN, False)
     with pytest.raises(OSError):  # noqa: PT011  # asyncio loses the alert
         await handshake("b.example", ALPN)
@@ -192,7 +196,7 @@ async def test_challenge_certificate_is_served_only_for_acme_tls(cluster, node, 
     hello = outgoing.read()
     whole = hello[:3], hello[3:60], hello[60:]
     for fragments, is_truncated in ((whole, False), ([b"GET / "], False), ([hello[:60]], True)):
-        reader, writer = await asyncio.open_connection(*node.http.https_address)
+        reader, writer = await asyncio.open_connection(*stale_node.http.https_address)
         for fragment in fragments:
             writer.write(fragment)
             await handshake("a.example")  # This gives the node time to read the fragment.

@@ -52,7 +52,7 @@ CONFIG = CheckConfig(
 class Voter:
     """One run of a member, from its start to its crash."""
 
-    def __init__(self, world: "World", node_id: int) -> None:
+    def __init__(self, world: "CheckSimulation", node_id: int) -> None:
         self.world = world
         self.member = member = world.cluster[node_id]
         self.store = CheckStore(LmdbSettings(member.replica), member.kv)
@@ -109,7 +109,7 @@ class Voter:
                 await step()
 
 
-class World:
+class CheckSimulation:
     def __init__(self, seed: int, size: int) -> None:
         self.rng = random.Random(seed)
         self.node_ids = tuple(range(1, size + 1))
@@ -261,7 +261,7 @@ def expected_addresses(states: dict[str, str]) -> set[str]:
 
 async def simulate(seed: int, size: int, duration_ms: int) -> Counter[str]:
     """Run one simulation, and return how often each fault and event occurred. Raises `AssertionError`."""
-    world = World(seed, size)
+    world = CheckSimulation(seed, size)
     await world.start()
     try:
         with patch("aspen.checks.leader.Pace", lambda: Pace(clock=lambda: 0.0)):  # Pacing uses real time.

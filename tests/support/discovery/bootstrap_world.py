@@ -36,7 +36,7 @@ class Machine:
     process: BootstrapCore | None = None
 
 
-class World:
+class BootstrapSimulation:
     def __init__(
         self,
         seed,

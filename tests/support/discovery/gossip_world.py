@@ -53,7 +53,7 @@ def endpoint_id_of(number: int) -> bytes:
 
 
 class SimNode:
-    def __init__(self, world, number: int, version) -> None:
+    def __init__(self, sim, number: int, version) -> None:
         self.version = version
         self.number = number
         self.endpoint_id = endpoint_id_of(number)
@@ -61,7 +61,7 @@ class SimNode:
         self.address_book = {}
         self.sent = Counter()
         self.alive = True
-        self.since_ms = world.now_ms
+        self.since_ms = sim.now_ms
         ports = version.gossip.GossipPorts(
             own_id=self.endpoint_id,
             topics=lambda: [TOPIC],
@@ -72,7 +72,7 @@ class SimNode:
             contacts=self._contacts,
             **{"member_key" if version is CURRENT else "bound_to": endpoint_id_of},
         )
-        self.core = version.gossip.GossipCore(ports, Random(world.rng.random()))
+        self.core = version.gossip.GossipCore(ports, Random(sim.rng.random()))
 
     def on_unreachable(self, peer: bytes) -> None:
         if self.version is CURRENT:
@@ -99,7 +99,7 @@ class SimNode:
                     self.address_book[event.peer.endpoint_id] = event.peer.addresses
 
 
-class World:
+class GossipSimulation:
     def __init__(self, seed: int, loss: float = 0.0) -> None:
         self.rng = Random(seed)
         self.now_ms = START_MS

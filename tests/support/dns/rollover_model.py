@@ -67,8 +67,8 @@ class Caches:
                 assert all(mine.keys() & tags for _, tags in data), "no signature by a known key"
 
 
-def ds_answers(world: SignedWorld) -> dict[Answer, int]:
-    return {("ds", frozenset(ds), NONE): world.parent.ttl_s for ds in world.parent.servers.values()}
+def ds_answers(leader: SignedWorld) -> dict[Answer, int]:
+    return {("ds", frozenset(ds), NONE): leader.parent.ttl_s for ds in leader.parent.servers.values()}
 
 
 class RolloverWorld(SignedWorld):
@@ -182,9 +182,9 @@ class RolloverWorld(SignedWorld):
 
 
 @pytest.fixture
-async def world(tmp_path):
+async def leader(tmp_path):
     # Some tools use the real time. Starting nine days ago keeps the signatures valid for them.
-    world = RolloverWorld(tmp_path / "store", now_s=time.time() - 9 * DAY_S)
-    await world.create(*HOSTS)
-    yield world
-    world.store.close()
+    leader = RolloverWorld(tmp_path / "store", now_s=time.time() - 9 * DAY_S)
+    await leader.create(*HOSTS)
+    yield leader
+    leader.store.close()

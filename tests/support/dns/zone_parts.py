@@ -22,7 +22,7 @@ from aspen.zones.primary.notify import Notifier, NotifyRecorder
 from aspen.zones.secondary.admin import SecondaryZoneAdmin
 from aspen.zones.secondary.refresh import ZoneRefresher
 from aspen.zones.secondary.transfer_client import TransferClient, parse_primary
-from tests.support.state.zone_world import World
+from tests.support.state.zone_world import ZoneMember
 
 APEX = b"\4zone\7example\0"
 
@@ -45,7 +45,7 @@ def transfer_of(records: list[Any], query: bytes, room: int) -> list[bytes]:
     return [*filter(None, transfer_messages(query, parse_query(query), planned, room))]
 
 
-class Leader(World):
+class Leader(ZoneMember):
     """A member that is the leader in `term`, or a follower while `term` is None."""
 
     term: int | None = 1

@@ -71,7 +71,7 @@ def delete(owner: str, rrtype: int = 0) -> RecordUpdate:
     return RecordUpdate(ChangeKind.DELETE_RRSET if rrtype else ChangeKind.DELETE_NAME, n(owner), rrtype)
 
 
-class World(OneMember):
+class ZoneMember(OneMember):
     """One member's state machine and its readers."""
 
     def do(self, command: Command) -> Any:
