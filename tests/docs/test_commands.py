@@ -14,7 +14,6 @@ import ast
 import json
 import re
 import shlex
-import shutil
 import tomllib
 from configparser import ConfigParser
 
@@ -43,8 +42,7 @@ TO_RUN = [block for block in ALL if block.language == "sh" and not block.how]
 @pytest.fixture(scope="module")
 def run_with_cluster(tmp_path_factory):
     """Return a function that runs a block. All pages share one cluster, because it is slow to start."""
-    if not (shutil.which("dig") and shutil.which("curl")):
-        pytest.skip("needs dig and curl")
+    require("dig", "curl")
     directory = tmp_path_factory.mktemp("documented")
     ports = allocate_port_ranges()
     with running_cluster(directory, ports):

@@ -85,6 +85,7 @@ def test_contributor_targets(request, checkout):
 
 
 @pytest.mark.nightly
+@pytest.mark.source  # the simulator replaces parts of the Raft core
 def test_raft_verification_targets(request, checkout):
     (targets,) = blocks_for(request)["contributing.md"]
     test, scripts, sim, mutants, faults = (run_target(checkout, command) for command in lines(targets))

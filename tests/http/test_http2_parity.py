@@ -1,7 +1,7 @@
 """HTTP/2 gives each generated request the response that HTTP/1.1 gives.
 
-Requests are generated from the node's own `/openapi.json`, so new routes are covered. For a longer run, set
-`ASPEN_PARITY_REQUESTS` and `ASPEN_PARITY_SEED`.
+Requests are generated from the node's own `/openapi.json`, so new routes are covered. For a longer run with
+other requests, pass `--nightly --seed N`.
 """
 
 import asyncio
