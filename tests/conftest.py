@@ -24,6 +24,7 @@ from hypothesis import HealthCheck, settings
 
 import aspen
 from tests.support import REPOSITORY
+from tests.support.programs import SERVER_FOLDERS
 from tests.support.shared_folders import RUN_FOLDER_VARIABLE
 from tests.support.skips import StrictSkips
 from tests.support.tiers import RUN
@@ -70,7 +71,7 @@ def pytest_configure(config: pytest.Config) -> None:
         config.option.hypothesis_seed = RUN.seed
     if hasattr(config, "workerinput"):
         return
-    os.environ["PATH"] = os.pathsep.join([*map(str, PROGRAM_FOLDERS), os.environ["PATH"]])
+    os.environ["PATH"] = os.pathsep.join([*map(str, PROGRAM_FOLDERS), os.environ["PATH"], SERVER_FOLDERS])
     run_folder = tempfile.TemporaryDirectory(prefix="aspen-tests-")
     config.add_cleanup(run_folder.cleanup)
     os.environ[RUN_FOLDER_VARIABLE] = run_folder.name

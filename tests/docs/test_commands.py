@@ -32,6 +32,7 @@ from tests.support.cli.documented import (
     run,
     running_cluster,
 )
+from tests.support.programs import require
 
 pytestmark = pytest.mark.usefixtures("empty_folder_and_environment")
 
