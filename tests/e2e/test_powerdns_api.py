@@ -14,6 +14,7 @@ DIFFERENT = {
     r"\.version$": "Aspen names itself",
     r"(LUA|uptime): (?!status)": "settings and statistics are each server's own",
     r"autoprimaries_url": "Aspen has none",
+    r"REPLACE without records or comments is accepted": "released versions of Aspen accepted it",
     r"serial$": "Aspen raises the serial at each change; PowerDNS only with `soa_edit_api`",
     r"SOA(\t|\]\.records)": "so the SOA differs; and Aspen makes it of the first name server",
     r"disabled record is read back": "with `rrset_name`, PowerDNS 4.7 omits them, and adds others' comments",

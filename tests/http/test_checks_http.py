@@ -15,6 +15,7 @@ from aspen.api import CheckClient, CheckConfig, KvClient, WriteCommand
 from aspen.client import NodeClient, Services
 from aspen.errors import ClientError, ClientNotFound
 from tests.support.e2e.load import in_background
+from tests.support.e2e.ports import free_port
 from tests.support.lab.failover import make_certificate
 from tests.support.waiting import eventually
 
@@ -43,10 +44,9 @@ class Site:
         runner = web.ServerRunner(web.Server(self.answer, handler_cancellation=True))
         await runner.setup()
         self.stack.push_async_callback(runner.cleanup)
-        self.port = 0
+        self.port = free_port()  # a port that the kernel picks for one address may be in use on another
         for address in (A, B, SPARE):
             await web.TCPSite(runner, address, self.port, ssl_context=tls).start()
-            self.port = runner.addresses[0][1]
 
     async def answer(self, request: web.BaseRequest) -> web.Response:
         address = request.get_extra_info("sockname")[0]
