@@ -186,6 +186,7 @@ def test_answers_stay_without_a_quorum(checked_site):
 @pytest.mark.parametrize("fault", ["refuses", "drops"])
 def test_dead_address_leaves_within_20_seconds(lab, fault):
     site = Site(lab, has_defaults=True)
+    site.restore()  # starts the web servers
     # A new check starts on all voters at once. The worst moment to fail is just after they have repeated it.
     site.check(f"/{fault}")
     site.wait_served(site.first, site.second, at=NODES)
