@@ -145,8 +145,9 @@ def _distinct_records(
     served = [record for record in distinct.values() if not record.disabled]
     if type_text == ALIAS and len(served) > 1:
         raise InputError("a name can have only one ALIAS")
-    replaced = served[:-1] if type_text == "SOA" else []
-    return [record for record in distinct.values() if record not in replaced]
+    if type_text == "SOA":
+        return [record for record in distinct.values() if record.disabled or record is served[-1]]
+    return list(distinct.values())
 
 
 def adapt_to_zone(
