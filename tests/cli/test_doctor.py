@@ -15,7 +15,7 @@ import pytest
 
 from aspen.identity import Identity
 from aspen.limits import GOSSIP_MAX_SKEW_MS
-from tests.support.cli.runner import aspen, running_relay
+from tests.support.cli.runner import aspen, on_terminal, running_relay
 from tests.support.e2e.ports import free_port
 
 CLUSTER_SECRET = "correct horse battery"
@@ -248,6 +248,16 @@ def test_node_problems_are_reported(doctor, fake_node):
         "problem membership: .*was removed from its cluster.* → .*aspen cluster join": removed,
     }.items():
         assert_only(report, says)
+
+
+def test_passed_checks_say_what_was_checked(doctor, fake_node):
+    manual = (Path(__file__).parents[2] / "docs/how-to/troubleshoot.md").read_text()
+    table = manual.partition("| Check | `degraded`")[2].partition("\n\n")[0]
+    describe(fake_node, **dict.fromkeys(re.findall(r"^\| `(\w+)`", table, re.M), "healthy"))
+    screen = on_terminal("doctor", "--addr", fake_node.url)
+    assert "no secondary zone is failing to refresh" in screen
+    assert "is healthy" not in screen
+    assert "\tfollowed\tis healthy\n" in aspen("doctor", "--addr", fake_node.url).stdout
 
 
 def test_ports_of_a_running_node_conflict_only_with_another_identity(doctor, fake_node, monkeypatch):

@@ -7,6 +7,7 @@ This module checks the configuration and the running node. `machine.py` checks t
 from __future__ import annotations
 
 import os
+import sys
 from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import replace
@@ -16,6 +17,7 @@ from typing import TYPE_CHECKING, Any, Final
 from aspen.cli.cluster.health import peer_transport
 from aspen.cli.common import DEFAULT_ADDR, Nodes, print_table
 from aspen.cli.config import ConfigFile, load_node_config, validate_config
+from aspen.cli.doctor.passed_checks import PASSED_CHECKS
 from aspen.cli.failures import Exit
 from aspen.cli.findings import (
     MARKS,
@@ -39,6 +41,8 @@ if TYPE_CHECKING:
 
 _IDENTIFYING_SETTINGS: Final = frozenset({"data_dir", "node_id"})
 """If one of these is set, the configuration describes a specific node."""
+_HEALTHY: Final = "is healthy"
+"""The message of every passed health check in JSON and in a pipe, where scripts may match it."""
 
 
 def doctor(file: ConfigFile, nodes: Nodes) -> None:
@@ -72,13 +76,19 @@ def doctor(file: ConfigFile, nodes: Nodes) -> None:
 
 
 def _print_findings(findings: list[DoctorFinding]) -> None:
-    rows = [(MARKS[finding.level], finding.topic, finding.message) for finding in findings]
+    rows = [(MARKS[finding.level], finding.topic, _describe(finding)) for finding in findings]
     print_table(None, ("", "", "found"), rows)
     for finding in findings:
         if finding.hint:
             print(f"{MARKS[finding.level]} {finding.topic}: {finding.message}\n  → {finding.hint}")
     counts = Counter(finding.level for finding in findings)
     print(format_counts(counts["problem"], counts["warning"]))
+
+
+def _describe(finding: DoctorFinding) -> str:
+    if finding.message == _HEALTHY and sys.stdout.isatty():
+        return PASSED_CHECKS.get(finding.topic, _HEALTHY)  # A newer node may have other checks.
+    return finding.message
 
 
 async def _run_checks(file: Path | None, addrs: list[str], token: str | None) -> list[DoctorFinding]:
@@ -365,7 +375,7 @@ def health_findings(health: Mapping[str, Any]) -> Iterator[DoctorFinding]:
         name = check["name"]
         state = check["status"]
         if state == "healthy":
-            yield ok(name, "is healthy")
+            yield ok(name, _HEALTHY)
         else:
             make_finding = problem if state == "unhealthy" else warning
             yield make_finding(name, check["reason"], _HEALTH_HINTS.get(name, "check the node's log"))

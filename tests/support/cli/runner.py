@@ -1,9 +1,13 @@
 """Runs CLI commands in tests, and lists the exit codes that `aspen --help` documents."""
 
+import io
+import os
 import socket
-from contextlib import contextmanager
+from contextlib import contextmanager, redirect_stdout
 from enum import IntEnum
+from unittest.mock import patch
 
+import pytest
 from typer.testing import CliRunner
 
 from aspen.cli.main import app
@@ -24,6 +28,23 @@ def aspen(*arguments, code=0, says="", stdin=None):
     )
     assert says in result.stderr, arguments
     return result
+
+
+class _Screen(io.StringIO):
+    def isatty(self) -> bool:
+        return True
+
+
+def on_terminal(*arguments) -> str:
+    """Run a command in this process, and return what it prints if standard output is a wide terminal."""
+    with (
+        patch.dict(os.environ, COLUMNS="200", TERM="xterm"),
+        redirect_stdout(_Screen()) as screen,
+        pytest.raises(SystemExit) as ended,
+    ):
+        app(list(map(str, arguments)), prog_name="aspen")
+    assert ended.value.code == 0, screen.getvalue()
+    return screen.getvalue()
 
 
 def is_listening(port):

@@ -1,0 +1,28 @@
+"""Describes what a node's health checks have verified. The node itself gives a reason only for a failure."""
+
+from typing import Final
+
+from aspen.limits import DISK_WARN_PERCENT, FILES_WARN_PERCENT
+
+PASSED_CHECKS: Final = {
+    "writer": "the thread that writes to disk is responsive",
+    "workers": "no UDP worker is unresponsive or has restarted recently",
+    "membership": "this node is a member of a cluster",
+    "leader": "this node is not waiting for an election",
+    "members": "no member is unreachable or has a disk fault",
+    "replica": "this node is not lagging behind its Raft log",
+    "state": "no member's data is known to have diverged",
+    "disk": f"the disk responds, and is less than {DISK_WARN_PERCENT:g}% full",
+    "map": f"the store fills less than {DISK_WARN_PERCENT:g}% of its memory map",
+    "memory": "the store is locked in memory",
+    "files": f"less than {FILES_WARN_PERCENT:g}% of the file descriptors are in use",
+    "certificate": "no TLS certificate is about to expire",
+    "signatures": "no DNSSEC signature is about to expire",
+    "followed": "no secondary zone is failing to refresh",
+    "aliases": "no ALIAS is failing to update",
+    "catalogs": "the consumed catalog zones have no errors",
+    "address_checks": "enough voters can probe each checked address",
+    "resolvers": "no upstream resolver is silent or refuses recursion",
+    "dht": "packets are republished before they expire from the DHT",
+    "clock": "this node's clock agrees with the cluster's",
+}
