@@ -161,12 +161,12 @@ def certificates(tmp_path_factory):
 def start_documented(certificates):
     """Return a function that starts a proxy with the manual's configuration, adapted to loopback."""
 
-    def start(name: str, node_port: int, backup_port: int = 0) -> int:
+    def start(name: str, node_port: int, backup_port: int = 0, ready_text: str = "") -> int:
         if name == "caddy":
             text = (ROOT / "docs" / "how-to/reverse-proxy.md").read_text("utf-8")
             block = text.partition("## Caddy")[2].partition("```text\n")[2].partition("```")[0]
             site = CADDY + block.replace("8080", "NODE")
-            port = stack.enter_context(proxy(name, "caddy", node_port, site))
+            port = stack.enter_context(proxy(name, "caddy", node_port, site, ready_text=ready_text))
         else:
             main = SHIPPED[name].read_text("utf-8")
             replacements = {
@@ -175,7 +175,7 @@ def start_documented(certificates):
                 "bind :443": "bind 127.0.0.1:PORT",
                 "[::]:443": "[::1]:PORT",
                 "pid /run/nginx.pid;": "pid FOLDER/pid; daemon off;",
-                "/var/log/nginx/error.log": "stderr",
+                "/var/log/nginx/error.log warn": "stderr notice",
                 "/var/lib/haproxy": "FOLDER",
                 "worker_processes auto": f"worker_processes {THREADS}",
                 "\nglobal\n": f"\nglobal\n    nbthread {THREADS}\n",
@@ -186,7 +186,7 @@ def start_documented(certificates):
                 replacements |= {"# server ": "server ", "10.0.0.2:8080": f"{HOST}:{backup_port}"}
             for old, new in replacements.items():
                 main = main.replace(old, new)
-            port = stack.enter_context(proxy(name, "root", node_port, main=main))
+            port = stack.enter_context(proxy(name, "root", node_port, main=main, ready_text=ready_text))
         wait_until(partial(serves_https, port), "the proxy serves HTTPS")
         return port
 
@@ -288,7 +288,6 @@ def test_haproxy_avoids_an_unready_node(start_documented, unready, backend):
     assert publish(port) == 204
 
 
-def test_haproxy_falls_back_to_an_unready_node(start_documented, unready, capfd):
-    port = start_documented("haproxy", unready.http_port)
-    wait_until(lambda: "aspen/local is DOWN" in capfd.readouterr().err, "the health check has failed")
+def test_haproxy_falls_back_to_an_unready_node(start_documented, unready):
+    port = start_documented("haproxy", unready.http_port, ready_text="aspen/local is DOWN")
     assert send_request(Https(port), "GET", "/healthz").status == 200

@@ -1,7 +1,6 @@
 """Runs real reverse proxies, and sends HTTPS requests to them."""
 
 import http.client
-import os
 import shutil
 import socket
 import ssl
@@ -13,13 +12,14 @@ from pathlib import Path
 
 from tests.support.e2e.clients import HOST, Answer
 from tests.support.e2e.ports import free_port
-from tests.support.e2e.processes import end_with_parent
+from tests.support.peers.daemon import Daemon
+from tests.support.peers.nginx import NginxPeer
 from tests.support.programs import require
 from tests.support.waiting import wait_until
 
 NAME = "dns.example.com"
 NGINX = """
-daemon off; user USER; pid FOLDER/pid; error_log stderr;
+daemon off; user USER; pid FOLDER/pid; error_log stderr notice;
 events {}
 http { access_log off; include FOLDER/site.yml; }
 """
@@ -43,7 +43,7 @@ http:
   services: {node: {loadBalancer: {servers: [{url: 'http://127.0.0.1:NODE'}]}}}
 """
 PROXIES = {
-    "nginx": ("www-data", NGINX, NGINX_SITE, ["-c", "FOLDER/main"]),
+    "nginx": ("www-data", NGINX, NGINX_SITE, []),
     "caddy": ("caddy", "", CADDY_SITE, ["run", "--adapter", "caddyfile", "--config", "FOLDER/site.yml"]),
     "haproxy": ("haproxy", HAPROXY, "", ["-db", "-f", "FOLDER/main"]),
     "traefik": ("nobody", "", TRAEFIK_SITE, TRAEFIK),
@@ -53,9 +53,12 @@ PROXIES = {
 
 @contextmanager
 def proxy(
-    name: str, user: str, node_port: int, site: str = "", main: str = "", port: int = 0
+    name: str, user: str, node_port: int, site: str = "", main: str = "", port: int = 0, ready_text: str = ""
 ) -> Iterator[int]:
-    """Run a proxy as `user` and yield its port. `site` and `main` replace the default files."""
+    """Run a proxy as `user` and yield its port. `site` and `main` replace the default files.
+
+    The proxy is ready once it listens and has logged `ready_text`.
+    """
     require(name)
     _, default_main, default_site, arguments = PROXIES[name]
     port = port or free_port()
@@ -67,20 +70,25 @@ def proxy(
                 text = text.replace(word, str(value))
             return text
 
-        for file, text in (("main", main or default_main), ("site.yml", site or default_site)):
-            (Path(folder) / file).write_text(fill_placeholders(text))
-        process = subprocess.Popen(
-            [name, *map(fill_placeholders, arguments)],
-            env=os.environ | {"HOME": folder, "XDG_DATA_HOME": folder, "XDG_CONFIG_HOME": folder},
-            user="root" if name == "nginx" else user,  # nginx drops its root privileges itself.
-            preexec_fn=end_with_parent,
-        )
+        configuration = fill_placeholders(main or default_main)
+        Path(folder, "site.yml").write_text(fill_placeholders(site or default_site))
+        if name == "nginx":  # It drops its root privileges itself.
+            server = NginxPeer(Path(folder), port=port)
+            server.config_path.write_text(configuration)
+            server.start_verbatim()
+        else:
+            Path(folder, "main").write_text(configuration)
+            server = Daemon([name, *map(fill_placeholders, arguments)], Path(folder))
+            server.user = user
+            server.environment = {"HOME": folder, "XDG_DATA_HOME": folder, "XDG_CONFIG_HOME": folder}
+            server.start()
         try:
-            wait_until(lambda: is_open(port) or process.poll() is not None, f"{name} listens")
+            wait_until(lambda: is_open(port) or not server.alive, f"{name} listens")
+            server.wait_for_log(ready_text)
             yield port
         finally:
-            process.terminate()
-            process.wait(30)
+            server.stop()
+            print(server.log())  # for the report of a failed test, since the folder is deleted
 
 
 def is_open(port: int) -> bool:

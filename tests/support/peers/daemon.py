@@ -34,6 +34,8 @@ class Daemon:
         self.host = host
         self.environment: dict[str, str] = {}
         """Additional environment variables."""
+        self.user: str | None = None
+        """The user to run as, instead of the current one."""
         self.process: subprocess.Popen[bytes] | None = None
         self._command = [program(command[0]), *command[1:]]
         self._ready_text = ready_text
@@ -66,10 +68,11 @@ class Daemon:
         variables = [f"{name}={value}" for name, value in self.environment.items()]
         command = ["env", f"--chdir={self.folder}", *variables, *self._command]
         if self.host is not None:
+            assert self.user is None, "a lab host can't run a program as another user"
             return self.host.start(*command, log=self._log_path)
         with self._log_path.open("ab") as log:
             streams = {"stdin": subprocess.DEVNULL, "stdout": log, "stderr": log}
-            return subprocess.Popen(command, **streams, preexec_fn=end_with_parent)
+            return subprocess.Popen(command, **streams, user=self.user, preexec_fn=end_with_parent)
 
     def log(self) -> str:
         return self._log_path.read_text(errors="replace")
