@@ -27,7 +27,7 @@ from tests.support.released.nodes import (
     wait_for_level,
 )
 
-pytestmark = [pytest.mark.slow, pytest.mark.parametrize("release", nightly_before("0.2.0"))]
+pytestmark = [pytest.mark.slow, pytest.mark.parametrize("release", nightly_before("f23540b"))]
 
 ACCEPTED = [
     # Wrong results
