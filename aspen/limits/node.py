@@ -109,6 +109,14 @@ SHUTDOWN_MS: Final = 5_000
 PACE_SLICE_MS: Final = 1
 PACE_MAX_SLEEP_MS: Final = 250
 
+# --- Garbage collection ------------------------------------------------------------------------
+
+# Young objects are collected after this many allocations. Python's 700 are reached after only a few requests.
+GC_ALLOCATIONS: Final = 10_000
+# All objects are collected at this interval, or less often if that would take more than this share of a CPU.
+GC_INTERVAL_MS: Final = 60_000
+GC_CPU_SHARE: Final = 0.001
+
 # --- Identity key rotation ---------------------------------------------------------------------
 
 # The CLI waits this long for a node to restart with its new key.

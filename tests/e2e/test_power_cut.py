@@ -78,10 +78,7 @@ def test_acknowledged_packets_survive_a_power_cut(disk):
 
 
 def test_renewals_survive_a_power_cut(disk):
-    """The store is synced often, so that power cuts hit it in the middle of journal merges.
-
-    This test isn't `long`, because the wheel ignores the shorter batch interval.
-    """
+    """The store is synced often, so that power cuts hit it in the middle of journal merges."""
     with running(disk.path, 1, enter=with_limits(**SMALL_JOURNAL, STORE_SYNC_MS=20)) as (node,):
         renewer = Renewer(node)
         for renewals in (30, 70, 110):

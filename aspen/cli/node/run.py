@@ -332,14 +332,15 @@ async def _run_until_stopped(
 
     import structlog
 
-    # Import the rest of the node first, because `_tune_garbage_collector` freezes only existing objects.
+    # Import the rest of the node first, because `tune_garbage_collector` freezes only existing objects.
+    from aspen.cli.node.garbage import collect_garbage_periodically, tune_garbage_collector
     from aspen.cli.node.service import report_to_manager, wait_until_removed
     from aspen.cluster.rejoin import archive_data
     from aspen.node import bootstrap_node
     from aspen.node.bootstrap import log_report, should_rejoin
 
     log = structlog.get_logger("aspen.cli")
-    _tune_garbage_collector()
+    tune_garbage_collector()
     stop = asyncio.Event()
     # Holds the node while SIGHUP may reload its configuration. It is empty during startup and shutdown.
     reloadable: list[Node] = []
@@ -358,6 +359,7 @@ async def _run_until_stopped(
         reloadable.append(node)
         _announce_start(node, config, show_joining)
         reporting = asyncio.create_task(report_to_manager(manager, node), name="service manager")
+        collecting = asyncio.create_task(collect_garbage_periodically(), name="garbage collection")
         closed = asyncio.ensure_future(node.wait_closed())
         removed = asyncio.create_task(wait_until_removed(node), name="removal")
         await asyncio.wait({closed, stopping, removed}, return_when=asyncio.FIRST_COMPLETED)
@@ -366,7 +368,7 @@ async def _run_until_stopped(
         was_removed = removed.done()
         will_rejoin = was_removed and should_rejoin(node.config, node.consensus)
         reloadable.clear()
-        for task in (stopping, closed, removed, reporting):
+        for task in (stopping, closed, removed, reporting, collecting):
             task.cancel()
         remove_handlers()  # A second signal terminates the process immediately.
         log.info("node_stopping", by_itself=stopped_itself)
@@ -388,17 +390,6 @@ async def _run_until_stopped(
     if stopped_itself:
         raise _node_failure(node)
     return False
-
-
-def _tune_garbage_collector() -> None:
-    import gc
-
-    # Objects created by imports are never freed. Scanning them takes 50 ms per collection, which could delay
-    # heartbeats. `gc.freeze` excludes all existing objects from future collections.
-    gc.collect()
-    gc.freeze()
-    # Collect less often. The default threshold of 700 allocations is reached after only a few requests.
-    gc.set_threshold(10_000)
 
 
 def _install_handlers(
