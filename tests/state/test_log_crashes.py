@@ -145,8 +145,10 @@ def test_power_cuts_at_every_write(seed, tmp_path, monkeypatch):
             kept = before[: entries[0].index - 1] if entries else before
             model.append(Log(model[-1].hard_state, kept))  # the tail is truncated before it is replaced
             model.append(Log(hard_state, (*kept, *entries)))
-            log.write(hard_state, entries, sync=len(model) % 4 == 1)
-            log.sync()
+            defers_sync = len(model) % 4 != 1
+            log.write(hard_state, entries, sync=not defers_sync)
+            if defers_sync:
+                log.sync()
             acknowledged = len(model) - 1
             assert holds(log, model[-1])
             log.compact(hard_state.commit, 8, 1 << 30, lambda: None)
