@@ -81,13 +81,24 @@ def test_zone_is_created_without_its_unusable_fields(api):
 
 
 def test_unusable_zone_fields_change_nothing(api):
-    before = api.create(master_tsig_key_ids=[api.add_key("transfer")["id"]])
+    before = api.create()
     fields = UNUSABLE_FIELDS | {"name": "other.test.", "nameservers": ["other.example.net."]}
     with capture_logs() as logs:
         api.ok("PUT", ZONE, fields)
     assert ignored_fields(logs) == fields.keys()
     api.refused("PUT", ZONE, {"account": "never", "kind": "Producer"})
     assert api.zone() == before
+
+
+def test_unknown_key_cannot_replace_the_transfer_keys(api):
+    before = api.create(master_tsig_key_ids=[api.add_key("transfer")["id"]])
+    assert "doesn't exist" in api.refused("PUT", ZONE, {"master_tsig_key_ids": ["missing."]})
+    assert api.zone() == before
+
+
+def test_secondary_zone_with_an_unknown_key_is_not_transferred_unsigned(api, primary):
+    zone = {"name": NAME, "kind": "Slave", "masters": [primary.dns_text], "slave_tsig_key_ids": ["missing."]}
+    assert "doesn't exist" in api.refused("POST", ZONES, zone)
 
 
 def test_known_transfer_keys_apply_beside_an_unknown_one(api):
@@ -326,12 +337,11 @@ def test_deleted_ns_falls_back_to_defaults(api):
     assert served(api, NAME, "NS") == ["default.example.net."]
 
 
-def test_alias_needs_addresses_deleted_explicitly(api):
-    address = rrset("app", "AAAA", "2001:db8::1")
-    api.create(rrsets=[address])
-    api.patch(ALIAS, status=422)
-    assert api.contents("app", "AAAA") == ["2001:db8::1"]
-    api.patch(ALIAS, address | DELETE)
+def test_alias_replaces_addresses(api):
+    api.create(rrsets=[WWW, rrset("app", "AAAA", "2001:db8::1")])
+    api.patch(rrset("app", "ALIAS", f"www.{NAME}"))
+    assert api.contents("app", "ALIAS") == [f"www.{NAME}"]
+    assert api.contents("app", "AAAA") == []
 
 
 def test_cname_replaces_an_alias(api):

@@ -3,12 +3,10 @@
 `make test-deb` builds the package and runs only this file. The tests share one machine and must run in order.
 The machine has no network, no compiler and no pip.
 
-The upgrade starts from a copy of the package with a lower version. To start from a real earlier package
-instead, set ASPEN_PREVIOUS_DEB to its path.
+The upgrade starts from a copy of the package with a lower version.
 """
 
 import json
-import os
 import platform
 import re
 import shlex
@@ -100,10 +98,7 @@ def machine(tmp_path_factory, package):
     old.parent.mkdir(parents=True)
     new.parent.mkdir(parents=True)
     shutil.copy(package, new)
-    if previous := os.environ.get("ASPEN_PREVIOUS_DEB"):
-        shutil.copy(previous, old)
-    else:
-        make_previous_package(package, work, old)
+    make_previous_package(package, work, old)
     bootstrap_debian(work / "debian", package)
     with booted(work, files, base=work / "debian") as machine:
         machine.write("/etc/apt/apt.conf.d/test", APT_SETTINGS)

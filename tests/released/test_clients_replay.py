@@ -22,12 +22,12 @@ from tests.support.released.nodes import (
     ADMIN_TOKEN,
     NAME_SERVER,
     isolated,
-    nightly_before,
     node_of,
     wait_for_level,
 )
+from tests.support.releases import RELEASES
 
-pytestmark = [pytest.mark.slow, pytest.mark.parametrize("release", nightly_before("f23540b"))]
+pytestmark = [pytest.mark.slow, pytest.mark.parametrize("release", RELEASES, ids=str)]
 
 ACCEPTED = [
     # Wrong results

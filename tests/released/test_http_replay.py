@@ -18,7 +18,6 @@ from tests.support.released.nodes import (
     NAME_SERVER,
     NAME_SERVER_PORT,
     isolated,
-    nightly_before,
     node_of,
     wait_for_level,
 )
@@ -48,8 +47,8 @@ ACCEPTED = [
         since="714f7384",
     ),
     Accepted(
-        r"^PATCH /api.*records, which an ALIAS would replace",
-        "The request silently deleted addresses that it didn't mention, and that PowerDNS keeps.",
+        r"^POST /api.*`slave_tsig_key_ids` names a TSIG key that doesn't exist",
+        "The zone was transferred without a signature, although the client had asked for one.",
         since="714f7384",
     ),
     Accepted(
@@ -506,12 +505,12 @@ def replay(release, tmp_path):
         yield Replay(*sides)
 
 
-@pytest.mark.parametrize("release", nightly_before("f23540b"))
+@pytest.mark.parametrize("release", RELEASES, ids=str)
 def test_what_a_release_accepted_works_as_it_did(release, replay):
     found = [*replay.run(Case("POST /v1/cluster/init", {}, values=False, varied=False))]
     wait_for_level(replay.old.node, release)
     wait_for_level(replay.new.node, None)
-    # In CI, the three releases share the variations of a case between them.
+    # In CI, the releases share the variations of a case between them.
     step = scaled(3, nightly=1)
     share = slice(RELEASES.index(release) % step, None, step)
     for case in CASES:

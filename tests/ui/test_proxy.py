@@ -3,7 +3,6 @@
 import json
 import os
 import ssl
-import subprocess
 from base64 import b64decode, b64encode
 from collections.abc import Iterator
 from contextlib import ExitStack, closing, contextmanager, suppress
@@ -33,7 +32,6 @@ from tests.support.e2e.clients import HOST, Answer, http_request
 from tests.support.e2e.cluster import NodeProcess, environment_without_aspen
 from tests.support.e2e.forked import run_aspen
 from tests.support.e2e.ports import free_port
-from tests.support.e2e.processes import end_with_parent
 from tests.support.e2e.sign_on import Authorizer, OidcProvider, serving
 from tests.support.http.proxies import (
     CADDY,
@@ -45,6 +43,7 @@ from tests.support.http.proxies import (
     send_request,
     write_certificate,
 )
+from tests.support.peers.daemon import Daemon
 from tests.support.programs import require
 from tests.support.tiers import RUN, scaled
 from tests.support.waiting import wait_until
@@ -423,12 +422,9 @@ def oauth2_proxy(site: Site, site_port: int) -> Iterator[int]:
         )
         config = site.folder / "oauth2-proxy.cfg"
         config.write_text(text.replace("https://id.example.com", f"http://{HOST}:{provider_port}"))
-        with subprocess.Popen(["oauth2-proxy", "--config", config], preexec_fn=end_with_parent) as process:
-            try:
-                wait_until(lambda: is_open(port) or process.poll() is not None, "oauth2-proxy listens")
-                yield port
-            finally:
-                process.terminate()
+        with Daemon(["oauth2-proxy", "--config", str(config)], site.folder).start():
+            wait_until(lambda: is_open(port), "oauth2-proxy listens")
+            yield port
 
 
 def test_sign_on_through_oauth2_proxy(browser, site):

@@ -18,7 +18,7 @@ from aspen.dns.text.tokens import parse_name
 from aspen.dns.text.user_input import split_user_data
 from aspen.dns.wire.message import AAAA, A
 from aspen.dns.wire.name import ROOT, name_to_text, relative_to
-from aspen.dns.zones.annotation import ANNOTATION, Comment, annotated_type, record_key
+from aspen.dns.zones.annotation import ANNOTATION, Comment, record_key
 from aspen.dns.zones.record_input import (
     NewZone,
     RecordChange,
@@ -163,7 +163,7 @@ def adapt_to_zone(
         for change in changes
         if not (change.op == "delete" and change.type in _ADDRESS_TYPES and change.name in aliased)
     ]
-    _check_alias_conflicts(adapted, zone, aliased)
+    _check_alias_conflicts(adapted, aliased)
     return adapted if zone is None else _keep_replaced_addresses(adapted, zone)
 
 
@@ -192,12 +192,10 @@ def _without_ttl(change: RecordChange, zone: LmdbZone | None) -> RecordChange:
     return msgspec.structs.replace(change, ttl=None)
 
 
-def _check_alias_conflicts(
-    changes: Sequence[RecordChange], zone: LmdbZone | None, aliased_before: Set[str]
-) -> None:
-    """Reject an ALIAS beside addresses, or sent together with a CNAME, because one of them would be lost.
+def _check_alias_conflicts(changes: Sequence[RecordChange], aliased_before: Set[str]) -> None:
+    """Reject new addresses beside an ALIAS, and an ALIAS with a CNAME, because one of them would be lost.
 
-    A CNAME replaces an existing ALIAS, as it does in Aspen's own API.
+    An ALIAS replaces existing addresses, and a CNAME replaces an existing ALIAS, as in Aspen's own API.
     """
     written = {change.name for change in changes if change.type == ALIAS and change.data}
     aliased = set(aliased_before)
@@ -211,14 +209,6 @@ def _check_alias_conflicts(
             raise InputError(f"{change.name} has an ALIAS, which provides its addresses")
         if change.type == "CNAME" and change.data and change.name in written:
             raise InputError(f"{change.name} can't have both an ALIAS and a CNAME")
-    if zone is None:
-        return
-    deleted = {(change.name, change.type) for change in changes if change.op == "delete"}
-    for name in sorted(aliased - aliased_before):
-        types = {annotated_type(rrtype) for rrtype in zone.annotated_node(parse_name(name, ROOT))}
-        for type_text, rrtype in _ADDRESS_TYPES.items():
-            if rrtype in types and (name, type_text) not in deleted:
-                raise InputError(f"{name} has {type_text} records, which an ALIAS would replace: delete them")
 
 
 async def to_zone_file(

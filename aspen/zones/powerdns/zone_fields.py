@@ -61,7 +61,7 @@ class FieldFilter:
         self._drop_for_role(is_secondary=is_secondary)
         if self._info is not None:
             self._drop_creation_fields()
-        self._drop_unknown_keys()
+        self._drop_unknown_keys(is_secondary=is_secondary)
         await self._drop_unstorable(caller)
         return self._requested
 
@@ -109,12 +109,16 @@ class FieldFilter:
             if not _are_names_of(requested.nameservers, current):
                 self._drop("nameservers", "it applies only to a new zone, so replace the NS RRset instead")
 
-    def _drop_unknown_keys(self) -> None:
+    def _drop_unknown_keys(self, *, is_secondary: bool) -> None:
+        """Raises `InputError` if transfers would then be unsigned, or a replaced key would stay valid."""
+        has_transfer_keys = self._info is not None and bool(self._info.settings.transfer_keys)
+        needs_key = {"master_tsig_key_ids": has_transfer_keys, "slave_tsig_key_ids": is_secondary}
         for name in _KEY_FIELDS:
             key_ids = getattr(self._requested, name) or ()
             known = tuple(filter(self._has_key, key_ids))
+            if key_ids and not known and needs_key[name]:
+                raise InputError(f"`{name}` names a TSIG key that doesn't exist: create the key first")
             if len(known) < len(key_ids):
-                # An empty list would remove the zone's current keys, which the client hasn't asked for.
                 self._drop(name, "a TSIG key doesn't exist, and was left out", known or None)
 
     def _has_key(self, key_id: str) -> bool:

@@ -16,7 +16,6 @@ import dns.query
 import dns.rcode
 import dns.rdatatype
 import dns.rrset
-import pytest
 
 from aspen.state.level import LEVEL
 from tests.support.e2e.clients import HOST
@@ -24,7 +23,7 @@ from tests.support.e2e.cluster import NodeProcess
 from tests.support.e2e.old_cluster import level_of
 from tests.support.lab.inside import inside
 from tests.support.lab.lab import Lab
-from tests.support.releases import FIRST_RELEASE, RELEASES, Release
+from tests.support.releases import FIRST_RELEASE, Release
 from tests.support.waiting import wait_until
 
 ADMIN_TOKEN = "an-admin-token-only-for-these-tests"
@@ -33,15 +32,6 @@ NAME_SERVER = f"{HOST}:{NAME_SERVER_PORT}"
 """A server that transfers any zone, and refuses queries for anything but the SOA record."""
 CHECKS_LEVEL = 7
 """The feature level that came with checked addresses."""
-
-
-def nightly_before(name: str) -> list[object]:
-    """Return all releases as test parameters. Those older than the named one are in the nightly tier."""
-    first = [release.name for release in RELEASES].index(name)
-    return [
-        pytest.param(release, id=release.name, marks=[pytest.mark.nightly] if place < first else [])
-        for place, release in enumerate(RELEASES)
-    ]
 
 
 def node_of(release: Release | None, folder: Path, node_id: int = 1) -> NodeProcess:
