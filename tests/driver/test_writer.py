@@ -1,6 +1,8 @@
 """How the writer thread batches and orders its work."""
 
+import os
 import threading
+from types import SimpleNamespace
 from typing import Any
 from unittest.mock import Mock
 
@@ -10,6 +12,7 @@ from aspen.limits import WRITER_APPLY_MS
 from aspen.raft.core.messages import Entry, HardState, Message, MessageType
 from aspen.raft.core.ports import AppendJob, ApplyJob, WriteJob, seal
 from aspen.raft.core.roster import Roster
+from aspen.raft.node import log_files
 from aspen.raft.node import writer as writer_module
 from aspen.raft.node.storage import RaftStorage
 from aspen.raft.node.writer import Retention, StoreWriter
@@ -133,6 +136,24 @@ def test_unawaited_append_is_reported_with_the_apply(bench):
     bench.run(AppendJob(HardState(1, 1, 2), [entry(1), entry(2)], [stored]), ApplyJob([entry(1), entry(2)]))
     assert [[type(job) for job in jobs] for jobs in bench.reports] == [[AppendJob, ApplyJob]]
     assert bench.on_disk == [(2, 2)]
+
+
+@pytest.mark.parametrize("response", [MessageType.APP_RESP, MessageType.STORAGE_APPEND_RESP])
+def test_nothing_is_reported_before_the_log_is_synced(bench, monkeypatch, response):
+    """The first response is a follower's. With the second, a single member defers its sync."""
+    calls = []
+
+    def spy(name):
+        return lambda *arguments: calls.append(name) or getattr(os, name)(*arguments)
+
+    system = SimpleNamespace(**vars(os) | {name: spy(name) for name in ("pwrite", "fdatasync")})
+    monkeypatch.setattr(log_files, "os", system)
+    last_calls = set()
+    bench.on_report = lambda jobs: last_calls.add(calls[-1])
+    append = AppendJob(HardState(1, 1, 1), [entry(1)], [Message(response, to=2, index=1)])
+    bench.run(append, ApplyJob([entry(1)]))
+    assert "pwrite" in calls
+    assert last_calls == {"fdatasync"}
 
 
 def test_appends_do_not_wait_for_the_apply_backlog(bench):
