@@ -425,8 +425,9 @@ def _setting_default(path: str, field: Any) -> str:
 PACKAGE_INTROS: Final = {
     "aspen.client": "These clients use the [HTTP API](http-api.md), and raise subclasses of `ClientError`.",
     "aspen.client.sync": (
-        "This module has blocking versions of `Client`, `Session`, `Lock`, `Election`, `Counter` and "
-        "`Barrier`. They have the same methods as the originals, and are used without `await` or `async`."
+        "This module has blocking versions of `Client`, `Session`, `Lock`, `Semaphore`, `Election`, "
+        "`Counter` and `Barrier`. They have the same methods as the originals, and are used without "
+        "`await` or `async`."
     ),
     "aspen.node": "This package runs a node in your process. Use the node through `aspen.api`.",
     "aspen.api": (
@@ -445,6 +446,7 @@ CLIENT_CLASSES: Final = (
     "Services",
     "Session",
     "Lock",
+    "Semaphore",
     "Election",
     "Counter",
     "Barrier",
@@ -710,7 +712,15 @@ def _error_subclasses(error: type[Exception]) -> Iterator[type[Exception]]:
 
 # --- type stubs for aspen.client.sync ---------------------------------------------------------
 
-SYNC_CLASSES: Final = (sync.SyncClient, sync.Session, sync.Lock, sync.Election, sync.Counter, sync.Barrier)
+SYNC_CLASSES: Final = (
+    sync.SyncClient,
+    sync.Session,
+    sync.Lock,
+    sync.Semaphore,
+    sync.Election,
+    sync.Counter,
+    sync.Barrier,
+)
 
 SYNC_HIDDEN: Final = {
     sync.SyncClient: ("pause", "perform"),

@@ -132,6 +132,8 @@ def _hint(error: AspenError) -> str:
     match error:
         case ClientError(code="unreachable"):
             return "Start a node with `aspen dev`, or select another one with --addr or ASPEN_ADDR."
+        case ClientError(code="limit_mismatch"):
+            return "Pass the same -n everywhere. To change it, first let all holders and waiters finish."
         case ClientError(code="key_exists"):
             return "Add --replace to overwrite it."
         case ClientError(code="bad_json") if any(phrase in str(error) for phrase in _UNKNOWN_TO_NODE):

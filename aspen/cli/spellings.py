@@ -153,7 +153,8 @@ COMMAND_HINTS: Final = {
     "lock|elect": _LOCK,
     "watch": "Use `aspen kv watch KEY -- COMMAND` for keys, or `aspen service watch NAME` for a service.",
     # Subcommands of `aspen kv`
-    "kv elect|unlock|semaphore": (
+    "kv semaphore": "Use `aspen kv lock -n 3 NAME -- COMMAND` to admit three holders.",
+    "kv elect|unlock": (
         "Use `aspen kv lock NAME -- COMMAND`. The holder of the lock is the leader until its command ends."
     ),
     "kv keys|range": "Use `aspen kv scan PREFIX`, with --keys-only to omit the values.",
@@ -335,7 +336,6 @@ OPTION_HINTS: Final = {
     "kv lock": {
         "try|w|wait": "Use --timeout DURATION, or --no-wait.",
         "nonblock|nb": "Use --no-wait.",
-        "n": "A lock has one holder, and there are no semaphores. To fail if it is held, use --no-wait.",
         "shell|c": "The command is never run by a shell. For that, use `-- sh -c '…'`.",
         "child-exit-code": "`aspen kv lock` always exits with the command's exit code.",
         "pass-stdin": "`aspen kv lock` always passes its standard input to the command.",

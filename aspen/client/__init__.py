@@ -4,7 +4,7 @@
 - `NodeClient` talks to a single node and never retries. It also has the administrative operations.
 - `SyncClient` is a blocking version of `Client`, for programs that don't use asyncio.
 - `NodeZones` manages zones and records, and `Services` manages registered services.
-- `Session`, `Lock`, `Election`, `Counter` and `Barrier` coordinate processes through the key-value store.
+- `Session`, `Lock`, `Semaphore`, `Election`, `Counter` and `Barrier` coordinate processes through keys.
 
 All of them raise subclasses of `aspen.errors.ClientError`. The package imports nothing from the server except
 errors, limits and the declarations of the HTTP operations.

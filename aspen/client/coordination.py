@@ -1,4 +1,4 @@
-"""Distributed locks, leader election, counters and barriers, built on keys, leases and watches.
+"""Distributed locks, semaphores, leader election, counters and barriers, built on keys, leases and watches.
 
 A `Session` keeps a lease alive, and every key that it creates is attached to that lease. If the process dies
 or loses its connection, the lease expires, its keys are deleted, and the next waiter acquires the lock.
@@ -7,9 +7,12 @@ The previous holder may not notice immediately that it has lost the lock. Each h
 *fencing token*, a number that increases with every holder. The protected resource should reject a token lower
 than the highest it has seen.
 
-Locks and elections are queues. Each waiting task creates one key under the queue's prefix. That key is the
-task's *place* in the queue, and places are ordered by the revision at which they were created. A waiter
-watches only the place before its own, so releasing a lock wakes one waiter rather than all of them.
+Semaphores are queues. Each waiting task creates one key under the queue's prefix (see `queue_keys.py`). That
+key is the task's *place* in the queue, and places are ordered by the revision at which they were created. The
+first `limit` places hold the semaphore. Locks and elections have a limit of one.
+
+A waiter can't be admitted while the `limit` places directly before its own all exist, so it waits only for
+one of those to be deleted. A release therefore wakes at most `limit` waiters rather than all of them.
 
 Places are created and deleted in conditional transactions. A request can therefore safely be retried on
 another node, and a delayed duplicate can't affect a later place with the same key.
@@ -19,16 +22,17 @@ from __future__ import annotations
 
 import asyncio
 import time
-from collections.abc import AsyncIterator, Awaitable, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable, Container
 from contextlib import aclosing, asynccontextmanager, suppress
-from itertools import count
+from itertools import count, takewhile
 from typing import Any, Final, Self, TypeVar
 
 from aspen import errors
 from aspen.base.tasks import Tasks
 from aspen.base.text import to_bytes
 from aspen.client.calls import HttpResponse, KvCalls, accepts_once, compare, op_delete, op_get, op_put
-from aspen.limits import CLIENT_REQUEST_MS
+from aspen.client.queue_keys import is_place, limit_of, place_key
+from aspen.limits import CLIENT_REQUEST_MS, SEMAPHORE_HOLDERS
 from aspen.operations.kv_types import KvEntry
 
 T = TypeVar("T")
@@ -62,7 +66,7 @@ class Place:
         self.revision = 0
         """The key's create revision. It is 0 until the key is known to have been created."""
         self.held = False
-        """Whether the place has reached the front of its queue."""
+        """Whether the place has been admitted as a holder."""
         self.deleted = asyncio.Event()
 
 
@@ -179,14 +183,13 @@ class Session:
                 raise
             raise _session_lost_error() from None
 
-    async def take(self, queue: bytes, owner: object, value: bytes = b"") -> Place:
+    async def take(self, queue: bytes, owner: object, value: bytes = b"", *, limit: int = 1) -> Place:
         """Join the queue with the key prefix `queue`, and return the new place.
 
-        The key is named after the lease, with a numeric suffix if that name is already in use.
+        The key is named after the lease and `limit`, with a numeric suffix if that name is already in use.
         """
-        base_key = queue + b"%016x" % self.lease
         for attempt in count():
-            key = base_key + (b"-%d" % attempt if attempt else b"")
+            key = place_key(queue, self.lease, limit, attempt)
             if key in self.places:
                 continue
             place = Place(queue, key, owner, value)
@@ -224,7 +227,7 @@ class Session:
         while page.cursor is not None:
             page = await self.client.kv_scan(cursor=page.cursor)
             entries += page.entries
-        places = [entry for entry in entries if _is_place(entry, len(queue))]
+        places = [entry for entry in entries if is_place(entry, len(queue))]
         return sorted(places, key=lambda entry: entry.create_revision), page.revision
 
     async def wait_deleted(self, key: bytes, revision: int) -> None:
@@ -238,15 +241,22 @@ class Session:
         else:
             await self.wait_changed(revision + 1, key=key)
 
-    async def wait_changed(self, start: int, prefix: bytes = b"", *, key: bytes | None = None) -> None:
+    async def wait_changed(
+        self,
+        start: int,
+        prefix: bytes = b"",
+        *,
+        key: bytes | None = None,
+        among: Container[bytes] | None = None,
+    ) -> None:
         """Wait for a change under `prefix`, or to a single `key`, at revision `start` or later.
 
-        This may return early, so the caller must check again.
+        With `among`, only changes to those keys count. This may return early, so the caller must check again.
         """
         try:
             async with aclosing(self.client.kv_watch(prefix, key=key, start=start)) as watch:
                 async for event in watch:
-                    if event.changes:
+                    if any(among is None or change.key in among for change in event.changes):
                         return
         except errors.ClientCompacted:
             return
@@ -364,14 +374,10 @@ async def _time_limit(timeout_ms: int | None, message: str) -> AsyncIterator[Non
         raise TimeoutError(f"{message} within {timeout_ms} ms") from None
 
 
-def _is_place(entry: KvEntry, prefix_length: int) -> bool:
-    """Return True if the key, after its prefix, is its lease ID in hexadecimal with an optional `-NUMBER`."""
-    lease_hex, _, suffix = entry.key[prefix_length:].partition(b"-")
-    return entry.lease != 0 and lease_hex == b"%016x" % entry.lease and (not suffix or suffix.isdigit())
-
-
 class _Queue:
-    """A fair queue for an exclusive resource. Tasks that share a session also exclude each other."""
+    """A fair queue that admits `_limit` holders. Tasks that share a session count separately."""
+
+    _limit = 1
 
     def __init__(self, session: Session, name: str | bytes) -> None:
         _check_session(session)
@@ -380,17 +386,13 @@ class _Queue:
         self._has_queued = False
 
     async def _acquire(self, value: bytes, timeout_ms: int | None) -> int:
-        """Join the queue and wait to reach its front. Return the create revision of this task's place."""
+        """Join the queue and wait to be admitted. Return the create revision of this task's place."""
         self._has_queued = True
         session = self._session
         async with _time_limit(timeout_ms, "not acquired"), session.while_alive():
-            place = await session.take(self._prefix, self, value)
+            place = await session.take(self._prefix, self, value, limit=self._limit)
             try:
-                while (predecessor := await self._find_predecessor(place)) is not None:
-                    key, revision = predecessor
-                    if timeout_ms == 0 and not self._is_being_deleted(key):
-                        raise TimeoutError
-                    await session.wait_deleted(key, revision)
+                await self._wait_for_turn(place, may_wait=timeout_ms != 0)
                 if not session.valid:
                     raise _session_lost_error()
             except BaseException:
@@ -399,13 +401,58 @@ class _Queue:
             place.held = True
             return place.revision
 
+    async def _wait_for_turn(self, place: Place, *, may_wait: bool) -> None:
+        earlier, revision = await self._read_earlier_keys(place)
+        staying = [key for key in earlier if not self._is_being_deleted(key)]
+        if staying:
+            self._check_limit(staying[0])
+        if not may_wait and self._find_blockers(staying):
+            raise TimeoutError
+        while blockers := self._find_blockers(earlier):
+            await self._wait_any_deleted(blockers, revision)
+            earlier, revision = await self._read_earlier_keys(place)
+
+    def _check_limit(self, first_key: bytes) -> None:
+        """Reject a newcomer that disagrees with the first holder.
+
+        Later places don't count, because they may belong to other newcomers that are about to be rejected.
+        """
+        limit = limit_of(first_key)
+        if limit != self._limit:
+            name = self._prefix.removesuffix(b"/").decode(errors="backslashreplace")
+            reason = f"{name!r} is held with a limit of {limit}, but this contender's limit is {self._limit}"
+            raise errors.ClientError(0, "limit_mismatch", reason)
+
+    def _find_blockers(self, earlier: list[bytes]) -> list[bytes]:
+        """Return keys of which at least one must be deleted before the place after `earlier` is admitted."""
+        # Never hold together with a place that has another limit. It may be the lock of an older client,
+        # which doesn't check limits and expects to be the only holder.
+        if disagreeing := [key for key in earlier if limit_of(key) != self._limit]:
+            return disagreeing[-1:]
+        return earlier[-self._limit :] if len(earlier) >= self._limit else []
+
+    async def _wait_any_deleted(self, keys: list[bytes], revision: int) -> None:
+        """Like `Session.wait_deleted`, for the first of several places. This needs at most one watch."""
+        session = self._session
+        if len(keys) == 1:
+            await session.wait_deleted(keys[0], revision)
+        elif all(key in session.places for key in keys):
+            tasks = Tasks()
+            try:
+                waits = [tasks.start(session.places[key].deleted.wait()) for key in keys]
+                await asyncio.wait(waits, return_when=asyncio.FIRST_COMPLETED)
+            finally:
+                await tasks.stop()
+        else:
+            await session.wait_changed(revision + 1, self._prefix, among=frozenset(keys))
+
     def _is_being_deleted(self, key: bytes) -> bool:
         """Return True if `key` is a place that this session has given up, for example after a timeout."""
         place = self._session.places.get(key)
         return place is not None and place.owner is None
 
     async def _release(self) -> None:
-        """Give up the held place or, if there is none, all places that are still waiting."""
+        """Give up the oldest held place or, if there is none, all places that are still waiting."""
         # If this lock or election object has never joined the queue, release the places that any other
         # object of the same session has in it.
         any_owner = not self._has_queued
@@ -415,34 +462,53 @@ class _Queue:
             if place.queue == self._prefix and place.owner and (any_owner or place.owner is self)
         ]
         held_places = [place for place in places if place.held]
-        deletions = [self._session.leave(place) for place in held_places or places]
+        deletions = [self._session.leave(place) for place in held_places[:1] or places]
         if deletions:
             await asyncio.wait(deletions, timeout=CLIENT_REQUEST_MS / 1_000)
 
-    async def _read_first_place(self) -> KvEntry | None:
+    async def _read_holders(self) -> list[KvEntry]:
         queue, _ = await self._session.scan(self._prefix, keys_only=False)
-        return queue[0] if queue else None
+        if not queue:
+            return []
+        limit = limit_of(queue[0].key)
+        return list(takewhile(lambda entry: limit_of(entry.key) == limit, queue[:limit]))
 
-    async def _find_predecessor(self, place: Place) -> tuple[bytes, int] | None:
-        """Return the key directly before `place` and the revision of the read, or None if it is first."""
+    async def _read_first_place(self) -> KvEntry | None:
+        return next(iter(await self._read_holders()), None)
+
+    async def _read_earlier_keys(self, place: Place) -> tuple[list[bytes], int]:
+        """Return the keys before `place` in queue order, and the revision of the read."""
         queue, revision = await self._session.retry(lambda: self._session.scan(self._prefix))
         if all(entry.create_revision != place.revision for entry in queue):
             raise _session_lost_error()  # The place has been deleted along with its lease.
-        earlier = [entry.key for entry in queue if entry.create_revision < place.revision]
-        return (earlier[-1], revision) if earlier else None
+        return [entry.key for entry in queue if entry.create_revision < place.revision], revision
 
 
-class Lock(_Queue):
-    """A distributed mutex. Use it as `async with Lock(session, "locks/a") as token:`.
+class Semaphore(_Queue):
+    """A lock that admits up to `limit` holders, in order of arrival.
 
-    `token` is the fencing token. The lock is not reentrant: a task that acquires it twice deadlocks.
+    Use it as `async with Semaphore(session, "jobs", 3):`. All contenders must give the same limit.
     `timeout_ms` is the default for `acquire`, and also applies to the context manager.
+
+    Tasks can share the object, and each `release` then frees its oldest place. A task that relies on `token`,
+    `key` or `wait_lost` needs an object of its own.
     """
 
     def __init__(
-        self, session: Session, name: str | bytes, value: str | bytes = b"", *, timeout_ms: int | None = None
+        self,
+        session: Session,
+        name: str | bytes,
+        limit: int,
+        value: str | bytes = b"",
+        *,
+        timeout_ms: int | None = None,
     ) -> None:
         super().__init__(session, name)
+        if not isinstance(limit, int):
+            raise TypeError(f"limit must be int, not {type(limit).__name__}")
+        if not 1 <= limit <= SEMAPHORE_HOLDERS:
+            raise ValueError(f"limit must be between 1 and {SEMAPHORE_HOLDERS}: {limit}")
+        self._limit = limit
         self._value = to_bytes(value, "a value")
         self._timeout_ms = timeout_ms
         self.token = 0
@@ -458,6 +524,7 @@ class Lock(_Queue):
 
         Raises `TimeoutError` after `timeout_ms`. With a timeout of 0, the lock is acquired only if it is
         free. Raises `ClientUnavailable` with code `lease_not_found` if the session is lost while waiting.
+        Raises `ClientError` with code `limit_mismatch` if the current holders have another limit.
         """
         self.token = await self._acquire(self._value, self._timeout_ms if timeout_ms is None else timeout_ms)
         return self.token
@@ -472,9 +539,9 @@ class Lock(_Queue):
         """Wait until the lock is no longer held, because its key was deleted or the session was lost."""
         session = self._session
         key = self.key
-        token = self.token
         if key is None:
             return
+        token = session.places[key].revision
         with suppress(errors.ClientUnavailable):  # The session was lost. Other outages are retried.
             async with session.while_alive():
                 while True:
@@ -490,6 +557,23 @@ class Lock(_Queue):
         """
         self.token = 0
         await self._release()
+
+    async def holders(self) -> list[KvEntry]:
+        """Return the key-value entries of the current holders, in order of arrival."""
+        return await self._read_holders()
+
+
+class Lock(Semaphore):
+    """A distributed mutex. Use it as `async with Lock(session, "locks/a") as token:`.
+
+    `token` is the fencing token. The lock is not reentrant: a task that acquires it twice deadlocks.
+    `timeout_ms` is the default for `acquire`, and also applies to the context manager.
+    """
+
+    def __init__(
+        self, session: Session, name: str | bytes, value: str | bytes = b"", *, timeout_ms: int | None = None
+    ) -> None:
+        super().__init__(session, name, 1, value, timeout_ms=timeout_ms)
 
     async def holder(self) -> KvEntry | None:
         """Return the key-value entry of the current holder, or None if the lock is free."""

@@ -10,6 +10,7 @@ from aspen.client.coordination import Barrier as Barrier
 from aspen.client.coordination import Counter as Counter
 from aspen.client.coordination import Election as Election
 from aspen.client.coordination import Lock as Lock
+from aspen.client.coordination import Semaphore as Semaphore
 from aspen.client.coordination import Session as Session
 from aspen.client.node import NodeClient as NodeClient
 from aspen.client.node import parse_addr as parse_addr

@@ -144,6 +144,7 @@ def _wrapper_class(kind: type) -> type:
 
 Session = _wrapper_class(aspen.client.coordination.Session)
 Lock = _wrapper_class(aspen.client.coordination.Lock)
+Semaphore = _wrapper_class(aspen.client.coordination.Semaphore)
 Election = _wrapper_class(aspen.client.coordination.Election)
 Counter = _wrapper_class(aspen.client.coordination.Counter)
 Barrier = _wrapper_class(aspen.client.coordination.Barrier)

@@ -24,6 +24,9 @@ CLIENT_IMPORT_BYTES: Final = 65_536
 # The client rejects a response body, or a line of a stream, that is larger than this.
 CLIENT_RESPONSE_BYTES: Final = 64 * 1_048_576
 
+# A semaphore admits at most this many holders. Its keys have four digits for the limit.
+SEMAPHORE_HOLDERS: Final = 9_999
+
 # --- the command line -----------------------------------------------------------------------------
 
 # Progress displays are updated at this interval.
@@ -97,6 +100,12 @@ LOCK_KILL_FRACTION: Final = 0.9
 
 # `aspen kv lock` tries to revoke its lease for at least this long, even if the lease may have expired.
 LOCK_RELEASE_MIN_MS: Final = 1_000
+
+# A waiter that has lost its place in the queue waits this long before each attempt to queue again.
+LOCK_REQUEUE_DELAY_MS: Final = 250
+
+# If changes never pause, `aspen kv watch --debounce` runs its command after this many debounce periods.
+WATCH_DEBOUNCE_PERIODS: Final = 10
 
 # When `aspen kv watch` stops its command, SIGKILL follows SIGTERM after this long.
 WATCH_COMMAND_GRACE_MS: Final = 2_000

@@ -250,7 +250,11 @@ def test_aliases_of_other_tools_work(kv):
         ("watch k --initial --from 1", "can't be used with --from"),
         ("lock -- true", "Missing NAME"),
         ("lock name --", "Missing COMMAND"),
-        ("lock -n 3 name true", "no semaphores"),
+        ("lock -n 0 name true", "--limit"),
+        ("lock -n 10000 name true", "--limit"),
+        (f"lock -n 2 {'n' * 478} true", "1 to 477 bytes"),
+        ("semaphore name", "lock -n 3"),
+        ("watch k --debounce 1s", "need a command"),
     ],
 )
 def test_other_spellings_get_a_hint(kv, words, hint):

@@ -34,8 +34,6 @@ if TYPE_CHECKING:
 
 _MAX_TTL_S: Final = 365 * 86_400
 _RENEWALS_PER_TTL: Final = 3
-_MAX_LOCK_NAME_BYTES: Final = limits.KV_KEY_BYTES - len("/0123456789abcdef")
-"""The key of a lock is its name, a slash and a lease ID in hexadecimal."""
 _OUTPUT_FORMATS: Final = frozenset(
     {"json", "yaml", "table", "simple", "fields", "protobuf", "text", "raw", "wide"}
 )
@@ -449,6 +447,14 @@ def watch(
             parser=duration(minimum=0.001, maximum=_MAX_TTL_S),
         ),
     ] = None,
+    debounce: Annotated[
+        float | None,
+        option(
+            "DURATION",
+            "Merge a burst of changes: run COMMAND for the last one, once nothing has changed for this long.",
+            parser=duration(minimum=0.001, maximum=_MAX_TTL_S),
+        ),
+    ] = None,
     keep_going: Annotated[
         bool, option("--keep-going", "If COMMAND fails, continue with the next change instead of exiting.")
     ] = False,
@@ -462,12 +468,15 @@ def watch(
     and the variables ASPEN_WATCH_KEY, ASPEN_WATCH_EVENT (put or delete) and ASPEN_WATCH_REVISION. If it
     fails, the watch ends with its exit code.
     """
-    from aspen.cli.kv.watch import ChangeHandler, Watch, print_changes
+    from aspen.cli.kv.watch import ChangeHandler, print_changes
+    from aspen.cli.kv.watch_events import Watch
 
     if initial and start is not None:
         raise InputError("--initial starts at the current revision, so it can't be used with --from")
-    if not command and (timeout is not None or keep_going):
-        raise InputError("--timeout and --keep-going need a command: aspen kv watch KEY -- COMMAND")
+    if not command and (timeout is not None or debounce is not None or keep_going):
+        raise InputError(
+            "--timeout, --debounce and --keep-going need a command: aspen kv watch KEY -- COMMAND"
+        )
     name = key_argument if key is None else key
     if key_is_prefix:
         if name is None or prefix:
@@ -480,7 +489,8 @@ def watch(
     key_bytes = None if name is None else os.fsencode(name)
     changes = Watch(nodes, os.fsencode(prefix), key_bytes, start, initial, count)
     if command:
-        raise SystemExit(ChangeHandler(command, timeout_s=timeout, keep_going=keep_going).run(changes))
+        handler = ChangeHandler(command, timeout_s=timeout, debounce_s=debounce, keep_going=keep_going)
+        raise SystemExit(handler.run(changes))
     print_changes(changes)
 
 
@@ -491,6 +501,15 @@ def lock(
     command: Annotated[
         list[str] | None, argument("-- COMMAND", "Run this while holding the lock, without a shell.")
     ] = None,
+    limit: Annotated[
+        int,
+        option(
+            "--limit -n N",
+            "Admit up to N holders at once, as a semaphore. All contenders must give the same N.",
+            min=1,
+            max=limits.SEMAPHORE_HOLDERS,
+        ),
+    ] = 1,
     ttl: Annotated[
         float,
         option(
@@ -512,18 +531,19 @@ def lock(
     """Run COMMAND while holding a distributed lock, and exit with its exit code.
 
     COMMAND gets the fencing token in ASPEN_LOCK_TOKEN, and signals are passed on to it. If the lock is lost
-    or its lease can't be renewed, the command's process group gets SIGTERM and then SIGKILL, and the exit
-    code is 5.
+    or its lease can't be renewed, the command and all its descendants get SIGTERM and then SIGKILL, and the
+    exit code is 5. A waiter that loses its lease queues again.
 
     Without COMMAND, this prints the fencing token and holds the lock until it is interrupted.
     """
     from aspen.cli.kv.lock import LockHolder
+    from aspen.client.queue_keys import max_name_bytes
 
     if no_wait and timeout:
         raise InputError("--no-wait can't be used with --timeout")
-    if not 0 < len(os.fsencode(name)) <= _MAX_LOCK_NAME_BYTES:
-        raise InputError(f"the name of a lock must be 1 to {_MAX_LOCK_NAME_BYTES} bytes long")
-    raise SystemExit(LockHolder(nodes, name, ttl, 0 if no_wait else timeout).run(command or ()))
+    if not 0 < len(os.fsencode(name)) <= max_name_bytes(limit):
+        raise InputError(f"the name of a lock must be 1 to {max_name_bytes(limit)} bytes long")
+    raise SystemExit(LockHolder(nodes, name, limit, ttl, 0 if no_wait else timeout).run(command or ()))
 
 
 @app.command("import")

@@ -1,13 +1,14 @@
-"""Runs the command of `aspen kv lock` or `aspen kv watch` as a *job*: a process group that ends with `aspen`.
+"""Runs the command of `aspen kv lock` or `aspen kv watch` as a *job*: a process tree that ends with `aspen`.
 
-The command is executed directly, never by a shell. It gets its own process group, so that it can be stopped
-together with its children. That is the task of a watchdog process (`watchdog.py`), which works even after
-`aspen` has been killed. Signals that `aspen` receives are passed on to the job.
+The command is executed directly, never by a shell. Its parent is a watchdog process (`watchdog.py`), which
+can stop all of its descendants, even after `aspen` has been killed. The command gets its own process group,
+to which `aspen` passes on the signals that it receives.
 """
 
 from __future__ import annotations
 
 import asyncio
+import errno
 import math
 import os
 import shutil
@@ -17,11 +18,11 @@ import sys
 import time
 from collections.abc import Coroutine, Mapping, Sequence
 from contextlib import suppress
-from pathlib import Path
-from typing import IO, Any, Final, Self
+from typing import IO, Any, Final, NoReturn, Self
 
 from aspen import limits
 from aspen.cli.failures import ExitCodeError
+from aspen.cli.kv import watchdog
 from aspen.cli.kv.terminal import open_terminal, suspend_own_group
 
 # These exit codes follow the conventions of the shell.
@@ -37,8 +38,6 @@ _TERMINAL_SIGNALS: Final = (signal.SIGTSTP, signal.SIGWINCH)
 """The terminal sends these to `aspen` while the job is not in the foreground."""
 _TERMINAL_ACCESS_SIGNALS: Final = (signal.SIGTTIN, signal.SIGTTOU)
 """The kernel suspends a background process with these when it uses the terminal."""
-
-_WATCHDOG: Final = Path(__file__).with_name("watchdog.py")
 
 
 def check_executable(command: Sequence[str]) -> None:
@@ -62,8 +61,6 @@ class Supervisor:
     def __init__(self) -> None:
         self.job: Job | None = None
         self.terminal = open_terminal()
-        self.child_changed = asyncio.Event()
-        """Set on SIGCHLD."""
         self.stop_signal: int | None = None
         """The last request to stop that this process has received."""
         self.missed_ctrl_c = False
@@ -93,7 +90,6 @@ class Supervisor:
     async def _run(self, main: Coroutine[Any, Any, int]) -> int:
         loop = asyncio.get_running_loop()
         self._task = asyncio.create_task(main)
-        loop.add_signal_handler(signal.SIGCHLD, self.child_changed.set)
         for number in (*_STOP_SIGNALS, *_USER_SIGNALS, *(_TERMINAL_SIGNALS if self.terminal else ())):
             if signal.getsignal(number) != signal.SIG_IGN:  # For example, `nohup` ignores SIGHUP.
                 loop.add_signal_handler(number, self._on_signal, number)
@@ -118,7 +114,7 @@ class Supervisor:
 class Job:
     """A running command. Use it as an async context manager.
 
-    On leaving the block, the process group is stopped, unless the command has exited of its own accord. In
+    On leaving the block, all its processes are stopped, unless the command has exited of its own accord. In
     that case, any processes that it has put into the background keep running.
     """
 
@@ -140,56 +136,70 @@ class Job:
         self._supervisor = supervisor
         self._terminal = supervisor.terminal
         self._was_asked_to_stop = False
-        self._deadline = math.inf
+        self._deadline = math.inf if deadline is None else deadline
+        self._status: int | None = None
+        """The command's exit status, once it has ended. A negative status is a signal."""
+        self._suspended_by: int | None = None
+        """The signal that has suspended the command, until `wait` has dealt with it."""
+        self._has_news = asyncio.Event()
+        self._watchdog_ended = asyncio.Event()
         # An interactive command gets the terminal at once. Any other command gets it only if it tries to use
         # it, because other members of a pipeline may need it too.
         is_interactive = stdin is None and os.isatty(0) and os.isatty(1)
         self._wants_terminal = is_interactive
         self._starts_in_foreground = is_interactive and self._is_foreground(os.getpgrp())
-        read_fd, write_fd = os.pipe()
-        self._watchdog_pipe = os.fdopen(write_fd, "wb", buffering=0)
-        with os.fdopen(read_fd, "rb") as read_end:
-            self._watchdog = subprocess.Popen(  # noqa: S603
-                [sys.executable, "-I", "-S", _WATCHDOG, str(grace_s)],
-                stdin=read_end,
-                stdout=subprocess.DEVNULL,
-                start_new_session=True,  # It must survive a signal to this process group.
-            )
-        if deadline is not None:
-            self.set_deadline(deadline)
+        self._start_watchdog(command, variables, grace_s, stdin)
+        match self._reports.readline().split():
+            case [b"started", pid]:
+                self._group = int(pid)
+            case [b"failed", number]:
+                exit_code = _EXIT_NOT_FOUND if int(number) == errno.ENOENT else _EXIT_NOT_EXECUTABLE
+                self._fail_to_start(exit_code, f"can't run {command[0]!r}: {os.strerror(int(number))}")
+            case _:
+                self._fail_to_start(_EXIT_NOT_EXECUTABLE, f"can't run {command[0]!r}: its watchdog has ended")
+        asyncio.get_running_loop().add_reader(self._reports, self._read_report)
+        supervisor.job = self
+
+    def _start_watchdog(
+        self, command: Sequence[str], variables: Mapping[str, str], grace_s: float, stdin: IO[bytes] | None
+    ) -> None:
+        request_reader, request_writer = os.pipe()
+        report_reader, report_writer = os.pipe()
+        self._requests = os.fdopen(request_writer, "wb", buffering=0)
+        self._reports = os.fdopen(report_reader, "rb", buffering=0)
+        os.set_inheritable(request_reader, True)
+        os.set_inheritable(report_writer, True)
+        placement = "foreground" if self._starts_in_foreground else "background"
+        settings = (request_reader, report_writer, self._deadline, grace_s, placement)
         try:
-            self._process = subprocess.Popen(  # noqa: S603
-                command,
+            self._watchdog = subprocess.Popen(  # noqa: S603
+                [sys.executable, "-I", "-S", watchdog.__file__, *map(str, settings), *command],
                 stdin=stdin,
                 env={**os.environ, **variables},
                 close_fds=False,  # Pass on the descriptors that the caller has opened, as in `<(…)` or `3>`.
-                process_group=0,
-                preexec_fn=self._prepare_child,
+                process_group=0,  # It must survive a signal to this process group.
             )
-        except OSError as error:
-            self._dismiss_watchdog()
-            if self._terminal is not None and self._starts_in_foreground:
-                self._terminal.set_foreground(os.getpgrp())
-            exit_code = _EXIT_NOT_FOUND if isinstance(error, FileNotFoundError) else _EXIT_NOT_EXECUTABLE
-            raise ExitCodeError(exit_code, f"can't run {command[0]!r}: {error.strerror}") from None
-        self._group = self._process.pid
-        supervisor.job = self
+        finally:
+            os.close(request_reader)
+            os.close(report_writer)
 
-    def _prepare_child(self) -> None:
-        """Announce the new process group. This runs in the child, between `fork` and `exec`."""
-        self._watchdog_pipe.write(b"group %d\n" % os.getpid())
+    def _fail_to_start(self, exit_code: int, reason: str) -> NoReturn:
+        self._close_watchdog()
         if self._terminal is not None and self._starts_in_foreground:
-            self._terminal.set_foreground(os.getpid())
+            self._terminal.set_foreground(os.getpgrp())
+        raise ExitCodeError(exit_code, reason)
 
     async def __aenter__(self) -> Self:
         return self
 
     async def __aexit__(self, *_: object) -> None:
-        status = self._process.poll()
+        status = self._status
         was_killed = status is None or status < 0
-        if was_killed or self._was_asked_to_stop or self.is_overdue:
-            await self._stop()
-        self._dismiss_watchdog()
+        if not (was_killed or self._was_asked_to_stop or self.is_overdue):
+            self._request("dismiss")
+        self._requests.close()  # Unless it has been dismissed, the watchdog now stops the job.
+        await self._watchdog_ended.wait()
+        self._close_watchdog()
         self._supervisor.job = None
         if self._terminal is not None and self._is_foreground(self._group):
             self._terminal.set_foreground(os.getpgrp())
@@ -201,8 +211,7 @@ class Job:
         """Set or extend the deadline. It is too late for that once the previous one has passed."""
         if not self.is_overdue:
             self._deadline = deadline
-            with suppress(BrokenPipeError):  # The watchdog has ended, which `wait` notices.
-                self._watchdog_pipe.write(b"deadline %f\n" % deadline)
+            self._request(f"deadline {deadline}")
 
     @property
     def is_overdue(self) -> bool:
@@ -211,41 +220,52 @@ class Job:
 
     def send_signal(self, number: int) -> None:
         self._was_asked_to_stop |= number in _STOP_SIGNALS
-        if number in _USER_SIGNALS:
-            with suppress(PermissionError):
-                self._process.send_signal(number)
-        else:
+        if number not in _USER_SIGNALS:
             self._signal_group(number)
+        elif self._status is None:
+            with suppress(ProcessLookupError, PermissionError):
+                os.kill(self._group, number)  # The command is the leader of its group.
 
     async def wait(self) -> int:
         """Wait for the command to end, and return its exit code in the shell's convention."""
-        while (status := self._process.poll()) is None:
-            if self._watchdog.poll() is not None:
-                self._signal_group(signal.SIGKILL)  # The job must not run unwatched.
-            if (number := self._poll_suspension()) is not None:
+        while (status := self._status) is None:
+            if (number := self._suspended_by) is not None:
+                self._suspended_by = None
                 await self._on_suspended(number)
             else:
-                await self._wait_for_sigchld()
+                await self._has_news.wait()
+                self._has_news.clear()
         return signal_exit_code(-status) if status < 0 else status
 
-    async def _stop(self) -> None:
-        """Have the watchdog stop the process group, and wait until it has."""
-        self._watchdog_pipe.close()
-        while self._watchdog.poll() is None:
-            await self._wait_for_sigchld()
-        if self._watchdog.returncode != 0:
+    def _request(self, line: str) -> None:
+        with suppress(BrokenPipeError):  # The watchdog has ended, which `_read_report` notices.
+            self._requests.write(f"{line}\n".encode())
+
+    def _read_report(self) -> None:
+        match self._reports.readline().split():  # This can't block, because each line is written atomically.
+            case [b"suspended", number]:
+                self._suspended_by = int(number)
+            case [b"exited", status]:
+                self._status = int(status)
+            case [b"overdue"]:
+                self._deadline = -math.inf  # An extension may have reached the watchdog too late.
+            case _:
+                self._on_watchdog_ended()
+        self._has_news.set()
+
+    def _on_watchdog_ended(self) -> None:
+        asyncio.get_running_loop().remove_reader(self._reports)
+        if self._watchdog.wait() != 0:  # It was killed, and the job must not run unwatched.
+            watchdog.signal_descendants(self._group, self._group, signal.SIGKILL)
             self._signal_group(signal.SIGKILL)
-        while self._process.poll() is None:
-            await self._wait_for_sigchld()
+        if self._status is None:
+            self._status = -signal.SIGKILL
+        self._watchdog_ended.set()
 
-    def _dismiss_watchdog(self) -> None:
-        self._watchdog.kill()
+    def _close_watchdog(self) -> None:
+        self._requests.close()
+        self._reports.close()
         self._watchdog.wait()
-        self._watchdog_pipe.close()
-
-    async def _wait_for_sigchld(self) -> None:
-        await self._supervisor.child_changed.wait()
-        self._supervisor.child_changed.clear()
 
     def _signal_group(self, number: int) -> None:
         with suppress(ProcessLookupError, PermissionError):
@@ -255,13 +275,6 @@ class Job:
 
     def _is_foreground(self, group: int) -> bool:
         return self._terminal is not None and self._terminal.is_foreground(group)
-
-    def _poll_suspension(self) -> int | None:
-        """Return the signal that has suspended the command since the last call, if any."""
-        with suppress(ChildProcessError):  # The command has just ended.
-            if result := os.waitid(os.P_PID, self._process.pid, os.WSTOPPED | os.WNOHANG):
-                return result.si_status
-        return None
 
     async def _on_suspended(self, number: int) -> None:
         """Give the job the terminal if it needs that. Otherwise, suspend this process along with it."""

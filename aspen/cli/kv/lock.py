@@ -1,10 +1,12 @@
-"""`aspen kv lock`: holds a `Lock` of the Python client, usually while a command runs.
+"""`aspen kv lock`: holds a `Semaphore` of the Python client, usually while a command runs.
 
 The command must have ended by the time the lease can expire. Each renewal therefore moves the job's deadline.
 As fractions of the TTL since the last successful renewal was sent, the schedule is:
 
     0           1/3                        0.75        0.9        1
     renewed     renew, with retries ...    SIGTERM     SIGKILL    the lease may expire
+
+A waiter has run nothing yet. If it loses its lease, it can safely take a new one and queue again.
 """
 
 from __future__ import annotations
@@ -22,9 +24,9 @@ from aspen.base.tasks import Tasks
 from aspen.cli.common import Nodes, warn
 from aspen.cli.failures import Exit, ExitCodeError
 from aspen.cli.kv.job import Job, Supervisor, check_executable
-from aspen.client import Client, Lock, Session
+from aspen.client import Client, Semaphore, Session
 from aspen.client.services import process_label
-from aspen.errors import ClientError, ClientOutcomeUnknown, ClientUnavailable
+from aspen.errors import ClientError, ClientNotFound, ClientOutcomeUnknown, ClientUnavailable
 
 _MIN_LEASE_LEFT_AT_START: Final = 0.5
 """The command starts only while this fraction of the TTL is left. Otherwise, it might be stopped at once."""
@@ -33,17 +35,21 @@ _MIN_LEASE_LEFT_AT_START: Final = 0.5
 class LockHolder:
     """Acquires a lock, runs a command or waits for a signal, and releases the lock."""
 
-    def __init__(self, nodes: Nodes, name: str, ttl_s: float, timeout_s: float | None) -> None:
+    def __init__(self, nodes: Nodes, name: str, limit: int, ttl_s: float, timeout_s: float | None) -> None:
         self._nodes = nodes
         self._name = name
+        self._limit = limit
         self._ttl_s = ttl_s
         self._timeout_s = timeout_s
         self._supervisor = Supervisor()
         # Use the cluster client even for one address, because it retries during a leader election.
         self._client = Client(nodes.addrs, token=nodes.token)
-        self._session = Session(self._client, round(ttl_s * 1_000))
-        self._lock = Lock(self._session, os.fsencode(name), process_label())
         self._exit_code: int | None = None
+        self._create_session()
+
+    def _create_session(self) -> None:
+        self._session = Session(self._client, round(self._ttl_s * 1_000))
+        self._lock = Semaphore(self._session, os.fsencode(self._name), self._limit, process_label())
 
     def run(self, command: Sequence[str]) -> int:
         """Return the exit code of the command. Without a command, hold the lock until interrupted."""
@@ -64,24 +70,55 @@ class LockHolder:
                 await self._release()
 
     async def _acquire(self) -> None:
-        session = self._session
         try:
             # This timeout also covers the grant. With 0, the requests have their usual timeouts.
             async with asyncio.timeout(self._timeout_s or None):
-                await session.start()
-                await self._lock.acquire(timeout_ms=0 if self._timeout_s == 0 else None)
-            while session.expires_at - time.monotonic() < _MIN_LEASE_LEFT_AT_START * self._ttl_s:
-                await session.wait_renewed()
+                await self._session.start()  # This isn't retried, because the address may be wrong.
+                while not await self._wait_in_queue():
+                    await self._replace_session()
         except TimeoutError:
-            if not session.lease:
-                reason = f"no node granted a lease within {self._timeout_s:g} s"
-                raise ClientUnavailable(0, "unreachable", reason) from None
-            waited = f" within {self._timeout_s:g} s" if self._timeout_s else ": another process holds it"
-            reason = f"could not acquire the lock {self._name!r}{waited}"
-            raise ExitCodeError(Exit.COMPARE_FAILED, reason, code="lock_held") from None
+            raise self._timeout_error() from None
         except ClientOutcomeUnknown as error:
             # Whatever was written expires with the lease. What matters is that the command has not run.
             raise ClientUnavailable(error.status, "unavailable", str(error)) from None
+
+    async def _wait_in_queue(self) -> bool:
+        """Return True once the lock is held, or False if this process has to queue again."""
+        session = self._session
+        try:
+            await self._lock.acquire(timeout_ms=0 if self._timeout_s == 0 else None)
+            while session.expires_at - time.monotonic() < _MIN_LEASE_LEFT_AT_START * self._ttl_s:
+                await session.wait_renewed()
+        except (ClientUnavailable, ClientOutcomeUnknown) as error:
+            if self._timeout_s == 0:
+                raise
+            self._nodes.note(f"aspen: {error}; queueing again for the lock {self._name!r}")
+            await session.abandon()
+            return False
+        return True
+
+    async def _replace_session(self) -> None:
+        """Start a new session as soon as the cluster is available."""
+        while True:
+            await asyncio.sleep(limits.LOCK_REQUEUE_DELAY_MS / 1_000)
+            # `ClientNotFound` means that the grant was so slow that the new lease has already expired.
+            with suppress(ClientUnavailable, ClientOutcomeUnknown, ClientNotFound):
+                if self._session.lease:
+                    # A new leader extends the old lease, whose key would hold up the queue for another TTL.
+                    await self._session.revoke()
+                self._create_session()
+                await self._session.start()
+                return
+
+    def _timeout_error(self) -> ClientUnavailable | ExitCodeError:
+        if self._timeout_s and not self._session.valid:
+            return ClientUnavailable(
+                0, "unreachable", f"no node granted a lease within {self._timeout_s:g} s"
+            )
+        holders = "another process holds it" if self._limit == 1 else "other processes hold it"
+        waited = f" within {self._timeout_s:g} s" if self._timeout_s else f": {holders}"
+        reason = f"could not acquire the lock {self._name!r}{waited}"
+        return ExitCodeError(Exit.COMPARE_FAILED, reason, code="lock_held")
 
     async def _hold(self) -> int:
         lock = self._lock
