@@ -330,6 +330,10 @@ class Session:
         while True:
             sent_at = asyncio.get_running_loop().time()
             remaining_s = self._expires_at - sent_at
+            if remaining_s <= 0:
+                # `_keep_alive` cancels this call at the deadline, but aiohttp can swallow a cancellation that
+                # coincides with the request's own timeout.
+                raise TimeoutError
             try:
                 await self.client.lease_keep_alive(self.lease, timeout_ms=max(int(remaining_s * 1_000), 1))
             except errors.ClientError as error:
@@ -340,6 +344,8 @@ class Session:
                 return sent_at
 
     async def _wait_before_retry(self) -> None:
+        if self.lost.is_set():  # As in `_renew`, a request may have swallowed the cancellation.
+            raise _session_lost_error()
         await asyncio.sleep(self._ttl_ms / 1_000 / _RETRIES_PER_TTL)
 
     def _interrupt_waits(self) -> None:

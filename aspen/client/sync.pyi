@@ -319,9 +319,54 @@ class Lock:
 
         Raises `TimeoutError` after `timeout_ms`. With a timeout of 0, the lock is acquired only if it is
         free. Raises `ClientUnavailable` with code `lease_not_found` if the session is lost while waiting.
+        Raises `ClientError` with code `limit_mismatch` if the current holders have another limit.
         """
     def holder(self) -> KvEntry | None:
         """Return the key-value entry of the current holder, or None if the lock is free."""
+    def holders(self) -> list[KvEntry]:
+        """Return the key-value entries of the current holders, in order of arrival."""
+    def release(self) -> None:
+        """Release the lock.
+
+        If no node responds, the session retries in the background until its lease ends.
+        """
+    def wait_lost(self) -> None:
+        """Wait until the lock is no longer held, because its key was deleted or the session was lost."""
+
+class Semaphore:
+    """A lock that admits up to `limit` holders, in order of arrival.
+
+    Use it as `with Semaphore(session, "jobs", 3):`. All contenders must give the same limit.
+    `timeout_ms` is the default for `acquire`, and also applies to the context manager.
+
+    Tasks can share the object, and each `release` then frees its oldest place. A task that relies on `token`,
+    `key` or `wait_lost` needs an object of its own.
+    """
+
+    token: int
+    @property
+    def key(self) -> bytes | None:
+        """The key that represents the held lock, or None. Its `create_revision` is the fencing token."""
+    def __init__(
+        self,
+        session: Session,
+        name: str | bytes,
+        limit: int,
+        value: str | bytes = b"",
+        *,
+        timeout_ms: int | None = None,
+    ) -> None: ...
+    def __enter__(self) -> int: ...
+    def __exit__(self, *_: object) -> None: ...
+    def acquire(self, *, timeout_ms: int | None = None) -> int:
+        """Wait for the lock and return the fencing token.
+
+        Raises `TimeoutError` after `timeout_ms`. With a timeout of 0, the lock is acquired only if it is
+        free. Raises `ClientUnavailable` with code `lease_not_found` if the session is lost while waiting.
+        Raises `ClientError` with code `limit_mismatch` if the current holders have another limit.
+        """
+    def holders(self) -> list[KvEntry]:
+        """Return the key-value entries of the current holders, in order of arrival."""
     def release(self) -> None:
         """Release the lock.
 

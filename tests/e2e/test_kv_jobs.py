@@ -2,26 +2,29 @@
 
 import json
 import os
-import select
 import signal
-import subprocess
-import sys
-from contextlib import contextmanager
 from pathlib import Path
 
 import pytest
 
-from aspen.client.sync import Lock, Session, SyncClient
-from tests.support.cli.runner import Exit
-from tests.support.e2e.cluster import environment_without_aspen
+from aspen.client.sync import Lock, Semaphore, Session, SyncClient
+from tests.support.cli.runner import Exit, aspen
+from tests.support.e2e.cluster import NodeProcess, environment_without_aspen
 from tests.support.e2e.forked import ForkedAspen
 from tests.support.e2e.processes import command_line
+from tests.support.e2e.shell import interactive_shell
 from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.slow
 
-STUBBORN = "trap 'echo term' TERM; (trap '' TERM; exec sleep 600) & echo $$ $!; while :; do wait; done"
-"""A script that survives SIGTERM, as does its child. It prints both process IDs."""
+STUBBORN = """
+    trap 'echo term' TERM
+    daemon=$(setsid --fork env --ignore-signal=TERM sh -c 'echo $$; exec sleep 600 >&-')
+    timeout 600 env --ignore-signal=TERM sleep 600 & in_other_group=$!
+    (trap '' TERM; exec sleep 600) & echo $$ $! $in_other_group $daemon
+    while :; do wait; done
+"""
+"""A script that survives SIGTERM, as do its descendants, of which two leave its group. It prints all PIDs."""
 
 
 class Running(ForkedAspen):
@@ -152,7 +155,7 @@ def test_lock_passes_on_signals(kv, name):
     assert alive(children) == []
 
 
-def test_deleted_lock_stops_the_process_group(kv, client, name):
+def test_deleted_lock_stops_all_descendants(kv, client, name):
     holder = kv("lock", name, "--ttl", "5", "--", "sh", "-c", STUBBORN)
     pids = holder.pids()
     client.kv_delete_prefix(f"{name}/")
@@ -178,6 +181,66 @@ def test_unreachable_cluster_stops_the_command(kv, single_node, name):
     assert alive(pids) == []
 
 
+def test_terminated_holder_stops_a_command_under_timeout(kv, name):
+    holder = kv("lock", name, "--", "sh", "-c", "timeout 600 sh -c 'echo $$; exec sleep 600'; echo next")
+    pids = holder.pids()
+    holder.terminate()
+    holder.ends_with(143)
+    assert (alive(pids), holder.lines()[1:]) == ([], [])
+
+
+def test_command_does_not_outlive_its_watchdog(kv, name):
+    holder = kv("lock", name, "--", "sh", "-c", "setsid sleep 600 & echo $PPID $$ $!; wait")
+    watchdog, *pids = holder.pids()
+    os.kill(watchdog, signal.SIGKILL)
+    holder.ends_with(137)
+    wait_until(lambda: not alive(pids), "the job ends")
+
+
+def test_command_that_exits_by_itself_may_leave_a_daemon(kv, name):
+    holder = kv("lock", name, "--", "sh", "-c", "setsid sleep 600 & echo $!")
+    (daemon,) = holder.pids()
+    wait_until(lambda: holder.poll() == 0, "the holder exits")
+    assert alive([daemon])
+    os.kill(daemon, signal.SIGKILL)
+
+
+def test_command_that_fails_to_execute_is_reported(kv, name, tmp_path):
+    (tmp_path / "empty").touch(0o755)
+    kv("lock", name, "--", tmp_path / "empty").ends_with(126, "Exec format error")
+
+
+def test_waiter_outlasts_an_outage_within_its_timeout(kv, client, single_node, name):
+    with Session(client, 600_000) as session, Lock(session, name):
+        patient = kv("lock", name, "--ttl", "3", "--", "echo", "ran")
+        wait_until(lambda: queue_length(client, name) == 2, "the first waits")
+        impatient = kv("lock", name, "--ttl", "2", "--timeout", "6s", "--", "echo", "ran")
+        wait_until(lambda: queue_length(client, name) >= 3, "both wait")
+        with single_node.paused():
+            impatient.ends_with(Exit.UNAVAILABLE, "within 6 s")
+            wait_until(lambda: "queueing again" in patient.stderr.read_text(), "the session is lost")
+    patient.ends_with(0)
+    assert (patient.lines(), impatient.lines()) == (["ran"], [])
+
+
+def test_suspended_waiter_queues_again(kv, client, name):
+    with Session(client, 60_000) as session, Lock(session, name):
+        waiter = kv("lock", name, "--ttl", "3", "--", "true")
+        wait_until(lambda: queue_length(client, name) == 2, "the command waits")
+        waiter.send_signal(signal.SIGSTOP)
+        wait_until(lambda: queue_length(client, name) == 1, "its lease expires")
+    waiter.send_signal(signal.SIGCONT)
+    waiter.ends_with(0, "queueing again")
+
+
+def test_semaphore_is_the_python_semaphore(kv, client, name):
+    with Session(client, 60_000) as session, Semaphore(session, name, 2):
+        kv("lock", "-n", 2, name, "true").ends_with(0)
+        kv("lock", name, "true").ends_with(Exit.FAILED, "is held with a limit of 2")
+        with Semaphore(session, name, 2):
+            kv("lock", "-n", 2, "--no-wait", name, "true").ends_with(Exit.COMPARE_FAILED)
+
+
 def test_lock_excludes_across_a_failover(start, cluster, tmp_path):
     log = tmp_path / "log"
     gate = tmp_path / "gate"
@@ -196,37 +259,6 @@ def test_lock_excludes_across_a_failover(start, cluster, tmp_path):
     tokens = sorted({int(line.split()[1]) for line in lines})
     assert len(tokens) == len(contenders)
     assert lines == [f"{what} {token}" for token in tokens for what in ("start", "end")]
-
-
-class Shell:
-    """An interactive shell on a pseudo-terminal."""
-
-    def __init__(self, fd: int) -> None:
-        self._fd = fd
-        self._screen = ""
-
-    def type(self, keys: str, expect: str) -> None:
-        os.write(self._fd, keys.encode())
-        while expect not in self._screen:
-            assert select.select([self._fd], [], [], 60)[0], f"no {expect!r} in {self._screen!r}"
-            self._screen += os.read(self._fd, 4_096).decode()
-        self._screen = self._screen.partition(expect)[2]
-
-
-@contextmanager
-def interactive_shell(addr: str):
-    controller, terminal = os.openpty()
-    environment = environment_without_aspen() | {"ASPEN_ADDR": addr, "TERM": "dumb", "HISTFILE": ""}
-    environment["PS1"] = "prompt>"
-    environment["PATH"] = f"{Path(sys.executable).parent}:{environment['PATH']}"
-    # The test run may have inherited ignored signals, and the shell would pass those on.
-    command = ["env", "--default-signal", "setsid", "--ctty", "bash", "--norc", "-o", "pipefail", "-i"]
-    with subprocess.Popen(command, env=environment, stdin=terminal, stdout=terminal, stderr=terminal):
-        os.close(terminal)
-        try:
-            yield Shell(controller)
-        finally:
-            os.close(controller)
 
 
 @pytest.mark.parametrize("redirection", ["", "| cat"])
@@ -292,11 +324,72 @@ def test_watch_keeps_going_after_a_timeout(kv, client, name):
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGKILL])
 def test_command_ends_with_the_watch(kv, client, name, number):
     client.kv_put(name, "")
-    watcher = kv("watch", name, "--initial", "--keep-going", "--", "sh", "-c", "sleep 600 & echo $$ $!; wait")
+    watcher = kv(
+        "watch",
+        name,
+        "--initial",
+        "--keep-going",
+        "--",
+        "sh",
+        "-c",
+        "sleep 600 & child=$!; setsid sleep 600 & echo $$ $child $!; wait",
+    )
     pids = watcher.pids()
     watcher.send_signal(number)
     watcher.wait(60)
     wait_until(lambda: not alive(pids), "the process group ends")
+
+
+def test_watch_merges_a_burst(kv, client):
+    first = client.kv_batch((f"burst/{number}", "early") for number in range(99)).revision
+    client.kv_put("burst/last", "late")
+    options = ("--prefix", "burst/", "--from", first, "--count", 100, "--debounce", "1h")
+    watcher = kv("watch", *options, "--", "sh", "-c", "echo $ASPEN_WATCH_CHANGES $(cat); exit 9")
+    watcher.ends_with(9, f"--from {first}.")
+    assert watcher.lines() == ["100 late"]
+
+
+def test_debounced_watch_runs_after_a_pause_and_without_one(kv, client, name):
+    client.kv_put(name, "first\n")
+    watcher = kv("watch", name, "--initial", "--debounce", "100ms", "--", "cat")
+    assert watcher.lines(1) == ["first"]
+
+    def runs_during_writes() -> bool:
+        client.kv_put(name, "busy\n")
+        return "busy" in watcher.lines()
+
+    wait_until(runs_during_writes, poll_s=0.01)
+    client.kv_put(name, "last\n")
+    wait_until(lambda: watcher.lines()[-1] == "last")
+    watcher.terminate()
+    watcher.ends_with(143)
+
+
+def test_watch_with_initial_catches_up_after_a_restore(start, tmp_path):
+    node = NodeProcess(1, tmp_path / "node", workers=0)
+    node.init = True
+    backup = tmp_path / "backup"
+    with node, SyncClient([node.addr]) as client:
+        node.wait_ready()
+        client.kv_batch([("app/changed", "old"), ("app/same", "old")])
+        aspen("cluster", "backup", backup, "--addr", node.addr)
+        lost = client.kv_batch([("app/changed", "new"), ("app/added", "new")]).revision
+        watcher = start([node], "watch", "--prefix", "app/", "--initial", "--count", 6, "--", *PRINT_CHANGE)
+        without_initial = start([node], "watch", "app/added", "--from", lost, "--", *PRINT_CHANGE)
+        watcher.lines(3)
+        without_initial.lines(1)
+        node.stop()
+        node.data_dir = tmp_path / "restored"
+        address = f"{node.host}:{node.quic_port}"
+        aspen("cluster", "restore", backup, "--data-dir", node.data_dir, "--node-id", 1, "--address", address)
+        node.start()
+        node.wait_ready()
+        watcher.lines(5)
+        client.kv_put("app/later", "new")
+        watcher.ends_with(0, "resumes with the current values")
+        without_initial.ends_with(Exit.FAILED, "With --initial")
+    changes = [line.partition(" ")[2] for line in watcher.lines()[3:]]
+    assert changes == ["put app/changed [old]", "delete app/added []", "put app/later [new]"]
 
 
 def test_watch_misses_nothing_across_a_failover(start, cluster):

@@ -18,7 +18,7 @@ import sys
 import time
 from collections.abc import Coroutine, Mapping, Sequence
 from contextlib import suppress
-from typing import IO, Any, Final, NoReturn, Self
+from typing import IO, Any, Final, Self
 
 from aspen import limits
 from aspen.cli.failures import ExitCodeError
@@ -128,7 +128,7 @@ class Job:
         deadline: float | None = None,
         stdin: IO[bytes] | None = None,
     ) -> None:
-        """Start the command with additional environment `variables`. Raises `ExitCodeError` if that fails.
+        """Start the command with additional environment `variables`.
 
         At the `deadline`, on the clock of `time.monotonic`, the job gets SIGTERM. SIGKILL follows `grace_s`
         later.
@@ -137,6 +137,10 @@ class Job:
         self._terminal = supervisor.terminal
         self._was_asked_to_stop = False
         self._deadline = math.inf if deadline is None else deadline
+        self._program = command[0]
+        self._group = 0
+        """The ID of the command's process and process group. It stays 0 if no process could be created."""
+        self._failure: ExitCodeError | None = None
         self._status: int | None = None
         """The command's exit status, once it has ended. A negative status is a signal."""
         self._suspended_by: int | None = None
@@ -149,15 +153,8 @@ class Job:
         self._wants_terminal = is_interactive
         self._starts_in_foreground = is_interactive and self._is_foreground(os.getpgrp())
         self._start_watchdog(command, variables, grace_s, stdin)
-        match self._reports.readline().split():
-            case [b"started", pid]:
-                self._group = int(pid)
-            case [b"failed", number]:
-                exit_code = _EXIT_NOT_FOUND if int(number) == errno.ENOENT else _EXIT_NOT_EXECUTABLE
-                self._fail_to_start(exit_code, f"can't run {command[0]!r}: {os.strerror(int(number))}")
-            case _:
-                self._fail_to_start(_EXIT_NOT_EXECUTABLE, f"can't run {command[0]!r}: its watchdog has ended")
         asyncio.get_running_loop().add_reader(self._reports, self._read_report)
+        self._read_report()  # Wait for the process group, so that no signal is lost.
         supervisor.job = self
 
     def _start_watchdog(
@@ -183,12 +180,6 @@ class Job:
             os.close(request_reader)
             os.close(report_writer)
 
-    def _fail_to_start(self, exit_code: int, reason: str) -> NoReturn:
-        self._close_watchdog()
-        if self._terminal is not None and self._starts_in_foreground:
-            self._terminal.set_foreground(os.getpgrp())
-        raise ExitCodeError(exit_code, reason)
-
     async def __aenter__(self) -> Self:
         return self
 
@@ -199,7 +190,7 @@ class Job:
             self._request("dismiss")
         self._requests.close()  # Unless it has been dismissed, the watchdog now stops the job.
         await self._watchdog_ended.wait()
-        self._close_watchdog()
+        self._reports.close()
         self._supervisor.job = None
         if self._terminal is not None and self._is_foreground(self._group):
             self._terminal.set_foreground(os.getpgrp())
@@ -227,7 +218,10 @@ class Job:
                 os.kill(self._group, number)  # The command is the leader of its group.
 
     async def wait(self) -> int:
-        """Wait for the command to end, and return its exit code in the shell's convention."""
+        """Wait for the command to end, and return its exit code in the shell's convention.
+
+        Raises `ExitCodeError` if the command could not be executed.
+        """
         while (status := self._status) is None:
             if (number := self._suspended_by) is not None:
                 self._suspended_by = None
@@ -235,6 +229,8 @@ class Job:
             else:
                 await self._has_news.wait()
                 self._has_news.clear()
+        if self._failure is not None:
+            raise self._failure
         return signal_exit_code(-status) if status < 0 else status
 
     def _request(self, line: str) -> None:
@@ -242,7 +238,13 @@ class Job:
             self._requests.write(f"{line}\n".encode())
 
     def _read_report(self) -> None:
-        match self._reports.readline().split():  # This can't block, because each line is written atomically.
+        match self._reports.readline().split():  # Each line is written atomically.
+            case [b"started", pid]:
+                self._group = int(pid)
+            case [b"failed", number]:
+                self._status = _EXIT_NOT_FOUND if int(number) == errno.ENOENT else _EXIT_NOT_EXECUTABLE
+                reason = f"can't run {self._program!r}: {os.strerror(int(number))}"
+                self._failure = ExitCodeError(self._status, reason)
             case [b"suspended", number]:
                 self._suspended_by = int(number)
             case [b"exited", status]:
@@ -255,21 +257,17 @@ class Job:
 
     def _on_watchdog_ended(self) -> None:
         asyncio.get_running_loop().remove_reader(self._reports)
-        if self._watchdog.wait() != 0:  # It was killed, and the job must not run unwatched.
+        if self._watchdog.wait() != 0 and self._group:  # It was killed, and the job must not run unwatched.
             watchdog.signal_descendants(self._group, self._group, signal.SIGKILL)
             self._signal_group(signal.SIGKILL)
         if self._status is None:
             self._status = -signal.SIGKILL
         self._watchdog_ended.set()
 
-    def _close_watchdog(self) -> None:
-        self._requests.close()
-        self._reports.close()
-        self._watchdog.wait()
-
     def _signal_group(self, number: int) -> None:
-        with suppress(ProcessLookupError, PermissionError):
-            os.killpg(self._group, number)
+        if self._group:
+            with suppress(ProcessLookupError, PermissionError):
+                os.killpg(self._group, number)
 
     # --- job control --------------------------------------------------------------------------
 

@@ -72,10 +72,10 @@ class LockHolder:
     async def _acquire(self) -> None:
         try:
             # This timeout also covers the grant. With 0, the requests have their usual timeouts.
-            async with asyncio.timeout(self._timeout_s or None):
+            async with asyncio.timeout(self._timeout_s or None) as timer:
                 await self._session.start()  # This isn't retried, because the address may be wrong.
                 while not await self._wait_in_queue():
-                    await self._replace_session()
+                    await self._replace_session(timer)
         except TimeoutError:
             raise self._timeout_error() from None
         except ClientOutcomeUnknown as error:
@@ -97,9 +97,9 @@ class LockHolder:
             return False
         return True
 
-    async def _replace_session(self) -> None:
+    async def _replace_session(self, timer: asyncio.Timeout) -> None:
         """Start a new session as soon as the cluster is available."""
-        while True:
+        while not timer.expired():  # A request that times out at the same moment hides the cancellation.
             await asyncio.sleep(limits.LOCK_REQUEUE_DELAY_MS / 1_000)
             # `ClientNotFound` means that the grant was so slow that the new lease has already expired.
             with suppress(ClientUnavailable, ClientOutcomeUnknown, ClientNotFound):
@@ -109,6 +109,7 @@ class LockHolder:
                 self._create_session()
                 await self._session.start()
                 return
+        raise TimeoutError
 
     def _timeout_error(self) -> ClientUnavailable | ExitCodeError:
         if self._timeout_s and not self._session.valid:

@@ -14,7 +14,8 @@ the job remains its descendant, and the job has ended exactly when the watchdog 
 
 The watchdog sends reports through another:
 
-- `started PID` or `failed ERRNO` comes first. The command's PID is also the ID of its process group.
+- `started PID` names the command's process and its process group, just before `exec`.
+- `failed ERRNO` means that the command could not be executed.
 - `suspended SIGNAL` and `exited STATUS` describe the command. A negative status is a signal.
 - `overdue` means that the deadline has passed.
 
@@ -70,12 +71,12 @@ class Watchdog:
         except OSError as error:
             self._report(f"failed {error.errno}")
             return
-        self._report(f"started {self._command.pid}")
         if self._watch():
             self._stop(kill_at=min(self._deadline, time.monotonic()) + grace_s)
 
     def _prepare_child(self, in_foreground: bool) -> None:
         """Set up the command's process. This runs between `fork` and `exec`."""
+        self._report(f"started {os.getpid()}")  # `aspen` needs this even if the watchdog is killed right now.
         if time.monotonic() >= self._deadline:  # The lock may already have another holder.
             signal.raise_signal(signal.SIGKILL)
         if in_foreground:
