@@ -17,6 +17,7 @@ from __future__ import annotations
 
 import inspect
 import math
+import sys
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from functools import partial
 from itertools import islice
@@ -70,21 +71,27 @@ class Options:
 
 
 class Group(typer.Typer):
-    """A group of subcommands. `aliases` maps an alternative name to a subcommand and its arguments."""
+    """A group of subcommands. `aliases` maps an alternative name to a subcommand and its arguments.
+
+    `sections` divides a long list of subcommands in --help. It maps each heading to the names below it.
+    """
 
     def __init__(
         self,
         summary: str = "",
         aliases: Mapping[str, Sequence[str]] | None = None,
         *,
+        sections: Mapping[str, Sequence[str]] | None = None,
         completion: bool = False,
     ) -> None:
         self.factories: dict[str, Callable[[], Any]] = {}
         """Maps the name of each subcommand to a function that builds it."""
         # typer creates the group object itself and can't pass extra arguments to it. Give typer a subclass
-        # that has the factories and aliases as class attributes.
+        # that has these settings as class attributes.
         group_class = type(
-            "GroupCommand", (_GroupCommand,), {"factories": self.factories, "aliases": aliases or {}}
+            "GroupCommand",
+            (_GroupCommand,),
+            {"factories": self.factories, "aliases": aliases or {}, "sections": sections or {}},
         )
         super().__init__(
             help=f"{summary}\n\n{EXIT_CODES}",
@@ -353,7 +360,14 @@ class Command(TyperCommand):
                 _reject_option(ctx, word)
         if arguments and "--help" not in words:
             self._reject_subcommand(ctx, arguments)
-        return super().parse_args(ctx, words)
+        allows_extra_args = ctx.allow_extra_args or ctx.resilient_parsing
+        ctx.allow_extra_args = True  # typer would reject them without a hint.
+        extra_args = super().parse_args(ctx, words)
+        if extra_args and not allows_extra_args:
+            from aspen.cli.hints import extra_arguments
+
+            ctx.fail(extra_arguments(ctx, extra_args))
+        return extra_args
 
     def _reject_subcommand(self, ctx: Any, arguments: list[str]) -> None:
         """Fail with a hint if the arguments are another tool's subcommand, as in `cluster snapshot save`."""
@@ -371,6 +385,7 @@ class _GroupCommand(TyperGroup):
 
     factories: Mapping[str, Callable[[], Any]]
     aliases: Mapping[str, Sequence[str]]
+    sections: Mapping[str, Sequence[str]]
 
     def __init__(self, **settings: Any) -> None:
         super().__init__(**settings)
@@ -402,6 +417,22 @@ class _GroupCommand(TyperGroup):
             else:
                 _reject_option(ctx, word)
         return super().parse_args(ctx, [*words, "--help"] if wants_help else words)
+
+    def format_commands(self, ctx: Any, formatter: Any) -> None:
+        """List the subcommands by section, with all their summaries in one column."""
+        listed = {name for names in self.sections.values() for name in names}
+        others = [
+            name for name, command in self.commands.items() if name not in listed and not command.hidden
+        ]
+        sections = {**self.sections, "Other commands" if listed else "Commands": others}
+        width = max(map(len, [*listed, *others]))
+        for heading, names in sections.items():
+            rows = [
+                (name.ljust(width), self.commands[name].get_short_help_str(sys.maxsize)) for name in names
+            ]
+            if rows:
+                with formatter.section(heading):
+                    formatter.write_dl(rows)
 
     def resolve_command(self, ctx: Any, args: list[str]) -> Any:
         name, *arguments = args

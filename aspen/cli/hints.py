@@ -18,6 +18,8 @@ from aspen.cli.table import printable
 _TYPO_SIMILARITY: Final = 0.75
 """The least similarity of a typo to the intended word. One wrong letter in four is enough."""
 _ABBREVIATION_MIN_CHARS: Final = 3
+_CONNECTION_OPTIONS: Final = frozenset({"addr", "token", "consistency"})
+_MAX_LISTED_OPTIONS: Final = 5
 
 
 def unknown_command(ctx: Any, args: Sequence[str]) -> str:
@@ -45,6 +47,22 @@ def unknown_option(ctx: Any, name: str) -> str:
     hint = _option_hint(ctx, name, visible) or _typo_hint(name, visible) or _position_hint(ctx, name)
     message = f"No such option: {printable(name)}"
     return f"{message}. {hint}" if hint else message
+
+
+def extra_arguments(ctx: Any, words: Sequence[str]) -> str:
+    """Return the error message for surplus arguments, which are often values that lack their option."""
+    message = f"Got unexpected extra argument{'s' if len(words) > 1 else ''} ({printable(' '.join(words))})."
+    flags = [
+        parameter.opts[0]
+        for parameter in ctx.command.get_params(ctx)
+        if parameter.param_type_name == "option"
+        and not (parameter.hidden or parameter.is_flag or parameter.name in _CONNECTION_OPTIONS)
+    ]
+    if not flags:
+        return message
+    if len(flags) > _MAX_LISTED_OPTIONS:
+        return f"{message} A value may be missing its option."
+    return f"{message} A value may be missing its option: {' or '.join(flags)}."
 
 
 def command_hint(ctx: Any, args: Sequence[str]) -> str:

@@ -48,6 +48,13 @@ app = Group(
     "Aspen: a Raft-replicated DNS and pkarr server.\n\n"
     "For help on a command, run `aspen help COMMAND` or add -h. The options --addr, --token and --json may "
     "come before or after the command. Durations take a unit, as in 500ms, 10s, 5m, 1h30m or 2d.",
+    sections={
+        "Run nodes": ["dev", "node", "cluster", "config", "relay"],
+        "Serve DNS": ["zone", "record", "view", "pkarr", "migrate"],
+        "Coordinate applications": ["kv", "service"],
+        "Control access": ["token", "grant", "audit"],
+        "Diagnose problems": ["doctor", "health", "peers", "dig", "version"],
+    },
     completion=True,
 )
 

@@ -126,6 +126,17 @@ class ParsedRecord(NamedTuple):
     data: str
 
 
+def without_trivial_notes(note: Callable[[str], None]) -> Callable[[str], None]:
+    """On a terminal, omit the notes of a `NameQualifier` about names that only gained their final dot."""
+
+    def note_unless_trivial(text: str) -> None:
+        name, *_, qualified = text.split()
+        if qualified != f"{name}." or not sys.stdout.isatty():
+            note(text)
+
+    return note_unless_trivial
+
+
 def parse_new_records(
     texts: Sequence[str], zone: str, note: Callable[[str], None]
 ) -> tuple[NameQualifier, list[ParsedRecord]]:
@@ -135,7 +146,7 @@ def parse_new_records(
     names of these records as the names that exist in the zone.
     """
     owners = set[str]()
-    names = NameQualifier(zone, lambda name: name.lower() in owners, note)
+    names = NameQualifier(zone, lambda name: name.lower() in owners, without_trivial_notes(note))
     records = []
     for text in texts:
         optional_count, ttl = parse_ttl_and_class(text.split()[1:])

@@ -23,6 +23,7 @@ from aspen.cli.names import (
     ttl_argument,
     type_argument,
     with_view,
+    without_trivial_notes,
     zone_argument,
 )
 from aspen.cli.ptr import Ptr, check_ptr_applies, exit_if_ptr_failed, find_classless_owner, print_ptr_results
@@ -383,7 +384,9 @@ async def _qualify_stored_data(
     for rrset in await zones.records(zone, owner, rrtype, inactive=True):
         stored_words.update(" ".join((*rrset["data"], *rrset.get("disabled", ()))).lower().split())
     apex, _ = split_view(zone)
-    qualifier = NameQualifier(apex, lambda target: target.lower() in stored_words, output.note)
+    qualifier = NameQualifier(
+        apex, lambda target: target.lower() in stored_words, without_trivial_notes(output.note)
+    )
     return [qualifier.qualify_data(rrtype, text) for text in data]
 
 
@@ -397,7 +400,9 @@ def _make_qualifier(output: Output, zones: NodeZones, zone: str) -> NameQualifie
 
     apex, _ = split_view(zone)
     # The callback is synchronous. `finish` runs the blocking client's coroutine and returns its result.
-    return NameQualifier(apex, lambda name: bool(finish(zones.records(zone, name))), output.note)
+    return NameQualifier(
+        apex, lambda name: bool(finish(zones.records(zone, name))), without_trivial_notes(output.note)
+    )
 
 
 def _describe_target(owner: str, rrtype: str | None) -> str:

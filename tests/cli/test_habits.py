@@ -26,6 +26,14 @@ def commands(command=ROOT, path=()):
 # --- help and options ---------------------------------------------------------------------------
 
 
+@pytest.mark.parametrize("group", ["", "zone", "cluster"])
+def test_long_help_lists_each_command_once_under_a_task(group):
+    text = run(f"{group} --help").stdout.partition("Options:")[2].partition("Exit codes")[0]
+    assert "commands:" not in text.lower()
+    expected = (ROOT.commands[group] if group else ROOT).commands
+    assert sorted(re.findall(r"^  ([a-z][a-z-]*)  ", text, re.M)) == sorted(expected)
+
+
 def test_every_command_takes_h():
     for path, _ in commands():
         assert aspen(*path, "-h").stdout.startswith(" ".join(["Usage: aspen", *path])), path
@@ -95,6 +103,8 @@ def test_option_value_may_look_like_an_option(fake_node):
         ("help backup", "`aspen cluster backup FILE`"),
         ("service deregister web", "`aspen service remove NAME ID`"),
         ("service watch web -- ./reload.sh", "--json | while read"),
+        ("view set internal 10.0.0.0/8", "missing its option: --network or "),
+        ("zone defaults ns1.example.org", "missing its option: --ns."),
         ("catalog services", "`aspen service list`"),
         ("put a b", "`aspen kv put KEY VALUE`"),
         ("list-all-zones", "`aspen zone list`"),

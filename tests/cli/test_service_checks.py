@@ -8,7 +8,7 @@ import pytest
 from structlog.testing import capture_logs
 
 from tests.support.cli.listeners import listening
-from tests.support.cli.runner import Exit, aspen
+from tests.support.cli.runner import Exit, aspen, on_terminal
 from tests.support.real_node import level_raised, node_in_thread, url_of
 from tests.support.waiting import wait_until
 
@@ -147,6 +147,7 @@ def test_list_shows_the_checked_state(check):
     assert "refused" in dead[4]
     assert backup[:3] == ["127-0-43-9", "backup", "1 of 1"]
     assert [row[0] for row in table("service list web --passing")] == ["id", "127-0-43-1"]
+    assert re.search(rf"address.*{FIRST} +yes", on_terminal("service", "list", "web"), re.S)
 
 
 def test_limited_token_lists_checked_addresses_as_instances(check):

@@ -23,7 +23,7 @@ from aspen.state.zones.commands import (
     ZoneSetPrimaries,
 )
 from tests.support.cli.documented import blocks_for
-from tests.support.cli.runner import aspen
+from tests.support.cli.runner import aspen, on_terminal
 from tests.support.dns.dns_zones import read_master_file
 from tests.support.node_handle import quiet_handle
 from tests.support.outside_files import outside_folder
@@ -238,6 +238,16 @@ def test_international_names_become_a_labels(server, sh):
         sh(f"dig größe.bücher.test CNAME --short --server {server.dns_host_port}").stdout
         == "ns1.xn--bcher-kva.test.\n"
     )
+
+
+def test_terminal_gets_a_short_confirmation_of_a_new_zone(sh, capsys):
+    screen = on_terminal("zone", "create", "x.test", "--ns", "ns.example.net,ns1", "--default-ttl", "90")
+    heading, *settings = screen.splitlines()
+    assert heading.startswith("created x.test. with 3 records")
+    assert settings == ["  default_ttl_s: 90"]
+    notes = [line for line in capsys.readouterr().err.splitlines() if "is read as" in line]
+    assert notes == ["ns1 is read as ns1.x.test."]
+    assert "\nenabled\ttrue\n" in sh("zone create y.test --ns ns.example.net.").stdout
 
 
 def test_names_without_a_trailing_dot_are_inferred(sh):

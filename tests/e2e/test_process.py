@@ -13,6 +13,7 @@ from tests.support.e2e.clients import http_request, sign
 from tests.support.e2e.cluster import COOKIE, environment_without_aspen, running
 from tests.support.e2e.forked import ASPEN
 from tests.support.e2e.processes import session_members
+from tests.support.e2e.shell import interactive_shell
 from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.slow
@@ -101,6 +102,20 @@ def test_ctrl_c_stops_the_dev_cluster(tmp_path):
         for pid in all_processes():
             os.kill(pid, signal.SIGKILL)
         process.wait(5)
+
+
+def test_dev_is_quiet_on_a_terminal_unless_a_log_level_is_given(tmp_path):
+    ports = " ".join(f"--{use}-port={port}" for use, port in allocate_port_ranges().items())
+    command = f"aspen dev --profile lan --data-dir {tmp_path / 'dev'} {ports}"
+    with interactive_shell("") as shell:
+        quiet, verbose = (
+            shell.type(f"{command} {option}\n", "Aspen is ready") + shell.type("\x03", "prompt>")
+            for option in ("", "--log-level info")
+        )
+    assert "is now the leader" in quiet
+    assert "[info" not in quiet
+    assert "[info" in verbose
+    assert "leader_transfer_failed" not in verbose
 
 
 def _is_ready(port: int) -> bool:

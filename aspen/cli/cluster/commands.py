@@ -33,7 +33,21 @@ app = Group(
     "Inspect the cluster and manage its members.\n\n"
     "You can send a membership change to any member. The command returns once the change has taken effect on "
     "that member. Exit code 5 means that the outcome is unknown, so check `aspen cluster status`. Any other "
-    "non-zero code means that nothing was changed."
+    "non-zero code means that nothing was changed.",
+    sections={
+        "Inspect the cluster": ["status", "check", "profile"],
+        "Change the members": [
+            "init",
+            "ticket",
+            "join",
+            "add-learner",
+            "promote",
+            "remove",
+            "change-membership",
+        ],
+        "Maintain a node": ["transfer-leader", "rotate-identity", "snapshot"],
+        "Back up and recover": ["backup", "verify", "restore", "recover"],
+    },
 )
 
 PEER_METAVAR: Final = "NODE@ENDPOINT@HOST:PORT"

@@ -35,6 +35,7 @@ from pathlib import Path
 from typing import Final
 
 from aspen.base.tasks import start_task
+from aspen.cli.dev.quiet_log import quiet_line
 from aspen.cli.failures import Exit
 from aspen.cli.node.run import PARENT_VARIABLE, PID_FILE, remove_pid, write_pid
 from aspen.cli.ports import bind_error
@@ -263,7 +264,7 @@ class DevCluster:
     """Runs the nodes as child processes and merges their logs into standard output."""
 
     def __init__(
-        self, nodes: Sequence[DevNode], data_dir: Path, cluster_secret: str, *, label_lines: bool
+        self, nodes: Sequence[DevNode], data_dir: Path, cluster_secret: str, *, label_lines: bool, quiet: bool
     ) -> None:
         self._nodes = nodes
         self._data_dir = data_dir
@@ -275,6 +276,7 @@ class DevCluster:
         # If the user's environment has the secret's old variable, it would conflict with the one set above.
         self._environment.pop("ASPEN_COOKIE", None)
         self._label_lines = label_lines
+        self._quiet = quiet
         self._processes: list[Process] = []
         self._stopping = asyncio.Event()
 
@@ -336,7 +338,10 @@ class DevCluster:
             tag = f"\x1b[{colour}m{name} │\x1b[0m " if sys.stdout.isatty() else f"{name} | "
         assert process.stdout is not None
         while line := await _next_line(process.stdout):
-            _print_line(tag + line.decode("utf-8", "replace").rstrip("\n"))
+            text = line.decode("utf-8", "replace").rstrip("\n")
+            shown = quiet_line(text) if self._quiet else text
+            if shown is not None:
+                _print_line(tag + shown)
 
     async def _print_banner_when_ready(self) -> None:
         """Print example commands once every node is ready."""

@@ -2,8 +2,11 @@
 
 from __future__ import annotations
 
+import sys
 from pathlib import Path
 from typing import Annotated, Literal
+
+import typer
 
 from aspen.cli.command import option
 from aspen.limits import RAFT_MEMBERS
@@ -12,6 +15,7 @@ Port = Annotated[int, option(help="Port of node 1. The other nodes count up from
 
 
 def dev(
+    ctx: typer.Context,
     nodes: Annotated[int, option(help="Number of nodes.", min=1, max=RAFT_MEMBERS)] = 1,
     profile: Annotated[
         Literal["default", "lan"], option(help="Raft timing profile. `lan` suits low-latency networks.")
@@ -29,16 +33,21 @@ def dev(
 
     Node i stores its data in DIR/node-<i>, and its process ID in node.pid in that directory. A node that
     exits is not restarted.
+
+    A terminal shows only warnings, errors and changes of leader. For the whole log, pass --log-level info.
     """
     import asyncio
 
     from aspen.cli.dev.cluster import DevCluster, load_or_create_secret, lock_data_dir, prepare
 
+    level_source = ctx.get_parameter_source("log_level")
+    has_default_level = level_source is None or level_source.name == "DEFAULT"
+    quiet = has_default_level and log_format == "console" and sys.stdout.isatty()
     settings = {"profile": profile, "log_format": log_format, "log_level": log_level}
     with lock_data_dir(data_dir):
         dev_nodes = prepare(data_dir, nodes, (dns_port, http_port, quic_port), settings)
         secret = load_or_create_secret(data_dir)
-        cluster = DevCluster(dev_nodes, data_dir, secret, label_lines=log_format != "json")
+        cluster = DevCluster(dev_nodes, data_dir, secret, label_lines=log_format != "json", quiet=quiet)
         code = asyncio.run(cluster.run())
     if code:
         raise SystemExit(code)

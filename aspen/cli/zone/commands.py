@@ -30,6 +30,7 @@ from aspen.cli.findings import (
     print_warnings,
 )
 from aspen.cli.names import mailbox_argument, name_argument, parse_new_records, ttl_argument, zones_argument
+from aspen.cli.table import pluralize, printable
 from aspen.cli.zone import dnssec, history, tsig, variants
 from aspen.cli.zone.compare import compare
 from aspen.cli.zone.importing import import_zone
@@ -53,6 +54,22 @@ app = Group(
     "Manage DNS zones, DNSSEC and TSIG keys.\n\n"
     "In the commands for records and history, ZONE..VIEW selects the zone's variant for a view.",
     aliases={"add": ["create"], "follow": ["secondary"], "unfollow": ["promote"]},
+    sections={
+        "Manage zones": ["create", "list", "show", "configure", "copy", "delete", "defaults"],
+        "Import and export": ["import", "export"],
+        "Check and review": ["check", "compare", "diff", "log", "undo"],
+        "Work with other servers": ["secondary", "retransfer", "promote", "catalog", "consume", "key"],
+        "Sign with DNSSEC": [
+            "secure",
+            "dnssec",
+            "ds",
+            "ds-seen",
+            "rollover",
+            "key-seen",
+            "dnssec-key",
+            "unsecure",
+        ],
+    },
 )
 
 _RECORD_HELP = "Initial record in zone file syntax, such as 'www 300 A 192.0.2.1'. Repeatable."
@@ -118,9 +135,9 @@ def create(
         _create_missing_zones(nodes, [name, *other_names], request)
         return
     zone = nodes.call_zones(lambda zones: zones.create(request))
-    nodes.show(zone, lambda: _print_zone(zone, nodes, f"created {zone['name']}"))
+    nodes.show(zone, lambda: _print_created(zone, nodes, settings))
     if not nodes.as_json:
-        # `_print_zone` has already printed the zone's own warnings, except in a dry run.
+        # `_print_created` has already printed the zone's own warnings, except in a dry run.
         printed = set() if nodes.dry_run else {warning["reason"] for warning in zone.get("warnings", ())}
         warnings = nodes.call_zones(lambda zones: lint_after_change(zones, name))
         print_warnings(warning for warning in warnings if warning["reason"] not in printed)
@@ -164,7 +181,7 @@ def catalog(settings: ZoneSettings, nodes: Nodes, name: Name) -> None:
     the catalog.
     """
     zone = nodes.call_zones(lambda zones: zones.create_catalog(name, settings.values))
-    _print_zone(zone, nodes, f"created {zone['name']}")
+    _print_created(zone, nodes, settings)
 
 
 @app.command()
@@ -389,6 +406,25 @@ def _row(zone: dict[str, Any]) -> tuple[str, str, str, str]:
     return zone["name"], str(zone["serial"]), str(zone["records"]), ", ".join(notes)
 
 
+def _print_created(zone: dict[str, Any], output: Output, given: ZoneSettings) -> None:
+    """Confirm a new zone. A terminal shows only the settings that were given, and a pipe gets them all."""
+    heading = f"created {zone['name']}"
+    if output.as_json or not sys.stdout.isatty():
+        _print_zone(zone, output, heading)
+        return
+    print(f"{heading} with {pluralize(zone['records'], 'record')}, serial {zone['serial']}")
+    for name, value in zone["settings"].items():
+        if name in given.values:
+            print(f"  {name}: {printable(_format_setting(value))}")
+    _print_zone_warnings(zone)
+
+
+def _format_setting(value: object) -> str:
+    if isinstance(value, list):
+        return ", ".join(map(str, value)) or "–"
+    return str(value).lower()
+
+
 def _print_zone(zone: dict[str, Any], output: Output, heading: str = "") -> None:
     if output.as_json:
         print_json(zone)
@@ -409,11 +445,12 @@ def _print_zone(zone: dict[str, Any], output: Output, heading: str = "") -> None
     for name, value in zone["settings"].items():
         if name == "powerdns_metadata" and not value:
             continue
-        if isinstance(value, list):
-            rows.append((name, ", ".join(map(str, value)) or "–"))
-        else:
-            rows.append((name, str(value).lower()))
+        rows.append((name, _format_setting(value)))
     print_table(None if heading else zone["name"], ("setting", "value"), rows)
+    _print_zone_warnings(zone)
+
+
+def _print_zone_warnings(zone: dict[str, Any]) -> None:
     for warning in zone.get("warnings", ()):
         print(f"warning: zone {zone['name']}: {warning['reason']}", file=sys.stderr)
     for key in zone.get("missing_keys", ()):

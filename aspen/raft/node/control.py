@@ -178,7 +178,8 @@ class MembershipControl:
         """If this node is the leader, try to transfer leadership to another voter."""
         member = self.member
         other_voters = frozenset(member.roster.conf_state.voters) - {member.node_id}
-        await self._move_leadership_into(other_voters, member.driver.now_ms() + timeout_ms)
+        if other_voters:
+            await self._move_leadership_into(other_voters, member.driver.now_ms() + timeout_ms)
 
     async def transfer_leader(self, to: int, timeout_ms: int = CONTROL_MS) -> None:
         """Transfer leadership to the voter `to`."""
