@@ -1,0 +1,130 @@
+"""Prints what a node proposes and responds during a seeded sequence of zone operations.
+
+    python zone_transcript.py FOLDER LEVEL SEED STEPS
+
+It runs with the code of a release as well as the current code, so it imports nothing from `tests`. The clock,
+the keys and the stage IDs are fixed. Set PYTHONHASHSEED too, because some commands list the items of a set.
+"""
+
+import asyncio
+import gc
+import json
+import os
+import random
+import sys
+import time
+from pathlib import Path
+
+import aiohttp
+import dns.asyncquery
+import dns.update
+import structlog
+from zone_operations import SET_UP, Operations, Request
+
+import aspen
+from aspen import limits
+from aspen.config import ClusterBootstrapConfig, DnsServerConfig, IrohConfig
+from aspen.node import bootstrap_node, replication
+from aspen.state.level import cluster_level
+from aspen.state.settings import SettingPut
+
+NOW_MS = 1_800_000_000_000
+FIRST_INDEX = 40
+"""Revisions are log indexes, so the operations must start at the same one."""
+TOKEN = "the admin token of this transcript"
+
+
+def fix_environment(level: int, seed: int) -> None:
+    rng = random.Random(seed)
+    system_random = os.urandom
+
+    def urandom(size: int) -> bytes:
+        caller = sys._getframe(1).f_globals["__name__"]
+        return rng.randbytes(size) if caller.startswith(("aspen.zones", "nacl")) else system_random(size)
+
+    os.urandom = urandom
+    aspen.cluster.clock.ClusterClock.wall_ms = lambda _: NOW_MS
+    time.time = lambda: NOW_MS / 1_000
+    replication.LEVEL = level
+    limits.CLUSTER_LEVEL_WAIT_MS = 1
+    limits.CLUSTER_LEVEL_FAST_CHECK_MS = 1
+    limits.ZONE_STAGE_RETRY_MS = 0
+    # With these limits, 120 records take the paths of a very large change and of its undo.
+    aspen.state.zone_cost.ZONE_EDIT_CHANGES = 200
+    limits.ZONE_UPDATE_CHANGES = 110
+    structlog.configure(logger_factory=structlog.PrintLoggerFactory(sys.stderr))
+
+
+async def settle(node, level: int) -> None:
+    """Wait for the node's own writes, and stop the tasks that would make more."""
+    await node.leader_task_runner.stop()
+    while True:
+        await asyncio.sleep(0.01)
+        if cluster_level(node.settings) == level and node.settings.get("member/1"):
+            break
+    while node.consensus.driver.applied_index < FIRST_INDEX:
+        await node.proposer.propose(SettingPut("padding", b""))
+
+
+def print_proposals(node) -> None:
+    propose = node.consensus.propose
+
+    async def printing(encoded: bytes):
+        print("proposed", encoded.hex())
+        return await propose(encoded)
+
+    node.consensus.propose = printing
+
+
+async def send(session: aiohttp.ClientSession, request: Request) -> None:
+    method, path, body = request
+    data = json.dumps(body) if isinstance(body, dict) else body
+    print("request", method, path, repr(data)[:500])
+    async with session.request(method, path, data=data) as response:
+        text = await response.text()
+    assert response.status != 500, text
+    if response.status >= 400:  # The wording of an error may change. The PowerDNS API has nothing else.
+        error = {} if path.startswith("/api") else json.loads(text)
+        text = str([error.get(field) for field in ("error", "rule", "record")])
+    print("response", response.status, repr(text))
+
+
+async def main(folder: Path, level: int, seed: int, steps: int) -> None:
+    fix_environment(level, seed)
+    config = ClusterBootstrapConfig(
+        data_dir=folder,
+        node_id=1,
+        init=True,
+        cookie="the cluster secret of this transcript",
+        admin_token=TOKEN,
+        host="127.0.0.1",
+        http_addr="127.0.0.1:0",
+        quic_port=0,
+        iroh=IrohConfig(enable_mdns=False),
+        dns_server=DnsServerConfig(dns_port=0),
+    )
+    async with await bootstrap_node(config) as node:
+        await settle(node, level)
+        # Find it by name, because its place differs between versions.
+        alias_updater = next(each for each in gc.get_objects() if type(each).__name__ == "AliasUpdater")
+        print_proposals(node)
+        operations = Operations(random.Random(seed))
+        url = "http://{}:{}".format(*node.http.address)
+        async with aiohttp.ClientSession(url, headers={"Authorization": f"Bearer {TOKEN}"}) as session:
+            for request in SET_UP:
+                await send(session, request)
+            for step in range(steps):
+                for operation in operations.next():
+                    if isinstance(operation, dns.update.UpdateMessage):
+                        host, port = node.dns_address
+                        response = await dns.asyncquery.tcp(operation, host, port=port)
+                        print("update", repr(operation.to_text()), response.rcode())
+                    else:
+                        await send(session, operation)
+                if step % 5 == 0:
+                    await alias_updater.local_task.run(NOW_MS, 1_000 * step)
+
+
+if __name__ == "__main__":
+    print(Path(aspen.__file__).parents[1])
+    asyncio.run(main(Path(sys.argv[1]), *map(int, sys.argv[2:])))
