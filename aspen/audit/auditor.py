@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable, Coroutine, Iterator
+from collections.abc import Awaitable, Callable, Coroutine
 from contextlib import suppress
 from contextvars import Context
 from typing import Any, Final, get_args
@@ -19,6 +19,7 @@ from aspen.state.level import AUDIT_LEVEL, MEMBER_SETTING, cluster_level
 from aspen.state.settings import LmdbSettings, SettingCommand, SettingDelete, SettingPut, SettingsSwap
 from aspen.state.store.environment import TableStore
 from aspen.state.zones import commands as zones
+from aspen.state.zones.change import ZoneChange, apex_of, unwrap
 from aspen.state.zones.tables import ZoneTables
 from aspen.zones.edit.signed_changes import Encryptor
 
@@ -85,26 +86,20 @@ class Auditor:
         return Audited(command, current_actor(), notes=tuple(notes))
 
     async def _wrap_zone_command(self, command: zones.ZoneCommand) -> Command:
-        nested = list(_unwrap(command))
-        if isinstance(nested[-1], _Housekeeping) or _confirms_serial(command):
+        change = unwrap(command)
+        inner = change.command
+        if isinstance(inner, _Housekeeping) or _confirms_serial(command):
             return command
-        actor = _actor_of(nested)
+        actor = _actor_of(change)
         if not await self.may_record(actor):
             return command
         notes: list[Note] = []
-        for inner in nested:
-            if isinstance(inner, zones.ZoneSignedDiff | zones.ZoneSign) and inner.keys:
-                notes += self._signing_keys.for_zone(inner.apex, inner.zone_id, inner.keys)
-        apexes = dict.fromkeys(filter(None, map(self._apex_of, nested)))
-        return Audited(command, actor, tuple(apexes), tuple(notes))
-
-    def _apex_of(self, command: zones.ZoneCommand) -> bytes:
-        """Return the apex of the zone that a command changes, or nothing if it only wraps another command."""
-        if not isinstance(command, zones.ZoneActivate):
-            return getattr(command, "apex", b"")
+        if isinstance(inner, zones.ZoneSignedDiff | zones.ZoneSign) and inner.keys:
+            notes += self._signing_keys.for_zone(inner.apex, inner.zone_id, inner.keys)
         with self._store.read() as txn:
-            stage = ZoneTables(self._store, txn).stage(command.stage_id)
-        return b"" if stage is None else stage.apex
+            tables = ZoneTables(self._store, txn)
+            apexes = dict.fromkeys(filter(None, (apex_of(tables, inner), apex_of(tables, change.requested))))
+        return Audited(command, actor, tuple(apexes), tuple(notes))
 
     async def may_record(self, actor: Actor) -> bool:
         """Return True if the cluster's feature level allows recording a change.
@@ -127,15 +122,6 @@ class Auditor:
         return self.is_enabled
 
 
-def _unwrap(command: zones.ZoneCommand) -> Iterator[zones.ZoneCommand]:
-    """Yield a command and those that it wraps, outermost first."""
-    yield command
-    if isinstance(command, zones.ZoneLayers | zones.ZoneAttributed | zones.ZoneCatalogMember):
-        yield from _unwrap(command.command)
-    elif isinstance(command, zones.ZoneSignedDiff) and command.child is not None:
-        yield from _unwrap(command.child)
-
-
 def _confirms_serial(command: zones.ZoneCommand) -> bool:
     """Return True for the refresh of a secondary zone that was up to date."""
     return isinstance(command, zones.ZoneRefresh) and not (
@@ -143,14 +129,13 @@ def _confirms_serial(command: zones.ZoneCommand) -> bool:
     )
 
 
-def _actor_of(nested: list[zones.ZoneCommand]) -> Actor:
-    for command in nested:
-        if isinstance(command, zones.ZoneAttributed | zones.ZoneCatalogMember):
-            return Actor(command.author.who, command.author.way.value)
+def _actor_of(change: ZoneChange) -> Actor:
+    if change.author is not None:
+        return Actor(change.author.who, change.author.way.value)
     # A change of records that has no author is automatic, whichever task proposes it. For a signed zone, that
     # is the task that drains the zone's queue, which some unrelated request may have started.
-    outermost = next(command for command in nested if not isinstance(command, zones.ZoneLayers))
-    is_signed_edit = isinstance(outermost, zones.ZoneSignedDiff) and not (outermost.keys or outermost.child)
-    if is_signed_edit or isinstance(outermost, zones.ZoneUpdate | zones.ZoneEdit):
+    command = change.command
+    is_signed_edit = isinstance(command, zones.ZoneSignedDiff) and not (command.keys or command.child)
+    if is_signed_edit or isinstance(command, zones.ZoneUpdate | zones.ZoneEdit):
         return AUTOMATIC
     return current_actor()

@@ -30,7 +30,8 @@ from aspen.state.audit.commands import AuditCommand, AuditResult, validate_audit
 from aspen.state.kv.commands import KvCommand, KvCommandResult, validate_kv_command
 from aspen.state.packets.commands import PacketCommand, PacketCommandResult, validate_packet_command
 from aspen.state.settings import SettingCommand, SettingResult, validate_setting_command
-from aspen.state.zones.commands import ZoneCommand, ZoneResult, validate_zone_command
+from aspen.state.zones.commands import ZoneCommand, ZoneResult
+from aspen.state.zones.validation import validate_zone_command
 
 DIGEST_BYTES: Final = 32
 

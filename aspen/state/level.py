@@ -27,6 +27,7 @@ from aspen.state.packets.commands import PacketReplace, PacketsEvict, PacketsFro
 from aspen.state.settings import LmdbSettings, SettingsSwap
 from aspen.state.store.environment import TableStore, Txn
 from aspen.state.zones import commands as zones
+from aspen.state.zones.change import Wrapper, unwrap
 
 FIRST_LEVEL: Final = 1
 LEVEL: Final = 7
@@ -91,12 +92,16 @@ MEMBER_SETTINGS: Final = (MEMBER_SETTING, DASHBOARD_SETTING, PROCESS_SETTING)
 
 def required_level(command: Command) -> int:
     """Return the feature level that the cluster must have before `command` may be proposed."""
+    level = _own_level(command)
+    if isinstance(command, Audited) and command.command is not None:
+        return max(level, required_level(command.command))
+    if isinstance(command, Wrapper):  # An outer wrapper is newer than the one inside it.
+        return max(level, _own_level(unwrap(command).requested))
+    return level
+
+
+def _own_level(command: Command) -> int:
     level = LEVELS.get(type(command), FIRST_LEVEL)
-    match command:
-        case zones.ZoneLayers(command=wrapped) | Audited(command=wrapped) if wrapped is not None:
-            return max(level, required_level(wrapped))
-        case zones.ZoneAttributed(command=inner) | zones.ZoneSignedDiff(child=inner) if inner is not None:
-            return max(level, required_level(inner))
     settings = getattr(command, "settings", None)
     if settings is None:
         return level

@@ -39,7 +39,7 @@ from aspen.state.packets import table as packets
 from aspen.state.rewind import TIME_KEY, apply_clock_rewind
 from aspen.state.state_hash import StateHashChecks
 from aspen.state.store.environment import TableStore, Txn
-from aspen.state.zones import catalog_members, recording
+from aspen.state.zones import apply_change, catalog_members
 
 _U64: Final = struct.Struct(">Q")
 _HANDLERS: Final[dict[type, Callable[[ApplyContext, Any], Result]]] = {
@@ -47,9 +47,9 @@ _HANDLERS: Final[dict[type, Callable[[ApplyContext, Any], Result]]] = {
     **eviction.HANDLERS,
     **kv.HANDLERS,
     **settings.HANDLERS,
-    **recording.HANDLERS,
+    **apply_change.HANDLERS,
     **catalog_members.HANDLERS,
-    **audit_handlers(recording.HANDLERS | catalog_members.HANDLERS),
+    **audit_handlers(apply_change.HANDLERS | catalog_members.HANDLERS),
     ClockRewind: lambda context, _: apply_clock_rewind(context),
 }
 """The handler for each command type, except the state hash commands, which don't change the state."""

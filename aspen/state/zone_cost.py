@@ -14,6 +14,7 @@ from aspen.limits import ZONE_DIFF_COMMAND_RECORDS, ZONE_EDIT_CHANGES, ZONE_REWR
 from aspen.state.commands import Command
 from aspen.state.store.environment import TableStore
 from aspen.state.zones import commands as zones
+from aspen.state.zones.change import Wrapper, unwrap
 from aspen.state.zones.content import content_prefix, name_key
 from aspen.state.zones.tables import StageInfo, ZoneInfo, ZoneTables
 
@@ -23,10 +24,8 @@ def check_zone_cost(store: TableStore, command: Command) -> None:
 
     The stored sizes are taken from the local replica.
     """
-    if isinstance(command, zones.ZoneLayers):
-        command = command.command
-    if isinstance(command, zones.ZoneAttributed):
-        command = command.command
+    if isinstance(command, Wrapper):
+        command = unwrap(command).command
     if isinstance(command, zones.ZoneUpdate | zones.ZoneEdit):
         if len(command.changes) > ZONE_EDIT_CHANGES:
             raise CommandTooLarge(f"a command can have at most {ZONE_EDIT_CHANGES} changes")

@@ -11,8 +11,9 @@ import dns.rcode
 import pytest
 
 from aspen.dns.wire.notification import NotifyTarget, parse_target
+from aspen.dns.zones.zone import ZoneSettings
 from aspen.errors import ConfigError
-from aspen.state.zones.commands import ZoneConfigure, ZoneSettings
+from aspen.state.zones.commands import ZoneConfigure
 from tests.support.dns.scripted_primary import KEY
 from tests.support.dns.zone_parts import NotifyingLeader
 from tests.support.state.zone_helpers import KEYRING

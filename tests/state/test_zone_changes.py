@@ -7,9 +7,10 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from aspen.dns.zones.rules import ZoneRecord
+from aspen.dns.zones.zone import ZoneSettings
 from aspen.limits import TTL_MAX_S
 from aspen.state.zones import commands as c
-from aspen.state.zones.commands import UNSPECIFIED_TTL, Prerequisite, ZoneResult, ZoneSettings, ZoneStatus
+from aspen.state.zones.commands import UNSPECIFIED_TTL, Prerequisite, ZoneResult, ZoneStatus
 from tests.support.state.zone_world import (
     NEW,
     STAGE,

@@ -10,11 +10,12 @@ from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
 from aspen.dns.zones.rules import ZoneRecord
+from aspen.dns.zones.zone import ZoneSettings
 from aspen.limits import LMDB_KEY_BYTES, ZONE_CHANGES, ZONE_STAGE_MS
 from aspen.state.state_hash import hash_state
 from aspen.state.store.environment import STATE_TABLES, Store
 from aspen.state.zones import commands as c
-from aspen.state.zones.commands import ZoneSettings, ZoneStatus
+from aspen.state.zones.commands import ZoneStatus
 from tests.support.state.stores import opened, rows
 from tests.support.state.zone_world import (
     NEW,

@@ -9,7 +9,8 @@ import msgspec
 from aspen.errors import CommandError
 from aspen.limits import format
 from aspen.state.settings import SettingCommand, validate_setting_command
-from aspen.state.zones.commands import ZoneCommand, validate_zone_command
+from aspen.state.zones.commands import ZoneCommand
+from aspen.state.zones.validation import validate_zone_command
 
 # The topics of the entries that the state machine derives itself. A `Note` may have any other topic too.
 RECORDS: Final = "records"

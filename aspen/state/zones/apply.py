@@ -105,6 +105,15 @@ TOO_MANY_ANNOTATIONS: Final = ZoneResult(
 IMPORT_LOST: Final = ZoneResult(
     ZoneStatus.NO_STAGE, reason="the import was aborted, or one of its chunks is missing; start it again"
 )
+ANNOTATIONS_CHANGED: Final = ZoneResult(
+    ZoneStatus.PREREQUISITE, rule="revision", reason="comments or disabled records were changed concurrently"
+)
+
+
+def serial_mismatch(expected: int, serial: int) -> ZoneResult:
+    """Return the result for a conditional change that expected a different serial."""
+    reason = f"the zone's serial is {serial}, but {expected} was expected"
+    return ZoneResult(ZoneStatus.PREREQUISITE, serial, rule="serial", reason=reason)
 
 
 def serial_conflict(counters: ZoneCounters) -> ZoneResult:

@@ -9,17 +9,16 @@ from __future__ import annotations
 from typing import Final
 
 from aspen.state.apply import ApplyContext
-from aspen.state.zones import apply
+from aspen.state.zones import apply, apply_change
+from aspen.state.zones.change import ZoneChange
 from aspen.state.zones.commands import (
     AttributableCommand,
-    ZoneAttributed,
     ZoneCatalogMember,
     ZoneConfigure,
     ZoneDelete,
     ZoneResult,
     ZoneStatus,
 )
-from aspen.state.zones.recording import apply_attributed_command
 from aspen.state.zones.tables import CatalogMembership, ZoneInfo, ZoneTables
 
 _NOT_MANAGED: Final = ZoneResult(
@@ -29,7 +28,7 @@ _NOT_MANAGED: Final = ZoneResult(
 
 def apply_catalog_member(context: ApplyContext, tables: ZoneTables, member: ZoneCatalogMember) -> ZoneResult:
     def record(command: AttributableCommand) -> ZoneResult:
-        return apply_attributed_command(context, tables, ZoneAttributed(command, member.author))
+        return apply_change(context, tables, ZoneChange(command, member.author))
 
     command = member.command
     apex = command.apex

@@ -47,6 +47,7 @@ from aspen.state.level import LEVELS, cluster_level, required_level, settings_le
 from aspen.state.ports import Consistency
 from aspen.state.settings import LmdbSettings, SettingDelete, SettingPut
 from aspen.state.zones.aliases import variant_aliases_prefix
+from aspen.state.zones.apply import ANNOTATIONS_CHANGED
 from aspen.state.zones.commands import (
     UNSPECIFIED_TTL,
     AnnotationChanges,
@@ -69,7 +70,6 @@ from aspen.state.zones.commands import (
 from aspen.state.zones.content import Content
 from aspen.state.zones.history import Entry, ZoneHistory
 from aspen.state.zones.reader import LmdbZone, LmdbZones
-from aspen.state.zones.recording import ANNOTATIONS_CHANGED
 from aspen.state.zones.update import compute_update
 from aspen.state.zones.variant_table import NOT_OUR_ZONE
 from aspen.zones.edit.alias_edit import AliasEdit, deletes_alias

@@ -29,6 +29,7 @@ from aspen.state.commands import validate_command
 from aspen.state.ports import Consistency, Proposer
 from aspen.state.settings import LmdbSettings
 from aspen.state.zone_cost import check_zone_cost
+from aspen.state.zones.apply import serial_mismatch
 from aspen.state.zones.commands import (
     ChangeKind,
     ZoneActivate,
@@ -42,7 +43,6 @@ from aspen.state.zones.commands import (
     ZoneUpdate,
 )
 from aspen.state.zones.reader import LmdbZones
-from aspen.state.zones.recording import serial_mismatch
 from aspen.state.zones.tables import ZoneTables
 from aspen.zones.edit.delegation import parent_edit
 from aspen.zones.edit.full_signing import PRESIGNED_READ_ONLY, FullZoneSigner, with_zonemd_removed

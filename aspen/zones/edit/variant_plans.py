@@ -35,7 +35,7 @@ from aspen.dns.zones.variants import (
 from aspen.dns.zones.zone import Node
 from aspen.state.settings import SettingDelete, SettingPut
 from aspen.state.zones.aliases import alias_owner
-from aspen.state.zones.apply import Refused
+from aspen.state.zones.apply import ANNOTATIONS_CHANGED, Refused
 from aspen.state.zones.commands import (
     AnnotationChanges,
     ChangeKind,
@@ -48,7 +48,6 @@ from aspen.state.zones.commands import (
 )
 from aspen.state.zones.content import count_records
 from aspen.state.zones.reader import LmdbZone
-from aspen.state.zones.recording import ANNOTATIONS_CHANGED
 from aspen.state.zones.update import compute_update
 from aspen.state.zones.variant_reader import VariantZone
 from aspen.zones.edit.proposing import ChangeMetadata

@@ -15,10 +15,9 @@ from aspen.dns.zones.rules import check_node
 from aspen.dns.zones.variants import ABSENT, hidden_types, with_marks
 from aspen.dns.zones.zone import Node
 from aspen.errors import InvariantViolation, ZoneError, ZoneRuleError
-from aspen.state.zones.apply import Refused
+from aspen.state.zones.apply import ANNOTATIONS_CHANGED, Refused
 from aspen.state.zones.commands import VariantAction, ZoneResult
 from aspen.state.zones.history import Entry, Kind, ZoneHistory
-from aspen.state.zones.recording import ANNOTATIONS_CHANGED
 from aspen.state.zones.variant_reader import VariantZone
 from aspen.zones.edit.alias_edit import AliasEdit
 from aspen.zones.edit.author import ZoneAuthor

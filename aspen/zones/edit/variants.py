@@ -32,7 +32,7 @@ from aspen.dns.zones.zone import Node, canonical_order
 from aspen.errors import ZoneError
 from aspen.state.ports import Consistency
 from aspen.state.settings import LmdbSettings
-from aspen.state.zones.apply import IMPORT_LOST, NO_ZONE, Refused
+from aspen.state.zones.apply import IMPORT_LOST, NO_ZONE, Refused, serial_mismatch
 from aspen.state.zones.commands import (
     LayerChanges,
     StagedContent,
@@ -49,7 +49,6 @@ from aspen.state.zones.commands import (
 )
 from aspen.state.zones.content import count_records
 from aspen.state.zones.reader import LmdbZone, LmdbZones
-from aspen.state.zones.recording import serial_mismatch
 from aspen.state.zones.tables import ZoneInfo, ZoneTables
 from aspen.state.zones.variant_reader import VariantsOfView, VariantZone, ZonesInView
 from aspen.state.zones.variant_table import NOT_OUR_ZONE

@@ -38,7 +38,8 @@ from aspen.state.ports import Consistency, Proposer
 from aspen.state.store.environment import TableStore
 from aspen.state.store.overlay import Layer, Overlay, ReadOnlyLayer
 from aspen.state.zones.aliases import Alias
-from aspen.state.zones.commands import StagedContent, ZoneAbandon, ZoneChunk, ZoneLayers, ZoneStage
+from aspen.state.zones.change import Wrapper, unwrap
+from aspen.state.zones.commands import StagedContent, ZoneAbandon, ZoneChunk, ZoneStage
 from aspen.state.zones.reader import LmdbZone, LmdbZones
 from aspen.state.zones.variant_reader import read_in_view, zones_in_view
 from aspen.zones.edit.aliases import TYPE as ALIAS
@@ -70,7 +71,7 @@ class DryRunProposer:
         return Overlay(self.store.real, ReadOnlyLayer(self.store.layer.base))
 
     async def propose(self, command: Command) -> Result:
-        inner = command.command if isinstance(command, ZoneLayers) else command
+        inner = unwrap(command).command if isinstance(command, Wrapper) else command
         if isinstance(inner, ZoneAbandon):
             self.stages.pop(inner.stage_id, None)
         elif isinstance(inner, ZoneChunk | ZoneStage):

@@ -8,11 +8,11 @@ from typing import Any
 from aspen.cluster.duties import ZoneGarbageCollection
 from aspen.dns.wire.name import name_from_text
 from aspen.dns.zones.rules import ZoneRecord
-from aspen.dns.zones.zone import canonical_rdata
+from aspen.dns.zones.zone import ZoneSettings, canonical_rdata
 from aspen.state.commands import Command
 from aspen.state.zone_cost import check_zone_cost
 from aspen.state.zones import commands as c
-from aspen.state.zones.commands import ChangeKind, RecordUpdate, ZoneSettings
+from aspen.state.zones.commands import ChangeKind, RecordUpdate
 from aspen.state.zones.content import Content
 from aspen.state.zones.reader import LmdbZone, SharedSnapshotZones
 from aspen.zones.edit.author import to_strict_update
