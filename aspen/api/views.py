@@ -10,9 +10,7 @@ from aspen.api.kv import Handle
 from aspen.dns.zones.views import ViewDefinition
 from aspen.state.audit.actor import THIS_PROCESS, acting_as
 from aspen.state.ports import Consistency
-from aspen.state.settings import LmdbSettings
-from aspen.zones.edit.proposing import wait_for_level
-from aspen.zones.edit.views import VIEWS_LEVEL, ViewAdmin, ViewChange
+from aspen.zones.edit.views import ViewAdmin, ViewChange
 
 
 class ViewClient:
@@ -24,7 +22,6 @@ class ViewClient:
 
     def __init__(self, node: Handle) -> None:
         self._proposer = node.proposer
-        self._settings = LmdbSettings(node.zones.store)
         self._admin = ViewAdmin(node.proposer, node.zones)
 
     async def set_view(
@@ -38,7 +35,6 @@ class ViewClient:
         """Create a view, or replace the given lists of an existing one."""
         lists = {"networks": networks, "keys": keys, "secondaries": secondaries}
         given = {field: tuple(entries) for field, entries in lists.items() if entries is not None}
-        await wait_for_level(self._settings, VIEWS_LEVEL, "has views")  # The cluster may have just started.
         with acting_as(THIS_PROCESS):
             return await self._admin.change(name, lambda old: msgspec.structs.replace(old, **given))
 

@@ -2,20 +2,16 @@
 
 from __future__ import annotations
 
-import asyncio
-from collections.abc import Awaitable, Callable, Coroutine
-from contextlib import suppress
-from contextvars import Context
+from collections.abc import Awaitable, Callable
 from typing import Any, Final, get_args
 
 from aspen import limits
 from aspen.audit.settings import describe_setting, find_described, is_bookkeeping
 from aspen.audit.signing_keys import SIGNING_PREFIXES, SigningKeyNotes
-from aspen.errors import ProposalError
 from aspen.state.audit.actor import AUTOMATIC, current_actor
 from aspen.state.audit.commands import Actor, Audited, Note
 from aspen.state.commands import Command
-from aspen.state.level import AUDIT_LEVEL, MEMBER_SETTING, cluster_level
+from aspen.state.level import AUDIT_LEVEL, cluster_level
 from aspen.state.settings import LmdbSettings, SettingCommand, SettingDelete, SettingPut, SettingsSwap
 from aspen.state.store.environment import TableStore
 from aspen.state.zones import commands as zones
@@ -40,16 +36,19 @@ _Housekeeping = (
 
 class Auditor:
     def __init__(
-        self, store: TableStore, encryptor: Encryptor, read_barrier: Callable[[], Awaitable[None]]
+        self,
+        store: TableStore,
+        encryptor: Encryptor,
+        read_barrier: Callable[[], Awaitable[None]],
+        wait_for_level: Callable[[int, int], Awaitable[None]],
     ) -> None:
+        """`wait_for_level` is `LevelGate.wait`."""
         self._store = store
         self._settings = LmdbSettings(store)
         self._signing_keys = SigningKeyNotes(store, encryptor)
         self._read_barrier = read_barrier
-        self.update_level: Callable[[], Coroutine[Any, Any, None]] | None = None
-        """Set by the node. It publishes this member's level and, on the leader, raises the cluster's."""
+        self._wait_for_level = wait_for_level
         self._is_enabled = False
-        self._has_waited = False
 
     @property
     def is_enabled(self) -> bool:
@@ -107,18 +106,8 @@ class Auditor:
         A new cluster reaches its level a moment after it has started. The first requested change waits for
         that, so that a script that sets up the cluster is recorded in full.
         """
-        if self.is_enabled or self._has_waited or actor == AUTOMATIC:
-            return self.is_enabled
-        if self.update_level is not None:
-            # Use an empty context, because this is the cluster's own write and not a part of the request.
-            with suppress(ProposalError):  # The change itself will report that the cluster is unavailable.
-                await asyncio.create_task(self.update_level(), context=Context())
-        for _ in range(limits.AUDIT_LEVEL_WAIT_MS // limits.CLUSTER_LEVEL_FAST_CHECK_MS):
-            announced = self._settings.under(MEMBER_SETTING.format("")).values()
-            if self.is_enabled or any(int(level) < AUDIT_LEVEL for level in announced):
-                break
-            await asyncio.sleep(limits.CLUSTER_LEVEL_FAST_CHECK_MS / 1_000)
-        self._has_waited = True
+        if not self.is_enabled and actor != AUTOMATIC:
+            await self._wait_for_level(AUDIT_LEVEL, limits.PROPOSAL_LEVEL_WAIT_MS)
         return self.is_enabled
 
 

@@ -23,9 +23,8 @@ from aspen.http.server.routing import Call, Caller
 from aspen.http.text_query import compile_text_query
 from aspen.operations.audit import AuditEntry, AuditKind, AuditPage, AuditSource
 from aspen.state.audit.table import AuditTable, EntryHeader, decode_entry, decode_header
-from aspen.state.level import AUDIT_LEVEL, cluster_level, level_too_low
+from aspen.state.level import AUDIT_LEVEL
 from aspen.state.ports import Proposer
-from aspen.state.settings import LmdbSettings
 from aspen.state.store.environment import TableStore
 
 
@@ -108,9 +107,7 @@ class AuditReader:
 
     async def page(self, caller: Caller, selection: AuditFilter, before: int | None, limit: int) -> AuditPage:
         """Return up to `limit` matching entries that the caller may read. Raises `LevelTooLow`."""
-        settings = LmdbSettings(self._store)
-        if cluster_level(settings) < AUDIT_LEVEL:
-            raise level_too_low(settings, AUDIT_LEVEL, "has the audit log, so no changes are being recorded")
+        await self._proposer.require_level(AUDIT_LEVEL, "has the audit log, so no changes are being recorded")
 
         @cache
         def may_read(topic: str, apex: bytes, view: str) -> bool:

@@ -6,15 +6,16 @@ from collections.abc import Callable
 
 import structlog
 
+from aspen import limits
 from aspen.audit.auditor import AUDITED_TYPES, Auditor
+from aspen.cluster.level_gate import LevelGate
 from aspen.errors import CommandError, NotLeader, invariant
 from aspen.raft.core.admission import read_marker
 from aspen.raft.node.cluster import Consensus
 from aspen.state.commands import Command, Result, encode_command, validate_command
-from aspen.state.level import FIRST_LEVEL, cluster_level, level_too_low, required_level
+from aspen.state.level import required_level
 from aspen.state.ports import Consistency, Freshness, require_data
 from aspen.state.settings import LmdbSettings
-from aspen.state.store.environment import TableStore
 from aspen.state.zone_cost import check_zone_cost
 from aspen.telemetry.tracing import Trace
 
@@ -28,19 +29,19 @@ class ClusterProposer:
         self,
         consensus: Consensus,
         has_data: Callable[[], bool] = lambda: True,
-        auditor: Auditor | None = None,
     ) -> None:
         """`has_data` returns whether the node's initial sync is complete."""
         self.consensus = consensus
-        self._auditor = auditor
+        self.auditor: Auditor | None = None
+        """Set by the node, because the auditor needs `level_gate`."""
         self.settings = LmdbSettings(consensus.store)
         self._has_data = has_data
-        self._check = ProposalCheck(consensus.store).check
+        self.level_gate = LevelGate(self.settings)
 
     async def propose(self, command: Command) -> Result:
-        self._check(command)
-        if type(command) in AUDITED_TYPES and self._auditor is not None:
-            command = await self._auditor.wrap(command)
+        await self.check(command)
+        if type(command) in AUDITED_TYPES and self.auditor is not None:
+            command = await self.auditor.wrap(command)
         result = await self.consensus.propose(encode_command(command))
         if isinstance(result, bytes):  # The leader rejected the command, and logged this marker in its place.
             raise _rejection_error(result)
@@ -48,10 +49,24 @@ class ClusterProposer:
         typed_result: Result = result
         return typed_result
 
+    async def check(self, command: Command) -> None:
+        """Raise an error if a command is invalid, too expensive, or above the cluster's feature level."""
+        validate_command(command)
+        check_zone_cost(self.consensus.store, command)
+        level = required_level(command)
+        if not self.level_gate.has(level):
+            await self.level_gate.wait(level, limits.PROPOSAL_LEVEL_WAIT_MS)
+            self.level_gate.check(level)
+
+    async def require_level(self, level: int, feature: str) -> None:
+        await self.level_gate.wait(level, limits.CLUSTER_LEVEL_WAIT_MS)
+        self.level_gate.check(level, feature)
+
     def submit(self, command: Command, trace: Trace, then: Callable[[object], None]) -> None:
         """Propose a command and pass its result or error to `then`. See `pkarr.relay.intake.Submitter`."""
         try:
-            self._check(command)
+            validate_command(command)
+            self.level_gate.check(required_level(command))
             self.consensus.driver.propose(encode_command(command), _CallbackWaiter(then), trace=trace)
         except Exception as error:
             then(error)
@@ -100,23 +115,3 @@ class _CallbackWaiter:
 def _rejection_error(marker: bytes) -> CommandError:
     """Return the error for a rejected command. `marker` is the log entry with the leader's reason."""
     return CommandError(f"the leader rejected the command: {read_marker(marker).reason}")
-
-
-class ProposalCheck:
-    """Rejects a command that is invalid, too expensive, or above the cluster's feature level."""
-
-    def __init__(self, store: TableStore) -> None:
-        self._store = store
-        self._settings = LmdbSettings(store)
-        # The feature level never falls, so it is read again only for a command that needs a higher one.
-        self._level = FIRST_LEVEL
-
-    def check(self, command: Command) -> None:
-        """Raise an error if `command` must not be proposed."""
-        validate_command(command)
-        check_zone_cost(self._store, command)
-        needed_level = required_level(command)
-        if needed_level > self._level:
-            self._level = cluster_level(self._settings)
-        if needed_level > self._level:
-            raise level_too_low(self._settings, needed_level, "supports this change")

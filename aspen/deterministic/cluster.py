@@ -382,6 +382,9 @@ class DeterministicProposer:
             raise NotLeader(member.leader_id)
         await member.read_barrier()
 
+    async def require_level(self, level: int, feature: str) -> None:
+        """All simulated members run this version."""
+
     def freshness(self) -> Freshness:
         member = self._member
         return Freshness(member.applied_index, member.leader_id, member.since_contact_ms())

@@ -29,8 +29,6 @@ AUDIT_SCAN_ENTRIES: Final = 100
 AUDIT_RECORD_MS: Final = 2_000
 # The leader records a membership change itself if the node that made it hasn't done so within this time.
 AUDIT_MEMBERSHIP_GRACE_MS: Final = 5_000
-# The first changes to a new cluster wait this long for it to reach the feature level of the audit log.
-AUDIT_LEVEL_WAIT_MS: Final = 1_000
 
 assert AUDIT_TRIMMED_BYTES < AUDIT_BYTES
 assert AUDIT_RECORD_MS < AUDIT_MEMBERSHIP_GRACE_MS

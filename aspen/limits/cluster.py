@@ -70,8 +70,10 @@ CLUSTER_LEVEL_CHECK_MS: Final = 5_000
 # A member checks at this shorter interval while it supports a higher level than the cluster uses. That is
 # the case in a new cluster, for example.
 CLUSTER_LEVEL_FAST_CHECK_MS: Final = 200
-# If a zone change needs a higher feature level, it waits this long for the level to be raised, then fails.
+# While the level may still be rising, a request that can't do without a feature waits this long for it.
 CLUSTER_LEVEL_WAIT_MS: Final = 5_000
+# Any other proposal waits only this long, because an older command may be able to take its place.
+PROPOSAL_LEVEL_WAIT_MS: Final = 1_000
 
 # --- State hash checks -------------------------------------------------------------------------
 

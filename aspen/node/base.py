@@ -204,10 +204,9 @@ class NodeBase:
 
         # The write path.
         encryptor = KeyEncryptor(self.cluster_secrets)
-        self.auditor = auditor = Auditor(store, encryptor, consensus.read_barrier)
-        self.cluster_proposer = ClusterProposer(
-            consensus, lambda: not early_start.initial_sync.is_pending, auditor
-        )
+        self.cluster_proposer = ClusterProposer(consensus, lambda: not early_start.initial_sync.is_pending)
+        auditor = Auditor(store, encryptor, consensus.read_barrier, self.cluster_proposer.level_gate.wait)
+        self.cluster_proposer.auditor = self.auditor = auditor
         self.proposer: Proposer = self.cluster_proposer
         """`cluster_proposer`, typed as the narrower interface that the in-memory test node also provides."""
         self.membership_audit = MembershipAudit(

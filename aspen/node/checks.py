@@ -28,7 +28,6 @@ from aspen.node.kv import NodeKv
 from aspen.operations.checks import Mode
 from aspen.state.level import CHECKED_ADDRESSES_LEVEL
 from aspen.telemetry.metrics import counters, gauges
-from aspen.zones.edit.proposing import wait_for_level
 
 log = structlog.get_logger("aspen.checks")
 
@@ -50,7 +49,7 @@ class NodeChecks(Part):
             store=self._store,
             proposer=node.proposer,
             voters=self._voters,
-            require_level=partial(wait_for_level, node.settings, CHECKED_ADDRESSES_LEVEL, "checks addresses"),
+            require_level=partial(node.proposer.require_level, CHECKED_ADDRESSES_LEVEL, "checks addresses"),
             origins=node.config.dns_server.all_origins,
             allow_local=allow_local,
         )

@@ -44,7 +44,7 @@ class Replication(Part):
         self._level = MemberSettingsUpdater(
             node.cluster_proposer, LEVEL, published, network.reachable_nodes, node.membership_audit.catch_up
         )
-        node.auditor.update_level = self._level.update
+        node.cluster_proposer.level_gate.update_level = self._level.update
         self.divergence = Divergence(node.hashes, node.cluster_proposer)
         node.hashes.on_update = self.divergence.compare
         node.consensus.connected_keys = self._connected_keys

@@ -13,7 +13,6 @@ from prometheus_client.metrics_core import Metric
 
 from aspen import limits
 from aspen.cluster.duties import ConditionalLeaderTask, LeaderTask, ZoneGarbageCollection
-from aspen.cluster.proposer import ProposalCheck
 from aspen.config import DnsServerConfig
 from aspen.config.forwarding import parse_resolver
 from aspen.dns.client import PlainDns
@@ -126,8 +125,7 @@ class Zones(Part):
         """Create a dry run, and a router whose zone routes operate on it instead of on the real store."""
         node = self.node
         router = Router()
-        check = ProposalCheck(node.store).check
-        dry_run = DryRunProposer(node.store, node.proposer, check, node.clock.wall_ms)
+        dry_run = DryRunProposer(node.store, node.proposer, node.cluster_proposer.check, node.clock.wall_ms)
         store = dry_run.store
         zones = LmdbZones(store)
         changes = ZoneChanges(dry_run, zones, KeyEncryptor(node.cluster_secrets), node.now_s)

@@ -66,6 +66,13 @@ class Proposer(Protocol):
         """
         ...
 
+    async def require_level(self, level: int, feature: str) -> None:
+        """Raise `LevelTooLow` unless all members support a feature level. In a new cluster, wait for that.
+
+        `feature` completes the message "… runs a version that …".
+        """
+        ...
+
     def freshness(self) -> Freshness: ...
 
 

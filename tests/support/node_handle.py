@@ -16,7 +16,7 @@ from aspen.api import ZoneClient
 from aspen.errors import LevelTooLow
 from aspen.node import Node
 from aspen.state.commands import validate_command
-from aspen.state.level import LEVEL, LEVELS
+from aspen.state.level import LEVEL, LEVELS, level_too_low
 from aspen.state.packets.commands import PacketsFrom
 from aspen.state.zones.commands import ZoneAttributed
 from aspen.telemetry.tracing import CURRENT
@@ -82,10 +82,12 @@ class NodeHandle(Client):
 
         self._watches = watches
         self._loop = asyncio.get_running_loop()
+        self._require_level = node.proposer.require_level
         self._submit = node.proposer.submit
         node.proposer.propose = self._on_propose
         node.proposer.submit = self._on_submit
         node.proposer.barrier = self._on_barrier
+        node.proposer.require_level = self._on_require_level
 
     @property
     def dns_address(self) -> tuple[str, int]:
@@ -182,6 +184,11 @@ class NodeHandle(Client):
         result = await (self.instead or self.propose)(command)
         self.applied.append(unwrapped(command))
         return result
+
+    async def _on_require_level(self, level: int, feature: str) -> None:
+        if level > self.level:
+            raise level_too_low(self.node.settings, level, feature)
+        await self._require_level(level, feature)
 
     async def _on_barrier(self, consistency: Any) -> None:
         await self.barrier(consistency)

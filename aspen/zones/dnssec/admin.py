@@ -34,8 +34,9 @@ from aspen.dns.wire.name import name_to_text
 from aspen.dns.zones.zone import ZoneReader
 from aspen.errors import ConfigError, InputError, ZoneError
 from aspen.limits import DNSSEC_DS_TTL_S
-from aspen.state.level import SIGNING_ALGORITHM_LEVELS
+from aspen.state.level import LEVELS, SIGNING_ALGORITHM_LEVELS
 from aspen.state.ports import Consistency
+from aspen.state.zones.commands import ZoneSign
 from aspen.zones.dnssec.maintenance import KeyReencryption, KeyRollovers, SignatureRenewal
 from aspen.zones.dnssec.parent_checks import ServerChecker
 from aspen.zones.dnssec.signers import Signers
@@ -45,7 +46,6 @@ from aspen.zones.edit.changes import ZoneChanges
 from aspen.zones.edit.delegation import child_ds_records, local_parent
 from aspen.zones.edit.full_signing import PRESIGNED
 from aspen.zones.edit.previous_keys import forget_previous_keys, key_warnings, previous_keys
-from aspen.zones.edit.proposing import wait_for_level, wait_until_all_can_sign
 from aspen.zones.edit.signed_changes import KeyRingUpdate, new_keys
 
 log = structlog.get_logger("aspen.dnssec")
@@ -96,7 +96,7 @@ class DnssecAdmin:
 
     async def secure(self, apex: bytes, requested: PolicyChange = UNCHANGED) -> SigningStatus:
         """Sign a zone or origin. If it is already signed, start the rollovers that the new policy needs."""
-        await wait_until_all_can_sign(self.changes.keys.settings)
+        await self.changes.proposer.require_level(LEVELS[ZoneSign], "can sign")
         await self.changes.proposer.barrier(Consistency.CONSISTENT)
         signer = self._signers.get(apex)
         previous = previous_keys(self.changes, apex)
@@ -224,10 +224,10 @@ class DnssecAdmin:
             ring = KeyRing(with_roles(list(keys)))
         except InputError as error:
             raise ZoneError.RuleBroken(str(error), rule="key") from None
-        await wait_until_all_can_sign(self.changes.keys.settings)
+        await self.changes.proposer.require_level(LEVELS[ZoneSign], "can sign")
         algorithm = ring.keys[0].algorithm
         if (level := SIGNING_ALGORITHM_LEVELS.get(algorithm)) is not None:
-            await wait_for_level(self.changes.keys.settings, level, f"can sign with {ALGORITHMS[algorithm]}")
+            await self.changes.proposer.require_level(level, f"can sign with {ALGORITHMS[algorithm]}")
         await self.changes.proposer.barrier(Consistency.CONSISTENT)
         if self._signers.get_active(apex).is_signed():
             reason = "Aspen already signs the zone: use `aspen zone rollover` to replace its keys"

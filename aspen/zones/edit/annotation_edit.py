@@ -29,8 +29,10 @@ from aspen.dns.zones.record_input import Edit
 from aspen.dns.zones.rules import ZoneRecord
 from aspen.dns.zones.zone import Node
 from aspen.errors import ZoneError
+from aspen.state.level import LEVELS
+from aspen.state.ports import Proposer
 from aspen.state.zones.aliases import Alias
-from aspen.state.zones.commands import AnnotationChanges
+from aspen.state.zones.commands import AnnotationChanges, ZoneLayers
 from aspen.state.zones.reader import LmdbZone
 
 
@@ -128,6 +130,10 @@ class _Draft:
             annotation.prune(self._rrtype, self._served.values())
         record = annotation_record(self._owner, self._rrtype, annotation)
         return None if record.rdata == self.stored else record
+
+
+async def require_annotations(proposer: Proposer) -> None:
+    await proposer.require_level(LEVELS[ZoneLayers], "supports comments and disabled records")
 
 
 def _error(reason: str, edit: Edit) -> ZoneError:

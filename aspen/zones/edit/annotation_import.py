@@ -27,11 +27,8 @@ from aspen.dns.zones.rules import check_record
 from aspen.dns.zones.zone import Node
 from aspen.dns.zones.zone_file import ZoneFileAnnotation
 from aspen.errors import LevelTooLow, MasterFileError, ZoneRuleError
-from aspen.state.level import FIRST_LEVEL, LEVELS, cluster_level, level_too_low
-from aspen.state.settings import LmdbSettings
-from aspen.state.zones.commands import ZoneLayers
 from aspen.state.zones.reader import LmdbZone, LmdbZones
-from aspen.zones.edit.annotation_edit import AnnotationEdit, annotation_record
+from aspen.zones.edit.annotation_edit import AnnotationEdit, annotation_record, require_annotations
 from aspen.zones.edit.staging import Stage
 
 _HEADER_BYTES: Final = 13
@@ -149,7 +146,7 @@ class ImportedAnnotations:
                 warnings += await self._merge(zones, zone)
         try:
             if self._annotations:
-                _check_level(zones)
+                await require_annotations(self._stage.proposer)
             async for batch in Pace().batches(self._annotations.items(), limits.ZONE_SLICE):
                 for (owner, rrtype), annotation in batch:
                     if annotation.disabled or annotation.texts:
@@ -160,7 +157,7 @@ class ImportedAnnotations:
             await self._stage.flush()
         except LevelTooLow:
             if self._is_explicit:
-                raise _level_error(zones) from None
+                raise
             reason = "comments and disabled records were skipped: import the file again once every member "
             warnings.append(ImportRemark(0, reason + "has been upgraded to a version that supports them"))
         return warnings
@@ -226,20 +223,6 @@ class ImportedAnnotations:
             new.ttl = old.ttl
         if not self._is_verbatim:
             new.texts = old.texts
-
-
-def _level_error(zones: LmdbZones) -> LevelTooLow:
-    feature = "supports comments and disabled records"
-    return level_too_low(LmdbSettings(zones.store), LEVELS[ZoneLayers], feature)
-
-
-def _check_level(zones: LmdbZones) -> None:
-    """Raise `LevelTooLow` without delay if the cluster has an older member.
-
-    The first level proves nothing, because a new cluster starts there. Staging then retries for a while.
-    """
-    if FIRST_LEVEL < cluster_level(LmdbSettings(zones.store)) < LEVELS[ZoneLayers]:
-        raise _level_error(zones)
 
 
 def _items(annotation: Annotation) -> set[object]:

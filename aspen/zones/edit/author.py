@@ -74,7 +74,7 @@ from aspen.state.zones.update import compute_update
 from aspen.state.zones.variant_table import NOT_OUR_ZONE
 from aspen.zones.edit.alias_edit import AliasEdit, deletes_alias
 from aspen.zones.edit.alias_placeholders import placeholder_updates, records_to_stage
-from aspen.zones.edit.annotation_edit import AnnotationEdit
+from aspen.zones.edit.annotation_edit import AnnotationEdit, require_annotations
 from aspen.zones.edit.attributes import ZoneAttributes
 from aspen.zones.edit.delegation import local_parent
 from aspen.zones.edit.full_signing import with_zonemd_removed
@@ -85,8 +85,6 @@ from aspen.zones.edit.proposing import (
     check_editable,
     check_result,
     retry_on_conflict,
-    wait_for_level,
-    wait_until_all_can_annotate,
 )
 from aspen.zones.edit.staging import Stage, stage_nodes
 from aspen.zones.edit.variant_plans import RESET
@@ -198,7 +196,7 @@ class ZoneAuthor:
             level, feature = settings_level(command.settings)
             if level != required_level(command) or not feature:
                 raise
-            await wait_for_level(LmdbSettings(self._zones.store), level, f"supports {feature}")
+            await self._proposer.require_level(level, f"supports {feature}")
             result = await self._propose(command, metadata, record_texts)
         if stored_acl(command.settings.update_acl).is_open:
             log.warning("zone_accepts_unsigned_updates", zone=name_to_text(command.apex))
@@ -297,7 +295,7 @@ class ZoneAuthor:
         try:
             return await change()
         except LevelTooLow:
-            await wait_until_all_can_annotate(LmdbSettings(self._zones.store))
+            await require_annotations(self._proposer)
             return await change()
 
     async def _change_annotated(

@@ -33,8 +33,8 @@ from aspen.dns.zones.entry_checks import DNSSEC_TYPES, SIGNED, ZONEMD
 from aspen.dns.zones.import_checks import ImportRemark
 from aspen.dns.zones.zone import Node, ZoneSettings
 from aspen.errors import CommandTooLarge, Overloaded, ZoneError
+from aspen.state.level import LEVELS
 from aspen.state.ports import Proposer
-from aspen.state.settings import LmdbSettings
 from aspen.state.store.environment import TableStore, Txn
 from aspen.state.zones.commands import (
     ChangeKind,
@@ -56,7 +56,7 @@ from aspen.state.zones.reader import LmdbZone
 from aspen.state.zones.serving import advance_serial, diff_nodes, put_serial
 from aspen.state.zones.tables import Presigned, ZoneInfo, ZoneTables, next_serial
 from aspen.state.zones.variant_reader import VariantZone
-from aspen.zones.edit.proposing import AUTOMATIC, ChangeMetadata, propose_zone, wait_until_all_can_sign
+from aspen.zones.edit.proposing import AUTOMATIC, ChangeMetadata, propose_zone
 from aspen.zones.edit.signed_changes import ChangeSigner, dnssec_difference
 from aspen.zones.edit.staging import Stage, stage_nodes
 from aspen.zones.edit.variant_signing import Nodes, fits_in_command, layer_changes
@@ -354,7 +354,7 @@ class FullZoneSigner:
 
     async def serve_presigned(self, command: ZonePresigned, metadata: ChangeMetadata) -> ZoneResult:
         """Verify a presigned import and activate it. Raises `ZoneError` or `ProposalError`."""
-        await wait_until_all_can_sign(LmdbSettings(self._store))
+        await self._proposer.require_level(LEVELS[ZonePresigned], "can sign")
         staged = [command.content, command.signatures]
         if command.nsec3:
             staged.append(command.nsec3)

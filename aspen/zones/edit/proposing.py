@@ -15,9 +15,8 @@ from aspen.dns.zones.rules import ZoneRecord
 from aspen.dns.zones.zone import ZoneReader
 from aspen.errors import CommandError, CommandTooLarge, InvariantViolation, LevelTooLow, Overloaded, ZoneError
 from aspen.state.commands import Rejected
-from aspen.state.level import LEVELS, cluster_level, level_too_low
 from aspen.state.ports import Proposer, propose_setting
-from aspen.state.settings import LmdbSettings, SettingDelete, SettingPut
+from aspen.state.settings import SettingDelete, SettingPut
 from aspen.state.zones.apply import read_only_secondary
 from aspen.state.zones.commands import (
     AnnotationChanges,
@@ -211,27 +210,6 @@ async def retry_on_conflict(attempt: Callable[[], Awaitable[ZoneResult]]) -> Zon
                 deadline_s = time.monotonic() + limits.UNDO_RETRY_MS / 1_000
             if time.monotonic() > deadline_s:
                 raise Overloaded("the zone is changing too quickly for this operation: try again") from None
-
-
-async def wait_until_all_can_sign(settings: LmdbSettings) -> None:
-    await wait_for_level(settings, LEVELS[ZoneSign], "can sign")
-
-
-async def wait_until_all_can_annotate(settings: LmdbSettings) -> None:
-    await wait_for_level(settings, LEVELS[ZoneLayers], "supports comments and disabled records")
-
-
-async def wait_for_level(settings: LmdbSettings, level: int, feature: str) -> None:
-    """Wait briefly for the cluster to reach a feature level. Raises `LevelTooLow` if it doesn't.
-
-    A new cluster only reaches its feature level shortly after it starts. `feature` completes the error
-    message "… runs a version that …".
-    """
-    for _ in range(limits.CLUSTER_LEVEL_WAIT_MS // limits.CLUSTER_LEVEL_FAST_CHECK_MS):
-        if cluster_level(settings) >= level:
-            return
-        await asyncio.sleep(limits.CLUSTER_LEVEL_FAST_CHECK_MS / 1_000)
-    raise level_too_low(settings, level, feature)
 
 
 def check_editable(zone: ZoneReader) -> None:

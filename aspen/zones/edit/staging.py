@@ -46,7 +46,7 @@ class Stage(AbstractAsyncContextManager["Stage"]):
     accepting writes at that point, the stage expires after `ZONE_STAGE_MS` instead.
     """
 
-    _proposer: Proposer
+    proposer: Proposer
     _apex: bytes
     _pace: Pace
     staged: StagedContent = field(default_factory=lambda: StagedContent(os.urandom(STAGE_ID_BYTES), chunks=0))
@@ -119,7 +119,7 @@ class Stage(AbstractAsyncContextManager["Stage"]):
     async def abandon(self) -> None:
         if self.is_used:
             with suppress(ProposalError, ZoneError):  # If this fails, the stage expires later.
-                await propose_zone(self._proposer, ZoneAbandon(self.staged.stage_id))
+                await propose_zone(self.proposer, ZoneAbandon(self.staged.stage_id))
 
     async def __aexit__(self, exc_type: object, error: BaseException | None, trace: object) -> None:
         # After most proposal errors the cluster isn't accepting writes, so abandoning would fail too.
@@ -165,15 +165,13 @@ class Stage(AbstractAsyncContextManager["Stage"]):
 
     async def _propose(self, chunk: ZoneChunk | ZoneLayers) -> ZoneResult:
         try:
-            return await propose_zone(self._proposer, chunk)
+            return await propose_zone(self.proposer, chunk)
         except LevelTooLow:  # Some members only know the older `ZoneStage` command.
             if isinstance(chunk, ZoneLayers):
                 raise
             records, other_ttls = with_lowest_ttls(chunk.records)
             fallback = ZoneStage(chunk.stage_id, chunk.apex, chunk.sequence, records)
-            return msgspec.structs.replace(
-                await propose_zone(self._proposer, fallback), other_ttls=other_ttls
-            )
+            return msgspec.structs.replace(await propose_zone(self.proposer, fallback), other_ttls=other_ttls)
 
 
 async def stage_nodes(stage: Stage, nodes: Iterable[tuple[bytes, Node]]) -> None:

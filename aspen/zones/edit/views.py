@@ -24,7 +24,7 @@ from aspen.dns.zones.views import (
     view_setting,
 )
 from aspen.errors import HttpError, InputError
-from aspen.state.level import LEVELS, cluster_level, level_too_low
+from aspen.state.level import LEVELS
 from aspen.state.ports import Consistency, Proposer, propose_setting
 from aspen.state.settings import LmdbSettings, SettingDelete, SettingsSwap, settings_digest
 from aspen.state.zones.commands import ZoneLayers
@@ -107,7 +107,7 @@ class ViewAdmin:
         async with self._lock:
             for _ in range(limits.VIEW_CHANGE_ATTEMPTS):
                 await self._proposer.barrier(Consistency.CONSISTENT)
-                self._require_level()
+                await self._proposer.require_level(VIEWS_LEVEL, "has views")
                 stored = self._settings.under(PREFIX)
                 before = decode_views(stored.items())
                 edited = {name: normalize_view(view) for name, view in edit(before).items()}
@@ -146,10 +146,6 @@ class ViewAdmin:
                 raise HttpError(409, "view_in_use", reason)
             await propose_setting(self._proposer, SettingDelete(view_setting(name)))
             log.info("view_deleted", view=name)
-
-    def _require_level(self) -> None:
-        if cluster_level(self._settings) < VIEWS_LEVEL:
-            raise level_too_low(self._settings, VIEWS_LEVEL, "has views")
 
     def _require_keys(self, definition: ViewDefinition) -> None:
         keys = TsigKeys(self._settings)

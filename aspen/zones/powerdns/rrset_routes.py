@@ -16,7 +16,6 @@ from aspen.dns.zones.variant_name import ZoneName
 from aspen.errors import InputError
 from aspen.http.ignored import IgnoredInputLog
 from aspen.http.server.routing import Call
-from aspen.state.settings import LmdbSettings
 from aspen.state.zones.commands import ZoneResult
 from aspen.state.zones.reader import LmdbZone
 from aspen.state.zones.tables import next_serial
@@ -39,6 +38,7 @@ class RRsetRoutes:
     def __init__(
         self, changes: ZoneChanges, aliases: Aliases, defaults: ZoneDefaults, ignored_log: IgnoredInputLog
     ) -> None:
+        self._proposer = changes.proposer
         self._zones = changes.zones
         self._now_s = changes.now_s
         self._author = ZoneAuthor(changes)
@@ -67,7 +67,7 @@ class RRsetRoutes:
         written = apex_records.required_rrsets(changes, apex, "set")
         deleted = apex_records.required_rrsets(changes, apex, "delete") - written
         if deleted and not is_secondary:
-            await zone_settings.wait_until_storable(LmdbSettings(self._zones.store))
+            await self._proposer.require_level(zone_settings.LEVEL, zone_settings.FEATURE)
             changes = apex_records.without_deletions(changes, apex, deleted, self._defaults.nameservers())
         if not changes:
             return

@@ -20,6 +20,7 @@ from aspen.dns.zones.tsig_keys import TsigKeys
 from aspen.dns.zones.zone import ZoneSettings
 from aspen.errors import HttpError, InputError, ZoneError
 from aspen.http.server.routing import Caller
+from aspen.state.ports import Proposer
 from aspen.state.settings import LmdbSettings
 from aspen.state.zones.reader import LmdbZones
 from aspen.zones.powerdns import representations, zone_settings
@@ -47,7 +48,10 @@ def decode_zone(body_untrusted: bytes, ignored: list[str]) -> PowerDnsZone:
 class FieldFilter:
     """Filters one request for the zone `apex`, which may not exist yet."""
 
-    def __init__(self, zones: LmdbZones, apex: bytes, requested: PowerDnsZone, ignored: list[str]) -> None:
+    def __init__(
+        self, proposer: Proposer, zones: LmdbZones, apex: bytes, requested: PowerDnsZone, ignored: list[str]
+    ) -> None:
+        self._proposer = proposer
         self._zones = zones
         self._cluster_settings = LmdbSettings(zones.store)
         self._apex = apex
@@ -147,7 +151,7 @@ class FieldFilter:
                 self._drop(name, str(error))
                 continue
             if new.powerdns_metadata and level_obstacle is None:
-                level_obstacle = await zone_settings.level_obstacle(self._cluster_settings)
+                level_obstacle = await zone_settings.level_obstacle(self._proposer)
             if new.powerdns_metadata and level_obstacle:
                 # Of the kinds, only Master is stored. It behaves like Native.
                 self._drop(name, level_obstacle, "Native" if name == "kind" else None)

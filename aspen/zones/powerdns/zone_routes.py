@@ -20,8 +20,6 @@ from aspen.http.ignored import IgnoredInputLog
 from aspen.http.permissions import ALL_ZONES
 from aspen.http.server.routing import Call, Handler
 from aspen.operations import Operation
-from aspen.state.level import cluster_level
-from aspen.state.settings import LmdbSettings
 from aspen.zones.edit.aliases import Aliases
 from aspen.zones.edit.author import ZoneAuthor
 from aspen.zones.edit.changes import ZoneChanges
@@ -59,7 +57,6 @@ class ZoneRoutes:
         self._zones = changes.zones
         self._now_s = changes.now_s
         self._author = ZoneAuthor(changes)
-        self._cluster_settings = LmdbSettings(changes.zones.store)
         self._ignored_log = ignored_log
         self._secondary_zones = SecondaryZoneAdmin(changes.proposer, changes.zones, transfers)
         self._dnssec = dnssec
@@ -99,15 +96,14 @@ class ZoneRoutes:
             await self._create_primary(call, apex, new, settings)
         return apex
 
-    @property
-    def _is_upgraded(self) -> bool:
+    async def _is_upgraded(self) -> bool:
         """True if the cluster can store PowerDNS's fields, and secondary zones that await their transfer."""
-        return cluster_level(self._cluster_settings) >= zone_settings.LEVEL
+        return not await zone_settings.level_obstacle(self._proposer)
 
     async def _create_primary(
         self, call: Call, apex: bytes, new: PowerDnsZone, settings: ZoneSettings
     ) -> None:
-        if new.soa_edit_api is None and self._is_upgraded:  # Use PowerDNS's default.
+        if new.soa_edit_api is None and await self._is_upgraded():  # Use PowerDNS's default.
             settings = with_stored_values(settings, {SOA_EDIT_API: ("DEFAULT",)})
         policy_bounds = serials.policy_serials(settings, self._now_s())
         history_bounds = serials.serials_after_deletion(self._zones, apex)
@@ -134,7 +130,7 @@ class ZoneRoutes:
         self, call: Call, apex: bytes, new: PowerDnsZone, settings: ZoneSettings
     ) -> None:
         primaries = zone_settings.signed_primaries(new.masters or (), settings)
-        if not self._is_upgraded:
+        if not await self._is_upgraded():
             await self._secondary_zones.make_secondary(apex, primaries, request_author(call))
             await self._author.reconfigure(apex, lambda _: settings)
             return
@@ -200,7 +196,7 @@ class ZoneRoutes:
         self, call: Call, apex: bytes, requested: PowerDnsZone, ignored: list[str], *, is_secondary: bool
     ) -> PowerDnsZone:
         """Return the fields that can take effect, and log the others. Raises `InputError`."""
-        field_filter = FieldFilter(self._zones, apex, requested, ignored)
+        field_filter = FieldFilter(self._proposer, self._zones, apex, requested, ignored)
         usable = await field_filter.usable_fields(call.caller, is_secondary=is_secondary)
         if usable.kind and (usable.kind.lower() == "producer") != (apex == self._zones.catalog()):
             raise InputError("only the catalog zone has the `kind` Producer: see `aspen zone catalog`")

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from contextlib import suppress
 from typing import Final
 
 from aspen.dns.zones import powerdns_metadata as metadata
@@ -11,29 +10,21 @@ from aspen.dns.zones.zone import SETTING_LEVELS, ZoneSettings
 from aspen.errors import InputError, LevelTooLow
 from aspen.http.permissions import ALL_ZONES
 from aspen.http.server.routing import Caller
-from aspen.state.level import FIRST_LEVEL, cluster_level, level_too_low
-from aspen.state.settings import LmdbSettings
-from aspen.zones.edit.proposing import wait_for_level
+from aspen.state.ports import Proposer
 from aspen.zones.powerdns.representations import key_name_as_sent
 from aspen.zones.powerdns.requests import PowerDnsZone
 
 LEVEL: Final = SETTING_LEVELS["powerdns_metadata"]
-_FEATURE: Final = "stores PowerDNS's zone fields"
+FEATURE: Final = "stores PowerDNS's zone fields"
 
 
-async def wait_until_storable(cluster_settings: LmdbSettings) -> None:
-    """Raise `LevelTooLow` unless all members know the setting `powerdns_metadata`."""
-    await wait_for_level(cluster_settings, LEVEL, _FEATURE)
-
-
-async def level_obstacle(cluster_settings: LmdbSettings) -> str:
+async def level_obstacle(proposer: Proposer) -> str:
     """Return the reason why the cluster can't store `powerdns_metadata`, or an empty string if it can."""
-    if cluster_level(cluster_settings) == FIRST_LEVEL:  # A new cluster is about to leave the first level.
-        with suppress(LevelTooLow):
-            await wait_until_storable(cluster_settings)
-    if cluster_level(cluster_settings) >= LEVEL:
-        return ""
-    return str(level_too_low(cluster_settings, LEVEL, _FEATURE))
+    try:
+        await proposer.require_level(LEVEL, FEATURE)
+    except LevelTooLow as error:
+        return str(error)
+    return ""
 
 
 def requested_settings(settings: ZoneSettings, requested: PowerDnsZone) -> ZoneSettings:

@@ -10,7 +10,7 @@ chunks as usual (see `aspen.zones.edit.staging`), but they are discarded when th
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Iterator
+from collections.abc import Awaitable, Callable, Iterator
 from functools import partial
 from itertools import chain
 from typing import Any, NamedTuple
@@ -55,10 +55,15 @@ class DryRunProposer:
     """A `Proposer` that applies commands to an in-memory overlay. `check` validates each command first."""
 
     def __init__(
-        self, store: TableStore, real: Proposer, check: Callable[[Command], None], now_ms: Callable[[], int]
+        self,
+        store: TableStore,
+        real: Proposer,
+        check: Callable[[Command], Awaitable[None]],
+        now_ms: Callable[[], int],
     ) -> None:
         self.store = Overlay(store)
         self.barrier = real.barrier
+        self.require_level = real.require_level
         self.freshness = real.freshness
         self.stages: dict[bytes, Stage] = {}
         self._real = real
@@ -78,7 +83,7 @@ class DryRunProposer:
             staged = StagedContent(inner.stage_id, inner.sequence + 1)
             self.stages[inner.stage_id] = Stage(self._real, inner.apex, Pace(), staged)
         else:
-            self._check(command)
+            await self._check(command)
             layer = self.store.layer or Layer(self.store.read())
             machine = Machine(self.store)
             machine.begin(layer)

@@ -22,9 +22,8 @@ from aspen.dns.zones.variants import ABSENT, hidden_type
 from aspen.errors import InputError, ZoneError
 from aspen.http.permissions import ALL_ZONES
 from aspen.http.server.routing import Call
-from aspen.state.level import LEVELS, cluster_level, level_too_low
+from aspen.state.level import LEVELS
 from aspen.state.ports import Consistency, Proposer
-from aspen.state.settings import LmdbSettings
 from aspen.state.zones.commands import Author, ChangeChannel, ZoneAttributed
 from aspen.state.zones.history import Entry, Kind, ZoneHistory
 from aspen.state.zones.reader import LmdbZones
@@ -88,6 +87,7 @@ class HistoryRoutes:
 
     async def history(self, call: Call, apex: bytes) -> ChangeList:
         await call.wait_for_consistency(self._proposer)
+        await self._proposer.require_level(LEVELS[ZoneAttributed], "supports zone history")
         query = call.query
         views: list[ChangeView] = []
         with ZoneHistory(self._zones.store, apex, self._view) as history:
@@ -109,6 +109,7 @@ class HistoryRoutes:
         if body.serial is not None and body.number is not None:
             raise InputError("select a change either by its serial or by its number")
         await self._proposer.barrier(Consistency.CONSISTENT)
+        await self._proposer.require_level(LEVELS[ZoneAttributed], "supports zone history")
         with ZoneHistory(self._zones.store, apex, self._view) as history:
             self._check_available(history)
             entry = find_entry(history, body.serial, body.number)
@@ -127,9 +128,6 @@ class HistoryRoutes:
         return Undone(str(ZoneName(apex, self._view)), result.serial, result.changed, view)
 
     def _check_available(self, history: ZoneHistory) -> None:
-        settings = LmdbSettings(self._zones.store)
-        if cluster_level(settings) < LEVELS[ZoneAttributed]:
-            raise level_too_low(settings, LEVELS[ZoneAttributed], "supports zone history")
         if history.zone is None and next(history.entries(), None) is None:
             raise ZoneError.NotFound(f"there is no zone {name_to_text(history.apex)}")
 

@@ -16,10 +16,9 @@ from aspen.dns.wire.name import name_to_text
 from aspen.errors import ZoneError
 from aspen.state.level import LEVELS
 from aspen.state.ports import Consistency, Proposer
-from aspen.state.settings import LmdbSettings
 from aspen.state.zones.commands import Author, ZoneCatalogMember, ZoneConfigure, ZoneDelete
 from aspen.state.zones.reader import LmdbZones
-from aspen.zones.edit.proposing import ChangeMetadata, check_result, propose_zone, wait_for_level
+from aspen.zones.edit.proposing import ChangeMetadata, check_result, propose_zone
 from aspen.zones.secondary.admin import SecondaryZoneAdmin, check_primaries, require_secondary
 from aspen.zones.secondary.catalog_state import (
     ConsumedCatalogs,
@@ -46,7 +45,7 @@ class CatalogAdmin:
 
         If the zone is already a secondary zone, `primaries` may be empty.
         """
-        await wait_for_level(LmdbSettings(self._zones.store), LEVELS[ZoneCatalogMember], "consumes catalogs")
+        await self._proposer.require_level(LEVELS[ZoneCatalogMember], "consumes catalogs")
         await self._proposer.barrier(Consistency.CONSISTENT)
         info = self._zones.info(apex)
         if info is None or primaries:

@@ -2,9 +2,11 @@
 
 from typing import Any
 
+from aspen.cluster.level_gate import LevelGate
 from aspen.state.commands import Command, Result, encode_command, validate_command
 from aspen.state.machine import Machine
 from aspen.state.ports import Consistency, Freshness
+from aspen.state.settings import LmdbSettings
 from aspen.state.store.memory import MemoryStore
 from aspen.state.zones.reader import LmdbZones
 
@@ -37,6 +39,9 @@ class OneMember:
 
     async def barrier(self, consistency: Consistency) -> None:
         pass
+
+    async def require_level(self, level: int, feature: str) -> None:
+        LevelGate(LmdbSettings(self.store)).check(level, feature)
 
     def freshness(self) -> Freshness:
         return Freshness(self.index, 1, 0)

@@ -11,7 +11,6 @@ import dns.message
 import dns.tsig
 
 from aspen.base.tasks import Pace
-from aspen.cluster.proposer import ProposalCheck
 from aspen.node import Node
 from aspen.node.zones import alias_resolver
 from aspen.state.level import CLUSTER_SETTING, MEMBER_SETTING
@@ -59,10 +58,11 @@ def zone_author(handle: NodeHandle) -> ZoneAuthor:
 async def lower_level(handle: NodeHandle, level: int) -> None:
     """Imitate a cluster with an older member."""
     # Nodes cache the highest level that they have seen, and raise the cluster's level when they can.
-    handle.node.cluster_proposer._check = ProposalCheck(handle.node.consensus.store).check
-    handle.node.auditor.update_level = None
+    gate = handle.node.cluster_proposer.level_gate
+    gate.update_level = None
     for name in (MEMBER_SETTING.format(handle.node.config.node_id), CLUSTER_SETTING):
         await handle.propose(SettingPut(name, b"%d" % level))
+    gate._level = level
 
 
 def change_before_next(handle: NodeHandle, kind: type, *changes: dict[str, Any]) -> None:

@@ -1,0 +1,63 @@
+"""The only place where a request waits for the cluster's feature level (see `aspen.state.level`).
+
+A new cluster starts at the first level, and rises a moment later. A request waits for that, but not for an
+upgrade: it doesn't wait at all if a member has announced a lower level.
+
+A member that has announced nothing may be starting, but it may also be down, or run the first release. The
+wait is therefore counted once for all requests, and starts again only when a member announces a level.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections.abc import Callable, Coroutine
+from contextlib import suppress
+from contextvars import Context
+from typing import Any
+
+from aspen import limits
+from aspen.errors import ProposalError
+from aspen.state.level import FIRST_LEVEL, MEMBER_SETTING, cluster_level, level_too_low
+from aspen.state.settings import LmdbSettings
+
+
+class LevelGate:
+    def __init__(self, settings: LmdbSettings) -> None:
+        self._settings = settings
+        self.update_level: Callable[[], Coroutine[Any, Any, None]] | None = None
+        """Set by the node. It publishes this member's level and, on the leader, raises the cluster's."""
+        self._level = FIRST_LEVEL
+        self._announced: dict[str, bytes] | None = None
+        self._announced_at_s = 0.0
+
+    def has(self, level: int) -> bool:
+        # The feature level never falls, so it is read again only for a request that needs a higher one.
+        if level > self._level:
+            self._level = cluster_level(self._settings)
+        return level <= self._level
+
+    def check(self, level: int, feature: str = "supports this change") -> None:
+        """Raise `LevelTooLow` unless the cluster has a level now."""
+        if not self.has(level):
+            raise level_too_low(self._settings, level, feature)
+
+    async def wait(self, level: int, limit_ms: int) -> None:
+        """Wait until the cluster has a level, or is unlikely to reach it soon."""
+        while not self.has(level):
+            announced = self._settings.under(MEMBER_SETTING.format(""))
+            if announced != self._announced:
+                self._announced = announced
+                self._announced_at_s = time.monotonic()
+                await self._update_now()
+                continue
+            has_older_member = any(int(value) < level for value in announced.values())
+            if has_older_member or time.monotonic() >= self._announced_at_s + limit_ms / 1_000:
+                return
+            await asyncio.sleep(limits.CLUSTER_LEVEL_FAST_CHECK_MS / 1_000)
+
+    async def _update_now(self) -> None:
+        if self.update_level is not None:
+            # Use an empty context, because this is the cluster's own write and not a part of the request.
+            with suppress(ProposalError):  # The request itself will report that the cluster is unavailable.
+                await asyncio.create_task(self.update_level(), context=Context())

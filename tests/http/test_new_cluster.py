@@ -1,0 +1,35 @@
+"""Each feature that needs a feature level works as the first request to a new cluster."""
+
+import asyncio
+
+import pytest
+
+from aspen.state.level import FIRST_LEVEL, cluster_level
+from tests.support.node_handle import NodeHandle
+from tests.support.real_node import real_node
+
+ZONE = {"name": "a.test", "nameservers": ["ns.example."]}
+COMMENTED = {"name": "www", "type": "A", "ttl": 60, "data": ["192.0.2.1"], "comments": [{"content": "web"}]}
+
+
+@pytest.mark.parametrize(
+    ("method", "path", "body", "status"),
+    [
+        ("PUT", "/v1/views/lan", {"networks": ["10.0.0.0/8"]}, 201),
+        ("GET", "/v1/audit", None, 200),
+        ("GET", "/v1/zones/a.test/history", None, 404),
+        ("POST", "/v1/zones", ZONE | {"records": [COMMENTED]}, 201),
+        ("POST", "/v1/zones", ZONE | {"settings": {"rotate_addresses": True}}, 201),
+        ("POST", "/v1/dry-run/zones", ZONE | {"records": [COMMENTED]}, 200),
+        ("POST", "/v1/zones/aspen.test/dnssec", {}, 200),
+    ],
+)
+async def test_first_request_waits_for_the_level(tmp_path, monkeypatch, method, path, body, status):
+    async def never(_updater):
+        await asyncio.Event().wait()
+
+    monkeypatch.setattr("aspen.cluster.level.MemberSettingsUpdater.run_forever", never)
+    async with real_node(tmp_path, dns={"origins": ("aspen.test",)}) as node:
+        assert cluster_level(node.settings) == FIRST_LEVEL
+        answer = await NodeHandle(node).send(method, path, body)
+        assert answer.status == status, answer.body
