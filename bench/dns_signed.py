@@ -17,7 +17,7 @@ from aspen.state.ports import Consistency, Freshness
 from aspen.state.settings import SettingPut
 from aspen.state.store.environment import Store
 from aspen.state.zones.reader import LmdbZones
-from aspen.zones.edit.changes import ZoneChanges
+from aspen.zones.edit.commit import ZoneChanges
 
 
 class _Applier:
@@ -60,7 +60,7 @@ def sign(store: Store, apex: bytes, file: Path) -> None:
 
     async def secure() -> None:
         changes = await zone_changes(store)
-        await changes.sign(apex, UNCHANGED)
+        await changes.signing.sign(apex, UNCHANGED)
 
     asyncio.run(secure())
     zone = LmdbZones(store).get(apex)

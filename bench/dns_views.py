@@ -32,6 +32,6 @@ async def add_views(store: Store, apex: bytes, names: int) -> None:
         owner = bytes((len(label),)) + label + apex
         updates.append(RecordUpdate(ChangeKind.DELETE_RRSET, owner, A))
         updates.append(RecordUpdate(ChangeKind.ADD, owner, A, 300, OVERRIDE))
-    result = await changes.in_view(CLIENT_VIEW).submit(ZoneEdit(apex, tuple(updates)))
+    result = await changes.submit(ZoneEdit(apex, tuple(updates)), CLIENT_VIEW)
     if result.status is not ZoneStatus.DONE:
         raise RuntimeError(f"the variant was rejected: {result}")

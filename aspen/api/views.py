@@ -10,7 +10,7 @@ from aspen.api.kv import Handle
 from aspen.dns.zones.views import ViewDefinition
 from aspen.state.audit.actor import THIS_PROCESS, acting_as
 from aspen.state.ports import Consistency
-from aspen.zones.edit.views import ViewAdmin, ViewChange
+from aspen.zones.variants.views import ViewAdmin, ViewChange
 
 
 class ViewClient:

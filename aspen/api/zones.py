@@ -3,43 +3,41 @@
 from __future__ import annotations
 
 from collections.abc import AsyncIterable, AsyncIterator, Iterable
+from itertools import chain
 from typing import Any, Protocol
 
 from aspen.api.kv import Handle
-from aspen.dns.text.presentation import format_rdata, type_name, type_number
-from aspen.dns.wire.name import name_to_text
 from aspen.dns.zones.annotation import Comment as Comment
-from aspen.dns.zones.annotation import annotated_type, read_annotation
 from aspen.dns.zones.record_input import NewZone as NewZone
 from aspen.dns.zones.record_input import RecordChange as RecordChange
 from aspen.dns.zones.record_input import RecordSet as RecordSet
-from aspen.dns.zones.record_input import apex_from_text, count_records, owner_from_text, zone_name_from_text
+from aspen.dns.zones.record_input import apex_from_text, owner_from_text, zone_name_from_text
 from aspen.dns.zones.variant_name import ZoneName
-from aspen.dns.zones.zone import Node, ZoneSettings
-from aspen.dns.zones.zone_file import write_zone_file
+from aspen.dns.zones.zone import ZoneSettings
 from aspen.errors import InputError, ZoneError
-from aspen.limits import CLIENT_IMPORT_BYTES, ZONE_BATCH_RECORDS
+from aspen.limits import CLIENT_IMPORT_BYTES
 from aspen.state.audit.actor import THIS_PROCESS, acting_as
 from aspen.state.ports import Consistency
 from aspen.state.zones.commands import Author, ChangeChannel, ZoneResult
 from aspen.state.zones.reader import LmdbZone, ZoneSummary
 from aspen.state.zones.variant_reader import in_view
-from aspen.zones.edit.address_replacement import Access, AddressChange, AddressReplaced, AddressReplacement
-from aspen.zones.edit.author import ZoneAuthor
-from aspen.zones.edit.copying import copy_zone
-from aspen.zones.edit.importing import ImportResult
-from aspen.zones.edit.pasting import Paste, read_paste
-from aspen.zones.edit.proposing import UnsignedChanges
-from aspen.zones.edit.ptr import PtrOffer as PtrOffer
-from aspen.zones.edit.ptr import PtrRecords
-from aspen.zones.edit.reverse_zones import NewReverseZones as NewReverseZones
-from aspen.zones.edit.reverse_zones import (
+from aspen.zones.bulk.address_replacement import Access, AddressChange, AddressReplaced, AddressReplacement
+from aspen.zones.bulk.copying import copy_zone
+from aspen.zones.bulk.pasting import Paste, read_paste
+from aspen.zones.bulk.ptr import PtrOffer as PtrOffer
+from aspen.zones.bulk.ptr import PtrRecords
+from aspen.zones.bulk.reverse_zones import NewReverseZones as NewReverseZones
+from aspen.zones.bulk.reverse_zones import (
     ReverseZones,
     ReverseZonesCreated,
     create_reverse_zones,
     find_reverse_zones,
 )
-from aspen.zones.edit.variants import require_view
+from aspen.zones.edit.commit import ZoneChanges
+from aspen.zones.edit.editor import ZoneEditor
+from aspen.zones.edit.importing import ImportResult
+from aspen.zones.user_zone import UserZone, export_zone, read_user_type
+from aspen.zones.variants.stage import require_view
 
 
 class ZoneStore(Protocol):
@@ -87,10 +85,10 @@ class ZoneClient:
         self._node = node
         # A real node has `zone_changes`, which signs each change to a DNSSEC zone. A handle without that
         # attribute proposes its changes unsigned.
-        changes = getattr(node, "zone_changes", None) or UnsignedChanges(node.proposer, node.zones)
+        changes = getattr(node, "zone_changes", None) or ZoneChanges(node.proposer, node.zones)
         # The author under which this client's changes appear in the zone history.
         author = Author("this process", ChangeChannel.PYTHON)
-        self._editor = ZoneAuthor(changes, author)
+        self._editor = ZoneEditor(changes, author)
 
     async def create(self, zone: NewZone) -> ZoneResult:
         """Create a primary zone. Raises `ZoneError.Exists` if there already is a zone with that name."""
@@ -103,13 +101,11 @@ class ZoneClient:
 
     async def delete(self, name: str) -> ZoneResult:
         """Delete a zone with its records and variants, or only one variant."""
-        apex, view = zone_name_from_text(name)
-        return await self._editor.in_view(view).delete(apex)
+        return await self._editor.delete(zone_name_from_text(name))
 
     async def change(self, name: str, changes: Iterable[RecordChange]) -> ZoneResult:
         """Apply a list of record changes atomically."""
-        apex, view = zone_name_from_text(name)
-        return await self._editor.in_view(view).change(apex, tuple(changes))
+        return await self._editor.change(zone_name_from_text(name), tuple(changes))
 
     async def change_with_ptr(
         self, name: str, changes: Iterable[RecordChange]
@@ -139,8 +135,7 @@ class ZoneClient:
         with self._node.zones.existing(apex) as zone:
             paste = await read_paste(in_view(zone, view), data, replace=replace)
         if not dry_run:
-            is_large = count_records(paste.changes) > ZONE_BATCH_RECORDS
-            await self._editor.in_view(view).change(apex, paste.changes, large=is_large)
+            await self._editor.change(ZoneName(apex, view), paste.changes)
         return paste
 
     async def copy(self, source: str, name: str, *, keep_targets: bool = False) -> ImportResult:
@@ -186,30 +181,25 @@ class ZoneClient:
     ) -> list[RecordSet]:
         """Return a zone's RRsets in canonical order, optionally filtered by owner name and type.
 
+        ALIAS records come first, and their current addresses are listed too.
+
         With `inactive`, the result includes RRsets that have only comments or disabled records.
         """
         zone_name = zone_name_from_text(name)
         apex = zone_name.apex
+        type_filter = None if rrtype is None else read_user_type(rrtype)
         try:
-            type_filter = None if rrtype is None else type_number(rrtype)
             owner_filter = None if owner is None else owner_from_text(owner, apex)
         except InputError as error:
             raise ZoneError.RuleBroken(str(error), rule="syntax") from None
-        zone = await self._read_zone(zone_name, consistency)
-        # Below, a "node" is a node of the DNS tree: an owner name with its RRsets, keyed by type.
-        if owner_filter is None:
-            nodes: Iterable[tuple[bytes, Any]] = zone.walk_annotated()
-        else:
-            nodes = [(owner_filter, zone.annotated_node(owner_filter))]
-        record_sets = (
-            _record_set(node_name, node, node_type)
-            for node_name, node in nodes
-            for node_type in sorted(set(map(annotated_type, node)))
-            if type_filter in (None, node_type)
-        )
-        return [
-            rrset for rrset in record_sets if rrset.data or (inactive and (rrset.comments or rrset.disabled))
-        ]
+        with await self._read_zone(zone_name, consistency) as reader:
+            zone = UserZone(reader, alias_addresses=True)
+            aliases = zone.alias_rrsets(owner_filter, type_filter)
+            return [
+                RecordSet(rrset.name, rrset.type, rrset.ttl, rrset.data, rrset.comments, rrset.disabled)
+                for rrset in chain(aliases, zone.ordinary_rrsets(owner_filter, type_filter))
+                if rrset.data or inactive
+            ]
 
     async def import_zone(
         self,
@@ -226,15 +216,14 @@ class ZoneClient:
         serve them.
         """
         chunks = _split_into_chunks(master_file) if isinstance(master_file, bytes) else master_file
-        apex, view = zone_name_from_text(name)
-        return await self._editor.in_view(view).import_zone(
-            apex, chunks, replace=replace, drop_dnssec=drop_dnssec, presigned=presigned
+        return await self._editor.import_zone(
+            zone_name_from_text(name), chunks, replace=replace, drop_dnssec=drop_dnssec, presigned=presigned
         )
 
     async def export_zone(self, name: str, consistency: Consistency = Consistency.CONSISTENT) -> str:
         """Return the zone as a zone file."""
         with await self._read_zone(zone_name_from_text(name), consistency) as zone:
-            return "".join(write_zone_file(zone.apex, zone.walk_annotated(), view=zone.view))
+            return "".join(export_zone(zone))
 
     async def list_zones(self, consistency: Consistency = Consistency.CONSISTENT) -> list[ZoneSummary]:
         """Return a summary of every zone, sorted by name."""
@@ -245,19 +234,6 @@ class ZoneClient:
         await self._node.proposer.barrier(consistency)
         require_view(self._node.zones, name.apex, name.view)
         return in_view(self._node.zones.existing(name.apex), name.view)
-
-
-def _record_set(owner: bytes, node: Node, rrtype: int) -> RecordSet:
-    annotation = read_annotation(node, rrtype)
-    served = node[rrtype].rdatas if rrtype in node else ()
-    return RecordSet(
-        name_to_text(owner),
-        type_name(rrtype),
-        annotation.ttl,
-        data=tuple(format_rdata(rrtype, rdata) for rdata in served),
-        comments=tuple(stored.comment for stored in annotation.comments),
-        disabled=tuple(format_rdata(rrtype, rdata) for rdata in annotation.disabled),
-    )
 
 
 async def _split_into_chunks(zone_file: bytes) -> AsyncIterator[bytes]:

@@ -17,7 +17,7 @@ from aspen.state.store.environment import TableStore
 from aspen.state.zones import commands as zones
 from aspen.state.zones.change import ZoneChange, apex_of, unwrap
 from aspen.state.zones.tables import ZoneTables
-from aspen.zones.edit.signed_changes import Encryptor
+from aspen.zones.signing.incremental import Encryptor
 
 AUDITED_TYPES: Final = frozenset(get_args(zones.ZoneCommand | SettingCommand))
 """The command types that `Auditor.wrap` accepts."""

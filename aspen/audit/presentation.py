@@ -24,7 +24,7 @@ from aspen.operations.audit import AuditEntry, AuditKind
 from aspen.state.audit.commands import DNSSEC, MEMBER, RECORDS, ZONE, ZONE_SETTINGS
 from aspen.state.audit.table import Entry, ZoneConfig, ZoneEffect
 from aspen.state.zones.aliases import read_aliases
-from aspen.zones.routes.types import annotation_view
+from aspen.zones.user_zone import annotation_view
 
 ITS_ZONE: Final = "its zone"
 """As `Topic.resource`, this stands for the zone or variant of each entry."""

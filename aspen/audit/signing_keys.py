@@ -23,7 +23,7 @@ from aspen.state.settings import LmdbSettings, SettingDelete, SettingPut
 from aspen.state.store.environment import TableStore
 from aspen.state.zones.apply import SIGNING_KEY_SETTING
 from aspen.state.zones.tables import ZoneTables
-from aspen.zones.edit.signed_changes import Encryptor
+from aspen.zones.signing.incremental import Encryptor
 
 _RING_PREFIX: Final = SIGNING_KEY_SETTING.format("")
 _ORIGIN_PREFIX: Final = SIGNED_ORIGIN.format("")

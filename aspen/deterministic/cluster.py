@@ -39,7 +39,7 @@ from aspen.state.packets.table import LmdbPackets
 from aspen.state.ports import Consistency, Freshness
 from aspen.state.store.memory import MemoryStore
 from aspen.state.zones.reader import LmdbZones
-from aspen.zones.edit.proposing import UnsignedChanges
+from aspen.zones.edit.commit import ZoneChanges
 
 START_MS: Final = 1_700_000_000_000
 """The wall-clock time, in Unix milliseconds, at which a simulation starts."""
@@ -193,7 +193,7 @@ class DeterministicMember(ClusterMember):
         self.zones = LmdbZones(self.replica)
         self.control = MembershipControl(self)
         self.proposer = DeterministicProposer(self)
-        self.zone_changes = UnsignedChanges(self.proposer, self.zones)
+        self.zone_changes = ZoneChanges(self.proposer, self.zones)
         # Three methods of the `Shell` protocol. Both of its clocks read the simulated time.
         self.now_s = self.time.time
         self.boot_s = self.time.time

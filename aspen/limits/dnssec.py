@@ -70,14 +70,8 @@ DNSSEC_ROLLOVER_MS: Final = 60_000
 
 # --- Signing changes ------------------------------------------------------------------------------
 
-# A signed change that conflicts with a concurrent change is attempted this many times. A record change
-# is retried beyond that until `DNSSEC_RETRY_MS` have passed, which is half of a client's timeout.
+# Signing a whole zone is attempted this many times if concurrent changes interfere.
 DNSSEC_TRIES: Final = 16
-DNSSEC_RETRY_MS: Final = 5_000
-
-# The random backoff after a conflict is at first up to `DNSSEC_CONFLICT_MS`. That bound doubles each time.
-DNSSEC_CONFLICT_MS: Final = 5
-DNSSEC_CONFLICT_MAX_MS: Final = 160
 
 # A node queues at most this many changes for one signed zone.
 DNSSEC_QUEUED_CHANGES: Final = 8_192

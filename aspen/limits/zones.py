@@ -164,7 +164,7 @@ DYNDNS_TTL_S: Final = 60
 # The default TTL of a zone's records.
 ZONE_TTL_DEFAULT_S: Final = 3_600
 
-# `ZoneClient` sends up to this many records in one change. The server parses larger changes in a thread.
+# A change with more records than this is parsed in a thread.
 ZONE_BATCH_RECORDS: Final = 100
 
 # One edit command can contain this many changes, which take about half a second to apply.
@@ -177,10 +177,15 @@ ZONE_DIFF_COMMAND_RECORDS: Final = 40_000
 ZONE_REWRITTEN_BYTES: Final = 8 * 1_048_576
 
 # A change that doesn't fit in one command is applied by rewriting the whole zone. Only zones of up to
-# `ZONE_REWRITE_RECORDS` records can be rewritten. If concurrent changes interfere, the rewrite is attempted
-# up to `ZONE_REWRITE_TRIES` times.
+# `ZONE_REWRITE_RECORDS` records can be rewritten.
 ZONE_REWRITE_RECORDS: Final = 100_000
-ZONE_REWRITE_TRIES: Final = 3
+
+# A change that conflicts with concurrent ones is retried for this long, but attempted at least this often.
+ZONE_CONFLICT_RETRY_MS: Final = 30_000
+ZONE_CONFLICT_TRIES: Final = 3
+# The random backoff after a conflict is at first up to this long. That bound doubles each time.
+ZONE_CONFLICT_BACKOFF_MS: Final = 5
+ZONE_CONFLICT_BACKOFF_MAX_MS: Final = 160
 
 # A dry run lists this many changed RRsets, and only counts the rest.
 DRY_RUN_RRSETS: Final = 1_000
@@ -407,10 +412,6 @@ HISTORY_SHOWN_RECORDS: Final = 100
 
 # `aspen zone log` truncates a change's records to this width.
 HISTORY_ROW_CHARS: Final = 80
-
-# If concurrent changes interfere with an undo, it is retried for this long. The same applies to a change that
-# has `expected` records as a precondition.
-UNDO_RETRY_MS: Final = 30_000
 
 # A variant can store this many records and absent marks. An import computes them in memory.
 VARIANT_RECORDS: Final = 250_000

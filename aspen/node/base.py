@@ -51,8 +51,7 @@ from aspen.state.zones.reader import LmdbZones
 from aspen.tcp.proxies import Proxies
 from aspen.zones.dnssec.admin import DnssecAdmin
 from aspen.zones.dnssec.parent_checks import ServerChecker
-from aspen.zones.edit.changes import ZoneChanges
-from aspen.zones.edit.proposing import UnsignedChanges
+from aspen.zones.edit.commit import ZoneChanges
 
 
 class Part:
@@ -221,7 +220,7 @@ class NodeBase:
         changes = ZoneChanges(self.proposer, self.zones, encryptor, self.now_s)
         self.dnssec = DnssecAdmin(changes, origins, server_checker)
         """Manages DNSSEC for zones and pkarr origins."""
-        self.zone_changes: UnsignedChanges = changes
+        self.zone_changes = changes
 
     def now_s(self) -> float:
         return self.clock.wall_ms() / 1_000

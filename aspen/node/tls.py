@@ -18,6 +18,7 @@ from aspen.dns.server.sockets import adopt_udp, bind_tcp, bind_udp
 from aspen.dns.server.stream import TcpServer
 from aspen.dns.wire.name import name_from_text
 from aspen.dns.zones.record_input import RecordChange
+from aspen.dns.zones.variant_name import ZoneName
 from aspen.errors import BindError, CertificateError, NetworkError, ZoneError
 from aspen.http.acme_challenge import add_acme_challenge
 from aspen.http.admin.health import Check, HealthState
@@ -34,8 +35,8 @@ from aspen.tls.doq import DoqServer
 from aspen.tls.listener import TlsListener
 from aspen.tls.order_selection import CertificateRequest, requested_certificate
 from aspen.zones.dnssec.parent_checks import ServerChecker
-from aspen.zones.edit.author import ZoneAuthor
-from aspen.zones.edit.proposing import UnsignedChanges
+from aspen.zones.edit.commit import ZoneChanges
+from aspen.zones.edit.editor import ZoneEditor
 
 _RESET_CONTEXT: Final = "aspen 2026 doq reset identity v1"
 _DOT_ALPN: Final = "dot"  # RFC 7858's registered ALPN
@@ -184,8 +185,8 @@ def check_certificate(certificates: Certificates | None, wall_s: float) -> Check
 class AcmeRecords:
     """Publishes DNS-01 challenges (RFC 8555 §8.4) in the cluster's zones. See `acme.ChallengeRecords`."""
 
-    def __init__(self, changes: UnsignedChanges, server_checker: ServerChecker) -> None:
-        self._author = ZoneAuthor(changes)
+    def __init__(self, changes: ZoneChanges, server_checker: ServerChecker) -> None:
+        self._editor = ZoneEditor(changes)
         self._zones = changes.zones
         self._server_checker = server_checker
 
@@ -225,7 +226,7 @@ class AcmeRecords:
                 f"{name} is not in any of the cluster's zones, so dns-01 can't validate it"
             )
         try:
-            await self._author.change(apex, [RecordChange(op, owner, "TXT", (text,), ttl=0)])
+            await self._editor.change(ZoneName(apex), [RecordChange(op, owner, "TXT", (text,), ttl=0)])
         except ZoneError as error:
             raise CertificateError(f"the record {owner} can't be changed: {error}") from None
 

@@ -31,13 +31,12 @@ from aspen.operations.views import QUERY_AS
 from aspen.state.settings import LmdbSettings
 from aspen.state.zones.reader import LmdbZones, SecondaryZone
 from aspen.telemetry.metrics import counters, gauge
+from aspen.zones.aliases.reader import Aliases
+from aspen.zones.aliases.updater import AliasUpdater
 from aspen.zones.dnssec.admin import DnssecAdmin
-from aspen.zones.edit.alias_updater import AliasUpdater
-from aspen.zones.edit.aliases import Aliases
-from aspen.zones.edit.author import ZoneAuthor
-from aspen.zones.edit.changes import ZoneChanges
-from aspen.zones.edit.history_expiry import HistoryExpiry
-from aspen.zones.edit.views import ViewAdmin
+from aspen.zones.edit.commit import ZoneChanges
+from aspen.zones.edit.editor import ZoneEditor
+from aspen.zones.history.expiry import HistoryExpiry
 from aspen.zones.powerdns.routes import PowerDnsRoutes
 from aspen.zones.primary.catalog import CatalogTask
 from aspen.zones.routes.bulk import BulkRoutes
@@ -51,6 +50,7 @@ from aspen.zones.secondary.catalog_consumer import CatalogConsumer
 from aspen.zones.secondary.catalog_state import ConsumedCatalogs
 from aspen.zones.secondary.refresh import ZoneRefresher
 from aspen.zones.secondary.transfer_client import TransferClient
+from aspen.zones.variants.views import ViewAdmin
 
 
 class Zones(Part):
@@ -69,7 +69,7 @@ class Zones(Part):
             alias_resolver(node.config.dns_server),
         )
         self._alias_updater = AliasUpdater(
-            self._aliases, ZoneAuthor(node.zone_changes), node.consensus.leading_term
+            self._aliases, node.zone_changes.commit, node.consensus.leading_term
         )
         self._refresher = ZoneRefresher(
             node.zones,
@@ -115,7 +115,7 @@ class Zones(Part):
         ViewRoutes(self.views, node.proposer).add_routes(http.router)
         http.router.add({QUERY_AS: refuse_query_as if self._dns is None else self._dns.query_as_route().get})
         add_dry_runs(http.router, self._start_dry_run)
-        bulk = BulkRoutes(node.proposer, node.zones, ZoneAuthor(node.dnssec.changes), http.router)
+        bulk = BulkRoutes(node.proposer, node.zones, ZoneEditor(node.dnssec.changes), http.router)
         bulk.add_routes(http.router)
         clients = ClientAddressResolver(node.config.proxy_networks)
         dyndns = DynDns(node.dnssec.changes, self._aliases, http.guard.find_scoped_token, clients)
@@ -130,7 +130,7 @@ class Zones(Part):
         zones = LmdbZones(store)
         changes = ZoneChanges(dry_run, zones, KeyEncryptor(node.cluster_secrets), node.now_s)
         dnssec = DnssecAdmin(changes, {}, node.dnssec.server_checker)  # A dry run has no pkarr origins.
-        aliases = Aliases(LmdbSettings(store), dry_run, self._aliases.view, self._aliases.resolver)
+        aliases = Aliases(LmdbSettings(store), dry_run, self._aliases.served, self._aliases.resolver)
         ZoneRoutes(dry_run, zones, node.tsig_keys, self._transfers, dnssec, aliases).add_routes(router)
         return DryRunParts(dry_run, router, aliases)
 

@@ -10,7 +10,7 @@ from aspen import limits
 from aspen.operations import TEXT, Body, Operation, Parameter, Permission, zones
 
 _ROUTES: Final = "aspen.zones.routes.bulk:"
-_REPLACEMENT: Final = "aspen.zones.edit.address_replacement:"
+_REPLACEMENT: Final = "aspen.zones.bulk.address_replacement:"
 
 PASTE: Final = Operation(
     "POST /v1/zones/{zone}/paste",

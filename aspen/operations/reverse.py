@@ -6,7 +6,7 @@ from typing import Final
 
 from aspen.operations import CONSISTENCY, Body, Operation, Parameter, Permission
 
-_REVERSE: Final = "aspen.zones.edit.reverse_zones:"
+_REVERSE: Final = "aspen.zones.bulk.reverse_zones:"
 _PARSE: Final = "aspen.zones.routes.parse:"
 
 FIND_REVERSE_ZONES: Final = Operation(

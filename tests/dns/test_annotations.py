@@ -514,12 +514,9 @@ async def test_secondary_zone_keeps_only_comments(zone_node, tmp_path):
 
 
 @pytest.fixture
-async def old_cluster(zone_node, monkeypatch):
+async def old_cluster(zone_node):
     """A node whose cluster is at feature level 6."""
     zone_node.level = 6
-    monkeypatch.setattr("aspen.zones.edit.proposing.cluster_level", lambda _: 6)
-    set_limit(monkeypatch, "CLUSTER_LEVEL_WAIT_MS", 0)
-    set_limit(monkeypatch, "ZONE_STAGE_RETRIES", 0)
     return zone_node
 
 

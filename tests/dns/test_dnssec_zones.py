@@ -234,17 +234,17 @@ def reject_as_conflicts(member, count):
 
 async def test_change_outlasts_many_quick_conflicts(member, monkeypatch):
     await member.signed()
-    set_limit(monkeypatch, "DNSSEC_CONFLICT_MAX_MS", 0)
-    set_limit(monkeypatch, "DNSSEC_RETRY_MS", 60_000)
-    reject_as_conflicts(member, 2 * limits.DNSSEC_TRIES)
+    set_limit(monkeypatch, "ZONE_CONFLICT_BACKOFF_MAX_MS", 0)
+    set_limit(monkeypatch, "ZONE_CONFLICT_RETRY_MS", 60_000)
+    reject_as_conflicts(member, 10 * limits.ZONE_CONFLICT_TRIES)
     assert (await member.submit(ZoneEdit(APEX, (add("late", 3),)))).status == "done"
 
 
 async def test_change_gives_up_after_its_deadline(member, monkeypatch):
     await member.signed()
-    set_limit(monkeypatch, "DNSSEC_CONFLICT_MAX_MS", 0)
-    set_limit(monkeypatch, "DNSSEC_RETRY_MS", 0)
-    reject_as_conflicts(member, limits.DNSSEC_TRIES)
+    set_limit(monkeypatch, "ZONE_CONFLICT_BACKOFF_MAX_MS", 0)
+    set_limit(monkeypatch, "ZONE_CONFLICT_RETRY_MS", 0)
+    reject_as_conflicts(member, limits.ZONE_CONFLICT_TRIES)
     with pytest.raises(Overloaded):
         await member.submit(ZoneEdit(APEX, (add("late", 3),)))
 

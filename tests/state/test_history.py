@@ -7,7 +7,7 @@ import pytest
 
 from aspen.dns.text.presentation import format_rdata, type_name
 from aspen.dns.zones.record_input import RecordChange
-from aspen.errors import LevelTooLow, ZoneError
+from aspen.errors import LevelTooLow, Overloaded, ZoneError
 from aspen.state.zones.commands import ZoneChunk, ZoneCollect
 from tests.support.node_handle import quiet_node
 from tests.support.real_node import set_limit
@@ -19,12 +19,13 @@ from tests.support.state.zone_helpers import (
     add_tsig_key,
     change_before_next,
     change_records,
+    commit_changes,
     create_zone,
     expire_history,
     follow_aliases,
     op,
     primary_reply,
-    zone_author,
+    zone_editor,
     zone_history,
 )
 from tests.support.state.zone_world import n
@@ -100,8 +101,8 @@ async def test_restored_secondary_resumes_transfers_from_its_primary(zone_node, 
         assert (
             await copy.send("POST", ZONE + "/primaries", {"primaries": [zone_node.dns_host_port]})
         ).status == 200
-        await zone_author(copy).delete(APEX)
-        await zone_author(copy).restore(APEX, entries(copy)[0])
+        await copy.zones.delete("example.com")
+        await zone_editor(copy).restore(APEX, entries(copy)[0])
         await change_records(zone_node, op("add", "a", "TXT", "a"))
         # Triggers an immediate refresh.
         await copy.send("POST", ZONE + "/primaries", {"primaries": [zone_node.dns_host_port]})
@@ -140,12 +141,11 @@ async def test_large_change_is_atomic(zone_node, monkeypatch, most):
     serial = (await zone_node.get_json(ZONE))["serial"]
     changes = [*texts(120), RecordChange("set", "@", "ALIAS", ("t1",))]
     with pytest.raises(ZoneError.RuleBroken, match=r"t7\.example\.com\. IN CNAME"):
-        await zone_author(zone_node).change(
-            APEX, [*changes, RecordChange("add", "t7", "CNAME", ("x",))], large=True
-        )
-    with pytest.raises(ZoneError.PrerequisiteFailed, match=f"serial is {serial}, but 77 was expected"):
-        await zone_author(zone_node).change(APEX, changes, large=True, serial=77)
-    done = await zone_author(zone_node).change(APEX, changes, large=True, serial=serial)
+        await commit_changes(zone_node, [*changes, RecordChange("add", "t7", "CNAME", ("x",))])
+    set_limit(monkeypatch, "ZONE_CONFLICT_RETRY_MS", 0)
+    with pytest.raises(Overloaded):  # Every attempt is based on another serial than the zone's.
+        await commit_changes(zone_node, changes, serial=77)
+    done = await commit_changes(zone_node, changes, serial=serial)
     assert (done.serial, done.changed, len(diff_lines(entries(zone_node)[0]))) == (serial + 1, 121, 121)
     assert (await zone_node.get_json(ZONE + "/check?signatures=true"))["problems"] == 0
     assert (await zone_node.get_json(ZONE + "/import"))["imports"] == []
@@ -154,14 +154,14 @@ async def test_large_change_is_atomic(zone_node, monkeypatch, most):
     with pytest.raises(
         ZoneError.Limit, match="too large to apply atomically to a zone of more than 100 records"
     ):
-        await zone_author(zone_node).change(APEX, texts(120, "y"), large=True)
+        await commit_changes(zone_node, texts(120, "y"))
 
 
 @SIGNED
 async def test_zone_rewrite_keeps_concurrent_changes(zone_node, monkeypatch):
     set_limit(monkeypatch, "ZONE_STEP_BYTES", 3_000)
     change_before_next(zone_node, ZoneChunk, op("add", "other", "TXT", "o"))
-    await zone_author(zone_node).change(APEX, texts(20, "x" * 200), large=True)
+    await commit_changes(zone_node, texts(20, "x" * 200), may_rewrite=True)
     assert [(each.kind, len(diff_lines(each))) for each in entries(zone_node)[:2]] == [
         ("imported", 20),
         ("changed", 1),
@@ -181,16 +181,16 @@ async def test_deleted_zone_is_restorable_for_a_week(zone_node):
     assert (await zone_node.get_json(paths[2]))["records"] == []
     await expire_history(zone_node, 6.9)
     await zone_node.propose(ZoneCollect())
-    await zone_author(zone_node).restore(LOW, deletion := entries(zone_node, LOW)[0])
+    await zone_editor(zone_node).restore(LOW, deletion := entries(zone_node, LOW)[0])
     assert [{**await zone_node.get_json(path), "serial": 0} for path in paths] == before
     assert (await change_records(zone_node, op("add", "a", "TXT", "a"), zone=low)).status == 200
     assert (await zone_node.get_json(low + "/check?signatures=true"))["problems"] == 0
     with pytest.raises(ZoneError.Exists):
-        await zone_author(zone_node).restore(LOW, deletion)
+        await zone_editor(zone_node).restore(LOW, deletion)
     await zone_node.send("DELETE", low)
     await expire_history(zone_node, 7.1)
     with pytest.raises(ZoneError.NotFound, match="is no longer retained"):
-        await zone_author(zone_node).restore(LOW, entries(zone_node, LOW)[0])
+        await zone_editor(zone_node).restore(LOW, entries(zone_node, LOW)[0])
     assert (await zone_node.propose(ZoneCollect())).changed == 6  # three names, and their signatures
     assert len(zone_node.node.settings.under("dnssec/key/")) == 1
     await expire_history(zone_node, 90.1)
@@ -205,7 +205,7 @@ async def test_history_since_an_import_is_kept_for_a_week(zone_node, monkeypatch
     for hosts in (10, 20):
         await bring_in(zone_node, hosts)
     for change in texts(3):
-        await zone_author(zone_node).change(APEX, [change])
+        await commit_changes(zone_node, [change])
     for days, numbers, names in ((6.9, [6, 5, 4, 3, 2], [12, 2]), (7.1, [6, 5], [])):
         await expire_history(zone_node, days)
         await zone_node.propose(ZoneCollect())
@@ -215,7 +215,7 @@ async def test_history_since_an_import_is_kept_for_a_week(zone_node, monkeypatch
 async def test_global_limit_evicts_largest_and_superseded_copies_first(zone_node, monkeypatch):
     set_limit(monkeypatch, "ZONE_DIFFERENCE_RECORDS", 0)
     await bring_in(zone_node, 10, "low.example.com")
-    await zone_author(zone_node).delete(LOW)
+    await zone_node.zones.delete("low.example.com")
     for _ in range(3):
         await bring_in(zone_node, 10)
     for most, left in ((42, ([12], [12, 12])), (28, ([12], [12])), (14, ([], [12]))):
@@ -223,7 +223,7 @@ async def test_global_limit_evicts_largest_and_superseded_copies_first(zone_node
         await expire_history(zone_node)
         assert (kept(zone_node, LOW), kept(zone_node)) == left
     for change in texts(5, "x" * 1_000):
-        await zone_author(zone_node).change(APEX, [change])
+        await commit_changes(zone_node, [change])
     set_limit(monkeypatch, "HISTORY_BYTES", 3_000)
     await expire_history(zone_node)
     assert (len(entries(zone_node, LOW)), len(entries(zone_node)), kept(zone_node)) == (2, 2, [])
@@ -234,12 +234,16 @@ async def test_history_requires_feature_level_5(zone_node, monkeypatch):
     zone_node.level = 4
     alias = RecordChange("set", "www", "ALIAS", ("ns1",))
     for change in (*texts(1), alias):
-        assert (await zone_author(zone_node).change(APEX, [change])).changed == 1
+        assert (await commit_changes(zone_node, [change])).changed == 1
     assert (await zone_node.get_json(ZONE + "/records?type=ALIAS"))["records"]
     set_limit(monkeypatch, "ZONE_EDIT_CHANGES", 130)
-    for changes, more in (([alias, *texts(2)], {}), (texts(2), {"serial": 1}), (texts(99), {"large": True})):
+    for changes, more in (
+        ([alias, *texts(2)], {}),
+        (texts(2), {"serial": 1}),
+        (texts(99), {"may_rewrite": True}),
+    ):
         with pytest.raises(LevelTooLow):
-            await zone_author(zone_node).change(APEX, changes, **more)
+            await commit_changes(zone_node, changes, **more)
     assert (await zone_node.get_json(ZONE + "/import"))["imports"] == []
-    await zone_author(zone_node).delete(APEX)
+    await zone_node.zones.delete("example.com")
     assert (len(entries(zone_node)), zone_node.node.settings.under("alias/")) == (1, {})

@@ -44,7 +44,7 @@ _EMPTY_PARAMETER: Final = re.compile(r"\A([a-z0-9-]+)=\Z", re.IGNORECASE | re.AS
 _GENERIC_ONLY_TYPES: Final = {"UINFO": 100, "UID": 101, "GID": 102}
 """Registered types that can only be written in the generic form."""
 ALIASES: Final = frozenset({"ALIAS", "ANAME"})
-"""The type names that other servers use for ALIAS records (see `aspen.zones.edit.aliases`)."""
+"""The type names that other servers use for ALIAS records (see `aspen.zones.aliases.reader`)."""
 _UNKNOWN_TYPE_HINTS: Final = {
     **dict.fromkeys(ALIASES, "create an ALIAS with `aspen record set`"),
     "AWS": "only a Route 53 alias for A or AAAA records can become an `ALIAS`: write the records themselves",

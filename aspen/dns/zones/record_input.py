@@ -226,6 +226,10 @@ class Edit(msgspec.Struct, frozen=True):
         return bool(self.switch or self.comments or self.disabled)
 
     @property
+    def changes_served_records(self) -> bool:
+        return self.is_reset or self.removes in ("name", "rrset") or bool(self.records)
+
+    @property
     def changes_only_comments(self) -> bool:
         return self.removes == "nothing" and not (self.records or self.switch or self.disabled)
 

@@ -2,7 +2,7 @@
 
 For an ALIAS in a variant, the zone is written with its view, as in `example.com..internal`.
 
-`aspen.zones.edit.aliases` explains how they work.
+`aspen.zones.aliases.reader` explains how they work.
 """
 
 from __future__ import annotations

@@ -9,7 +9,8 @@ from __future__ import annotations
 from typing import Final
 
 from aspen.state.apply import ApplyContext
-from aspen.state.zones import apply, apply_change
+from aspen.state.zones import apply
+from aspen.state.zones.apply_change import apply_change
 from aspen.state.zones.change import ZoneChange
 from aspen.state.zones.commands import (
     AttributableCommand,

@@ -2,7 +2,7 @@
 
 An entry is built from the effect that a change had on the zone. The audit log reuses it.
 
-No retention limit is enforced here. The leader decides what to expire (`aspen.zones.edit.history_expiry`), so
+No retention limit is enforced here. The leader decides what to expire (`aspen.zones.history.expiry`), so
 that a later version can use different limits.
 """
 

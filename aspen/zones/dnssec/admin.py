@@ -41,12 +41,12 @@ from aspen.zones.dnssec.maintenance import KeyReencryption, KeyRollovers, Signat
 from aspen.zones.dnssec.parent_checks import ServerChecker
 from aspen.zones.dnssec.signers import Signers
 from aspen.zones.dnssec.status import SigningStatus, signing_status
-from aspen.zones.edit.attributes import ZoneAttributes
-from aspen.zones.edit.changes import ZoneChanges
-from aspen.zones.edit.delegation import child_ds_records, local_parent
-from aspen.zones.edit.full_signing import PRESIGNED
-from aspen.zones.edit.previous_keys import forget_previous_keys, key_warnings, previous_keys
-from aspen.zones.edit.signed_changes import KeyRingUpdate, new_keys
+from aspen.zones.edit.commit import ZoneChanges
+from aspen.zones.signing.delegation import child_ds_records, local_parent
+from aspen.zones.signing.incremental import KeyRingUpdate, new_keys
+from aspen.zones.signing.previous_keys import forget_previous_keys, key_warnings, previous_keys
+from aspen.zones.signing.whole_zone import PRESIGNED
+from aspen.zones.transaction.attributes import ZoneAttributes
 
 log = structlog.get_logger("aspen.dnssec")
 
@@ -99,11 +99,11 @@ class DnssecAdmin:
         await self.changes.proposer.require_level(LEVELS[ZoneSign], "can sign")
         await self.changes.proposer.barrier(Consistency.CONSISTENT)
         signer = self._signers.get(apex)
-        previous = previous_keys(self.changes, apex)
+        previous = previous_keys(self.changes.proposer, self.changes.zones, apex)
         await signer.sign(requested, _policy_update(requested, self._now_s()))
         await self.rollovers.start(signer, self._now_s())
-        await forget_previous_keys(self.changes, apex)
-        await ZoneAttributes(self.changes, apex).mark_reconfigured()
+        await forget_previous_keys(self.changes.proposer, self.changes.zones, apex)
+        await ZoneAttributes(self.changes.proposer, self.changes.zones, apex).mark_reconfigured()
         status = await self.status(apex)
         keys = signer.keys()
         if keys is None:
@@ -121,7 +121,7 @@ class DnssecAdmin:
         signer = self._signers.get_active(apex)
         await signer.start_unsigning(force=force)
         await self.rollovers.advance(signer, self._now_s())
-        await ZoneAttributes(self.changes, apex).mark_reconfigured()
+        await ZoneAttributes(self.changes.proposer, self.changes.zones, apex).mark_reconfigured()
         return await self.status(apex)
 
     async def roll_over(self, apex: bytes, role: Role = Role.CSK) -> SigningStatus:
@@ -212,7 +212,7 @@ class DnssecAdmin:
                 raise ZoneError.RuleBroken(f"{signer.name} is not signed", rule="not-signed")
             raise ZoneError.RuleBroken("another server signs this zone with its own keys", rule=PRESIGNED)
         await signer.change(change)
-        await ZoneAttributes(self.changes, apex).mark_reconfigured()
+        await ZoneAttributes(self.changes.proposer, self.changes.zones, apex).mark_reconfigured()
         await self.rollovers.start(signer, self._now_s())
         return await self.status(apex)
 
@@ -234,8 +234,8 @@ class DnssecAdmin:
             raise ZoneError.RuleBroken(reason, rule="signed-already")
         await self._signers.get(apex).store(ring)
         log.info("zone_keys_imported", zone=name_to_text(apex))
-        await ZoneAttributes(self.changes, apex).mark_reconfigured()
-        previous = previous_keys(self.changes, apex)
+        await ZoneAttributes(self.changes.proposer, self.changes.zones, apex).mark_reconfigured()
+        previous = previous_keys(self.changes.proposer, self.changes.zones, apex)
         warnings = key_warnings(apex, ring.keys, previous)
         if not previous and [key.role for key in keys] == [Role.KSK]:
             warnings = (_LONE_KSK_WARNING,)

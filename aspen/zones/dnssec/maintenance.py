@@ -52,9 +52,10 @@ from aspen.state.zones.reader import LmdbZone
 from aspen.state.zones.tables import LayeredDifference
 from aspen.zones.dnssec.parent_checks import ServerAnswer, ServerChecker
 from aspen.zones.dnssec.signers import Signer, Signers
-from aspen.zones.edit.changes import ZoneChanges, require_success
-from aspen.zones.edit.delegation import child_ds_records, delegate, local_parent, replace_ds
-from aspen.zones.edit.signed_changes import new_keys
+from aspen.zones.edit.commit import ZoneChanges
+from aspen.zones.signing.delegation import child_ds_records, delegate, local_parent, replace_ds
+from aspen.zones.signing.incremental import new_keys
+from aspen.zones.signing.stage import require_success
 
 log = structlog.get_logger("aspen.dnssec")
 
@@ -77,7 +78,7 @@ class KeyReencryption:
         self._zones = changes.zones
 
     async def run(self, now_ms: int, led_for_ms: int) -> bool:
-        commands = {command.name: command for command in self._changes.keys.reencrypt_old_keys()}
+        commands = {command.name: command for command in self._changes.signing.keys.reencrypt_old_keys()}
         if not commands:
             return False
         for apex in self._zones.signed():
@@ -87,7 +88,7 @@ class KeyReencryption:
             try:
                 # Store the keys through a zone change that leaves the key ring as it is. Such a change is
                 # conditional on the serial, so it can't overwrite the keys of a concurrent rollover.
-                await self._changes.renew_signatures(apex, change=lambda keys: keys.ring)
+                await self._changes.signing.renew_signatures(apex, change=lambda keys: keys.ring)
             except (SigningKeyUnusable, Overloaded, ZoneError) as error:
                 log.error("zone_key_not_encrypted", zone=name_to_text(apex), reason=str(error))
         for command in commands.values():  # The keys of origins, and of zones that are no longer signed.
@@ -159,7 +160,7 @@ class SignatureRenewal:
     async def _renew(self, zone: LmdbZone, now_s: int, pace: Pace) -> None:
         apex = zone.apex
         with pace:
-            keys = self._changes.keys.of(zone.zone_id)
+            keys = self._changes.signing.keys.of(zone.zone_id)
             nsec_ttl = negative_ttl((zone.node(apex) or {})[SOA])
             state = zone.signatures_id, nsec_ttl, [key.tag for key in keys.zone_signers]
             scan = self._scans.get(apex)
@@ -193,7 +194,7 @@ class SignatureRenewal:
     async def _sign(self, apex: bytes, due: Sequence[bytes]) -> int:
         """Re-sign the names, splitting them across commands if necessary. Return how many were signed."""
         try:
-            return len(due) if await self._changes.renew_signatures(apex, due) else 0
+            return len(due) if await self._changes.signing.renew_signatures(apex, due) else 0
         except CommandTooLarge:
             middle = len(due) // 2
             return await self._sign(apex, due[:middle]) + await self._sign(apex, due[middle:])
@@ -260,7 +261,7 @@ class KeyRollovers:
     async def _delegate_children(self) -> None:
         """Delegate any child zones that were created while their parent zone was being signed."""
         try:
-            rejections = await delegate(self._changes, self._zones.signed())
+            rejections = await delegate(self._changes.zones, self._changes.submit, self._zones.signed())
         except (ProposalError, ZoneError) as error:
             log.error("zones_not_delegated", reason=str(error))
             return

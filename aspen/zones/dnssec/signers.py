@@ -46,8 +46,8 @@ from aspen.state.zones.commands import (
     ZoneStatus,
     ZoneUnsign,
 )
-from aspen.zones.edit.changes import ZoneChanges
-from aspen.zones.edit.delegation import (
+from aspen.zones.edit.commit import ZoneChanges
+from aspen.zones.signing.delegation import (
     child_ds_records,
     delegate,
     delegates,
@@ -55,9 +55,9 @@ from aspen.zones.edit.delegation import (
     local_parent,
     signed_parent,
 )
-from aspen.zones.edit.full_signing import PRESIGNED
-from aspen.zones.edit.proposing import check_editable, propose_zone
-from aspen.zones.edit.signed_changes import KeyRingUpdate
+from aspen.zones.signing.incremental import KeyRingUpdate
+from aspen.zones.signing.whole_zone import PRESIGNED
+from aspen.zones.transaction.proposing import check_editable, propose_zone
 
 log = structlog.get_logger("aspen.dnssec")
 
@@ -88,7 +88,7 @@ class Signers:
     def signed(self) -> list[Signer]:
         """Return the signers of all zones and origins that Aspen signs."""
         zones = self.changes.zones.signed()
-        origins = signed_origins(self.changes.keys.settings)
+        origins = signed_origins(self.changes.signing.keys.settings)
         zone_signers = [OfflineSigner(self, apex) for apex in zones]
         origin_signers = [OriginSigner(self, apex) for apex in origins]
         return [*zone_signers, *origin_signers]
@@ -104,7 +104,7 @@ class Signer(ABC):
         self._changes = changes
         self._origins = signers.origins
         self._zones = changes.zones
-        self._keys = changes.keys
+        self._keys = changes.signing.keys
         self._proposer = changes.proposer
 
     @abstractmethod
@@ -200,13 +200,13 @@ class OfflineSigner(Signer):
         await self._proposer.propose(self._keys.put(self._zones.existing(self.apex).zone_id, ring))
 
     async def change(self, change: KeyRingUpdate) -> bool:
-        return await self._changes.renew_signatures(self.apex, change=change)
+        return await self._changes.signing.renew_signatures(self.apex, change=change)
 
     async def sign(self, policy: PolicyChange, change: KeyRingUpdate) -> None:
         apex = self.apex
         zones = self._zones
         check_editable(zones.existing(apex))
-        rejections = await delegate(self._changes, {apex})
+        rejections = await delegate(self._changes.zones, self._changes.submit, {apex})
         if rejections:
             child, rejection = rejections[0]
             reason = f"{name_to_text(child)} can't be delegated: {rejection.reason}"
@@ -220,7 +220,7 @@ class OfflineSigner(Signer):
                 rule="shared",
             )
         await self.change(change)
-        result = await self._changes.sign(apex, policy)
+        result = await self._changes.signing.sign(apex, policy)
         (soa,) = (zones.existing(apex).node(apex) or {})[SOA].rdatas
         default_timers = DEFAULT_SOA_TIMERS[:3]  # REFRESH, RETRY and EXPIRE.
         if soa_timers(soa) == default_timers:  # Don't adjust timers that the user has chosen.

@@ -34,7 +34,7 @@ from aspen.limits import (
 )
 from aspen.state.zones.reader import LmdbZone
 from aspen.zones.dnssec.signers import Signers
-from aspen.zones.edit.delegation import child_ds_records, find_undelegated, local_parent, signed_parent
+from aspen.zones.signing.delegation import child_ds_records, find_undelegated, local_parent, signed_parent
 
 _NOT_SIGNED: Final = "{name} is not signed. To sign it, run `aspen zone secure {name}`."
 _CANT_DECRYPT: Final = (
@@ -148,7 +148,7 @@ async def _zone_status(signers: Signers, zone: LmdbZone) -> SigningStatus:
         next_step = f"Another server signs this zone: import it again before {format_utc_time(expires_s)}."
     else:
         try:
-            keys = signers.changes.keys.of(zone.zone_id)
+            keys = signers.changes.signing.keys.of(zone.zone_id)
         except SigningKeyUnusable:
             next_step = _CANT_DECRYPT
         else:

@@ -1,1 +1,1 @@
-"""Zone editing: record changes, imports, undo, ALIAS records, and signing of changes."""
+"""The operations on zones that all interfaces share, and the transaction that commits them."""

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import AsyncIterable, Iterator, Sequence
 from contextlib import AbstractAsyncContextManager
 from itertools import islice
-from typing import Final, Literal
+from typing import Final
 
 import msgspec
 
@@ -20,21 +20,22 @@ from aspen.dns.text.presentation import check_rdata
 from aspen.dns.zones.import_checks import ImportRemark, ImportValidator
 from aspen.dns.zones.record_input import RecordChange
 from aspen.dns.zones.rules import ZoneRecord
+from aspen.dns.zones.variant_name import ZoneName
 from aspen.dns.zones.zone import ZoneSettings
 from aspen.dns.zones.zone_file import ZoneFileAnnotation, ZoneFileReader, ZoneFileRecord
 from aspen.errors import MasterFileError, ZoneRuleError
 from aspen.state.ports import Proposer
-from aspen.state.zones.commands import StagedZone, ZoneActivate, ZonePresigned, ZoneResult
-from aspen.zones.edit.annotation_import import ImportedAnnotations
-from aspen.zones.edit.previous_keys import remember_previous_keys
-from aspen.zones.edit.proposing import ChangeMetadata, UnsignedChanges, check_result
-from aspen.zones.edit.staging import Stage
+from aspen.state.zones.commands import Author, StagedZone, ZonePresigned, ZoneResult
+from aspen.zones.aliases.importing import add_imported_aliases, imported_aliases, stage_alias_records
+from aspen.zones.annotations.importing import ImportedAnnotations
+from aspen.zones.edit.commit import ZoneChanges
+from aspen.zones.signing.previous_keys import remember_previous_keys
+from aspen.zones.transaction.draft import ZoneDraft
+from aspen.zones.transaction.staging import Stage
+from aspen.zones.variants.importing import ImportScope, find_import_scope
 
 _MAX_TIMESTAMP_S: Final = (1 << 32) - 1
 _NSEC3PARAM_FLAGS_OFFSET: Final = 1
-
-
-ImportScope = Literal["view", "differences"]
 
 
 class ImportResult(ZoneResult, frozen=True):
@@ -63,19 +64,16 @@ class ZoneImport(AbstractAsyncContextManager["ZoneImport"]):
         self._pace = Pace()
         self._stages = {part: Stage(proposer, apex, self._pace, validator=validator) for part in ZonePart}
         self.record_stage = self._stages[ZonePart.RECORDS]
-        self.derived_count = 0
-        """The number of records that the caller has staged for aliases. They aren't reported as imported."""
+        self.aliases: list[RecordChange] = []
+        """The ALIAS records of the file, which aren't staged."""
+        self._reader.aliases = self.aliases
         self.annotations = ImportedAnnotations(apex, validator, self.record_stage)
-        """The comments and disabled records of the file. The caller stages them before activation."""
+        """The comments and disabled records of the file."""
         self._nsec3param = b""
         self._expires_s = _MAX_TIMESTAMP_S  # The earliest RRSIG expiration so far.
 
-    async def read(self, chunks: AsyncIterable[bytes], aliases: list[RecordChange] | None = None) -> None:
-        """Parse and stage a zone file. ALIAS records aren't staged, but appended to `aliases`.
-
-        Raises `ZoneError` if the file has errors, or `ProposalError`.
-        """
-        self._reader.aliases = aliases
+    async def read(self, chunks: AsyncIterable[bytes]) -> None:
+        """Parse and stage a zone file. Raises `ZoneError` if it has errors, or `ProposalError`."""
         try:
             async for chunk in chunks:
                 for start in range(0, len(chunk), limits.ZONE_FILE_BATCH_BYTES):
@@ -129,15 +127,45 @@ class ZoneImport(AbstractAsyncContextManager["ZoneImport"]):
         )
 
     async def activate(
-        self, changes: UnsignedChanges, settings: ZoneSettings | None, replace: bool, metadata: ChangeMetadata
+        self,
+        changes: ZoneChanges,
+        name: ZoneName,
+        author: Author | None,
+        settings: ZoneSettings | None,
+        *,
+        replace: bool,
+        exact_aliases: bool = False,
     ) -> ImportResult:
-        """Make the staged records the content of the zone. Raises `ZoneError` or `ProposalError`."""
+        """Make the staged records the content of a zone or variant. Raises `ZoneError` or `ProposalError`.
+
+        The caller must have passed a read barrier since the upload.
+        """
+        stage = self.record_stage
+        zones, scope, warnings = find_import_scope(changes.zones, name, stage)
+        aliases, alias_warnings = imported_aliases(
+            zones, name.apex, stage.staged.stage_id, self.aliases, exact_aliases
+        )
+        warnings += alias_warnings
+        alias_records: list[ZoneRecord] = []
+        if self.staged.signatures is None:  # A presigned zone can't take additional records.
+            alias_records = await stage_alias_records(zones, name.apex, stage, aliases, keeps_addresses=True)
+        warnings += await self.annotations.stage(zones)
+
+        async def build(draft: ZoneDraft) -> None:
+            add_imported_aliases(draft, aliases, alias_records)
+            self._add_activation(draft, settings, replace)
+
+        result = await changes.commit(name, build, author)
+        await remember_previous_keys(changes.proposer, zones, name.apex, self._validator.dropped_dnskeys)
+        all_warnings = (*self._validator.warnings(), *warnings)
+        return ImportResult(**msgspec.structs.asdict(result), warnings=all_warnings, scope=scope)
+
+    def _add_activation(self, draft: ZoneDraft, settings: ZoneSettings | None, replace: bool) -> None:
         zone = self.staged
-        command: ZoneActivate | ZonePresigned
         if zone.signatures is None:
-            command = ZoneActivate(zone.records.stage_id, zone.records.chunks, settings, replace)
+            draft.activate(self.record_stage, settings, replace=replace)
         else:
-            command = ZonePresigned(
+            draft.command = ZonePresigned(
                 self._apex,
                 zone.records,
                 zone.signatures,
@@ -147,10 +175,6 @@ class ZoneImport(AbstractAsyncContextManager["ZoneImport"]):
                 settings=settings,
                 replace=replace,
             )
-        result = check_result(await changes.submit(command, metadata))
-        result = msgspec.structs.replace(result, changed=max(0, result.changed - self.derived_count))
-        await remember_previous_keys(changes, self._apex, self._validator.dropped_dnskeys)
-        return ImportResult(**msgspec.structs.asdict(result), warnings=self._validator.warnings())
 
     async def __aexit__(self, exc_type: object, error: BaseException | None, trace: object) -> None:
         for stage in self._stages.values():

@@ -19,7 +19,7 @@ from aspen.dns.zones.powerdns_metadata import stored_values, with_stored_values
 from aspen.dns.zones.record_input import RecordChange
 from aspen.dns.zones.zone import SOA_NUMBERS_BYTES, ZoneSettings
 from aspen.state.zones.reader import LmdbZone, LmdbZones
-from aspen.zones.edit.author import ZoneAuthor
+from aspen.zones.edit.editor import ZoneEditor
 
 REQUIRED_TYPES: Final = {"SOA": SOA, "NS": NS}
 _FIELD: Final = "deleted"
@@ -46,7 +46,7 @@ def without_hidden_types(settings: ZoneSettings) -> ZoneSettings:
 
 
 async def update_hidden_types(
-    author: ZoneAuthor, zones: LmdbZones, apex: bytes, written: Set[str], deleted: Set[str]
+    editor: ZoneEditor, zones: LmdbZones, apex: bytes, written: Set[str], deleted: Set[str]
 ) -> None:
     """Show the `written` types again, and hide the `deleted` ones."""
 
@@ -59,7 +59,7 @@ async def update_hidden_types(
 
     settings = zones.existing(apex).settings
     if change(settings) != settings:
-        await author.reconfigure(apex, change)
+        await editor.reconfigure(apex, change)
 
 
 def required_rrsets(changes: Sequence[RecordChange], apex: bytes, op: str) -> set[str]:

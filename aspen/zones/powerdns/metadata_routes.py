@@ -13,7 +13,7 @@ from aspen.http.server.request import unquote
 from aspen.http.server.routing import Call, Handler
 from aspen.operations import Operation
 from aspen.state.zones.reader import LmdbZones
-from aspen.zones.edit.author import ZoneAuthor
+from aspen.zones.edit.editor import ZoneEditor
 from aspen.zones.powerdns import operations
 from aspen.zones.powerdns.requests import PowerDnsMetadata, decode_body
 from aspen.zones.powerdns.zone_settings import require_permission
@@ -29,9 +29,9 @@ _ZONE_FIELDS: Final = {
 class MetadataRoutes:
     """The caller of a handler must have checked that the zone exists and that the client may access it."""
 
-    def __init__(self, zones: LmdbZones, author: ZoneAuthor) -> None:
+    def __init__(self, zones: LmdbZones, editor: ZoneEditor) -> None:
         self._zones = zones
-        self._author = author
+        self._editor = editor
 
     def handlers(self) -> dict[Operation, Handler]:
         return {
@@ -78,7 +78,7 @@ class MetadataRoutes:
             require_permission(call.caller, old, new)
             return validate_zone_settings(new)
 
-        return _view(await self._author.reconfigure(apex, change), kind)
+        return _view(await self._editor.reconfigure(apex, change), kind)
 
 
 def _kind_from_path(raw_untrusted: str) -> str:

@@ -27,11 +27,12 @@ from aspen.dns.zones.record_input import (
     read_record,
     read_type,
 )
+from aspen.dns.zones.variant_name import ZoneName
 from aspen.dns.zones.zone_file import record_text
 from aspen.errors import InputError
 from aspen.state.zones.reader import LmdbZone
-from aspen.zones.edit.aliases import ENABLE_HINT, Aliases
-from aspen.zones.edit.aliases import TYPE as ALIAS
+from aspen.zones.aliases.reader import ENABLE_HINT, Aliases
+from aspen.zones.aliases.reader import TYPE as ALIAS
 from aspen.zones.powerdns.requests import PowerDnsComment, PowerDnsRecord, PowerDnsRRset, PowerDnsZone
 
 _ADDRESS_TYPES: Final = {"A": A, "AAAA": AAAA}
@@ -255,17 +256,18 @@ def _format_line(change: RecordChange, data: str, apex: bytes) -> str:
     return record_text(read_record(change.name, read_type(change.type or ""), change.ttl, data, apex)) + "\n"
 
 
-def check_alias_targets(aliases: Aliases, apex: bytes, changes: Sequence[RecordChange]) -> None:
+def check_alias_targets(aliases: Aliases, zone_name: ZoneName, changes: Sequence[RecordChange]) -> None:
     """Reject an ALIAS with an external target, unless this node follows such targets.
 
     This API has no way to return a warning.
     """
     if aliases.resolver is not None:
         return
+    apex = zone_name.apex
     for change in changes:
         if change.type == ALIAS and change.data:
             target = parse_name(change.data[0], apex).lower()
-            if relative_to(target, apex) is None and aliases.external_name(apex, target) == target:
+            if relative_to(target, apex) is None and aliases.external_name(zone_name, target) == target:
                 name = name_to_text(target)
                 raise InputError(
                     f"an ALIAS can only point to a name that the cluster serves, not {name}: {ENABLE_HINT}"

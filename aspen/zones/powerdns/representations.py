@@ -22,7 +22,8 @@ from aspen.dns.zones.zone import ZoneSettings
 from aspen.dns.zones.zone_file import view_marker
 from aspen.http.server.request import unquote
 from aspen.state.zones.reader import LmdbZone, ZoneSummary
-from aspen.zones.routes.types import RecordSetView, zone_name_from_path
+from aspen.zones.routes.types import zone_name_from_path
+from aspen.zones.user_zone import RecordSetView
 
 SERVER_PATH: Final = "/api/v1/servers/localhost"
 SERVER: Final = {

@@ -29,10 +29,9 @@ from aspen.operations import JSON, Operation
 from aspen.state.settings import LmdbSettings
 from aspen.state.zones.reader import LmdbZone, ZoneSummary
 from aspen.state.zones.variant_reader import in_view
+from aspen.zones.aliases.reader import Aliases
 from aspen.zones.dnssec.admin import DnssecAdmin
-from aspen.zones.edit.aliases import Aliases
-from aspen.zones.edit.author import ZoneAuthor
-from aspen.zones.edit.views import ViewAdmin
+from aspen.zones.edit.editor import ZoneEditor
 from aspen.zones.powerdns import apex_records, operations, representations, swagger
 from aspen.zones.powerdns.dnssec_routes import DnssecRoutes
 from aspen.zones.powerdns.metadata_routes import MetadataRoutes
@@ -45,9 +44,10 @@ from aspen.zones.powerdns.zone_fields import decode_zone
 from aspen.zones.powerdns.zone_routes import ZoneRoutes
 from aspen.zones.routes.defaults import ZoneDefaults
 from aspen.zones.routes.routes import send_zone
-from aspen.zones.routes.search import ZoneSearch, all_zones, readable_names, user_rrsets
-from aspen.zones.routes.types import RecordSetView
+from aspen.zones.routes.search import ZoneSearch, all_zones, readable_names
 from aspen.zones.secondary.transfer_client import TransferClient
+from aspen.zones.user_zone import RecordSetView, UserZone
+from aspen.zones.variants.views import ViewAdmin
 
 _RECORD_OPERATIONS: Final = (operations.CHANGE, operations.NOTIFY, operations.RECTIFY)
 """The writes that require only the permission to change some records. PowerDNS clients send NOTIFY and
@@ -68,7 +68,6 @@ class PowerDnsRoutes:
         changes = dnssec_admin.changes
         self._proposer = changes.proposer
         self._zones = changes.zones
-        self._aliases = aliases
         self._notify = notify
         ignored_log = IgnoredInputLog("powerdns")
         self._dnssec = DnssecRoutes(dnssec_admin, ignored_log)
@@ -77,9 +76,9 @@ class PowerDnsRoutes:
         self._views = views
         self._variant_routes = VariantRoutes(changes, views, self._dnssec, aliases, ignored_log)
         self._view_routes = ViewRoutes(changes.proposer, views, self._variant_routes)
-        self._metadata_routes = MetadataRoutes(changes.zones, ZoneAuthor(changes))
+        self._metadata_routes = MetadataRoutes(changes.zones, ZoneEditor(changes))
         self._tsig_routes = TsigRoutes(changes.proposer, TsigKeys(LmdbSettings(changes.zones.store)))
-        self.zone_search = ZoneSearch(changes.zones, aliases)
+        self.zone_search = ZoneSearch(changes.zones)
         self._started_s = time.monotonic()
 
     def add_routes(self, router: Router) -> None:
@@ -247,7 +246,7 @@ class PowerDnsRoutes:
     def _rrsets(self, zone: LmdbZone, only_owner: bytes | None = None) -> Iterable[RecordSetView]:
         if zone.secondary_status and zone.secondary_status.awaits_first_transfer:
             return ()  # The zone has only placeholders.
-        return user_rrsets(zone, self._aliases.in_view(zone.view).in_zone(zone.apex), only_owner)
+        return UserZone(zone).rrsets(only_owner)
 
     async def create(self, call: Call, body: bytes) -> object:
         ignored: list[str] = []

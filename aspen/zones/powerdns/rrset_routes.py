@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from functools import partial
 
 from aspen import limits
 from aspen.base.tasks import Pace
@@ -20,16 +19,16 @@ from aspen.state.zones.commands import ZoneResult
 from aspen.state.zones.reader import LmdbZone
 from aspen.state.zones.tables import next_serial
 from aspen.state.zones.variant_reader import in_view
-from aspen.zones.edit.aliases import Aliases
-from aspen.zones.edit.author import ZoneAuthor
-from aspen.zones.edit.changes import ZoneChanges
-from aspen.zones.edit.proposing import retry_on_conflict
+from aspen.zones.aliases.reader import Aliases
+from aspen.zones.edit.commit import ZoneChanges
+from aspen.zones.edit.editor import ZoneEditor
+from aspen.zones.edit.record_changes import add_changes
 from aspen.zones.powerdns import apex_records, record_changes, serials, zone_settings
 from aspen.zones.powerdns.representations import content_as_sent
 from aspen.zones.powerdns.requests import PowerDnsChanges, decode_body, request_author
 from aspen.zones.routes.defaults import ZoneDefaults
-from aspen.zones.routes.search import user_rrsets
-from aspen.zones.routes.types import RecordSetView
+from aspen.zones.transaction.draft import ZoneDraft
+from aspen.zones.user_zone import RecordSetView, UserZone
 
 
 class RRsetRoutes:
@@ -41,7 +40,7 @@ class RRsetRoutes:
         self._proposer = changes.proposer
         self._zones = changes.zones
         self._now_s = changes.now_s
-        self._author = ZoneAuthor(changes)
+        self._editor = ZoneEditor(changes)
         self._aliases = aliases
         self._defaults = defaults
         self._ignored_log = ignored_log
@@ -55,9 +54,8 @@ class RRsetRoutes:
             apex, ((parse_name(change.name, ROOT), change.type) for change in changes), name.view
         )
         self._ignored_log.record(call.caller, ignored, zone=name_to_text(apex))
-        aliases = self._aliases.in_view(name.view)
-        record_changes.check_alias_targets(aliases, apex, changes)
-        aliased = {name_to_text(alias.owner) for alias in aliases.in_zone(apex)}
+        record_changes.check_alias_targets(self._aliases, name, changes)
+        aliased = {name_to_text(alias.owner) for alias in self._aliases.in_zone(name)}
         with self._zones.existing(apex) as zone:
             changes = record_changes.adapt_to_zone(changes, in_view(zone, name.view), aliased)
             is_secondary = bool(zone.primaries)
@@ -71,10 +69,9 @@ class RRsetRoutes:
             changes = apex_records.without_deletions(changes, apex, deleted, self._defaults.nameservers())
         if not changes:
             return
-        author = self._author.on_behalf_of(request_author(call), call.caller.require_record_access)
-        await retry_on_conflict(partial(self._apply, author, apex, changes))
+        await self._commit(call, name, changes)
         if written or deleted:
-            await apex_records.update_hidden_types(self._author, self._zones, apex, written, deleted)
+            await apex_records.update_hidden_types(self._editor, self._zones, apex, written, deleted)
 
     async def _change_variant(self, call: Call, name: ZoneName, changes: Sequence[RecordChange]) -> None:
         """Apply the changes to a variant, and then raise the shared serial if the zone's policy says so."""
@@ -86,32 +83,37 @@ class RRsetRoutes:
             raise InputError(f"a variant has the SOA record of its zone: change {name_to_text(name.apex)}")
         if not changes:
             return
-        check_access = partial(call.caller.require_record_access, view=name.view)
-        author = self._author.in_view(name.view).on_behalf_of(request_author(call), check_access)
-        result = await author.change(name.apex, changes, large=True)
+        result = await self._commit(call, name, changes)
         if result.serial != old_serial:
-            zone_author = self._author.on_behalf_of(request_author(call))
+            editor = self._editor.on_behalf_of(request_author(call))
             bounds = serials.policy_serials(settings, self._now_s())
-            await serials.raise_serial(zone_author, self._zones, name.apex, bounds)
+            await serials.raise_serial(editor, name.apex, bounds)
 
-    async def _apply(self, author: ZoneAuthor, apex: bytes, changes: Sequence[RecordChange]) -> ZoneResult:
-        """Apply the changes. If the serial lags behind the zone's policy, raise it in the same command."""
-        expected_serial = None
-        with self._zones.existing(apex) as zone:
+    async def _commit(self, call: Call, name: ZoneName, changes: Sequence[RecordChange]) -> ZoneResult:
+        async def build(draft: ZoneDraft) -> None:
+            draft.check_permissions = call.caller.require_record_access
+            draft.may_rewrite = True
+            await add_changes(draft, changes if name.view else await self._with_policy_serial(draft, changes))
+
+        return await self._editor.on_behalf_of(request_author(call)).commit(name, build)
+
+    async def _with_policy_serial(
+        self, draft: ZoneDraft, changes: Sequence[RecordChange]
+    ) -> Sequence[RecordChange]:
+        """Add a change of the serial, if that lags behind the zone's policy."""
+        with draft.read() as zone:
             incremented = next_serial(zone.serial)
             minimum = serials.newest_serial(incremented, serials.policy_serials(zone.settings, self._now_s()))
-            if minimum != incremented and await self._changes_served_records(zone, changes):
-                changes = serials.with_minimum_serial(zone, changes, minimum)
-                expected_serial = zone.serial  # The new SOA record must not overwrite a concurrent change.
-        return await author.change(apex, changes, serial=expected_serial, large=True)
+            if minimum == incremented or not await self._changes_served_records(UserZone(zone), changes):
+                return changes
+            draft.serial = zone.serial  # The new SOA record must not overwrite a concurrent change.
+            return serials.with_minimum_serial(zone, changes, minimum)
 
-    async def _changes_served_records(self, zone: LmdbZone, changes: Sequence[RecordChange]) -> bool:
+    async def _changes_served_records(self, zone: UserZone, changes: Sequence[RecordChange]) -> bool:
         """Return False if the changes affect only annotations, or repeat what the zone already has."""
-        aliases = {alias.owner: [alias] for alias in self._aliases.in_zone(zone.apex)}
         async for batch in Pace().batches(changes, limits.ZONE_SLICE):
             for change in batch:
-                owner = parse_name(change.name, ROOT)
-                rrsets = user_rrsets(zone, aliases.get(owner, ()), owner)
+                rrsets = zone.rrsets(parse_name(change.name, ROOT))
                 current = next((rrset for rrset in rrsets if rrset.type == change.type), None)
                 if change.op != "comment" and not _serves(current, change):
                     return True

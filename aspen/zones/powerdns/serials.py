@@ -18,13 +18,14 @@ from aspen.dns.wire.message import SOA
 from aspen.dns.wire.name import name_to_text
 from aspen.dns.zones.powerdns_metadata import SOA_EDIT, SOA_EDIT_API, stored_value
 from aspen.dns.zones.record_input import RecordChange
+from aspen.dns.zones.variant_name import ZoneName
 from aspen.dns.zones.zone import SOA_NUMBERS_BYTES, ZoneSettings
-from aspen.state.zones.commands import ChangeKind, RecordUpdate, ZoneResult, ZoneStatus
+from aspen.state.zones.commands import ChangeKind, RecordUpdate
 from aspen.state.zones.history import Kind, ZoneHistory
 from aspen.state.zones.reader import LmdbZone, LmdbZones
 from aspen.state.zones.tables import is_newer, next_serial
-from aspen.zones.edit.author import ZoneAuthor
-from aspen.zones.edit.proposing import retry_on_conflict
+from aspen.zones.edit.editor import ZoneEditor
+from aspen.zones.transaction.draft import ZoneDraft
 
 _DATE_POLICIES: Final = ("DEFAULT", "INCEPTION-INCREMENT")
 _TIME_POLICIES: Final = ("EPOCH", "INCEPTION-EPOCH")
@@ -58,23 +59,21 @@ def newest_serial(serial: int, bounds: Iterable[int]) -> int:
     return serial
 
 
-async def raise_serial(author: ZoneAuthor, zones: LmdbZones, apex: bytes, bounds: Iterable[int]) -> None:
+async def raise_serial(editor: ZoneEditor, apex: bytes, bounds: Iterable[int]) -> None:
     """Advance the serial of a primary zone to each bound that is newer."""
 
-    async def attempt(bound: int) -> ZoneResult:
-        with zones.existing(apex) as zone:
-            serial = zone.serial
+    async def build(draft: ZoneDraft, bound: int) -> None:
+        with draft.read() as zone:
+            draft.serial = zone.serial
             soa = (zone.node(apex) or {})[SOA]
-        if not is_newer(bound, serial):
-            return ZoneResult(ZoneStatus.DONE, serial)
+        draft.is_cancelled = not is_newer(bound, draft.serial)
         names = soa.rdatas[0][:-SOA_NUMBERS_BYTES]
         timers = soa.rdatas[0][len(names) + _SERIAL_BYTES :]
         rdata = names + bound.to_bytes(_SERIAL_BYTES, "big") + timers
-        update = RecordUpdate(ChangeKind.ADD, apex, SOA, soa.ttl, rdata)
-        return await author.edit(apex, [update], serial=serial)
+        draft.add_updates([RecordUpdate(ChangeKind.ADD, apex, SOA, soa.ttl, rdata)])
 
     for bound in bounds:  # Two steps can cover a distance that is too large for one.
-        await retry_on_conflict(partial(attempt, bound))
+        await editor.commit(ZoneName(apex), partial(build, bound=bound))
 
 
 def with_minimum_serial(zone: LmdbZone, changes: Sequence[RecordChange], minimum: int) -> list[RecordChange]:

@@ -16,10 +16,10 @@ from aspen.http.server.routing import Call, Handler
 from aspen.operations import Operation
 from aspen.state.ports import Proposer, propose_setting
 from aspen.state.settings import SettingDelete, SettingPut
-from aspen.zones.edit.views import require_key_unused
 from aspen.zones.powerdns import operations
 from aspen.zones.powerdns.representations import parse_key_id, tsig_key
 from aspen.zones.powerdns.requests import PowerDnsTsigKey, decode_body
+from aspen.zones.variants.views import require_key_unused
 
 
 class TsigRoutes:

@@ -20,13 +20,13 @@ from aspen.http.permissions import ALL_ZONES, zone_resource
 from aspen.http.server.routing import Call
 from aspen.state.zones.tables import is_newer
 from aspen.state.zones.variant_reader import in_view
-from aspen.zones.edit.aliases import Aliases
-from aspen.zones.edit.author import ZoneAuthor
-from aspen.zones.edit.changes import ZoneChanges
-from aspen.zones.edit.views import ViewAdmin
+from aspen.zones.aliases.reader import Aliases
+from aspen.zones.edit.commit import ZoneChanges
+from aspen.zones.edit.editor import ZoneEditor
 from aspen.zones.powerdns import record_changes, zone_settings
 from aspen.zones.powerdns.dnssec_routes import DnssecRoutes
 from aspen.zones.powerdns.requests import PowerDnsZone, decode_body, request_author
+from aspen.zones.variants.views import ViewAdmin
 
 _PLACEHOLDER_SERIAL: Final = 1
 
@@ -42,7 +42,7 @@ class VariantRoutes:
     ) -> None:
         self._zones = changes.zones
         self._now_s = changes.now_s
-        self._author = ZoneAuthor(changes)
+        self._editor = ZoneEditor(changes)
         self._views = views
         self._dnssec = dnssec
         self._aliases = aliases
@@ -81,10 +81,7 @@ class VariantRoutes:
             await self._import(call, name, requested)
 
     async def delete(self, call: Call, name: ZoneName) -> None:
-        await self._author_in_view(call, name).delete(name.apex)
-
-    def _author_in_view(self, call: Call, name: ZoneName) -> ZoneAuthor:
-        return self._author.in_view(name.view).on_behalf_of(request_author(call))
+        await self._editor.on_behalf_of(request_author(call)).delete(name)
 
     def _require_zone(self, name: ZoneName) -> None:
         if not self._zones.has(name.apex):
@@ -138,14 +135,11 @@ class VariantRoutes:
         else:
             text = self._other_nameservers(name, requested, nameservers)
         try:
-            await self._author_in_view(call, name).import_zone(
-                apex,
+            await self._editor.on_behalf_of(request_author(call)).import_zone(
+                name,
                 text,
                 replace=True,
-                allow_aliases=True,
-                check_aliases=partial(
-                    record_changes.check_alias_targets, self._aliases.in_view(name.view), apex
-                ),
+                check_aliases=partial(record_changes.check_alias_targets, self._aliases, name),
                 annotate=changes if requested.rrsets else None,
             )
         except ZoneError.RuleBroken as error:

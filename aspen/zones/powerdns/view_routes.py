@@ -18,10 +18,10 @@ from aspen.http.server.request import unquote
 from aspen.http.server.routing import Call, Handler
 from aspen.operations import Operation
 from aspen.state.ports import Proposer
-from aspen.zones.edit.views import ViewAdmin
 from aspen.zones.powerdns import operations
 from aspen.zones.powerdns.requests import PowerDnsNetwork, PowerDnsViewMember, decode_body
 from aspen.zones.powerdns.variant_routes import VariantRoutes
+from aspen.zones.variants.views import ViewAdmin
 
 
 class ViewRoutes:

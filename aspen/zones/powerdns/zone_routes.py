@@ -14,15 +14,16 @@ from aspen import limits
 from aspen.dns.wire.name import name_to_text
 from aspen.dns.zones.powerdns_metadata import SOA_EDIT_API, with_stored_values
 from aspen.dns.zones.record_input import apex_from_text, validate_zone_settings
+from aspen.dns.zones.variant_name import ZoneName
 from aspen.dns.zones.zone import ZoneSettings
 from aspen.errors import InputError, ZoneError
 from aspen.http.ignored import IgnoredInputLog
 from aspen.http.permissions import ALL_ZONES
 from aspen.http.server.routing import Call, Handler
 from aspen.operations import Operation
-from aspen.zones.edit.aliases import Aliases
-from aspen.zones.edit.author import ZoneAuthor
-from aspen.zones.edit.changes import ZoneChanges
+from aspen.zones.aliases.reader import Aliases
+from aspen.zones.edit.commit import ZoneChanges
+from aspen.zones.edit.editor import ZoneEditor
 from aspen.zones.powerdns import (
     apex_records,
     operations,
@@ -56,7 +57,7 @@ class ZoneRoutes:
         self._proposer = changes.proposer
         self._zones = changes.zones
         self._now_s = changes.now_s
-        self._author = ZoneAuthor(changes)
+        self._editor = ZoneEditor(changes)
         self._ignored_log = ignored_log
         self._secondary_zones = SecondaryZoneAdmin(changes.proposer, changes.zones, transfers)
         self._dnssec = dnssec
@@ -71,7 +72,7 @@ class ZoneRoutes:
         }
 
     async def delete(self, call: Call, apex: bytes) -> None:
-        await self._author.on_behalf_of(request_author(call)).delete(apex)
+        await self._editor.on_behalf_of(request_author(call)).delete(ZoneName(apex))
 
     async def retrieve(self, call: Call, apex: bytes) -> object:
         await self._secondary_zones.retransfer(apex, request_author(call))
@@ -132,7 +133,7 @@ class ZoneRoutes:
         primaries = zone_settings.signed_primaries(new.masters or (), settings)
         if not await self._is_upgraded():
             await self._secondary_zones.make_secondary(apex, primaries, request_author(call))
-            await self._author.reconfigure(apex, lambda _: settings)
+            await self._editor.reconfigure(apex, lambda _: settings)
             return
         await self._secondary_zones.add_pending(apex, primaries, settings, request_author(call))
         # If the primary responds promptly, the response can already include the records.
@@ -174,7 +175,7 @@ class ZoneRoutes:
         if requested.dnssec is not None:
             await self._dnssec.set_signing(apex, signed=requested.dnssec)
         if settings != old_settings:
-            await self._author.reconfigure(apex, change_settings)
+            await self._editor.reconfigure(apex, change_settings)
         bounds = [requested.serial] if requested.serial else []
         if requested.has_records:
             bounds += serials.policy_serials(settings, self._now_s())
@@ -226,13 +227,12 @@ class ZoneRoutes:
         default_nameservers = None if zone_exists else self._defaults.nameservers()
         text = record_changes.to_zone_file(requested, changes, apex, default_nameservers, first_serial)
         try:
-            result = await self._author.on_behalf_of(request_author(call)).import_zone(
-                apex,
+            result = await self._editor.on_behalf_of(request_author(call)).import_zone(
+                ZoneName(apex),
                 text,
                 replace=zone_exists,
                 settings=new_settings,
-                allow_aliases=True,
-                check_aliases=partial(record_changes.check_alias_targets, self._aliases, apex),
+                check_aliases=partial(record_changes.check_alias_targets, self._aliases, ZoneName(apex)),
                 annotate=None if requested.zone else changes,
             )
         except ZoneError.RuleBroken as error:
@@ -245,4 +245,4 @@ class ZoneRoutes:
             self._ignored_log.record(call.caller, reasons, zone=name_to_text(apex))
 
     async def _raise_serial(self, call: Call, apex: bytes, bounds: Sequence[int]) -> None:
-        await serials.raise_serial(self._author.on_behalf_of(request_author(call)), self._zones, apex, bounds)
+        await serials.raise_serial(self._editor.on_behalf_of(request_author(call)), apex, bounds)

@@ -23,8 +23,8 @@ from aspen.state.ports import Consistency, propose_setting
 from aspen.state.settings import SettingDelete, SettingPut
 from aspen.state.zones.commands import Author, ChangeKind, RecordUpdate, ZoneEdit, ZoneStatus
 from aspen.state.zones.reader import CATALOG_SETTING
-from aspen.zones.edit.author import ZoneAuthor
-from aspen.zones.edit.changes import ZoneChanges
+from aspen.zones.edit.commit import ZoneChanges
+from aspen.zones.edit.editor import ZoneEditor
 
 log = structlog.get_logger("aspen.dns.catalog")
 
@@ -45,7 +45,7 @@ async def create_catalog(changes: ZoneChanges, name: str, settings: dict[str, An
     zone_settings = apply_setting_changes(ZoneSettings(), settings)
     apex = apex_from_text(name)
     new = NewZone(name, (_PLACEHOLDER_NAME,), _PLACEHOLDER_NAME, records=(version,), settings=zone_settings)
-    await ZoneAuthor(changes, author).create(new)
+    await ZoneEditor(changes, author).create(new)
     await propose_setting(changes.proposer, SettingPut(CATALOG_SETTING, apex))
 
 

@@ -58,7 +58,7 @@ from aspen.state.ports import Consistency
 from aspen.state.zones.reader import LmdbZone
 from aspen.state.zones.tables import ZoneInfo
 from aspen.state.zones.view_reader import ViewReader
-from aspen.zones.edit.changes import ZoneChanges
+from aspen.zones.edit.commit import ZoneChanges
 from aspen.zones.primary.notify import NotifyRecorder
 from aspen.zones.primary.request import (
     FLAGS_OFFSET,

@@ -36,8 +36,8 @@ from aspen.errors import ConfigError, DnsWireError
 from aspen.state.ports import Proposer
 from aspen.state.zones.commands import ZoneSecondaryStatus
 from aspen.state.zones.reader import LmdbZones
-from aspen.zones.edit.proposing import propose_zone
 from aspen.zones.primary.request import read_rcode
+from aspen.zones.transaction.proposing import propose_zone
 
 log = structlog.get_logger("aspen.dns.notify")
 

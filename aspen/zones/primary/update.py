@@ -18,7 +18,6 @@ from collections import OrderedDict
 from collections.abc import Callable
 from typing import Final, NamedTuple
 
-import msgspec
 import structlog
 
 from aspen import limits
@@ -70,12 +69,13 @@ from aspen.state.zones.commands import (
     RecordUpdate,
     ZoneUpdate,
 )
+from aspen.state.zones.variant_reader import zones_in_view
 from aspen.state.zones.view_reader import ViewReader
-from aspen.zones.edit.alias_placeholders import placeholder_updates
-from aspen.zones.edit.changes import ZoneChanges
-from aspen.zones.edit.proposing import ChangeMetadata, NotApplied
+from aspen.zones.edit.commit import ZoneChanges
 from aspen.zones.primary.request import NOT_AUTHORITATIVE, DnsRequest, Outcome, RefusalLog
 from aspen.zones.primary.update_access import find_forbidden_name, narrow_name_deletions, policy_for
+from aspen.zones.transaction.draft import ZoneDraft
+from aspen.zones.transaction.proposing import NotApplied
 
 log = structlog.get_logger("aspen.dns.updates")
 
@@ -295,15 +295,16 @@ class Updates:
             view = await self._select_view(request)
         except ProposalError as error:
             return _not_ready(error)
-        changes = self._changes.in_view(view)
-        apex = str(ZoneName(sections.apex, view))
+        name = ZoneName(sections.apex, view)
+        zones = zones_in_view(self._changes.zones, view)
+        apex = str(name)
         client = request.client_text
         if not policy.is_unrestricted:
             try:
-                command = await narrow_name_deletions(changes, command, policy)
+                command = await narrow_name_deletions(self._changes.proposer, zones, command, policy)
             except ProposalError as error:
                 return _not_ready(error)
-            forbidden = find_forbidden_name(changes.zones, command, policy)
+            forbidden = find_forbidden_name(zones, command, policy)
             if forbidden is not None:
                 key = name_to_text(policy.key_name)
                 self._refusals.record("update_refused", zone=apex, client=client, key=key)
@@ -316,11 +317,13 @@ class Updates:
             author_name = f"key {name_to_text(request.signer.key.name)}"
         else:
             author_name = client.rsplit(":", 1)[0]  # The address without the port.
+
+        async def build(draft: ZoneDraft) -> None:
+            draft.prerequisites = command.prerequisites
+            draft.add_updates(command.changes)
+
         try:
-            placeholders = await placeholder_updates(changes, command.apex, command.changes)
-            updates = (*placeholders.removals, *command.changes, *placeholders.additions)
-            command = msgspec.structs.replace(command, changes=updates)
-            result = await changes.submit(command, ChangeMetadata(Author(author_name, ChangeChannel.UPDATE)))
+            result = await self._changes.try_commit(name, build, Author(author_name, ChangeChannel.UPDATE))
         except OutcomeUnknown:
             log.warning("update_outcome_unknown", zone=apex)
             return Outcome(Rcode.SERVFAIL, EDE_OTHER, "it is not known whether the update was applied")

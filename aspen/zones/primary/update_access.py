@@ -11,11 +11,10 @@ import msgspec
 from aspen.dns.wire.message import AAAA, ANY, A
 from aspen.dns.zones.update_rules import UpdatePolicy, has_self_rule
 from aspen.dns.zones.zone import ZoneSettings
-from aspen.state.ports import Consistency
+from aspen.state.ports import Consistency, Proposer
 from aspen.state.zones.commands import ChangeKind, RecordUpdate, ZoneUpdate
 from aspen.state.zones.reader import LmdbZones
-from aspen.zones.edit.alias_edit import AliasEdit, deletes_alias
-from aspen.zones.edit.proposing import UnsignedChanges
+from aspen.zones.aliases.edit import AliasEdit, deletes_alias
 from aspen.zones.primary.request import DnsRequest
 
 
@@ -33,7 +32,7 @@ def policy_for(request: DnsRequest, apex: bytes, settings: ZoneSettings) -> Upda
 
 
 async def narrow_name_deletions(
-    changes: UnsignedChanges, command: ZoneUpdate, policy: UpdatePolicy
+    proposer: Proposer, zones: LmdbZones, command: ZoneUpdate, policy: UpdatePolicy
 ) -> ZoneUpdate:
     """Replace the deletion of a whole name with deletions of its RRsets, if the policy limits the types.
 
@@ -50,9 +49,9 @@ async def narrow_name_deletions(
     }
     if not owners:
         return command
-    await changes.proposer.barrier(Consistency.CONSISTENT)
-    owners -= AliasEdit(changes.zones, command.apex).before.keys()  # No rule can list ALIAS.
-    with changes.zones.reading(command.apex) as zone:
+    await proposer.barrier(Consistency.CONSISTENT)
+    owners -= AliasEdit(zones, command.apex).before.keys()  # No rule can list ALIAS.
+    with zones.reading(command.apex) as zone:
         if zone is None:
             return command
         types_by_owner = {owner: set(zone.node(owner) or ()) for owner in owners}

@@ -24,10 +24,10 @@ from aspen.state.ports import Consistency, Proposer
 from aspen.state.zones.commands import Author, ChangeChannel
 from aspen.state.zones.reader import LmdbZones
 from aspen.state.zones.variant_reader import in_view
-from aspen.zones.edit.address_replacement import Access, AddressChange, AddressReplaced, AddressReplacement
-from aspen.zones.edit.author import ZoneAuthor
-from aspen.zones.edit.pasting import Paste, read_paste
-from aspen.zones.edit.ptr import PtrOffer
+from aspen.zones.bulk.address_replacement import Access, AddressChange, AddressReplaced, AddressReplacement
+from aspen.zones.bulk.pasting import Paste, read_paste
+from aspen.zones.bulk.ptr import PtrOffer
+from aspen.zones.edit.editor import ZoneEditor
 from aspen.zones.routes.reverse import ptr_records
 from aspen.zones.routes.types import Change, DryRun, RecordChanges, RecordsChanged, ZoneChanged
 
@@ -42,11 +42,11 @@ class Pasted(ZoneChanged, frozen=True, omit_defaults=True):
 
 
 class BulkRoutes:
-    def __init__(self, proposer: Proposer, zones: LmdbZones, author: ZoneAuthor, router: Router) -> None:
+    def __init__(self, proposer: Proposer, zones: LmdbZones, editor: ZoneEditor, router: Router) -> None:
         """`router` must already have the route that changes records, and its dry run."""
         self._proposer = proposer
         self._zones = zones
-        self._author = author
+        self._editor = editor
         self._change = router.handlers[CHANGE]
         self._dry_run_change = router.handlers[DRY_RUNS[CHANGE]]
 
@@ -80,7 +80,7 @@ class BulkRoutes:
     async def replace_address(self, call: Call, request: AddressChange) -> AddressReplaced:
         replacement = await self._start_replacement(call.caller, request)
         author = Author(call.caller.author_name, ChangeChannel.HTTP)
-        return await replacement.run(self._author.on_behalf_of(author))
+        return await replacement.run(self._editor.on_behalf_of(author))
 
     async def dry_run_replace_address(self, call: Call, request: AddressChange) -> AddressReplaced:
         replacement = await self._start_replacement(call.caller, request)

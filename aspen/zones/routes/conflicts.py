@@ -10,36 +10,33 @@ from aspen.base.tasks import Pace
 from aspen.dns.text.presentation import type_name
 from aspen.dns.wire.name import name_to_text
 from aspen.dns.zones.annotation import annotated_type
-from aspen.dns.zones.record_input import owner_from_text, read_type
+from aspen.dns.zones.record_input import owner_from_text
 from aspen.errors import HttpError
 from aspen.state.zones.history import ZoneHistory
-from aspen.state.zones.reader import LmdbZones
-from aspen.zones.edit.aliases import TYPE as ALIAS
-from aspen.zones.edit.aliases import Aliases
-from aspen.zones.routes.search import user_rrsets
-from aspen.zones.routes.types import Change, ExpectedRRset, RecordSetView
+from aspen.zones.routes.types import Change, ExpectedRRset
+from aspen.zones.transaction.draft import ZoneDraft
+from aspen.zones.user_zone import RecordSetView, UserZone, read_user_type
 
 
-async def check_expected(
-    zones: LmdbZones, aliases: Aliases, apex: bytes, changes: Sequence[Change]
-) -> tuple[int, int]:
-    """Return the zone's serial and annotation revision if every RRset matches its `expected` value.
+async def check_expected(draft: ZoneDraft, changes: Sequence[Change]) -> None:
+    """Make a draft conditional on a version of its zone in which every RRset has its `expected` value.
 
-    Otherwise raise `HttpError` 409 with a list of the conflicts. The caller makes its change conditional on
-    both numbers.
+    If some don't, raise `HttpError` 409 with a list of the conflicts.
     """
+    apex = draft.apex
     conflicts: dict[tuple[bytes, str], dict[str, object]] = {}
-    with zones.existing(apex) as zone:
-        serial = zone.serial
-        revision = zone.annotation_revision
-        zone_aliases = aliases.in_zone(apex)
+    await draft.catch_up()
+    with draft.read() as reader:
+        draft.serial = reader.serial
+        draft.annotation_revision = reader.annotation_revision
+        zone = UserZone(reader)
         conditions = (
             (change.name, change.type or "", change.expected) for change in changes if change.expected
         )
         async for [(name, type_text, expected)] in Pace().batches(conditions, 1):
             owner = owner_from_text(name, apex)
-            type_text = ALIAS if type_text.upper() == ALIAS else type_name(read_type(type_text))
-            rrsets = user_rrsets(zone, zone_aliases, owner)
+            type_text = type_name(read_user_type(type_text))
+            rrsets = zone.rrsets(owner)
             absent = RecordSetView(name_to_text(owner), type_text, ttl=0, data=())
             current = next((rrset for rrset in rrsets if rrset.type == type_text), absent)
             if not _is_expected(current, expected):
@@ -49,10 +46,10 @@ async def check_expected(
                     "now": _content(current),
                 }
     if not conflicts:
-        return serial, revision
+        return
     # Attribute each conflict to the latest history entry that changed the RRset. Entries come newest first.
     # The right-hand side of `|` takes precedence, so an older entry never overwrites the author and time.
-    with ZoneHistory(zones.store, apex, zones.view) as history:
+    with ZoneHistory(draft.zones.store, *draft.name) as history:
         async for [entry] in Pace().batches(islice(history.entries(), limits.HISTORY_PAGE), 1):
             records = entry.removed + entry.added
             changed = {(record.owner, type_name(annotated_type(record.rrtype))) for record in records}

@@ -4,7 +4,7 @@ A dry run calls the handler of the real operation, but its commands are applied 
 local replica. It therefore reports exactly the errors and warnings that the real operation would.
 
 An import is the exception, because a zone may not fit in memory. Its records are uploaded to the cluster in
-chunks as usual (see `aspen.zones.edit.staging`), but they are discarded when the dry run ends.
+chunks as usual (see `aspen.zones.transaction.staging`), but they are discarded when the dry run ends.
 """
 
 from __future__ import annotations
@@ -19,12 +19,10 @@ from aspen import limits
 from aspen.base.tasks import Pace
 from aspen.dns.answer.change_check import check_change
 from aspen.dns.dnssec.records import KEY_TYPES
-from aspen.dns.wire.message import AAAA, A
 from aspen.dns.wire.name import name_to_text
 from aspen.dns.wire.rrset import RRset
 from aspen.dns.zones.annotation import is_annotation
 from aspen.dns.zones.diff import compare
-from aspen.dns.zones.placeholder import has_placeholder, without_derived_records
 from aspen.dns.zones.record_input import apex_from_text, owner_from_text
 from aspen.dns.zones.variant_name import ZoneName
 from aspen.dns.zones.zone import Node, canonical_order
@@ -42,13 +40,14 @@ from aspen.state.zones.change import Wrapper, unwrap
 from aspen.state.zones.commands import StagedContent, ZoneAbandon, ZoneChunk, ZoneStage
 from aspen.state.zones.reader import LmdbZone, LmdbZones
 from aspen.state.zones.variant_reader import read_in_view, zones_in_view
-from aspen.zones.edit.aliases import TYPE as ALIAS
-from aspen.zones.edit.aliases import Aliases
-from aspen.zones.edit.ptr import Addresses, served_addresses
-from aspen.zones.edit.staging import Stage
+from aspen.zones.aliases.reader import TYPE as ALIAS
+from aspen.zones.aliases.reader import Aliases
+from aspen.zones.bulk.ptr import Addresses, served_addresses
 from aspen.zones.routes.reverse import ptr_records
-from aspen.zones.routes.types import DryRun, RecordSetView, RRsetDifference, annotation_view, record_sets
+from aspen.zones.routes.types import DryRun, RRsetDifference
 from aspen.zones.routes.variants import variant_findings
+from aspen.zones.transaction.staging import Stage
+from aspen.zones.user_zone import RecordSetView, UserZone, annotation_view, record_sets
 
 
 class DryRunProposer:
@@ -136,7 +135,7 @@ async def _run(begin: Callable[[], DryRunParts], operation: Operation, call: Cal
             changed = _changed_names(report, apex)
             report.more_warnings = report.more
         if zone is not None and changed and old_zones.has(apex):
-            await _report_warnings(report, old_zones.existing(apex), zone, changed, aliases.in_view(view))
+            await _report_warnings(report, old_zones.existing(apex), zone, changed, aliases)
             has_made_ptr_changes = operation is operations.CHANGE and args[1].ptr
             # A variant's names must stay out of the public reverse zone.
             if not (has_made_ptr_changes or view):
@@ -174,19 +173,14 @@ async def _report_differences(
     report: DryRun, proposer: DryRunProposer, zone_name: ZoneName, names: list[bytes]
 ) -> None:
     """Add the changed RRsets to the report. If `names` isn't empty, compare only those names."""
-    zone = read_in_view(proposer.original_store(), *zone_name)
-    new_zone = read_in_view(proposer.store, *zone_name)
-    old_aliases = {} if zone is None else zone.aliases()
-    new_aliases = {} if new_zone is None else new_zone.aliases()
-    if zone is not None:
-        # Count each ALIAS as one record, instead of counting its addresses or its placeholder.
-        nodes = [zone.node(owner) or {} for owner in old_aliases]
-        addresses = (node[rrtype] for node in nodes for rrtype in (A, AAAA) if rrtype in node)
-        derived_count = sum(len(rrset.rdatas) for rrset in addresses) + sum(map(has_placeholder, nodes))
-        report.records = zone.record_count() + len(old_aliases) - derived_count
+    zone = _read_zone(proposer.original_store(), zone_name)
+    new_zone = _read_zone(proposer.store, zone_name)
+    old_aliases = {} if zone is None else zone.aliases
+    new_aliases = {} if new_zone is None else new_zone.aliases
+    report.records = 0 if zone is None else zone.record_count()
     for owner in sorted({*old_aliases, *new_aliases}, key=canonical_order):
         _add_difference(report, _alias_view(old_aliases.get(owner)), _alias_view(new_aliases.get(owner)))
-    changes = compare(_user_nodes(zone, names, old_aliases), _user_nodes(new_zone, names, new_aliases))
+    changes = compare(_compared_nodes(zone, names), _compared_nodes(new_zone, names))
     async for batch in Pace().batches(changes, limits.ZONE_SLICE):
         for owner, rrtype, before, after in filter(None, batch):
             _add_difference(report, _rrset_view(owner, rrtype, before), _rrset_view(owner, rrtype, after))
@@ -201,7 +195,7 @@ async def _report_warnings(
     may_scan = after.counters().records <= limits.ZONE_AUTO_CHECK_RECORDS
     report.more_warnings |= not may_scan and report.lost > 0
     affected_aliases = {
-        alias.owner for alias in aliases.in_zone(after.apex) if names & {alias.owner, alias.canonical_target}
+        alias.owner for alias in after.aliases().values() if names & {alias.owner, alias.canonical_target}
     }
     report.warnings += await aliases.findings(after, affected_aliases)
     findings = check_change(before, after, names, is_signed=bool(after.signatures_id), may_scan=may_scan)
@@ -214,24 +208,28 @@ async def _report_warnings(
             break
 
 
-def _user_nodes(
-    zone: LmdbZone | None, names: list[bytes], aliases: dict[bytes, Alias]
-) -> Iterator[tuple[bytes, Node]]:
-    """Yield the records that users manage at `names`, or in the whole zone if `names` is empty.
+def _read_zone(store: TableStore, name: ZoneName) -> UserZone | None:
+    reader = read_in_view(store, *name)
+    return None if reader is None else UserZone(reader)
 
-    The addresses and placeholders of aliases are omitted. If `names` is given, the apex includes its DNSSEC
-    key records, because users may add and remove the keys of other DNS providers.
+
+def _compared_nodes(zone: UserZone | None, names: list[bytes]) -> Iterator[tuple[bytes, Node]]:
+    """Yield the nodes at `names`, or those of the whole zone if `names` is empty.
+
+    If `names` is given, the apex includes its DNSSEC key records, because users may add and remove the keys
+    of other DNS providers.
     """
     if zone is None:
         return
-    apex = zone.apex
-    selected = ((name, zone.annotated_node(name)) for name in sorted({apex, *names}, key=canonical_order))
-    for owner, node in selected if names else zone.walk_annotated():
-        if owner == apex and names:
-            keys = zone.dnssec_node(apex)
+    if not names:
+        yield from zone.nodes()
+        return
+    apex = zone.reader.apex
+    for owner in sorted({apex, *names}, key=canonical_order):
+        node = zone.shown(owner, zone.reader.annotated_node(owner))
+        if owner == apex:
+            keys = zone.reader.dnssec_node(apex)
             node = {**node, **{rrtype: keys[rrtype] for rrtype in KEY_TYPES if rrtype in keys}}
-        if owner in aliases:
-            node = without_derived_records(node)
         yield owner, node
 
 

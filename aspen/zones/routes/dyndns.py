@@ -26,6 +26,7 @@ from aspen.dns.text.presentation import format_rdata, type_name
 from aspen.dns.wire.message import AAAA, CNAME, MX, A
 from aspen.dns.wire.name import label_offsets, name_to_text
 from aspen.dns.zones.record_input import RecordChange
+from aspen.dns.zones.variant_name import ZoneName
 from aspen.dns.zones.zone import WILDCARD, Node, ZoneReader
 from aspen.errors import HttpError, InputError, ZoneError
 from aspen.http.ignored import IgnoredInputLog
@@ -37,15 +38,16 @@ from aspen.http.server.routing import Call, Caller
 from aspen.operations import TEXT, Body, Operation, Permission
 from aspen.state.ports import Consistency
 from aspen.state.zones.commands import Author, ChangeChannel
-from aspen.zones.edit.aliases import Aliases
-from aspen.zones.edit.author import ZoneAuthor
-from aspen.zones.edit.proposing import UnsignedChanges, check_editable
+from aspen.zones.aliases.reader import Aliases
+from aspen.zones.edit.commit import ZoneChanges
+from aspen.zones.edit.editor import ZoneEditor
 from aspen.zones.routes.dyndns_request import (
     PARAMETERS,
     DynDnsRequest,
     parse_host_name,
     parse_request,
 )
+from aspen.zones.transaction.proposing import check_editable
 
 log = structlog.get_logger("aspen.http")
 
@@ -91,15 +93,11 @@ class _NameChanges(NamedTuple):
 
 
 class DynDns:
-    """Handles dyndns2 requests.
-
-    `changes` proposes the zone changes. On a real node it is a subclass of `UnsignedChanges` that adds DNSSEC
-    signatures.
-    """
+    """Handles dyndns2 requests."""
 
     def __init__(
         self,
-        changes: UnsignedChanges,
+        changes: ZoneChanges,
         aliases: Aliases,
         find_token: Callable[[bytes], Caller | None],
         clients: ClientAddressResolver,
@@ -178,10 +176,10 @@ class DynDns:
             else:
                 if changes.addresses or changes.extras:
                     changes_by_zone.setdefault(apex, {})[index] = changes
-        author = ZoneAuthor(self._changes, Author(caller.author_name, ChangeChannel.DYNDNS))
+        editor = ZoneEditor(self._changes, Author(caller.author_name, ChangeChannel.DYNDNS))
         for apex, changes_by_index in changes_by_zone.items():
             try:
-                indexes = await _change_zone(author, apex, changes_by_index, ignored)
+                indexes = await _change_zone(editor, apex, changes_by_index, ignored)
                 line = f"good {address_list}".rstrip()
             except ZoneError as error:
                 indexes = list(changes_by_index)
@@ -198,7 +196,7 @@ class DynDns:
         apex = next(filter(self._zones.has, enclosing_names), None)
         if apex is None:  # Keep the name out of the log: it may be a token entered in the wrong field.
             raise ZoneError.NotFound("no zone contains the name")
-        alias_owners = {alias.owner for alias in self._aliases.in_zone(apex)}
+        alias_owners = {alias.owner for alias in self._aliases.in_zone(ZoneName(apex))}
         with self._zones.existing(apex) as zone:
             node = zone.node(owner) or {}
             addresses = _address_rrsets(node, owner, request)
@@ -227,20 +225,20 @@ class DynDns:
 
 
 async def _change_zone(
-    author: ZoneAuthor, apex: bytes, changes_by_index: Mapping[int, _NameChanges], ignored: list[str]
+    editor: ZoneEditor, apex: bytes, changes_by_index: Mapping[int, _NameChanges], ignored: list[str]
 ) -> list[int]:
     """Apply the changes, and return the indexes of the names that have changed. Raises `ZoneError`."""
     addresses = [change for changes in changes_by_index.values() for change in changes.addresses]
     extras = [change for changes in changes_by_index.values() for change in changes.extras]
     if extras:
         try:
-            await author.change(apex, [*addresses, *extras])
+            await editor.change(ZoneName(apex), [*addresses, *extras])
         except ZoneError.RuleBroken as error:
             ignored.append(f"wildcard and mx: the change would break the zone rule {error.rule}")
         else:
             return list(changes_by_index)
     if addresses:
-        await author.change(apex, addresses)
+        await editor.change(ZoneName(apex), addresses)
     return [index for index, changes in changes_by_index.items() if changes.addresses]
 
 

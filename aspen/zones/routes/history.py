@@ -1,4 +1,4 @@
-"""The HTTP routes for a zone's history and for undo (see `aspen.zones.edit.undo`)."""
+"""The HTTP routes for a zone's history and for undo (see `aspen.zones.history.undo`)."""
 
 from __future__ import annotations
 
@@ -28,11 +28,12 @@ from aspen.state.zones.commands import Author, ChangeChannel, ZoneAttributed
 from aspen.state.zones.history import Entry, Kind, ZoneHistory
 from aspen.state.zones.reader import LmdbZones
 from aspen.state.zones.variant_reader import VariantsOfView, VariantZone
-from aspen.zones.edit.author import ZoneAuthor
-from aspen.zones.edit.undo import PastChange, changed_records, find_entry, undo
-from aspen.zones.edit.variant_undo import undo_in_variant
-from aspen.zones.routes.types import RecordSetView, ZoneChanged, annotation_view
+from aspen.zones.edit.editor import ZoneEditor
+from aspen.zones.history.past_change import PastChange, changed_records, find_entry
+from aspen.zones.history.undo import undo
+from aspen.zones.routes.types import ZoneChanged
 from aspen.zones.routes.variants import hidden_view
+from aspen.zones.user_zone import RecordSetView, annotation_view
 
 
 class ChangeView(msgspec.Struct, frozen=True):
@@ -79,38 +80,35 @@ class Undone(ZoneChanged, frozen=True):
 
 
 class HistoryRoutes:
-    def __init__(self, proposer: Proposer, zones: LmdbZones, author: ZoneAuthor) -> None:
+    def __init__(self, proposer: Proposer, zones: LmdbZones, editor: ZoneEditor) -> None:
         self._proposer = proposer
         self._zones = zones
-        self._author = author
-        self._view = zones.view
+        self._editor = editor
 
-    async def history(self, call: Call, apex: bytes) -> ChangeList:
+    async def history(self, call: Call, name: ZoneName) -> ChangeList:
         await call.wait_for_consistency(self._proposer)
         await self._proposer.require_level(LEVELS[ZoneAttributed], "supports zone history")
         query = call.query
         views: list[ChangeView] = []
-        with ZoneHistory(self._zones.store, apex, self._view) as history:
+        with ZoneHistory(self._zones.store, *name) as history:
             self._check_available(history)
             if "serial" in query:
                 entry = find_entry(history, query["serial"], number=None)
                 entry = await self._with_records(history, entry)
-                view = await _change_view(entry, limits.ZONE_PAGE_RECORDS, self._view)
-                return ChangeList(str(ZoneName(apex, self._view)), (view,), more=False)
+                view = await _change_view(entry, limits.ZONE_PAGE_RECORDS, name.view)
+                return ChangeList(str(name), (view,), more=False)
             entries = history.entries(query.get("before"))
             # Batches of one entry let the event loop run between entries.
             async for [entry] in Pace().batches(islice(entries, query["limit"]), 1):
-                views.append(await _change_view(entry, limits.HISTORY_SHOWN_RECORDS, self._view))
-            return ChangeList(
-                str(ZoneName(apex, self._view)), tuple(views), more=next(entries, None) is not None
-            )
+                views.append(await _change_view(entry, limits.HISTORY_SHOWN_RECORDS, name.view))
+            return ChangeList(str(name), tuple(views), more=next(entries, None) is not None)
 
-    async def undo(self, call: Call, apex: bytes, body: Undo) -> Undone:
+    async def undo(self, call: Call, name: ZoneName, body: Undo) -> Undone:
         if body.serial is not None and body.number is not None:
             raise InputError("select a change either by its serial or by its number")
         await self._proposer.barrier(Consistency.CONSISTENT)
         await self._proposer.require_level(LEVELS[ZoneAttributed], "supports zone history")
-        with ZoneHistory(self._zones.store, apex, self._view) as history:
+        with ZoneHistory(self._zones.store, *name) as history:
             self._check_available(history)
             entry = find_entry(history, body.serial, body.number)
             retained = history.retained_copy(entry)
@@ -119,13 +117,10 @@ class HistoryRoutes:
             contacts_other_servers = retained.info.primaries or retained.info.settings.notify
             if contacts_other_servers:
                 call.caller.require_access(ALL_ZONES, write=True)
-        author = self._author.on_behalf_of(Author(call.caller.author_name, ChangeChannel.HTTP))
-        if self._view:
-            result = await undo_in_variant(author, apex, entry, since=body.since)
-        else:
-            result = await undo(author, self._zones, apex, entry, since=body.since)
-        view = await _change_view(entry, limits.HISTORY_SHOWN_RECORDS, self._view)
-        return Undone(str(ZoneName(apex, self._view)), result.serial, result.changed, view)
+        editor = self._editor.on_behalf_of(Author(call.caller.author_name, ChangeChannel.HTTP))
+        result = await undo(editor, name, entry, since=body.since)
+        view = await _change_view(entry, limits.HISTORY_SHOWN_RECORDS, name.view)
+        return Undone(str(name), result.serial, result.changed, view)
 
     def _check_available(self, history: ZoneHistory) -> None:
         if history.zone is None and next(history.entries(), None) is None:
@@ -145,7 +140,7 @@ class HistoryRoutes:
             removed += entry.removed
         elif earlier_zone is not None and history.zone is not None:
             if isinstance(history.zone, VariantZone):  # Its history lists what the variant stores.
-                change = PastChange(VariantsOfView(self._zones, self._view), history, history.zone.own)
+                change = PastChange(VariantsOfView(self._zones, history.view), history, history.zone.own)
             else:
                 change = PastChange(self._zones, history, history.zone)
             await change.read(entry)

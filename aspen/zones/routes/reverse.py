@@ -12,23 +12,23 @@ from aspen.operations import reverse as operations
 from aspen.state.ports import Proposer
 from aspen.state.zones.commands import Author, ChangeChannel
 from aspen.state.zones.reader import LmdbZones
-from aspen.zones.edit.author import ZoneAuthor
-from aspen.zones.edit.ptr import PtrRecords
-from aspen.zones.edit.reverse_zones import (
+from aspen.zones.bulk.ptr import PtrRecords
+from aspen.zones.bulk.reverse_zones import (
     NewReverseZones,
     ReverseZones,
     ReverseZonesCreated,
     create_reverse_zones,
     find_reverse_zones,
 )
+from aspen.zones.edit.editor import ZoneEditor
 from aspen.zones.routes.parse import parse
 
 
 class ReverseRoutes:
-    def __init__(self, proposer: Proposer, zones: LmdbZones, author: ZoneAuthor) -> None:
+    def __init__(self, proposer: Proposer, zones: LmdbZones, editor: ZoneEditor) -> None:
         self._proposer = proposer
         self._zones = zones
-        self._author = author
+        self._editor = editor
 
     def add_routes(self, router: Router) -> None:
         router.add(
@@ -46,8 +46,8 @@ class ReverseRoutes:
         return await find_reverse_zones(self._zones, call.query["network"], partial(_may_read, call.caller))
 
     async def create(self, call: Call, new: NewReverseZones) -> ReverseZonesCreated:
-        author = self._author.on_behalf_of(Author(call.caller.author_name, ChangeChannel.HTTP))
-        return await create_reverse_zones(author, new)
+        editor = self._editor.on_behalf_of(Author(call.caller.author_name, ChangeChannel.HTTP))
+        return await create_reverse_zones(editor, new)
 
 
 def ptr_records(zones: LmdbZones, caller: Caller) -> PtrRecords:

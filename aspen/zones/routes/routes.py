@@ -9,10 +9,8 @@ from __future__ import annotations
 import asyncio
 from collections import Counter
 from collections.abc import Iterable, Sequence
-from copy import copy
 from functools import partial
 from itertools import chain, islice
-from typing import Final
 
 import msgspec
 import structlog
@@ -23,25 +21,17 @@ from aspen import limits
 from aspen.base.tasks import Pace
 from aspen.dns.answer.zone_check import Level, ZoneFinding, check_signatures, check_zone
 from aspen.dns.dnssec.keys import Role, StoredKey
-from aspen.dns.text.lenient import is_network
-from aspen.dns.wire.message import ALIAS
 from aspen.dns.wire.name import label_offsets, name_to_text
 from aspen.dns.zones.acl import acl_warnings
-from aspen.dns.zones.annotation import ANNOTATION
-from aspen.dns.zones.placeholder import without_placeholder
 from aspen.dns.zones.record_input import (
     NewZone,
     apex_from_text,
-    count_records,
     owner_from_text,
-    read_type,
     zone_name_from_text,
 )
 from aspen.dns.zones.tsig_keys import TsigKeys
 from aspen.dns.zones.variant_name import ZoneName
-from aspen.dns.zones.variants import skip_below_dnames
-from aspen.dns.zones.zone import Node, ZoneSettings
-from aspen.dns.zones.zone_file import write_zone_file
+from aspen.dns.zones.zone import ZoneSettings
 from aspen.errors import HttpError, InputError, ZoneError
 from aspen.http.disclosures import record_disclosure
 from aspen.http.permissions import ALL_ZONES, zone_resource
@@ -52,26 +42,25 @@ from aspen.operations import Operation, Permission, bulk
 from aspen.operations import zones as operations
 from aspen.state.audit.commands import DNSSEC, Note
 from aspen.state.ports import Consistency, Proposer
-from aspen.state.zones.commands import Author, ChangeChannel, ZoneResult
+from aspen.state.zones.commands import Author, ChangeChannel
 from aspen.state.zones.reader import LmdbZone, LmdbZones, SecondaryZone, ZoneSummary
 from aspen.state.zones.tables import ZoneCounters
-from aspen.state.zones.variant_reader import VariantZone, zones_in_view
+from aspen.state.zones.variant_reader import VariantZone, in_view, zones_in_view
+from aspen.zones.aliases.reader import TYPE as ALIAS_TYPE
+from aspen.zones.aliases.reader import Aliases
+from aspen.zones.bulk.copying import copy_zone
+from aspen.zones.bulk.ptr import PtrOffer
 from aspen.zones.dnssec.admin import DnssecAdmin, ImportedKeys
 from aspen.zones.dnssec.status import SigningStatus
-from aspen.zones.edit.aliases import TYPE as ALIAS_TYPE
-from aspen.zones.edit.aliases import Aliases
-from aspen.zones.edit.author import ZoneAuthor
-from aspen.zones.edit.copying import copy_zone
+from aspen.zones.edit.editor import ZoneEditor
 from aspen.zones.edit.importing import ImportResult
-from aspen.zones.edit.proposing import retry_on_conflict
-from aspen.zones.edit.ptr import PtrOffer
-from aspen.zones.edit.variants import require_view
+from aspen.zones.edit.record_changes import add_changes
 from aspen.zones.primary.catalog import create_catalog
 from aspen.zones.routes import types
 from aspen.zones.routes.conflicts import check_expected
-from aspen.zones.routes.history import ChangeList, HistoryRoutes, Undo, Undone
+from aspen.zones.routes.history import HistoryRoutes
+from aspen.zones.routes.listing import RecordListing
 from aspen.zones.routes.reverse import ReverseRoutes, ptr_records
-from aspen.zones.routes.search import alias_view
 from aspen.zones.routes.types import (
     RecordList,
     SecondaryStatusView,
@@ -80,16 +69,16 @@ from aspen.zones.routes.types import (
     ZoneList,
     ZoneView,
 )
-from aspen.zones.routes.variants import VariantListing, match_client, still_inherited, variant_findings
+from aspen.zones.routes.variants import match_client, still_inherited, variant_findings
 from aspen.zones.secondary.admin import SecondaryZoneAdmin
 from aspen.zones.secondary.catalog_admin import CatalogAdmin
 from aspen.zones.secondary.catalog_state import ConsumedCatalogs
 from aspen.zones.secondary.transfer_client import TransferClient, parse_primary
+from aspen.zones.transaction.draft import ZoneDraft
+from aspen.zones.user_zone import export_zone, read_user_type
+from aspen.zones.variants.stage import require_view
 
 log = structlog.get_logger("aspen.http")
-
-_NAMES_PER_YIELD: Final = 16
-"""Listing records yields to the event loop after this many names."""
 
 
 class ZoneRoutes:
@@ -107,31 +96,31 @@ class ZoneRoutes:
         self._keys = keys
         self._transfers = transfers
         self._aliases = aliases
-        self._author = ZoneAuthor(dnssec_admin.changes)
+        self._editor = ZoneEditor(dnssec_admin.changes)
         self._secondary_zones = SecondaryZoneAdmin(proposer, zones, transfers)
         self._catalog_admin = CatalogAdmin(proposer, zones, self._secondary_zones)
         self._consumed_catalogs = ConsumedCatalogs(proposer, zones)
         self._dnssec_admin = dnssec_admin
 
     def add_routes(self, router: Router) -> None:
-        ReverseRoutes(self._proposer, self._zones, self._author).add_routes(router)
-        # These operations also work on variants. Their handlers run on a copy that is bound to the view.
-        in_view: dict[Operation, Handler] = {
-            operations.SHOW: ZoneRoutes.show,
-            operations.DELETE: ZoneRoutes.delete,
-            operations.RECORDS: ZoneRoutes.records,
-            operations.CHANGE: ZoneRoutes.change,
-            operations.IMPORTS: ZoneRoutes.imports,
-            operations.IMPORT: ZoneRoutes.import_zone,
-            operations.EXPORT: ZoneRoutes.export,
-            operations.CHECK: ZoneRoutes.check,
-            operations.HISTORY: ZoneRoutes.history,
-            operations.UNDO: ZoneRoutes.undo,
+        ReverseRoutes(self._proposer, self._zones, self._editor).add_routes(router)
+        history = HistoryRoutes(self._proposer, self._zones, self._editor)
+        also_for_variants: dict[Operation, Handler] = {
+            operations.SHOW: self.show,
+            operations.DELETE: self.delete,
+            operations.RECORDS: self.records,
+            operations.CHANGE: self.change,
+            operations.IMPORTS: self.imports,
+            operations.IMPORT: self.import_zone,
+            operations.EXPORT: self.export,
+            operations.CHECK: self.check,
+            operations.HISTORY: history.history,
+            operations.UNDO: history.undo,
         }
         handlers: dict[Operation, Handler] = {
             operations.LIST: self.list_zones,
             operations.CREATE: self.create,
-            **{operation: partial(self._call_in_view, method) for operation, method in in_view.items()},
+            **{operation: partial(self._guard_view, each) for operation, each in also_for_variants.items()},
             operations.CONFIGURE: self.configure,
             bulk.COPY: self.create_copy,
             operations.MAKE_SECONDARY: self.make_secondary,
@@ -153,30 +142,17 @@ class ZoneRoutes:
             )
             router.add({operation: partial(self._guard_catalog, handler) if changes_zone else handler})
 
-    async def _call_in_view(self, method: Handler, call: Call, name: ZoneName, *body: object) -> object:
+    async def _guard_view(self, handler: Handler, call: Call, name: ZoneName, *body: object) -> object:
+        """Call `handler`, unless `name` refers to a view that doesn't exist."""
         try:
             require_view(self._zones, *name)
         except ZoneError.NotFound:  # The view may be so new that this replica doesn't have it yet.
             await self._proposer.barrier(Consistency.CONSISTENT)
             require_view(self._zones, *name)
-        return await method(self._in_view(name.view), call, name.apex, *body)
+        return await handler(call, name, *body)
 
-    def _in_view(self, view: str) -> ZoneRoutes:
-        """Return a copy that reads and changes the variants for a view, if one is named."""
-        if not view:
-            return self
-        routes = copy(self)
-        routes._author = self._author.in_view(view)
-        routes._zones = routes._author.zones
-        routes._aliases = self._aliases.in_view(view)
-        return routes
-
-    def _name(self, apex: bytes) -> str:
-        return str(ZoneName(apex, self._zones.view))
-
-    def _require_variant(self, parameter: str, apex: bytes) -> None:
-        if not self._zones.view:
-            raise bad_query(f"{parameter} applies only to a variant, such as {ZoneName(apex, 'internal')}")
+    def _read(self, name: ZoneName) -> LmdbZone:
+        return in_view(self._zones.existing(name.apex), name.view)
 
     async def _guard_catalog(
         self, handler: Handler, call: Call, zone: bytes | ZoneName, *body: object
@@ -231,133 +207,62 @@ class ZoneRoutes:
         return ZoneList(tuple(views), more)
 
     async def create(self, call: Call, new: NewZone) -> ZoneView:
-        await self._author.on_behalf_of(_request_author(call)).create(new)
-        if is_network(new.name.removesuffix(".")):
-            # It is a valid domain name, although the client has probably meant a reverse zone.
-            log.warning("zone_named_like_network", zone=new.name, advice="use POST /v1/reverse-zones")
+        await self._editor.on_behalf_of(_request_author(call)).create(new)
         return self._zone_response(call, apex_from_text(new.name))
 
-    async def show(self, call: Call, apex: bytes) -> ZoneView:
+    async def show(self, call: Call, name: ZoneName) -> ZoneView:
         await call.wait_for_consistency(self._proposer)
-        with self._zones.existing(apex) as zone:
+        with self._read(name) as zone:
             return self._view_zone(zone)
 
     async def configure(self, call: Call, apex: bytes, change: types.SettingsChange) -> ZoneView:
         if "notify" in change.settings:
             # Whoever sets `notify` can make the node send messages to any address and use any TSIG key.
             call.caller.require_access(ALL_ZONES, write=True)
-        await self._author.configure(apex, change.settings)
+        await self._editor.configure(apex, change.settings)
         return self._zone_response(call, apex)
 
-    async def delete(self, call: Call, apex: bytes) -> ZoneChanged:
-        deleted = await self._author.on_behalf_of(_request_author(call)).delete(apex)
-        return ZoneChanged(self._name(apex), deleted.serial, deleted.changed)
-
-    async def history(self, call: Call, apex: bytes) -> ChangeList:
-        return await HistoryRoutes(self._proposer, self._zones, self._author).history(call, apex)
-
-    async def undo(self, call: Call, apex: bytes, body: Undo) -> Undone:
-        return await HistoryRoutes(self._proposer, self._zones, self._author).undo(call, apex, body)
+    async def delete(self, call: Call, name: ZoneName) -> ZoneChanged:
+        deleted = await self._editor.on_behalf_of(_request_author(call)).delete(name)
+        return ZoneChanged(str(name), deleted.serial, deleted.changed)
 
     # --- records ------------------------------------------------------------------------------
 
-    async def records(self, call: Call, apex: bytes) -> RecordList:
+    async def records(self, call: Call, name: ZoneName) -> RecordList:
         query = call.query
-        limit = query["limit"]
-        inactive = query["inactive"]
-        differences = query["differences"]
-        if differences:
-            self._require_variant("differences", apex)
-        rrtype = None
-        if "type" in query:
-            rrtype = ALIAS if query["type"].upper() == ALIAS_TYPE else read_type(query["type"])
-        name = _parse_owner(query["name"], apex) if "name" in query else None
-        after = _parse_owner(query["after"], apex) if "after" in query else None
+        differences = _wants_differences(call, name)
+        rrtype = read_user_type(query["type"]) if "type" in query else None
+        owner = _parse_owner(query["name"], name.apex) if "name" in query else None
+        after = _parse_owner(query["after"], name.apex) if "after" in query else None
         await call.wait_for_consistency(self._proposer)
-        with self._zones.existing(apex) as zone:
-            rrsets: list[types.RecordSetView] = []
-            more = False
-            aliases = {alias.owner: alias for alias in self._aliases.in_zone(apex)}
-            variant = None
-            if isinstance(zone, VariantZone):
-                variant = VariantListing(zone, rrtype, hidden=inactive, only_differences=differences)
-            if after is None and rrtype in (None, ALIAS):  # ALIAS records are all listed on the first page.
-                rrsets += [
-                    alias_view(zone, alias) for owner, alias in aliases.items() if name in (None, owner)
-                ]
-                if variant is not None:
-                    rrsets = variant.describe_aliases(rrsets, name)
+        with self._read(name) as zone:
+            listing = RecordListing(zone, rrtype, inactive=query["inactive"], differences=differences)
+            return await listing.page(owner, after, query["limit"])
 
-            def listed(owner: bytes, node: Node) -> list[types.RecordSetView]:
-                if owner in aliases:
-                    node = without_placeholder(node)
-                    node = {kind: rrset for kind, rrset in node.items() if kind != ALIAS | ANNOTATION}
-                views = map(types.with_address, types.record_sets(owner, node, rrtype))
-                shown = [rrset for rrset in views if rrset.data or inactive or differences]
-                return shown if variant is None else variant.describe(owner, shown)
-
-            if name is not None:
-                rrsets += listed(name, zone.annotated_node(name))
-            elif rrtype != ALIAS or inactive:
-                name_count = 0
-                record_count = 0
-                size_bytes = 0
-                pace = Pace()
-                # The ALIAS records that remain to be listed are inactive, so they exist only as annotations.
-                if rrtype == ALIAS:
-                    nodes = zone.walk_annotations(after)
-                else:
-                    nodes = zone.walk_annotated(after) if variant is None else variant.nodes(after)
-                for owner, node in nodes:
-                    more = (
-                        name_count == limit
-                        or record_count > limits.ZONE_PAGE_RECORDS
-                        or size_bytes > limits.KV_SCAN_BYTES  # A page has the same size limit as a KV scan.
-                    )
-                    if more:
-                        break
-                    with pace:
-                        found = listed(owner, node)
-                        rrsets += found
-                        # Clients continue after the last name in a page, so only listed names may fill it.
-                        if found:
-                            name_count += 1
-                            for _, rdatas in node.values():
-                                record_count += len(rdatas)
-                                size_bytes += sum(map(len, rdatas))
-                    if not found or name_count % _NAMES_PER_YIELD == 0:
-                        await pace.throttle()
-            return RecordList(self._name(apex), zone.serial, tuple(rrsets), more)
-
-    async def change(self, call: Call, apex: bytes, body: types.RecordChanges) -> types.RecordsChanged:
-        require_access = partial(call.caller.require_record_access, view=self._zones.view)
-        require_access(apex, ((_parse_owner(change.name, apex), change.type) for change in body.changes))
-        if body.ptr and self._zones.view:
+    async def change(self, call: Call, name: ZoneName, body: types.RecordChanges) -> types.RecordsChanged:
+        apex = name.apex
+        rrsets = ((_parse_owner(change.name, apex), change.type) for change in body.changes)
+        call.caller.require_record_access(apex, rrsets, name.view)
+        if body.ptr and name.view:
             raise InputError(
                 "`ptr` doesn't apply to a variant: set the PTR record in the reverse zone's variant"
             )
-        is_large = count_records(body.changes) > limits.ZONE_BATCH_RECORDS
 
-        async def attempt() -> ZoneResult:
-            serial = None
-            revision = None
+        async def build(draft: ZoneDraft) -> None:
+            draft.check_permissions = call.caller.require_record_access
             if any(change.expected for change in body.changes):
-                await self._proposer.barrier(Consistency.CONSISTENT)
-                serial, revision = await check_expected(self._zones, self._aliases, apex, body.changes)
-            author = self._author.on_behalf_of(_request_author(call), require_access)
-            return await author.change(apex, body.changes, serial=serial, revision=revision, large=is_large)
+                await check_expected(draft, body.changes)
+            await add_changes(draft, body.changes)
 
+        editor = self._editor.on_behalf_of(_request_author(call))
         ptr_offers: list[PtrOffer] | msgspec.UnsetType = msgspec.UNSET
         if body.ptr:
             await self._proposer.barrier(Consistency.CONSISTENT)
             result, ptr_offers = await ptr_records(self._zones, call.caller).along_with(
-                self._author.on_behalf_of(_request_author(call)),
-                apex,
-                body.changes,
-                partial(retry_on_conflict, attempt),
+                editor, apex, body.changes, partial(editor.commit, name, build)
             )
         else:
-            result = await retry_on_conflict(attempt)
+            result = await editor.commit(name, build)
         # A change of a single ALIAS counts as one record, regardless of its addresses.
         is_single_alias = [(change.type or "").upper() for change in body.changes] == [ALIAS_TYPE]
         changed = min(result.changed, 1) if is_single_alias else result.changed
@@ -366,16 +271,16 @@ class ZoneRoutes:
             for change in body.changes
             if (change.type or "").upper() == ALIAS_TYPE and change.op != "comment"
         }
-        lookups = await self._aliases.probe(apex, aliased) if aliased else ()
-        warnings = await self._variant_warnings(apex, body.changes) if self._zones.view else ()
-        return types.RecordsChanged(self._name(apex), result.serial, changed, lookups, ptr_offers, warnings)
+        lookups = await self._aliases.probe(name, aliased) if aliased else ()
+        warnings = await self._variant_warnings(name, body.changes) if name.view else ()
+        return types.RecordsChanged(str(name), result.serial, changed, lookups, ptr_offers, warnings)
 
     async def _variant_warnings(
-        self, apex: bytes, changes: Sequence[types.Change]
+        self, name: ZoneName, changes: Sequence[types.Change]
     ) -> tuple[ZoneFinding, ...]:
-        names = (_parse_owner(change.name, apex) for change in changes)
+        names = (_parse_owner(change.name, name.apex) for change in changes)
         warnings: list[ZoneFinding] = []
-        with self._zones.reading(apex) as zone:
+        with zones_in_view(self._zones, name.view).reading(name.apex) as zone:
             if not isinstance(zone, VariantZone):
                 return ()
             findings = chain(still_inherited(zone, changes), variant_findings(zone, names))
@@ -385,8 +290,9 @@ class ZoneRoutes:
 
     # --- whole zones --------------------------------------------------------------------------
 
-    async def imports(self, call: Call, apex: bytes) -> types.ImportList:
+    async def imports(self, call: Call, name: ZoneName) -> types.ImportList:
         """Report the progress of a zone's imports, on all nodes, and of its transfers to this node."""
+        apex = name.apex
         progress = [
             types.ImportProgress(stage.records, stage.next_sequence) for stage in self._zones.imports(apex)
         ]
@@ -394,7 +300,7 @@ class ZoneRoutes:
         call.headers = freshness_headers(self._proposer) | call.headers
         return types.ImportList(tuple(progress))
 
-    async def import_zone(self, call: Call, apex: bytes) -> types.ZoneImported:
+    async def import_zone(self, call: Call, name: ZoneName) -> types.ZoneImported:
         query = call.query
         replace = query["replace"]
         drop_dnssec = query["drop_dnssec"]
@@ -405,28 +311,27 @@ class ZoneRoutes:
             raise bad_query("disabled requires replace=false and a zone file")
         if "from" in query:
             primary = parse_primary(query["from"])
-            async with self._transfers.transfer(apex, primary) as transfer:
-                result = await self._author.on_behalf_of(_request_author(call)).transfer(
-                    apex, transfer.batches(), replace=replace, drop_dnssec=drop_dnssec, presigned=presigned
+            async with self._transfers.transfer(name.apex, primary) as transfer:
+                result = await self._editor.on_behalf_of(_request_author(call)).transfer(
+                    name, transfer.batches(), replace=replace, drop_dnssec=drop_dnssec, presigned=presigned
                 )
-            return _import_response(self._name(apex), result)
+            return _import_response(str(name), result)
         chunks = iter_body(call.request, limits.ZONE_IMPORT_BYTES, limits.ZONE_IMPORT_IDLE_MS)
         try:
-            result = await self._author.on_behalf_of(_request_author(call)).import_zone(
-                apex,
+            result = await self._editor.on_behalf_of(_request_author(call)).import_zone(
+                name,
                 chunks,
                 replace=replace,
                 drop_dnssec=drop_dnssec,
                 presigned=presigned,
                 settings=ZoneSettings(enabled=False) if query["disabled"] else None,
-                allow_aliases=True,
             )
         except ZoneError:
             # Drain the body. A client that is still sending would otherwise never read the error.
             async for _ in chunks:
                 pass
             raise
-        return _import_response(self._name(apex), result)
+        return _import_response(str(name), result)
 
     async def create_copy(self, call: Call, apex: bytes) -> types.ZoneImported:
         if "source" not in call.query:
@@ -434,8 +339,8 @@ class ZoneRoutes:
         source = zone_name_from_text(call.query["source"])
         call.caller.require_access(zone_resource(*source), write=False)
         await self._proposer.barrier(Consistency.CONSISTENT)
-        author = self._author.on_behalf_of(_request_author(call))
-        result = await copy_zone(author, source, apex, keep_targets=call.query["keep_targets"])
+        editor = self._editor.on_behalf_of(_request_author(call))
+        result = await copy_zone(editor, source, apex, keep_targets=call.query["keep_targets"])
         return types.ZoneImported(name_to_text(apex), result.serial, result.changed, result.warnings)
 
     async def make_secondary(self, call: Call, apex: bytes, body: types.Primaries) -> ZoneView:
@@ -470,30 +375,23 @@ class ZoneRoutes:
         )
         return self._zone_response(call, apex)
 
-    async def export(self, call: Call, apex: bytes) -> web.StreamResponse:
-        differences = call.query["differences"]
-        if differences:
-            self._require_variant("differences", apex)
+    async def export(self, call: Call, name: ZoneName) -> web.StreamResponse:
+        differences = _wants_differences(call, name)
         await call.wait_for_consistency(self._proposer)
-        with self._zones.existing(apex) as shown:
+        with self._read(name) as shown:
             call.headers["Aspen-Zone-Serial"] = str(shown.serial)
             zone = shown.own if differences and isinstance(shown, VariantZone) else shown
-            aliases = [(alias.owner, alias.ttl, alias.target) for alias in zone.aliases().values()]
-            aliased = {owner for owner, _, _ in aliases}
-            walk = zone.walk_annotated()
-            nodes = (
-                (owner, without_placeholder(node) if owner in aliased else node)
-                for owner, node in (skip_below_dnames(apex, walk) if differences else walk)
-            )
-            lines = write_zone_file(apex, nodes, aliases, shown.view)
+            lines = export_zone(zone, differences=differences)
             # Only comments need more than ASCII.
             charset = "utf-8" if zone.annotation_revision else "us-ascii"
-            return await send_zone(call, apex, f"{operations.ZONE_FILE_MEDIA_TYPE}; charset={charset}", lines)
+            media_type = f"{operations.ZONE_FILE_MEDIA_TYPE}; charset={charset}"
+            return await send_zone(call, name.apex, media_type, lines)
 
-    async def check(self, call: Call, apex: bytes) -> ZoneChecked:
+    async def check(self, call: Call, zone_name: ZoneName) -> ZoneChecked:
+        apex = zone_name.apex
         query = call.query
         name = _parse_owner(query["name"], apex) if "name" in query else None
-        if "as" in query and self._zones.view:
+        if "as" in query and zone_name.view:
             raise bad_query(
                 f"`as` selects the view itself, so it applies only to the zone {name_to_text(apex)}"
             )
@@ -503,21 +401,21 @@ class ZoneRoutes:
         with self._zones.existing(apex) as zone:
             if "as" in query:
                 match = match_client(self._aliases.settings, zone, query["as"])
-            elif not zone.view:
+            elif not zone_name.view:
                 variants = tuple(str(ZoneName(apex, variant.view)) for variant in zone.variants)
         if match is None:
-            checked = await self._check(apex, name, query["signatures"])
+            checked = await self._check(zone_name, name, query["signatures"])
             return msgspec.structs.replace(checked, unchecked_variants=variants or msgspec.UNSET)
-        checked = await self._in_view(match.view)._check(apex, name, query["signatures"])
+        checked = await self._check(ZoneName(apex, match.view), name, query["signatures"])
         return msgspec.structs.replace(checked, network=match.network)
 
-    async def _check(self, apex: bytes, name: bytes | None, signatures: bool) -> ZoneChecked:
-        data = self._aliases.view()
+    async def _check(self, zone_name: ZoneName, name: bytes | None, signatures: bool) -> ZoneChecked:
+        data = self._aliases.served()
         trusts_subnets = data is not None and data.policy.subnet_clients is not None
         subnet_settings = self._aliases.settings if trusts_subnets else None
         names = None if name is None else {name}
         try:
-            with self._zones.existing(apex) as zone:
+            with self._read(zone_name) as zone:
                 alias_findings = await self._aliases.findings(zone, names)
                 others = chain(alias_findings, variant_findings(zone, names, subnet_settings))
                 async with asyncio.timeout(limits.ZONE_CHECK_MS / 1_000):
@@ -653,6 +551,13 @@ async def send_zone(call: Call, apex: bytes, media_type: str, chunks: Iterable[s
 
 def _request_author(call: Call) -> Author:
     return Author(call.caller.author_name, ChangeChannel.HTTP)
+
+
+def _wants_differences(call: Call, name: ZoneName) -> bool:
+    differences: bool = call.query["differences"]
+    if differences and not name.view:
+        raise bad_query(f"differences applies only to a variant, such as {ZoneName(name.apex, 'internal')}")
+    return differences
 
 
 def _import_response(name: str, result: ImportResult) -> types.ZoneImported:

@@ -12,20 +12,13 @@ import msgspec
 
 from aspen import limits
 from aspen.base.tasks import Pace
-from aspen.dns.wire.message import ALIAS
-from aspen.dns.wire.rrset import RRset
-from aspen.dns.zones.annotation import ANNOTATION
-from aspen.dns.zones.placeholder import without_derived_records
 from aspen.dns.zones.variant_name import ZoneName
-from aspen.dns.zones.zone import Node
 from aspen.errors import InputError
 from aspen.http.permissions import zone_resource
 from aspen.http.server.routing import Caller
-from aspen.state.zones.aliases import Alias
 from aspen.state.zones.reader import LmdbZone, LmdbZones, ZoneSummary
 from aspen.state.zones.variant_reader import VariantZone, in_view
-from aspen.zones.edit.aliases import Aliases
-from aspen.zones.routes.types import RecordSetView, annotated_view, record_sets
+from aspen.zones.user_zone import RecordSetView, UserZone
 
 
 class SearchHit(NamedTuple):
@@ -44,9 +37,8 @@ class SearchResults(NamedTuple):
 
 
 class ZoneSearch:
-    def __init__(self, zones: LmdbZones, aliases: Aliases) -> None:
+    def __init__(self, zones: LmdbZones) -> None:
         self._zones = zones
-        self._aliases = aliases
         self.lock = asyncio.Lock()
         """Serializes searches, because a search may use up to half of the node's CPU time."""
 
@@ -130,8 +122,7 @@ class ZoneSearch:
             if name.view and caller.may_read(zone_resource(name.apex)):
                 rrsets = _differing_rrsets(VariantZone(zone, name.view))
             else:
-                aliases = self._aliases.in_view(name.view).in_zone(name.apex)
-                rrsets = user_rrsets(in_view(zone, name.view), aliases)
+                rrsets = UserZone(in_view(zone, name.view)).rrsets()
             async for [rrset] in pace.batches(rrsets, 1):
                 if rrset is not None:
                     hits += [SearchHit(str(name), part) for part in matching_parts(rrset)]
@@ -141,12 +132,11 @@ class ZoneSearch:
 
 def _differing_rrsets(variant: VariantZone) -> Iterator[RecordSetView | None]:
     """Yield the RRsets that a view has and its zone doesn't. None follows each name, to allow for pacing."""
-    shown_aliases = variant.aliases()
-    zone_aliases = variant.base.aliases()
+    view = UserZone(variant)
+    zone = UserZone(variant.base)
     for owner, _ in variant.own.walk_annotated():
-        in_zone = list(user_rrsets(variant.base, filter(None, [zone_aliases.get(owner)]), owner))
-        shown = user_rrsets(variant, filter(None, [shown_aliases.get(owner)]), owner)
-        yield from (rrset for rrset in shown if rrset not in in_zone)
+        in_zone = list(zone.rrsets(owner))
+        yield from (rrset for rrset in view.rrsets(owner) if rrset not in in_zone)
         yield None
 
 
@@ -178,29 +168,3 @@ async def all_zones(zones: LmdbZones) -> list[ZoneSummary]:
             return summaries
         after = page[-1].apex
         await pace.throttle()
-
-
-def user_rrsets(
-    zone: LmdbZone, aliases: Iterable[Alias], only_owner: bytes | None = None
-) -> Iterator[RecordSetView]:
-    """Yield the RRsets of a zone, or only those at `only_owner`. Some may have no served records.
-
-    For a name with an ALIAS, yield the ALIAS instead of the addresses or the placeholder that it maintains.
-    """
-    by_owner = {alias.owner: alias for alias in aliases if only_owner in (None, alias.owner)}
-    nodes: Iterable[tuple[bytes, Node]] = (
-        zone.walk_annotated() if only_owner is None else [(only_owner, zone.annotated_node(only_owner))]
-    )
-    for owner, node in nodes:
-        if owner in by_owner:
-            node = without_derived_records(node)
-            node = {rrtype: rrset for rrtype, rrset in node.items() if rrtype != ALIAS | ANNOTATION}
-        yield from record_sets(owner, node)
-    for alias in by_owner.values():
-        yield alias_view(zone, alias)
-
-
-def alias_view(zone: LmdbZone, alias: Alias) -> RecordSetView:
-    """Return an ALIAS with its annotation."""
-    node = {**zone.annotated_node(alias.owner), ALIAS: RRset(alias.ttl, (alias.record.rdata,))}
-    return annotated_view(alias.owner, node, ALIAS)

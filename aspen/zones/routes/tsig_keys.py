@@ -27,7 +27,7 @@ from aspen.limits import TSIG_SECRET_MIN_BYTES
 from aspen.operations import zones
 from aspen.state.ports import Consistency, Proposer, propose_setting
 from aspen.state.settings import SettingDelete, SettingPut
-from aspen.zones.edit.views import require_key_unused
+from aspen.zones.variants.views import require_key_unused
 
 
 class TsigKeyInput(msgspec.Struct, forbid_unknown_fields=True):

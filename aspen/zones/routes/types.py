@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
 from typing import Annotated, Any, Literal
 
 import msgspec
@@ -10,22 +9,19 @@ import msgspec
 from aspen.base.aliases import DEPRECATED, accept_old_fields, fill_old_fields
 from aspen.dns.answer.zone_check import ZoneFinding
 from aspen.dns.dnssec.rollover import PolicyChange
-from aspen.dns.text.presentation import format_rdata, type_name
 from aspen.dns.text.reverse import address_of
-from aspen.dns.wire.name import name_to_text
-from aspen.dns.wire.rrset import RRset
 from aspen.dns.zones.acl import AclWarning
-from aspen.dns.zones.annotation import ANNOTATION, Comment, annotated_type, read_annotation, record_id
+from aspen.dns.zones.annotation import Comment
 from aspen.dns.zones.import_checks import ImportRemark
 from aspen.dns.zones.record_input import RecordChange, apex_from_text, zone_name_from_text
 from aspen.dns.zones.variant_name import ZoneName
-from aspen.dns.zones.variants import RRsetState
-from aspen.dns.zones.zone import Node, ZoneSettings
+from aspen.dns.zones.zone import ZoneSettings
 from aspen.http.server.request import unquote
+from aspen.zones.aliases.reader import AliasLookup
+from aspen.zones.bulk.ptr import PtrOffer
 from aspen.zones.dnssec.admin import KeyView
-from aspen.zones.edit.aliases import AliasLookup
-from aspen.zones.edit.ptr import PtrOffer
 from aspen.zones.secondary.catalog_state import ConsumerStatus
+from aspen.zones.user_zone import RecordSetView
 
 
 class SecondaryStatusView(msgspec.Struct, frozen=True):
@@ -91,33 +87,6 @@ class ZoneList(msgspec.Struct, frozen=True):
     zones: tuple[ZoneView, ...]
     more: bool
     """True if there are more zones. To get them, pass the last name as `after`."""
-
-
-class RecordSetView(msgspec.Struct, frozen=True, omit_defaults=True):
-    """All records of one name and type."""
-
-    name: str
-    """The absolute name."""
-    type: str
-    ttl: int
-    data: tuple[str, ...]
-    """The data of each served record, in zone file format."""
-    comments: tuple[Comment, ...] = ()
-    disabled: tuple[str, ...] = ()
-    """The data of the records that are stored but not served."""
-    as_sent: dict[str, str] = {}
-    """Maps an item of `data` or `disabled` to the client's own text, if it was written with `verbatim`."""
-    address: str = ""
-    """The IP address that a reverse name stands for. Only a list of records has this field."""
-    state: RRsetState | None = None
-    """In a variant, how the RRset relates to the zone. A hidden RRset has no `data`."""
-    zone_data: tuple[str, ...] = ()
-    """The data of the zone's RRset that a variant overrides or hides."""
-    zone_ttl: int | None = None
-    zone_comments: tuple[Comment, ...] = ()
-    """In a list of differences, the comments on the zone's RRset."""
-    zone_disabled: tuple[str, ...] = ()
-    """In a list of differences, the data of the zone's disabled records."""
 
 
 class RecordList(msgspec.Struct, frozen=True):
@@ -290,50 +259,10 @@ class SettingsChange(msgspec.Struct, frozen=True):
     settings: dict[str, Any]
 
 
-def record_sets(owner: bytes, node: Node, rrtype: int | None = None) -> Iterable[RecordSetView]:
-    """Yield the RRsets of one name in their API form, optionally only the one of type `rrtype`.
-
-    If the node includes annotations, this also yields the RRsets that have only comments or disabled records.
-    """
-    for stored_type in sorted(set(map(annotated_type, node))):
-        if rrtype not in (None, stored_type):
-            continue
-        if stored_type | ANNOTATION in node:
-            view = annotated_view(owner, node, stored_type)
-            if view.data or view.comments or view.disabled:
-                yield view
-        else:
-            rrset = node[stored_type]
-            data = tuple(format_rdata(stored_type, rdata) for rdata in rrset.rdatas)
-            yield RecordSetView(name_to_text(owner), type_name(stored_type), rrset.ttl, data)
-
-
 def with_address(rrset: RecordSetView) -> RecordSetView:
     """Add the address to an RRset at a reverse name."""
     address = address_of(rrset.name) if rrset.name.endswith(".arpa.") else None
     return rrset if address is None else msgspec.structs.replace(rrset, address=address)
-
-
-def annotated_view(owner: bytes, node: Node, rrtype: int) -> RecordSetView:
-    """Return one RRset of a node with its annotation."""
-    annotation = read_annotation(node, rrtype)
-    served = node[rrtype].rdatas if rrtype in node else ()
-    formatted = {rdata: format_rdata(rrtype, rdata) for rdata in (*served, *annotation.disabled)}
-    texts = ((data, annotation.texts.get(record_id(rdata))) for rdata, data in formatted.items())
-    return RecordSetView(
-        name_to_text(owner),
-        type_name(rrtype),
-        annotation.ttl,
-        data=tuple(formatted[rdata] for rdata in served),
-        comments=tuple(stored.comment for stored in annotation.comments),
-        disabled=tuple(formatted[rdata] for rdata in annotation.disabled),
-        as_sent={data: text for data, text in texts if text is not None},
-    )
-
-
-def annotation_view(owner: bytes, annotation_type: int, annotation: RRset) -> RecordSetView:
-    """Return an annotation on its own, as an RRset without served records. Diffs list it in this form."""
-    return annotated_view(owner, {annotation_type: annotation}, annotated_type(annotation_type))
 
 
 def apex_from_path(raw_untrusted: str) -> bytes:

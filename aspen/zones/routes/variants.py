@@ -37,8 +37,9 @@ from aspen.state.settings import LmdbSettings
 from aspen.state.zones.aliases import Alias
 from aspen.state.zones.reader import LmdbZone
 from aspen.state.zones.variant_reader import VariantZone
-from aspen.zones.edit.aliases import TYPE as ALIAS_TYPE
-from aspen.zones.routes.types import Change, RecordSetView, annotated_view
+from aspen.zones.aliases.reader import TYPE as ALIAS_TYPE
+from aspen.zones.routes.types import Change
+from aspen.zones.user_zone import RecordSetView, annotated_view
 
 
 def hidden_view(owner: bytes, rrtype: int) -> RecordSetView:

@@ -25,8 +25,8 @@ from aspen.http.server.request import Query, bad_query
 from aspen.http.server.routing import Call, Router
 from aspen.operations import views
 from aspen.state.ports import Proposer
-from aspen.zones.edit.views import ViewAdmin
 from aspen.zones.primary.handler import PrimaryHandler
+from aspen.zones.variants.views import ViewAdmin
 
 
 class ViewInput(msgspec.Struct, forbid_unknown_fields=True):

@@ -19,6 +19,7 @@ from aspen.dns.zones.zone import ZoneSettings
 from aspen.errors import LevelTooLow, ZoneError
 from aspen.limits import ZONE_FIRST_TRANSFER_RETRY_S
 from aspen.state.ports import Consistency, Proposer
+from aspen.state.zones.change import ZoneChange
 from aspen.state.zones.commands import (
     Author,
     StagedZone,
@@ -30,13 +31,14 @@ from aspen.state.zones.commands import (
     ZoneStatus,
 )
 from aspen.state.zones.reader import LmdbZones, SecondaryZone
-from aspen.zones.edit.alias_edit import AliasEdit
-from aspen.zones.edit.attributes import ZoneAttributes
+from aspen.zones.aliases.stage import alias_deletions
 from aspen.zones.edit.importing import ZoneImport
-from aspen.zones.edit.proposing import AUTOMATIC, ChangeMetadata, UnsignedChanges, check_result, propose_zone
 from aspen.zones.secondary.catalog_state import active_membership
 from aspen.zones.secondary.sharing import check_free_space
 from aspen.zones.secondary.transfer_client import IncomingTransfer, TransferClient, parse_primary
+from aspen.zones.transaction.attributes import ZoneAttributes
+from aspen.zones.transaction.downgrade import propose_change
+from aspen.zones.transaction.proposing import check_result, propose_zone
 
 _PLACEHOLDER_NAME: Final = "invalid."
 
@@ -69,7 +71,7 @@ class SecondaryZoneAdmin:
 
         async def commit(content: StagedZone) -> ZoneResult:
             command = ZoneSetPrimaries(apex, tuple(primaries), content, replace)
-            return await self._propose(command, self._without_aliases(apex, ChangeMetadata(author)))
+            return await self._propose(self._without_aliases(command, author))
 
         return await self.transfer_in_full(apex, primaries, commit)
 
@@ -85,13 +87,11 @@ class SecondaryZoneAdmin:
             read_record("@", NS, settings.default_ttl_s, _PLACEHOLDER_NAME, apex),
         )
         command = ZoneAddSecondary(apex, tuple(primaries), settings, records)
-        return await self._propose(command, ChangeMetadata(author))
+        return await self._propose(ZoneChange(command, author))
 
-    def _without_aliases(self, apex: bytes, metadata: ChangeMetadata) -> ChangeMetadata:
+    def _without_aliases(self, command: ZoneSetPrimaries, author: Author | None = None) -> ZoneChange:
         """Add the deletion of the zone's ALIAS records, which would overwrite the primary's addresses."""
-        aliases = AliasEdit(self._zones, apex)
-        aliases.after.clear()
-        return aliases.attach_to(metadata)
+        return ZoneChange(command, author, aliases=alias_deletions(self._zones, command.apex))
 
     async def retransfer(self, apex: bytes, author: Author) -> ZoneResult:
         """Replace a secondary zone's records with those of the first primary that responds.
@@ -108,7 +108,7 @@ class SecondaryZoneAdmin:
             with self._zones.existing(apex) as current:
                 serial = current.serial
             command = ZoneRefresh(apex, zone.zone_id, serial, zone.state.handled_notify_count, content)
-            result = await propose_zone(self._proposer, command, ChangeMetadata(author))
+            result = await propose_change(self._proposer, ZoneChange(command, author))
             if result.status is ZoneStatus.CONFLICT:
                 raise ZoneError.ImportLost("the zone changed while the transfer was being stored: try again")
             return check_result(result)
@@ -167,15 +167,12 @@ class SecondaryZoneAdmin:
 
     async def _set_primaries(self, apex: bytes, primaries: Sequence[str]) -> ZoneResult:
         # A zone that an older version has made a secondary zone may still have ALIAS records.
-        metadata = self._without_aliases(apex, AUTOMATIC)
-        result = await self._propose(ZoneSetPrimaries(apex, tuple(primaries)), metadata)
-        await ZoneAttributes(UnsignedChanges(self._proposer, self._zones), apex).mark_reconfigured()
+        result = await self._propose(self._without_aliases(ZoneSetPrimaries(apex, tuple(primaries))))
+        await ZoneAttributes(self._proposer, self._zones, apex).mark_reconfigured()
         return result
 
-    async def _propose(
-        self, command: ZoneSetPrimaries | ZoneAddSecondary, metadata: ChangeMetadata
-    ) -> ZoneResult:
-        return check_result(await propose_zone(self._proposer, command, metadata))
+    async def _propose(self, change: ZoneChange) -> ZoneResult:
+        return check_result(await propose_change(self._proposer, change))
 
 
 def check_primaries(primaries: Sequence[str]) -> None:

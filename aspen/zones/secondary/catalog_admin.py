@@ -16,9 +16,9 @@ from aspen.dns.wire.name import name_to_text
 from aspen.errors import ZoneError
 from aspen.state.level import LEVELS
 from aspen.state.ports import Consistency, Proposer
+from aspen.state.zones.change import ZoneChange
 from aspen.state.zones.commands import Author, ZoneCatalogMember, ZoneConfigure, ZoneDelete
 from aspen.state.zones.reader import LmdbZones
-from aspen.zones.edit.proposing import ChangeMetadata, check_result, propose_zone
 from aspen.zones.secondary.admin import SecondaryZoneAdmin, check_primaries, require_secondary
 from aspen.zones.secondary.catalog_state import (
     ConsumedCatalogs,
@@ -27,6 +27,8 @@ from aspen.zones.secondary.catalog_state import (
     active_membership,
     read_catalog,
 )
+from aspen.zones.transaction.downgrade import propose_change
+from aspen.zones.transaction.proposing import check_result, propose_zone
 
 _LOOPBACK: Final = ("127.0.0.0/8", "::1/128")
 
@@ -84,7 +86,7 @@ class CatalogAdmin:
         try:
             await self._check_catalog(apex)
         except ZoneError.RuleBroken:
-            await propose_zone(self._proposer, ZoneDelete(apex), ChangeMetadata(author))
+            await propose_change(self._proposer, ZoneChange(ZoneDelete(apex), author))
             raise
         # A catalog reveals which zones a server has, and isn't meant to be queried (RFC 9432 §7).
         with self._zones.existing(apex) as zone:

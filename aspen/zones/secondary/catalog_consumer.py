@@ -39,7 +39,6 @@ from aspen.state.zones.commands import (
     ZoneSetPrimaries,
 )
 from aspen.state.zones.reader import LmdbZones
-from aspen.zones.edit.proposing import check_result, propose_zone
 from aspen.zones.secondary.admin import SecondaryZoneAdmin
 from aspen.zones.secondary.catalog_plan import CatalogPlan, CatalogPlanner, MemberChange
 from aspen.zones.secondary.catalog_state import (
@@ -51,6 +50,7 @@ from aspen.zones.secondary.catalog_state import (
 )
 from aspen.zones.secondary.sharing import FairSlots, check_free_space
 from aspen.zones.secondary.transfer_client import TransferClient
+from aspen.zones.transaction.proposing import check_result, propose_zone
 
 log = structlog.get_logger("aspen.dns.catalog")
 

@@ -52,6 +52,7 @@ from aspen.dns.zones.rules import ZoneRecord
 from aspen.dns.zones.zone import soa_serial, soa_timers
 from aspen.errors import CommandTooLarge, LevelTooLow, Overloaded, ProposalError, ZoneError, ZoneRuleError
 from aspen.state.ports import Proposer
+from aspen.state.zones.change import ZoneChange
 from aspen.state.zones.commands import (
     Author,
     ChangeChannel,
@@ -61,11 +62,12 @@ from aspen.state.zones.commands import (
     ZoneStatus,
 )
 from aspen.state.zones.reader import LmdbZones, SecondaryZone
-from aspen.zones.edit.proposing import AUTOMATIC, ChangeMetadata, propose_zone
 from aspen.zones.secondary.admin import require_secondary, stage_transfer
 from aspen.zones.secondary.catalog_state import active_membership
 from aspen.zones.secondary.sharing import FairSlots, check_free_space
 from aspen.zones.secondary.transfer_client import Difference, IncomingTransfer, TransferClient, parse_primary
+from aspen.zones.transaction.downgrade import propose_change
+from aspen.zones.transaction.proposing import propose_zone
 
 log = structlog.get_logger("aspen.dns.secondary")
 
@@ -417,11 +419,11 @@ class ZoneRefresher:
         assert form is not None
         await transfer.finish()
         new_serial: int | None
-        metadata = ChangeMetadata(Author(str(primary), ChangeChannel.TRANSFER))
+        author = Author(str(primary), ChangeChannel.TRANSFER)
         is_member = active_membership(self._zones, zone) is not None
         if form is TransferKind.IXFR:
             check_free_space(self._zones.store, is_member=is_member)
-            new_serial = await self._apply_diffs(zone, serial, transfer.reader.differences, metadata)
+            new_serial = await self._apply_diffs(zone, serial, transfer.reader.differences, author)
         else:
             is_large = transfer.reader.records > limits.ZONE_DIFFERENCE_RECORDS
             async with (
@@ -431,7 +433,7 @@ class ZoneRefresher:
                 command = ZoneRefresh(
                     zone.apex, zone.zone_id, serial, zone.state.handled_notify_count, content
                 )
-                new_serial = await self._propose(command, metadata)
+                new_serial = await self._propose(command, author)
         if new_serial is not None:
             self.results[form.name.lower()] += 1
             name = name_to_text(zone.apex)
@@ -439,7 +441,7 @@ class ZoneRefresher:
         return new_serial
 
     async def _apply_diffs(
-        self, zone: SecondaryZone, serial: int, differences: Sequence[Difference], metadata: ChangeMetadata
+        self, zone: SecondaryZone, serial: int, differences: Sequence[Difference], author: Author
     ) -> int | None:
         """Apply IXFR diffs in order. Return the new serial, or None if a diff can't be applied."""
         handled_notifies = zone.state.handled_notify_count
@@ -454,16 +456,16 @@ class ZoneRefresher:
                         check_rdata(record.rrtype, record.rdata)
                         if record.rrtype not in DNSSEC_TYPES:
                             check_placement(record, zone.apex)
-                serial = await self._propose(command, metadata)
+                serial = await self._propose(command, author)
             except (CommandTooLarge, ZoneRuleError, ZoneError.RuleBroken) as error:
                 # A full transfer will show whether the diff or the zone itself is invalid.
                 log.info("difference_refused", zone=name_to_text(zone.apex), serial=serial, reason=str(error))
                 return None
         return serial
 
-    async def _propose(self, command: ZoneRefresh | ZoneConfirm, metadata: ChangeMetadata = AUTOMATIC) -> int:
+    async def _propose(self, command: ZoneRefresh | ZoneConfirm, author: Author | None = None) -> int:
         """Propose a refresh and return the zone's resulting serial."""
-        result = await propose_zone(self._proposer, command, metadata)
+        result = await propose_change(self._proposer, ZoneChange(command, author))
         if result.status is ZoneStatus.DONE:
             return result.serial
         if result.status is ZoneStatus.REFUSED:

@@ -36,6 +36,7 @@ from aspen.dns.zones.record_input import (
     new_zone_records,
 )
 from aspen.dns.zones.rules import ZoneRecord
+from aspen.dns.zones.variant_name import ZoneName
 from aspen.dns.zones.zone import ZoneSettings, make_rrset
 from aspen.errors import ProposalError, ZoneError
 from aspen.identity import ClusterSecrets
@@ -49,10 +50,10 @@ from aspen.state.store.environment import Store
 from aspen.state.zones.commands import ChangeKind, RecordUpdate, ZoneConfigure, ZoneCreate
 from aspen.zones.dnssec.admin import DnssecAdmin
 from aspen.zones.dnssec.parent_checks import ServerAnswer, ServerChecker
-from aspen.zones.edit.author import ZoneAuthor
-from aspen.zones.edit.changes import ZoneChanges
-from aspen.zones.edit.signed_changes import ChangeSigner, new_keys
+from aspen.zones.edit.commit import ZoneChanges
+from aspen.zones.edit.editor import ZoneEditor
 from aspen.zones.primary.handler import PrimaryHandler
+from aspen.zones.signing.incremental import ChangeSigner, new_keys
 from tests.support.dns.answerer import Answerer
 from tests.support.programs import found, program
 from tests.support.state.one_member import OneMember
@@ -121,8 +122,9 @@ class SignedWorld(OneMember):
         self._made = {name: each.zone for name, each in compiled.items()}
         self._security = self._node()
         self._nodes = [self._security.changes, self._node().changes]
-        self._keys = self._nodes[0].keys
-        self._author = ZoneAuthor(self._nodes[0])
+        self._keys = self._nodes[0].signing.keys
+        self._editor = ZoneEditor(self._nodes[0])
+        self._view = ""
         self._lead(self._security)
         self._online = Answerer(0).view.online
         self._origin_keys = OriginKeys(self._online, self._settings, self._made, self._security.keys_of)
@@ -172,7 +174,7 @@ class SignedWorld(OneMember):
     async def create(self, *records: str, zone=ZONE, servers=("ns1",), ns1="192.0.2.53") -> None:
         fields = [_RECORD.findall(line)[0] for line in (f"ns1 A {ns1}", *records)]
         sets = tuple(RecordSet(name, rrtype, int(ttl or 300), (data,)) for name, ttl, rrtype, data in fields)
-        await self._author.create(NewZone(zone, servers, records=sets))
+        await self._editor.create(NewZone(zone, servers, records=sets))
 
     def create_unchecked(self, zone: NewZone, *more: ZoneRecord) -> None:
         """Create a zone without validation, as an older node or one with a lagging replica might."""
@@ -183,7 +185,7 @@ class SignedWorld(OneMember):
         self.apply(ZoneConfigure(name_from_text(zone), ZoneSettings(**settings)))
 
     async def delete(self, zone: str = ZONE) -> None:
-        await self._author.delete(name_from_text(zone))
+        await self._editor.delete(ZoneName(name_from_text(zone), self._view))
 
     async def signed(self, *records: str, zone: str = ZONE) -> Any:
         await self.create(*records, zone=zone)
@@ -198,13 +200,15 @@ class SignedWorld(OneMember):
             name, ttl, rrtype, data = _RECORD.findall(record)[0]
             given = rrtype, data and tuple(data.split(" | ")), ttl and int(ttl)
             changes.append(RecordChange(op, name, *filter(None, given)))
-        return await self._author.change(name_from_text(zone), changes)
+        return await self._editor.change(ZoneName(name_from_text(zone), self._view), changes)
 
     async def bring_in(self, file: str, zone: str = ZONE, *, presigned: bool = False) -> Any:
-        return await self._author.import_zone(name_from_text(zone), _once(file.encode()), presigned=presigned)
+        return await self._editor.import_zone(
+            ZoneName(name_from_text(zone), self._view), _once(file.encode()), presigned=presigned
+        )
 
     async def transfer_in(self, records: list[ZoneRecord]) -> Any:
-        return await self._author.transfer(APEX, _once(records), presigned=True)
+        return await self._editor.transfer(ZoneName(APEX), _once(records), presigned=True)
 
     async def secure(self, policy: PolicyChange = UNCHANGED, zone: str = ZONE) -> Any:
         return await self._security.secure(name_from_text(zone), policy)

@@ -11,6 +11,7 @@ from aspen.dns.dnssec.signer import ZoneSigner, sign_zone
 from aspen.dns.wire.message import CNAME, DNAME, NS, SOA, A
 from aspen.dns.wire.name import name_from_text
 from aspen.dns.zones.rules import ZoneRecord
+from aspen.dns.zones.variant_name import ZoneName
 from aspen.dns.zones.variants import ABSENT, skip_below_dnames
 from aspen.dns.zones.zone import NO_DATA, NO_NAME, Node, canonical_order
 from aspen.dns.zones.zone_file import write_zone_file
@@ -19,7 +20,7 @@ from aspen.state.settings import SettingPut
 from aspen.state.zones.commands import Author, ChangeChannel
 from aspen.state.zones.history import ZoneHistory
 from aspen.state.zones.variant_reader import VariantZone
-from aspen.zones.edit.variant_undo import undo_in_variant
+from aspen.zones.history.undo import undo
 from tests.support.dns.signed_world import APEX, ZONE, SignedWorld, master_file, run
 
 VIEWS = ("red", "blue")
@@ -43,12 +44,14 @@ class VariantWorld(SignedWorld):
     @contextmanager
     def in_view(self, view: str) -> Iterator[None]:
         """Make `change`, `bring_in` and `delete` apply to a variant, and give them a history."""
-        author = self._author
-        self._author = author.on_behalf_of(Author("a test", ChangeChannel.PYTHON)).in_view(view)
+        editor = self._editor
+        self._editor = editor.on_behalf_of(Author("a test", ChangeChannel.PYTHON))
+        self._view = view
         try:
             yield
         finally:
-            self._author = author
+            self._editor = editor
+            self._view = ""
 
     def variant(self, view: str) -> VariantZone:
         return VariantZone(self._zone(), view)
@@ -85,7 +88,7 @@ class VariantWorld(SignedWorld):
         with ZoneHistory(self.store, APEX, view) as history:
             entry = next(history.entries())
         with self.in_view(view):
-            await undo_in_variant(self._author, APEX, entry, since=False)
+            await undo(self._editor, ZoneName(APEX, view), entry, since=False)
 
     async def try_change(self, view: str, line: str) -> bool:
         """Make a change, and return False if it breaks a rule."""

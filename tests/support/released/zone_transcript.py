@@ -11,6 +11,7 @@ import gc
 import json
 import os
 import random
+import re
 import sys
 import time
 from pathlib import Path
@@ -86,6 +87,7 @@ async def send(session: aiohttp.ClientSession, request: Request) -> None:
     if response.status >= 400:  # The wording of an error may change. The PowerDNS API has nothing else.
         error = {} if path.startswith("/api") else json.loads(text)
         text = str([error.get(field) for field in ("error", "rule", "record")])
+    text = re.sub(r'[^"]*needs feature level[^"]*', "level_too_low", text)
     print("response", response.status, repr(text))
 
 

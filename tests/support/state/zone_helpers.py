@@ -11,18 +11,21 @@ import dns.message
 import dns.tsig
 
 from aspen.base.tasks import Pace
+from aspen.dns.zones.record_input import zone_name_from_text
 from aspen.node import Node
 from aspen.node.zones import alias_resolver
 from aspen.state.level import CLUSTER_SETTING, MEMBER_SETTING
 from aspen.state.settings import LmdbSettings, SettingPut
 from aspen.state.zones.commands import Author, ChangeChannel
 from aspen.state.zones.history import ZoneHistory
-from aspen.zones.edit.alias_updater import AliasUpdater
-from aspen.zones.edit.aliases import Aliases
-from aspen.zones.edit.author import ZoneAuthor
-from aspen.zones.edit.history_expiry import HistoryExpiry
+from aspen.zones.aliases.reader import Aliases
+from aspen.zones.aliases.updater import AliasUpdater
+from aspen.zones.edit.editor import ZoneEditor
+from aspen.zones.edit.record_changes import add_changes
+from aspen.zones.history.expiry import HistoryExpiry
 from aspen.zones.primary.catalog import CatalogTask
 from aspen.zones.routes.conflicts import check_expected
+from aspen.zones.transaction.draft import ZoneDraft
 from tests.support.http.http_fakes import Answer
 from tests.support.node_handle import NodeHandle
 
@@ -41,7 +44,7 @@ class AliasTasks:
         """The term that the tasks see. Raising it imitates an election."""
         resolver = alias_resolver(node.config.dns_server)
         aliases = Aliases(LmdbSettings(node.consensus.store), node.proposer, lambda: node.dns.view, resolver)
-        self.updater = AliasUpdater(aliases, ZoneAuthor(node.zone_changes), lambda: self.term)
+        self.updater = AliasUpdater(aliases, node.zone_changes.commit, lambda: self.term)
 
 
 def alias_tasks(handle: NodeHandle) -> AliasTasks:
@@ -51,8 +54,19 @@ def alias_tasks(handle: NodeHandle) -> AliasTasks:
     return handle.alias_tasks
 
 
-def zone_author(handle: NodeHandle) -> ZoneAuthor:
-    return ZoneAuthor(handle.node.zone_changes, Author("a test", ChangeChannel.PYTHON))
+def zone_editor(handle: NodeHandle) -> ZoneEditor:
+    return ZoneEditor(handle.node.zone_changes, Author("a test", ChangeChannel.PYTHON))
+
+
+async def commit_changes(handle: NodeHandle, changes: Any, **draft_fields: Any) -> Any:
+    """Change example.com with a draft that has further fields, such as a `serial`."""
+
+    async def build(draft: ZoneDraft) -> None:
+        for name, value in draft_fields.items():
+            setattr(draft, name, value)
+        await add_changes(draft, changes)
+
+    return await zone_editor(handle).commit(zone_name_from_text("example.com"), build)
 
 
 async def lower_level(handle: NodeHandle, level: int) -> None:
@@ -186,4 +200,4 @@ def break_exports(monkeypatch: Any) -> None:
         yield from ["x 300 IN A 192.0.2.1\n"] * 1_000
         raise RuntimeError("the disk is gone")
 
-    monkeypatch.setattr("aspen.zones.routes.routes.write_zone_file", breaks)
+    monkeypatch.setattr("aspen.zones.user_zone.write_zone_file", breaks)

@@ -1,0 +1,111 @@
+"""Computes how an edit of a zone affects its ALIAS records.
+
+ALIAS records are stored as cluster settings, separately from the zone's other records. `AliasEdit` reads
+them from the local replica, applies the edit in memory, and returns the setting changes that must be
+committed together with it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+
+from aspen import limits
+from aspen.dns.wire.message import AAAA, CNAME, A
+from aspen.dns.wire.name import name_to_text
+from aspen.dns.zones.rules import ZoneRecord
+from aspen.errors import InputError
+from aspen.state.settings import LmdbSettings, SettingDelete, SettingPut
+from aspen.state.zones.aliases import PREFIX, Alias, alias_setting, read_aliases
+from aspen.state.zones.change import AliasChanges
+from aspen.state.zones.commands import UNSPECIFIED_TTL, ChangeKind, RecordUpdate
+from aspen.state.zones.reader import LmdbZone, LmdbZones
+from aspen.zones.transaction.draft import DraftEntry, RecordEntry
+
+
+def deletes_alias(update: RecordUpdate) -> bool:
+    """Return True if the update implicitly removes an ALIAS: it deletes the name or adds a CNAME."""
+    return update.kind is ChangeKind.DELETE_NAME or (update.kind is ChangeKind.ADD and update.rrtype == CNAME)
+
+
+def current_aliases(zones: LmdbZones, apex: bytes) -> dict[bytes, Alias]:
+    """Return the ALIAS records of a zone by owner name. In a view, they include the inherited ones."""
+    if not zones.view:
+        stored = read_aliases(LmdbSettings(zones.store).under(alias_setting(apex)).items())
+        return {alias.owner: alias for alias in stored}
+    with zones.reading(apex) as zone:
+        return {} if zone is None else zone.aliases()
+
+
+class AliasEdit:
+    """The ALIAS records of one zone, keyed by owner name, before and after an edit."""
+
+    def __init__(self, zones: LmdbZones, apex: bytes) -> None:
+        self._apex = apex
+        self._view = zones.view
+        self._settings = LmdbSettings(zones.store)
+        self.before = current_aliases(zones, apex)
+        self.after = dict(self.before)
+        self._other_aliases: list[Alias] | None = None
+        """The aliases of all other zones and variants, loaded on first use."""
+
+    def set(self, owner: bytes, target: bytes, ttl: int) -> None:
+        """Add or replace an ALIAS. Raises `InputError` if it would form a loop or exceed a limit."""
+        if self._other_aliases is None:
+            all_aliases = read_aliases(self._settings.under(PREFIX).items())
+            own = (self._apex, self._view)
+            self._other_aliases = [alias for alias in all_aliases if (alias.apex, alias.view) != own]
+        in_same_view = (alias for alias in self._other_aliases if alias.view in ("", self._view))
+        aliases = (*(alias for alias in in_same_view if alias.apex != self._apex), *self.after.values())
+        targets = {name_to_text(alias.owner): alias.target for alias in aliases}
+        name = name_to_text(owner)
+        # Follow the chain of aliases from the target. Each link is removed once used, so this terminates.
+        next_name = name_to_text(target.lower())
+        while next_name != name and next_name in targets:
+            next_name = targets.pop(next_name).lower()
+        if next_name == name:
+            raise InputError("an ALIAS can't point to itself, directly or through other ALIAS records")
+        if len(alias_setting(self._apex, owner, self._view).encode()) > limits.SETTING_NAME_BYTES:
+            raise InputError("the name is too long for an ALIAS")
+        if owner not in self.after and len(self._other_aliases) + len(self.after) >= limits.ALIASES:
+            raise InputError(f"the cluster has reached the limit of {limits.ALIASES} ALIAS records")
+        if ttl == UNSPECIFIED_TTL:
+            ttl = limits.ALIAS_TTL_S
+        self.after[owner] = Alias(self._apex, owner, name_to_text(target), ttl, self._view)
+
+    def inherit_unchanged(self) -> None:
+        """Let a variant go on inheriting the aliases that were set again with the same target and TTL."""
+        for owner, alias in self.before.items():
+            if owner in self.after and self.after[owner].record == alias.record:
+                self.after[owner] = alias
+
+    def apply(self, entries: Iterable[DraftEntry]) -> None:
+        """Apply the effect that entries have on the aliases. Raises `InputError`."""
+        for entry in entries:
+            if isinstance(entry, RecordEntry):
+                if deletes_alias(entry.update):
+                    self.after.pop(entry.update.owner, None)
+            elif entry.target is None:
+                self.after.pop(entry.owner, None)
+            else:
+                self.set(entry.owner, entry.target, entry.ttl)
+
+    def displaced(self, zone: LmdbZone, updates: Sequence[RecordUpdate]) -> tuple[ZoneRecord, ...]:
+        """Return the address records that new aliases will overwrite, for `ZoneChange.displaced`.
+
+        RRsets that the updates change explicitly are omitted.
+        """
+        touched = {(update.owner, update.rrtype) for update in updates}  # `DELETE_NAME` has type 0.
+        records: list[ZoneRecord] = []
+        for owner in sorted(self.after.keys() - self.before.keys()):
+            for rrtype, rrset in (zone.node(owner) or {}).items():
+                if rrtype in (A, AAAA) and touched.isdisjoint({(owner, rrtype), (owner, 0)}):
+                    records += [ZoneRecord(owner, rrtype, rrset.ttl, rdata) for rdata in rrset.rdatas]
+        return tuple(records)
+
+    def changes(self) -> AliasChanges:
+        """Return the changes to the settings that store the aliases."""
+        deleted = [owner for owner in self.before if owner not in self.after]
+        changed = [alias for owner, alias in self.after.items() if alias != self.before.get(owner)]
+        deletes = [SettingDelete(alias_setting(self._apex, owner, self._view)) for owner in deleted]
+        puts = [SettingPut(alias.setting, alias.value) for alias in changed]
+        return (*deletes, *puts)

@@ -1,0 +1,83 @@
+"""What happens to ALIAS records when the whole content of a zone is replaced."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from aspen.dns.wire.message import CNAME
+from aspen.dns.wire.name import name_from_text, name_to_text
+from aspen.dns.zones.import_checks import ImportRemark
+from aspen.dns.zones.placeholder import is_placeholder
+from aspen.dns.zones.record_input import RecordChange, read_alias
+from aspen.dns.zones.rules import ZoneRecord
+from aspen.dns.zones.zone_file import ZoneFileRecord
+from aspen.errors import InputError, ZoneError
+from aspen.state.zones.commands import UNSPECIFIED_TTL
+from aspen.state.zones.reader import LmdbZones
+from aspen.zones.aliases.edit import AliasEdit
+from aspen.zones.aliases.placeholders import records_to_stage
+from aspen.zones.transaction.draft import ZoneDraft
+from aspen.zones.transaction.staging import Stage
+
+
+def imported_aliases(
+    zones: LmdbZones, apex: bytes, stage_id: bytes, aliases: Sequence[RecordChange], exact: bool
+) -> tuple[AliasEdit, list[ImportRemark]]:
+    """Return the effect of an imported file on the zone's aliases, and any warnings.
+
+    The file's aliases replace the zone's. If the file has none and `exact` is False, the zone keeps its
+    aliases, except at names where the file has a CNAME. A view inherits only those that the file has.
+    """
+    edit = AliasEdit(zones, apex)
+    warnings: list[ImportRemark] = []
+    for owner, existing in edit.before.items():
+        is_inherited = existing.view != zones.view
+        if aliases or exact or is_inherited or CNAME in (zones.staged(stage_id, owner) or ()):
+            del edit.after[owner]
+    if edit.after:
+        names = ", ".join(map(name_to_text, sorted(edit.after)))
+        warnings.append(
+            ImportRemark(0, f"the zone keeps its ALIAS at {names}, which the import doesn't mention")
+        )
+    first_targets: dict[bytes, str] = {}
+    for alias in aliases:
+        owner = name_from_text(alias.name).lower()
+        if CNAME in (zones.staged(stage_id, owner) or ()):
+            raise ZoneError.RuleBroken(
+                "the name has both an ALIAS and a CNAME: remove one of them",
+                rule="cname-alone",
+                record=f"{alias.name} ALIAS {alias.data[0]}",
+            )
+        try:
+            (target,) = alias.data
+            if first_targets.setdefault(owner, target).lower() != target.lower():
+                raise InputError(f"the name already has an ALIAS, so it can't follow {target} too")
+            (record,) = read_alias(alias, apex).records
+            edit.set(record.owner, record.rdata, UNSPECIFIED_TTL if alias.ttl is None else alias.ttl)
+        except InputError as error:
+            if exact:
+                raise
+            warnings.append(ImportRemark(0, f"the ALIAS at {alias.name} was skipped: {error}"))
+    edit.inherit_unchanged()
+    return edit, warnings
+
+
+async def stage_alias_records(
+    zones: LmdbZones, apex: bytes, stage: Stage, aliases: AliasEdit, *, keeps_addresses: bool
+) -> list[ZoneRecord]:
+    """Stage and return the records that keep names with an ALIAS in the zone (see `records_to_stage`)."""
+    stage_id = stage.staged.stage_id
+    records = records_to_stage(zones, apex, stage_id, aliases.after, keeps_addresses=keeps_addresses)
+    for record in records:
+        await stage.add(ZoneFileRecord(line=0, record=record))
+    await stage.flush()
+    return records
+
+
+def add_imported_aliases(draft: ZoneDraft, aliases: AliasEdit, staged: Sequence[ZoneRecord]) -> None:
+    """`staged` is the result of `stage_alias_records`."""
+    draft.aliases = aliases.changes()
+    draft.derived_count = len(staged)
+    draft.displaced = tuple(
+        record for record in staged if record.owner not in aliases.before and not is_placeholder(record)
+    )

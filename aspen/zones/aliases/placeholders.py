@@ -1,0 +1,138 @@
+"""Adds and removes the placeholders of ALIAS records in the same command as the change that requires it.
+
+The leader would repair a name within a second, but a resolver could cache the NXDOMAIN of that second for
+much longer. `aspen.dns.zones.placeholder` describes the record itself.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable
+from typing import Final, NamedTuple
+
+from aspen.dns.wire.message import CNAME
+from aspen.dns.wire.rrset import RRset
+from aspen.dns.zones.placeholder import (
+    ADDRESS_TYPES,
+    HINFO,
+    PLACEHOLDER,
+    has_addresses,
+    has_placeholder,
+    needs_placeholder,
+    placeholder_record,
+)
+from aspen.dns.zones.rules import ZoneRecord
+from aspen.dns.zones.zone import Node
+from aspen.state.level import ALIAS_PLACEHOLDER_LEVEL, cluster_level
+from aspen.state.settings import LmdbSettings
+from aspen.state.zones.aliases import alias_setting
+from aspen.state.zones.commands import ChangeKind, RecordUpdate
+from aspen.state.zones.reader import LmdbZones
+from aspen.zones.aliases.edit import current_aliases
+from aspen.zones.transaction.draft import AliasEntry, ZoneDraft
+
+_RELEVANT_TYPES: Final = (*ADDRESS_TYPES, HINFO, CNAME)
+
+
+class PlaceholderUpdates(NamedTuple):
+    """The updates that surround an edit. Removing a placeholder and adding it again changes nothing."""
+
+    removals: list[RecordUpdate]
+    """These go before the edit, because a placeholder would be in the way of a CNAME."""
+    additions: list[RecordUpdate]
+    """These go after the edit, which may delete the whole name."""
+
+    @property
+    def changed_count(self) -> int:
+        """The number of names that gain or lose a placeholder."""
+        return len({update.owner for update in self.additions} ^ {update.owner for update in self.removals})
+
+
+def may_write_placeholders(settings: LmdbSettings) -> bool:
+    return cluster_level(settings) >= ALIAS_PLACEHOLDER_LEVEL
+
+
+def add_placeholder(owner: bytes) -> RecordUpdate:
+    return RecordUpdate(ChangeKind.ADD, *placeholder_record(owner))
+
+
+def remove_placeholder(owner: bytes) -> RecordUpdate:
+    return RecordUpdate(ChangeKind.DELETE_RECORD, owner, HINFO, rdata=PLACEHOLDER)
+
+
+def placeholder_updates(
+    draft: ZoneDraft, aliased_after: Collection[bytes] | None = None
+) -> PlaceholderUpdates:
+    """Return the updates that keep a zone's placeholders correct during an edit.
+
+    If the edit adds or deletes ALIAS records, `aliased_after` must list the names that have one afterwards.
+    """
+    zones = draft.zones
+    apex = draft.apex
+    found = PlaceholderUpdates(removals=[], additions=[])
+    settings = LmdbSettings(zones.store)
+    stored_aliases: Collection[str] = settings.under(alias_setting(apex))
+    if zones.view:
+        stored_aliases = {alias_setting(apex, owner) for owner in current_aliases(zones, apex)}
+    if not (stored_aliases or aliased_after):
+        return found
+    by_owner: dict[bytes, list[RecordUpdate]] = {}
+    for entry in draft.entries:
+        if isinstance(entry, AliasEntry):
+            by_owner.setdefault(entry.owner, [])
+        elif entry.update.kind is ChangeKind.DELETE_NAME or entry.update.rrtype in _RELEVANT_TYPES:
+            by_owner.setdefault(entry.update.owner, []).append(entry.update)
+    may_add = may_write_placeholders(settings)
+    with zones.reading(apex) as zone:
+        if zone is None:
+            return found
+        for owner, own_updates in by_owner.items():
+            had_alias = alias_setting(apex, owner) in stored_aliases
+            has_alias = had_alias if aliased_after is None else owner in aliased_after
+            if not (had_alias or has_alias):
+                continue
+            node = zone.node(owner) or {}
+            if has_placeholder(node):
+                found.removals.append(remove_placeholder(owner))
+            if has_alias and may_add and needs_placeholder(apex, owner, _apply(node, own_updates)):
+                found.additions.append(add_placeholder(owner))
+    return found
+
+
+def _apply(node: Node, updates: Iterable[RecordUpdate]) -> Node:
+    """Return the records that a name has after some updates, disregarding TTLs and the rules of zones."""
+    rdatas = {rrtype: set(rrset.rdatas) for rrtype, rrset in node.items()}
+    for update in updates:
+        if update.kind is ChangeKind.DELETE_NAME:
+            rdatas.clear()
+        elif update.kind is ChangeKind.DELETE_RRSET:
+            rdatas.pop(update.rrtype, None)
+        elif update.kind is ChangeKind.DELETE_RECORD:
+            rdatas.get(update.rrtype, set()).discard(update.rdata)
+        else:
+            rdatas.setdefault(update.rrtype, set()).add(update.rdata)
+    return {rrtype: RRset(0, tuple(remaining)) for rrtype, remaining in rdatas.items() if remaining}
+
+
+def records_to_stage(
+    zones: LmdbZones, apex: bytes, stage_id: bytes, aliased: Iterable[bytes], *, keeps_addresses: bool
+) -> list[ZoneRecord]:
+    """Return the records that an import must add at the names with an ALIAS that it has no addresses for.
+
+    With `keeps_addresses`, such a name keeps the addresses that it has now. Otherwise, or if it has none, it
+    gets a placeholder.
+    """
+    records: list[ZoneRecord] = []
+    may_add = may_write_placeholders(LmdbSettings(zones.store))
+    for owner in aliased:
+        staged = zones.staged(stage_id, owner) or {}
+        if has_addresses(staged) or CNAME in staged:
+            continue
+        with zones.reading(apex) as zone:
+            current = (zone.node(owner) or {}) if zone is not None and keeps_addresses else {}
+        if has_addresses(current):
+            for rrtype in ADDRESS_TYPES:
+                ttl, rdatas = current.get(rrtype, RRset(0, ()))
+                records += [ZoneRecord(owner, rrtype, ttl, rdata) for rdata in rdatas]
+        elif may_add and needs_placeholder(apex, owner, staged) and not has_placeholder(staged):
+            records.append(placeholder_record(owner))
+    return records

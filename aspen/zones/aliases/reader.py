@@ -1,0 +1,279 @@
+"""ALIAS records, which give a name the addresses of another name. Unlike a CNAME, they work at the apex.
+
+Each alias is stored as a cluster setting, separately from the zone's records. The leader copies the A and
+AAAA records of the target into the zone (`updater`). From there they are signed, transferred and served
+like any other records.
+
+A target is *local* if the cluster has its addresses, and *external* if only a resolver can tell them
+(`targets`). This module reads the aliases, and reports on their targets.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Collection, Iterable, Iterator
+from contextlib import suppress
+from datetime import UTC, datetime
+from ipaddress import ip_address
+from typing import Final
+
+import msgspec
+
+from aspen import limits
+from aspen.base.files import DECODE_ERRORS
+from aspen.base.tasks import Pace
+from aspen.dns.answer.lookup import Resolution, Upstream, Verdict, View, resolve, search
+from aspen.dns.answer.zone_check import ZoneFinding
+from aspen.dns.client import DnsClient
+from aspen.dns.server.dht_fallback import UnknownKey
+from aspen.dns.wire.message import AAAA, A
+from aspen.dns.wire.name import name_to_text, relative_to
+from aspen.dns.wire.networks import UNKNOWN_ADDRESS
+from aspen.dns.zones.variant_name import ZoneName
+from aspen.dns.zones.zone import ZoneReader
+from aspen.state.ports import Proposer, propose_setting
+from aspen.state.settings import LmdbSettings, SettingDelete, SettingPut
+from aspen.state.zones.aliases import PREFIX, Alias, alias_setting, read_aliases
+from aspen.state.zones.reader import LmdbZone, LmdbZones
+from aspen.state.zones.variant_reader import ZonesInView, read_in_view
+from aspen.zones.aliases.targets import Lookup, look_up
+
+TYPE: Final = "ALIAS"
+ENABLE_HINT: Final = "to follow external names, set dns_server.alias_outside on every node"
+LOOP: Final = "it leads back to the ALIAS"
+_FAILURES_SETTING: Final = "alias-failures"
+
+
+class AliasFailure(msgspec.Struct, frozen=True):
+    """An alias whose addresses the leader can't update."""
+
+    name: str
+    target: str
+    since_s: int
+    """The Unix time of the first of the consecutive failures."""
+    reason: str
+    view: str = ""
+    """The view of the variant that has the alias, or empty if the zone itself has it."""
+
+    def describe(self) -> str:
+        since = datetime.fromtimestamp(self.since_s, UTC)
+        return f"can't follow {self.target} since {since:%Y-%m-%d %H:%M} UTC ({self.reason})"
+
+
+class AliasFailures(msgspec.Struct, frozen=True):
+    """The leader's report on failing aliases. It is replicated, so that every node can show it."""
+
+    persistent_count: int = 0
+    """The number of aliases that have been failing for at least `ALIAS_FAILING_MS`."""
+    oldest: tuple[AliasFailure, ...] = ()
+    """The aliases that have been failing for the longest time, oldest first."""
+
+
+class AliasLookup(msgspec.Struct, frozen=True):
+    """The result of looking up the external target of an ALIAS."""
+
+    name: str
+    """The name that has the ALIAS."""
+    target: str
+    addresses: tuple[str, ...]
+    interval_s: int
+    """About how often the leader repeats the lookup. It follows the TTL in the resolver's answer."""
+    error: str
+    """Why the lookup failed for at least one address family, or empty if it succeeded."""
+
+
+def resolve_locally(view: View, name: bytes, rrtype: int) -> Resolution:
+    """Resolve a name until it leaves the cluster (`upstream_name`). Raises `UnknownKey`."""
+    return resolve(view, name, rrtype, UNKNOWN_ADDRESS, upstream=Upstream.STOP)
+
+
+def seen_in(data: View, view_name: str) -> View:
+    """Return the data that the DNS server answers from, with the zones of a view if one is named."""
+    if view_name and isinstance(data.zones, LmdbZones):
+        return data._replace(zones=ZonesInView(data.zones, view_name))
+    return data
+
+
+class Aliases:
+    """Access to the ALIAS records of all zones."""
+
+    def __init__(
+        self,
+        settings: LmdbSettings,
+        proposer: Proposer,
+        served: Callable[[], View | None],
+        resolver: DnsClient | None = None,
+    ) -> None:
+        """`served` returns the data that the DNS server answers from, or None if it isn't available.
+
+        Without a `resolver`, external targets aren't followed.
+        """
+        self.settings = settings
+        self._proposer = proposer
+        self.served = served
+        self.resolver = resolver
+        self._lookup_slots = asyncio.Semaphore(limits.ALIAS_LOOKUPS)
+
+    def _served_in(self, view_name: str) -> View | None:
+        data = self.served()
+        return None if data is None else seen_in(data, view_name)
+
+    def all(self) -> Iterator[Alias]:
+        return self._with_prefix(PREFIX)
+
+    def exist(self) -> bool:
+        return self.settings.any_under(PREFIX)
+
+    def in_zone(self, name: ZoneName) -> list[Alias]:
+        """Return the aliases of a zone or variant, sorted by name."""
+        if not name.view:
+            return list(self._with_prefix(alias_setting(name.apex)))
+        zone = read_in_view(self.settings.store, *name)
+        aliases = () if zone is None else zone.aliases().values()
+        return sorted(aliases, key=lambda alias: name_to_text(alias.owner))
+
+    def has(self, alias: Alias) -> bool:
+        """Return True if the alias still exists unchanged."""
+        return alias in self._with_prefix(alias.setting)
+
+    def _with_prefix(self, prefix: str) -> Iterator[Alias]:
+        return read_aliases(self.settings.under(prefix).items())
+
+    async def delete(self, alias: Alias) -> None:
+        await propose_setting(self._proposer, SettingDelete(alias.setting))
+
+    # --- the leader's failures ----------------------------------------------------------------
+
+    def failures(self) -> AliasFailures:
+        stored = self.settings.get(_FAILURES_SETTING)
+        if stored is not None:
+            with suppress(*DECODE_ERRORS):  # A newer version may use a different format.
+                return msgspec.json.decode(stored, type=AliasFailures)
+        return AliasFailures()
+
+    async def report_failures(self, failures: AliasFailures) -> None:
+        await propose_setting(self._proposer, SettingPut(_FAILURES_SETTING, msgspec.json.encode(failures)))
+
+    # --- external targets ---------------------------------------------------------------------
+
+    def external_name(self, name: ZoneName, target: bytes) -> bytes:
+        """Return the name that a resolver must be asked for, or nothing if the lower-cased target is local.
+
+        It differs from the target if local CNAME records lead to it. A node without DNS can't tell, and
+        treats all targets as local.
+        """
+        apex = name.apex
+        view = self._served_in(name.view)
+        if view is None:
+            return b""
+        if relative_to(target, apex) is not None and view.zones.get(apex) is None:
+            return b""  # The zone is disabled, or is about to be created.
+        try:
+            return resolve_locally(view, target, A).upstream_name
+        except UnknownKey:
+            return b""
+
+    async def _external_names(self, name: ZoneName, owners: Collection[bytes] | None) -> dict[Alias, bytes]:
+        selected = (alias for alias in self.in_zone(name) if owners is None or alias.owner in owners)
+        names: dict[Alias, bytes] = {}
+        async for batch in Pace().batches(selected, limits.ZONE_CHECK_NAMES):
+            names |= {alias: self.external_name(name, alias.canonical_target) for alias in batch}
+        return names
+
+    async def _look_up_all(self, resolver: DnsClient, names: Iterable[bytes]) -> dict[bytes, Lookup]:
+        """Look up names for a waiting client. Those that take too long are reported as failures."""
+        timed_out = Lookup({}, f"no answer within {limits.ALIAS_PROBE_MS / 1_000:g} s")
+        results = dict.fromkeys(names, timed_out)
+        remaining = iter(tuple(results))
+
+        async def work() -> None:
+            for name in remaining:
+                async with self._lookup_slots:
+                    results[name] = await look_up(resolver, name)
+
+        with suppress(TimeoutError):
+            async with asyncio.timeout(limits.ALIAS_PROBE_MS / 1_000):
+                await asyncio.gather(*(work() for _ in range(min(len(results), limits.ALIAS_LOOKUPS))))
+        return results
+
+    async def _probe(self, external_names: dict[Alias, bytes]) -> dict[Alias, AliasLookup]:
+        if self.resolver is None:
+            return {}
+        lookups = await self._look_up_all(self.resolver, filter(None, external_names.values()))
+        return {alias: _describe(alias, lookups[name]) for alias, name in external_names.items() if name}
+
+    async def probe(self, name: ZoneName, owners: Collection[bytes]) -> tuple[AliasLookup, ...]:
+        """Look up the external targets of the aliases at these names now, if this node follows them."""
+        lookups = await self._probe(await self._external_names(name, owners))
+        return tuple(lookups.values())
+
+    def _lacks_addresses(self, zone: LmdbZone, target: bytes) -> bool:
+        """Return True if a target in one of the cluster's zones has no addresses.
+
+        In a dry run, `zone` has changes that the DNS server doesn't know.
+        """
+        view = self._served_in(zone.view)
+        served = None if view is None else view.zones.find(target)
+        if view is None or served is None:
+            return False
+        if served.apex == zone.apex and _leads_to_addresses(zone, target):
+            return False
+        if served.apex == zone.apex and _leads_to_addresses(served, target):
+            return True
+        try:  # The name may also be synthesized, as those of services are.
+            answers = [resolve_locally(view, target, rrtype).answer for rrtype in (A, AAAA)]
+        except UnknownKey:
+            return False
+        return not any(answers)
+
+    async def findings(self, zone: LmdbZone, owners: Collection[bytes] | None) -> list[ZoneFinding]:
+        """Return the lint warnings about a zone's aliases, or about those at `owners` (see `check_zone`)."""
+        zone_name = ZoneName(zone.apex, zone.view)
+        external_names = await self._external_names(zone_name, owners)
+        # The leader may not have copied the addresses to a new ALIAS yet.
+        alias_owners = {alias.owner for alias in self.in_zone(zone_name)}
+        lookups = await self._probe(external_names)
+        failures = {(each.name, each.view, each.target): each for each in self.failures().oldest}
+        findings = []
+        async for [(alias, external_name)] in Pace().batches(external_names.items(), 1):
+            name = name_to_text(alias.owner)
+            failure = failures.get((name, alias.view, alias.target))
+            lookup = lookups.get(alias)
+            if failure is not None:
+                rule = "alias-failing"
+                reason = f"the leader {failure.describe()}; the name keeps its last addresses"
+            elif not external_name:
+                target = alias.canonical_target
+                if target in alias_owners or not self._lacks_addresses(zone, target):
+                    continue
+                rule = "no-address"
+                reason = f"{alias.target} has no addresses"
+            elif lookup is None:
+                rule = "no-address"
+                reason = f"the cluster doesn't serve the name {name_to_text(external_name)}, so the ALIAS "
+                reason += f"gets no addresses: {ENABLE_HINT}"
+            elif lookup.error:
+                rule = "alias-failing"
+                reason = f"{alias.target} can't be looked up ({lookup.error}); "
+                reason += "the name keeps its last addresses"
+            elif not lookup.addresses:
+                rule = "no-address"
+                reason = f"{alias.target} has no addresses"
+            else:
+                continue
+            findings.append(ZoneFinding("warning", name, TYPE, rule, reason))
+        return findings
+
+
+def _leads_to_addresses(zone: ZoneReader, name: bytes) -> bool:
+    """Return True if a name has addresses in a zone, or if the zone refers to another name or server."""
+    verdicts = {search(zone, name, rrtype).verdict for rrtype in (A, AAAA)}
+    return bool(verdicts - {Verdict.NXDOMAIN, Verdict.NODATA})
+
+
+def _describe(alias: Alias, lookup: Lookup) -> AliasLookup:
+    if alias.owner in lookup.chain:
+        lookup = lookup._replace(addresses={}, error=LOOP)
+    addresses = tuple(str(ip_address(rdata)) for rdatas in lookup.addresses.values() for rdata in rdatas)
+    interval_s = max(lookup.interval_ms, limits.ALIAS_LOOKUP_MIN_MS) // 1_000
+    return AliasLookup(name_to_text(alias.owner), alias.target, addresses, interval_s, lookup.error)

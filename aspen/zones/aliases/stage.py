@@ -1,0 +1,103 @@
+"""The ALIAS stage of a transaction.
+
+It turns a draft's ALIAS entries into changes of settings, and adds the record updates that follow from them:
+a deleted ALIAS takes its addresses with it, and an ALIAS without addresses gets a placeholder.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+from aspen.dns.wire.message import CNAME
+from aspen.dns.zones.placeholder import ADDRESS_TYPES
+from aspen.errors import ZoneError
+from aspen.state.settings import LmdbSettings, SettingDelete, SettingPut
+from aspen.state.zones.aliases import variant_aliases_prefix
+from aspen.state.zones.change import AliasChanges
+from aspen.state.zones.commands import ChangeKind, RecordUpdate, ZoneDelete
+from aspen.state.zones.history import Entry
+from aspen.state.zones.reader import LmdbZone, LmdbZones
+from aspen.zones.aliases.edit import AliasEdit, current_aliases, deletes_alias
+from aspen.zones.aliases.placeholders import placeholder_updates
+from aspen.zones.transaction.downgrade import require_atomic_changes
+from aspen.zones.transaction.draft import AliasEntry, DraftEntry, RecordEntry, ZoneDraft
+from aspen.zones.transaction.proposing import check_editable
+
+
+async def derive_alias_changes(draft: ZoneDraft) -> None:
+    """Raises `ZoneError`, `ProposalError`, or `InputError` for an invalid ALIAS."""
+    if isinstance(draft.command, ZoneDelete) and not draft.name.view:
+        _delete_all(draft)
+    if not draft.entries:
+        return
+    cleanup: list[RecordUpdate] = []
+    # A dynamic update never changes an ALIAS. If it adds a CNAME, the leader deletes the ALIAS afterwards.
+    if draft.is_edit and any(map(_affects_alias, draft.entries)):
+        aliases = await _edit_aliases(draft)
+        deleted = sorted(aliases.before.keys() - aliases.after.keys())
+        if draft.check_permissions is not None:  # Adding a CNAME deletes an ALIAS implicitly.
+            draft.check_permissions(draft.apex, ((owner, "ALIAS") for owner in deleted), draft.name.view)
+        for owner in deleted:
+            cleanup += [RecordUpdate(ChangeKind.DELETE_RRSET, owner, rrtype) for rrtype in ADDRESS_TYPES]
+        placeholders = placeholder_updates(draft, aliases.after)
+    else:
+        placeholders = placeholder_updates(draft)
+        if placeholders.additions:
+            # A stale replica may still have a deleted ALIAS, whose placeholder would never be removed.
+            await draft.catch_up()
+            placeholders = placeholder_updates(draft)
+    draft.entries[:0] = map(RecordEntry, (*placeholders.removals, *cleanup))
+    draft.add_updates(placeholders.additions)
+    draft.derived_count += placeholders.changed_count
+
+
+def _affects_alias(entry: DraftEntry) -> bool:
+    return isinstance(entry, AliasEntry) or deletes_alias(entry.update)
+
+
+async def _edit_aliases(draft: ZoneDraft) -> AliasEdit:
+    await draft.catch_up()
+    aliases = AliasEdit(draft.zones, draft.apex)
+    updates = draft.to_edit().changes
+    alias_entries = [entry for entry in draft.entries if isinstance(entry, AliasEntry)]
+    with draft.read() as zone:
+        check_editable(zone)
+        aliases.apply(draft.entries)
+        _check_cnames(zone, updates, {entry.owner for entry in alias_entries if entry.target is not None})
+        draft.aliases = aliases.changes()
+        draft.displaced = aliases.displaced(zone, updates)
+    if alias_entries and len(draft.entries) > 1:
+        await require_atomic_changes(draft.proposer)
+    return aliases
+
+
+def _check_cnames(zone: LmdbZone, updates: Iterable[RecordUpdate], aliased: Iterable[bytes]) -> None:
+    # Maps each name whose CNAME is added or deleted to whether it has a CNAME after all updates.
+    has_cname = {
+        update.owner: update.kind is ChangeKind.ADD
+        for update in updates
+        if update.rrtype == CNAME or update.kind is ChangeKind.DELETE_NAME
+    }
+    for owner in aliased:
+        if has_cname.get(owner, CNAME in (zone.node(owner) or ())):
+            raise ZoneError.RuleBroken("there is a CNAME at this name: delete it first", rule="cname-alone")
+
+
+def alias_deletions(zones: LmdbZones, apex: bytes) -> AliasChanges:
+    """Return the changes that delete a zone's own ALIAS records."""
+    return tuple(SettingDelete(alias.setting) for alias in current_aliases(zones, apex).values())
+
+
+def _delete_all(draft: ZoneDraft) -> None:
+    in_variants = LmdbSettings(draft.zones.store).under(variant_aliases_prefix(draft.apex))
+    draft.aliases = (*alias_deletions(draft.zones, draft.apex), *map(SettingDelete, in_variants))
+
+
+def restore_aliases(draft: ZoneDraft, deletion: Entry) -> None:
+    """Add the ALIAS records that were deleted with a zone, including those of its variants."""
+    aliases = AliasEdit(draft.zones, draft.apex)
+    for record in deletion.removed:
+        aliases.set(record.owner, record.rdata, record.ttl)
+    prefix = variant_aliases_prefix(draft.apex)
+    in_variants = (SettingPut(name, value) for name, value, _ in deletion.aliases if name.startswith(prefix))
+    draft.aliases = (*aliases.changes(), *in_variants)

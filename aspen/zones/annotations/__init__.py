@@ -1,0 +1,1 @@
+"""Comments, disabled records and verbatim texts, in edits and imports."""

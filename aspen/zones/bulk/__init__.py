@@ -1,0 +1,1 @@
+"""Changes to many records or zones: pasting, copying, replacing an address, and reverse DNS."""

@@ -1,0 +1,319 @@
+"""Keeps PTR records in step with A and AAAA records, but only on request.
+
+A change of addresses results in one *offer* per address. The offer says which change to the PTR record would
+match, or why there can be none. A dry run reports the offers, and a change with `ptr` carries out those that
+are ready. An offer that is ready never removes the PTR record of another name.
+
+The PTR record of an address is wherever a resolver would find it, which may be behind a CNAME (RFC 2317).
+Zones change independently, so the PTR records follow in a separate change for each reverse zone.
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Awaitable, Callable, Collection, Iterable, Sequence
+from contextlib import suppress
+from ipaddress import ip_address, ip_network
+from typing import Literal, NamedTuple, TypeVar
+
+import msgspec
+
+from aspen import limits
+from aspen.base.tasks import Pace
+from aspen.dns.answer.lookup import Verdict, search
+from aspen.dns.text.reverse import (
+    Address,
+    enclosing_name,
+    is_classless,
+    name_in_zone,
+    network_of,
+    parse_address,
+    reverse_name,
+)
+from aspen.dns.wire.message import AAAA, A
+from aspen.dns.wire.name import name_from_text, name_to_text
+from aspen.dns.zones.entry_checks import PTR
+from aspen.dns.zones.record_input import RecordChange, owner_from_text
+from aspen.dns.zones.variant_name import ZoneName
+from aspen.dns.zones.zone import WILDCARD
+from aspen.errors import InputError, OutcomeUnknown, ProposalError, ZoneError
+from aspen.state.zones.reader import LmdbZones
+from aspen.zones.aliases.edit import AliasEdit
+from aspen.zones.edit.editor import ZoneEditor
+from aspen.zones.edit.record_changes import add_changes
+from aspen.zones.transaction.draft import ZoneDraft
+
+_T = TypeVar("_T")
+Status = Literal[
+    "ready", "taken", "no-zone", "delegated", "read-only", "forbidden", "wildcard", "done", "failed"
+]
+Addresses = set[tuple[bytes, Address]]
+"""A and AAAA records, as pairs of an owner name and an address."""
+
+
+class PtrOffer(msgspec.Struct, frozen=True):
+    """The change to the PTR record of one address that matches a change of A or AAAA records."""
+
+    address: str
+    host: str
+    """The name that gains the address or, if none does, the name that loses it."""
+    status: Status
+    """`ready` can be made, and is `done` or `failed` afterwards. `taken` would replace the PTR record of
+    another name, which `ptr` never does. With any other status, no change is possible."""
+    reason: str = ""
+    """Why the change isn't made, unless it is `ready` or `done`."""
+    zone: str = ""
+    """The zone that holds the PTR record. It and the remaining fields are empty if no change is possible."""
+    name: str = ""
+    ttl: int = 0
+    before: tuple[str, ...] = ()
+    """The hosts that the PTR records of the address point to."""
+    after: tuple[str, ...] = ()
+    """The hosts that they point to after the change."""
+
+
+class _Move(NamedTuple):
+    """The names that an address leaves and joins."""
+
+    address: Address
+    lost_by: list[bytes]
+    gained_by: list[bytes]
+
+
+class _NoPtrPossible(Exception):
+    def __init__(self, status: Status, reason: str) -> None:
+        self.status = status
+        self.reason = reason
+
+
+def served_addresses(zones: LmdbZones, apex: bytes, owners: Iterable[bytes]) -> Addresses:
+    """Return the addresses at some names of a zone, except those that an ALIAS has copied."""
+    aliased = AliasEdit(zones, apex).before
+    with zones.existing(apex) as zone:
+        nodes = ((owner, zone.node(owner) or {}) for owner in owners if owner not in aliased)
+        return {
+            (owner, ip_address(rdata))
+            for owner, node in nodes
+            for rrtype in node.keys() & {A, AAAA}
+            for rdata in node[rrtype].rdatas
+        }
+
+
+class PtrRecords:
+    """Offers and makes PTR changes within the permissions of one caller."""
+
+    def __init__(
+        self,
+        zones: LmdbZones,
+        may_read: Callable[[bytes], bool] = lambda _apex: True,
+        may_change: Callable[[bytes, bytes], bool] = lambda _apex, _owner: True,
+    ) -> None:
+        self._zones = zones
+        self._may_read = may_read
+        self._may_change = may_change
+
+    async def offers(self, removed: Addresses, added: Addresses) -> tuple[list[PtrOffer], bool]:
+        """Return the offers for a change of addresses, and whether there were too many to consider all.
+
+        An address whose PTR record is already right has no offer.
+        """
+        moves = _moves(removed, added)
+        return list((await self._plan(moves[: limits.PTR_OFFERS])).values()), len(moves) > limits.PTR_OFFERS
+
+    async def along_with(
+        self,
+        editor: ZoneEditor,
+        apex: bytes,
+        changes: Sequence[RecordChange],
+        change_records: Callable[[], Awaitable[_T]],
+    ) -> tuple[_T, list[PtrOffer]]:
+        """Call `change_records`, which makes `changes`, and then make the PTR changes that are ready.
+
+        Every address that the changes mention gets its PTR record, even if the name already had the address.
+        Repeating a request therefore completes it. The replica must be up to date.
+        """
+        owners, mentioned = _mentioned_addresses(apex, changes)
+        before = served_addresses(self._zones, apex, owners)
+        if len({address for _, address in before | mentioned}) > limits.PTR_OFFERS:
+            raise ZoneError.Limit(
+                f"a change with PTR records may involve {limits.PTR_OFFERS} addresses at most"
+            )
+        result = await change_records()
+        after = served_addresses(self._zones, apex, owners)
+        removed = (before | mentioned) - after
+        added = (after - before) | (after & mentioned)
+        return result, await self.make(editor, removed, added)
+
+    async def make(self, editor: ZoneEditor, removed: Addresses, added: Addresses) -> list[PtrOffer]:
+        """Make the PTR changes that are ready for a change of addresses, and return what became of each."""
+        moves = _moves(removed, added)
+        offers = await self._plan(moves)
+        moves_by_zone: dict[str, list[_Move]] = defaultdict(list)
+        for move in moves:
+            offer = offers.get(move.address)
+            if offer is not None and offer.status == "ready":
+                moves_by_zone[offer.zone].append(move)
+        for zone_name, zone_moves in moves_by_zone.items():
+            planned = {move.address: offers.pop(move.address) for move in zone_moves}
+            offers |= await self._change_zone(editor, zone_name, zone_moves, planned)
+        return [offers[move.address] for move in moves if move.address in offers]
+
+    async def _change_zone(
+        self, editor: ZoneEditor, zone_name: str, moves: list[_Move], offers: dict[Address, PtrOffer]
+    ) -> dict[Address, PtrOffer]:
+        """Make the PTR changes in one zone atomically, and return their outcome.
+
+        Each attempt renews the offers, so that it can't overwrite a PTR record that was added meanwhile.
+        """
+        apex = name_from_text(zone_name)
+
+        async def build(draft: ZoneDraft) -> None:
+            nonlocal offers
+            with draft.read() as zone:
+                draft.serial = zone.serial
+            offers = await self._plan(moves)
+            if any(offer.status == "ready" and offer.zone != zone_name for offer in offers.values()):
+                raise ZoneError.RuleBroken("the reverse zones have just been rearranged")
+            changes = [_record_change(offer) for offer in offers.values() if offer.status == "ready"]
+            if changes:
+                await add_changes(draft, changes)
+            else:
+                draft.is_cancelled = True
+
+        status: Status = "done"
+        reason = ""
+        try:
+            await editor.commit(ZoneName(apex), build)
+        except OutcomeUnknown as error:
+            status = "failed"
+            reason = f"the change may or may not have been applied: {error}"
+        except (ZoneError, ProposalError) as error:
+            status = "failed"
+            reason = str(error)
+        return {
+            address: msgspec.structs.replace(offer, status=status, reason=reason)
+            if offer.status == "ready"
+            else offer
+            for address, offer in offers.items()
+        }
+
+    async def _plan(self, moves: Iterable[_Move]) -> dict[Address, PtrOffer]:
+        offers: dict[Address, PtrOffer] = {}
+        async for batch in Pace().batches(moves, limits.ZONE_CHECK_NAMES):
+            offers |= {move.address: offer for move in batch if (offer := self._offer(move))}
+        return offers
+
+    def _offer(self, move: _Move) -> PtrOffer | None:
+        address = str(move.address)
+        hosts = [owner for owner in move.gained_by if not owner.startswith(WILDCARD)]
+        host = name_to_text([*hosts, *move.gained_by, *move.lost_by][0])
+        try:
+            apex, owner = self._locate(move.address)
+        except _NoPtrPossible as error:
+            # An address that is merely removed leaves nothing behind if the cluster has no zone for it.
+            return PtrOffer(address, host, error.status, error.reason) if move.gained_by else None
+        forbidden = PtrOffer(address, host, "forbidden", "you have no permission to change it")
+        if not self._may_read(apex):
+            return forbidden
+        with self._zones.existing(apex) as zone:
+            rrset = (zone.node(owner) or {}).get(PTR)
+            ttl = zone.settings.default_ttl_s if rrset is None else rrset.ttl
+            is_read_only = bool(zone.primaries or zone.presigned) or apex == self._zones.catalog()
+            kind = "a secondary zone" if zone.primaries else "read-only"
+        before = [] if rrset is None else list(rrset.rdatas)
+        kept = [target for target in before if target.lower() not in move.lost_by]
+        lacks_host = bool(hosts) and not any(target.lower() in hosts for target in kept)
+        if kept == before and not lacks_host:
+            is_wildcard_only = bool(move.gained_by) and not hosts
+            reason = "a PTR record can't point to a wildcard"
+            return PtrOffer(address, host, "wildcard", reason) if is_wildcard_only else None
+        if is_read_only:
+            return PtrOffer(address, host, "read-only", f"{name_to_text(apex)} is {kind}")
+        if not self._may_change(apex, owner):
+            return forbidden
+        is_taken = bool(before) and kept == before
+        after = [] if is_taken else kept
+        if lacks_host:
+            after = [*after, hosts[0]]
+        old_hosts = tuple(map(name_to_text, before))
+        return PtrOffer(
+            address,
+            host,
+            status="taken" if is_taken else "ready",
+            reason=f"it points to {', '.join(old_hosts)}" if is_taken else "",
+            zone=name_to_text(apex),
+            name=name_to_text(owner),
+            ttl=ttl,
+            before=old_hosts,
+            after=tuple(map(name_to_text, after)),
+        )
+
+    def _locate(self, address: Address) -> tuple[bytes, bytes]:
+        """Return the zone and the owner of the PTR record of an address. Raises `_NoPtrPossible`."""
+        try:
+            return self._follow(name_from_text(reverse_name(address)))
+        except _NoPtrPossible:
+            # Usually the provider hosts the CNAME records, and this cluster has only the classless zone.
+            name = self._classless_name(address)
+            if name is None:
+                raise
+            return self._follow(name)
+
+    def _follow(self, name: bytes) -> tuple[bytes, bytes]:
+        """Follow CNAME and DNAME records through the cluster's zones, as a resolver would."""
+        for redirects in range(limits.PTR_REDIRECTS + 1):
+            zone = self._zones.find(name)
+            if zone is None and not redirects:
+                raise _NoPtrPossible("no-zone", "this cluster has no reverse zone for the address")
+            if zone is None:
+                raise _NoPtrPossible("delegated", "a CNAME leads to another server's zone (RFC 2317)")
+            with zone:
+                found = search(zone, name, PTR)
+            if found.verdict is Verdict.REFERRAL:
+                raise _NoPtrPossible("delegated", "the reverse name is delegated to another server")
+            if found.verdict not in (Verdict.ALIAS, Verdict.REDIRECT):
+                return zone.apex, name
+            # A CNAME has the offset 0, so it replaces the whole name.
+            name = name[: found.owner_offset] + found.rrset.rdatas[0].lower()
+            if len(name) > limits.DNS_NAME_BYTES:
+                break
+        raise _NoPtrPossible("delegated", "the CNAME or DNAME records of the reverse name lead nowhere")
+
+    def _classless_name(self, address: Address) -> bytes | None:
+        if address.version != 4:
+            return None
+        parent = name_from_text(enclosing_name(ip_network(address).supernet(new_prefix=24)))
+        for zone_name in map(name_to_text, self._zones.below(parent)):
+            network = network_of(zone_name)
+            if network and is_classless(network) and (name := name_in_zone(address, zone_name)):
+                return name_from_text(name)
+        return None
+
+
+def _mentioned_addresses(apex: bytes, changes: Iterable[RecordChange]) -> tuple[Collection[bytes], Addresses]:
+    """Return the names whose addresses the changes may alter, and the addresses in their data."""
+    owners: set[bytes] = set()
+    addresses: Addresses = set()
+    for change in changes:
+        with suppress(InputError):  # The change itself reports an invalid name, with more context.
+            owner = owner_from_text(change.name, apex)
+            owners.add(owner)
+            if (change.type or "").upper() in ("A", "AAAA"):
+                parsed = (parse_address(data.strip()) for data in change.data)
+                addresses.update((owner, address) for address in parsed if address is not None)
+    return owners, addresses
+
+
+def _moves(removed: Addresses, added: Addresses) -> list[_Move]:
+    moves: dict[Address, _Move] = {}
+    for owner, address in sorted(removed | added, key=lambda pair: (pair[1].version, int(pair[1]), pair[0])):
+        move = moves.setdefault(address, _Move(address, [], []))
+        (move.gained_by if (owner, address) in added else move.lost_by).append(owner)
+    return list(moves.values())
+
+
+def _record_change(offer: PtrOffer) -> RecordChange:
+    if offer.after:
+        return RecordChange("set", offer.name, "PTR", offer.after, offer.ttl)
+    # Deleting by data keeps the comments and the disabled records.
+    return RecordChange("delete", offer.name, "PTR", offer.before)

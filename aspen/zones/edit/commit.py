@@ -1,0 +1,131 @@
+"""The transaction through which every change to a primary zone passes.
+
+A caller fills a `ZoneDraft`, and these stages follow:
+
+1. `aliases.stage` derives the changes to ALIAS records, their addresses and their placeholders.
+2. `variants.stage` reduces a change in a view to what the variant stores.
+3. `signing.stage` adds the DNSSEC records.
+4. `transaction.downgrade` encodes the change for the cluster's feature level, and proposes it.
+
+The second and third stage call the later ones themselves, because they hold the zone's lock until the change
+has been applied. A stage tries only once. After a conflict, the transaction starts again with a new draft.
+
+An unconditional edit of an unsigned zone depends on nothing that was read. It needs no read barrier, and
+never conflicts.
+"""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable
+
+import msgspec
+
+from aspen.dns.zones.variant_name import ZoneName
+from aspen.errors import CommandTooLarge, LevelTooLow, ZoneError
+from aspen.state.ports import Proposer
+from aspen.state.zones.apply import Refused
+from aspen.state.zones.commands import Author, ZoneEdit, ZoneResult, ZoneStatus, ZoneUpdate
+from aspen.state.zones.reader import LmdbZones
+from aspen.state.zones.variant_reader import zones_in_view
+from aspen.zones.aliases.stage import derive_alias_changes
+from aspen.zones.edit.rewrite import rewrite_zone
+from aspen.zones.signing.incremental import Encryptor, NoClusterSecret
+from aspen.zones.signing.stage import SigningStage
+from aspen.zones.transaction.conflicts import ZoneLocks, retry_conflicts
+from aspen.zones.transaction.downgrade import to_strict_update
+from aspen.zones.transaction.draft import Build, ZoneDraft
+from aspen.zones.transaction.proposing import check_result
+from aspen.zones.variants.stage import VariantStage
+
+
+class ZoneChanges:
+    """Commits zone changes. Each node has one instance."""
+
+    def __init__(
+        self,
+        proposer: Proposer,
+        zones: LmdbZones,
+        encryptor: Encryptor | None = None,
+        now_s: Callable[[], float] = time.time,
+    ) -> None:
+        """`encryptor` protects the private keys, and `now_s` returns Unix time."""
+        self.proposer = proposer
+        self.zones = zones
+        self.now_s = now_s
+        locks = ZoneLocks()
+        self.signing = SigningStage(proposer, zones, locks, encryptor or NoClusterSecret(), now_s)
+        self._variants = VariantStage(zones, locks, self.signing)
+
+    async def commit(self, name: ZoneName, build: Build, author: Author | None = None) -> ZoneResult:
+        """Apply a change atomically. Raises `ZoneError` if it is rejected, or `ProposalError`."""
+        try:
+            result, source = await self._run(name, build, author)
+        except CommandTooLarge as error:
+            raise ZoneError.Limit(str(error)) from None
+        return check_result(result, source)
+
+    async def try_commit(self, name: ZoneName, build: Build, author: Author | None = None) -> ZoneResult:
+        """Like `commit`, but return the result of a rejected command. May also raise `CommandTooLarge`."""
+        result, _ = await self._run(name, build, author)
+        return result
+
+    async def submit(self, edit: ZoneEdit | ZoneUpdate, view: str = "") -> ZoneResult:
+        """Like `try_commit`, for a finished edit of records that the cluster maintains itself."""
+
+        async def build(draft: ZoneDraft) -> None:
+            draft.command = edit
+
+        return await self.try_commit(ZoneName(edit.apex, view), build)
+
+    async def _run(self, name: ZoneName, build: Build, author: Author | None) -> tuple[ZoneResult, str]:
+        """Return the result, and the user's text of the record that was rejected, if any."""
+        source = ""
+
+        async def attempt() -> ZoneResult:
+            nonlocal source
+            draft = ZoneDraft(self.proposer, zones_in_view(self.zones, name.view), name, author)
+            try:
+                await build(draft)
+                result = await self._run_stages(draft)
+            except Refused as refused:
+                result = refused.result
+            except BaseException as error:
+                await draft.discard_uploads(error)
+                raise
+            if result.status is not ZoneStatus.DONE:
+                await draft.discard_uploads()
+                source = draft.source_at(result.at)
+            return result
+
+        result = await retry_conflicts(attempt)
+        return result, source
+
+    async def _run_stages(self, draft: ZoneDraft) -> ZoneResult:
+        if draft.is_cancelled:
+            with draft.read() as zone:
+                return ZoneResult(ZoneStatus.DONE, zone.serial)
+        await derive_alias_changes(draft)
+        # The state machine counts only records. To a user, an ALIAS and a comment are changes too.
+        annotations = () if draft.annotations is None else draft.annotations.records
+        other_count = len(draft.aliases) + len(annotations) if draft.is_edit else 0
+        result = await (self._variants.submit(draft) if draft.name.view else self._submit_to_zone(draft))
+        record_count = max(0, result.changed - draft.derived_count)
+        return msgspec.structs.replace(result, changed=record_count + other_count)
+
+    async def _submit_to_zone(self, draft: ZoneDraft) -> ZoneResult:
+        try:
+            return await self.signing.submit(draft.to_change(), draft.content)
+        except CommandTooLarge:
+            if not draft.may_rewrite:
+                raise
+            return await rewrite_zone(draft, self.signing)
+        except LevelTooLow:  # Some members may be too old to apply `ZoneEdit`.
+            with self.zones.reading(draft.apex) as zone:
+                update = (
+                    to_strict_update(draft.to_edit(), zone) if zone is not None and draft.is_edit else None
+                )
+            if update is None or draft.annotations is not None:
+                raise
+            draft.command = update
+            return await self.signing.submit(draft.to_change())

@@ -1,0 +1,238 @@
+"""The operations on zones that the HTTP API, the PowerDNS API and the Python API share."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterable, Callable, Sequence
+from functools import partial
+from typing import Any, Final
+
+import structlog
+
+from aspen.dns.text.lenient import is_network
+from aspen.dns.wire.message import NS
+from aspen.dns.wire.name import name_to_text
+from aspen.dns.zones.acl import stored_acl
+from aspen.dns.zones.import_checks import ImportValidator
+from aspen.dns.zones.record_input import (
+    NewZone,
+    RecordChange,
+    apex_from_text,
+    apply_setting_changes,
+    new_zone_records,
+    validate_zone_settings,
+)
+from aspen.dns.zones.rules import ZoneRecord
+from aspen.dns.zones.variant_name import ZoneName
+from aspen.dns.zones.zone import ZoneSettings
+from aspen.errors import ZoneError
+from aspen.state.level import settings_level
+from aspen.state.ports import Consistency
+from aspen.state.zones.commands import (
+    Author,
+    ChangeKind,
+    RecordUpdate,
+    ZoneCreate,
+    ZoneDelete,
+    ZoneEdit,
+    ZoneReconfigure,
+    ZoneRestore,
+    ZoneResult,
+)
+from aspen.state.zones.history import Entry, ZoneHistory
+from aspen.zones.aliases.stage import restore_aliases
+from aspen.zones.annotations.stage import annotate_new_zone
+from aspen.zones.edit.commit import ZoneChanges
+from aspen.zones.edit.importing import ImportResult, ZoneImport
+from aspen.zones.edit.record_changes import add_changes
+from aspen.zones.signing.delegation import local_parent
+from aspen.zones.transaction.attributes import ZoneAttributes
+from aspen.zones.transaction.draft import Build, ZoneDraft
+from aspen.zones.transaction.proposing import check_editable
+from aspen.zones.variants.importing import check_variant_import
+
+log = structlog.get_logger("aspen.dns.updates")
+
+_FIRST_SERIAL: Final = 1
+
+
+class ZoneEditor:
+    """Creates, edits, imports and deletes zones on behalf of one author.
+
+    Every method can raise `ZoneError` or `ProposalError`, and `InputError` for an invalid ALIAS. A method
+    that takes a `ZoneName` also works on a variant.
+    """
+
+    def __init__(self, changes: ZoneChanges, author: Author | None = None) -> None:
+        """`author` is recorded in the zone history. It is None for changes that the cluster makes itself."""
+        self._changes = changes
+        self._proposer = changes.proposer
+        self.zones = changes.zones
+        self._author = author
+
+    def on_behalf_of(self, author: Author) -> ZoneEditor:
+        return ZoneEditor(self._changes, author)
+
+    async def commit(self, name: ZoneName, build: Build) -> ZoneResult:
+        return await self._changes.commit(name, build, self._author)
+
+    async def change(self, name: ZoneName, changes: Sequence[RecordChange]) -> ZoneResult:
+        """Apply record changes atomically."""
+        return await self.commit(name, partial(add_changes, changes=changes))
+
+    async def create(self, new: NewZone) -> ZoneResult:
+        apex = apex_from_text(new.name)
+        records = tuple(new_zone_records(new, apex, _FIRST_SERIAL))
+        settings = validate_zone_settings(new.settings)
+
+        async def build(draft: ZoneDraft) -> None:
+            await annotate_new_zone(draft, new)
+            await self._require_settings(settings)
+            draft.command = ZoneCreate(apex, settings, records)
+
+        result = await self.commit(ZoneName(apex), build)
+        _warn_if_open(apex, settings)
+        if is_network(new.name.removesuffix(".")):
+            # It is a valid domain name, although the client has probably meant a reverse zone.
+            log.warning("zone_named_like_network", zone=new.name, advice="use POST /v1/reverse-zones")
+        return result
+
+    async def configure(self, apex: bytes, changes: dict[str, Any]) -> ZoneSettings:
+        return await self.reconfigure(apex, lambda settings: apply_setting_changes(settings, changes))
+
+    async def reconfigure(self, apex: bytes, change: Callable[[ZoneSettings], ZoneSettings]) -> ZoneSettings:
+        """Replace a zone's settings with the result of `change`, which is called again after a conflict."""
+
+        async def build(draft: ZoneDraft) -> None:
+            old = draft.read().settings
+            new = change(old)
+            await self._require_settings(new)
+            draft.command = ZoneReconfigure(apex, new, expected=old)
+
+        await self._proposer.barrier(Consistency.CONSISTENT)
+        before = self.zones.existing(apex).settings
+        await self.commit(ZoneName(apex), build)
+        settings = self.zones.existing(apex).settings
+        _warn_if_open(apex, settings)
+        if settings != before:
+            await ZoneAttributes(self._proposer, self.zones, apex).mark_reconfigured()
+        return settings
+
+    async def _require_settings(self, settings: ZoneSettings) -> None:
+        level, feature = settings_level(settings)
+        await self._proposer.require_level(level, f"supports {feature}")
+
+    async def delete(self, name: ZoneName, check: Callable[[ZoneDraft], None] | None = None) -> ZoneResult:
+        """Delete a zone with its variants, or one variant. `check` may refuse that, or add a precondition."""
+
+        async def build(draft: ZoneDraft) -> None:
+            draft.command = ZoneDelete(name.apex)
+            if check is not None:
+                check(draft)
+
+        await self._proposer.barrier(Consistency.CONSISTENT)
+        attributes = ZoneAttributes(self._proposer, self.zones, name.apex)
+        result = await self.commit(name, build)
+        if not name.view:
+            await attributes.delete()
+        return result
+
+    async def restore(self, apex: bytes, deletion: Entry) -> ZoneResult:
+        """Restore a deleted zone, and then its delegation in a signed parent zone."""
+
+        async def build(draft: ZoneDraft) -> None:
+            draft.command = ZoneRestore(apex, deletion.number)
+            restore_aliases(draft, deletion)
+
+        with ZoneHistory(self.zones.store, apex) as history:
+            retained = history.retained_copy(deletion)
+        result = await self.commit(ZoneName(apex), build)
+        edit = None if retained is None else self._delegation_edit(apex, retained.delegation)
+        if edit is not None:
+            await self._changes.submit(edit)
+        return result
+
+    def _delegation_edit(self, apex: bytes, records: Sequence[ZoneRecord]) -> ZoneEdit | None:
+        """Return the edit that puts the delegation back into a local parent zone, or None if unnecessary."""
+        parent = local_parent(self.zones, apex)
+        if not records or parent is None or NS in (parent.node(apex) or ()):
+            return None
+        return ZoneEdit(parent.apex, tuple(RecordUpdate(ChangeKind.ADD, *record) for record in records))
+
+    async def import_zone(
+        self,
+        name: ZoneName,
+        chunks: AsyncIterable[bytes],
+        *,
+        replace: bool = True,
+        drop_dnssec: bool = False,
+        presigned: bool = False,
+        settings: ZoneSettings | None = None,
+        check_aliases: Callable[[Sequence[RecordChange]], None] | None = None,
+        annotate: Sequence[RecordChange] | None = None,
+    ) -> ImportResult:
+        """Import a zone file that arrives in `chunks`, creating the zone or replacing its records.
+
+        With `presigned`, the signatures in the file are served too.
+
+        If `check_aliases` is given, it is called with the file's ALIAS records and may reject them. Passing
+        it also makes the import strict: it fails instead of skipping an alias, and the zone keeps none of its
+        existing aliases. A variant's import then also fails instead of skipping or correcting a record.
+
+        `annotate` provides comments, disabled records and verbatim texts for the records in the file. If it
+        is given, the zone keeps none of its existing disabled records.
+        """
+        exact = check_aliases is not None
+        validator = ImportValidator(
+            name.apex, drop_dnssec=drop_dnssec, presigned=presigned, exact=exact and bool(name.view)
+        )
+        async with await self._start_import(name, replace, validator, settings) as zone_import:
+            await zone_import.read(chunks)
+            if annotate is not None:
+                await asyncio.to_thread(zone_import.annotations.add_changes, annotate)
+            await self._proposer.barrier(Consistency.CONSISTENT)
+            if check_aliases is not None:
+                check_aliases(zone_import.aliases)
+            return await zone_import.activate(
+                self._changes, name, self._author, settings, replace=replace, exact_aliases=exact
+            )
+
+    async def transfer(
+        self,
+        name: ZoneName,
+        batches: AsyncIterable[Sequence[ZoneRecord]],
+        *,
+        replace: bool = True,
+        drop_dnssec: bool = False,
+        presigned: bool = False,
+    ) -> ImportResult:
+        """Import the records of a zone transfer. The options are the same as for a zone file."""
+        validator = ImportValidator(name.apex, drop_dnssec=drop_dnssec, presigned=presigned)
+        async with await self._start_import(name, replace, validator, settings=None) as zone_import:
+            await zone_import.receive(batches)
+            await self._proposer.barrier(Consistency.CONSISTENT)
+            return await zone_import.activate(
+                self._changes, name, self._author, settings=None, replace=replace
+            )
+
+    async def _start_import(
+        self, name: ZoneName, replace: bool, validator: ImportValidator, settings: ZoneSettings | None
+    ) -> ZoneImport:
+        await self._proposer.barrier(Consistency.CONSISTENT)
+        existing = self.zones.get(name.apex)
+        if name.view:
+            check_variant_import(
+                self.zones, name, has_keys_or_settings=validator.presigned or settings is not None
+            )
+            validator.is_variant = True
+        elif existing is not None:
+            if not replace:
+                raise ZoneError.Exists(f"there is a zone {name} already")
+            check_editable(existing)
+        settings = settings or (ZoneSettings() if existing is None else existing.settings)
+        return ZoneImport(self._proposer, name.apex, settings.default_ttl_s, validator)
+
+
+def _warn_if_open(apex: bytes, settings: ZoneSettings) -> None:
+    if stored_acl(settings.update_acl).is_open:
+        log.warning("zone_accepts_unsigned_updates", zone=name_to_text(apex))

@@ -1,0 +1,1 @@
+"""Undo, and the expiry of a zone's history."""

@@ -1,0 +1,69 @@
+"""Small facts that the cluster remembers about a zone in order to warn operators or stop a mistake.
+
+Attributes never affect DNS answers. They are stored in the cluster's settings, which members of every version
+replicate, and are written after the change that they describe. If that second write fails, the change still
+counts as successful, so readers must tolerate a missing attribute.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+import structlog
+
+from aspen.errors import ProposalError
+from aspen.state.ports import Proposer, propose_setting
+from aspen.state.settings import LmdbSettings, SettingDelete, SettingPut
+from aspen.state.zones.history import Entry, Kind, ZoneHistory
+from aspen.state.zones.reader import LmdbZones
+
+log = structlog.get_logger("aspen.dns.updates")
+
+_PREFIX: Final = "zone-attribute/{}/"
+"""The prefix of a zone's attributes, from its zone ID."""
+_RECONFIGURED_AFTER: Final = "reconfigured-after"
+"""The number of the history entry that created or restored the zone, if it was reconfigured afterwards."""
+
+
+class ZoneAttributes:
+    """The attributes of the zone that currently has this apex. If there is no such zone, there are none."""
+
+    def __init__(self, proposer: Proposer, zones: LmdbZones, apex: bytes) -> None:
+        self._proposer = proposer
+        self._store = zones.store
+        self._settings = LmdbSettings(self._store)
+        self._apex = apex
+        info = zones.info(apex)
+        self._prefix = None if info is None else _PREFIX.format(info.zone_id)
+
+    def get(self, name: str) -> bytes | None:
+        return None if self._prefix is None else self._settings.get(self._prefix + name)
+
+    async def put(self, name: str, value: bytes) -> None:
+        if self._prefix is not None and self.get(name) != value:
+            await self._propose(SettingPut(self._prefix + name, value))
+
+    async def delete(self, name: str = "") -> None:
+        """Delete one attribute, or by default all of them."""
+        if self._prefix is not None:
+            for setting in self._settings.under(self._prefix + name):
+                await self._propose(SettingDelete(setting))
+
+    async def mark_reconfigured(self) -> None:
+        """Note a change of settings or keys, which the history doesn't record.
+
+        It matters only while the latest entry is the zone's creation, because undoing that deletes the zone.
+        """
+        with ZoneHistory(self._store, self._apex) as history:
+            latest = next(history.entries(), None)
+        if latest is not None and latest.kind in (Kind.CREATED, Kind.RESTORED):
+            await self.put(_RECONFIGURED_AFTER, b"%d" % latest.number)
+
+    def was_reconfigured_after(self, creation: Entry) -> bool:
+        return self.get(_RECONFIGURED_AFTER) == b"%d" % creation.number
+
+    async def _propose(self, command: SettingPut | SettingDelete) -> None:
+        try:
+            await propose_setting(self._proposer, command)
+        except ProposalError as error:
+            log.warning("zone_attribute_not_stored", setting=command.name, reason=str(error))

@@ -1,0 +1,165 @@
+"""A zone as users see it, which every interface lists, searches and exports.
+
+It differs from the stored zone. There, an ALIAS is a cluster setting, its addresses and its placeholder are
+ordinary records, and comments and disabled records are kept under flagged type numbers.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+from itertools import chain
+
+import msgspec
+
+from aspen.dns.text.presentation import format_rdata, type_name
+from aspen.dns.wire.message import ALIAS
+from aspen.dns.wire.name import name_to_text
+from aspen.dns.wire.rrset import RRset
+from aspen.dns.zones.annotation import ANNOTATION, Comment, annotated_type, read_annotation, record_id
+from aspen.dns.zones.placeholder import without_derived_records, without_placeholder
+from aspen.dns.zones.record_input import read_type
+from aspen.dns.zones.variants import RRsetState, skip_below_dnames
+from aspen.dns.zones.zone import Node
+from aspen.dns.zones.zone_file import write_zone_file
+from aspen.state.zones.content import count_records
+from aspen.state.zones.reader import LmdbZone
+
+
+class RecordSetView(msgspec.Struct, frozen=True, omit_defaults=True):
+    """All records of one name and type."""
+
+    name: str
+    """The absolute name."""
+    type: str
+    ttl: int
+    data: tuple[str, ...]
+    """The data of each served record, in zone file format."""
+    comments: tuple[Comment, ...] = ()
+    disabled: tuple[str, ...] = ()
+    """The data of the records that are stored but not served."""
+    as_sent: dict[str, str] = {}
+    """Maps an item of `data` or `disabled` to the client's own text, if it was written with `verbatim`."""
+    address: str = ""
+    """The IP address that a reverse name stands for. Only a list of records has this field."""
+    state: RRsetState | None = None
+    """In a variant, how the RRset relates to the zone. A hidden RRset has no `data`."""
+    zone_data: tuple[str, ...] = ()
+    """The data of the zone's RRset that a variant overrides or hides."""
+    zone_ttl: int | None = None
+    zone_comments: tuple[Comment, ...] = ()
+    """In a list of differences, the comments on the zone's RRset."""
+    zone_disabled: tuple[str, ...] = ()
+    """In a list of differences, the data of the zone's disabled records."""
+
+
+class UserZone:
+    """Reads a zone or a view. It is valid for as long as `reader` is."""
+
+    def __init__(self, reader: LmdbZone, *, alias_addresses: bool = False) -> None:
+        """With `alias_addresses`, a name with an ALIAS also shows the addresses that it has at the moment."""
+        self.reader = reader
+        self.aliases = reader.aliases()
+        self._without_derived = without_placeholder if alias_addresses else without_derived_records
+
+    def shown(self, owner: bytes, stored: Node) -> Node:
+        """Return a name's stored records and annotations, without what the cluster has derived."""
+        return self._without_derived(stored) if owner in self.aliases else stored
+
+    def nodes(self) -> Iterator[tuple[bytes, Node]]:
+        """Yield what each name shows, in canonical order. The nodes don't include ALIAS records."""
+        stored = self.reader.walk_annotated()
+        return ((owner, self.shown(owner, node)) for owner, node in stored) if self.aliases else stored
+
+    def rrsets(self, owner: bytes | None = None) -> Iterator[RecordSetView]:
+        """Yield all RRsets, or those of one name, with ALIAS records last. Some may have no served data."""
+        return chain(self.ordinary_rrsets(owner), self.alias_rrsets(owner))
+
+    def ordinary_rrsets(
+        self, owner: bytes | None = None, rrtype: int | None = None
+    ) -> Iterator[RecordSetView]:
+        """Yield the RRsets that `alias_rrsets` doesn't."""
+        reader = self.reader
+        for name, node in (
+            reader.walk_annotated() if owner is None else [(owner, reader.annotated_node(owner))]
+        ):
+            yield from self.rrsets_of(name, node, rrtype)
+
+    def rrsets_of(self, owner: bytes, stored: Node, rrtype: int | None = None) -> Iterable[RecordSetView]:
+        """Like `ordinary_rrsets`, for a node that the caller has read."""
+        if owner not in self.aliases:
+            return record_sets(owner, stored, rrtype)
+        node = dict(self._without_derived(stored))
+        node.pop(ALIAS | ANNOTATION, None)
+        return record_sets(owner, node, rrtype)
+
+    def alias_rrsets(self, owner: bytes | None = None, rrtype: int | None = None) -> Iterator[RecordSetView]:
+        """Yield the ALIAS records that are in effect, with their annotations."""
+        if rrtype not in (None, ALIAS):
+            return
+        for name in sorted(self.aliases, key=name_to_text) if owner is None else [owner]:
+            if alias := self.aliases.get(name):
+                node = {**self.reader.annotated_node(name), ALIAS: RRset(alias.ttl, (alias.record.rdata,))}
+                yield annotated_view(name, node, ALIAS)
+
+    def record_count(self) -> int:
+        count = self.reader.record_count() + len(self.aliases)
+        for owner in self.aliases:
+            stored = self.reader.node(owner) or {}
+            count -= count_records([stored]) - count_records([self._without_derived(stored)])
+        return count
+
+
+def export_zone(reader: LmdbZone, *, differences: bool = False) -> Iterator[str]:
+    """Yield the lines of a zone file. With `differences`, `reader` is what a variant stores.
+
+    The file has the addresses of each ALIAS too, for servers that take the ALIAS itself for a comment.
+    """
+    zone = UserZone(reader, alias_addresses=True)
+    aliases = [(alias.owner, alias.ttl, alias.target) for alias in zone.aliases.values()]
+    nodes = skip_below_dnames(reader.apex, zone.nodes()) if differences else zone.nodes()
+    return write_zone_file(reader.apex, nodes, aliases, reader.view)
+
+
+def read_user_type(text: str) -> int:
+    """Parse a record type, which may be ALIAS. Raises `ZoneError.RuleBroken`."""
+    return ALIAS if text.upper() == "ALIAS" else read_type(text)
+
+
+def record_sets(owner: bytes, node: Node, rrtype: int | None = None) -> Iterable[RecordSetView]:
+    """Yield the RRsets of one name in their API form, optionally only the one of type `rrtype`.
+
+    If the node includes annotations, this also yields the RRsets that have only comments or disabled records.
+    """
+    for stored_type in sorted(set(map(annotated_type, node))):
+        if rrtype not in (None, stored_type):
+            continue
+        if stored_type | ANNOTATION in node:
+            view = annotated_view(owner, node, stored_type)
+            if view.data or view.comments or view.disabled:
+                yield view
+        else:
+            rrset = node[stored_type]
+            data = tuple(format_rdata(stored_type, rdata) for rdata in rrset.rdatas)
+            yield RecordSetView(name_to_text(owner), type_name(stored_type), rrset.ttl, data)
+
+
+def annotated_view(owner: bytes, node: Node, rrtype: int) -> RecordSetView:
+    """Return one RRset of a node with its annotation."""
+    annotation = read_annotation(node, rrtype)
+    served = node[rrtype].rdatas if rrtype in node else ()
+    formatted = {rdata: format_rdata(rrtype, rdata) for rdata in (*served, *annotation.disabled)}
+    texts = ((data, annotation.texts.get(record_id(rdata))) for rdata, data in formatted.items())
+    return RecordSetView(
+        name_to_text(owner),
+        type_name(rrtype),
+        annotation.ttl,
+        data=tuple(formatted[rdata] for rdata in served),
+        comments=tuple(stored.comment for stored in annotation.comments),
+        disabled=tuple(formatted[rdata] for rdata in annotation.disabled),
+        as_sent={data: text for data, text in texts if text is not None},
+    )
+
+
+def annotation_view(owner: bytes, annotation_type: int, annotation: RRset) -> RecordSetView:
+    """Return an annotation on its own, as an RRset without served records. Diffs list it in this form."""
+    return annotated_view(owner, {annotation_type: annotation}, annotated_type(annotation_type))

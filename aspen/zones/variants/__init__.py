@@ -1,0 +1,1 @@
+"""Views, and the changes to their variants."""
