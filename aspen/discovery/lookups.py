@@ -25,7 +25,7 @@ from aspen.base.files import DECODE_ERRORS
 from aspen.base.z32 import decode_key, encode_key
 from aspen.discovery.core.gossip import Addresses, Peer
 from aspen.dns.client import DnsClient
-from aspen.dns.wire.message import CLASS_IN, SRV, TXT, RecordView, read_records
+from aspen.dns.wire.message import CLASS_IN, SRV, TXT, WireRecord, read_records
 from aspen.dns.wire.name import ROOT, name_from_text, name_to_text, read_name
 from aspen.errors import IdentityError, NetworkError
 from aspen.identity import Address
@@ -69,7 +69,7 @@ def read_hosts(message: bytes) -> list[Address]:
     return hosts[: limits.LOOKUP_NODES]
 
 
-def _answers(message: bytes, rrtype: int) -> Iterator[RecordView]:
+def _answers(message: bytes, rrtype: int) -> Iterator[WireRecord]:
     return (
         record for record in read_records(message) if record.rrtype == rrtype and record.rrclass == CLASS_IN
     )

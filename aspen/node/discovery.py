@@ -52,7 +52,7 @@ _NEVER_ANNOUNCED: Final = -1
 
 
 class Discovery(Part):
-    """Gossip, multicast DNS and tickets. Implements `aspen.http.admin.cluster.PeersView`."""
+    """Gossip, multicast DNS and tickets. Implements `aspen.http.admin.cluster.PeerSource`."""
 
     def __init__(self, node: NodeBase, network: Network, http: Http) -> None:
         super().__init__(node)

@@ -1,4 +1,4 @@
-"""The DNS server of a node: its view of the replica, the listeners that answer from that view, and metrics.
+"""The DNS server of a node: its answer context, the listeners that use it, and metrics.
 
 UDP queries are answered by worker processes or, if there are none, in this process. TCP and DoH are always
 handled in this process, and `aspen.node.tls` adds DoT and DoQ. Messages that need more than a lookup go to
@@ -23,7 +23,7 @@ from aspen import limits
 from aspen.cluster.duties import LeaderTask
 from aspen.cluster.early_start import bind_dns_sockets, dns_settings
 from aspen.dns.answer.cluster_records import MemberRecords, PacketSource, PacketsWithMembers, PublishedNode
-from aspen.dns.answer.lookup import PacketLocation, View, locate
+from aspen.dns.answer.lookup import AnswerContext, PacketLocation, locate
 from aspen.dns.answer.response_stats import LATENCY_BOUNDS_NS, ResponseTally
 from aspen.dns.answer.settings import CookiePolicy, Staleness
 from aspen.dns.server.connection_answers import MessageAnswers, Padding
@@ -63,7 +63,7 @@ log = structlog.get_logger("aspen.dns")
 
 
 class NodeDns(Part):
-    """Serves DNS over UDP, TCP and HTTPS, and keeps the view of the replica up to date."""
+    """Serves DNS over UDP, TCP and HTTPS, and keeps the answer context up to date."""
 
     # These depend on the sockets that `start` binds.
     address: Address
@@ -88,7 +88,7 @@ class NodeDns(Part):
             # Add the members' records before the DHT fallback, so that their keys skip the DHT.
             records = FallbackPacketSource(PacketsWithMembers(records, self._member_records), dht)
         kv_texts = LmdbKvSource(node.store)
-        view = View.build(
+        context = AnswerContext.build(
             records,
             self.settings,
             node.zones,
@@ -97,26 +97,30 @@ class NodeDns(Part):
             registry=RegistryReader(kv_texts),
             view_source=ViewReader(node.zones),
         )
-        view.status.now_s = int(node.now_s())
-        view.status.staleness = Staleness(self._page.dns_staleness)
-        self.view = view
-        self._origin_keys = OriginKeys(view.online, node.settings, view.origins, node.dnssec.keys_of)
+        context.status.now_s = int(node.now_s())
+        context.status.staleness = Staleness(self._page.dns_staleness)
+        self.context = context
+        self._origin_keys = OriginKeys(context.online, node.settings, context.origins, node.dnssec.keys_of)
         self._origin_keys.reload()
-        self.primary = primary = PrimaryHandler(node.tsig_keys, node.dnssec.changes, lambda: view, node.now_s)
+        self.primary = primary = PrimaryHandler(
+            node.tsig_keys, node.dnssec.changes, lambda: context, node.now_s
+        )
         self._cookies = cluster_cookies(node.settings, lambda: node.status_page.generation)
         self._dht_answers: DhtAnswers | None = None
         """Answers UDP queries that need a DHT lookup. This is None unless the DHT fallback is enabled."""
         self.defer: Defer = primary.stream
         """Handles the messages on stream transports that can't be answered immediately."""
         if self.settings.use_dht_fallback:
-            self._dht_answers = DhtAnswers(view, self.settings, self._cookies, primary.datagram)
+            self._dht_answers = DhtAnswers(context, self.settings, self._cookies, primary.datagram)
             self.defer = with_dht_lookups(primary.stream)
         self._upstream: NodeUpstream | None = None
         """Forwards queries to resolvers. This is None unless `forward_for` is set."""
         if self.settings.forward_for:
-            self._upstream = NodeUpstream(node.config.dns_server, view, self.settings, primary, self._cookies)
-        self._doh = MessageAnswers(view, Padding.IF_REQUESTED, defer=self.defer)
-        self.tcp = TcpServer(view, defer=self.defer, proxies=node.proxies)
+            self._upstream = NodeUpstream(
+                node.config.dns_server, context, self.settings, primary, self._cookies
+            )
+        self._doh = MessageAnswers(context, Padding.IF_REQUESTED, defer=self.defer)
+        self.tcp = TcpServer(context, defer=self.defer, proxies=node.proxies)
         if self.settings.cookies is not CookiePolicy.OFF:
             self.tcp.cookies = self._cookies
         self.heartbeats = WorkerHeartbeats()
@@ -156,7 +160,7 @@ class NodeDns(Part):
         else:
             self.udp = InProcessUdp(
                 udp_sockets,
-                self.view,
+                self.context,
                 handle_deferred,
                 cookies=self._cookies,
                 settings=self.settings,
@@ -199,7 +203,7 @@ class NodeDns(Part):
 
     def query_as_route(self) -> QueryAsRoute:
         """Return the route behind `aspen dig --as`, whose answers appear in no metrics and no query log."""
-        answers = MessageAnswers(self.view, defer=self.defer)
+        answers = MessageAnswers(self.context, defer=self.defer)
         answers.upstream = None if self._upstream is None else self._upstream.answers
         return QueryAsRoute(answers, self.primary, self.node.tsig_keys)
 
@@ -215,7 +219,7 @@ class NodeDns(Part):
 
     def _zone_name(self, name: bytes) -> bytes | None:
         """Return the zone or pkarr origin that contains a lower-cased name."""
-        source = locate(self.view, name, qtype=0)
+        source = locate(self.context, name, qtype=0)
         if source is None:
             return None
         return source.origin.name if isinstance(source, PacketLocation) else source.apex
@@ -228,10 +232,10 @@ class NodeDns(Part):
             self._seen_changes, changed_packets = self._page.changes_since(self._seen_changes)
             # `changed_packets` is None if anything may have changed, such as a zone.
             if not changed_packets:
-                self.view.reload_origins()
+                self.context.reload_origins()
                 self._origin_keys.reload()
-                self._reload_in_process_view()
-        was_syncing = self.view.status.staleness is Staleness.NO_DATA
+                self._reload_in_process_context()
+        was_syncing = self.context.status.staleness is Staleness.NO_DATA
         if was_syncing and not self.node.early_start.initial_sync.is_pending:
             self._refresh()  # Start answering now rather than at the next periodic refresh.
         self.notifier.on_progress()
@@ -256,17 +260,17 @@ class NodeDns(Part):
         if has_had_contact and not self._is_faulty_follower:
             # Keep the later time, because a former leader was up to date until it stepped down.
             self._last_contact_at_ms = max(self._last_contact_at_ms, now_ms - since_contact_ms)
-        self.view.status.now_s = int(self.node.now_s())
+        self.context.status.now_s = int(self.node.now_s())
         dns = self.node.config.dns_server
         staleness = Staleness.FRESH
         if self.node.early_start.initial_sync.is_pending:
             staleness = Staleness.NO_DATA
         elif dns.max_stale_ms and now_ms - self._last_contact_at_ms > dns.max_stale_ms:
             staleness = Staleness.STALE_FAILING if dns.stale_answers == "refuse" else Staleness.STALE_SERVING
-        if staleness is not self.view.status.staleness:
-            self.view.status.staleness = staleness
+        if staleness is not self.context.status.staleness:
+            self.context.status.staleness = staleness
             self._page.dns_staleness = staleness.value  # Workers read this once per second.
-            self._reload_in_process_view()
+            self._reload_in_process_context()
 
     @property
     def _is_faulty_follower(self) -> bool:
@@ -287,7 +291,7 @@ class NodeDns(Part):
     @property
     def is_rejecting_queries(self) -> bool:
         """Whether queries are being rejected because this node's data is missing or may be stale."""
-        return self.view.status.staleness in (Staleness.STALE_FAILING, Staleness.NO_DATA)
+        return self.context.status.staleness in (Staleness.STALE_FAILING, Staleness.NO_DATA)
 
     @property
     def started(self) -> bool:
@@ -305,7 +309,7 @@ class NodeDns(Part):
 
     def _refresh_workers(self) -> None:
         if self._origin_keys.reload():
-            self._reload_in_process_view()
+            self._reload_in_process_context()
         if isinstance(self.udp, UdpWorkers):
             self.udp.send_signing_keys(self._origin_keys.messages)
             self.heartbeats.observe(
@@ -321,7 +325,7 @@ class NodeDns(Part):
         ]
         if not self._member_records.replace(nodes):
             return
-        self._reload_in_process_view()
+        self._reload_in_process_context()
         try:
             write_nodes(self.node.config.data_path, self._member_records.nodes)
         except OSError as error:  # For example, the disk is full. Workers keep their current list.
@@ -329,11 +333,11 @@ class NodeDns(Part):
         else:
             self._page.members_version += 1  # A new version number makes the workers reread the file.
 
-    def _reload_in_process_view(self) -> None:
+    def _reload_in_process_context(self) -> None:
         if isinstance(self.udp, InProcessUdp):
-            self.udp.answers.replace_view(self.view)
+            self.udp.answers.replace_context(self.context)
         if self._dht_answers is not None:
-            self._dht_answers.answers.replace_view(self.view)
+            self._dht_answers.answers.replace_context(self.context)
 
     # --- metrics ------------------------------------------------------------------------------
 
@@ -377,7 +381,7 @@ class NodeDns(Part):
         yield counters("aspen_dns_udp_cookies", "Queries with a DNS cookie.", "standing", cookies)
         zones = {} if self._query_log is None else dict(self._query_log.zones)
         yield counters("aspen_dns_zone_queries", "Queries per zone, estimated by sampling.", "zone", zones)
-        signatures = self.view.online.signed_count
+        signatures = self.context.online.signed_count
         if isinstance(self.udp, UdpWorkers):  # In-process UDP is already included in the count above.
             signatures += udp[WorkerMetric.SIGNATURES]
         yield counter("aspen_dns_signatures", "Signatures created by online signing.", signatures)

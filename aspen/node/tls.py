@@ -255,7 +255,7 @@ class EncryptedDns(Part):
             sock = self.node.sockets.take_tcp("dot") or bind_tcp(host, port)
         except OSError as error:
             raise BindError(f"DoT can't bind {host}:{port}", error) from None
-        dot = TcpServer(dns.view, defer=dns.defer, encrypted=True)
+        dot = TcpServer(dns.context, defer=dns.defer, encrypted=True)
         dns.add_transport("tls", dot)
         self.resources.push_async_callback(dot.close)
         # Ignore the client's ALPN. RFC 7858 doesn't require one, and this port serves nothing but DNS.
@@ -279,7 +279,7 @@ class EncryptedDns(Part):
                 (sock,) = bind_udp(host, port, count=1)
         except OSError as error:
             raise BindError(f"DoQ can't bind {host}:{port}", error) from None
-        answers = MessageAnswers(dns.view, Padding.ALWAYS, defer=dns.defer)
+        answers = MessageAnswers(dns.context, Padding.ALWAYS, defer=dns.defer)
         dns.add_transport("quic", answers)
         # Derive a separate key. With the node's own key, this port could be used to obtain the stateless
         # reset tokens of node-to-node connections (RFC 9000 §21.11).

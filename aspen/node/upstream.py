@@ -11,7 +11,7 @@ from prometheus_client.metrics_core import Metric
 
 from aspen.config import DnsServerConfig
 from aspen.config.forwarding import forwarding_errors, parse_resolver
-from aspen.dns.answer.lookup import View
+from aspen.dns.answer.lookup import AnswerContext
 from aspen.dns.answer.settings import DnsSettings
 from aspen.dns.resolvers import Outcome, Resolver, Resolvers
 from aspen.dns.server.upstream import UpstreamAnswers, UpstreamDatagrams, UpstreamResult
@@ -29,7 +29,7 @@ class NodeUpstream:
     def __init__(
         self,
         config: DnsServerConfig,
-        view: View,
+        context: AnswerContext,
         settings: DnsSettings,
         primary: PrimaryHandler,
         cookies: Callable[[], CookieMaker | None],
@@ -38,7 +38,7 @@ class NodeUpstream:
         self._config = config
         self._resolvers = Resolvers([parse_resolver(text) for text in config.resolvers])
         self.answers = UpstreamAnswers(self._resolvers, partial(primary.answer_query, has_upstream=True))
-        self.datagrams = UpstreamDatagrams(self.answers, view, settings, cookies)
+        self.datagrams = UpstreamDatagrams(self.answers, context, settings, cookies)
 
     async def close(self) -> None:
         await self._resolvers.close()

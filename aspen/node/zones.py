@@ -65,7 +65,7 @@ class Zones(Part):
         self._aliases = Aliases(
             node.settings,
             node.proposer,
-            lambda: dns.view if dns else None,
+            lambda: dns.context if dns else None,
             alias_resolver(node.config.dns_server),
         )
         self._alias_updater = AliasUpdater(
@@ -161,14 +161,14 @@ class Zones(Part):
 
     def _unlisted_zones(self) -> set[bytes]:
         """Return the consumed catalogs, and the zones that can't be transferred because of online signing."""
-        signed_online = () if self._dns is None else self._dns.view.online.zones
+        signed_online = () if self._dns is None else self._dns.context.online.zones
         return {config.apex for config in self._consumed_catalogs.configs().values()}.union(signed_online)
 
     def _renewal_failures(self) -> int:
         return self.node.dnssec.renewal.failed if self.node.consensus.is_leader else 0
 
     def checks(self) -> Iterator[Check]:
-        without_keys = () if self._dns is None else self._dns.view.online.without_keys()
+        without_keys = () if self._dns is None else self._dns.context.online.without_keys()
         yield check_signatures(self.node.zones, self.node.now_s(), without_keys, self._renewal_failures())
         yield check_secondary_zones(self.node.zones, self.node.clock.wall_ms())
         yield from check_catalogs(self._consumed_catalogs)
@@ -177,7 +177,7 @@ class Zones(Part):
     def metrics(self) -> Iterator[Metric]:
         node = self.node
         presigned = node.zones.presigned(followed=False).values()
-        origin_count = 0 if self._dns is None else len(self._dns.view.online.zones)
+        origin_count = 0 if self._dns is None else len(self._dns.context.online.zones)
         signed_count = len(node.zones.signed()) + len(presigned) + origin_count
         yield gauge("aspen_zones_signed", "Zones and pkarr origins signed with DNSSEC.", signed_count)
         help_text = "Unix time of the earliest signature expiry in a presigned zone, or +Inf."

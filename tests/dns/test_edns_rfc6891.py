@@ -187,7 +187,7 @@ COMPLIANCE = [
 async def test_isc_edns_compliance_queries():
     """Expect what the tester reports as "ok" (RFC 1035, RFC 6891, RFC 6840 §5.7, RFC 7873 §5.2.3)."""
     served = Served(zones=[zone_from_text("example.", long_texts("@"))], nsid="ns-7.aspen")
-    async with serving(served.view) as port:
+    async with serving(served.context) as port:
         replies = [await exchange(port, case.query(), tcp=case.tcp) for case in COMPLIANCE]
     for case, reply in zip(COMPLIANCE, replies, strict=True):
         rcode = BADVERS if case.version else NOTIMP if case.opcode else NOERROR

@@ -166,7 +166,7 @@ async def test_garbage_breaks_nothing(listener, tls):
 
 
 async def test_unreadable_replica_is_servfail():
-    async with serving(unreadable().view) as port:
+    async with serving(unreadable().context) as port:
         assert (await exchange(port, query_for(), tcp=True)).rcode() == dns.rcode.SERVFAIL
 
 

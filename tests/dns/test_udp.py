@@ -62,7 +62,7 @@ def status_of(pid):
 async def test_node_process_survives_garbage_and_serves_new_packets_immediately(replica):
     rng = random.Random(1)
     new = query_for(f"new.{KEY_NAME}", "TXT")
-    async with in_process(replica.view()) as port:
+    async with in_process(replica.context()) as port:
         with client_of(port) as client:
             for size in (*range(0, 600, 3), 5_000):  # the last is longer than any query
                 client.send(rng.randbytes(size))
@@ -74,7 +74,7 @@ async def test_node_process_survives_garbage_and_serves_new_packets_immediately(
 
 
 async def test_node_process_returns_servfail_for_unreadable_replica():
-    async with in_process(unreadable().view) as port:
+    async with in_process(unreadable().context) as port:
         with structlog.testing.capture_logs() as logs:
             assert [outline(await exchange(port, QUERY))[0] for _ in range(3)] == ["SERVFAIL"] * 3
         assert [entry["event"] for entry in logs] == ["replica_unreadable"]  # logged at most once a minute
@@ -157,7 +157,7 @@ async def test_a_worker_limits_the_rate_and_counts(replica):
 
 @pytest.mark.parametrize(("host", "others"), [("0.0.0.0", "127.0.0.1"), ("::", "::1")])
 async def test_reply_comes_from_the_queried_address(replica, host, others):
-    async with replica.workers(host) as (_, of_worker), in_process(replica.view(), host) as of_node:
+    async with replica.workers(host) as (_, of_worker), in_process(replica.context(), host) as of_node:
         for port in (of_worker, of_node):
             for asked in (others, "127.0.0.7") * 2:
                 assert (await exchange(port, QUERY, host=asked)).answer

@@ -44,7 +44,7 @@ pytestmark = needs("unbound")
 async def ours():
     """Serve the test zones and yield the port."""
     zones = [zone_from_text("ours.test.", ZONE), zone_from_text("sub.ours.test.", "b A 192.0.2.3")]
-    async with serving(Served(PACKET, zones, origins=(ORIGIN,)).view) as port:
+    async with serving(Served(PACKET, zones, origins=(ORIGIN,)).context) as port:
         yield port
 
 

@@ -29,7 +29,7 @@ from aspen.dns.answer.packet_answers import NO_SUCH_NAME, Outcome, PrecomputedAn
 from aspen.dns.answer.packet_zone import ZONE_BLOCK_VERSION, PacketZone
 from aspen.dns.answer.rotation import Rotation
 from aspen.dns.answer.service_names import Registry, ServiceNames, is_service_name
-from aspen.dns.answer.settings import DnsSettings, Policy, ViewStatus, compile_policy
+from aspen.dns.answer.settings import DnsSettings, Policy, ReplicaStatus, compile_policy
 from aspen.dns.answer.views import NO_VIEWS, ViewNames, ViewSource, ViewTable
 from aspen.dns.dnssec.online import OnlineSigning, OnlineZone
 from aspen.dns.dnssec.proofs import Proofs
@@ -75,7 +75,7 @@ from aspen.limits import (
     SERVICE_SIGNED_ADDITIONAL,
 )
 
-__all__ = ["DnsSettings", "PacketLocation", "View", "find_in_packet", "locate", "resolve", "search"]
+__all__ = ["AnswerContext", "DnsSettings", "PacketLocation", "find_in_packet", "locate", "resolve", "search"]
 
 # RRSIG and NSEC can coexist with a CNAME (RFC 4035 §2.5), so queries for them don't follow the alias.
 _COEXIST_WITH_CNAME: Final = frozenset({RRSIG, NSEC})
@@ -92,8 +92,8 @@ _ADDRESS_TYPES: Final = frozenset({A, AAAA})
 _SERVICE_TYPES: Final = frozenset({A, AAAA, SRV})
 
 
-class View(NamedTuple):
-    """All data and settings needed to answer queries. Copies of a view share its mutable fields.
+class AnswerContext(NamedTuple):
+    """All data and settings needed to answer queries. Copies share its mutable fields.
 
     The views of split-horizon DNS (see `aspen.dns.answer.views`) each get such a copy, from `seen_by`.
     """
@@ -105,7 +105,7 @@ class View(NamedTuple):
     origins: dict[bytes, Origin]
     """The pkarr origins with their current SOA records. Call `reload_origins` after a zone has changed."""
     policy: Policy
-    status: ViewStatus
+    status: ReplicaStatus
     members: MemberRecords
     online: OnlineSigning
     kv_subtrees: list[KvSubtree]
@@ -126,8 +126,8 @@ class View(NamedTuple):
         online: OnlineSigning | None = None,
         registry: Registry | None = None,
         view_source: ViewSource | None = None,
-    ) -> View:
-        """Create a view. `kv_store` reads the key-value store, and `registry` reads the registered services.
+    ) -> AnswerContext:
+        """`kv_store` reads the key-value store, and `registry` reads the registered services.
 
         Raises `ConfigError` if the settings are invalid.
         """
@@ -147,7 +147,7 @@ class View(NamedTuple):
             origins,
             current,
             policy,
-            ViewStatus(),
+            ReplicaStatus(),
             members,
             online,
             kv_subtrees,
@@ -156,7 +156,7 @@ class View(NamedTuple):
             view_source,
         )
 
-    def seen_by(self, views: ViewNames) -> View:
+    def seen_by(self, views: ViewNames) -> AnswerContext:
         """Return a copy for the clients of `views`. Use it only while `view_source` holds a snapshot."""
         if self.view_source is None:
             return self
@@ -171,7 +171,7 @@ class View(NamedTuple):
         return table
 
     def reload_origins(self) -> bool:
-        """Reload the origins' SOA records in this view and its copies. Return True if any has changed."""
+        """Reload the origins' SOA records in this context and its copies. Return True if any has changed."""
         changed = False
         for name, origin in with_stored_soas(self.configured_origins, self.zones).items():
             if origin.negative_soa_wire != self.origins[name].negative_soa_wire:
@@ -193,15 +193,15 @@ class PacketLocation(NamedTuple):
     origin_offset: int
 
 
-def locate(view: View, name: bytes, qtype: int) -> PacketLocation | ServedZone | None:
+def locate(context: AnswerContext, name: bytes, qtype: int) -> PacketLocation | ServedZone | None:
     """Return the source of a lower-cased name, or None if this server isn't authoritative for it."""
-    origins = view.origins
+    origins = context.origins
     offset = 0
     key_offset = 0
     while (origin := origins.get(name[offset:])) is None:
         length = name[offset]
         if not length:
-            return _locate_zone(view, name, qtype, None)
+            return _locate_zone(context, name, qtype, None)
         key_offset = offset
         offset += 1 + length
     if offset > 0 and name[key_offset] == KEY_CHARS:  # The label just below the origin may be a key.
@@ -211,26 +211,28 @@ def locate(view: View, name: bytes, qtype: int) -> PacketLocation | ServedZone |
             pass  # The label has the length of a key but isn't one, so this is an ordinary name.
         else:
             return PacketLocation(public_key, origin, key_offset, offset)
-    return _locate_zone(view, name, qtype, origin)
+    return _locate_zone(context, name, qtype, origin)
 
 
-def _locate_zone(view: View, name: bytes, qtype: int, origin: Origin | None) -> ServedZone | None:
-    stored = view.zones.find(name)
+def _locate_zone(context: AnswerContext, name: bytes, qtype: int, origin: Origin | None) -> ServedZone | None:
+    stored = context.zones.find(name)
     if origin is not None:
-        zone = _with_layers(view, name, origin, stored)
+        zone = _with_layers(context, name, origin, stored)
     elif stored is not None:
         zone = ServedZone(stored)
     else:
         return None
     if qtype == DS and zone.apex == name and name != ROOT:
         # The DS RRset belongs to the parent zone (RFC 4035 §3.1.4.1), so use that zone if we serve it.
-        parent = locate(view, get_parent_name(name), qtype=0)
+        parent = locate(context, get_parent_name(name), qtype=0)
         if parent is not None and not isinstance(parent, PacketLocation):
             return parent
     return zone
 
 
-def _with_layers(view: View, name: bytes, origin: Origin, stored: ZoneReader | None) -> ServedZone:
+def _with_layers(
+    context: AnswerContext, name: bytes, origin: Origin, stored: ZoneReader | None
+) -> ServedZone:
     """Return the zone that serves a name under a pkarr origin, with the layers that apply to the name.
 
     `stored` is the closest enclosing stored zone. It is ignored if its apex is above the origin.
@@ -240,8 +242,8 @@ def _with_layers(view: View, name: bytes, origin: Origin, stored: ZoneReader | N
     # A stored zone at or below `kv.<origin>` takes precedence over the key-value store. So if there is a
     # stored zone, a subtree applies only if its apex is deeper, and therefore longer, than the zone's.
     min_apex_bytes = len(origin.name) if stored is None else len(stored.apex) + 1
-    kv_subtree = _find_kv_subtree(view, name, min_apex_bytes)
-    if kv_subtree is not None and origin.name not in view.online.zones:
+    kv_subtree = _find_kv_subtree(context, name, min_apex_bytes)
+    if kv_subtree is not None and origin.name not in context.online.zones:
         # Serve `kv.<origin>` as a separate zone, unless the origin is signed. Validators would reject a
         # separate zone there, because the origin has no delegation for it.
         stored = kv_subtree.zone
@@ -251,50 +253,52 @@ def _with_layers(view: View, name: bytes, origin: Origin, stored: ZoneReader | N
         zone.reads_kv_store = True
     if zone.apex == origin.name:
         if not is_service_name(name, origin.name):
-            zone.layers.append(view.members.apply_layer)
-        elif view.services is not None:
-            zone.layers.append(view.services.apply_layer)
+            zone.layers.append(context.members.apply_layer)
+        elif context.services is not None:
+            zone.layers.append(context.services.apply_layer)
             zone.reads_kv_store = True
             zone.lists_services = True
     return zone
 
 
-def _find_kv_subtree(view: View, name: bytes, min_apex_bytes: int) -> KvSubtree | None:
+def _find_kv_subtree(context: AnswerContext, name: bytes, min_apex_bytes: int) -> KvSubtree | None:
     """Return the `kv.<origin>` subtree that contains `name`, if its apex has at least `min_apex_bytes`."""
-    for subtree in view.kv_subtrees:
+    for subtree in context.kv_subtrees:
         if len(subtree.apex) >= min_apex_bytes and relative_to(name, subtree.apex) is not None:
             return subtree
     return None
 
 
-def belongs_upstream(view: View, source: PacketLocation | ServedZone, name: bytes, qtype: int) -> bool:
+def belongs_upstream(
+    context: AnswerContext, source: PacketLocation | ServedZone, name: bytes, qtype: int
+) -> bool:
     """Return True if a resolver must answer for a lower-cased name, although `locate` found a source.
 
     Names below a delegation belong upstream too, but only a search of the zone can tell (see `_Resolver`).
     """
     if isinstance(source, PacketLocation):
         return False
-    if is_root_origin(view, source) and not source.lists_services:
+    if is_root_origin(context, source) and not source.lists_services:
         # The root and empty non-terminals, such as `com.` above another origin, belong to the public DNS.
         return name == ROOT or not source.node(name)
     # `locate` would have returned the parent zone if we had it. Validators need the parent's DS RRset.
     return qtype == DS and source.apex == name
 
 
-def is_root_origin(view: View, zone: ServedZone) -> bool:
+def is_root_origin(context: AnswerContext, zone: ServedZone) -> bool:
     """Return True for the pkarr origin `.`, unless a stored root zone provides its records."""
-    return zone.apex == ROOT and not view.zones.has(ROOT)
+    return zone.apex == ROOT and not context.zones.has(ROOT)
 
 
-def get_answer_block(view: View, public_key: bytes) -> bytes | None:
+def get_answer_block(context: AnswerContext, public_key: bytes) -> bytes | None:
     """Return the precomputed answers for a public key (see `packet_answers`), or None if there are none.
 
     They come from the key's packet, or else from the cluster member that has this key.
 
     Raises `NetworkError` if it can't currently be determined whether the key has a packet.
     """
-    block = view.packets.packet_answers(public_key)
-    return view.members.blocks.get(public_key) if block is None else block
+    block = context.packets.packet_answers(public_key)
+    return context.members.blocks.get(public_key) if block is None else block
 
 
 def find_in_packet(
@@ -526,7 +530,7 @@ class Resolution:
 
 
 def resolve(
-    view: View,
+    context: AnswerContext,
     qname: bytes,
     qtype: int,
     client: bytes,
@@ -543,7 +547,7 @@ def resolve(
 
     Raises `CannotSign` if online signing fails.
     """
-    resolver = _Resolver(view, qtype, client, dnssec_ok, compact_ok, limit, upstream)
+    resolver = _Resolver(context, qtype, client, dnssec_ok, compact_ok, limit, upstream)
     resolver.run(qname)
     return resolver.resolution
 
@@ -551,7 +555,7 @@ def resolve(
 class _Resolver:
     def __init__(
         self,
-        view: View,
+        context: AnswerContext,
         qtype: int,
         client: bytes,
         dnssec_ok: bool,
@@ -564,8 +568,8 @@ class _Resolver:
         self._compact_ok = compact_ok
         self._reads_dnssec = dnssec_ok or qtype in GENERATED_TYPES
         """True if the answer may contain DNSSEC records."""
-        self._online_zones: dict[bytes, OnlineZone] = view.online.zones if self._reads_dnssec else {}
-        self._view = view
+        self._online_zones: dict[bytes, OnlineZone] = context.online.zones if self._reads_dnssec else {}
+        self._context = context
         self._qtype = qtype
         self._client = client
         self._upstream = upstream
@@ -589,7 +593,7 @@ class _Resolver:
             if canonical in self._seen or self._alias_count >= DNS_CNAME_CHAIN:
                 return
             self._seen.add(canonical)
-            source = locate(self._view, canonical, self._qtype)
+            source = locate(self._context, canonical, self._qtype)
             if self._upstream is not Upstream.IGNORE and self._stops_at(source, canonical):
                 return
             if source is None or (self._alias_count and self._is_outside(source, canonical)):
@@ -621,7 +625,7 @@ class _Resolver:
         """Return True if our answer for a name is final, even for a client that may use forwarding."""
         if isinstance(source, PacketLocation):
             return True
-        if belongs_upstream(self._view, source, canonical, self._qtype):
+        if belongs_upstream(self._context, source, canonical, self._qtype):
             return False
         # A client that asks for recursion doesn't follow referrals. The zone's settings still apply.
         is_delegated = search(source, canonical, self._qtype).verdict is Verdict.REFERRAL
@@ -633,7 +637,7 @@ class _Resolver:
         This happens with the pkarr origin `.`, which exists only to serve public keys without a suffix. All
         other names under it belong to the public DNS.
         """
-        if isinstance(source, PacketLocation) or not is_root_origin(self._view, source):
+        if isinstance(source, PacketLocation) or not is_root_origin(self._context, source):
             return False
         return source.node(name) is None
 
@@ -685,7 +689,7 @@ class _Resolver:
                 for rrsig in records.rdatas
             ]
         if self._dnssec_ok:
-            proofs = Proofs(signed, self._view.status.now_s)
+            proofs = Proofs(signed, self._context.status.now_s)
             new_authority = resolution.authority[authority_start:]
             del resolution.authority[authority_start:]
             new_answer = resolution.answer[answer_start:]
@@ -712,7 +716,7 @@ class _Resolver:
 
     def _resolve_pkarr(self, source: PacketLocation, name: bytes, canonical: bytes) -> bytes | None:
         """Perform one step for a pkarr name, and sign the result if its origin uses online signing."""
-        block = get_answer_block(self._view, source.public_key)
+        block = get_answer_block(self._context, source.public_key)
         online = self._online_zones.get(source.origin.name)
         if online is None:
             return self._resolve_in_packet(source, block, name, canonical, name[source.key_offset :])
@@ -759,7 +763,7 @@ class _Resolver:
             self._answered.add(rrset_key)
             resolution.answer.append(to_records(owner, result.rrtype, rrset))
         if result.verdict is Verdict.DATA:
-            if origin is None and not self._view.policy.minimal_responses and not self._is_oversized:
+            if origin is None and not self._context.policy.minimal_responses and not self._is_oversized:
                 resolution.additional = find_addresses(zone, owner, result.rrtype, rrset)
             return None
         self._alias_count += 1
@@ -789,7 +793,7 @@ class _Resolver:
         elif is_oversized:
             return rrset  # The reply will have none of the records, so it can still be cached.
         self.resolution.is_cacheable = False
-        first = self._view.rotation.next_index(len(rdatas))
+        first = self._context.rotation.next_index(len(rdatas))
         return RRset(rrset.ttl, rdatas[first:] + rdatas[:first])
 
     def _add_referral(self, zone: SearchableZone, owner: bytes, result: SearchResult) -> None:
@@ -798,7 +802,7 @@ class _Resolver:
             resolution.authoritative = False
         resolution.authority.append(to_records(owner, result.rrtype, result.rrset))
         resolution.glue, optional = find_glue(zone, owner.lower(), result.rrset)
-        if not self._view.policy.minimal_responses:
+        if not self._context.policy.minimal_responses:
             resolution.additional = optional
 
     def _add_negative_soa(self, apex: bytes, soa: RRset, name: bytes) -> None:

@@ -11,7 +11,7 @@ from __future__ import annotations
 from typing import Final, NamedTuple
 
 from aspen.base.z32 import KEY_CHARS, decode_key
-from aspen.dns.answer.lookup import View, get_answer_block
+from aspen.dns.answer.lookup import AnswerContext, get_answer_block
 from aspen.dns.answer.packet_answers import ANSWER_BLOCK_VERSION, find_answer
 from aspen.dns.answer.respond import DnsTransport, answer
 from aspen.dns.wire.message import ID_BYTES
@@ -49,8 +49,8 @@ class _CachedReply(NamedTuple):
 class SignedReplyCache:
     """A cache of signed replies for pkarr names, by query shape and public key."""
 
-    def __init__(self, view: View) -> None:
-        self._view = view
+    def __init__(self, context: AnswerContext) -> None:
+        self._context = context
         self._shapes: dict[bytes, _QueryShape] = {}
         self._replies: dict[tuple[bytes, bytes], _CachedReply] = {}
         self.last_public_key = b""
@@ -71,11 +71,11 @@ class SignedReplyCache:
         """Return the reply without its ID, or None if the pipeline must answer the query."""
         key_label = query[key_offset + 1 : key_offset + 1 + KEY_CHARS].lower()
         cached = self._replies.get((shape, key_label))
-        view = self._view
+        context = self._context
         # A cached reply normally expires within one signing interval. A later expiry means that the clock was
         # set back after the reply was signed. Its signatures may not be valid yet, so it isn't used.
-        if cached is not None and 0 < cached.expires_s - view.status.now_s <= DNSSEC_ONLINE_STEP_S:
-            block = get_answer_block(view, cached.public_key)
+        if cached is not None and 0 < cached.expires_s - context.status.now_s <= DNSSEC_ONLINE_STEP_S:
+            block = get_answer_block(context, cached.public_key)
             if block == cached.block:
                 self.last_public_key = cached.public_key
                 question = query[HEADER_BYTES : len(query) - self._shapes[shape].trailer_bytes]
@@ -88,12 +88,12 @@ class SignedReplyCache:
     def _answer_and_cache(
         self, shape: bytes, query: bytes, key_label: bytes, fields: _QueryShape
     ) -> bytes | None:
-        view = self._view
+        context = self._context
         try:
             public_key = decode_key(key_label)
         except IdentityError:
             return None  # The label has the length of a key but isn't one.
-        block = get_answer_block(view, public_key)
+        block = get_answer_block(context, public_key)
         if block is not None:
             if block[0] != ANSWER_BLOCK_VERSION:
                 return None  # The packet is stored as a zone.
@@ -101,7 +101,7 @@ class SignedReplyCache:
             first_type = stored.records[_TYPE_START:_TYPE_END]
             if stored.record_count and first_type != fields.qtype.to_bytes(2, "big"):
                 return None  # The name is an alias.
-        reply = answer(query, view, DnsTransport.UDP, UNKNOWN_ADDRESS)
+        reply = answer(query, context, DnsTransport.UDP, UNKNOWN_ADDRESS)
         if reply is None:
             return None
         self.last_public_key = public_key
@@ -112,6 +112,6 @@ class SignedReplyCache:
             header = message[ID_BYTES:HEADER_BYTES]
             sections = message[len(query) - fields.trailer_bytes :]
             self._replies[shape, key_label] = _CachedReply(
-                public_key, block, view.online.renewal_due_s, header, sections
+                public_key, block, context.online.renewal_due_s, header, sections
             )
         return message[ID_BYTES:]

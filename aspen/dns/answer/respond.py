@@ -1,6 +1,6 @@
 """The pipeline that answers a DNS query, shared by all transports (RFC 1034 §4.3.1).
 
-`answer` takes a message and a view of the data. It checks the header, opcode, question, EDNS version, client
+`answer` takes a message and its context. It checks the header, opcode, question, EDNS version, client
 address, class and type, in that order. It then finds the source of the data, looks up the name, and writes as
 much of the result as fits. No input makes it raise an exception or exceed the client's size limit.
 
@@ -23,10 +23,10 @@ from typing import Final, NamedTuple
 from aspen.dns.answer.client_subnet import ClientSubnet, add_subnet, take_subnet
 from aspen.dns.answer.layers import ServedZone
 from aspen.dns.answer.lookup import (
+    AnswerContext,
     PacketLocation,
     Resolution,
     Upstream,
-    View,
     belongs_upstream,
     find_in_packet,
     get_answer_block,
@@ -90,7 +90,7 @@ from aspen.dns.zones.zone import Consistency, seconds_until_expiry
 from aspen.errors import CannotSign, DnsWireError, NetworkError
 from aspen.limits import DNS_TCP_MESSAGE_BYTES, DNS_UDP_EDNS_BYTES, DNS_UDP_LARGE_BYTES, DNS_UDP_PLAIN_BYTES
 
-__all__ = ["DnsTransport", "Reply", "View", "answer", "servfail", "size_limit"]
+__all__ = ["AnswerContext", "DnsTransport", "Reply", "answer", "servfail", "size_limit"]
 
 
 class DnsTransport(Enum):
@@ -137,7 +137,7 @@ _EDE_INVALID_TYPE: Final = extended_error(EDE_INVALID_QUERY_TYPE)
 
 def answer(
     query_untrusted: bytes,
-    view: View,
+    context: AnswerContext,
     transport: DnsTransport,
     client: bytes = UNKNOWN_ADDRESS,
     cookie_bytes: int = 0,
@@ -164,20 +164,20 @@ def answer(
     """
     query = query_untrusted
     client_subnet = None
-    if view.policy.subnet_clients is not None and subnet is None:
+    if context.policy.subnet_clients is not None and subnet is None:
         try:
-            client_subnet = take_subnet(view.policy, query, client)
+            client_subnet = take_subnet(context.policy, query, client)
         except DnsWireError as error:
             return Reply(error_reply(query, error.rcode), is_cacheable=False)
     if client_subnet is not None:
         query = client_subnet.stripped_query
         subnet = client_subnet.subnet
         cookie_bytes += len(client_subnet.encode())
-    source = view.view_source
+    source = context.view_source
     table = NO_VIEWS if source is None else source.begin()
     try:
-        view = view.seen_by(table.for_query(client, subnet, key))
-        reply = _answer(query, view, transport, client, cookie_bytes, has_upstream, is_large)
+        context = context.seen_by(table.for_query(client, subnet, key))
+        reply = _answer(query, context, transport, client, cookie_bytes, has_upstream, is_large)
     finally:
         if source is not None:
             source.end()
@@ -197,14 +197,14 @@ def echo_subnet(
 
 def _answer(
     query_untrusted: bytes,
-    view: View,
+    context: AnswerContext,
     transport: DnsTransport,
     client: bytes,
     cookie_bytes: int,
     has_upstream: bool,
     is_large: bool,
 ) -> Reply | None:
-    """Like `answer`, but `view` has the zones that the client sees."""
+    """Like `answer`, but `context` has the zones that the client sees."""
     message = query_untrusted
     if not _is_answerable(message):
         return None
@@ -218,31 +218,31 @@ def _answer(
         # Don't cache this reply. The metrics take the response code of a cached reply from its header, but
         # BADVERS is an extended code that doesn't fit there.
         return Reply(_empty_reply(message, query, Rcode.BADVERS), is_cacheable=False)
-    is_shared = view.policy.allowed_clients is None  # With an ACL, the reply depends on the client.
-    if view.policy.allowed_clients is not None and client not in view.policy.allowed_clients:
+    is_shared = context.policy.allowed_clients is None  # With an ACL, the reply depends on the client.
+    if context.policy.allowed_clients is not None and client not in context.policy.allowed_clients:
         return Reply(_empty_reply(message, query, Rcode.REFUSED, _EDE_PROHIBITED), is_cacheable=False)
     if query.qclass == CLASS_CHAOS:
-        return Reply(_answer_chaos(message, query, view), is_cacheable=is_shared)
+        return Reply(_answer_chaos(message, query, context), is_cacheable=is_shared)
     if query.qclass not in (CLASS_IN, CLASS_ANY) or query.qtype in (AXFR, IXFR):
         return Reply(_empty_reply(message, query, Rcode.REFUSED), is_cacheable=is_shared)
     if query.qtype == NXNAME:  # RFC 9824 §3.5
         return Reply(_empty_reply(message, query, Rcode.FORMERR, _EDE_INVALID_TYPE), is_cacheable=is_shared)
     if query.qtype in META_QTYPES:
         return Reply(_empty_reply(message, query, Rcode.NOTIMP), is_cacheable=is_shared)
-    source = locate(view, query.name, query.qtype)
+    source = locate(context, query.name, query.qtype)
     upstream = Upstream.IGNORE
-    if view.policy.upstream_clients is not None and query.qclass == CLASS_IN and wants_recursion(message):
+    if context.policy.upstream_clients is not None and query.qclass == CLASS_IN and wants_recursion(message):
         upstream = Upstream.STOP if has_upstream else Upstream.AVOID_CACHING
-        if source is None or belongs_upstream(view, source, query.name, query.qtype):
-            if has_upstream and view.status.staleness is not Staleness.NO_DATA:
-                reply = _empty_reply(message, query, Rcode.NOERROR, _nsid_option(query, view))
+        if source is None or belongs_upstream(context, source, query.name, query.qtype):
+            if has_upstream and context.status.staleness is not Staleness.NO_DATA:
+                reply = _empty_reply(message, query, Rcode.NOERROR, _nsid_option(query, context))
                 return Reply(reply, is_cacheable=False, upstream_name=query.name)
             is_shared = False
-    if view.status.staleness is not Staleness.FRESH:
+    if context.status.staleness is not Staleness.FRESH:
         # Until the first sync completes, we can't tell whether we are authoritative for any name.
-        if view.status.staleness is Staleness.NO_DATA:
+        if context.status.staleness is Staleness.NO_DATA:
             return Reply(_empty_reply(message, query, Rcode.SERVFAIL, _EDE_NOT_READY), is_cacheable=False)
-        if view.status.staleness is Staleness.STALE_FAILING and source is not None:
+        if context.status.staleness is Staleness.STALE_FAILING and source is not None:
             return Reply(_empty_reply(message, query, Rcode.SERVFAIL, _EDE_ISOLATED), is_cacheable=is_shared)
     if source is None:
         return Reply(
@@ -258,17 +258,20 @@ def _answer(
     try:
         # Most pkarr queries can be answered directly from the packet's precomputed answers, unless the reply
         # has to be signed.
-        if isinstance(source, PacketLocation) and not (dnssec_ok and source.origin.name in view.online.zones):
+        if isinstance(source, PacketLocation) and not (
+            dnssec_ok and source.origin.name in context.online.zones
+        ):
             stored = find_in_packet(
-                get_answer_block(view, source.public_key), source, query.name, query.qtype
+                get_answer_block(context, source.public_key), source, query.name, query.qtype
             )
             if stored is not None and stored.outcome is not Outcome.CNAME:
                 return Reply(
-                    _write_packet_reply(message, query, view, source, stored, limit), is_cacheable=is_shared
+                    _write_packet_reply(message, query, context, source, stored, limit),
+                    is_cacheable=is_shared,
                 )
-        view.online.begin_answer(view.status.now_s, is_limited=transport is DnsTransport.UDP)
+        context.online.begin_answer(context.status.now_s, is_limited=transport is DnsTransport.UDP)
         resolution = resolve(
-            view,
+            context,
             name,
             query.qtype,
             client,
@@ -295,9 +298,9 @@ def _answer(
     if resolution.zone_expired:
         reply = _empty_reply(message, query, Rcode.SERVFAIL, _EDE_INVALID_DATA)
         return Reply(reply, resolution.consistency, is_shared)
-    options = _reply_options(query, view, resolution.rcode)
+    options = _reply_options(query, context, resolution.rcode)
     if query.qtype == SOA and isinstance(source, ServedZone) and _asks_for_expiry(query, source):
-        options += expire_option(seconds_until_expiry(source.base, view.status.now_s))
+        options += expire_option(seconds_until_expiry(source.base, context.status.now_s))
         is_shared = False  # The value counts down, so the reply must not be cached.
     if resolution.service_type:
         limit -= cookie_bytes
@@ -358,9 +361,9 @@ def _is_answerable(query_untrusted: bytes) -> bool:
     return len(query_untrusted) >= HEADER_BYTES and not query_untrusted[FLAGS_OFFSET] & FLAG_QR
 
 
-def _answer_chaos(query_bytes: bytes, query: Query, view: View) -> bytes:
+def _answer_chaos(query_bytes: bytes, query: Query, context: AnswerContext) -> bytes:
     """Answer a class CHAOS query for the server's identity (RFC 4892). Unknown names get REFUSED."""
-    text = view.policy.chaos.get(query.name)
+    text = context.policy.chaos.get(query.name)
     if text is None:
         return _empty_reply(query_bytes, query, Rcode.REFUSED)
     resolution = Resolution()
@@ -370,12 +373,12 @@ def _answer_chaos(query_bytes: bytes, query: Query, view: View) -> bytes:
     return _write_reply(query_bytes, query, resolution, options=b"", limit=DNS_UDP_PLAIN_BYTES)
 
 
-def _reply_options(query: Query, view: View, rcode: Rcode) -> bytes:
+def _reply_options(query: Query, context: AnswerContext, rcode: Rcode) -> bytes:
     """Return the EDNS options for a regular answer: NSID if requested, and a marker for stale data."""
     if query.edns is None:
         return b""
-    options = _nsid_option(query, view)
-    if view.status.staleness is Staleness.STALE_SERVING:
+    options = _nsid_option(query, context)
+    if context.status.staleness is Staleness.STALE_SERVING:
         options += _EDE_STALE_NXDOMAIN if rcode is Rcode.NXDOMAIN else _EDE_STALE
     return options
 
@@ -385,10 +388,10 @@ def _asks_for_expiry(query: Query, zone: ServedZone) -> bool:
     return query.name == zone.apex and wants_expire(query)
 
 
-def _nsid_option(query: Query, view: View) -> bytes:
+def _nsid_option(query: Query, context: AnswerContext) -> bytes:
     edns = query.edns
-    if edns is not None and edns.options and view.policy.nsid and edns.option(NSID_OPTION) is not None:
-        return option(NSID_OPTION, view.policy.nsid)
+    if edns is not None and edns.options and context.policy.nsid and edns.option(NSID_OPTION) is not None:
+        return option(NSID_OPTION, context.policy.nsid)
     return b""
 
 
@@ -400,7 +403,7 @@ def _aa_flag(query: Query, *, authoritative: bool) -> int:
 def _write_packet_reply(
     query_bytes: bytes,
     query: Query,
-    view: View,
+    context: AnswerContext,
     source: PacketLocation,
     stored: PrecomputedAnswer,
     limit: int,
@@ -413,7 +416,7 @@ def _write_packet_reply(
     flags = _aa_flag(query, authoritative=True)
     question = query_bytes[HEADER_BYTES : query.question_end]
     additional = (
-        b"" if query.edns is None else opt_record(query.edns, rcode, _reply_options(query, view, rcode))
+        b"" if query.edns is None else opt_record(query.edns, rcode, _reply_options(query, context, rcode))
     )
     authority = b""
     if stored.outcome in (Outcome.NODATA, Outcome.NXDOMAIN):

@@ -96,7 +96,7 @@ class Staleness(Enum):
     """The node hasn't received any data yet, and returns SERVFAIL (RFC 8914 §4.15)."""
 
 
-class ViewStatus:
+class ReplicaStatus:
     """The current time and staleness of a node. All copies of a view share this object."""
 
     __slots__ = ("now_s", "staleness")

@@ -67,7 +67,7 @@ from typing import Final
 
 from aspen.base.z32 import ALPHABET, KEY_CHARS, TO_DIGITS
 from aspen.dns.answer.layers import ServedZone
-from aspen.dns.answer.lookup import PacketLocation, View, get_parent_name, is_root_origin, locate
+from aspen.dns.answer.lookup import AnswerContext, PacketLocation, get_parent_name, is_root_origin, locate
 from aspen.dns.answer.online_templates import SignedReplyCache
 from aspen.dns.answer.packet_answers import (
     ANSWER_BLOCK_VERSION,
@@ -306,21 +306,21 @@ def _serialize_records(qname: bytes, section: list[Records]) -> bytes:
 class Templates:
     """Answers UDP queries from templates where possible. See the module docstring."""
 
-    def __init__(self, view: View) -> None:
-        self._view = view
-        self._configured_apexes = {*view.origins, *[subtree.apex for subtree in view.kv_subtrees]}
+    def __init__(self, context: AnswerContext) -> None:
+        self._context = context
+        self._configured_apexes = {*context.origins, *[subtree.apex for subtree in context.kv_subtrees]}
         """The apexes of the zones that are built from settings."""
 
         # `_answer_from_packet` inlines the two steps of `get_answer_block` to save a call.
-        self._packet_answers = view.packets.packet_answers
-        self._member_blocks = view.members.blocks
-        self._get_zone = view.zones.get
-        self._has_zone = view.zones.has
+        self._packet_answers = context.packets.packet_answers
+        self._member_blocks = context.members.blocks
+        self._get_zone = context.zones.get
+        self._has_zone = context.zones.has
 
         # Templates by query shape. None marks a shape that must go to the pipeline.
         self._templates: dict[bytes, _Template | None] = {}
         self._packet_templates: dict[bytes, _PacketTemplate | None] = {}
-        self._signed_packets = SignedReplyCache(view)
+        self._signed_packets = SignedReplyCache(context)
 
         self._zone_lookups: dict[bytes, _ZoneLookup] = {}
         """Cached zone lookups by parent name."""
@@ -387,8 +387,8 @@ class Templates:
         Return None unless every client may send the query and it consists of one ordinary question,
         optionally followed by an OPT record without options.
         """
-        view = self._view
-        if view.policy.allowed_clients is not None or view.status.staleness is not Staleness.FRESH:
+        context = self._context
+        if context.policy.allowed_clients is not None or context.status.staleness is not Staleness.FRESH:
             return None
         if query[FLAGS_OFFSET] & (FLAG_QR | OPCODE_MASK):
             return None
@@ -494,13 +494,13 @@ class Templates:
             return None
 
         base = self._get_template(query, name_end)
-        source = locate(self._view, sample_name, A)
+        source = locate(self._context, sample_name, A)
         # `locate` may find that the label is part of a longer origin. The label then isn't a key.
         if base is None or not isinstance(source, PacketLocation) or source.key_offset != len(relative_name):
             return None
 
         trailer_bytes = len(query) - name_end - QUESTION_FIXED_BYTES
-        if base.dnssec_ok and source.origin.name in self._view.online.zones:
+        if base.dnssec_ok and source.origin.name in self._context.online.zones:
             if base.is_plain_type:
                 self._signed_packets.add_shape(shape, relative_name, base.qtype, trailer_bytes)
             return None
@@ -539,7 +539,7 @@ class Templates:
 
         signed_zone = None
         if template.dnssec_ok:
-            if lookup.apex in self._view.online.zones:
+            if lookup.apex in self._context.online.zones:
                 return None
             if lookup.is_signed:
                 signed_zone = zone.signed
@@ -547,12 +547,12 @@ class Templates:
         if count > 0:
             if lookup.rotates_addresses and count > 1 and template.qtype in (A, AAAA):
                 # All address records of one type have the same size.
-                start = self._view.rotation.next_index(count) * (len(records) // count)
+                start = self._context.rotation.next_index(count) * (len(records) // count)
                 records = records[start:] + records[:start]
                 self.last_was_rotated = True
             if signed_zone is not None:
                 rrsig = signed_zone.rrsig(owner, template.qtype)
-                if not rrsig or seconds_left(rrsig, self._view.status.now_s) < 0:
+                if not rrsig or seconds_left(rrsig, self._context.status.now_s) < 0:
                     return None  # The signature is missing or has expired.
                 ttl = records[_TTL_START:_TTL_END]
                 records += _RRSIG_PREFIX + ttl + len(rrsig).to_bytes(2, "big") + rrsig
@@ -600,7 +600,7 @@ class Templates:
         name is proved by the NSEC records that cover the name and the wildcard. All siblings in the same gap
         of the NSEC chain share that proof, and its bytes depend only on the length of their first label.
         """
-        now_s = self._view.status.now_s
+        now_s = self._context.status.now_s
         label_length = owner[0]
         cache_key = (lookup, owner, 0) if name_exists else (lookup, zone.gap(owner), label_length)
         cached = self._proofs.get(cache_key)
@@ -627,7 +627,7 @@ class Templates:
         """Return an up-to-date lookup for the children of `parent`, reusing `cached` if it is still valid."""
         # Read the edition first. If the zone changes during the reads below, the entry has an old edition
         # and is rebuilt later. In the opposite order, old data could be cached under the new edition.
-        stored_zone = self._view.zones.find(parent or ROOT)
+        stored_zone = self._context.zones.find(parent or ROOT)
         edition = b"" if stored_zone is None else stored_zone.edition
         if cached is not None and cached.edition == edition:
             cached.generation = self._generation
@@ -639,12 +639,12 @@ class Templates:
         self._zone_lookups[parent] = lookup
         if not 0 < len(parent) <= _MAX_PARENT_BYTES:
             return lookup
-        source = locate(self._view, parent, qtype=0)
+        source = locate(self._context, parent, qtype=0)
         # Packets and the key-value store can change without the zone's edition changing. A cached lookup
         # wouldn't notice, so leave the fast path disabled for their names.
         if source is None or isinstance(source, PacketLocation) or source.reads_kv_store:
             return lookup
-        if self._view.policy.upstream_clients is not None and is_root_origin(self._view, source):
+        if self._context.policy.upstream_clients is not None and is_root_origin(self._context, source):
             return lookup  # Some clients get these names from a resolver.
 
         zone = source.base
@@ -658,9 +658,9 @@ class Templates:
         lookup.rotates_addresses = settings.rotate_addresses
         lookup.soa = _negative_soa(zone)
         lookup.soa_names = lookup.soa.rdatas[0][:-SOA_NUMBERS_BYTES].lower()
-        origin = self._view.origins.get(source.apex)
+        origin = self._context.origins.get(source.apex)
         if origin is not None:
-            lookup.member_names = self._view.members.names(origin.name)
+            lookup.member_names = self._context.members.names(origin.name)
             lookup.zone = zone if zone is origin.zone else None
         return lookup
 

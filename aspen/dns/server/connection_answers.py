@@ -15,7 +15,7 @@ from typing import Any, NamedTuple
 
 import structlog
 
-from aspen.dns.answer.respond import DnsTransport, View, answer, error_reply, servfail
+from aspen.dns.answer.respond import AnswerContext, DnsTransport, answer, error_reply, servfail
 from aspen.dns.answer.response_stats import ResponseTally
 from aspen.dns.answer.views import Subnet
 from aspen.dns.server.dht_fallback import UnknownKey
@@ -60,11 +60,13 @@ def unknown_client(proxy: bytes) -> Subnet:
 
 
 class MessageAnswers:
-    """Answers queries from `view`, with cookies, padding and metrics. `view` may be replaced at any time."""
+    """Answers queries with cookies, padding and metrics. `context` may be replaced at any time."""
 
-    def __init__(self, view: View, padding: Padding = Padding.NONE, *, defer: Defer | None = None) -> None:
+    def __init__(
+        self, context: AnswerContext, padding: Padding = Padding.NONE, *, defer: Defer | None = None
+    ) -> None:
         """`defer` handles the messages that can't be answered immediately."""
-        self.view = view
+        self.context = context
         self.padding = padding
         self.defer = defer
         self.upstream: UpstreamAnswers | None = None
@@ -113,7 +115,7 @@ class MessageAnswers:
         self.slow_log.record("dns", elapsed_ns / 1e9, rcode=rcode, size=len(reply))
 
     def _upstream_for(self, query_untrusted: bytes, client: bytes) -> UpstreamAnswers | None:
-        return self.upstream if may_ask_upstream(self.view.policy, query_untrusted, client) else None
+        return self.upstream if may_ask_upstream(self.context.policy, query_untrusted, client) else None
 
     def _take_cookie(self, query_untrusted: bytes, client: bytes) -> Cookie | None:
         """Raises `DnsWireError` if the query has a malformed cookie."""
@@ -160,7 +162,7 @@ class MessageAnswers:
     ) -> bytes | None:
         """Like `_answer`, but for a query whose cookie has been removed."""
         result = answer(
-            query_untrusted, self.view, DnsTransport.TCP, client, has_upstream=has_upstream, subnet=subnet
+            query_untrusted, self.context, DnsTransport.TCP, client, has_upstream=has_upstream, subnet=subnet
         )
         if result is None:
             return None

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any, Final
 
-from aspen.dns.answer.lookup import View
+from aspen.dns.answer.lookup import AnswerContext
 from aspen.dns.answer.respond import DnsTransport, size_limit
 from aspen.dns.answer.settings import DnsSettings
 from aspen.dns.server.dht_fallback import answer_with_lookups, uses_external_data
@@ -49,17 +49,17 @@ class DhtAnswers:
 
     def __init__(
         self,
-        view: View,
+        context: AnswerContext,
         settings: DnsSettings,
         cookies: Callable[[], CookieMaker | None],
         other_handler: DatagramHandler,
     ) -> None:
-        """`view` must read from a `FallbackPacketSource`.
+        """`context` must read from a `FallbackPacketSource`.
 
         `other_handler` answers the datagrams that workers forward for other reasons, such as dynamic updates.
         """
         self.answers = UdpAnswers(
-            view, policy=settings.cookies, caching=False, forwards=True, raises_unknown_key=True
+            context, policy=settings.cookies, caching=False, forwards=True, raises_unknown_key=True
         )
         self._cookies = cookies
         self._other_handler = other_handler

@@ -21,7 +21,7 @@ import structlog
 
 from aspen import limits
 from aspen.base.ratelimit import client_key
-from aspen.dns.answer.respond import View
+from aspen.dns.answer.respond import AnswerContext
 from aspen.dns.server.connection_answers import MessageAnswers, Padding
 from aspen.dns.server.forward import Defer, needs_deferring
 from aspen.dns.wire.networks import UNKNOWN_ADDRESS, packed_address
@@ -41,7 +41,7 @@ class TcpServer(MessageAnswers):
 
     def __init__(
         self,
-        view: View,
+        context: AnswerContext,
         *,
         defer: Defer | None = None,
         encrypted: bool = False,
@@ -51,7 +51,7 @@ class TcpServer(MessageAnswers):
 
         Set `encrypted` if the connections use TLS. This enables padding, and makes EOF close the connection.
         """
-        super().__init__(view, Padding.IF_REQUESTED if encrypted else Padding.NONE, defer=defer)
+        super().__init__(context, Padding.IF_REQUESTED if encrypted else Padding.NONE, defer=defer)
         self.encrypted = encrypted
         self.connections: ConnectionPool[_Connection] = ConnectionPool(
             limits.DNS_TCP_CONNECTIONS, limits.DNS_TCP_CONNECTIONS_PER_CLIENT

@@ -22,7 +22,7 @@ import structlog
 from aspen import limits
 from aspen.base.tasks import Tasks
 from aspen.config import LogFormat, LogLevel
-from aspen.dns.answer.lookup import DnsSettings, View
+from aspen.dns.answer.lookup import AnswerContext, DnsSettings
 from aspen.dns.server.datagrams import Datagrams
 from aspen.dns.server.forward import (
     DatagramHandler,
@@ -237,7 +237,7 @@ class InProcessUdp:
     def __init__(
         self,
         sockets: Sequence[socket.socket],
-        view: View,
+        context: AnswerContext,
         answer: DatagramHandler,
         *,
         cookies: Callable[[], CookieMaker | None],
@@ -248,7 +248,7 @@ class InProcessUdp:
         self._sockets = list(sockets)
         self.forwarded = ForwardedQueries(answer, upstream=upstream)
         self.answers = UdpAnswers(
-            view, policy=settings.cookies, rrl=settings.rrl, caching=False, forwards=True
+            context, policy=settings.cookies, rrl=settings.rrl, caching=False, forwards=True
         )
         self.samples = create_sample_sockets(settings.log_every)
         self._sampler = None if self.samples is None else QuerySampler(self.samples[1], settings.log_every)

@@ -33,7 +33,7 @@ import structlog
 from aspen import limits
 from aspen.dns.answer.client_subnet import SUBNET_PATTERN, ClientSubnet, take_subnet
 from aspen.dns.answer.cluster_records import PacketSource
-from aspen.dns.answer.lookup import View
+from aspen.dns.answer.lookup import AnswerContext
 from aspen.dns.answer.respond import DnsTransport, answer, echo_subnet, error_reply, servfail
 from aspen.dns.answer.response_stats import EXTENDED_RCODES, RESPONSE_WORDS, ResponseTally, response_code
 from aspen.dns.answer.rrl import RateDecision, ResponseRateLimiter, truncate_reply
@@ -197,9 +197,11 @@ class _TrackingPacketSource:
 class _ViewAnswers:
     """The data, templates and cached replies for the clients that have one combination of views."""
 
-    def __init__(self, view: View, tracked_packets: PacketSource, cache: ReplyCache, is_cached: bool) -> None:
-        self.view = view._replace(packets=tracked_packets)
-        self.templates = Templates(view)
+    def __init__(
+        self, context: AnswerContext, tracked_packets: PacketSource, cache: ReplyCache, is_cached: bool
+    ) -> None:
+        self.context = context._replace(packets=tracked_packets)
+        self.templates = Templates(context)
         self.cache = cache
         self.is_cached = is_cached
         """If False, `templates` and `cache` stay empty, and the pipeline answers every query."""
@@ -228,7 +230,7 @@ class UdpAnswers:
     """Answers the UDP queries of one process.
 
     Args:
-        view: The data and settings to answer from.
+        context: The data and settings to answer from.
         processes: The number of processes that share the rate limit in `rrl`.
         forwards: Set this in a worker, which can forward requests to the node process.
         raises_unknown_key: Let `UnknownKey` propagate, so that the caller can wait for a DHT lookup (see
@@ -240,7 +242,7 @@ class UdpAnswers:
 
     def __init__(
         self,
-        view: View,
+        context: AnswerContext,
         *,
         policy: CookiePolicy = CookiePolicy.ON,
         rrl: RrlSettings = _NO_LIMIT,
@@ -294,14 +296,14 @@ class UdpAnswers:
         self._upstream_limiter = upstream_rate_limiter()
         self._large_replies = LargeReplyLimiter()
         self._next_deferred_tick_s = 0.0
-        self.replace_view(view)
+        self.replace_context(context)
 
-    def replace_view(self, view: View) -> None:
-        self._view = view
-        self._view_source = view.view_source
-        self._has_upstream_clients = view.policy.upstream_clients is not None
-        self._has_subnet_clients = view.policy.subnet_clients is not None
-        self._tracked_packets = _TrackingPacketSource(view.packets, self._keys_read)
+    def replace_context(self, context: AnswerContext) -> None:
+        self._context = context
+        self._view_source = context.view_source
+        self._has_upstream_clients = context.policy.upstream_clients is not None
+        self._has_subnet_clients = context.policy.subnet_clients is not None
+        self._tracked_packets = _TrackingPacketSource(context.packets, self._keys_read)
         self._drop_view_answers()
 
     def invalidate_zones(self, *, origins_changed: bool) -> None:
@@ -342,16 +344,18 @@ class UdpAnswers:
     def _drop_view_answers(self) -> None:
         self.cache.clear()
         self._caches[:] = [self.cache]
-        without_view = _ViewAnswers(self._view.seen_by(()), self._tracked_packets, self.cache, is_cached=True)
+        without_view = _ViewAnswers(
+            self._context.seen_by(()), self._tracked_packets, self.cache, is_cached=True
+        )
         self._by_number = {NO_VIEW: without_view}
 
     def _answers_for(self, number: int) -> _ViewAnswers:
         answers = self._by_number.get(number)
         if answers is None:
-            view = self._view.seen_by(self._view_table.selections[number])
+            context = self._context.seen_by(self._view_table.selections[number])
             is_cached = len(self._caches) <= limits.DNS_CACHED_VIEWS
             cache = ReplyCache(self._caches if is_cached else [])
-            answers = _ViewAnswers(view, self._tracked_packets, cache, is_cached)
+            answers = _ViewAnswers(context, self._tracked_packets, cache, is_cached)
             self._by_number[number] = answers
         return answers
 
@@ -454,7 +458,7 @@ class UdpAnswers:
         query = query_untrusted
         self.must_forward = False
         cookie = None
-        has_upstream = self._has_upstream_clients and may_ask_upstream(self._view.policy, query, client)
+        has_upstream = self._has_upstream_clients and may_ask_upstream(self._context.policy, query, client)
         try:
             cookie = self._take_cookie(query, client)
             if cookie is None:
@@ -562,7 +566,7 @@ class UdpAnswers:
         `subnet` selects the views in place of `client`.
         """
         if self._has_subnet_clients and subnet is None:
-            client_subnet = take_subnet(self._view.policy, query, client)
+            client_subnet = take_subnet(self._context.policy, query, client)
             if client_subnet is not None:
                 return self._answer_for_subnet(client_subnet, client, has_upstream, cookie_bytes)
         self._begin_snapshot()
@@ -592,12 +596,12 @@ class UdpAnswers:
         if self._can_forward and needs_node(query):
             self.must_forward = True
             return None
-        view = answers.view
-        result = answer(query, view, DnsTransport.UDP, client, cookie_bytes, has_upstream=has_upstream)
+        context = answers.context
+        result = answer(query, context, DnsTransport.UDP, client, cookie_bytes, has_upstream=has_upstream)
         # A client that sends cookies is a resolver or a tool like dig, and retries over TCP.
         needs_more_room = result is not None and result.omits_instances and not cookie_bytes
         if needs_more_room and self._large_replies.admit(query, client, self._monotonic_s()):
-            result = answer(query, view, DnsTransport.UDP, client, is_large=True)
+            result = answer(query, context, DnsTransport.UDP, client, is_large=True)
         if result is None:
             self.event_counts[WorkerMetric.IGNORED] += 1
             return None
@@ -700,7 +704,7 @@ class UdpAnswers:
         totals = [*self.event_counts, *self._responses.to_words()]
         totals[WorkerMetric.HITS] = self._hits
         totals[WorkerMetric.MISSES] = self._misses
-        online = self._view.online
+        online = self._context.online
         totals[WorkerMetric.SIGNATURES] = online.signed_count
         totals[WorkerMetric.SIGNING_LIMITED] = online.rate_limited_count
         # The three cookie counters are adjacent, and in the same order as `CookieStatus`.

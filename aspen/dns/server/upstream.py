@@ -27,7 +27,7 @@ from typing import Any, Final, NamedTuple
 
 from aspen import limits
 from aspen.base.ratelimit import ConcurrencyLimiter, client_key
-from aspen.dns.answer.lookup import View
+from aspen.dns.answer.lookup import AnswerContext
 from aspen.dns.answer.respond import DnsTransport, Reply, size_limit
 from aspen.dns.answer.settings import DnsSettings
 from aspen.dns.resolvers import Question, Resolvers
@@ -223,14 +223,14 @@ class UpstreamDatagrams:
     def __init__(
         self,
         upstream: UpstreamAnswers,
-        view: View,
+        context: AnswerContext,
         settings: DnsSettings,
         cookies: Callable[[], CookieMaker | None],
     ) -> None:
         self._upstream = upstream
-        self._policy = view.policy
+        self._policy = context.policy
         self._cookies = cookies
-        self.answers = UdpAnswers(view, policy=settings.cookies, rrl=settings.rrl, caching=False)
+        self.answers = UdpAnswers(context, policy=settings.cookies, rrl=settings.rrl, caching=False)
         self.on_answer: Callable[[bytes, UpstreamReply], None] | None = None
         """A callback that receives the client's packed address and each reply."""
 

@@ -2,7 +2,7 @@
 
 The node process binds the socket and starts the worker, which exits when the node process does. `Worker.run`
 is a blocking loop that receives a batch of datagrams, invalidates outdated cache entries, and has
-`UdpAnswers` answer the batch from a read-only view of the replica.
+`UdpAnswers` answer the batch from the replica.
 
 The worker learns of changes through the status page, a small file that both processes map into memory. When a
 pkarr packet changes, only the cached replies for its key are dropped. Any other change that affects DNS
@@ -39,7 +39,7 @@ import structlog
 
 from aspen.config import LogFormat, LogLevel
 from aspen.dns.answer.cluster_records import MemberRecords, PacketSource
-from aspen.dns.answer.lookup import DnsSettings, View
+from aspen.dns.answer.lookup import AnswerContext, DnsSettings
 from aspen.dns.answer.settings import Staleness
 from aspen.dns.dnssec.online import OnlineSigning
 from aspen.dns.server.cookie_secret import read_cookie_maker
@@ -106,7 +106,7 @@ class Worker:
         self._store: Store | None = None
         self._readers: tuple[SnapshotRecords | SharedSnapshotZones | ViewReader, ...] = ()
         """Readers that keep a read transaction open."""
-        self._view: View
+        self._context: AnswerContext
         self._members = MemberRecords()
         self._members_version = _NEVER_READ
         self._answers: UdpAnswers
@@ -133,7 +133,7 @@ class Worker:
         answers = self._answers
         shared_counters = self._status_page.words
         sampler = self._sampler
-        is_waiting_for_data = self._view.status.staleness is Staleness.NO_DATA
+        is_waiting_for_data = self._context.status.staleness is Staleness.NO_DATA
         self._counters.add(HEARTBEAT_COUNTER, 1)  # The first heartbeat signals that the worker is ready.
         next_tick_s = time.monotonic() + _TICK_S
         try:
@@ -173,7 +173,7 @@ class Worker:
         # `changes_since` returns None if the change wasn't limited to a few known packets.
         elif key_prefixes is None:
             self._answers.event_counts[WorkerMetric.FLUSHED] += 1
-            self._answers.invalidate_zones(origins_changed=self._view.reload_origins())
+            self._answers.invalidate_zones(origins_changed=self._context.reload_origins())
             self._answers.use_cookies(read_cookie_maker(self._cluster_settings))
             self._update_signing_keys()
         else:
@@ -219,14 +219,14 @@ class Worker:
             )
         kv_store = LmdbKvSource(store)
         registry = RegistryReader(kv_store)
-        self._view = View.build(
+        self._context = AnswerContext.build(
             records, settings, zones, self._members, kv_store, self._online, registry, views
         )
-        self._view.status.staleness = Staleness(self._status_page.dns_staleness)
-        self._view.status.now_s = self._status_page.wall_ms() // 1_000
+        self._context.status.staleness = Staleness(self._status_page.dns_staleness)
+        self._context.status.now_s = self._status_page.wall_ms() // 1_000
         if old_store is None:
             self._answers = UdpAnswers(
-                self._view,
+                self._context,
                 policy=settings.cookies,
                 rrl=settings.rrl,
                 processes=self._status_page.worker_count,
@@ -234,16 +234,16 @@ class Worker:
                 cache_life_ms=DNS_TICK_MS if settings.packet_ttl_strict else DNS_CACHE_LIFE_MS,
             )
         else:
-            self._answers.replace_view(self._view)
+            self._answers.replace_context(self._context)
             old_store.close()
         self._answers.use_cookies(read_cookie_maker(self._cluster_settings))
         self._update_signing_keys()
 
     def _update_signing_keys(self) -> None:
         """Check which pkarr origins are signed, and receive any new signing keys."""
-        signed = signed_origins(self._cluster_settings).intersection(self._view.origins)
+        signed = signed_origins(self._cluster_settings).intersection(self._context.origins)
         if self._signing_keys.update(signed):
-            self._answers.replace_view(self._view)
+            self._answers.replace_context(self._context)
 
     def _tick(self) -> None:
         """Do the periodic work. This runs once per second."""
@@ -254,11 +254,11 @@ class Worker:
             self._sampler.tick()
         self._reload_members()
         self._update_signing_keys()
-        self._view.status.now_s = self._status_page.wall_ms() // 1_000
+        self._context.status.now_s = self._status_page.wall_ms() // 1_000
         staleness = Staleness(self._status_page.dns_staleness)
-        if staleness is not self._view.status.staleness:
-            self._view.status.staleness = staleness
-            self._answers.replace_view(self._view)
+        if staleness is not self._context.status.staleness:
+            self._context.status.staleness = staleness
+            self._answers.replace_context(self._context)
         if os.getppid() != self._options.parent_pid:  # The node process has died.
             raise SystemExit(0)
 
@@ -268,7 +268,7 @@ class Worker:
         if version != self._members_version:
             self._members_version = version
             if self._members.replace(read_nodes(Path(self._options.data_dir))):
-                self._answers.replace_view(self._view)
+                self._answers.replace_context(self._context)
 
     def _publish_counters(self) -> None:
         """Add the new counts to the status page, and send a heartbeat."""

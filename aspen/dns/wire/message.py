@@ -142,7 +142,7 @@ _OPT_RECORD: Final = struct.Struct(">BHHBBHH")
 _OPTION: Final = struct.Struct(">HH")  # Code, length.
 
 
-class RecordView(NamedTuple):
+class WireRecord(NamedTuple):
     """A resource record with the location of its RDATA. `owner` is decompressed and keeps its case."""
 
     owner: bytes
@@ -181,7 +181,7 @@ def skip_questions(message_untrusted: bytes, count: int) -> int:
     return offset
 
 
-def read_record(message_untrusted: bytes, offset: int) -> RecordView:
+def read_record(message_untrusted: bytes, offset: int) -> WireRecord:
     """Read the resource record at `offset` without parsing its RDATA. The next record starts at `rdata_end`.
 
     Raises `DnsWireError`.
@@ -194,10 +194,10 @@ def read_record(message_untrusted: bytes, offset: int) -> RecordView:
     start = offset + _RR_FIXED.size
     if start + length > len(message_untrusted):
         raise DnsWireError("RDATA runs past the end of the message")
-    return RecordView(owner, rrtype, rrclass, ttl, start, start + length)
+    return WireRecord(owner, rrtype, rrclass, ttl, start, start + length)
 
 
-def read_records(message_untrusted: bytes, sections: int = 1) -> Iterator[RecordView]:
+def read_records(message_untrusted: bytes, sections: int = 1) -> Iterator[WireRecord]:
     """Yield the records of the first `sections` sections after the question. Raises `DnsWireError`."""
     questions, *counts = section_counts(message_untrusted)
     offset = skip_questions(message_untrusted, questions)
@@ -207,7 +207,7 @@ def read_records(message_untrusted: bytes, sections: int = 1) -> Iterator[Record
         yield record
 
 
-def uncompressed_rdata(message_untrusted: bytes, record: RecordView) -> bytes:
+def uncompressed_rdata(message_untrusted: bytes, record: WireRecord) -> bytes:
     """Return a record's RDATA with its names decompressed. Raises `DnsWireError`."""
     fields = read_rdata(message_untrusted, record.rrtype, record.rdata_start, record.rdata_end)
     return b"".join([octets for _, octets in fields])

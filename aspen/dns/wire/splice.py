@@ -31,7 +31,7 @@ from aspen.dns.wire.message import (
     SOA,
     Query,
     Rcode,
-    RecordView,
+    WireRecord,
     is_data_type,
     opt_record,
     read_records,
@@ -94,7 +94,7 @@ def parse_response(message_untrusted: bytes) -> Response:
     )
 
 
-def _read_rrsets(message_untrusted: bytes, section: list[RecordView]) -> list[Records]:
+def _read_rrsets(message_untrusted: bytes, section: list[WireRecord]) -> list[Records]:
     """Group a section into RRsets. Signatures are grouped by the type that they cover."""
     groups: dict[tuple[bytes, int, int, bytes], list[bytes]] = {}
     for record in section:

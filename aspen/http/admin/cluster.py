@@ -428,7 +428,7 @@ class TicketResponse(msgspec.Struct, frozen=True):
     """Unix time at which a signed ticket expires."""
 
 
-class PeersView(Protocol):
+class PeerSource(Protocol):
     def peers(self) -> PeersStatus: ...
 
     def ticket(self) -> str:
@@ -440,7 +440,7 @@ class PeersView(Protocol):
         ...
 
 
-def add_peers(router: Router, view: PeersView, proposer: Proposer) -> None:
+def add_peers(router: Router, view: PeerSource, proposer: Proposer) -> None:
     async def ticket(call: Call) -> TicketResponse:
         lifetime_s = call.query.get("ttl")
         signed = call.query.get("signed")

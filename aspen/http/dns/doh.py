@@ -167,7 +167,7 @@ class DohRoutes:
 
     def _has_views(self) -> bool:
         try:
-            return not self._answers.view.read_views().is_empty
+            return not self._answers.context.read_views().is_empty
         except (StorageError, lmdb.Error):
             return True  # The replica is unreadable, so there may be views.
 
@@ -320,7 +320,7 @@ def response_to_json(message: bytes, *, quote_txt: bool = True) -> dict[str, Any
     return result
 
 
-def _record_to_json(message: bytes, record: wire.RecordView, quote_txt: bool) -> dict[str, object]:
+def _record_to_json(message: bytes, record: wire.WireRecord, quote_txt: bool) -> dict[str, object]:
     try:
         rdata = wire.uncompressed_rdata(message, record)
     except DnsWireError:

@@ -26,7 +26,7 @@ from aspen.dns.wire.message import (
     CNAME,
     OPT,
     TXT,
-    RecordView,
+    WireRecord,
     is_data_type,
     read_records,
     uncompressed_rdata,
@@ -155,7 +155,7 @@ def check_answers(message: bytes, record_types: set[int]) -> None:
                 raise PacketError("dns", f"DNS clients can't read the record `{line}`: {error}") from None
 
 
-def _format_record(record: RecordView, rdata: bytes) -> str:
+def _format_record(record: WireRecord, rdata: bytes) -> str:
     rrclass = _CLASSES.get(record.rrclass, f"CLASS{record.rrclass}")
     owner = name_to_text(record.owner)
     rrtype = presentation.type_name(record.rrtype)
@@ -285,7 +285,7 @@ def parse_address(text_untrusted: str) -> Address | None:
     return str(ip), int(port)
 
 
-def txt_strings(message: bytes, record: RecordView) -> Iterator[bytes]:
+def txt_strings(message: bytes, record: WireRecord) -> Iterator[bytes]:
     """Yield the character strings of a TXT record in a valid message."""
     rdata = message[record.rdata_start : record.rdata_end]
     while rdata:

@@ -12,7 +12,7 @@ from typing import Any
 from aspen import limits
 from aspen.state.store.environment import Txn
 from aspen.state.store.renewals.rows import read_extent
-from aspen.state.store.renewals.view import PacketView, RenewalIndex
+from aspen.state.store.renewals.view import LogicalPackets, RenewalIndex
 
 Pair = tuple[bytes, bytes]
 
@@ -27,7 +27,7 @@ class LogicalState:
     """The logical tables as seen by one read transaction, which may stay open for a long time."""
 
     def __init__(self, txn: Txn, tables: dict[str, Any]) -> None:
-        self._view = PacketView(txn, tables, RenewalIndex())
+        self._view = LogicalPackets(txn, tables, RenewalIndex())
 
     def pairs(self, name: str, start: bytes = b"") -> Iterator[Pair | None]:
         """Iterate over the pairs of a table, starting at the key `start`.

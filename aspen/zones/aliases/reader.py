@@ -22,7 +22,7 @@ import msgspec
 from aspen import limits
 from aspen.base.files import DECODE_ERRORS
 from aspen.base.tasks import Pace
-from aspen.dns.answer.lookup import Resolution, Upstream, Verdict, View, resolve, search
+from aspen.dns.answer.lookup import AnswerContext, Resolution, Upstream, Verdict, resolve, search
 from aspen.dns.answer.zone_check import ZoneFinding
 from aspen.dns.client import DnsClient
 from aspen.dns.server.dht_fallback import UnknownKey
@@ -82,12 +82,12 @@ class AliasLookup(msgspec.Struct, frozen=True):
     """Why the lookup failed for at least one address family, or empty if it succeeded."""
 
 
-def resolve_locally(view: View, name: bytes, rrtype: int) -> Resolution:
+def resolve_locally(context: AnswerContext, name: bytes, rrtype: int) -> Resolution:
     """Resolve a name until it leaves the cluster (`upstream_name`). Raises `UnknownKey`."""
-    return resolve(view, name, rrtype, UNKNOWN_ADDRESS, upstream=Upstream.STOP)
+    return resolve(context, name, rrtype, UNKNOWN_ADDRESS, upstream=Upstream.STOP)
 
 
-def seen_in(data: View, view_name: str) -> View:
+def seen_in(data: AnswerContext, view_name: str) -> AnswerContext:
     """Return the data that the DNS server answers from, with the zones of a view if one is named."""
     if view_name and isinstance(data.zones, LmdbZones):
         return data._replace(zones=ZonesInView(data.zones, view_name))
@@ -101,7 +101,7 @@ class Aliases:
         self,
         settings: LmdbSettings,
         proposer: Proposer,
-        served: Callable[[], View | None],
+        served: Callable[[], AnswerContext | None],
         resolver: DnsClient | None = None,
     ) -> None:
         """`served` returns the data that the DNS server answers from, or None if it isn't available.
@@ -114,7 +114,7 @@ class Aliases:
         self.resolver = resolver
         self._lookup_slots = asyncio.Semaphore(limits.ALIAS_LOOKUPS)
 
-    def _served_in(self, view_name: str) -> View | None:
+    def _served_in(self, view_name: str) -> AnswerContext | None:
         data = self.served()
         return None if data is None else seen_in(data, view_name)
 
@@ -163,13 +163,13 @@ class Aliases:
         treats all targets as local.
         """
         apex = name.apex
-        view = self._served_in(name.view)
-        if view is None:
+        context = self._served_in(name.view)
+        if context is None:
             return b""
-        if relative_to(target, apex) is not None and view.zones.get(apex) is None:
+        if relative_to(target, apex) is not None and context.zones.get(apex) is None:
             return b""  # The zone is disabled, or is about to be created.
         try:
-            return resolve_locally(view, target, A).upstream_name
+            return resolve_locally(context, target, A).upstream_name
         except UnknownKey:
             return b""
 
@@ -212,16 +212,16 @@ class Aliases:
 
         In a dry run, `zone` has changes that the DNS server doesn't know.
         """
-        view = self._served_in(zone.view)
-        served = None if view is None else view.zones.find(target)
-        if view is None or served is None:
+        context = self._served_in(zone.view)
+        served = None if context is None else context.zones.find(target)
+        if context is None or served is None:
             return False
         if served.apex == zone.apex and _leads_to_addresses(zone, target):
             return False
         if served.apex == zone.apex and _leads_to_addresses(served, target):
             return True
         try:  # The name may also be synthesized, as those of services are.
-            answers = [resolve_locally(view, target, rrtype).answer for rrtype in (A, AAAA)]
+            answers = [resolve_locally(context, target, rrtype).answer for rrtype in (A, AAAA)]
         except UnknownKey:
             return False
         return not any(answers)

@@ -22,7 +22,7 @@ import structlog
 
 from aspen import limits
 from aspen.base.tasks import Pace
-from aspen.dns.answer.lookup import PacketLocation, Resolution, View, get_parent_name, locate
+from aspen.dns.answer.lookup import AnswerContext, PacketLocation, Resolution, get_parent_name, locate
 from aspen.dns.server.dht_fallback import UnknownKey
 from aspen.dns.wire.message import CNAME, SOA, A, Rcode
 from aspen.dns.wire.name import name_to_text
@@ -90,7 +90,7 @@ class _Tracked:
 
 _Change = tuple[_Tracked, list[RecordUpdate]]
 """An alias, and the updates that bring its records up to date."""
-_Planner = Callable[[View, ZoneReader, Node, _Tracked, _Now], list[RecordUpdate]]
+_Planner = Callable[[AnswerContext, ZoneReader, Node, _Tracked, _Now], list[RecordUpdate]]
 
 
 @dataclass(frozen=True, slots=True)
@@ -196,8 +196,8 @@ class AliasUpdater:
     async def _update(self, selected: Iterable[_Tracked], plan: _Planner, now: _Now) -> set[bytes]:
         """Apply the updates that `plan` returns for each alias, and return the zones that had any."""
         changed_zones: set[bytes] = set()
-        view = self._aliases.served()
-        if view is None:
+        context = self._aliases.served()
+        if context is None:
             return changed_zones
         pace = Pace()
         pending: dict[ZoneName, list[_Change]] = {}
@@ -208,7 +208,7 @@ class AliasUpdater:
             await pace.throttle()
             zone = ZoneName(tracked.alias.apex, tracked.alias.view)
             with pace:
-                updates = self._plan(seen_in(view, zone.view), tracked, plan, now)
+                updates = self._plan(seen_in(context, zone.view), tracked, plan, now)
             if updates is None:
                 await self._aliases.delete(tracked.alias)
             elif updates:
@@ -246,9 +246,11 @@ class AliasUpdater:
 
     # --- planning -----------------------------------------------------------------------------
 
-    def _plan(self, view: View, tracked: _Tracked, plan: _Planner, now: _Now) -> list[RecordUpdate] | None:
+    def _plan(
+        self, context: AnswerContext, tracked: _Tracked, plan: _Planner, now: _Now
+    ) -> list[RecordUpdate] | None:
         """Return the updates for one alias, or None if a dynamic update has replaced it with a CNAME."""
-        zone = view.zones.get(tracked.alias.apex)
+        zone = context.zones.get(tracked.alias.apex)
         if zone is None or zone.primaries:  # The zone is disabled or read-only.
             tracked.external_name = b""
             tracked.recover()
@@ -257,7 +259,7 @@ class AliasUpdater:
         if CNAME in node:
             return None
         try:
-            return plan(view, zone, node, tracked, now)
+            return plan(context, zone, node, tracked, now)
         except UnknownKey:
             tracked.fail_and_back_off("the cluster has no packet for its key", now)
         except InputError as error:
@@ -265,21 +267,21 @@ class AliasUpdater:
         return self._repair_placeholder(tracked.alias, node)
 
     def _plan_local(
-        self, view: View, zone: ZoneReader, node: Node, tracked: _Tracked, now: _Now
+        self, context: AnswerContext, zone: ZoneReader, node: Node, tracked: _Tracked, now: _Now
     ) -> list[RecordUpdate]:
         """Find out whether the target is local, and return the updates if it is."""
         tracked.is_urgent = tracked.is_new or not has_addresses(node)
         tracked.external_name = b""
         wanted: dict[int, RRset] = {}
         for rrtype in ADDRESS_TYPES:
-            resolution = resolve_locally(view, tracked.target, rrtype)
+            resolution = resolve_locally(context, tracked.target, rrtype)
             if resolution.upstream_name:
                 tracked.external_name = resolution.upstream_name
                 return []
             if resolution.rcode in (Rcode.NOERROR, Rcode.NXDOMAIN) and not resolution.zone_expired:
                 wanted[rrtype] = _local_addresses(resolution, rrtype, tracked.alias.ttl)
         updates = self._address_updates(zone, node, tracked, wanted, now)
-        if updates and self._leads_into_loop(view, tracked):
+        if updates and self._leads_into_loop(context, tracked):
             raise InputError("the ALIAS is part of a loop")
         updates = updates or self._repair_placeholder(tracked.alias, node)
         if not updates:
@@ -287,16 +289,18 @@ class AliasUpdater:
         return updates
 
     def _plan_external(
-        self, view: View, zone: ZoneReader, node: Node, tracked: _Tracked, now: _Now
+        self, context: AnswerContext, zone: ZoneReader, node: Node, tracked: _Tracked, now: _Now
     ) -> list[RecordUpdate]:
         alias = tracked.alias
         lookup = None if self.targets is None else self.targets.results.get(tracked.external_name)
         if lookup is None:
             return self._repair_placeholder(alias, node)
-        wanted = _external_addresses(view, lookup, alias.ttl)
+        wanted = _external_addresses(context, lookup, alias.ttl)
         updates = self._address_updates(zone, node, tracked, wanted, now)
         # Without a CNAME in the resolver's answer, the lookup can't have led back to the cluster.
-        if alias.owner in lookup.chain or (updates and lookup.chain and self._leads_into_loop(view, tracked)):
+        if alias.owner in lookup.chain or (
+            updates and lookup.chain and self._leads_into_loop(context, tracked)
+        ):
             tracked.fail(LOOP, now)
             return self._repair_placeholder(alias, node)
         is_urgent = tracked.is_new or not has_addresses(node)
@@ -353,29 +357,29 @@ class AliasUpdater:
             return [remove_placeholder(alias.owner)]
         return [add_placeholder(alias.owner)] if may_write_placeholders(self._aliases.settings) else []
 
-    def _leads_into_loop(self, view: View, start: _Tracked) -> bool:
+    def _leads_into_loop(self, context: AnswerContext, start: _Tracked) -> bool:
         """Return True if an alias leads into a loop of aliases, where addresses would circulate forever."""
         seen: set[_Tracked] = set()
         tracked: _Tracked | None = start
         while tracked is not None and tracked not in seen:
             seen.add(tracked)
             name = tracked.target
-            for records in resolve_locally(view, name, A).answer:
+            for records in resolve_locally(context, name, A).answer:
                 if records.rrtype == CNAME:
                     name = records.rdatas[0].lower()
             lookup = None if self.targets is None else self.targets.results.get(name)
             if lookup is not None and lookup.chain:
                 name = lookup.chain[-1]
-            if resolve_locally(view, name, A).upstream_name:
+            if resolve_locally(context, name, A).upstream_name:
                 return False
-            apex, owner = _answering_owner(view, name)
+            apex, owner = _answering_owner(context, name)
             tracked = self._tracked.get((apex, owner, start.alias.view))
         return tracked is not None
 
 
-def _answering_owner(view: View, name: bytes) -> tuple[bytes, bytes]:
+def _answering_owner(context: AnswerContext, name: bytes) -> tuple[bytes, bytes]:
     """Return the apex and the owner name that answer for `name`. The owner may be a wildcard (RFC 4592)."""
-    zone = locate(view, name, A)
+    zone = locate(context, name, A)
     if zone is None or isinstance(zone, PacketLocation):
         return b"", name  # No zone answers for the name, so it can't be an alias.
     if zone.node(name) is not None:
@@ -386,17 +390,17 @@ def _answering_owner(view: View, name: bytes) -> tuple[bytes, bytes]:
     return zone.apex, b"\x01*" + name
 
 
-def _external_addresses(view: View, lookup: Lookup, ttl: int) -> dict[int, RRset]:
+def _external_addresses(context: AnswerContext, lookup: Lookup, ttl: int) -> dict[int, RRset]:
     """Return the addresses of an external target, by record type.
 
     Its CNAME records may lead back into a zone that has variants. The resolver has then seen the view of its
     own address, which must not end up in another view, so the rest of the chain is resolved here.
     """
     for name in lookup.chain:
-        zone = view.zones.find(name)
+        zone = context.zones.find(name)
         if not isinstance(zone, LmdbZone) or not zone.variants:
             continue
-        resolutions = {rrtype: resolve_locally(view, name, rrtype) for rrtype in lookup.addresses}
+        resolutions = {rrtype: resolve_locally(context, name, rrtype) for rrtype in lookup.addresses}
         if not any(resolution.upstream_name for resolution in resolutions.values()):
             return {rrtype: _local_addresses(found, rrtype, ttl) for rrtype, found in resolutions.items()}
     return {rrtype: RRset(ttl, rdatas) for rrtype, rdatas in lookup.addresses.items()}

@@ -14,7 +14,7 @@ from typing import Final, NamedTuple
 
 from aspen.dns.client import DNS_PORT, REFUSED, DnsClient, PlainDns, Server, parse_server
 from aspen.dns.dnssec.records import DNSKEY
-from aspen.dns.wire.message import AAAA, CLASS_IN, DS, NS, SOA, TXT, A, Rcode, RecordView, read_records
+from aspen.dns.wire.message import AAAA, CLASS_IN, DS, NS, SOA, TXT, A, Rcode, WireRecord, read_records
 from aspen.dns.wire.name import ROOT, label_offsets, name_to_text, read_name, relative_to
 from aspen.dns.wire.rrset import RRset
 from aspen.dns.zones.zone import make_rrset, soa_serial
@@ -145,7 +145,7 @@ async def _query_server(
     return ServerAnswer(server_name, failure="doesn't serve the parent zone")
 
 
-def _records(reply: bytes, rrtype: int) -> Iterator[RecordView]:
+def _records(reply: bytes, rrtype: int) -> Iterator[WireRecord]:
     """Yield the records of one type from the answer and authority sections of a valid message."""
     return (
         record

@@ -21,7 +21,7 @@ import structlog
 from aspen import limits
 from aspen.base.tasks import Pace
 from aspen.dns.answer import transfer
-from aspen.dns.answer.respond import DnsTransport, Reply, View, answer, error_reply, size_limit
+from aspen.dns.answer.respond import AnswerContext, DnsTransport, Reply, answer, error_reply, size_limit
 from aspen.dns.answer.settings import Staleness
 from aspen.dns.answer.transfer import TransferKind
 from aspen.dns.answer.views import Subnet
@@ -89,12 +89,16 @@ class PrimaryHandler:
     """Verifies TSIG signatures and dispatches each message by its opcode. `now_s` returns Unix time."""
 
     def __init__(
-        self, keys: KnownTsigKeys, changes: ZoneChanges, view: Callable[[], View], now_s: Callable[[], float]
+        self,
+        keys: KnownTsigKeys,
+        changes: ZoneChanges,
+        context: Callable[[], AnswerContext],
+        now_s: Callable[[], float],
     ) -> None:
         self._zones = changes.zones
         self._keys = keys
         self._proposer = changes.proposer
-        self._view = view
+        self._context = context
         self._now_s = now_s
         self._transfer_slots = asyncio.Semaphore(limits.DNS_TRANSFERS)
         self._refusals = RefusalLog(now_s)
@@ -126,7 +130,7 @@ class PrimaryHandler:
     ) -> None:
         if len(message) < HEADER_BYTES or message[FLAGS_OFFSET] & FLAG_QR:
             return
-        if self._view().status.staleness is Staleness.NO_DATA:
+        if self._context().status.staleness is Staleness.NO_DATA:
             # The replica has no data yet, and so no TSIG keys either. The reply can't be signed.
             await send(_failure_reply(DnsRequest(message, client, transport, signer=None), _NO_DATA))
             return
@@ -221,9 +225,9 @@ class PrimaryHandler:
         """Run the pipeline, with a read barrier if a zone requires one. The message must be a request."""
 
         def run_pipeline() -> Reply:
-            view = self._view()
+            context = self._context()
             reply = answer(
-                query_untrusted, view, transport, client, has_upstream=has_upstream, subnet=subnet, key=key
+                query_untrusted, context, transport, client, has_upstream=has_upstream, subnet=subnet, key=key
             )
             assert reply is not None  # The pipeline ignores only responses and incomplete headers.
             return reply
@@ -340,7 +344,7 @@ class PrimaryHandler:
         zone = self._enabled_zone(query)
         if zone is None:
             return NOT_AUTHORITATIVE
-        if apex in self._view().online.zones:
+        if apex in self._context().online.zones:
             return _SIGNED_ONLINE
         if zone.expired:
             return Outcome(Rcode.SERVFAIL, EDE_INVALID_DATA)

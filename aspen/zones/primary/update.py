@@ -36,7 +36,7 @@ from aspen.dns.wire.message import (
     SOA,
     Edns,
     Rcode,
-    RecordView,
+    WireRecord,
     bare_reply,
     is_data_type,
     read_record,
@@ -98,8 +98,8 @@ class UpdateSections(NamedTuple):
     end: int
     """The offset at which the zone section ends. Replies echo the section, in the client's letter case."""
     edns: Edns | None
-    prerequisites: list[RecordView]
-    changes: list[RecordView]
+    prerequisites: list[WireRecord]
+    changes: list[WireRecord]
 
 
 def parse_update_zone(message_untrusted: bytes) -> UpdateSections:
@@ -160,7 +160,7 @@ def parse_update(message_untrusted: bytes, sections: UpdateSections) -> ZoneUpda
     return ZoneUpdate(sections.apex, tuple(prerequisites), changes)
 
 
-def _parse_prerequisite(record: RecordView, owner: bytes) -> Prerequisite:
+def _parse_prerequisite(record: WireRecord, owner: bytes) -> Prerequisite:
     """Parse a prerequisite that doesn't depend on RDATA (RFC 2136 §2.4.1 and §2.4.3 to §2.4.5)."""
     if record.rdata_end != record.rdata_start:
         raise DnsWireError("a prerequisite of this class must have no RDATA")
@@ -174,7 +174,7 @@ def _parse_prerequisite(record: RecordView, owner: bytes) -> Prerequisite:
     return Prerequisite(rrset_kind, owner, record.rrtype)
 
 
-def _parse_change(message: bytes, record: RecordView, owner: bytes) -> RecordUpdate:
+def _parse_change(message: bytes, record: WireRecord, owner: bytes) -> RecordUpdate:
     """Parse a record of the update section (RFC 2136 §2.5, §3.4.1.3)."""
     rrtype = record.rrtype
     if record.rrclass == CLASS_IN:
@@ -197,7 +197,7 @@ def _parse_change(message: bytes, record: RecordView, owner: bytes) -> RecordUpd
     return RecordUpdate(ChangeKind.DELETE_RRSET, owner, rrtype)
 
 
-def _checked_owner(record: RecordView, sections: UpdateSections) -> bytes:
+def _checked_owner(record: WireRecord, sections: UpdateSections) -> bytes:
     owner = record.owner.lower()
     if relative_to(owner, sections.apex) is None:
         raise DnsWireError("a name outside the zone", Rcode.NOTZONE)

@@ -133,7 +133,7 @@ class QueryAsRoute:
         key = self._existing_key(parameters["key"]) if "key" in parameters else b""
         host = parse_address(parameters["address"]) if "address" in parameters else ""
         client = ip_address(host).packed if host else UNKNOWN_ADDRESS
-        matches = _find_matches(self._answers.view.read_views(), client, key)
+        matches = _find_matches(self._answers.context.read_views(), client, key)
         message = await self._answer(query, client, (host, 0), key)
         return QueryAnswered(matches, message, response_to_json(message))
 

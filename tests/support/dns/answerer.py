@@ -9,7 +9,7 @@ import dns.message
 
 from aspen.base.z32 import encode_key
 from aspen.dns.answer.cluster_records import MemberRecords, PublishedNode
-from aspen.dns.answer.lookup import DnsSettings, View
+from aspen.dns.answer.lookup import AnswerContext, DnsSettings
 from aspen.dns.answer.respond import DnsTransport, answer
 from aspen.dns.answer.templates import Templates
 from aspen.dns.answer.zone_check import check_zone
@@ -39,17 +39,17 @@ class Answerer:
     def __init__(self, now_s: float, zones=None, live=None, texts=None, online=None, **settings: Any) -> None:
         self._packets = MemoryRecords()
         zones = zones or MemoryZones()
-        self.view = View.build(self._packets, DnsSettings(**settings), zones, live, texts, online)
-        self.view.status.now_s = int(now_s)
+        self.context = AnswerContext.build(self._packets, DnsSettings(**settings), zones, live, texts, online)
+        self.context.status.now_s = int(now_s)
 
     def turn(self, seconds: int) -> None:
-        self.view.status.now_s += seconds
+        self.context.status.now_s += seconds
 
     def publish(self, records: str, key: bytes) -> None:
         self._packets.put(make_packet(records, encode_key(key)), key)
 
     def octets(self, query: bytes, by: str = "TCP") -> bytes:
-        reply = answer(query, self.view, DnsTransport[by])
+        reply = answer(query, self.context, DnsTransport[by])
         return reply and reply.message
 
     def ask(self, name: str, rrtype: str, by: str = "TCP", **options: Any) -> dns.message.Message:
@@ -57,7 +57,7 @@ class Answerer:
 
     @functools.cached_property
     def _templates(self) -> Templates:
-        return Templates(self.view)
+        return Templates(self.context)
 
     def count_template_answers(self, queries: Iterable[bytes]) -> int:
         """Return how many queries the templates answer, and check those answers against the pipeline."""
@@ -72,7 +72,7 @@ class Answerer:
         await self.primary.stream(query, ("127.0.0.1", 1), send)
 
     def serving(self, *port_and_within: Any) -> AbstractAsyncContextManager[int]:
-        return serving(self.view, self.primary, *port_and_within)
+        return serving(self.context, self.primary, *port_and_within)
 
 
 class OriginAnswerer(Answerer):

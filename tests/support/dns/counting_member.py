@@ -1,6 +1,6 @@
 """A cluster member that counts its reads from the store."""
 
-from aspen.dns.answer.lookup import DnsSettings, View
+from aspen.dns.answer.lookup import AnswerContext, DnsSettings
 from aspen.dns.answer.respond import DnsTransport, answer
 from aspen.dns.server.udp_answers import UdpAnswers, WorkerMetric
 from aspen.state.store.memory import MemoryStore, MemoryTxn
@@ -37,8 +37,8 @@ class Member(OneMember):
     def __init__(self, zones=0):
         super().__init__(CountingStore())
         self.moment = SharedSnapshotZones(self.store)
-        self.view = View.build(MemoryRecords(), DnsSettings(), self.moment)
-        self.answers = UdpAnswers(self.view)
+        self.context = AnswerContext.build(MemoryRecords(), DnsSettings(), self.moment)
+        self.answers = UdpAnswers(self.context)
         model = creation("z.", "www A 192.0.2.1")
         for apex in (wire(f"z{number}.example.") for number in range(zones)):
             records = tuple(record._replace(owner=record.owner[:-3] + apex) for record in model.records)
@@ -49,12 +49,12 @@ class Member(OneMember):
         """Apply the commands and invalidate the caches, as a worker does when it is notified."""
         self.apply(*commands)
         self.moment.release()
-        self.answers.invalidate_zones(origins_changed=self.view.reload_origins())
+        self.answers.invalidate_zones(origins_changed=self.context.reload_origins())
 
     def ask(self, query):
         """Send the query twice, and check both replies against a fresh view without caches."""
-        view = View.build(MemoryRecords(), DnsSettings(), LmdbZones(self.store))
-        expected = answer(query, view, DnsTransport.UDP, CLIENT).message[2:]
+        context = AnswerContext.build(MemoryRecords(), DnsSettings(), LmdbZones(self.store))
+        expected = answer(query, context, DnsTransport.UDP, CLIENT).message[2:]
         assert [self.answers.reply_to(query, CLIENT) for _ in range(2)] == [expected] * 2, query
         return expected
 

@@ -18,7 +18,7 @@ import msgspec
 
 from aspen.base.z32 import encode_key
 from aspen.dns.answer.cluster_records import MemberRecords, PublishedNode
-from aspen.dns.answer.lookup import DnsSettings, View
+from aspen.dns.answer.lookup import AnswerContext, DnsSettings
 from aspen.dns.answer.respond import DnsTransport, Reply, answer
 from aspen.dns.answer.response_stats import ResponseTally
 from aspen.dns.answer.settings import CookiePolicy, RrlSettings, Staleness
@@ -127,13 +127,13 @@ class Served:
         nodes = [PublishedNode(*member) for member in members]
         assert (live.replace(reversed(nodes)), live.replace(nodes)) == (bool(nodes), False)
         parts = self.records, DnsSettings(**settings), MemoryZones(zones), live if nodes else None, store
-        self.view = View.build(*parts, registry=store and store.services)
+        self.context = AnswerContext.build(*parts, registry=store and store.services)
 
     def put(self, records: str, key: bytes = KEY) -> None:
         self.records.put(make_packet(records, encode_key(key)), key)
 
     def become(self, staleness: str) -> None:
-        self.view.status.staleness = Staleness[staleness.upper()]
+        self.context.status.staleness = Staleness[staleness.upper()]
 
     def ask(self, name: str, rrtype: str = "TXT", *, tcp=False, **options: Any) -> dns.message.Message:
         query = dns.message.make_query(name, rrtype, **options)
@@ -146,11 +146,11 @@ class Served:
         return None if reply is None else reply.message
 
     def ask_for_reply(self, query: bytes, tcp: bool = False) -> Reply | None:
-        return answer(query, self.view, DnsTransport.TCP if tcp else DnsTransport.UDP, self.client)
+        return answer(query, self.context, DnsTransport.TCP if tcp else DnsTransport.UDP, self.client)
 
     def ask_connected(self, query: bytes, padding: str | None = None, maker=None) -> bytes | None:
         """Answer as on a connection, where replies get padding and DNS cookies from `maker`."""
-        answers = MessageAnswers(self.view, *([Padding[padding]] if padding else []))
+        answers = MessageAnswers(self.context, *([Padding[padding]] if padding else []))
         if maker is not None:
             answers.cookies = lambda: maker
         return answers.answer(query, self.client)
@@ -159,7 +159,7 @@ class Served:
 def unreadable() -> Served:
     served = Served()
     records = MemoryRecords(Mock(get=Mock(side_effect=OSError("disk on fire"))))
-    served.view = View.build(records, DnsSettings(), MemoryZones())
+    served.context = AnswerContext.build(records, DnsSettings(), MemoryZones())
     return served
 
 
@@ -171,10 +171,10 @@ class Worker:
     ):
         self.served = served
         self.now_s = now_s
-        self.templates = Templates(served.view)
+        self.templates = Templates(served.context)
         options = {"policy": CookiePolicy(cookies), "rrl": RrlSettings(**rrl), "processes": processes}
         options |= dict.fromkeys(("wall_s", "monotonic_s"), lambda: self.now_s)
-        self.answers = UdpAnswers(served.view, caching=caching, forwards=forwards, **options)
+        self.answers = UdpAnswers(served.context, caching=caching, forwards=forwards, **options)
         self.answers.use_cookies(maker)
         self.limiter = self.answers.limiter
         self.tick = self.answers.tick
@@ -229,8 +229,8 @@ class Replica:
             apply_packet_put(context, publication(records, key, timestamp_us))
         self.page.note_changes({key})
 
-    def view(self) -> View:
-        return View.build(
+    def context(self) -> AnswerContext:
+        return AnswerContext.build(
             LmdbRecords(self.store, PacketClock(lambda: 0, lambda: 0), strict_ttl=False),
             DnsSettings(),
             MemoryZones(),

@@ -75,7 +75,7 @@ class Doq:
 
     def __init__(self, served, folder, host="127.0.0.1", defer=None):
         self.folder = folder
-        answers = MessageAnswers(served.view, Padding.ALWAYS, defer=defer)
+        answers = MessageAnswers(served.context, Padding.ALWAYS, defer=defer)
         self.server = DoqServer(answers, self_signed(folder), Identity.generate())
         self.port = self.server.listen(bind_udp(host, 0, 1)[0])[1]
         self.close = self.server.stop

@@ -2,7 +2,7 @@
 
 import asyncio
 
-from aspen.dns.answer.lookup import DnsSettings, View
+from aspen.dns.answer.lookup import AnswerContext, DnsSettings
 from aspen.dns.answer.respond import DnsTransport, answer
 from aspen.dns.server import dht_fallback as source
 from aspen.dns.server.connection_answers import MessageAnswers, Padding
@@ -28,7 +28,7 @@ class FakePacketSource:
         self.open.set()
         self.ours = MemoryRecords(dict(ours))
         self.records = source.FallbackPacketSource(self.ours, self)
-        self.view = View.build(self.records, DnsSettings(), MemoryZones())
+        self.context = AnswerContext.build(self.records, DnsSettings(), MemoryZones())
 
     def on_packet_served(self, public_key):
         self.served_keys.append(public_key)
@@ -52,14 +52,14 @@ class FakePacketSource:
 
     def deferred(self):
         async def stream(message, client, send):
-            await send(answer(message, self.view, DnsTransport.TCP).message)
+            await send(answer(message, self.context, DnsTransport.TCP).message)
 
         return with_dht_lookups(stream)
 
     async def ask(self, query, transport):
         if transport == "datagram":
-            return await DhtAnswers(self.view, DnsSettings(), lambda: None, None).datagram(query, CLIENT)
-        answers = MessageAnswers(self.view, Padding.IF_REQUESTED, defer=self.deferred())
+            return await DhtAnswers(self.context, DnsSettings(), lambda: None, None).datagram(query, CLIENT)
+        answers = MessageAnswers(self.context, Padding.IF_REQUESTED, defer=self.deferred())
         return await answers.answer_with_wait(query, b"", CLIENT)
 
     def read_without_waiting(self, key, due=None):

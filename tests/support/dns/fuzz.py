@@ -64,10 +64,10 @@ def make_served(*, signed: bool = False) -> Served:
     served = Served(packet, zones, [(1, NODE_KEY, (("192.0.2.7", 7300),))], **settings)
     served.put("_a._tcp 30 SRV 0 0 1 h.KEY.\n* 30 TXT wild\nd 30 DNAME e.KEY.", CUT_KEY)
     if signed:
-        view = served.view = served.view._replace(online=OnlineSigning(per_s=1 << 30))
+        context = served.context = served.context._replace(online=OnlineSigning(per_s=1 << 30))
         keys = ZoneKeys(KeyRing((StoredKey(bytes(31) + b"\x07"),)))
-        view.online.replace(dict.fromkeys(view.origins, keys))
-        view.status.now_s = 1_800_000_000
+        context.online.replace(dict.fromkeys(context.origins, keys))
+        context.status.now_s = 1_800_000_000
     return served
 
 

@@ -8,7 +8,7 @@ from typing import Any
 
 import dns.message
 
-from aspen.dns.answer.lookup import DnsSettings, View
+from aspen.dns.answer.lookup import AnswerContext, DnsSettings
 from aspen.dns.answer.respond import DnsTransport, answer
 from aspen.dns.server.sockets import bind_udp, bind_udp_and_tcp
 from aspen.dns.server.stream import TcpServer
@@ -17,23 +17,25 @@ from aspen.dns.wire.networks import packed_address
 from tests.support.dns.encrypted import SECONDS
 
 
-def udp_server(sockets, view: View, primary=None, **options: Any) -> InProcessUdp:
+def udp_server(sockets, context: AnswerContext, primary=None, **options: Any) -> InProcessUdp:
     """Build a UDP server. Without a `primary`, forwarded queries are also answered from the view."""
 
     async def from_view(query: bytes, client: Any) -> bytes | None:
-        reply = answer(query, view, DnsTransport.UDP, packed_address(client))
+        reply = answer(query, context, DnsTransport.UDP, packed_address(client))
         return reply and reply.message
 
     options = {"cookies": lambda: None, "settings": DnsSettings()} | options
-    return InProcessUdp(sockets, view, primary.datagram if primary else from_view, **options)
+    return InProcessUdp(sockets, context, primary.datagram if primary else from_view, **options)
 
 
 @asynccontextmanager
-async def serving(view: View, primary=None, port=0, within=lambda bind: bind()) -> AsyncIterator[int]:
+async def serving(
+    context: AnswerContext, primary=None, port=0, within=lambda bind: bind()
+) -> AsyncIterator[int]:
     """Serve a view over UDP and TCP, and yield the port. `within` can bind in another network namespace."""
     udp_sockets, tcp_socket = within(lambda: bind_udp_and_tcp("127.0.0.1", port, 1))
-    udp = udp_server(udp_sockets, view, primary)
-    tcp = TcpServer(view, defer=primary and primary.stream)
+    udp = udp_server(udp_sockets, context, primary)
+    tcp = TcpServer(context, defer=primary and primary.stream)
     _, port = await tcp.start_on(tcp_socket)
     await udp.start()
     try:
@@ -44,10 +46,10 @@ async def serving(view: View, primary=None, port=0, within=lambda bind: bind()) 
 
 
 @asynccontextmanager
-async def in_process(view: View, host: str = "127.0.0.1", **options: Any) -> AsyncIterator[int]:
+async def in_process(context: AnswerContext, host: str = "127.0.0.1", **options: Any) -> AsyncIterator[int]:
     """Serve a view over UDP only, and yield the port."""
     sockets = bind_udp(host, 0, 1)
-    udp = udp_server(sockets, view, **options)
+    udp = udp_server(sockets, context, **options)
     await udp.start()
     try:
         yield sockets[0].getsockname()[1]

@@ -126,7 +126,7 @@ class SignedWorld(OneMember):
         self._editor = ZoneEditor(self._nodes[0])
         self._view = ""
         self._lead(self._security)
-        self._online = Answerer(0).view.online
+        self._online = Answerer(0).context.online
         self._origin_keys = OriginKeys(self._online, self._settings, self._made, self._security.keys_of)
 
     def _node(self) -> DnssecAdmin:
@@ -314,7 +314,7 @@ class SignedWorld(OneMember):
     def server(self, now_s: float | None = None) -> Answerer:
         at_s = self.now_s if now_s is None else now_s
         server = Answerer(at_s, self.zones, online=self._online, origins=self._origins or ("aspen.test",))
-        server.primary = PrimaryHandler({}, self._nodes[0], lambda: server.view, time.time)
+        server.primary = PrimaryHandler({}, self._nodes[0], lambda: server.context, time.time)
         return server
 
     def findings(self, now_s: float) -> list[Any]:

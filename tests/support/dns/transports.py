@@ -31,10 +31,10 @@ class StreamListener:
         self.context = None
 
     async def open(self, *, tls=False, host="127.0.0.1", defer=None, **limits):
-        view = Served("@ 30 A 192.0.2.1" + long_texts("big", 9)).view
+        served = Served("@ 30 A 192.0.2.1" + long_texts("big", 9))
         # Use long timeouts, so that only the limit under test closes a connection.
         self._limit(**{"idle_ms": 600_000, "read_ms": 600_000} | limits)
-        self.server = TcpServer(view, defer=defer, encrypted=tls)
+        self.server = TcpServer(served.context, defer=defer, encrypted=tls)
         self._answers = []
         self.server.on_answer = lambda _client, reply: self._answers.append(reply)
         self._stack.push_async_callback(self.close)

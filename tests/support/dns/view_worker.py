@@ -11,12 +11,12 @@ class ViewTemplates:
     """The templates that a worker keeps for the views of one client."""
 
     def __init__(self, node: Node, client: bytes) -> None:
-        self._view = node.dns.view
+        self._context = node.dns.context
         self._client = client
         self._zones = SharedSnapshotZones(node.zones.store)
         self._source = ViewReader(self._zones, is_shared=True)
         views = self._source.begin().for_address(client)
-        self._templates = Templates(self._view._replace(view_source=self._source).seen_by(views))
+        self._templates = Templates(self._context._replace(view_source=self._source).seen_by(views))
 
     def release(self) -> None:
         """End the read transaction, as a worker does after a change."""
@@ -29,5 +29,5 @@ class ViewTemplates:
         self._source.begin()
         reply = self._templates.answer(query)
         if reply is not None:
-            assert query[:2] + reply == answer(query, self._view, DnsTransport.UDP, self._client).message
+            assert query[:2] + reply == answer(query, self._context, DnsTransport.UDP, self._client).message
         return reply is not None

@@ -43,7 +43,9 @@ class AliasTasks:
         self.term = 1
         """The term that the tasks see. Raising it imitates an election."""
         resolver = alias_resolver(node.config.dns_server)
-        aliases = Aliases(LmdbSettings(node.consensus.store), node.proposer, lambda: node.dns.view, resolver)
+        aliases = Aliases(
+            LmdbSettings(node.consensus.store), node.proposer, lambda: node.dns.context, resolver
+        )
         self.updater = AliasUpdater(aliases, node.zone_changes.commit, lambda: self.term)
 
 

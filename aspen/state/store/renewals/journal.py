@@ -11,7 +11,7 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from typing import Any
 
-from aspen.state.store.renewals.view import PacketView, RenewalIndex
+from aspen.state.store.renewals.view import LogicalPackets, RenewalIndex
 from aspen.state.store.renewals.writer import PacketWriter
 
 
@@ -44,13 +44,13 @@ class RenewalJournal:
             stored = txn.get(public_key, db=self._tables["packets"])
             if stored is None:
                 return None
-            return PacketView(txn, self._tables, self._index).logical_value(public_key, stored)
+            return LogicalPackets(txn, self._tables, self._index).logical_value(public_key, stored)
 
     @contextmanager
-    def read(self) -> Iterator[PacketView]:
+    def read(self) -> Iterator[LogicalPackets]:
         """Provide a view of the current logical state. Keep the block short, because it blocks the writer."""
         with self._lock, self._begin() as txn:
-            yield PacketView(txn, self._tables, self._index)
+            yield LogicalPackets(txn, self._tables, self._index)
 
     def writer(self, txn: Any) -> PacketWriter:
         """Return the writer for a write transaction. Call `end_command` after each command that uses it."""

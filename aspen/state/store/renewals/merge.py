@@ -30,13 +30,13 @@ from aspen.state.store.renewals.rows import (
     is_renewal,
     replaced_age_key,
 )
-from aspen.state.store.renewals.view import PacketView, read_rows
+from aspen.state.store.renewals.view import LogicalPackets, read_rows
 
 
 class Merge:
     """One merge in progress."""
 
-    def __init__(self, view: PacketView) -> None:
+    def __init__(self, view: LogicalPackets) -> None:
         self._view = view
         self._phases = self._run(view.extent.first, view.extent.end)
         self.floor_after_merge = NO_FLOOR
@@ -46,7 +46,7 @@ class Merge:
         are appended during the merge will remain, so the writer lowers this value as it appends them.
         """
 
-    def advance(self, view: PacketView, steps: int) -> bool:
+    def advance(self, view: LogicalPackets, steps: int) -> bool:
         """Run about `steps` steps in the view's write transaction. Return True if the merge is complete."""
         self._view = view
         for steps_done in self._phases:
@@ -97,7 +97,7 @@ class Merge:
         view.extent.first = stop
 
 
-def delete_stale_age(view: PacketView, age_key: bytes) -> None:
+def delete_stale_age(view: LogicalPackets, age_key: bytes) -> None:
     """Delete a stale age entry if it still exists."""
     if view.txn.delete(age_key, db=view.tables["packets_by_age"]):
         view.extent.stale_age_count -= 1

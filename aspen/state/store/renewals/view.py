@@ -78,7 +78,7 @@ def read_rows(txn: Any, tables: dict[str, Any], start: int, end: int) -> list[by
     return rows
 
 
-class PacketView:
+class LogicalPackets:
     """The logical packet tables in one transaction. The index must not be ahead of that transaction."""
 
     def __init__(self, txn: Any, tables: dict[str, Any], index: RenewalIndex) -> None:

@@ -14,12 +14,12 @@ from aspen import limits
 from aspen.errors import invariant
 from aspen.state.store.renewals.merge import Merge, delete_stale_age
 from aspen.state.store.renewals.rows import JOURNAL_TABLE, META_EXTENT, ROW_NUMBER, received_at, renewal_row
-from aspen.state.store.renewals.view import PacketView, RenewalIndex
+from aspen.state.store.renewals.view import LogicalPackets, RenewalIndex
 from aspen.state.store.schema import SCHEMA, SCHEMA_WITH_RENEWALS, put_schema, read_schema
 
 
-class PacketWriter(PacketView):
-    """A `PacketView` on a write transaction, which can also change packets and merge the journal."""
+class PacketWriter(LogicalPackets):
+    """A `LogicalPackets` on a write transaction, which can also change packets and merge the journal."""
 
     def __init__(
         self, txn: Any, tables: dict[str, Any], index: RenewalIndex, previous: PacketWriter | None
