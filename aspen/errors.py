@@ -14,6 +14,7 @@ A few exceptions that are only used within one package are defined there instead
     │   └── CommandError        CommandTooLarge
     ├── BackupError, CannotSign
     ├── HttpError               a rejected HTTP request
+    │   └── ViewError, CheckError   raised by `ViewClient` and `CheckClient`
     ├── StorageError            a disk or LMDB failure: StorageFull, StorageSetBack
     ├── RemovedError, DuplicateNodeError, JoinError, NetworkError
     ├── ClientError             raised by `aspen.client`, with a subclass for each outcome
@@ -318,7 +319,7 @@ class _SubclassSpec(NamedTuple):
     status: int
     parent: str
 
-    def __set_name__(self, owner: type[StatusError], name: str) -> None:
+    def __set_name__(self, owner: type[AspenError], name: str) -> None:
         base = getattr(owner, self.parent) if self.parent else owner
         body = {"code": self.code, "status": self.status, "__module__": __name__}
         setattr(owner, name, type(f"{owner.__name__}.{name}", (base,), body))
@@ -511,6 +512,41 @@ class KeyValueStoreError(StatusError):
         """Create an instance of the subclass that has this error code, or of `Failed` if none does."""
         subclasses = {subclass.code: subclass for subclass in cls.__subclasses__()}
         return subclasses.get(code, cls.Failed)(reason, revision=revision)
+
+
+class _FixedHttpError(HttpError):
+    """A domain error whose class fixes its code and status.
+
+    It would be a `StatusError`, except that the public API promises callers an `HttpError`.
+    """
+
+    code = "failed"
+    status = 503
+
+    def __init__(self, reason: str) -> None:
+        super().__init__(self.status, self.code, reason)
+
+
+class ViewError(_FixedHttpError):
+    """An operation on a view failed, and nothing was changed. This is a subclass of `HttpError`."""
+
+    NotFound: ClassVar[type[ViewError]] = _subclass("not_found", 404)
+    """There is no such view."""
+    Conflict: ClassVar[type[ViewError]] = _subclass("view_conflict", 409)
+    """A network, key or secondary belongs to another view, or other clients keep changing the views."""
+    InUse: ClassVar[type[ViewError]] = _subclass("view_in_use", 409)
+    """The view can't be deleted, because a zone has a variant for it."""
+    KeyInUse: ClassVar[type[ViewError]] = _subclass("key_in_use", 409)
+    """A TSIG key can't be removed, because a view lists it."""
+
+
+class CheckError(_FixedHttpError):
+    """An operation on a health check failed, and nothing was changed. This is a subclass of `HttpError`."""
+
+    NotFound: ClassVar[type[CheckError]] = _subclass("not_found", 404)
+    """The service has no checked addresses."""
+    Taken: ClassVar[type[CheckError]] = _subclass("taken", 409)
+    """An instance that registered itself has the ID that a checked address would get."""
 
 
 # --- the HTTP client ------------------------------------------------------------------------------

@@ -486,6 +486,8 @@ PUBLIC_ERRORS: Final = (
     errors.ClientError,
     errors.KeyValueStoreError,
     errors.ZoneError,
+    errors.ViewError,
+    errors.CheckError,
     errors.ControlPlaneError,
     errors.ProposalError,
     errors.ConfigError,
@@ -696,7 +698,7 @@ def _error_blocks(error: type[Exception]) -> Iterator[str]:
     for subclass in subclasses:
         short_name = subclass.__name__.rpartition(".")[2]
         description = subclass.__doc__ or attribute_docs.get(short_name, "")
-        if issubclass(subclass, errors.StatusError):
+        if issubclass(subclass, errors.StatusError | errors.HttpError):
             description += f" Code `{subclass.code}`, HTTP status {subclass.status}."
         rows.append((f"`{subclass.__name__}`", description))
     yield _table(("Subclass", "Description"), rows)

@@ -18,8 +18,8 @@ class _CheckingNode(Protocol):
 class CheckClient:
     """Manages health-checked addresses. It needs a real node, because a deterministic one can't run probes.
 
-    Invalid arguments raise `InputError`. An unknown service raises `HttpError` with the code `not_found`, and
-    a failure of the cluster raises a subclass of `ProposalError`.
+    Invalid arguments raise `InputError`. An unknown service, or a conflict with a registered instance, raises
+    a subclass of `CheckError`, and a failure of the cluster raises a subclass of `ProposalError`.
     """
 
     def __init__(self, node: _CheckingNode) -> None:

@@ -16,8 +16,8 @@ from aspen.zones.variants.views import ViewAdmin, ViewChange
 class ViewClient:
     """Manages the views of split-horizon DNS. It needs a real node.
 
-    Invalid arguments raise `InputError`. An unknown view, or a conflict with another view, raises
-    `HttpError`, and a failure of the cluster raises a subclass of `ProposalError`.
+    Invalid arguments raise `InputError`. An unknown view, or a conflict with another view, raises a subclass
+    of `ViewError`, and a failure of the cluster raises a subclass of `ProposalError`.
     """
 
     def __init__(self, node: Handle) -> None:

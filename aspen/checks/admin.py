@@ -15,7 +15,7 @@ from aspen.checks.core.config import ServiceCheck, validate_config, validate_loa
 from aspen.checks.core.decision import AddressRecord
 from aspen.checks.leader import plan_update, read_registrations
 from aspen.checks.store import SETTING_PREFIX, CheckStore
-from aspen.errors import HttpError, InputError
+from aspen.errors import CheckError, InputError
 from aspen.operations import registry
 from aspen.operations.checks import (
     CheckConfig,
@@ -34,7 +34,7 @@ log = structlog.get_logger("aspen.checks")
 
 @dataclass
 class CheckAdmin:
-    """Its methods raise `InputError`, `HttpError` (404 or 409) and the errors of `Proposer.propose`."""
+    """Its methods raise `InputError`, `CheckError` and the errors of `Proposer.propose`."""
 
     store: CheckStore
     proposer: Proposer
@@ -84,7 +84,7 @@ class CheckAdmin:
         registered = {name for name in names if "/" not in name}
         if taken := registered & check.targets.keys():
             reason = f"{check.service} has an instance {min(taken)} that registered itself: remove it first"
-            raise HttpError(409, "taken", reason)
+            raise CheckError.Taken(reason)
         if len(registered) + len(check.targets) > limits.SERVICE_INSTANCES:
             raise InputError(f"{check.service} would have more than {limits.SERVICE_INSTANCES} instances")
 
@@ -179,7 +179,7 @@ class CheckAdmin:
     def _require_check(self, service: str) -> ServiceCheck:
         check = self.store.checks().get(service)
         if check is None:
-            raise HttpError(404, "not_found", f"{service} has no checked addresses")
+            raise CheckError.NotFound(f"{service} has no checked addresses")
         return check
 
     def _names(self, service: str) -> tuple[str, ...]:

@@ -5,7 +5,7 @@ from collections.abc import AsyncIterator
 import pytest
 
 from aspen.api import Consistency, NewZone, RecordChange, RecordSet, ViewClient, ZoneClient
-from aspen.errors import ZoneError
+from aspen.errors import HttpError, ViewError, ZoneError
 
 NEW = NewZone("example.com", ("ns1",), records=(RecordSet("ns1", "A", 300, ("192.0.2.53",)),))
 FILE = b"""$TTL 300
@@ -88,3 +88,11 @@ async def test_variant_overrides_and_inherits(new_cluster):
     assert addresses == {"ns1.example.com.": ("192.0.2.53",), "www.example.com.": ("10.0.0.5",)}
     assert "10.0.0.5" not in await zones.export_zone("example.com")
     assert (await views.views())["internal"].networks == ("10.0.0.0/8",)
+    with pytest.raises(ViewError.Conflict):
+        await views.set_view("other", networks=["10.0.0.0/8"])
+    with pytest.raises(ViewError.NotFound):
+        await views.delete_view("other")
+    with pytest.raises(ViewError.InUse) as caught:
+        await views.delete_view("internal")
+    assert isinstance(caught.value, HttpError)
+    assert (caught.value.status, caught.value.code) == (409, "view_in_use")

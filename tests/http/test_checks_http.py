@@ -13,7 +13,7 @@ from aiohttp import web
 
 from aspen.api import CheckClient, CheckConfig, KvClient, WriteCommand
 from aspen.client import NodeClient, Services
-from aspen.errors import ClientError, ClientNotFound
+from aspen.errors import CheckError, ClientError, ClientNotFound, HttpError
 from tests.support.e2e.load import in_background
 from tests.support.e2e.ports import free_port
 from tests.support.lab.failover import make_certificate
@@ -295,6 +295,10 @@ async def test_embedded_api(check_node, site):
     ]
     await checks.uncheck("web")
     assert (await checks.list_checks()).checks == ()
+    with pytest.raises(CheckError.NotFound) as caught:
+        await checks.uncheck("web")
+    assert isinstance(caught.value, HttpError)
+    assert (caught.value.status, caught.value.code) == (404, "not_found")
 
 
 @pytest.fixture

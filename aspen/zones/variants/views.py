@@ -23,7 +23,7 @@ from aspen.dns.zones.views import (
     read_views,
     view_setting,
 )
-from aspen.errors import HttpError, InputError
+from aspen.errors import InputError, ViewError
 from aspen.state.level import LEVELS
 from aspen.state.ports import Consistency, Proposer, propose_setting
 from aspen.state.settings import LmdbSettings, SettingDelete, SettingsSwap, settings_digest
@@ -45,7 +45,7 @@ class ViewChange(NamedTuple):
 
 
 class ViewAdmin:
-    """Its methods raise `InputError`, `HttpError` (404 or 409) and the errors of `Proposer.propose`."""
+    """Its methods raise `InputError`, `ViewError` and the errors of `Proposer.propose`."""
 
     def __init__(self, proposer: Proposer, zones: LmdbZones) -> None:
         self._proposer = proposer
@@ -61,7 +61,7 @@ class ViewAdmin:
     def existing(self, name: str) -> ViewDefinition:
         definition = self.all().get(name)
         if definition is None:
-            raise HttpError(404, "not_found", f"there is no view {name}")
+            raise ViewError.NotFound(f"there is no view {name}")
         return definition
 
     def zones(self, name: str) -> list[bytes]:
@@ -116,7 +116,7 @@ class ViewAdmin:
                 changed = {name: view for name, view in edited.items() if view != before.get(name)}
                 if not changed or await self._swap(stored, changed):
                     return before, after
-        raise HttpError(409, "view_conflict", "other clients keep changing the views: try again")
+        raise ViewError.Conflict("other clients keep changing the views: try again")
 
     def _check(self, edited: Views, views: Views) -> None:
         """Check the `edited` views, which are among `views`."""
@@ -143,7 +143,7 @@ class ViewAdmin:
                 reason = f"the view {name} is in use: first delete the variant {ZoneName(apexes[0], name)}"
                 if len(apexes) > 1:
                     reason += f" and {len(apexes) - 1} more"
-                raise HttpError(409, "view_in_use", reason)
+                raise ViewError.InUse(reason)
             await propose_setting(self._proposer, SettingDelete(view_setting(name)))
             log.info("view_deleted", view=name)
 
@@ -155,14 +155,14 @@ class ViewAdmin:
 
 
 async def require_key_unused(proposer: Proposer, keys: TsigKeys, key_name: str) -> None:
-    """Raise `HttpError` 409 if a view lists a TSIG key that is about to be removed.
+    """Raise `ViewError.KeyInUse` if a view lists a TSIG key that is about to be removed.
 
     Otherwise, whoever later adds a key of the same name would get access to the view.
     """
     await proposer.barrier(Consistency.CONSISTENT)
     for name, definition in read_views(keys.settings).items():
         if setting_name(key_name) in map(setting_name, definition.keys):
-            raise HttpError(409, "key_in_use", f"the view {name} uses this key: remove it from there first")
+            raise ViewError.KeyInUse(f"the view {name} uses this key: remove it from there first")
 
 
 def _check_conflicts(definition: ViewDefinition, others: Views) -> None:
@@ -171,7 +171,7 @@ def _check_conflicts(definition: ViewDefinition, others: Views) -> None:
         for selector in other.selectors():
             if selector in own:
                 reason = f"{selector} belongs to the view {name}: remove it from there first"
-                raise HttpError(409, "view_conflict", reason)
+                raise ViewError.Conflict(reason)
 
 
 def _transfer_warnings(old: ViewDefinition, new: ViewDefinition) -> tuple[str, ...]:
