@@ -12,6 +12,9 @@ import msgspec
 
 from aspen.operations import kv_types
 
+_ENTRY_OVERHEAD_BYTES: Final = 100
+"""The size of the field names and numbers of an entry in JSON."""
+
 
 def _response_type(
     name: str, base: type[msgspec.Struct], required: str, optional: str = "", **type_overrides: Any
@@ -75,3 +78,8 @@ def select_fields(result: object, response_type: type[msgspec.Struct]) -> dict[s
 
 def without_value(entry: kv_types.KvEntry) -> dict[str, Any]:
     return {name: getattr(entry, name) for name in SCAN_ENTRY.__struct_fields__ if name != "value"}
+
+
+def estimated_bytes(entry: kv_types.KvEntry | None) -> int:
+    """Return the approximate size of an entry in JSON, where base64 makes it a third larger."""
+    return 0 if entry is None else (len(entry.key) + len(entry.value)) * 4 // 3 + _ENTRY_OVERHEAD_BYTES

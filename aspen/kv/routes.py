@@ -9,8 +9,9 @@ A read first waits for the requested consistency (linearizable by default), and 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncGenerator, Sequence
+from collections.abc import AsyncGenerator, Iterator, Sequence
 from dataclasses import dataclass
+from itertools import chain
 from typing import Any, Final
 
 import msgspec
@@ -33,7 +34,7 @@ from aspen.operations.kv import Cursor
 from aspen.state.commands import Rejected
 from aspen.state.kv import commands
 from aspen.state.kv.leases import KvLease, LmdbLeases
-from aspen.state.kv.reader import LmdbKv
+from aspen.state.kv.reader import KvSlice, LmdbKv
 from aspen.state.ports import Consistency, Proposer, propose_kv, require_data
 
 REVISION_HEADER: Final = "Aspen-Revision"
@@ -59,8 +60,12 @@ class KvRoutes:
     # --- Single keys --------------------------------------------------------------------------
 
     async def get(self, call: Call, key: bytes) -> web.StreamResponse:
+        def read() -> tuple[tuple[kv_types.KvEntry | None, int], int]:
+            entry, revision = self.reader.get_with_revision(key, call.query.get("revision"))
+            return (entry, revision), responses.estimated_bytes(entry)
+
         headers = await self._wait_until_fresh(call)
-        entry, revision = self.reader.get_with_revision(key, call.query.get("revision"))
+        entry, revision = await call.read_within_budget(read)
         headers[REVISION_HEADER] = str(revision)
         headers["Vary"] = "Accept"
         if entry is None:
@@ -171,7 +176,16 @@ class KvRoutes:
         encoded_slices: list[bytes] = []
         count = 0
         max_bytes = limits.KV_COUNT_MAX * limits.KV_KEY_BYTES if count_only else limits.KV_SCAN_BYTES
-        for chunk in self.reader.slices(range_, limit, max_bytes, revision, keys_only=without_values):
+
+        def start_reading() -> tuple[Iterator[KvSlice], int]:
+            slices = self.reader.slices(range_, limit, max_bytes, revision, keys_only=without_values)
+            first = next(slices)
+            is_whole_page = first.remainder is None or len(first.entries) == limit
+            if is_whole_page:
+                return iter([first]), sum(map(responses.estimated_bytes, first.entries))
+            return chain([first], slices), limits.RESPONSE_PAGE_BYTES
+
+        for chunk in await call.read_within_budget(start_reading):
             count += len(chunk.entries)
             if chunk.entries and not count_only:
                 items = list(map(responses.without_value, chunk.entries)) if without_values else chunk.entries
@@ -199,7 +213,7 @@ class KvRoutes:
         if count_only:
             return web.Response(body=msgspec.json.encode({"count": count, **paging}), headers=headers)
         paging_fields = msgspec.json.encode(paging).removeprefix(b"{")
-        body = b'{"entries":[' + b",".join(encoded_slices) + b"]," + paging_fields
+        body = b'{"entries":[%b],%b' % (b",".join(encoded_slices), paging_fields)
         return web.Response(body=body, headers=headers)
 
     # --- Watches ------------------------------------------------------------------------------
@@ -272,6 +286,7 @@ class KvRoutes:
         lease = self.leases.get(lease_id)
         if lease is None:
             raise KeyValueStoreError.LeaseNotFound(f"there is no lease {lease_id}")
+        await call.reserve_memory(min(lease.keys, limits.KV_SCAN_DEFAULT) * limits.KV_KEY_BYTES)
         attached = self.leases.keys(lease_id, limits.KV_SCAN_DEFAULT)
         return {**self._describe_lease(lease), "attached": attached}
 
@@ -310,6 +325,8 @@ class KvRoutes:
         `KeyValueStoreError`, `ProposalError` or `HttpError`.
         """
         require_unmanaged(call.caller, self.managed, command)
+        if isinstance(command, commands.KvTxn):
+            await call.reserve_memory(self._estimate_result_bytes(command))
         idempotency_key = call.request.headers.get(kv.IDEMPOTENCY_KEY.name)
         request_id = None if idempotency_key is None else idempotency_key.encode("utf-8", "surrogateescape")
         result, replayed = await propose_kv(self.proposer, command, request_id)
@@ -319,6 +336,17 @@ class KvRoutes:
         if replayed:
             headers["Aspen-Replayed"] = "true"
         return result, headers
+
+    def _estimate_result_bytes(self, txn: commands.KvTxn) -> int:
+        """Estimate the size of the entries that a transaction returns, from their size in this replica."""
+        size_bytes = 0
+        for op in (*txn.success, *txn.failure):
+            # An invalid key can't be looked up. It is rejected when the transaction is proposed.
+            if isinstance(op, commands.TxnGet) and 0 < len(op.key) <= limits.KV_KEY_BYTES:
+                size_bytes += responses.estimated_bytes(self.reader.get(op.key))
+                if size_bytes >= limits.RESPONSE_PAGE_BYTES:
+                    return limits.RESPONSE_PAGE_BYTES
+        return size_bytes
 
     async def _write_and_respond(self, call: Call, command: commands.KvPlainCommand) -> web.StreamResponse:
         """Propose a command, and respond with the result fields that the route declares."""

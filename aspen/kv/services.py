@@ -141,9 +141,14 @@ class ServiceRoutes:
         if after is not None:
             wait_ms = limits.SERVICE_WAIT_MS if wait_ms is None else wait_ms
             await self._wait_for_change(call.request, prefix, after, wait_ms)
-        revision, cached = self._read_service(prefix)
-        instances = cached.encoded(query.get("passing", False), query.get("tag"))
-        return {"service": service, "revision": revision, "instances": msgspec.Raw(instances)}
+
+        def read() -> tuple[dict[str, object], int]:
+            revision, cached = self._read_service(prefix)
+            instances = cached.encoded(query.get("passing", False), query.get("tag"))
+            response = {"service": service, "revision": revision, "instances": msgspec.Raw(instances)}
+            return response, len(instances)
+
+        return await call.read_within_budget(read)
 
     def _read_service(self, prefix: bytes) -> tuple[int, _CachedInstances]:
         """Return the current revision and the instances of a service, from the cache if possible."""

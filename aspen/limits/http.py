@@ -80,6 +80,33 @@ HTTP_READ_BUFFER_BYTES: Final = 65_536
 HTTP_DISCARD_BYTES: Final = 262_144
 HTTP_DISCARD_MS: Final = 1_000
 
+# --- Large responses ---------------------------------------------------------------------------
+
+# Large responses may reserve this share of the memory that is available at startup. Their real use can be
+# twice as high, because a response is copied into the write buffer.
+RESPONSE_BUDGET_MEMORY_SHARE: Final = 1 / 5
+# The budget stays within these bounds. A larger one would gain little, as one thread builds all responses.
+RESPONSE_BUDGET_MIN_BYTES: Final = 32 * 1_048_576
+RESPONSE_BUDGET_MAX_BYTES: Final = 96 * 1_048_576
+# A client that holds this share of the budget must wait for its own responses to finish.
+RESPONSE_BUDGET_CLIENT_SHARE: Final = 1 / 2
+# A response that is known to be at most this large needs no reservation.
+RESPONSE_SMALL_BYTES: Final = 32_768
+# A response of unknown size reserves one of these amounts. They are for a task that keeps little in memory at
+# a time, for a listing or an export of keys, and for the longest pages, such as those of a scan.
+RESPONSE_CHUNK_BYTES: Final = 1_048_576
+RESPONSE_LISTING_BYTES: Final = 4 * 1_048_576
+RESPONSE_PAGE_BYTES: Final = 14 * 1_048_576
+# Maximum number of requests that wait for the budget, and the longest time that each of them waits.
+RESPONSE_WAITERS: Final = 3_072
+RESPONSE_WAITERS_PER_CLIENT: Final = 2_048
+RESPONSE_WAIT_MS: Final = 60_000
+# While other requests wait for its memory, a client must read this share of its reservation in each interval.
+RESPONSE_READ_SHARE: Final = 1 / 16
+RESPONSE_READ_CHECK_MS: Final = 3_000
+# The kernel accepts no more of a large response while it has this much left to send.
+RESPONSE_KERNEL_UNSENT_BYTES: Final = 65_536
+
 # --- PUT fast path -----------------------------------------------------------------------------
 
 # Maximum size of a request on the fast path, including its headers.
@@ -129,3 +156,6 @@ HTTP_STREAM_RETRY_MS: Final = 1_000
 assert HTTP_HEADER_BYTES < HTTP_HEAD_BYTES < HTTP2_HEADER_BLOCK_BYTES < HTTP2_HEADER_LIST_BYTES
 assert max(HTTP_STREAMS, HTTP_CONNECTIONS_PER_CLIENT) < HTTP_CONNECTIONS
 assert HTTP_HEARTBEAT_MS < HTTP_SEND_MS
+# One client alone can't exhaust the budget, and a full budget doesn't get HTTP/2 streams reset.
+assert RESPONSE_PAGE_BYTES < RESPONSE_BUDGET_MIN_BYTES * (1 - RESPONSE_BUDGET_CLIENT_SHARE)
+assert RESPONSE_BUDGET_MAX_BYTES + RESPONSE_PAGE_BYTES < HTTP2_UNSENT_BYTES

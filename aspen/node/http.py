@@ -43,6 +43,12 @@ def max_connections(configured: int) -> int:
     return configured or default
 
 
+def response_budget_bytes() -> int:
+    """Return the budget for large responses on this machine, or in this container."""
+    share_bytes = int(available_bytes() * limits.RESPONSE_BUDGET_MEMORY_SHARE)
+    return min(max(share_bytes, limits.RESPONSE_BUDGET_MIN_BYTES), limits.RESPONSE_BUDGET_MAX_BYTES)
+
+
 class Http(Part):
     def __init__(self, node: NodeBase, tls: Tls) -> None:
         super().__init__(node)
@@ -51,6 +57,7 @@ class Http(Part):
             connections=max_connections(config.http_max_connections),
             unlimited_clients=config.proxy_networks,
             keepalive_ms=config.http_idle_secs * 1_000,
+            response_budget_bytes=response_budget_bytes(),
         )
         self.server = HttpServer(
             listen=config.http_listen,
@@ -93,6 +100,7 @@ class Http(Part):
         yield counter("aspen_http_connections_evicted", help_text, sum(pool.evicted for pool in pools))
         help_text = "HTTP connections rejected because the limit was reached and none could be evicted."
         yield counter("aspen_http_connections_refused", help_text, sum(pool.refused for pool in pools))
+        yield from self._response_budget_metrics()
         proxies = self.node.proxies
         help_text = "HTTP and DNS connections from a load balancer that had no valid PROXY header."
         yield counter("aspen_proxy_headers_rejected", help_text, 0 if proxies is None else proxies.rejected)
@@ -101,3 +109,18 @@ class Http(Part):
             yield gauge("aspen_http_tls_handshakes", help_text, len(tls.handshakes))
             help_text = "HTTPS handshakes dropped under overload."
             yield counter("aspen_http_tls_handshakes_dropped", help_text, tls.handshakes.refused)
+
+    def _response_budget_metrics(self) -> Iterator[Metric]:
+        budget = self.server.response_budget
+        help_text = "Memory budget for large HTTP responses."
+        yield gauge("aspen_http_response_budget_bytes", help_text, budget.capacity_bytes)
+        help_text = "Memory that is reserved for large HTTP responses in progress."
+        yield gauge("aspen_http_response_reserved_bytes", help_text, budget.reserved_bytes)
+        help_text = "Requests that are waiting for the response budget."
+        yield gauge("aspen_http_responses_waiting", help_text, budget.waiting)
+        help_text = "Requests that had to wait for the response budget."
+        yield counter("aspen_http_responses_delayed", help_text, budget.delayed)
+        help_text = "Requests rejected because the wait or the queue for the response budget was too long."
+        yield counter("aspen_http_responses_rejected", help_text, budget.rejected)
+        help_text = "Large responses aborted because they were read too slowly while others waited."
+        yield counter("aspen_http_responses_aborted", help_text, budget.aborted)

@@ -34,6 +34,9 @@ NUMBER_MAX: Final = 10**19 - 1
 """The default maximum of an integer parameter: the largest number with 19 digits."""
 READ_BY_HANDLER: Final = 0
 """A special value for `Body.max_bytes`. It means that the handler reads the body and enforces any limit."""
+SIZED_BY_HANDLER: Final = -1
+"""A special value for `Operation.response_bytes`. It means that the handler tells its `Call` how large the
+response will be, so that a small response never waits."""
 
 
 class Permission(Enum):
@@ -165,6 +168,9 @@ class Operation(msgspec.Struct, frozen=True, eq=False):
     """True if the write is idempotent, so a client that gets no response may retry it on another node."""
     monitored: bool = False
     """True if the local user `prometheus` may call the operation without a token."""
+    response_bytes: int = 0
+    """If the response can be large, the memory to reserve for building it, or `SIZED_BY_HANDLER`. Requests
+    wait while the node's budget is exhausted (see `http/server/response_budget.py`)."""
 
     @property
     def method(self) -> str:

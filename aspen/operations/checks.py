@@ -178,6 +178,7 @@ LIST: Final = _check(
     "The services, sorted by name.",
     answer=CheckList,
     parameters=(CONSISTENCY,),
+    response_bytes=limits.RESPONSE_LISTING_BYTES,
 )
 SHOW: Final = _check(
     "GET /v1/checks/{service}",

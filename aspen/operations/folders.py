@@ -117,6 +117,7 @@ PREVIEW: Final = _folder(
     "The number and size of the keys, and the first of them.",
     answer=FolderPreview,
     parameters=(_PREFIX, _prefix("to", "The destination, to preview a copy."), CONSISTENCY),
+    response_bytes=limits.RESPONSE_CHUNK_BYTES,
 )
 EXPORT: Final = _folder(
     "GET /v1/folders/export",
@@ -128,6 +129,7 @@ EXPORT: Final = _folder(
         Parameter("revision", "Export the keys as of this revision.", int),
         CONSISTENCY,
     ),
+    response_bytes=limits.RESPONSE_LISTING_BYTES,
 )
 COPY: Final = _folder(
     "POST /v1/folders/copy",

@@ -23,6 +23,7 @@ GRANTS: Final = Operation(
     "All grants.",
     answer=_TYPES + "GrantList",
     tag="grants",
+    response_bytes=limits.RESPONSE_CHUNK_BYTES,
 )
 SET_GRANT: Final = _grant(
     "PUT /v1/grants/{subject}",

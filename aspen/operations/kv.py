@@ -8,6 +8,7 @@ from typing import Final
 import msgspec
 
 from aspen import limits
+from aspen.operations import SIZED_BY_HANDLER
 from aspen.operations import (
     BINARY,
     CONSISTENCY,
@@ -97,6 +98,7 @@ GET: Final = _read(
     in_path=(_KEY,),
     right=Permission.KEY,
     headers=_REVISION | FRESHNESS,
+    response_bytes=SIZED_BY_HANDLER,
 )
 PUT: Final = _write_key(
     "PUT /v1/kv/{key}",
@@ -122,6 +124,7 @@ PUT: Final = _write_key(
         required=False,
         too_large="value_too_large",
     ),
+    response_bytes=SIZED_BY_HANDLER,
 )
 INCREMENT: Final = _write_key(
     "POST /v1/kv/{key}",
@@ -138,6 +141,7 @@ DELETE: Final = _write_key(
     answer=_RESPONSES + "WRITTEN",
     errors=_CONFLICTS,
     parameters=(*_CONDITIONS, IDEMPOTENCY_KEY),
+    response_bytes=SIZED_BY_HANDLER,
 )
 
 
@@ -180,6 +184,7 @@ SCAN: Final = _read(
     ),
     right=Permission.KEY_RANGE,
     headers=_REVISION | FRESHNESS,
+    response_bytes=SIZED_BY_HANDLER,
 )
 BATCH: Final = _write(
     "POST /v1/kv",
@@ -205,6 +210,7 @@ TXN: Final = _write(
     answer=_RESPONSES + "TXN_RESPONSE",
     errors=_CONFLICTS,
     body=Body(kv_types.TxnBody),
+    response_bytes=SIZED_BY_HANDLER,
 )
 WATCH: Final = _read(
     "GET /v1/watch",
@@ -241,6 +247,7 @@ LEASES: Final = _read(
             default=limits.KV_SCAN_DEFAULT,
         ),
     ),
+    response_bytes=limits.RESPONSE_LISTING_BYTES,
 )
 GRANT: Final = _write(
     "POST /v1/leases",
@@ -258,6 +265,7 @@ LEASE: Final = _read(
     errors=_NO_LEASE | _NOT_REACHED,
     parameters=_READ_PARAMETERS,
     in_path=(_LEASE,),
+    response_bytes=SIZED_BY_HANDLER,
 )
 KEEP_ALIVE: Final = _write(
     "POST /v1/leases/{lease}",

@@ -6,6 +6,7 @@ from functools import partial
 from typing import Final
 
 from aspen import limits
+from aspen.operations import SIZED_BY_HANDLER
 from aspen.operations import CONSISTENCY, Body, Operation, Parameter, PathParameter, Permission
 from aspen.operations.registry import (
     OWNER,
@@ -34,6 +35,7 @@ LIST: Final = _service(
     "All services, sorted by name.",
     answer=ServiceList,
     parameters=(CONSISTENCY,),
+    response_bytes=limits.RESPONSE_PAGE_BYTES,
 )
 TARGETS: Final = _service(
     "GET /v1/prometheus/services",
@@ -43,6 +45,7 @@ TARGETS: Final = _service(
     answer=list[TargetGroup],
     parameters=(CONSISTENCY,),
     monitored=True,
+    response_bytes=limits.RESPONSE_PAGE_BYTES,
 )
 SHOW: Final = _service(
     "GET /v1/services/{service}",
@@ -63,6 +66,7 @@ SHOW: Final = _service(
         ),
     ),
     in_path=(_SERVICE,),
+    response_bytes=SIZED_BY_HANDLER,
 )
 REGISTER: Final = _service(
     "PUT /v1/services/{instance}",

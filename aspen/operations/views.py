@@ -5,6 +5,7 @@ from __future__ import annotations
 from functools import partial
 from typing import Final
 
+from aspen import limits
 from aspen.operations import CONSISTENCY, Body, Operation, Parameter, PathParameter, Permission
 
 _TYPES: Final = "aspen.zones.routes.views:"
@@ -23,6 +24,7 @@ VIEWS: Final = _views(
     "The views, sorted by name.",
     answer=_TYPES + "ViewList",
     parameters=(CONSISTENCY,),
+    response_bytes=limits.RESPONSE_CHUNK_BYTES,
 )
 VIEW: Final = _view(
     "GET /v1/views/{view}",

@@ -76,6 +76,7 @@ LIST: Final = _zones(
         ),
         CONSISTENCY,
     ),
+    response_bytes=limits.RESPONSE_LISTING_BYTES,
 )
 CREATE: Final = _zones(
     "POST /v1/zones",
@@ -141,6 +142,7 @@ RECORDS: Final = _zone_or_variant(
         ),
         CONSISTENCY,
     ),
+    response_bytes=limits.RESPONSE_LISTING_BYTES,
 )
 CHANGE: Final = _zone_or_variant(
     "POST /v1/zones/{zone}/records",
@@ -279,6 +281,7 @@ EXPORT: Final = _zone_or_variant(
         Parameter("differences", "For a variant, export only what it stores.", bool, default=False),
         CONSISTENCY,
     ),
+    response_bytes=limits.RESPONSE_CHUNK_BYTES,
 )
 CHECK: Final = _zone_or_variant(
     "GET /v1/zones/{zone}/check",
@@ -292,6 +295,7 @@ CHECK: Final = _zone_or_variant(
         Parameter("as", "Check the zone as a client at this address sees it.", right=Permission.ALL_ZONES),
         CONSISTENCY,
     ),
+    response_bytes=limits.RESPONSE_CHUNK_BYTES,
 )
 HISTORY: Final = _zone_or_variant(
     "GET /v1/zones/{zone}/history",
@@ -312,6 +316,7 @@ HISTORY: Final = _zone_or_variant(
         ),
         CONSISTENCY,
     ),
+    response_bytes=limits.RESPONSE_LISTING_BYTES,
 )
 UNDO: Final = _zone_or_variant(
     "POST /v1/zones/{zone}/undo",

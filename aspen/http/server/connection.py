@@ -19,9 +19,10 @@ from __future__ import annotations
 import asyncio
 import logging
 import re
+import socket
 import time
 from abc import ABC, abstractmethod
-from collections.abc import Iterator, Mapping
+from collections.abc import Hashable, Iterator, Mapping
 from contextlib import contextmanager, suppress
 from email.utils import formatdate
 from functools import lru_cache
@@ -34,6 +35,7 @@ from aspen import limits as defaults
 from aspen.errors import HttpError
 from aspen.http.server.errors import problem, serialize_problem
 from aspen.http.server.put_fast_path import is_valid_host, read_put
+from aspen.http.server.response_budget import Reservation
 from aspen.http.server.service import SERVER_NAME, HttpService, Request, StreamSignal
 from aspen.telemetry.tracing import CURRENT
 
@@ -98,6 +100,11 @@ class Exchange(asyncio.Transport, ABC):
         """How many bytes of the response were sent early, to probe for the client (see `presence.py`)."""
         self.stalled_since: float | None = None
         """The time at which the client stopped reading the response, or None if it is keeping up."""
+        self.reservation: Reservation | None = None
+        """The memory that the current request has reserved for its response, or is waiting for."""
+        self._unflushed: tuple[Reservation, ...] = ()
+        """The reservations of finished requests whose responses are still in the write buffer."""
+        self._written_bytes = 0
         self._loop = asyncio.get_running_loop()
         self._max_line_bytes = max_line_bytes
         self._aiohttp: asyncio.Protocol | None = None
@@ -154,6 +161,8 @@ class Exchange(asyncio.Transport, ABC):
                 self._reject(400, "bad_request", "the Host header is not a valid host name or address")
                 return _ALREADY_SENT
             response = await service.answer(request, self)
+            if self.reservation is not None and isinstance(response, web.Response):
+                service.response_budget.resize(self.reservation, response.content_length or 0)
             if "Transfer-Encoding" in request.headers and request.version < (1, 1):
                 response.force_close()  # A proxy may disagree on where the request ends (RFC 9112 §6.1).
             # aiohttp passes every response through a dozen coroutines. The common case is a complete response
@@ -181,6 +190,10 @@ class Exchange(asyncio.Transport, ABC):
             self._on_internal_error()
         finally:
             service.tasks.discard(task)
+            if self.reservation is not None:
+                self._unflushed += (self.reservation,)
+                self.reservation = None
+                self._release_if_flushed()
         return _ALREADY_SENT
 
     def _feed(self, data: bytes) -> None:
@@ -244,6 +257,9 @@ class Exchange(asyncio.Transport, ABC):
     def connection_lost(self, exc: Exception | None) -> None:
         self.transport = None
         self._wake_reader()
+        if self.reservation is not None:
+            self.service.response_budget.withdraw(self.reservation)
+        self._release_if_flushed()
         if self.signal is not None:
             self.signal.end()
         if self._aiohttp is not None:
@@ -257,8 +273,38 @@ class Exchange(asyncio.Transport, ABC):
 
     def resume_writing(self) -> None:
         self.stalled_since = None
+        self._release_if_flushed()
         if self._aiohttp is not None:
             self._aiohttp.resume_writing()
+
+    # --- the budget for large responses -------------------------------------------------------
+
+    async def reserve_memory(self, client: Hashable, size_bytes: int) -> None:
+        """Reserve memory until the response has been sent. Raises `HttpError` or `ConnectionError`."""
+        if self.is_closing():
+            raise ConnectionResetError("the client has disconnected")
+        # Otherwise the kernel would buffer megabytes for each slow reader. The budget wouldn't count them,
+        # but a container's memory limit does.
+        self.get_extra_info("socket").setsockopt(
+            socket.IPPROTO_TCP, socket.TCP_NOTSENT_LOWAT, defaults.RESPONSE_KERNEL_UNSENT_BYTES
+        )
+        self.reservation = Reservation(client, self, size_bytes)
+        self.service.in_flight -= 1  # Waiters have their own limit, so that they can't crowd out the rest.
+        try:
+            await self.service.response_budget.acquire(self.reservation)
+        finally:
+            self.service.in_flight += 1
+
+    @property
+    def flushed_bytes(self) -> int:
+        """The number of bytes that have left the write buffer so far."""
+        return self._written_bytes - (0 if self.transport is None else self.transport.get_write_buffer_size())
+
+    def _release_if_flushed(self) -> None:
+        if self.stalled_since is None or self.transport is None:
+            for reservation in self._unflushed:
+                self.service.response_budget.release(reservation)
+            self._unflushed = ()
 
     # --- aiohttp's transport ------------------------------------------------------------------
 
@@ -572,6 +618,7 @@ class HttpConnection(Exchange, asyncio.Protocol):
         already_sent = self.bytes_sent_early
         self.bytes_sent_early = 0
         if self.transport is not None and not self.transport.is_closing():
+            self._written_bytes += len(data)
             self.transport.write(data[already_sent:])
 
     def pause_reading(self) -> None:

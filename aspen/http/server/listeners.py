@@ -40,6 +40,7 @@ from aspen.http.server.openapi import document
 from aspen.http.server.presence import Presence
 from aspen.http.server.put_fast_path import FastPut
 from aspen.http.server.request import split_request_target
+from aspen.http.server.response_budget import ResponseBudget
 from aspen.http.server.routing import Call, Resource, Router
 from aspen.http.server.service import (
     SERVER_NAME,
@@ -176,6 +177,7 @@ class Listener:
         admin: bool,
         pool: ConnectionPool[OpenConnection] | None = None,
         proxies: Proxies | None = None,
+        response_budget: ResponseBudget | None = None,
     ) -> None:
         """The admin routes of `router` are served only if `admin` is true."""
         self._all_routes = router
@@ -185,7 +187,7 @@ class Listener:
         self._document_lock = asyncio.Lock()
         self._router.add({_DOCUMENT_OPERATION: self._get_document})
         self._guard = guard
-        self.service = HttpService(self._answer, self._try_fast_put, limits, pool)
+        self.service = HttpService(self._answer, self._try_fast_put, limits, pool, response_budget)
         self._acceptor = Acceptor(self._create_protocol, proxies)
         self.tls: TlsListener | None = None
         if context is not None:
@@ -421,6 +423,7 @@ class HttpServer:
         self._limits = limits
         self.pool = create_pool(limits)
         """The connections of the public listeners. The admin listener has a separate pool."""
+        self.response_budget = ResponseBudget(limits.response_budget_bytes)
         self._sockets = sockets
         self._proxies = proxies
         self.tracing = Tracing(slow)
@@ -428,7 +431,7 @@ class HttpServer:
 
     async def start(self) -> None:
         """Start all listeners. If any fails, close the others and raise `ConfigError`."""
-        new_listener = partial(Listener, self.router, self.guard, self._limits, tracing=self.tracing)
+        new_listener = partial(Listener, self.router, self.guard, self._limits, tracing=self.tracing, response_budget=self.response_budget)
         new_public_listener = partial(new_listener, pool=self.pool, proxies=self._proxies)
         listeners = [("http", self._listen, new_public_listener(admin=self._admin_on_public))]
         if self._admin_listen is not None:

@@ -11,12 +11,16 @@ import operator
 import re
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from pkgutil import resolve_name
-from typing import Any, Final
+from typing import Any, Final, TypeVar
 
 import msgspec
 from aiohttp import web
 
 from aspen.base.files import DECODE_ERRORS
+from aspen.base.ratelimit import rate_limit_key
+from aspen.http.server.connection import get_exchange
+from aspen.http.server.presence import Presence
+from aspen.limits import RESPONSE_SMALL_BYTES
 from aspen.errors import HttpError, invariant
 from aspen.http.server.errors import json_response
 from aspen.http.server.put_fast_path import FastPut
@@ -29,12 +33,14 @@ from aspen.http.server.request import (
 )
 from aspen.http.server.service import Request
 from aspen.http.server.sso import User
-from aspen.operations import READ_BY_HANDLER, Body, Operation, Permission
+from aspen.operations import CONSISTENCY, READ_BY_HANDLER, SIZED_BY_HANDLER, Body, Operation, Permission
 from aspen.state.audit.actor import acting_as
 from aspen.state.audit.commands import Actor
 from aspen.state.ports import Consistency, Proposer, require_data
 from aspen.state.zones.commands import ChangeChannel
 from aspen.telemetry.tracing import Trace
+
+_T = TypeVar("_T")
 
 _CONSISTENCY: Final = {level.value: level for level in Consistency}
 _UNAUDITED: Final = frozenset(
@@ -112,13 +118,52 @@ class Call:
         """Response headers, used if the handler returns a value to encode as JSON."""
 
     async def wait_for_consistency(self, proposer: Proposer) -> None:
-        """Wait for the requested read consistency, and add the freshness headers to `headers`."""
+        """Wait for the requested read consistency, and add the freshness headers to `headers`.
+
+        If the operation declares the size of its response, then also wait for that much memory.
+        """
         consistency = _CONSISTENCY[self.query.get("consistency", "consistent")]
         if consistency is Consistency.STALE:
             require_data(proposer)
         else:
             await proposer.barrier(consistency)
+        if self.route.reserves_after_barrier:
+            await self.reserve_memory(self.route.operation.response_bytes)
         self.headers = freshness_headers(proposer) | self.headers
+
+    async def reserve_memory(self, size_bytes: int) -> None:
+        """Wait until the budget has room for the response, unless it is small or has a reservation.
+
+        Raises `HttpError` 503, or `ConnectionResetError` if the client has given up.
+        """
+        exchange = get_exchange(self.request)
+        if size_bytes <= RESPONSE_SMALL_BYTES or exchange.reservation is not None:
+            return
+        invariant(self.route.operation.response_bytes != 0, "the operation must declare response_bytes")
+        await exchange.reserve_memory(self._budget_client(), size_bytes)
+        # Build nothing for a client that has timed out. A write makes this check before it is proposed.
+        if exchange.received_eof and self.route.operation.method == "GET":
+            await Presence(exchange).check()
+
+    async def read_within_budget(self, read: Callable[[], tuple[_T, int]]) -> _T:
+        """Call `read`, which returns data and the size of the response for it, and reserve that size.
+
+        A request must hold no data while it waits, so `read` is called again after a wait.
+        """
+        data, size_bytes = read()
+        if size_bytes <= RESPONSE_SMALL_BYTES:
+            return data
+        if get_exchange(self.request).service.response_budget.has_room(self._budget_client()):
+            await self.reserve_memory(size_bytes)
+            return data
+        del data
+        await self.reserve_memory(size_bytes)
+        data, _ = read()
+        return data
+
+    def _budget_client(self) -> tuple[str, str]:
+        """Identify the client by its address, and by its token or user in case it is behind a proxy."""
+        return rate_limit_key(get_exchange(self.request).host), self.caller.author_name
 
 
 def resolve_declared(kind: object) -> Any:
@@ -146,6 +191,10 @@ class Route:
         self.operation = operation
         self.answer_type = resolve_declared(operation.answer)
         self._handler = _attributed(operation, handler)
+        declares_size = operation.response_bytes not in (0, SIZED_BY_HANDLER)
+        has_barrier = CONSISTENCY in operation.parameters or operation.right is Permission.POWERDNS
+        self.reserves_after_barrier = declares_size and has_barrier
+        self._reserves_on_arrival = declares_size and not has_barrier
         query_parameters = [param for param in operation.parameters if param.where == "query"]
         self._query_parsers = {param.name: parameter_parser(param) for param in query_parameters}
         self._defaults = {
@@ -183,6 +232,8 @@ class Route:
         if (body := self._body) is not None:
             body_untrusted = await read_body(request, body.max_bytes, code=body.too_large)
             arguments.append(self._decode_body(body, body_untrusted))
+        if self._reserves_on_arrival:
+            await call.reserve_memory(self.operation.response_bytes)
         result = await self._handler(call, *arguments)
         # `isinstance` is slow for aiohttp's response classes, so test for the most common type first.
         if type(result) is web.Response or isinstance(result, web.StreamResponse):

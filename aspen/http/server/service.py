@@ -18,6 +18,7 @@ from aiohttp import web
 
 from aspen import limits as defaults
 from aspen.http.server.forwarded import Network
+from aspen.http.server.response_budget import ResponseBudget
 from aspen.tcp.clients import Clients
 from aspen.tcp.pool import ConnectionPool, Evictable
 
@@ -45,6 +46,8 @@ class HttpLimits:
     discard_bytes: int = defaults.HTTP_DISCARD_BYTES
     streams: int = defaults.HTTP_STREAMS
     heartbeat_ms: int = defaults.HTTP_HEARTBEAT_MS
+    response_budget_bytes: int = defaults.RESPONSE_BUDGET_MIN_BYTES
+    """All listeners of a node share this limit."""
 
 
 class StreamSignal:
@@ -139,19 +142,21 @@ class HttpService:
         try_fast_put: Callable[..., bool],
         limits: HttpLimits,
         pool: ConnectionPool[OpenConnection] | None = None,
+        response_budget: ResponseBudget | None = None,
     ) -> None:
         """`answer` is called with each request and its `Exchange`, unless `try_fast_put` accepts it first.
 
-        Several listeners can share a `pool`.
+        Several listeners can share a `pool` and a `response_budget`.
         """
         self.answer = answer
         self.try_fast_put = try_fast_put
         self.limits = limits
         self.in_flight = 0
-        """The number of requests being handled, excluding those still receiving their body."""
+        """The number of requests being handled, excluding those that wait for their body or for memory."""
         self.streams = 0
         """The number of open event streams. They don't count as in flight."""
         self.pool = create_pool(limits) if pool is None else pool
+        self.response_budget = response_budget or ResponseBudget(limits.response_budget_bytes)
         self.send_budget = SendBudget()
         self.clients = Clients(limits.unlimited_clients)
         self.tasks: set[asyncio.Future[Any]] = set()

@@ -103,6 +103,7 @@ SEARCH: Final = _operation(
             "object_type", "The type of object to find.", ("all", "zone", "record", "comment"), default="all"
         ),
     ),
+    response_bytes=limits.RESPONSE_LISTING_BYTES,
 )
 LIST: Final = _operation(
     f"GET {_ZONES}",
@@ -110,6 +111,7 @@ LIST: Final = _operation(
     "The zones, without their RRsets.",
     _LIST,
     parameters=(Parameter("zone", "List only this zone."),),
+    response_bytes=limits.RESPONSE_PAGE_BYTES,
 )
 CREATE: Final = _operation(
     f"POST {_ZONES}",
@@ -132,6 +134,7 @@ SHOW: Final = _zone_operation(
         Parameter("rrset_name", "Return only RRsets with this name."),
         Parameter("rrset_type", "Return only RRsets of this type."),
     ),
+    response_bytes=limits.RESPONSE_CHUNK_BYTES,
 )
 CHANGE: Final = _zone_operation(
     f"PATCH {_ZONE}",
@@ -158,6 +161,7 @@ EXPORT: Final = _zone_operation(
     "Export a zone",
     "The zone as text, wrapped in JSON if `Accept` requests JSON.",
     {"text/plain": TEXT, **_OBJECT},
+    response_bytes=limits.RESPONSE_CHUNK_BYTES,
 )
 KEYS: Final = _zone_operation(
     f"GET {_ZONE}/cryptokeys", "List a zone's signing keys", "The public keys.", _LIST
