@@ -15,6 +15,8 @@ import msgspec
 # that is nested too deeply.
 DECODE_ERRORS: Final = (msgspec.DecodeError, UnicodeDecodeError, RecursionError)
 """The exceptions that msgspec's MessagePack and JSON decoders raise for invalid input."""
+_FILE_SYSTEM_ENTRIES: Final = frozenset({"lost+found", ".snapshot", ".snapshots", ".zfs"})
+"""The directories that ext4, NFS servers, Btrfs tools and ZFS keep at the root of a volume."""
 
 
 def read_bounded(file: Path, limit: int) -> bytes:
@@ -34,6 +36,36 @@ def describe_os_error(error: OSError) -> str:
         return f"{error.strerror} for the user {pwd.getpwuid(os.geteuid()).pw_name}"
     except KeyError:
         return f"{error.strerror} for user {os.geteuid()}"
+
+
+def describe_denied_access(path: Path) -> str:
+    """Explain a `PermissionError` for a path in a data directory, and say how to fix it.
+
+    If the path is missing or can't be seen, then the closest visible directory above it has denied access.
+    """
+    path = path.absolute()
+    denied = next(each for each in (path, *path.parents) if os.path.exists(each))
+    status = denied.stat()
+    user = os.geteuid()
+    problem = f"permission denied: Aspen runs as user {user}, but {denied}"
+    if status.st_uid == user:
+        return f"{problem} has mode {status.st_mode & 0o777:03o}: check that mode and any security policy"
+    owner = f"{user}:{os.getegid()}"
+    return (
+        f"{problem} belongs to user {status.st_uid}: run Aspen as the owner of its data directory, "
+        f"or give that directory to this user with `chown -R {owner}`"
+    )
+
+
+def directory_contents(directory: Path) -> set[str]:
+    """Return the names in a directory, apart from those that even a new volume has. Raises `OSError`.
+
+    A directory that doesn't exist counts as empty.
+    """
+    try:
+        return set(os.listdir(directory)) - _FILE_SYSTEM_ENTRIES
+    except FileNotFoundError:
+        return set()
 
 
 def decode_text(data: bytes) -> str:

@@ -9,7 +9,9 @@ from __future__ import annotations
 import errno
 import socket
 from contextlib import ExitStack, closing
+from pathlib import Path
 
+from aspen.base.files import describe_denied_access
 from aspen.base.systemd import ActivatedSockets
 from aspen.cluster.initial_sync import InitialSync
 from aspen.cluster.rejoin import finish_archiving
@@ -19,7 +21,7 @@ from aspen.config.sections import DnsServerConfig
 from aspen.dns.answer.settings import CookiePolicy, DnsSettings, RrlSettings, Staleness
 from aspen.dns.server.sockets import adopt_udp, bind_udp_and_tcp, port_53_remedy
 from aspen.dns.server.udp import UdpWorkers
-from aspen.errors import BindError
+from aspen.errors import BindError, StorageError
 from aspen.state.level import check_level
 from aspen.state.settings import LmdbSettings
 from aspen.state.store.environment import DataDirectoryLock, Store
@@ -49,6 +51,14 @@ def dns_settings(config: ClusterBootstrapConfig) -> DnsSettings:
     )
 
 
+def _lock_data_directory(data_dir: Path) -> DataDirectoryLock:
+    """Create and lock a data directory. Raises `StorageError` if it is in use or this user can't write it."""
+    try:
+        return DataDirectoryLock(data_dir)
+    except PermissionError as error:
+        raise StorageError(describe_denied_access(Path(error.filename or data_dir))) from None
+
+
 class EarlyStart:
     """The resources acquired during early start, which the node then takes over. `close` releases them."""
 
@@ -63,7 +73,7 @@ class EarlyStart:
         """The DNS UDP workers, once they have been started."""
         self.tcp_socket: socket.socket | None = None
         with ExitStack() as stack:
-            stack.callback(DataDirectoryLock(config.data_path).release)
+            stack.callback(_lock_data_directory(config.data_path).release)
             finish_archiving(config.data_path)
             self.store = stack.enter_context(closing(Store.open(config.data_path)))
             self.preloader = stack.enter_context(closing(Preloader(self.store, lock=config.lock_store)))

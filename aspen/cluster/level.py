@@ -90,7 +90,7 @@ class MemberSettingsUpdater:
         lowest_level = min(member_level(settings, node_id) for node_id in members)
         if lowest_level > cluster_level(settings) and self._are_published_levels_current():
             await self._proposer.propose(SettingPut(CLUSTER_SETTING, b"%d" % lowest_level))
-            log.info("feature_level_raised", level=lowest_level)
+            log.info("feature_level_raised", feature_level=lowest_level)
         if self._record_membership is not None:
             await self._record_membership()
         # Delete the settings of members that have been removed.

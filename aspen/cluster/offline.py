@@ -30,6 +30,7 @@ from typing import IO, Any, Final, NamedTuple
 from msgspec.structs import replace
 
 from aspen import limits
+from aspen.base.files import describe_denied_access, directory_contents
 from aspen.config.joined import Joined, write_joined
 from aspen.errors import BackupError, ConfigError, StorageError, StorageFull
 from aspen.identity import Identity
@@ -88,13 +89,9 @@ def restore(
     Raises `ConfigError` if the directory is in use or contains anything but a node key, `BackupError` if the
     backup is damaged, and `StorageError` on disk errors. A failed restore leaves nothing behind.
     """
-    if data_dir.exists():
-        unexpected = {path.name for path in data_dir.iterdir()} - _ALLOWED_EXISTING_FILES
-        if unexpected:
-            examples = ", ".join(sorted(unexpected)[:3])
-            raise ConfigError(
-                f"{data_dir} is not empty (it contains {examples}): restore into a new directory"
-            )
+    if unexpected := directory_contents(data_dir) - _ALLOWED_EXISTING_FILES:
+        examples = ", ".join(sorted(unexpected)[:3])
+        raise ConfigError(f"{data_dir} is not empty (it contains {examples}): restore into an empty directory")
     with _lock_data_dir(data_dir, must_have_store=False):
         existing_identity = Identity.load(identity_file) if identity_file.exists() else None
         decoder = Decoder()
@@ -148,6 +145,8 @@ def _lock_data_dir(data_dir: Path, *, must_have_store: bool = True) -> Iterator[
             raise
         finally:
             lock.release()
+    except PermissionError as error:
+        raise StorageError(describe_denied_access(Path(error.filename or data_dir))) from None
     finally:
         os.seteuid(user)
         os.setegid(group)

@@ -395,8 +395,8 @@ def _value_errors(config: ClusterBootstrapConfig) -> Iterator[str]:
     bootstraps_alone = config.init and not config.peers
     if config.node_id == 0 and not (config.ticket or config.auto_cluster or bootstraps_alone):
         yield (
-            "node_id must not be 0: give each node a unique positive ID, "
-            "or set ticket or auto_cluster to have one assigned"
+            "node_id must not be 0: to run a single node, set init (ASPEN_INIT=true). In a cluster, "
+            "give each node a unique positive ID, or set ticket or auto_cluster to have one assigned"
         )
     name = config.node_name
     if " " in name or not name.isprintable() or len(name) > limits.NODE_NAME_CHARS:

@@ -15,7 +15,7 @@ from typing import Final
 
 import msgspec
 
-from aspen.base.files import describe_os_error, replace_file
+from aspen.base.files import describe_denied_access, describe_os_error, replace_file
 from aspen.config.cluster import ClusterBootstrapConfig
 from aspen.config.values import TomlError, parse_peer, read_toml, short_repr, shortened
 from aspen.errors import ConfigError
@@ -56,6 +56,8 @@ def read_joined(data_dir: Path) -> Joined | None:
         return msgspec.convert(read_toml(file), Joined)
     except (FileNotFoundError, NotADirectoryError):
         return None
+    except PermissionError:
+        raise ConfigError(describe_denied_access(file)) from None
     except OSError as error:
         raise ConfigError(f"can't read {shortened(str(file))}: {describe_os_error(error)}") from None
     except (TomlError, msgspec.ValidationError) as error:

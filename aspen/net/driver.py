@@ -137,7 +137,9 @@ class Connection(ABC):
             self._on_error(f"QUIC: {type(error).__name__}")
             return
         if self._has_only_invalid_packets:
-            self._on_error("the first datagram contains no valid packet")
+            # This is no sign of a faulty peer. Its late Initial packets, for a connection that has ended or
+            # that predates a restart, use keys that this side no longer has (RFC 9001 §5.2).
+            self.close()
             return
         self.last_received_at = now
         self._process_events(now)

@@ -187,6 +187,7 @@ def run_node(config_file: Path | None, flags: dict[str, Any], *, show_joining: b
     `aspen cluster join` sets `show_joining`, which prints progress to standard output and changes the default
     log level to `warning`.
     """
+    from aspen.base.files import directory_contents
     from aspen.config.security import apply_security_defaults, security_report
     from aspen.config.sources import NODE_DEFAULTS, load_config
     from aspen.telemetry import logs
@@ -201,10 +202,10 @@ def run_node(config_file: Path | None, flags: dict[str, Any], *, show_joining: b
         return loaded
 
     loaded = load()
-    is_new_node = not loaded.config.data_path.exists()
+    is_new_directory = not loaded.config.data_path.exists()
     warnings = [*loaded.validate(), *apply_security_defaults(loaded.config).values()]
     # Check only a new node. The ports of an existing node may still be held by its previous process.
-    if show_joining and is_new_node:
+    if show_joining and not directory_contents(loaded.config.data_path):
         _check_ports(loaded.config)
     logs.configure(loaded.config.log_format, loaded.config.log_level)
 
@@ -231,7 +232,7 @@ def run_node(config_file: Path | None, flags: dict[str, Any], *, show_joining: b
         if not is_expected:
             log.exception("node_failed")  # This is a bug, so log the traceback.
             raise SystemExit(Exit.FAILED) from None
-        if is_new_node and loaded.config.ticket and _was_not_added(error, loaded.config.data_path):
+        if is_new_directory and loaded.config.ticket and _was_not_added(error, loaded.config.data_path):
             # No member knows this node's key, so the next attempt can start from scratch.
             shutil.rmtree(loaded.config.data_path, ignore_errors=True)
         if show_joining and isinstance(error, JoinError):
