@@ -698,7 +698,11 @@ class NodeCalls(KvCalls):
 
     async def _is_superfluous(self, path: str) -> bool:
         status, body, _ = await self.exchange("GET", path + admin.READYZ.path, None, None, None, None)
-        if status not in (400, 404, 405) or "error" not in _json_object(body):
+        response = _json_object(body)
+        if response.get("error") == errors.NotReady.code and "ready" not in response:
+            # A node that is still joining gives this response for every unknown path, so ask again later.
+            raise errors.ClientUnavailable(status, errors.NotReady.code, str(response.get("reason")))
+        if status not in (400, 404, 405) or "error" not in response:
             return False
         status, body, _ = await self.exchange("GET", admin.READYZ.path, None, None, None, None)
         return status in (200, 503) and bool(_json_object(body))

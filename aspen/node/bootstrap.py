@@ -58,6 +58,7 @@ from aspen.node.join import (
     serve_single_protocol,
     without_repeats,
 )
+from aspen.node.joining_http import JoiningHttp
 from aspen.raft.core.roster import NO_CLUSTER, Roster
 from aspen.raft.node.cluster import Consensus
 from aspen.raft.node.storage import RaftStorage
@@ -75,11 +76,12 @@ _STUCK_AFTER_MS: Final = 3 * limits.BOOTSTRAP_PROPOSAL_TIMEOUT_MS
 
 
 class AutoCluster:
-    def __init__(self, config: ClusterBootstrapConfig, identity: Identity, report: Report) -> None:
-        """Raises `ConfigError` if `founding.json` is damaged."""
+    def __init__(self, config: ClusterBootstrapConfig, identity: Identity, report: Report, publish: Report) -> None:
+        """`publish` is as for `JoinClient`. Raises `ConfigError` if `founding.json` is damaged."""
         self._config = config
         self._identity = identity
         self._report = report
+        self._publish = publish
         self._report_if_changed = without_repeats(report)
         self._file = config.data_path / RECORD_FILE
         self._record = _read_record(self._file)
@@ -124,7 +126,7 @@ class AutoCluster:
         outcome = self._core.outcome
         if isinstance(outcome, ClusterExists):
             self._report(f"found the existing cluster {outcome.cluster_id.hex()}: requesting to join")
-            client = JoinClient(self._config, self._identity, self._report)
+            client = JoinClient(self._config, self._identity, self._report, self._publish)
             return await client.join(self._build_ticket(outcome).encode())
         assert outcome is not None
         _, port = bound_address
@@ -166,20 +168,24 @@ class AutoCluster:
             elif not promised_at_ms:
                 promised_at_ms = now_ms
             if proposer_id is not None and now_ms - promised_at_ms > _STUCK_AFTER_MS:
+                self._publish("the node that proposed the cluster is silent (see this node's log)")
                 self._report_if_changed(
                     f"waiting for {encode_key(proposer_id)}, whose proposal this node has accepted. If that "
                     "node is permanently lost and no cluster was created, stop all nodes and delete "
                     f"{self._file}"
                 )
-            elif self._is_rejoining:
-                self._report_if_changed("looking for the cluster that this node was removed from")
             elif not self._has_outcome.is_set():
-                conflict = f" ({self._core.conflict})" if self._core.conflict else ""
-                self._report_if_changed(
-                    f"found {self._core.waiting_count} of {self._cluster_size} nodes{conflict}"
-                )
+                progress = self._describe_search()
+                self._publish(progress)
+                self._report_if_changed(progress)
             with suppress(TimeoutError):
                 await asyncio.wait_for(self._has_outcome.wait(), limits.BOOTSTRAP_TICK_MS / 1000)
+
+    def _describe_search(self) -> str:
+        if self._is_rejoining:
+            return "looking for the cluster that this node was removed from"
+        conflict = f" ({self._core.conflict})" if self._core.conflict else ""
+        return f"found {self._core.waiting_count} of {self._cluster_size} nodes{conflict}"
 
     def _shareable_addresses(self, endpoint_id: bytes) -> tuple[tuple[str, int], ...]:
         """Return a peer's valid addresses. Other nodes would reject a message with an invalid one."""
@@ -259,9 +265,11 @@ def log_report(line: str) -> None:
 
 
 async def join_or_bootstrap(
-    config: ClusterBootstrapConfig, identity: Identity, store: Store, report: Report
+    config: ClusterBootstrapConfig, identity: Identity, store: Store, report: Report, http: JoiningHttp
 ) -> ClusterBootstrapConfig:
     """Join or bootstrap a cluster if the node is configured to, and return the configuration to start with.
+
+    If the node has to wait for other nodes, this starts `http`, which the caller must close.
 
     Raises `JoinError` if joining fails. Raises `ConfigError` if the ticket can't be used with these settings,
     or if `joined.toml` and the data belong to different clusters.
@@ -280,10 +288,13 @@ async def join_or_bootstrap(
     if bootstraps_alone:
         joined = Joined(node_id=1, init=True)
         port = config.quic_port
-    elif config.ticket:
-        joined, port = await JoinClient(config, identity, report).join(config.ticket)
     else:
-        joined, port = await AutoCluster(config, identity, report).run()
+        await http.start()
+        if config.ticket:
+            joined, port = await JoinClient(config, identity, report, http.set_progress).join(config.ticket)
+        else:
+            joined, port = await AutoCluster(config, identity, report, http.set_progress).run()
+        http.set_progress("it has been admitted, and is starting")
     register_secrets([joined.cookie])  # `cookie` is the cluster secret, if it was received on joining.
     write_joined(config.data_path, joined)
     # Delete the bootstrap promise, so that the node doesn't act on it again if it later loses its log.

@@ -16,6 +16,7 @@ from aspen.http.server.service import HttpLimits
 from aspen.http.server.sso import SsoHeaders
 from aspen.http.tokens import Tokens
 from aspen.node.base import NodeBase, Part
+from aspen.node.joining_http import JoiningHttp
 from aspen.node.tls import Tls
 from aspen.state.store.available_memory import available_bytes
 from aspen.telemetry.descriptors import file_limit
@@ -50,8 +51,9 @@ def response_budget_bytes() -> int:
 
 
 class Http(Part):
-    def __init__(self, node: NodeBase, tls: Tls) -> None:
+    def __init__(self, node: NodeBase, tls: Tls, joining_http: JoiningHttp) -> None:
         super().__init__(node)
+        self._joining_http = joining_http
         config = node.config
         http_limits = HttpLimits(
             connections=max_connections(config.http_max_connections),
@@ -81,6 +83,7 @@ class Http(Part):
         for part in self.node.parts.all:
             part.routes(self.server)
         self.resources.push_async_callback(self.server.close)
+        await self._joining_http.close()
         await self.server.start()
         self.node.sockets.check_all_taken()
 

@@ -119,10 +119,12 @@ def configured_relays(config: ClusterBootstrapConfig) -> list[RelayUrl]:
 class JoinClient:
     """Asks the members of a cluster to admit this node."""
 
-    def __init__(self, config: ClusterBootstrapConfig, identity: Identity, report: Report) -> None:
+    def __init__(self, config: ClusterBootstrapConfig, identity: Identity, report: Report, publish: Report) -> None:
+        """`report` receives the details for the operator, and `publish` a summary that anyone may read."""
         self._config = config
         self._identity = identity
         self._report = report
+        self._publish = publish
         self._request_lock = asyncio.Lock()
         self._outcome_unknown = False
         """Whether any request went unanswered, in which case this node may already have been added."""
@@ -141,6 +143,7 @@ class JoinClient:
         self._report(
             f"contacting {len(nodes)} node(s) of cluster {ticket.cluster_id.hex()}, using {credential}"
         )
+        self._publish(f"contacting {len(nodes)} of its members")
         service = self._build_service(ticket.cluster_id, by_ticket=bool(ticket_text))
         async with serve_single_protocol(self._config, self._identity, service, book) as (
             channel,
@@ -195,7 +198,7 @@ class JoinClient:
         def admit(peer: AuthenticatedPeer) -> str | None:
             if peer.cluster_id == cluster_id:
                 return None
-            self._failures[peer.endpoint_id] = "it is not a member of the ticket's cluster"
+            self._failures[peer.endpoint_id] = "it belongs to another cluster"
             return "foreign_cluster"
 
         return Service(
@@ -246,9 +249,10 @@ class JoinClient:
                 break
             await asyncio.sleep(JOIN_RETRY_MS / 1000)
         reasons = "; ".join(f"{encode_key(node)[:8]}…: {text}" for node, text in self._failures.items())
+        contacted = "node in the ticket" if self._config.ticket else "member of the cluster"
         raise JoinError(
             "unanswered" if self._outcome_unknown else "unreachable",
-            f"no node in the ticket admitted this node ({len(nodes)} tried: {reasons or 'none to contact'})",
+            f"no {contacted} admitted this node ({len(nodes)} tried: {reasons or 'none to contact'})",
         )
 
     async def _request_from(self, channel: Channel, node: bytes, request: JoinRequest) -> Admitted | None:
@@ -284,6 +288,7 @@ class JoinClient:
         if answer.code == protocol.OUTCOME_UNKNOWN:
             self._outcome_unknown = True
         self._failures[node] = answer.reason
+        self._publish("the cluster can't admit it right now, and may lack a quorum (see this node's log)")
         self._report(f"node {encode_key(node)[:8]}… can't admit this node right now: {answer.reason}")
         return None
 

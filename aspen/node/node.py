@@ -33,6 +33,7 @@ from aspen.node.http import Http
 from aspen.node.identity import IdentityRotation, load_node_identity
 from aspen.node.join import Report
 from aspen.node.join_server import JoinServer
+from aspen.node.joining_http import JoiningHttp
 from aspen.node.kv import NodeKv
 from aspen.node.membership import Membership
 from aspen.node.metrics import NodeMetrics
@@ -73,14 +74,16 @@ async def bootstrap_node(
     config.validate()
     apply_security_defaults(config)
     early_start = ground or EarlyStart(config, sockets)
+    joining_http = JoiningHttp(config, early_start.sockets)
     node = None
     try:
         identity = load_node_identity(config, early_start.store)
-        config = await join_or_bootstrap(config, identity, early_start.store, on_join)
-        node = Node(config, identity, early_start, on_join)
+        config = await join_or_bootstrap(config, identity, early_start.store, on_join, joining_http)
+        node = Node(config, identity, early_start, on_join, joining_http)
         await node.parts.start()
     except BaseException:
-        await asyncio.shield(early_start.close() if node is None else node.shutdown())
+        closing = early_start.close() if node is None else node.shutdown()
+        await asyncio.shield(asyncio.gather(joining_http.close(), closing))
         raise
     return node
 
@@ -89,7 +92,7 @@ class Node(NodeBase):
     """A running node, as returned by `bootstrap_node`."""
 
     def __init__(
-        self, config: ClusterBootstrapConfig, identity: Identity, early_start: EarlyStart, on_join: Report
+        self, config: ClusterBootstrapConfig, identity: Identity, early_start: EarlyStart, on_join: Report, joining_http: JoiningHttp
     ) -> None:
         super().__init__(config, identity, early_start)
         # First construct the parts that other parts depend on.
@@ -98,7 +101,7 @@ class Node(NodeBase):
         kv = NodeKv(self, network)
         checks = NodeChecks(self, kv)
         pkarr = Pkarr(self)
-        http = Http(self, tls)
+        http = Http(self, tls, joining_http)
         self.http = http.server
         self.certificates = tls.certificates
         self.kv_beyond = kv.hub.wait_past

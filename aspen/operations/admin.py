@@ -120,6 +120,8 @@ BACKUP: Final = _cluster(
     description="The request fails with 503 `overloaded` if another backup of this node is in progress.",
 )
 
+JOINING_CHECK: Final = "joining"
+"""The only health check of a new node that is still waiting for its peers."""
 _HEALTH_TYPES: Final = "aspen.http.admin.health:"
 _health: Final = partial(Operation, tag="health", right=Permission.PUBLIC, ignores_unknown=True)
 HEALTHZ: Final = _health(

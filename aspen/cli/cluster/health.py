@@ -2,12 +2,16 @@
 
 from __future__ import annotations
 
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from aspen.cli.cluster.members import Members
 from aspen.cli.common import Nodes, print_json, print_table
 from aspen.cli.failures import Exit
 from aspen.cli.table import truncate_on_terminal
+from aspen.errors import ClientUnavailable, NotReady
+
+if TYPE_CHECKING:
+    from aspen.client.calls import NodeCalls
 
 
 def health(nodes: Nodes) -> None:
@@ -15,10 +19,24 @@ def health(nodes: Nodes) -> None:
 
     Exits 1 if the node is unhealthy. A degraded node still serves but needs attention soon, and exits 0.
     """
-    response = nodes.call(lambda client: client.health())
+
+    async def get_health(client: NodeCalls) -> dict[str, Any]:
+        report = await client.health()
+        if len(nodes.addrs) > 1 and (reason := joining_reason(report)):  # Try the next node.
+            raise ClientUnavailable(503, NotReady.code, f"{client.base}: {reason}")
+        return report
+
+    response = nodes.call(get_health)
     nodes.show(response, lambda: _print_health(response))
     if response["status"] == "unhealthy":
         raise SystemExit(Exit.FAILED)
+
+
+def joining_reason(report: dict[str, Any]) -> str:
+    """Return what a new node is waiting for, or an empty string if its health report shows no such wait."""
+    from aspen.operations.admin import JOINING_CHECK
+
+    return next((check["reason"] for check in report.get("checks", ()) if check["name"] == JOINING_CHECK), "")
 
 
 def _print_health(response: dict[str, Any]) -> None:

@@ -273,7 +273,7 @@ class Listener:
             trace.client = Presence(exchange)
         try:
             if resource is None:
-                raise HttpError(404, "not_found", "no such route")
+                raise self._all_routes.no_route_error()
             response = await self._handle(request, exchange, resource, path_parameters)
         except InvariantViolation:
             raise

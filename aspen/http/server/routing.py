@@ -275,6 +275,8 @@ class Router:
         self.handlers: dict[Operation, Handler] = {}
         self.try_fast_put: Callable[[FastPut, str, Trace, FastPutCallback], bool] | None = None
         """The PUT fast path. It is given the request and the peer address, and returns True to accept it."""
+        self.no_route_error: Callable[[], HttpError] = lambda: HttpError(404, "not_found", "no such route")
+        """Returns the error for a path that no route matches."""
         self._routes: dict[Operation, Route] = {}
         self._exact: dict[str, Resource] = {}
         self._templates: dict[str, dict[re.Pattern[str], Resource]] = {}

@@ -249,8 +249,13 @@ class NodeProcess:
         return self.probe("/readyz").status == 200
 
     def wait_responding(self, timeout_s: float = 60.0) -> None:
-        """Wait until the node responds to HTTP, whether or not it is ready."""
-        wait_until(lambda: self.probe("/healthz").status, f"{self} answers", timeout_s)
+        """Wait until the node serves its HTTP routes, whether or not it is ready."""
+
+        def has_started() -> bool:
+            answer = self.probe("/healthz")
+            return answer.status != 0 and b"waiting to join" not in answer.body
+
+        wait_until(has_started, f"{self} answers", timeout_s)
 
     def wait_ready(self, timeout_s: float = 60.0) -> None:
         wait_until(lambda: not self.alive or self.ready(), f"{self} is ready", timeout_s)

@@ -1,0 +1,73 @@
+"""Answers HTTP requests while a new node waits for its peers, so that it doesn't look dead.
+
+`/healthz` passes, because a restart wouldn't help. `/readyz` and `/health` fail, and say what the node is
+waiting for. Any other request gets the same explanation with 503 `not_ready`, which tells clients that
+nothing was done and that they should try another node.
+
+No request is authenticated. The node doesn't know the cluster's tokens yet, and a client whose valid token
+was rejected wouldn't fail over. The explanation is therefore public, and contains no key, address or path.
+
+The HTTPS listener stays closed, because its certificate may have to come from the cluster.
+"""
+
+from __future__ import annotations
+
+import asyncio
+
+from aspen.base.systemd import ActivatedSockets
+from aspen.config import ClusterBootstrapConfig
+from aspen.errors import HttpError, NotReady
+from aspen.http.admin.health import Check, Health, HealthState, add_health
+from aspen.http.server.admin_access import AdminGuard
+from aspen.http.server.listeners import Listener
+from aspen.http.server.routing import Router
+from aspen.http.server.service import HttpLimits
+from aspen.operations.admin import JOINING_CHECK
+from aspen.tcp.proxies import Proxies
+from aspen.dns.wire.networks import Networks
+
+
+class JoiningHttp:
+    """Stands in for the node's HTTP and admin listeners until they start."""
+
+    def __init__(self, config: ClusterBootstrapConfig, sockets: ActivatedSockets) -> None:
+        self._config = config
+        self._sockets = sockets
+        self._listeners: list[Listener] = []
+        self._progress = "looking for other nodes"
+
+    def set_progress(self, public_text: str) -> None:
+        self._progress = public_text
+
+    async def start(self) -> None:
+        """Raises `ConfigError` if an address can't be bound."""
+        config = self._config
+        router = Router()
+        add_health(router, self._health)
+        router.no_route_error = lambda: HttpError(503, NotReady.code, self._reason(), close=True)
+        http_limits = HttpLimits(unlimited_clients=config.proxy_networks)
+        public_proxies = Proxies(Networks(config.proxy_from)) if config.proxy_from else None
+        for name, configured_address, proxies in (
+            ("http", config.http_listen, public_proxies),
+            ("admin", config.admin_listen, None),
+        ):
+            address = self._sockets.address(name) or configured_address
+            if address is None:
+                continue
+            listener = Listener(router, AdminGuard(), http_limits, admin=False, proxies=proxies)
+            # A socket from systemd must stay open for the node's own listener.
+            inherited = self._sockets.take_tcp(name)
+            await listener.start(address, None if inherited is None else inherited.dup())
+            self._listeners.append(listener)
+
+    async def close(self) -> None:
+        """Free the addresses. This does nothing if the listeners aren't running."""
+        await asyncio.gather(*(listener.close() for listener in self._listeners))
+        self._listeners.clear()
+
+    def _reason(self) -> str:
+        return f"this node is waiting to join a cluster: {self._progress}"
+
+    def _health(self) -> Health:
+        check = Check(JOINING_CHECK, HealthState.UNHEALTHY, self._reason())
+        return Health((check,), alive=True, answers=False, ready=False)
