@@ -1,7 +1,9 @@
 """Tests for the JSON and console log formats, and for the redaction of secrets."""
 
+import ast
 import json
 import logging
+from pathlib import Path
 from urllib.parse import quote
 
 import pytest
@@ -124,3 +126,19 @@ def test_no_secret_is_logged(logged_as, capsys, log_format):
     output = capsys.readouterr().err
     assert "hunter22" not in output
     assert "broken" in output
+
+
+def test_no_field_of_an_event_is_overwritten_or_redacted(logged_as, events):
+    names = set()
+    for file in (Path(__file__).parents[2] / "aspen").rglob("*.py"):
+        source = file.read_text("utf-8")
+        if "structlog" in source:
+            for node in ast.walk(ast.parse(source)):
+                match node:
+                    case ast.Call(ast.Attribute(_, "debug" | "info" | "warning" | "error" | "exception")):
+                        names.update(keyword.arg for keyword in node.keywords)
+    fields = dict.fromkeys(names - {None, "exc_info"}, "kept")
+    assert "feature_level" in fields
+    logged_as(log_format="json").info("all_fields", **fields)
+    [event] = events()
+    assert {name: event.get(name) for name in fields} == fields

@@ -149,3 +149,14 @@ async def test_rejections_are_logged_once_a_minute_without_secrets(turn_clock, s
     assert logged == [("malformed", 0), ("malformed", 4), ("wrong_cookie", 0)]
     for secret in (COOKIE, OTHER_COOKIE, b.identity.seed.hex(), repr(b.identity.seed)):
         assert secret not in repr(logs)
+
+
+async def test_late_handshake_packets_of_a_member_are_no_refusal(start_peer, a, b):
+    sent = []
+    a.tap(lambda wire, datagram, to: sent.append((wire, datagram)) or wire(datagram, to))
+    await a.add_peer(b).deliver_to(b)
+    restarted = await start_peer(3)  # Like a restarted `b`, it doesn't know the connection.
+    for wire, datagram in sent[1:]:
+        wire(datagram, restarted.address)
+    await a.add_peer(restarted).deliver_to(restarted)
+    assert not restarted.endpoint.refusals

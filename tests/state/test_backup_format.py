@@ -167,6 +167,13 @@ def test_restore_keeps_existing_directory_contents(tmp_path, source):
     assert "not empty" in restore(data, tmp_path, Exit.USAGE)["reason"]
 
 
+@pytest.mark.parametrize("name", ["lost+found", ".snapshot", ".zfs"])
+def test_restore_accepts_a_new_volume(tmp_path, source, name):
+    (tmp_path / name).mkdir()
+    restore(source[0], tmp_path)
+    assert {name, "current"} < {path.name for path in tmp_path.iterdir()}
+
+
 def test_suggested_start_command_suits_this_machine(monkeypatch, tmp_path):
     def bind(_socket, address):
         if taken.intersection(address):

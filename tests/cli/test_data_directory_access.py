@@ -1,0 +1,30 @@
+"""A node that may not use its data directory names both users, and the command that fixes it."""
+
+import os
+import tempfile
+from pathlib import Path
+
+import pytest
+
+from aspen.errors import AspenError
+from aspen.node import bootstrap_node
+from tests.support.real_node import COOKIE, config_of
+
+USER = 10_001
+
+
+@pytest.mark.skipif(os.geteuid() != 0, reason="needs root")
+@pytest.mark.parametrize("subdirectory", ["", "new"])
+@pytest.mark.parametrize("mode", [0o755, 0o700], ids=["read-only", "closed"])
+async def test_volume_of_another_user(mode, subdirectory):
+    with tempfile.TemporaryDirectory() as volume:  # Other users can't reach `tmp_path`.
+        os.chmod(volume, mode)
+        config = config_of(Path(volume, subdirectory), cookie=COOKIE, init=True)
+        os.seteuid(USER)
+        try:
+            with pytest.raises(AspenError) as caught:
+                await bootstrap_node(config)
+        finally:
+            os.seteuid(0)
+    assert f"runs as user {USER}, but {volume} belongs to user 0" in str(caught.value)
+    assert f"chown -R {USER}:" in str(caught.value)

@@ -1,0 +1,218 @@
+"""Large responses share a budget of bytes: requests wait their turn, and no client can starve the others."""
+
+import asyncio
+import base64
+import re
+import socket
+
+import pytest
+
+from aspen import limits
+from aspen.errors import NoLeader
+from tests.support.http.http2_client import OPERATOR, TOKEN, http2
+from tests.support.http.http_fakes import Connection, get
+from tests.support.http.node_helpers import set_keys
+from tests.support.waiting import eventually
+
+MIB = 1_048_576
+LARGE = "/v1/kv/large"
+SCAN = "/v1/kv?prefix="
+
+
+@pytest.fixture
+def start_node(nodes):
+    """Return a function that starts a node. By default, a single large response exhausts its budget."""
+
+    async def start_node(budget_bytes=1, start=nodes.start, **settings):
+        node = await start(
+            HTTP_RESPONSE_BUDGET_BYTES=budget_bytes, **{"RESPONSE_READ_CHECK_MS": 600_000} | settings
+        )
+        await set_keys(node, large=bytes(MIB), small=b"value")
+        return node
+
+    return start_node
+
+
+def budget_of(node):
+    return node.node.http.response_budget
+
+
+async def send_unread(node, data=get(LARGE), source="127.0.0.1"):
+    """Send a request on a connection that buffers little, so that a large response stalls until it's read."""
+    client_socket = socket.socket()
+    client_socket.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 65_536)
+    client_socket.bind((source, 0))
+    client_socket.connect(node.address)
+    conn = await Connection.open(sock=client_socket)
+    await conn.send(data)
+    return conn
+
+
+async def hold(node, data=get(LARGE)):
+    conn = await send_unread(node, data)
+    await eventually(lambda: budget_of(node).reserved_bytes, "the response holds the budget")
+    return conn
+
+
+async def enqueue(node, data=get(LARGE), source="127.0.0.1"):
+    delayed = budget_of(node).delayed
+    conn = await send_unread(node, data, source)
+    await eventually(lambda: budget_of(node).delayed > delayed, f"{data!r} waits")
+    return conn
+
+
+async def wait_until_unused(node):
+    await eventually(lambda: budget_of(node).reserved_bytes == budget_of(node).waiting == 0)
+
+
+async def metric(node, name):
+    text = (await node.get("/metrics")).body.decode()
+    return float(re.search(rf"^aspen_http_{name} (\S+)", text, re.MULTILINE)[1])
+
+
+@pytest.mark.parametrize(("available_mib", "budget_mib"), [(50, 32), (300, 60), (10_000, 96)])
+async def test_budget_follows_the_available_memory(nodes, monkeypatch, available_mib, budget_mib):
+    monkeypatch.setattr("aspen.node.http.available_bytes", lambda: available_mib * MIB)
+    assert await metric(await nodes.start(), "response_budget_bytes") == budget_mib * MIB
+
+
+async def test_every_operation_that_declares_a_size_waits_for_it(start_node):
+    node = await start_node()
+    await node.post("/v1/zones", {"name": "example.org", "nameservers": ["ns.example.net"]})
+    queries = {"search": "?q=a", "search-data": "?q=a", "preview": "?prefix=s", "folders/export": "?prefix=s"}
+    targets = [
+        operation.path.format(zone="example.org.")
+        + "".join(query for end, query in queries.items() if operation.path.endswith(end))
+        for operation in node.node.http.router.handlers
+        if operation.response_bytes > 0 and "{view}" not in operation.path
+    ]
+    assert {"/v1/audit", "/v1/zones/example.org./history", "/api/v1/servers/localhost/zones"} < {*targets}
+    holder = await hold(node)
+    waiters = {target: await enqueue(node, get(target)) for target in targets}
+    assert await metric(node, "responses_waiting") == len(targets)
+    await holder.response()
+    for target, conn in waiters.items():
+        assert (await conn.response()).status == 200, target
+    await wait_until_unused(node)
+
+
+async def test_large_values_wait_and_small_ones_do_not(start_node):
+    node = await start_node(HTTP_IN_FLIGHT=2)
+
+    def send_all(key):
+        txn = {"success": [{"op": "get", "key": base64.b64encode(key.encode()).decode()}]}
+        yield node.send("GET", f"/v1/kv/{key}")
+        yield node.send("GET", f"/v1/kv?prefix={key}")
+        yield node.send("POST", "/v1/txn", txn)
+        yield node.send("PUT", f"/v1/kv/{key}?if_mod_revision=0", b"new")
+
+    holder = await hold(node)
+    large = []
+    for request in send_all("large"):
+        large.append(asyncio.create_task(request))
+        await eventually(lambda: budget_of(node).waiting == len(large))
+    assert [(await request).status for request in send_all("small")] == [200, 200, 200, 409]
+    await holder.close()
+    answers = await asyncio.gather(*large)
+    assert [answer.status for answer in answers] == [200, 200, 200, 409]
+    assert all(base64.b64encode(bytes(MIB)) in answer.body for answer in answers)
+    await wait_until_unused(node)
+
+
+@pytest.mark.parametrize("fields", ["", "Connection: close\r\n"])
+async def test_unsent_page_holds_its_real_size(start_node, fields):
+    node = await start_node()
+    holder = await hold(node, get(SCAN, fields))
+    await eventually(lambda: budget_of(node).reserved_bytes < limits.RESPONSE_PAGE_BYTES)
+    assert await metric(node, "response_reserved_bytes") == len((await holder.response()).body)
+    await wait_until_unused(node)
+
+
+async def test_pipelined_requests_wait_for_each_other(start_node):
+    node = await start_node()
+    conn = await enqueue(node, get(SCAN) * 3)
+    assert [len((await conn.response()).json["entries"]) for _ in range(3)] == [2, 2, 2]
+    await wait_until_unused(node)
+
+
+async def test_one_client_gets_only_its_share(start_node):
+    node = await start_node(2 * MIB)
+    await hold(node)
+    await enqueue(node)
+    other = await send_unread(node, source="127.0.0.2")
+    assert (await other.response()).status == 200
+    assert await metric(node, "responses_delayed_total") == budget_of(node).waiting == 1
+
+
+async def test_clients_take_turns(start_node):
+    node = await start_node()
+    holder = await hold(node)
+    first, second, third = [await enqueue(node) for _ in range(3)]
+    other = await enqueue(node, source="127.0.0.2")
+    for conn in (holder, first, other, second, third):  # In any other order, an unread response would block.
+        assert (await conn.response()).status == 200
+
+
+@pytest.mark.parametrize("target", [LARGE, "/v1/folders/export?prefix="])
+async def test_stalled_reader_is_disconnected_only_if_others_wait(start_node, turn_clock, target):
+    node = await start_node(RESPONSE_READ_CHECK_MS=20)
+    holder = await hold(node, get(target))
+    turn_clock(1)
+    assert await metric(node, "responses_aborted_total") == 0
+    assert (await node.get("/v1/zones")).status == 200
+    assert await metric(node, "responses_aborted_total") == 1
+    assert len(await holder.reader.read()) < MIB
+    await wait_until_unused(node)
+
+
+async def test_reader_that_makes_progress_is_kept(start_node, turn_clock):
+    node = await start_node(RESPONSE_READ_CHECK_MS=20_000)
+    holder = await hold(node)
+    await enqueue(node)
+    await holder.reader.readexactly(MIB * 3 // 5)
+    turn_clock(21)
+    assert await metric(node, "responses_waiting") == 1
+    assert await metric(node, "responses_aborted_total") == 0
+
+
+async def test_queue_and_wait_are_bounded(start_node, turn_clock):
+    node = await start_node(RESPONSE_WAITERS=2, RESPONSE_WAITERS_PER_CLIENT=1, HTTP_SEND_MS=600_000)
+    await hold(node)
+    waiters = [await enqueue(node)]
+    assert (await node.get(LARGE)).error == (503, "overloaded")
+    waiters.append(await enqueue(node, source="127.0.0.2"))
+    assert (await (await send_unread(node, source="127.0.0.3")).response()).error == (503, "overloaded")
+    turn_clock(limits.RESPONSE_WAIT_MS / 1_000 + 1)
+    assert [(await conn.response()).error for conn in waiters] == [(503, "overloaded")] * 2
+    assert await metric(node, "responses_rejected_total") == 4
+
+
+async def test_waiters_may_disconnect_or_half_close(start_node):
+    node = await start_node()
+    holder = await hold(node)
+    await (await enqueue(node)).close()
+    half_closed = await enqueue(node)
+    half_closed.writer.write_eof()
+    await holder.response()
+    assert (await half_closed.reader.read()).startswith(b"HTTP/1.1 200 OK\r\n")
+    await wait_until_unused(node)
+
+
+async def test_read_barrier_comes_before_the_wait(start_node):
+    node = await start_node()
+    await hold(node)
+    node.failure = NoLeader("there is no leader")
+    assert (await node.get("/v1/zones")).error == (503, "no_leader")
+
+
+async def test_http2_streams_share_the_budget(start_node, nodes):
+    node = await start_node(start=nodes.start_https, admin_token=TOKEN)
+    client = await http2(node)
+    first, cancelled, last = [client.start_request(LARGE, **OPERATOR) for _ in range(3)]
+    client.flush()
+    await eventually(lambda: budget_of(node).waiting == 2)
+    client.h2.reset_stream(cancelled.id)
+    client.flush()
+    await eventually(lambda: budget_of(node).waiting == 1)
+    assert [len((await client.response(stream)).body) for stream in (first, last)] == [MIB, MIB]
+    await wait_until_unused(node)
