@@ -1,6 +1,6 @@
 """Measures a node's peak memory while many clients read the same keys at once, and whether DNS still answers.
 
-    python bench/scans.py --clients 2000 --cgroup DIRECTORY
+    python -m bench.scans --clients 2000 --cgroup DIRECTORY
 
 The directory is an unused memory cgroup (v1 or v2) that has the limit to test. Only the node runs in it.
 """
@@ -10,7 +10,6 @@ import asyncio
 import os
 import resource
 import secrets
-import socket
 import subprocess
 import sys
 import tempfile
@@ -24,14 +23,9 @@ import dns.message
 import dns.query
 
 from aspen.client import NodeClient
+from bench.nodes import HOST, free_port
 
-HOST = "127.0.0.1"
 MIB = 1_048_576
-
-
-def free_port() -> int:
-    with socket.create_server((HOST, 0)) as probe:
-        return int(probe.getsockname()[1])
 
 
 def peak_mib(cgroup: Path) -> int:

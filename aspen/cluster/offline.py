@@ -91,7 +91,9 @@ def restore(
     """
     if unexpected := directory_contents(data_dir) - _ALLOWED_EXISTING_FILES:
         examples = ", ".join(sorted(unexpected)[:3])
-        raise ConfigError(f"{data_dir} is not empty (it contains {examples}): restore into an empty directory")
+        raise ConfigError(
+            f"{data_dir} is not empty (it contains {examples}): restore into an empty directory"
+        )
     with _lock_data_dir(data_dir, must_have_store=False):
         existing_identity = Identity.load(identity_file) if identity_file.exists() else None
         decoder = Decoder()

@@ -9,7 +9,7 @@ A read first waits for the requested consistency (linearizable by default), and 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncGenerator, Iterator, Sequence
+from collections.abc import AsyncGenerator, Iterable, Sequence
 from dataclasses import dataclass
 from itertools import chain
 from typing import Any, Final
@@ -38,6 +38,8 @@ from aspen.state.kv.reader import KvSlice, LmdbKv
 from aspen.state.ports import Consistency, Proposer, propose_kv, require_data
 
 REVISION_HEADER: Final = "Aspen-Revision"
+_EncodedSlice = tuple[KvSlice, bytes]
+"""A slice of a scan, and its entries as comma-separated JSON objects."""
 
 
 @dataclass
@@ -177,19 +179,25 @@ class KvRoutes:
         count = 0
         max_bytes = limits.KV_COUNT_MAX * limits.KV_KEY_BYTES if count_only else limits.KV_SCAN_BYTES
 
-        def start_reading() -> tuple[Iterator[KvSlice], int]:
+        def encode(chunk: KvSlice) -> _EncodedSlice:
+            if count_only:
+                return chunk, b""
+            items = list(map(responses.without_value, chunk.entries)) if keys_only else chunk.entries
+            return chunk, msgspec.json.encode(items)[1:-1]  # Strip the array's brackets.
+
+        def start_reading() -> tuple[Iterable[_EncodedSlice], int]:
             slices = self.reader.slices(range_, limit, max_bytes, revision, keys_only=without_values)
             first = next(slices)
             is_whole_page = first.remainder is None or len(first.entries) == limit
-            if is_whole_page:
-                return iter([first]), sum(map(responses.estimated_bytes, first.entries))
-            return chain([first], slices), limits.RESPONSE_PAGE_BYTES
+            if not is_whole_page:
+                return map(encode, chain([first], slices)), limits.RESPONSE_PAGE_BYTES
+            _, encoded = encode(first)
+            return [(first, encoded)], len(encoded)
 
-        for chunk in await call.read_within_budget(start_reading):
+        for chunk, encoded in await call.read_within_budget(start_reading):
             count += len(chunk.entries)
-            if chunk.entries and not count_only:
-                items = list(map(responses.without_value, chunk.entries)) if without_values else chunk.entries
-                encoded_slices.append(msgspec.json.encode(items)[1:-1])  # Strip the array's brackets.
+            if encoded:
+                encoded_slices.append(encoded)
             if chunk.remainder is not None and count < limit:
                 await asyncio.sleep(0)
 

@@ -100,7 +100,7 @@ RESPONSE_PAGE_BYTES: Final = 14 * 1_048_576
 # Maximum number of requests that wait for the budget, and the longest time that each of them waits.
 RESPONSE_WAITERS: Final = 3_072
 RESPONSE_WAITERS_PER_CLIENT: Final = 2_048
-RESPONSE_WAIT_MS: Final = 60_000
+RESPONSE_WAIT_MS: Final = 300_000
 # While other requests wait for its memory, a client must read this share of its reservation in each interval.
 RESPONSE_READ_SHARE: Final = 1 / 16
 RESPONSE_READ_CHECK_MS: Final = 3_000

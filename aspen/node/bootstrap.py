@@ -76,7 +76,9 @@ _STUCK_AFTER_MS: Final = 3 * limits.BOOTSTRAP_PROPOSAL_TIMEOUT_MS
 
 
 class AutoCluster:
-    def __init__(self, config: ClusterBootstrapConfig, identity: Identity, report: Report, publish: Report) -> None:
+    def __init__(
+        self, config: ClusterBootstrapConfig, identity: Identity, report: Report, publish: Report
+    ) -> None:
         """`publish` is as for `JoinClient`. Raises `ConfigError` if `founding.json` is damaged."""
         self._config = config
         self._identity = identity

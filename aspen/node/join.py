@@ -119,7 +119,9 @@ def configured_relays(config: ClusterBootstrapConfig) -> list[RelayUrl]:
 class JoinClient:
     """Asks the members of a cluster to admit this node."""
 
-    def __init__(self, config: ClusterBootstrapConfig, identity: Identity, report: Report, publish: Report) -> None:
+    def __init__(
+        self, config: ClusterBootstrapConfig, identity: Identity, report: Report, publish: Report
+    ) -> None:
         """`report` receives the details for the operator, and `publish` a summary that anyone may read."""
         self._config = config
         self._identity = identity

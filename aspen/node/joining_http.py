@@ -16,6 +16,7 @@ import asyncio
 
 from aspen.base.systemd import ActivatedSockets
 from aspen.config import ClusterBootstrapConfig
+from aspen.dns.wire.networks import Networks
 from aspen.errors import HttpError, NotReady
 from aspen.http.admin.health import Check, Health, HealthState, add_health
 from aspen.http.server.admin_access import AdminGuard
@@ -24,7 +25,6 @@ from aspen.http.server.routing import Router
 from aspen.http.server.service import HttpLimits
 from aspen.operations.admin import JOINING_CHECK
 from aspen.tcp.proxies import Proxies
-from aspen.dns.wire.networks import Networks
 
 
 class JoiningHttp:

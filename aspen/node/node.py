@@ -92,7 +92,12 @@ class Node(NodeBase):
     """A running node, as returned by `bootstrap_node`."""
 
     def __init__(
-        self, config: ClusterBootstrapConfig, identity: Identity, early_start: EarlyStart, on_join: Report, joining_http: JoiningHttp
+        self,
+        config: ClusterBootstrapConfig,
+        identity: Identity,
+        early_start: EarlyStart,
+        on_join: Report,
+        joining_http: JoiningHttp,
     ) -> None:
         super().__init__(config, identity, early_start)
         # First construct the parts that other parts depend on.

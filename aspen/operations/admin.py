@@ -172,7 +172,11 @@ _token: Final = partial(
     in_path=(PathParameter("name", "The token's name. It may contain a-z, 0-9, `-` and `_`."),),
 )
 TOKENS: Final = Operation(
-    "GET /v1/tokens", "List tokens", "All scoped tokens.", answer=_ACCESS_TYPES + "TokenList", tag="tokens",
+    "GET /v1/tokens",
+    "List tokens",
+    "All scoped tokens.",
+    answer=_ACCESS_TYPES + "TokenList",
+    tag="tokens",
     response_bytes=limits.RESPONSE_CHUNK_BYTES,
 )
 # This operation serves only `/v1/tokens/self`, but is declared with a placeholder. A literal route for that

@@ -8,7 +8,6 @@ from typing import Final
 import msgspec
 
 from aspen import limits
-from aspen.operations import SIZED_BY_HANDLER
 from aspen.operations import (
     BINARY,
     CONSISTENCY,
@@ -16,6 +15,7 @@ from aspen.operations import (
     FRESHNESS,
     JSON,
     OCTETS,
+    SIZED_BY_HANDLER,
     TEXT,
     Body,
     Operation,

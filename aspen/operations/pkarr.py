@@ -178,7 +178,13 @@ def _key_list(name: str, effect: str) -> tuple[Operation, Operation, Operation]:
     text = {"type": "string", "description": "An optional reason, in UTF-8."}
     reason = Body({"text/plain": text, "*/*": BINARY}, max_bytes=limits.PKARR_REASON_BYTES, required=False)
     return (
-        _packets(f"GET {path}", f"List the {name} keys", f"The keys. {effect}", answer=_TYPES + "ListedKeys", response_bytes=limits.RESPONSE_LISTING_BYTES),
+        _packets(
+            f"GET {path}",
+            f"List the {name} keys",
+            f"The keys. {effect}",
+            answer=_TYPES + "ListedKeys",
+            response_bytes=limits.RESPONSE_LISTING_BYTES,
+        ),
         _packet(
             f"PUT {path}/{{key}}",
             f"Add a key to the list of {name} keys",

@@ -6,8 +6,15 @@ from functools import partial
 from typing import Final
 
 from aspen import limits
-from aspen.operations import SIZED_BY_HANDLER
-from aspen.operations import CONSISTENCY, Body, Operation, Parameter, PathParameter, Permission
+from aspen.operations import (
+    CONSISTENCY,
+    SIZED_BY_HANDLER,
+    Body,
+    Operation,
+    Parameter,
+    PathParameter,
+    Permission,
+)
 from aspen.operations.registry import (
     OWNER,
     STANDBY,

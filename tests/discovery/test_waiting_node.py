@@ -9,11 +9,12 @@ import pytest
 
 from aspen.base.systemd import NO_SOCKETS, ActivatedSockets
 from aspen.client import Client, NodeClient
+from aspen.config import IrohConfig
 from aspen.errors import ClientUnavailable, JoinError
 from aspen.node import bootstrap_node
 from tests.support.cli.runner import aspen
-from tests.support.http import http_fakes
 from tests.support.e2e.ports import free_port
+from tests.support.http import http_fakes
 from tests.support.real_node import COOKIE, HOST, config_of, real_node, set_limit, url_of
 from tests.support.waiting import eventually
 
@@ -42,6 +43,10 @@ async def waiting_addr(tmp_path):
     addr = f"{HOST}:{free_port()}"
     async with waiting_node(tmp_path / "waiting", http_addr=addr):
         yield addr
+
+
+def discovering(quic_port):
+    return IrohConfig(enable_mdns=False, bootstrap_nodes=[f"{HOST}:{quic_port}"])
 
 
 async def command(*arguments, **expected):
@@ -109,7 +114,7 @@ async def test_node_takes_over_the_address_once_it_has_joined(tmp_path, is_activ
     ):
         with pytest.raises(ClientUnavailable, match=REASON):
             await client.status()
-        async with waiting_node(tmp_path / "2", bootstrap_nodes=[f"{HOST}:{quic_port}"]):
+        async with waiting_node(tmp_path / "2", iroh=discovering(quic_port)):
             node = await starting
             assert (await client.status())["node_id"] == node.node_id
 
@@ -122,6 +127,6 @@ async def test_failed_join_without_a_ticket_mentions_none(tmp_path, monkeypatch)
     async with real_node(tmp_path / "member", quic_port=quic_port):
         set_limit(monkeypatch, "JOIN_TIMEOUT_MS", 0)
         monkeypatch.setattr("aspen.net.channel.Channel.open_stream", time_out)
-        settings = {"cookie": COOKIE, "auto_cluster": 3, "bootstrap_nodes": [f"{HOST}:{quic_port}"]}
+        settings = {"cookie": COOKIE, "auto_cluster": 3, "iroh": discovering(quic_port)}
         with pytest.raises(JoinError, match="no member of the cluster admitted this node"):
             await bootstrap_node(config_of(tmp_path / "new", **settings))

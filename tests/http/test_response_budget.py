@@ -16,6 +16,7 @@ from tests.support.waiting import eventually
 
 MIB = 1_048_576
 LARGE = "/v1/kv/large"
+GET_LARGE = get(LARGE)
 SCAN = "/v1/kv?prefix="
 
 
@@ -37,7 +38,7 @@ def budget_of(node):
     return node.node.http.response_budget
 
 
-async def send_unread(node, data=get(LARGE), source="127.0.0.1"):
+async def send_unread(node, data=GET_LARGE, source="127.0.0.1"):
     """Send a request on a connection that buffers little, so that a large response stalls until it's read."""
     client_socket = socket.socket()
     client_socket.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 65_536)
@@ -48,13 +49,13 @@ async def send_unread(node, data=get(LARGE), source="127.0.0.1"):
     return conn
 
 
-async def hold(node, data=get(LARGE)):
+async def hold(node, data=GET_LARGE):
     conn = await send_unread(node, data)
     await eventually(lambda: budget_of(node).reserved_bytes, "the response holds the budget")
     return conn
 
 
-async def enqueue(node, data=get(LARGE), source="127.0.0.1"):
+async def enqueue(node, data=GET_LARGE, source="127.0.0.1"):
     delayed = budget_of(node).delayed
     conn = await send_unread(node, data, source)
     await eventually(lambda: budget_of(node).delayed > delayed, f"{data!r} waits")
@@ -126,6 +127,12 @@ async def test_unsent_page_holds_its_real_size(start_node, fields):
     await eventually(lambda: budget_of(node).reserved_bytes < limits.RESPONSE_PAGE_BYTES)
     assert await metric(node, "response_reserved_bytes") == len((await holder.response()).body)
     await wait_until_unused(node)
+
+
+async def test_streamed_chunk_that_exceeds_its_reservation_is_counted(start_node):
+    node = await start_node()
+    await hold(node, get("/v1/folders/export?prefix="))  # JSON needs six bytes for each zero byte.
+    await eventually(lambda: budget_of(node).reserved_bytes > 5 * MIB > limits.RESPONSE_LISTING_BYTES)
 
 
 async def test_pipelined_requests_wait_for_each_other(start_node):

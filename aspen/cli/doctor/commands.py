@@ -14,7 +14,7 @@ from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
-from aspen.cli.cluster.health import peer_transport
+from aspen.cli.cluster.health import joining_reason, peer_transport
 from aspen.cli.common import DEFAULT_ADDR, Nodes, print_table
 from aspen.cli.config import ConfigFile, load_node_config, validate_config
 from aspen.cli.doctor.passed_checks import PASSED_CHECKS
@@ -41,6 +41,10 @@ if TYPE_CHECKING:
 
 _IDENTIFYING_SETTINGS: Final = frozenset({"data_dir", "node_id"})
 """If one of these is set, the configuration describes a specific node."""
+_JOINING_HINT: Final = (
+    "start the other nodes with the same cluster secret, and allow UDP to quic_port between them; "
+    "without multicast, list them in bootstrap_nodes"
+)
 _HEALTHY: Final = "is healthy"
 """The message of every passed health check in JSON and in a pipe, where scripts may match it."""
 
@@ -190,12 +194,14 @@ async def _check_node(
 ) -> tuple[dict[str, Any] | None, list[DoctorFinding]]:
     """Check the first node that responds, and return its status and the findings.
 
-    The status is None if no node responds, and empty if access to it is denied. `is_explicit` means that the
-    user passed --addr. An unreachable node is then reported as a problem, rather than as a skipped check.
+    The status is None if no node responds, and empty if access to it is denied or the node is still joining.
+    `is_explicit` means that the user passed --addr. An unreachable node is then reported as a problem, rather
+    than as a skipped check.
     """
     from aspen.client import NodeClient
 
     findings: list[DoctorFinding] = []
+    status: dict[str, Any] | None = None
     for addr in addrs:
         async with NodeClient(addr, token=token) as client:
             try:
@@ -208,9 +214,13 @@ async def _check_node(
                 continue
             except ClientError as error:
                 return None, [problem("node", f"{addr} is not an Aspen node: {error}", "correct --addr")]
+            if reason := joining_reason(health):
+                findings.append(problem("joining", f"{addr}: {reason}", _JOINING_HINT))
+                status = {}
+                continue
             status, running_findings = await _check_running_node(client, health)
             return status, [*findings, *running_findings]
-    return None, findings
+    return status, findings
 
 
 async def _check_running_node(

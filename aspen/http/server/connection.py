@@ -256,6 +256,7 @@ class Exchange(asyncio.Transport, ABC):
 
     def connection_lost(self, exc: Exception | None) -> None:
         self.transport = None
+        self.stalled_since = None
         self._wake_reader()
         if self.reservation is not None:
             self.service.response_budget.withdraw(self.reservation)
@@ -298,10 +299,18 @@ class Exchange(asyncio.Transport, ABC):
     @property
     def flushed_bytes(self) -> int:
         """The number of bytes that have left the write buffer so far."""
-        return self._written_bytes - (0 if self.transport is None else self.transport.get_write_buffer_size())
+        return self._written_bytes - self._buffered_bytes()
+
+    def _buffered_bytes(self) -> int:
+        return 0 if self.transport is None else self.transport.get_write_buffer_size()
+
+    def _cover_write_buffer(self, reservation: Reservation) -> None:
+        """Enlarge the reservation if a chunk of a streamed response has turned out to be larger."""
+        if self._buffered_bytes() > reservation.size_bytes:
+            self.service.response_budget.resize(reservation, self._buffered_bytes())
 
     def _release_if_flushed(self) -> None:
-        if self.stalled_since is None or self.transport is None:
+        if self.stalled_since is None:
             for reservation in self._unflushed:
                 self.service.response_budget.release(reservation)
             self._unflushed = ()
@@ -557,7 +566,7 @@ class HttpConnection(Exchange, asyncio.Protocol):
             self.service.pool.mark_idle(self)
 
     def _has_unsent_data(self) -> bool:
-        return self.transport is not None and self.transport.get_write_buffer_size() > 0
+        return self._buffered_bytes() > 0
 
     # --- the body -----------------------------------------------------------------------------
 
@@ -620,6 +629,8 @@ class HttpConnection(Exchange, asyncio.Protocol):
         if self.transport is not None and not self.transport.is_closing():
             self._written_bytes += len(data)
             self.transport.write(data[already_sent:])
+            if self.reservation is not None:
+                self._cover_write_buffer(self.reservation)
 
     def pause_reading(self) -> None:
         if self.transport is not None and not self._reading_paused:

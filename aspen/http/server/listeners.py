@@ -431,7 +431,14 @@ class HttpServer:
 
     async def start(self) -> None:
         """Start all listeners. If any fails, close the others and raise `ConfigError`."""
-        new_listener = partial(Listener, self.router, self.guard, self._limits, tracing=self.tracing, response_budget=self.response_budget)
+        new_listener = partial(
+            Listener,
+            self.router,
+            self.guard,
+            self._limits,
+            tracing=self.tracing,
+            response_budget=self.response_budget,
+        )
         new_public_listener = partial(new_listener, pool=self.pool, proxies=self._proxies)
         listeners = [("http", self._listen, new_public_listener(admin=self._admin_on_public))]
         if self._admin_listen is not None:

@@ -5,7 +5,7 @@ An operation opts in by declaring `response_bytes`. Each of its requests then go
 1. It reserves the declared size, and waits if there is no room. A read does this after its barrier, so that
    reads still share barriers, and hold nothing while the cluster has no leader.
 2. Once the response is built, the reservation changes to its real size. A streamed response keeps the
-   declared size, which covers one chunk.
+   declared size, unless one of its chunks is larger.
 3. The reservation ends when the response has left the write buffer, or the connection is lost.
 
 There is room as long as any of the budget is free. The last reservation may therefore exceed the budget, but

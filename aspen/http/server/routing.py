@@ -18,11 +18,10 @@ from aiohttp import web
 
 from aspen.base.files import DECODE_ERRORS
 from aspen.base.ratelimit import rate_limit_key
-from aspen.http.server.connection import get_exchange
-from aspen.http.server.presence import Presence
-from aspen.limits import RESPONSE_SMALL_BYTES
 from aspen.errors import HttpError, invariant
+from aspen.http.server.connection import get_exchange
 from aspen.http.server.errors import json_response
+from aspen.http.server.presence import Presence
 from aspen.http.server.put_fast_path import FastPut
 from aspen.http.server.request import (
     Query,
@@ -33,6 +32,7 @@ from aspen.http.server.request import (
 )
 from aspen.http.server.service import Request
 from aspen.http.server.sso import User
+from aspen.limits import RESPONSE_SMALL_BYTES
 from aspen.operations import CONSISTENCY, READ_BY_HANDLER, SIZED_BY_HANDLER, Body, Operation, Permission
 from aspen.state.audit.actor import acting_as
 from aspen.state.audit.commands import Actor
