@@ -51,7 +51,7 @@ def response_budget_bytes() -> int:
 
 
 class Http(Part):
-    def __init__(self, node: NodeBase, tls: Tls, joining_http: JoiningHttp) -> None:
+    def __init__(self, node: NodeBase, tls: Tls, joining_http: JoiningHttp | None) -> None:
         super().__init__(node)
         self._joining_http = joining_http
         config = node.config
@@ -83,7 +83,8 @@ class Http(Part):
         for part in self.node.parts.all:
             part.routes(self.server)
         self.resources.push_async_callback(self.server.close)
-        await self._joining_http.close()
+        if self._joining_http is not None:
+            await self._joining_http.close()
         await self.server.start()
         self.node.sockets.check_all_taken()
 

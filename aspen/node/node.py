@@ -97,7 +97,7 @@ class Node(NodeBase):
         identity: Identity,
         early_start: EarlyStart,
         on_join: Report,
-        joining_http: JoiningHttp,
+        joining_http: JoiningHttp | None = None,
     ) -> None:
         super().__init__(config, identity, early_start)
         # First construct the parts that other parts depend on.
